@@ -12,27 +12,36 @@
 //!
 //! [`Membership`] does no I/O: messages, session events and timeouts go in, [`Action`]s come out.
 //!
-//! Every step of SWIM reads the member table and sets timers, so the steps are methods of [`Membership`], with one file
-//! for each job. State that belongs to one job has private fields in that file:
+//! It routes between parts that own their state, listed here from the lowest. A part borrows lower parts for one call,
+//! and reports upwards by its return value.
 //!
-//! | File | Job | Private state |
+//! | Part | Job | Borrows |
 //! |---|---|---|
-//! | `probe` | steps 1 and 2: direct and indirect probes | `Prober` |
-//! | `accuse` | steps 2 and 3: raising, confirming and expiring suspicions | |
-//! | `updates` | steps 3 and 4: refutation, gossip and table sync | |
-//! | `install` | applying a member's new state, and reaping | |
-//! | `seeds` | dialing seeds and members, with backoff | `Seeds` |
-//! | `mesh` | choosing the members to keep streams with | `Mesh` |
+//! | `Core` | the member table, this node's record, timers, randomness and actions | |
+//! | `Clock` | the wall clock, and the offsets of other members' clocks | `Core` |
+//! | `gossip::Queue` | the updates that still have to spread | `Core` |
+//! | `Mesh` | choosing the members to keep streams with | `Core` |
+//! | `Seeds` | dialing seeds | `Core`, `Streams` |
+//! | `Dialer` | dialing members, with backoff | `Core`, `Mesh` |
+//! | `Prober` | step 1: direct and indirect probes | all of the above but `Seeds`, and `LocalHealth` |
 //!
-//! The other parts are plain types that know nothing of [`Membership`]: `table`, `me`, `health`, `gossip`, `suspicion`,
-//! `streams`, `attempts`, `reaped` and `timers`.
+//! [`Membership`] itself decides each member's status. An update can raise a suspicion, and a suspicion installs an
+//! update, so these steps are one part in three files:
+//!
+//! | File | Job |
+//! |---|---|
+//! | `accuse` | steps 2 and 3: raising, confirming and expiring suspicions |
+//! | `updates` | steps 3 and 4: refutation, gossip and table sync |
+//! | `install` | applying a member's new state, and reaping |
 
 mod accuse;
 mod action;
 mod attempts;
 mod clock;
 mod config;
+mod core;
 mod departures;
+mod dialer;
 mod evidence;
 mod gossip;
 mod health;
@@ -60,9 +69,10 @@ use serde::{Deserialize, Serialize};
 pub use self::action::{Action, Closed, ForceLeaveError, TimerKind};
 pub use self::clock::ClockOffset;
 pub use self::config::Config;
+pub use self::core::{ACTIONS_MAX, Stats};
 pub use self::departures::{Departures, MISSING_MAX, Missing, VACATED_MAX};
 pub use self::evidence::{Accusation, Evidence};
-pub use self::machine::{ACTIONS_MAX, Membership, Stats};
+pub use self::machine::Membership;
 pub use self::message::{
     BUCKETS, DATAGRAM_BYTES_MAX, Message, SYNC_BYTES_MAX, SYNC_UPDATES_MAX, Standing, UPDATES_MAX, Update, Via,
 };

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::Status;
-use super::machine::{Membership, Timer};
+use super::core::Timer;
+use super::machine::Membership;
 use super::message::Standing;
 use super::probe::Contested;
 use super::suspicion::{Suspicion, max_timeout};
@@ -25,14 +26,14 @@ const RECENT_CONTACT: Duration = Duration::from_secs(30);
 impl Membership {
     /// Raises or confirms a suspicion.
     pub(super) fn suspect(&mut self, node: NodeId, refused: bool, now: Instant) {
-        let Some(entry) = self.table.get(&node).filter(|entry| entry.is_live() && !entry.restored) else {
+        let Some(entry) = self.core.table.get(&node).filter(|entry| entry.is_live() && !entry.restored) else {
             return;
         };
-        if !self.is_running() {
+        if !self.core.is_running() {
             return;
         }
         let standing =
-            Standing { status: Status::Suspect, refused, accuser: Some(self.me.record.node), ..Standing::ALIVE };
+            Standing { status: Status::Suspect, refused, accuser: Some(self.core.me.record.node), ..Standing::ALIVE };
         if entry.status == Status::Suspect {
             self.add_accuser(node, &standing, now);
             return;
@@ -40,19 +41,19 @@ impl Membership {
         let mut state = entry.state();
         state.status = Status::Suspect;
         sometimes!("member suspected");
-        self.stats.suspicions += 1;
+        self.core.stats.suspicions += 1;
         self.install(state, standing, now);
-        self.timers.arm_by(Timer::Gossip, now);
+        self.core.timers.arm_by(Timer::Gossip, now);
         self.fail_if_refused(node, now);
     }
 
     pub(super) fn begin_suspicion(&mut self, node: NodeId, standing: &Standing, now: Instant) {
-        let Some(entry) = self.table.get(&node) else {
+        let Some(entry) = self.core.table.get(&node) else {
             return;
         };
         let version = entry.version();
         let is_known = self.suspicions.get(&node).is_some_and(|suspicion| suspicion.version == version);
-        planted!(self.faults, SuspicionCarriedOver, let is_known = self.suspicions.contains_key(&node));
+        planted!(self.core.faults, SuspicionCarriedOver, let is_known = self.suspicions.contains_key(&node));
         if is_known {
             self.add_accuser(node, standing, now);
             return;
@@ -61,50 +62,50 @@ impl Membership {
         self.send_status(node, now);
         self.add_accuser(node, standing, now);
         // A few random nodes probe too, to confirm or refute quickly.
-        let elsewhere = standing.accuser != Some(self.me.record.node);
-        let among = u64::try_from(self.live()).unwrap_or(u64::MAX);
-        let wanted = u64::try_from(2 * self.config.suspicion_confirmations).unwrap_or(u64::MAX);
-        if elsewhere && self.random.below(among) < wanted {
-            self.probe(node, false, None, now);
+        let elsewhere = standing.accuser != Some(self.core.me.record.node);
+        let among = u64::try_from(self.core.live()).unwrap_or(u64::MAX);
+        let wanted = u64::try_from(2 * self.core.config.suspicion_confirmations).unwrap_or(u64::MAX);
+        if elsewhere && self.core.random.below(among) < wanted {
+            self.with_prober(|prober, cx| prober.probe(cx, node, false, None, now));
         }
     }
 
     pub(super) fn add_accuser(&mut self, node: NodeId, standing: &Standing, now: Instant) {
-        let live = self.live();
+        let live = self.core.live();
         let Some(suspicion) = self.suspicions.get_mut(&node) else {
             return;
         };
         let Some(accuser) = standing.accuser else {
-            let deadline = suspicion.deadline(&self.config, live);
-            self.timers.arm_by(Timer::Suspicion(node), deadline);
+            let deadline = suspicion.deadline(&self.core.config, live);
+            self.core.timers.arm_by(Timer::Suspicion(node), deadline);
             return;
         };
-        let confirmed = suspicion.accusers.len() > self.config.suspicion_confirmations;
+        let confirmed = suspicion.accusers.len() > self.core.config.suspicion_confirmations;
         if !suspicion.accuse(accuser, standing.refused) {
             return;
         }
-        let most = self.config.suspicion_confirmations;
+        let most = self.core.config.suspicion_confirmations;
         sometimes!("suspicion confirmed", suspicion.accusers.len() > most);
-        let deadline = suspicion.deadline(&self.config, live);
-        self.timers.arm(Timer::Suspicion(node), deadline);
-        if !confirmed && let Some(entry) = self.table.get_mut(&node) {
+        let deadline = suspicion.deadline(&self.core.config, live);
+        self.core.timers.arm(Timer::Suspicion(node), deadline);
+        if !confirmed && let Some(entry) = self.core.table.get_mut(&node) {
             entry.accuse(Some(accuser), standing.refused);
             self.gossip.push(node, false);
-            self.timers.arm_by(Timer::Gossip, now);
+            self.core.timers.arm_by(Timer::Gossip, now);
         }
         self.fail_if_refused(node, now);
     }
 
     /// Skips the timeout if two members get "connection refused": the process is gone.
     fn fail_if_refused(&mut self, node: NodeId, now: Instant) {
-        let Some(entry) = self.table.get(&node) else {
+        let Some(entry) = self.core.table.get(&node) else {
             return;
         };
         let Some(suspicion) = self.suspicions.get(&node) else {
             return;
         };
-        let own = suspicion.refused.contains(&self.me.record.node) && entry.link().refused;
-        let second = suspicion.refused.len() >= 2 || self.live() <= 2;
+        let own = suspicion.refused.contains(&self.core.me.record.node) && entry.link().refused;
+        let second = suspicion.refused.len() >= 2 || self.core.live() <= 2;
         if entry.status == Status::Suspect && own && second {
             sometimes!("refused by two");
             self.declare_failed(node, true, now);
@@ -112,22 +113,22 @@ impl Membership {
     }
 
     pub(super) fn on_suspicion_timeout(&mut self, node: NodeId, now: Instant) {
-        if !self.is_running() {
+        if !self.core.is_running() {
             return;
         }
-        if self.table.get(&node).is_some_and(|entry| entry.restored) {
+        if self.core.table.get(&node).is_some_and(|entry| entry.restored) {
             self.fail_restored(node, now);
             return;
         }
         let Some(suspicion) = self.suspicions.get_mut(&node) else {
             return;
         };
-        let Some(entry) = self.table.get(&node) else {
+        let Some(entry) = self.core.table.get(&node) else {
             return;
         };
         let is_current = entry.status == Status::Suspect && entry.version() == suspicion.version;
         sometimes!("suspicion overtaken", !is_current);
-        planted!(self.faults, SuspicionUnchecked if !is_current, return self.declare_failed(node, false, now));
+        planted!(self.core.faults, SuspicionUnchecked if !is_current, return self.declare_failed(node, false, now));
         if !is_current {
             self.suspicions.remove(&node);
             return;
@@ -136,10 +137,10 @@ impl Membership {
         if heard && !suspicion.extended {
             sometimes!("suspicion drawn out");
             suspicion.extended = true;
-            planted!(self.faults, SuspicionDrawnOut, suspicion.extended = false);
-            self.timers.arm(Timer::Suspicion(node), now + EXTENSION);
+            planted!(self.core.faults, SuspicionDrawnOut, suspicion.extended = false);
+            self.core.timers.arm(Timer::Suspicion(node), now + EXTENSION);
             self.send_status(node, now);
-            self.probe(node, true, None, now);
+            self.with_prober(|prober, cx| prober.probe(cx, node, true, None, now));
             return;
         }
         let (since, refused) = (suspicion.since, !suspicion.refused.is_empty());
@@ -147,38 +148,34 @@ impl Membership {
         sometimes!("cut off", self.health.seems_partitioned(now));
         sometimes!("zone suspect at once", self.is_zone_suspect(&entry.record().zone));
         if held && now.since(since) < self.longest_hold() {
-            self.timers.arm(Timer::Suspicion(node), now + HOLD_STEP);
+            self.core.timers.arm(Timer::Suspicion(node), now + HOLD_STEP);
             return;
         }
         self.declare_failed(node, false, now);
     }
 
     fn longest_hold(&self) -> Duration {
-        max_timeout(&self.config, self.live()) + self.config.cut_off_hold
+        max_timeout(&self.core.config, self.core.live()) + self.core.config.cut_off_hold
     }
 
     fn is_zone_suspect(&self, zone: &str) -> bool {
-        let suspects = self.table.suspect_in(zone);
-        suspects >= MASS_MIN && suspects * MASS_FRACTION > self.table.live_in(zone)
+        let suspects = self.core.table.suspect_in(zone);
+        suspects >= MASS_MIN && suspects * MASS_FRACTION > self.core.table.live_in(zone)
     }
 
     pub(super) fn declare_failed(&mut self, node: NodeId, refused: bool, now: Instant) {
         sometimes!("member failed");
-        let accuser = Some(self.me.record.node);
+        let accuser = Some(self.core.me.record.node);
         self.fail(node, &Standing { refused, accuser, ..Standing::ALIVE }, now);
     }
 
-    pub(super) fn accept_failure(&mut self, node: NodeId, standing: &Standing, now: Instant) {
-        self.fail(node, standing, now);
-    }
-
-    fn fail(&mut self, node: NodeId, standing: &Standing, now: Instant) {
-        let Some(entry) = self.table.get(&node).filter(|entry| entry.is_live()) else {
+    pub(super) fn fail(&mut self, node: NodeId, standing: &Standing, now: Instant) {
+        let Some(entry) = self.core.table.get(&node).filter(|entry| entry.is_live()) else {
             return;
         };
         let mut state = entry.state();
         state.status = Status::Failed;
-        self.timers.disarm(&Timer::Suspicion(node));
+        self.core.timers.disarm(&Timer::Suspicion(node));
         // `install` reads the accusers, so the suspicion is removed afterwards.
         self.install(state, *standing, now);
         self.suspicions.remove(&node);
@@ -191,7 +188,7 @@ impl Membership {
 
     /// Verifies a reported failure with a probe. After a partition, each side receives stale failures from the other.
     pub(super) fn contest(&mut self, node: NodeId, standing: &Standing, now: Instant) {
-        let Some(entry) = self.table.get(&node) else {
+        let Some(entry) = self.core.table.get(&node) else {
             return;
         };
         let version = entry.version();
@@ -201,6 +198,8 @@ impl Membership {
             self.install(state, *standing, now);
         }
         sometimes!("failure contested");
-        self.probe(node, true, Some(Contested { standing: *standing, version }), now);
+        self.with_prober(|prober, cx| {
+            prober.probe(cx, node, true, Some(Contested { standing: *standing, version }), now)
+        });
     }
 }

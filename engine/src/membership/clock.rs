@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use super::Status;
-use super::machine::Membership;
+use super::core::Core;
 use crate::faults::planted;
 use crate::identity::NodeId;
 use crate::sometimes;
@@ -19,8 +18,14 @@ const ROUNDING: Duration = Duration::from_millis(3);
 /// Clocks that differ by no more than this agree, and a clock that moves by more has jumped.
 const TOLERANCE_MS: u64 = 5_000;
 
+/// This node's wall clock.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Clock {
+    reading: Option<Reading>,
+}
+
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reading {
+struct Reading {
     shown: Wall,
     at: Instant,
     /// This node's clock or a member's has jumped during this run.
@@ -46,6 +51,11 @@ impl ClockOffset {
         Self { ahead_ms, within: half + ROUNDING, at: now }
     }
 
+    /// Whether the two clocks show about the same time.
+    pub(super) const fn is_tolerable(&self) -> bool {
+        self.ahead_ms.unsigned_abs() <= TOLERANCE_MS
+    }
+
     fn within_at(&self, now: Instant) -> Duration {
         self.within + now.since(self.at) / DRIFT
     }
@@ -56,43 +66,39 @@ impl ClockOffset {
     }
 }
 
-impl Membership {
+impl Clock {
     /// Sets the wall clock, which then advances with the monotonic clock.
-    pub fn set_wall(&mut self, shown: Wall, now: Instant) {
-        let jumps = self.wall(now).is_some_and(|expected| expected.0.abs_diff(shown.0) > TOLERANCE_MS);
-        self.reading = Some(Reading { shown, at: now, has_jumped: jumps || self.has_clock_jumped() });
+    pub(super) fn set(&mut self, core: &Core, shown: Wall, now: Instant) {
+        let jumps = self.wall(core, now).is_some_and(|expected| expected.0.abs_diff(shown.0) > TOLERANCE_MS);
+        self.reading = Some(Reading { shown, at: now, has_jumped: jumps || self.has_jumped() });
     }
 
     /// Whether this node's clock or a member's has jumped during this run. Nobody knows whether it was right before or
     /// after, so times from both sides of the jump cannot be compared.
-    pub(crate) fn has_clock_jumped(&self) -> bool {
+    pub(super) fn has_jumped(&self) -> bool {
         self.reading.is_some_and(|reading| reading.has_jumped)
     }
 
-    /// The wall clock, if more than half of the expected members agree with it, and at least one besides this node.
-    pub(crate) fn agreed_wall(&self, now: Instant) -> Option<Wall> {
-        let agrees = |clock: &ClockOffset| clock.ahead_ms.unsigned_abs() <= TOLERANCE_MS;
-        let (mut expected, mut agreeing) = (self.departures().missing().count(), 0);
-        for member in self.members().filter(|member| member.is_expected()) {
-            expected += 1;
-            agreeing += usize::from(member.status == Status::Alive && member.clock.as_ref().is_some_and(agrees));
-        }
-        self.wall(now).filter(|_| agreeing > 0 && 2 * (agreeing + 1) > expected)
-    }
-
-    pub(crate) fn wall(&self, now: Instant) -> Option<Wall> {
+    pub(super) fn wall(&self, core: &Core, now: Instant) -> Option<Wall> {
         let Reading { shown, at, .. } = self.reading?;
         let since = now.since(at);
-        planted!(self.faults, ClockStandsStill, let since = Duration::ZERO);
+        planted!(core.faults, ClockStandsStill, let since = Duration::ZERO);
         Some(Wall(shown.0.saturating_add(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))))
     }
 
     /// Keeps the most precise sample until it ages or a clock is stepped.
-    pub(super) fn compare_clocks(&mut self, member: &NodeId, theirs: Option<Wall>, rtt: Duration, now: Instant) {
-        let (Some(theirs), Some(ours)) = (theirs, self.wall(now)) else {
+    pub(super) fn compare(
+        &mut self,
+        core: &mut Core,
+        member: &NodeId,
+        theirs: Option<Wall>,
+        rtt: Duration,
+        now: Instant,
+    ) {
+        let (Some(theirs), Some(ours)) = (theirs, self.wall(core, now)) else {
             return;
         };
-        let Some(entry) = self.table.get_mut(member) else {
+        let Some(entry) = core.table.get_mut(member) else {
             return;
         };
         let seen = ClockOffset::of(theirs, ours, rtt, now);

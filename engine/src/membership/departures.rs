@@ -8,12 +8,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::machine::Membership;
-use super::message::Standing;
 use super::route::Route;
-use super::table::MemberState;
-use super::{ForceLeaveError, Record, Status};
-use crate::identity::{Address, Incarnation, NodeId};
+use super::table::{Entry, Table};
+use super::{Record, Status};
+use crate::identity::{Address, NodeId};
 use crate::time::{Instant, Wall};
 
 /// Capacity for missing members; the oldest is evicted.
@@ -123,33 +121,25 @@ impl Departures {
             self.changes += 1;
         }
     }
-}
 
-impl Membership {
-    /// The missing members and vacated addresses that this node knows of.
-    #[must_use]
-    pub const fn departures(&self) -> &Departures {
-        &self.departures
-    }
-
-    /// Restores the previous run's departures. Call once, after [`Self::restore`].
-    pub fn recall_departures(&mut self, known: Departures) {
+    /// Restores the previous run's departures.
+    pub(super) fn recall(&mut self, table: &Table, known: Self) {
         for (node, missing) in known.missing {
-            let held = self.table.get(&node);
+            let held = table.get(&node);
             if held.is_none_or(|entry| !entry.is_live() && entry.is_expected) {
-                self.departures.mark_missing(missing);
+                self.mark_missing(missing);
             }
         }
-        self.departures.vacate(known.vacated);
-        let own = self.departures.own.clone();
+        self.vacate(known.vacated);
+        let own = self.own.clone();
         self.note_move(&known.own, &own);
     }
 
-    pub(super) fn update_departures(&mut self, node: &NodeId, since: Instant, now: Instant) {
-        let Some(entry) = self.table.get(node) else { return };
+    /// The member has had its status from `since` on.
+    pub(super) fn update(&mut self, entry: &Entry, since: Instant, wall: Option<Wall>, now: Instant) {
         let record = Arc::clone(entry.record());
         if entry.is_live() {
-            self.departures.mark_present(&record);
+            self.mark_present(&record);
             return;
         }
         if !entry.is_expected {
@@ -158,31 +148,16 @@ impl Membership {
                 Route::To(address) => Some(address.clone()),
                 Route::Accepted | Route::Circuit => None,
             };
-            self.departures.mark_retired(node, record.addresses.iter().cloned().chain(met_at));
+            self.mark_retired(&entry.node(), record.addresses.iter().cloned().chain(met_at));
             return;
         }
         let age_ms = i64::try_from(now.since(since).as_millis()).unwrap_or(i64::MAX);
-        let since = self.wall(now).map(|Wall(ms)| Wall(ms.saturating_sub(age_ms)));
-        self.departures.mark_missing(Missing { record, stopped: entry.status == Status::Left, since });
+        let since = wall.map(|Wall(ms)| Wall(ms.saturating_sub(age_ms)));
+        self.mark_missing(Missing { record, stopped: entry.status == Status::Left, since });
     }
 
     pub(super) fn note_move(&mut self, from: &[Address], to: &[Address]) {
         let left = from.iter().filter(|address| !to.contains(address)).cloned();
-        self.departures.vacate(left);
-    }
-
-    /// Retires a reaped member cluster-wide. Raises its incarnation, because peers would otherwise ignore the update.
-    ///
-    /// # Errors
-    /// If the member is listed or not missing.
-    pub fn retire_unlisted(&mut self, who: &NodeId, now: Instant) -> Result<(), ForceLeaveError> {
-        let missing = self.departures.missing.get(who).filter(|_| self.table.get(who).is_none());
-        let record = Record::clone(&missing.ok_or(ForceLeaveError::Unknown)?.record);
-        let Incarnation { starts, refutations } = record.incarnation;
-        let incarnation = Incarnation { starts, refutations: refutations.saturating_add(1) };
-        let state =
-            MemberState { record: Arc::new(Record { incarnation, ..record }), status: Status::Left, retired: true };
-        self.install(state, Standing { accuser: Some(self.me.record.node), ..Standing::ALIVE }, now);
-        Ok(())
+        self.vacate(left);
     }
 }

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::Status;
-use super::machine::Membership;
+use super::core::Core;
 use super::message::Standing;
+use super::suspicion::Suspicion;
 use super::table::Entry;
 use crate::identity::NodeId;
 use crate::time::Instant;
@@ -88,37 +89,42 @@ pub(super) struct Before {
     pub(super) new_boot: bool,
 }
 
-impl Membership {
-    pub(super) fn evidence(&self, node: &NodeId, before: Before, standing: &Standing, now: Instant) -> Evidence {
-        let Some(entry) = self.table.get(node) else {
-            return Evidence::Met;
-        };
-        match entry.status {
-            Status::Alive if before.status.is_none() => Evidence::Met,
-            Status::Alive if before.new_boot => Evidence::Started,
-            Status::Alive if before.restored => Evidence::HeardAgain,
-            Status::Alive => Evidence::Denied,
-            Status::Suspect | Status::Failed => Evidence::Accused(self.accusation_of(entry, standing, now)),
-            Status::Left if self.evicted().contains(node) => Evidence::ShutOut,
-            Status::Left => standing.accuser.map_or(Evidence::Goodbye, |by| Evidence::TakenOut { by }),
-        }
+pub(super) fn evidence(
+    core: &Core,
+    suspicion: Option<&Suspicion>,
+    node: &NodeId,
+    before: Before,
+    standing: &Standing,
+    now: Instant,
+) -> Evidence {
+    let Some(entry) = core.table.get(node) else {
+        return Evidence::Met;
+    };
+    match entry.status {
+        Status::Alive if before.status.is_none() => Evidence::Met,
+        Status::Alive if before.new_boot => Evidence::Started,
+        Status::Alive if before.restored => Evidence::HeardAgain,
+        Status::Alive => Evidence::Denied,
+        Status::Suspect | Status::Failed => Evidence::Accused(accusation_of(suspicion, entry, standing, now)),
+        Status::Left if core.evicted().contains(node) => Evidence::ShutOut,
+        Status::Left => standing.accuser.map_or(Evidence::Goodbye, |by| Evidence::TakenOut { by }),
     }
+}
 
-    fn accusation_of(&self, entry: &Entry, standing: &Standing, now: Instant) -> Accusation {
-        let suspicion = self.suspicions.get(&entry.node()).filter(|suspicion| suspicion.version == entry.version());
-        let (mut refused, mut accusers) =
-            suspicion.map(|suspicion| (suspicion.refused.clone(), suspicion.accusers.clone())).unwrap_or_default();
-        // A node can declare a failure without having probed.
-        if standing.refused {
-            refused.extend(standing.accuser);
-        } else if entry.status == Status::Suspect {
-            accusers.extend(standing.accuser);
-        }
-        Accusation {
-            by: standing.accuser,
-            unanswered: accusers.difference(&refused).copied().collect(),
-            refused: refused.into_iter().collect(),
-            unheard_for: entry.contact().last_seen.map(|seen| now.since(seen)),
-        }
+fn accusation_of(suspicion: Option<&Suspicion>, entry: &Entry, standing: &Standing, now: Instant) -> Accusation {
+    let suspicion = suspicion.filter(|suspicion| suspicion.version == entry.version());
+    let (mut refused, mut accusers) =
+        suspicion.map(|suspicion| (suspicion.refused.clone(), suspicion.accusers.clone())).unwrap_or_default();
+    // A node can declare a failure without having probed.
+    if standing.refused {
+        refused.extend(standing.accuser);
+    } else if entry.status == Status::Suspect {
+        accusers.extend(standing.accuser);
+    }
+    Accusation {
+        by: standing.accuser,
+        unanswered: accusers.difference(&refused).copied().collect(),
+        refused: refused.into_iter().collect(),
+        unheard_for: entry.contact().last_seen.map(|seen| now.since(seen)),
     }
 }

@@ -3,9 +3,17 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::message::{UPDATES_MAX, Update, encoded_bytes};
+use super::Status;
+use super::core::Core;
+use super::message::{DATAGRAM_BYTES_MAX, UPDATES_MAX, Update, Via, encoded_bytes};
+use crate::faults::planted;
 use crate::identity::NodeId;
+use crate::time::Instant;
 
+/// Message overhead besides the updates.
+pub(super) const HEAD_BYTES: usize = 24;
+/// Fits records that are too large for a datagram.
+const STREAM_GOSSIP_BYTES_MAX: usize = 32 << 10;
 /// Multiplied by log10 of the cluster size.
 const RETRANSMIT_FACTOR: u32 = 4;
 const RETRANSMIT_MIN: u32 = 8;
@@ -38,8 +46,22 @@ impl Queue {
         self.slots.is_empty()
     }
 
+    /// Updates to piggyback, starting with any accusation of `to`.
+    pub(super) fn piggyback(&mut self, core: &Core, to: &NodeId, via: Via, now: Instant) -> Vec<Update> {
+        let mut budget = match via {
+            Via::Datagram => DATAGRAM_BYTES_MAX,
+            Via::Stream => STREAM_GOSSIP_BYTES_MAX,
+        } - HEAD_BYTES;
+        let accused = core.table.get(to).filter(|entry| entry.status != Status::Alive && !entry.restored);
+        let mut updates: Vec<_> = accused.map(|entry| entry.update(false, now)).into_iter().collect();
+        budget -= updates.first().map_or(0, encoded_bytes);
+        planted!(core.faults, NewsUntold, return updates);
+        updates.extend(self.take(budget, core.live(), |node, full| core.update_of(node, full, now)));
+        updates
+    }
+
     /// Takes updates of up to `budget` bytes. Drops a slot if `update` returns `None`.
-    pub(super) fn take(
+    fn take(
         &mut self,
         mut budget: usize,
         live: usize,

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::action::Action;
-use super::evidence::{Before, Evidence};
-use super::machine::{Membership, Timer};
+use super::core::Timer;
+use super::dialer;
+use super::evidence::{Before, Evidence, evidence};
+use super::machine::Membership;
 use super::message::Standing;
 use super::table::{Entry, MemberState};
 use super::{MEMBERS_MAX, Record, Status};
@@ -20,14 +22,14 @@ impl Membership {
     /// The status comes from `state`; `standing` supplies only accuser, refusal and age.
     pub(super) fn install(&mut self, state: MemberState, standing: Standing, now: Instant) {
         let node = state.record.node;
-        let old = self.table.remove(&node);
-        if old.is_none() && self.table.len() >= MEMBERS_MAX && !self.make_room(&node) {
-            self.stats.table_full += 1;
+        let old = self.core.table.remove(&node);
+        if old.is_none() && self.core.table.len() >= MEMBERS_MAX && !self.make_room(&node) {
+            self.core.stats.table_full += 1;
             return;
         }
         let from = old.as_ref().map(|entry| entry.status);
-        let timeout = self.config.cross_zone_timeout_max;
-        let state = MemberState { record: self.config.records.share(state.record), ..state };
+        let timeout = self.core.config.cross_zone_timeout_max;
+        let state = MemberState { record: self.core.config.records.share(state.record), ..state };
         let stuck = old.as_ref().is_some_and(|entry| entry.is_stream_stuck(timeout, now));
         let version = (state.record.incarnation, state.record.boot);
         let before = old.as_ref().map(|entry| Arc::clone(entry.record()));
@@ -39,47 +41,58 @@ impl Membership {
         let record = Arc::clone(&state.record);
         let mut entry = old.unwrap_or_else(|| self.newcomer(&state, now));
         let is_link_stale = new_boot;
-        planted!(self.faults, LinkOutlivesBoot, let is_link_stale = false);
+        planted!(self.core.faults, LinkOutlivesBoot, let is_link_stale = false);
         if is_link_stale {
             entry.reset_link();
         }
         entry.set_record(state.record);
-        planted!(self.faults, AddressKept, moved.into_iter().for_each(|before| keep_addresses(&mut entry, before)));
+        planted!(
+            self.core.faults,
+            AddressKept,
+            moved.into_iter().for_each(|before| keep_addresses(&mut entry, before))
+        );
         entry.is_expected = !state.retired;
         entry.restored = false;
-        planted!(self.faults, RestoredKept, entry.restored = restored);
+        planted!(self.core.faults, RestoredKept, entry.restored = restored);
         if from != Some(state.status) {
             entry.status = state.status;
             entry.since = seconds_before(now, standing.age_s);
         }
         entry.accuse(standing.accuser, standing.refused);
-        self.table.insert(entry);
+        self.core.table.insert(entry);
         self.dirty = true;
         self.gossip.push(node, full);
-        self.timers.arm_by(Timer::Gossip, now + self.config.gossip_interval / 4);
+        self.core.timers.arm_by(Timer::Gossip, now + self.core.config.gossip_interval / 4);
         if let (Some(from), true) = (moved, state.status == Status::Alive) {
             sometimes!("address moved");
             let (from, to) = (from.addresses.clone(), record.addresses.clone());
-            self.act(Action::AddressMoved { node, from, to });
+            self.core.act(Action::AddressMoved { node, from, to });
         }
         if from != Some(state.status) {
-            let evidence = self.evidence(&node, Before { status: from, restored, new_boot }, &standing, now);
-            self.act(Action::Changed { node, from, to: state.status, incarnation: version.0, evidence });
+            let evidence = evidence(
+                &self.core,
+                self.suspicions.get(&node),
+                &node,
+                Before { status: from, restored, new_boot },
+                &standing,
+                now,
+            );
+            self.core.act(Action::Changed { node, from, to: state.status, incarnation: version.0, evidence });
         }
         if stuck && state.status == Status::Alive {
             sometimes!("stuck stream closed");
-            self.act(Action::Disconnect { peer: node });
+            self.core.act(Action::Disconnect { peer: node });
         }
         if from != Some(state.status) {
-            self.update_mesh(now);
+            self.mesh.update(&mut self.core, now);
         }
         if let Some(from) = moved {
-            self.note_move(&from.addresses, &record.addresses);
+            self.departures.note_move(&from.addresses, &record.addresses);
         }
         self.update_departures(&node, seconds_before(now, standing.age_s), now);
         self.on_status_change(node, from, state.status, new_boot, &standing, now);
         if moved.is_some() {
-            self.on_address_change(node, now);
+            self.dialer.on_address_change(&mut self.core, node, now);
         }
         let has_rejoined = from.is_none_or(|from| from > Status::Suspect) || renamed;
         if state.status == Status::Alive && has_rejoined {
@@ -93,18 +106,18 @@ impl Membership {
         if !self.streams.is_stranger(newcomer) {
             return false;
         }
-        let Some(node) = self.table.next_after(newcomer, is_gossip_only) else {
+        let Some(node) = self.core.table.next_after(newcomer, is_gossip_only) else {
             return false;
         };
-        if let Some(entry) = self.table.remove(&node) {
-            self.act(Action::Reaped { record: Arc::clone(entry.record()), durable: entry.is_expected });
+        if let Some(entry) = self.core.table.remove(&node) {
+            self.core.act(Action::Reaped { record: Arc::clone(entry.record()), durable: entry.is_expected });
         }
         self.suspicions.remove(&node);
-        self.clear_stream_request(&node);
+        self.mesh.clear_stream_request(&node);
         for timer in [Timer::Connect(node), Timer::Suspicion(node), Timer::Reap(node)] {
-            self.timers.disarm(&timer);
+            self.core.timers.disarm(&timer);
         }
-        self.stats.table_full += 1;
+        self.core.stats.table_full += 1;
         true
     }
 
@@ -134,33 +147,33 @@ impl Membership {
         sometimes!("member left", changed && to == Status::Left);
         match to {
             Status::Alive => {
-                self.timers.disarm(&Timer::Reap(node));
+                self.core.timers.disarm(&Timer::Reap(node));
                 if changed || new_boot {
-                    self.enter_rotation(node);
+                    self.with_prober(|prober, cx| prober.enter_rotation(cx, node));
                     let immediate = from.is_some_and(|from| from > Status::Suspect) || new_boot && from.is_some();
-                    self.schedule_connect(node, immediate, now);
+                    dialer::schedule_connect(&mut self.core, &self.mesh, node, immediate, now);
                 }
             }
             Status::Suspect => {
-                self.timers.disarm(&Timer::Reap(node));
+                self.core.timers.disarm(&Timer::Reap(node));
                 self.begin_suspicion(node, standing, now);
                 self.schedule_failed_ping(now);
             }
             Status::Failed => {
                 if changed {
-                    self.schedule_reap(node, self.config.failed_retention, standing, now);
-                    if self.table.get(&node).is_some_and(|entry| entry.is_open()) {
-                        self.act(Action::Disconnect { peer: node });
+                    self.schedule_reap(node, self.core.config.failed_retention, standing, now);
+                    if self.core.table.get(&node).is_some_and(|entry| entry.is_open()) {
+                        self.core.act(Action::Disconnect { peer: node });
                     }
-                    self.schedule_connect(node, true, now);
+                    dialer::schedule_connect(&mut self.core, &self.mesh, node, true, now);
                 }
                 self.schedule_failed_ping(now);
             }
             Status::Left => {
                 if changed {
-                    self.schedule_reap(node, self.config.left_retention, standing, now);
-                    self.timers.disarm(&Timer::Connect(node));
-                    self.clear_stream_request(&node);
+                    self.schedule_reap(node, self.core.config.left_retention, standing, now);
+                    self.core.timers.disarm(&Timer::Connect(node));
+                    self.mesh.clear_stream_request(&node);
                 }
             }
         }
@@ -168,56 +181,56 @@ impl Membership {
 
     /// Fails a silent member from the previous run. This is not gossiped, since this node may be the partitioned one.
     pub(super) fn fail_restored(&mut self, node: NodeId, now: Instant) {
-        let Some(mut entry) = self.table.remove(&node) else {
+        let Some(mut entry) = self.core.table.remove(&node) else {
             return;
         };
         sometimes!("restored member given up");
         let from = Some(std::mem::replace(&mut entry.status, Status::Failed));
         entry.since = now;
         let incarnation = entry.record().incarnation;
-        self.table.insert(entry);
+        self.core.table.insert(entry);
         self.update_departures(&node, now, now);
-        self.timers.arm(Timer::Reap(node), now + self.config.failed_retention);
-        self.act(Action::Changed { node, from, to: Status::Failed, incarnation, evidence: Evidence::Unheard });
-        self.update_mesh(now);
+        self.core.timers.arm(Timer::Reap(node), now + self.core.config.failed_retention);
+        self.core.act(Action::Changed { node, from, to: Status::Failed, incarnation, evidence: Evidence::Unheard });
+        self.mesh.update(&mut self.core, now);
         self.schedule_failed_ping(now);
     }
 
     fn schedule_failed_ping(&mut self, now: Instant) {
-        if !self.timers.is_armed(&Timer::Failed) {
-            let first = self.jitter(self.config.failed_probe);
-            self.timers.arm(Timer::Failed, now + first);
+        if !self.core.timers.is_armed(&Timer::Failed) {
+            let first = self.core.jitter(self.core.config.failed_probe);
+            self.core.timers.arm(Timer::Failed, now + first);
         }
     }
 
     fn schedule_reap(&mut self, node: NodeId, retention: Duration, standing: &Standing, now: Instant) {
         let age = Duration::from_secs(u64::from(standing.age_s));
-        self.timers.arm(Timer::Reap(node), now + retention.saturating_sub(age));
+        self.core.timers.arm(Timer::Reap(node), now + retention.saturating_sub(age));
     }
 
     pub(super) fn on_reap(&mut self, node: NodeId) {
-        planted!(self.faults, GoneKept, return);
-        if let Some(entry) = self.table.remove(&node) {
+        planted!(self.core.faults, GoneKept, return);
+        if let Some(entry) = self.core.table.remove(&node) {
             sometimes!("member forgotten");
             self.reaped.push(node, entry.version());
             self.suspicions.remove(&node);
-            self.timers.disarm(&Timer::Connect(node));
-            self.clear_stream_request(&node);
-            self.timers.disarm(&Timer::Suspicion(node));
-            self.timers.disarm(&Timer::Reap(node));
+            self.core.timers.disarm(&Timer::Connect(node));
+            self.mesh.clear_stream_request(&node);
+            self.core.timers.disarm(&Timer::Suspicion(node));
+            self.core.timers.disarm(&Timer::Reap(node));
             if entry.is_open() {
                 self.streams.estrange(node, entry.link().route.clone());
             }
             self.dirty = true;
-            self.act(Action::Reaped { record: Arc::clone(entry.record()), durable: entry.is_expected });
+            self.core.act(Action::Reaped { record: Arc::clone(entry.record()), durable: entry.is_expected });
         }
     }
 
     fn check_name(&mut self, name: &str) {
-        let me = Some(self.me.record.node).filter(|_| self.me.record.name == name);
-        let nodes: Vec<_> = me.into_iter().chain(self.table.named(name)).take(NAME_CONFLICTS_MAX).collect();
+        let me = Some(self.core.me.record.node).filter(|_| self.core.me.record.name == name);
+        let nodes: Vec<_> = me.into_iter().chain(self.core.table.named(name)).take(NAME_CONFLICTS_MAX).collect();
         if nodes.len() > 1 {
-            self.act(Action::NameTaken { name: name.to_owned(), nodes });
+            self.core.act(Action::NameTaken { name: name.to_owned(), nodes });
         }
     }
 }

@@ -1,122 +1,52 @@
-//! Membership state and input dispatch.
+//! The interface of membership. It routes each input to the parts, and their results back.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::action::{Action, ForceLeaveError, TimerKind};
-use super::attempts::Attempts;
-use super::clock::Reading;
+use super::action::{Action, Closed, ForceLeaveError, TimerKind};
+use super::clock::{Clock, ClockOffset};
 use super::config::Config;
+use super::core::{Core, Phase, Stats, Timer};
 use super::departures::Departures;
+use super::dialer::{self, Dialer};
 use super::gossip::Queue;
 use super::health::LocalHealth;
-use super::me::Me;
 use super::mesh::Mesh;
-use super::message::{BUCKETS, Message, Standing, Update, Via};
-use super::probe::Prober;
+use super::message::{Message, Standing, Update, Via};
+use super::probe::{self, Finding, Lower, Prober};
 use super::reaped::Reaped;
+use super::route::Route;
 use super::seeds::Seeds;
 use super::streams::Streams;
 use super::suspicion::Suspicion;
-use super::table::{Entry, MemberState, Table, bucket};
-use super::timers::Timers;
+use super::table::{Entry, MemberState};
 use super::{MEMBERS_MAX, Member, Record, Status};
 use crate::faults::Faults;
-use crate::identity::NodeId;
+use crate::identity::{Address, Incarnation, NodeId, Span};
 use crate::random::Random;
-use crate::time::Instant;
-use crate::{drain, sometimes};
+use crate::sometimes;
+use crate::time::{Instant, Wall};
 
-/// Capacity of the action queue. Overflow is dropped and counted; gossip and sync repair the loss.
-pub const ACTIONS_MAX: usize = 4 * MEMBERS_MAX;
 const TIMERS_PER_CALL_MAX: usize = 65_536;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Timer {
-    Probe,
-    ProbeDirect(u32),
-    ProbeEnd(u32),
-    /// Of a probe that this node makes for another.
-    Delegated(u32),
-    Suspicion(NodeId),
-    Gossip,
-    Connect(NodeId),
-    Seeds,
-    Failed,
-    Mesh,
-    Reap(NodeId),
-    Leave,
-}
-
-impl Timer {
-    const fn kind(self) -> TimerKind {
-        match self {
-            Self::Probe => TimerKind::Probe,
-            Self::ProbeDirect(_) | Self::ProbeEnd(_) => TimerKind::ProbeTimeout,
-            Self::Delegated(_) => TimerKind::Relay,
-            Self::Suspicion(_) => TimerKind::Suspicion,
-            Self::Gossip => TimerKind::Gossip,
-            Self::Connect(_) => TimerKind::Connect,
-            Self::Seeds => TimerKind::SeedRetry,
-            Self::Failed => TimerKind::FailedRetry,
-            Self::Mesh => TimerKind::Mesh,
-            Self::Reap(_) => TimerKind::Reap,
-            Self::Leave => TimerKind::Leave,
-        }
-    }
-}
-
-/// Counters since startup.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stats {
-    /// Suspicions raised locally.
-    pub suspicions: u64,
-    /// Times this node raised its incarnation to override a claim about itself.
-    pub refutations: u64,
-    /// Table syncs started.
-    pub syncs: u64,
-    /// Messages dropped as invalid.
-    pub invalid: u64,
-    /// Claims that their subject repudiated.
-    pub disowned: u64,
-    /// Records dropped because the table was full.
-    pub table_full: u64,
-    /// Actions dropped because [`ACTIONS_MAX`] were already queued.
-    pub actions_dropped: u64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
-    Running,
-    Leaving,
-    Fenced,
-}
+/// A shorter session counts as a failed attempt, so that incompatible peers back off.
+const SHORT_SESSION: Duration = Duration::from_secs(5);
 
 /// One node's membership protocol. After each input, drain [`Self::poll_action`] and wait for [`Self::poll_timeout`].
 #[derive(Clone, Debug)]
 pub struct Membership {
-    pub(super) config: Config,
-    pub(super) faults: Faults,
-    pub(super) random: Random,
-    pub(super) reading: Option<Reading>,
-    pub(super) me: Me,
-    pub(super) phase: Phase,
-    pub(super) table: Table,
-    pub(super) timers: Timers<Timer>,
+    pub(super) core: Core,
+    pub(super) clock: Clock,
+    pub(super) health: LocalHealth,
     pub(super) gossip: Queue,
-    pub(super) suspicions: BTreeMap<NodeId, Suspicion>,
-    evicted: BTreeSet<NodeId>,
-    pub(super) reaped: Reaped,
-    pub(super) departures: Departures,
+    pub(super) streams: Streams,
     pub(super) mesh: Mesh,
     pub(super) seeds: Seeds,
-    pub(super) attempts: Attempts,
-    pub(super) streams: Streams,
+    pub(super) dialer: Dialer,
     pub(super) prober: Prober,
-    pub(super) health: LocalHealth,
-    pub(super) stats: Stats,
-    actions: VecDeque<Action>,
+    pub(super) departures: Departures,
+    pub(super) suspicions: BTreeMap<NodeId, Suspicion>,
+    pub(super) reaped: Reaped,
     pub(super) dirty: bool,
 }
 
@@ -126,31 +56,22 @@ impl Membership {
     pub fn new(config: Config, me: Record, random: Random, faults: Faults, now: Instant) -> Self {
         let departures = Departures::new(&me);
         let mut machine = Self {
-            departures,
-            me: Me::new(config.records.share(Arc::new(me)), now),
-            seeds: Seeds::new(now),
-            config,
-            faults,
-            random,
-            reading: None,
-            phase: Phase::Running,
-            table: Table::new(),
-            timers: Timers::new(),
+            core: Core::new(config, me, random, faults, now),
+            clock: Clock::default(),
+            health: LocalHealth::default(),
             gossip: Queue::default(),
+            streams: Streams::default(),
+            mesh: Mesh::default(),
+            seeds: Seeds::new(now),
+            dialer: Dialer::default(),
+            prober: Prober::new(),
+            departures,
             suspicions: BTreeMap::new(),
             reaped: Reaped::default(),
-            evicted: BTreeSet::new(),
-            mesh: Mesh::default(),
-            attempts: Attempts::default(),
-            streams: Streams::default(),
-            prober: Prober::new(),
-            health: LocalHealth::default(),
-            stats: Stats::default(),
-            actions: VecDeque::new(),
             dirty: true,
         };
-        let first = machine.jitter(machine.config.probe_interval);
-        machine.timers.arm(Timer::Probe, now + first);
+        let first = machine.core.jitter(machine.core.config.probe_interval);
+        machine.core.timers.arm(Timer::Probe, now + first);
         machine
     }
 
@@ -159,54 +80,54 @@ impl Membership {
     pub fn restore(&mut self, members: Vec<(Arc<Record>, Status, bool)>, now: Instant) {
         for (record, status, is_expected) in members {
             let node = record.node;
-            if node == self.me.record.node || !record.is_valid() || self.table.len() >= MEMBERS_MAX {
+            if node == self.core.me.record.node || !record.is_valid() || self.core.table.len() >= MEMBERS_MAX {
                 continue;
             }
             let live = status <= Status::Suspect;
             let initial_status = if live { Status::Suspect } else { status };
             let retired = status == Status::Left && !is_expected;
-            let record = self.config.records.share(record);
+            let record = self.core.config.records.share(record);
             let mut entry = Entry::new(MemberState { record, status: initial_status, retired }, now);
             entry.restored = live;
             entry.restored_from = status;
-            self.table.insert(entry);
+            self.core.table.insert(entry);
             match status {
                 Status::Alive | Status::Suspect => {
-                    self.timers.arm(Timer::Suspicion(node), now + self.config.restored_grace);
+                    self.core.timers.arm(Timer::Suspicion(node), now + self.core.config.restored_grace);
                 }
-                Status::Failed => self.timers.arm(Timer::Reap(node), now + self.config.failed_retention),
-                Status::Left => self.timers.arm(Timer::Reap(node), now + self.config.left_retention),
+                Status::Failed => self.core.timers.arm(Timer::Reap(node), now + self.core.config.failed_retention),
+                Status::Left => self.core.timers.arm(Timer::Reap(node), now + self.core.config.left_retention),
             }
             if !live {
                 self.update_departures(&node, now, now);
             }
-            if status != Status::Left && self.table.live() < self.config.full_mesh {
-                let spread = self.jitter(self.config.connect_retry_min);
-                self.timers.arm(Timer::Connect(node), now + spread);
+            if status != Status::Left && self.core.table.live() < self.core.config.full_mesh {
+                let spread = self.core.jitter(self.core.config.connect_retry_min);
+                self.core.timers.arm(Timer::Connect(node), now + spread);
             }
         }
-        self.update_mesh(now);
+        self.mesh.update(&mut self.core, now);
     }
 
     /// Adds live members without gossiping them.
     pub(crate) fn introduce(&mut self, records: &[Arc<Record>], now: Instant) {
-        for record in records.iter().filter(|record| record.node != self.me.record.node) {
-            let record = self.config.records.share(Arc::clone(record));
-            self.table.insert(Entry::new(MemberState { record, status: Status::Alive, retired: false }, now));
+        for record in records.iter().filter(|record| record.node != self.core.me.record.node) {
+            let record = self.core.config.records.share(Arc::clone(record));
+            self.core.table.insert(Entry::new(MemberState { record, status: Status::Alive, retired: false }, now));
         }
-        self.update_mesh(now);
+        self.mesh.update(&mut self.core, now);
     }
 
     /// Handles a message authenticated as coming from `from`.
     pub fn handle_message(&mut self, from: NodeId, via: Via, message: Message, now: Instant) {
-        if from == self.me.record.node || self.phase == Phase::Fenced {
+        if from == self.core.me.record.node || self.core.phase == Phase::Fenced {
             return;
         }
         if !message.is_valid() {
-            self.stats.invalid += 1;
+            self.core.stats.invalid += 1;
             return;
         }
-        if let Some(entry) = self.table.get_mut(&from) {
+        if let Some(entry) = self.core.table.get_mut(&from) {
             let contact = entry.contact_mut();
             contact.last_seen = Some(now);
             contact.link.refused = false;
@@ -217,17 +138,19 @@ impl Membership {
         match message {
             Message::Ping { seq, view, updates } => {
                 self.apply_all(from, updates, now);
-                self.on_ping(from, via, seq, now);
+                self.with_prober(|_, cx| probe::on_ping(cx, from, via, seq, now));
                 self.compare_view(from, view, now);
             }
             Message::Ack { seq, view, clock, updates } => {
                 self.apply_all(from, updates, now);
-                self.on_ack(from, via, seq, clock, now);
+                self.with_prober(|prober, cx| prober.on_ack(cx, from, via, seq, clock, now));
                 self.compare_view(from, view, now);
             }
-            Message::PingReq { seq, target } => self.on_ping_req(from, via, seq, target, now),
-            Message::Vouch { seq } => self.on_indirect_ack(from, seq, now),
-            Message::Nack { seq } => self.on_nack(from, seq),
+            Message::PingReq { seq, target } => {
+                self.with_prober(|prober, cx| prober.on_ping_req(cx, from, via, seq, target, now))
+            }
+            Message::Vouch { seq } => self.with_prober(|prober, cx| prober.on_indirect_ack(cx, from, seq, now)),
+            Message::Nack { seq } => self.prober.on_nack(from, seq),
             Message::Gossip { updates } => self.apply_all(from, updates, now),
             Message::SyncDigest { record, answer, buckets } => {
                 self.on_digest(from, record, answer, &buckets, now);
@@ -247,25 +170,103 @@ impl Membership {
         self.notify_if_accused(from, now);
     }
 
+    /// Joins through up to [`SEEDS_MAX`](super::SEEDS_MAX) seeds. Retries often while isolated, rarely afterwards.
+    pub fn join(&mut self, seeds: Vec<Address>, now: Instant) {
+        self.seeds.join(&mut self.core, seeds, now);
+    }
+
+    /// Reports a new session. Attempts at better routes continue. The peer's record follows in its first message.
+    pub fn on_session_opened(&mut self, peer: NodeId, route: Route, now: Instant) {
+        // A seed may resolve to this node itself.
+        if peer == self.core.me.record.node {
+            return;
+        }
+        let was_open = self.core.table.get_mut(&peer).map(|entry| {
+            let link = entry.link_mut();
+            link.refused = false;
+            link.challenged = None;
+            link.route = route.clone();
+            link.upgrade_failures = 0;
+            link.open.replace(now).is_some()
+        });
+        match was_open {
+            Some(true) => {}
+            Some(false) => self.streams.open_to_member(),
+            None => self.streams.open_to_stranger(peer, route),
+        }
+        self.dialer.on_session_opened(&mut self.core, &mut self.mesh, peer, now);
+        if self.core.is_running() {
+            let answer = self.core.me.record.node < peer;
+            self.send_digest(peer, answer, now);
+            self.with_prober(|prober, cx| prober.probe_by_stream(cx, peer, now));
+        }
+    }
+
+    /// Reports that the last session with `peer` closed.
+    pub fn on_session_closed(&mut self, peer: NodeId, why: Closed, now: Instant) {
+        if self.streams.close_to_stranger(&peer) {
+            self.seeds.on_session_closed(&mut self.core, &self.streams, now);
+            return;
+        }
+        let Some(entry) = self.core.table.get_mut(&peer) else {
+            return;
+        };
+        let Some(opened) = entry.link_mut().open.take() else {
+            return;
+        };
+        let short = now.since(opened) < SHORT_SESSION;
+        entry.link_mut().failures = if short { entry.link().failures.saturating_add(1) } else { 0 };
+        let live = entry.is_live();
+        self.streams.close_to_member();
+        self.seeds.on_session_closed(&mut self.core, &self.streams, now);
+        if !self.core.is_running() {
+            return;
+        }
+        let broken = match why {
+            Closed::Eof | Closed::Reset | Closed::Refused | Closed::Timeout => true,
+            Closed::Local => false,
+        };
+        if live && broken {
+            sometimes!("probed at once");
+            self.with_prober(|prober, cx| prober.probe(cx, peer, true, None, now));
+        }
+        dialer::schedule_connect(&mut self.core, &self.mesh, peer, broken && !short, now);
+    }
+
+    /// Reports a failed [`Action::Connect`].
+    pub fn on_connect_failed(&mut self, address: &Address, why: Closed, now: Instant) {
+        if let Some(node) = self.dialer.on_connect_failed(&mut self.core, &mut self.mesh, address, why, now) {
+            self.run_prober(now, |prober, cx| prober.on_refused(cx, node, now));
+        }
+    }
+
+    /// Reports an authentic datagram from the current boot of `peer`.
+    pub fn on_datagram_verified(&mut self, peer: NodeId, _now: Instant) {
+        self.mesh.note_datagram();
+        if let Some(entry) = self.core.table.get_mut(&peer) {
+            entry.link_mut().datagrams = true;
+        }
+    }
+
     /// Fires the timers that are due.
     pub fn handle_timeout(&mut self, now: Instant) {
         for _ in 0..TIMERS_PER_CALL_MAX {
-            let Some(timer) = self.timers.pop_due(now) else {
+            let Some(timer) = self.core.timers.pop_due(now) else {
                 return;
             };
             match timer {
-                Timer::Probe => self.on_probe_due(now),
-                Timer::ProbeDirect(seq) => self.on_probe_direct(seq, now),
-                Timer::ProbeEnd(seq) => self.on_probe_end(seq, now),
-                Timer::Delegated(seq) => self.on_delegated_missed(seq),
+                Timer::Probe => self.with_prober(|prober, cx| prober.on_probe_due(cx, now)),
+                Timer::ProbeDirect(seq) => self.run_prober(now, |prober, cx| prober.on_probe_direct(cx, seq, now)),
+                Timer::ProbeEnd(seq) => self.run_prober(now, |prober, cx| prober.on_probe_end(cx, seq, now)),
+                Timer::Delegated(seq) => self.with_prober(|prober, cx| prober.on_delegated_missed(cx, seq)),
                 Timer::Suspicion(node) => self.on_suspicion_timeout(node, now),
                 Timer::Gossip => self.on_gossip_due(now),
-                Timer::Connect(node) => self.on_connect_due(node, now),
-                Timer::Seeds => self.on_seeds_due(now),
-                Timer::Failed => self.on_failed_due(now),
-                Timer::Mesh => self.on_mesh_due(now),
+                Timer::Connect(node) => self.dialer.on_connect_due(&mut self.core, &mut self.mesh, node, now),
+                Timer::Seeds => self.seeds.on_due(&mut self.core, &self.streams, now),
+                Timer::Failed => self.with_prober(|prober, cx| prober.on_failed_due(cx, now)),
+                Timer::Mesh => dialer::on_mesh_due(&mut self.core, &mut self.mesh, now),
                 Timer::Reap(node) => self.on_reap(node),
-                Timer::Leave => self.act(Action::LeftDone),
+                Timer::Leave => self.core.act(Action::LeftDone),
             }
         }
     }
@@ -273,51 +274,51 @@ impl Membership {
     /// When to call [`Self::handle_timeout`], and why.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<(Instant, TimerKind)> {
-        self.timers.next().map(|(at, timer)| (at, timer.kind()))
+        self.core.timers.next().map(|(at, timer)| (at, timer.kind()))
     }
 
     /// Returns the oldest pending action.
     pub fn poll_action(&mut self) -> Option<Action> {
-        drain::next(&mut self.actions)
+        self.core.poll_action()
     }
 
     /// Leaves gracefully; `retire` also leaves the expected members. [`Action::LeftDone`] follows within
     /// [`Config::leave_timeout`].
     pub fn leave(&mut self, retire: bool, now: Instant) {
-        if self.phase != Phase::Running {
+        if self.core.phase != Phase::Running {
             return;
         }
-        self.phase = Phase::Leaving;
-        self.me.leave(retire, now);
-        self.timers.clear();
-        let Record { node, boot, incarnation, .. } = *self.me.record;
-        let live: Vec<_> = self.table.iter().filter(|entry| entry.is_live()).map(Entry::node).collect();
+        self.core.phase = Phase::Leaving;
+        self.core.me.leave(retire, now);
+        self.core.timers.clear();
+        let Record { node, boot, incarnation, .. } = *self.core.me.record;
+        let live: Vec<_> = self.core.table.iter().filter(|entry| entry.is_live()).map(Entry::node).collect();
         let mut notified = false;
         for to in live {
-            let Some(entry) = self.table.get(&to) else {
+            let Some(entry) = self.core.table.get(&to) else {
                 continue;
             };
             let (stream, datagrams) = (entry.is_open(), entry.link().datagrams);
             let goodbye = Message::Leave { boot, incarnation, retired: retire };
             if stream {
-                self.send(to, Via::Stream, goodbye.clone());
+                self.core.send(to, Via::Stream, goodbye.clone());
             }
             if datagrams {
-                self.send(to, Via::Datagram, goodbye);
+                self.core.send(to, Via::Datagram, goodbye);
             }
             notified |= stream || datagrams;
         }
         sometimes!("goodbye", notified);
         sometimes!("goodbye to nobody", !notified);
         if !notified {
-            self.act(Action::LeftDone);
+            self.core.act(Action::LeftDone);
             return;
         }
         self.gossip = Queue::default();
         self.gossip.push(node, false);
-        self.timers.arm(Timer::Gossip, now + self.config.gossip_interval);
-        let rounds = self.config.gossip_interval * 3 + self.config.gossip_interval / 2;
-        self.timers.arm(Timer::Leave, now + rounds.min(self.config.leave_timeout));
+        self.core.timers.arm(Timer::Gossip, now + self.core.config.gossip_interval);
+        let rounds = self.core.config.gossip_interval * 3 + self.core.config.gossip_interval / 2;
+        self.core.timers.arm(Timer::Leave, now + rounds.min(self.core.config.leave_timeout));
     }
 
     /// Retires a member cluster-wide. A running member refutes this and rejoins.
@@ -325,23 +326,23 @@ impl Membership {
     /// # Errors
     /// If the member is unknown, is this node, or is alive and `force` is not set.
     pub fn force_leave(&mut self, who: &NodeId, force: bool, now: Instant) -> Result<(), ForceLeaveError> {
-        if *who == self.me.record.node {
+        if *who == self.core.me.record.node {
             return Err(ForceLeaveError::Myself);
         }
-        let entry = self.table.get(who).ok_or(ForceLeaveError::Unknown)?;
+        let entry = self.core.table.get(who).ok_or(ForceLeaveError::Unknown)?;
         if entry.is_live() && !entry.restored && !force {
             return Err(ForceLeaveError::Alive);
         }
         let mut state = entry.state();
         (state.status, state.retired) = (Status::Left, true);
-        let accuser = Some(self.me.record.node);
+        let accuser = Some(self.core.me.record.node);
         self.install(state, Standing { accuser, ..Standing::ALIVE }, now);
         Ok(())
     }
 
     /// Treats a node as retired regardless of later updates.
     pub fn evict(&mut self, node: NodeId, now: Instant) {
-        self.evicted.insert(node);
+        self.core.evict(node);
         // Fails harmlessly for unknown nodes and this node.
         let _ = self.force_leave(&node, true, now);
         self.departures.mark_retired(&node, []);
@@ -349,27 +350,27 @@ impl Membership {
 
     /// Reverts [`Self::evict`].
     pub fn readmit(&mut self, node: &NodeId) {
-        self.evicted.remove(node);
+        self.core.readmit(node);
     }
 
     /// The nodes blocked by [`Self::evict`].
     #[must_use]
     pub const fn evicted(&self) -> &BTreeSet<NodeId> {
-        &self.evicted
+        self.core.evicted()
     }
 
     /// All members, this node first.
     pub fn members(&self) -> impl Iterator<Item = Member> {
-        std::iter::once(self.me().clone()).chain(self.table.iter().map(Entry::member))
+        std::iter::once(self.me().clone()).chain(self.core.table.iter().map(Entry::member))
     }
 
     /// Looks up a member, which may be this node.
     #[must_use]
     pub fn member(&self, node: &NodeId) -> Option<Member> {
-        if *node == self.me.record.node {
+        if *node == self.core.me.record.node {
             return Some(self.me().clone());
         }
-        self.table.get(node).map(Entry::member)
+        self.core.table.get(node).map(Entry::member)
     }
 
     /// Looks up the record of a member, which may be this node.
@@ -381,40 +382,40 @@ impl Membership {
     /// A cheaper [`Self::member`].
     #[must_use]
     pub fn record_and_status(&self, node: &NodeId) -> Option<(&Record, Status)> {
-        if *node == self.me.record.node {
-            return Some((&self.me.record, self.me.status));
+        if *node == self.core.me.record.node {
+            return Some((&self.core.me.record, self.core.me.status));
         }
-        self.table.get(node).map(|entry| (&**entry.record(), entry.status))
+        self.core.table.get(node).map(|entry| (&**entry.record(), entry.status))
     }
 
     /// The record of a member that is not evicted.
     #[must_use]
     pub fn admitted(&self, node: &NodeId) -> Option<&Record> {
-        self.record(node).filter(|_| !self.evicted.contains(node))
+        self.record(node).filter(|_| !self.core.evicted().contains(node))
     }
 
     /// A member's accuser, and whether its connection was refused.
     #[must_use]
     pub fn accusation(&self, node: &NodeId) -> (Option<NodeId>, bool) {
-        self.table.get(node).map_or((None, false), |entry| (entry.contact().accuser, entry.contact().refused))
+        self.core.table.get(node).map_or((None, false), |entry| (entry.contact().accuser, entry.contact().refused))
     }
 
     /// This node as a member.
     #[must_use]
     pub const fn me(&self) -> &Member {
-        self.me.member()
+        self.core.me.member()
     }
 
     /// Member count, including this node.
     #[must_use]
     pub fn known(&self) -> usize {
-        self.table.len() + 1
+        self.core.table.len() + 1
     }
 
     /// A hash of the member table, ignoring suspicions.
     #[must_use]
     pub fn view_hash(&self) -> u64 {
-        self.table.view().wrapping_add(self.me.hash())
+        self.core.view_hash()
     }
 
     pub(crate) fn strangers(&self) -> usize {
@@ -430,13 +431,13 @@ impl Membership {
     /// See [`Action::Fenced`].
     #[must_use]
     pub const fn is_fenced(&self) -> bool {
-        matches!(self.phase, Phase::Fenced)
+        matches!(self.core.phase, Phase::Fenced)
     }
 
     /// A copy of the counters since startup.
     #[must_use]
     pub const fn stats(&self) -> Stats {
-        self.stats
+        self.core.stats
     }
 
     /// The input for [`Self::restore`]: each peer's record, status, and whether it is expected.
@@ -445,7 +446,7 @@ impl Membership {
         let status = |entry: &Entry| {
             if entry.restored { entry.restored_from } else { entry.status }
         };
-        self.table.iter().map(|entry| (Arc::clone(entry.record()), status(entry), entry.is_expected)).collect()
+        self.core.table.iter().map(|entry| (Arc::clone(entry.record()), status(entry), entry.is_expected)).collect()
     }
 
     /// Whether [`Self::persistent`] changed since the last call.
@@ -453,36 +454,123 @@ impl Membership {
         std::mem::take(&mut self.dirty)
     }
 
-    pub(super) fn buckets(&self) -> Vec<u64> {
-        let mut buckets = self.table.buckets().to_vec();
-        debug_assert_eq!(buckets.len(), BUCKETS);
-        if let Some(mine) = buckets.get_mut(bucket(&self.me.record.node)) {
-            *mine = mine.wrapping_add(self.me.hash());
+    /// Whether this node keeps a stream to every reachable member.
+    #[must_use]
+    pub const fn is_full_mesh(&self) -> bool {
+        self.mesh.is_full()
+    }
+
+    /// Whether the stream to `node` stays open when idle.
+    #[must_use]
+    pub fn is_neighbour(&self, node: &NodeId) -> bool {
+        self.mesh.is_neighbour(node)
+    }
+
+    /// Live peers of `zone` within `span`, in ring order.
+    pub fn live_in_span<'a>(&'a self, span: &Span, zone: &'a str) -> impl Iterator<Item = NodeId> + 'a {
+        let span = *span;
+        let of_zone = move |entry: &&Entry| entry.is_live() && entry.record().zone == zone;
+        let within = self.core.table.iter_from(span.from).take_while(move |entry| span.holds(&entry.node()));
+        within.filter(of_zone).map(Entry::node)
+    }
+
+    /// Live peers per zone.
+    pub fn zones(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.core.table.zones()
+    }
+
+    /// Whether a peer is alive and not suspect.
+    #[must_use]
+    pub fn is_alive(&self, node: &NodeId) -> bool {
+        self.core.table.get(node).is_some_and(|entry| entry.status == Status::Alive)
+    }
+
+    /// Makes one attempt to connect to a member, unless connected or connecting.
+    pub fn call(&mut self, node: NodeId, now: Instant) {
+        self.dialer.call(&mut self.core, &mut self.mesh, node, now);
+    }
+
+    /// The next member whose datagram address was rotated after repeated losses.
+    pub fn poll_unanswered(&mut self) -> Option<NodeId> {
+        self.prober.poll_unanswered()
+    }
+
+    /// How often a member's datagram address was rotated.
+    #[must_use]
+    pub fn datagram_turn(&self, node: &NodeId) -> usize {
+        self.core.table.get(node).map_or(0, |entry| usize::from(entry.link().datagram_turn))
+    }
+
+    /// Sets the wall clock, which then advances with the monotonic clock.
+    pub fn set_wall(&mut self, shown: Wall, now: Instant) {
+        self.clock.set(&self.core, shown, now);
+    }
+
+    /// Whether this node's clock or a member's has jumped during this run.
+    pub(crate) fn has_clock_jumped(&self) -> bool {
+        self.clock.has_jumped()
+    }
+
+    /// The wall clock, if more than half of the expected members agree with it, and at least one besides this node.
+    pub(crate) fn agreed_wall(&self, now: Instant) -> Option<Wall> {
+        let (mut expected, mut agreeing) = (self.departures().missing().count(), 0);
+        for member in self.members().filter(|member| member.is_expected()) {
+            expected += 1;
+            agreeing += usize::from(
+                member.status == Status::Alive && member.clock.as_ref().is_some_and(ClockOffset::is_tolerable),
+            );
         }
-        buckets
+        self.wall(now).filter(|_| agreeing > 0 && 2 * (agreeing + 1) > expected)
     }
 
-    pub(super) fn act(&mut self, action: Action) {
-        if self.actions.len() < ACTIONS_MAX {
-            self.actions.push_back(action);
-        } else {
-            self.stats.actions_dropped += 1;
+    pub(crate) fn wall(&self, now: Instant) -> Option<Wall> {
+        self.clock.wall(&self.core, now)
+    }
+
+    /// The missing members and vacated addresses that this node knows of.
+    #[must_use]
+    pub const fn departures(&self) -> &Departures {
+        &self.departures
+    }
+
+    /// Restores the previous run's departures. Call once, after [`Self::restore`].
+    pub fn recall_departures(&mut self, known: Departures) {
+        self.departures.recall(&self.core.table, known);
+    }
+
+    /// Retires a reaped member cluster-wide. Raises its incarnation, because peers would otherwise ignore the update.
+    ///
+    /// # Errors
+    /// If the member is listed or not missing.
+    pub fn retire_unlisted(&mut self, who: &NodeId, now: Instant) -> Result<(), ForceLeaveError> {
+        let missing = self.departures.get(who).filter(|_| self.core.table.get(who).is_none());
+        let record = Record::clone(&missing.ok_or(ForceLeaveError::Unknown)?.record);
+        let Incarnation { starts, refutations } = record.incarnation;
+        let incarnation = Incarnation { starts, refutations: refutations.saturating_add(1) };
+        let state =
+            MemberState { record: Arc::new(Record { incarnation, ..record }), status: Status::Left, retired: true };
+        self.install(state, Standing { accuser: Some(self.core.me.record.node), ..Standing::ALIVE }, now);
+        Ok(())
+    }
+
+    pub(super) fn update_departures(&mut self, node: &NodeId, since: Instant, now: Instant) {
+        if let Some(entry) = self.core.table.get(node) {
+            self.departures.update(entry, since, self.wall(now), now);
         }
     }
 
-    pub(super) fn send(&mut self, to: NodeId, via: Via, message: Message) {
-        self.act(Action::Send { to, via, message });
+    /// Lends the lower parts to the prober.
+    pub(super) fn with_prober<T>(&mut self, call: impl FnOnce(&mut Prober, &mut Lower<'_>) -> T) -> T {
+        let Self { prober, core, mesh, dialer, gossip, health, clock, .. } = self;
+        call(prober, &mut Lower { core, mesh, dialer, gossip, health, clock })
     }
 
-    pub(super) fn jitter(&mut self, most: Duration) -> Duration {
-        Duration::from_micros(self.random.below(u64::try_from(most.as_micros()).unwrap_or(u64::MAX)))
-    }
-
-    pub(super) fn live(&self) -> usize {
-        self.table.live() + 1
-    }
-
-    pub(super) fn is_running(&self) -> bool {
-        self.phase == Phase::Running
+    /// Like [`Self::with_prober`], and acts on a failed probe.
+    fn run_prober(&mut self, now: Instant, call: impl FnOnce(&mut Prober, &mut Lower<'_>) -> Option<Finding>) {
+        match self.with_prober(call) {
+            Some(Finding::Unanswered { node, refused }) => self.suspect(node, refused, now),
+            Some(Finding::ContestLost { node, standing }) => self.fail(node, &standing, now),
+            None => {}
+        }
     }
 }

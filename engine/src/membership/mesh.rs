@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Status;
-use super::machine::{Membership, Timer};
+use super::core::{Core, Timer};
 use super::table::Entry;
-use crate::identity::{NodeId, Span};
+use crate::identity::NodeId;
 use crate::time::Instant;
 
 /// The first member after each ring point becomes a neighbour. Point 0 is the node itself.
@@ -21,8 +21,6 @@ const FAR_POINTS: [u8; 2] = [0, 3];
 /// Limit on pending on-demand streams.
 const REQUESTS_MAX: usize = 256;
 const UPDATE_DELAY: Duration = Duration::from_millis(500);
-/// Above this cluster size, periodic retries slow down to keep their total rate constant.
-const FULL_RATE_MEMBERS_MAX: usize = 64;
 /// Every nth ping of a failed member also tries a stream, in case datagrams are blocked.
 const STREAM_RETRY_EVERY: u64 = 8;
 /// How long views must differ before a sync.
@@ -43,146 +41,111 @@ pub(super) struct Mesh {
     compared: Option<Instant>,
 }
 
-impl Membership {
+impl Mesh {
     /// Whether this node keeps a stream to every reachable member.
-    #[must_use]
-    pub const fn is_full_mesh(&self) -> bool {
-        !self.mesh.partial
+    pub(super) const fn is_full(&self) -> bool {
+        !self.partial
     }
 
     /// Whether the stream to `node` stays open when idle.
-    #[must_use]
-    pub fn is_neighbour(&self, node: &NodeId) -> bool {
-        self.is_full_mesh() || self.mesh.neighbours.contains(node)
-    }
-
-    /// Live peers of `zone` within `span`, in ring order.
-    pub fn live_in_span<'a>(&'a self, span: &Span, zone: &'a str) -> impl Iterator<Item = NodeId> + 'a {
-        let span = *span;
-        let of_zone = move |entry: &&Entry| entry.is_live() && entry.record().zone == zone;
-        let within = self.table.iter_from(span.from).take_while(move |entry| span.holds(&entry.node()));
-        within.filter(of_zone).map(Entry::node)
-    }
-
-    /// Live peers per zone.
-    pub fn zones(&self) -> impl Iterator<Item = (&str, usize)> {
-        self.table.zones()
-    }
-
-    /// Whether a peer is alive and not suspect.
-    #[must_use]
-    pub fn is_alive(&self, node: &NodeId) -> bool {
-        self.table.get(node).is_some_and(|entry| entry.status == Status::Alive)
-    }
-
-    /// Makes one attempt to connect to a member, unless connected or connecting.
-    pub fn call(&mut self, node: NodeId, now: Instant) {
-        let Some(entry) = self.table.get(&node) else { return };
-        let is_possible = !entry.is_open() && entry.status != Status::Left && self.is_running();
-        if is_possible && !self.attempts.is_connecting(&node) && self.mesh.requested.len() < REQUESTS_MAX {
-            self.mesh.requested.insert(node);
-            self.timers.arm_by(Timer::Connect(node), now);
-        }
+    pub(super) fn is_neighbour(&self, node: &NodeId) -> bool {
+        self.is_full() || self.neighbours.contains(node)
     }
 
     pub(super) fn wants_stream(&self, node: &NodeId) -> bool {
-        self.is_neighbour(node) || self.mesh.requested.contains(node)
+        self.is_neighbour(node) || self.requested.contains(node)
+    }
+
+    /// Asks for an on-demand stream. Returns false if too many are pending.
+    pub(super) fn request_stream(&mut self, node: NodeId) -> bool {
+        let has_room = self.requested.len() < REQUESTS_MAX;
+        if has_room {
+            self.requested.insert(node);
+        }
+        has_room
     }
 
     pub(super) fn clear_stream_request(&mut self, node: &NodeId) {
-        self.mesh.requested.remove(node);
+        self.requested.remove(node);
     }
 
-    pub(super) fn update_mesh(&mut self, now: Instant) {
+    pub(super) fn update(&mut self, core: &mut Core, now: Instant) {
         // Hysteresis avoids flapping at the threshold.
-        let full = self.config.full_mesh;
-        let most = if self.mesh.partial { full - full / 4 } else { full };
-        let partial = self.live() > most;
-        let was_partial = std::mem::replace(&mut self.mesh.partial, partial);
-        if self.mesh.partial || was_partial {
-            self.timers.arm_by(Timer::Mesh, now + UPDATE_DELAY);
+        let full = core.config.full_mesh;
+        let most = if self.partial { full - full / 4 } else { full };
+        let partial = core.live() > most;
+        let was_partial = std::mem::replace(&mut self.partial, partial);
+        if self.partial || was_partial {
+            core.timers.arm_by(Timer::Mesh, now + UPDATE_DELAY);
         }
     }
 
-    pub(super) fn on_mesh_due(&mut self, now: Instant) {
-        let wanted: Vec<NodeId> = if self.mesh.partial {
-            self.mesh.neighbours = self.pick_neighbours();
-            self.mesh.neighbours.iter().copied().collect()
+    /// Chooses the neighbours again, and returns the members to keep streams with.
+    pub(super) fn choose(&mut self, core: &Core) -> Vec<NodeId> {
+        if self.partial {
+            self.neighbours = pick_neighbours(core);
+            self.neighbours.iter().copied().collect()
         } else {
-            self.mesh.neighbours.clear();
-            self.table.iter().filter(|entry| entry.status != Status::Left).map(Entry::node).collect()
-        };
-        for node in wanted {
-            if !self.timers.is_armed(&Timer::Connect(node)) {
-                self.schedule_route_upgrade(node, now);
-                self.schedule_connect(node, false, now);
-            }
+            self.neighbours.clear();
+            core.table.iter().filter(|entry| entry.status != Status::Left).map(Entry::node).collect()
         }
-    }
-
-    fn pick_neighbours(&self) -> BTreeSet<NodeId> {
-        let (me, zone) = (self.me.record.node, &self.me.record.zone);
-        let of_zone = |entry: &Entry| entry.is_live() && entry.record().zone == *zone;
-        let mut picked = BTreeSet::new();
-        let of_mine = self.table.live_in(zone);
-        if of_mine > self.config.full_mesh / 4 {
-            picked.extend(ZONE_POINTS.into_iter().filter_map(|at| self.table.next_after(&point(&me, at), of_zone)));
-        } else if of_mine > 0 {
-            picked.extend(self.table.iter().filter(|entry| of_zone(entry)).map(Entry::node));
-        }
-        picked.extend(FAR_POINTS.into_iter().filter_map(|at| self.table.next_after(&point(&me, at), Entry::is_live)));
-        picked
     }
 
     pub(super) fn note_datagram(&mut self) {
-        self.mesh.datagrams = true;
+        self.datagrams = true;
     }
 
     /// Samples gossip targets. The first is known to be reachable.
-    pub(super) fn sample_gossip_targets(&mut self, count: usize) -> BTreeSet<NodeId> {
-        let datagrams = self.mesh.datagrams;
-        let places: Vec<usize> = (0..count).map(|_| self.random.index(self.table.len())).collect();
+    pub(super) fn sample_gossip_targets(&self, core: &mut Core, count: usize) -> BTreeSet<NodeId> {
+        let datagrams = self.datagrams;
+        let places: Vec<usize> = (0..count).map(|_| core.random.index(core.table.len())).collect();
         let pick = |(at, place): (usize, usize)| {
             let fits = |entry: &&Entry| entry.is_live() && (datagrams && at > 0 || entry.is_reachable());
-            self.table.iter_from_position(place).find(fits).map(Entry::node)
+            core.table.iter_from_position(place).find(fits).map(Entry::node)
         };
         places.into_iter().enumerate().filter_map(pick).collect()
     }
 
-    /// Probes rarely repeat a target here, so differences count across members.
-    pub(super) fn compare_view_in_partial_mesh(&mut self, from: NodeId, differs: bool, now: Instant) {
+    /// Takes a member's view in a partial mesh, and returns whether to sync with it. Probes rarely repeat a target here,
+    /// so differences count across members.
+    pub(super) fn compare_view(&mut self, core: &Core, differs: bool, now: Instant) -> bool {
         if !differs {
-            self.mesh.differs = None;
-            return;
+            self.differs = None;
+            return false;
         }
-        let since = *self.mesh.differs.get_or_insert(now);
-        let pause = self.mesh.compared.is_some_and(|compared| now.since(compared) < MESH_SYNC_INTERVAL);
-        if now.since(since) < DIFFERS_FOR || pause || !self.is_running() {
-            return;
+        let since = *self.differs.get_or_insert(now);
+        let pause = self.compared.is_some_and(|compared| now.since(compared) < MESH_SYNC_INTERVAL);
+        if now.since(since) < DIFFERS_FOR || pause || !core.is_running() {
+            return false;
         }
-        self.mesh.compared = Some(now);
-        self.mesh.differs = None;
-        if self.table.get(&from).is_some_and(Entry::is_open) {
-            self.send_digest(from, true, now);
-        } else {
-            // Opening a stream starts a sync.
-            self.call(from, now);
-        }
+        self.compared = Some(now);
+        self.differs = None;
+        true
     }
 
     /// Makes the next differing view trigger a sync.
     pub(super) fn request_sync(&mut self) {
-        self.mesh.differs = Some(Instant::ZERO);
-    }
-
-    pub(super) fn retry_slowdown(&self) -> u32 {
-        u32::try_from(self.live() / FULL_RATE_MEMBERS_MAX).unwrap_or(u32::MAX).max(1)
+        self.differs = Some(Instant::ZERO);
     }
 
     pub(super) fn should_retry_stream(&mut self) -> bool {
-        self.mesh.failed_pings += 1;
-        self.mesh.partial && self.mesh.failed_pings.is_multiple_of(STREAM_RETRY_EVERY)
+        self.failed_pings += 1;
+        self.partial && self.failed_pings.is_multiple_of(STREAM_RETRY_EVERY)
     }
+}
+
+fn pick_neighbours(core: &Core) -> BTreeSet<NodeId> {
+    let (me, zone) = (core.me.record.node, &core.me.record.zone);
+    let of_zone = |entry: &Entry| entry.is_live() && entry.record().zone == *zone;
+    let mut picked = BTreeSet::new();
+    let of_mine = core.table.live_in(zone);
+    if of_mine > core.config.full_mesh / 4 {
+        picked.extend(ZONE_POINTS.into_iter().filter_map(|at| core.table.next_after(&point(&me, at), of_zone)));
+    } else if of_mine > 0 {
+        picked.extend(core.table.iter().filter(|entry| of_zone(entry)).map(Entry::node));
+    }
+    picked.extend(FAR_POINTS.into_iter().filter_map(|at| core.table.next_after(&point(&me, at), Entry::is_live)));
+    picked
 }
 
 fn point(node: &NodeId, at: u8) -> NodeId {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::action::Action;
-use super::machine::{Membership, Phase, Timer};
-use super::message::{
-    BUCKETS, DATAGRAM_BYTES_MAX, Message, SYNC_BYTES_MAX, SYNC_UPDATES_MAX, Standing, Update, Via, encoded_bytes,
-};
+use super::core::{Phase, Timer};
+use super::gossip::HEAD_BYTES;
+use super::machine::Membership;
+use super::message::{BUCKETS, Message, SYNC_BYTES_MAX, SYNC_UPDATES_MAX, Standing, Update, Via, encoded_bytes};
 use super::table::{Entry, MemberState, bucket, render};
 use super::{Record, STARTS_SKIPPED_MAX, Status};
 use crate::faults::planted;
@@ -15,10 +15,6 @@ use crate::identity::{Boot, Incarnation, NodeId};
 use crate::sometimes;
 use crate::time::Instant;
 
-/// Message overhead besides the updates.
-const HEAD_BYTES: usize = 24;
-/// Fits records that are too large for a datagram.
-const STREAM_GOSSIP_BYTES_MAX: usize = 32 << 10;
 /// How often another boot must outbid this node to count as running.
 const DUPLICATE_OUTBIDS_MIN: u8 = 3;
 const RESEND_INTERVAL: Duration = Duration::from_millis(200);
@@ -34,10 +30,10 @@ impl Membership {
     }
 
     pub(super) fn apply(&mut self, from: NodeId, update: Update, now: Instant) {
-        if self.phase == Phase::Fenced {
+        if self.core.phase == Phase::Fenced {
             return;
         }
-        if update.node() == self.me.record.node {
+        if update.node() == self.core.me.record.node {
             self.on_own_update(from, &update, now);
             return;
         }
@@ -45,12 +41,12 @@ impl Membership {
         let Some(mut state) = self.state_of(from, update) else {
             return;
         };
-        if self.evicted().contains(&state.record.node) {
+        if self.core.evicted().contains(&state.record.node) {
             (state.status, state.retired) = (Status::Left, true);
             (standing.status, standing.retired) = (Status::Left, true);
         }
         let is_outdated = self.is_outdated(&standing);
-        let Some(entry) = self.table.get(&state.record.node) else {
+        let Some(entry) = self.core.table.get(&state.record.node) else {
             if is_outdated {
                 return;
             }
@@ -71,8 +67,8 @@ impl Membership {
             self.on_reap(node);
             return;
         }
-        planted!(self.faults, BootOutranks if state.record.boot < held_version.1, return);
-        planted!(self.faults, LeftIsFinal if entry.status == Status::Left, return);
+        planted!(self.core.faults, BootOutranks if state.record.boot < held_version.1, return);
+        planted!(self.core.faults, LeftIsFinal if entry.status == Status::Left, return);
         // Gossip cannot alter a first-hand record of the same boot.
         if from != node
             && entry.contact().first_hand_boot == Some(state.record.boot)
@@ -83,14 +79,14 @@ impl Membership {
         }
         let risen = state.record.incarnation.starts > held_version.0.starts;
         if from != node && risen && entry.contact().disowned.is_some_and(|disowned| state.version() <= disowned) {
-            self.stats.disowned += 1;
+            self.core.stats.disowned += 1;
             return;
         }
         // No honest node skips this far. Two members that believed it of each other would never reconnect.
         let reach = held_version.0.starts.saturating_add(STARTS_SKIPPED_MAX);
         let is_first_hand = entry.contact().first_hand_boot == Some(held_version.1);
         if from != node && is_first_hand && state.record.incarnation.starts > reach {
-            self.stats.disowned += 1;
+            self.core.stats.disowned += 1;
             return;
         }
         if entry.restored && state.version() >= held_version {
@@ -103,7 +99,7 @@ impl Membership {
             return;
         }
         let worse = state.status == Status::Failed && state.version() == held_version;
-        if worse && entry.is_live() && self.has_direct_contact(entry, now) && self.is_running() {
+        if worse && entry.is_live() && self.has_direct_contact(entry, now) && self.core.is_running() {
             self.contest(node, &standing, now);
             return;
         }
@@ -120,18 +116,18 @@ impl Membership {
                 Some(MemberState { record, status: standing.status, retired: standing.retired })
             }
             Update::Brief { node, boot, incarnation, standing } => {
-                let known = self.table.get(&node).map(Entry::record);
+                let known = self.core.table.get(&node).map(Entry::record);
                 let known =
                     known.filter(|record| record.boot == boot && record.incarnation.starts == incarnation.starts);
                 if let Some(record) = known {
                     let record = with_incarnation(record, incarnation);
                     return Some(MemberState { record, status: standing.status, retired: standing.retired });
                 }
-                let newer = self.table.get(&node).is_none_or(|entry| entry.version() < (incarnation, boot));
-                if let (true, Some(entry)) = (newer, self.table.get_mut(&from)) {
+                let newer = self.core.table.get(&node).is_none_or(|entry| entry.version() < (incarnation, boot));
+                if let (true, Some(entry)) = (newer, self.core.table.get_mut(&from)) {
                     sometimes!("news of a stranger");
                     entry.link_mut().differs = DIFFERS_MIN;
-                    self.request_sync();
+                    self.mesh.request_sync();
                 }
                 None
             }
@@ -142,15 +138,15 @@ impl Membership {
     fn is_outdated(&self, standing: &Standing) -> bool {
         let retention = match standing.status {
             Status::Alive | Status::Suspect => return false,
-            Status::Failed => self.config.failed_retention,
-            Status::Left => self.config.left_retention,
+            Status::Failed => self.core.config.failed_retention,
+            Status::Left => self.core.config.left_retention,
         };
         Duration::from_secs(u64::from(standing.age_s)) >= retention
     }
 
     fn was_reaped(&self, state: &MemberState) -> bool {
         let is_gone = state.status > Status::Suspect;
-        planted!(self.faults, ForgottenTaken, return false);
+        planted!(self.core.faults, ForgottenTaken, return false);
         is_gone && self.reaped.covers(&state.record.node, state.version())
     }
 
@@ -165,15 +161,15 @@ impl Membership {
     /// Outbids accusations and higher incarnations of this node, which may predate a restore from backup or be forged.
     /// `STARTS_SKIPPED_MAX` limits the rise, since the start count is persistent and could be exhausted.
     fn on_own_update(&mut self, from: NodeId, update: &Update, now: Instant) {
-        if self.phase != Phase::Running {
+        if self.core.phase != Phase::Running {
             return;
         }
         let (incarnation, boot) = update.version();
-        let mine = (self.me.record.incarnation, self.me.record.boot);
+        let mine = (self.core.me.record.incarnation, self.core.me.record.boot);
         if boot == mine.1 {
             let accused = update.standing().status != Status::Alive;
             let must_refute = incarnation > mine.0 || accused && incarnation == mine.0;
-            planted!(self.faults, AccusationIgnored, let must_refute = incarnation > mine.0);
+            planted!(self.core.faults, AccusationIgnored, let must_refute = incarnation > mine.0);
             if must_refute {
                 self.refute(from, incarnation, now);
             } else if accused {
@@ -187,54 +183,54 @@ impl Membership {
     /// Detects a duplicate process. Stale gossip about a dead boot can outbid this node a few times; only a running
     /// process keeps doing so. The lower boot fences itself, so exactly one survives.
     fn on_duplicate_boot(&mut self, from: NodeId, incarnation: Incarnation, boot: Boot, now: Instant) {
-        planted!(self.faults, IncarnationNotRaised, return);
+        planted!(self.core.faults, IncarnationNotRaised, return);
         sometimes!("former start heard of");
-        if self.me.outbid(incarnation).is_none() {
+        if self.core.me.outbid(incarnation).is_none() {
             self.disown(from, now);
             return;
         }
-        let is_alive = self.me.note_duplicate(boot) >= DUPLICATE_OUTBIDS_MIN;
-        planted!(self.faults, DoubleIgnored, let is_alive = false);
-        let yields = is_alive && boot > self.me.record.boot;
-        planted!(self.faults, FencedAtOnce, let yields = true);
+        let is_alive = self.core.me.note_duplicate(boot) >= DUPLICATE_OUTBIDS_MIN;
+        planted!(self.core.faults, DoubleIgnored, let is_alive = false);
+        let yields = is_alive && boot > self.core.me.record.boot;
+        planted!(self.core.faults, FencedAtOnce, let yields = true);
         if yields {
             sometimes!("fenced");
-            self.phase = Phase::Fenced;
-            self.timers.clear();
-            self.act(Action::Fenced { boot });
+            self.core.phase = Phase::Fenced;
+            self.core.timers.clear();
+            self.core.act(Action::Fenced { boot });
             return;
         }
         self.refute(from, incarnation, now);
     }
 
     fn refute(&mut self, from: NodeId, heard: Incarnation, now: Instant) {
-        planted!(self.faults, RefutesOwn, let heard = self.me.record.incarnation);
-        let Some(raised) = self.me.outbid(heard.max(self.me.record.incarnation)) else {
+        planted!(self.core.faults, RefutesOwn, let heard = self.core.me.record.incarnation);
+        let Some(raised) = self.core.me.outbid(heard.max(self.core.me.record.incarnation)) else {
             self.disown(from, now);
             return;
         };
-        let new_start = raised.starts != self.me.record.incarnation.starts;
-        self.me.raise(self.config.records.share(with_incarnation(&self.me.record, raised)));
+        let new_start = raised.starts != self.core.me.record.incarnation.starts;
+        self.core.me.raise(self.core.config.records.share(with_incarnation(&self.core.me.record, raised)));
         sometimes!("refuted");
-        self.stats.refutations += 1;
+        self.core.stats.refutations += 1;
         self.health.lower();
         self.dirty = true;
-        self.act(Action::Refuted { incarnation: raised });
-        self.gossip.push(self.me.record.node, new_start);
-        self.timers.arm_by(Timer::Gossip, now);
+        self.core.act(Action::Refuted { incarnation: raised });
+        self.gossip.push(self.core.me.record.node, new_start);
+        self.core.timers.arm_by(Timer::Gossip, now);
     }
 
     /// Repeats a refutation to a member that missed it.
     fn repeat_refutation(&mut self, from: NodeId, now: Instant) {
-        let Some(refutation) = self.update_of(&self.me.record.node, false, now) else {
+        let Some(refutation) = self.core.update_of(&self.core.me.record.node, false, now) else {
             return;
         };
-        let Some(entry) = self.table.get_mut(&from) else {
+        let Some(entry) = self.core.table.get_mut(&from) else {
             return;
         };
         let refutation_sent =
             entry.link().refutation_sent.is_some_and(|refutation_sent| now.since(refutation_sent) < RESEND_INTERVAL);
-        planted!(self.faults, DenialNotRepeated, return);
+        planted!(self.core.faults, DenialNotRepeated, return);
         if refutation_sent {
             return;
         }
@@ -245,8 +241,8 @@ impl Membership {
 
     /// Answers a claim that is too high to outbid with a first-hand record.
     fn disown(&mut self, from: NodeId, now: Instant) {
-        self.stats.disowned += 1;
-        let Some(entry) = self.table.get_mut(&from) else {
+        self.core.stats.disowned += 1;
+        let Some(entry) = self.core.table.get_mut(&from) else {
             return;
         };
         if entry.is_open()
@@ -257,66 +253,37 @@ impl Membership {
         }
     }
 
-    pub(super) fn update_of(&self, node: &NodeId, full: bool, now: Instant) -> Option<Update> {
-        // A peer unaware of the eviction would forward this, and the evicted node would refute it endlessly.
-        if self.evicted().contains(node) {
-            return None;
-        }
-        if *node == self.me.record.node {
-            let standing = Standing { status: self.me.status, retired: !self.me.is_expected(), ..Standing::ALIVE };
-            return Some(render(&self.me.record, standing, full));
-        }
-        self.table.get(node).filter(|entry| !entry.restored).map(|entry| entry.update(full, now))
-    }
-
-    /// Updates to piggyback, starting with any accusation of `to`.
-    pub(super) fn piggyback(&mut self, to: &NodeId, via: Via, now: Instant) -> Vec<Update> {
-        let mut budget = match via {
-            Via::Datagram => DATAGRAM_BYTES_MAX,
-            Via::Stream => STREAM_GOSSIP_BYTES_MAX,
-        } - HEAD_BYTES;
-        let accused = self.table.get(to).filter(|entry| entry.status != Status::Alive && !entry.restored);
-        let mut updates: Vec<_> = accused.map(|entry| entry.update(false, now)).into_iter().collect();
-        budget -= updates.first().map_or(0, encoded_bytes);
-        planted!(self.faults, NewsUntold, return updates);
-        let live = self.live();
-        let mut queue = std::mem::take(&mut self.gossip);
-        updates.extend(queue.take(budget, live, |node, full| self.update_of(node, full, now)));
-        self.gossip = queue;
-        updates
-    }
-
     pub(super) fn on_gossip_due(&mut self, now: Instant) {
         if self.gossip.is_empty() {
             return;
         }
         for to in self.gossip_targets() {
-            let Some(entry) = self.table.get(&to) else { continue };
+            let Some(entry) = self.core.table.get(&to) else { continue };
             let (datagrams, stream) = (entry.link().datagrams, entry.is_open());
             let mut via = if datagrams || !stream { Via::Datagram } else { Via::Stream };
-            let mut updates = self.piggyback(&to, via, now);
+            let mut updates = self.gossip.piggyback(&self.core, &to, via, now);
             if updates.is_empty() && stream && !self.gossip.is_empty() {
                 via = Via::Stream;
-                updates = self.piggyback(&to, via, now);
+                updates = self.gossip.piggyback(&self.core, &to, via, now);
             }
             if !updates.is_empty() {
-                self.send(to, via, Message::Gossip { updates });
+                self.core.send(to, via, Message::Gossip { updates });
             }
         }
         if !self.gossip.is_empty() {
-            self.timers.arm(Timer::Gossip, now + self.config.gossip_interval);
+            self.core.timers.arm(Timer::Gossip, now + self.core.config.gossip_interval);
         }
     }
 
     fn gossip_targets(&mut self) -> Vec<NodeId> {
         let fit = |entry: &Entry| entry.is_live() && entry.is_reachable();
-        let fanout = self.config.gossip_fanout;
+        let fanout = self.core.config.gossip_fanout;
         if !self.is_full_mesh() {
-            return self.sample_gossip_targets(fanout).into_iter().collect();
+            return self.mesh.sample_gossip_targets(&mut self.core, fanout).into_iter().collect();
         }
-        let mut targets: Vec<_> = self.table.iter().filter(|entry| fit(entry)).map(Entry::node).collect();
+        let mut targets: Vec<_> = self.core.table.iter().filter(|entry| fit(entry)).map(Entry::node).collect();
         for place in 0..fanout.min(targets.len()) {
-            let other = place + self.random.index(targets.len() - place);
+            let other = place + self.core.random.index(targets.len() - place);
             targets.swap(place, other);
         }
         targets.truncate(fanout);
@@ -325,7 +292,7 @@ impl Membership {
 
     /// Gives an accused sender the chance to refute.
     pub(super) fn notify_if_accused(&mut self, node: NodeId, now: Instant) {
-        let Some(entry) = self.table.get(&node) else {
+        let Some(entry) = self.core.table.get(&node) else {
             return;
         };
         let accused = entry.status != Status::Alive && !entry.restored;
@@ -336,10 +303,10 @@ impl Membership {
     }
 
     pub(super) fn send_status(&mut self, node: NodeId, now: Instant) {
-        if !matches!(self.phase, Phase::Running) {
+        if !matches!(self.core.phase, Phase::Running) {
             return;
         }
-        let Some(entry) = self.table.get_mut(&node) else {
+        let Some(entry) = self.core.table.get_mut(&node) else {
             return;
         };
         entry.link_mut().status_sent = Some(now);
@@ -349,31 +316,35 @@ impl Membership {
 
     /// Uses both transports, since one may be stuck.
     fn send_on_both_transports(&mut self, to: NodeId, updates: Vec<Update>) {
-        let Some(entry) = self.table.get(&to) else {
+        let Some(entry) = self.core.table.get(&to) else {
             return;
         };
         let (datagrams, stream) = (entry.link().datagrams, entry.is_open());
         if datagrams || !stream && !self.is_full_mesh() {
-            self.send(to, Via::Datagram, Message::Gossip { updates: updates.clone() });
+            self.core.send(to, Via::Datagram, Message::Gossip { updates: updates.clone() });
         }
         if stream {
-            self.send(to, Via::Stream, Message::Gossip { updates });
+            self.core.send(to, Via::Stream, Message::Gossip { updates });
         }
-    }
-
-    pub(super) fn view(&self) -> [u8; 8] {
-        self.view_hash().to_le_bytes()
     }
 
     /// Gossip takes time, so only a persistent difference triggers a sync.
     pub(super) fn compare_view(&mut self, from: NodeId, view: [u8; 8], now: Instant) {
-        let differs = view != self.view();
+        let differs = view != self.core.view();
         if !self.is_full_mesh() {
-            self.compare_view_in_partial_mesh(from, differs, now);
+            if !self.mesh.compare_view(&self.core, differs, now) {
+                return;
+            }
+            if self.core.table.get(&from).is_some_and(Entry::is_open) {
+                self.send_digest(from, true, now);
+            } else {
+                // Opening a stream starts a sync.
+                self.call(from, now);
+            }
             return;
         }
-        let running = self.is_running();
-        let Some(entry) = self.table.get_mut(&from) else {
+        let running = self.core.is_running();
+        let Some(entry) = self.core.table.get_mut(&from) else {
             return;
         };
         let link = entry.link_mut();
@@ -387,30 +358,30 @@ impl Membership {
 
     /// On a new session only the lower id sets `answer`, to avoid syncing twice.
     pub(super) fn send_digest(&mut self, to: NodeId, answer: bool, now: Instant) {
-        if let Some(entry) = self.table.get_mut(&to) {
+        if let Some(entry) = self.core.table.get_mut(&to) {
             entry.link_mut().differs = 0;
             entry.link_mut().synced = Some(now);
         }
-        self.stats.syncs += 1;
-        let (record, buckets) = (Arc::clone(&self.me.record), self.buckets());
-        self.send(to, Via::Stream, Message::SyncDigest { record, answer, buckets });
+        self.core.stats.syncs += 1;
+        let (record, buckets) = (Arc::clone(&self.core.me.record), self.core.buckets());
+        self.core.send(to, Via::Stream, Message::SyncDigest { record, answer, buckets });
     }
 
     pub(super) fn on_digest(&mut self, from: NodeId, record: Arc<Record>, answer: bool, theirs: &[u64], now: Instant) {
         if record.node != from {
-            self.stats.invalid += 1;
+            self.core.stats.invalid += 1;
             return;
         }
         let claimed = (record.incarnation, record.boot);
         self.apply(from, Update::Full { record: Arc::clone(&record), standing: Standing::ALIVE }, now);
         self.reconcile_record(from, claimed, record, now);
         let mut mask = 0;
-        for (place, (a, b)) in self.buckets().iter().zip(theirs).enumerate() {
+        for (place, (a, b)) in self.core.buckets().iter().zip(theirs).enumerate() {
             if a != b {
                 mask |= 1_u64 << place;
             }
         }
-        planted!(self.faults, BucketSkipped, mask &= !(1 << (BUCKETS - 1)));
+        planted!(self.core.faults, BucketSkipped, mask &= !(1 << (BUCKETS - 1)));
         if answer && mask != 0 {
             sometimes!("tables compared");
             self.send_table(from, mask, true, now);
@@ -422,7 +393,7 @@ impl Membership {
     /// A member that is behind may have been restored from backup, so it is sent the stored version to outbid. If it
     /// does not, its own record wins. Otherwise a forged version would lock it out.
     fn reconcile_record(&mut self, from: NodeId, claimed: (Incarnation, Boot), record: Arc<Record>, now: Instant) {
-        if let Some(entry) = self.table.get_mut(&from).filter(|entry| entry.version() == claimed) {
+        if let Some(entry) = self.core.table.get_mut(&from).filter(|entry| entry.version() == claimed) {
             entry.contact_mut().first_hand_boot = Some(claimed.1);
             let state = MemberState { record, ..entry.state() };
             if state != entry.state() {
@@ -431,7 +402,7 @@ impl Membership {
             }
             return;
         }
-        let Some(entry) = self.table.get_mut(&from).filter(|entry| entry.version() > claimed) else {
+        let Some(entry) = self.core.table.get_mut(&from).filter(|entry| entry.version() > claimed) else {
             return;
         };
         let held = entry.version();
@@ -440,12 +411,12 @@ impl Membership {
         if entry.link_mut().challenged.replace(held) != Some(held) || overtaken {
             sometimes!("word behind");
             let updates = vec![entry.update(true, now)];
-            self.send(from, Via::Stream, Message::Gossip { updates });
+            self.core.send(from, Via::Stream, Message::Gossip { updates });
             return;
         }
-        self.stats.disowned += 1;
+        self.core.stats.disowned += 1;
         self.install(MemberState { record, status: Status::Alive, retired: false }, Standing::ALIVE, now);
-        if let Some(entry) = self.table.get_mut(&from) {
+        if let Some(entry) = self.core.table.get_mut(&from) {
             entry.contact_mut().disowned = Some(held);
             entry.contact_mut().first_hand_boot = Some(claimed.1);
         }
@@ -453,29 +424,24 @@ impl Membership {
 
     pub(super) fn send_table(&mut self, to: NodeId, mask: u64, answer: bool, now: Instant) {
         let wanted = |node: &NodeId| mask & (1_u64 << bucket(node)) != 0;
-        let me = self.me.record.node;
-        let mut nodes: Vec<_> = self.table.iter().map(Entry::node).filter(wanted).collect();
+        let me = self.core.me.record.node;
+        let mut nodes: Vec<_> = self.core.table.iter().map(Entry::node).filter(wanted).collect();
         nodes.extend(Some(me).filter(wanted));
         let (mut part, mut bytes) = (Vec::new(), HEAD_BYTES);
         for node in nodes {
-            let Some(update) = self.update_of(&node, true, now) else {
+            let Some(update) = self.core.update_of(&node, true, now) else {
                 continue;
             };
             let size = encoded_bytes(&update);
             if bytes + size > SYNC_BYTES_MAX || part.len() >= SYNC_UPDATES_MAX {
                 let updates = std::mem::take(&mut part);
-                self.send(to, Via::Stream, Message::Sync { mask, answer: false, updates });
+                self.core.send(to, Via::Stream, Message::Sync { mask, answer: false, updates });
                 bytes = HEAD_BYTES;
             }
             bytes += size;
             part.push(update);
         }
-        self.send(to, Via::Stream, Message::Sync { mask, answer, updates: part });
-    }
-
-    pub(super) fn is_small(&self, zone: &str) -> bool {
-        let own = usize::from(self.me.record.zone == zone);
-        self.table.live_in(zone) + own < super::probe::ZONE_MIN
+        self.core.send(to, Via::Stream, Message::Sync { mask, answer, updates: part });
     }
 }
 

@@ -30,11 +30,10 @@
 //!
 //! | File | Job |
 //! |---|---|
-//! | `accuse` | steps 2 and 3: raising, confirming and expiring suspicions |
-//! | `updates` | steps 3 and 4: refutation, gossip and table sync |
-//! | `install` | applying a member's new state, and reaping |
+//! | `machine/accuse` | steps 2 and 3: raising, confirming and expiring suspicions |
+//! | `machine/updates` | steps 3 and 4: refutation, gossip and table sync |
+//! | `machine/install` | applying a member's new state, and reaping |
 
-mod accuse;
 mod action;
 mod attempts;
 mod clock;
@@ -45,7 +44,6 @@ mod dialer;
 mod evidence;
 mod gossip;
 mod health;
-mod install;
 mod machine;
 mod me;
 mod mesh;
@@ -59,7 +57,6 @@ mod streams;
 mod suspicion;
 mod table;
 mod timers;
-mod updates;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,9 @@
 //! The interface of membership. It routes each input to the parts, and their results back.
 
+mod accuse;
+mod install;
+mod updates;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,19 +39,19 @@ const SHORT_SESSION: Duration = Duration::from_secs(5);
 /// One node's membership protocol. After each input, drain [`Self::poll_action`] and wait for [`Self::poll_timeout`].
 #[derive(Clone, Debug)]
 pub struct Membership {
-    pub(super) core: Core,
-    pub(super) clock: Clock,
-    pub(super) health: LocalHealth,
-    pub(super) gossip: Queue,
-    pub(super) streams: Streams,
-    pub(super) mesh: Mesh,
-    pub(super) seeds: Seeds,
-    pub(super) dialer: Dialer,
-    pub(super) prober: Prober,
-    pub(super) departures: Departures,
-    pub(super) suspicions: BTreeMap<NodeId, Suspicion>,
-    pub(super) reaped: Reaped,
-    pub(super) dirty: bool,
+    core: Core,
+    clock: Clock,
+    health: LocalHealth,
+    gossip: Queue,
+    streams: Streams,
+    mesh: Mesh,
+    seeds: Seeds,
+    dialer: Dialer,
+    prober: Prober,
+    departures: Departures,
+    suspicions: BTreeMap<NodeId, Suspicion>,
+    reaped: Reaped,
+    dirty: bool,
 }
 
 impl Membership {
@@ -553,14 +557,14 @@ impl Membership {
         Ok(())
     }
 
-    pub(super) fn update_departures(&mut self, node: &NodeId, since: Instant, now: Instant) {
+    fn update_departures(&mut self, node: &NodeId, since: Instant, now: Instant) {
         if let Some(entry) = self.core.table.get(node) {
             self.departures.update(entry, since, self.wall(now), now);
         }
     }
 
     /// Lends the lower parts to the prober.
-    pub(super) fn with_prober<T>(&mut self, call: impl FnOnce(&mut Prober, &mut Lower<'_>) -> T) -> T {
+    fn with_prober<T>(&mut self, call: impl FnOnce(&mut Prober, &mut Lower<'_>) -> T) -> T {
         let Self { prober, core, mesh, dialer, gossip, health, clock, .. } = self;
         call(prober, &mut Lower { core, mesh, dialer, gossip, health, clock })
     }

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use super::Status;
-use super::core::Timer;
-use super::machine::Membership;
-use super::message::Standing;
-use super::probe::Contested;
-use super::suspicion::{Suspicion, max_timeout};
-use super::table::Entry;
+use super::Membership;
 use crate::faults::planted;
 use crate::identity::NodeId;
+use crate::membership::Status;
+use crate::membership::core::Timer;
+use crate::membership::message::Standing;
+use crate::membership::probe::Contested;
+use crate::membership::suspicion::{Suspicion, max_timeout};
+use crate::membership::table::Entry;
 use crate::sometimes;
 use crate::time::Instant;
 

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::action::Action;
-use super::core::Timer;
-use super::dialer;
-use super::evidence::{Before, Evidence, evidence};
-use super::machine::Membership;
-use super::message::Standing;
-use super::table::{Entry, MemberState};
-use super::{MEMBERS_MAX, Record, Status};
+use super::Membership;
 use crate::faults::planted;
 use crate::identity::NodeId;
+use crate::membership::action::Action;
+use crate::membership::core::Timer;
+use crate::membership::dialer;
+use crate::membership::evidence::{Before, Evidence, evidence};
+use crate::membership::message::Standing;
+use crate::membership::table::{Entry, MemberState};
+use crate::membership::{MEMBERS_MAX, Record, Status};
 use crate::sometimes;
 use crate::time::Instant;
 

@@ -3,15 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::action::Action;
-use super::core::{Phase, Timer};
-use super::gossip::HEAD_BYTES;
-use super::machine::Membership;
-use super::message::{BUCKETS, Message, SYNC_BYTES_MAX, SYNC_UPDATES_MAX, Standing, Update, Via, encoded_bytes};
-use super::table::{Entry, MemberState, bucket, render};
-use super::{Record, STARTS_SKIPPED_MAX, Status};
+use super::Membership;
 use crate::faults::planted;
 use crate::identity::{Boot, Incarnation, NodeId};
+use crate::membership::action::Action;
+use crate::membership::core::{Phase, Timer};
+use crate::membership::gossip::HEAD_BYTES;
+use crate::membership::message::{
+    BUCKETS, Message, SYNC_BYTES_MAX, SYNC_UPDATES_MAX, Standing, Update, Via, encoded_bytes,
+};
+use crate::membership::table::{Entry, MemberState, bucket, render};
+use crate::membership::{Record, STARTS_SKIPPED_MAX, Status};
 use crate::sometimes;
 use crate::time::Instant;
 

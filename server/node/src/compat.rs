@@ -1,9 +1,14 @@
 //! Released names that newer ones have replaced. Each is a wrapper, and no code of the workspace calls it.
 
+use std::path::Path;
+use std::sync::Arc;
+
 use knot_engine::documents::{Editor, IdempotencyKey};
-use knot_engine::{EditError, EditOptions, EditRequest, Edited};
+use knot_engine::{EditError, EditOptions, EditRequest, Edited, Wall};
 
 use crate::handle::{Handle, Stopped, Submission};
+use crate::links::{LinkProblem, Links};
+use crate::storage::{DowngradeError, Folder, JournaledStorage, StorageError, downgrade_to};
 
 impl Handle {
     /// Like [`Handle::edit_with`], with the default options.
@@ -43,4 +48,33 @@ impl Handle {
     ) -> Result<Result<Edited, EditError>, Stopped> {
         Ok(self.submit(request, Submission::Covered(options)).await?.outcome)
     }
+}
+
+impl Links {
+    /// The earlier name of [`Links::problems`].
+    #[deprecated = "use `problems`"]
+    #[must_use]
+    pub fn troubles(&self, now: Wall) -> Vec<LinkProblem> {
+        self.problems(now)
+    }
+}
+
+impl JournaledStorage {
+    /// Like [`JournaledStorage::open_for`], for a server that is not a cluster member.
+    ///
+    /// # Errors
+    /// See [`JournaledStorage::open`].
+    #[deprecated = "use `open_for`"]
+    pub fn open_in(folder: &Arc<Folder>) -> Result<Self, StorageError> {
+        Self::open_for(folder, false)
+    }
+}
+
+/// Like [`downgrade_to`], to format 2.
+///
+/// # Errors
+/// See [`downgrade_to`].
+#[deprecated = "use `downgrade_to`"]
+pub fn downgrade(data_dir: &Path) -> Result<(), DowngradeError> {
+    downgrade_to(data_dir, 2)
 }

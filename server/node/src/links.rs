@@ -144,13 +144,6 @@ impl Links {
         self.state().problems.values().filter(is_present).cloned().collect()
     }
 
-    /// The earlier name of [`Links::problems`].
-    #[deprecated = "use `problems`"]
-    #[must_use]
-    pub fn troubles(&self, now: Wall) -> Vec<LinkProblem> {
-        self.problems(now)
-    }
-
     /// The live members with which replication makes no progress.
     #[must_use]
     pub fn stalls(&self) -> Vec<Stall> {

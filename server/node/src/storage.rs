@@ -33,7 +33,7 @@ pub use knot_engine::storage::{Query, Table, Write};
 
 pub use self::check::{FolderState, check_folder, check_writable, inspect_folder};
 pub use self::deferred::DeferredStart;
-pub use self::downgrade::{DowngradeError, downgrade, downgrade_to};
+pub use self::downgrade::{DowngradeError, downgrade_to};
 pub use self::error::{LossCount, LostFile, StorageError};
 pub use self::folder::Folder;
 pub use self::journaled::JournaledStorage;
@@ -53,3 +53,5 @@ pub use self::stats::{StoreStats, SyncTimes};
 pub(crate) use self::store::salvaged_mark;
 pub use self::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup, for_each_row, read_meta};
 pub use self::tree::{CACHE_BYTES, RedbStorage, salvage};
+#[expect(deprecated, reason = "keeps a released name at its path")]
+pub use crate::compat::downgrade;

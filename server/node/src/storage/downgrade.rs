@@ -39,18 +39,12 @@ pub enum DowngradeError {
     Storage(#[from] StorageError),
 }
 
-/// Rewrites the data in `data_dir` in format 2. An interruption leaves the data as it was.
+/// Rewrites the data in `data_dir` in format 2 or 3. An interruption leaves the data as it was.
+///
+/// Only format 3 can express dropped history and damaged documents.
 ///
 /// # Errors
-/// When a server uses the folder, history was dropped, documents are damaged, or the disk is full or fails.
-pub fn downgrade(data_dir: &Path) -> Result<(), DowngradeError> {
-    downgrade_to(data_dir, FORMAT_PLAIN)
-}
-
-/// Like [`downgrade`], to format 2 or 3. Format 3 can express dropped history and damaged documents.
-///
-/// # Errors
-/// Those of [`downgrade`], and [`DowngradeError::Format`].
+/// When a server uses the folder, the format is unknown or cannot express the data, or the disk is full or fails.
 pub fn downgrade_to(data_dir: &Path, format: u32) -> Result<(), DowngradeError> {
     if ![FORMAT_PLAIN, FORMAT_CHECKED].contains(&format) {
         return Err(DowngradeError::Format(format));

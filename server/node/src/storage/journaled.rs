@@ -43,20 +43,17 @@ impl JournaledStorage {
     /// # Errors
     /// If the folder is locked, the disk is full or fails, or the data is damaged or too new.
     pub fn open(data_dir: &Path) -> Result<Self, StorageError> {
-        Self::open_in(&Arc::new(Folder::claim(data_dir)?))
+        Self::open_for(&Arc::new(Folder::claim(data_dir)?), false)
     }
 
     /// Opens the store in a locked folder and salvages damage. Replaces unrecoverable files if an operator accepted the
     /// loss.
     ///
-    /// # Errors
-    /// See [`JournaledStorage::open`].
-    pub fn open_in(folder: &Arc<Folder>) -> Result<Self, StorageError> {
-        Self::open_for(folder, false)
-    }
-
     /// A cluster member needs no consent to start without lost commits. It hides what they leave in doubt, and reports
     /// what its peers cannot supply.
+    ///
+    /// # Errors
+    /// See [`JournaledStorage::open`].
     pub fn open_for(folder: &Arc<Folder>, is_clustered: bool) -> Result<Self, StorageError> {
         let found = Found::in_folder(folder.path())?;
         if found != Found::Tree {

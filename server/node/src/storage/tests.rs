@@ -117,7 +117,7 @@ fn format_2_is_converted_packed_and_converted_back() {
 fn only_format_3_takes_trimmed_data_and_a_refusal_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     converted(dir.path()).commit(&[&[put(Table::Meta, "trimmed", "1")]]).unwrap();
-    assert!(matches!(downgrade(dir.path()), Err(DowngradeError::Trimmed)));
+    assert!(matches!(downgrade_to(dir.path(), 2), Err(DowngradeError::Trimmed)));
     assert!(matches!(downgrade_to(dir.path(), 4), Err(DowngradeError::Format(4))));
     assert_eq!(names(dir.path()), "knot.lock knot.redb segments");
     downgrade_to(dir.path(), 3).unwrap();

@@ -13,7 +13,9 @@ use knot_engine::{Random, Seed};
 use super::tables::{Layout, read_format};
 use super::*;
 use crate::storage::testing::{Model, all, commit, contents, put};
-use crate::storage::{ACCEPT_LOSS_NAME, DowngradeError, Folder, NODE_KEY, Query, SALVAGED_KEY, Write, downgrade, pack};
+use crate::storage::{
+    ACCEPT_LOSS_NAME, DowngradeError, Folder, NODE_KEY, Query, SALVAGED_KEY, Write, downgrade_to, pack,
+};
 
 /// Written by the last release with format 2. One of its documents has 800 changes.
 const FIXTURE_V2: &[u8] = include_bytes!("../../../fixtures/format-2.redb.lz4");
@@ -229,7 +231,7 @@ fn trimming_ends_the_rollback_even_before_the_conversion() {
     drop(store);
     let format = read_format(&::redb::Database::open(dir.path().join(FILE_NAME)).unwrap()).unwrap();
     assert_eq!(format, Some(FORMAT_CHECKED));
-    assert!(matches!(downgrade(dir.path()), Err(DowngradeError::Trimmed)));
+    assert!(matches!(downgrade_to(dir.path(), 2), Err(DowngradeError::Trimmed)));
 }
 
 #[test]

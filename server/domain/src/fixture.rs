@@ -7,7 +7,7 @@ use std::time::Duration;
 use knot_engine::{Config, Limits, NodeKey, Retention, Wall, membership};
 use knot_node::handle::WallClock;
 use knot_node::net::{BoxedNetwork, OsNetwork};
-use knot_node::storage::RedbStorage;
+use knot_node::storage::JournaledStorage;
 use knot_node::tls::Trust;
 use knot_node::websocket::Dialer;
 use knot_node::{Node, NodeOptions};
@@ -55,7 +55,7 @@ impl Fixture {
             network: BoxedNetwork::new(OsNetwork),
             sockets: None,
             dialer: Dialer::new(&Trust { skip_verify: true, ..Trust::default() }).unwrap(),
-            storage: Arc::new(RedbStorage::open(folder.path()).unwrap()),
+            storage: Arc::new(JournaledStorage::open(folder.path()).unwrap()),
             seed,
             wall: wall.clone(),
             hooks: None,

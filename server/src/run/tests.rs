@@ -11,10 +11,10 @@ use knot_domain::leaves::{self, Dial, Hub, Problem};
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{EditOptions, EditRequest, Faults, NodeKey, Wall};
 use knot_node::net::{BoxedStream, OsNetwork};
-use knot_node::storage::RedbStorage;
+use knot_node::storage::JournaledStorage;
 use knot_node::websocket::Dialer;
-use redb::backends::InMemoryBackend;
 use serde_json::json;
+use tempfile::TempDir;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
@@ -31,6 +31,7 @@ struct Server {
     running: Running,
     clock_off_ms: Arc<AtomicI64>,
     _stop: watch::Sender<bool>,
+    _folder: TempDir,
 }
 
 impl Server {
@@ -58,9 +59,10 @@ impl Server {
             containers: None,
             later: None,
         };
+        let folder = TempDir::new().unwrap();
         let platform = Platform {
             network: OsNetwork,
-            storage: Arc::new(RedbStorage::on_backend(Arc::new(InMemoryBackend::new()), false).unwrap()),
+            storage: Arc::new(JournaledStorage::open(folder.path()).unwrap()),
             node_key: NodeKey::from_bytes([7; 32]),
             token: "admin".into(),
             tls: None,
@@ -73,7 +75,7 @@ impl Server {
         let (ready, is_ready) = oneshot::channel();
         let (stop, stopped) = watch::channel(false);
         tokio::spawn(run_server(settings, platform, ready, stopped));
-        Self { running: is_ready.await.unwrap(), clock_off_ms, _stop: stop }
+        Self { running: is_ready.await.unwrap(), clock_off_ms, _stop: stop, _folder: folder }
     }
 
     fn accounts(&self) -> &Arc<Accounts> {

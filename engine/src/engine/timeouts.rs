@@ -30,7 +30,7 @@ pub enum TimeoutReason {
     Expiry,
 }
 
-/// A coarser [`TimeoutReason`], from [`Engine::poll_timeout`](super::Engine::poll_timeout).
+/// A coarser [`TimeoutReason`], from the deprecated [`Engine::poll_timeout`](super::Engine::poll_timeout).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TimerKind {
     /// A timer of the membership protocol.

@@ -181,8 +181,8 @@ impl EditRequest {
 pub struct EditOptions {
     /// The user to name in the history.
     pub editor: Option<Editor>,
-    /// Identifies a request that the client may send again, to any node. If this node holds the first attempt, the edit
-    /// succeeds without a change, and its preconditions are not checked again.
+    /// Identifies a request that the client may send again, to any node. If this node holds the first attempt, the
+    /// edit succeeds without a change, and its preconditions are not checked again.
     pub key: Option<IdempotencyKey>,
     /// Takes effect where [`Engine::expire_documents`](crate::Engine::expire_documents) was called. A delete ignores it.
     pub ttl: Ttl,

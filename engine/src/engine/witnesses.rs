@@ -1,9 +1,9 @@
 //! Decides which peers can confirm doubtful documents, and which must not receive them.
 //!
 //! A store that has lost commits holds *doubtful* documents: they look intact, but a lost commit may have changed them.
-//! Each [retention](super::retention) report says whether its sender has such documents, and whether it is a *stranger*,
-//! which has never fetched the receiver's data. A peer that says neither is a *witness*, and a full sync with it ends
-//! the doubts.
+//! Each [retention](super::retention) report says whether its sender has such documents, and whether it is a
+//! *stranger*, which has never fetched the receiver's data. A peer that says neither is a *witness*, and a full sync
+//! with it ends the doubts.
 
 use std::collections::BTreeMap;
 

@@ -106,8 +106,8 @@ impl Mesh {
         places.into_iter().enumerate().filter_map(pick).collect()
     }
 
-    /// Takes a member's view in a partial mesh, and returns whether to sync with it. Probes rarely repeat a target here,
-    /// so differences count across members.
+    /// Takes a member's view in a partial mesh, and returns whether to sync with it. Probes rarely repeat a target
+    /// here, so differences count across members.
     pub(super) fn compare_view(&mut self, core: &Core, differs: bool, now: Instant) -> bool {
         if !differs {
             self.differs = None;

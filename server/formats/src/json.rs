@@ -11,10 +11,9 @@ mod tests;
 use std::borrow::Cow;
 use std::fmt;
 
+use knot_json::Checks;
 use knot_node::text;
-use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
-use serde_json::map::Entry;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use self::number::Floats;
 
@@ -44,7 +43,7 @@ pub fn parse(text: &str) -> Result<Value, JsonError> {
     let text = text.strip_prefix('\u{FEFF}').unwrap_or(text);
     let mut state = State { floats: Floats::new(text), fault: None, path: Vec::new() };
     let mut deserializer = serde_json::Deserializer::from_str(text);
-    let value = Reader(&mut state).deserialize(&mut deserializer);
+    let value = knot_json::read(&mut deserializer, &mut state);
     value.and_then(|value| deserializer.end().map(|()| value)).map_err(|error| match state.fault {
         Some(fault) => explain::fault(text, &error, &fault, &state.path),
         None => explain::syntax(text, &error),
@@ -63,93 +62,25 @@ struct State<'a> {
     path: Vec<String>,
 }
 
-struct Reader<'s, 'a>(&'s mut State<'a>);
-
-impl<'de> DeserializeSeed<'de> for Reader<'_, '_> {
-    type Value = Value;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Reader<'_, '_> {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("any JSON value")
-    }
-
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
-        Ok(Value::Bool(value))
-    }
-
-    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
+impl Checks for State<'_> {
     /// Reparses the literal: `serde_json` can get the last digit wrong without a feature that would affect the whole
     /// build.
-    fn visit_f64<E: serde::de::Error>(self, nearly: f64) -> Result<Value, E> {
-        let written = self.0.floats.next().unwrap_or_default();
+    fn float(&mut self, nearly: f64) -> Option<f64> {
+        let written = self.floats.next().unwrap_or_default();
         let value = written.parse().unwrap_or(nearly);
         if number::is_lossless(written, value) {
-            return Ok(value.into());
+            return Some(value);
         }
-        self.0.fault = Some(Fault::Number(written));
-        Err(E::custom(""))
+        self.fault = Some(Fault::Number(written));
+        None
     }
 
-    fn visit_str<E>(self, value: &str) -> Result<Value, E> {
-        Ok(Value::String(value.to_owned()))
+    fn accepts_duplicate(&mut self) -> bool {
+        self.fault = Some(Fault::DuplicateField);
+        false
     }
 
-    fn visit_string<E>(self, value: String) -> Result<Value, E> {
-        Ok(Value::String(value))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
-        let mut elements = Vec::new();
-        loop {
-            match access.next_element_seed(Reader(&mut *self.0)) {
-                Ok(Some(element)) => elements.push(element),
-                Ok(None) => return Ok(Value::Array(elements)),
-                Err(error) => {
-                    self.0.path.push(elements.len().to_string());
-                    return Err(error);
-                }
-            }
-        }
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
-        let mut fields = Map::new();
-        while let Some(key) = access.next_key::<String>()? {
-            match fields.entry(key) {
-                Entry::Vacant(place) => match access.next_value_seed(Reader(&mut *self.0)) {
-                    Ok(value) => {
-                        place.insert(value);
-                    }
-                    Err(error) => {
-                        self.0.path.push(place.key().clone());
-                        return Err(error);
-                    }
-                },
-                Entry::Occupied(place) => {
-                    self.0.path.push(place.key().clone());
-                    self.0.fault = Some(Fault::DuplicateField);
-                    return Err(A::Error::custom(""));
-                }
-            }
-        }
-        Ok(Value::Object(fields))
+    fn failed_in(&mut self, step: &dyn fmt::Display) {
+        self.path.push(step.to_string());
     }
 }

@@ -1,10 +1,8 @@
 //! Field-level diffs of JSON values, for display.
 
-use std::borrow::Cow;
-
 use serde_json::Value;
 
-use crate::pointer::escape;
+use crate::pointer::below;
 
 const DIFFERENCES_MAX: usize = 500;
 
@@ -92,11 +90,6 @@ impl Differences {
             self.more += 1;
         }
     }
-}
-
-fn below(pointer: &str, token: &str) -> String {
-    let escaped = if token.contains(['~', '/']) { Cow::from(escape(token)) } else { Cow::from(token) };
-    format!("{pointer}/{escaped}")
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use knot_engine::documents::element_identifier;
 use serde_json::{Map, Value};
 
-use crate::pointer::{escape, unescape};
+use crate::pointer::{below, unescape};
 
 /// Beyond this, the whole document is one dispute.
 const DISPUTES_MAX: usize = 100;
@@ -145,11 +145,6 @@ fn merge_by_index(pointer: &str, sides: [&Vec<Value>; 3], disputes: &mut Vec<Dis
 /// An object's identifier, or else the element's text.
 pub fn element_name(element: &Value) -> String {
     element_identifier(element).map_or_else(|| element.to_string(), |(field, id)| format!("{field} {id}"))
-}
-
-/// The pointer of a field of the object at `pointer`.
-pub fn below(pointer: &str, name: &str) -> String {
-    format!("{pointer}/{}", escape(name))
 }
 
 /// The range of `base` from the first difference to the last.

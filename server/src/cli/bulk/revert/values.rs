@@ -15,7 +15,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use knot_api::documents::{JSON_PATCH, MERGE_PATCH};
-use knot_formats::three_way::{Dispute, Merged, below, element_name, merge};
+use knot_formats::pointer::below;
+use knot_formats::three_way::{Dispute, Merged, element_name, merge};
 use serde_json::{Map, Value, json};
 
 /// A document without the undone changes.

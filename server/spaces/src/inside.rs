@@ -16,15 +16,17 @@ mod process;
 
 use std::fmt;
 use std::pin::Pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
+use hyper::StatusCode;
 use tokio::io::AsyncWrite;
 
 pub(crate) use self::logs::Log;
 pub use self::ports::SshLogin;
 pub use self::process::{Mark, Process, Window};
-use crate::runtime::{CALL_TIMEOUT, Runtime, RuntimeError, SpaceContainer};
+use crate::runtime::{CALL_TIMEOUT, Failure, NOT_FOUND, Runtime, RuntimeError, SpaceContainer};
 
 /// The most data in one [`Chunk`].
 pub const CHUNK_BYTES_MAX: usize = 128 << 10;
@@ -125,22 +127,28 @@ impl Container {
     }
 }
 
-/// Makes a call with a timeout. `None` if its subject does not exist.
-async fn call<T>(
-    what: &str,
-    call: impl Future<Output = Result<T, bollard::errors::Error>>,
-) -> Result<Option<T>, InsideError> {
-    match tokio::time::timeout(CALL_TIMEOUT, Box::pin(call)).await {
-        Ok(Ok(value)) => Ok(Some(value)),
-        Ok(Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. })) => Ok(None),
-        Ok(Err(error)) => Err(refusal(what, &error)),
-        Err(_) => Err(InsideError::cannot(what, "the container runtime does not respond")),
+/// Waits for a call of the runtime, for at most `limit`.
+async fn within<T>(limit: Duration, call: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let late = |_| Failure::Unreachable("the container runtime does not respond".to_owned());
+    tokio::time::timeout(limit, Box::pin(call)).await.map_err(late)?
+}
+
+/// Makes a call with the usual timeout. `None` if its subject does not exist.
+async fn call<T>(what: &str, call: impl Future<Output = Result<T, Failure>>) -> Result<Option<T>, InsideError> {
+    match within(CALL_TIMEOUT, call).await {
+        Ok(value) => Ok(Some(value)),
+        Err(Failure::Refused(NOT_FOUND, _)) => Ok(None),
+        Err(failure) => Err(refusal(what, &failure)),
     }
 }
 
-fn refusal(what: &str, error: &bollard::errors::Error) -> InsideError {
-    if let bollard::errors::Error::DockerResponseServerError { message, .. } = error {
-        return InsideError::cannot(what, message);
+fn refusal(what: &str, failure: &Failure) -> InsideError {
+    // The response to a `HEAD` request has no body, and so no message.
+    if let Failure::Refused(status, message) = failure
+        && message.is_empty()
+        && let Ok(status) = StatusCode::from_u16(*status)
+    {
+        return InsideError::cannot(what, status);
     }
-    InsideError::cannot(what, error)
+    InsideError::cannot(what, failure)
 }

@@ -3,8 +3,8 @@
 //! Only containers with this server's labels are touched, and those that another server of the cluster has left in the
 //! same runtime: see `strays`. Every call has a timeout.
 //!
-//! Streams go through `bollard`. Containers are listed, inspected and created with a small client of our own, because
-//! `bollard` cannot read all of Podman's answers: see `docs/decisions/space-runs-through-two-clients.md`.
+//! All requests, also those of [`crate::inside`], go through the small HTTP client in `client`.
+//! `docs/decisions/own-container-client.md` says why knot uses no library for them.
 
 mod client;
 mod error;
@@ -26,12 +26,11 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-pub(crate) use self::client::encoded;
-use self::client::{Call, Client, Failure};
+pub(crate) use self::client::{Call, Client, Failure, encoded};
 pub use self::error::{Missing, RuntimeError};
 pub use self::find::sockets;
-pub(crate) use self::read::Mount;
-use self::read::{Created, Details, Phase, Summary};
+pub(crate) use self::read::{Created, Mount};
+use self::read::{Details, Phase, Summary};
 use super::agent::{Container, Here, Seen};
 use super::spec::{ContainerSpec, Options};
 use crate::templates::{Platform, PortRule};
@@ -59,7 +58,7 @@ const LABEL_NODE: &str = "knot.node";
 const LABEL_SPACE: &str = "knot.space";
 const LABEL_GENERATION: &str = "knot.generation";
 
-const NOT_FOUND: u16 = 404;
+pub(crate) const NOT_FOUND: u16 = 404;
 const CONFLICT: u16 = 409;
 
 /// Container labels that let several servers share a runtime.
@@ -115,7 +114,6 @@ pub(crate) struct SpaceContainer {
 #[derive(Clone, Debug)]
 pub struct Runtime {
     client: Client,
-    docker: bollard::Docker,
     platform: Platform,
     version: String,
     owner: Owner,
@@ -148,11 +146,9 @@ impl Runtime {
         self.client.socket()
     }
 
-    /// The client for streams: logs, commands and archives. It waits [`CALL_TIMEOUT`] for the head of a response.
-    ///
-    /// Do not list or inspect containers with it: both fail while Podman reports the state `stopped`.
-    pub(crate) fn docker(&self) -> &bollard::Docker {
-        &self.docker
+    /// For logs, commands and archives.
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
     }
 
     /// Whether the last lines of a log can come out wrong. `inside/logs.rs` has the details.

@@ -1,32 +1,27 @@
-//! The requests that bollard cannot make: the start of a command, the log, and the description of a path.
+//! The streams of the container API: the start of a command, logs and archives. Also the description of a path.
 //!
 //! Without a terminal, the output comes in frames: the number of the stream, three zeros, a length of four bytes, and
-//! the data. With a terminal it has no frames. bollard guesses which it is from the first byte of each read, so it
-//! hangs when a terminal prints a byte below 3. It also reads the description of a path in Docker's
-//! base64 alphabet only, and Podman uses the other one.
+//! the data. With a terminal it has no frames. The caller says which it is: a terminal can print any byte, so the data
+//! does not tell.
 
 use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
 use data_encoding::BASE64URL;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::BodyExt;
+use hyper::Response;
 use hyper::body::Incoming;
-use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
-use hyper::http::request::Builder;
-use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::net::UnixStream;
 
-use super::{CHUNK_BYTES_MAX, Chunk, Container, Input, InsideError, Output, Window};
-use crate::runtime::{CALL_TIMEOUT, Runtime, encoded};
+use super::{CHUNK_BYTES_MAX, Chunk, Container, Input, InsideError, Output, Window, call, refusal, within};
+use crate::runtime::{CALL_TIMEOUT, Call, Runtime, encoded};
 
 const HEADER_BYTES: usize = 8;
 const STDERR: u8 = 2;
-const ERROR_BYTES_MAX: usize = 16 << 10;
 const STAT_HEADER: &str = "x-docker-container-path-stat";
 
 /// What a path in a container is.
@@ -56,11 +51,8 @@ pub(super) async fn start(
         }
         None => json!({"Tty": false}),
     };
-    let request = Request::post(format!("/exec/{exec_id}/start"))
-        .header(CONTENT_TYPE, "application/json")
-        .header(CONNECTION, "Upgrade")
-        .header(UPGRADE, "tcp");
-    let response = send(&container.runtime, WHAT, request, body.to_string().into(), None).await?;
+    let request = Call::post(format!("/exec/{exec_id}/start")).with_body(body).with_upgrade();
+    let response = send(&container.runtime, WHAT, request).await?;
     let upgraded = hyper::upgrade::on(response).await.map_err(|error| InsideError::cannot(WHAT, error))?;
     let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
     Ok((Box::pin(writer), decode(pieces(reader), window.is_some())))
@@ -68,13 +60,14 @@ pub(super) async fn start(
 
 /// The output in the body of a response.
 pub(super) async fn get(runtime: &Runtime, what: &str, path: String, is_raw: bool) -> Result<Output, InsideError> {
-    let response = send(runtime, what, Request::get(path), Bytes::new(), None).await?;
+    let response = send(runtime, what, Call::get(path)).await?;
     Ok(output_of(response, is_raw))
 }
 
 /// Like [`get`], but waits for the response without a limit. Podman sends its head only with the first output.
 pub(super) fn follow(runtime: Runtime, what: &'static str, path: String, is_raw: bool) -> Output {
-    let response = async move { send_unlimited(&runtime, what, Request::get(path), Bytes::new(), None).await };
+    let response =
+        async move { runtime.client().send(Call::get(path)).await.map_err(|failure| refusal(what, &failure)) };
     stream::once(response).map_ok(move |response| output_of(response, is_raw)).try_flatten().boxed()
 }
 
@@ -85,12 +78,10 @@ fn output_of(response: Response<Incoming>, is_raw: bool) -> Output {
 /// `None` if the path does not exist.
 pub(super) async fn stat(container: &Container, path: &str) -> Result<Option<Stat>, InsideError> {
     let what = format!("look for {path}");
-    let request = Request::head(format!("/containers/{}/archive?path={}", container.seen.id, encoded(path)));
-    let response = send(&container.runtime, &what, request, Bytes::new(), Some(StatusCode::NOT_FOUND)).await?;
-    if response.status() == StatusCode::NOT_FOUND {
-        return Ok(None);
-    }
+    let request = Call::head(format!("/containers/{}/archive?path={}", container.seen.id, encoded(path)));
+    let Some(response) = call(&what, container.runtime.client().send(request)).await? else { return Ok(None) };
     let header = response.headers().get(STAT_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    // Docker uses the standard alphabet, and Podman the one for URLs.
     let json = BASE64URL.decode(header.replace('+', "-").replace('/', "_").as_bytes()).unwrap_or_default();
     serde_json::from_slice(&json).map(Some).map_err(|error| InsideError::cannot(&what, error))
 }
@@ -167,41 +158,8 @@ fn stderr(data: Bytes) -> Chunk {
     if is_podman.iter().any(|start| data.starts_with(start)) { Chunk::InputUnread } else { Chunk::Stderr(data) }
 }
 
-/// An error status other than `expected` is an error.
-async fn send(
-    runtime: &Runtime,
-    what: &str,
-    request: Builder,
-    body: Bytes,
-    expected: Option<StatusCode>,
-) -> Result<Response<Incoming>, InsideError> {
-    let late = |_| InsideError::cannot(what, "the container runtime does not respond");
-    tokio::time::timeout(CALL_TIMEOUT, send_unlimited(runtime, what, request, body, expected)).await.map_err(late)?
-}
-
-async fn send_unlimited(
-    runtime: &Runtime,
-    what: &str,
-    request: Builder,
-    body: Bytes,
-    expected: Option<StatusCode>,
-) -> Result<Response<Incoming>, InsideError> {
-    let exchange = async {
-        let socket = UnixStream::connect(runtime.socket()).await?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
-        // The task ends with the upgrade, or when the response is dropped.
-        tokio::spawn(connection.with_upgrades());
-        let response = sender.send_request(request.header(HOST, "localhost").body(Full::new(body))?).await?;
-        let status = response.status();
-        if status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS || Some(status) == expected {
-            return Ok(response);
-        }
-        let body = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await?.to_bytes();
-        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let message = body["message"].as_str().map_or_else(|| status.to_string(), str::to_owned);
-        Err::<_, Box<dyn std::error::Error + Send + Sync>>(message.into())
-    };
-    exchange.await.map_err(|error| InsideError::cannot(what, error))
+async fn send(runtime: &Runtime, what: &str, request: Call) -> Result<Response<Incoming>, InsideError> {
+    within(CALL_TIMEOUT, runtime.client().send(request)).await.map_err(|failure| refusal(what, &failure))
 }
 
 #[cfg(test)]

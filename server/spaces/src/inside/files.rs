@@ -10,14 +10,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use bollard::query_parameters::{DownloadFromContainerOptions, UploadToContainerOptions};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tokio::time::timeout;
 
 use super::attach::{self, Stat};
 use super::process::Program;
-use super::{CHUNK_BYTES_MAX, Channel, Chunk, Container, InsideError, Mark, refusal};
-use crate::runtime::{CALL_TIMEOUT, Mount};
+use super::{CHUNK_BYTES_MAX, Channel, Chunk, Container, InsideError, Mark, refusal, within};
+use crate::runtime::{CALL_TIMEOUT, Call, Mount, encoded};
 use crate::templates::Platform;
 
 /// The response to an upload comes after its last byte. The stream's own limits end a stalled one.
@@ -42,9 +41,10 @@ impl Container {
         if may_change && let Some(channel) = Box::pin(self.pack(&path, found.mode & MODE_LINK != 0, mark)).await? {
             return Ok((channel, true));
         }
-        let options = DownloadFromContainerOptions { path: self.literal(&path) };
-        let archive = self.runtime.docker().download_from_container(&self.seen.id, Some(options));
-        Ok((Channel::reading(attach::decode(archive.map_err(std::io::Error::other), true)), !may_change))
+        let target = format!("/containers/{}/archive?path={}", self.seen.id, encoded(&self.literal(&path)));
+        let runtime = self.runtime.clone();
+        let archive = async move { attach::get(&runtime, "read from the container", target, true).await };
+        Ok((Channel::reading(stream::once(archive).try_flatten().boxed()), !may_change))
     }
 
     /// Extracts the channel's input into `path` if that is a folder, and else into its parent. Returns whether it is
@@ -72,16 +72,13 @@ impl Container {
             let why = "the next start discards all that is outside the template's volumes; start the space first";
             return Err(InsideError::cannot(&format!("copy into {folder}"), why));
         }
-        let options = UploadToContainerOptions {
-            path: folder,
-            no_overwrite_dir_non_dir: Some("true".to_owned()),
-            copy_uidgid: Some("true".to_owned()),
-        };
+        let query = format!("path={}&noOverwriteDirNonDir=true&copyUIDGID=true", encoded(&folder));
         let (input, archive) = tokio::io::duplex(CHUNK_BYTES_MAX);
-        let (docker, id) = (self.runtime.docker().clone().with_timeout(UPLOAD_TIMEOUT), self.seen.id.clone());
+        let request =
+            Call::put_archive(format!("/containers/{}/archive?{query}", self.seen.id), attach::pieces(archive));
+        let client = self.runtime.client().clone();
         let uploaded = async move {
-            let body = bollard::body_try_stream(attach::pieces(archive));
-            let outcome = docker.upload_to_container(&id, Some(options), body).await;
+            let outcome = within(UPLOAD_TIMEOUT, client.send(request)).await;
             outcome.err().map(|error| Err(refusal("copy into the space", &error)))
         };
         let output = stream::once(uploaded).filter_map(std::future::ready).boxed();

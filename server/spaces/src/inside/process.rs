@@ -7,15 +7,15 @@
 use std::fmt;
 use std::time::Duration;
 
-use bollard::exec::{CreateExecOptions, ResizeExecOptions};
-use bollard::models::ExecInspectResponse;
 use bytes::{Buf, BytesMut};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use serde::Deserialize;
+use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{CHUNK_BYTES_MAX, Channel, Chunk, Container, InsideError, Output, attach, call, finish, os};
-use crate::runtime::CALL_TIMEOUT;
+use crate::runtime::{CALL_TIMEOUT, Call, Created};
 
 const END: &str = include_str!("end.sh");
 /// Prints the process id, which is also the id of the command's session, and then becomes the command. Without a
@@ -89,6 +89,16 @@ pub struct Process {
     mark: Option<Mark>,
     /// In the container's numbering. Unknown if the image has no shell.
     session: Option<u32>,
+}
+
+/// What the runtime knows of a command.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ProcessState {
+    running: Option<bool>,
+    exit_code: Option<i64>,
+    /// In the runtime's numbering.
+    pid: Option<i64>,
 }
 
 impl Container {
@@ -186,17 +196,16 @@ impl Container {
         let term = window.map(|window| format!("TERM={}", window.term));
         // The end of the mark makes the sequence differ for each stream.
         let unique = mark.into_iter().flat_map(|Mark(mark)| mark.chars().rev().take(12)).flat_map(|key| [',', key]);
-        let options = CreateExecOptions {
-            attach_stdin: Some(true),
-            attach_stdout: Some(true),
-            attach_stderr: Some(true),
-            tty: Some(window.is_some()),
-            detach_keys: Some(DETACH_KEYS.chars().chain(unique).collect()),
-            env: Some(mark.map(Mark::to_string).into_iter().chain(term).collect()),
-            cmd: Some(command.iter().map(|&word| word.to_owned()).collect()),
-            ..CreateExecOptions::default()
-        };
-        let created = call("create the command", self.runtime.docker().create_exec(&self.seen.id, options)).await?;
+        let request = Call::post(format!("/containers/{}/exec", self.seen.id)).with_body(json!({
+            "AttachStdin": true,
+            "AttachStdout": true,
+            "AttachStderr": true,
+            "Tty": window.is_some(),
+            "DetachKeys": DETACH_KEYS.chars().chain(unique).collect::<String>(),
+            "Env": mark.map(Mark::to_string).into_iter().chain(term).collect::<Vec<_>>(),
+            "Cmd": command,
+        }));
+        let created = call("create the command", self.runtime.client().read::<Created>(request)).await?;
         let exec_id = created.ok_or(InsideError::NoContainer)?.id;
         let (input, output) = attach::start(self, &exec_id, window).await?;
         let process = Process { container: self.clone(), exec_id, mark: mark.cloned(), session: None };
@@ -221,8 +230,8 @@ impl Container {
 impl Process {
     /// Tells the command's terminal its new size.
     pub async fn resize(&self, columns: u16, rows: u16) -> Result<(), InsideError> {
-        let size = ResizeExecOptions { height: rows, width: columns };
-        call("resize the terminal", self.container.runtime.docker().resize_exec(&self.exec_id, size)).await.map(drop)
+        let request = Call::post(format!("/exec/{}/resize?h={rows}&w={columns}", self.exec_id));
+        call("resize the terminal", self.container.runtime.client().execute(request)).await.map(drop)
     }
 
     /// Waits for the exit code. Call it after the end of the output.
@@ -264,8 +273,9 @@ impl Process {
         }
     }
 
-    async fn inspect(&self) -> Result<Option<ExecInspectResponse>, InsideError> {
-        call("inspect the command", self.container.runtime.docker().inspect_exec(&self.exec_id)).await
+    async fn inspect(&self) -> Result<Option<ProcessState>, InsideError> {
+        let request = Call::get(format!("/exec/{}/json", self.exec_id));
+        call("inspect the command", self.container.runtime.client().read(request)).await
     }
 }
 

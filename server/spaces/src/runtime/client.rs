@@ -1,21 +1,21 @@
-//! HTTP over the runtime's Unix socket, one connection per request.
+//! HTTP over the runtime's Unix socket, one connection per request. The callers set the timeouts.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
+use futures_util::stream::{BoxStream, TryStreamExt};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, Limited, StreamBody};
+use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http1;
-use hyper::{Method, Request, Response, StatusCode, Uri};
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::UnixStream;
-
-use super::CALL_TIMEOUT;
 
 const ANSWER_BYTES_MAX: usize = 32 << 20;
 /// The newest API version that knot supports.
@@ -36,22 +36,41 @@ impl ApiVersion {
     }
 }
 
+/// One request.
 #[derive(Debug)]
-pub(super) struct Call {
+pub(crate) struct Call {
     method: Method,
     /// Path and query, escaped, without the version.
     path: String,
-    body: Option<Value>,
+    body: Body,
     /// The value of `X-Registry-Auth`.
     login: Option<String>,
+    is_upgrade: bool,
+}
+
+#[derive(Debug)]
+enum Body {
+    Empty,
+    Json(Value),
+    Archive(UnsyncBoxBody<Bytes, io::Error>),
 }
 
 impl Call {
-    pub(super) fn get(path: impl Into<String>) -> Self {
-        Self { method: Method::GET, path: path.into(), body: None, login: None }
+    pub(crate) fn get(path: impl Into<String>) -> Self {
+        Self { method: Method::GET, path: path.into(), body: Body::Empty, login: None, is_upgrade: false }
     }
 
-    pub(super) fn post(path: impl Into<String>) -> Self {
+    pub(crate) fn head(path: impl Into<String>) -> Self {
+        Self { method: Method::HEAD, ..Self::get(path) }
+    }
+
+    /// Sends a tar archive as its pieces arrive.
+    pub(crate) fn put_archive(path: impl Into<String>, pieces: BoxStream<'static, io::Result<Bytes>>) -> Self {
+        let body = Body::Archive(StreamBody::new(pieces.map_ok(Frame::data)).boxed_unsync());
+        Self { method: Method::PUT, body, ..Self::get(path) }
+    }
+
+    pub(crate) fn post(path: impl Into<String>) -> Self {
         Self { method: Method::POST, ..Self::get(path) }
     }
 
@@ -59,17 +78,22 @@ impl Call {
         Self { method: Method::DELETE, ..Self::get(path) }
     }
 
-    pub(super) fn with_body(self, body: Value) -> Self {
-        Self { body: Some(body), ..self }
+    pub(crate) fn with_body(self, body: Value) -> Self {
+        Self { body: Body::Json(body), ..self }
     }
 
     pub(super) fn with_login(self, login: Option<String>) -> Self {
         Self { login, ..self }
     }
+
+    /// Asks the runtime to turn the connection into a stream in both directions.
+    pub(crate) fn with_upgrade(self) -> Self {
+        Self { is_upgrade: true, ..self }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     #[error("socket not found")]
     Absent,
     #[error("{1}")]
@@ -79,7 +103,7 @@ pub(super) enum Failure {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Client {
+pub(crate) struct Client {
     socket: PathBuf,
     version: Option<ApiVersion>,
 }
@@ -97,36 +121,22 @@ impl Client {
         &self.socket
     }
 
-    /// A `bollard` client of the same socket and API version.
-    pub(super) fn for_streams(&self) -> Result<bollard::Docker, Failure> {
-        let socket = self.socket.to_string_lossy();
-        let docker = bollard::Docker::connect_with_unix(&socket, CALL_TIMEOUT.as_secs(), bollard::API_DEFAULT_VERSION);
-        let prefix = self.prefix();
-        // bollard leaves the version out of its paths, which would select the runtime's newest API.
-        Ok(docker.map_err(|error| unreachable(&error))?.with_request_modifier(move |mut request| {
-            if let Some(uri) = with_prefix(request.uri(), &prefix) {
-                *request.uri_mut() = uri;
-            }
-            request
-        }))
-    }
-
-    pub(super) async fn read<T: DeserializeOwned>(&self, call: Call) -> Result<T, Failure> {
+    pub(crate) async fn read<T: DeserializeOwned>(&self, call: Call) -> Result<T, Failure> {
         let response = self.send(call).await?;
         let status = response.status().as_u16();
         let body = read_body(response).await?;
         serde_json::from_slice(&body).map_err(|error| Failure::Refused(status, format!("invalid response: {error}")))
     }
 
-    pub(super) async fn execute(&self, call: Call) -> Result<(), Failure> {
+    pub(crate) async fn execute(&self, call: Call) -> Result<(), Failure> {
         read_body(self.send(call).await?).await.map(drop)
     }
 
     /// Returns after the response head. 304 means that the container is already in the requested state.
-    pub(super) async fn send(&self, call: Call) -> Result<Response<Incoming>, Failure> {
+    pub(crate) async fn send(&self, call: Call) -> Result<Response<Incoming>, Failure> {
         let response = self.exchange(call).await?;
         let status = response.status();
-        if status.is_success() || status == StatusCode::NOT_MODIFIED {
+        if status.is_success() || matches!(status, StatusCode::NOT_MODIFIED | StatusCode::SWITCHING_PROTOCOLS) {
             return Ok(response);
         }
         let body = read_body(response).await?;
@@ -139,36 +149,32 @@ impl Client {
         })?;
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|error| unreachable(&error))?;
-        // Connection errors surface through the response.
-        tokio::spawn(connection);
+        // Connection errors surface through the response. The task ends with an upgrade, or with the response.
+        tokio::spawn(connection.with_upgrades());
         let request = self.request(call).map_err(|error| unreachable(&error))?;
         sender.send_request(request).await.map_err(|error| unreachable(&error))
     }
 
-    fn prefix(&self) -> String {
-        self.version.map(|ApiVersion(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default()
-    }
-
-    fn request(&self, call: Call) -> Result<Request<Full<Bytes>>, hyper::http::Error> {
-        let Call { method, path, body, login } = call;
-        let mut request = Request::builder().method(method).uri(format!("{}{path}", self.prefix()));
-        request = request.header("host", "localhost").header("connection", "close");
+    fn request(&self, call: Call) -> Result<Request<UnsyncBoxBody<Bytes, io::Error>>, hyper::http::Error> {
+        let Call { method, path, body, login, is_upgrade } = call;
+        let prefix = self.version.map(|ApiVersion(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default();
+        let mut request = Request::builder().method(method).uri(format!("{prefix}{path}")).header("host", "localhost");
+        if is_upgrade {
+            request = request.header("connection", "Upgrade").header("upgrade", "tcp");
+        } else if !matches!(body, Body::Archive(_)) {
+            // The runtime can respond to an upload before its last byte, and should then go on reading.
+            request = request.header("connection", "close");
+        }
         if let Some(login) = login {
             request = request.header("x-registry-auth", login);
         }
+        let whole = |text: String| Full::<Bytes>::from(text).map_err(io::Error::other).boxed_unsync();
         match body {
-            Some(body) => request.header("content-type", "application/json").body(Full::from(body.to_string())),
-            None => request.body(Full::default()),
+            Body::Empty => request.body(whole(String::new())),
+            Body::Json(json) => request.header("content-type", "application/json").body(whole(json.to_string())),
+            Body::Archive(archive) => request.header("content-type", "application/x-tar").body(archive),
         }
     }
-}
-
-/// `None` if the path already names a version.
-fn with_prefix(uri: &Uri, prefix: &str) -> Option<Uri> {
-    let path = uri.path_and_query().filter(|path| !path.as_str().starts_with("/v1."))?;
-    let mut parts = uri.clone().into_parts();
-    parts.path_and_query = Some(format!("{prefix}{path}").parse().ok()?);
-    Uri::from_parts(parts).ok()
 }
 
 async fn read_body(response: Response<Incoming>) -> Result<Bytes, Failure> {
@@ -221,13 +227,6 @@ mod tests {
         ] {
             assert_eq!(ApiVersion::negotiate(newest, oldest), spoken, "{newest} {oldest:?}");
         }
-    }
-
-    #[test]
-    fn streams_name_the_version_once() {
-        let prefixed = |uri: &str| with_prefix(&uri.parse().unwrap(), "/v1.41").map(|uri| uri.to_string());
-        assert_eq!(prefixed("unix://0a/exec/1/resize?h=2").as_deref(), Some("unix://0a/v1.41/exec/1/resize?h=2"));
-        assert_eq!(prefixed("unix://0a/v1.53/exec/1/json"), None);
     }
 
     #[test]

@@ -51,9 +51,9 @@ pub(super) async fn find(sockets: &[PathBuf], owner: Owner) -> Result<Runtime, M
     let mut wrong = None;
     for socket in sockets {
         match probe(socket).await {
-            Ok((client, docker, version)) => {
+            Ok((client, version)) => {
                 let (platform, version) = identify(&version);
-                return Ok(Runtime { client, docker, platform, version, owner, creating: Arc::default() });
+                return Ok(Runtime { client, platform, version, owner, creating: Arc::default() });
             }
             Err(None) => {}
             Err(Some(message)) => {
@@ -66,7 +66,7 @@ pub(super) async fn find(sockets: &[PathBuf], owner: Owner) -> Result<Runtime, M
 }
 
 /// `Err(None)` means that the socket does not exist.
-async fn probe(socket: &Path) -> Result<(Client, bollard::Docker, Version), Option<String>> {
+async fn probe(socket: &Path) -> Result<(Client, Version), Option<String>> {
     let client = Client::new(socket);
     let version: Version = match tokio::time::timeout(GREETING_TIMEOUT, client.read(Call::get("/version"))).await {
         Ok(Ok(version)) => version,
@@ -77,11 +77,7 @@ async fn probe(socket: &Path) -> Result<(Client, bollard::Docker, Version), Opti
         }
     };
     match ApiVersion::negotiate(&version.api_version, version.min_api_version.as_deref()) {
-        Some(spoken) => {
-            let client = client.with_version(spoken);
-            let docker = client.for_streams().map_err(|failure| explained(&failure))?;
-            Ok((client, docker, version))
-        }
+        Some(spoken) => Ok((client.with_version(spoken), version)),
         None => {
             let message = format!("it names no API version (\"{}\")", version.api_version);
             Err(Some(explained(&Failure::Unreachable(message))))

@@ -150,8 +150,8 @@ pub(super) struct ExitState {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct Created {
-    pub(super) id: String,
+pub(crate) struct Created {
+    pub(crate) id: String,
 }
 
 #[cfg(test)]
@@ -169,16 +169,5 @@ mod tests {
         assert_eq!((listed[0].label("knot.space"), listed[1].label("knot.space")), ("", "s1"));
         let details: Details = serde_json::from_str(r#"{"State": {"Status": "stopped", "ExitCode": 3}}"#).unwrap();
         assert_eq!(details.state.exit_code, 3);
-    }
-
-    /// If this fails, reconsider `docs/decisions/space-runs-through-two-clients.md`.
-    #[test]
-    fn bollard_cannot_read_podmans_state_stopped() {
-        use bollard::models::{ContainerInspectResponse, ContainerSummary};
-        for (state, is_read) in [("exited", true), ("stopped", false)] {
-            let listed = ContainerSummary::deserialize(serde_json::json!({"State": state}));
-            let inspected = ContainerInspectResponse::deserialize(serde_json::json!({"State": {"Status": state}}));
-            assert_eq!((listed.is_ok(), inspected.is_ok()), (is_read, is_read), "{state}");
-        }
     }
 }

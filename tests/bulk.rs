@@ -9,24 +9,20 @@ mod formats;
 mod keys;
 mod large;
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use support::Server;
+use support::{Server, cli};
 
 fn command(server: &Server, arguments: &str) -> Command {
-    let (mut command, home) = (Command::new(support::knot()), server.config().with_file_name(""));
-    command.args(arguments.split(' ')).arg("--config").arg(server.config());
-    command.env_clear().env("HOME", &home).current_dir(&home).stdin(Stdio::null());
+    let mut command = cli::knot_in(&server.config().with_file_name(""), &cli::words(arguments));
+    command.arg("--config").arg(server.config());
     command
 }
 
 /// Returns stdout and stderr.
 #[track_caller]
 fn knot(server: &Server, arguments: &str, exit: i32) -> (String, String) {
-    let output = command(server, arguments).output().unwrap();
-    let [out, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
-    assert_eq!(output.status.code(), Some(exit), "{out}{errors}");
-    (out, errors)
+    cli::expect_exit(&mut command(server, arguments), exit)
 }
 
 fn numbered(count: usize) -> String {

@@ -3,17 +3,12 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::thread::JoinHandle;
 
 use knot_server::config::TlsConfig;
+use support::cli::knot;
 use support::output::{err, out};
-
-fn knot(arguments: &[&str]) -> Command {
-    let mut command = Command::new(support::knot());
-    command.args(arguments).env_clear().stdin(Stdio::null());
-    command
-}
 
 fn run(arguments: &[&str]) -> Output {
     let empty = tempfile::tempdir().expect("a folder");

@@ -13,7 +13,7 @@ use support::accounts::{PASSWORD, create_administrator, log_in};
 use support::cluster::{self, documents, wait_until_equal};
 use support::output::assert_has;
 use support::releases::{self, Commit, Release};
-use support::{Client, Reply, Server, Setup, wait_for};
+use support::{Client, Reply, Server, Setup, cli, wait_for};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const HOT: &str = "/api/documents/things/hot";
@@ -84,9 +84,7 @@ fn wait_until_all_hold(servers: &[Server], expected: &Value) {
 
 /// Runs a command against a server. Returns its exit code, and stdout followed by stderr.
 fn knot(server: &Server, command: &str) -> (i32, String) {
-    let output = Command::new(support::knot())
-        .args(command.split(' '))
-        .env_clear()
+    let output = cli::knot(&cli::words(command))
         .env("KNOT_SERVER", server.setup.url())
         .env("KNOT_TOKEN", server.client().token().unwrap())
         .output()

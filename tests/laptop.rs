@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use knot_server::config::Settings;
@@ -16,7 +16,7 @@ use support::authority::Authority;
 use support::between::Between;
 use support::output::assert_has;
 use support::podman::{BUSYBOX, IMAGE, Podman};
-use support::{Client, Reply, Server, Setup, cluster, free_port, wait_for};
+use support::{Client, Reply, Server, Setup, cli, cluster, free_port, wait_for};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const CHEAP_HASHES: &str = "\n[server.accounts]\nargon2_memory_kib = 64\n";
@@ -71,10 +71,8 @@ fn synced(leaf: Server) -> Server {
 /// Runs in the server's folder with the password on standard input. Returns the output, or the errors without any.
 #[track_caller]
 fn knot(server: &Server, arguments: &str, exit: i32) -> String {
-    let folder = server.config().parent().unwrap().to_owned();
-    let mut command = Command::new(support::knot());
-    command.args(arguments.split(' ')).env_clear().env("HOME", &folder).envs(server.setup.variables.clone());
-    command.current_dir(folder).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut command = cli::knot_in(server.config().parent().unwrap(), &cli::words(arguments));
+    command.envs(server.setup.variables.clone()).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let _ = writeln!(child.stdin.take().unwrap(), "{PASSWORD}");
     let output = child.wait_with_output().unwrap();

@@ -3,22 +3,20 @@
 use std::fs;
 use std::io::Read;
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Command, Output, Stdio};
+use std::process::Output;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use support::cluster::{self, JOIN_TIMEOUT, member, members, wait_for_status, wait_until_alive};
 use support::output::{err, out};
-use support::{Server, Setup, free_port, wait_for};
+use support::{Server, Setup, cli, free_port, wait_for};
 
 const FAILED_TIMEOUT: Duration = Duration::from_secs(30);
 /// Some checks run only every ten seconds.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(40);
 
 fn knot(server: &Server, arguments: &[&str]) -> Output {
-    let mut command = Command::new(support::knot());
-    command.args(arguments).arg("--config").arg(server.config()).env_clear().current_dir("/").stdin(Stdio::null());
-    command.output().unwrap()
+    cli::knot(arguments).arg("--config").arg(server.config()).current_dir("/").output().unwrap()
 }
 
 fn wait_for_report(server: &Server, words: &str) -> String {

@@ -4,25 +4,20 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Output, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use support::cli::knot_in;
 use support::{Server, Setup, free_port, wait_for};
 
-fn knot(folder: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(support::knot());
-    command.args(arguments).env_clear().env("HOME", folder).current_dir(folder).stdin(Stdio::null());
-    command
-}
-
 fn run(folder: &Path, arguments: &[&str]) -> Output {
-    knot(folder, arguments).output().unwrap()
+    knot_in(folder, arguments).output().unwrap()
 }
 
 fn run_with_input(folder: &Path, arguments: &[&str], input: &[u8]) -> Output {
     let mut child =
-        knot(folder, arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        knot_in(folder, arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(input).unwrap();
     child.wait_with_output().unwrap()
 }
@@ -91,7 +86,7 @@ fn local_cli_accepts_a_certificate_for_another_name() {
             "[server]\nlisten = \"0.0.0.0:{port}\"\n{url}zone = \"au\"\ndata_dir = \"data\"\n[server.spaces]\nruntime = \"none\"\n[server.tls]\ncert_file = \"server.crt\"\nkey_file = \"server.key\"\n"
         );
         fs::write(folder.path().join("knot.toml"), config).unwrap();
-        let server = knot(folder.path(), &["server"]).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        let server = knot_in(folder.path(), &["server"]).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         let _server = Running(server);
         wait_for("the server answers", support::START_TIMEOUT, || {
             run(folder.path(), &["ping"]).status.success().then_some(())
@@ -146,7 +141,7 @@ fn early_503_is_reported() {
 fn a_variable_that_does_not_exist_is_reported_with_the_nearest() {
     let folder = tempfile::tempdir().unwrap();
     let ping =
-        knot(folder.path(), &["ping", "--server", "http://127.0.0.1:1"]).env("KNOT_SEVER", "x").output().unwrap();
+        knot_in(folder.path(), &["ping", "--server", "http://127.0.0.1:1"]).env("KNOT_SEVER", "x").output().unwrap();
     let message = text(&ping.stderr);
     assert!(
         message.contains("warning: ") && message.contains("KNOT_SEVER") && message.contains("KNOT_SERVER"),

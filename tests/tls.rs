@@ -2,23 +2,21 @@
 
 use std::ops::Add;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::Output;
 use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 use support::authority::Authority;
 use support::cluster::{JOIN_TIMEOUT, SPREAD_TIMEOUT};
 use support::output::expect_refusal;
-use support::{START_TIMEOUT, Server, Setup, wait_for};
+use support::{START_TIMEOUT, Server, Setup, cli, wait_for};
 
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Within the expiry warning period.
 const DAYS: Duration = Duration::from_secs(3 * 24 * 3_600);
 
 fn knot(arguments: &[&str], cacert: Option<&Path>) -> Output {
-    let mut command = Command::new(support::knot());
-    command.args(arguments).env_clear().current_dir("/").stdin(Stdio::null());
-    command.envs(cacert.map(|path| ("KNOT_CACERT", path))).output().unwrap()
+    cli::knot(arguments).current_dir("/").envs(cacert.map(|path| ("KNOT_CACERT", path))).output().unwrap()
 }
 
 #[track_caller]

@@ -24,9 +24,7 @@ fn expected_commit() -> Option<String> {
 fn version_and_status_name_the_commit() {
     let (version, commit) = (env!("CARGO_PKG_VERSION"), expected_commit());
     let server = Server::start(Setup::new("one", "au"));
-    let knot = |arguments: &[&str]| {
-        stdout(Command::new(support::knot()).env_clear().env("KNOT_CONFIG", server.config()).args(arguments)).unwrap()
-    };
+    let knot = |arguments: &[&str]| stdout(support::cli::knot(arguments).env("KNOT_CONFIG", server.config())).unwrap();
     assert_eq!(knot(&["--version"]), format!("knot {version} (commit {})\n", commit.as_deref().unwrap_or("unknown")));
 
     let status = server.client().get("/api/cluster/status").expect(200).json();

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use knot_engine::{Random, Seed};
 use serde_json::{Value, json};
 use support::cluster::{self, wait_until_equal};
-use support::{Client, Server, Setup, say, wait_for};
+use support::{Client, Server, Setup, cli, say, wait_for};
 
 const TRIALS: usize = 8;
 /// Trials mostly wait, so long runs use parallel clusters.
@@ -265,8 +265,7 @@ fn damage_to_the_report_of_a_loss_brings_back_no_older_version() {
 }
 
 fn knot(server: &Server, arguments: &[&str]) -> (bool, String) {
-    let mut command = Command::new(support::knot());
-    let output = command.env_clear().env("KNOT_CONFIG", server.config()).args(arguments).output().unwrap();
+    let output = cli::knot(arguments).env("KNOT_CONFIG", server.config()).output().unwrap();
     (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 
 fn run_on_folder(server: &Server, arguments: &[&str]) {
-    let output = Command::new(support::knot()).args(arguments).env_clear().env("KNOT_CONFIG", server.config()).output();
+    let output = support::cli::knot(arguments).env("KNOT_CONFIG", server.config()).output();
     let output = output.unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

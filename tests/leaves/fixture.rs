@@ -1,7 +1,6 @@
 //! Users, leaf processes, and a leaf that is driven by hand.
 
 use std::net::SocketAddr;
-use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +16,7 @@ use knot_node::websocket::Dialer;
 use serde_json::{Value, json};
 use support::accounts::PASSWORD;
 use support::between::Between;
-use support::{Client, Reply, Server, Setup, cluster, free_port, wait_until};
+use support::{Client, Reply, Server, Setup, cli, cluster, free_port, wait_until};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -131,12 +130,9 @@ pub(crate) fn increment(server: &Server, name: &str, by: i64) -> Reply {
 /// Runs the CLI in the server's folder, and returns all of its output.
 #[track_caller]
 pub(crate) fn knot(server: &Server, arguments: &str, exit: i32) -> String {
-    let folder = server.config().parent().unwrap().to_owned();
-    let mut command = Command::new(support::knot());
-    command.args(arguments.split(' ')).env_clear().env("HOME", &folder).current_dir(folder);
-    let output = command.output().unwrap();
-    assert_eq!(output.status.code(), Some(exit), "{output:?}");
-    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    let mut command = cli::knot_in(server.config().parent().unwrap(), &cli::words(arguments));
+    let (out, errors) = cli::expect_exit(&mut command, exit);
+    out + &errors
 }
 
 pub(crate) fn wait_for_status(leaf: &Server, field: &str, value: impl Into<Value>) {

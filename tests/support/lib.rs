@@ -6,6 +6,7 @@
 pub mod accounts;
 pub mod authority;
 pub mod between;
+pub mod cli;
 pub mod client;
 pub mod cluster;
 pub mod intruder;

@@ -7,6 +7,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use knot_measure::Counters;
 use serde_json::{Value, json};
 use support::accounts::{create_role, create_user, log_in};
 use support::cluster::{self, SPREAD_TIMEOUT};
@@ -161,9 +162,7 @@ fn pages_refresh_after_a_restart() {
 }
 
 fn resident_bytes(server: &Server) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
+    Counters::of(server.pid()).resident_bytes().unwrap()
 }
 
 #[cfg(target_os = "linux")]

@@ -322,8 +322,7 @@ fn p99(client: &Client, request: &str) -> Duration {
         took.push(asked.elapsed());
         assert!([200, 201].contains(&reply.status), "{}", reply.text());
     }
-    took.sort_unstable();
-    took[(took.len() * 99).div_ceil(100) - 1]
+    knot_measure::percentile(&mut took, 99).unwrap()
 }
 
 fn median(mut of: Vec<Duration>) -> Duration {

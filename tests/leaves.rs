@@ -16,6 +16,7 @@ use knot_domain::leaves::link::MESSAGE_BYTES_MAX;
 use knot_domain::leaves::wire::{FromHub, Pulled, Pushed, Request};
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Editor, Scope};
 use knot_engine::{NodeId, Wall};
+use knot_measure::Counters;
 use serde_json::{Value, json};
 use support::cluster::wait_until_equal;
 use support::{Server, say, wait_until};
@@ -379,10 +380,7 @@ fn scale_one_change_reaches_every_leaf() {
     let (cluster, count) = (Cluster::start(1, "30d"), scaled(1_000));
     let server = &cluster.servers[0];
     let users: Vec<_> = (0..count / 50).map(|n| cluster.user(&format!("user{n}"))).collect();
-    let resident_kb = || {
-        let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
-        status.split_once("RssAnon:").unwrap().1.split_whitespace().next().unwrap().parse::<usize>().unwrap()
-    };
+    let resident_kb = || usize::try_from(Counters::of(server.pid()).anonymous_bytes().unwrap() >> 10).unwrap();
     (0..100).for_each(|n| merge(server, "notes/a", &json!({"n": n})));
     let before_kb = resident_kb();
     block_on(async {

@@ -191,7 +191,7 @@ fn the_parts_of_the_replica_import_in_one_direction() {
 fn the_modules_of_the_simulator_import_in_one_direction() {
     const LAYERS: [&str; 5] = [
         "draw scenario library",
-        "histogram percentile jobs shared later wire disk network workload edits ledger tap hostile node state watch \
+        "histogram jobs shared later wire disk network workload edits ledger tap hostile node state watch \
          trace spread checker costs parts recording report panics",
         "world servers swarm l2 l3 netcheck level campaign recorder shrink matrix",
         "analysis application",

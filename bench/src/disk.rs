@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::report::percentile;
+use knot_measure::percentile;
 
 const APPEND_BYTES: usize = 4 << 10;
 const APPENDS: usize = 100;
@@ -24,20 +24,18 @@ pub(crate) fn fsync_time(folder: &Path) -> io::Result<Duration> {
         file.sync_data()?;
         samples.push(start.elapsed());
     }
-    Ok(percentile(&mut samples, 50))
+    Ok(percentile(&mut samples, 50).unwrap_or_default())
 }
 
-/// The space allocated to all files below `folder`. A file that its server deletes meanwhile counts as empty.
-pub(crate) fn allocated_bytes(folder: &Path) -> io::Result<u64> {
+/// The space allocated to all files below `folder`. What its server deletes meanwhile counts as empty.
+pub fn allocated_bytes(folder: &Path) -> io::Result<u64> {
     let mut sum = 0;
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
-        sum += match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => allocated_bytes(&entry.path())?,
-            Ok(metadata) => metadata.blocks() * BLOCK_BYTES,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
-            Err(error) => return Err(error),
-        };
+        let bytes = entry.metadata().and_then(|metadata| {
+            if metadata.is_dir() { allocated_bytes(&entry.path()) } else { Ok(metadata.blocks() * BLOCK_BYTES) }
+        });
+        sum += bytes.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(0) } else { Err(error) })?;
     }
     Ok(sum)
 }

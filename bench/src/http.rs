@@ -18,7 +18,7 @@ const READ_BYTES: usize = 64 << 10;
 const QUOTED_BYTES_MAX: usize = 500;
 
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub struct Connection {
     stream: TcpStream,
     /// The header lines of every request.
     headers: String,
@@ -31,7 +31,7 @@ pub(crate) struct Connection {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Response<'a> {
+pub struct Response<'a> {
     status: u16,
     body: &'a [u8],
 }
@@ -41,7 +41,7 @@ pub(crate) struct Response<'a> {
 pub(crate) struct Stream(Connection);
 
 impl Connection {
-    pub(crate) async fn open(address: SocketAddr, token: Option<&str>) -> io::Result<Self> {
+    pub async fn open(address: SocketAddr, token: Option<&str>) -> io::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let authorization = token.map(|token| format!("authorization: Bearer {token}\r\n")).unwrap_or_default();
@@ -49,7 +49,7 @@ impl Connection {
         Ok(Self { stream, headers, request: Vec::new(), input: Vec::new(), at: 0, body: Vec::new() })
     }
 
-    pub(crate) async fn ask(&mut self, method: &str, path: &str, body: &str) -> io::Result<Response<'_>> {
+    pub async fn ask(&mut self, method: &str, path: &str, body: &str) -> io::Result<Response<'_>> {
         let (status, length) = self.send(method, path, body).await?;
         if let Some(length) = length {
             let range = self.take(length).await?;
@@ -61,7 +61,7 @@ impl Connection {
     }
 
     /// Expects 200 and a JSON body.
-    pub(crate) async fn json(&mut self, method: &str, path: &str, body: &str) -> io::Result<Value> {
+    pub async fn json(&mut self, method: &str, path: &str, body: &str) -> io::Result<Value> {
         Ok(serde_json::from_slice(self.ask(method, path, body).await?.expect_status(200)?)?)
     }
 
@@ -137,7 +137,7 @@ impl Connection {
 
 impl<'a> Response<'a> {
     /// Returns the body. The error for 503 has the kind `ResourceBusy`, since a starting server responds with that.
-    pub(crate) fn expect_status(self, status: u16) -> io::Result<&'a [u8]> {
+    pub fn expect_status(self, status: u16) -> io::Result<&'a [u8]> {
         if self.status == status {
             return Ok(self.body);
         }

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::io::{self, BufWriter, Write as _};
 use std::time::{Duration, Instant};
 
+use knot_measure::{millis, number, percentile};
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
 
@@ -11,7 +12,7 @@ use crate::cluster::{Cluster, in_turn};
 use crate::documents::{Collection, SMALL_DOCUMENTS};
 use crate::load::{self, CONNECTIONS, Costs, Work};
 use crate::options::Options;
-use crate::report::{Table, Unit, float, millis, number, percentile};
+use crate::report::{Table, Unit, float};
 use crate::scan::Scan;
 use crate::system::System;
 use crate::{disk, etcd, knot};
@@ -151,7 +152,12 @@ impl Session<'_> {
         cluster.written = latencies.len() as u64;
         self.table.record(system, "Import", float(documents) / took.as_secs_f64(), Unit::PerSecond);
         for (name, percent) in [("Single writes meanwhile: p99", 99), ("Single writes meanwhile: maximum", 100)] {
-            self.table.record(system, name, millis(percentile(&mut latencies, percent)), Unit::Millis);
+            self.table.record(
+                system,
+                name,
+                millis(percentile(&mut latencies, percent).unwrap_or_default()),
+                Unit::Millis,
+            );
         }
         cluster.rest().await?;
         let on_disk = float(disk::allocated_bytes(&member.data_dir())?);
@@ -220,7 +226,12 @@ impl Session<'_> {
             while samples.is_empty() || (samples.len() < SNAPSHOTS_MAX && start.elapsed() < self.options.time) {
                 samples.push(scan.run(cluster, IMPORTER, Collection::Small, SMALL_DOCUMENTS).await?);
             }
-            self.table.record(cluster.system(), name, millis(percentile(&mut samples, 50)), Unit::Millis);
+            self.table.record(
+                cluster.system(),
+                name,
+                millis(percentile(&mut samples, 50).unwrap_or_default()),
+                Unit::Millis,
+            );
         }
         Ok(())
     }

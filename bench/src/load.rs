@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use knot_measure::{millis, percentile};
 use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;
 use crate::documents::{Collection, DOCUMENTS_MAX, Document, mix, scatter};
 use crate::process::Usage;
-use crate::report::{Table, Unit, float, millis, percentile};
+use crate::report::{Table, Unit, float};
 use crate::system::System;
 
 /// The connections of a concurrent load.
@@ -122,7 +123,12 @@ impl Run {
     /// Records the rate and the p99.
     pub(crate) fn record(&mut self, table: &mut Table, system: System, name: &str) {
         table.record(system, name, self.per_second(), Unit::PerSecond);
-        table.record(system, &format!("{name}: p99"), millis(percentile(&mut self.latencies, 99)), Unit::Millis);
+        table.record(
+            system,
+            &format!("{name}: p99"),
+            millis(percentile(&mut self.latencies, 99).unwrap_or_default()),
+            Unit::Millis,
+        );
     }
 }
 

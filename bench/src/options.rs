@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::documents::{DOCUMENTS_MAX, SMALL_DOCUMENTS};
 use crate::system::{Program, System};
 
-pub(crate) const USAGE: &str = "\
+pub const USAGE: &str = "\
 Measures knot beside etcd, and prints a Markdown table for each section
 
 Usage: knot-bench [OPTIONS] [SECTION]...
@@ -41,7 +41,7 @@ pub(crate) enum Section {
 }
 
 #[derive(Debug)]
-pub(crate) struct Options {
+pub struct Options {
     /// knot, then etcd unless it is left out.
     pub(crate) programs: Vec<Program>,
     pub(crate) sections: Vec<Section>,
@@ -56,7 +56,7 @@ pub(crate) struct Options {
 
 impl Options {
     /// If an option is repeated, the last value counts, so arguments of `just bench` override those of the recipe.
-    pub(crate) fn parse(arguments: &[String]) -> Result<Self, String> {
+    pub fn parse(arguments: &[String]) -> Result<Self, String> {
         let (mut knot, mut etcd) = ("knot", Some("etcd"));
         let mut options = Self {
             programs: Vec::new(),

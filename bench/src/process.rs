@@ -1,4 +1,4 @@
-//! Child processes, and what `/proc` says about them.
+//! Child processes, and what they have used.
 
 use std::fs::{self, File};
 use std::io;
@@ -7,14 +7,13 @@ use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use knot_measure::Counters;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The longest time for a step that handles all documents, such as an import or a catch-up.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The resolution of the times that are measured by polling.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// One tick of Linux's `USER_HZ`.
-const TICK_MS: u64 = 10;
 const LOG_LINES_MAX: usize = 10;
 
 /// A child process. Dropping it kills the process, or prints the end of its log if it has failed.
@@ -66,19 +65,12 @@ impl Process {
     }
 
     pub(crate) fn usage(&self) -> io::Result<Usage> {
-        let cpu_ms = self.read("stat", cpu_ticks)? * TICK_MS;
-        Ok(Usage { cpu_ms, written_bytes: self.read("io", |text| field(text, "write_bytes:"))? })
+        let counters = Counters::of(self.child.id());
+        Ok(Usage { cpu_ms: counters.cpu_ms()?, written_bytes: counters.written_bytes()? })
     }
 
     pub(crate) fn resident_bytes(&self) -> io::Result<u64> {
-        Ok(self.read("status", |text| field(text, "VmRSS:"))? << 10)
-    }
-
-    fn read(&self, name: &str, parse: impl Fn(&str) -> Option<u64>) -> io::Result<u64> {
-        let path = format!("/proc/{}/{name}", self.child.id());
-        let text =
-            fs::read_to_string(&path).map_err(|error| io::Error::other(format!("cannot read {path}: {error}")))?;
-        parse(&text).ok_or_else(|| io::Error::other(format!("cannot parse {path}")))
+        Counters::of(self.child.id()).resident_bytes()
     }
 }
 
@@ -103,27 +95,9 @@ impl Usage {
     }
 }
 
-/// The sum of the fields 14 and 15 of `stat`. The name before them may contain any character.
-fn cpu_ticks(stat: &str) -> Option<u64> {
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let mut ticks = || fields.next()?.parse::<u64>().ok();
-    Some(ticks()? + ticks()?)
-}
-
-fn field(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_files_of_proc_are_parsed() {
-        assert_eq!(cpu_ticks("7 (a) b) S 1 7 7 0 -1 4194304 90 0 0 0 120 34 5 6 20 0"), Some(154));
-        assert_eq!(field("wchar: 1\ncancelled_write_bytes: 2\nwrite_bytes: 4096\n", "write_bytes:"), Some(4096));
-        assert_eq!(field("VmHWM:\t 9 kB\nVmRSS:\t    1234 kB\n", "VmRSS:"), Some(1234));
-    }
 
     #[test]
     fn dropping_a_process_ends_it() {

@@ -1,7 +1,8 @@
 //! Collects the figures of repetitions, and prints their medians as a Markdown table.
 
 use std::fmt;
-use std::time::Duration;
+
+use knot_measure::{median, number};
 
 use crate::system::System;
 
@@ -94,40 +95,9 @@ impl Unit {
     }
 }
 
-pub(crate) fn median(values: &[f64]) -> Option<f64> {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    Some(f64::midpoint(*sorted.get(sorted.len().checked_sub(1)? / 2)?, sorted[sorted.len() / 2]))
-}
-
-/// The smallest sample that `percent` of the samples do not exceed, or zero without samples.
-pub(crate) fn percentile(samples: &mut [Duration], percent: usize) -> Duration {
-    samples.sort_unstable();
-    samples.get((samples.len() * percent).div_ceil(100).saturating_sub(1)).copied().unwrap_or_default()
-}
-
-pub(crate) fn millis(time: Duration) -> f64 {
-    time.as_secs_f64() * 1e3
-}
-
 #[expect(clippy::cast_precision_loss, reason = "counts stay far below 2^52")]
 pub(crate) fn float(count: u64) -> f64 {
     count as f64
-}
-
-/// Rounds to three digits or to a whole number, and groups thousands.
-pub(crate) fn number(value: f64) -> String {
-    match value {
-        ..9.995 => format!("{value:.2}"),
-        9.995..99.95 => format!("{value:.1}"),
-        _ => {
-            let mut digits = format!("{value:.0}");
-            for at in (1..digits.len()).rev().skip(2).step_by(3) {
-                digits.insert(at, ',');
-            }
-            digits
-        }
-    }
 }
 
 #[cfg(test)]
@@ -157,24 +127,5 @@ mod tests {
 | alone | 300 MB | - | - | 1 |
 ";
         assert_eq!(table.to_string(), expected);
-    }
-
-    #[test]
-    fn the_median_of_an_even_count_is_between_the_middle_values() {
-        assert_eq!(median(&[4.0, 1.0, 100.0, 2.0]), Some(3.0));
-        assert_eq!(median(&[]), None);
-    }
-
-    #[test]
-    fn percentiles_use_the_nearest_rank() {
-        let mut samples: Vec<Duration> = (1..=200).rev().map(Duration::from_millis).collect();
-        assert_eq!([50, 99, 100].map(|percent| percentile(&mut samples, percent).as_millis()), [100, 198, 200]);
-        assert_eq!(percentile(&mut samples[..10], 99), Duration::from_millis(10));
-    }
-
-    #[test]
-    fn numbers_are_rounded_and_grouped() {
-        let numbers = [0.123, 9.996, 99.96, 999.6, 123_456.0, 5e6].map(number);
-        assert_eq!(numbers, ["0.12", "10.0", "100", "1,000", "123,456", "5,000,000"]);
     }
 }

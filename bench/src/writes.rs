@@ -3,11 +3,13 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use knot_measure::{millis, percentile};
+
 use crate::cluster::{Cluster, in_turn};
 use crate::documents::Collection;
 use crate::load::{self, CONNECTIONS, Costs};
 use crate::options::Options;
-use crate::report::{Table, Unit, millis, percentile};
+use crate::report::{Table, Unit};
 use crate::system::System;
 use crate::visible::Subscribers;
 
@@ -115,7 +117,7 @@ impl Layout {
         table.record(
             cluster.system(),
             "Visible on all servers: median",
-            millis(percentile(&mut samples, 50)),
+            millis(percentile(&mut samples, 50).unwrap_or_default()),
             Unit::Millis,
         );
         cluster.agree().await?;

@@ -3,8 +3,9 @@
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 #![expect(clippy::print_stdout, reason = "a table on stdout is the product")]
 
-use std::hint::black_box;
-use std::process::ExitCode;
+mod engines;
+mod sessions;
+
 use std::time::Instant;
 
 use automerge::transaction::Transactable;
@@ -13,14 +14,12 @@ use bytes::Bytes;
 use chacha20poly1305::{AeadInOut, ChaCha20Poly1305, KeyInit, XChaCha20Poly1305};
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Log, ModelDocument, Scope, judge};
 use knot_engine::seal::{ClusterKey, Datagrams};
-use knot_engine::session::{self, Role, Session};
-use knot_engine::{
-    Boot, ClusterId, Config, EditRequest, Engine, Event, Faults, Limits, NodeId, NodeKey, Output, PeerIdentity,
-    Recovered, StorageEvent, Wall, membership,
-};
+use knot_engine::{Boot, EditRequest, Engine, Event, NodeId, Output, Recovered, StorageEvent, Wall};
+use knot_measure::{is_cargo_bench, keep};
 use serde_json::{Value, json};
 
-const KEY: &str = "NDJuIFxrRbWLp6tKhVzyqNs5H5fCK1Cl";
+use self::sessions::{KEY, carry, established};
+
 const BATCH: usize = 200;
 /// The fastest sample counts.
 const SAMPLES: usize = 50;
@@ -30,10 +29,9 @@ const FRAME_BYTES: usize = 500;
 const LOG_CHANGES: usize = 1_000;
 const HISTORY_CHANGES: [usize; 2] = [5_000, 200_000];
 
-fn main() -> ExitCode {
-    // `cargo test --all-targets` runs benches without this flag.
-    if !std::env::args().any(|argument| argument == "--bench") {
-        return ExitCode::SUCCESS;
+fn main() {
+    if !is_cargo_bench() {
+        return;
     }
     println!("{:<44} {:>9}  {:<38} {:>9}  times the floor", "operation", "ns", "floor", "ns");
     documents();
@@ -42,7 +40,6 @@ fn main() -> ExitCode {
     datagrams();
     frames();
     engine();
-    ExitCode::SUCCESS
 }
 
 /// Nanoseconds per operation, excluding `prepare`.
@@ -56,10 +53,6 @@ fn time<T>(mut prepare: impl FnMut() -> T, mut operation: impl FnMut(&mut T)) ->
         took.as_secs_f64() * 1e9 / BATCH as f64
     };
     (0..SAMPLES).map(|_| sample()).fold(f64::INFINITY, f64::min)
-}
-
-fn keep<T>(result: T) {
-    let _forgotten = black_box(result);
 }
 
 fn row(operation: &str, ns: f64, floor: &str, floor_ns: f64) {
@@ -224,12 +217,7 @@ fn datagrams() {
 }
 
 fn frames() {
-    let (mut near, mut far) = (end(Role::Initiator, 1), end(Role::Responder, 2));
-    while !(near.is_established() && far.is_established()) {
-        carry(&mut near, &mut far);
-        carry(&mut far, &mut near);
-    }
-    while near.poll_event().is_some() || far.poll_event().is_some() {}
+    let (mut near, mut far) = established();
     let frame = [7; FRAME_BYTES];
     let cipher = ChaCha20Poly1305::new(&[9; 32].into());
     let raw = time(
@@ -251,26 +239,6 @@ fn frames() {
     row(&format!("a frame of {FRAME_BYTES} B through a session"), through, "ChaCha20-Poly1305 both ways", raw);
 }
 
-fn carry(from: &mut Session, to: &mut Session) {
-    while let Some(bytes) = from.poll_transmit() {
-        to.handle_bytes(&bytes).expect("an honest peer");
-    }
-}
-
-fn end(role: Role, secret: u8) -> Session {
-    let node_key = NodeKey::from_bytes([secret; 32]);
-    let identity = PeerIdentity {
-        public: node_key.public(),
-        boot: Boot([secret; 16]),
-        cluster: ClusterId([3; 16]),
-        empty: false,
-        wire: 1,
-    };
-    let keys = ClusterKey::new(KEY).expect("a valid key").into();
-    let config = session::Config { keys, cluster: "bench".to_owned(), identity, node_key, compression: false };
-    Session::new(role, config, [secret; 32])
-}
-
 /// A complete write with instant storage.
 fn engine() {
     let model = time(
@@ -285,20 +253,8 @@ fn engine() {
 }
 
 fn writes<D: Document>() -> f64 {
-    let config = Config {
-        node_key: NodeKey::from_bytes([1; 32]),
-        name: "bench".to_owned(),
-        zone: "au".to_owned(),
-        addresses: Vec::new(),
-        version: String::new(),
-        url: String::new(),
-        cluster_name: "bench".to_owned(),
-        cluster_keys: None,
-        membership: membership::Config::default(),
-        limits: Limits::default(),
-    };
     let now = knot_engine::Instant::ZERO;
-    let mut engine: Engine<D> = Engine::new(config, Recovered::new(false), [5; 32], Faults::default(), now);
+    let mut engine: Engine<D> = engines::node(1, Recovered::new(false));
     drain(&mut engine);
     let mut number = 0;
     time(

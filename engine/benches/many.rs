@@ -5,6 +5,8 @@
 
 #![expect(clippy::print_stdout, reason = "a table on stdout is the product")]
 
+mod engines;
+
 use std::hint::black_box;
 use std::io::{BufRead, Read, Write};
 use std::process::{Command, Stdio};
@@ -13,10 +15,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Scope};
 use knot_engine::{
-    Address, Boot, Config, EditRequest, Engine, Faults, Instant, Limits, NodeId, NodeKey, Output, Recovered,
-    SessionEvent, SessionId, StorageEvent, Table, Wall, membership,
+    Boot, EditRequest, Engine, Instant, NodeId, Output, Recovered, SessionEvent, SessionId, StorageEvent, Table, Wall,
 };
+use knot_measure::{Counters, has_flag, is_cargo_bench};
 use serde_json::{Value, json};
+
+use self::engines::node;
 
 /// The allocator of the server.
 #[global_allocator]
@@ -34,12 +38,10 @@ const TABLES: [Table; 2] = [Table::Meta, Table::Documents];
 type Node = Engine<AutomergeDocument>;
 
 fn main() {
-    let has = |flag| std::env::args().any(|argument| argument == flag);
     let documents = std::env::args().find_map(|argument| argument.parse().ok()).unwrap_or(DOCUMENTS);
-    // `cargo test --all-targets` runs benches without `--bench`.
-    if has("--start") {
+    if has_flag("--start") {
         start(documents);
-    } else if has("--bench") {
+    } else if is_cargo_bench() {
         println!("{:<40} {:>12}", format!("{documents} documents"), "per document");
         first_changes(documents.min(DOCUMENTS / 10));
         let rows = import(documents);
@@ -92,7 +94,7 @@ fn first_changes(documents: usize) {
 fn import(documents: usize) -> Vec<u8> {
     let (mut author, mut replica) = (node(1, Recovered::new(false)), node(2, Recovered::new(false)));
     let (mut rows, mut now) = (Vec::with_capacity(documents * ROW_BYTES_MAX), Instant::ZERO);
-    let before = memory_bytes("VmRSS:");
+    let before = memory_bytes(Counters::resident_bytes);
     drain(&mut author, Some(&mut rows), now);
     drain(&mut replica, None, now);
     author.introduce(&[replica.me().record.clone()], now);
@@ -119,13 +121,18 @@ fn import(documents: usize) -> Vec<u8> {
     assert_eq!(replica.sequence(), documents as u64, "every push arrives");
     row("engine: create, persist and push", create_ns, documents, "ns");
     row("engine: receive and persist", receive_ns, documents, "ns");
-    row("engine: resident memory with caches", (memory_bytes("VmRSS:") - before - rows.len()) / 2, documents, "B");
+    row(
+        "engine: resident memory with caches",
+        (memory_bytes(Counters::resident_bytes) - before - rows.len()) / 2,
+        documents,
+        "B",
+    );
     rows
 }
 
 fn start(documents: usize) {
-    let (before, mut ns) = (memory_bytes("VmRSS:"), 0);
-    let engine = timed(&mut ns, || {
+    let (before, mut ns) = (memory_bytes(Counters::resident_bytes), 0);
+    let engine: Node = timed(&mut ns, || {
         let (mut input, mut recovered, mut bytes) = (std::io::stdin().lock(), Recovered::new(false), Vec::new());
         while !input.fill_buf().expect("a pipe").is_empty() {
             let mut header = [0; 4];
@@ -139,7 +146,7 @@ fn start(documents: usize) {
         node(1, recovered)
     });
     row("start", ns, documents, "ns");
-    row("start: peak resident memory", memory_bytes("VmHWM:") - before, documents, "B");
+    row("start: peak resident memory", memory_bytes(Counters::peak_resident_bytes) - before, documents, "B");
 
     let (mut list_ns, mut feed_ns, mut listed) = (0, 0, 0);
     timed(&mut list_ns, || {
@@ -158,22 +165,6 @@ fn start(documents: usize) {
     let (ids, mut ns): (Vec<_>, _) = ((0..documents).map(id).collect(), 0);
     timed(&mut ns, || ids.iter().for_each(|id| assert!(engine.summary(id).is_some())));
     row("summary by name", ns, documents, "ns");
-}
-
-fn node(number: u8, recovered: Recovered) -> Node {
-    let config = Config {
-        node_key: NodeKey::from_bytes([number; 32]),
-        name: format!("node-{number}"),
-        zone: "au".to_owned(),
-        addresses: vec![Address::from(format!("node-{number}:3100").as_str())],
-        version: "0".to_owned(),
-        url: String::new(),
-        cluster_name: "bench".to_owned(),
-        cluster_keys: None,
-        membership: membership::Config::default(),
-        limits: Limits::default(),
-    };
-    Engine::new(config, recovered, [number; 32], Faults::default(), Instant::ZERO)
 }
 
 fn deliver(node: &mut Node, frames: Vec<Bytes>, now: Instant) {
@@ -231,9 +222,8 @@ fn timed<T>(total_ns: &mut usize, work: impl FnOnce() -> T) -> T {
     result
 }
 
-fn memory_bytes(field: &str) -> usize {
-    let status = std::fs::read_to_string("/proc/self/status").expect("Linux");
-    first_number(status.split_once(field).expect("a known field").1) << 10
+fn memory_bytes(counter: fn(Counters) -> std::io::Result<u64>) -> usize {
+    usize::try_from(counter(Counters::OWN).expect("Linux")).expect("the memory of this process")
 }
 
 fn first_number(text: &str) -> usize {

@@ -3,30 +3,29 @@
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 #![expect(clippy::print_stdout, reason = "a table on stdout is the product")]
 
+mod engines;
+
 use std::collections::{BTreeMap, VecDeque};
-use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
 use knot_engine::documents::{DocumentId, Edit, ModelDocument, Scope};
 use knot_engine::{
-    Address, Config, EditRequest, Engine, Event, Faults, Instant, Limits, NodeKey, Output, Query, Recovered,
-    SessionEvent, SessionId, StorageEvent, Table, Wall, membership,
+    EditRequest, Engine, Event, Instant, Output, Query, Recovered, SessionEvent, SessionId, StorageEvent, Table, Wall,
 };
+use knot_measure::is_cargo_bench;
 use serde_json::json;
 
 type Node = Engine<ModelDocument>;
 
-fn main() -> ExitCode {
-    // `cargo test --all-targets` runs benches without this flag.
-    if !std::env::args().any(|argument| argument == "--bench") {
-        return ExitCode::SUCCESS;
+fn main() {
+    if !is_cargo_bench() {
+        return;
     }
     println!("{:>9} {:>8} {:>10} {:>12} {:>14}", "changes", "windows", "server ms", "bytes read", "largest load");
     for changes in [1_000, 10_000, 100_000] {
         run(changes);
     }
-    ExitCode::SUCCESS
 }
 
 #[derive(Default)]
@@ -53,22 +52,6 @@ impl Disk {
         self.largest = self.largest.max(bytes);
         (found, complete)
     }
-}
-
-fn node(number: u8) -> Node {
-    let config = Config {
-        node_key: NodeKey::from_bytes([number; 32]),
-        name: format!("node-{number}"),
-        zone: "au".to_owned(),
-        addresses: vec![Address::from(format!("node-{number}:3100").as_str())],
-        version: "0".to_owned(),
-        url: String::new(),
-        cluster_name: "bench".to_owned(),
-        cluster_keys: None,
-        membership: membership::Config::default(),
-        limits: Limits::default(),
-    };
-    Engine::new(config, Recovered::new(false), [number; 32], Faults::default(), Instant::ZERO)
 }
 
 /// Performs storage requests and returns outgoing frames.
@@ -103,7 +86,7 @@ fn drain(node: &mut Node, disk: &mut Disk, now: Instant) -> Vec<Bytes> {
 
 fn run(changes: u32) {
     let now = Instant::ZERO;
-    let (mut server, mut asker) = (node(1), node(2));
+    let [mut server, mut asker]: [Node; 2] = [1, 2].map(|number| engines::node(number, Recovered::new(false)));
     let (mut disk, mut empty) = (Disk::default(), Disk::default());
     drain(&mut server, &mut disk, now);
     drain(&mut asker, &mut empty, now);

@@ -3,17 +3,19 @@
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 #![expect(clippy::print_stdout, reason = "a table on stdout is the product")]
 
+mod sessions;
+
 use std::hint::black_box;
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use chacha20poly1305::{AeadInOut, ChaCha20Poly1305, KeyInit, XChaCha20Poly1305};
 use knot_engine::seal::{ClusterKey, Datagrams};
-use knot_engine::session::{Config, Role, Session};
-use knot_engine::{Boot, ClusterId, NodeId, NodeKey, PeerIdentity};
+use knot_engine::{Boot, NodeId};
+use knot_measure::{is_cargo_bench, keep};
 use x25519_dalek::{PublicKey, StaticSecret};
 
-const KEY: &str = "NDJuIFxrRbWLp6tKhVzyqNs5H5fCK1Cl";
+use self::sessions::{KEY, carry, established};
+
 const SAMPLE_TIME: Duration = Duration::from_millis(40);
 /// The fastest sample counts.
 const SAMPLES: usize = 25;
@@ -26,10 +28,9 @@ const DATAGRAM_BYTES: usize = 200;
 const AGREEMENTS: usize = 6;
 const EPHEMERALS: u8 = 2;
 
-fn main() -> ExitCode {
-    // `cargo test --all-targets` runs benches without this flag.
-    if !std::env::args().any(|argument| argument == "--bench") {
-        return ExitCode::SUCCESS;
+fn main() {
+    if !is_cargo_bench() {
+        return;
     }
     println!(
         "{:<44} {:>12}  {:<36} {:>12}  share of it",
@@ -40,7 +41,6 @@ fn main() -> ExitCode {
         bytes(frame_bytes);
     }
     datagrams();
-    ExitCode::SUCCESS
 }
 
 /// Interleaves the samples, so noise affects both alike.
@@ -60,10 +60,6 @@ fn rates(mut ours: impl FnMut(), mut floor: impl FnMut()) -> (f64, f64) {
 fn row(what: &str, rate: f64, floor: &str, floor_rate: f64, unit: &str) {
     let rates = (format!("{rate:.0}{unit}"), format!("{floor_rate:.0}{unit}"));
     println!("{what:<44} {:>12}  {floor:<36} {:>12}  {:.0} %", rates.0, rates.1, 100.0 * rate / floor_rate);
-}
-
-fn keep<T>(result: T) {
-    let _forgotten = black_box(result);
 }
 
 fn handshakes() {
@@ -125,36 +121,6 @@ fn datagrams() {
         floor,
         "",
     );
-}
-
-fn established() -> (Session, Session) {
-    let (mut near, mut far) = (end(Role::Initiator, 1), end(Role::Responder, 2));
-    while !(near.is_established() && far.is_established()) {
-        carry(&mut near, &mut far);
-        carry(&mut far, &mut near);
-    }
-    while near.poll_event().is_some() || far.poll_event().is_some() {}
-    (near, far)
-}
-
-fn carry(from: &mut Session, to: &mut Session) {
-    while let Some(bytes) = from.poll_transmit() {
-        to.handle_bytes(&bytes).expect("an honest peer");
-    }
-}
-
-fn end(role: Role, secret: u8) -> Session {
-    let node_key = NodeKey::from_bytes([secret; 32]);
-    let identity = PeerIdentity {
-        public: node_key.public(),
-        boot: Boot([secret; 16]),
-        cluster: ClusterId([3; 16]),
-        empty: false,
-        wire: 1,
-    };
-    let keys = ClusterKey::new(KEY).expect("a valid key").into();
-    let config = Config { keys, cluster: "bench".to_owned(), identity, node_key, compression: false };
-    Session::new(role, config, [secret; 32])
 }
 
 /// Incompressible bytes.

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 use knot_engine::{ExpiryFault, Fault, Faults, PromiseFault, ReturnFault, ValueFault, marks};
+use knot_measure::percentile;
 use serde::Serialize;
 
 use crate::checker::Account;
 use crate::jobs;
 use crate::level::{Level, NotRun};
 use crate::panics::caught;
-use crate::percentile::percentile;
 use crate::report::{Counts, Report};
 use crate::scenario::{DocumentKind, Profile, Scenario, Shape};
 use crate::watch::Sink;
@@ -284,8 +284,7 @@ impl Totals {
     }
 
     fn finish(mut self) -> Summary {
-        self.settled.sort_by(f64::total_cmp);
-        self.summary.settled_s = [50, 100].map(|percent| percentile(&self.settled, percent).unwrap_or_default());
+        self.summary.settled_s = [50, 100].map(|percent| percentile(&mut self.settled, percent).unwrap_or_default());
         for mark in marks::MARKS {
             self.summary.marks.entry(mark.name).or_default();
         }

@@ -39,7 +39,6 @@ mod network;
 mod node;
 mod panics;
 pub mod parts;
-mod percentile;
 mod recorder;
 pub mod recording;
 pub mod report;

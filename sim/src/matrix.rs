@@ -5,12 +5,12 @@ use std::ops::ControlFlow;
 use std::sync::Mutex;
 
 use knot_engine::{Fault, Faults};
+use knot_measure::percentile;
 use serde::Serialize;
 
 use crate::campaign::run_seed;
 use crate::checker::{Invariant, Violation};
 use crate::jobs;
-use crate::percentile::percentile;
 use crate::scenario::{DocumentKind, Length, Profile, Scenario, Shape};
 use crate::shrink::shrink;
 
@@ -133,8 +133,7 @@ impl Totals {
     #[must_use]
     pub fn of(detections: &[Detection]) -> Self {
         let mut seeds: Vec<u64> = detections.iter().filter_map(|detection| detection.seeds).collect();
-        seeds.sort_unstable();
-        let [median, p95] = [50, 95].map(|percent| percentile(&seeds, percent));
+        let [median, p95] = [50, 95].map(|percent| percentile(&mut seeds, percent));
         let few = |detection: &&Detection| detection.least.is_some_and(|least| least.events <= EVENTS_FEW);
         let small = detections.iter().filter(few).count();
         Self { planted: detections.len(), found: seeds.len(), median, p95, small }

@@ -8,13 +8,13 @@ use std::ops::ControlFlow;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use knot_measure::percentile;
 use serde::Serialize;
 
 use self::gauge::{Carried, Gauge, Meters};
 pub use self::rows::Row;
 use crate::checker::Violation;
 use crate::jobs;
-use crate::percentile::percentile;
 use crate::scenario::Scenario;
 
 /// A distribution in milliseconds.
@@ -34,9 +34,8 @@ pub struct Times {
 
 impl Times {
     fn of(mut micros: Vec<u64>) -> Self {
-        micros.sort_unstable();
         let [p50, p95, p99, max] = [50, 95, 99, 100].map(|percent| {
-            let micros = percentile(&micros, percent).unwrap_or_default();
+            let micros = percentile(&mut micros, percent).unwrap_or_default();
             Duration::from_micros(micros).as_secs_f64() * 1e3
         });
         Self { count: micros.len(), p50, p95, p99, max }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use knot_engine::membership::MEMBERS_MAX;
+use knot_measure::Counters;
 
 use super::output::{number, print, print_json, table, text_of};
 use super::{CliError, Exit};
@@ -121,17 +122,10 @@ struct Process;
 
 impl Meter for Process {
     fn cpu(&self) -> Duration {
-        // User and system time, at 100 ticks per second.
-        let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-        let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-        let ticks: u64 = fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
-        Duration::from_millis(ticks * 10)
+        Duration::from_millis(Counters::OWN.cpu_ms().unwrap_or(0))
     }
 
     fn memory(&self) -> u64 {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        let kib = line.and_then(|line| line.split_whitespace().next()).and_then(|kib| kib.parse::<u64>().ok());
-        kib.unwrap_or(0) * 1_024
+        Counters::OWN.resident_bytes().unwrap_or(0)
     }
 }

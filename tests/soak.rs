@@ -12,17 +12,17 @@
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
 
 use std::io::{BufReader, Write};
+use std::mem;
 use std::net::TcpStream;
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
-use std::{fs, mem};
 
 use clap::Parser;
+use knot_measure::{Counters, millis};
 use knot_server::config::parse_duration;
 use serde_json::json;
 use support::accounts::PASSWORD;
@@ -305,7 +305,7 @@ impl Load {
                     let began = Instant::now();
                     operation(&mut connection, progress.operations.fetch_add(1, Ordering::Relaxed));
                     if !mem::take(&mut connection.was_interrupted) {
-                        progress.latencies_ms.lock().unwrap().push(began.elapsed().as_secs_f64() * 1e3);
+                        progress.latencies_ms.lock().unwrap().push(millis(began.elapsed()));
                     }
                     due = (due + step * count).max(Instant::now() - BACKLOG_MAX);
                 }
@@ -339,7 +339,7 @@ impl Figure {
 /// Runs one window. Memory and disk are medians of one sample a second.
 fn measure(Run { servers, loads }: &mut Run, window: Duration) -> Figures {
     let began = Instant::now();
-    let cpu_before = cpu_ticks(servers);
+    let cpu_before = cpu_ms(servers);
     servers[2].kill();
     sleep(OUTAGE);
     servers[2].restart();
@@ -353,7 +353,7 @@ fn measure(Run { servers, loads }: &mut Run, window: Duration) -> Figures {
     }
     let mut figures = Figures::default();
     // The clients' work per request is constant, so this ratio shows growth even where the machine's speed varies.
-    let (serving, loading) = cpu_ticks(servers);
+    let (serving, loading) = cpu_ms(servers);
     let cpu_ratio = (serving - cpu_before.0) / (loading - cpu_before.1);
     figures.resources.push(Figure::cost("n0+n1 CPU / client CPU".to_owned(), cpu_ratio, 1.15, 0.0));
     for (server, (memory, disk)) in servers.iter().zip(&mut samples) {
@@ -395,28 +395,20 @@ fn compare((first, baseline): (&str, &[Figure]), (second, last): (&str, &[Figure
 
 /// Without values this is NaN, which no range allows.
 fn percentile(values: &mut [f64], percent: usize) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() * percent / 100).copied().unwrap_or(f64::NAN)
+    knot_measure::percentile(values, percent).unwrap_or(f64::NAN)
 }
 
 /// CPU time of the two undisturbed servers, and of this process.
-fn cpu_ticks(servers: &[Server]) -> (f64, f64) {
-    let of = |process: &str| -> f64 {
-        let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
-        let user_and_system = stat.rsplit_once(") ").unwrap().1.split(' ').skip(11).take(2);
-        user_and_system.map(|ticks| ticks.parse::<f64>().unwrap()).sum()
-    };
-    (servers[..2].iter().map(|server| of(&server.pid().to_string())).sum(), of("self"))
+fn cpu_ms(servers: &[Server]) -> (f64, f64) {
+    let of = |counters: Counters| counters.cpu_ms().unwrap() as f64;
+    (servers[..2].iter().map(|server| of(Counters::of(server.pid()))).sum(), of(Counters::OWN))
 }
 
 fn memory_mb(server: &Server) -> f64 {
-    let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("the server runs");
-    resident.trim().trim_end_matches(" kB").parse::<f64>().unwrap() * 1_024.0 / 1e6
+    Counters::of(server.pid()).resident_bytes().expect("the server runs") as f64 / 1e6
 }
 
 /// Allocated blocks, because a file may be sparse.
 fn disk_mb(server: &Server) -> f64 {
-    let files = support::files_in(&server.data_dir()).into_iter().filter_map(|path| path.metadata().ok());
-    files.map(|file| file.blocks() * 512).sum::<u64>() as f64 / 1e6
+    knot_bench::allocated_bytes(&server.data_dir()).unwrap() as f64 / 1e6
 }

@@ -4,11 +4,11 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use argon2::{Algorithm, Argon2, Block, Params, Version};
+use knot_measure::percentile;
 use knot_server::accounts::PasswordCost;
 use serde_json::Value;
 
 use crate::fill::PASSWORD;
-use crate::report::percentile;
 
 const VERIFICATIONS: usize = 50;
 const SERIALISATIONS: usize = 200;
@@ -27,16 +27,16 @@ pub(crate) fn verification() -> Duration {
         std::hint::black_box(hash);
         began.elapsed()
     };
-    percentile(&mut (0..VERIFICATIONS).map(verify).collect::<Vec<_>>(), 50)
+    percentile(&mut (0..VERIFICATIONS).map(verify).collect::<Vec<_>>(), 50).unwrap_or_default()
 }
 
-pub(crate) fn serialising(answer: &str) -> io::Result<Duration> {
-    let value: Value = serde_json::from_str(answer)?;
+pub(crate) fn serialising(answer: &[u8]) -> io::Result<Duration> {
+    let value: Value = serde_json::from_slice(answer)?;
     let mut samples = Vec::with_capacity(SERIALISATIONS);
     for _ in 0..SERIALISATIONS {
         let began = Instant::now();
         std::hint::black_box(serde_json::to_vec(&value)?);
         samples.push(began.elapsed());
     }
-    Ok(percentile(&mut samples, 50))
+    Ok(percentile(&mut samples, 50).unwrap_or_default())
 }

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use knot_measure::millis;
 use serde_json::{Value, json};
 
 /// A target, or a lower bound measured in the same run.
@@ -85,27 +86,7 @@ impl Report {
     }
 }
 
-pub(crate) fn percentile(samples: &mut [Duration], percent: usize) -> Duration {
-    samples.sort_unstable();
-    let index = (samples.len() * percent / 100).min(samples.len().saturating_sub(1));
-    samples.get(index).copied().unwrap_or_default()
-}
-
-fn millis(time: Duration) -> f64 {
-    time.as_secs_f64() * 1e3
-}
-
+/// A small request takes less than 0.1 ms, so small values get a third decimal.
 fn number(value: f64) -> String {
-    if value >= 1_000.0 {
-        let digits = format!("{value:.0}");
-        let grouped: Vec<&str> =
-            digits.as_bytes().rchunks(3).rev().filter_map(|group| std::str::from_utf8(group).ok()).collect();
-        grouped.join(",")
-    } else if value >= 100.0 {
-        format!("{value:.0}")
-    } else if value >= 10.0 {
-        format!("{value:.1}")
-    } else {
-        format!("{value:.3}")
-    }
+    if value < 10.0 { format!("{value:.3}") } else { knot_measure::number(value) }
 }

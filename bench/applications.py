@@ -10,112 +10,21 @@ All servers listen on loopback, and every answer is checked.
 import argparse
 import base64
 import contextlib
-import http.client
 import json
 import os
-import socket
 import statistics
-import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-TOKEN = "bench-token-bench-token-bench-token"
+from harness import Server, free_port, running, start_knot, wait_until
+
 MATCHES = 100
 BATCH = 5_000
 RENEWERS = 16
-
-
-@dataclass
-class Server:
-    process: subprocess.Popen[bytes]
-    port: int
-    authorization: str
-    folder: Path
-
-    def connect(self) -> "Connection":
-        return Connection(http.client.HTTPConnection("127.0.0.1", self.port, timeout=3600), self.authorization)
-
-    def resident_mb(self) -> float:
-        pages = int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1])
-        return pages * os.sysconf("SC_PAGE_SIZE") / 1e6
-
-    def disk_mb(self) -> float:
-        total = 0
-        for path in self.folder.rglob("*"):
-            # Compaction removes files at any time.
-            with contextlib.suppress(FileNotFoundError):
-                total += path.stat().st_blocks * 512
-        return total / 1e6
-
-
-@dataclass
-class Connection:
-    http: http.client.HTTPConnection
-    authorization: str
-
-    def ask(self, method: str, path: str, body: object = None) -> bytes:
-        headers = {"authorization": self.authorization, "content-type": "application/json"}
-        self.http.request(method, path, None if body is None else json.dumps(body).encode(), headers)
-        response = self.http.getresponse()
-        answer = response.read()
-        if response.status >= 300:
-            raise RuntimeError(f"{method} {path}: {response.status} {answer[:200]!r}")
-        return answer
-
-    def json(self, method: str, path: str, body: object = None) -> Any:
-        return json.loads(self.ask(method, path, body))
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
-
-
-def wait_until(what: str, condition: Callable[[], object], seconds: float = 600) -> float:
-    """Returns the time that it took."""
-    start = time.monotonic()
-    while time.monotonic() < start + seconds:
-        with contextlib.suppress(OSError, RuntimeError):
-            if condition():
-                return time.monotonic() - start
-        time.sleep(0.05)
-    raise TimeoutError(what)
-
-
-@contextlib.contextmanager
-def running(command: list[str], folder: Path, env: dict[str, str]) -> Iterator[subprocess.Popen[bytes]]:
-    with open(folder / "log", "wb") as log, subprocess.Popen(command, stdout=log, stderr=log, env=env) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
-
-
-def start_knot(
-    stack: contextlib.ExitStack, binary: str, count: int, runtimes: Sequence[str] = (), settings: str = ""
-) -> list[Server]:
-    peers, servers = [f"127.0.0.1:{free_port()}" for _ in range(count)], []
-    for number, address in enumerate(peers):
-        folder, port = Path(stack.enter_context(tempfile.TemporaryDirectory())), free_port()
-        (folder / "data").mkdir()
-        (folder / "data/admin.token").touch(0o600)
-        (folder / "data/admin.token").write_text(TOKEN)
-        config = f"[server]\nlisten = '127.0.0.1:{port}'\nname = 'n{number}'\nzone = 'au'\ndata_dir = '{folder}/data'\n"
-        config += f"{settings}\n[server.spaces]\nruntime = '{runtimes[number] if runtimes else 'none'}'\n"
-        if count > 1:
-            config += f"[server.cluster]\nkey = 'x7Kp2mQ9vL4nR8sT1wY6zB3cF5hJ0dGa'\npeers = {peers}\n"
-            config += f"bind_addr = '{address}'\nadvertise_addr = '{address}'\n"
-        (folder / "knot.toml").write_text(config)
-        process = stack.enter_context(running([binary, "server", "--config", f"{folder}/knot.toml"], folder, {}))
-        servers.append(Server(process, port, f"Bearer {TOKEN}", folder / "data"))
-    wait_until("knot is ready", lambda: all(server.connect().ask("GET", "/readyz") for server in servers), 60)
-    return servers
 
 
 def start_couchdb(stack: contextlib.ExitStack, home: Path) -> Server:

@@ -26,7 +26,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from applications import TOKEN, Server, running, start_knot, wait_until
+from harness import TOKEN, Server, running, start_knot, wait_until
 
 BUSYBOX = "/bin/busybox"
 IMAGE = "localhost/bench:1"

@@ -17,7 +17,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from applications import Server, start_knot
+from harness import Server, start_knot
 
 BATCH_BYTES = 8_000_000
 TEXT = base64.b64encode(random.Random(0).randbytes(3_000_000)).decode()

@@ -166,6 +166,7 @@ impl DocumentWriter {
         let (handle, mut outcomes, mut totals) = (self.holdings.handle(), Vec::new(), Vec::new());
         let wait = if matches!(mode, Mode::DryRun(_)) { None } else { self.holdings.take_wait(&mut requests) };
         let mut pending = None;
+        // Each request allocates this future, so the rare steps have their own.
         match mode {
             Mode::Single => {
                 for request in requests {
@@ -176,16 +177,16 @@ impl DocumentWriter {
             }
             Mode::AnySize => {
                 for request in requests {
-                    outcomes.push(large::write(handle, options.clone(), request).await?);
+                    outcomes.push(Box::pin(large::write(handle, options.clone(), request)).await?);
                 }
             }
-            Mode::Bulk { bytes } => pending = Some(edit_group(handle, options, requests, bytes).await?),
-            Mode::DryRun(run) => outcomes = run.predict(handle, requests, options.ttl).await?,
+            Mode::Bulk { bytes } => pending = Some(Box::pin(edit_group(handle, options, requests, bytes)).await?),
+            Mode::DryRun(run) => outcomes = Box::pin(run.predict(handle, requests, options.ttl)).await?,
         }
         let outcomes = async move {
             let mut outcomes = if let Some(pending) = pending { pending.await? } else { outcomes };
             if let Some(wait) = wait {
-                wait.finish(&mut outcomes).await;
+                Box::pin(wait.finish(&mut outcomes)).await;
             }
             Ok(outcomes)
         };
@@ -203,7 +204,7 @@ impl DocumentWriter {
         let Submitted { outcome, total, .. } =
             self.holdings.handle().submit(request, Submission::Covered(options)).await?;
         if outcome.as_ref().is_ok_and(|edited| edited.changed) && is_audited(by, is_delete) {
-            self.audit_edit(by, &id, is_delete).await;
+            Box::pin(self.audit_edit(by, &id, is_delete)).await;
         }
         Ok((outcome, total))
     }

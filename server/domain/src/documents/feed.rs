@@ -4,9 +4,9 @@
 //! A reader gets `reset` if it lags too far or its position precedes a purged tombstone. A full snapshot ignores
 //! deletes from before it began, because its reader never saw those documents.
 //!
-//! It also gets `reset` if its grants have changed what it [may see](view), while it reads or since its position.
+//! It also gets `reset` if its grants have changed what it may see, while it reads or since its position.
 //!
-//! With conditions or `conflicts=true`, a change of a document that does not match becomes a `leave`, if the reader [may hold it](result).
+//! With conditions or `conflicts=true`, a change of a document that does not match becomes a `leave`, if the reader may hold it.
 //!
 //! The events are produced on demand, so a slow reader holds at most one chunk, one lookup of stored values
 //! and one document.
@@ -122,7 +122,7 @@ pub async fn open(holdings: &Holdings, access: Access, request: FeedRequest) -> 
     Ok(feed)
 }
 
-/// Whether the caller may open this feed. [`Feed::push_change`] checks each document.
+/// Whether the caller may open this feed. `Feed::push_change` checks each document.
 pub fn may_follow(access: &Access, query: &ChangesQuery) -> bool {
     let (caller, collection) = (access.caller(), query.collection.as_deref());
     let is_permitted = [Permission::ReadDocuments, Permission::ManageCluster].into_iter().any(|one| caller.may(one))

@@ -1,11 +1,11 @@
 //! Writes values that exceed one change, for restores, imports and applied edits.
 //!
 //! Patches can grow a document to 16 MiB, but a change holds about 1 MiB. If the engine refuses an edit as too large,
-//! [`write()`] reaches the same value by a series of JSON Patches. Each requires the etag of the one before, so success
+//! `write()` reaches the same value by a series of JSON Patches. Each requires the etag of the one before, so success
 //! means that the document had exactly that value. The series starts from whatever the document holds, so repeating an
 //! interrupted write continues it.
 //!
-//! A write that spares existing documents must still continue its own creation, so [`is_interrupted`] recognises one by
+//! A write that spares existing documents must still continue its own creation, so `is_interrupted` recognises one by
 //! its value, its history and the idempotency key of its first change. A mark in the document would not do: if the
 //! write is repeated on a server that lacks the first attempt, the merge would bring that attempt's mark back.
 

@@ -1,10 +1,10 @@
 //! Lists a collection, optionally through a [query](crate::documents::search).
 //!
 //! A page has the form of [`DocumentPage`](knot_api::documents::DocumentPage). In key order it is streamed: a request
-//! buffers only [`CHUNK_BYTES`] plus the documents that its [`walk`] is reading. Any other order needs a [`scan()`].
+//! buffers only [`CHUNK_BYTES`] plus the documents that its `walk` is reading. Any other order needs a `scan()`.
 //!
-//! Grants split a request into one [`KeyRange`] for each readable prefix. A walk or scan sees one range at a time, and
-//! so needs to know nothing of grants. An index can narrow those ranges further: see [`plan`].
+//! Grants split a request into one `KeyRange` for each readable prefix. A walk or scan sees one range at a time, and
+//! so needs to know nothing of grants. An index can narrow those ranges further: see `plan`.
 
 mod plan;
 mod scan;

@@ -4,12 +4,12 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | [`syntax`] | field paths, literals, and errors that point at their place |
-//! | [`scalar`] | how values compare |
-//! | [`filter`] | `where` |
-//! | [`order`] | `order`, and the cursor of an ordered list |
-//! | [`projection`] | `fields` |
-//! | [`index`] | finds the keys that may match a `where` |
+//! | `syntax` | field paths, literals, and errors that point at their place |
+//! | `scalar` | how values compare |
+//! | `filter` | `where` |
+//! | `order` | `order`, and the cursor of an ordered list |
+//! | `projection` | `fields` |
+//! | `index` | finds the keys that may match a `where` |
 
 mod filter;
 mod index;

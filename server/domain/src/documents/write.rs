@@ -4,8 +4,8 @@
 //! rights -> holdings -> deadline -> the engine, or a dry run -> audit -> the wait of a leaf
 //! ```
 //!
-//! A rule that refuses a write belongs into [`DocumentWriter::admit`]. A leaf's own writer has applied the rules to
-//! the changes that it pushes, and replication must not refuse them, so the hub checks only [`check_right`] again.
+//! A rule that refuses a write belongs in `DocumentWriter::admit`. A leaf's own writer has applied the rules to
+//! the changes that it pushes, and replication must not refuse them, so the hub checks only `check_right` again.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Applies grants to routes, and converts them for requests and responses.
 //!
-//! The guard asks [`check`] only about a request that the caller's permissions do not allow. A route that names one
-//! document is checked here. A route for many documents stays closed unless it is in [`FILTERING`].
+//! The guard asks `check` only about a request that the caller's permissions do not allow. A route that names one
+//! document is checked here. A route for many documents stays closed unless it is in `FILTERING`.
 
 use axum::http::{Method, Uri};
 use knot_api::build;

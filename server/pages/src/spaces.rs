@@ -107,7 +107,7 @@ impl Row {
     }
 }
 
-/// The spaces on a user's dashboard: their own, then those that others share with them.
+/// The spaces on a user's dashboard: first the user's own, then the spaces shared with the user.
 pub(crate) struct OwnSpaces {
     pub(crate) rows: Vec<Row>,
     /// The number of spaces without a row: those beyond the limit, and those resident in other zones.

@@ -1,7 +1,7 @@
-//! Which documents this server can answer for.
+//! Refuses requests for documents that this server does not hold.
 //!
-//! A server holds the global documents and those of its zone. A leaf holds only what it has fetched: elsewhere, a
-//! missing document may well exist.
+//! A server holds the global documents and its own zone's. A leaf refuses a collection that it has not fetched yet,
+//! because a document that is missing on the leaf may exist in the cluster.
 
 use std::fmt::Debug;
 use std::sync::Arc;

@@ -234,7 +234,7 @@ impl Scan {
     }
 }
 
-/// The layout of input whose first line is no complete value.
+/// Detects the layout when the first line is not a complete JSON value.
 fn layout_of(sample: &[u8]) -> Layout {
     let first = serde_json::Deserializer::from_slice(sample).into_iter::<IgnoredAny>().next();
     let is_broken = first.is_some_and(|first| first.is_err_and(|error| !error.is_eof()));

@@ -219,7 +219,7 @@ impl fmt::Debug for JournaledStorage {
     }
 }
 
-/// Returns whether the migration goes on.
+/// Returns whether the migration has further steps.
 fn advance(slot: &mut Option<Migration>) -> Result<bool, StorageError> {
     if let Some(migration) = slot
         && !migration.step()?

@@ -53,7 +53,7 @@ struct CollectionPage {
     selection: Selection,
     list: Listing,
     here: String,
-    /// Those of the key, the fields, the modification time and the changes.
+    /// The column headings: key, fields, modification time and changes.
     heads: Vec<ColumnHead>,
     table: Table,
     is_first: bool,

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use knot_engine::causal::{CausalToken, DOCUMENTS_COVERED, InvalidToken};
 use knot_engine::documents::DocumentId;
-use knot_engine::{EditError, Edited, Etag};
+use knot_engine::{EditError, EditRequest, Edited, Etag};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
@@ -42,10 +42,31 @@ pub struct CausalContext(Arc<Mutex<State>>);
 #[derive(Clone, Debug, Default)]
 struct State {
     received: CausalToken,
-    /// The latest documents, oldest first, each with the etag that its edit returned.
-    written: VecDeque<(DocumentId, Option<Etag>)>,
-    /// Covers exactly the two fields above. The driver has sealed it with the request's only edit.
+    /// The latest documents, oldest first.
+    written: VecDeque<Written>,
+    /// Counts the request's edits and groups.
+    turns: u64,
+    /// Covers exactly `received` and `written`. The driver has sealed it with the request's only edit.
     sealed: Option<IssuedToken>,
+}
+
+#[derive(Clone, Debug)]
+struct Written {
+    document: DocumentId,
+    /// What its latest edit returned. Without it, the token covers the document's heads, and those lack a late edit that
+    /// awaits its replay.
+    etag: Option<Etag>,
+    /// The turn of that edit. The outcomes of a group can arrive after those of later edits.
+    turn: u64,
+}
+
+/// The edits of a group that the token covers, until their outcomes are known.
+#[derive(Debug, Default)]
+pub(super) struct RecordedGroup {
+    context: Option<CausalContext>,
+    turn: u64,
+    /// Each document with the positions of its edits, latest first.
+    edits: Vec<(DocumentId, Vec<usize>)>,
 }
 
 /// Why a request with a token is not served.
@@ -130,15 +151,36 @@ impl CausalContext {
     fn record(document: &DocumentId, etag: Option<Etag>, covered: Option<(CausalToken, IssuedToken)>) {
         let _ = CURRENT.try_with(|context| {
             let Some(context) = context else { return };
-            let State { received, written, sealed } = &mut *context.state();
+            let mut state = context.state();
             // Another task of the request may have changed the context during the edit.
-            *sealed = covered.filter(|(base, _)| base == received && written.is_empty()).map(|(_, token)| token);
-            written.retain(|(known, _)| known != document);
-            if written.len() == DOCUMENTS_COVERED {
-                written.pop_front();
-            }
-            written.push_back((document.clone(), etag));
+            let is_first = |base: &CausalToken| *base == state.received && state.written.is_empty();
+            state.sealed = covered.filter(|(base, _)| is_first(base)).map(|(_, token)| token);
+            state.turns += 1;
+            let turn = state.turns;
+            let written = state.make_latest(document);
+            (written.etag, written.turn) = (etag, turn);
         });
+    }
+
+    /// Call [`RecordedGroup::finish`] with the outcomes.
+    pub(super) fn record_group(requests: &[EditRequest]) -> RecordedGroup {
+        let Some(context) = CURRENT.try_with(Clone::clone).ok().flatten() else { return RecordedGroup::default() };
+        let mut edits: Vec<(DocumentId, Vec<usize>)> = Vec::new();
+        for (position, EditRequest { document, .. }) in requests.iter().enumerate().rev() {
+            if let Some((_, positions)) = edits.iter_mut().find(|(known, _)| known == document) {
+                positions.push(position);
+            } else if edits.len() < DOCUMENTS_COVERED {
+                edits.push((document.clone(), vec![position]));
+            }
+        }
+        let mut state = context.state();
+        for (document, _) in edits.iter().rev() {
+            state.make_latest(document);
+        }
+        (state.turns, state.sealed) = (state.turns + 1, None);
+        let turn = state.turns;
+        drop(state);
+        RecordedGroup { context: Some(context), turn, edits }
     }
 
     fn set_received(&self, received: CausalToken) {
@@ -148,6 +190,29 @@ impl CausalContext {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn make_latest(&mut self, document: &DocumentId) -> &mut Written {
+        let known = self.written.iter().position(|it| it.document == *document).and_then(|at| self.written.remove(at));
+        if self.written.len() == DOCUMENTS_COVERED {
+            self.written.pop_front();
+        }
+        self.written.push_back(known.unwrap_or_else(|| Written { document: document.clone(), etag: None, turn: 0 }));
+        self.written.back_mut().expect("it was just added")
+    }
+}
+
+impl RecordedGroup {
+    pub(super) fn finish(self, outcomes: &[Result<Edited, EditError>]) {
+        let Some(context) = self.context else { return };
+        for written in context.state().written.iter_mut().filter(|written| written.turn < self.turn) {
+            let mut positions = self.edits.iter().filter(|(it, _)| *it == written.document).flat_map(|(_, at)| at);
+            if let Some(edited) = positions.find_map(|at| outcomes.get(*at)?.as_ref().ok()) {
+                (written.etag, written.turn) = (Some(edited.etag), self.turn);
+            }
+        }
     }
 }
 
@@ -208,14 +273,14 @@ pub(super) async fn issue_token(channels: &Channels, context: &CausalContext) ->
     loop {
         let cover = move |engine: &mut ServerEngine, now| {
             let State { received: token, written, .. } = &mut state;
-            written.retain(|(document, etag)| !engine.cover(token, document, *etag, now));
+            written.retain(|it| !engine.cover(token, &it.document, it.etag, now));
             let text = (written.is_empty() || is_late).then(|| engine.seal_token(token));
             (state, text)
         };
         let text;
         (state, text) = channels.look(cover).await?;
         if let Some(text) = text {
-            if let Some((document, _)) = state.written.front() {
+            if let Some(Written { document, .. }) = state.written.front() {
                 tracing::warn!(%document, "a causal token omits a document whose history does not load");
             }
             return Ok(IssuedToken { text, is_empty: state.received.is_empty() });

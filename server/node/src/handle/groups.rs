@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use knot_engine::causal::DOCUMENTS_COVERED;
 use knot_engine::{EditError, EditOptions, EditRequest, Edited};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -67,12 +66,10 @@ impl Window {
         };
         let slots = u16::try_from(slots).unwrap_or(u16::MAX).min(WINDOW_SLOTS);
         let room = self.0.clone().acquire_many_owned(slots.into()).await.map_err(|_| Stopped)?;
-        for request in requests.iter().skip(requests.len().saturating_sub(DOCUMENTS_COVERED)) {
-            CausalContext::depend_on(&request.document);
-        }
+        let recorded = CausalContext::record_group(&requests);
         let (answer, answered) = oneshot::channel();
         let group = EditGroup { options, requests, room, answer };
         channels.send_group(group).await?;
-        Ok(Box::pin(async { answered.await.map_err(|_| Stopped) }))
+        Ok(Box::pin(async { answered.await.inspect(|outcomes| recorded.finish(outcomes)).map_err(|_| Stopped) }))
     }
 }

@@ -183,6 +183,14 @@ impl StoredDocument {
         own.filter(creates).map(|header| header.actor).next()
     }
 
+    /// The authors of the heads that a leaf's unsent changes follow. `None` if the history cannot be read.
+    #[doc(hidden)]
+    pub fn authors_before_unsent<D: Document>(&self, scan: Scan<'_>) -> Option<Vec<Actor>> {
+        let Some(unsent) = &self.unsent else { return Some(Vec::new()) };
+        let (_, log) = self.whole_log::<D>(scan)?;
+        unsent.before.iter().map(|head| log.author_of(head).map(|(actor, _)| actor.clone())).collect()
+    }
+
     /// Whether none of a leaf's unsent changes says anything about the deadline.
     #[doc(hidden)]
     pub fn unsent_keeps_deadline<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> bool {

@@ -149,6 +149,17 @@ impl Connection {
         Ok((is_purged, is_complete))
     }
 
+    /// `None` if the server cannot tell yet.
+    pub(super) async fn are_all_purged(&mut self, id: &DocumentId, actors: &[Actor]) -> Result<Option<bool>, Ended> {
+        for actor in actors {
+            let (is_purged, _) = self.is_purged(id, [actor.clone()]).await?;
+            if is_purged != Some(true) {
+                return Ok(is_purged);
+            }
+        }
+        Ok(Some(true))
+    }
+
     /// Returns whether the server has purged their actors. Release 4847fd2 never does.
     pub(super) async fn report_dropped(&mut self, creations: Vec<Creation>) -> Result<bool, Ended> {
         let (_, addendum) = self.exchange(&(Request::Ping, Some(DroppedCreations(creations)))).await?;

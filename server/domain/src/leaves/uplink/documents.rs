@@ -46,7 +46,8 @@ pub(super) struct Backlog<'a> {
 
 struct PurgedEntry {
     number: u64,
-    is_delete: bool,
+    /// If the entry is a delete, the authors of the version that it deleted.
+    deleted: Option<Vec<Actor>>,
 }
 
 /// Documents that the leaf has pulled completely, with the server's heads.
@@ -78,8 +79,8 @@ impl<'a> Backlog<'a> {
     }
 
     /// The cluster has purged the document of the refused change `number`.
-    pub(super) fn add_purged(&mut self, id: DocumentId, number: u64, is_delete: bool) {
-        self.purged.insert(id.clone(), PurgedEntry { number, is_delete });
+    pub(super) fn add_purged(&mut self, id: DocumentId, number: u64, deleted: Option<Vec<Actor>>) {
+        self.purged.insert(id.clone(), PurgedEntry { number, deleted });
         self.add(id);
     }
 
@@ -188,7 +189,7 @@ impl<'a> Backlog<'a> {
             }
         }
         store.removal.note_pulled(|id| current.iter().any(|(pulled, _)| pulled == id)).await?;
-        self.settle_purged(&current).await?;
+        self.settle_purged(connection, &current).await?;
         for (stored, with_latest_actor) in purged {
             match creators.remove(&stored.id) {
                 Some(creator) => self.on_purged_creation(connection, stored.id, creator).await?,
@@ -228,14 +229,23 @@ impl<'a> Backlog<'a> {
     }
 
     /// A document under a purged name is usually a later one. It can also be a replay of the one that the user edited.
-    async fn settle_purged(&mut self, current: &Current) -> Result<(), Ended> {
+    ///
+    /// A delete is done if the cluster has purged all that it saw. Otherwise a server may still replay those edits.
+    async fn settle_purged(&mut self, connection: &mut Connection, current: &Current) -> Result<(), Ended> {
         for (id, _) in current {
-            let Some(PurgedEntry { number, is_delete }) = self.purged.remove(id) else { continue };
+            let Some(entry) = self.purged.remove(id) else { continue };
             let stored = self.store.rows.stored(vec![id.clone()]).await?;
             if stored.iter().any(StoredDocument::is_live) {
-                self.store.refused.give_up(number, &Reason::NameReused).await?;
-            } else if is_delete {
-                self.store.refused.dismiss(number).await?;
+                self.store.refused.give_up(entry.number, &Reason::NameReused).await?;
+            } else if let Some(authors) = &entry.deleted {
+                match connection.are_all_purged(id, authors).await? {
+                    Some(true) => drop(self.store.refused.dismiss(entry.number).await?),
+                    Some(false) => self.store.refused.give_up(entry.number, &Reason::PartlyDeleted).await?,
+                    None => {
+                        self.purged.insert(id.clone(), entry);
+                        self.defer(id.clone());
+                    }
+                }
             }
         }
         Ok(())
@@ -267,6 +277,10 @@ impl<'a> Backlog<'a> {
     /// Discards a document. `is_new` then writes its value as a new document.
     async fn replace(&mut self, id: DocumentId, reason: &Reason, is_whole: bool, is_new: bool) -> Result<(), Ended> {
         let handle = self.store.handle();
+        let stored = self.store.rows.stored(vec![id.clone()]).await?.swap_remove(0);
+        let find =
+            move |scan: Scan<'_>| (!stored.is_live()).then(|| stored.authors_before_unsent::<AutomergeDocument>(scan));
+        let authors = handle.with_scan(find).await?.flatten();
         if let Some(RefusedEdit { change: entry, ttl, .. }) = self.store.removal.discard(&id, reason, is_whole).await? {
             let is_settled = match entry.value {
                 Some(value) if is_new => {
@@ -279,7 +293,7 @@ impl<'a> Backlog<'a> {
                 None if is_new => true,
                 Some(_) if *reason != Reason::Deleted => false,
                 value => {
-                    self.add_purged(id.clone(), entry.number, value.is_none());
+                    self.add_purged(id.clone(), entry.number, authors.filter(|_| value.is_none()));
                     false
                 }
             };

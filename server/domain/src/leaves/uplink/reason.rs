@@ -13,6 +13,8 @@ pub(crate) enum Reason {
     EarlierDeleted,
     #[error("the cluster has purged this document, and holds another one of the same name")]
     NameReused,
+    #[error("the cluster has deleted an earlier version of this document, and may still restore the later one")]
+    PartlyDeleted,
     #[error("the cluster has received this document from the leaf before, and may have deleted it since")]
     ReceivedBefore,
     #[error("the cluster has lost changes of this document, as after a restore")]

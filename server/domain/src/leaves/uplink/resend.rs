@@ -5,7 +5,7 @@
 //! repeated attempt adds nothing. If the cluster rejects them, the entry stays listed.
 
 use bytes::Bytes;
-use knot_engine::documents::{Actor, AutomergeDocument, ChangeKind, Document};
+use knot_engine::documents::{Actor, AutomergeDocument, Document};
 
 use super::connection::{Connection, Ended, unexpected};
 use super::documents::{Backlog, last_push};
@@ -60,7 +60,7 @@ impl Resend {
                 }
                 Err(Unsent::Purged) => {
                     store.refused.give_up(self.after, &Reason::Deleted).await?;
-                    backlog.add_purged(kept.id, self.after, kept.changes.last().is_some_and(is_delete));
+                    backlog.add_purged(kept.id, self.after, None);
                 }
                 Err(Unsent::Refused(reason)) => store.refused.give_up(self.after, &reason).await?,
                 Err(Unsent::Later) => {}
@@ -100,8 +100,4 @@ async fn send(connection: &mut Connection, kept: &Kept) -> Result<Result<(), Uns
         }
     }
     Ok(Ok(()))
-}
-
-fn is_delete(chunk: &Bytes) -> bool {
-    AutomergeDocument::reread(chunk).is_ok_and(|header| header.kind == ChangeKind::Delete)
 }

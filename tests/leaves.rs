@@ -108,7 +108,7 @@ fn offline_edits_survive_a_crash_and_merge_after_failover() {
 
 #[test]
 fn a_leaf_that_has_lost_changes_for_good_serves_the_version_of_its_cluster() {
-    let cluster = Cluster::start(1, "1s");
+    let mut cluster = Cluster::start(1, "1s");
     let (admin, server) = (cluster.admin(), &cluster.servers[0]);
     let mut leaf = cluster.leaf(&cluster.user("ann"));
     merge(server, "notes/a", &json!({"text": "to be damaged"}));
@@ -117,9 +117,12 @@ fn a_leaf_that_has_lost_changes_for_good_serves_the_version_of_its_cluster() {
     support::erase(&leaf.data_dir(), "to be damaged");
     assert!(admin.delete(&path("notes/a")).status < 300);
     wait_for_code(server, "notes/a", 404);
+    // A leaf that reaches its cluster answers 503 only until its first pull.
+    cluster.cut();
     leaf.restart();
     wait_for_code(&leaf, "notes/a", 503);
-    merge(server, "notes/a", &json!({"again": true}));
+    merge(&cluster.servers[0], "notes/a", &json!({"again": true}));
+    cluster.connect(0);
     wait_for_value(&[&leaf], "notes/a", &json!({"again": true}));
 }
 

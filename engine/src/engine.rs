@@ -476,6 +476,20 @@ impl<D: Document> Engine<D> {
         index.heads(&index.key(document))
     }
 
+    /// Whether the document is stored, but not served because it is damaged or doubtful.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_damaged(&self, document: &DocumentId) -> bool {
+        self.heads(document).is_some() && self.summary(document).is_none()
+    }
+
+    /// Whether the request would overwrite a document that has lost changes for good.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn replaces_loss(&self, request: &EditRequest) -> bool {
+        self.replica.replaces_loss(&self.replica.index().key(&request.document), &request.edit, &request.precondition)
+    }
+
     /// Reads a document as of `heads`. Answered by [`Event::Version`].
     pub fn version(&mut self, document: &DocumentId, heads: Vec<ChangeHash>, now: Instant) -> ReadId {
         self.last_request += 1;

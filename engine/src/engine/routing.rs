@@ -264,6 +264,10 @@ impl<D: Document> Engine<D> {
                 self.run_repair(repair::InEvent::PeersChanged, now);
                 self.schedule_sweep(now);
                 self.emit(Event::Member(MemberChange { node, name, zone, from, to, evidence, at: now }));
+                // The next round would do so too, but healing should not wait for it.
+                if self.started && self.replica.hides_documents() {
+                    self.run_retention(retention::InEvent::RefreshMembers, now);
+                }
             }
             Action::AddressMoved { node, to, .. } => self.emit(Event::AddressMoved { node, addresses: to }),
             Action::NameTaken { name, nodes } => self.name_taken(name, &nodes),

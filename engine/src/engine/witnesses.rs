@@ -22,8 +22,8 @@ const HAS_DOUBTS: (NodeId, u64) = (NodeId([0xfe; 16]), 0);
 pub(super) struct Witnesses {
     /// Peers that have reported in their current session.
     peers: BTreeMap<(Scope, NodeId), Claims>,
-    /// For each scope, whether this node had doubtful documents after the last event.
-    had_doubts: [bool; 2],
+    /// For each scope, whether this node had doubtful documents and a report of lost commits after the last event.
+    had_doubts: [(bool, bool); 2],
 }
 
 /// What a report says about its sender.
@@ -57,7 +57,8 @@ impl Witnesses {
 
     /// Whether this node's doubts about a scope have begun or ended since the last call.
     pub(super) fn take_changed_doubts(&mut self, cx: &Context<'_, impl Document>) -> bool {
-        let has_doubts = cx.scopes.each_ref().map(|scope| cx.replica.has_doubts(scope));
+        let has_doubts =
+            cx.scopes.each_ref().map(|scope| (cx.replica.has_doubts(scope), cx.replica.has_lost_commits(scope)));
         std::mem::replace(&mut self.had_doubts, has_doubts) != has_doubts
     }
 

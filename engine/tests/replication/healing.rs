@@ -89,6 +89,37 @@ fn a_server_alone_reports_its_loss_and_serves_no_earlier_version_unasked() {
 }
 
 #[test]
+fn a_server_that_was_alone_with_a_loss_serves_the_version_of_a_peer_that_returns() {
+    let (mut cluster, ann) = (Cluster::keeping(2, Duration::MAX), id(Scope::Global, "ann"));
+    cluster.count_to(0, &ann, 3);
+    cluster.partition(&[0]);
+    cluster.patch(0, &ann, json!({"unsent": true}));
+    cluster.run(20_000);
+    cluster.force_leave(0, 1);
+    cluster.run(5_000);
+    lose(&mut cluster, Table::Changes, 3);
+    cluster.restart(0);
+    cluster.run(10_000);
+    assert!(matches!(&cluster.nodes[0].engine.damaged(0, 10)[..], [entry] if entry.lost));
+    assert_eq!(cluster.read(0, &ann), Err(ReadError::Unreadable));
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Ok(json!({"count": 2})));
+}
+
+#[test]
+fn the_first_read_of_a_document_whose_name_is_lost_gets_what_is_intact() {
+    let (mut cluster, ann) = (Cluster::keeping(2, Duration::MAX), id(Scope::Global, "ann"));
+    cluster.converge();
+    cluster.partition(&[0]);
+    cluster.count_to(0, &ann, 3);
+    lose(&mut cluster, Table::Documents, 0);
+    cluster.restart(0);
+    cluster.converge();
+    assert!(matches!(&cluster.nodes[0].engine.damaged(0, 10)[..], [entry] if entry.document.is_none()));
+    assert_eq!(cluster.read(0, &ann), Ok(json!({"count": 2})));
+}
+
+#[test]
 fn a_server_alone_keeps_the_content_if_only_early_history_is_lost() {
     let (mut cluster, ann) = (Cluster::keeping(1, Duration::MAX), id(Scope::Global, "ann"));
     cluster.count_to(0, &ann, 100);
@@ -240,6 +271,24 @@ fn a_new_server_does_not_end_the_report_of_lost_commits() {
         assert_eq!(cluster.nodes[0].engine.damaged(0, 10).len(), 2, "one for each scope");
         cluster.restart(restarted);
     }
+}
+
+#[test]
+fn a_server_that_joined_meanwhile_is_complete_once_the_lost_commits_are_dismissed() {
+    let mut cluster = Cluster::keeping(1, Duration::MAX);
+    cluster.abroad.insert(1);
+    cluster.start(1, Disk::new());
+    cluster.run(5_000);
+    cluster.start(0, with_lost_commits(cluster.nodes[0].disk.clone()));
+    cluster.start(2, Disk::new());
+    cluster.heal();
+    cluster.run(20_000);
+    assert!(cluster.nodes[2].engine.is_partial(cluster.now));
+    for report in cluster.nodes[0].engine.damaged(0, 10) {
+        cluster.nodes[0].engine.dismiss(report.number, cluster.now);
+    }
+    cluster.run(5_000);
+    assert!(!cluster.nodes[2].engine.is_partial(cluster.now));
 }
 
 #[test]

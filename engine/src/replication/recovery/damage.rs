@@ -5,7 +5,7 @@
 //! 3. The document is healed once its former heads return. Otherwise the node reports a loss.
 //!
 //! After a loss, a node serves its peers' version, and a leaf its cluster's. Without peers, the document stays
-//! unreadable until it is replaced or deleted, or the report is dismissed.
+//! unreadable until a peer connects, the document is replaced or deleted, or the report is dismissed.
 //!
 //! A store can also lose commits without knowing what they wrote. Each document from before them is then *doubtful*: it
 //! looks intact, but a lost commit may have changed or deleted it. It gets a report too, and each scope gets one more
@@ -24,6 +24,7 @@ use super::rebuild::{Rebuilds, Rebuilt};
 use crate::documents::{Document, DocumentId, Scope};
 use crate::identity::ChangeHash;
 use crate::replication::open::queue::{Cause, Incoming, Task};
+use crate::replication::retention::ScopeState;
 use crate::replication::store::Store;
 use crate::replication::store::author::is_system;
 use crate::replication::store::batch::{Completion, Origin};
@@ -52,9 +53,10 @@ pub(crate) struct Damage {
     is_salvaged: bool,
     is_lost: bool,
     is_readable: bool,
-    /// A leaf has no peers, but has just pulled its cluster's version.
+    /// The node holds all that the cluster has of the document, so its healing needs no further sync. Only the report in
+    /// memory has this flag.
     #[serde(skip)]
-    is_pulled: bool,
+    is_current: bool,
     /// Lost commits may have changed the document. Stored after the report, where earlier releases do not look.
     #[serde(skip)]
     is_doubtful: bool,
@@ -96,7 +98,7 @@ pub(crate) struct Healing {
     /// Those of doubtful documents.
     doubtful: BTreeSet<DocKey>,
     /// The new states that await storage, in the order of their completions. `None` ends a report.
-    saving: VecDeque<Option<Damage>>,
+    saving: VecDeque<(DocKey, Option<Damage>)>,
     healed: u64,
     /// The documents whose reports the store has lost, until [`Healing::recall`].
     lost_reports: Vec<DocKey>,
@@ -244,7 +246,7 @@ impl Healing {
             .unwrap_or_else(|| Damage { number: cx.retained.next_report_number(), ..Damage::default() });
         damage.document = cx.store.index().id(&key).or(damage.document);
         (damage.changes, damage.missing) = (damage.changes.max(changes), changes);
-        (damage.is_salvaged, damage.is_lost, damage.is_readable, damage.is_pulled) = (false, false, false, false);
+        (damage.is_salvaged, damage.is_lost, damage.is_readable, damage.is_current) = (false, false, false, false);
         cx.store.outbox.notify(Notice::Damaged { document: damage.document.clone() });
         cx.store.write(Damage::write(&key, Some(&damage)));
         self.insert(key, damage);
@@ -274,6 +276,15 @@ impl Healing {
         } else {
             !is_global(first) || !is_global(last)
         }
+    }
+
+    pub(crate) fn hides_documents(&self) -> bool {
+        self.damaged.values().any(|damage| !damage.is_readable)
+    }
+
+    /// Whether a new state of the report awaits storage.
+    pub(crate) fn is_saving(&self, key: &DocKey) -> bool {
+        self.saving.iter().any(|(saved, _)| saved == key)
     }
 
     pub(crate) fn is_lost(&self, key: &DocKey) -> bool {
@@ -316,6 +327,9 @@ impl Healing {
         damage.detached.reverse();
         damage.missing = damage.changes.saturating_sub(u32::try_from(new.log.len()).unwrap_or(u32::MAX));
         (damage.document, damage.is_salvaged, damage.is_lost) = (Some(id.clone()), true, false);
+        if damage.is_current {
+            cx.open.append_task(&key, Task::EndHealing);
+        }
         self.save(cx, key, Some(damage));
     }
 
@@ -352,7 +366,7 @@ impl Healing {
         let Some(damage) = self.damaged.get_mut(&key).filter(|damage| damage.is_salvaged && !damage.is_readable) else {
             return false;
         };
-        (damage.is_lost, damage.is_pulled) = (false, true);
+        (damage.is_lost, damage.is_current) = (false, true);
         let damage = damage.clone();
         self.conclude(cx, key, damage)
     }
@@ -360,6 +374,10 @@ impl Healing {
     /// Retries the detached changes, and then reports the rest as lost. Returns whether the document has work queued.
     pub(crate) fn conclude(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, damage: Damage) -> bool {
         let is_confirmed = damage.is_doubtful && has_witness(cx, &key);
+        // Without its record, a document is salvaged only once a request or a peer names it. That request must not fail.
+        if let Some(known) = self.damaged.get_mut(&key).filter(|_| !damage.is_salvaged) {
+            known.is_current = if damage.is_doubtful { is_confirmed } else { has_peers(cx, &key) };
+        }
         match &damage.document {
             Some(id) if damage.is_salvaged => {
                 let (from, origin) = (Some(cx.store.author().node()), Origin::Repair);
@@ -380,11 +398,14 @@ impl Healing {
 
     pub(crate) fn end_healing(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
         cx.open.drop_orphans(cx.store, &key);
-        let is_open = |damage: &&Damage| damage.is_salvaged && (!damage.is_lost || damage.is_doubtful);
+        let is_open = |damage: &&Damage| damage.is_salvaged && !(damage.is_lost && damage.is_readable);
         let Some(mut damage) = self.damaged.get(&key).filter(is_open).cloned() else { return };
         let changes = cx.store.index().record(&key).map_or(0, |record| record.changes);
-        let has_peers = damage.document.as_ref().is_some_and(|id| !is_alone_in(cx, id.scope()));
-        damage.is_readable = damage.is_pulled || if damage.is_doubtful { has_witness(cx, &key) } else { has_peers };
+        damage.is_readable =
+            damage.is_current || if damage.is_doubtful { has_witness(cx, &key) } else { has_peers(cx, &key) };
+        if damage.is_lost && !damage.is_readable && !damage.is_doubtful {
+            return;
+        }
         damage.is_doubtful &= !damage.is_readable;
         let is_whole = damage.heads.is_empty() && changes >= damage.changes && !damage.is_doubtful;
         damage.missing = damage.changes.saturating_sub(changes).max((!damage.is_only_doubtful()).into());
@@ -407,7 +428,7 @@ impl Healing {
         if let Some(id) = hidden.filter(|_| !has_record && damage.as_ref().is_none_or(|damage| damage.is_readable)) {
             cx.store.report_vanished(key, id);
         }
-        self.saving.push_back(damage);
+        self.saving.push_back((key, damage));
     }
 
     /// The next full sync leads to the same report again.
@@ -417,7 +438,7 @@ impl Healing {
     }
 
     pub(crate) fn on_saved(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
-        let damage = self.saving.pop_front().expect("completions return in order");
+        let (_, damage) = self.saving.pop_front().expect("completions return in order");
         let Some(before) = self.remove(&key) else { return };
         cx.store.set_hidden(key, damage.as_ref().is_some_and(|damage| !damage.is_readable));
         let Some(damage) = damage else {
@@ -435,7 +456,7 @@ impl Healing {
             let [global, zone] = cx.store.author().scopes();
             cx.retained.want_sync(if *document.scope() == global { &global } else { &zone });
         }
-        self.insert(key, damage);
+        self.insert(key, Damage { is_current: before.is_current, ..damage });
     }
 
     pub(crate) fn list(&self, after: u64, limit: usize) -> Vec<Damaged> {
@@ -492,23 +513,27 @@ pub(crate) fn is_lost_commits(key: &DocKey) -> bool {
     key.0.iter().skip(SCOPE_TAG_BYTES).all(|byte| *byte == u8::MAX)
 }
 
-/// Of the last full sync. A zone that this node has left has none.
+/// Of the last full sync.
 fn has_witness(cx: &Context<'_, impl Document>, key: &DocKey) -> bool {
-    let is_its = |scope: &&Scope| cx.store.index().is_in_scope(key, scope);
+    scope_of(cx, key).is_some_and(ScopeState::has_witness)
+}
+
+fn has_peers(cx: &Context<'_, impl Document>, key: &DocKey) -> bool {
+    scope_of(cx, key).is_some_and(|state| !state.rounds().is_alone())
+}
+
+/// `None` for a zone that this node has left.
+fn scope_of<'a>(cx: &'a Context<'_, impl Document>, key: &DocKey) -> Option<&'a ScopeState> {
     let scopes = cx.store.author().scopes();
-    scopes.iter().find(is_its).and_then(|scope| cx.retained.scope(scope)).is_some_and(|state| state.has_witness())
+    cx.retained.scope(scopes.iter().find(|scope| cx.store.index().is_in_scope(key, scope))?)
 }
 
 /// Starts the rebuild of a damaged log. Without peers, the snapshot is loaded first: it may replace damaged changes.
 pub(super) fn start_salvage(cx: &mut Context<'_, impl Document>, rebuilds: &mut Rebuilds, key: DocKey) {
-    if cx.open.get(&key).is_some_and(|open| is_alone_in(cx, open.id().scope())) {
+    if cx.open.get(&key).is_some() && !has_peers(cx, &key) {
         cx.store.outbox.load(Snapshot::of(&key), LoadPurpose::Salvage(key));
         cx.open.begin_rewrite(&key);
     } else {
         rebuilds.start(cx, key, Cause::Damage(None));
     }
-}
-
-fn is_alone_in(cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
-    cx.retained.scope(scope).is_none_or(|state| state.rounds().is_alone())
 }

@@ -26,6 +26,12 @@ use crate::stats::Stats;
 use crate::time::{Instant, Wall};
 
 impl<D: Document> Replica<D> {
+    /// Only an unconditional overwrite can replace a document that has lost changes.
+    pub(crate) fn replaces_loss(&self, key: &DocKey, edit: &Edit, precondition: &Precondition) -> bool {
+        let replaces = matches!(edit, Edit::Put(_) | Edit::Delete) && *precondition == Precondition::default();
+        replaces && self.recovery.healing.is_lost(key)
+    }
+
     /// Returns false if the change must wait for more of the log.
     pub(super) fn admit(&mut self, key: DocKey, incoming: Incoming, now: Instant, stats: &mut Stats) -> bool {
         if is_part(&incoming.chunk) {
@@ -75,10 +81,8 @@ impl<D: Document> Replica<D> {
         let faults = self.store.faults();
         planted!(faults, IfMatchIgnored, let precondition = Precondition { if_match: None, ..precondition });
         planted!(faults, PatchCutShort, let edit = without_last_operation(edit));
-        // Only an unconditional overwrite can replace a document that lost changes.
         let is_damaged = self.index().is_hidden(&key);
-        let replaces = matches!(edit, Edit::Put(_) | Edit::Delete) && precondition == Precondition::default();
-        if is_damaged && !(replaces && self.recovery.healing.is_lost(&key)) {
+        if is_damaged && !self.replaces_loss(&key, &edit, &precondition) {
             return self.store.outbox.event(Event::Edited(id, Err(EditError::Unreadable)));
         }
         let by = Attribution {

@@ -54,9 +54,10 @@ impl<D: Document> Replica<D> {
     }
 
     fn step_request(&mut self, key: DocKey, now: Instant, stats: &mut Stats) -> bool {
+        let may_be_healed = self.index().is_hidden(&key) && self.recovery.healing.is_saving(&key);
         let (recovery, mut cx) = self.recovery();
-        if recovery.unplaced.holds_back(&mut cx, key, now) {
-            // The changes that the replay waits for must not queue behind the request.
+        if may_be_healed || recovery.unplaced.holds_back(&mut cx, key, now) {
+            // The changes that a replay waits for must not queue behind the request.
             return self.open.yield_to_incoming(&key);
         }
         match self.open.next_request(&mut self.store, key) {

@@ -86,7 +86,10 @@ impl<D: Document> Replica<D> {
                     recovery.unplaced.on_slice_saved(&mut cx, key, number);
                     woken.push(key);
                 }
-                Completion::Damage { key } => recovery.healing.on_saved(&mut cx, key),
+                Completion::Damage { key } => {
+                    recovery.healing.on_saved(&mut cx, key);
+                    woken.push(key);
+                }
             }
         }
         for key in woken {

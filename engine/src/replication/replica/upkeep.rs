@@ -58,6 +58,11 @@ impl<D: Document> Replica<D> {
     }
 
     pub(crate) fn set_members(&mut self, scope: &Scope, members: BTreeSet<NodeId>) {
+        let was_alone = self.retained.scope(scope).is_some_and(|state| state.rounds().is_alone());
+        // A loss that this node has concluded alone ends with the version of its peers.
+        if was_alone && !members.is_empty() && self.hides_documents() {
+            self.retained.want_sync(scope);
+        }
         self.retained.set_members(&mut self.store, scope, members);
     }
 
@@ -145,6 +150,10 @@ impl<D: Document> Replica<D> {
 
     pub(crate) fn is_healing(&self) -> bool {
         self.recovery.healing.is_healing()
+    }
+
+    pub(crate) fn hides_documents(&self) -> bool {
+        self.recovery.healing.hides_documents()
     }
 
     pub(crate) fn has_lost_commits(&self, scope: &Scope) -> bool {

@@ -241,10 +241,9 @@ impl RecentExports {
 }
 
 fn find(engine: &ServerEngine, by: &Requester, Pull { id, holding, .. }: &Pull) -> Result<StoredDocument, Pulled> {
-    let is_damaged = engine.heads(id).is_some() && engine.summary(id).is_none();
     let is_oversized = holding.heads.len() + holding.earlier.len() > HASHES_MAX || holding.actors.len() > ACTORS_MAX;
     // The leaf may hold the same late edits. It must see their replay, or it would make one of its own.
-    if !by.may_read(id) || is_damaged || is_oversized || engine.is_replaying(id) {
+    if !by.may_read(id) || engine.is_damaged(id) || is_oversized || engine.is_replaying(id) {
         return Err(Pulled::Retry);
     }
     let is_purged = |actor: &Bytes| engine.is_purged(&Scope::Global, &Actor(actor.clone()));

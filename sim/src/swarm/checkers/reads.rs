@@ -7,7 +7,7 @@ use knot_engine::Instant;
 
 use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
 use crate::scenario::{Fault, FaultKind};
-use crate::swarm::history::{History, Look, Write, marks};
+use crate::swarm::history::{History, Listed, Look, Write, marks};
 use crate::swarm::scenario::{JOBS, LEDGERS, Step, Swarm, Verb};
 
 /// A server takes this long to notice that its disk has room again.
@@ -52,7 +52,9 @@ pub(super) fn check_shown(
     verdicts: &mut Verdicts,
 ) {
     let (Ok(state), step) = (&look.state, &write.step) else { return };
-    let is_listed = look.listed.iter().flatten().any(|entry| !entry.is_pending && entry.has(step));
+    // A peer that has adopted a base since the agreement keeps the write as a pending edit, until its author replays it.
+    let counts = |entry: &&Listed| !entry.is_pending || promise == Promise::Status;
+    let is_listed = look.listed.iter().flatten().filter(counts).any(|entry| entry.has(step));
     let end = history.settled();
     if state.shows(step.mark) {
         verdicts.hold(promise);

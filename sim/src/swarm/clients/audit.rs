@@ -11,7 +11,7 @@ use super::{Client, collection_path, feed, operator, reads, rights, secrets, tex
 use crate::scenario::Target;
 use crate::servers::joined;
 use crate::swarm::history::secrets::Setting;
-use crate::swarm::history::{End, Look};
+use crate::swarm::history::{End, Look, State};
 use crate::swarm::scenario::{BOARDS, COLLECTIONS, LEASE_TTL_MAX_S, LEASES, LEDGERS, NOTES, Verb, View};
 
 /// Covers a leaf's longest backoff, and its wait before it concludes that the cluster has lost changes.
@@ -138,6 +138,7 @@ async fn etags(client: &Client, node: usize, zone: Option<&str>, collections: &[
 
 /// Fails if a lease is still running, or if the machines leave their agreement meanwhile.
 async fn read_end(client: &Client, etags: &Etags, since: Instant) -> Result<End, Gap> {
+    compare_deleted(client, etags).await?;
     let (at, mut documents, mut listed) = (client.now(), BTreeMap::new(), Vec::new());
     for target in etags.keys().filter(|target| COLLECTIONS.contains(&target.collection.as_str())) {
         let node = client.swarm.holders(target)[0];
@@ -162,6 +163,25 @@ async fn read_end(client: &Client, etags: &Etags, since: Instant) -> Result<End,
     let notes = etags.keys().filter(|target| NOTES.contains(&target.collection.as_str()));
     let notes = notes.flat_map(|note| secrets::in_key(&note.key)).collect();
     Ok(End { at, documents, listed, conflicted, notes, token_reads })
+}
+
+/// Lists omit deleted documents, so servers that each lack the other's delete have equal lists.
+async fn compare_deleted(client: &Client, live: &Etags) -> Result<(), Gap> {
+    let written: BTreeSet<Target> = client.history.get().writes.iter().map(|write| write.step.target()).collect();
+    for target in written.iter().filter(|target| !live.contains_key(target)) {
+        let (request, mut first) = (reads::request_for(target), None);
+        for node in client.swarm.holders(target) {
+            let Ok(State { etag, .. }) = reads::state(client, node, &request).await else { continue };
+            let (other, known) = first.get_or_insert_with(|| (node, etag.clone()));
+            if etag != *known {
+                return Err((
+                    node,
+                    format!("the deleted {} has the etag {etag:?}, and {known:?} on n{other}", target.id()),
+                ));
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn conflicted(client: &Client) -> Result<Option<BTreeMap<String, Value>>, Gap> {

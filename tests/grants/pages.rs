@@ -54,6 +54,9 @@ fn pages_show_and_change_only_granted_documents() {
         let form = format!("scope=global&collection=todos&key={key}0&text=%7B%7D");
         ann.client.request("POST", "/documents/new", &FORM, Some(form.as_bytes())).expect(created);
     }
+    admin
+        .request("POST", "/documents/new", &FORM, Some(b"scope=global&collection=todos&key=..&text=%7B%7D"))
+        .expect(400);
 }
 
 #[test]

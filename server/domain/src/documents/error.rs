@@ -17,6 +17,9 @@ pub enum DocumentError {
     NotGranted,
     #[error("`knot.` collections are reserved and read-only")]
     Reserved,
+    /// Clients and proxies strip these names from paths, even when encoded.
+    #[error("a key or collection cannot be `.` or `..`")]
+    Unaddressable,
     /// `urls` are the API addresses of that zone's live servers.
     #[error("this server is not in zone {zone}")]
     Elsewhere { zone: String, urls: Vec<String> },

@@ -113,7 +113,7 @@ impl DocumentWriter {
     ) -> Result<Outcomes, DocumentError> {
         let mut refusals = Vec::with_capacity(requests.len());
         requests.retain(|request| {
-            refusals.push(Self::admit(by, request).err());
+            refusals.push(Self::admit(by, request, &options.mode).err());
             matches!(refusals.last(), Some(None))
         });
         for request in &requests {
@@ -144,8 +144,15 @@ impl DocumentWriter {
 
 impl DocumentWriter {
     /// The rules that can refuse one edit. The engine checks the limits of the result.
-    fn admit(by: &Access, request: &EditRequest) -> Result<(), DocumentError> {
-        check_right(by, &request.document)
+    fn admit(by: &Access, request: &EditRequest, mode: &Mode<'_>) -> Result<(), DocumentError> {
+        let id = &request.document;
+        check_right(by, id)?;
+        // Earlier releases took these names, so such a document can still be deleted and restored.
+        let is_stripped = [id.collection(), id.key()].iter().any(|name| matches!(*name, "." | ".."));
+        if is_stripped && request.edit != Edit::Delete && !matches!(mode, Mode::AnySize) {
+            return Err(DocumentError::Unaddressable);
+        }
+        Ok(())
     }
 
     /// Writes admitted edits. Also returns the totals of increments.

@@ -26,7 +26,7 @@ use serde_json::{Map, Value};
 use super::error::{ApiError, RequestError};
 use super::limits::{LIMIT_MAX, REPLICAS_TIMEOUT_DEFAULT, REPLICAS_TIMEOUT_MAX};
 use super::operation::{self as op, Needs, Operation};
-use super::path::{Resource, ensure_addressable, resource};
+use super::path::{Resource, resource};
 use super::state::{Api, Shared};
 use super::{body, changes, etag, history, idempotency, list, query};
 
@@ -152,12 +152,7 @@ async fn edit(
     };
     // Spares the client the upload of its body.
     api.documents.holdings().ensure_scope(document.scope()).await?;
-    let key = if parts.method == Method::DELETE {
-        None
-    } else {
-        ensure_addressable(&document)?;
-        idempotency::key(&parts.headers)?
-    };
+    let key = if parts.method == Method::DELETE { None } else { idempotency::key(&parts.headers)? };
     let query: EditQuery = query::parse(&parts.uri)?;
     let deadline = deadline(&parts.method, &query)?;
     // A default may change between two attempts.

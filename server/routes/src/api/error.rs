@@ -148,6 +148,7 @@ impl From<DocumentError> for ApiError {
             DocumentError::Forbidden => Self::Forbidden(Needs::Collection),
             DocumentError::NotGranted => Self::NotGranted,
             DocumentError::Reserved => Self::ReservedCollection,
+            DocumentError::Unaddressable => Self::Unaddressable,
             DocumentError::Elsewhere { zone, urls } => Self::Misdirected { zone, urls },
             DocumentError::Refused(refusal) => Self::Refused(refusal),
             DocumentError::Name(error) => Self::Name(error),

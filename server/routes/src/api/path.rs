@@ -24,12 +24,6 @@ pub(super) fn resource(path: &str) -> Result<Resource, ApiError> {
     }
 }
 
-/// Rejects `.` and `..`, which clients and proxies strip from paths even when encoded.
-pub fn ensure_addressable(id: &DocumentId) -> Result<(), ApiError> {
-    let is_removed = |name: &str| matches!(name, "." | "..");
-    if is_removed(id.collection()) || is_removed(id.key()) { Err(ApiError::Unaddressable) } else { Ok(()) }
-}
-
 pub(super) fn collection(path: &str) -> Result<(Scope, String), ApiError> {
     let (scope, rest) = scope(path)?;
     Ok((scope, label(rest)?))

@@ -68,9 +68,6 @@ impl Target {
         let invalid = |error: ApiError| Problem { error: error.parts().1, hint: "choose another key".into() };
         let document =
             DocumentId::new(self.scope.clone(), &self.collection, &key).map_err(|error| invalid(error.into()))?;
-        if value.is_some() {
-            path::ensure_addressable(&document).map_err(invalid)?;
-        }
         let edit = value.map_or(Edit::Delete, if self.mode == BulkMode::Merge { Edit::MergePatch } else { Edit::Put });
         let if_none_match = (self.mode == BulkMode::Create).then_some(EtagMatch::Any);
         let precondition = Precondition { if_none_match, ..Precondition::default() };

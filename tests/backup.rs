@@ -203,6 +203,39 @@ fn a_document_or_collection_returns_and_nothing_else_changes() {
 }
 
 #[test]
+fn a_restore_of_all_brings_back_the_settings_of_collections() {
+    let (shell, (server, client), path) = (Shell::new(), standalone(), "/api/collections/leases");
+    client.put(path, &json!({"ttl": "5h", "indexes": ["owner"]})).expect(200);
+    shell.ok(&server, "backup create b");
+    client.put(path, &json!({})).expect(200);
+    for changed in [1, 0] {
+        assert_eq!(shell.ok(&server, "backup restore b --all")["changed"], changed);
+    }
+    assert!(client.get(path).text().contains("owner"));
+    client.put("/api/documents/leases/a", &json!({})).expect(201);
+    assert!(client.get("/api/documents/leases/a").header("knot-expires-in").is_some());
+}
+
+#[test]
+fn a_dry_run_and_a_restore_count_the_repair_of_a_lost_document() {
+    let (shell, (mut server, client)) = (Shell::new(), standalone());
+    client.put(ANN, &json!({"name": "Ann"})).expect(201);
+    shell.ok(&server, "backup create b");
+    client.put(ANN, &json!({"name": "doomed"})).expect(200);
+    assert!(server.stop().success());
+    support::erase(&server.data_dir(), "doomed");
+    server.restart();
+    fs::write(shell.path("ann.json"), r#"{"key": "ann", "value": {"name": "Anne"}}"#).unwrap();
+    let predict = || {
+        Some(shell.run(&server, "doc import ann.json --collection users --dry-run")).filter(|it| it.status.success())
+    };
+    let counts: Value = serde_json::from_slice(&wait_for("the loss is final", TIMEOUT, predict).stdout).unwrap();
+    assert_eq!(counts["changed"], 1);
+    assert_eq!(shell.ok(&server, "backup restore b --document users/ann")["changed"], 1);
+    assert_eq!(client.get(ANN).json(), json!({"name": "Ann"}));
+}
+
+#[test]
 fn trimmed_and_long_histories_are_restored() {
     let (shell, mut setup) = (Shell::new(), Setup::new("one", "au"));
     setup.variables.push(("KNOT_COLLECTION_HISTORY", "users=1s".to_owned()));

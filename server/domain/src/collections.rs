@@ -70,6 +70,13 @@ pub fn parse_ttl(text: &str) -> Result<Option<Duration>, String> {
     }
 }
 
+/// Whether the document holds the settings of a collection.
+#[doc(hidden)]
+#[must_use]
+pub fn is_settings(id: &DocumentId) -> bool {
+    *id.scope() == Scope::Global && id.collection() == COLLECTION_SETTINGS
+}
+
 impl Collections {
     pub(crate) fn new(store: &Arc<IndexedStore>, audit: &AuditLog) -> Self {
         Self { store: store.clone(), audit: audit.clone() }
@@ -133,6 +140,16 @@ impl Collections {
         let details = format!("saved the settings of the collection {name}");
         self.audit.record(by, "collection.update", details, &[("collection", name)]).await;
         Ok(self.store.caught_up().await?)
+    }
+
+    /// Replaces the settings with those of a saved record. Returns whether they differed.
+    #[doc(hidden)]
+    pub async fn restore(&self, by: &Caller, name: &str, record: Option<&Value>) -> Result<bool, AccountError> {
+        let saved = record.map(settings_of).unwrap_or_default();
+        if self.get(name).await? == saved {
+            return Ok(false);
+        }
+        self.put(by, name, saved).await.map(|()| true)
     }
 }
 

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use futures_util::{StreamExt, stream};
 use knot_api::ExactValue;
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Ttl, apply_merge_patch};
+use knot_engine::transfer::Scan;
 use knot_engine::{DocumentView, EditError, EditRequest, Edited, Etag, ReadError, Wall};
 use knot_formats::size::check_document;
-use knot_node::handle::{GroupOutcomes, Handle};
+use knot_node::handle::{GroupOutcomes, Handle, ServerEngine, Stopped};
 use serde_json::Value;
 
 use super::large;
@@ -44,6 +45,10 @@ impl DryRun {
         while let Some(read) = reads.next().await {
             let (request, stored, continues, _permit) = read?;
             let id = request.document.clone();
+            let overwritten = match stored {
+                Err(ReadError::Unreadable) => overwritten_loss(handle, &request).await?,
+                _ => None,
+            };
             let moves_deadline = match (&stored, ttl) {
                 _ if request.edit == Edit::Delete => false,
                 (Ok(_), Ttl::Never) if !self.written.contains_key(&id) => {
@@ -51,6 +56,7 @@ impl DryRun {
                 }
                 _ => matches!(ttl, Ttl::For(_) | Ttl::Forever),
             };
+            let stored = overwritten.map_or_else(|| State::of(stored), Ok);
             outcomes.push(continues.and_then(|continues| self.on_request(request, stored, continues, moves_deadline)));
         }
         Ok(outcomes)
@@ -64,19 +70,14 @@ impl DryRun {
     fn on_request(
         &mut self,
         request: EditRequest,
-        stored: Result<DocumentView, ReadError>,
+        stored: Result<State, EditError>,
         continues: bool,
         moves_deadline: bool,
     ) -> Result<Edited, EditError> {
-        let before = match (self.written.get(&request.document), stored) {
-            (Some(Some(text)), _) => {
-                State::Live(ExactValue::parse(text.as_bytes()).map_err(|_| EditError::Unreadable)?)
-            }
-            (Some(None), _) | (None, Err(ReadError::Gone { .. })) => State::Deleted,
-            (None, Ok(view)) => State::Live(view.value),
-            (None, Err(ReadError::NotFound)) => State::Absent,
-            (None, Err(ReadError::Busy)) => return Err(EditError::Busy),
-            (None, Err(_)) => return Err(EditError::Unreadable),
+        let before = match self.written.get(&request.document) {
+            Some(Some(text)) => State::Live(ExactValue::parse(text.as_bytes()).map_err(|_| EditError::Unreadable)?),
+            Some(None) => State::Deleted,
+            None => stored?,
         };
         let mut edited = apply(&request, &before, continues && !self.written.contains_key(&request.document))?;
         edited.changed |= moves_deadline;
@@ -97,6 +98,27 @@ impl DryRun {
             self.written.insert(id, text);
         }
     }
+}
+
+impl State {
+    fn of(stored: Result<DocumentView, ReadError>) -> Result<Self, EditError> {
+        match stored {
+            Ok(view) => Ok(Self::Live(view.value)),
+            Err(ReadError::Gone { .. }) => Ok(Self::Deleted),
+            Err(ReadError::NotFound) => Ok(Self::Absent),
+            Err(ReadError::Busy) => Err(EditError::Busy),
+            Err(_) => Err(EditError::Unreadable),
+        }
+    }
+}
+
+/// What is left of a document that has lost changes, if the engine lets this request replace it.
+async fn overwritten_loss(handle: &Handle, request: &EditRequest) -> Result<Option<State>, Stopped> {
+    let request = request.clone();
+    let find = move |engine: &ServerEngine, _| engine.replaces_loss(&request).then(|| engine.stored(&request.document));
+    let Some(stored) = handle.query(find).await? else { return Ok(None) };
+    let read = move |scan: Scan<'_>| stored.is_live().then(|| stored.intact_value::<AutomergeDocument>(scan));
+    Ok(Some(handle.with_scan(read).await?.flatten().map_or(State::Absent, State::Live)))
 }
 
 fn apply(request: &EditRequest, before: &State, continues: bool) -> Result<Edited, EditError> {

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use knot_api::backup::{RestoreOutcome, RestoreRequest, SavedDocument};
 use knot_domain::accounts::{Caller, OWN_COLLECTIONS, Permission, Refusal, Restored};
 use knot_domain::backup::{Backup, BackupError};
-use knot_domain::collections::parse_ttl;
+use knot_domain::collections::{is_settings, parse_ttl};
 use knot_domain::documents::error::DocumentError;
 use knot_domain::documents::write::{Deadline, Mode, WriteOptions};
 use knot_engine::documents::{DocumentId, Edit, Scope, Ttl};
@@ -107,15 +107,22 @@ async fn restore_value(
     value: Option<Value>,
     ttl: Ttl,
 ) -> Result<Restored, DocumentError> {
-    if id.collection().starts_with(OWN_COLLECTIONS) {
+    let outcome = |changed: bool| if changed { Restored::Changed } else { Restored::Unchanged };
+    if is_settings(&id) {
+        return Ok(outcome(api.documents.collections().restore(by, id.key(), value.as_ref()).await?));
+    } else if id.collection().starts_with(OWN_COLLECTIONS) {
         return Ok(api.accounts.restore_value(by, id, value).await?);
     }
     let options = WriteOptions { mode: Mode::AnySize, deadline: Deadline::Given(ttl), ..WriteOptions::default() };
+    // A repair is a change for readers, even if the last intact version had this value.
+    let own = id.clone();
+    let is_repair = api.handle.query(move |engine, _| engine.is_damaged(&own)).await?;
     let request = EditRequest::new(id, value.map_or(Edit::Delete, Edit::Put));
-    match api.documents.write(&api.access(by), request, options).await {
-        Err(DocumentError::Edit(EditError::NotFound | EditError::Gone)) => Ok(Restored::Unchanged),
-        written => Ok(if written?.edited.changed { Restored::Changed } else { Restored::Unchanged }),
-    }
+    let changed = match api.documents.write(&api.access(by), request, options).await {
+        Err(DocumentError::Edit(EditError::NotFound | EditError::Gone)) => false,
+        written => written?.edited.changed,
+    };
+    Ok(outcome(changed || is_repair))
 }
 
 /// Both routes reach password hashes and roles, so any lesser right could be escalated.

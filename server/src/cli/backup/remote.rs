@@ -167,6 +167,7 @@ impl Upload<'_> {
         print(match (self.remote.as_json, self.is_dry_run) {
             (true, _) => json!(self.totals).to_string(),
             (false, true) if kept > 0 => {
+                let writes = writes - kept;
                 format!("{writes} to write, {deletes} to delete, {kept} already equal{skips}; nothing was changed")
             }
             (false, true) => format!("{writes} to write, {deletes} to delete{skips}; nothing was changed"),

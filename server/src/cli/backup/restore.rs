@@ -3,6 +3,7 @@
 use clap::{ArgGroup, Args};
 use knot_domain::accounts::{is_portable, portable_value};
 use knot_domain::backup::{BackupError, Manifest, is_global, is_operational};
+use knot_domain::collections::is_settings;
 use knot_engine::archive::{ArchiveEntry, ClusterIdentity};
 use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::{ClusterId, Wall};
@@ -30,7 +31,7 @@ pub(in crate::cli) struct RestoreArgs {
     /// Write one collection
     #[arg(long, group = "what", value_name = "NAME")]
     collection: Option<String>,
-    /// Write all documents, accounts and templates
+    /// Write all documents, settings, accounts and templates
     #[arg(long, group = "what")]
     all: bool,
     /// Fill an unused data folder for a cluster with a new name or key
@@ -68,7 +69,7 @@ fn write_values(args: RestoreArgs) -> Result<(), CliError> {
     };
     let is_selected = |id: &DocumentId| match collection {
         Some(name) => *id.scope() == scope && id.collection() == name && key.is_none_or(|key| id.key() == key),
-        None => is_portable(id),
+        None => is_portable(id) || is_settings(id),
     };
     if source.can_reopen() {
         source.open()?.copy(&mut std::io::sink(), None).map_err(failure)?;

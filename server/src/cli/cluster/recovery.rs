@@ -53,11 +53,11 @@ pub(in crate::cli) struct Selection {
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct ConfirmedSelection {
-    #[command(flatten)]
-    selection: Selection,
     /// Confirm: this cannot be undone
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    selection: Selection,
 }
 
 /// The lists whose entries an operator applies or dismisses by number.

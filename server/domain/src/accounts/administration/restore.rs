@@ -20,7 +20,7 @@ use crate::records::fields::deletion;
 use crate::records::is_deleted;
 use crate::records::store::RecordStore;
 
-/// The other system collections describe servers or events of one cluster.
+/// The system collections of accounts and templates, which restores and the state file carry between clusters.
 pub const PORTABLE: [&str; 7] = [GROUPS, PASSWORDS, ROLES, TEMPLATES, TEMPLATE_VARIABLES, TOKENS, USERS];
 
 /// Whether a restore into a running cluster may write this document: any user document, or a global record of a

@@ -373,14 +373,16 @@ impl<'a> Backlog<'a> {
         let ids: Vec<DocumentId> = current.iter().map(|(id, _)| id.clone()).collect();
         let look = move |engine: &mut ServerEngine, now| -> Vec<_> {
             engine.place(&current.iter().map(|(id, _)| id.clone()).collect(), now);
-            current.into_iter().map(|(id, heads)| (engine.stored(&id), Holding::at(heads))).collect()
+            // Healing may yet restore unsent changes, which an empty export would confirm.
+            let theirs = |id: &DocumentId, heads| (!engine.is_damaged(id)).then(|| Holding::at(heads));
+            current.into_iter().map(|(id, heads)| (engine.stored(&id), theirs(&id, heads))).collect()
         };
         let current = self.store.handle().look(look).await?;
         let export = move |scan: Scan<'_>| -> Vec<_> {
             let mut bytes = 0;
-            let export = |(stored, theirs): (StoredDocument, Holding)| {
+            let export = |(stored, theirs): (StoredDocument, Option<Holding>)| {
                 let room = WINDOW_BYTES.checked_sub(bytes).filter(|room| *room > 0)?;
-                let export = stored.export::<AutomergeDocument>(scan, &theirs, room);
+                let export = theirs.and_then(|theirs| stored.export::<AutomergeDocument>(scan, &theirs, room));
                 bytes += export.as_ref().map_or(0, |export| bytes_of(&export.changes));
                 Some((stored, export))
             };

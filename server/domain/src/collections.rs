@@ -142,7 +142,7 @@ impl Collections {
         Ok(self.store.caught_up().await?)
     }
 
-    /// Replaces the settings with those of a saved record. Returns whether they differed.
+    /// Replaces the settings with those of a record from a backup; `None` resets them. Returns whether they differed.
     #[doc(hidden)]
     pub async fn restore(&self, by: &Caller, name: &str, record: Option<&Value>) -> Result<bool, AccountError> {
         let saved = record.map(settings_of).unwrap_or_default();

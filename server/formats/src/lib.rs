@@ -7,6 +7,7 @@
 pub mod differences;
 pub mod import;
 pub mod json;
+pub mod names;
 pub mod pointer;
 pub mod size;
 pub mod three_way;

@@ -95,7 +95,7 @@ pub(crate) struct Healing {
     damaged: BTreeMap<DocKey, Damage>,
     /// The keys of `damaged` by the numbers of their reports.
     numbers: BTreeMap<u64, DocKey>,
-    /// Those of doubtful documents.
+    /// The keys of `damaged` whose documents are doubtful.
     doubtful: BTreeSet<DocKey>,
     /// The new states that await storage, in the order of their completions. `None` ends a report.
     saving: VecDeque<(DocKey, Option<Damage>)>,

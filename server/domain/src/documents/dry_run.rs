@@ -102,13 +102,8 @@ impl DryRun {
 
 impl State {
     fn of(stored: Result<DocumentView, ReadError>) -> Result<Self, EditError> {
-        match stored {
-            Ok(view) => Ok(Self::Live(view.value)),
-            Err(ReadError::Gone { .. }) => Ok(Self::Deleted),
-            Err(ReadError::NotFound) => Ok(Self::Absent),
-            Err(ReadError::Busy) => Err(EditError::Busy),
-            Err(_) => Err(EditError::Unreadable),
-        }
+        let missing = if matches!(stored, Err(ReadError::Gone { .. })) { Self::Deleted } else { Self::Absent };
+        Ok(large::live(stored)?.map_or(missing, |view| Self::Live(view.value)))
     }
 }
 

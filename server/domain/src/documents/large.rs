@@ -129,19 +129,26 @@ fn creation_key(target: &Value, mut deletes: Vec<String>) -> IdempotencyKey {
     IdempotencyKey::shared(format!("{} {target}", deletes.join(",")).as_bytes())
 }
 
+/// The document if it exists, or the error with which a failed read ends an edit.
+pub(super) fn live(stored: Result<DocumentView, ReadError>) -> Result<Option<DocumentView>, EditError> {
+    match stored {
+        Ok(view) => Ok(Some(view)),
+        Err(ReadError::NotFound | ReadError::Gone { .. }) => Ok(None),
+        Err(ReadError::Busy) => Err(EditError::Busy),
+        Err(_) => Err(EditError::Unreadable),
+    }
+}
+
 /// Checks the request against the stored document. Returns that document, and the valid value to give it.
 fn resolve(
     request: &EditRequest,
     stored: Result<DocumentView, ReadError>,
     may_continue: bool,
 ) -> Result<(Option<DocumentView>, Value), EditError> {
-    let current = match (stored, &request.edit) {
-        (Ok(view), _) => Some(view),
-        (Err(ReadError::Gone { .. }), Edit::MergePatch(_)) => return Err(EditError::Gone),
-        (Err(ReadError::NotFound | ReadError::Gone { .. }), _) => None,
-        (Err(ReadError::Busy), _) => return Err(EditError::Busy),
-        (Err(_), _) => return Err(EditError::Unreadable),
-    };
+    if matches!((&stored, &request.edit), (Err(ReadError::Gone { .. }), Edit::MergePatch(_))) {
+        return Err(EditError::Gone);
+    }
+    let current = live(stored)?;
     let (etag, held) = current.as_ref().map(|view| (view.summary.etag, &view.value)).unzip();
     let holds = |wanted: &EtagMatch| etag.is_some_and(|etag| matches(wanted, etag));
     let Precondition { if_match, if_none_match } = &request.precondition;

@@ -247,7 +247,7 @@ async fn rewrite(
             (None, _) if entry.keeps_deadline => Ttl::Keep,
             (None, _) => Ttl::Never,
         };
-        let options = WriteOptions { mode: Mode::AnySize, deadline: Deadline::Given(ttl), ..WriteOptions::default() };
+        let options = WriteOptions { mode: Mode::Restore, deadline: Deadline::Given(ttl), ..WriteOptions::default() };
         match writer.write(by, large::conditional(id, edit, etag), options).await {
             Err(DocumentError::Edit(EditError::Precondition { .. })) => {}
             written => return written.map(drop),

@@ -16,6 +16,7 @@ use knot_engine::documents::{AutomergeDocument, Document, DocumentId, Edit, Idem
 use knot_engine::transfer::{StoredDocument, Transfer};
 use knot_engine::{EditError, EditOptions, EditRequest, Edited};
 use knot_formats::import::Counts;
+use knot_formats::names::is_addressable;
 use knot_node::handle::{CausalContext, GroupOutcomes, Handle, Stopped, Submission, Submitted};
 use tokio::sync::watch;
 
@@ -41,8 +42,9 @@ pub enum Mode<'a> {
     /// Each edit must fit into one change, and is audited by itself.
     #[default]
     Single,
-    /// Each edit can take [several changes](large). It is part of a restore or the like, which has its own audit entry.
-    AnySize,
+    /// Each edit brings back an earlier write, from a backup or a list of edits, and can take [several changes](large).
+    /// The caller writes the audit entry.
+    Restore,
     /// The edits yield to other requests. Only the last can take several changes. `bytes` is their size as JSON. Call
     /// [`DocumentWriter::audit_bulk`] after the last group.
     Bulk { bytes: usize },
@@ -147,9 +149,8 @@ impl DocumentWriter {
     fn admit(by: &Access, request: &EditRequest, mode: &Mode<'_>) -> Result<(), DocumentError> {
         let id = &request.document;
         check_right(by, id)?;
-        // Earlier releases took these names, so such a document can still be deleted and restored.
-        let is_stripped = [id.collection(), id.key()].iter().any(|name| matches!(*name, "." | ".."));
-        if is_stripped && request.edit != Edit::Delete && !matches!(mode, Mode::AnySize) {
+        // Earlier releases took such names, so the document can still be deleted and restored.
+        if !is_addressable(id) && request.edit != Edit::Delete && !matches!(mode, Mode::Restore) {
             return Err(DocumentError::Unaddressable);
         }
         Ok(())
@@ -182,7 +183,7 @@ impl DocumentWriter {
                     totals.push(total);
                 }
             }
-            Mode::AnySize => {
+            Mode::Restore => {
                 for request in requests {
                     outcomes.push(Box::pin(large::write(handle, options.clone(), request)).await?);
                 }

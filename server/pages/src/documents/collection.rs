@@ -225,7 +225,7 @@ impl Table {
         self.next = page.next;
         let (scope, collection) = (selection.scope.clone(), selection.collection.clone());
         let summaries = move |engine: &ServerEngine, _| {
-            // Only a list finds the documents whose names are no longer valid.
+            // `DocumentId::new` rejects some names that earlier releases took, so look each key up in the list.
             let find =
                 |key: &str| engine.list(&scope, &collection, key, None, 1).pop().filter(|found| found.id.key() == key);
             page.data.iter().filter_map(|listed| find(&listed.key)).collect()

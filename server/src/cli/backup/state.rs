@@ -9,6 +9,7 @@ use knot_domain::accounts::{GROUPS, OWN_COLLECTIONS, PASSWORDS, PORTABLE, ROLES,
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, EditRefused, Scope};
 use knot_engine::{Boot, NodeId, Wall};
 use knot_formats::json;
+use knot_formats::names::is_addressable;
 use knot_formats::size::check_document;
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -168,7 +169,7 @@ fn set(remote: &Remote, mut wanted: Wanted, is_dry_run: bool, consent: Consent) 
 }
 
 pub(super) fn check_writable(id: &DocumentId, value: &Value) -> Result<(), String> {
-    if [id.collection(), id.key()].iter().any(|name| matches!(*name, "." | "..")) {
+    if !is_addressable(id) {
         return Err("`.` and `..` are not valid names".to_owned());
     }
     let required = match id.collection() {

@@ -70,7 +70,7 @@ pub(super) async fn write(
     for (index, edit) in increments.chain(appends).collect::<Vec<_>>().into_iter().enumerate() {
         let key = IdempotencyKey::new(json!(["refused", number, additions.first, index]).to_string().as_bytes());
         let options = WriteOptions {
-            mode: Mode::AnySize,
+            mode: Mode::Restore,
             deadline: Deadline::Given(Ttl::Keep),
             key: Some(key),
             recreates: false,

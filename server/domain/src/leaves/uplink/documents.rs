@@ -278,9 +278,11 @@ impl<'a> Backlog<'a> {
     async fn replace(&mut self, id: DocumentId, reason: &Reason, is_whole: bool, is_new: bool) -> Result<(), Ended> {
         let handle = self.store.handle();
         let stored = self.store.rows.stored(vec![id.clone()]).await?.swap_remove(0);
-        let find =
-            move |scan: Scan<'_>| (!stored.is_live()).then(|| stored.authors_before_unsent::<AutomergeDocument>(scan));
-        let authors = handle.with_scan(find).await?.flatten();
+        let authors = if stored.is_live() {
+            None
+        } else {
+            handle.with_scan(move |scan| stored.authors_before_unsent::<AutomergeDocument>(scan)).await?
+        };
         if let Some(RefusedEdit { change: entry, ttl, .. }) = self.store.removal.discard(&id, reason, is_whole).await? {
             let is_settled = match entry.value {
                 Some(value) if is_new => {

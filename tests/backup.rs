@@ -236,6 +236,31 @@ fn a_dry_run_and_a_restore_count_the_repair_of_a_lost_document() {
 }
 
 #[test]
+fn lost_settings_refuse_writes_without_a_ttl_until_they_are_restored() {
+    let (shell, (mut server, client), path) = (Shell::new(), standalone(), "/api/collections/leases");
+    client.put(path, &json!({"ttl": "5h", "indexes": ["owner"]})).expect(200);
+    shell.ok(&server, "backup create b");
+    client.put(path, &json!({"ttl": "5h", "indexes": ["doomed"]})).expect(200);
+    assert!(server.stop().success());
+    support::erase(&server.data_dir(), "doomed");
+    server.restart();
+    client.get(path).expect(503);
+    assert!(client.put("/api/documents/leases/a", &json!({})).expect(503).text().contains("settings"));
+    client.put("/api/documents/leases/b?ttl=1h", &json!({})).expect(201);
+    client.put(ANN, &json!({})).expect(201);
+
+    wait_for("the loss is final", TIMEOUT, || {
+        shell.run(&server, "backup restore b --all").status.success().then_some(())
+    });
+    let public_form =
+        json!({"documents": [{"collection": "knot.collections", "key": "leases", "value": {"ttl": "7h"}}]});
+    assert!(client.post("/api/restore", &public_form).json()["failed"][0].is_string());
+    assert_eq!(client.get(path).json()["indexes"], json!(["owner"]));
+    client.put("/api/documents/leases/a", &json!({})).expect(201);
+    assert!(client.get("/api/documents/leases/a").header("knot-expires-in").is_some());
+}
+
+#[test]
 fn trimmed_and_long_histories_are_restored() {
     let (shell, mut setup) = (Shell::new(), Setup::new("one", "au"));
     setup.variables.push(("KNOT_COLLECTION_HISTORY", "users=1s".to_owned()));

@@ -3,13 +3,14 @@
 //! Settings belong to a collection's name, so they hold in the global scope and in every zone.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, Scope, is_label};
+use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, Edit, Scope, is_label};
+use knot_engine::{Precondition, ReadError};
 use knot_node::handle::Stopped;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::accounts::caller::Caller;
 use crate::accounts::collections::OWN_COLLECTIONS;
@@ -19,6 +20,7 @@ use crate::accounts::refusal::Refusal;
 use crate::accounts::store::IndexedStore;
 use crate::audit::AuditLog;
 use crate::durations::parse_duration;
+use crate::records::error::RecordError;
 use crate::records::store::TypedRecord;
 
 /// The system collection that holds the settings, by the name of their collection.
@@ -48,6 +50,8 @@ pub struct CollectionSettings {
 pub struct Collections {
     store: Arc<IndexedStore>,
     audit: AuditLog,
+    /// Collections that had no record when they were first used. The follower reads each record that arrives later.
+    unset: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// The indexes are an object, so that concurrent declarations merge.
@@ -79,7 +83,7 @@ pub fn is_settings(id: &DocumentId) -> bool {
 
 impl Collections {
     pub(crate) fn new(store: &Arc<IndexedStore>, audit: &AuditLog) -> Self {
-        Self { store: store.clone(), audit: audit.clone() }
+        Self { store: store.clone(), audit: audit.clone(), unset: Arc::default() }
     }
 
     /// The settings as this server holds them now.
@@ -99,6 +103,16 @@ impl Collections {
             .filter(|(name, fields)| is_valid(name) && !fields.is_empty())
             .map(|(name, fields)| (name.clone(), fields))
             .collect())
+    }
+
+    /// Whether the settings are unknown, because their record is damaged. Cheap enough for every write.
+    #[doc(hidden)]
+    pub async fn are_damaged(&self, name: &str) -> Result<bool, Stopped> {
+        let is_unset = || self.unset.lock().unwrap_or_else(PoisonError::into_inner).contains(name);
+        if is_unset() || self.store.directory().documents(COLLECTION_SETTINGS).contains_key(name) {
+            return Ok(false);
+        }
+        Box::pin(self.find_damage(name)).await
     }
 
     /// Cheap enough for every write.
@@ -127,7 +141,8 @@ impl Collections {
             let all = directory.documents(COLLECTION_SETTINGS);
             (all.contains_key(name), all.len())
         };
-        if !known && settings == CollectionSettings::default() {
+        let is_damaged = self.find_damage(name).await?;
+        if !known && !is_damaged && settings == CollectionSettings::default() {
             return Ok(());
         } else if !known && count >= RECORDS_MAX {
             return Err(Refusal::TooMany { kind: "collections with settings", max: RECORDS_MAX }.into());
@@ -136,7 +151,12 @@ impl Collections {
             indexes: settings.indexes.into_iter().map(|field| (field, true)).collect(),
             ttl_ms: settings.ttl.and_then(|ttl| ttl.as_millis().try_into().ok()),
         };
-        self.store.save(Scope::Global, name, &record).await?;
+        if is_damaged {
+            // Only a whole value can replace a document that has lost changes.
+            self.store.edit(COLLECTION_SETTINGS, name, Edit::Put(json!(record)), Precondition::default()).await?;
+        } else {
+            self.store.save(Scope::Global, name, &record).await?;
+        }
         let details = format!("saved the settings of the collection {name}");
         self.audit.record(by, "collection.update", details, &[("collection", name)]).await;
         Ok(self.store.caught_up().await?)
@@ -145,11 +165,40 @@ impl Collections {
     /// Replaces the settings with those of a record from a backup; `None` resets them. Returns whether they differed.
     #[doc(hidden)]
     pub async fn restore(&self, by: &Caller, name: &str, record: Option<&Value>) -> Result<bool, AccountError> {
+        // Other unknown fields may come from a later release.
+        if record.is_some_and(|record| SettingsRecord::deserialize(record).is_err() || record.get("ttl").is_some()) {
+            return Err(Refusal::invalid("value", "settings have the object `indexes` and the number `ttl_ms`").into());
+        }
         let saved = record.map(settings_of).unwrap_or_default();
-        if self.get(name).await? == saved {
+        if !self.find_damage(name).await? && self.get(name).await? == saved {
             return Ok(false);
         }
         self.put(by, name, saved).await.map(|()| true)
+    }
+
+    /// Reads the record itself, which the directory lacks while it is damaged.
+    async fn find_damage(&self, name: &str) -> Result<bool, Stopped> {
+        let Ok(id) = DocumentId::new(Scope::Global, COLLECTION_SETTINGS, name) else { return Ok(false) };
+        // Damage can also have taken the record's name.
+        let may_exist =
+            self.store.handle().query(move |engine, _| engine.heads(&id).is_some() || !engine.damaged(0, 1).is_empty());
+        let record =
+            if may_exist.await.unwrap_or(false) { self.store.read(COLLECTION_SETTINGS, name).await } else { Ok(None) };
+        match record {
+            Err(RecordError::Read(ReadError::Unreadable)) => return Ok(true),
+            Err(RecordError::Stopped) => return Err(Stopped),
+            // It may have healed just now.
+            Ok(Some(_)) if self.store.follower().has_loaded_all() => self.store.caught_up().await?,
+            Ok(None) => {
+                let mut unset = self.unset.lock().unwrap_or_else(PoisonError::into_inner);
+                if unset.len() >= RECORDS_MAX {
+                    unset.clear();
+                }
+                unset.insert(name.to_owned());
+            }
+            Ok(Some(_)) | Err(_) => {}
+        }
+        Ok(false)
     }
 }
 

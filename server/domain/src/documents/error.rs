@@ -20,6 +20,9 @@ pub enum DocumentError {
     /// Clients and proxies strip these names from paths, even when encoded.
     #[error("a key or collection cannot be `.` or `..`")]
     Unaddressable,
+    /// So the default time to live is unknown.
+    #[error("the settings of the collection are damaged on this server")]
+    SettingsDamaged,
     /// `urls` are the API addresses of that zone's live servers.
     #[error("this server is not in zone {zone}")]
     Elsewhere { zone: String, urls: Vec<String> },

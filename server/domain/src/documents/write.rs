@@ -121,6 +121,12 @@ impl DocumentWriter {
         for request in &requests {
             self.holdings.ensure_document(&request.document, true).await?;
         }
+        if !matches!(options.deadline, Deadline::Given(_))
+            && let Some(request) = requests.iter().find(|request| request.edit != Edit::Delete)
+            && self.collections.are_damaged(request.document.collection()).await?
+        {
+            return Err(DocumentError::SettingsDamaged);
+        }
         let (outcomes, totals) = self.perform(by.caller(), requests, options).await?;
         Ok(Box::pin(async move {
             let (mut outcomes, mut totals) = (outcomes.await?.into_iter(), totals.into_iter());

@@ -53,6 +53,9 @@ pub async fn save(api: &Api, by: &Caller, name: &str, request: CollectionRequest
 }
 
 pub async fn view(api: &Api, name: &str) -> Result<CollectionView, ApiError> {
+    if api.documents.collections().are_damaged(name).await? {
+        return Err(ApiError::SettingsDamaged);
+    }
     let CollectionSettings { indexes, ttl, .. } = api.documents.collections().get(name).await?;
     let progress = |IndexStatus { scope, state, documents, bytes }| {
         let zone = if let Scope::Zone(zone) = scope { Some(zone.to_string()) } else { None };

@@ -52,6 +52,7 @@ pub enum ApiError {
     HeldElsewhere,
     /// The collection or key is `.` or `..`.
     Unaddressable,
+    SettingsDamaged,
     Edit(EditError),
     Read(ReadError),
     Review(ReviewError),
@@ -149,6 +150,7 @@ impl From<DocumentError> for ApiError {
             DocumentError::NotGranted => Self::NotGranted,
             DocumentError::Reserved => Self::ReservedCollection,
             DocumentError::Unaddressable => Self::Unaddressable,
+            DocumentError::SettingsDamaged => Self::SettingsDamaged,
             DocumentError::Elsewhere { zone, urls } => Self::Misdirected { zone, urls },
             DocumentError::Refused(refusal) => Self::Refused(refusal),
             DocumentError::Name(error) => Self::Name(error),
@@ -256,6 +258,7 @@ impl ApiError {
                 "use a server in that zone; ask an administrator for its address",
             ),
             Self::Unaddressable => unaddressable(),
+            Self::SettingsDamaged => settings_damaged(),
             Self::Edit(error) => edit(error),
             Self::Read(error) => read(error),
             Self::Review(error) => review(error),
@@ -517,6 +520,14 @@ fn unaddressable() -> ErrorParts {
 
 fn not_here() -> ErrorParts {
     misdirected("of this document", &[])
+}
+
+fn settings_damaged() -> ErrorParts {
+    parts(
+        StatusCode::SERVICE_UNAVAILABLE,
+        DocumentError::SettingsDamaged.to_string(),
+        "give the write a `ttl`, or use another server; if `knot cluster damaged list` shows the settings as lost, restore them or replace them with a PUT",
+    )
 }
 
 fn unreadable() -> ErrorParts {

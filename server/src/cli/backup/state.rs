@@ -148,6 +148,9 @@ fn set(remote: &Remote, mut wanted: Wanted, is_dry_run: bool, consent: Consent) 
         }
     }
     for (id, value) in &wanted.values {
+        if !is_addressable(id) {
+            return Err(invalid(&format!("{id}: `.` and `..` are not valid names")));
+        }
         check_writable(id, value).map_err(|why| invalid(&format!("{id}: {why}")))?;
     }
     if wanted.sections.iter().any(|section| matches!(section, Section::Zone(_))) {
@@ -169,9 +172,6 @@ fn set(remote: &Remote, mut wanted: Wanted, is_dry_run: bool, consent: Consent) 
 }
 
 pub(super) fn check_writable(id: &DocumentId, value: &Value) -> Result<(), String> {
-    if !is_addressable(id) {
-        return Err("`.` and `..` are not valid names".to_owned());
-    }
     let required = match id.collection() {
         USERS => Some("username"),
         ROLES | GROUPS => Some("name"),

@@ -189,6 +189,9 @@ impl Recovery {
             Some((edits, losers)) => self.unplaced.add(cx, id.clone(), edits, losers),
             None => cx.retained.end_actors(cx.store, id.scope(), new.late_actors.iter().copied()),
         }
+        for losers in std::mem::take(&mut new.losers) {
+            self.unplaced.add(cx, id.clone(), losers, Vec::new());
+        }
         match cause {
             Cause::Damage(_) => self.healing.on_salvaged(cx, key, &id, &new),
             Cause::Purged(..) => {

@@ -1,4 +1,5 @@
-//! Late increments count once, however many there are and whatever interrupts their replay.
+//! Late increments count once, however many there are and whatever interrupts their replay. A late write that has
+//! lost a conflict is listed.
 
 use knot_engine::documents::{DocumentId, Edit, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey, Scope};
 use knot_engine::{EditOptions, EditRequest, Event, Table, Wall};
@@ -144,4 +145,35 @@ fn a_counter_that_is_set_during_a_pause_is_listed() {
     cluster.converge();
     let listed: Vec<_> = cluster.nodes[LATE].engine.unplaced(0, 10).into_iter().map(|entry| entry.fields).collect();
     assert_eq!(listed, [["/visits"]]);
+}
+
+#[test]
+fn the_loser_of_a_late_conflict_is_listed_until_its_author_lists_it() {
+    let mut cluster = Cluster::new(4);
+    cluster.patch(0, &page(), json!({"title": 0}));
+    cluster.run(1_000);
+    cluster.partition(&[2, 3]);
+    cluster.run(60_000);
+    [2, 3].into_iter().for_each(|node| cluster.force_leave(0, node));
+    cluster.count_to(0, &page(), 50);
+    cluster.run(8_000);
+    cluster.partition(&[3]);
+    [2, 3].into_iter().for_each(|node| cluster.patch(node, &page(), json!({"title": node})));
+    cluster.partition(&[2, 3]);
+    cluster.run(30_000);
+    let title = cluster.read(2, &page()).unwrap()["title"].clone();
+    assert_eq!(cluster.read(3, &page()).unwrap()["title"], title);
+    let (winner, loser) = if title == 2 { (2, 3) } else { (3, 2) };
+    let listed = |cluster: &Cluster, node: usize| -> Vec<_> {
+        let entries = cluster.nodes[node].engine.unplaced(0, 10).into_iter();
+        entries.map(|entry| (entry.value.unwrap()["title"].clone(), entry.fields, entry.awaits_author)).collect()
+    };
+
+    cluster.heal();
+    cluster.partition(&[loser]);
+    cluster.run(60_000);
+    assert_eq!(listed(&cluster, winner), [(json!(loser), vec!["/title".to_owned()], true)]);
+    cluster.converge();
+    assert!(listed(&cluster, loser).iter().any(|(title, ..)| *title == loser));
+    assert!(listed(&cluster, winner).is_empty());
 }

@@ -8,18 +8,22 @@
 //!
 //! One batch holds the new log and what was left out, so a crash loses neither.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
+use serde_json::Value;
 
 use super::Context;
 use super::dropped::dots_of;
-use super::replay::{LateChanges, WHOLE, may_hide_edits, show_losers};
+use super::replay::{LateChanges, Segment, WHOLE, may_hide_edits, show_losers};
 use super::unplaced::{Authors, Edits};
 use crate::api::{Etag, LoadId};
 use crate::causal::Dot;
-use crate::documents::{Actor, ChangeHeader, ChangeKind, DeadlineEffect, Document, DocumentId, Judgement, Log, judge};
+use crate::documents::{
+    Actor, ChangeHeader, ChangeKind, Conflict, DeadlineEffect, Document, DocumentId, Judgement, Log, judge,
+};
 use crate::faults::Faults;
 use crate::identity::{ChangeHash, NodeId};
 use crate::replication::open::queue::Cause;
@@ -56,6 +60,8 @@ pub(crate) struct Rebuilt {
     pub(super) left_out: Vec<(Bytes, ChangeHeader)>,
     /// With the fields to list whatever the replay finds, such as those in which this node had lost a conflict.
     pub(super) edits: Option<(Edits, Vec<String>)>,
+    /// The late writes of other authors that had lost a conflict, by author.
+    pub(super) losers: Vec<Edits>,
     /// This node's actors that have lost changes or the record of their replay, other than by damage.
     pub(super) late_actors: Vec<u128>,
     /// The actors that only the record of a replay has named, and that the new log no longer records.
@@ -149,11 +155,15 @@ impl Rebuild {
         let mut value = is_shown.then(|| document.value());
         let own = left_out().filter(|header| is_own(header)).filter_map(|header| header.actor.node());
         let own = own.map(|node| node.to_string()).collect();
-        let earlier = || {
+        let earlier = LazyCell::new(|| {
             let document = self.content::<D>(&old, |hash| seen.contains(hash) && !late.contains(hash));
             document.map(|mut document| document.conflicts()).unwrap_or_default()
-        };
-        let losers = value.as_mut().map(|value| show_losers(value, &document.conflicts(), &own, earlier));
+        });
+        let conflicts = if is_shown { document.conflicts() } else { Vec::new() };
+        // A purge has seen the changes of the actors that it names.
+        let others = left_out().filter(|header| !is_own(header) && !purged.contains(&header.actor));
+        let of_others = value.as_ref().map(|value| losers_of(others, value, &conflicts, || earlier.clone()));
+        let losers = value.as_mut().map(|value| show_losers(value, &conflicts, &own, || earlier.clone()));
         let mut fields = losers.unwrap_or_default();
         // Two partitions that each add 1 to a counter end with equal values, and only one increment is kept.
         if base.is_some() && !keeps_base && value.as_ref().is_some_and(|it| may_hide_edits(it, &document.lineage())) {
@@ -199,7 +209,7 @@ impl Rebuild {
             edits.created_by = creation.and_then(|header| number_of(&header.actor));
             edits.actors = log.actors().filter_map(number_of).collect();
         }
-        new.edits = Some((edits, fields));
+        (new.edits, new.losers) = (Some((edits, fields)), of_others.unwrap_or_default());
         Some(new)
     }
 
@@ -269,6 +279,7 @@ impl Rebuild {
             terms,
             left_out,
             edits: None,
+            losers: Vec::new(),
             late_actors: Vec::new(),
             lost_replays: Vec::new(),
             old_state: None,
@@ -347,4 +358,24 @@ impl Rebuilds {
     pub(crate) fn end_load(&mut self, load: LoadId) -> Cause {
         self.0.remove(&load).expect("each load is answered once")
     }
+}
+
+/// An entry for each author of the `late` changes that has lost one of the conflicts.
+fn losers_of<'a>(
+    late: impl Iterator<Item = &'a ChangeHeader> + Clone,
+    value: &Value,
+    conflicts: &[Conflict],
+    earlier: impl Fn() -> Vec<Conflict>,
+) -> Vec<Edits> {
+    let authors: BTreeSet<NodeId> = late.clone().filter_map(|header| header.actor.node()).collect();
+    let entry = |author: NodeId| {
+        let (mut value, headers) = (value.clone(), late.clone().filter(|header| header.actor.node() == Some(author)));
+        let fields = show_losers(&mut value, conflicts, &BTreeSet::from([author.to_string()]), &earlier);
+        (!fields.is_empty()).then_some(())?;
+        let mut edits = Edits::new(Some(value), headers.clone().last()?.wall);
+        edits.set_segments(Some(vec![Segment::of_losers(headers, fields)?]), Authors::Peers);
+        edits.keeps_deadline = true;
+        Some(edits)
+    };
+    authors.into_iter().filter(|_| !conflicts.is_empty()).filter_map(entry).collect()
 }

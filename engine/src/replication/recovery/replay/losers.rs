@@ -1,6 +1,8 @@
-//! Finds this server's late writes that had lost a conflict already.
+//! Finds the late writes that had lost a conflict already.
 //!
-//! A replay writes only the winners, so these must be listed, or they would vanish with the late changes.
+//! A replay writes only the winners, so these must be listed, or they would vanish with the late changes. A server
+//! lists its own losers with its other late edits. Those of another author get an entry of their own, which ends when
+//! that author has dealt with its late changes.
 
 use std::collections::BTreeSet;
 
@@ -8,27 +10,27 @@ use serde_json::Value;
 
 use crate::documents::{Conflict, ConflictValue, pointer_tokens};
 
-/// Puts each new loser of the `own` nodes into `value`, and returns the fields that hold them. `earlier` gives the
+/// Puts each new loser of the `authors`, which are node ids, into `value`, and returns the fields that hold them. `earlier` gives the
 /// conflicts without the late changes.
 pub(crate) fn show_losers(
     value: &mut Value,
     conflicts: &[Conflict],
-    own: &BTreeSet<String>,
+    authors: &BTreeSet<String>,
     earlier: impl FnOnce() -> Vec<Conflict>,
 ) -> Vec<String> {
-    let mut losers = own_losers(conflicts, own);
+    let mut losers = losers_of(conflicts, authors);
     if !losers.is_empty() {
         let earlier = earlier();
-        let earlier = own_losers(&earlier, own);
+        let earlier = losers_of(&earlier, authors);
         losers.retain(|loser| !earlier.contains(loser));
     }
     losers.into_iter().map(|(pointer, loser)| show(value, pointer, loser)).collect()
 }
 
-fn own_losers<'a>(conflicts: &'a [Conflict], own: &BTreeSet<String>) -> Vec<(&'a str, &'a Value)> {
+fn losers_of<'a>(conflicts: &'a [Conflict], authors: &BTreeSet<String>) -> Vec<(&'a str, &'a Value)> {
     let loser = |Conflict { pointer, values }: &'a Conflict| {
         let (winner, losers) = values.split_first()?;
-        let is_lost = |side: &&ConflictValue| own.contains(&side.node) && side.value != winner.value;
+        let is_lost = |side: &&ConflictValue| authors.contains(&side.node) && side.value != winner.value;
         losers.iter().find(is_lost).map(|side| (pointer.as_str(), &side.value))
     };
     conflicts.iter().filter_map(loser).collect()

@@ -79,7 +79,7 @@ impl Plan {
             Treatment::Skip
         };
         if [fields, increments] == [Treatment::Skip; 2] || segment.is_void() {
-            return Self::default();
+            return Self { awaited: segment.awaited_losers(lineage).to_vec(), ..Self::default() };
         }
         let (is_same, sums) = (segment.has_edited(lineage), segment.sums());
         let [before, after] = [&segment.before, &segment.after].map(|json| exact::value(json.as_ref()?));

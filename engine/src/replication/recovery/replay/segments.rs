@@ -75,6 +75,8 @@ pub(crate) struct Details {
     pub(super) undone: Vec<(KeyHash, (ActorBytes, u64))>,
     /// The fields that each request has written, as JSON pointers.
     pub(super) written: BTreeMap<KeyHash, Vec<String>>,
+    /// The fields in which another author's changes had [lost a conflict](super::losers).
+    lost: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -128,6 +130,36 @@ pub(super) struct Reading {
 }
 
 impl Segment {
+    /// Stands for the late changes of another author that have lost conflicts in these fields. It replays nothing.
+    pub(crate) fn of_losers<'a>(headers: impl Iterator<Item = &'a ChangeHeader>, lost: Vec<String>) -> Option<Self> {
+        let (mut changes, mut wall) = (BTreeMap::new(), Wall::default());
+        for header in headers {
+            changes.entry(header.actor.0[..].try_into().ok()?).or_insert((header.seq, header.seq)).1 = header.seq;
+            wall = header.wall;
+        }
+        let (editor, creations, before, after, places, counters, recorded) = Default::default();
+        let details = Details { lost, ..Details::default() };
+        Some(Self {
+            changes,
+            is_own: false,
+            editor,
+            wall,
+            creations,
+            before,
+            after,
+            places,
+            counters,
+            recorded,
+            details,
+        })
+    }
+
+    /// The fields with losers, until their author has recorded its replay. Only an author records increments.
+    pub(super) fn awaited_losers(&self, present: &Lineage) -> &[String] {
+        let is_recorded = self.changes.iter().all(|(actor, (_, last))| present.progress(actor).increments >= *last);
+        if is_recorded { &[] } else { &self.details.lost }
+    }
+
     /// What the last change of a plan records. `has_conflicts` also covers earlier segments.
     pub(super) fn record(&self, plan: &Plan, has_conflicts: bool) -> ReplayRecord {
         let mut record = ReplayRecord::default();

@@ -38,16 +38,16 @@ fn assert_reads_agree(client: &Client, keys: &[&str]) {
     }
 }
 
-/// Compares the reads before and after every value is stored.
-fn assert_reads_agree_once_stored(server: &Server, keys: &[&str]) {
+/// Compares the reads before and after this many values are stored.
+fn assert_reads_agree_once_stored(server: &Server, keys: &[&str], stored: u64) {
     let client = server.client();
     let list = || client.get("/api/documents/notes").expect(200).text();
     let before = list();
     assert_reads_agree(&client, keys);
-    wait_for("every value is stored", BACKFILL_TIMEOUT, || {
+    wait_for("the values are stored", BACKFILL_TIMEOUT, || {
         let count = stored_reads(&client);
         assert_eq!(list(), before);
-        (stored_reads(&client) - count == keys.len() as u64).then_some(())
+        (stored_reads(&client) - count >= stored).then_some(())
     });
     assert_reads_agree(&client, keys);
 }
@@ -63,7 +63,8 @@ fn reads_agree_after_edits_merges_deletes_and_restarts() {
     client.put(&path("merged"), &json!({"n": 0})).expect(201);
     client.patch(&path("large"), MERGE_PATCH, &json!({"n": 1})).expect(200);
     cluster::wait_until_equal(&servers, SPREAD_TIMEOUT);
-    servers.iter().for_each(|server| assert_reads_agree_once_stored(server, &["gone", "large", "merged", "odd"]));
+    // The large value waits for a minute without edits, or for a restart.
+    servers.iter().for_each(|server| assert_reads_agree_once_stored(server, &["gone", "large", "merged", "odd"], 3));
 
     servers[1].kill();
     client.patch(&path("merged"), MERGE_PATCH, &json!({"n": 1, "first": true})).expect(200);
@@ -78,7 +79,7 @@ fn reads_agree_after_edits_merges_deletes_and_restarts() {
         let merged = server.client().get(&path("merged")).expect(200).json();
         assert!(merged["first"] == true && merged["second"] == true, "{merged}");
         server.client().get(&path("gone")).expect(410);
-        assert_reads_agree_once_stored(server, &["large", "merged", "odd"]);
+        assert_reads_agree_once_stored(server, &["large", "merged", "odd"], 3);
     }
 }
 

@@ -315,6 +315,25 @@ pub enum EditError {
     Left,
 }
 
+/// What [`Engine::read_with`](crate::Engine::read_with) puts into a [`DocumentView`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct ReadOptions {
+    pub value: ValueForm,
+    pub conflicts: bool,
+}
+
+/// A tree of values costs several times as much as their text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum ValueForm {
+    Tree,
+    /// A string that holds the compact JSON.
+    Text,
+    /// Null.
+    Omitted,
+}
+
 /// A document's durable state.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DocumentView {

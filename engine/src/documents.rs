@@ -22,7 +22,7 @@ use blake3::hazmat::{ContextKey, HasherExt};
 use bytes::Bytes;
 use serde_json::Value;
 
-pub use self::automerge::AutomergeDocument;
+pub use self::automerge::{AutomergeDocument, Plan};
 pub use self::editor::Editor;
 pub use self::gate::{Cut, DeadlineEffect, Judgement, Log, OPERATION_COUNTER_MAX, judge};
 pub use self::id::{COLLECTION_BYTES_MAX, DocumentId, KEY_BYTES_MAX, NameError, Scope, ZONE_BYTES_MAX, is_label};
@@ -117,6 +117,8 @@ pub struct Signature<'a> {
     pub(crate) renews: bool,
     /// Without a lifetime, the change leaves a concurrent deadline alone.
     pub(crate) keeps_deadline: bool,
+    /// It must have been made for this edit and key.
+    pub(crate) plan: Option<&'a Plan>,
     pub(crate) faults: Faults,
 }
 
@@ -133,8 +135,16 @@ impl<'a> Signature<'a> {
             lifetime: None,
             renews: false,
             keeps_deadline: false,
+            plan: None,
             faults: Faults::NONE,
         }
+    }
+
+    /// Lets the edit use a plan that was made for it.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_plan(self, plan: Option<&'a Plan>) -> Self {
+        Self { plan, ..self }
     }
 
     fn message(&self) -> Option<String> {
@@ -396,6 +406,9 @@ pub struct Trial<D> {
 pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// Whether [`Document::compact`] is implemented.
     const COMPACTS: bool = false;
+    /// Applying verified changes of this many bytes costs less than passing them to another thread.
+    #[doc(hidden)]
+    const QUICK_BYTES_MAX: usize = 32 << 10;
 
     /// The hash of the implicit first change.
     fn genesis_hash(id: &DocumentId) -> ChangeHash;
@@ -422,6 +435,14 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// # Errors
     /// If they do not apply. The document is then unusable.
     fn apply(&mut self, changes: &[Bytes]) -> Result<(), Quarantine>;
+
+    /// The document that consists of these untrusted changes, if the flat form takes them all. That is much faster
+    /// than a [trial](Document::trial), and means that a trial accepts them.
+    #[doc(hidden)]
+    fn load_flat(id: &DocumentId, changes: &mut dyn Iterator<Item = &Bytes>) -> Option<Self> {
+        let _ = (id, changes);
+        None
+    }
 
     /// Applies untrusted changes in order, judging each on its ancestors alone, and checks that the result reloads. A
     /// panic rejects the change. Malformed candidates are reported under a zero hash.
@@ -453,6 +474,22 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// Like [`Document::edit_by`], but records as much of the signature as the document type can.
     fn edit_signed(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Vec<Authored>, EditRefused> {
         self.edit_by(by.actor, edit, deleted, by.wall, by.editor)
+    }
+
+    /// Whether an edit, or else a read of the whole value, should not run on the engine's task. The edit comes with
+    /// `deleted`, as for [`Document::edit`].
+    #[doc(hidden)]
+    fn is_slow(&mut self, edit: Option<(&Edit, bool)>) -> bool {
+        let _ = edit;
+        false
+    }
+
+    /// Does the part of [`Document::edit_signed`] that grows with the document, and leaves the value unchanged. Only
+    /// the editor and the key of the signature count, because the engine chooses the actor last.
+    #[doc(hidden)]
+    fn plan(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Plan> {
+        let _ = (by, edit, deleted);
+        None
     }
 
     /// Whether a change has recorded `key` for this edit and editor.
@@ -493,6 +530,19 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// The JSON value. Concurrent maps read as their union.
     fn value(&mut self) -> Value;
 
+    /// The part of the value at an RFC 6901 pointer.
+    #[doc(hidden)]
+    fn value_at(&mut self, pointer: &str) -> Option<Value> {
+        self.value().pointer_mut(pointer).map(Value::take)
+    }
+
+    /// The bytes that `serde_json` writes for the value. May be `None` if they exceed `bytes_max`.
+    #[doc(hidden)]
+    fn json(&mut self, bytes_max: usize) -> Option<Vec<u8>> {
+        let _ = bytes_max;
+        serde_json::to_vec(&self.value()).ok()
+    }
+
     /// The compact JSON of the document that consists of this one change, without building that document.
     ///
     /// The [`gate`] must have admitted the change to a log that held only the genesis. `Some` means that a
@@ -526,6 +576,16 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// Makes the lineage name the increments without a key that are applied from now on, and no earlier ones.
     #[doc(hidden)]
     fn watch_increments(&mut self) {}
+
+    /// Makes every later call build on the full state, with which tests and the simulator compare the flat form.
+    #[doc(hidden)]
+    fn forbid_flat_form(&mut self) {}
+
+    /// Whether the document is in a form in which most edits cost only what they change.
+    #[doc(hidden)]
+    fn is_flat(&mut self) -> bool {
+        false
+    }
 
     /// Approximate heap bytes, for the cache limit.
     fn weight(&self) -> usize;

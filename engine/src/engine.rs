@@ -34,7 +34,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::api::{EditId, EditOptions, EditRequest, Event, Output, ReadId, Review, SessionEvent, StorageEvent};
+use crate::api::{
+    EditId, EditOptions, EditRequest, Event, Output, ReadId, ReadOptions, Review, SessionEvent, StorageEvent, ValueForm,
+};
 use crate::config::{Config, FULL_BACKOFF, MEMBERS_SAVE};
 use crate::documents::{Document, DocumentId, Edit, Scope, Ttl};
 use crate::drain;
@@ -446,10 +448,16 @@ impl<D: Document> Engine<D> {
 
     /// Answered by [`Event::Read`] with durable state.
     pub fn read(&mut self, document: &DocumentId, conflicts: bool, now: Instant) -> ReadId {
+        self.read_with(document, ReadOptions { value: ValueForm::Tree, conflicts }, now)
+    }
+
+    /// Like [`Engine::read`], for a caller that needs no tree of values.
+    #[doc(hidden)]
+    pub fn read_with(&mut self, document: &DocumentId, options: ReadOptions, now: Instant) -> ReadId {
         self.last_request += 1;
         let id = ReadId(self.last_request);
         self.stats.reads += 1;
-        self.replica.read(id, document, conflicts, now, &mut self.stats);
+        self.replica.read(id, document, options, now, &mut self.stats);
         self.settle(now);
         id
     }

@@ -6,6 +6,7 @@
 use std::fmt;
 
 use crate::documents::JSON_NODES_MAX;
+use crate::identity::NodeId;
 
 /// Plants a bug, like a fail point in TiKV. Deleting the line leaves the correct code.
 ///
@@ -531,12 +532,15 @@ pub struct Faults {
     bugs: [u64; WORDS],
     nodes_max: Option<u16>,
     slice_increments: Option<u8>,
+    mixes_forms: bool,
+    prepares_all: bool,
 }
 
 const WORDS: usize = 3;
 
 impl Faults {
-    pub(crate) const NONE: Self = Self { bugs: [0; WORDS], nodes_max: None, slice_increments: None };
+    pub(crate) const NONE: Self =
+        Self { bugs: [0; WORDS], nodes_max: None, slice_increments: None, mixes_forms: false, prepares_all: false };
 
     /// Lowers [`JSON_NODES_MAX`] for edits, so that small documents reach it. It needs the feature `planted` too.
     #[doc(hidden)]
@@ -552,6 +556,20 @@ impl Faults {
         Self { slice_increments, ..self }
     }
 
+    /// Likewise makes about half of the nodes keep their open documents in a full state, and never in the flat form.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_mixed_forms(self, mixes_forms: bool) -> Self {
+        Self { mixes_forms, ..self }
+    }
+
+    /// Likewise makes a job prepare every edit and read, as it does for large documents.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_all_prepared(self, prepares_all: bool) -> Self {
+        Self { prepares_all, ..self }
+    }
+
     /// Adds the bugs of another set.
     #[doc(hidden)]
     #[must_use]
@@ -565,6 +583,14 @@ impl Faults {
 
     pub(crate) fn slice_increments(self) -> Option<usize> {
         self.slice_increments.filter(|_| cfg!(feature = "planted")).map(usize::from)
+    }
+
+    pub(crate) const fn forbids_flat_form(self, node: NodeId) -> bool {
+        cfg!(feature = "planted") && self.mixes_forms && node.0[0] % 2 == 1
+    }
+
+    pub(crate) const fn prepares_all(self) -> bool {
+        cfg!(feature = "planted") && self.prepares_all
     }
 
     /// Whether the bug is in the set. It takes effect only with the feature `planted`.

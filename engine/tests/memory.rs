@@ -1,5 +1,5 @@
-//! Counts the bytes that an engine allocates for each document. The count covers the process, so this binary has one
-//! test.
+//! Counts the bytes that an engine allocates for each document, and for an edit. The count covers the process, so this
+//! binary has one test.
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cap::Cap;
-use knot_engine::documents::{DocumentId, Edit, ModelDocument, Scope};
+use knot_engine::documents::{AutomergeDocument, Document, DocumentId, Edit, ModelDocument, Scope};
 use knot_engine::transfer::Transfer;
 use knot_engine::{
     Config, EditOptions, EditRequest, Engine, Faults, Instant, Limits, NodeKey, Output, Recovered, StorageEvent, Table,
     Wall, membership,
 };
+use knot_testkit::replica::{self, Replica};
 use serde_json::json;
 
 #[global_allocator]
@@ -108,6 +109,43 @@ fn id(number: usize) -> DocumentId {
 }
 
 #[test]
+fn documents_and_edits_take_few_bytes() {
+    a_document_takes_few_bytes_after_an_import_and_at_a_start_and_none_after_its_purge();
+    an_edit_allocates_no_more_in_a_hundred_times_the_document();
+}
+
+/// What the author and a replica allocate for each of the usual edits. A first round opens the containers.
+fn bytes_of_edits(items: usize) -> [usize; 5] {
+    let item = |id: usize| json!({"id": id, "tags": ["a", "b"], "n": 0});
+    let value = json!({"visits": 0, "items": (0..items).map(item).collect::<Vec<_>>()});
+    let (mut author, mut replica) = (Replica::<AutomergeDocument>::new(1), AutomergeDocument::new(&replica::id()));
+    replica.apply(&[author.put(value).unwrap()]).unwrap();
+    let mut round = |turn: usize| {
+        let mut whole = author.doc.value();
+        whole["version"] = json!(turn);
+        let edits = [
+            Edit::Put(whole),
+            Edit::MergePatch(json!({"note": turn})),
+            Edit::JsonPatch(json!([{"op": "add", "path": "/items/-", "value": {"id": items + turn}}])),
+            Edit::JsonPatch(json!([{"op": "replace", "path": format!("/items/{}/n", items / 2), "value": turn}])),
+            Edit::Increment { pointer: "/visits".to_owned(), by: 1 },
+        ];
+        edits.map(|edit| {
+            let before = ALLOCATOR.total_allocated();
+            replica.apply(&[author.edit(&edit).unwrap()]).unwrap();
+            ALLOCATOR.total_allocated() - before
+        })
+    };
+    // An array grows by a fraction of its size, but rarely.
+    let rounds = [1, 2, 3, 4].map(&mut round);
+    std::array::from_fn(|edit| rounds.iter().map(|bytes| bytes[edit]).min().unwrap())
+}
+
+fn an_edit_allocates_no_more_in_a_hundred_times_the_document() {
+    let (small, large) = (bytes_of_edits(50), bytes_of_edits(5_000));
+    assert!(small.iter().zip(large).all(|(small, large)| large < small + small / 4), "{small:?} {large:?}");
+}
+
 fn a_document_takes_few_bytes_after_an_import_and_at_a_start_and_none_after_its_purge() {
     let mut disk = Disk::new();
     let mut node = Node::start(&mut disk);

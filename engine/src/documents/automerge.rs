@@ -11,15 +11,15 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | [`chunk`], [`op`], [`encode`] | validate, decode and encode changes |
-//! | [`first`] | reads a first change without building a state |
+//! | [`chunk`], [`rows`], [`op`], [`encode`] | validate, decode and encode changes |
+//! | [`flat`], [`form`] | read and edit a document that has one head, without building its trees |
 //! | [`history`] | who has seen what, and the creations of the document |
 //! | [`tree`], [`id_map`], [`state`] | hold and apply operations |
 //! | [`read`], [`view`] | choose winners, unite equal writes, list conflicts |
-//! | [`edit`], [`align`], [`retries`] | decide what a request means |
+//! | [`plan`], [`edit`], [`align`], [`retries`] | decide what a request means |
 //! | [`repeats`] | finds what two attempts of one request have doubled or revived |
 //! | [`revivals`] | finds a delete that only corrections or the records of replays have undone |
-//! | [`write`](mod@write), [`note`], [`identity`] | record that decision |
+//! | [`write`](mod@write), [`written`], [`note`], [`identity`] | record that decision |
 //! | [`source`], [`snapshot`] | replace old changes |
 //! | [`provenance`] | tells a replay which writes made each value |
 //! | [`legacy`] | the changes of earlier releases |
@@ -31,24 +31,28 @@ mod align;
 mod chunk;
 mod edit;
 mod encode;
-mod first;
+mod flat;
+mod form;
 mod history;
 mod id_map;
 mod identity;
 mod legacy;
 mod note;
 mod op;
+mod plan;
 mod provenance;
 mod read;
 mod repeats;
 mod retries;
 mod revivals;
+mod rows;
 mod snapshot;
 mod source;
 mod state;
 mod tree;
 mod view;
 mod write;
+mod written;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -59,50 +63,46 @@ use blake3::hazmat::{ContextKey, HasherExt};
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
-use self::edit::Editing;
-use self::first::Creation;
+use self::form::Built;
 use self::legacy::Joined;
-use self::op::{Envelope, Id, Op};
+use self::op::{Envelope, Op};
+pub use self::plan::Plan;
 use self::retries::Receipt;
+use self::rows::Encoded;
 use self::source::{Applied, Decoded, Source};
-use self::state::{Invalid, State};
+use self::state::Invalid;
 use self::view::Object;
+use self::written::Written;
 use super::gate::OPERATION_COUNTER_MAX;
 use super::{
-    Actor, Authored, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Conflict, Correction, Cut, DOCUMENT_BYTES_MAX,
-    DeadlineEffect, Document, DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Lifetime, Lineage, Malformed,
-    Quarantine, Signature, Trial, json, lifetime,
+    Actor, Authored, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Conflict, Correction, Cut, DeadlineEffect,
+    Document, DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Lifetime, Lineage, Malformed, Quarantine,
+    Signature, Trial, json, lifetime,
 };
-use crate::faults::planted;
 use crate::identity::ChangeHash;
 use crate::time::Wall;
 
 /// Marks an empty change as a delete.
 const DELETE_MESSAGE: &str = "delete";
-/// The smallest allocations of a state's maps.
-const WEIGHT_OPEN: usize = 9_000;
 
 /// A JSON document whose changes are Automerge changes.
-///
-/// Its state is built on first use, because many documents are written only once.
 #[derive(Clone, Debug)]
 pub struct AutomergeDocument {
-    /// While `state` is `None`, it holds at most a creation and its delete.
-    source: Source,
-    state: Option<Box<State>>,
+    built: Built,
     /// Present while reads follow the rules of an earlier release.
     joined: Option<Box<Joined>>,
 }
 
 impl Document for AutomergeDocument {
     const COMPACTS: bool = true;
+    const QUICK_BYTES_MAX: usize = 4 << 10;
 
     fn genesis_hash(id: &DocumentId) -> ChangeHash {
         genesis(id)
     }
 
     fn header(bytes: &Bytes) -> Result<ChangeHeader, Malformed> {
-        match Creation::decode(bytes) {
+        match Encoded::read(bytes).filter(Encoded::is_canonical) {
             Some(_) => chunk::reread(bytes),
             None => chunk::parse(bytes).map(|(_, header)| header),
         }
@@ -113,7 +113,7 @@ impl Document for AutomergeDocument {
     }
 
     fn new(id: &DocumentId) -> Self {
-        Self { source: Source::new(genesis(id)), state: None, joined: None }
+        Self { built: Built::new(Source::new(genesis(id))), joined: None }
     }
 
     fn apply(&mut self, changes: &[Bytes]) -> Result<(), Quarantine> {
@@ -121,23 +121,29 @@ impl Document for AutomergeDocument {
             return Ok(());
         }
         catch_unwind(AssertUnwindSafe(|| self.apply_trusted(changes))).map_err(|_panic| Quarantine::Panic)??;
-        self.rejoin();
+        self.settle();
         Ok(())
+    }
+
+    fn load_flat(id: &DocumentId, changes: &mut dyn Iterator<Item = &Bytes>) -> Option<Self> {
+        Built::flat_of(genesis(id), changes).map(|built| Self { built, joined: None })
     }
 
     fn trial(mut self, candidates: &[Bytes]) -> Result<Trial<Self>, Quarantine> {
         let mut refused = Vec::new();
         let mut hashes = BTreeSet::new();
         for candidate in candidates {
-            if let Some((hash, why)) = self.try_out(candidate, &hashes)? {
+            let verdict = self.try_out(candidate, &hashes)?;
+            self.built.note_heads();
+            if let Some((hash, why)) = verdict {
                 // The failure may be due to the history that the snapshot replaces.
-                if self.source.has_snapshot() {
+                if self.built.source().has_snapshot() {
                     return Err(Quarantine::Apply);
                 }
                 refused.extend(hashes.insert(hash).then_some((hash, why)));
             }
         }
-        self.rejoin();
+        self.settle();
         Ok(Trial { document: self, refused })
     }
 
@@ -157,11 +163,10 @@ impl Document for AutomergeDocument {
     }
 
     fn edit_signed(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Vec<Authored>, EditRefused> {
-        let is_unwritten = self.source.changes().is_empty() && !self.source.has_snapshot();
         let created = match edit {
             Edit::Delete if deleted => return Ok(Vec::new()),
             Edit::Delete => return self.delete(by),
-            _ if !is_unwritten || by.key.is_some() || by.replays.is_some() => None,
+            _ if !self.is_unwritten() || by.key.is_some() || by.replays.is_some() => None,
             Edit::Put(value) => Some(self.create(by, value, deleted)),
             Edit::MergePatch(patch) => Some(self.create(by, &json::merge_patch(Map::new().into(), patch)?, deleted)),
             Edit::JsonPatch(_) | Edit::Increment { .. } => None,
@@ -170,8 +175,17 @@ impl Document for AutomergeDocument {
         Ok(authored.into_iter().collect())
     }
 
+    fn plan(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Plan> {
+        self.built.flatten_if_calm();
+        (*edit != Edit::Delete && !self.is_unwritten()).then(|| self.plan_for_any_author(by, edit, deleted))
+    }
+
+    fn is_slow(&mut self, edit: Option<(&Edit, bool)>) -> bool {
+        !self.is_unwritten() && !matches!(edit, Some((Edit::Delete, _))) && self.takes_long(edit)
+    }
+
     fn has_applied(&self, edit: &Edit, editor: Option<&Editor>, key: IdempotencyKey) -> Result<bool, EditRefused> {
-        self.state.as_ref().map_or(Ok(false), |state| state.receipts.contains(&Receipt::new(key, editor, edit)))
+        self.built.receipts().map_or(Ok(false), |receipts| receipts.contains(&Receipt::new(key, editor, edit)))
     }
 
     fn editor(bytes: &Bytes) -> Option<Editor> {
@@ -188,17 +202,16 @@ impl Document for AutomergeDocument {
 
     fn correction(&mut self, may_correct: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
         // The indexes in the view are not those that the rules of an earlier release show.
-        let state = self.state.as_mut().filter(|_| self.joined.is_none())?;
+        let (source, state) = self.built.state().filter(|_| self.joined.is_none())?;
         let delete = state.revivals.take_undone(&state.history);
-        if let Some(again) = delete.and_then(|delete| revivals::repetition(&delete, self.source.changes(), may_correct))
-        {
+        if let Some(again) = delete.and_then(|delete| revivals::repetition(&delete, source.changes(), may_correct)) {
             return Some(again);
         }
         while let Some(repeat) = state.repeats.pop_unchecked() {
             let is_attempt = |Applied { header, .. }: &&Applied| {
                 repeat.stamps().any(|stamp| header.seq == stamp.progress.seq && header.actor.0[..] == stamp.author)
             };
-            let mut attempts = self.source.changes().iter().filter(is_attempt);
+            let mut attempts = source.changes().iter().filter(is_attempt);
             if let Some(attempt) = attempts.find(|change| may_correct(&change.header.actor))
                 && let Some((edit, key)) = repeat.removal(state)
             {
@@ -210,21 +223,36 @@ impl Document for AutomergeDocument {
     }
 
     fn value(&mut self) -> Value {
-        Value::Object(match &self.joined {
-            Some(joined) => joined.value.clone(),
-            None => self.view().value(),
-        })
+        match (&self.joined, self.built.flat()) {
+            (Some(joined), _) => Value::Object(joined.value.clone()),
+            (None, Some(flat)) => flat.value(),
+            (None, None) => Value::Object(self.view().value()),
+        }
+    }
+
+    fn value_at(&mut self, pointer: &str) -> Option<Value> {
+        match self.built.flat() {
+            Some(flat) => flat.value_at(pointer),
+            None => self.value().pointer_mut(pointer).map(Value::take),
+        }
+    }
+
+    fn json(&mut self, bytes_max: usize) -> Option<Vec<u8>> {
+        match self.built.flat() {
+            Some(flat) => (flat.json_bytes_min() <= bytes_max).then(|| flat.json()),
+            None => serde_json::to_vec(&self.value()).ok(),
+        }
     }
 
     fn first_value(chunk: &[u8]) -> Option<Vec<u8>> {
-        let creation = Creation::decode(chunk)?;
-        chunk::has_checksum(chunk, chunk::hash(chunk)).then(|| creation.json())
+        flat::first_json(chunk).filter(|_| chunk::has_checksum(chunk, chunk::hash(chunk)))
     }
 
     fn conflicts(&mut self) -> Vec<Conflict> {
-        match &self.joined {
-            Some(joined) => joined.conflicts.clone(),
-            None => self.view().conflicts(),
+        match (&self.joined, self.built.flat()) {
+            (Some(joined), _) => joined.conflicts.clone(),
+            (None, Some(_)) => Vec::new(),
+            (None, None) => self.view().conflicts(),
         }
     }
 
@@ -233,22 +261,28 @@ impl Document for AutomergeDocument {
     }
 
     fn lineage(&mut self) -> Lineage {
-        provenance::lineage(self.open().1)
+        provenance::lineage(self.built.full().1)
     }
 
     fn replayed(&self) -> Vec<(Actor, u64)> {
-        let replayed = self.state.iter().flat_map(|state| &state.replayed);
+        let replayed = self.built.replayed().into_iter().flatten();
         replayed.map(|(author, replayed)| (Actor(author.to_vec().into()), replayed.increments)).collect()
     }
 
     fn watch_increments(&mut self) {
-        self.open().1.unkeyed = Some(Vec::new());
+        self.built.full().1.unkeyed = Some(Vec::new());
+    }
+
+    fn forbid_flat_form(&mut self) {
+        self.built.forbid_flat();
+    }
+
+    fn is_flat(&mut self) -> bool {
+        self.built.flat().is_some()
     }
 
     fn weight(&self) -> usize {
-        // Texts are stored again in the state, and in the joined value.
-        let copies = 1 + usize::from(self.state.is_some()) + usize::from(self.joined.is_some());
-        copies * self.source.weight() + self.state.as_ref().map_or(0, |state| WEIGHT_OPEN + state.weight())
+        self.built.weight() + self.joined.as_ref().map_or(0, |_| self.built.source().weight())
     }
 
     fn compact(&mut self, cut: &Cut) -> Option<Bytes> {
@@ -270,34 +304,33 @@ impl AutomergeDocument {
     fn after(genesis: ChangeHash, cut: &Cut, kept: &Bytes) -> Option<Self> {
         let source = Source::after(genesis, cut, kept);
         let state = catch_unwind(AssertUnwindSafe(|| source.replay(|_| true))).ok()?.ok()?;
-        Some(Self { source, state: Some(Box::new(state)), joined: None })
+        Some(Self { built: Built::with_state(source, state), joined: None })
     }
 
-    fn open(&mut self) -> (&mut Source, &mut State) {
-        let Self { source, state, .. } = self;
-        let state = state.get_or_insert_with(|| {
-            let state;
-            (*source, state) = source.rebuilt(|_| true).expect("the changes were encoded locally");
-            Box::new(state)
-        });
-        (source, state)
+    fn is_unwritten(&self) -> bool {
+        self.built.source().changes().is_empty() && !self.built.source().has_snapshot()
     }
 
     fn view(&mut self) -> Object {
-        read::document(self.open().1)
+        read::document(self.built.full().1)
     }
 
-    fn rejoin(&mut self) {
-        let Self { source, state, joined } = self;
-        let join = || legacy::joined(source, state.as_deref()?).map(Box::new);
+    /// Call after applying the changes of others.
+    fn settle(&mut self) {
+        let Self { built, joined } = self;
+        let join = || built.state().and_then(|(source, state)| legacy::joined(source, state)).map(Box::new);
         *joined = catch_unwind(AssertUnwindSafe(join)).unwrap_or_default();
+        built.flatten_if_calm();
     }
 
     fn apply_trusted(&mut self, changes: &[Bytes]) -> Result<(), Quarantine> {
-        let (source, state) = self.open();
         for chunk in changes {
+            if self.built.apply_flat(chunk, None) {
+                continue;
+            }
+            let (source, state) = self.built.full();
             let change = Decoded::of(chunk).map_err(|_| Quarantine::Apply)?;
-            if state.knows(&change.header.hash) {
+            if state.history.contains(&change.header.hash) {
                 continue;
             }
             match source.apply(state, change) {
@@ -306,6 +339,7 @@ impl AutomergeDocument {
                 Err(Invalid::Operations(_)) if !source.has_snapshot() => {}
                 Err(Invalid::Operations(_) | Invalid::Header) => return Err(Quarantine::Apply),
             }
+            self.built.note_heads();
         }
         Ok(())
     }
@@ -316,12 +350,15 @@ impl AutomergeDocument {
         chunk: &Bytes,
         refused: &BTreeSet<ChangeHash>,
     ) -> Result<Option<(ChangeHash, Quarantine)>, Quarantine> {
+        if refused.is_empty() && self.built.apply_flat(chunk, None) {
+            return Ok(None);
+        }
         let change = match Decoded::of(chunk) {
             Ok(change) => change,
             Err(hash) => return Ok(Some((hash.unwrap_or(ChangeHash([0; 32])), Quarantine::Apply))),
         };
-        let (hash, (source, state)) = (change.header.hash, self.open());
-        if state.knows(&hash) {
+        let (hash, (source, state)) = (change.header.hash, self.built.full());
+        if state.history.contains(&hash) {
             return Ok(None);
         }
         if change.header.deps.iter().any(|dep| refused.contains(dep)) {
@@ -348,13 +385,17 @@ impl AutomergeDocument {
         }
         let is_before =
             |header: &ChangeHeader| sequences.get(&header.actor.0[..]).is_some_and(|seq| header.seq <= *seq);
-        let later: Vec<&Applied> = self.source.changes().iter().filter(|change| !is_before(&change.header)).collect();
+        let whole = self.built.source();
+        let later: Vec<&Applied> = whole.changes().iter().filter(|change| !is_before(&change.header)).collect();
         (!legacy::forbids_cut(cut, &later)).then_some(())?;
-        let (source, state) = self.source.rebuilt(is_before).ok()?;
+        let (source, state) = whole.rebuilt(is_before).ok()?;
         let is_at_cut = state.history.heads().iter().collect::<BTreeSet<_>>() == cut.heads().collect();
         (is_at_cut && legacy::joined(&source, &state).is_none()).then_some(())?;
         let kept = snapshot::encode(&state, &later)?;
-        let mut document = Self::after(self.source.genesis(), cut, &kept)?;
+        let mut document = Self::after(whole.genesis(), cut, &kept)?;
+        if !self.built.may_flatten() {
+            document.built.forbid_flat();
+        }
         document.apply(&later.iter().map(|change| change.chunk.clone()).collect::<Vec<_>>()).ok()?;
         (document.value() == self.value() && document.conflicts() == self.conflicts()).then_some((document, kept))
     }
@@ -364,10 +405,14 @@ impl AutomergeDocument {
         if fields.is_empty() && !deleted {
             return Ok(None);
         }
-        let authored =
-            encode::creation(self.source.genesis(), by.actor, fields, by.wall, &by.message().unwrap_or_default())?;
-        self.state = None;
-        self.source.push_unapplied(authored.chunk.clone(), authored.header.clone());
+        let authored = encode::creation(
+            self.built.source().genesis(),
+            by.actor,
+            fields,
+            by.wall,
+            &by.message().unwrap_or_default(),
+        )?;
+        self.built.push_unbuilt(authored.clone());
         Ok(Some(authored))
     }
 
@@ -380,12 +425,16 @@ impl AutomergeDocument {
         let mut authored = Vec::new();
         for message in messages {
             // A work queue deletes documents that it has only created, and never reads them.
-            let own =
-                self.source.changes().last().filter(|last| self.state.is_none() && last.header.actor == *by.actor);
+            let own = self
+                .built
+                .source()
+                .changes()
+                .last()
+                .filter(|last| self.built.is_unbuilt() && last.header.actor == *by.actor);
             authored.push(match own {
                 Some(last) => {
                     let empty = encode::empty(&last.header, by.wall, &message);
-                    self.source.push_unapplied(empty.chunk.clone(), empty.header.clone());
+                    self.built.push_unbuilt(empty.clone());
                     empty
                 }
                 None => self.commit(by, Some(message), Vec::new())?,
@@ -396,43 +445,41 @@ impl AutomergeDocument {
 
     fn change(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
-        let is_due = deleted || by.replays.is_some();
-        let (mut root, mut editing) = (if deleted { Object::default() } else { self.view() }, Editing::default());
-        if let Some(joined) = self.joined.as_ref().filter(|_| !deleted) {
-            editing.adopt(&mut root, &joined.value, &joined.conflicts);
+        let author = op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?;
+        let request = self.request(by, edit, receipt.as_ref(), deleted, author);
+        let written = self.write(by, &request)?;
+        let authored = self.sign(by, written, receipt, deleted).or_else(|_too_large| {
+            let written = self.write_full(by, &request, false)?;
+            self.sign(by, written, receipt, deleted)
+        })?;
+        // A plan says that the caller wants no long work here.
+        if by.plan.is_none() {
+            self.built.flatten_if_calm();
         }
-        // A merge can pass a limit. Such a document may still change, as long as it does not grow.
-        let nodes_max = by.faults.nodes_max().max(root.nodes());
-        planted!(by.faults, MergedFrozen, let nodes_max = by.faults.nodes_max());
-        editing.apply(&mut root, edit, receipt.as_ref(), nodes_max)?;
-        if !editing.is_changed && !is_due && !by.renews {
+        Ok(authored)
+    }
+
+    /// Attaches the note and commits the change, unless it has no effect. On error, the document is unchanged.
+    fn sign(
+        &mut self,
+        by: Signature<'_>,
+        written: Written,
+        receipt: Option<Receipt>,
+        recreates: bool,
+    ) -> Result<Option<Authored>, EditRefused> {
+        if !written.has_effect && !by.renews {
             return Ok(None);
         }
-        let bytes = root.bytes();
-        if bytes > DOCUMENT_BYTES_MAX && (deleted || bytes > self.view().bytes()) {
-            return Err(EditRefused::DocumentTooLarge);
-        }
-        let author = op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?;
-        let first = Id { counter: self.open().1.history.last_op() + 1, author };
-        let mut attempt = |updates_plain: bool| {
-            let written = write::document(self.open().1, &root, &editing.overwritten, first, updates_plain);
-            let has_effect = editing.is_changed && written.has_effect || is_due;
-            if !has_effect && !by.renews {
-                return Ok(None);
-            }
-            // Repeating a mere renewal is harmless, and its key would stay in every snapshot.
-            let receipt = receipt.filter(|_| has_effect);
-            let ops = written.with_note(first, deleted, receipt, by.replays);
-            self.commit(by, by.message(), ops).map(Some)
-        };
-        attempt(true).or_else(|_too_large| attempt(false))
+        // Repeating a mere renewal is harmless, and its key would stay in every snapshot.
+        let receipt = receipt.filter(|_| written.has_effect);
+        self.commit(by, by.message(), written.with_note(recreates, receipt, by.replays)).map(Some)
     }
 
     /// Encodes a local change and applies it. On error, the document is unchanged.
     fn commit(&mut self, by: Signature<'_>, message: Option<String>, ops: Vec<Op>) -> Result<Authored, EditRefused> {
-        let (source, state) = self.open();
-        let (seq, deps) = state.history.next(&op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?);
-        let start_op = NonZeroU64::MIN.saturating_add(state.history.last_op().into());
+        let history = self.built.history();
+        let (seq, deps) = history.next(&op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?);
+        let start_op = NonZeroU64::MIN.saturating_add(history.last_op().into());
         let count = ops.len() as u64;
         if count > CHANGE_OPS_MAX || deps.len() > CHANGE_DEPS_MAX || start_op.get() + count > OPERATION_COUNTER_MAX {
             return Err(EditRefused::TooLarge);
@@ -442,8 +489,11 @@ impl AutomergeDocument {
         let change = Envelope { actor, seq, start_op, deps, time: by.wall.0, message }.seal(&ops);
         let chunk = Bytes::copy_from_slice(change.raw_bytes());
         let header = chunk::own_header(&chunk, ChangeHash(change.hash().0)).map_err(|_| EditRefused::TooLarge)?;
-        let applied = source.apply(state, Decoded { chunk: chunk.clone(), header: header.clone(), ops });
-        assert_eq!(applied, Ok(()), "a local change is valid");
+        if !self.built.apply_flat(&chunk, Some(&header)) {
+            let (source, state) = self.built.full();
+            let applied = source.apply(state, Decoded { chunk: chunk.clone(), header: header.clone(), ops });
+            assert_eq!(applied, Ok(()), "a local change is valid");
+        }
         self.joined = None;
         Ok(Authored { chunk, header })
     }

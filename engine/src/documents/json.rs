@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use super::{CHANGE_BYTES_MAX, EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX};
 
 /// In order of priority.
-const IDENTIFYING_FIELDS: [&str; 5] = ["id", "_id", "key", "uuid", "name"];
+pub(super) const IDENTIFYING_FIELDS: [&str; 5] = ["id", "_id", "key", "uuid", "name"];
 
 /// The field and value by which a PUT recognises an object in an array, if no other element has them.
 #[must_use]
@@ -26,7 +26,7 @@ pub(super) fn fields(value: &Value, mut nodes_max: usize) -> Result<&Map<String,
 }
 
 /// Checks only the depth. The nodes are counted in the edit's result.
-fn check_part(value: &Value, level: usize) -> Result<(), EditRefused> {
+pub(super) fn check_part(value: &Value, level: usize) -> Result<(), EditRefused> {
     let mut room = usize::MAX;
     measure(value, level, &mut room)
 }
@@ -306,7 +306,7 @@ fn lookup<'a>(value: &'a Value, path: &[String]) -> Option<&'a Value> {
 }
 
 /// RFC 6902 equality: 1 equals 1.0.
-fn same(left: &Value, right: &Value) -> bool {
+pub(super) fn same(left: &Value, right: &Value) -> bool {
     match (left, right) {
         (Value::Number(a), Value::Number(b)) => a == b || (a.is_f64() || b.is_f64()) && a.as_f64() == b.as_f64(),
         (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b)),

@@ -41,6 +41,12 @@ impl<D: Document> Engine<D> {
     /// Returns `None` and does nothing if the document is not in the cache, is busy or has changed within a second, or
     /// if the disk is full or busy.
     pub fn store_value(&mut self, document: &DocumentId, now: Instant) -> Option<usize> {
-        self.replica.store_value(document, now, &mut self.stats)
+        self.store_value_within(document, usize::MAX, now)
+    }
+
+    /// Like [`Engine::store_value`], but returns zero for a value of more than `bytes_max`.
+    #[doc(hidden)]
+    pub fn store_value_within(&mut self, document: &DocumentId, bytes_max: usize, now: Instant) -> Option<usize> {
+        self.replica.store_value(document, bytes_max, now, &mut self.stats)
     }
 }

@@ -11,7 +11,7 @@
 //! Rewriting <-- Absent <---- only the log was wanted --- Loading
 //!     |          ^ ^                                       |
 //!     `----------' |                                       | the content is wanted
-//!   rows replaced  |         trial or compaction           v
+//!   rows replaced  |         trial, compaction or request  v
 //!                  `-- Ready --------------------------> InJob
 //!   evicted, or no       ^                                 |
 //!   longer true          `----------- verdict -------------'
@@ -32,6 +32,7 @@ mod document;
 pub(crate) mod edit;
 pub(crate) mod load;
 mod orphans;
+pub(crate) mod prepare;
 pub(crate) mod queue;
 mod replays;
 mod review;
@@ -46,6 +47,7 @@ use self::cache::Cache;
 pub(crate) use self::compaction::Compaction;
 use self::document::{Open, State};
 use self::orphans::Orphans;
+use self::prepare::Prepared;
 use self::queue::{Incoming, Task, Waiter};
 use self::update::Update;
 use super::store::Store;
@@ -89,10 +91,10 @@ pub(crate) enum Step {
 pub(crate) enum Request<D> {
     Blocked,
     Again,
-    /// The content lacks changes that have not been verified.
+    /// The content lacks changes that have not been verified, or the request must be [prepared](prepare).
     Trial(Update<D>),
     /// The content is ready and current.
-    Serve(Waiter),
+    Serve(Waiter, Option<Box<Prepared>>),
 }
 
 impl<D: Document> Documents<D> {
@@ -259,10 +261,18 @@ impl<D: Document> Documents<D> {
                 }
             }
             State::Ready(_) if open.unapplied.is_empty() => {
+                if open.needs_preparation(store) {
+                    let update = self.compact_if_due(store, key).or_else(|| self.begin_update(store, &key, None));
+                    return update.map_or(Request::Blocked, Request::Trial);
+                }
                 let Some(waiter) = open.waiters.pop_front() else { return Request::Blocked };
+                let prepared = open.prepared.take();
+                if prepared.is_some() {
+                    open.trials_awaited = 0;
+                }
                 self.waiting -= 1;
                 planted!(store.faults(), WaitersLeak if matches!(waiter, Waiter::Read { .. }), self.waiting += 1);
-                Request::Serve(waiter)
+                Request::Serve(waiter, prepared)
             }
             State::Ready(_) => {
                 open.trials_awaited = open.trials_awaited.saturating_add(1);
@@ -326,13 +336,14 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::api::ReadId;
+    use crate::api::{ReadId, ReadOptions, ValueForm};
     use crate::documents::AutomergeDocument;
     use crate::replication::store::batch::Origin;
     use crate::replication::store::outbox::Effect;
     use crate::replication::store::tests::{id, insert, store};
 
-    const READ: Waiter = Waiter::Read { id: ReadId(1), conflicts: false };
+    const READ: Waiter =
+        Waiter::Read { id: ReadId(1), options: ReadOptions { value: ValueForm::Tree, conflicts: false } };
 
     fn documents(store: &Store) -> Documents<AutomergeDocument> {
         Documents::new(store.limits(), store.faults())
@@ -349,7 +360,7 @@ mod tests {
         assert!(matches!(open.next_step(&mut store, key), Step::Admit(_)));
         assert!(matches!(open.next_step(&mut store, key), Step::Request));
         assert!(matches!(open.next_request(&mut store, key), Request::Again));
-        assert!(matches!(open.next_request(&mut store, key), Request::Serve(Waiter::Read { .. })));
+        assert!(matches!(open.next_request(&mut store, key), Request::Serve(Waiter::Read { .. }, None)));
         assert_eq!((open.waiting(), open.incoming_bytes(), open.begin_step(&key)), (0, 0, false));
         assert!(store.outbox.poll_effect().is_none());
     }

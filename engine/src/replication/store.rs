@@ -154,6 +154,15 @@ impl Store {
         self.faults
     }
 
+    /// A simulation lowers the limits of documents, but not those of the server's own records.
+    pub(crate) fn faults_of_edits(&self, id: &DocumentId) -> Faults {
+        if author::is_system(id.collection()) { self.faults().with_nodes_max(None) } else { self.faults() }
+    }
+
+    pub(crate) fn forbids_flat_form(&self) -> bool {
+        self.faults().forbids_flat_form(self.author().node())
+    }
+
     pub(crate) const fn index(&self) -> &Index {
         &self.index
     }

@@ -43,7 +43,7 @@ fn samples() -> Vec<Bytes> {
 }
 
 /// Frames any body with a valid length and checksum.
-fn sealed(body: &[u8]) -> Bytes {
+pub(super) fn sealed(body: &[u8]) -> Bytes {
     let mut hashed = vec![1];
     unsigned(&mut hashed, body.len() as u64);
     hashed.extend(body);
@@ -66,7 +66,9 @@ fn agrees(chunk: &Bytes) -> bool {
             assert_eq!(judgement, Judgement::Admit, "{chunk:x}");
         }
     }
-    let mut trial = AutomergeDocument::new(&id()).trial(std::slice::from_ref(chunk)).unwrap();
+    let mut full = AutomergeDocument::new(&id());
+    full.forbid_flat_form();
+    let mut trial = full.trial(std::slice::from_ref(chunk)).unwrap();
     assert_eq!(
         (header.kind, trial.refused, trial.document.conflicts()),
         (ChangeKind::Edit, vec![], vec![]),
@@ -114,19 +116,21 @@ fn forged_operations_have_no_first_value_or_that_of_a_trial() {
     assert!(accepted > FORGERIES / 100 && accepted < FORGERIES / 2, "{accepted}");
 }
 
-fn expanded(chunk: &[u8]) -> ExpandedChange {
+pub(super) fn expanded(chunk: &[u8]) -> ExpandedChange {
     ExpandedChange { hash: None, ..Change::try_from(chunk).unwrap().decode() }
 }
 
-fn encoded(change: ExpandedChange) -> Bytes {
+pub(super) fn encoded(change: ExpandedChange) -> Bytes {
     Bytes::copy_from_slice(Change::from(change).raw_bytes())
 }
 
-fn forge(random: &mut Random, change: &mut ExpandedChange) {
+pub(super) fn forge(random: &mut Random, change: &mut ExpandedChange) {
     let count = change.operations.len();
     let (at, other) = (random.index(count), random.index(count));
     let author = if random.index(16) == 0 { ActorId::from(&[9; 24]) } else { change.actor_id.clone() };
-    let id = OpId(1 + random.below(count as u64 + 1), author);
+    let mut authors = change.operations.iter().flat_map(|op| op.pred.iter()).map(|pred| pred.1.clone());
+    let author = authors.next().filter(|_| random.index(2) == 0).unwrap_or(author);
+    let id = OpId(1 + random.below(change.start_op.get() + count as u64), author);
     let actions = [
         OpType::Make(ObjType::Map),
         OpType::Make(ObjType::List),
@@ -166,6 +170,14 @@ fn a_creation_without_a_note_has_a_first_value() {
 }
 
 #[test]
+fn a_creation_with_an_idempotency_key_has_a_first_value() {
+    let (actor, put) = (actor(), Edit::Put(json!({"a": [1, {"b": 2}], "c": 3})));
+    let mut keyed = Signature::new(&actor, Wall(0));
+    keyed.key = Some(IdempotencyKey::new(b"once"));
+    assert!(agrees(&AutomergeDocument::new(&id()).edit_signed(keyed, &put, true).unwrap()[0].chunk));
+}
+
+#[test]
 fn an_actor_of_zeros_is_not_mistaken_for_the_top_level_map() {
     for value in [json!({"a": {"b": 1}}), json!({"a": [{"b": 1}, 2]})] {
         let (actor, put) = (Actor(vec![0; 24].into()), Edit::Put(value));
@@ -192,13 +204,10 @@ fn other_changes_have_no_first_value() {
     let mut document = AutomergeDocument::new(&id());
     let mut damaged = edit(&mut document, &put).chunk.to_vec();
     damaged[4] ^= 1;
-    let mut keyed = Signature::new(&actor, Wall(0));
-    keyed.key = Some(IdempotencyKey::new(b"once"));
     let chunks = [
         damaged.into(),
         edit(&mut document, &Edit::Put(json!({"b": 1}))).chunk,
         edit(&mut AutomergeDocument::new(&id()), &Edit::Delete).chunk,
-        AutomergeDocument::new(&id()).edit_signed(keyed, &put, true).unwrap().remove(0).chunk,
     ];
     assert!(!chunks.iter().any(agrees));
     let model = ModelDocument::new(&id()).edit(&actor, &put, true, Wall(0)).unwrap().unwrap();

@@ -6,6 +6,7 @@ mod convergence;
 mod creating;
 mod editing;
 mod first;
+mod flat;
 mod forged;
 mod gate;
 mod genesis;

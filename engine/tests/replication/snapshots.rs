@@ -177,15 +177,15 @@ fn a_history_page_loads_only_its_range() {
 fn two_large_documents_stay_cached_beside_small_ones() {
     let mut node = start(Disk::new());
     let documents = ["a", "b", "small"].map(|key| id(Scope::Global, key));
-    for (document, elements) in documents.iter().zip([20_000, 20_000, 1]) {
+    for (document, elements) in documents.iter().zip([49_000, 49_000, 1]) {
         node.edit(EditRequest::new(document.clone(), Edit::Put(json!({"list": vec![0; elements]}))));
         read(&mut node, document);
     }
     assert_eq!(node.engine.cached_documents(), 3);
-    for key in 0..8 {
+    for key in 0..40 {
         let document = id(Scope::Global, &key.to_string());
-        node.edit(EditRequest::new(document.clone(), Edit::Put(json!({"list": vec![0; 20_000]}))));
+        node.edit(EditRequest::new(document.clone(), Edit::Put(json!({"list": vec![0; 49_000]}))));
         read(&mut node, &document);
     }
-    assert!(node.engine.cached_documents() < 8);
+    assert!(node.engine.cached_documents() < 40);
 }

@@ -466,8 +466,8 @@ impl Driver {
                 self.edits.handle_command(edit, answer, &mut self.engine, (self.resources.wall)(), now);
                 self.pacing.handle_edit(now);
             }
-            Command::Read(document, conflicts, answer) => {
-                let id = self.engine.read(&document, conflicts, now);
+            Command::Read(document, options, answer) => {
+                let id = self.engine.read_with(&document, options, now);
                 self.reads.insert(id, answer);
             }
             Command::History(document, changes, answer) => {

@@ -41,7 +41,7 @@ use knot_engine::seal::KeyRing;
 use knot_engine::transfer::{Scan, Transfer};
 use knot_engine::{
     ChangeHash, DocumentView, EditError, EditOptions, EditRequest, Edited, Engine, HistoryEntry, NodeId, ReadError,
-    Review, ReviewError, Reviewed, StoredValue, Summary, VersionView,
+    ReadOptions, Review, ReviewError, Reviewed, StoredValue, Summary, ValueForm, VersionView,
 };
 use tokio::sync::{Semaphore, SemaphorePermit, broadcast, mpsc, oneshot, watch};
 
@@ -96,7 +96,7 @@ pub enum Command {
     Edit(EditRequest, oneshot::Sender<Result<Edited, EditError>>),
     EditBy(Editor, EditRequest, oneshot::Sender<Result<Edited, EditError>>),
     /// The flag requests conflicts.
-    Read(DocumentId, bool, oneshot::Sender<Result<DocumentView, ReadError>>),
+    Read(DocumentId, ReadOptions, oneshot::Sender<Result<DocumentView, ReadError>>),
     History(DocumentId, Range<u32>, oneshot::Sender<Result<Vec<HistoryEntry>, ReadError>>),
     Version(DocumentId, Vec<ChangeHash>, oneshot::Sender<Result<VersionView, ReadError>>),
     Review(DocumentId, Review, oneshot::Sender<Result<Vec<Reviewed>, ReviewError>>),
@@ -228,7 +228,7 @@ impl Handle {
 
     /// Reads a document's current value. With `conflicts`, the view also lists its conflicting values.
     pub async fn read(&self, id: DocumentId, conflicts: bool) -> Result<Result<DocumentView, ReadError>, Stopped> {
-        self.channels.ask(|answer| Command::Read(id, conflicts, answer)).await
+        self.read_with(id, ReadOptions { value: ValueForm::Tree, conflicts }).await
     }
 
     /// Like [`Handle::read`], but returns the value as JSON. It needs the engine only if the value is not stored.
@@ -236,11 +236,11 @@ impl Handle {
         if let Some(stored) = self.stored_json(std::iter::once(&id)).await?.pop_front().flatten() {
             return Ok(Ok(stored));
         }
-        Ok(self.read(id, false).await?.and_then(|view| {
-            let json = serde_json::to_vec(&view.value).map_err(|_| ReadError::Unreadable)?.into();
+        Ok(self.read_with(id, ReadOptions { value: ValueForm::Text, conflicts: false }).await?.and_then(|view| {
+            let serde_json::Value::String(json) = view.value else { return Err(ReadError::Unreadable) };
             let Summary { id, etag, modified, changes, .. } = view.summary;
             self.note_loaded(id);
-            Ok(DocumentJson { etag, modified, json, may_expire: true, may_conflict: changes > 1 })
+            Ok(DocumentJson { etag, modified, json: json.into(), may_expire: true, may_conflict: changes > 1 })
         }))
     }
 
@@ -469,6 +469,14 @@ impl Handle {
     }
 
     /// The engine has read a document that may lack a stored value.
+    async fn read_with(
+        &self,
+        id: DocumentId,
+        options: ReadOptions,
+    ) -> Result<Result<DocumentView, ReadError>, Stopped> {
+        self.channels.ask(|answer| Command::Read(id, options, answer)).await
+    }
+
     fn note_loaded(&self, id: DocumentId) {
         self.stored_values.note_loaded(id);
     }

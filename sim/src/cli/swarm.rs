@@ -159,6 +159,8 @@ pub(super) fn cannot_play(swarm: &Swarm, level: Level) -> Vec<&'static str> {
         ("earlier", !is_real && !swarm.settings.earlier.is_empty()),
         ("nodes_max", is_real && swarm.settings.nodes_max.is_some()),
         ("slice_increments", is_real && swarm.settings.slice_increments.is_some()),
+        ("mixed_forms", is_real && swarm.settings.mixed_forms),
+        ("all_prepared", is_real && swarm.settings.all_prepared),
         ("mistake", is_real && swarm.settings.mistake.is_some()),
     ];
     let settings = settings.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name);

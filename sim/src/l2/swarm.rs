@@ -40,6 +40,7 @@ pub(crate) fn report_of_preset(mut swarm: Swarm, (faults, mistake): (Faults, Opt
 fn run_with(swarm: &Swarm, faults: Faults, programs: Vec<Box<dyn Program>>) -> Outcome {
     let (swarm, history) = (Arc::new(swarm.clone()), Shared::new(History::default()));
     let faults = faults.with_nodes_max(swarm.settings.nodes_max).with_slice_increments(swarm.settings.slice_increments);
+    let faults = faults.with_mixed_forms(swarm.settings.mixed_forms).with_all_prepared(swarm.settings.all_prepared);
     let planted = Planted { faults, defect: None };
     GrantDefect::choose(swarm.settings.mistake.and_then(grant_defect));
     let (report, lines) = server_log::collect(|| {

@@ -47,6 +47,8 @@ impl Preset {
             Self::Retries => presets::retries(seed),
         };
         swarm.settings.slice_increments = Draw::new(seed, "swarm slices").chance(500).then_some(1);
+        let mut paths = Draw::new(seed, "swarm paths");
+        (swarm.settings.mixed_forms, swarm.settings.all_prepared) = (paths.chance(500), paths.chance(300));
         swarm.steps.retain(|step| step.at_ms <= swarm.stage.quiet_at_ms);
         swarm.steps.sort_by_key(|step| step.at_ms);
         swarm.stage.faults.sort_by_key(|fault| fault.at_ms);

@@ -63,6 +63,12 @@ pub(crate) struct Settings {
     /// Lowers the number of increments after which a replay pauses.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) slice_increments: Option<u8>,
+    /// About half of the servers and leaves never use the flat form of documents.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) mixed_forms: bool,
+    /// A job prepares every edit and read, as for large documents.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) all_prepared: bool,
     /// The names of the servers that run an earlier release, at level 3.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) earlier: Vec<String>,

@@ -40,11 +40,31 @@ impl Source {
             Self::New => None,
         }
     }
+
+    /// The same source if this many more elements precede the old ones.
+    pub(super) const fn after(self, elements: usize) -> Self {
+        match self {
+            Self::Stays(index) => Self::Stays(index + elements),
+            Self::Moves(index) => Self::Moves(index + elements),
+            Self::Replaces(index) => Self::Replaces(index + elements),
+            Self::New => Self::New,
+        }
+    }
 }
 
 /// One source for each new element. Old elements that are no source are removed.
 pub(super) fn sources(old: &[Value], new: &[Value]) -> Vec<Source> {
-    let [old_names, new_names] = names(old, new);
+    named_sources(old, new, names(old, new))
+}
+
+/// Like [`sources`], for the parts of two arrays between their common ends. `is_unique` tells whether an element has an
+/// identifier that neither whole array repeats.
+pub(super) fn sources_in_part(old: &[Value], new: &[Value], is_unique: impl Fn(&Value) -> bool) -> Vec<Source> {
+    let names = [old, new].map(|values| values.iter().map(|value| name(value).filter(|_| is_unique(value))).collect());
+    named_sources(old, new, names)
+}
+
+fn named_sources(old: &[Value], new: &[Value], [old_names, new_names]: [Vec<Option<String>>; 2]) -> Vec<Source> {
     let [old_numbers, new_numbers] = numbered([(old, &old_names), (new, &new_names)].map(|(values, names)| {
         values.iter().zip(names).map(|(value, name)| name.clone().unwrap_or_else(|| value.to_string()))
     }));
@@ -114,7 +134,6 @@ pub(super) fn common_subsequence(old: &[usize], new: &[usize]) -> Vec<Pair> {
 
 /// Each element's identifier, unless another element of either array has it too. No JSON text equals a name.
 fn names(old: &[Value], new: &[Value]) -> [Vec<Option<String>>; 2] {
-    let name = |value: &Value| element_identifier(value).map(|(field, id)| format!("{field} {id}"));
     let names: [Vec<Option<String>>; 2] = [old, new].map(|values| values.iter().map(name).collect());
     let mut repeated: Vec<String> = Vec::new();
     for names in &names {
@@ -124,6 +143,10 @@ fn names(old: &[Value], new: &[Value]) -> [Vec<Option<String>>; 2] {
     }
     repeated.sort_unstable();
     names.map(|names| names.into_iter().map(|name| name.filter(|name| repeated.binary_search(name).is_err())).collect())
+}
+
+fn name(element: &Value) -> Option<String> {
+    element_identifier(element).map(|(field, id)| format!("{field} {id}"))
 }
 
 /// Pairs the removed and added elements between two that stay.

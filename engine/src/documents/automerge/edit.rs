@@ -30,7 +30,7 @@ enum Parent<'a> {
 
 /// What a difference is computed for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Body {
+pub(super) enum Body {
     /// Names only what differs. A missing field is removed.
     Put,
     /// Names every field that it holds. A null removes.
@@ -255,18 +255,11 @@ impl Editing {
         if path.is_empty() {
             return Err("the document itself is not a number");
         }
-        let is_in_range = |from: i64, is_counter: bool| {
-            let sum = from.checked_add(by).filter(|_| by.unsigned_abs() <= COUNTER_MAX);
-            // Concurrent increments can pass the bound together. The way back stays open.
-            let is_allowed =
-                |sum: &i64| sum.unsigned_abs() <= COUNTER_MAX || is_counter && sum.unsigned_abs() < from.unsigned_abs();
-            sum.filter(is_allowed).ok_or("the sum is not within 2^53")
-        };
         let item = match parent(root, &path).ok_or("the parent is not an object or array")? {
             (Parent::Object(object), key) if !object.fields.contains_key(key) => {
                 // An increment does not set the field, so it resolves no conflict.
                 self.is_changed = true;
-                object.fields.insert(key.into(), Item::of(Content::Scalar(Atom::Counter(is_in_range(0, false)?))));
+                object.fields.insert(key.into(), Item::of(Content::Scalar(Atom::Counter(sum(0, by, false)?))));
                 return Ok(());
             }
             (parent, token) => parent.child(token).ok_or("the array has no such index")?,
@@ -274,7 +267,7 @@ impl Editing {
         let Content::Scalar(Atom::Integer(from) | Atom::Counter(from)) = item.content else {
             return Err("the value is not an integer");
         };
-        is_in_range(from, matches!(item.content, Content::Scalar(Atom::Counter(_))))?;
+        sum(from, by, matches!(item.content, Content::Scalar(Atom::Counter(_))))?;
         self.is_changed = true;
         item.content = Content::Incremented { from, by };
         Ok(())
@@ -337,7 +330,7 @@ impl Editing {
 
 impl Body {
     /// The value that a field gets if it cannot be edited in place.
-    fn written(self, value: &Value) -> std::borrow::Cow<'_, Value> {
+    pub(super) fn written(self, value: &Value) -> std::borrow::Cow<'_, Value> {
         match self {
             Self::MergePatch if value.is_object() => std::borrow::Cow::Owned(json::merged(Value::Null, value)),
             Self::MergePatch | Self::Put => std::borrow::Cow::Borrowed(value),
@@ -358,6 +351,15 @@ impl<'a> Parent<'a> {
             Self::Array(array) => array.elements.get_mut(array_index(token)?).map(|element| &mut element.item),
         }
     }
+}
+
+/// The total after an increment, if that is allowed.
+pub(super) fn sum(from: i64, by: i64, is_counter: bool) -> Result<i64, &'static str> {
+    let sum = from.checked_add(by).filter(|_| by.unsigned_abs() <= COUNTER_MAX);
+    // Concurrent increments can pass the bound together. The way back stays open.
+    let is_allowed =
+        |sum: &i64| sum.unsigned_abs() <= COUNTER_MAX || is_counter && sum.unsigned_abs() < from.unsigned_abs();
+    sum.filter(is_allowed).ok_or("the sum is not within 2^53")
 }
 
 fn parent<'a, 'p>(root: &'a mut Object, path: &'p [String]) -> Option<(Parent<'a>, &'p str)> {

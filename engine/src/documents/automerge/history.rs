@@ -201,6 +201,11 @@ impl History {
         !self.authors.contains_key(&id.author) || self.progress(clock, &id.author).last_op >= id.counter
     }
 
+    /// Whether every applied change is this one or its ancestor.
+    pub(super) fn has_seen_all(&self, stamp: &Arc<Stamp>) -> bool {
+        stamp.progress.last_op == self.last_op && self.clock_after(std::slice::from_ref(stamp)).behind.is_empty()
+    }
+
     /// Whether the change with the operation `by` has seen `id`. It searches all changes since the cut.
     pub(super) fn has_seen(&self, by: Id, id: Id) -> bool {
         let own = self.stamps.values().flatten().filter(|stamp| stamp.author == by.author);

@@ -75,9 +75,7 @@ impl Note {
         let [.., set, delete] = &mut ops[..] else { return Ok(None) };
         let (Action::Set(Atom::Text(text)), Action::Delete) = (&set.action, &delete.action) else { return Ok(None) };
         let is_note = set.preds.is_empty() && delete.preds.contains(&set.id) && set.target == Target::scratch();
-        let Some(packed) = text.strip_prefix(EMPTY).filter(|_| is_note) else { return Ok(None) };
-        let note =
-            if packed.is_empty() { Self::default() } else { unpack(packed, UNPACKED_BYTES_MAX).ok_or(Unreadable)? };
+        let Some(note) = is_note.then(|| Self::read(text)).flatten().transpose()? else { return Ok(None) };
         let id = set.id;
         delete.preds.retain(|pred| *pred != id);
         let has_other_preds = !delete.preds.is_empty();
@@ -86,6 +84,12 @@ impl Note {
             ops.pop();
         }
         Ok(Some((id, note)))
+    }
+
+    /// `None` if the text is no note of this version.
+    pub(super) fn read(text: &str) -> Option<Result<Self, Unreadable>> {
+        let packed = text.strip_prefix(EMPTY)?;
+        Some(if packed.is_empty() { Ok(Self::default()) } else { unpack(packed, UNPACKED_BYTES_MAX).ok_or(Unreadable) })
     }
 
     /// The operations that carry this note from `id` on. They also delete the `scratch` operations.

@@ -107,6 +107,10 @@ impl Repeats {
         self.corrections.contains(&first)
     }
 
+    pub(super) fn has_unchecked(&self) -> bool {
+        !self.unchecked.is_empty()
+    }
+
     pub(super) fn pop_unchecked(&mut self) -> Option<Repeat> {
         Some(Repeat { pair: self.pairs.get(self.unchecked.pop_first()?)?.clone() })
     }

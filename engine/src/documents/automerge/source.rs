@@ -70,9 +70,9 @@ impl Source {
         self.bytes + self.changes.len() * CHANGE_BYTES
     }
 
-    /// Records a change that is not in any state yet, and needs no note.
-    pub(super) fn push_unapplied(&mut self, chunk: Bytes, header: ChangeHeader) {
-        self.push(Applied { chunk, header, rules: Rules::Either, only_increments: false });
+    /// Records a change that is in no state. It must not be [`Rules::Legacy`].
+    pub(super) fn push_unapplied(&mut self, chunk: Bytes, header: ChangeHeader, rules: Rules) {
+        self.push(Applied { chunk, header, rules, only_increments: false });
     }
 
     /// Applies a change to the state that was built from this source. It is recorded unless its header is invalid.

@@ -20,7 +20,6 @@ use super::revivals::Revivals;
 use super::tree::{Node, Position, Tree, Writer};
 use crate::documents::lineage::Replayed;
 use crate::documents::{ACTOR_BYTES, ChangeHeader, ChangeKind, OPERATION_COUNTER_MAX};
-use crate::identity::ChangeHash;
 
 #[derive(Clone, Debug)]
 pub(super) struct State {
@@ -101,7 +100,7 @@ impl State {
 
     pub(super) fn apply(&mut self, header: &ChangeHeader, mut ops: Vec<Op>) -> Result<Rules, Invalid> {
         let note = Note::take(&mut ops).map_err(|_| Invalid::Header)?;
-        let (stamp, rules) = self.stamp(header, note.as_ref()).ok_or(Invalid::Header)?;
+        let (stamp, rules) = stamp(&self.history, header, note.as_ref()).ok_or(Invalid::Header)?;
         self.history.push(header.hash, &header.deps, Arc::clone(&stamp));
         let root = stamp.lives.last().map_or(Id::ROOT, |life| life.root);
         self.merged.add_root(root);
@@ -150,46 +149,46 @@ impl State {
         lives_left(&self.history.head_stamps())
     }
 
-    pub(super) fn knows(&self, hash: &ChangeHash) -> bool {
-        self.history.contains(hash)
-    }
-
     pub(super) fn weight(&self) -> usize {
         const ENTRY_BYTES: usize = 120;
         let entries = (self.copies.values.len() + self.copies.positions.len() + self.replayed.len()) * ENTRY_BYTES;
         let requests = self.receipts.weight() + self.repeats.weight() + self.revivals.weight();
         self.history.weight() + self.merged.weight() + self.plain.weight() + requests + entries
     }
+}
 
-    /// `None` if the change does not follow the applied ones.
-    fn stamp(&self, header: &ChangeHeader, note: Option<&(Id, Note)>) -> Option<(Arc<Stamp>, Rules)> {
-        let author = author(&header.actor.0).filter(|_| header.actor.0.len() == ACTOR_BYTES)?;
-        let parents = self.history.parents(&header.deps).filter(|_| !self.knows(&header.hash))?;
-        let clock = self.history.clock_after(&parents);
-        let before = u64::from(self.history.last_op_of(&header.deps));
-        let last_op = Some(before + header.ops).filter(|last_op| *last_op <= OPERATION_COUNTER_MAX)?;
-        (header.start_op == before + 1 && self.history.is_next(&clock, &author, header.seq)).then_some(())?;
+/// `None` if the change does not follow the applied ones.
+pub(super) fn stamp(
+    history: &History,
+    header: &ChangeHeader,
+    note: Option<&(Id, Note)>,
+) -> Option<(Arc<Stamp>, Rules)> {
+    let author = author(&header.actor.0).filter(|_| header.actor.0.len() == ACTOR_BYTES)?;
+    let parents = history.parents(&header.deps).filter(|_| !history.contains(&header.hash))?;
+    let clock = history.clock_after(&parents);
+    let before = u64::from(history.last_op_of(&header.deps));
+    let last_op = Some(before + header.ops).filter(|last_op| *last_op <= OPERATION_COUNTER_MAX)?;
+    (header.start_op == before + 1 && history.is_next(&clock, &author, header.seq)).then_some(())?;
 
-        let is_first = parents.iter().all(|parent| parent.lives.is_empty());
-        let rules = match note {
-            Some(_) => Rules::Current,
-            None if is_first || header.ops == 0 => Rules::Either,
-            None => Rules::Legacy,
-        };
-        let new = |root: Id| vec![Arc::new(Life { root, seq: header.seq, clock: clock.clone() })];
-        let lives = match (note, rules) {
-            _ if is_first => new(Id { counter: 0, author }),
-            (Some((id, Note { recreates: true, .. })), _) => new(*id),
-            // An earlier release reads deleted lives as part of the document, and builds on their values.
-            (_, Rules::Legacy) => all_lives(&parents),
-            (_, Rules::Current | Rules::Either) => lives_left(&parents),
-        };
-        let mut lingering = if rules == Rules::Either { all_lives(&parents) } else { Vec::new() };
-        lingering.retain(|life| lives.iter().all(|continued| continued.root != life.root));
-        let progress = Progress { seq: header.seq, last_op: u32::try_from(last_op).ok()? };
-        let is_delete = header.kind == ChangeKind::Delete;
-        Some((Arc::new(Stamp { author, progress, clock, lives, lingering, is_delete }), rules))
-    }
+    let is_first = parents.iter().all(|parent| parent.lives.is_empty());
+    let rules = match note {
+        Some(_) => Rules::Current,
+        None if is_first || header.ops == 0 => Rules::Either,
+        None => Rules::Legacy,
+    };
+    let new = |root: Id| vec![Arc::new(Life { root, seq: header.seq, clock: clock.clone() })];
+    let lives = match (note, rules) {
+        _ if is_first => new(Id { counter: 0, author }),
+        (Some((id, Note { recreates: true, .. })), _) => new(*id),
+        // An earlier release reads deleted lives as part of the document, and builds on their values.
+        (_, Rules::Legacy) => all_lives(&parents),
+        (_, Rules::Current | Rules::Either) => lives_left(&parents),
+    };
+    let mut lingering = if rules == Rules::Either { all_lives(&parents) } else { Vec::new() };
+    lingering.retain(|life| lives.iter().all(|continued| continued.root != life.root));
+    let progress = Progress { seq: header.seq, last_op: u32::try_from(last_op).ok()? };
+    let is_delete = header.kind == ChangeKind::Delete;
+    Some((Arc::new(Stamp { author, progress, clock, lives, lingering, is_delete }), rules))
 }
 
 /// Applies an operation as Automerge does. `None` leaves the tree unchanged.

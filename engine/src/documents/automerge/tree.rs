@@ -148,6 +148,10 @@ impl Node {
         self.overwritten_by.is_empty()
     }
 
+    pub(super) fn has_twins(&self) -> bool {
+        !self.twins.is_empty()
+    }
+
     /// The shape of the value when it was written. `None` for a container that has none.
     pub(super) fn first_shape(&self) -> Option<Digest> {
         self.shape.or_else(|| (!self.atom.is_container()).then(|| Digest::of_scalar(&self.atom)))
@@ -394,6 +398,11 @@ impl Tree {
         }
         (node.atom.is_container() || node.tally.is_some()).then_some(())?;
         self.uncovered_in(id, node.overwritten_by.iter().any(|by| !by.is_legacy), hidden)
+    }
+
+    /// The number of values, overwritten ones included.
+    pub(super) const fn len(&self) -> usize {
+        self.nodes.len()
     }
 
     /// Approximate heap bytes, without text.

@@ -12,62 +12,27 @@ use std::sync::Arc;
 
 use super::align::ascending;
 use super::identity::Digest;
-use super::note::{Note, Role};
-use super::op::{Action, Atom, Id, Op, Place, Target};
-use super::retries::Receipt;
+use super::note::Role;
+use super::op::{Action, Atom, Id, Place, Target};
 use super::state::State;
 use super::tree::Node;
 use super::view::{Array, Content, Element, Item, Object, Origin, Seat};
-use crate::documents::lineage::ReplayRecord;
-
-/// A change before its note is attached.
-#[derive(Debug)]
-pub(super) struct Written {
-    ops: Vec<Op>,
-    note: Note,
-    /// The operations in the scratch field.
-    scratch: Vec<Id>,
-    /// False if the operations only concern the plain tree.
-    pub(super) has_effect: bool,
-}
+use super::written::Written;
 
 /// `first` is the id of the first operation. Without `updates_plain`, all values go into the scratch field.
 pub(super) fn document(state: &State, root: &Object, overwritten: &[Id], first: Id, updates_plain: bool) -> Written {
-    let written = Written { ops: Vec::new(), note: Note::default(), scratch: Vec::new(), has_effect: false };
     // A patch can edit inside a value that it later removes. A conflict must show that value without half of the edit.
     let all: BTreeSet<Id> = overwritten.iter().copied().collect();
     let container = |id: &Id| state.merged.node(*id).map(|node| node.target.container);
     let is_outermost = |id: &Id| !std::iter::successors(container(id), container).any(|outer| all.contains(&outer));
-    let mut writer = Writer { state, first, written, overwritten: all.iter().copied().filter(is_outermost).collect() };
+    let overwritten = all.iter().copied().filter(is_outermost).collect();
+    let mut writer = Writer { state, written: Written::new(first), overwritten };
     writer.object(root, Id::ROOT, if updates_plain { &[Id::ROOT] } else { &[] });
-    let Writer { mut written, mut overwritten, .. } = writer;
-    written.has_effect |= !overwritten.is_empty();
-    let overwriting = written.ops.iter().filter(|op| !matches!(op.action, Action::Increment(_)));
-    let preds: BTreeSet<Id> = overwriting.flat_map(|op| &op.preds).copied().collect();
-    written.note.ignores_preds = !preds.is_subset(&overwritten);
-    overwritten.retain(|id| written.note.ignores_preds || !preds.contains(id));
-    written.note.overwrites = overwritten.into_iter().collect();
-    written.note.roles.sort_by_key(|(index, _)| *index);
-    written
-}
-
-impl Written {
-    pub(super) fn with_note(
-        self,
-        first: Id,
-        recreates: bool,
-        receipt: Option<Receipt>,
-        replays: Option<&ReplayRecord>,
-    ) -> Vec<Op> {
-        let Self { mut ops, note, scratch, .. } = self;
-        ops.extend(Note { recreates, receipt, replays: replays.cloned(), ..note }.ops(id_after(first, &ops), scratch));
-        ops
-    }
+    writer.written.overwriting(writer.overwritten)
 }
 
 struct Writer<'a> {
     state: &'a State,
-    first: Id,
     written: Written,
     overwritten: BTreeSet<Id>,
 }
@@ -113,12 +78,12 @@ impl Writer<'_> {
         held.retain(|(_, values)| !values.is_empty());
         let mut shown = self.shown_in_order(array, &held).into_iter().peekable();
         let mut taken: BTreeSet<Digest> = BTreeSet::new();
-        if !self.is_own(list) && array.elements.iter().any(|element| seat(element).is_none()) {
+        if !self.written.is_own(list) && array.elements.iter().any(|element| seat(element).is_none()) {
             taken.extend(array.elements.iter().filter_map(seat).map(|seat| seat.identity));
         }
         let mut cursor = Cursor { list, after: None, identity: Digest::default(), plain_after: None };
         for (index, element) in array.elements.iter().enumerate() {
-            let id = self.next();
+            let id = self.written.next();
             let kept = shown.next_if(|(at, _)| *at == index).and_then(|(_, at)| held.get_mut(at));
             let kept = kept.map(|(position, values)| (*position, std::mem::take(values)));
             let place =
@@ -130,23 +95,24 @@ impl Writer<'_> {
             let Some(seat) = seat(element) else {
                 self.item(&element.item, &Spot { merged: after, plain, held });
                 cursor.after = Some(id);
-                if !self.is_own(list) {
-                    cursor.identity = self.identify(id, element, cursor.identity, &mut taken);
+                if !self.written.is_own(list) {
+                    let before = (cursor.identity, || element.item.shape());
+                    cursor.identity = self.written.identify(id, &element.origin, before, |tag| taken.insert(tag));
                 }
                 continue;
             };
             if seat.is_moved {
                 if host.is_none() {
                     self.put(None, Atom::Null, &[]);
-                    self.role(id, Role::Copy(Vec::new()));
+                    self.written.role(id, Role::Copy(Vec::new()));
                 }
                 let (insertions, supersedes) = (seat.insertions.clone(), seat.markers.clone());
-                self.role(id, Role::Move { insertions, supersedes, to: after });
+                self.written.role(id, Role::Move { insertions, supersedes, to: after });
                 self.written.has_effect = true;
                 cursor.after = Some(id);
             } else {
                 if host.is_some() && held.is_empty() {
-                    self.role(id, Role::Shows(seat.position.0));
+                    self.written.role(id, Role::Shows(seat.position.0));
                 }
                 (cursor.after, cursor.list) = (Some(seat.position.0), seat.position.1);
             }
@@ -173,27 +139,6 @@ impl Writer<'_> {
         Target { container, place: Place::Element(insertion) }
     }
 
-    /// Chooses an identity that no other element of the array has.
-    fn identify(&mut self, id: Id, element: &Element, neighbour: Digest, taken: &mut BTreeSet<Digest>) -> Digest {
-        let (identity, role) = match element.origin {
-            Origin::Differed => {
-                let shape = element.item.shape();
-                let mut attempts = (0..).map(|attempt| (Digest::following(neighbour, shape, attempt), attempt));
-                let (identity, attempt) = attempts.find(|(identity, _)| !taken.contains(identity)).unwrap_or_default();
-                (identity, Role::Follows(attempt))
-            }
-            Origin::Given(reason) => {
-                let mut attempts = (0..).map(|attempt| Digest::given(reason.bytes(), attempt));
-                let identity = attempts.find(|identity| !taken.contains(identity)).unwrap_or_default();
-                (identity, Role::Identity(identity))
-            }
-            Origin::Added | Origin::Stored(_) => return Digest::unique(id),
-        };
-        taken.insert(identity);
-        self.role(id, role);
-        identity
-    }
-
     fn item(&mut self, item: &Item, spot: &Spot) {
         let Some(stored) = item.stored.first().copied() else { return self.new_item(item, spot) };
         // An equal container that does not unite with the winner would become a conflict once the winner is edited.
@@ -206,7 +151,7 @@ impl Writer<'_> {
         let losers = losers.filter(|id| !self.overwritten.contains(id));
         let values: Vec<Id> = item.stored.iter().chain(losers).copied().collect();
 
-        let id = self.next();
+        let id = self.written.next();
         let hosts = match (&spot.plain, self.hosts(item, &values, &spot.held)) {
             (None, _) => Vec::new(),
             (Some(_), Some((hosts, surplus))) => {
@@ -218,7 +163,7 @@ impl Writer<'_> {
             }
             (Some(plain), None) => {
                 self.put(Some(plain), item.atom(), &spot.held);
-                self.role(id, Role::Copy(values));
+                self.written.role(id, Role::Copy(values));
                 vec![id]
             }
         };
@@ -228,7 +173,7 @@ impl Writer<'_> {
                 self.put(None, Atom::Null, &[]);
             }
             if hosts != [stored] {
-                self.role(id, Role::Increment { counter: stored, by });
+                self.written.role(id, Role::Increment { counter: stored, by });
             }
         }
         self.contents(item, stored, &hosts);
@@ -236,29 +181,29 @@ impl Writer<'_> {
 
     fn new_item(&mut self, item: &Item, spot: &Spot) {
         self.written.has_effect = true;
-        let id = self.next();
+        let id = self.written.next();
         let atom = if let Content::Incremented { from, .. } = item.content { Atom::Integer(from) } else { item.atom() };
         self.put(spot.plain.as_ref(), atom, &spot.held);
         if spot.plain.as_ref() != Some(&spot.merged) {
-            self.role(id, Role::Put(spot.merged.clone()));
+            self.written.role(id, Role::Put(spot.merged.clone()));
         }
         // The edit adds to a number that only the rules of an earlier release gave.
         if let Content::Incremented { by, .. } = item.content {
-            let (copy, target) = (self.next(), spot.plain.clone().map(|target| target.written_by(id)));
+            let (copy, target) = (self.written.next(), spot.plain.clone().map(|target| target.written_by(id)));
             match target {
-                Some(target) => self.push(target, Action::Set(item.atom()), vec![id]),
+                Some(target) => self.written.push(target, Action::Set(item.atom()), vec![id]),
                 None => self.put(None, Atom::Null, &[]),
             }
-            self.role(copy, Role::Copy(vec![id]));
-            self.role(copy, Role::Increment { counter: id, by });
+            self.written.role(copy, Role::Copy(vec![id]));
+            self.written.role(copy, Role::Increment { counter: id, by });
         }
         self.contents(item, id, &[id]);
         // Only a conflict that an earlier release found gives a new value rivals.
         for loser in &item.rivals {
             let beside = Spot { merged: spot.merged.clone().written_by(id), plain: None, held: Vec::new() };
-            let id = self.next();
+            let id = self.written.next();
             self.new_item(&loser.item, &beside);
-            self.role(id, Role::Loses);
+            self.written.role(id, Role::Loses);
         }
     }
 
@@ -299,19 +244,18 @@ impl Writer<'_> {
 
     /// Sets a plain value and overwrites `held`, which may lie in several united maps.
     fn put(&mut self, target: Option<&Target>, atom: Atom, held: &[Id]) {
-        let id = self.next();
         let is_there = |value: &Id| self.state.plain.node(*value).map(|node| &node.target) == target;
         let (preds, elsewhere): (Vec<Id>, Vec<Id>) = held.iter().partition(|value| is_there(value));
-        if target.is_none() {
-            self.written.scratch.push(id);
+        match target {
+            Some(target) => self.written.push(target.clone(), Action::Set(atom), preds),
+            None => self.written.push_scratch(Action::Set(atom)),
         }
-        self.push(target.cloned().unwrap_or_else(Target::scratch), Action::Set(atom), preds);
         self.delete(&elsewhere);
     }
 
     fn increment(&mut self, counter: Id, by: i64) {
         if let Some(node) = self.state.plain.node(counter) {
-            self.push(node.target.clone(), Action::Increment(by), vec![counter]);
+            self.written.push(node.target.clone(), Action::Increment(by), vec![counter]);
         }
     }
 
@@ -321,15 +265,7 @@ impl Writer<'_> {
         for (id, node) in values.iter().filter_map(|id| Some((*id, self.state.plain.node(*id)?))) {
             by_container.entry(node.target.container).or_insert((&node.target, Vec::new())).1.push(id);
         }
-        by_container.into_values().for_each(|(target, preds)| self.push(target.clone(), Action::Delete, preds));
-    }
-
-    fn push(&mut self, target: Target, action: Action, preds: Vec<Id>) {
-        self.written.ops.push(Op { id: self.next(), target, action, preds });
-    }
-
-    fn role(&mut self, id: Id, role: Role) {
-        self.written.note.roles.push((id.counter - self.first.counter, role));
+        by_container.into_values().for_each(|(target, preds)| self.written.push(target.clone(), Action::Delete, preds));
     }
 
     /// The live ones of these plain values, ascending.
@@ -339,18 +275,6 @@ impl Writer<'_> {
         live.sort_unstable();
         live
     }
-
-    fn next(&self) -> Id {
-        id_after(self.first, &self.written.ops)
-    }
-
-    fn is_own(&self, id: Id) -> bool {
-        id >= self.first
-    }
-}
-
-fn id_after(first: Id, ops: &[Op]) -> Id {
-    Id { counter: first.counter + u32::try_from(ops.len()).expect("a view has far fewer than 2^31 values"), ..first }
 }
 
 fn seat(element: &Element) -> Option<&Seat> {

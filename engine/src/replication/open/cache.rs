@@ -35,7 +35,7 @@ struct Slot<D> {
     content_weight: usize,
 }
 
-/// About 3,500 fields and elements.
+/// About 3,500 fields and elements in a full state, and ten times as many in the flat form.
 const LARGE_BYTES: usize = 3 << 20;
 /// The limit for large documents, in multiples of the limit for the others. By default it holds two of the largest.
 const LARGE_SHARE: usize = 8;

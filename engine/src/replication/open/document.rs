@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::TRIALS_AWAITED_MAX;
+use super::prepare::{Preparation, Prepared};
 use super::queue::{Incoming, Task, Waiter};
 use super::replays::Replays;
 use super::value::ValueRow;
@@ -12,6 +14,7 @@ use crate::documents::{Document, DocumentId, Log};
 use crate::replication::store::Store;
 use crate::replication::store::base::Base;
 use crate::replication::store::records::DocumentRecord;
+use crate::replication::store::value::Rendered;
 use crate::storage::Write;
 
 /// Overhead per entry: 600 bytes in a map two-thirds full, plus its LRU slot.
@@ -49,6 +52,10 @@ pub(crate) struct Open<D> {
     /// Compaction needs the content.
     pub(super) wants_content: bool,
     pub(super) trials_awaited: u8,
+    /// For the first waiter. It belongs to the content, at the end of the log.
+    pub(super) prepared: Option<Box<Prepared>>,
+    /// The JSON that a job has written for a read, until it is stored. It too belongs to the end of the log.
+    pub(super) rendered: Option<Box<Rendered>>,
     /// The last batch that writes this document.
     pub(super) batch: Option<BatchId>,
     /// Load the full log, ignoring snapshots.
@@ -82,6 +89,8 @@ impl<D: Document> Open<D> {
             tasks: VecDeque::new(),
             wants_content: false,
             trials_awaited: 0,
+            prepared: None,
+            rendered: None,
             batch: None,
             is_whole: false,
             start_before: None,
@@ -187,9 +196,26 @@ impl<D: Document> Open<D> {
 
     /// A running job's verdict becomes stale. A load goes on.
     pub(super) fn drop_content(&mut self) {
+        self.drop_prepared();
         if !self.awaits_rows() {
             self.state = State::Absent;
         }
+    }
+
+    /// Call when the log or the content changes.
+    pub(super) fn drop_prepared(&mut self) {
+        (self.prepared, self.rendered) = (None, None);
+    }
+
+    /// Whether a job must prepare the first waiter. Incoming changes then wait, or they would outdate its result.
+    pub(super) fn needs_preparation(&mut self, store: &Store) -> bool {
+        let preparation = Preparation::of(store, self);
+        let needs_job =
+            preparation.zip(self.content_mut()).is_some_and(|(preparation, content)| preparation.needs_job(content));
+        if needs_job {
+            self.trials_awaited = TRIALS_AWAITED_MAX;
+        }
+        needs_job
     }
 
     /// Forces a reload from storage.
@@ -209,10 +235,11 @@ impl<D: Document> Open<D> {
     /// The bytes of the log, and those of the content.
     pub(super) fn weigh(&self) -> (usize, usize) {
         let unapplied: usize = self.unapplied.iter().map(|(_, chunk)| chunk.len()).sum();
+        let rendered = self.rendered.as_ref().map_or(0, |rendered| rendered.json.len());
         let content = if let State::Ready(document) = &self.state { document.weight() } else { 0 };
         (
             OPEN_BYTES + self.log.as_ref().map_or(0, Log::weight),
-            content + unapplied + self.base.as_deref().map_or(0, Base::weight),
+            content + unapplied + rendered + self.base.as_deref().map_or(0, Base::weight),
         )
     }
 }

@@ -8,13 +8,16 @@ use serde_json::Value;
 
 use super::Documents;
 use super::document::State;
+use super::prepare::Contents;
 use super::queue::Waiter;
-use crate::api::{DocumentView, EditError, Edited, Etag, EtagMatch, Event, Precondition, ReadError, ReadId};
+use crate::api::{
+    DocumentView, EditError, Edited, Etag, EtagMatch, Event, Precondition, ReadError, ReadId, ReadOptions,
+};
 use crate::documents::gate::{Judgement, judge};
 use crate::documents::lineage::ReplayRecord;
 use crate::documents::{
     Authored, ChangeHeader, ChangeKind, DeadlineEffect, Document, DocumentId, Edit, EditRefused, Editor,
-    IdempotencyKey, Lifetime, Lineage, Quarantine, Signature, Ttl,
+    IdempotencyKey, Lifetime, Lineage, Plan, Quarantine, Signature, Ttl,
 };
 use crate::faults::planted;
 use crate::identity::ChangeHash;
@@ -37,6 +40,7 @@ pub(crate) struct Attribution<'a> {
     pub(crate) key: Option<IdempotencyKey>,
     pub(crate) replays: Option<&'a ReplayRecord>,
     pub(crate) renewal: Renewal,
+    pub(crate) plan: Option<&'a Plan>,
 }
 
 /// What an edit does to the deadline.
@@ -190,6 +194,12 @@ impl<D: Document> Documents<D> {
         catch_unwind(AssertUnwindSafe(|| exists.then(|| document.value()))).ok()
     }
 
+    /// `None` unless the document exists, its content is usable, and it has an integer there.
+    pub(crate) fn integer_at(&mut self, key: &DocKey, pointer: &str) -> Option<i64> {
+        let (_, document) = self.live_content(key)?;
+        catch_unwind(AssertUnwindSafe(|| document.value_at(pointer))).ok()??.as_i64()
+    }
+
     /// `None` unless the document exists and its content is ready.
     pub(crate) fn live_content(&mut self, key: &DocKey) -> Option<(&DocumentId, &mut D)> {
         self.cache
@@ -212,7 +222,14 @@ impl<D: Document> Documents<D> {
         catch_unwind(AssertUnwindSafe(|| document.lineage())).ok()
     }
 
-    pub(crate) fn read(&mut self, store: &mut Store, key: DocKey, id: ReadId, conflicts: bool, stats: &mut Stats) {
+    pub(crate) fn read(
+        &mut self,
+        store: &mut Store,
+        key: DocKey,
+        (id, options): (ReadId, ReadOptions),
+        prepared: Option<Contents>,
+        stats: &mut Stats,
+    ) {
         let Some(open) = self.cache.get_mut(&key) else { return };
         let deleted = open.record.as_ref().is_some_and(|record| record.deleted);
         planted!(store.faults(), DeletedStillShown, let deleted = false);
@@ -220,12 +237,16 @@ impl<D: Document> Documents<D> {
             None => Err(ReadError::NotFound),
             Some(summary) if deleted => Err(ReadError::Gone { etag: summary.etag }),
             Some(summary) => {
-                let read = |document: &mut D| {
-                    let read = || (document.value(), if conflicts { document.conflicts() } else { Vec::new() });
-                    catch_unwind(AssertUnwindSafe(read))
-                };
-                match open.content_mut().map(read) {
-                    Some(Ok((value, conflicts))) => Ok(DocumentView { summary, value, conflicts }),
+                if let Some(Contents { value: Value::String(text), conflicts }) = &prepared {
+                    let (json, is_conflict_free) = (text.clone().into_bytes(), conflicts.is_empty());
+                    open.rendered = Some(Box::new(Rendered { json, is_conflict_free }));
+                }
+                let read = |document: &mut D| catch_unwind(AssertUnwindSafe(|| Contents::of(document, options)));
+                match prepared.map(Ok).or_else(|| open.content_mut().map(read)) {
+                    Some(Ok(Contents { value, mut conflicts })) => {
+                        conflicts.retain(|_| options.conflicts);
+                        Ok(DocumentView { summary, value, conflicts })
+                    }
                     Some(Err(_)) => {
                         // The next request reloads the content.
                         stats.dropped("read panicked");
@@ -241,7 +262,7 @@ impl<D: Document> Documents<D> {
             // The answer includes changes that are not durable yet.
             Some(batch) => {
                 sometimes!("read waited");
-                store.after(batch, Completion::Read { id, key, conflicts, answer: Box::new(answer) });
+                store.after(batch, Completion::Read { id, key, options, answer: Box::new(answer) });
             }
             None => store.outbox.event(Event::Read(id, answer)),
         }
@@ -259,6 +280,7 @@ impl<D: Document> Documents<D> {
     ) -> Appended {
         let authored = origin == Origin::Here;
         let open = self.cache.get_mut(&key).expect("the gate has judged the change on an open document");
+        open.drop_prepared();
         let log = open.log.as_mut().expect("the gate has judged the change on the log");
         let order = log.len();
         let demoted = log.push(header, quarantine);

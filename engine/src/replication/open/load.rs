@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::Documents;
 use super::document::State;
+use super::prepare::Preparation;
 use super::update::{LogRead, Read, Start, Update, Updated};
 use super::value::ValueRow;
 use crate::api::{Event, LoadId};
@@ -47,7 +48,11 @@ impl<D: Document> Documents<D> {
     pub(super) fn start_content(&mut self, store: &mut Store, key: DocKey) -> bool {
         let Some(open) = self.cache.get_mut(&key) else { return false };
         if open.log.as_ref().is_some_and(Log::is_empty) {
-            open.set_content(D::new(&store.genesis(&open.id)));
+            let mut document = D::new(&store.genesis(&open.id));
+            if store.forbids_flat_form() {
+                document.forbid_flat_form();
+            }
+            open.set_content(document);
             return true;
         }
         // Retried when the pending batch is durable.
@@ -174,7 +179,10 @@ impl<D: Document> Documents<D> {
         chunks.candidates.extend(appended.map(|(_, chunk)| chunk));
         let (number, genesis, log_len) = (store.outbox.next_number(), store.genesis(&open.id), log.len());
         open.begin_job(number);
-        let update = Update { number, genesis, start, chunks, log_len, cut: None };
+        chunks.forbids_flat = store.forbids_flat_form();
+        let mut update = Update { number, genesis, start, chunks, log_len, cut: None, preparation: None };
+        // Small work runs on the engine's task.
+        update.preparation = Preparation::of(store, open).filter(|_| !update.is_small()).map(Box::new);
         sometimes!("trial elsewhere", !update.is_small());
         Some(update)
     }
@@ -185,7 +193,16 @@ impl<D: Document> Documents<D> {
         let start = Start::Content(open.begin_job(number).expect("the content is ready"));
         let candidates = open.unapplied.drain(..).map(|(_, chunk)| chunk).collect();
         let (genesis, log_len) = (store.genesis(&open.id), open.log.as_ref().map_or(0, Log::len));
-        Some(Update { number, genesis, start, chunks: Chunks { trusted: Vec::new(), candidates }, log_len, cut })
+        let preparation = Preparation::of(store, open).filter(|_| cut.is_none()).map(Box::new);
+        Some(Update {
+            number,
+            genesis,
+            start,
+            chunks: Chunks { candidates, ..Chunks::default() },
+            log_len,
+            cut,
+            preparation,
+        })
     }
 
     pub(crate) fn on_content_built(
@@ -195,7 +212,7 @@ impl<D: Document> Documents<D> {
         updated: Updated<D>,
         stats: &mut Stats,
     ) -> Result<(), Unreadable> {
-        let Updated { number, log_len, from_log, outcome, refused, snapshot, compacts } = updated;
+        let Updated { number, log_len, from_log, outcome, refused, snapshot, compacts, prepared } = updated;
         let Some(open) = self.cache.get_mut(&key) else { return Ok(()) };
         let is_current = matches!(open.state(), State::InJob(job) if *job == number);
         planted!(store.faults(), StaleVerdict, let is_current = open.is_in_job());
@@ -211,6 +228,7 @@ impl<D: Document> Documents<D> {
             return if from_log { Err(Unreadable) } else { Ok(()) };
         };
         open.set_content(trial.document);
+        open.prepared = prepared.filter(|_| open.log.as_ref().is_some_and(|log| log.len() == log_len));
         let verified = u32::try_from(log_len).unwrap_or(u32::MAX);
         if let Some(record) = &mut open.record {
             record.verified = verified;
@@ -238,6 +256,7 @@ impl<D: Document> Documents<D> {
         stats: &mut Stats,
     ) {
         let Some(open) = self.cache.get_mut(&key) else { return };
+        open.drop_prepared();
         let (Some(log), Some(record)) = (&mut open.log, &mut open.record) else { return };
         let Some(order) = log.index_of(&hash) else { return };
         let affected = log.quarantine(order, why);

@@ -1,10 +1,11 @@
 //! What waits for a document: requests, incoming changes, and tasks that rewrite its rows.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::api::{EditId, EditOptions, EditRequest, Etag, ReadId, Review};
+use crate::api::{EditId, EditOptions, EditRequest, Etag, ReadId, ReadOptions, Review};
 use crate::documents::Actor;
 use crate::identity::{ChangeHash, NodeId};
 use crate::replication::store::base::Base;
@@ -18,7 +19,8 @@ use crate::time::Wall;
 pub(crate) enum Waiter {
     Edit {
         id: EditId,
-        request: Box<EditRequest>,
+        /// A job may share it.
+        request: Arc<EditRequest>,
         options: EditOptions,
         wall: Wall,
         /// The time that most members agree on.
@@ -26,7 +28,7 @@ pub(crate) enum Waiter {
     },
     Read {
         id: ReadId,
-        conflicts: bool,
+        options: ReadOptions,
     },
     /// `tried` is filled once the log is reloaded.
     Review {

@@ -4,6 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 
+use super::prepare::{Preparation, Prepared};
 use crate::api::LoadId;
 use crate::documents::{Cut, Document, DocumentId, Quarantine, Trial};
 use crate::faults::Faults;
@@ -28,6 +29,7 @@ pub(crate) struct Update<D> {
     pub(super) log_len: usize,
     /// Where to compact afterwards.
     pub(super) cut: Option<Cut>,
+    pub(super) preparation: Option<Box<Preparation>>,
 }
 
 #[derive(Debug)]
@@ -59,6 +61,7 @@ pub(crate) struct Updated<D> {
     pub(super) snapshot: Option<Snapshot>,
     /// Whether compaction was attempted.
     pub(super) compacts: bool,
+    pub(super) prepared: Option<Box<Prepared>>,
 }
 
 /// The result of a [`Read`].
@@ -84,7 +87,7 @@ impl Read {
 
 impl<D: Document> Update<D> {
     pub(crate) fn run(self) -> Updated<D> {
-        let Self { number, genesis, start, chunks, log_len, cut } = self;
+        let Self { number, genesis, start, chunks, log_len, cut, preparation } = self;
         let from_log = matches!(start, Start::Log(_));
         let work = || match start {
             Start::Content(document) => chunks.apply_to(document),
@@ -100,7 +103,31 @@ impl<D: Document> Update<D> {
             (Ok(trial), Some(cut)) => trial.document.compact(&cut).map(|kept| Snapshot { cut, kept }),
             (_, _) => None,
         };
-        Updated { number, log_len, from_log, outcome, refused, snapshot, compacts }
+        let due = preparation.filter(|_| refused.is_empty()).zip(outcome.as_mut().ok());
+        let prepared = due.and_then(|(preparation, trial)| preparation.run(&mut trial.document)).map(Box::new);
+        Updated { number, log_len, from_log, outcome, refused, snapshot, compacts, prepared }
+    }
+
+    /// Loads a small document in the flat form, which is quick even with unverified changes.
+    pub(crate) fn run_if_flat(&self) -> Option<Updated<D>> {
+        let Self { number, log_len, chunks, .. } = self;
+        let all = || chunks.trusted.iter().chain(&chunks.candidates);
+        let is_small =
+            matches!(self.start, Start::Log(None)) && all().map(Bytes::len).sum::<usize>() <= INLINE_BYTES_MAX;
+        let load = AssertUnwindSafe(|| D::load_flat(&self.genesis, &mut all()));
+        let document = (is_small && !chunks.forbids_flat).then(|| catch_unwind(load))?.ok()??;
+        let (outcome, refused) = (Ok(Trial { document, refused: Vec::new() }), Vec::new());
+        let (number, log_len) = (*number, *log_len);
+        Some(Updated {
+            number,
+            log_len,
+            from_log: true,
+            outcome,
+            refused,
+            snapshot: None,
+            compacts: false,
+            prepared: None,
+        })
     }
 
     pub(crate) fn is_small(&self) -> bool {
@@ -110,7 +137,7 @@ impl<D: Document> Update<D> {
             Start::Log(None) => 0,
         };
         let bytes = self.chunks.trusted.iter().map(Bytes::len).sum::<usize>() + held;
-        self.chunks.candidates.is_empty() && bytes <= INLINE_BYTES_MAX
+        self.chunks.candidates.is_empty() && bytes <= D::QUICK_BYTES_MAX
     }
 }
 

@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 
 use super::Documents;
+use super::document::State;
 use crate::documents::Document;
 use crate::faults::planted;
 use crate::replication::store::Store;
@@ -54,7 +55,11 @@ impl<D: Document> Documents<D> {
         let bytes_max = small.max(chunk.len() * CHANGE_SHARE);
         let open = self.cache.get(key).filter(|open| open.value_bytes <= bytes_max)?;
         let is_first = open.record.as_ref().is_some_and(|record| record.changes == 1);
-        let value = is_first.then(|| first_value::<D>(chunk)).flatten().or_else(|| self.render(key, stats))?;
+        let value = is_first.then(|| first_value::<D>(chunk)).flatten().or_else(|| {
+            let content = self.content(key)?;
+            let is_slow = catch_unwind(AssertUnwindSafe(|| content.is_slow(None))).ok()?;
+            (!is_slow).then(|| self.render(key, bytes_max, stats))?
+        })?;
         self.cache.get_mut(key)?.value_bytes = value.json.len();
         (value.json.len() <= bytes_max).then_some(value)
     }
@@ -66,12 +71,22 @@ impl<D: Document> Documents<D> {
         (record.changes == 1 && record.quarantined == 0).then(|| first_value::<D>(chunk)).flatten()
     }
 
-    /// Adds only a value to the open batch, and returns its size. Nothing waits for that batch.
-    pub(crate) fn store_value(&mut self, store: &mut Store, key: DocKey, stats: &mut Stats) -> Option<usize> {
-        let open = self.cache.get(&key)?;
-        (open.value_row != ValueRow::Current && open.unapplied.is_empty() && !open.is_awaited()).then_some(())?;
-        let value = self.render(&key, stats)?;
+    /// Adds only a value to the open batch, and returns its size, or zero beyond `bytes_max`. Nothing waits for that
+    /// batch.
+    pub(crate) fn store_value(
+        &mut self,
+        store: &mut Store,
+        key: DocKey,
+        bytes_max: usize,
+        stats: &mut Stats,
+    ) -> Option<usize> {
         let open = self.cache.get_mut(&key)?;
+        (open.value_row != ValueRow::Current && open.unapplied.is_empty() && !open.is_awaited()).then_some(())?;
+        let (rendered, content) = (open.rendered.take().map(|rendered| *rendered), open.content_mut()?);
+        let is_large = bytes_max < usize::MAX && catch_unwind(AssertUnwindSafe(|| content.is_slow(None))).ok()?;
+        let value = rendered.or_else(|| (!is_large).then(|| self.render(&key, bytes_max, stats)).flatten());
+        let open = self.cache.get_mut(&key).filter(|open| matches!(open.state(), State::Ready(_)))?;
+        let Some(value) = value.filter(|value| value.json.len() <= bytes_max) else { return Some(0) };
         planted!(store.faults(), ConflictsUnlisted, let value = Rendered { is_conflict_free: true, ..value });
         store.write(value.write(&key, open.record.as_ref()?));
         (open.value_row, open.value_bytes) = (ValueRow::Current, value.json.len());
@@ -117,18 +132,19 @@ impl<D: Document> Documents<D> {
         }
     }
 
-    /// `None` unless the content is ready.
-    pub(crate) fn render(&mut self, key: &DocKey, stats: &mut Stats) -> Option<Rendered> {
+    /// `None` unless the content is ready. May be `None` for a value of more than `bytes_max`.
+    pub(crate) fn render(&mut self, key: &DocKey, bytes_max: usize, stats: &mut Stats) -> Option<Rendered> {
         let open = self.cache.get_mut(key)?;
         let document = open.content_mut()?;
-        let read = catch_unwind(AssertUnwindSafe(|| (document.value(), document.conflicts().is_empty())));
-        let Ok((value, is_conflict_free)) = read else {
+        let render =
+            || Some(Rendered { json: document.json(bytes_max)?, is_conflict_free: document.conflicts().is_empty() });
+        let Ok(rendered) = catch_unwind(AssertUnwindSafe(render)) else {
             // The content is undefined after a panic.
             stats.dropped("read panicked");
             open.drop_content();
             return None;
         };
-        Some(Rendered { json: serde_json::to_vec(&value).ok()?, is_conflict_free })
+        rendered
     }
 }
 

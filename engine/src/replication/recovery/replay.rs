@@ -158,7 +158,14 @@ impl Replay<'_> {
         }
         let Some(Segment { wall, editor, .. }) = latest else { return };
         let editor = editor.as_deref().and_then(Editor::new).filter(|editor| !editor.is_expiry());
-        let by = Attribution { wall: *wall, editor: editor.as_ref(), key: None, replays: Some(&record), renewal: KEEP };
+        let by = Attribution {
+            wall: *wall,
+            editor: editor.as_ref(),
+            key: None,
+            replays: Some(&record),
+            renewal: KEEP,
+            plan: None,
+        };
         target.write(&Edit::MergePatch(Map::new().into()), by);
     }
 
@@ -195,7 +202,8 @@ impl Replay<'_> {
     fn write_plan(&self, target: &mut impl Target, segment: &Segment, plan: &Plan, has_conflicts: bool) -> bool {
         let editor = segment.editor.as_deref().and_then(Editor::new);
         let renewal = if segment.details.has_expired { KEEP } else { self.renewal };
-        let by = Attribution { wall: segment.wall, editor: editor.as_ref(), key: None, replays: None, renewal };
+        let by =
+            Attribution { wall: segment.wall, editor: editor.as_ref(), key: None, replays: None, renewal, plan: None };
         if !plan.writes() && plan.may_renew {
             // This makes a change only if it postpones the deadline.
             return target.write(&Edit::MergePatch(Map::new().into()), by);

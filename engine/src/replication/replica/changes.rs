@@ -4,11 +4,12 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use super::Replica;
+use super::job::Work;
 use super::values::ValueSource;
 use crate::api::{EditError, EditId, EditOptions, EditRequest, Edited, Etag, Event, Precondition};
 use crate::config::RECENT;
 use crate::documents::{
-    Authored, ChangeHeader, ChangeKind, Document, DocumentId, Edit, Lineage, Quarantine, Signature,
+    Authored, ChangeHeader, ChangeKind, Document, DocumentId, Edit, Lineage, Plan, Quarantine, Signature,
 };
 use crate::faults::planted;
 use crate::replication::leaf;
@@ -73,14 +74,16 @@ impl<D: Document> Replica<D> {
         &mut self,
         key: DocKey,
         id: EditId,
-        (request, EditOptions { editor: by, key: once, ttl, recreates, reports_total }): (EditRequest, EditOptions),
+        (request, options, plan): (EditRequest, EditOptions, Option<Plan>),
         (wall, clock, now): (Wall, Option<Wall>, Instant),
         stats: &mut Stats,
     ) {
         let EditRequest { document: name, edit, precondition, replicas, timeout } = request;
-        let faults = self.store.faults();
+        let EditOptions { editor: by, key: once, ttl, recreates, reports_total } = options;
+        let (faults, once) = (self.store.faults(), plan.as_ref().map_or(once, Plan::key));
         planted!(faults, IfMatchIgnored, let precondition = Precondition { if_match: None, ..precondition });
         planted!(faults, PatchCutShort, let edit = without_last_operation(edit));
+        planted!(faults, PatchCutShort, let plan = None);
         let is_damaged = self.index().is_hidden(&key);
         if is_damaged && !self.replaces_loss(&key, &edit, &precondition) {
             return self.store.outbox.event(Event::Edited(id, Err(EditError::Unreadable)));
@@ -91,6 +94,7 @@ impl<D: Document> Replica<D> {
             key: once,
             replays: None,
             renewal: Renewal::Requested(ttl, clock),
+            plan: plan.as_ref(),
         };
         let made =
             self.open.first_attempt(&self.store, &key, &edit, (by.editor, once)).transpose().unwrap_or_else(|| {
@@ -106,9 +110,7 @@ impl<D: Document> Replica<D> {
         match made {
             Ok(edited) => {
                 if let (Edit::Increment { pointer, .. }, true) = (&edit, reports_total) {
-                    let value = self.open.value(&key).flatten();
-                    self.totals
-                        .extend(value.and_then(|value| value.pointer(pointer)?.as_i64()).map(|total| (id, total)));
+                    self.totals.extend(self.open.integer_at(&key, pointer).map(|total| (id, total)));
                 }
                 let edited = Edited { replicated: replicas == 0, ..edited };
                 self.open.answer_when_durable(
@@ -122,6 +124,9 @@ impl<D: Document> Replica<D> {
             }
             Err(error) => self.store.outbox.event(Event::Edited(id, Err(error))),
         }
+        if plan.is_some() {
+            self.hand_off(key, Work::Drop(edit));
+        }
     }
 
     pub(crate) fn take_total(&mut self, id: EditId) -> Option<i64> {
@@ -132,7 +137,7 @@ impl<D: Document> Replica<D> {
         &mut self,
         (key, name): (DocKey, &DocumentId),
         edit: &Edit,
-        Attribution { wall, editor, key: once, replays, renewal }: Attribution<'_>,
+        Attribution { wall, editor, key: once, replays, renewal, plan }: Attribution<'_>,
         source: ValueSource,
         now: Instant,
         stats: &mut Stats,
@@ -144,12 +149,21 @@ impl<D: Document> Replica<D> {
         let record = self.open.get(&key).and_then(|open| open.record());
         let (lifetime, renews) = renewal.resolve(record, self.retained.uptime_ms(now));
         let editor = author.editor_of(name, editor);
-        let (faults, is_system) = (self.store.faults(), is_system(name.collection()));
-        let faults = if is_system { faults.with_nodes_max(None) } else { faults };
+        let (faults, is_system) = (self.store.faults_of_edits(name), is_system(name.collection()));
         let keeps_deadline = self.marks_kept_deadlines && !self.is_cluster_earlier && renewal.is_silent() && !is_system;
         planted!(faults, PatchRemovesDeadline, let keeps_deadline = false);
-        let by =
-            Signature { actor: &actor, wall, editor, key: once, replays, lifetime, renews, keeps_deadline, faults };
+        let by = Signature {
+            actor: &actor,
+            wall,
+            editor,
+            key: once,
+            replays,
+            lifetime,
+            renews,
+            keeps_deadline,
+            plan,
+            faults,
+        };
         let (mut edited, changes) = self.open.edit(&key, by, edit, stats)?;
         let mut changes = changes.into_iter().peekable();
         while let Some(Authored { chunk, header }) = changes.next() {

@@ -10,17 +10,20 @@ use crate::stats::Stats;
 use crate::time::Instant;
 
 impl<D: Document> Replica<D> {
-    /// The content must be ready.
-    pub(super) fn correct(&mut self, key: DocKey, now: Instant, stats: &mut Stats) {
-        planted!(self.store.faults(), RepeatsKept, return);
+    /// The content must be ready. Returns whether any was due.
+    pub(super) fn correct(&mut self, key: DocKey, now: Instant, stats: &mut Stats) -> bool {
+        planted!(self.store.faults(), RepeatsKept, return false);
+        let mut is_due = false;
         while let Some(Correction { edit, key: once, editor, wall }) = self.next_correction(&key) {
-            let Some(id) = self.open.get(&key).map(|open| open.id().clone()) else { return };
+            let Some(id) = self.open.get(&key).map(|open| open.id().clone()) else { break };
+            is_due = true;
             let (editor, renewal) = (editor.as_ref(), Renewal::Requested(Ttl::Keep, None));
-            let by = Attribution { wall, editor, key: once, replays: None, renewal };
+            let by = Attribution { wall, editor, key: once, replays: None, renewal, plan: None };
             if self.make_edit((key, &id), &edit, by, ValueSource::Nowhere, now, stats).is_err() {
                 stats.dropped("correction refused");
             }
         }
+        is_due
     }
 
     fn next_correction(&mut self, key: &DocKey) -> Option<Correction> {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::api::{HistoryEntry, ReadError, ReadId, VersionView};
-use crate::documents::Document;
+use crate::documents::{Document, Edit};
 use crate::replication::open::queue::Cause;
 use crate::replication::open::update::{LogRead, Read, Update, Updated};
 use crate::replication::readers::history::HistoryPage;
@@ -29,6 +29,8 @@ pub(super) enum Work<D> {
     Trim(u64, Box<Trimmer<D>>, Vec<(Bytes, Bytes)>),
     Rebuild(Box<Rebuild>),
     Scrub(Box<Reading>, Vec<(Bytes, Bytes)>),
+    /// Freeing a large request takes as long as comparing it with the document.
+    Drop(Edit),
 }
 
 /// The result of a [`Job`].
@@ -47,6 +49,7 @@ pub(super) enum JobOutput<D> {
     Trimmed(u64, Option<Box<Trimmer<D>>>),
     Rebuilt(Box<(Cause, Result<Rebuilt, NotRebuilt>)>),
     Scrubbed { differs: bool },
+    Dropped,
 }
 
 impl<D: Document> Job<D> {
@@ -63,6 +66,10 @@ impl<D: Document> Job<D> {
             }
             Work::Trim(number, trimmer, rows) => JobOutput::Trimmed(number, trimmer.read(&rows)),
             Work::Scrub(reading, rows) => JobOutput::Scrubbed { differs: reading.differs_from::<D>(&rows) },
+            Work::Drop(edit) => {
+                drop(edit);
+                JobOutput::Dropped
+            }
             Work::Rebuild(rebuild) => JobOutput::Rebuilt(Box::new(rebuild.run::<D>())),
         };
         Verdict { key: self.key, found }
@@ -77,7 +84,7 @@ impl<D: Document> Work<D> {
             Self::Read(read) => read.is_small(),
             Self::History(page) => page.is_small(),
             Self::Version(version) => version.is_small(),
-            Self::Trim(..) | Self::Rebuild(_) | Self::Scrub(..) => false,
+            Self::Trim(..) | Self::Rebuild(_) | Self::Scrub(..) | Self::Drop(_) => false,
         }
     }
 }

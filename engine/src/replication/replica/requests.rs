@@ -1,11 +1,14 @@
 //! Checks the requests of clients, peers and leaves against the limits, and queues them.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::Replica;
-use crate::api::{EditError, EditId, EditOptions, EditRequest, Event, ReadError, ReadId, Review, ReviewError};
+use crate::api::{
+    EditError, EditId, EditOptions, EditRequest, Event, ReadError, ReadId, ReadOptions, Review, ReviewError,
+};
 use crate::documents::{Document, DocumentId, Edit};
 use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId, SessionId};
@@ -35,7 +38,7 @@ impl<D: Document> Replica<D> {
             return self.store.outbox.event(Event::Edited(id, Err(error)));
         }
         let (key, document) = (self.index().key(&request.document), request.document.clone());
-        self.open.push_waiter(key, &document, Waiter::Edit { id, request: Box::new(request), options, wall, clock });
+        self.open.push_waiter(key, &document, Waiter::Edit { id, request: Arc::new(request), options, wall, clock });
         self.advance(key, now, stats);
     }
 
@@ -62,7 +65,14 @@ impl<D: Document> Replica<D> {
         Ok(())
     }
 
-    pub(crate) fn read(&mut self, id: ReadId, document: &DocumentId, conflicts: bool, now: Instant, stats: &mut Stats) {
+    pub(crate) fn read(
+        &mut self,
+        id: ReadId,
+        document: &DocumentId,
+        options: ReadOptions,
+        now: Instant,
+        stats: &mut Stats,
+    ) {
         if let Err(error) = self.admits_read(document) {
             return self.store.outbox.event(Event::Read(id, Err(error)));
         }
@@ -71,7 +81,7 @@ impl<D: Document> Replica<D> {
         if is_unknown && !self.recovery.unplaced.is_held(document) {
             return self.store.outbox.event(Event::Read(id, Err(ReadError::NotFound)));
         }
-        self.open.push_waiter(key, document, Waiter::Read { id, conflicts });
+        self.open.push_waiter(key, document, Waiter::Read { id, options });
         self.advance(key, now, stats);
     }
 

@@ -1,10 +1,13 @@
 //! Works through the queues of one document, until all that is left waits for storage or a job.
 
+use std::sync::Arc;
+
 use super::Replica;
 use super::job::Work;
 use crate::api::{EditError, Event, ReadError, ReviewError};
 use crate::documents::{Document, DocumentId};
 use crate::replication::leaf;
+use crate::replication::open::prepare::Prepared;
 use crate::replication::open::queue::{Task, Waiter};
 use crate::replication::open::{Request, Step};
 use crate::replication::recovery::Context;
@@ -67,12 +70,19 @@ impl<D: Document> Replica<D> {
                 self.hand_off(key, Work::Update(update));
                 return false;
             }
-            Request::Serve(waiter) => self.serve_waiter(key, waiter, now, stats),
+            Request::Serve(waiter, prepared) => self.serve_waiter(key, waiter, prepared, now, stats),
         }
         true
     }
 
-    fn serve_waiter(&mut self, key: DocKey, waiter: Waiter, now: Instant, stats: &mut Stats) {
+    fn serve_waiter(
+        &mut self,
+        key: DocKey,
+        waiter: Waiter,
+        prepared: Option<Box<Prepared>>,
+        now: Instant,
+        stats: &mut Stats,
+    ) {
         let (is_failed, is_hidden) = (self.store.is_failed(), self.index().is_hidden(&key));
         let is_refused = match waiter {
             // After a storage failure, memory may hold changes that will never be durable.
@@ -85,12 +95,15 @@ impl<D: Document> Replica<D> {
         match waiter {
             _ if is_refused => self.fail_waiter(&waiter, &EditError::StorageFailed, &ReviewError::StorageFailed),
             Waiter::Edit { id, request, options, wall, clock } => {
-                self.correct(key, now, stats);
-                self.perform_edit(key, id, (*request, options), (wall, clock, now), stats);
+                let is_corrected = self.correct(key, now, stats);
+                let plan = prepared.filter(|_| !is_corrected).and_then(|prepared| prepared.into_plan(id));
+                let request = (Arc::unwrap_or_clone(request), options, plan);
+                self.perform_edit(key, id, request, (wall, clock, now), stats);
             }
-            Waiter::Read { id, conflicts } => {
-                self.correct(key, now, stats);
-                self.open.read(&mut self.store, key, id, conflicts, stats);
+            Waiter::Read { id, options } => {
+                let is_corrected = self.correct(key, now, stats);
+                let contents = prepared.filter(|_| !is_corrected).and_then(|prepared| prepared.into_contents(id));
+                self.open.read(&mut self.store, key, (id, options), contents, stats);
             }
             Waiter::Review { id, review, tried, .. } => self.open.end_review(&mut self.store, key, id, review, &tried),
             Waiter::Place(number) => self.place(key, number, now, stats),
@@ -99,7 +112,7 @@ impl<D: Document> Replica<D> {
                 self.retained.flag_replays(&mut self.store, &self.open, key);
                 self.judge_awaited(key);
             }
-            Waiter::Correct => self.correct(key, now, stats),
+            Waiter::Correct => _ = self.correct(key, now, stats),
             Waiter::Purge(sequence) => {
                 self.open.note_replays(&key);
                 let replayed = Some(self.open.replayed_of_tombstone(&key));

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::job::{Job, JobOutput, Verdict, Work};
 use super::{Outgoing, Replica};
-use crate::api::{BatchId, EditError, Event, LoadId, ReadError, ReadId, ReviewError};
+use crate::api::{BatchId, EditError, Event, LoadId, ReadError, ReadId, ReadOptions, ReviewError};
 use crate::documents::Document;
 use crate::faults::planted;
 use crate::replication::open::load::{CorruptLog, Unreadable};
@@ -22,7 +22,7 @@ use crate::storage::{Table, VALUE_PREFIX};
 use crate::time::Instant;
 
 /// A read whose answer included changes that were then discarded: its document, id, and whether it wants conflicts.
-type DiscardedRead = (DocKey, ReadId, bool);
+type DiscardedRead = (DocKey, ReadId, ReadOptions);
 
 impl<D: Document> Replica<D> {
     pub(crate) fn save_node(&mut self, record: &NodeRecord) {
@@ -132,9 +132,9 @@ impl<D: Document> Replica<D> {
         lost.iter().for_each(|key| self.open.on_refused(&mut self.store, key));
         planted!(self.store.faults(), ReadsLostWhenFull, again.clear());
         sometimes!("read asked again", !again.is_empty());
-        for (key, id, conflicts) in again {
+        for (key, id, options) in again {
             match self.index().id(&key) {
-                Some(document) => self.open.push_waiter(key, &document, Waiter::Read { id, conflicts }),
+                Some(document) => self.open.push_waiter(key, &document, Waiter::Read { id, options }),
                 None => self.store.outbox.event(Event::Read(id, Err(ReadError::NotFound))),
             }
         }
@@ -171,7 +171,7 @@ impl<D: Document> Replica<D> {
                 Completion::Damage { .. } => recovery.healing.on_refused(&mut cx),
                 Completion::Edit(edit) => cx.store.outbox.event(Event::Edited(edit.id, Err(error.clone()))),
                 Completion::Absent { id, .. } => cx.store.outbox.event(Event::Edited(id, Err(error.clone()))),
-                Completion::Read { id, key, conflicts, .. } => reads.push((key, id, conflicts)),
+                Completion::Read { id, key, options, .. } => reads.push((key, id, options)),
                 Completion::Review { id, .. } => cx.store.outbox.event(Event::Reviewed(id, Err(review.clone()))),
                 Completion::Ticket(ticket) => {
                     let is_stored = false;
@@ -292,7 +292,11 @@ impl<D: Document> Replica<D> {
 
     /// Runs small work at once.
     pub(super) fn run_job(&mut self, key: DocKey, work: Work<D>, stats: &mut Stats) {
-        if work.is_small() {
+        if let Work::Update(update) = &work
+            && let Some(updated) = update.run_if_flat()
+        {
+            self.on_verdict(Verdict { key, found: JobOutput::Updated(updated) }, stats);
+        } else if work.is_small() {
             self.on_verdict(Job { key, work }.run(), stats);
         } else {
             self.hand_off(key, work);
@@ -331,6 +335,7 @@ impl<D: Document> Replica<D> {
             JobOutput::Trimmed(number, trimmer) => {
                 self.retained.on_trim_page(&mut self.store, &mut self.open, number, trimmer, stats);
             }
+            JobOutput::Dropped => {}
             JobOutput::Rebuilt(rebuilt) => self.on_rebuilt(key, *rebuilt, stats),
             JobOutput::Scrubbed { differs } => {
                 let (recovery, mut cx) = self.recovery();

@@ -41,13 +41,19 @@ impl<D: Document> Replica<D> {
         is_open.then(|| self.index().sequence())
     }
 
-    pub(crate) fn store_value(&mut self, id: &DocumentId, now: Instant, stats: &mut Stats) -> Option<usize> {
+    pub(crate) fn store_value(
+        &mut self,
+        id: &DocumentId,
+        bytes_max: usize,
+        now: Instant,
+        stats: &mut Stats,
+    ) -> Option<usize> {
         let (store, key) = (&self.store, self.index().key(id));
         let has_room = !store.is_full() && store.bytes_waiting() < store.limits().persist_bytes / PENDING_SHARE;
         let is_quiet = self.open.is_quiet(store, &key) && !store.is_recent(&key, now, RECENT);
         let may_write = has_room && !store.is_failed() && !self.is_closed;
         (may_write && is_quiet && self.may_have_value(&key) && !self.is_maintenance_due(&key)).then_some(())?;
-        let bytes = self.open.store_value(&mut self.store, key, stats);
+        let bytes = self.open.store_value(&mut self.store, key, bytes_max, stats);
         self.open.settle(&self.store, &key);
         bytes
     }
@@ -65,7 +71,7 @@ impl<D: Document> Replica<D> {
             ValueSource::Nowhere => None,
             ValueSource::Content { is_recent } => self.open.value_after_edit(key, chunk, is_recent, stats),
             ValueSource::Change => {
-                planted!(self.store.faults(), StaleValue, return self.open.render(key, stats));
+                planted!(self.store.faults(), StaleValue, return self.open.render(key, usize::MAX, stats));
                 planted!(self.store.faults(), UnverifiedValue, return self.unverified_value(key, chunk));
                 self.open.value_after_admission(key, chunk)
             }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::base::Rank;
 use super::outbox::{DurableEdit, Ticket};
 use super::records::{DocKey, DocumentRecord};
-use crate::api::{BatchId, DocumentView, EditError, EditId, ReadError, ReadId, Reviewed, Summary};
+use crate::api::{BatchId, DocumentView, EditError, EditId, ReadError, ReadId, ReadOptions, Reviewed, Summary};
 use crate::documents::Scope;
 use crate::sometimes;
 use crate::storage::Write;
@@ -42,7 +42,7 @@ pub(crate) enum Completion {
     Read {
         id: ReadId,
         key: DocKey,
-        conflicts: bool,
+        options: ReadOptions,
         answer: Box<Result<DocumentView, ReadError>>,
     },
     Review {

@@ -86,6 +86,8 @@ pub(crate) struct Chunks {
     /// Already verified.
     pub(crate) trusted: Vec<Bytes>,
     pub(crate) candidates: Vec<Bytes>,
+    /// Only in a simulation.
+    pub(crate) forbids_flat: bool,
 }
 
 impl Chunks {
@@ -99,6 +101,9 @@ impl Chunks {
     }
 
     pub(crate) fn apply_to<D: Document>(&self, mut document: D) -> Result<Trial<D>, Quarantine> {
+        if self.forbids_flat {
+            document.forbid_flat_form();
+        }
         document.apply(&self.trusted)?;
         if self.candidates.is_empty() {
             return Ok(Trial { document, refused: Vec::new() });
@@ -113,7 +118,7 @@ impl Chunks {
         if all.is_ok() || base.is_none() {
             return all;
         }
-        let mut passed = Self { trusted: self.trusted.clone(), candidates: Vec::new() };
+        let mut passed = Self { trusted: self.trusted.clone(), candidates: Vec::new(), ..*self };
         let Trial { mut document, mut refused } = passed.apply_to::<D>(content_at(id, base)?)?;
         for chunk in &self.candidates {
             let header = D::reread(chunk).map_err(|_| Quarantine::Apply)?;

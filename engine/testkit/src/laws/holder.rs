@@ -75,7 +75,12 @@ impl Holder {
     pub(super) fn edit(&mut self, actor: &Actor, before: &Reading, edit: &Edit) -> Result<Option<Authored>, Rejection> {
         let context = || format!("{} on {before}", describe(edit));
         let is_new = !self.exists();
+        let mut full = self.document.is_flat().then(|| self.document.clone());
+        full.iter_mut().for_each(Document::forbid_flat_form);
         let change = self.document.edit(actor, edit, is_new, Wall(1_000));
+        if full.is_some_and(|mut full| full.edit(actor, edit, is_new, Wall(1_000)) != change) {
+            return wrong(format!("{} gives another change in the flat form", context()));
+        }
         let change = change.or_else(|why| wrong(format!("{} is refused: {why}", context())))?;
         if let Some(change) = &change {
             self.log.push(&change.header, None);

@@ -7,11 +7,15 @@
 //!   so the scan meets only quiet ones.
 //!
 //! Both hand documents to the engine in groups, so that their values share one commit.
+//!
+//! A large value is stored only for a *settled* document, whose last change is a minute old or precedes the start.
+//! Otherwise each small edit would write the whole document. The scan has passed it by then, so it takes a read.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use knot_engine::documents::DocumentId;
-use knot_engine::{ReadError, Summary};
+use knot_engine::{ReadError, ReadOptions, Summary, ValueForm};
 use tokio::time::{Instant, sleep};
 
 use super::values::StoredValues;
@@ -25,6 +29,9 @@ const STORED_AT_ONCE_MAX: usize = 128;
 const STORED_BYTES_AT_ONCE_MAX: usize = 64 << 10;
 /// The distance of the scan. The engine refuses a document that has changed within a second.
 const QUIET: Duration = Duration::from_secs(2);
+/// A larger value waits until its document is settled.
+const UNSETTLED_BYTES_MAX: usize = 16 << 10;
+const SETTLED: Duration = Duration::from_secs(60);
 const PAGE: usize = 512;
 /// Ratio of sleeping time to working time.
 const REST: u32 = 4;
@@ -35,16 +42,27 @@ const RETRY: Duration = Duration::from_secs(60);
 pub(super) struct Backfill<'a> {
     handle: &'a Handle,
     values: &'a StoredValues,
+    /// Documents up to this sequence number are settled.
+    settled: AtomicU64,
 }
 
 impl<'a> Backfill<'a> {
     pub(super) const fn new(handle: &'a Handle, values: &'a StoredValues) -> Self {
-        Self { handle, values }
+        Self { handle, values, settled: AtomicU64::new(0) }
     }
 
     /// Runs until the node stops.
     pub(super) async fn run(&self) {
-        let _ = tokio::try_join!(self.store_loaded(), self.scan());
+        let _ = tokio::try_join!(self.settle(), self.store_loaded(), self.scan());
+    }
+
+    async fn settle(&self) -> Result<(), Stopped> {
+        let mut earlier = self.handle.sequence().await?;
+        loop {
+            self.settled.store(earlier, Ordering::Relaxed);
+            earlier = self.handle.sequence().await?;
+            sleep(SETTLED).await;
+        }
     }
 
     async fn store_loaded(&self) -> Result<(), Stopped> {
@@ -92,7 +110,10 @@ impl<'a> Backfill<'a> {
                     continue;
                 }
                 let _permit = self.handle.value_permit().await?;
-                match self.handle.read(id, false).await? {
+                // A job writes the text of a large document, so storing it takes little time on the engine's task.
+                let is_settled = sequence <= self.settled.load(Ordering::Relaxed);
+                let value = if is_settled { ValueForm::Text } else { ValueForm::Omitted };
+                match self.handle.read_with(id, ReadOptions { value, conflicts: false }).await? {
                     Ok(view) if view.summary.sequence == sequence => group.push(view.summary.id),
                     Err(ReadError::Busy) => is_complete = false,
                     // The scan meets the document again if it has changed, or when it is healed.
@@ -112,11 +133,15 @@ impl<'a> Backfill<'a> {
             if !self.values.has_spare_room() {
                 return Ok(false);
             }
+            let settled = self.settled.load(Ordering::Relaxed);
             let store = move |engine: &mut ServerEngine, now| {
                 let mut bytes = 0;
                 for _ in 0..STORED_AT_ONCE_MAX {
                     let Some(id) = documents.pop_if(|_| bytes < STORED_BYTES_AT_ONCE_MAX) else { break };
-                    let stored = engine.store_value(&id, now);
+                    // A creation has written as much already.
+                    let is_due = engine.summary(&id).is_some_and(|it| it.sequence <= settled || it.changes == 1);
+                    let stored =
+                        engine.store_value_within(&id, if is_due { usize::MAX } else { UNSETTLED_BYTES_MAX }, now);
                     is_complete &= stored.is_some();
                     bytes += stored.unwrap_or(0);
                 }

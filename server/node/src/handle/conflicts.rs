@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Scope};
-use knot_engine::{ReadError, Summary};
+use knot_engine::{ReadError, ReadOptions, Summary, ValueForm};
 use tokio::time::Instant;
 
 use super::{Handle, Stopped};
@@ -178,7 +178,8 @@ async fn places(handle: &Handle, id: &DocumentId) -> Result<usize, Stopped> {
     loop {
         let permit = handle.value_permit().await?;
         let begun = Instant::now();
-        let read = handle.read(id.clone(), true).await?.map(|view| view.conflicts.len());
+        let options = ReadOptions { value: ValueForm::Omitted, conflicts: true };
+        let read = handle.read_with(id.clone(), options).await?.map(|view| view.conflicts.len());
         drop(permit);
         match read {
             Ok(places) => {

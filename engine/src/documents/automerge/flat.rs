@@ -1,0 +1,183 @@
+//! The flat form of a document: its JSON in one array, with the id of each value.
+//!
+//! Nearly all documents have one head and no conflict. Each field and element then has one live value, and the next
+//! change has seen all of them. Nothing that a merge needs is of any use: no overwritten values, no positions of removed
+//! elements, no second tree. Eg-walker (Gentle and Kleppmann, EuroSys 2025) makes the same observation.
+//!
+//! ```text
+//!                        a concurrent change, a move, a replay, anything unusual
+//!   changes --> flat  ---------------------------------------------------------------> full state
+//!                 ^                                                                        |
+//!                 '------------- one head and no rival for some changes: flatten ----------'
+//! ```
+//!
+//! **The flat form is only a cache.** For every history, it gives the same values, verdicts and change bytes as the full
+//! [state](super::state). It never refuses a change: it declines, and the full state is built from the changes.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`slots`], [`ids`] | hold the values and their ids |
+//! | [`read`] | reads them as JSON |
+//! | [`apply`] | applies a change |
+//! | [`draft`], [`elements`] | find the values that a request touches |
+//! | [`write`](mod@write) | turns those into operations |
+//! | [`flatten`] | builds the slots of a full state |
+
+mod apply;
+mod draft;
+mod elements;
+mod flatten;
+mod ids;
+mod read;
+mod slots;
+mod write;
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use self::draft::Draft;
+use self::read::Subtree;
+use self::slots::Slots;
+use super::DELETE_MESSAGE;
+use super::encode::{SEQ, START_OP};
+use super::history::History;
+use super::op::{Author, Id};
+use super::retries::{Receipt, Receipts};
+use super::rows::Encoded;
+use super::state::{self, Rules, State};
+use super::written::Written;
+use crate::documents::json::{self, pointer_tokens};
+use crate::documents::lineage::Replayed;
+use crate::documents::{ChangeHeader, DOCUMENT_BYTES_MAX, Edit, EditRefused};
+use crate::identity::ChangeHash;
+
+#[derive(Clone, Debug)]
+pub(super) struct Flat {
+    history: History,
+    slots: Slots,
+    receipts: Receipts,
+    replayed: BTreeMap<Author, Replayed>,
+}
+
+/// An edit with all that its operations depend on.
+#[derive(Clone, Copy)]
+pub(super) struct Request<'a> {
+    pub(super) edit: &'a Edit,
+    pub(super) receipt: Option<&'a Receipt>,
+    /// The document is absent or deleted, so the edit starts from an empty object.
+    pub(super) recreates: bool,
+    /// The id of the first operation.
+    pub(super) first: Id,
+    /// The fields and elements that the result may have.
+    pub(super) nodes_max: usize,
+}
+
+impl Flat {
+    pub(super) fn new(genesis: ChangeHash) -> Self {
+        let (slots, receipts, replayed) = Default::default();
+        Self { history: History::new(genesis), slots, receipts, replayed }
+    }
+
+    /// `None` unless the state has one head, no rival and no pending correction.
+    pub(super) fn of(state: &State) -> Option<Self> {
+        let State { history, receipts, replayed, .. } = state;
+        let [head] = &history.head_stamps()[..] else { return None };
+        let is_plain = head.lives.len() == 1 && !head.is_delete && !state.may_lack_notes && state.unkeyed.is_none();
+        (is_plain && history.heads().len() == 1 && !state.repeats.has_unchecked()).then_some(())?;
+        // A peer's snapshot can claim anything.
+        let is_seen = |id: Id| id.counter <= head.progress.last_op && history.sees(&head.clock, id);
+        let slots = flatten::slots(state, is_seen).filter(|_| history.has_seen_all(head))?;
+        Some(Self { history: history.clone(), slots, receipts: receipts.clone(), replayed: replayed.clone() })
+    }
+
+    pub(super) const fn history(&self) -> &History {
+        &self.history
+    }
+
+    pub(super) const fn receipts(&self) -> &Receipts {
+        &self.receipts
+    }
+
+    pub(super) const fn replayed(&self) -> &BTreeMap<Author, Replayed> {
+        &self.replayed
+    }
+
+    /// Applies an untrusted change. After `None`, only a full state can judge it, and this form is unusable.
+    pub(super) fn apply(&mut self, header: &ChangeHeader, chunk: &[u8]) -> Option<Rules> {
+        let [head] = self.history.heads() else { return None };
+        let change = Encoded::read(chunk).filter(|_| header.deps.contains(head))?;
+        let note = apply::note(&change)?;
+        let (stamp, rules) = state::stamp(&self.history, header, note.as_ref())?;
+        let note = note.map(|(_, note)| note);
+        (rules != Rules::Legacy).then(|| apply::change(&mut self.slots, &change, note.as_ref()))??;
+        self.history.push(header.hash, &header.deps, stamp);
+        if let Some((key, edit)) = note.and_then(|note| note.receipt).map(Receipt::hashes) {
+            self.receipts.remember(key, edit);
+        }
+        Some(rules)
+    }
+
+    /// The operations of an edit. `None` leaves it to a full state.
+    pub(super) fn write(&self, request: &Request<'_>) -> Option<Result<Written, EditRefused>> {
+        let Request { edit, receipt, recreates, first, nodes_max } = *request;
+        let Some(draft) = self.draft(edit, receipt, recreates) else {
+            // A failed `test` is an everyday answer, and the value suffices to find it.
+            let (Edit::JsonPatch(patch), false) = (edit, recreates) else { return None };
+            return json::json_patch(self.value(), patch).err().map(Err);
+        };
+        let (written, size) = write::document(self.root(), &draft, first, recreates)?;
+        (size.nodes <= nodes_max && size.bytes <= DOCUMENT_BYTES_MAX).then_some(Ok(written))
+    }
+
+    /// Whether [`Flat::write`] can decide on the edit, if the result is within the limits.
+    pub(super) fn takes(&self, edit: &Edit, recreates: bool) -> bool {
+        self.draft(edit, None, recreates).is_some()
+    }
+
+    /// Its fields and elements, and their bytes.
+    pub(super) const fn size(&self) -> (usize, usize) {
+        (self.slots.size().nodes, self.slots.size().bytes)
+    }
+
+    pub(super) fn value(&self) -> Value {
+        self.root().value()
+    }
+
+    pub(super) fn value_at(&self, pointer: &str) -> Option<Value> {
+        pointer_tokens(pointer)?.iter().try_fold(self.root(), |parent, token| parent.child(token)).map(Subtree::value)
+    }
+
+    pub(super) fn json(&self) -> Vec<u8> {
+        read::json(&self.slots)
+    }
+
+    /// Its JSON has at least this many bytes.
+    pub(super) fn json_bytes_min(&self) -> usize {
+        let size = self.slots.size();
+        (size.bytes + 2 * size.nodes).saturating_sub(slots::SCALAR_BYTES * size.nodes).max(2 * size.nodes)
+    }
+
+    pub(super) fn weight(&self) -> usize {
+        const REPLAYED_BYTES: usize = 120;
+        self.history.weight() + self.slots.weight() + self.receipts.weight() + self.replayed.len() * REPLAYED_BYTES
+    }
+
+    fn draft<'a>(&self, edit: &'a Edit, receipt: Option<&Receipt>, recreates: bool) -> Option<Draft<'a>> {
+        if recreates { draft::recreation(self.root(), edit) } else { draft::of(self.root(), edit, receipt) }
+    }
+
+    const fn root(&self) -> Subtree<'_> {
+        Subtree::root(&self.slots)
+    }
+}
+
+/// The JSON of the document that consists of this change. It must follow the genesis, which is not checked.
+pub(super) fn first_json(chunk: &[u8]) -> Option<Vec<u8>> {
+    let change = Encoded::read(chunk)?;
+    let is_first = (change.deps, change.seq, u64::from(change.first.counter)) == (1, SEQ, START_OP);
+    (is_first && !change.refers_to_others() && change.message != DELETE_MESSAGE).then_some(())?;
+    let mut slots = Slots::default();
+    apply::change(&mut slots, &change, apply::note(&change)?.map(|(_, note)| note).as_ref())?;
+    Some(read::json(&slots))
+}

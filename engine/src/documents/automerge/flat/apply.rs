@@ -1,0 +1,238 @@
+//! Applies a change to the slots of the one head that it follows.
+//!
+//! The operations say what happens in the plain tree. The change is accepted only if its note makes exactly the same
+//! happen in the merged tree, and leaves one value in each slot. Otherwise the result is `None`, which is no verdict.
+
+use super::ids::Serial;
+use super::read::Subtree;
+use super::slots::{Berth, Identity, Index, Size, Slots, Twin};
+use crate::documents::DOCUMENT_BYTES_MAX;
+use crate::documents::automerge::identity::Digest;
+use crate::documents::automerge::note::{self, Note, Role};
+use crate::documents::automerge::op::{Id, Target};
+use crate::documents::automerge::rows::{Address, Effect, Encoded, Literal, Reference, Row};
+
+const NOTE_OPS: u32 = 2;
+const _: () = assert!(NOTE_OPS as usize == note::OPS);
+/// How often a change may pass all elements in search of its positions. Our own changes need it twice.
+const PASSES_MAX: usize = 8;
+
+/// The roles of one operation.
+type Roles<'a> = &'a [(u32, Role)];
+
+/// The note with the id of its operation, or `Some(None)`. [`change`] confirms that the last two operations carry it.
+pub(super) fn note(change: &Encoded<'_>) -> Option<Option<(Id, Note)>> {
+    if !change.has_predecessors() {
+        return Some(None);
+    }
+    let note = Note::read(change.closing_text()?)?.ok().filter(|note| note.replays.is_none())?;
+    Some(Some((change.first.plus(change.len().checked_sub(NOTE_OPS)?)?, note)))
+}
+
+/// Without a note, the change must be the document's first or be empty.
+pub(super) fn change(slots: &mut Slots, change: &Encoded<'_>, note: Option<&Note>) -> Option<()> {
+    let count = change.len().checked_sub(if note.is_some() { NOTE_OPS } else { 0 })?;
+    let first = slots.number(change.first, change.len())?;
+    // A few bytes can claim many operations.
+    slots.reserve(Size { nodes: (count as usize).min(change.text_bytes()), bytes: change.text_bytes() });
+    let (mut rows, mut left) = (change.rows(), note.map_or(&[][..], |note| &note.roles));
+    let (overwritten, predecessors, inserted) = Default::default();
+    let has_note = note.is_some();
+    let mut applying =
+        Applying { slots, change, first, count, has_note, overwritten, predecessors, inserted, steps: 0 };
+    for index in 0..count {
+        let roles;
+        (roles, left) = left.split_at(left.iter().take_while(|(at, _)| *at == index).count());
+        applying.row(Serial(first.0 + index), rows.next()?, roles)?;
+        // A run can repeat a long key many times.
+        let Size { nodes, bytes } = applying.slots.size();
+        (bytes <= DOCUMENT_BYTES_MAX && applying.steps <= PASSES_MAX * (nodes + count as usize)).then_some(())?;
+    }
+    if let Some(note) = note {
+        let scratch = |effect, predecessor| Row { container: None, address: Address::Field(""), effect, predecessor };
+        let (set, id) = (rows.next()?, Reference { actor: 0, counter: change.first.counter + count });
+        matches!(set.effect, Effect::Set(Literal::Text(_))).then_some(())?;
+        (set == scratch(set.effect, None) && rows.next()? == scratch(Effect::Delete, Some(id))).then_some(())?;
+        applying.finish(note)?;
+    }
+    (left.is_empty() && rows.is_finished()).then_some(())
+}
+
+struct Applying<'a> {
+    slots: &'a mut Slots,
+    change: &'a Encoded<'a>,
+    /// The first operation.
+    first: Serial,
+    /// The operations, without those of the note.
+    count: u32,
+    has_note: bool,
+    /// The merged values that the note must overwrite.
+    overwritten: Vec<Serial>,
+    /// Those of all operations but increments.
+    predecessors: Vec<Serial>,
+    inserted: Vec<Insertion<'a>>,
+    /// The elements that searches have passed.
+    steps: usize,
+}
+
+/// An insertion into a list of an earlier change. Its identity can depend on its contents, which follow it.
+struct Insertion<'a> {
+    element: Index,
+    after: Option<Index>,
+    roles: Roles<'a>,
+}
+
+impl<'a> Applying<'a> {
+    #[inline]
+    fn row(&mut self, serial: Serial, row: Row<'_>, roles: Roles<'a>) -> Option<()> {
+        let container = match row.container {
+            Some(container) => self.slots.with_value(self.serial(container)?)?,
+            None => Index::ROOT,
+        };
+        match (row.effect, row.address, row.predecessor) {
+            // An earlier release has its own rules for counters.
+            (Effect::Set(Literal::Counter(_)), _, _) if !self.has_note => None,
+            (Effect::Set(literal), Address::Field(key), None) => {
+                let is_copied = self.slots.twin(container).is_copied();
+                skip_target(roles, is_copied, || self.at(container).field_targets(key))?.is_empty().then_some(())?;
+                self.slots.add_field(container, key, Twin::of(serial), literal).map(drop)
+            }
+            (Effect::Set(literal), Address::After(after), None) => {
+                self.insert(serial, container, after, literal, roles)
+            }
+            (effect, address, Some(predecessor)) => {
+                let slot = self.slots.with_value(self.serial(predecessor).filter(|it| *it < self.first)?)?;
+                let is_there = match (address, self.slots.berth(slot)) {
+                    (Address::Field(key), None) => key == self.slots.key(slot),
+                    (Address::Element(position), Some(berth)) => self.serial(position)? == berth.insertion.plain,
+                    (_, _) => false,
+                };
+                (is_there && self.slots.parent(slot) == container).then(|| self.rewrite(serial, slot, effect, roles))?
+            }
+            (_, _, None) => None,
+        }
+    }
+
+    #[inline]
+    fn insert(
+        &mut self,
+        serial: Serial,
+        list: Index,
+        after: Option<Reference>,
+        literal: Literal<'_>,
+        roles: Roles<'a>,
+    ) -> Option<()> {
+        let (after, at) = match after {
+            Some(position) => {
+                let after = self.slots.with_position(self.serial(position)?)?;
+                (self.slots.parent(after) == list).then_some(())?;
+                (Some(after), self.slots.rank(after, &mut self.steps)? + 1)
+            }
+            None => (None, 0),
+        };
+        let is_moved =
+            after.and_then(|after| self.slots.berth(after)).is_some_and(|it| it.shown_at != it.insertion.plain);
+        let twin = self.slots.twin(list);
+        let roles = skip_target(roles, twin.is_copied() || is_moved, || self.at(list).insertion_targets(after))?;
+        let berth = |identity| Berth { insertion: Twin::of(serial), shown_at: serial, identity };
+        if twin.merged >= self.first {
+            (roles.is_empty() && at == self.slots.children(list).len()).then_some(())?;
+            let identity =
+                if self.has_note { Identity::Initial(u32::try_from(at + 1).ok()?) } else { Identity::Unique };
+            return self.slots.add_element(list, at, berth(identity), Twin::of(serial), literal).map(drop);
+        }
+        self.slots.list_identities(list)?;
+        let element = self.slots.add_element(list, at, berth(Identity::Unique), Twin::of(serial), literal)?;
+        self.inserted.push(Insertion { element, after, roles });
+        Some(())
+    }
+
+    /// Replaces, removes or increments the value in a slot.
+    fn rewrite(&mut self, serial: Serial, slot: Index, effect: Effect<'_>, roles: Roles<'_>) -> Option<()> {
+        let twin = self.slots.twin(slot);
+        let merged = self.slots.ids().id(twin.merged);
+        // If the change also removed the counter, the increment would be a conflict.
+        let adds = |role: &Role, by: i64| self.count == 1 && *role == Role::Increment { counter: merged, by };
+        match (effect, self.slots.literal(slot), roles) {
+            (Effect::Increment(by), Literal::Counter(total), []) if self.count == 1 && !twin.is_copied() => {
+                self.slots.count(slot, twin.plain, total.wrapping_add(by))
+            }
+            (Effect::Increment(by), Literal::Counter(total), [(_, role)]) if adds(role, by) => {
+                self.slots.count(slot, twin.plain, total.wrapping_add(by))
+            }
+            (Effect::Set(Literal::Counter(total)), Literal::Integer(from), [(_, Role::Copy(values)), (_, role)])
+                if values[..] == [merged] && adds(role, total.wrapping_sub(from)) =>
+            {
+                self.predecessors.push(twin.plain);
+                self.slots.count(slot, serial, total)
+            }
+            (Effect::Set(literal), _, _) => {
+                let is_copied = self.slots.twin(self.slots.parent(slot)).is_copied()
+                    || self.slots.berth(slot).is_some_and(|berth| berth.insertion.is_copied());
+                skip_target(roles, is_copied, || self.at(slot).targets())?.is_empty().then_some(())?;
+                self.overwrite(twin);
+                self.slots.replace(slot, Twin::of(serial), literal, self.first)
+            }
+            (Effect::Delete, _, []) => {
+                self.overwrite(twin);
+                self.slots.remove(slot, self.first, &mut self.steps)
+            }
+            (Effect::Increment(_) | Effect::Delete, _, _) => None,
+        }
+    }
+
+    fn overwrite(&mut self, value: Twin) {
+        self.overwritten.push(value.merged);
+        self.predecessors.push(value.plain);
+    }
+
+    /// Checks what the note overwrites, and gives the inserted elements their identities.
+    fn finish(mut self, note: &Note) -> Option<()> {
+        let mut named = if note.ignores_preds { Vec::new() } else { self.predecessors };
+        for id in &note.overwrites {
+            named.push(self.slots.ids().serial(*id)?);
+        }
+        if note.recreates {
+            // The merged tree gets a new top-level map, so the plain one must lose all its old values.
+            let is_new = |field: Index| self.slots.twin(field).merged >= self.first;
+            self.slots.children(Index::ROOT).iter().all(is_new).then(|| self.overwritten.clear())?;
+        }
+        named.sort_unstable();
+        self.overwritten.sort_unstable();
+        (named == self.overwritten).then_some(())?;
+        for Insertion { element, after, roles } in self.inserted {
+            let identity = match roles {
+                [] => self.slots.identity(element),
+                [(_, Role::Identity(tag))] => *tag,
+                [(_, Role::Follows(attempt))] => {
+                    let neighbour = after.map(|after| self.slots.identity(after)).unwrap_or_default();
+                    Digest::following(neighbour, Subtree::root(self.slots).at(element).shape(), *attempt)
+                }
+                _ => return None,
+            };
+            self.slots.identify(element, identity)?;
+        }
+        Some(())
+    }
+
+    #[inline]
+    fn serial(&self, reference: Reference) -> Option<Serial> {
+        match reference.counter.checked_sub(self.change.first.counter) {
+            Some(offset) if reference.actor == 0 => self.first.0.checked_add(offset).map(Serial),
+            Some(_) | None => self.slots.ids().serial(self.change.id(reference)?),
+        }
+    }
+
+    fn at(&self, index: Index) -> Subtree<'_> {
+        Subtree::root(self.slots).at(index)
+    }
+}
+
+/// Returns the roles that follow [`Role::Put`]. An operation needs that role if its two targets differ.
+#[inline]
+fn skip_target(roles: Roles<'_>, is_copied: bool, targets: impl FnOnce() -> [Target; 2]) -> Option<Roles<'_>> {
+    match roles {
+        [(_, Role::Put(target)), rest @ ..] => (targets()[1] == *target).then_some(rest),
+        _ => (!is_copied).then_some(roles),
+    }
+}

@@ -1,0 +1,91 @@
+//! [Aligns](align) a stored list with a new array, and builds values only for the part that differs.
+//!
+//! The alignment first pairs the elements at both ends that are the same. This module does that on the slots, and
+//! passes the elements in between to [`align`].
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
+use serde_json::{Number, Value};
+
+use super::read::{Equality, Subtree};
+use crate::documents::automerge::align::{self, Source};
+use crate::documents::automerge::rows::Literal;
+use crate::documents::json::{self, IDENTIFYING_FIELDS, element_identifier};
+
+/// An element's identifying field and its value. Two are equal if their JSON texts are.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Identifier<'a>(IdentifyingValue<'a>, &'static str);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum IdentifyingValue<'a> {
+    Integer(i128),
+    FloatBits(u64),
+    Text(&'a str),
+}
+
+/// As [`align::sources`], each with whether the element is known to be unchanged. `Some(None)` if the arrays are equal.
+pub(super) fn sources(list: Subtree<'_>, new: &[Value]) -> Option<Option<Vec<(Source, bool)>>> {
+    let equal = list.children().zip(new).take_while(|(old, new)| old.equals(new, Equality::Text)).count();
+    let rest = || list.children().zip(new).skip(equal);
+    if list.len() == new.len() && rest().all(|(old, new)| old.equals(new, Equality::Value)) {
+        return Some(None);
+    }
+    let repeated = LazyCell::new(|| {
+        let old = repeats(list.children().filter_map(Identifier::of_stored));
+        &old | &repeats(new.iter().filter_map(Identifier::of))
+    });
+    let is_unique = |value: &Value| Identifier::of(value).is_some_and(|identifier| !repeated.contains(&identifier));
+    let pair = |(from, to): (usize, usize)| {
+        let (old, new) = (list.element(from)?, new.get(to)?);
+        let is_equal = old.equals(new, Equality::Text);
+        let is_same = is_equal || Identifier::of_stored(old) == Identifier::of(new) && is_unique(new);
+        is_same.then_some((Source::Stays(from), is_equal))
+    };
+    let mut sources: Vec<(Source, bool)> = Vec::with_capacity(new.len());
+    sources.extend((0..equal).map(|at| (Source::Stays(at), true)));
+    sources.extend((equal..).map(|at| (at, at)).map_while(pair));
+    let head = sources.len();
+    let tail: Vec<_> = (head..list.len()).rev().zip((head..new.len()).rev()).map_while(pair).collect();
+
+    let (old, between) = (head..list.len() - tail.len(), &new[head..new.len() - tail.len()]);
+    if old.is_empty() || between.is_empty() {
+        sources.extend(between.iter().map(|_| (Source::New, false)));
+    } else {
+        // The alignment writes the values as text, so their depth must be bounded.
+        between.iter().all(|value| json::check_part(value, 0).is_ok()).then_some(())?;
+        let old: Vec<Value> = old.filter_map(|at| list.element(at)).map(Subtree::value).collect();
+        let aligned = align::sources_in_part(&old, between, is_unique);
+        sources.extend(aligned.into_iter().map(|source| (source.after(head), false)));
+    }
+    sources.extend(tail.into_iter().rev());
+    Some(Some(sources))
+}
+
+fn repeats<'a>(identifiers: impl Iterator<Item = Identifier<'a>>) -> BTreeSet<Identifier<'a>> {
+    let mut sorted: Vec<Identifier<'a>> = identifiers.collect();
+    sorted.sort_unstable();
+    sorted.chunk_by(PartialEq::eq).filter(|equal| equal.len() > 1).map(|equal| equal[0]).collect()
+}
+
+impl<'a> Identifier<'a> {
+    fn of(element: &'a Value) -> Option<Self> {
+        let (field, value) = element_identifier(element)?;
+        let text = value.as_str().map(IdentifyingValue::Text);
+        Some(Self(text.or_else(|| IdentifyingValue::of(value.as_number()?))?, field))
+    }
+
+    fn of_stored(element: Subtree<'a>) -> Option<Self> {
+        IDENTIFYING_FIELDS.into_iter().find_map(|field| {
+            let literal = element.field(field)?.literal();
+            let text = if let Literal::Text(text) = literal { Some(IdentifyingValue::Text(text)) } else { None };
+            Some(Self(text.or_else(|| IdentifyingValue::of(&literal.number()?))?, field))
+        })
+    }
+}
+
+impl IdentifyingValue<'_> {
+    fn of(number: &Number) -> Option<Self> {
+        number.as_i128().map(Self::Integer).or_else(|| number.as_f64().map(|float| Self::FloatBits(float.to_bits())))
+    }
+}

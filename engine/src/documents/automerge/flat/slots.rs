@@ -1,0 +1,536 @@
+//! The fields and elements of a flat document, in one array.
+//!
+//! A *slot* is a field or element with its one live value. Writing a value replaces it in its slot. A removed slot
+//! stays in the array until the document is flattened again.
+//!
+//! A creation writes the values of a container one after the other, so the container stores only their range. It is
+//! *opened*, and gets a list of its own, when a change adds or removes one of them.
+
+use std::borrow::Cow;
+use std::collections::{BTreeSet, VecDeque};
+
+use super::ids::{Ids, Serial};
+use crate::documents::JSON_DEPTH_MAX;
+use crate::documents::automerge::identity::Digest;
+use crate::documents::automerge::op::Id;
+use crate::documents::automerge::rows::Literal;
+
+/// What a scalar other than a text adds to the size of a document.
+pub(super) const SCALAR_BYTES: usize = 8;
+
+#[derive(Clone, Debug)]
+pub(super) struct Slots {
+    slots: Vec<Slot>,
+    ids: Ids,
+    /// By the serial of a value or position in the plain tree. The root stands for none.
+    by_serial: Vec<Index>,
+    opened: Vec<Opened>,
+    /// The field names and texts, those of removed slots included.
+    text: String,
+    size: Size,
+    /// The entries in all of `opened`.
+    opened_entries: usize,
+}
+
+/// Of a slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Index(u32);
+
+/// What the limits of a document count.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Size {
+    pub(super) nodes: usize,
+    pub(super) bytes: usize,
+}
+
+/// The ids of one value or position in the two trees of a full state. They differ after a move, and after the first
+/// increment of an integer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Twin {
+    pub(super) merged: Serial,
+    pub(super) plain: Serial,
+}
+
+/// Where an element is.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Berth {
+    /// The position that holds its values.
+    pub(super) insertion: Twin,
+    /// The merged position that shows it: the insertion, or the marker of a move.
+    pub(super) shown_at: Serial,
+    pub(super) identity: Identity,
+}
+
+/// A [`Digest`] that is computed when it is needed.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Identity {
+    Initial(u32),
+    Unique,
+    Known(Digest),
+}
+
+#[derive(Clone, Debug)]
+struct Slot {
+    parent: Index,
+    value: Twin,
+    label: Label,
+    content: Stored,
+    depth: u8,
+    is_live: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Label {
+    Field(Span),
+    Element(Berth),
+}
+
+/// A [`Literal`] with its contents.
+#[derive(Clone, Copy, Debug)]
+enum Stored {
+    Null,
+    Bool(bool),
+    Integer(i64),
+    Unsigned(u64),
+    Float(f64),
+    Text(Span),
+    Counter(i64),
+    Map(Members),
+    List(Members),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    start: u32,
+    len: u32,
+}
+
+/// The live slots of a container, in key order or list order.
+#[derive(Clone, Copy, Debug)]
+enum Members {
+    Range(Span),
+    Opened(u32),
+}
+
+#[derive(Clone, Debug, Default)]
+struct Opened {
+    slots: VecDeque<Index>,
+    /// Where the last search ended. A change names the elements of a list in ascending order.
+    cursor: usize,
+    /// Those of the elements, once one has been inserted.
+    identities: Option<BTreeSet<Digest>>,
+}
+
+/// Borrows [`Members`].
+#[derive(Clone, Copy)]
+pub(super) struct Children<'a> {
+    range: Span,
+    opened: Option<&'a VecDeque<Index>>,
+}
+
+impl Index {
+    /// The top-level map.
+    pub(super) const ROOT: Self = Self(0);
+}
+
+impl Twin {
+    pub(super) const fn of(serial: Serial) -> Self {
+        Self { merged: serial, plain: serial }
+    }
+
+    pub(super) fn is_copied(self) -> bool {
+        self.merged != self.plain
+    }
+}
+
+impl Span {
+    const EMPTY: Self = Self { start: 0, len: 0 };
+}
+
+impl<'a> Children<'a> {
+    pub(super) fn len(self) -> usize {
+        self.opened.map_or(self.range.len as usize, VecDeque::len)
+    }
+
+    #[inline]
+    pub(super) fn get(self, at: usize) -> Option<Index> {
+        match self.opened {
+            Some(slots) => slots.get(at).copied(),
+            None => u32::try_from(at).ok().filter(|at| *at < self.range.len).map(|at| Index(self.range.start + at)),
+        }
+    }
+
+    pub(super) fn last(self) -> Option<Index> {
+        self.get(self.len().checked_sub(1)?)
+    }
+
+    pub(super) fn iter(self) -> impl Iterator<Item = Index> + use<'a> {
+        (0..).map_while(move |at| self.get(at))
+    }
+}
+
+impl Default for Slots {
+    fn default() -> Self {
+        let root = Slot {
+            parent: Index::ROOT,
+            value: Twin::of(Serial::ROOT),
+            label: Label::Field(Span::EMPTY),
+            content: Stored::Map(Members::Range(Span::EMPTY)),
+            depth: 0,
+            is_live: true,
+        };
+        let (ids, by_serial, opened, text, size, opened_entries) = Default::default();
+        Self { slots: vec![root], ids, by_serial, opened, text, size, opened_entries }
+    }
+}
+
+/// Reading.
+impl Slots {
+    pub(super) const fn ids(&self) -> &Ids {
+        &self.ids
+    }
+
+    pub(super) const fn size(&self) -> Size {
+        self.size
+    }
+
+    pub(super) fn parent(&self, index: Index) -> Index {
+        self.slot(index).parent
+    }
+
+    pub(super) fn twin(&self, index: Index) -> Twin {
+        self.slot(index).value
+    }
+
+    #[inline]
+    pub(super) fn literal(&self, index: Index) -> Literal<'_> {
+        match self.slot(index).content {
+            Stored::Null => Literal::Null,
+            Stored::Bool(yes) => Literal::Bool(yes),
+            Stored::Integer(number) => Literal::Integer(number),
+            Stored::Unsigned(number) => Literal::Unsigned(number),
+            Stored::Float(number) => Literal::Float(number),
+            Stored::Text(span) => Literal::Text(self.text(span)),
+            Stored::Counter(number) => Literal::Counter(number),
+            Stored::Map(_) => Literal::Map,
+            Stored::List(_) => Literal::List,
+        }
+    }
+
+    /// Empty for an element.
+    #[inline]
+    pub(super) fn key(&self, index: Index) -> &str {
+        if let Label::Field(key) = self.slot(index).label { self.text(key) } else { "" }
+    }
+
+    /// `None` for a field.
+    pub(super) fn berth(&self, index: Index) -> Option<Berth> {
+        if let Label::Element(berth) = self.slot(index).label { Some(berth) } else { None }
+    }
+
+    /// A scalar has none.
+    #[inline]
+    pub(super) fn children(&self, index: Index) -> Children<'_> {
+        match self.members(index) {
+            Some(Members::Range(range)) => Children { range, opened: None },
+            Some(Members::Opened(at)) => Children { range: Span::EMPTY, opened: Some(&self.opened[at as usize].slots) },
+            None => Children { range: Span::EMPTY, opened: None },
+        }
+    }
+
+    pub(super) fn field(&self, map: Index, key: &str) -> Option<Index> {
+        self.children(map).get(self.search(map, key).ok()?)
+    }
+
+    /// The slot whose live value has this id in the plain tree.
+    #[inline]
+    pub(super) fn with_value(&self, plain: Serial) -> Option<Index> {
+        self.live(plain).filter(|index| self.twin(*index).plain == plain)
+    }
+
+    /// The element with this position in the plain tree.
+    #[inline]
+    pub(super) fn with_position(&self, plain: Serial) -> Option<Index> {
+        self.live(plain).filter(|index| self.berth(*index).is_some_and(|berth| berth.insertion.plain == plain))
+    }
+
+    /// Of an element, which may be removed.
+    pub(super) fn identity(&self, index: Index) -> Digest {
+        self.berth(index).map_or_else(Digest::default, |berth| match berth.identity {
+            Identity::Initial(number) => Digest::initial(number),
+            Identity::Unique => Digest::unique(self.ids.id(berth.insertion.merged)),
+            Identity::Known(digest) => digest,
+        })
+    }
+
+    /// Those of a list's elements.
+    pub(super) fn identities(&self, list: Index) -> Cow<'_, BTreeSet<Digest>> {
+        match self.opened(list).and_then(|opened| opened.identities.as_ref()) {
+            Some(identities) => Cow::Borrowed(identities),
+            None => Cow::Owned(self.children(list).iter().map(|element| self.identity(element)).collect()),
+        }
+    }
+
+    /// What a slot and its contents add to the document.
+    pub(super) fn size_of(&self, index: Index) -> Size {
+        let own = Size { nodes: 1, bytes: self.key(index).len() + bytes(self.literal(index)) };
+        let inner = self.children(index).iter().map(|child| self.size_of(child));
+        inner.fold(own, |sum, size| Size { nodes: sum.nodes + size.nodes, bytes: sum.bytes + size.bytes })
+    }
+
+    /// Approximate heap bytes.
+    pub(super) fn weight(&self) -> usize {
+        const ENTRY_BYTES: usize = 24;
+        let arrays = self.slots.capacity() * size_of::<Slot>() + self.by_serial.capacity() * size_of::<Index>();
+        let opened = self.opened.capacity() * size_of::<Opened>() + self.opened_entries * ENTRY_BYTES;
+        arrays + opened + self.text.capacity() + self.ids.weight()
+    }
+
+    #[inline]
+    fn slot(&self, index: Index) -> &Slot {
+        &self.slots[index.0 as usize]
+    }
+
+    #[inline]
+    fn text(&self, Span { start, len }: Span) -> &str {
+        &self.text[start as usize..(start + len) as usize]
+    }
+
+    #[inline]
+    fn members(&self, index: Index) -> Option<Members> {
+        let (Stored::Map(members) | Stored::List(members)) = self.slot(index).content else { return None };
+        Some(members)
+    }
+
+    fn opened(&self, index: Index) -> Option<&Opened> {
+        if let Members::Opened(at) = self.members(index)? { self.opened.get(at as usize) } else { None }
+    }
+
+    #[inline]
+    fn live(&self, plain: Serial) -> Option<Index> {
+        self.by_serial.get(plain.0 as usize).copied().filter(|index| self.slot(*index).is_live)
+    }
+
+    /// Like [`slice::binary_search`] on the keys of a map.
+    #[inline]
+    fn search(&self, map: Index, key: &str) -> Result<usize, usize> {
+        let fields = self.children(map);
+        if fields.last().is_none_or(|last| self.key(last) < key) {
+            return Err(fields.len());
+        }
+        let (mut low, mut high) = (0_usize, fields.len());
+        while let Some(field) = fields.get(low.midpoint(high)).filter(|_| low < high) {
+            match self.key(field).cmp(key) {
+                std::cmp::Ordering::Less => low = low.midpoint(high) + 1,
+                std::cmp::Ordering::Greater => high = low.midpoint(high),
+                std::cmp::Ordering::Equal => return Ok(low.midpoint(high)),
+            }
+        }
+        Err(low)
+    }
+}
+
+/// Writing. After `None`, the slots are unusable.
+impl Slots {
+    /// See [`Ids::extend`].
+    pub(super) fn number(&mut self, first: Id, count: u32) -> Option<Serial> {
+        let serial = self.ids.extend(first, count)?;
+        reserve(&mut self.by_serial, count as usize + 1);
+        self.by_serial.resize(self.ids.len() + 1, Index::ROOT);
+        Some(serial)
+    }
+
+    pub(super) fn reserve(&mut self, Size { nodes, bytes }: Size) {
+        reserve(&mut self.slots, nodes);
+        if self.text.capacity() - self.text.len() < bytes {
+            self.text.reserve_exact(bytes + self.text.len() / GROWTH_SHARE);
+        }
+    }
+
+    /// `None` if the map has the field.
+    #[inline]
+    pub(super) fn add_field(&mut self, map: Index, key: &str, value: Twin, literal: Literal<'_>) -> Option<Index> {
+        matches!(self.slot(map).content, Stored::Map(_)).then_some(())?;
+        let (at, label) = (self.search(map, key).err()?, Label::Field(self.push_text(key)?));
+        self.size.bytes += key.len();
+        self.add(map, at, label, value, literal)
+    }
+
+    /// Call [`Slots::identify`] next, unless the list is new.
+    #[inline]
+    pub(super) fn add_element(
+        &mut self,
+        list: Index,
+        at: usize,
+        berth: Berth,
+        value: Twin,
+        literal: Literal<'_>,
+    ) -> Option<Index> {
+        matches!(self.slot(list).content, Stored::List(_)).then_some(())?;
+        let index = self.add(list, at, Label::Element(berth), value, literal)?;
+        *self.by_serial.get_mut(berth.insertion.plain.0 as usize)? = index;
+        Some(index)
+    }
+
+    /// The place of an element in its list. Adds the elements that the search has passed to `steps`.
+    pub(super) fn rank(&mut self, element: Index, steps: &mut usize) -> Option<usize> {
+        let opened = match self.members(self.parent(element))? {
+            Members::Range(range) => return Some(element.0.checked_sub(range.start)? as usize),
+            Members::Opened(at) => self.opened.get_mut(at as usize)?,
+        };
+        let Opened { slots, cursor, .. } = opened;
+        if slots.back() == Some(&element) {
+            return Some(slots.len() - 1);
+        }
+        let from = (*cursor).min(slots.len());
+        let passed = slots.range(from..).chain(slots.range(..from)).position(|slot| *slot == element)?;
+        (*steps, *cursor) = (*steps + passed, (from + passed) % slots.len());
+        Some(*cursor)
+    }
+
+    /// Call before inserting into a list that an earlier change has created.
+    pub(super) fn list_identities(&mut self, list: Index) -> Option<()> {
+        if let Cow::Owned(identities) = self.identities(list) {
+            self.open(list)?.identities = Some(identities);
+        }
+        Some(())
+    }
+
+    /// `None` if another element has the identity, since the two would read as one.
+    pub(super) fn identify(&mut self, element: Index, identity: Digest) -> Option<()> {
+        let Label::Element(berth) = &mut self.slots[element.0 as usize].label else { return None };
+        berth.identity = Identity::Known(identity);
+        self.open(self.parent(element))?.identities.as_mut()?.insert(identity).then_some(())
+    }
+
+    /// `None` if the old value holds one that is as new as `first`: that write would be a conflict.
+    pub(super) fn replace(&mut self, index: Index, value: Twin, literal: Literal<'_>, first: Serial) -> Option<()> {
+        self.clear(index, first)?;
+        let content = self.store(literal, self.slot(index).depth)?;
+        *self.by_serial.get_mut(value.plain.0 as usize)? = index;
+        let slot = &mut self.slots[index.0 as usize];
+        (slot.value, slot.content) = (value, content);
+        Some(())
+    }
+
+    /// Fails like [`Slots::replace`].
+    pub(super) fn remove(&mut self, index: Index, first: Serial, steps: &mut usize) -> Option<()> {
+        let parent = self.parent(index);
+        let at = match self.slot(index).label {
+            Label::Field(key) => self.search(parent, self.text(key)).ok()?,
+            Label::Element(_) => self.rank(index, steps)?,
+        };
+        let identity = self.opened(parent).and_then(|list| list.identities.as_ref()).map(|_| self.identity(index));
+        let opened = self.open(parent)?;
+        opened.slots.remove(at)?;
+        opened.identities.as_mut().zip(identity).map(|(identities, identity)| identities.remove(&identity));
+        self.drop_slot(index, first)
+    }
+
+    /// Makes an integer or counter a counter with this total, whose id in the plain tree is `plain`.
+    pub(super) fn count(&mut self, index: Index, plain: Serial, total: i64) -> Option<()> {
+        *self.by_serial.get_mut(plain.0 as usize)? = index;
+        let slot = &mut self.slots[index.0 as usize];
+        (slot.value.plain, slot.content) = (plain, Stored::Counter(total));
+        Some(())
+    }
+
+    #[inline]
+    fn add(&mut self, parent: Index, at: usize, label: Label, value: Twin, literal: Literal<'_>) -> Option<Index> {
+        let (index, depth) = (Index(u32::try_from(self.slots.len()).ok()?), self.slot(parent).depth + 1);
+        let content = self.store(literal, depth)?;
+        reserve(&mut self.slots, 1);
+        self.slots.push(Slot { parent, value, label, content, depth, is_live: true });
+        self.size.nodes += 1;
+        *self.by_serial.get_mut(value.plain.0 as usize)? = index;
+        if let Stored::Map(Members::Range(range)) | Stored::List(Members::Range(range)) =
+            &mut self.slots[parent.0 as usize].content
+            && at == range.len as usize
+            && (range.len == 0 || range.start + range.len == index.0)
+        {
+            *range = Span { start: index.0 - range.len, len: range.len + 1 };
+        } else {
+            self.open(parent)?.slots.insert(at, index);
+            self.opened_entries += 1;
+        }
+        Some(index)
+    }
+
+    #[inline]
+    fn store(&mut self, literal: Literal<'_>, depth: u8) -> Option<Stored> {
+        let members = (usize::from(depth) < JSON_DEPTH_MAX).then_some(Members::Range(Span::EMPTY));
+        self.size.bytes += bytes(literal);
+        Some(match literal {
+            Literal::Null => Stored::Null,
+            Literal::Bool(yes) => Stored::Bool(yes),
+            Literal::Integer(number) => Stored::Integer(number),
+            Literal::Unsigned(number) => Stored::Unsigned(number),
+            Literal::Float(number) => Stored::Float(number),
+            Literal::Text(text) => Stored::Text(self.push_text(text)?),
+            Literal::Counter(number) => Stored::Counter(number),
+            Literal::Map => Stored::Map(members?),
+            Literal::List => Stored::List(members?),
+        })
+    }
+
+    #[inline]
+    fn push_text(&mut self, text: &str) -> Option<Span> {
+        let (end, len) = (u32::try_from(self.text.len() + text.len()).ok()?, u32::try_from(text.len()).ok()?);
+        self.text.push_str(text);
+        Some(Span { start: end - len, len })
+    }
+
+    fn open(&mut self, index: Index) -> Option<&mut Opened> {
+        let (Stored::Map(members) | Stored::List(members)) = &mut self.slots[index.0 as usize].content else {
+            return None;
+        };
+        let at = match *members {
+            Members::Opened(at) => at,
+            Members::Range(Span { start, len }) => {
+                let at = u32::try_from(self.opened.len()).ok()?;
+                self.opened.push(Opened { slots: (start..start + len).map(Index).collect(), ..Opened::default() });
+                self.opened_entries += len as usize;
+                *members = Members::Opened(at);
+                at
+            }
+        };
+        self.opened.get_mut(at as usize)
+    }
+
+    /// Drops the value of a slot, with its contents.
+    fn clear(&mut self, index: Index, first: Serial) -> Option<()> {
+        (self.twin(index).plain < first).then_some(())?;
+        self.size.bytes -= bytes(self.literal(index));
+        (0..self.children(index).len()).try_for_each(|at| self.drop_slot(self.children(index).get(at)?, first))
+    }
+
+    fn drop_slot(&mut self, index: Index, first: Serial) -> Option<()> {
+        self.size = Size { nodes: self.size.nodes - 1, bytes: self.size.bytes - self.key(index).len() };
+        self.slots[index.0 as usize].is_live = false;
+        self.clear(index, first)
+    }
+}
+
+/// An array grows by this fraction. Doubling would leave half of a large document's memory unused after its first edit.
+const GROWTH_SHARE: usize = 8;
+
+#[inline]
+fn reserve<T>(items: &mut Vec<T>, more: usize) {
+    if items.capacity() - items.len() < more {
+        items.reserve_exact(more + items.len() / GROWTH_SHARE + 4);
+    }
+}
+
+#[inline]
+const fn bytes(literal: Literal<'_>) -> usize {
+    match literal {
+        Literal::Text(text) => text.len(),
+        Literal::Map | Literal::List => 0,
+        Literal::Null
+        | Literal::Bool(_)
+        | Literal::Integer(_)
+        | Literal::Unsigned(_)
+        | Literal::Float(_)
+        | Literal::Counter(_) => SCALAR_BYTES,
+    }
+}

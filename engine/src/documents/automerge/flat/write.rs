@@ -1,0 +1,179 @@
+//! Turns a [draft](super::draft) into the operations that the [full writer](crate::documents::automerge::write) gives.
+//!
+//! That writer walks the document in key order and list order, and deletes the removed values of each container last.
+
+use std::borrow::Cow;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::draft::{Draft, Piece};
+use super::read::Subtree;
+use super::slots::{Index, SCALAR_BYTES, Size};
+use crate::documents::automerge::identity::Digest;
+use crate::documents::automerge::note::Role;
+use crate::documents::automerge::op::{Action, Atom, Id, Place, Target};
+use crate::documents::automerge::rows::Literal;
+use crate::documents::automerge::view::Item;
+use crate::documents::automerge::written::Written;
+
+/// Also returns the size that the document will have. `first` is the id of the first operation.
+pub(super) fn document(root: Subtree<'_>, draft: &Draft<'_>, first: Id, recreates: bool) -> Option<(Written, Size)> {
+    let mut writer = Writer { written: Written::new(first), overwritten: BTreeSet::new(), size: root.slots.size() };
+    writer.stored(root, draft)?;
+    let Writer { mut written, overwritten, size } = writer;
+    written.has_effect = recreates || written.next() != first;
+    // The values of a deleted document stay in its old top-level map of the merged tree.
+    Some((written.overwriting(if recreates { BTreeSet::new() } else { overwritten }), size))
+}
+
+struct Writer {
+    written: Written,
+    overwritten: BTreeSet<Id>,
+    size: Size,
+}
+
+/// The element that a new one follows.
+#[derive(Clone, Copy)]
+enum Neighbour {
+    Stored(Option<Index>),
+    Inserted(Id, Digest),
+}
+
+impl Writer {
+    fn stored(&mut self, stored: Subtree<'_>, draft: &Draft<'_>) -> Option<()> {
+        match draft {
+            Draft::Kept => {}
+            Draft::Removed => {
+                let ([target, _], predecessor) = (stored.targets(), self.overwrite(stored));
+                self.written.push(target, Action::Delete, vec![predecessor]);
+            }
+            Draft::Written(value) => {
+                let predecessor = self.overwrite(stored);
+                self.value(stored.targets(), vec![predecessor], value);
+            }
+            Draft::Counter(total) => {
+                let predecessor = self.overwrite(stored);
+                self.set(stored.targets(), vec![predecessor], Atom::Counter(*total));
+            }
+            Draft::Incremented(by) => self.increment(stored, *by)?,
+            Draft::Object(fields) => self.object(stored, fields)?,
+            Draft::Array(pieces) => self.array(stored, pieces)?,
+        }
+        Some(())
+    }
+
+    fn object(&mut self, map: Subtree<'_>, fields: &BTreeMap<Cow<'_, str>, Draft<'_>>) -> Option<()> {
+        let (removed, others): (Vec<_>, Vec<_>) = fields.iter().partition(|(_, draft)| matches!(draft, Draft::Removed));
+        for (key, draft) in others.into_iter().chain(removed) {
+            match (map.field(key), draft) {
+                (Some(stored), draft) => self.stored(stored, draft)?,
+                (None, Draft::Written(value)) => self.value(map.field_targets(key), Vec::new(), value),
+                (None, Draft::Counter(total)) => self.set(map.field_targets(key), Vec::new(), Atom::Counter(*total)),
+                (None, _) => return None,
+            }
+        }
+        Some(())
+    }
+
+    fn array(&mut self, list: Subtree<'_>, pieces: &[Piece<'_>]) -> Option<()> {
+        let is_removed =
+            |piece: &Piece<'_>| if let Piece::Stored(at, Draft::Removed) = piece { Some(*at) } else { None };
+        let removed: Vec<Subtree<'_>> =
+            pieces.iter().filter_map(is_removed).filter_map(|at| list.element(at)).collect();
+        let stored = LazyCell::new(|| {
+            let freed: BTreeSet<Digest> = removed.iter().map(|element| list.slots.identity(element.index)).collect();
+            (list.slots.identities(list.index), freed)
+        });
+        let (mut neighbour, mut tags) = (Neighbour::Stored(None), BTreeSet::new());
+        for piece in pieces {
+            neighbour = match piece {
+                Piece::Stored(_, Draft::Removed) => continue,
+                Piece::Kept(run) if run.is_empty() => continue,
+                Piece::Kept(run) => Neighbour::Stored(Some(list.element(run.end - 1)?.index)),
+                Piece::Stored(at, draft) => {
+                    let element = list.element(*at)?;
+                    self.stored(element, draft)?;
+                    Neighbour::Stored(Some(element.index))
+                }
+                Piece::Inserted(value, origin) => {
+                    let (id, (targets, before)) = (self.written.next(), neighbour.in_list(list));
+                    self.value(targets, Vec::new(), value);
+                    let take = |tag: Digest| (!stored.0.contains(&tag) || stored.1.contains(&tag)) && tags.insert(tag);
+                    Neighbour::Inserted(
+                        id,
+                        self.written.identify(id, origin, (before, || Item::new(value).shape()), take),
+                    )
+                }
+            };
+        }
+        removed.into_iter().try_for_each(|element| self.stored(element, &Draft::Removed))
+    }
+
+    fn increment(&mut self, stored: Subtree<'_>, by: i64) -> Option<()> {
+        let ([target, _], twin, id) = (stored.targets(), stored.slots.twin(stored.index), self.written.next());
+        let [plain, counter] = [twin.plain, twin.merged].map(|serial| stored.slots.ids().id(serial));
+        if let Literal::Integer(from) = stored.literal() {
+            self.written.push(target, Action::Set(Atom::Counter(from.checked_add(by)?)), vec![plain]);
+            self.written.role(id, Role::Copy(vec![counter]));
+            self.written.role(id, Role::Increment { counter, by });
+        } else {
+            self.written.push(target, Action::Increment(by), vec![plain]);
+            if plain != counter {
+                self.written.role(id, Role::Increment { counter, by });
+            }
+        }
+        Some(())
+    }
+
+    /// Returns the value's id in the plain tree.
+    fn overwrite(&mut self, stored: Subtree<'_>) -> Id {
+        let (slots, index) = (stored.slots, stored.index);
+        let (twin, Size { nodes, bytes }) = (slots.twin(index), slots.size_of(index));
+        self.size = Size { nodes: self.size.nodes - nodes, bytes: self.size.bytes - bytes };
+        self.overwritten.insert(slots.ids().id(twin.merged));
+        slots.ids().id(twin.plain)
+    }
+
+    /// Writes a value and its contents, depth first.
+    fn value(&mut self, targets: [Target; 2], predecessors: Vec<Id>, value: &Value) {
+        let container = self.written.next();
+        self.set(targets, predecessors, Atom::of(value));
+        let mut after = None;
+        let fields = value.as_object().into_iter().flatten().collect::<BTreeMap<_, _>>();
+        for (key, field) in fields {
+            let target = Target { container, place: Place::Field(key.as_str().into()) };
+            self.value([target.clone(), target], Vec::new(), field);
+        }
+        for element in value.as_array().into_iter().flatten() {
+            let target = Target { container, place: Place::After(after.replace(self.written.next())) };
+            self.value([target.clone(), target], Vec::new(), element);
+        }
+    }
+
+    fn set(&mut self, [plain, merged]: [Target; 2], predecessors: Vec<Id>, atom: Atom) {
+        let key = if let Place::Field(key) = &plain.place { key.len() } else { 0 };
+        let scalar = if atom.is_container() { 0 } else { SCALAR_BYTES };
+        let bytes = if let Atom::Text(text) = &atom { text.len() } else { scalar };
+        self.size = Size { nodes: self.size.nodes + 1, bytes: self.size.bytes + key + bytes };
+        if plain != merged {
+            self.written.role(self.written.next(), Role::Put(merged));
+        }
+        self.written.push(plain, Action::Set(atom), predecessors);
+    }
+}
+
+impl Neighbour {
+    /// The targets of the new element, and the identity of this one.
+    fn in_list(self, list: Subtree<'_>) -> ([Target; 2], Digest) {
+        match self {
+            Self::Stored(after) => {
+                (list.insertion_targets(after), after.map(|after| list.slots.identity(after)).unwrap_or_default())
+            }
+            Self::Inserted(id, identity) => {
+                (list.insertion_targets(None).map(|at| Target { place: Place::After(Some(id)), ..at }), identity)
+            }
+        }
+    }
+}

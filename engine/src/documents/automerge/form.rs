@@ -1,0 +1,190 @@
+//! A document's changes with what is built from them, and the moves between the [flat](super::flat) and the full form.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+
+use super::chunk;
+use super::flat::Flat;
+use super::history::History;
+use super::op::Author;
+use super::retries::Receipts;
+use super::source::Source;
+use super::state::{Rules, State};
+use crate::documents::lineage::Replayed;
+use crate::documents::{Authored, ChangeHeader};
+use crate::identity::ChangeHash;
+
+/// The smallest allocations of each form's maps.
+const WEIGHT_FLAT: usize = 2_500;
+const WEIGHT_FULL: usize = 9_000;
+/// A full state is flattened after this many calm changes, and one more for every [`CALM_SHARE`] that it holds. Those
+/// pay for the attempt, and for building the state again.
+const CALM_CHANGES: usize = 8;
+const CALM_SHARE: usize = 4;
+
+#[derive(Clone, Debug)]
+pub(super) struct Built {
+    source: Source,
+    form: Form,
+    /// The number of changes in the source when it last had several heads, lost its flat form or failed to flatten.
+    /// `None` if that has not happened since its snapshot.
+    disturbed_at: Option<usize>,
+    may_flatten: bool,
+}
+
+#[derive(Clone, Debug)]
+enum Form {
+    /// The source holds at most a local creation and its delete. Many documents are written only once.
+    None,
+    Flat(Box<Flat>),
+    Full(Box<State>),
+}
+
+impl Built {
+    pub(super) const fn new(source: Source) -> Self {
+        Self { source, form: Form::None, disturbed_at: None, may_flatten: true }
+    }
+
+    /// `None` unless the flat form takes all of these untrusted changes.
+    pub(super) fn flat_of<'a>(genesis: ChangeHash, changes: impl Iterator<Item = &'a Bytes>) -> Option<Self> {
+        let (mut source, mut flat) = (Source::new(genesis), Box::new(Flat::new(genesis)));
+        for chunk in changes {
+            let header = chunk::reread(chunk).ok()?;
+            let rules = flat.apply(&header, chunk)?;
+            source.push_unapplied(chunk.clone(), header, rules);
+        }
+        Some(Self { form: Form::Flat(flat), ..Self::new(source) })
+    }
+
+    /// `state` must be that of `source`.
+    pub(super) fn with_state(source: Source, state: State) -> Self {
+        Self { form: Form::Full(Box::new(state)), ..Self::new(source) }
+    }
+
+    pub(super) const fn source(&self) -> &Source {
+        &self.source
+    }
+
+    pub(super) const fn may_flatten(&self) -> bool {
+        self.may_flatten
+    }
+
+    pub(super) fn forbid_flat(&mut self) {
+        self.may_flatten = false;
+        if let Form::Flat(_) = self.form {
+            self.full();
+        }
+    }
+
+    pub(super) const fn is_unbuilt(&self) -> bool {
+        matches!(self.form, Form::None)
+    }
+
+    /// Adds a creation to an empty document, or an empty change to an unbuilt one.
+    pub(super) fn push_unbuilt(&mut self, Authored { chunk, header }: Authored) {
+        self.form = Form::None;
+        self.source.push_unapplied(chunk, header, Rules::Either);
+    }
+
+    /// Builds the flat form if nothing is built yet.
+    pub(super) fn flat(&mut self) -> Option<&Flat> {
+        if self.is_unbuilt() && self.may_flatten {
+            let mut flat = Flat::new(self.source.genesis());
+            if self.source.changes().iter().all(|change| flat.apply(&change.header, &change.chunk).is_some()) {
+                self.form = Form::Flat(Box::new(flat));
+            } else {
+                self.full();
+            }
+        }
+        if let Form::Flat(flat) = &self.form { Some(flat) } else { None }
+    }
+
+    /// The full state, if that is built.
+    pub(super) fn state(&mut self) -> Option<(&Source, &mut State)> {
+        if let Form::Full(state) = &mut self.form { Some((&self.source, state)) } else { None }
+    }
+
+    /// Builds the full state if necessary.
+    pub(super) fn full(&mut self) -> (&mut Source, &mut State) {
+        if !matches!(self.form, Form::Full(_)) {
+            let state;
+            (self.source, state) = self.source.rebuilt(|_| true).expect("the changes were applied or encoded here");
+            (self.form, self.disturbed_at) = (Form::Full(Box::new(state)), Some(self.source.changes().len()));
+        }
+        let Form::Full(state) = &mut self.form else { unreachable!("the state was just built") };
+        (&mut self.source, state)
+    }
+
+    pub(super) fn history(&mut self) -> &History {
+        self.flat();
+        match self.form {
+            Form::Flat(ref flat) => flat.history(),
+            Form::None | Form::Full(_) => &self.full().1.history,
+        }
+    }
+
+    pub(super) fn receipts(&self) -> Option<&Receipts> {
+        match &self.form {
+            Form::None => None,
+            Form::Flat(flat) => Some(flat.receipts()),
+            Form::Full(state) => Some(&state.receipts),
+        }
+    }
+
+    pub(super) fn replayed(&self) -> Option<&BTreeMap<Author, Replayed>> {
+        match &self.form {
+            Form::None => None,
+            Form::Flat(flat) => Some(flat.replayed()),
+            Form::Full(state) => Some(&state.replayed),
+        }
+    }
+
+    /// Returns whether the flat form now holds an untrusted change. If not, apply it to [`Built::full`].
+    pub(super) fn apply_flat(&mut self, chunk: &Bytes, header: Option<&ChangeHeader>) -> bool {
+        let is_flat = self.flat().is_some();
+        let Some(header) = is_flat.then(|| header.cloned().or_else(|| chunk::reread(chunk).ok())).flatten() else {
+            return false;
+        };
+        let Form::Flat(flat) = &mut self.form else { return false };
+        if flat.history().contains(&header.hash) {
+            return true;
+        }
+        let Ok(Some(rules)) = catch_unwind(AssertUnwindSafe(|| flat.apply(&header, chunk))) else {
+            self.full();
+            return false;
+        };
+        self.source.push_unapplied(chunk.clone(), header, rules);
+        true
+    }
+
+    /// Call after each change that was applied to the full state.
+    pub(super) fn note_heads(&mut self) {
+        if matches!(&self.form, Form::Full(state) if state.history.heads().len() > 1) {
+            self.disturbed_at = Some(self.source.changes().len());
+        }
+    }
+
+    pub(super) fn flatten_if_calm(&mut self) {
+        let changes = self.source.changes().len();
+        let is_calm = self.disturbed_at.is_none_or(|at| changes >= at + CALM_CHANGES + changes / CALM_SHARE);
+        let Form::Full(state) = &self.form else { return };
+        if is_calm && self.may_flatten {
+            match Flat::of(state) {
+                Some(flat) => self.form = Form::Flat(Box::new(flat)),
+                None => self.disturbed_at = Some(changes),
+            }
+        }
+    }
+
+    pub(super) fn weight(&self) -> usize {
+        self.source.weight()
+            + match &self.form {
+                Form::None => 0,
+                Form::Flat(flat) => WEIGHT_FLAT + flat.weight(),
+                // A state's weight leaves out its texts.
+                Form::Full(state) => WEIGHT_FULL + state.weight() + self.source.weight(),
+            }
+    }
+}

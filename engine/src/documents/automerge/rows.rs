@@ -1,0 +1,404 @@
+//! Reads the operations of a change without allocating for each.
+//!
+//! Only the layout that Automerge's encoder writes is accepted: the shortest runs and integers, and sorted actors. An
+//! operation may have one predecessor at most. Whatever this module accepts, Automerge decodes to the same operations.
+//! [`chunk::parse`] judges every other change.
+
+use std::sync::Arc;
+
+use serde_json::Number;
+
+use super::chunk::{
+    self, ACTION, Columns, INSERT, KEY_ACTOR, KEY_COUNTER, KEY_TEXT, OBJECT_ACTOR, OBJECT_COUNTER, PREDECESSOR_ACTOR,
+    PREDECESSOR_COUNT, PREDECESSOR_COUNTER, Reader, VALUE, VALUE_META,
+};
+use super::encode::{DELETE, DOUBLE, FALSE, MAKE_LIST, MAKE_MAP, NULL, SET, SIGNED, TEXT, TRUE, UNSIGNED};
+use super::op::{Atom, Author, Id};
+use crate::documents::{CHANGE_BYTES_MAX, OPERATION_COUNTER_MAX};
+use crate::identity::ChangeHash;
+
+/// An action.
+const INCREMENT: u64 = 5;
+/// A value type.
+const COUNTER: u64 = 8;
+
+/// A change whose operations are not decoded yet.
+pub(super) struct Encoded<'a> {
+    pub(super) deps: usize,
+    pub(super) seq: u64,
+    /// The id of the first operation.
+    pub(super) first: Id,
+    pub(super) message: &'a str,
+    other_actors: Vec<Author>,
+    columns: Columns<'a>,
+}
+
+/// One operation.
+#[derive(PartialEq)]
+pub(super) struct Row<'a> {
+    /// `None` for the top-level map.
+    pub(super) container: Option<Reference>,
+    pub(super) address: Address<'a>,
+    pub(super) effect: Effect<'a>,
+    pub(super) predecessor: Option<Reference>,
+}
+
+/// An [`Id`] as a change encodes it.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Reference {
+    /// Zero for the author.
+    pub(super) actor: u32,
+    pub(super) counter: u32,
+}
+
+/// A [`Place`](super::op::Place) that borrows from the change.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Address<'a> {
+    Field(&'a str),
+    Element(Reference),
+    After(Option<Reference>),
+}
+
+/// An [`Action`](super::op::Action) that borrows from the change.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Effect<'a> {
+    Set(Literal<'a>),
+    Delete,
+    Increment(i64),
+}
+
+/// An [`Atom`] that borrows its text. A float is finite.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Literal<'a> {
+    Null,
+    Bool(bool),
+    Integer(i64),
+    Unsigned(u64),
+    Float(f64),
+    Text(&'a str),
+    Counter(i64),
+    Map,
+    List,
+}
+
+impl<'a> Encoded<'a> {
+    /// The bytes are untrusted. Checks neither the checksum nor the dependencies.
+    pub(super) fn read(bytes: &'a [u8]) -> Option<Self> {
+        let mut reader = chunk::body(bytes).filter(|_| bytes.len() <= CHANGE_BYTES_MAX)?;
+        let deps = usize::try_from(reader.unsigned()?).ok()?;
+        reader.take(deps.checked_mul(size_of::<ChangeHash>())?)?;
+        let author: Author = reader.prefixed()?.try_into().ok()?;
+        let (seq, start_op) = (reader.unsigned()?, reader.unsigned()?);
+        let (_wall, message) = (reader.signed()?, reader.text()?);
+        let other_actors: Vec<Author> =
+            (0..reader.unsigned()?).map(|_| reader.prefixed()?.try_into().ok()).collect::<Option<_>>()?;
+        (other_actors.is_sorted_by(|one, next| one < next) && !other_actors.contains(&author)).then_some(())?;
+        let columns = Columns::read(&mut reader).filter(|columns| reader.0.is_empty() && !columns.lists_empty)?;
+        (start_op > 0 && start_op.checked_add(columns.ops)? <= OPERATION_COUNTER_MAX).then_some(())?;
+        let first = Id { counter: u32::try_from(start_op).ok()?, author };
+        Some(Self { deps, seq, first, message, other_actors, columns })
+    }
+
+    /// The number of operations.
+    pub(super) fn len(&self) -> u32 {
+        u32::try_from(self.columns.ops).unwrap_or(u32::MAX)
+    }
+
+    pub(super) fn has_predecessors(&self) -> bool {
+        !self.columns.get(PREDECESSOR_ACTOR).is_empty()
+    }
+
+    pub(super) fn refers_to_others(&self) -> bool {
+        !self.other_actors.is_empty()
+    }
+
+    /// An estimate of the bytes in its field names and texts.
+    pub(super) fn text_bytes(&self) -> usize {
+        self.columns.get(KEY_TEXT).len() + self.columns.get(VALUE).len()
+    }
+
+    pub(super) fn id(&self, Reference { actor, counter }: Reference) -> Option<Id> {
+        let author = match (actor as usize).checked_sub(1) {
+            Some(other) => *self.other_actors.get(other)?,
+            None => self.first.author,
+        };
+        Some(Id { counter, author })
+    }
+
+    /// The text of the last but one operation, if the last one has no value. Read the rows to confirm that.
+    pub(super) fn closing_text(&self) -> Option<&'a str> {
+        let (mut metas, values) = (Runs::new(self.columns.get(VALUE_META)), self.columns.get(VALUE));
+        let meta = (1..self.len()).try_fold(None, |_, _| metas.next(Reader::unsigned))??;
+        std::str::from_utf8(values.get(values.len().checked_sub(usize::try_from(meta >> 4).ok()?)?..)?).ok()
+    }
+
+    pub(super) fn rows(&self) -> Rows<'a> {
+        Rows::new(&self.columns, self.other_actors.len() as u64)
+    }
+
+    /// Whether all rows can be read.
+    pub(super) fn is_canonical(&self) -> bool {
+        let mut rows = self.rows();
+        (0..self.len()).all(|_| rows.next().is_some()) && rows.is_finished()
+    }
+}
+
+impl<'a> Literal<'a> {
+    /// `None` for a float that is not finite.
+    pub(super) fn of(atom: &'a Atom) -> Option<Self> {
+        Some(match atom {
+            Atom::Null => Self::Null,
+            Atom::Bool(yes) => Self::Bool(*yes),
+            Atom::Integer(number) => Self::Integer(*number),
+            Atom::Unsigned(number) => Self::Unsigned(*number),
+            Atom::Float(number) => number.is_finite().then_some(Self::Float(*number))?,
+            Atom::Text(text) => Self::Text(text),
+            Atom::Counter(number) => Self::Counter(*number),
+            Atom::Map => Self::Map,
+            Atom::List => Self::List,
+        })
+    }
+
+    pub(super) fn atom(self) -> Atom {
+        match self {
+            Self::Null => Atom::Null,
+            Self::Bool(yes) => Atom::Bool(yes),
+            Self::Integer(number) => Atom::Integer(number),
+            Self::Unsigned(number) => Atom::Unsigned(number),
+            Self::Float(number) => Atom::Float(number),
+            Self::Text(text) => Atom::Text(Arc::from(text)),
+            Self::Counter(number) => Atom::Counter(number),
+            Self::Map => Atom::Map,
+            Self::List => Atom::List,
+        }
+    }
+
+    pub(super) fn number(self) -> Option<Number> {
+        match self {
+            Self::Integer(number) | Self::Counter(number) => Some(number.into()),
+            Self::Unsigned(number) => Some(number.into()),
+            Self::Float(number) => Number::from_f64(number),
+            Self::Null | Self::Bool(_) | Self::Text(_) | Self::Map | Self::List => None,
+        }
+    }
+}
+
+/// Reads all columns in step.
+pub(super) struct Rows<'a> {
+    other_actors: u64,
+    object_actors: Runs<'a, u64>,
+    object_counters: Runs<'a, u64>,
+    key_actors: Runs<'a, u64>,
+    key_counters: Sums<'a>,
+    key_texts: Runs<'a, &'a str>,
+    inserts: Flags<'a>,
+    actions: Runs<'a, u64>,
+    value_metas: Runs<'a, u64>,
+    values: Reader<'a>,
+    predecessor_counts: Runs<'a, u64>,
+    predecessor_actors: Runs<'a, u64>,
+    predecessor_counters: Sums<'a>,
+}
+
+impl<'a> Rows<'a> {
+    fn new(columns: &Columns<'a>, other_actors: u64) -> Self {
+        Self {
+            other_actors,
+            object_actors: Runs::new(columns.get(OBJECT_ACTOR)),
+            object_counters: Runs::new(columns.get(OBJECT_COUNTER)),
+            key_actors: Runs::new(columns.get(KEY_ACTOR)),
+            key_counters: Sums { differences: Runs::new(columns.get(KEY_COUNTER)), sum: 0 },
+            key_texts: Runs::new(columns.get(KEY_TEXT)),
+            inserts: Flags { reader: Reader(columns.get(INSERT)), value: None, left: 0 },
+            actions: Runs::new(columns.get(ACTION)),
+            value_metas: Runs::new(columns.get(VALUE_META)),
+            values: Reader(columns.get(VALUE)),
+            predecessor_counts: Runs::new(columns.get(PREDECESSOR_COUNT)),
+            predecessor_actors: Runs::new(columns.get(PREDECESSOR_ACTOR)),
+            predecessor_counters: Sums { differences: Runs::new(columns.get(PREDECESSOR_COUNTER)), sum: 0 },
+        }
+    }
+
+    #[inline]
+    pub(super) fn next(&mut self) -> Option<Row<'a>> {
+        let container = match (self.object_actors.next(Reader::unsigned)?, self.object_counters.next(Reader::unsigned)?)
+        {
+            (None, None) => None,
+            (actor, counter) => Some(self.reference(actor?, counter?)?),
+        };
+        let address = self.address()?;
+        let meta = self.value_metas.next(Reader::unsigned)??;
+        let effect = match (self.actions.next(Reader::unsigned)??, meta) {
+            (SET, _) => Effect::Set(self.scalar(meta)?),
+            (MAKE_MAP, NULL) => Effect::Set(Literal::Map),
+            (MAKE_LIST, NULL) => Effect::Set(Literal::List),
+            (DELETE, NULL) => Effect::Delete,
+            (INCREMENT, _) => {
+                let Literal::Integer(by) = self.scalar(meta)? else { return None };
+                Effect::Increment(by)
+            }
+            _ => return None,
+        };
+        let predecessor = match self.predecessor_counts.next(Reader::unsigned)?? {
+            0 => None,
+            1 => {
+                let (actor, counter) =
+                    (self.predecessor_actors.next(Reader::unsigned)??, self.predecessor_counters.next()??);
+                Some(self.reference(actor, counter)?)
+            }
+            _ => return None,
+        };
+        Some(Row { container, address, effect, predecessor })
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        let numbers = [
+            &self.object_actors,
+            &self.object_counters,
+            &self.key_actors,
+            &self.actions,
+            &self.value_metas,
+            &self.predecessor_counts,
+            &self.predecessor_actors,
+        ];
+        numbers.into_iter().all(Runs::is_finished)
+            && self.key_counters.differences.is_finished()
+            && self.predecessor_counters.differences.is_finished()
+            && self.key_texts.is_finished()
+            && self.inserts.left == 0
+            && self.inserts.reader.0.is_empty()
+            && self.values.0.is_empty()
+    }
+
+    #[inline]
+    fn reference(&self, actor: u64, counter: u64) -> Option<Reference> {
+        (actor <= self.other_actors && counter > 0).then_some(())?;
+        Some(Reference { actor: u32::try_from(actor).ok()?, counter: u32::try_from(counter).ok()? })
+    }
+
+    #[inline]
+    fn address(&mut self) -> Option<Address<'a>> {
+        let (actor, text) = (self.key_actors.next(Reader::unsigned)?, self.key_texts.next(Reader::text)?);
+        Some(match (actor, self.key_counters.next()?, text, self.inserts.next()?) {
+            (None, None, Some(key), false) => Address::Field(key),
+            (None, Some(0), None, true) => Address::After(None),
+            (Some(actor), Some(counter), None, true) => Address::After(Some(self.reference(actor, counter)?)),
+            (Some(actor), Some(counter), None, false) => Address::Element(self.reference(actor, counter)?),
+            _ => return None,
+        })
+    }
+
+    /// `meta` is `length << 4 | type`.
+    #[inline]
+    fn scalar(&mut self, meta: u64) -> Option<Literal<'a>> {
+        let bytes = self.values.take(usize::try_from(meta >> 4).ok()?)?;
+        let mut reader = Reader(bytes);
+        let literal = match meta & 0xf {
+            NULL => Literal::Null,
+            FALSE => Literal::Bool(false),
+            TRUE => Literal::Bool(true),
+            SIGNED => Literal::Integer(reader.signed()?),
+            COUNTER => Literal::Counter(reader.signed()?),
+            UNSIGNED => Literal::Unsigned(reader.unsigned().filter(|number| i64::try_from(*number).is_err())?),
+            DOUBLE => {
+                return Some(f64::from_le_bytes(bytes.try_into().ok()?)).filter(|n| n.is_finite()).map(Literal::Float);
+            }
+            TEXT => return std::str::from_utf8(bytes).ok().map(Literal::Text),
+            _ => return None,
+        };
+        reader.0.is_empty().then_some(literal)
+    }
+}
+
+/// A column that stores each number as its difference from the last.
+struct Sums<'a> {
+    differences: Runs<'a, i64>,
+    sum: u64,
+}
+
+impl Sums<'_> {
+    /// `Some(None)` for a null.
+    #[inline]
+    fn next(&mut self) -> Option<Option<u64>> {
+        let Some(difference) = self.differences.next(Reader::signed)? else { return Some(None) };
+        self.sum = self.sum.checked_add_signed(difference)?;
+        Some(Some(self.sum))
+    }
+}
+
+/// A run-length encoded column, in which equal neighbours share a run and so do neighbouring literals.
+struct Runs<'a, T> {
+    reader: Reader<'a>,
+    run: Run,
+    /// The rows that remain in the run.
+    left: u64,
+    value: Option<T>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Run {
+    /// The column is empty, so all its rows are null.
+    Omitted,
+    Unread,
+    Repeated,
+    Literals,
+}
+
+impl<'a, T: Copy + PartialEq> Runs<'a, T> {
+    const fn new(column: &'a [u8]) -> Self {
+        let run = if column.is_empty() { Run::Omitted } else { Run::Unread };
+        Self { reader: Reader(column), run, left: 0, value: None }
+    }
+
+    /// `Some(None)` for a null.
+    #[inline]
+    fn next(&mut self, read: impl Fn(&mut Reader<'a>) -> Option<T>) -> Option<Option<T>> {
+        match (self.run, self.left) {
+            (Run::Omitted, _) => return Some(None),
+            (Run::Repeated, 1..) => {}
+            _ => self.advance(read)?,
+        }
+        self.left -= 1;
+        Some(self.value)
+    }
+
+    /// Reads the next value, which must differ from the last.
+    fn advance(&mut self, read: impl Fn(&mut Reader<'a>) -> Option<T>) -> Option<()> {
+        let (is_first, mut is_null) = (self.run == Run::Unread, false);
+        if self.left == 0 {
+            let count = self.reader.signed()?;
+            is_null = count == 0;
+            (self.run, self.left) = match count {
+                0 => (Run::Repeated, self.reader.unsigned().filter(|nulls| *nulls > 0)?),
+                2.. => (Run::Repeated, count.unsigned_abs()),
+                ..0 if self.run != Run::Literals => (Run::Literals, count.unsigned_abs()),
+                _ => return None,
+            };
+        }
+        let value = if is_null { None } else { Some(read(&mut self.reader)?) };
+        let is_shortest = if is_first { !(is_null && self.reader.0.is_empty()) } else { value != self.value };
+        is_shortest.then(|| self.value = value)
+    }
+
+    const fn is_finished(&self) -> bool {
+        self.left == 0 && self.reader.0.is_empty()
+    }
+}
+
+/// Alternating run lengths, starting with false. Only the first run may be empty.
+struct Flags<'a> {
+    reader: Reader<'a>,
+    value: Option<bool>,
+    left: u64,
+}
+
+impl Flags<'_> {
+    fn next(&mut self) -> Option<bool> {
+        while self.left == 0 {
+            self.left = self.reader.unsigned().filter(|run| *run > 0 || self.value.is_none())?;
+            self.value = Some(self.value == Some(false));
+        }
+        self.left -= 1;
+        self.value
+    }
+}

@@ -1,0 +1,90 @@
+//! Work that grows with a document runs in a job.
+
+use std::time::Duration;
+
+use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, IdempotencyKey, Scope};
+use knot_engine::{EditOptions, EditRequest, Event, Limits, ReadOptions, ValueForm, Wall};
+use knot_testkit::{Disk, TestNode, id};
+use serde_json::{Value, json};
+
+use super::values::stored;
+
+type Node = TestNode<AutomergeDocument>;
+
+fn large() -> DocumentId {
+    id(Scope::Global, "large")
+}
+
+fn value(version: u8) -> Value {
+    json!({"version": version, "items": (0..1_500).map(|id| json!({"id": id})).collect::<Vec<_>>()})
+}
+
+fn node() -> Node {
+    let mut node = Node::numbered(1, "au", Disk::new(), Limits::default());
+    node.engine.keep_values();
+    node.put(&large(), value(0));
+    node
+}
+
+fn is_answered(node: &mut Node, document: DocumentId, edit: Edit) -> bool {
+    let edit = node.edit(EditRequest::new(document, edit));
+    node.edited(edit).is_some()
+}
+
+#[test]
+fn only_requests_that_grow_with_the_document_wait_for_a_job() {
+    let patch = |operation: Value| Edit::JsonPatch(json!([operation]));
+    for slow in [Edit::Put(value(2)), patch(json!({"op": "move", "from": "/items/0", "path": "/items/1"}))] {
+        let mut node = node();
+        node.read(&large()).unwrap();
+        node.faults.drops_jobs = true;
+        for quick in [
+            Edit::MergePatch(json!({"version": 1})),
+            patch(json!({"op": "add", "path": "/items/-", "value": 1})),
+            Edit::Increment { pointer: "/version".to_owned(), by: 1 },
+        ] {
+            assert!(is_answered(&mut node, large(), quick));
+        }
+        assert!(!is_answered(&mut node, large(), slow));
+        assert!(is_answered(&mut node, id(Scope::Global, "small"), Edit::Put(json!({"a": 1}))));
+    }
+}
+
+#[test]
+fn a_prepared_edit_is_recognised_when_it_is_retried() {
+    let mut node = node();
+    for changed in [true, false] {
+        let options = EditOptions::default().with_key(IdempotencyKey::new(b"once"));
+        let edit = node.engine.edit_with(EditRequest::new(large(), Edit::Put(value(1))), options, Wall(0), node.now);
+        node.settle();
+        assert_eq!(node.edited(edit).map(|edited| edited.changed), Some(changed));
+        node.edit(EditRequest::new(large(), Edit::MergePatch(json!({"version": 2}))));
+        node.restart();
+    }
+    assert_eq!(node.read(&large()), Ok(value(2)));
+}
+
+#[test]
+fn a_large_value_is_stored_only_on_demand_and_never_after_a_later_edit() {
+    let mut node = node();
+    let read_text = |node: &mut Node, version: u8| {
+        let read = node.engine.read_with(&large(), ReadOptions { value: ValueForm::Text, conflicts: false }, node.now);
+        node.settle();
+        let text = json!(value(version).to_string());
+        assert!(
+            node.events.iter().any(|it| matches!(it, Event::Read(id, Ok(view)) if *id == read && view.value == text))
+        );
+    };
+    let store = |node: &mut Node, bytes_max: usize| {
+        node.now = node.now + Duration::from_secs(2);
+        let bytes = node.engine.store_value_within(&large(), bytes_max, node.now);
+        node.settle();
+        (bytes, stored(node, &large()))
+    };
+    node.put(&large(), value(1));
+    read_text(&mut node, 1);
+    assert_eq!(store(&mut node, 1_000), (Some(0), None));
+    read_text(&mut node, 1);
+    node.put(&large(), value(2));
+    assert_eq!(store(&mut node, usize::MAX), (Some(value(2).to_string().len()), Some(value(2))));
+}

@@ -153,6 +153,17 @@ fn by_field(one: &Value, other: &Value, (field, sorting): (&str, &str)) -> Order
     if sorting.starts_with(".desc") { ascending.reverse() } else { ascending }
 }
 
+/// Sorts by this many random fields, and returns the parameter for that order.
+fn sort(entries: &mut [(String, Value)], fields: u64, random: &mut Random) -> String {
+    let sortings = ["", ".asc", ".desc", ".nullsfirst", ".desc.nullslast"];
+    let order: Vec<_> = (0..fields).map(|_| (pick(random, &FIELDS), pick(random, &sortings))).collect();
+    for field in order.iter().rev() {
+        entries.sort_by(|(_, one), (_, other)| by_field(one, other, *field));
+    }
+    let order: Vec<String> = order.iter().map(|(field, sorting)| dotted(field) + sorting).collect();
+    if order.is_empty() { String::new() } else { format!("&order={}", order.join(",")) }
+}
+
 /// Calls `between` after each page but the last. Returns the entries and the pages.
 fn list(client: &Client, query: &str, mut between: impl FnMut()) -> (Vec<(String, Value)>, Vec<Value>) {
     let (mut entries, mut pages, mut after) = (Vec::new(), Vec::new(), String::new());
@@ -196,14 +207,9 @@ fn lists_agree_with_the_model_on_every_server_while_other_documents_change() {
         let count = random.below(3);
         let (conditions, mut query) = conditions(&mut random, count);
         let mut expected = Vec::from_iter(matching(&documents, &conditions));
-        let sortings = ["", ".asc", ".desc", ".nullsfirst", ".desc.nullslast"];
-        let order: Vec<_> =
-            (0..random.below(3)).map(|_| (pick(&mut random, &FIELDS), pick(&mut random, &sortings))).collect();
-        for field in order.iter().rev() {
-            expected.sort_by(|(_, one), (_, other)| by_field(one, other, *field));
-        }
-        let order: Vec<String> = order.iter().map(|(field, sorting)| dotted(field) + sorting).collect();
-        query.extend((!order.is_empty()).then(|| format!("&order={}", order.join(","))));
+        let fields = random.below(3);
+        let order = sort(&mut expected, fields, &mut random);
+        query.push_str(&order);
         write!(query, "&limit={}", pick(&mut random, &[7, 20, 1_000])).unwrap();
         selective += usize::from((1..documents.len()).contains(&expected.len()));
 

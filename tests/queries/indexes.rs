@@ -23,7 +23,12 @@ fn compare_with_scan(client: &Client, random: &mut Random, rounds: usize) -> usi
         let expected = Vec::from_iter(matching(&documents, &conditions));
         let (found, pages) = list(client, &format!("{query}&limit={}&count=true", pick(random, &[7, 1_000])), || {});
         assert_eq!((found, &pages[0]["count"]), (expected.clone(), &json!(expected.len())), "{conditions:?}");
-        client.get(&format!("/api/documents/things?order=b{query}")).expect(200).header("knot-index").is_some()
+        let events = client.changes(&format!("?collection=things{query}"), &[]);
+        let snapshot = events.take_while(|event| event.name != "snapshot-end").filter(|event| event.name == "change");
+        let mut keys: Vec<String> = snapshot.map(|event| event.data["key"].as_str().unwrap().to_owned()).collect();
+        keys.sort_unstable();
+        assert!(keys.iter().eq(expected.iter().map(|(key, _)| key)), "{conditions:?}");
+        client.get(&format!("/api/documents/things?count=true{query}")).expect(200).header("knot-index").is_some()
     };
     (0..rounds).filter(is_indexed).count()
 }
@@ -69,12 +74,42 @@ fn indexed_answers_equal_a_scan_under_merges_deletes_and_restarts() {
 }
 
 #[test]
+fn pages_in_an_indexed_order_equal_the_model() {
+    let (server, mut random) = (Server::start(Setup::new("n1", "au")), Random::new(&Seed::from([5; 32]), "orders"));
+    let client = server.client();
+    let record = |number: usize| {
+        let mut value = document(&mut random);
+        // The index cannot tell these strings apart, and the order can.
+        if number.is_multiple_of(4) {
+            value["a"] = json!("x".repeat(126 + random.index(4)) + pick(&mut random, &["", "a", "z"]));
+        }
+        json!({"key": format!("k{number}"), "value": value})
+    };
+    import(&client, &(0..400).map(record).collect::<Vec<_>>());
+    client.put(SETTINGS, &json!({"indexes": ["a", "in.c"]})).expect(200);
+    wait_until_indexed(&client);
+    let documents: Documents = list(&client, "&limit=1000", || {}).0.into_iter().collect();
+    for _ in 0..40 {
+        let (count, fields) = (random.below(2), 1 + random.below(2));
+        let (conditions, query) = conditions(&mut random, count);
+        let mut expected = Vec::from_iter(matching(&documents, &conditions));
+        let order = sort(&mut expected, fields, &mut random);
+        let (found, pages) = list(&client, &format!("{query}{order}&limit=45"), || {});
+        assert_eq!((&found, pages.len()), (&expected, expected.len().div_ceil(45).max(1)), "{conditions:?} {order}");
+    }
+}
+
+fn import(client: &Client, records: &[Value]) {
+    let json = [("content-type", "application/json")];
+    client.request("POST", "/api/documents/things", &json, Some(json!(records).to_string().as_bytes())).expect(200);
+}
+
+#[test]
 fn an_indexed_query_reads_only_its_candidates() {
     let server = Server::start(Setup::new("n1", "au"));
     let client = server.client();
     let records: Vec<Value> = (0..3_000).map(|n| json!({"key": format!("k{n}"), "n": n, "odd": n % 2})).collect();
-    let json = [("content-type", "application/json")];
-    client.request("POST", "/api/documents/things", &json, Some(json!(records).to_string().as_bytes())).expect(200);
+    import(&client, &records);
     client.put(SETTINGS, &json!({"indexes": ["n", "odd"]})).expect(200);
     wait_until_indexed(&client);
     let reads = || {
@@ -91,6 +126,14 @@ fn an_indexed_query_reads_only_its_candidates() {
         assert_eq!((reply.header("knot-index"), reply.json()["data"].as_array().unwrap().len()), (Some("n"), 10));
         assert!(reads() - before < 100, "{}", reads() - before);
     }
+    let before = reads();
+    for (query, first) in [("", 2_999), ("&where=odd.eq.0", 2_998), ("&where=n.lt.2000&where=odd.neq.1", 1_998)] {
+        let page = client.get(&format!("/api/documents/things?order=n.desc&limit=5{query}")).expect(200).json();
+        assert_eq!((&page["data"][0]["value"]["n"], page["data"].as_array().unwrap().len()), (&json!(first), 5));
+    }
+    let events = client.changes("?collection=things&where=n.lt.7", &[]).take_while(|it| it.name != "snapshot-end");
+    assert_eq!(events.filter(|event| event.name == "change").count(), 7);
+    assert!(reads() - before < 100, "{}", reads() - before);
     client.put(SETTINGS, &json!({"indexes": ["due desc"]})).expect_error(400, "at character 4 of indexes=due desc");
     client
         .put(SETTINGS, &json!({"indexes": ["a", "b", "c", "d", "e", "f", "g", "h", "i"]}))

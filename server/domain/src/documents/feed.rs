@@ -11,6 +11,7 @@
 //! The events are produced on demand, so a slow reader holds at most one chunk, one lookup of stored values
 //! and one document.
 
+mod indexed;
 mod position;
 mod result;
 mod view;
@@ -41,6 +42,7 @@ use self::view::View;
 use super::conflicts;
 use super::error::DocumentError;
 use super::holdings::Holdings;
+use super::indexes::Indexes;
 use super::list::{end_object, summary_id};
 use crate::accounts::{Access, KeySet, Permission};
 use crate::documents::search::Filter;
@@ -79,7 +81,12 @@ pub struct FeedRequest {
 }
 
 /// Starts a feed of the documents that the caller may read.
-pub async fn open(holdings: &Holdings, access: Access, request: FeedRequest) -> Result<Feed, DocumentError> {
+pub async fn open(
+    holdings: &Holdings,
+    indexes: &Indexes,
+    access: Access,
+    request: FeedRequest,
+) -> Result<Feed, DocumentError> {
     let FeedRequest { ref query, since, .. } = request;
     let filter = Filter::parse(&request.conditions)?;
     if query.collection.as_ref().is_some_and(|name| !is_label(name, COLLECTION_BYTES_MAX)) {
@@ -98,7 +105,14 @@ pub async fn open(holdings: &Holdings, access: Access, request: FeedRequest) -> 
     let mut feed = Feed::new(handle.clone(), access, runs, request, filter);
     feed.out.buffer().extend_from_slice(format!("retry: {RETRY_MS}\n\n").as_bytes());
     match since {
-        Since::Start => (feed.began, feed.held) = (sequence, HeldResult::EMPTY),
+        Since::Start => {
+            (feed.began, feed.held) = (sequence, HeldResult::EMPTY);
+            if let (Some(collection), Some(filter)) = (&feed.query.collection, &feed.filter) {
+                let keys = readable_keys(&feed.access, collection, &feed.query);
+                let found = indexed::sequences((handle, indexes), collection, &keys, filter).await?;
+                found.into_iter().for_each(|sequences| feed.changes.select(sequences, sequence));
+            }
+        }
         Since::Now => (feed.began, feed.cursor) = (sequence, sequence),
         Since::After(EventId { view, .. }) if view != feed.view.tag() => feed.start_over(sequence, OTHER_VIEW),
         Since::After(EventId { position, within, .. }) if feed.runs.holds(position, sequence) => {
@@ -508,10 +522,14 @@ impl Feed {
 fn subscribe(handle: &Handle, access: &Access, query: &ChangesQuery) -> ChangeStream {
     let mut changes = handle.changes(0);
     if let Some(collection) = &query.collection {
-        let keys = access.readable_keys(collection).intersection(&KeySet::starting_with(&query.prefix));
+        let keys = readable_keys(access, collection, query);
         changes.narrow(collection, if keys.is_empty() { &query.prefix } else { keys.common_prefix() });
     }
     changes
+}
+
+fn readable_keys(access: &Access, collection: &str, query: &ChangesQuery) -> KeySet {
+    access.readable_keys(collection).intersection(&KeySet::starting_with(&query.prefix))
 }
 
 /// Overwrites `change`, so that an event allocates nothing.

@@ -29,7 +29,7 @@ pub struct Indexes {
 }
 
 /// A collection in one scope.
-type Place = (Scope, Arc<str>);
+pub(crate) type Place = (Scope, Arc<str>);
 
 #[derive(Debug)]
 struct Built {
@@ -65,26 +65,34 @@ impl Indexes {
         (indexes, async { _ = follower.run(waiting).await })
     }
 
-    /// Whether a complete index covers one of the conditions.
-    pub(crate) fn serves(&self, place: &Place, filter: &Filter) -> bool {
-        self.read().get(place).is_some_and(|built| built.state == IndexState::Ready && built.index.serves(filter))
+    /// Asks a complete index. It may lack the latest writes.
+    pub(crate) fn is_ready(&self, place: &Place, serves: impl FnOnce(&Index) -> bool) -> bool {
+        self.read().get(place).is_some_and(|built| built.state == IndexState::Ready && serves(&built.index))
     }
 
-    /// The keys that may match now. `None` means that the caller must scan.
-    pub(crate) async fn candidates(
+    /// Searches an index that has every write from before the call. `None` means that the caller must scan.
+    pub(crate) async fn search<T>(&self, place: &Place, search: impl FnOnce(&Index) -> Option<T>) -> Option<T> {
+        self.caught_up().await?;
+        search(&self.read().get(place).filter(|built| built.state == IndexState::Ready)?.index)
+    }
+
+    /// The documents of a collection that may match now, in all scopes. `None` means that the caller must scan.
+    pub(crate) async fn matching(
         &self,
-        place: &Place,
+        collection: &str,
         filter: &Filter,
         is_wanted: impl Fn(&str) -> bool,
         entries_max: usize,
-    ) -> Option<Candidates> {
+    ) -> Option<Vec<(Scope, Candidates)>> {
+        let is_its = |place: &Place| *place.1 == *collection;
+        self.read().iter().any(|(place, built)| is_its(place) && built.index.serves(filter)).then_some(())?;
         self.caught_up().await?;
-        let all = self.read();
-        all.get(place).filter(|built| built.state == IndexState::Ready)?.index.candidates(
-            filter,
-            is_wanted,
-            entries_max,
-        )
+        let found = |(place, built): (&Place, &Built)| {
+            let index = Some(&built.index).filter(|_| built.state == IndexState::Ready)?;
+            Some((place.0.clone(), index.candidates(filter, &is_wanted, entries_max)?))
+        };
+        let all: Option<Vec<_>> = self.read().iter().filter(|(place, _)| is_its(place)).map(found).collect();
+        all.filter(|scopes| !scopes.is_empty())
     }
 
     /// The indexes of a collection, for each scope that this server holds.

@@ -1,11 +1,12 @@
 //! Lists a collection, optionally through a [query](crate::documents::search).
 //!
 //! A page has the form of [`DocumentPage`](knot_api::documents::DocumentPage). In key order it is streamed: a request
-//! buffers only [`CHUNK_BYTES`] plus the documents that its `walk` is reading. Any other order needs a `scan()`.
+//! buffers only [`CHUNK_BYTES`] plus the documents that its `walk` is reading. Any other order is `ordered`.
 //!
 //! Grants split a request into one `KeyRange` for each readable prefix. A walk or scan sees one range at a time, and
 //! so needs to know nothing of grants. An index can narrow those ranges further: see `plan`.
 
+mod ordered;
 mod plan;
 mod scan;
 mod visible;
@@ -90,19 +91,21 @@ pub async fn list(
     let whole =
         KeyRange { scope, collection, prefix, keys: BTreeSet::new(), candidates: None, has_conflicts: conflicts };
     let mut ranges = split(&whole, &readable, &keys);
-    let index = match &filter {
-        Some(filter) => plan::narrow(handle, indexes, &mut ranges, filter, count || order.is_some()).await?,
-        None => None,
-    };
     let Some(range) = ranges.first().cloned() else {
         let mut json = PAGE_START.to_vec();
         end_page(&mut json, None, count.then_some(0), &Omitted::default())?;
         return Ok(Listed { json: PageJson::Whole(json), index: None });
     };
     let listing = Listing { range, filter, projection, with_values: values.unwrap_or(true), with_count: count, limit };
-    let json = match order {
-        Some(order) => in_order(handle, (listing, ranges), &order, after).await?,
-        None => by_key(handle, (listing, ranges), after).await?,
+    let Listed { json, index } = if let Some(order) = order {
+        ordered::page((handle, indexes), (listing, ranges), &order, after).await?
+    } else {
+        let entries_max = if count { plan::ENTRIES_MAX } else { plan::PAGED_ENTRIES_MAX };
+        let index = match &listing.filter {
+            Some(filter) => plan::narrow(handle, indexes, &mut ranges, filter, entries_max).await?,
+            None => None,
+        };
+        Listed { json: by_key(handle, (Listing { range: ranges[0].clone(), ..listing }, ranges), after).await?, index }
     };
     // The choice of an index depends on documents that a caller with grants may not know of.
     let index = index.filter(|_| access.readable_keys(&whole.collection).is_all());
@@ -161,22 +164,6 @@ async fn by_key(
     // An error in the first chunk can still fail the request.
     page.advance().await?;
     Ok(if page.is_done { PageJson::Whole(page.json) } else { PageJson::Streamed(Box::new(page)) })
-}
-
-async fn in_order(
-    handle: &Handle,
-    (mut listing, ranges): (Listing, Vec<Arc<KeyRange>>),
-    order: &SortOrder,
-    after: Option<String>,
-) -> Result<PageJson, DocumentError> {
-    let foreign = || DocumentError::InvalidQuery("`after` is not the `next` of a list with this order".to_owned());
-    let after = after.filter(|after| !after.is_empty()).map(|after| order.resume(&after).ok_or_else(foreign));
-    let mut ranking = Ranking::new(order, after.transpose()?, listing.limit);
-    let scanned = scan_all(handle, &mut listing, &ranges, Some(&mut ranking)).await?;
-    let (entries, next) = ranking.finish();
-    let mut json = [PAGE_START, &entries.join(&b',')].concat();
-    end_page(&mut json, next.as_deref(), listing.with_count.then_some(scanned.count), &scanned.damaged)?;
-    Ok(PageJson::Whole(json))
 }
 
 /// What a request asks for, apart from its order and position.

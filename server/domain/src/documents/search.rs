@@ -9,7 +9,7 @@
 //! | `filter` | `where` |
 //! | `order` | `order`, and the cursor of an ordered list |
 //! | `projection` | `fields` |
-//! | `index` | finds the keys that may match a `where` |
+//! | `index` | finds the keys that may match a `where`, or come first in an `order` |
 
 mod filter;
 mod index;
@@ -22,7 +22,7 @@ mod tests;
 
 pub(crate) use self::filter::Filter;
 pub use self::index::IndexedField;
-pub(crate) use self::index::{Candidates, Index};
+pub(crate) use self::index::{Candidates, Index, Leading};
 pub(crate) use self::order::{SortKey, SortOrder};
 pub(crate) use self::projection::Projection;
 pub use self::syntax::SyntaxError;

@@ -72,6 +72,14 @@ impl ChangeStream {
         self.shortcut = Shortcut::Undecided;
     }
 
+    /// Lets pages skip all updates up to `until` except these, which may be in any order. A seek ends that.
+    #[doc(hidden)]
+    pub fn select(&mut self, mut sequences: Vec<u64>, until: u64) {
+        sequences.retain(|sequence| (self.cursor + 1..=until).contains(sequence));
+        sequences.sort_unstable();
+        self.shortcut = Shortcut::Taken(Selection { sequences: sequences.into(), until });
+    }
+
     /// Reads up to `limit` updates after the cursor from the index, and moves the cursor past them.
     pub async fn next_page(&mut self, limit: usize) -> Result<ChangePage, Stopped> {
         if let Some(page) = self.next_selected(limit).await? {

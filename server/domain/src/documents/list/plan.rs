@@ -1,19 +1,23 @@
-//! Decides whether an index narrows a query.
+//! Decides whether an index narrows a query, by its conditions or by its order.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use knot_node::handle::{Handle, ServerEngine, Stopped};
 
 use super::walk::KeyRange;
 use crate::documents::Indexes;
-use crate::documents::search::Filter;
+use crate::documents::indexes::Place;
+use crate::documents::search::{Filter, Index, Leading, SortKey, SortOrder};
 
 /// Ranges with no more documents are scanned.
 const SMALL_RANGE: usize = 256;
 /// A page in key order ends once it is full, so with more matches a scan is faster than sorting their keys.
-const PAGED_ENTRIES_MAX: usize = 10_000;
+pub(super) const PAGED_ENTRIES_MAX: usize = 10_000;
 /// For a request that reads all matches. Their keys are in memory.
-const ENTRIES_MAX: usize = 100_000;
+pub(super) const ENTRIES_MAX: usize = 100_000;
+/// With an indexed order, a condition is the better guide only if it selects no more than this.
+pub(super) const SELECTIVE_ENTRIES_MAX: usize = 256;
 
 /// Restricts `ranges`, which belong to one collection, to the keys that may match. Returns the field of the index.
 pub(super) async fn narrow(
@@ -21,21 +25,57 @@ pub(super) async fn narrow(
     indexes: &Indexes,
     ranges: &mut [Arc<KeyRange>],
     filter: &Filter,
-    reads_all: bool,
+    entries_max: usize,
 ) -> Result<Option<String>, Stopped> {
+    let Some(place) = place(handle, indexes, ranges, |index| index.serves(filter)).await? else { return Ok(None) };
+    let search = |index: &Index| index.candidates(filter, |key| has(ranges, key), entries_max);
+    let Some(found) = indexes.search(&place, search).await else { return Ok(None) };
+    restrict(ranges, found.keys);
+    Ok(Some(found.field))
+}
+
+/// Whether an index is ready that has the first field of the order.
+pub(super) fn is_sorted(indexes: &Indexes, range: &KeyRange, order: &SortOrder) -> bool {
+    indexes.is_ready(&(range.scope.clone(), range.collection.as_str().into()), |index| index.sorts(order))
+}
+
+/// Restricts `ranges` to at least `wanted` keys that follow a position in the order.
+pub(super) async fn lead(
+    (handle, indexes): (&Handle, &Indexes),
+    ranges: &mut [Arc<KeyRange>],
+    position: (&SortOrder, Option<&SortKey>),
+    filter: Option<&Filter>,
+    wanted: usize,
+) -> Result<Option<Leading>, Stopped> {
+    let Some(place) = place(handle, indexes, ranges, |index| index.sorts(position.0)).await? else { return Ok(None) };
+    let search = |index: &Index| index.leading(position, filter, |key| has(ranges, key), (wanted, ENTRIES_MAX));
+    let Some(mut leading) = indexes.search(&place, search).await else { return Ok(None) };
+    restrict(ranges, std::mem::take(&mut leading.keys));
+    Ok(Some(leading))
+}
+
+/// `None` unless an index that `serves` is worth asking.
+async fn place(
+    handle: &Handle,
+    indexes: &Indexes,
+    ranges: &[Arc<KeyRange>],
+    serves: impl FnOnce(&Index) -> bool,
+) -> Result<Option<Place>, Stopped> {
     let Some(first) = ranges.first().filter(|first| first.keys.is_empty()) else { return Ok(None) };
     let place = (first.scope.clone(), first.collection.as_str().into());
-    if !indexes.serves(&place, filter) || !first.prefix.is_empty() && are_small(handle, ranges).await? {
-        return Ok(None);
-    }
-    let is_wanted = |key: &str| ranges.iter().any(|range| key.starts_with(&range.prefix));
-    let entries_max = if reads_all { ENTRIES_MAX } else { PAGED_ENTRIES_MAX };
-    let Some(mut found) = indexes.candidates(&place, filter, is_wanted, entries_max).await else { return Ok(None) };
+    let is_useless = !indexes.is_ready(&place, serves) || !first.prefix.is_empty() && are_small(handle, ranges).await?;
+    Ok((!is_useless).then_some(place))
+}
+
+fn has(ranges: &[Arc<KeyRange>], key: &str) -> bool {
+    ranges.iter().any(|range| key.starts_with(&range.prefix))
+}
+
+fn restrict(ranges: &mut [Arc<KeyRange>], mut keys: BTreeSet<String>) {
     for range in ranges.iter_mut().rev() {
-        let candidates = found.keys.split_off(&range.prefix);
+        let candidates = keys.split_off(&range.prefix);
         Arc::make_mut(range).candidates = Some(candidates);
     }
-    Ok(Some(found.field))
 }
 
 async fn are_small(handle: &Handle, ranges: &[Arc<KeyRange>]) -> Result<bool, Stopped> {

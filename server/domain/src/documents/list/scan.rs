@@ -7,7 +7,7 @@ use knot_node::handle::Handle;
 use super::walk::{Omitted, Visited, Walk};
 use super::{Budget, Listing, NAMES_AT_ONCE, write_entry};
 use crate::documents::error::DocumentError;
-use crate::documents::search::{SortKey, SortOrder};
+use crate::documents::search::{Leading, SortKey, SortOrder};
 
 const SCAN_BUDGET: Budget = Budget { documents: 1_000_000, bytes: 1 << 30 };
 /// An ordered page is in memory as a whole. Soft limit: the last document may exceed it.
@@ -23,6 +23,8 @@ pub(super) struct Ranking<'a> {
     bytes: usize,
     /// The least key that did not fit. Nothing behind it may enter, or the next page would skip that entry.
     ceiling: Option<SortKey>,
+    /// Only these documents are offered. One that has moved behind them must not end the page, for the same reason.
+    leading: Option<&'a Leading>,
 }
 
 #[derive(Debug, Default)]
@@ -33,7 +35,17 @@ pub(super) struct Scanned {
 
 impl<'a> Ranking<'a> {
     pub(super) const fn new(order: &'a SortOrder, after: Option<SortKey>, limit: usize) -> Self {
-        Self { order, after, limit, entries: BTreeMap::new(), bytes: 0, ceiling: None }
+        Self { order, after, limit, entries: BTreeMap::new(), bytes: 0, ceiling: None, leading: None }
+    }
+
+    pub(super) const fn within(mut self, leading: &'a Leading) -> Self {
+        self.leading = Some(leading);
+        self
+    }
+
+    /// Whether an entry did not fit.
+    pub(super) const fn is_full(&self) -> bool {
+        self.ceiling.is_some()
     }
 
     /// The entries, and the cursor if more follow.
@@ -93,6 +105,9 @@ pub(super) async fn scan(
                 let Some(value) = listing.parse_if_matching(&json)? else { continue };
                 scanned.count += 1;
                 let Some(ranking) = &mut ranking else { continue };
+                if ranking.leading.is_some_and(|leading| !leading.covers(&value)) {
+                    continue;
+                }
                 ranking.offer(ranking.order.key_of(id.key(), &value), || {
                     let mut entry = Vec::new();
                     write_entry(&mut entry, id.key(), &head, listing.shown(json, value).as_deref());

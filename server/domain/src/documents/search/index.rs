@@ -7,12 +7,15 @@
 //! An *entry* is the bytes of a value, followed by the document's key. The bytes sort like the values, and no value's
 //! bytes are a prefix of another's. So a condition is a few [`Span`]s of entries.
 
+mod ordered;
+
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use serde_json::Value;
 
+pub(crate) use self::ordered::Leading;
 use super::filter::{Check, Filter};
 use super::scalar::Scalar;
 use super::syntax::{FieldPath, Scanner, SyntaxError};
@@ -161,14 +164,16 @@ impl Index {
         // Advancing all in turn finds the most selective one at the cost of that one.
         let mut walks: Vec<_> = requirements.iter().map(|requirement| self.entries_of(requirement)).collect();
         let best = (0..=entries_max).find_map(|_| walks.iter_mut().position(|walk| walk.next().is_none()))?;
-        let meets_all = |key: &&str| {
-            let entries = || self.documents[shard(key)].get(*key).into_iter().flatten();
-            requirements.len() == 1 || requirements.iter().all(|one| entries().any(|entry| one.contains(entry)))
-        };
+        let meets_all = |key: &&str| requirements.len() == 1 || self.meets(key, &requirements);
         let keys = self.entries_of(&requirements[best]).map(|entry| key_of(entry)).filter(|key| is_wanted(key));
         let unknown = self.unknown.iter().map(Box::as_ref).filter(|key| is_wanted(key));
         let keys = keys.filter(meets_all).chain(unknown).map(str::to_owned).collect();
         Some(Candidates { field: self.fields[requirements[best].field].name.clone(), keys })
+    }
+
+    fn meets(&self, key: &str, requirements: &[Requirement]) -> bool {
+        let entries = || self.documents[shard(key)].get(key).into_iter().flatten();
+        requirements.iter().all(|one| entries().any(|entry| one.contains(entry)))
     }
 
     fn entries_of<'a>(&'a self, requirement: &'a Requirement) -> impl Iterator<Item = &'a Entry> {

@@ -27,10 +27,10 @@ pub(crate) struct SortOrder {
 }
 
 #[derive(Clone, Debug)]
-struct SortField {
-    path: FieldPath,
-    is_descending: bool,
-    has_nulls_first: bool,
+pub(super) struct SortField {
+    pub(super) path: FieldPath,
+    pub(super) is_descending: bool,
+    pub(super) has_nulls_first: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,6 +64,21 @@ impl SortOrder {
     /// `None` unless `cursor` is from a list with this order.
     pub(crate) fn resume(&self, cursor: &str) -> Option<SortKey> {
         BASE32HEX_NOPAD.decode(cursor.as_bytes()).ok().filter(|bytes| bytes.starts_with(&self.tag)).map(SortKey)
+    }
+
+    pub(super) fn first_field(&self) -> &SortField {
+        &self.fields[0]
+    }
+
+    /// What [`Scalar::write`] wrote for the first field of this key; empty for null. The key may come from a client.
+    pub(super) fn first_value(&self, SortKey(key): &SortKey) -> Option<Vec<u8>> {
+        let bytes = key.get(TAG_BYTES..)?;
+        if let u8::MIN | u8::MAX = *bytes.first()? {
+            return Some(Vec::new());
+        }
+        let mask = if self.first_field().is_descending { u8::MAX } else { 0 };
+        let bytes: Vec<u8> = bytes.iter().map(|byte| byte ^ mask).collect();
+        bytes.get(..Scalar::written_length(&bytes)).map(<[u8]>::to_vec)
     }
 }
 

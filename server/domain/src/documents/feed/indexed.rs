@@ -1,0 +1,41 @@
+//! Lets the snapshot of a feed with conditions read only the documents that an index offers.
+
+use knot_node::handle::{Handle, ServerEngine, Stopped};
+
+use crate::accounts::KeySet;
+use crate::documents::Indexes;
+use crate::documents::search::Filter;
+
+/// With more matches, the snapshot reads the collection.
+const ENTRIES_MAX: usize = 100_000;
+/// Keys per call into the engine.
+const KEYS_AT_ONCE: usize = 512;
+
+/// The sequence numbers of the documents that may match. `None` if no index tells them.
+///
+/// A document that changes meanwhile may be missing. It then has a later number than any from before the call.
+pub(super) async fn sequences(
+    (handle, indexes): (&Handle, &Indexes),
+    collection: &str,
+    keys: &KeySet,
+    filter: &Filter,
+) -> Result<Option<Vec<u64>>, Stopped> {
+    let is_wanted = |key: &str| keys.prefixes().iter().any(|prefix| key.starts_with(prefix));
+    let Some(scopes) = indexes.matching(collection, filter, is_wanted, ENTRIES_MAX).await else { return Ok(None) };
+    let mut sequences = Vec::new();
+    for (scope, candidates) in scopes {
+        let mut left = candidates.keys.into_iter().peekable();
+        while left.peek().is_some() {
+            let keys: Vec<String> = left.by_ref().take(KEYS_AT_ONCE).collect();
+            let (scope, collection) = (scope.clone(), collection.to_owned());
+            let find = move |engine: &ServerEngine, _| {
+                // Only a list finds the documents whose names are no longer valid.
+                let first = |key: &String| engine.list(&scope, &collection, key, None, 1).pop();
+                let found = keys.iter().filter_map(|key| first(key).filter(|found| found.id.key() == key));
+                found.map(|summary| summary.sequence).collect::<Vec<u64>>()
+            };
+            sequences.extend(handle.query(find).await?);
+        }
+    }
+    Ok(Some(sequences))
+}

@@ -86,7 +86,7 @@ mutants *args:
 fuzz seconds="60":
     KNOT_CI_FUZZ_SECONDS={{seconds}} .ci/run fuzz
 
-# Measure knot beside etcd and print Markdown tables: `just bench --help`, `just bench large --no-etcd`
+# Measure knot beside etcd and Redis, and print Markdown tables: `just bench --help`, `just bench --only 10kB/uncached`
 bench *args:
     cargo build --release
     cargo run --release -p knot-bench -- --knot "${CARGO_TARGET_DIR:-target}/release/knot" --dir "${CARGO_TARGET_DIR:-target}" {{args}}

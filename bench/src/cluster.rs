@@ -14,7 +14,7 @@ use crate::ports::free_address;
 use crate::process::{POLL_INTERVAL, Process, STEP_TIMEOUT, Usage};
 use crate::proxy::Proxy;
 use crate::system::{Client, Member, Program, System};
-use crate::{etcd, knot};
+use crate::{etcd, knot, redis};
 
 /// A server is idle if it stays within [`IDLE`] for this long.
 const IDLE_WINDOW: Duration = Duration::from_millis(250);
@@ -65,10 +65,10 @@ impl Cluster {
         Client::open(self.system(), &self.servers[server].member).await
     }
 
-    /// The server to write to: etcd's leader, or knot's first server.
+    /// The server to write to: etcd's leader, or else the first server.
     pub(crate) async fn writer(&self) -> io::Result<usize> {
         for server in 0..self.servers.len() {
-            if self.system() == System::Knot || etcd::is_leader(&mut self.connect(server).await?.connection).await? {
+            if !self.system().is_etcd() || etcd::is_leader(self.connect(server).await?.http()?).await? {
                 return Ok(server);
             }
         }
@@ -78,8 +78,8 @@ impl Cluster {
     /// Adds an empty server. Returns the time from its start until it has all data.
     pub(crate) async fn grow(&mut self) -> io::Result<Duration> {
         let member = self.plan(self.servers.len(), Duration::ZERO)?;
-        if self.system() == System::Etcd {
-            etcd::add_member(&mut self.connect(self.writer().await?).await?.connection, &member).await?;
+        if self.system().is_etcd() {
+            etcd::add_member(self.connect(self.writer().await?).await?.http()?, &member).await?;
         }
         let mut members: Vec<Member> = self.servers.iter().map(|server| server.member.clone()).collect();
         members.push(member.clone());
@@ -172,7 +172,8 @@ impl Cluster {
     fn spawn(&mut self, member: &Member, members: &[Member], joining: bool) -> io::Result<()> {
         let mut command = match self.system() {
             System::Knot => knot::prepare(&self.program, member, members)?,
-            System::Etcd => etcd::prepare(&self.program, member, members, joining),
+            System::EtcdGateway | System::EtcdGrpc => etcd::prepare(&self.program, member, members, joining),
+            System::Redis => redis::prepare(&self.program, member, &members[0]),
         };
         let process = Process::spawn(&mut command, member.folder.join("server.log"))?;
         self.servers.push(Server { member: member.clone(), process, command });

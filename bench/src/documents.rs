@@ -1,4 +1,4 @@
-//! The documents that both systems store. Each follows from its number, so any response can be checked.
+//! The documents that all systems store. Each follows from its number, so any response can be checked.
 
 use std::io;
 
@@ -11,7 +11,7 @@ pub(crate) const DOCUMENTS_MAX: u64 = 99_999_999;
 pub(crate) const SMALL_DOCUMENTS: u64 = 100;
 const TEXT_BYTES: usize = 100;
 
-/// A collection of knot, and a key prefix of etcd.
+/// A collection of knot, and a key prefix of its rivals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Collection {
     /// Single writes: one field with 100 random characters.
@@ -49,6 +49,11 @@ pub(crate) struct Document {
 impl Document {
     pub(crate) fn key(self) -> String {
         format!("k{:08}", self.number)
+    }
+
+    /// `collection/key`, which is the whole key in etcd and Redis.
+    pub(crate) fn name(self) -> String {
+        format!("{}/{}", self.collection.name(), self.key())
     }
 
     pub(crate) fn json(self) -> String {

@@ -68,16 +68,16 @@ pub(crate) async fn revision(connection: &mut Connection) -> io::Result<Option<S
     Ok(status["leader"].as_str().and(status["header"]["revision"].as_str()).map(str::to_owned))
 }
 
-pub(crate) async fn put(connection: &mut Connection, document: Document) -> io::Result<()> {
-    connection.ask("POST", "/v3/kv/put", &pair(document)).await?.expect_status(200).map(drop)
+pub(crate) async fn put(connection: &mut Connection, key: &str, value: &str) -> io::Result<()> {
+    connection.ask("POST", "/v3/kv/put", &pair(key, value)).await?.expect_status(200).map(drop)
 }
 
-pub(crate) async fn get(connection: &mut Connection, document: Document) -> io::Result<()> {
-    let request = format!(r#"{{"key":"{}","serializable":true}}"#, key(document));
+pub(crate) async fn get(connection: &mut Connection, key: &str) -> io::Result<Vec<u8>> {
+    let request = format!(r#"{{"key":"{}","serializable":true}}"#, BASE64.encode(key.as_bytes()));
     let response = connection.ask("POST", "/v3/kv/range", &request).await?.expect_status(200)?;
     match serde_json::from_slice::<RangeResponse>(response)?.kvs.as_slice() {
-        [pair] => document.check(&decode(&pair.value)?),
-        pairs => Err(io::Error::other(format!("{} has {} values", document.key(), pairs.len()))),
+        [pair] => decode(&pair.value),
+        pairs => Err(io::Error::other(format!("{key} has {} values", pairs.len()))),
     }
 }
 
@@ -96,13 +96,19 @@ pub(crate) async fn watch(connection: Connection, next: Document) -> io::Result<
 }
 
 /// Writes transactions over two connections, so that etcd never waits for the client to encode one.
-pub(crate) async fn import(member: &Member, collection: Collection, documents: u64) -> io::Result<()> {
+pub(crate) async fn import(system: System, member: &Member, collection: Collection, documents: u64) -> io::Result<()> {
     let every_second_batch = async |first| {
-        let mut connection = Client::open(System::Etcd, member).await?.connection;
+        let mut client = Client::open(system, member).await?;
         for batch in batches(documents).skip(first).step_by(2) {
-            let puts = batch.map(|number| format!(r#"{{"requestPut":{}}}"#, pair(collection.document(number))));
+            if let Client::EtcdGrpc { channel, .. } = &mut client {
+                channel.put_all(collection, batch).await?;
+                continue;
+            }
+            let documents = batch.map(|number| collection.document(number));
+            let puts =
+                documents.map(|document| format!(r#"{{"requestPut":{}}}"#, pair(&document.name(), &document.json())));
             let request = format!(r#"{{"success":[{}]}}"#, puts.collect::<Vec<_>>().join(","));
-            connection.ask("POST", "/v3/kv/txn", &request).await?.expect_status(200)?;
+            client.http()?.ask("POST", "/v3/kv/txn", &request).await?.expect_status(200)?;
         }
         io::Result::Ok(())
     };
@@ -136,15 +142,15 @@ pub(crate) fn check_range_line(line: &str, tally: &mut Tally) -> io::Result<()> 
 
 /// The key of `document`, in base64.
 pub(crate) fn key(document: Document) -> String {
-    BASE64.encode(format!("{}/{}", document.collection.name(), document.key()).as_bytes())
+    BASE64.encode(document.name().as_bytes())
 }
 
 async fn status(connection: &mut Connection) -> io::Result<Value> {
     connection.json("POST", "/v3/maintenance/status", "{}").await
 }
 
-fn pair(document: Document) -> String {
-    format!(r#"{{"key":"{}","value":"{}"}}"#, key(document), BASE64.encode(document.json().as_bytes()))
+fn pair(key: &str, value: &str) -> String {
+    format!(r#"{{"key":"{}","value":"{}"}}"#, BASE64.encode(key.as_bytes()), BASE64.encode(value.as_bytes()))
 }
 
 fn span(collection: Collection, numbers: Range<u64>) -> String {
@@ -152,7 +158,7 @@ fn span(collection: Collection, numbers: Range<u64>) -> String {
     format!(r#""key":"{first}","range_end":"{end}""#)
 }
 
-fn batches(documents: u64) -> impl Iterator<Item = Range<u64>> {
+pub(crate) fn batches(documents: u64) -> impl Iterator<Item = Range<u64>> {
     let firsts = (0..documents.div_ceil(BATCH_DOCUMENTS)).map(|batch| batch * BATCH_DOCUMENTS);
     firsts.map(move |first| first..documents.min(first + BATCH_DOCUMENTS))
 }
@@ -175,10 +181,10 @@ mod tests {
     #[tokio::test]
     async fn a_read_counts_only_with_the_right_value() {
         let [right, wrong] =
-            [1, 2].map(|number| format!(r#"{{"kvs":[{}]}}"#, pair(Collection::Large.document(number))));
+            [1, 2].map(|number| format!(r#"{{"kvs":[{}]}}"#, pair("k", &Collection::Large.document(number).json())));
         for (body, counts) in [(right.as_str(), true), (&wrong, false), (r#"{"header":{}}"#, false)] {
-            let mut connection = scripted(response(200, body)).await;
-            assert_eq!(get(&mut connection, Collection::Large.document(1)).await.is_ok(), counts, "{body}");
+            let mut client = Client::EtcdGateway(scripted(response(200, body)).await);
+            assert_eq!(client.get(Collection::Large.document(1)).await.is_ok(), counts, "{body}");
         }
     }
 }

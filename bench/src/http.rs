@@ -11,8 +11,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// The longest time that a server may stay silent.
-const TIMEOUT: Duration = Duration::from_secs(300);
-const BUFFER_BYTES_MAX: usize = 64 << 20;
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
+pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 20;
 const READ_BYTES: usize = 64 << 10;
 /// How much of an unexpected response an error quotes.
 const QUOTED_BYTES_MAX: usize = 500;
@@ -50,7 +50,18 @@ impl Connection {
     }
 
     pub async fn ask(&mut self, method: &str, path: &str, body: &str) -> io::Result<Response<'_>> {
-        let (status, length) = self.send(method, path, body).await?;
+        self.ask_with(method, path, "", body).await
+    }
+
+    /// Each of the additional `headers` ends with CRLF.
+    pub(crate) async fn ask_with(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &str,
+        body: &str,
+    ) -> io::Result<Response<'_>> {
+        let (status, length) = self.send(method, path, headers, body).await?;
         if let Some(length) = length {
             let range = self.take(length).await?;
             return Ok(Response { status, body: &self.input[range] });
@@ -67,18 +78,18 @@ impl Connection {
 
     pub(crate) async fn stream(mut self, method: &str, path: &str, body: &str) -> io::Result<Stream> {
         self.body.clear();
-        match self.send(method, path, body).await? {
+        match self.send(method, path, "", body).await? {
             (200, None) => Ok(Stream(self)),
             (status, _) => Err(io::Error::other(format!("{path} returned {status}, and no stream"))),
         }
     }
 
     /// Returns the status, and the length of the body unless it comes in chunks.
-    async fn send(&mut self, method: &str, path: &str, body: &str) -> io::Result<(u16, Option<usize>)> {
+    async fn send(&mut self, method: &str, path: &str, headers: &str, body: &str) -> io::Result<(u16, Option<usize>)> {
         self.request.clear();
         write!(
             self.request,
-            "{method} {path} HTTP/1.1\r\n{}content-length: {}\r\n\r\n{body}",
+            "{method} {path} HTTP/1.1\r\n{}{headers}content-length: {}\r\n\r\n{body}",
             self.headers,
             body.len()
         )?;

@@ -23,6 +23,21 @@ const PAGE_DOCUMENTS: u64 = 1_000;
 const REPLICAS_TIMEOUT_MS: u64 = 60_000;
 const SNAPSHOT_END: &str = "event: snapshot-end";
 
+/// The body of a PATCH.
+#[derive(Debug)]
+pub(crate) enum Patch {
+    Merge(String),
+    Json(String),
+    Increment(String),
+}
+
+/// The response to a write.
+#[derive(Debug, Deserialize)]
+struct Outcome {
+    changed: bool,
+    held_by: u64,
+}
+
 /// A document in an export, a list or the feed.
 #[derive(Deserialize)]
 struct Entry {
@@ -51,12 +66,7 @@ pub(crate) fn prepare(program: &Program, member: &Member, members: &[Member]) ->
 }
 
 pub(crate) async fn put(connection: &mut Connection, document: Document, replicas: u64) -> io::Result<()> {
-    #[derive(Debug, Deserialize)]
-    struct Outcome {
-        changed: bool,
-        held_by: u64,
-    }
-    let mut path = path(document);
+    let mut path = path(&document.name());
     if replicas > 0 {
         path += &format!("?w={replicas}&timeout={REPLICAS_TIMEOUT_MS}");
     }
@@ -68,8 +78,34 @@ pub(crate) async fn put(connection: &mut Connection, document: Document, replica
     Ok(())
 }
 
-pub(crate) async fn get(connection: &mut Connection, document: Document) -> io::Result<()> {
-    document.check(connection.ask("GET", &path(document), "").await?.expect_status(200)?)
+pub(crate) async fn create(connection: &mut Connection, name: &str, json: &str) -> io::Result<()> {
+    connection.ask("PUT", &path(name), json).await?.expect_status(201).map(drop)
+}
+
+/// Sends `patch`, or else the whole `json`. Fails unless that changes the document.
+pub(crate) async fn update(
+    connection: &mut Connection,
+    name: &str,
+    json: &str,
+    patch: Option<&Patch>,
+) -> io::Result<()> {
+    let (method, header, body) = match patch {
+        None => ("PUT", "", json),
+        Some(Patch::Merge(body)) => ("PATCH", "content-type: application/merge-patch+json\r\n", body.as_str()),
+        Some(Patch::Json(body)) => ("PATCH", "content-type: application/json-patch+json\r\n", body.as_str()),
+        Some(Patch::Increment(body)) => {
+            ("PATCH", "content-type: application/vnd.knot.increment+json\r\n", body.as_str())
+        }
+    };
+    let response = connection.ask_with(method, &path(name), header, body).await?;
+    match serde_json::from_slice(response.expect_status(200)?)? {
+        Outcome { changed: true, .. } => Ok(()),
+        outcome => Err(io::Error::other(format!("{method} of {name} returned {outcome:?}"))),
+    }
+}
+
+pub(crate) async fn get(connection: &mut Connection, name: &str) -> io::Result<Vec<u8>> {
+    connection.ask("GET", &path(name), "").await?.expect_status(200).map(<[u8]>::to_vec)
 }
 
 pub(crate) async fn count(connection: &mut Connection, collection: Collection) -> io::Result<u64> {
@@ -162,8 +198,8 @@ pub(crate) fn check_snapshot_line(line: &str, tally: &mut Tally) -> io::Result<(
     }
 }
 
-fn path(document: Document) -> String {
-    format!("/api/documents/{}/{}", document.collection.name(), document.key())
+fn path(name: &str) -> String {
+    format!("/api/documents/{name}")
 }
 
 /// The field `next` of a page. The page is parsed later, when the clock has stopped.

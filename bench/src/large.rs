@@ -28,7 +28,7 @@ const SNAPSHOTS_MAX: usize = 10;
 const SMALL_ALONE: &str = "Feed snapshot of 100 documents, otherwise empty server";
 const SMALL_BESIDE: &str = "Feed snapshot of 100 documents, beside the large collection";
 
-/// One step of the section. Both systems finish a step before either starts the next.
+/// One step of the section. All systems finish a step before any starts the next.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Import,
@@ -90,7 +90,7 @@ pub(crate) async fn run(options: &Options) -> io::Result<Table> {
 impl Session<'_> {
     async fn run_round(&mut self, round: u64) -> io::Result<()> {
         let mut subjects = Vec::new();
-        for program in &self.options.programs {
+        for program in self.options.programs.iter().filter(|program| program.system != System::Redis) {
             let cluster = Cluster::start(program, &self.options.dir, 1, Duration::ZERO).await?;
             subjects.push(Subject { cluster, reads: 0, edits: 0, edit_costs: Costs::default() });
         }
@@ -131,9 +131,10 @@ impl Session<'_> {
         let mut client = cluster.connect(IMPORTER).await?;
         let (start, finished) = (Instant::now(), Cell::new(false));
         let import = async {
-            match system {
-                System::Knot => knot::import(&cluster.program, member, Collection::Large, self.input.path()).await?,
-                System::Etcd => etcd::import(member, Collection::Large, documents).await?,
+            if system.is_etcd() {
+                etcd::import(system, member, Collection::Large, documents).await?;
+            } else {
+                knot::import(&cluster.program, member, Collection::Large, self.input.path()).await?;
             }
             finished.set(true);
             io::Result::Ok(start.elapsed())
@@ -174,9 +175,9 @@ impl Session<'_> {
             cluster.rest().await?;
             io::Result::Ok(float(documents) / took.as_secs_f64())
         };
-        let rates = match cluster.system() {
-            System::Knot => [rate(Scan::Export).await?, rate(Scan::List).await?, rate(Scan::Feed).await?],
-            System::Etcd => [rate(Scan::Ranges).await?; 3],
+        let rates = match ranges(cluster.system()) {
+            None => [rate(Scan::Export).await?, rate(Scan::List).await?, rate(Scan::Feed).await?],
+            Some(ranges) => [rate(ranges).await?; 3],
         };
         for (name, rate) in ["Export", "List with values", "Feed snapshot"].into_iter().zip(rates) {
             self.table.record(cluster.system(), &format!("{name}, {role} server"), rate, Unit::PerSecond);
@@ -217,10 +218,7 @@ impl Session<'_> {
         let empty = Cluster::start(&cluster.program, &self.options.dir, 1, Duration::ZERO).await?;
         create_small(&empty).await?;
         empty.rest().await?;
-        let scan = match cluster.system() {
-            System::Knot => Scan::Feed,
-            System::Etcd => Scan::Ranges,
-        };
+        let scan = ranges(cluster.system()).unwrap_or(Scan::Feed);
         for (name, cluster) in [(SMALL_ALONE, &empty), (SMALL_BESIDE, cluster)] {
             let (start, mut samples) = (Instant::now(), Vec::new());
             while samples.is_empty() || (samples.len() < SNAPSHOTS_MAX && start.elapsed() < self.options.time) {
@@ -287,6 +285,11 @@ impl Session<'_> {
         cluster.check(Collection::Small, SMALL_DOCUMENTS).await?;
         cluster.check(Collection::Writes, cluster.written).await
     }
+}
+
+/// The only scan that etcd has.
+fn ranges(system: System) -> Option<Scan> {
+    system.is_etcd().then_some(if system == System::EtcdGrpc { Scan::GrpcRanges } else { Scan::Ranges })
 }
 
 async fn create_small(cluster: &Cluster) -> io::Result<()> {

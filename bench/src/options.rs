@@ -7,45 +7,65 @@ use std::time::Duration;
 
 use crate::documents::{DOCUMENTS_MAX, SMALL_DOCUMENTS};
 use crate::system::{Program, System};
+use crate::updates::Case;
 
 pub const USAGE: &str = "\
-Measures knot beside etcd, and prints a Markdown table for each section
+Measures knot beside etcd and Redis, and prints a Markdown table for each section
 
 Usage: knot-bench [OPTIONS] [SECTION]...
 
 Sections [default: all]:
-  writes  Durable writes on three servers
-  zones   The same on five servers, 40 ms apart
-  large   Import, reads, memory, disk, restarts, catch-up and edits of a large store
+  writes   Durable writes on three servers
+  zones    The same on five servers, 40 ms apart
+  updates  Updates of existing documents on three servers, and YCSB
+  large    Import, reads, memory, disk, restarts, catch-up and edits of a large store
+
+Cases of the section `updates`:
+  {1kB,10kB,100kB}/{cached,uncached}/{put-field,put-element,merge,increment,append}
+  real/uncached/{put-element,merge}
+  ycsb/{a,b}
 
 Options:
-  --knot <FILE>            The knot binary [default: knot, from PATH]
-  --etcd <FILE>            The etcd binary [default: etcd, from PATH]
-  --no-etcd                Measure only knot
-  --documents <N>          Documents in the large store [default: 1000000]
-  --seconds <S>            Duration of each load [default: 2]
-  --repetitions <N>        Repetitions of each load [default: 3]
-  --large-repetitions <N>  Repetitions of the whole section `large` [default: 1]
-  --dir <FOLDER>           Where the servers keep their data; must be on a disk [default: the temporary folder]
-  --verbose                Print the figure of every repetition to stderr
-  -h, --help               Print help";
+  --knot <FILE>             The knot binary [default: knot, from PATH]
+  --etcd <FILE>             The etcd binary [default: etcd, from PATH]
+  --redis <FILE>            The Redis binary [default: redis-server, from PATH]
+  --no-etcd                 Leave out etcd
+  --no-gateway              Leave out etcd's JSON gateway, but keep its gRPC
+  --no-redis                Leave out Redis
+  --only <PARTS>            Run only the cases with all these parts, such as 10kB/uncached; may be repeated
+  --documents <N>           Documents in the large store [default: 1000000]
+  --uncached-bytes <N>      Total size of the documents of a case that is not cached [default: 20000000]
+  --update-connections <N>  Connections in `updates`; a cached case uses at most 8 [default: 16]
+  --seconds <S>             Duration of each load; `updates` takes half of it [default: 2]
+  --repetitions <N>         Repetitions of each load [default: 3]
+  --large-repetitions <N>   Repetitions of the whole section `large` [default: 1]
+  --dir <FOLDER>            Where the servers keep their data; must be on a disk [default: the temporary folder]
+  --verbose                 Print the figure of every repetition to stderr
+  -h, --help                Print help";
 
 const REPETITIONS: RangeInclusive<u64> = 1..=100;
+const CONNECTIONS: RangeInclusive<u64> = 1..=256;
+/// The client holds these documents in memory, once for each system.
+const UNCACHED_BYTES: RangeInclusive<usize> = 1..=1_000_000_000;
 const SECONDS: RangeInclusive<f64> = 0.01..=600.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Section {
     Writes,
     Zones,
+    Updates,
     Large,
 }
 
 #[derive(Debug)]
 pub struct Options {
-    /// knot, then etcd unless it is left out.
+    /// knot, then the rivals that the sections use.
     pub(crate) programs: Vec<Program>,
     pub(crate) sections: Vec<Section>,
+    pub(crate) cases: Vec<Case>,
     pub(crate) documents: u64,
+    pub(crate) uncached_bytes: usize,
+    pub(crate) update_connections: u64,
     /// The duration of each load.
     pub(crate) time: Duration,
     pub(crate) repetitions: u64,
@@ -56,12 +76,18 @@ pub struct Options {
 
 impl Options {
     /// If an option is repeated, the last value counts, so arguments of `just bench` override those of the recipe.
+    /// Only the values of `--only` add up.
     pub fn parse(arguments: &[String]) -> Result<Self, String> {
-        let (mut knot, mut etcd) = ("knot", Some("etcd"));
+        let (mut knot, mut etcd, mut redis) = ("knot", Some("etcd"), Some("redis-server"));
+        let (mut has_gateway, mut filters) = (true, Vec::new());
         let mut options = Self {
             programs: Vec::new(),
             sections: Vec::new(),
+            cases: Vec::new(),
             documents: 1_000_000,
+            // knot caches 12 MiB, and an open document takes no less than its JSON.
+            uncached_bytes: 20_000_000,
+            update_connections: 16,
             time: Duration::from_secs(2),
             repetitions: 3,
             large_repetitions: 1,
@@ -76,11 +102,18 @@ impl Options {
             match (name, attached) {
                 ("writes", None) => options.sections.push(Section::Writes),
                 ("zones", None) => options.sections.push(Section::Zones),
+                ("updates", None) => options.sections.push(Section::Updates),
                 ("large", None) => options.sections.push(Section::Large),
                 ("--no-etcd", None) => etcd = None,
+                ("--no-gateway", None) => has_gateway = false,
+                ("--no-redis", None) => redis = None,
                 ("--verbose", None) => options.verbose = true,
                 ("--knot", _) => knot = value()?,
                 ("--etcd", _) => etcd = Some(value()?),
+                ("--redis", _) => redis = Some(value()?),
+                ("--only", _) => filters.push(value()?),
+                ("--uncached-bytes", _) => options.uncached_bytes = number(name, value()?, UNCACHED_BYTES)?,
+                ("--update-connections", _) => options.update_connections = number(name, value()?, CONNECTIONS)?,
                 ("--dir", _) => options.dir = value()?.into(),
                 ("--documents", _) => options.documents = number(name, value()?, SMALL_DOCUMENTS..=DOCUMENTS_MAX)?,
                 ("--seconds", _) => options.time = Duration::from_secs_f64(number(name, value()?, SECONDS)?),
@@ -89,11 +122,22 @@ impl Options {
                 _ => return Err(format!("unknown argument `{argument}`")),
             }
         }
-        if options.sections.is_empty() {
-            options.sections = vec![Section::Writes, Section::Zones, Section::Large];
+        options.cases = Case::select(&filters)?;
+        if !filters.is_empty() && !options.sections.contains(&Section::Updates) {
+            options.sections.push(Section::Updates);
         }
-        options.programs.push(Program { system: System::Knot, path: knot.into() });
-        options.programs.extend(etcd.map(|etcd| Program { system: System::Etcd, path: etcd.into() }));
+        if options.sections.is_empty() {
+            options.sections = vec![Section::Writes, Section::Zones, Section::Updates, Section::Large];
+        }
+        let uses_redis = options.sections.iter().any(|section| matches!(section, Section::Writes | Section::Updates));
+        for (system, path) in [
+            (System::Knot, Some(knot)),
+            (System::EtcdGateway, etcd.filter(|_| has_gateway)),
+            (System::EtcdGrpc, etcd),
+            (System::Redis, redis.filter(|_| uses_redis)),
+        ] {
+            options.programs.extend(path.map(|path| Program { system, path: path.into() }));
+        }
         Ok(options)
     }
 }
@@ -116,10 +160,10 @@ mod tests {
     }
 
     #[test]
-    fn the_default_is_every_section_with_both_systems() {
+    fn the_default_is_every_section_with_all_systems() {
         let options = parse("").unwrap();
-        assert_eq!(options.sections, [Section::Writes, Section::Zones, Section::Large]);
-        assert_eq!((options.programs.len(), options.documents), (2, 1_000_000));
+        assert_eq!(options.sections, [Section::Writes, Section::Zones, Section::Updates, Section::Large]);
+        assert_eq!((options.programs.len(), options.documents), (4, 1_000_000));
     }
 
     #[test]
@@ -134,8 +178,16 @@ mod tests {
     }
 
     #[test]
+    fn a_filter_alone_runs_only_its_cases() {
+        let options = parse("--only ycsb --only real/merge").unwrap();
+        assert_eq!((options.sections, options.cases.len()), (vec![Section::Updates], 3));
+    }
+
+    #[test]
     fn invalid_arguments_are_named() {
-        for line in ["--documents 99", "--seconds NaN", "--repetitions 0", "--dir", "--no-etcd=1", "small"] {
+        for line in
+            ["--documents 99", "--seconds NaN", "--repetitions 0", "--dir", "--no-etcd=1", "small", "--only 2kB"]
+        {
             let name = line.split(' ').next().unwrap();
             assert!(parse(line).unwrap_err().contains(name), "{line}");
         }

@@ -1,5 +1,6 @@
 //! Collects the figures of repetitions, and prints their medians as a Markdown table.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use knot_measure::{median, number};
@@ -30,8 +31,7 @@ pub(crate) struct Table {
 struct Row {
     name: String,
     unit: Unit,
-    knot: Vec<f64>,
-    etcd: Vec<f64>,
+    figures: BTreeMap<System, Vec<f64>>,
 }
 
 impl Table {
@@ -50,25 +50,30 @@ impl Table {
             eprintln!("    {system}: {name}: {}", unit.format(value));
         }
         let at = self.rows.iter().position(|row| row.name == name).unwrap_or_else(|| {
-            self.rows.push(Row { name: name.to_owned(), unit, knot: Vec::new(), etcd: Vec::new() });
+            self.rows.push(Row { name: name.to_owned(), unit, figures: BTreeMap::new() });
             self.rows.len() - 1
         });
-        match system {
-            System::Knot => self.rows[at].knot.push(value),
-            System::Etcd => self.rows[at].etcd.push(value),
-        }
+        self.rows[at].figures.entry(system).or_default().push(value);
     }
 }
 
 impl fmt::Display for Table {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(out, "### {}\n\n| Measurement | knot | etcd | Ratio | Runs |\n|---|--:|--:|--:|--:|", self.title)?;
-        for Row { name, unit, knot, etcd } in &self.rows {
-            let (runs, knot, etcd) = (knot.len(), median(knot), median(etcd));
+        let systems = self.rows.iter().flat_map(|row| row.figures.keys().copied());
+        let rivals: BTreeSet<System> = systems.filter(|system| *system != System::Knot).collect();
+        write!(out, "### {}\n\n| Measurement | knot |", self.title)?;
+        rivals.iter().try_for_each(|rival| write!(out, " {rival} | Ratio |"))?;
+        writeln!(out, " Runs |\n|---|{}", "--:|".repeat(2 + 2 * rivals.len()))?;
+        for Row { name, unit, figures } in &self.rows {
+            let of = |system| figures.get(&system).map_or(&[][..], Vec::as_slice);
             let cell = |value: Option<f64>| value.map_or("-".to_owned(), |value| unit.format(value));
-            let ratio = knot.zip(etcd).and_then(|(knot, etcd)| unit.ratio(knot, etcd));
-            let ratio = ratio.map_or("-".to_owned(), number);
-            writeln!(out, "| {name} | {} | {} | {ratio} | {runs} |", cell(knot), cell(etcd))?;
+            let knot = median(of(System::Knot));
+            write!(out, "| {name} | {} |", cell(knot))?;
+            for rival in rivals.iter().map(|rival| median(of(*rival))) {
+                let ratio = knot.zip(rival).and_then(|(knot, rival)| unit.ratio(knot, rival));
+                write!(out, " {} | {} |", cell(rival), ratio.map_or("-".to_owned(), number))?;
+            }
+            writeln!(out, " {} |", of(System::Knot).len())?;
         }
         Ok(())
     }
@@ -89,8 +94,8 @@ impl Unit {
     }
 
     /// How many times better knot is. A figure of zero is below the resolution of its counter, and has no ratio.
-    fn ratio(self, knot: f64, etcd: f64) -> Option<f64> {
-        let ratio = if self == Self::PerSecond { knot / etcd } else { etcd / knot };
+    fn ratio(self, knot: f64, rival: f64) -> Option<f64> {
+        let ratio = if self == Self::PerSecond { knot / rival } else { rival / knot };
         ratio.is_normal().then_some(ratio)
     }
 }
@@ -109,22 +114,23 @@ mod tests {
         let mut table = Table::new("Title".to_owned(), false);
         for (knot, etcd) in [(9_000.0, 1_000.0), (3_000.0, 1.0), (10.0, 2_000.0)] {
             table.record(System::Knot, "rate", knot, Unit::PerSecond);
-            table.record(System::Etcd, "rate", etcd, Unit::PerSecond);
+            table.record(System::EtcdGrpc, "rate", etcd, Unit::PerSecond);
         }
         table.record(System::Knot, "time", 2.0, Unit::Millis);
-        table.record(System::Etcd, "time", 25.0, Unit::Millis);
+        table.record(System::EtcdGrpc, "time", 25.0, Unit::Millis);
+        table.record(System::Redis, "time", 1.0, Unit::Millis);
         table.record(System::Knot, "zero", 0.0, Unit::Kilobytes);
-        table.record(System::Etcd, "zero", 1.0, Unit::Kilobytes);
+        table.record(System::EtcdGrpc, "zero", 1.0, Unit::Kilobytes);
         table.record(System::Knot, "alone", 300.0, Unit::Megabytes);
         let expected = "\
 ### Title
 
-| Measurement | knot | etcd | Ratio | Runs |
-|---|--:|--:|--:|--:|
-| rate | 3,000/s | 1,000/s | 3.00 | 3 |
-| time | 2.00 ms | 25.0 ms | 12.5 | 1 |
-| zero | 0.00 kB | 1.00 kB | - | 1 |
-| alone | 300 MB | - | - | 1 |
+| Measurement | knot | etcd gRPC | Ratio | Redis | Ratio | Runs |
+|---|--:|--:|--:|--:|--:|--:|
+| rate | 3,000/s | 1,000/s | 3.00 | - | - | 3 |
+| time | 2.00 ms | 25.0 ms | 12.5 | 1.00 ms | 0.50 | 1 |
+| zero | 0.00 kB | 1.00 kB | - | - | - | 1 |
+| alone | 300 MB | - | - | - | - | 1 |
 ";
         assert_eq!(table.to_string(), expected);
     }

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::Cluster;
 use crate::documents::{Collection, Tally};
-use crate::{etcd, knot};
+use crate::system::Client;
+use crate::{etcd, grpc, knot};
 
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -21,8 +22,10 @@ pub(crate) enum Scan {
     List,
     /// The snapshot of knot's feed, with values.
     Feed,
-    /// etcd's ranges.
+    /// etcd's ranges, through its gateway.
     Ranges,
+    /// The same through gRPC.
+    GrpcRanges,
 }
 
 impl Scan {
@@ -37,13 +40,19 @@ impl Scan {
         let member = &cluster.servers[server].member;
         let file = tempfile::tempfile_in(&member.folder)?;
         let mut out = BufWriter::with_capacity(BUFFER_BYTES, &file);
-        let mut connection = cluster.connect(server).await?.connection;
+        let client = cluster.connect(server).await?;
         let start = Instant::now();
-        match self {
-            Self::Export => knot::export(&cluster.program, member, collection, file.try_clone()?).await?,
-            Self::List => knot::list(&mut connection, collection, &mut out).await?,
-            Self::Feed => knot::snapshot(connection, collection, &mut out).await?,
-            Self::Ranges => etcd::ranges(&mut connection, collection, documents, &mut out).await?,
+        match (self, client) {
+            (Self::Export, _) => knot::export(&cluster.program, member, collection, file.try_clone()?).await?,
+            (Self::List, Client::Knot(mut connection)) => knot::list(&mut connection, collection, &mut out).await?,
+            (Self::Feed, Client::Knot(connection)) => knot::snapshot(connection, collection, &mut out).await?,
+            (Self::Ranges, Client::EtcdGateway(mut connection)) => {
+                etcd::ranges(&mut connection, collection, documents, &mut out).await?
+            }
+            (Self::GrpcRanges, Client::EtcdGrpc { mut channel, .. }) => {
+                channel.ranges(collection, documents, &mut out).await?
+            }
+            _ => return Err(io::Error::other(format!("{} has no scan {self:?}", cluster.system()))),
         }
         let took = start.elapsed();
         out.flush()?;
@@ -52,15 +61,17 @@ impl Scan {
     }
 
     fn check(self, mut file: &File, collection: Collection, documents: u64) -> io::Result<()> {
+        let mut tally = Tally::new(collection, documents, matches!(self, Self::List | Self::Ranges | Self::GrpcRanges));
+        file.rewind()?;
+        let input = BufReader::with_capacity(BUFFER_BYTES, file);
         let check_line = match self {
             Self::Export => knot::check_export_line,
             Self::List => knot::check_list_line,
             Self::Feed => knot::check_snapshot_line,
             Self::Ranges => etcd::check_range_line,
+            Self::GrpcRanges => return grpc::check_ranges(input, &mut tally).and_then(|()| tally.finish()),
         };
-        let mut tally = Tally::new(collection, documents, matches!(self, Self::List | Self::Ranges));
-        file.rewind()?;
-        BufReader::with_capacity(BUFFER_BYTES, file).lines().try_for_each(|line| check_line(&line?, &mut tally))?;
+        input.lines().try_for_each(|line| check_line(&line?, &mut tally))?;
         tally.finish()
     }
 }

@@ -1,4 +1,4 @@
-//! The two systems behind one interface.
+//! The systems behind one interface.
 
 use std::fmt;
 use std::io;
@@ -8,12 +8,16 @@ use std::process::{Command, Stdio};
 
 use crate::documents::{Collection, Document};
 use crate::http::{Connection, Stream};
-use crate::{etcd, knot};
+use crate::knot::Patch;
+use crate::{etcd, grpc, knot, redis};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A server and the protocol of its clients, in the order of the columns of a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum System {
     Knot,
-    Etcd,
+    EtcdGateway,
+    EtcdGrpc,
+    Redis,
 }
 
 /// The binary of a system.
@@ -29,6 +33,7 @@ pub(crate) struct Member {
     /// Also the name of its zone.
     pub(crate) name: String,
     pub(crate) folder: PathBuf,
+    /// Where it listens for clients, whatever their protocol.
     pub(crate) http: SocketAddr,
     /// Where it listens for peers.
     pub(crate) bind: SocketAddr,
@@ -36,29 +41,43 @@ pub(crate) struct Member {
     pub(crate) advertised: SocketAddr,
 }
 
-/// A connection to a server of either system. Every method checks the response.
+/// A connection to a server of any system. Every method checks the response.
 #[derive(Debug)]
-pub(crate) struct Client {
-    system: System,
-    pub(crate) connection: Connection,
+pub(crate) enum Client {
+    Knot(Connection),
+    EtcdGateway(Connection),
+    /// The gateway serves only the requests that are not measured.
+    EtcdGrpc {
+        channel: grpc::Channel,
+        gateway: Connection,
+    },
+    Redis(redis::Connection),
 }
 
 impl fmt::Display for System {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
             Self::Knot => "knot",
-            Self::Etcd => "etcd",
+            Self::EtcdGateway => "etcd gateway",
+            Self::EtcdGrpc => "etcd gRPC",
+            Self::Redis => "Redis",
         })
     }
 }
 
 impl System {
+    pub(crate) fn is_etcd(self) -> bool {
+        matches!(self, Self::EtcdGateway | Self::EtcdGrpc)
+    }
+
+    /// Whether [`Client::watch`] works.
+    pub(crate) fn can_watch(self) -> bool {
+        matches!(self, Self::Knot | Self::EtcdGateway)
+    }
+
     /// Text that the stream of [`Client::watch`] contains once `document` has arrived.
     pub(crate) fn arrival_marker(self, document: Document) -> String {
-        let key = match self {
-            Self::Knot => document.key(),
-            Self::Etcd => etcd::key(document),
-        };
+        let key = if self.is_etcd() { etcd::key(document) } else { document.key() };
         format!("\"{key}\"")
     }
 }
@@ -68,10 +87,11 @@ impl Program {
     pub(crate) fn version(&self) -> io::Result<String> {
         let hint = match self.system {
             System::Knot => "Build it with `cargo build --release`, and pass --knot target/release/knot.",
-            System::Etcd => {
+            System::EtcdGateway | System::EtcdGrpc => {
                 "Install it with `apt-get install etcd-server`, `dnf install etcd` or from \
                  https://github.com/etcd-io/etcd/releases. Or pass --etcd FILE, or --no-etcd."
             }
+            System::Redis => "Install it with `apt-get install redis-server`. Or pass --redis FILE, or --no-redis.",
         };
         let failed =
             |why: &dyn fmt::Display| io::Error::other(format!("cannot run {}: {why}\n{hint}", self.path.display()));
@@ -79,7 +99,10 @@ impl Program {
         if !output.status.success() {
             return Err(failed(&output.status));
         }
-        Ok(String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().replace(" Version:", ""))
+        let text = String::from_utf8_lossy(&output.stdout);
+        // Redis follows its version with details of the build.
+        let line = text.lines().next().and_then(|line| line.split(" sha=").next()).unwrap_or_default();
+        Ok(line.replace(" Version:", "").replace("server v=", ""))
     }
 
     /// A command that the user's variables and configuration files cannot affect, nor point at another server.
@@ -99,46 +122,91 @@ impl Member {
 
 impl Client {
     pub(crate) async fn open(system: System, member: &Member) -> io::Result<Self> {
-        let token = (system == System::Knot).then_some(knot::TOKEN);
-        Ok(Self { system, connection: Connection::open(member.http, token).await? })
+        let address = member.http;
+        Ok(match system {
+            System::Knot => Self::Knot(Connection::open(address, Some(knot::TOKEN)).await?),
+            System::EtcdGateway => Self::EtcdGateway(Connection::open(address, None).await?),
+            System::EtcdGrpc => Self::EtcdGrpc {
+                channel: grpc::Channel::open(address).await?,
+                gateway: Connection::open(address, None).await?,
+            },
+            System::Redis => Self::Redis(redis::Connection::open(address).await?),
+        })
     }
 
-    /// knot also waits for `replicas` other servers. etcd always waits for a quorum.
-    pub(crate) async fn put(&mut self, document: Document, replicas: u64) -> io::Result<()> {
-        match self.system {
-            System::Knot => knot::put(&mut self.connection, document, replicas).await,
-            System::Etcd => etcd::put(&mut self.connection, document).await,
+    pub(crate) fn http(&mut self) -> io::Result<&mut Connection> {
+        match self {
+            Self::Knot(connection) | Self::EtcdGateway(connection) | Self::EtcdGrpc { gateway: connection, .. } => {
+                Ok(connection)
+            }
+            Self::Redis(_) => Err(io::Error::other("Redis has no HTTP API")),
         }
+    }
+
+    /// knot also waits for `replicas` other servers. etcd always waits for a quorum, and Redis for no other server.
+    pub(crate) async fn put(&mut self, document: Document, replicas: u64) -> io::Result<()> {
+        if let Self::Knot(connection) = self {
+            return knot::put(connection, document, replicas).await;
+        }
+        self.update(&document.name(), &document.json(), None).await
     }
 
     /// Reads the server's own copy, and fails unless that is `document`.
     pub(crate) async fn get(&mut self, document: Document) -> io::Result<()> {
-        match self.system {
-            System::Knot => knot::get(&mut self.connection, document).await,
-            System::Etcd => etcd::get(&mut self.connection, document).await,
+        document.check(&self.read(&document.name()).await?)
+    }
+
+    /// `name` is `collection/key`.
+    pub(crate) async fn create(&mut self, name: &str, json: &str) -> io::Result<()> {
+        if let Self::Knot(connection) = self {
+            return knot::create(connection, name, json).await;
+        }
+        self.update(name, json, None).await
+    }
+
+    /// Changes a document to `json`. Only knot takes the `patch` in place of the whole value.
+    pub(crate) async fn update(&mut self, name: &str, json: &str, patch: Option<&Patch>) -> io::Result<()> {
+        match self {
+            Self::Knot(connection) => knot::update(connection, name, json, patch).await,
+            Self::EtcdGateway(connection) => etcd::put(connection, name, json).await,
+            Self::EtcdGrpc { channel, .. } => channel.put(name, json).await,
+            Self::Redis(connection) => connection.put(name, json).await,
+        }
+    }
+
+    /// Returns the server's own copy.
+    pub(crate) async fn read(&mut self, name: &str) -> io::Result<Vec<u8>> {
+        match self {
+            Self::Knot(connection) => knot::get(connection, name).await,
+            Self::EtcdGateway(connection) => etcd::get(connection, name).await,
+            Self::EtcdGrpc { channel, .. } => channel.get(name).await,
+            Self::Redis(connection) => connection.get(name).await,
         }
     }
 
     pub(crate) async fn count(&mut self, collection: Collection) -> io::Result<u64> {
-        match self.system {
-            System::Knot => knot::count(&mut self.connection, collection).await,
-            System::Etcd => etcd::count(&mut self.connection, collection).await,
+        match self {
+            Self::Knot(connection) => knot::count(connection, collection).await,
+            Self::EtcdGateway(gateway) | Self::EtcdGrpc { gateway, .. } => etcd::count(gateway, collection).await,
+            Self::Redis(connection) => connection.count(collection).await,
         }
     }
 
     /// A value that is equal on servers with the same data. `None` until the server is in a cluster of `size`.
     pub(crate) async fn state(&mut self, size: usize) -> io::Result<Option<String>> {
-        match self.system {
-            System::Knot => knot::root(&mut self.connection, size).await,
-            System::Etcd => etcd::revision(&mut self.connection).await,
+        match self {
+            Self::Knot(connection) => knot::root(connection, size).await,
+            Self::EtcdGateway(gateway) | Self::EtcdGrpc { gateway, .. } => etcd::revision(gateway).await,
+            Self::Redis(connection) => connection.offset(size).await,
         }
     }
 
     /// Subscribes to `next` and the documents after it, none of which exists yet.
     pub(crate) async fn watch(self, next: Document) -> io::Result<Stream> {
-        match self.system {
-            System::Knot => knot::watch(self.connection, next).await,
-            System::Etcd => etcd::watch(self.connection, next).await,
+        match self {
+            Self::Knot(connection) => knot::watch(connection, next).await,
+            Self::EtcdGateway(connection) => etcd::watch(connection, next).await,
+            Self::EtcdGrpc { .. } | Self::Redis(_) => Err(io::Error::other("this client cannot subscribe")),
         }
     }
 }

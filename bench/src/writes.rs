@@ -32,7 +32,8 @@ pub(crate) async fn run(options: &Options, layout: &Layout) -> io::Result<Table>
     let mut table = Table::new(layout.title.to_owned(), options.verbose);
     table.progress("start");
     let mut clusters = Vec::new();
-    for program in &options.programs {
+    // Redis never waits for its replicas here, so a delay would tell nothing about it.
+    for program in options.programs.iter().filter(|program| program.system != System::Redis || layout.delay.is_zero()) {
         clusters.push((Cluster::start(program, &options.dir, layout.servers, layout.delay).await?, Costs::default()));
     }
     for (cluster, _) in &mut clusters {
@@ -51,7 +52,7 @@ pub(crate) async fn run(options: &Options, layout: &Layout) -> io::Result<Table>
     }
     table.progress("time until visible");
     let mut subscribed = Vec::new();
-    for (cluster, _) in &mut clusters {
+    for (cluster, _) in clusters.iter_mut().filter(|(cluster, _)| cluster.system().can_watch()) {
         subscribed.push((Subscribers::open(cluster).await.map_err(cluster.blame())?, cluster));
     }
     for repetition in 0..options.repetitions {
@@ -64,6 +65,7 @@ pub(crate) async fn run(options: &Options, layout: &Layout) -> io::Result<Table>
 
 impl Layout {
     /// One repetition. knot runs once for each `w`. etcd has only one mode, whose figures go into all of those rows.
+    /// Redis compares only with a write without `w`.
     async fn write(
         &self,
         table: &mut Table,
@@ -75,7 +77,8 @@ impl Layout {
         let system = cluster.system();
         let loads: Vec<&[u64]> = match system {
             System::Knot => self.replicas.chunks(1).collect(),
-            System::Etcd => vec![self.replicas],
+            System::EtcdGateway | System::EtcdGrpc => vec![self.replicas],
+            System::Redis => vec![&[0]],
         };
         for rows in loads {
             let (replicas, writer, before) = (rows[0], cluster.writer().await?, cluster.usage()?);
@@ -84,7 +87,7 @@ impl Layout {
             cluster.agree().await?;
             let lag = ended.elapsed();
             cluster.rest().await?;
-            if replicas > 0 || system == System::Etcd {
+            if replicas > 0 || system.is_etcd() {
                 check_delayed(&run.latencies, self.delay * 2)?;
             }
             for replicas in rows {

@@ -29,12 +29,47 @@ fn assert_nothing_is_left(folder: &TempDir) {
     }
 }
 
-#[test]
-fn every_section_measures_knot() {
-    let (mut command, folder) = bench("--no-etcd --documents 1100 --seconds 0.05 --repetitions 1");
+/// Runs knot alone with the shortest loads, and returns the tables.
+fn measure(arguments: &str) -> String {
+    let (mut command, folder) = bench(&format!("--no-etcd --no-redis --seconds 0.05 --repetitions 1 {arguments}"));
     let output = command.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let tables = String::from_utf8(output.stdout).unwrap();
+    assert_nothing_is_left(&folder);
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The cases mostly wait for idle servers, so several tests share them and run at once.
+fn assert_updates_are_measured(filters: &str, cases: usize) {
+    let tables = measure(&format!("--update-connections 1 --uncached-bytes 10000 {filters}"));
+    for row in ["s |", "processor time per", "written to disk per update", "median |", "maximum |"] {
+        let has_row = |line: &&str| line.starts_with("| `") && line.split_inclusive(" |").next().unwrap().contains(row);
+        assert_eq!(tables.lines().filter(has_row).count(), cases, "{row} in\n{tables}");
+    }
+}
+
+#[test]
+fn every_edit_of_cached_documents_is_measured() {
+    assert_updates_are_measured("--only 1kB/cached", 5);
+}
+
+#[test]
+fn every_edit_of_uncached_documents_is_measured() {
+    assert_updates_are_measured("--only 1kB/uncached", 5);
+}
+
+#[test]
+fn updates_of_larger_documents_are_measured() {
+    assert_updates_are_measured("--only 10kB/cached/append --only 100kB/uncached/put-element", 2);
+}
+
+#[test]
+fn real_documents_and_ycsb_are_measured() {
+    assert_updates_are_measured("--only real --only ycsb", 4);
+}
+
+#[test]
+fn writes_zones_and_the_large_store_are_measured() {
+    let tables = measure("writes zones large --documents 1100");
     for text in [
         "### Three servers",
         "| Writes, 32 connections, `w=1`: p99 |",
@@ -46,12 +81,11 @@ fn every_section_measures_knot() {
     ] {
         assert!(tables.contains(text), "{text} is not in\n{tables}");
     }
-    assert_nothing_is_left(&folder);
 }
 
 #[test]
 fn an_interrupt_stops_the_servers_and_removes_their_data() {
-    let (mut command, folder) = bench("--no-etcd writes --seconds 0.05 --repetitions 100");
+    let (mut command, folder) = bench("--no-etcd --no-redis writes --seconds 0.05 --repetitions 100");
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut progress = BufReader::new(child.stderr.take().unwrap()).lines();
     assert!(progress.any(|line| line.unwrap().contains("1 connection")));
@@ -61,9 +95,14 @@ fn an_interrupt_stops_the_servers_and_removes_their_data() {
 }
 
 #[test]
-fn a_missing_etcd_is_explained() {
-    let (mut command, _folder) = bench("--etcd /nonexistent/etcd");
-    let output = command.output().unwrap();
-    assert_eq!(output.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("apt-get install etcd-server"));
+fn a_missing_rival_is_explained() {
+    for (arguments, hint) in [
+        ("--etcd /nonexistent/etcd", "apt-get install etcd-server"),
+        ("--no-etcd --redis /nonexistent/redis-server", "apt-get install redis-server"),
+    ] {
+        let (mut command, _folder) = bench(arguments);
+        let output = command.output().unwrap();
+        assert_eq!(output.status.code(), Some(1));
+        assert!(String::from_utf8_lossy(&output.stderr).contains(hint), "{hint}");
+    }
 }

@@ -1,0 +1,246 @@
+//! etcd's own protocol: the calls `Put`, `Range` and `Txn` of its gRPC service `KV`.
+//!
+//! The messages need so few fields that this module encodes them itself, which spares the build a Protobuf compiler.
+//! The field numbers are those of etcd's `rpc.proto` and `kv.proto`.
+
+use std::io::{self, BufRead, Write};
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use h2::client::SendRequest;
+use http::{HeaderMap, Request};
+use tokio::net::TcpStream;
+
+use crate::documents::{Collection, Tally};
+use crate::etcd::batches;
+use crate::http::{BUFFER_BYTES_MAX, TIMEOUT};
+
+/// Large enough that flow control never delays a response.
+const WINDOW_BYTES: u32 = 16 << 20;
+/// A flag for compression, and the length.
+const PREFIX_BYTES: usize = 5;
+const VARINT_BYTES_MAX: usize = 10;
+/// The status of a member that is starting, or has no leader.
+const UNAVAILABLE: &str = "14";
+
+// Protobuf's wire types.
+const VARINT: u8 = 0;
+const LENGTH_DELIMITED: u8 = 2;
+
+// The fields of `PutRequest`, `RangeRequest`, `RangeResponse`, `KeyValue`, `TxnRequest` and `RequestOp`.
+const KEY: u8 = 1;
+const PUT_VALUE: u8 = 2;
+const RANGE_END: u8 = 2;
+const RANGE_SERIALIZABLE: u8 = 7;
+const RANGE_PAIRS: u8 = 2;
+const PAIR_VALUE: u8 = 5;
+const TXN_SUCCESS: u8 = 2;
+const OPERATION_PUT: u8 = 2;
+
+/// One HTTP/2 connection. It closes when it is dropped.
+#[derive(Debug)]
+pub(crate) struct Channel {
+    address: SocketAddr,
+    sender: SendRequest<Bytes>,
+}
+
+impl Channel {
+    pub(crate) async fn open(address: SocketAddr) -> io::Result<Self> {
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        let mut builder = h2::client::Builder::new();
+        builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
+        let (sender, connection) = builder.handshake(stream).await.map_err(broken)?;
+        // If the connection fails, so does the next call.
+        tokio::spawn(connection);
+        Ok(Self { address, sender })
+    }
+
+    pub(crate) async fn put(&mut self, key: &str, value: &str) -> io::Result<()> {
+        self.call("Put", &put_request(key, value)).await.map(drop)
+    }
+
+    pub(crate) async fn get(&mut self, key: &str) -> io::Result<Vec<u8>> {
+        let response = self.call("Range", &range_request(key, "")).await?;
+        only(only(&response, RANGE_PAIRS)?, PAIR_VALUE).map(<[u8]>::to_vec)
+    }
+
+    /// Writes the documents with these `numbers` in one transaction.
+    pub(crate) async fn put_all(
+        &mut self,
+        collection: Collection,
+        numbers: impl Iterator<Item = u64>,
+    ) -> io::Result<()> {
+        let mut request = Vec::new();
+        for document in numbers.map(|number| collection.document(number)) {
+            let mut operation = Vec::new();
+            push_field(&mut operation, OPERATION_PUT, &put_request(&document.name(), &document.json()));
+            push_field(&mut request, TXN_SUCCESS, &operation);
+        }
+        self.call("Txn", &request).await.map(drop)
+    }
+
+    /// Reads the same ranges as [`crate::etcd::ranges`], and writes each response after its length.
+    pub(crate) async fn ranges(
+        &mut self,
+        collection: Collection,
+        documents: u64,
+        out: &mut impl Write,
+    ) -> io::Result<()> {
+        for batch in batches(documents) {
+            let [first, end] = [batch.start, batch.end].map(|number| collection.document(number).name());
+            let response = self.call("Range", &range_request(&first, &end)).await?;
+            out.write_all(&response.len().to_ne_bytes())?;
+            out.write_all(&response)?;
+        }
+        Ok(())
+    }
+
+    async fn call(&mut self, method: &str, message: &[u8]) -> io::Result<Bytes> {
+        let request = Request::post(format!("http://{}/etcdserverpb.KV/{method}", self.address));
+        let request = request.header("content-type", "application/grpc").header("te", "trailers");
+        let request = request.body(()).map_err(io::Error::other)?;
+        let body = [&[0][..], &u32::try_from(message.len()).map_err(io::Error::other)?.to_be_bytes(), message].concat();
+        let exchange = async {
+            std::future::poll_fn(|context| self.sender.poll_ready(context)).await.map_err(broken)?;
+            let (response, mut stream) = self.sender.send_request(request, false).map_err(broken)?;
+            stream.send_data(body.into(), true).map_err(broken)?;
+            let (head, mut stream) = response.await.map_err(broken)?.into_parts();
+            let mut body = Vec::new();
+            while let Some(chunk) = stream.data().await.transpose().map_err(broken)? {
+                stream.flow_control().release_capacity(chunk.len()).map_err(broken)?;
+                body.extend_from_slice(&chunk);
+                if body.len() > BUFFER_BYTES_MAX {
+                    return Err(io::Error::other("oversized gRPC response"));
+                }
+            }
+            // A call that fails at once has its status in the head.
+            check_status(&stream.trailers().await.map_err(broken)?.unwrap_or(head.headers))?;
+            if body.len() < PREFIX_BYTES {
+                return Err(invalid());
+            }
+            Ok(Bytes::from(body).slice(PREFIX_BYTES..))
+        };
+        tokio::time::timeout(TIMEOUT, exchange).await?
+    }
+}
+
+/// Checks what [`Channel::ranges`] has written.
+pub(crate) fn check_ranges(mut input: impl BufRead, tally: &mut Tally) -> io::Result<()> {
+    while !input.fill_buf()?.is_empty() {
+        let mut length = [0; size_of::<usize>()];
+        input.read_exact(&mut length)?;
+        let mut response = vec![0; usize::from_ne_bytes(length)];
+        input.read_exact(&mut response)?;
+        for pair in fields(&response, RANGE_PAIRS)? {
+            let name = String::from_utf8_lossy(only(pair, KEY)?);
+            let (_collection, key) = name.split_once('/').unwrap_or_default();
+            tally.add(key, &serde_json::from_slice(only(pair, PAIR_VALUE)?)?)?;
+        }
+    }
+    Ok(())
+}
+
+fn put_request(key: &str, value: &str) -> Vec<u8> {
+    let mut request = Vec::new();
+    push_field(&mut request, KEY, key.as_bytes());
+    push_field(&mut request, PUT_VALUE, value.as_bytes());
+    request
+}
+
+/// With an empty `end`, the range is the one key.
+fn range_request(key: &str, end: &str) -> Vec<u8> {
+    let mut request = vec![RANGE_SERIALIZABLE << 3 | VARINT, 1];
+    push_field(&mut request, KEY, key.as_bytes());
+    if !end.is_empty() {
+        push_field(&mut request, RANGE_END, end.as_bytes());
+    }
+    request
+}
+
+/// `number` is below 16, so the tag is one byte.
+fn push_field(message: &mut Vec<u8>, number: u8, content: &[u8]) {
+    message.push(number << 3 | LENGTH_DELIMITED);
+    let mut length = content.len();
+    while length >= 0x80 {
+        message.push(length.to_le_bytes()[0] | 0x80);
+        length >>= 7;
+    }
+    message.push(length.to_le_bytes()[0]);
+    message.extend_from_slice(content);
+}
+
+/// The contents of all length-delimited fields with this `number`.
+fn fields(mut message: &[u8], number: u8) -> io::Result<Vec<&[u8]>> {
+    let mut found = Vec::new();
+    while !message.is_empty() {
+        let (tag, value) = (take_varint(&mut message)?, take_varint(&mut message)?);
+        match tag.to_le_bytes()[0] & 7 {
+            VARINT => {}
+            LENGTH_DELIMITED => {
+                let content = usize::try_from(value).ok().and_then(|length| message.split_off(..length));
+                let content = content.ok_or_else(invalid)?;
+                found.extend((tag >> 3 == u64::from(number)).then_some(content));
+            }
+            _ => return Err(invalid()),
+        }
+    }
+    Ok(found)
+}
+
+fn only(message: &[u8], number: u8) -> io::Result<&[u8]> {
+    match fields(message, number)?.as_slice() {
+        [content] => Ok(content),
+        found => Err(io::Error::other(format!("a gRPC response has {} values in place of one", found.len()))),
+    }
+}
+
+fn take_varint(message: &mut &[u8]) -> io::Result<u64> {
+    let last = message.iter().take(VARINT_BYTES_MAX).position(|byte| *byte < 0x80);
+    let bytes = last.and_then(|last| message.split_off(..=last)).ok_or_else(invalid)?;
+    Ok(bytes.iter().rev().fold(0, |value, byte| value << 7 | u64::from(byte & 0x7f)))
+}
+
+fn check_status(headers: &HeaderMap) -> io::Result<()> {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("none");
+    let kind = match text("grpc-status") {
+        "0" => return Ok(()),
+        UNAVAILABLE => io::ErrorKind::ResourceBusy,
+        _ => io::ErrorKind::Other,
+    };
+    Err(io::Error::new(kind, format!("gRPC status {}: {}", text("grpc-status"), text("grpc-message"))))
+}
+
+fn broken(error: h2::Error) -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionReset, error)
+}
+
+fn invalid() -> io::Error {
+    io::Error::other("invalid gRPC response")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_encoded_as_protobuf() {
+        assert_eq!(put_request("k", "{}"), b"\x0a\x01k\x12\x02{}");
+        assert_eq!(range_request("a", "b"), b"\x38\x01\x0a\x01a\x12\x01b");
+        assert_eq!(put_request("k", &"x".repeat(300))[3..6], [0x12, 0xac, 0x02]);
+    }
+
+    #[test]
+    fn a_field_is_found_among_others_but_not_in_a_truncated_message() {
+        let pair = b"\x0a\x01k\x10\xac\x02\x2a\x02{}";
+        assert_eq!(only(pair, PAIR_VALUE).unwrap(), b"{}");
+        for length in 0..pair.len() {
+            assert!(only(&pair[..length], PAIR_VALUE).is_err(), "{length}");
+        }
+    }
+
+    #[test]
+    fn a_call_without_a_status_has_failed() {
+        assert!(check_status(&HeaderMap::new()).is_err());
+    }
+}

@@ -1,0 +1,196 @@
+//! The section `updates`: changes to existing documents on three servers.
+//!
+//! `cases` lists the workloads. `workers` sends their requests, and `tracked` knows what each document must hold.
+
+mod cases;
+mod tracked;
+mod workers;
+
+use std::cell::Cell;
+use std::io;
+use std::time::{Duration, Instant};
+
+use knot_measure::{millis, percentile};
+
+use self::cases::Access;
+pub(crate) use self::cases::Case;
+use self::workers::{Job, Requests, Workers};
+use crate::cluster::{Cluster, in_turn};
+use crate::documents::Collection;
+use crate::options::Options;
+use crate::report::{Table, Unit, float};
+use crate::system::System;
+
+const SERVERS: usize = 3;
+/// An open document takes far more memory than its JSON, so knot's cache would not hold 16 of 10 kB or of 100 kB.
+const HOT_DOCUMENTS_MAX: u64 = 8;
+/// Between the small writes of the other client.
+const WRITE_PAUSE: Duration = Duration::from_millis(10);
+
+/// The servers of one system, and the clients that know their documents.
+struct Subject {
+    cluster: Cluster,
+    workers: Workers,
+    /// How many documents loads with [`Access::Cached`] have created.
+    hot_documents: u64,
+}
+
+/// The figures of one system in one case.
+#[derive(Clone, Debug, Default)]
+struct Figures {
+    /// Requests a second in each repetition.
+    rates: Vec<f64>,
+    /// Summed over the repetitions, as are the costs. A median would hide rare work such as a compaction.
+    requests: Requests,
+    cpu_ms: u64,
+    written_bytes: u64,
+    small_writes: Vec<Duration>,
+}
+
+pub(crate) async fn run(options: &Options) -> io::Result<Table> {
+    let title = format!("Updates on three servers, in loads of {} s", load_time(options).as_secs_f64());
+    let mut table = Table::new(title, options.verbose);
+    for cases in options.cases.chunk_by(Case::shares_documents) {
+        // New servers keep the history of earlier cases, which etcd holds in memory, from slowing these.
+        table.progress("start");
+        let mut subjects = Vec::new();
+        for program in &options.programs {
+            let cluster = Cluster::start(program, &options.dir, SERVERS, Duration::ZERO).await?;
+            let mut subject = Subject { cluster, workers: Workers::default(), hot_documents: 0 };
+            subject.fill(options, cases[0]).await.map_err(subject.cluster.blame())?;
+            subjects.push(subject);
+        }
+        for cases in cases.chunk_by(Case::shares_whole_values) {
+            table.progress(&cases.iter().map(Case::to_string).collect::<Vec<_>>().join(", "));
+            compare(options, &mut table, &mut subjects, cases).await?;
+        }
+    }
+    Ok(table)
+}
+
+/// knot runs each of `cases`. They are all the same work for a rival, so it runs the first, and its figures repeat.
+async fn compare(options: &Options, table: &mut Table, subjects: &mut [Subject], cases: &[Case]) -> io::Result<()> {
+    let mut measured = Vec::new();
+    for subject in subjects {
+        let loads = if subject.cluster.system() == System::Knot { cases.len() } else { 1 };
+        measured.push((subject, vec![Figures::default(); loads]));
+    }
+    for repetition in 0..=options.repetitions {
+        for (subject, figures) in in_turn(&mut measured, repetition) {
+            for (case, figures) in cases.iter().zip(figures) {
+                // The small writes get a load of their own, or they would count as costs of the updates.
+                let result = if repetition < options.repetitions {
+                    subject.measure_costs(options, *case, figures).await
+                } else {
+                    subject.measure_small_writes(options, *case, figures).await
+                };
+                let system = subject.cluster.system();
+                result.map_err(|error| io::Error::other(format!("{system}: {case}: {error}")))?;
+            }
+        }
+    }
+    for (subject, figures) in &measured {
+        for (case, figures) in cases.iter().zip(figures.iter().cycle()) {
+            figures.record(table, subject.cluster.system(), *case);
+        }
+    }
+    Ok(())
+}
+
+impl Subject {
+    /// Creates the documents that outlast a load.
+    async fn fill(&mut self, options: &Options, case: Case) -> io::Result<()> {
+        if case.access != Access::Cached {
+            self.workers = Workers::new(case.shape, 0, options.update_connections, options.uncached_bytes);
+            self.workers.run(&self.cluster, self.cluster.writer().await?, Job::Create).await?;
+            self.settle().await?;
+        }
+        Ok(())
+    }
+
+    async fn measure_costs(&mut self, options: &Options, case: Case, figures: &mut Figures) -> io::Result<()> {
+        let writer = self.prepare(options, case).await?;
+        let before = self.cluster.usage()?;
+        let (requests, took) = self.workers.run(&self.cluster, writer, Job::Load(case, load_time(options))).await?;
+        self.settle().await?;
+        for used in self.cluster.usage_since(&before)? {
+            figures.cpu_ms += used.cpu_ms;
+            figures.written_bytes += used.written_bytes;
+        }
+        figures.rates.push(float(requests.reads + requests.updates) / took.as_secs_f64());
+        figures.requests.reads += requests.reads;
+        figures.requests.updates += requests.updates;
+        self.check(writer).await
+    }
+
+    async fn measure_small_writes(&mut self, options: &Options, case: Case, figures: &mut Figures) -> io::Result<()> {
+        let writer = self.prepare(options, case).await?;
+        let (mut client, finished) = (self.cluster.connect(writer).await?, Cell::new(false));
+        let (first, waits) = (self.cluster.written, &mut figures.small_writes);
+        let load = async {
+            self.workers.run(&self.cluster, writer, Job::Load(case, load_time(options))).await?;
+            finished.set(true);
+            io::Result::Ok(())
+        };
+        let small_writes = async {
+            while waits.is_empty() || !finished.get() {
+                tokio::time::sleep(WRITE_PAUSE).await;
+                let sent = Instant::now();
+                client.put(Collection::Writes.document(first + waits.len() as u64), 0).await?;
+                waits.push(sent.elapsed());
+            }
+            Ok(())
+        };
+        tokio::try_join!(load, small_writes)?;
+        self.cluster.written += waits.len() as u64;
+        self.settle().await?;
+        self.check(writer).await
+    }
+
+    /// Returns the server to write to. Hot documents are new in each load, so that all loads meet the same history.
+    async fn prepare(&mut self, options: &Options, case: Case) -> io::Result<usize> {
+        let writer = self.cluster.writer().await?;
+        if case.access == Access::Cached {
+            let documents = options.update_connections.min(HOT_DOCUMENTS_MAX);
+            self.workers = Workers::new(case.shape, self.hot_documents, documents, 0);
+            self.hot_documents += documents;
+            for job in [Job::Create, Job::Warm(case.edit)] {
+                self.workers.run(&self.cluster, writer, job).await?;
+            }
+            self.settle().await?;
+        }
+        Ok(writer)
+    }
+
+    async fn settle(&mut self) -> io::Result<()> {
+        self.cluster.agree().await?;
+        self.cluster.rest().await
+    }
+
+    /// Reads every updated document on a server that got it by replication.
+    async fn check(&mut self, writer: usize) -> io::Result<()> {
+        self.workers.run(&self.cluster, (writer + 1) % SERVERS, Job::Check).await.map(drop)
+    }
+}
+
+impl Figures {
+    fn record(&self, table: &mut Table, system: System, case: Case) {
+        let mut record = |name: &str, value, unit| table.record(system, &format!("`{case}`: {name}"), value, unit);
+        let Requests { reads, updates } = self.requests;
+        let request = if case.reads_percent == 0 { "update" } else { "request" };
+        for rate in &self.rates {
+            record(&format!("{request}s"), *rate, Unit::PerSecond);
+        }
+        let cpu_micros = float(self.cpu_ms) * 1e3 / float(reads + updates);
+        record(&format!("processor time per {request}"), cpu_micros, Unit::Micros);
+        record("written to disk per update", float(self.written_bytes) / 1e3 / float(updates), Unit::Kilobytes);
+        for (name, percent) in [("small write meanwhile, median", 50), ("small write meanwhile, maximum", 100)] {
+            record(name, millis(percentile(&mut self.small_writes.clone(), percent).unwrap_or_default()), Unit::Millis);
+        }
+    }
+}
+
+/// The section has many more loads than the others.
+fn load_time(options: &Options) -> Duration {
+    options.time / 2
+}

@@ -452,7 +452,7 @@ impl AutomergeDocument {
             let written = self.write_full(by, &request, false)?;
             self.sign(by, written, receipt, deleted)
         })?;
-        // A plan says that the caller wants no long work here.
+        // With a plan, this runs on the engine's task. The job of the next plan flattens instead.
         if by.plan.is_none() {
             self.built.flatten_if_calm();
         }

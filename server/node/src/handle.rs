@@ -95,7 +95,6 @@ type StorageJob = Box<dyn FnOnce(&dyn Storage) + Send>;
 pub enum Command {
     Edit(EditRequest, oneshot::Sender<Result<Edited, EditError>>),
     EditBy(Editor, EditRequest, oneshot::Sender<Result<Edited, EditError>>),
-    /// The flag requests conflicts.
     Read(DocumentId, ReadOptions, oneshot::Sender<Result<DocumentView, ReadError>>),
     History(DocumentId, Range<u32>, oneshot::Sender<Result<Vec<HistoryEntry>, ReadError>>),
     Version(DocumentId, Vec<ChangeHash>, oneshot::Sender<Result<VersionView, ReadError>>),

@@ -181,7 +181,7 @@ impl<D: Document> Documents<D> {
         open.begin_job(number);
         chunks.forbids_flat = store.forbids_flat_form();
         let mut update = Update { number, genesis, start, chunks, log_len, cut: None, preparation: None };
-        // Small work runs on the engine's task.
+        // A small update runs on the engine's task, so it must not take the request along.
         update.preparation = Preparation::of(store, open).filter(|_| !update.is_small()).map(Box::new);
         sometimes!("trial elsewhere", !update.is_small());
         Some(update)

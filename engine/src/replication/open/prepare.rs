@@ -22,7 +22,7 @@ use crate::time::Wall;
 #[derive(Debug)]
 pub(super) struct Preparation {
     request: Requested,
-    /// Otherwise only if the request is slow.
+    /// A simulation prepares quick requests too.
     is_forced: bool,
 }
 

@@ -11,6 +11,7 @@ use support::{Server, Setup, cluster, wait_for};
 use super::knot;
 
 const BIG: &str = "/api/documents/d/big";
+const INCREMENT: &str = "application/vnd.knot.increment+json";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn standalone() -> Server {
@@ -207,6 +208,13 @@ fn an_import_on_two_servers_inserts_each_element_once() {
         |letters: &str| json!({"list": letters.chars().map(|one| text(&one.to_string(), 600_000)).collect::<Vec<_>>()});
     let import_on_both = |servers: &mut Vec<Server>| {
         cluster::wait_until_equal(servers.iter(), TIMEOUT);
+        // A server that is killed in its first sync stays unready without a peer. A write makes the end of it durable.
+        servers[1].wait_until_ready();
+        assert!(
+            servers[1].client().patch("/api/documents/d/rounds", INCREMENT, &json!({"pointer": "/n", "by": 1})).status
+                < 300
+        );
+        cluster::wait_until_equal(servers.iter(), TIMEOUT);
         // The first server gets as far as an interrupted import of the whole list would.
         servers[1].kill();
         import(&servers[0], &list("ab"), "", 0);
@@ -237,9 +245,8 @@ fn records_around_a_large_one_keep_their_order() {
 
 #[test]
 fn a_restored_counter_counts_concurrent_increments() {
-    let increment = |server: &Server, by: i64| {
-        server.client().patch(BIG, "application/vnd.knot.increment+json", &json!({"pointer": "/n", "by": by}))
-    };
+    let increment =
+        |server: &Server, by: i64| server.client().patch(BIG, INCREMENT, &json!({"pointer": "/n", "by": by}));
     let mut servers = cluster::start(Setup::cluster(&["au"; 2]));
     increment(&servers[0], 10).expect(201);
     knot(&servers[0], "backup create b", 0);

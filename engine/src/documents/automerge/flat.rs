@@ -12,7 +12,7 @@
 //! ```
 //!
 //! **The flat form is only a cache.** For every history, it gives the same values, verdicts and change bytes as the full
-//! [state](super::state). It never refuses a change: it declines, and the full state is built from the changes.
+//! [state]. It never refuses a change: it declines, and the full state is built from the changes.
 //!
 //! | Module | Job |
 //! |---|---|

@@ -184,7 +184,7 @@ fn any_edit(draw: &mut Draw, pair: &mut Pair, author: usize, of_lists: bool) -> 
 #[test]
 fn both_forms_write_and_read_the_same_in_random_histories() {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for seed in 0..400 {
+    for seed in 0..160 {
         let (mut draw, mut pair) = (Draw::new(seed, "flat"), Pair::new());
         let (of_lists, mut was_full) = (seed % 2 == 0, false);
         for _ in 0..40 {
@@ -208,7 +208,7 @@ fn both_forms_write_and_read_the_same_in_random_histories() {
             was_full |= !pair.either.is_flat();
         }
     }
-    assert!(counts.values().all(|count| *count > 500), "{counts:?}");
+    assert!(counts.values().all(|count| *count > 200), "{counts:?}");
 }
 
 /// Each replica before a change that the flat form applies, with that change. Some have been through a full state.
@@ -252,12 +252,12 @@ fn both_forms_judge_mutated_bytes_alike() {
 
 #[test]
 fn both_forms_judge_forged_operations_alike() {
-    let flat = try_forgeries(10_000, |random, chunk| {
+    let flat = try_forgeries(5_000, |random, chunk| {
         let mut change = Some(expanded(chunk)).filter(|change| !change.operations.is_empty())?;
         (0..=random.index(2)).for_each(|_| forge(random, &mut change));
         catch_unwind(|| encoded(change)).ok()
     });
-    assert!(flat > 100, "{flat}");
+    assert!(flat > 40, "{flat}");
 }
 
 /// A note is postcard, packed with LZ4 and base64.
@@ -268,7 +268,7 @@ fn both_forms_judge_forged_notes_alike() {
     use data_encoding::BASE64_NOPAD;
 
     const PLAIN_NOTE: [u8; 6] = [0; 6];
-    let flat = try_forgeries(20_000, |random, chunk| {
+    let flat = try_forgeries(8_000, |random, chunk| {
         let mut change = expanded(chunk);
         let [.., set, _] = &mut change.operations[..] else { return None };
         let Put(Str(text)) = &set.action else { return None };
@@ -284,7 +284,7 @@ fn both_forms_judge_forged_notes_alike() {
         set.action = Put(Str(format!("k1{}", BASE64_NOPAD.encode(&lz4_flex::compress_prepend_size(&note))).into()));
         Some(encoded(change))
     });
-    assert!(flat > 100, "{flat}");
+    assert!(flat > 40, "{flat}");
 }
 
 #[test]

@@ -316,7 +316,7 @@ fn invalid_bodies_are_rejected_with_their_limit() {
     put(nested(100).as_bytes()).expect_error(400, "32 levels");
     put(nested(100_000).as_bytes()).expect_error(400, "32 levels");
     put("[".repeat(1_000_000).as_bytes()).expect_error(400, "32 levels");
-    put(format!("{{\"a\": [{}1]}}", "1,".repeat(60_000)).as_bytes()).expect_error(400, "50000");
+    put(format!("{{\"a\": [{}1]}}", "1,".repeat(99_000)).as_bytes()).expect_error(400, "99000");
 
     let text = json!({"text": "x".repeat(1 << 20)}).to_string();
     put(text.as_bytes()).expect_error(413, "1048576 bytes");

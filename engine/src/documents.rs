@@ -46,8 +46,9 @@ pub const CHANGE_OPS_MAX: u64 = 100_000;
 pub const CHANGE_DEPS_MAX: usize = 256;
 /// Nesting limit of objects and arrays.
 pub const JSON_DEPTH_MAX: usize = 32;
-/// No edit grows a document beyond this many fields and elements, at all levels together.
-pub const JSON_NODES_MAX: usize = 50_000;
+/// No edit grows a document beyond this many fields and elements, at all levels together. So many fit one change, with
+/// the removal of what they replace. Every release enforces [`CHANGE_OPS_MAX`], so that cannot be raised.
+pub const JSON_NODES_MAX: usize = 99_000;
 /// No edit grows a document beyond this size: the UTF-8 bytes of its field names and strings, plus 8 for each other scalar.
 pub const DOCUMENT_BYTES_MAX: usize = 16 << 20;
 
@@ -554,6 +555,13 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         None
     }
 
+    /// Whether the change creates no conflict if it follows a document's only head.
+    #[doc(hidden)]
+    fn is_ordinary(chunk: &[u8]) -> bool {
+        let _ = chunk;
+        false
+    }
+
     /// The locations that have concurrent values.
     fn conflicts(&mut self) -> Vec<Conflict>;
 
@@ -599,6 +607,19 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// Loads a snapshot from [`Document::compact`], if it is valid.
     fn resume(id: &DocumentId, cut: &Cut, kept: &Bytes) -> Option<Self> {
         let _ = (id, cut, kept);
+        None
+    }
+
+    /// Like [`Document::compact`]. Also returns an image from which the flat form loads quickly, or empty bytes.
+    #[doc(hidden)]
+    fn compact_with_image(&mut self, cut: &Cut) -> Option<(Bytes, Bytes)> {
+        Some((self.compact(cut)?, Bytes::new()))
+    }
+
+    /// Like [`Document::resume`], with the image of that snapshot. It must come from this server.
+    #[doc(hidden)]
+    fn resume_flat(id: &DocumentId, cut: &Cut, kept: &Bytes, image: &[u8]) -> Option<Self> {
+        let _ = (id, cut, kept, image);
         None
     }
 

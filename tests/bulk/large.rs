@@ -77,11 +77,11 @@ fn any_shape_replaces_any_other() {
     let server = standalone();
     let row = |id: usize, letter| json!({"id": id, "text": text(letter, 600_000)});
     let deep = (0..30).fold(json!([text("a", 700_000), null, text("b", 700_000)]), |inner, _| json!({"": inner}));
-    // With the array, exactly the 50,000 fields and elements that a document may have.
-    let numbers = |name: &str| json!({name: (0..49_999).map(|n| format!("{name}{n:030}")).collect::<Vec<_>>()});
+    // With the array, exactly the 99,000 fields and elements that a document may have.
+    let numbers = |name: &str, count| json!({name: (0..count).map(|n| format!("{name}{n:010}")).collect::<Vec<_>>()});
     let shapes = [
-        numbers("a"),
-        numbers("b"),
+        numbers("a", 98_999),
+        numbers("b", 5_000),
         json!({"b": [row(1, "a"), row(2, "a"), 7, row(3, "a")]}),
         json!({"b": [row(1, "b"), row(4, "b"), row(3, "b")]}),
         json!({"b": deep}),
@@ -110,7 +110,7 @@ fn a_full_document_is_replaced_and_a_larger_one_changes_nothing() {
     for (value, words) in [
         (filled("b", 17), "beyond 16 MiB"),
         (json!({"a": text("a", 600_000), "b": text("b", 1 << 20)}), "a change of more than"),
-        (json!({"a": vec![0; 1_100_000]}), "more than 50000 fields"),
+        (json!({"a": vec![0; 1_100_000]}), "more than 99000 fields"),
     ] {
         assert_has(&import(&server, &value, "", 1), words);
         let body = json!({"documents": [{"collection": "d", "key": "big", "value": value}]}).to_string();

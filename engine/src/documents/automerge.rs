@@ -16,7 +16,7 @@
 //! | [`history`] | who has seen what, and the creations of the document |
 //! | [`tree`], [`id_map`], [`state`] | hold and apply operations |
 //! | [`read`], [`view`] | choose winners, unite equal writes, list conflicts |
-//! | [`plan`], [`edit`], [`align`], [`retries`] | decide what a request means |
+//! | [`plan`], [`edit`], [`align`], [`whole_arrays`], [`retries`] | decide what a request means |
 //! | [`repeats`] | finds what two attempts of one request have doubled or revived |
 //! | [`revivals`] | finds a delete that only corrections or the records of replays have undone |
 //! | [`write`](mod@write), [`written`], [`note`], [`identity`] | record that decision |
@@ -51,6 +51,7 @@ mod source;
 mod state;
 mod tree;
 mod view;
+mod whole_arrays;
 mod write;
 mod written;
 
@@ -61,12 +62,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use automerge::ActorId;
 use blake3::hazmat::{ContextKey, HasherExt};
 use bytes::Bytes;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
+use self::flat::Flat;
 use self::form::Built;
 use self::legacy::Joined;
 use self::op::{Envelope, Op};
 pub use self::plan::Plan;
+use self::plan::Style;
 use self::retries::Receipt;
 use self::rows::Encoded;
 use self::source::{Applied, Decoded, Source};
@@ -77,7 +80,7 @@ use super::gate::OPERATION_COUNTER_MAX;
 use super::{
     Actor, Authored, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Conflict, Correction, Cut, DeadlineEffect,
     Document, DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Lifetime, Lineage, Malformed, Quarantine,
-    Signature, Trial, json, lifetime,
+    Signature, Trial, lifetime,
 };
 use crate::identity::ChangeHash;
 use crate::time::Wall;
@@ -103,7 +106,7 @@ impl Document for AutomergeDocument {
 
     fn header(bytes: &Bytes) -> Result<ChangeHeader, Malformed> {
         match Encoded::read(bytes).filter(Encoded::is_canonical) {
-            Some(_) => chunk::reread(bytes),
+            Some(_) => chunk::header(bytes),
             None => chunk::parse(bytes).map(|(_, header)| header),
         }
     }
@@ -163,25 +166,24 @@ impl Document for AutomergeDocument {
     }
 
     fn edit_signed(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Vec<Authored>, EditRefused> {
-        let created = match edit {
-            Edit::Delete if deleted => return Ok(Vec::new()),
+        let authored = match edit {
+            Edit::Delete if deleted => None,
             Edit::Delete => return self.delete(by),
-            _ if !self.is_unwritten() || by.key.is_some() || by.replays.is_some() => None,
-            Edit::Put(value) => Some(self.create(by, value, deleted)),
-            Edit::MergePatch(patch) => Some(self.create(by, &json::merge_patch(Map::new().into(), patch)?, deleted)),
-            Edit::JsonPatch(_) | Edit::Increment { .. } => None,
+            _ if self.is_plain_creation(by, edit) => self.create(by, edit, deleted)?,
+            Edit::Put(_) | Edit::MergePatch(_) | Edit::JsonPatch(_) | Edit::Increment { .. } => {
+                self.change(by, edit, deleted)?
+            }
         };
-        let authored = created.unwrap_or_else(|| self.change(by, edit, deleted))?;
         Ok(authored.into_iter().collect())
     }
 
     fn plan(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Plan> {
         self.built.flatten_if_calm();
-        (*edit != Edit::Delete && !self.is_unwritten()).then(|| self.plan_for_any_author(by, edit, deleted))
+        (*edit != Edit::Delete).then(|| self.plan_for_any_author(by, edit, deleted))
     }
 
     fn is_slow(&mut self, edit: Option<(&Edit, bool)>) -> bool {
-        !self.is_unwritten() && !matches!(edit, Some((Edit::Delete, _))) && self.takes_long(edit)
+        !matches!(edit, Some((Edit::Delete, _))) && self.takes_long(edit)
     }
 
     fn has_applied(&self, edit: &Edit, editor: Option<&Editor>, key: IdempotencyKey) -> Result<bool, EditRefused> {
@@ -248,6 +250,10 @@ impl Document for AutomergeDocument {
         flat::first_json(chunk).filter(|_| chunk::has_checksum(chunk, chunk::hash(chunk)))
     }
 
+    fn is_ordinary(chunk: &[u8]) -> bool {
+        flat::is_ordinary(chunk)
+    }
+
     fn conflicts(&mut self) -> Vec<Conflict> {
         match (&self.joined, self.built.flat()) {
             (Some(joined), _) => joined.conflicts.clone(),
@@ -286,9 +292,19 @@ impl Document for AutomergeDocument {
     }
 
     fn compact(&mut self, cut: &Cut) -> Option<Bytes> {
-        let (document, kept) = catch_unwind(AssertUnwindSafe(|| self.compacted(cut))).ok()??;
+        self.compact_with_image(cut).map(|(kept, _)| kept)
+    }
+
+    fn compact_with_image(&mut self, cut: &Cut) -> Option<(Bytes, Bytes)> {
+        let (document, kept, image) = catch_unwind(AssertUnwindSafe(|| self.compacted(cut))).ok()??;
         *self = document;
-        Some(kept)
+        Some((kept, image))
+    }
+
+    fn resume_flat(id: &DocumentId, cut: &Cut, kept: &Bytes, image: &[u8]) -> Option<Self> {
+        let genesis = genesis(id);
+        let flat = Flat::from_image(genesis, cut, image)?;
+        Some(Self { built: Built::with_flat(Source::after(genesis, cut, kept), flat), joined: None })
     }
 
     fn resume(id: &DocumentId, cut: &Cut, kept: &Bytes) -> Option<Self> {
@@ -309,6 +325,12 @@ impl AutomergeDocument {
 
     fn is_unwritten(&self) -> bool {
         self.built.source().changes().is_empty() && !self.built.source().has_snapshot()
+    }
+
+    /// Such an edit is [encoded](encode) without any form.
+    fn is_plain_creation(&self, by: Signature<'_>, edit: &Edit) -> bool {
+        let has_note = by.key.is_some() || by.replays.is_some();
+        self.is_unwritten() && !has_note && matches!(edit, Edit::Put(_) | Edit::MergePatch(_))
     }
 
     fn view(&mut self) -> Object {
@@ -377,8 +399,8 @@ impl AutomergeDocument {
         Ok(Some((hash, why)))
     }
 
-    /// Returns the compacted document and its snapshot, unless compaction would alter reads.
-    fn compacted(&mut self, cut: &Cut) -> Option<(Self, Bytes)> {
+    /// Returns the compacted document, its snapshot and that one's image, unless compaction would alter reads.
+    fn compacted(&mut self, cut: &Cut) -> Option<(Self, Bytes, Bytes)> {
         let mut sequences: BTreeMap<&[u8], u64> = BTreeMap::new();
         for kept in cut.kept() {
             sequences.entry(&kept.actor).and_modify(|seq| *seq = kept.seq.max(*seq)).or_insert(kept.seq);
@@ -396,22 +418,20 @@ impl AutomergeDocument {
         if !self.built.may_flatten() {
             document.built.forbid_flat();
         }
+        document.built.flatten_if_calm();
+        let image = document.built.flat().and_then(Flat::image).unwrap_or_default();
         document.apply(&later.iter().map(|change| change.chunk.clone()).collect::<Vec<_>>()).ok()?;
-        (document.value() == self.value() && document.conflicts() == self.conflicts()).then_some((document, kept))
+        (document.value() == self.value() && document.conflicts() == self.conflicts())
+            .then_some((document, kept, image))
     }
 
-    fn create(&mut self, by: Signature<'_>, value: &Value, deleted: bool) -> Result<Option<Authored>, EditRefused> {
-        let fields = json::fields(value, by.faults.nodes_max())?;
-        if fields.is_empty() && !deleted {
+    fn create(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
+        let creation = plan::creation(by, edit)?;
+        if creation.is_empty() && !deleted {
             return Ok(None);
         }
-        let authored = encode::creation(
-            self.built.source().genesis(),
-            by.actor,
-            fields,
-            by.wall,
-            &by.message().unwrap_or_default(),
-        )?;
+        let message = by.message().unwrap_or_default();
+        let authored = creation.seal(self.built.source().genesis(), by.actor, by.wall, &message)?;
         self.built.push_unbuilt(authored.clone());
         Ok(Some(authored))
     }
@@ -447,11 +467,14 @@ impl AutomergeDocument {
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
         let author = op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?;
         let request = self.request(by, edit, receipt.as_ref(), deleted, author);
-        let written = self.write(by, &request)?;
-        let authored = self.sign(by, written, receipt, deleted).or_else(|_too_large| {
-            let written = self.write_full(by, &request, false)?;
-            self.sign(by, written, receipt, deleted)
-        })?;
+        let mut style = self.planned(by).map_or(Style::Exact, |(style, _)| style);
+        let authored = loop {
+            let written = self.write(by, &request, style)?;
+            match (self.sign(by, written, receipt, deleted), style.next()) {
+                (Err(_too_large), Some(next)) => style = next,
+                (authored, _) => break authored?,
+            }
+        };
         // With a plan, this runs on the engine's task. The job of the next plan flattens instead.
         if by.plan.is_none() {
             self.built.flatten_if_calm();
@@ -475,8 +498,8 @@ impl AutomergeDocument {
         self.commit(by, by.message(), written.with_note(recreates, receipt, by.replays)).map(Some)
     }
 
-    /// Encodes a local change and applies it. On error, the document is unchanged.
-    fn commit(&mut self, by: Signature<'_>, message: Option<String>, ops: Vec<Op>) -> Result<Authored, EditRefused> {
+    /// Encodes the next local change, without applying it.
+    fn seal(&mut self, by: Signature<'_>, message: Option<String>, ops: &[Op]) -> Result<Authored, EditRefused> {
         let history = self.built.history();
         let (seq, deps) = history.next(&op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?);
         let start_op = NonZeroU64::MIN.saturating_add(history.last_op().into());
@@ -486,9 +509,15 @@ impl AutomergeDocument {
         }
         let deps = deps.into_iter().map(|dep| automerge::ChangeHash(dep.0)).collect();
         let actor = ActorId::from(&by.actor.0[..]);
-        let change = Envelope { actor, seq, start_op, deps, time: by.wall.0, message }.seal(&ops);
+        let change = Envelope { actor, seq, start_op, deps, time: by.wall.0, message }.seal(ops);
         let chunk = Bytes::copy_from_slice(change.raw_bytes());
         let header = chunk::own_header(&chunk, ChangeHash(change.hash().0)).map_err(|_| EditRefused::TooLarge)?;
+        Ok(Authored { chunk, header })
+    }
+
+    /// Encodes a local change and applies it. On error, the document is unchanged.
+    fn commit(&mut self, by: Signature<'_>, message: Option<String>, ops: Vec<Op>) -> Result<Authored, EditRefused> {
+        let Authored { chunk, header } = self.seal(by, message, &ops)?;
         if !self.built.apply_flat(&chunk, Some(&header)) {
             let (source, state) = self.built.full();
             let applied = source.apply(state, Decoded { chunk: chunk.clone(), header: header.clone(), ops });

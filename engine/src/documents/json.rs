@@ -436,7 +436,7 @@ mod tests {
         let doubling: Vec<Value> =
             (0..40).map(|i| json!({"op": "copy", "from": "/a", "path": format!("/a/{i}")})).collect();
         let outcome = json_patch(json!({"a": {"x": 1}}), &Value::Array(doubling));
-        assert!(matches!(outcome, Err(EditRefused::TooDeep | EditRefused::TooManyNodes)), "{outcome:?}");
+        assert!(matches!(outcome, Err(EditRefused::TooManyNodes | EditRefused::TooLarge)), "{outcome:?}");
         let wide: Vec<Value> =
             (0..10_000).map(|i| json!({"op": "copy", "from": "/a", "path": format!("/{i}")})).collect();
         let outcome = json_patch(json!({"a": "x".repeat(1 << 16)}), &Value::Array(wide));

@@ -154,6 +154,27 @@ impl<D: Document> Engine<D> {
         self.replica.index().list(scope, collection, prefix, after, limit)
     }
 
+    /// Whether no update after `sequence` can have given the document a conflict. False if that is not known.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_plain_after(&self, id: &DocumentId, sequence: u64) -> bool {
+        self.replica.is_plain_after(id, sequence)
+    }
+
+    /// Like [`Engine::list`], from the greatest key below `before` down.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn list_backwards(
+        &self,
+        scope: &Scope,
+        collection: &str,
+        prefix: &str,
+        before: Option<&str>,
+        limit: usize,
+    ) -> Vec<Summary> {
+        self.replica.index().list_backwards(scope, collection, prefix, before, limit)
+    }
+
     /// Non-empty collections and their document counts, sorted by name.
     #[must_use]
     pub fn collections(&self, scope: &Scope) -> Vec<(Arc<str>, usize)> {

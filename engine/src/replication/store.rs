@@ -19,6 +19,7 @@ pub(crate) mod outbox;
 mod recent;
 pub(crate) mod records;
 pub(crate) mod stored;
+mod tangled;
 pub(crate) mod terms;
 pub(crate) mod tree;
 pub(crate) mod value;
@@ -35,6 +36,7 @@ use self::meta::{TRIMMED, meta_write};
 use self::outbox::{Effect, Outbox};
 use self::recent::Recent;
 use self::records::{DocKey, DocumentRecord, change_key};
+use self::tangled::Tangled;
 use crate::RecentExpiries;
 use crate::api::{BatchId, Event, Summary};
 use crate::config::Limits;
@@ -66,6 +68,7 @@ pub(crate) struct Store {
     /// Recently pushed documents, which repair skips.
     recent: Recent,
     expiries: RecentExpiries,
+    tangled: Tangled,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,6 +125,7 @@ impl Store {
             replacing: BTreeSet::new(),
             recent: Recent::default(),
             expiries: RecentExpiries::default(),
+            tangled: Tangled::after(sequence),
         }
     }
 
@@ -306,6 +310,15 @@ impl Store {
         if let Some(summary) = self.index.summary(&key).filter(|_| is_reported) {
             self.outbox.event(Event::Changed(summary));
         }
+    }
+
+    /// Call when a record is staged that may give the document a conflict.
+    pub(crate) fn note_tangled(&mut self, key: DocKey, record: &DocumentRecord) {
+        self.tangled.insert(key, record.sequence);
+    }
+
+    pub(crate) fn is_plain_after(&self, id: &DocumentId, sequence: u64) -> bool {
+        self.tangled.is_plain_after(&self.index.key(id), sequence)
     }
 
     /// Whether the update is an expiry. It must be the document's latest update, or a recent one.

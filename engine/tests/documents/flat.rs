@@ -88,11 +88,18 @@ impl Pair {
         assert_eq!(self.either.json(json.len()), Some(json));
     }
 
-    fn compact(&mut self, lag: usize) {
-        if let Some(cut) = self.log.cut(lag) {
-            assert_eq!(self.either.compact(&cut), self.full.compact(&cut));
-            self.compare();
-        }
+    /// Continues from the snapshot's image, if it has one. Returns that.
+    fn compact(&mut self, lag: usize) -> Option<Bytes> {
+        let cut = self.log.cut(lag)?;
+        let compacted = self.either.compact_with_image(&cut);
+        assert_eq!(compacted.as_ref().map(|(kept, _)| kept), self.full.compact(&cut).as_ref());
+        self.compare();
+        let (kept, image) = compacted?;
+        self.either = AutomergeDocument::resume_flat(&id(), &cut, &kept, &image)?;
+        assert!(self.either.is_flat());
+        assert_eq!(self.either.apply(&self.changes[cut.changes() as usize..]), Ok(()));
+        self.compare();
+        Some(image)
     }
 
     /// Builds both forms from all changes, as a restart does.
@@ -182,6 +189,21 @@ fn any_edit(draw: &mut Draw, pair: &mut Pair, author: usize, of_lists: bool) -> 
 }
 
 #[test]
+fn the_layout_of_an_image_changes_only_with_its_version() {
+    let (mut pair, actor) = (Pair::new(), actor(0));
+    let mut by = Signature::new(&actor, Wall(7));
+    pair.edit(by, &Edit::Put(json!({"l": [null, true, -1, u64::MAX, 0.5, "é", {}], "n": 1}))).unwrap();
+    by.key = Some(IdempotencyKey::new(b"once"));
+    pair.edit(by, &Edit::Increment { pointer: "/n".to_owned(), by: 2 }).unwrap();
+    let image = pair.compact(0).unwrap();
+    assert_eq!(
+        (image[0], &blake3::hash(&image).to_hex()[..16]),
+        (1, "ae119307e461a3db"),
+        "raise VERSION in flat/image.rs"
+    );
+}
+
+#[test]
 fn both_forms_write_and_read_the_same_in_random_histories() {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for seed in 0..160 {
@@ -190,7 +212,7 @@ fn both_forms_write_and_read_the_same_in_random_histories() {
         for _ in 0..40 {
             match draw.index(24) {
                 0 => pair.reload(),
-                1..4 => pair.compact(draw.index(3)),
+                1..4 => drop(pair.compact(draw.index(3))),
                 4 => {
                     pair.reload();
                     let mut other = pair.clone();

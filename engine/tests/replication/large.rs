@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, IdempotencyKey, Scope};
 use knot_engine::{EditOptions, EditRequest, Event, Limits, ReadOptions, ValueForm, Wall};
+use knot_testkit::disk::chunks;
 use knot_testkit::{Disk, TestNode, id};
 use serde_json::{Value, json};
 
@@ -48,6 +49,46 @@ fn only_requests_that_grow_with_the_document_wait_for_a_job() {
         assert!(!is_answered(&mut node, large(), slow));
         assert!(is_answered(&mut node, id(Scope::Global, "small"), Edit::Put(json!({"a": 1}))));
     }
+}
+
+#[test]
+fn a_large_creation_waits_for_a_job_and_stores_no_value() {
+    let mut node = node();
+    assert_eq!(stored(&node, &large()), None);
+    node.faults.drops_jobs = true;
+    assert!(!is_answered(&mut node, id(Scope::Global, "other"), Edit::Put(value(0))));
+}
+
+#[test]
+fn a_list_of_8_000_records_can_be_stored_and_replaced_in_another_order() {
+    let (mut node, list) = (node(), id(Scope::Global, "list"));
+    for step in [1, 3_001] {
+        let record = |id: usize| {
+            let text = format!("{:020}", id * step + step);
+            json!({"id": id, "name": text, "mail": text, "score": id + step, "level": step, "is_new": step > 1})
+        };
+        let value = json!({"records": (0..8_000).map(|n| record(n * step % 8_000)).collect::<Vec<_>>()});
+        node.put(&list, value.clone());
+        assert_eq!(node.read(&list), Ok(value));
+    }
+}
+
+#[test]
+fn only_concurrent_changes_make_a_document_a_suspect_for_conflicts() {
+    let (mut node, ada) = (node(), id(Scope::Global, "ada"));
+    let before = node.engine.sequence();
+    (0..3).for_each(|n| node.put(&ada, json!({"n": n})));
+    assert!(node.engine.is_plain_after(&ada, before));
+
+    let mut other = Node::numbered(2, "au", Disk::new(), Limits::default());
+    other.settle();
+    other.put(&ada, json!({"n": 7}));
+    let peer = node.connect_from(2, "au");
+    assert!(node.push(peer, &ada, chunks(&other.disk)));
+    let merged = node.engine.sequence();
+    assert_eq!([before, merged].map(|after| node.engine.is_plain_after(&ada, after)), [false, true]);
+    node.restart();
+    assert!(!node.engine.is_plain_after(&large(), before), "earlier updates are not known");
 }
 
 #[test]

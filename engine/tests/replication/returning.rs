@@ -589,9 +589,9 @@ fn late_edits_beyond_one_change_are_replayed_or_listed_by_field() {
     cluster.partition(&[1]);
     ["a", "b"].into_iter().for_each(|field| cluster.patch(1, &ann, json!({field: part})));
     // These no longer fit into the document once the cluster has filled it.
-    (0..3).for_each(|field| cluster.patch(1, &ann, json!({format!("mine{field}"): vec![0; 9_000]})));
+    (0..3).for_each(|field| cluster.patch(1, &ann, json!({format!("mine{field}"): vec![0; 17_000]})));
     add(&mut cluster, 1, &ann, "/n", 5);
-    (0..3).for_each(|field| cluster.patch(0, &ann, json!({format!("theirs{field}"): vec![0; 9_000]})));
+    (0..3).for_each(|field| cluster.patch(0, &ann, json!({format!("theirs{field}"): vec![0; 17_000]})));
     cluster.patch(0, &ann, json!({"owner": "new"}));
     leave_behind(&mut cluster, &[1], &ann);
     cluster.converge();

@@ -70,9 +70,14 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Change, ChangeHeader), Malformed> {
     Ok((change, checked(bytes, hash, header)?))
 }
 
-/// Like [`parse`] for previously validated bytes; skips Automerge.
-pub(super) fn reread(bytes: &[u8]) -> Result<ChangeHeader, Malformed> {
+/// Like [`parse`] for bytes that Automerge is known to decode.
+pub(super) fn header(bytes: &[u8]) -> Result<ChangeHeader, Malformed> {
     checked(bytes, hash(bytes), read(bytes)?)
+}
+
+/// Like [`parse`] for previously validated bytes. The checksum shows that their columns are still valid.
+pub(super) fn reread(bytes: &[u8]) -> Result<ChangeHeader, Malformed> {
+    checked(bytes, hash(bytes), read_outline(bytes)?.0)
 }
 
 pub(super) fn own_header(bytes: &[u8], hash: ChangeHash) -> Result<ChangeHeader, Malformed> {
@@ -101,8 +106,8 @@ pub(super) fn message(bytes: &[u8]) -> Option<&[u8]> {
     let mut reader = Reader(bytes);
     reader.take(HASHED_AT)?;
     let (_chunk_type, _length) = (reader.take(1)?, reader.unsigned()?);
-    read_deps(&mut reader)?;
-    read_actor(&mut reader)?;
+    let deps = reader.count()?;
+    let (_deps, _actor) = (reader.take(deps.checked_mul(size_of::<ChangeHash>())?)?, reader.prefixed()?);
     let (_seq, _start_op, _wall) = (reader.unsigned()?, reader.unsigned()?, reader.signed()?);
     reader.prefixed()
 }
@@ -120,14 +125,17 @@ fn checked(bytes: &[u8], hash: ChangeHash, header: ChangeHeader) -> Result<Chang
 
 /// Leaves the hash zeroed.
 fn read(bytes: &[u8]) -> Result<ChangeHeader, Malformed> {
-    if bytes.len() > CHANGE_BYTES_MAX {
-        return Err(Malformed::TooLong);
-    }
-    let (header, columns) =
-        read_parts(bytes).filter(|(header, _)| !header.deps.is_empty()).ok_or(Malformed::NotAChange)?;
+    let (header, columns) = read_outline(bytes)?;
     columns.check(header.refers_to.len() as u64).ok_or(Malformed::Columns)?;
     columns.check_names().ok_or(Malformed::Columns)?;
     Ok(header)
+}
+
+fn read_outline(bytes: &[u8]) -> Result<(ChangeHeader, Columns<'_>), Malformed> {
+    if bytes.len() > CHANGE_BYTES_MAX {
+        return Err(Malformed::TooLong);
+    }
+    read_parts(bytes).filter(|(header, _)| !header.deps.is_empty()).ok_or(Malformed::NotAChange)
 }
 
 /// What follows the header, if the bytes are exactly one change chunk.
@@ -310,12 +318,14 @@ fn check_booleans(column: &[u8], rows_max: u64) -> Option<()> {
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl<'a> Reader<'a> {
+    #[inline]
     pub(super) fn take(&mut self, len: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.0.split_at_checked(len)?;
         self.0 = rest;
         Some(taken)
     }
 
+    #[inline]
     fn byte(&mut self) -> Option<u8> {
         let (byte, rest) = self.0.split_first()?;
         self.0 = rest;
@@ -323,22 +333,32 @@ impl<'a> Reader<'a> {
     }
 
     /// Counted items take at least one byte each.
+    #[inline]
     fn count(&mut self) -> Option<usize> {
         let count = usize::try_from(self.unsigned()?).ok()?;
         (count <= self.0.len()).then_some(count)
     }
 
+    #[inline]
     pub(super) fn prefixed(&mut self) -> Option<&'a [u8]> {
         let len = self.count()?;
         self.take(len)
     }
 
+    #[inline]
     pub(super) fn text(&mut self) -> Option<&'a str> {
         std::str::from_utf8(self.prefixed()?).ok()
     }
 
     /// Canonical unsigned LEB128.
+    #[inline]
     pub(super) fn unsigned(&mut self) -> Option<u64> {
+        let [byte @ ..0x80, rest @ ..] = self.0 else { return self.long_unsigned() };
+        self.0 = rest;
+        Some((*byte).into())
+    }
+
+    fn long_unsigned(&mut self) -> Option<u64> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
@@ -355,7 +375,15 @@ impl<'a> Reader<'a> {
     }
 
     /// Canonical signed LEB128.
+    #[inline]
     pub(super) fn signed(&mut self) -> Option<i64> {
+        let [byte @ ..0x80, rest @ ..] = self.0 else { return self.long_signed() };
+        self.0 = rest;
+        // The sign is the seventh bit.
+        Some(((byte << 1).cast_signed() >> 1).into())
+    }
+
+    fn long_signed(&mut self) -> Option<i64> {
         let mut value = 0_i64;
         let mut previous = 0;
         for shift in (0..64).step_by(7) {

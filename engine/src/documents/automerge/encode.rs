@@ -42,53 +42,69 @@ pub(super) const SIGNED: u64 = 4;
 pub(super) const DOUBLE: u64 = 5;
 pub(super) const TEXT: u64 = 6;
 
-pub(super) fn creation(
-    genesis: ChangeHash,
-    actor: &Actor,
-    fields: &Map<String, Value>,
-    wall: Wall,
-    message: &str,
-) -> Result<Authored, EditRefused> {
-    let mut operations = Operations::of(fields)?;
-    // Without arrays, a creation means the same to every release.
-    if operations.rows.iter().any(|row| row.action == MAKE_LIST) {
-        operations.push_empty_note();
-    }
-    let ops = operations.rows.len() as u64;
-    if ops > CHANGE_OPS_MAX {
-        return Err(EditRefused::TooLarge);
-    }
-    let columns = Columns::of(&operations);
+/// A first change before its author is known. Its operations name the author only by an index.
+#[derive(Clone, Debug)]
+pub(super) struct Creation {
+    ops: u64,
+    columns: Columns,
+}
 
-    let mut body = Vec::with_capacity(PRELUDE_BYTES + columns.data.len());
-    prelude(&mut body, genesis, actor, (SEQ, START_OP), wall, message);
-    unsigned(&mut body, columns.lengths.len() as u64);
-    for (column, length) in columns.lengths {
-        unsigned(&mut body, column);
-        unsigned(&mut body, length as u64);
-    }
-    body.extend(columns.data);
-    // Avoid hashing an oversized body.
-    if body.len() > CHANGE_BYTES_MAX {
-        return Err(EditRefused::TooLarge);
+impl Creation {
+    pub(super) fn of(fields: &Map<String, Value>) -> Result<Self, EditRefused> {
+        let mut operations = Operations::of(fields)?;
+        // Without arrays, a creation means the same to every release.
+        if operations.rows.iter().any(|row| row.action == MAKE_LIST) {
+            operations.push_empty_note();
+        }
+        let ops = operations.rows.len() as u64;
+        if ops > CHANGE_OPS_MAX {
+            return Err(EditRefused::TooLarge);
+        }
+        Ok(Self { ops, columns: Columns::of(&operations) })
     }
 
-    let (chunk, hash) = seal(&body);
-    if chunk.len() > CHANGE_BYTES_MAX {
-        return Err(EditRefused::TooLarge);
+    pub(super) const fn is_empty(&self) -> bool {
+        self.ops == 0
     }
-    let header = ChangeHeader {
-        hash,
-        deps: vec![genesis],
-        actor: actor.clone(),
-        seq: SEQ,
-        start_op: START_OP,
-        ops,
-        wall,
-        kind: ChangeKind::Edit,
-        refers_to: Vec::new(),
-    };
-    Ok(Authored { chunk: chunk.into(), header })
+
+    pub(super) fn seal(
+        &self,
+        genesis: ChangeHash,
+        actor: &Actor,
+        wall: Wall,
+        message: &str,
+    ) -> Result<Authored, EditRefused> {
+        let Self { ops, columns } = self;
+        let mut body = Vec::with_capacity(PRELUDE_BYTES + columns.data.len());
+        prelude(&mut body, genesis, actor, (SEQ, START_OP), wall, message);
+        unsigned(&mut body, columns.lengths.len() as u64);
+        for (column, length) in &columns.lengths {
+            unsigned(&mut body, *column);
+            unsigned(&mut body, *length as u64);
+        }
+        body.extend_from_slice(&columns.data);
+        // Avoid hashing an oversized body.
+        if body.len() > CHANGE_BYTES_MAX {
+            return Err(EditRefused::TooLarge);
+        }
+
+        let (chunk, hash) = seal(&body);
+        if chunk.len() > CHANGE_BYTES_MAX {
+            return Err(EditRefused::TooLarge);
+        }
+        let header = ChangeHeader {
+            hash,
+            deps: vec![genesis],
+            actor: actor.clone(),
+            seq: SEQ,
+            start_op: START_OP,
+            ops: *ops,
+            wall,
+            kind: ChangeKind::Edit,
+            refers_to: Vec::new(),
+        };
+        Ok(Authored { chunk: chunk.into(), header })
+    }
 }
 
 /// A change without operations that follows `last`, by the same actor.
@@ -275,6 +291,7 @@ impl<'a> Operation<'a> {
     }
 }
 
+#[derive(Clone, Debug)]
 struct Columns {
     /// Id and byte length of each non-empty column.
     lengths: Vec<(u64, usize)>,

@@ -22,12 +22,14 @@
 //! | [`draft`], [`elements`] | find the values that a request touches |
 //! | [`write`](mod@write) | turns those into operations |
 //! | [`flatten`] | builds the slots of a full state |
+//! | [`image`] | stores the form beside a snapshot |
 
 mod apply;
 mod draft;
 mod elements;
 mod flatten;
 mod ids;
+mod image;
 mod read;
 mod slots;
 mod write;
@@ -170,6 +172,11 @@ impl Flat {
     const fn root(&self) -> Subtree<'_> {
         Subtree::root(&self.slots)
     }
+}
+
+/// Whether the change is no replay, and none that only the rules of an earlier release explain.
+pub(super) fn is_ordinary(chunk: &[u8]) -> bool {
+    Encoded::read(chunk).is_some_and(|change| apply::note(&change).is_some())
 }
 
 /// The JSON of the document that consists of this change. It must follow the genesis, which is not checked.

@@ -49,13 +49,18 @@ impl Built {
 
     /// `None` unless the flat form takes all of these untrusted changes.
     pub(super) fn flat_of<'a>(genesis: ChangeHash, changes: impl Iterator<Item = &'a Bytes>) -> Option<Self> {
-        let (mut source, mut flat) = (Source::new(genesis), Box::new(Flat::new(genesis)));
+        let (mut source, mut flat) = (Source::new(genesis), Flat::new(genesis));
         for chunk in changes {
             let header = chunk::reread(chunk).ok()?;
             let rules = flat.apply(&header, chunk)?;
             source.push_unapplied(chunk.clone(), header, rules);
         }
-        Some(Self { form: Form::Flat(flat), ..Self::new(source) })
+        Some(Self::with_flat(source, flat))
+    }
+
+    /// `flat` must be that of `source`.
+    pub(super) fn with_flat(source: Source, flat: Flat) -> Self {
+        Self { form: Form::Flat(Box::new(flat)), ..Self::new(source) }
     }
 
     /// `state` must be that of `source`.

@@ -250,6 +250,11 @@ impl History {
         hashes.into_iter().filter_map(kept).collect()
     }
 
+    /// What [`History::after`] was given, if no change has been applied since.
+    pub(super) fn stamps(&self) -> Stamps {
+        self.stamps.iter().filter_map(|(hash, stamp)| Some((*hash, Stamp::clone(stamp.as_ref()?)))).collect()
+    }
+
     pub(super) fn weight(&self) -> usize {
         const CHANGE_BYTES: usize = 240;
         const AUTHOR_BYTES: usize = 200;

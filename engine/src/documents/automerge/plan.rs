@@ -1,16 +1,22 @@
 //! Finds the operations of an edit. That is the part of an edit which can grow with the document.
 
-use serde_json::Value;
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use serde_json::{Map, Value};
 
 use super::AutomergeDocument;
 use super::edit::Editing;
+use super::encode::Creation;
 use super::flat::Request;
 use super::op::{Author, Id};
 use super::retries::Receipt;
 use super::view::Object;
-use super::write;
 use super::written::Written;
-use crate::documents::{ACTOR_BYTES, DOCUMENT_BYTES_MAX, Edit, EditRefused, IdempotencyKey, Signature};
+use super::{whole_arrays, write};
+use crate::documents::{
+    ACTOR_BYTES, Actor, DOCUMENT_BYTES_MAX, Document, Edit, EditRefused, IdempotencyKey, Signature, json,
+};
 use crate::faults::planted;
 use crate::identity::ChangeHash;
 
@@ -30,8 +36,34 @@ const BYTES_PER_NODE: usize = 128;
 pub struct Plan {
     /// The edit's key with the hash of the edit, which need not be computed again.
     key: Option<IdempotencyKey>,
-    heads: Vec<ChangeHash>,
-    written: Result<Written, EditRefused>,
+    found: Found,
+}
+
+#[derive(Debug)]
+enum Found {
+    Creation(Result<Creation, EditRefused>),
+    /// With the heads that the operations follow.
+    Operations(Vec<ChangeHash>, Style, Result<Written, EditRefused>),
+}
+
+/// The ways to write an edit. If the change is too large, the next one is tried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Style {
+    Exact,
+    /// See [`write::document`] for what `updates_plain` adds.
+    MergedOnly,
+    /// See [`whole_arrays`].
+    WholeArrays,
+}
+
+impl Style {
+    pub(super) const fn next(self) -> Option<Self> {
+        match self {
+            Self::Exact => Some(Self::MergedOnly),
+            Self::MergedOnly => Some(Self::WholeArrays),
+            Self::WholeArrays => None,
+        }
+    }
 }
 
 impl Plan {
@@ -42,15 +74,32 @@ impl Plan {
 
 impl AutomergeDocument {
     pub(super) fn plan_for_any_author(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Plan {
+        if self.is_plain_creation(by, edit) {
+            return Plan { key: None, found: Found::Creation(creation(by, edit).map(Cow::into_owned)) };
+        }
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
         // Whether the edit moves the deadline is decided later.
         let by = Signature { renews: true, ..by };
         let request = self.request(by, edit, receipt.as_ref(), deleted, ANY_AUTHOR);
+        let mut style = Style::Exact;
+        let written = loop {
+            let written = self.write(by, &request, style);
+            match style.next().filter(|_| written.as_ref().is_ok_and(|written| self.is_too_large(by, written))) {
+                Some(next) => style = next,
+                None => break written,
+            }
+        };
         Plan {
             key: receipt.map(Receipt::hashes).map(|(key, edit)| IdempotencyKey::recorded(key, edit)),
-            heads: self.built.history().heads().to_vec(),
-            written: self.write(by, &request),
+            found: Found::Operations(self.built.history().heads().to_vec(), style, written),
         }
+    }
+
+    /// Tries to encode many operations, so that the next style does not have to be written on the engine's task.
+    fn is_too_large(&mut self, by: Signature<'_>, written: &Written) -> bool {
+        let by = Signature { actor: &Actor(Bytes::from_static(&ANY_AUTHOR)), ..by };
+        written.len() > QUICK_FLAT_NODES_MAX
+            && self.seal(by, None, &written.clone().with_note(false, None, None)).is_err()
     }
 
     pub(super) fn request<'a>(
@@ -65,17 +114,38 @@ impl AutomergeDocument {
         Request { edit, receipt, recreates, first, nodes_max: by.faults.nodes_max() }
     }
 
-    /// Uses the signature's plan if the document has not changed since.
-    pub(super) fn write(&mut self, by: Signature<'_>, request: &Request<'_>) -> Result<Written, EditRefused> {
-        if let Some(plan) = by.plan.filter(|plan| plan.heads == self.built.history().heads()) {
-            return plan.written.clone().map(|written| written.by(request.first.author));
+    /// What the signature's plan has found, if the document has not changed since.
+    pub(super) fn planned<'a>(&mut self, by: Signature<'a>) -> Option<(Style, &'a Result<Written, EditRefused>)> {
+        let Found::Operations(heads, style, written) = &by.plan?.found else { return None };
+        (heads == self.built.history().heads()).then_some((*style, written))
+    }
+
+    pub(super) fn write(
+        &mut self,
+        by: Signature<'_>,
+        request: &Request<'_>,
+        style: Style,
+    ) -> Result<Written, EditRefused> {
+        if let Some((_, written)) = self.planned(by).filter(|(planned, _)| *planned == style) {
+            return written.clone().map(|written| written.by(request.first.author));
         }
-        let flat = self.built.flat().filter(|_| by.replays.is_none()).and_then(|flat| flat.write(request));
-        flat.unwrap_or_else(|| self.write_full(by, request, true))
+        match style {
+            Style::Exact => {
+                let flat = self.built.flat().filter(|_| by.replays.is_none()).and_then(|flat| flat.write(request));
+                flat.unwrap_or_else(|| self.write_full(by, request, true))
+            }
+            Style::MergedOnly => self.write_full(by, request, false),
+            // A replay must not overwrite the elements that its author had left alone.
+            Style::WholeArrays if request.recreates || by.replays.is_some() => Err(EditRefused::TooLarge),
+            Style::WholeArrays => {
+                let edit = &whole_arrays::patch(&self.value(), request.edit).ok_or(EditRefused::TooLarge)?;
+                self.write_full(by, &Request { edit, ..*request }, true).map_err(|_| EditRefused::TooLarge)
+            }
+        }
     }
 
     /// See [`write::document`] for `updates_plain`.
-    pub(super) fn write_full(
+    fn write_full(
         &mut self,
         by: Signature<'_>,
         &Request { edit, receipt, recreates, first, nodes_max }: &Request<'_>,
@@ -104,6 +174,9 @@ impl AutomergeDocument {
 
     /// Without an edit, the question is about reading the whole document.
     pub(super) fn takes_long(&mut self, edit: Option<(&Edit, bool)>) -> bool {
+        if self.is_unwritten() {
+            return edit.is_some_and(|(edit, _)| is_large(edit));
+        }
         if self.built.is_unbuilt() && self.built.source().weight() > QUICK_UNBUILT_BYTES_MAX {
             return true;
         }
@@ -117,6 +190,19 @@ impl AutomergeDocument {
             Some((edit, recreates)) => is_large(edit) || nodes > QUICK_FULL_NODES_MAX && !flat.takes(edit, recreates),
             None => nodes > QUICK_FLAT_NODES_MAX,
         }
+    }
+}
+
+/// Uses the signature's plan, if it has one for a creation.
+pub(super) fn creation<'a>(by: Signature<'a>, edit: &Edit) -> Result<Cow<'a, Creation>, EditRefused> {
+    let of = |value: &Value| Creation::of(json::fields(value, by.faults.nodes_max())?).map(Cow::Owned);
+    match (by.plan, edit) {
+        (Some(Plan { found: Found::Creation(found), .. }), _) => {
+            found.as_ref().map(Cow::Borrowed).map_err(Clone::clone)
+        }
+        (_, Edit::Put(value)) => of(value),
+        (_, Edit::MergePatch(patch)) => of(&json::merge_patch(Map::new().into(), patch)?),
+        (_, Edit::JsonPatch(_) | Edit::Increment { .. } | Edit::Delete) => unreachable!("a creation has a value"),
     }
 }
 

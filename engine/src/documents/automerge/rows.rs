@@ -393,6 +393,7 @@ struct Flags<'a> {
 }
 
 impl Flags<'_> {
+    #[inline]
     fn next(&mut self) -> Option<bool> {
         while self.left == 0 {
             self.left = self.reader.unsigned().filter(|run| *run > 0 || self.value.is_none())?;

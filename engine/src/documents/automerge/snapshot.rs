@@ -24,14 +24,14 @@ use super::source::Applied;
 use super::state::{Copies, State, apply_plain};
 use super::tree::{Node, Position, Tree};
 use crate::documents::lineage::Replayed;
-use crate::documents::{CHANGE_OPS_MAX, Cut, JSON_NODES_MAX};
+use crate::documents::{CHANGE_OPS_MAX, Cut};
 use crate::identity::ChangeHash;
 
 /// Starts the message of the last change.
 const MARK: &str = "knot state 1 ";
 /// The author of the changes that hold no values.
 const FILLER: [u8; 16] = [0; 16];
-const OPERATIONS_MAX: u64 = 20 * JSON_NODES_MAX as u64;
+const OPERATIONS_MAX: u64 = 10 * CHANGE_OPS_MAX;
 const UNPACKED_BYTES_MAX: usize = 256 << 20;
 
 /// The part of a state that Automerge changes cannot express.

@@ -32,6 +32,11 @@ impl Written {
         Id { counter: self.first.counter + ops, ..self.first }
     }
 
+    /// The number of operations, without those of the note.
+    pub(super) const fn len(&self) -> usize {
+        self.ops.len()
+    }
+
     pub(super) fn is_own(&self, id: Id) -> bool {
         id >= self.first
     }

@@ -13,6 +13,8 @@ use crate::storage::Write;
 
 /// Snapshot bytes that cost about as much as one edit.
 const BYTES_PER_CHANGE: usize = 128;
+/// The same for a document that was loaded. It may be loaded for each edit, which then pays for its whole log.
+const BYTES_PER_LOADED_CHANGE: usize = 16 * BYTES_PER_CHANGE;
 /// Slot pairs: first slot, and distance in multiples of [`Compaction::after`]. The slots alternate, so one is always
 /// that far back.
 const EARLIER_SLOTS: [(u8, usize); 3] = [(1, 4), (3, 64), (5, 1_024)];
@@ -34,6 +36,11 @@ impl Default for Compaction {
 impl Compaction {
     fn pairs(self) -> impl Iterator<Item = (u8, usize)> {
         EARLIER_SLOTS.into_iter().map(move |(slot, factor)| (slot, self.after.max(1).saturating_mul(factor)))
+    }
+
+    /// The length at which the log after a loaded snapshot is worth the next one.
+    pub(super) const fn changes_max_after(self, snapshot: &Snapshot) -> usize {
+        self.kept + snapshot.kept.len() / BYTES_PER_LOADED_CHANGE
     }
 
     pub(crate) fn removals(self, key: DocKey, changes: usize) -> impl Iterator<Item = Write> {

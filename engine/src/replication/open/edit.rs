@@ -320,6 +320,10 @@ impl<D: Document> Documents<D> {
             terms: Terms::of(log, before.and_then(|record| record.terms.as_deref()), term.as_slice(), Some(uptime_ms)),
             expired: log.is_expired(),
         };
+        let is_linear = headed <= 1 && record.heads.len() == 1 && record.quarantined == 0;
+        if !is_linear || record.changes > 1 && !D::is_ordinary(&chunk) {
+            store.note_tangled(key, &record);
+        }
         store.extend(open.outdated_snapshots.drain(..));
         if D::COMPACTS && !authored && log.start() == record.base.changes as usize {
             // The whole log admits changes that a stored snapshot does not suffice for.
@@ -364,6 +368,7 @@ impl<D: Document> Documents<D> {
 
     /// Writes a record that no new change has caused, and removes the stored value.
     pub(crate) fn stage(&mut self, store: &mut Store, key: DocKey, record: DocumentRecord) {
+        store.note_tangled(key, &record);
         self.stage_with(store, key, (record, None), None, Origin::Repair);
     }
 

@@ -131,6 +131,7 @@ impl<D: Document> Documents<D> {
         open.end_load();
         let start = snapshot.as_deref().or(base.as_ref().map(|base| &base.snapshot));
         let known = start.map_or(0, |start| start.cut.changes() as usize) + changes.len();
+        open.changes_max = open.changes_max.max(start.map_or(0, |start| self.compaction.changes_max_after(start)));
         let start = match snapshot {
             Some(snapshot) => Start::Snapshot(*snapshot),
             None => Start::Log(start.cloned()),

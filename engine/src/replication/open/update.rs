@@ -100,7 +100,9 @@ impl<D: Document> Update<D> {
         let cut = cut.filter(|_| refused.is_empty());
         let compacts = cut.is_some();
         let snapshot = match (&mut outcome, cut) {
-            (Ok(trial), Some(cut)) => trial.document.compact(&cut).map(|kept| Snapshot { cut, kept }),
+            (Ok(trial), Some(cut)) => {
+                trial.document.compact_with_image(&cut).map(|(kept, image)| Snapshot { cut, kept, image })
+            }
             (_, _) => None,
         };
         let due = preparation.filter(|_| refused.is_empty()).zip(outcome.as_mut().ok());

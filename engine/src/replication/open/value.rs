@@ -21,8 +21,11 @@ use crate::stats::Stats;
 const WITH_EDIT_BYTES_MAX: usize = 4 << 10;
 /// The same for a document that is being edited: its value will soon be outdated, and reads find it in the cache.
 const WITH_RECENT_EDIT_BYTES_MAX: usize = 512;
-/// Whatever its size, a value is stored with a change of at least this fraction of it, such as a creation.
+/// A value is also stored with a change of at least this fraction of it, such as a creation.
 const CHANGE_SHARE: usize = 2;
+/// But not with a larger change. Rendering would delay other documents, and the first edit would turn half of the
+/// document's bytes into garbage.
+const WITH_CHANGE_BYTES_MAX: usize = 16 << 10;
 
 /// What the store holds once all pending batches are durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,6 +54,7 @@ impl<D: Document> Documents<D> {
         is_recent: bool,
         stats: &mut Stats,
     ) -> Option<Rendered> {
+        (chunk.len() <= WITH_CHANGE_BYTES_MAX).then_some(())?;
         let small = if is_recent { WITH_RECENT_EDIT_BYTES_MAX } else { WITH_EDIT_BYTES_MAX };
         let bytes_max = small.max(chunk.len() * CHANGE_SHARE);
         let open = self.cache.get(key).filter(|open| open.value_bytes <= bytes_max)?;
@@ -68,7 +72,8 @@ impl<D: Document> Documents<D> {
     pub(crate) fn value_after_admission(&self, key: &DocKey, chunk: &Bytes) -> Option<Rendered> {
         // A waiter may be a replay, which reads must not overtake.
         let record = self.cache.get(key).filter(|open| open.waiters.is_empty())?.record.as_ref()?;
-        (record.changes == 1 && record.quarantined == 0).then(|| first_value::<D>(chunk)).flatten()
+        let is_due = record.changes == 1 && record.quarantined == 0 && chunk.len() <= WITH_CHANGE_BYTES_MAX;
+        is_due.then(|| first_value::<D>(chunk)).flatten()
     }
 
     /// Adds only a value to the open batch, and returns its size, or zero beyond `bytes_max`. Nothing waits for that

@@ -264,7 +264,7 @@ impl Healing {
     }
 
     pub(crate) fn has_lost_commits(&self, index: &Index, scope: &Scope) -> bool {
-        self.damaged.contains_key(&lost_commits_of(index, scope))
+        !self.damaged.is_empty() && self.damaged.contains_key(&lost_commits_of(index, scope))
     }
 
     /// Whether the scope has doubtful documents.

@@ -41,6 +41,10 @@ impl<D: Document> Replica<D> {
         is_open.then(|| self.index().sequence())
     }
 
+    pub(crate) fn is_plain_after(&self, id: &DocumentId, sequence: u64) -> bool {
+        self.store.is_plain_after(id, sequence)
+    }
+
     pub(crate) fn store_value(
         &mut self,
         id: &DocumentId,

@@ -103,7 +103,7 @@ impl<D: Document> Trimmer<D> {
             // The changes are deleted next, so the base has to load.
             D::resume(&self.genesis, &cut, &kept)?;
             log = log.since(&cut);
-            self.found = Base::new(Snapshot { cut, kept }, &log).map(|base| (base, limit_op));
+            self.found = Base::new(Snapshot { cut, kept, image: Bytes::new() }, &log).map(|base| (base, limit_op));
         }
         self.applied = Some((log, document));
         Some(())

@@ -306,6 +306,24 @@ impl Index {
             .collect()
     }
 
+    pub(crate) fn list_backwards(
+        &self,
+        scope: &Scope,
+        collection: &str,
+        prefix: &str,
+        before: Option<&str>,
+        limit: usize,
+    ) -> Vec<Summary> {
+        let Some(collection) = self.records().collection(scope, collection) else { return Vec::new() };
+        let end = prefix_end(prefix.as_bytes());
+        self.catalog
+            .names_below(collection, end.as_deref().into_iter().chain(before.map(str::as_bytes)).min())
+            .take_while(|entry| entry.name.as_bytes().starts_with(prefix.as_bytes()))
+            .filter_map(|entry| self.summarise(entry))
+            .take(limit)
+            .collect()
+    }
+
     pub(crate) fn collections(&self, scope: &Scope) -> Vec<(Arc<str>, usize)> {
         let counted = self.records().collections(scope).map(|(name, number)| (name.clone(), self.catalog.live(number)));
         counted.filter(|(_, count)| *count > 0).collect()

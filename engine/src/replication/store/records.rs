@@ -259,6 +259,9 @@ pub(crate) struct Snapshot {
     pub(crate) cut: Cut,
     /// The output of [`Document::compact`].
     pub(crate) kept: Bytes,
+    /// From [`Document::compact_with_image`], or empty. Only a snapshot's own row has it, and a base never.
+    #[serde(skip)]
+    pub(crate) image: Bytes,
 }
 
 impl Snapshot {
@@ -277,9 +280,9 @@ impl Snapshot {
         [SNAPSHOTS[0], &key.0, (slot > 0).then_some(slot).as_slice()].concat().into()
     }
 
-    /// `format (1) | checksum (16) | cut, kept`.
+    /// `format (1) | checksum (16) | cut, kept | image`. Earlier releases ignore the image.
     pub(crate) fn write(&self, key: &DocKey, slot: u8) -> Write {
-        let record = encode(self);
+        let record = [&encode(self)[..], &self.image].concat();
         let (format, record) = record.split_at(1);
         let value = [format, &checksum(key, record), record].concat().into();
         Write { table: Table::Meta, key: Self::key(key, slot), value: Some(value) }
@@ -298,11 +301,12 @@ impl Snapshot {
     }
 
     pub(crate) fn read(key: &DocKey, entries: &[(Bytes, Bytes)]) -> Option<Self> {
-        let (_, value) = entries.first()?;
-        let (format, value) = value.split_first()?;
+        let (_, row) = entries.first()?;
+        let (format, value) = row.split_first()?;
         let (sum, record) = value.split_at_checked(CHECKSUM_BYTES)?;
         let is_whole = *format == FORMAT && checksum(key, record) == sum;
-        is_whole.then(|| postcard::from_bytes(record).ok()).flatten()
+        let (snapshot, image) = is_whole.then(|| postcard::take_from_bytes(record).ok())??;
+        Some(Self { image: row.slice_ref(image), ..snapshot })
     }
 }
 

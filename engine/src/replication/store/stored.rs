@@ -76,7 +76,9 @@ pub(crate) fn extend_log<D: Document>(
 
 pub(crate) fn content_at<D: Document>(genesis: &DocumentId, snapshot: Option<&Snapshot>) -> Result<D, Quarantine> {
     match snapshot {
-        Some(Snapshot { cut, kept }) => D::resume(genesis, cut, kept).ok_or(Quarantine::Apply),
+        Some(Snapshot { cut, kept, image }) => {
+            D::resume_flat(genesis, cut, kept, image).or_else(|| D::resume(genesis, cut, kept)).ok_or(Quarantine::Apply)
+        }
         None => Ok(D::new(genesis)),
     }
 }

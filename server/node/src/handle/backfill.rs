@@ -10,6 +10,9 @@
 //!
 //! A large value is stored only for a *settled* document, whose last change is a minute old or precedes the start.
 //! Otherwise each small edit would write the whole document. The scan has passed it by then, so it takes a read.
+//! Only a document that was never edited gets its large value at once, from its first read.
+//!
+//! The scan gives way while documents change: its work would compete with theirs, and much of it would soon be outdated.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -35,6 +38,8 @@ const SETTLED: Duration = Duration::from_secs(60);
 const PAGE: usize = 512;
 /// Ratio of sleeping time to working time.
 const REST: u32 = 4;
+/// While the server has more updates than this in a [`QUIET`] period, the scan works one group in each.
+const BUSY_UPDATES: u64 = 200;
 /// When the scan returns to documents that the engine was too busy for.
 const RETRY: Duration = Duration::from_secs(60);
 
@@ -77,6 +82,7 @@ impl<'a> Backfill<'a> {
         let (mut cursor, mut retry) = (0, None);
         loop {
             let until = self.handle.sequence().await?;
+            let mut last_look = (Instant::now(), until);
             sleep(QUIET).await;
             if let Some((from, _)) = retry.take_if(|(_, at)| *at <= Instant::now()) {
                 cursor = from;
@@ -89,9 +95,11 @@ impl<'a> Backfill<'a> {
                 let Some(mut page) = self.handle.query(read).await? else { break };
                 page.retain(|summary| summary.sequence <= until);
                 let end = page.last().filter(|_| page.len() == PAGE).map_or(until, |last| last.sequence);
-                page.retain(|summary| !summary.deleted && self.values.lacks(&summary.id));
+                // A creation lacks its value only if that is large.
+                let is_due = |it: &Summary| it.changes > 1 || it.sequence <= self.settled.load(Ordering::Relaxed);
+                page.retain(|summary| !summary.deleted && is_due(summary) && self.values.lacks(&summary.id));
                 sleep(begun.elapsed() * REST).await;
-                if !self.fill(page).await? {
+                if !self.fill(page, &mut last_look).await? {
                     retry.get_or_insert((cursor, Instant::now() + RETRY));
                 }
                 cursor = end;
@@ -100,9 +108,10 @@ impl<'a> Backfill<'a> {
     }
 
     /// Loads the documents and stores their values. Returns false if some are worth another attempt.
-    async fn fill(&self, page: Vec<Summary>) -> Result<bool, Stopped> {
+    async fn fill(&self, page: Vec<Summary>, last_look: &mut (Instant, u64)) -> Result<bool, Stopped> {
         let (mut left, mut is_complete) = (page.into_iter().peekable(), true);
         while left.peek().is_some() {
+            self.give_way(last_look).await?;
             let (begun, mut group) = (Instant::now(), Vec::new());
             while let Some(Summary { id, sequence, .. }) = left.next_if(|_| begun.elapsed() < GATHER) {
                 // A client's read may have been faster.
@@ -126,6 +135,17 @@ impl<'a> Backfill<'a> {
         Ok(is_complete)
     }
 
+    /// Pauses if the server has been busy since the last look, which had this time and sequence number.
+    async fn give_way(&self, last_look: &mut (Instant, u64)) -> Result<(), Stopped> {
+        let look = (Instant::now(), self.handle.sequence().await?);
+        let (then, sequence) = std::mem::replace(last_look, look);
+        let usual = u128::from(BUSY_UPDATES) * (look.0 - then).as_millis() / QUIET.as_millis();
+        if u128::from(look.1.saturating_sub(sequence)) > usual + 1 {
+            sleep(QUIET).await;
+        }
+        Ok(())
+    }
+
     /// Returns whether the engine has taken all of them.
     async fn store_values(&self, mut documents: Vec<DocumentId>) -> Result<bool, Stopped> {
         let mut is_complete = true;
@@ -138,7 +158,7 @@ impl<'a> Backfill<'a> {
                 let mut bytes = 0;
                 for _ in 0..STORED_AT_ONCE_MAX {
                     let Some(id) = documents.pop_if(|_| bytes < STORED_BYTES_AT_ONCE_MAX) else { break };
-                    // A creation has written as much already.
+                    // The creation has written as much already.
                     let is_due = engine.summary(&id).is_some_and(|it| it.sequence <= settled || it.changes == 1);
                     let stored =
                         engine.store_value_within(&id, if is_due { usize::MAX } else { UNSETTLED_BYTES_MAX }, now);

@@ -1,7 +1,8 @@
 //! An in-memory index of documents with conflicts, rebuilt at startup.
 //!
 //! The engine detects conflicts only on reads, so a throttled task reads the changed documents. It skips those
-//! with one change, and those whose stored value says that they have no conflicts.
+//! with one change, those whose stored value says that they have no conflicts, and those that had none before their
+//! latest changes, if no two of these were concurrent.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +13,7 @@ use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::{ReadError, ReadOptions, Summary, ValueForm};
 use tokio::time::Instant;
 
-use super::{Handle, Stopped};
+use super::{Handle, ServerEngine, Stopped};
 
 /// After an overflow, the index rescans once half of these are resolved.
 const CONFLICTS_MAX: usize = 10_000;
@@ -84,13 +85,14 @@ impl Conflicts {
     pub async fn maintain(&self, handle: &Handle, is_wanted: fn(&str) -> bool) -> Result<(), Stopped> {
         let mut changes = handle.changes(0);
         loop {
-            let mut has_missed_deletes = false;
+            // The index is right for every document as it was at this update.
+            let (judged, mut has_missed_deletes) = (changes.cursor(), false);
             loop {
-                let page = changes.next_page(PAGE).await?;
+                let mut page = changes.next_page(PAGE).await?;
                 has_missed_deletes |= page.may_miss_deletes;
                 let begun = Instant::now();
-                let wanted = page.changes.iter().filter(|summary| is_wanted(summary.id.collection()));
-                index_documents(handle, self, wanted.collect()).await?;
+                page.changes.retain(|summary| is_wanted(summary.id.collection()));
+                index_documents(handle, self, page.changes, judged).await?;
                 if !page.has_more {
                     break;
                 }
@@ -128,8 +130,8 @@ impl Conflicts {
 
     /// Whether the index lists the document. It can lag behind the latest write.
     pub fn has(&self, id: &DocumentId) -> bool {
-        let collection = (id.scope().clone(), id.collection().to_owned());
-        self.entries().collections.get(&collection).is_some_and(|documents| documents.contains_key(id.key()))
+        let (entries, collection) = (self.entries(), || (id.scope().clone(), id.collection().to_owned()));
+        entries.count > 0 && entries.collections.get(&collection()).is_some_and(|held| held.contains_key(id.key()))
     }
 
     /// Whether the first scan has finished and nothing overflowed.
@@ -149,10 +151,23 @@ impl Conflicts {
     }
 }
 
-async fn index_documents(handle: &Handle, conflicts: &Conflicts, page: Vec<&Summary>) -> Result<(), Stopped> {
-    let (suspects, free): (Vec<&Summary>, _) =
+async fn index_documents(
+    handle: &Handle,
+    conflicts: &Conflicts,
+    page: Vec<Summary>,
+    judged: u64,
+) -> Result<(), Stopped> {
+    let (mut suspects, free): (Vec<Summary>, _) =
         page.into_iter().partition(|summary| !summary.deleted && summary.changes > 1);
     free.iter().for_each(|summary| conflicts.entries().remove(&summary.id));
+    if !suspects.is_empty() {
+        let known = conflicts.clone();
+        let sift = move |engine: &ServerEngine, _| {
+            suspects.retain(|Summary { id, .. }| !engine.is_plain_after(id, judged) || known.has(id));
+            suspects
+        };
+        suspects = handle.query(sift).await?;
+    }
     let ids: Vec<&DocumentId> = suspects.iter().map(|summary| &summary.id).collect();
     // `None` without a stored value.
     let mut flags: Vec<Option<bool>> = Vec::with_capacity(ids.len());
@@ -160,7 +175,7 @@ async fn index_documents(handle: &Handle, conflicts: &Conflicts, page: Vec<&Summ
         let values = handle.look_up_values(ids[flags.len()..].iter().copied()).await?;
         flags.extend(values.iter().map(|value| value.as_ref().map(|value| value.is_conflict_free)));
     }
-    for (Summary { id, modified, .. }, is_free) in suspects.into_iter().zip(flags) {
+    for (Summary { id, modified, .. }, is_free) in suspects.iter().zip(flags) {
         let places = if is_free == Some(true) { 0 } else { places(handle, id).await? };
         if is_free.is_none() {
             handle.note_loaded(id.clone());

@@ -1,9 +1,11 @@
 //! Numbers the ids of a flat document, so that a value can name an id in four bytes.
 
+use serde::{Deserialize, Serialize};
+
 use crate::documents::automerge::op::Id;
 
 /// Stands for an [`Id`]. Numbers are dense, and ascend with their ids.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Serial(pub(super) u32);
 
 impl Serial {
@@ -11,7 +13,7 @@ impl Serial {
     pub(super) const ROOT: Self = Self(0);
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Ids {
     /// Where each run of consecutive ids begins. The root is in none.
     runs: Vec<(Serial, Id)>,

@@ -9,6 +9,8 @@
 use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 
+use serde::{Deserialize, Serialize};
+
 use super::ids::{Ids, Serial};
 use crate::documents::JSON_DEPTH_MAX;
 use crate::documents::automerge::identity::Digest;
@@ -18,7 +20,7 @@ use crate::documents::automerge::rows::Literal;
 /// What a scalar other than a text adds to the size of a document.
 pub(super) const SCALAR_BYTES: usize = 8;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Slots {
     slots: Vec<Slot>,
     ids: Ids,
@@ -33,11 +35,11 @@ pub(super) struct Slots {
 }
 
 /// Of a slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Index(u32);
 
 /// What the limits of a document count.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Size {
     pub(super) nodes: usize,
     pub(super) bytes: usize,
@@ -45,14 +47,14 @@ pub(super) struct Size {
 
 /// The ids of one value or position in the two trees of a full state. They differ after a move, and after the first
 /// increment of an integer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Twin {
     pub(super) merged: Serial,
     pub(super) plain: Serial,
 }
 
 /// Where an element is.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Berth {
     /// The position that holds its values.
     pub(super) insertion: Twin,
@@ -62,14 +64,14 @@ pub(super) struct Berth {
 }
 
 /// A [`Digest`] that is computed when it is needed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Identity {
     Initial(u32),
     Unique,
     Known(Digest),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Slot {
     parent: Index,
     value: Twin,
@@ -79,14 +81,14 @@ struct Slot {
     is_live: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Label {
     Field(Span),
     Element(Berth),
 }
 
 /// A [`Literal`] with its contents.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Stored {
     Null,
     Bool(bool),
@@ -99,20 +101,20 @@ enum Stored {
     List(Members),
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Span {
     start: u32,
     len: u32,
 }
 
 /// The live slots of a container, in key order or list order.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Members {
     Range(Span),
     Opened(u32),
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Opened {
     slots: VecDeque<Index>,
     /// Where the last search ended. A change names the elements of a list in ascending order.

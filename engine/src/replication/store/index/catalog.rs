@@ -76,6 +76,12 @@ impl Catalog {
         numbers.into_iter().flatten().map(|number| self.entry(number))
     }
 
+    /// Greatest first.
+    pub(super) fn names_below(&self, collection: u32, end: Option<&[u8]>) -> impl Iterator<Item = &Entry> {
+        let numbers = self.by_name.get(&collection).map(|order| order.descending_below(end, self.records.entries()));
+        numbers.into_iter().flatten().map(|number| self.entry(number))
+    }
+
     pub(super) fn tombstones_from(&self, collection: u32, sequence: u64) -> impl Iterator<Item = &Entry> {
         let order = self.tombstones.get(&collection);
         let numbers = order.map(|order| order.ascending_from(&sequence, self.records.entries()));

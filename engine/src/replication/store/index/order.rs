@@ -104,6 +104,18 @@ impl<M: Member> Order<M> {
         Ascending { chunk: chunk[at..].iter(), later: self.rest.range::<M::Key, _>((Excluded(key), Unbounded)) }
     }
 
+    /// The members below `key`, greatest first. Without a key, all of them.
+    pub(super) fn descending_below(&self, key: Option<&M::Key>, entries: &Entries) -> impl Iterator<Item = Number> {
+        let skipped = key.map_or(0, |key| {
+            let chunk = self.chunk(key);
+            let (Ok(at) | Err(at)) = search(chunk, key, entries);
+            chunk.len() - at
+        });
+        let fenced = self.rest.range::<M::Key, _>((Unbounded, key.map_or(Unbounded, Included)));
+        let chunks = fenced.rev().map(|(_, chunk)| chunk).chain([&self.first]);
+        chunks.flat_map(|chunk| chunk.iter().rev()).skip(skipped).map(|member| member.number())
+    }
+
     /// Replaces a member with an equal key.
     pub(super) fn insert(&mut self, number: Number, entries: &Entries) {
         let (key, member) = (M::key(&entries[number]), M::new(number, &entries[number]));

@@ -1,0 +1,37 @@
+//! Remembers which documents may have gained a conflict, so that a search for conflicts need not load the others.
+//!
+//! An update is *plain* if it adds one ordinary change after a document's only head. Its author has seen every value, so
+//! it creates no conflict. Any other update *tangles* the document.
+
+use std::collections::BTreeMap;
+
+use super::records::DocKey;
+
+/// Beyond this, the record starts over.
+const DOCUMENTS_MAX: usize = 16_384;
+
+#[derive(Debug)]
+pub(super) struct Tangled {
+    /// Nothing is known up to this sequence number.
+    start: u64,
+    /// The last update of each document that was not plain.
+    latest: BTreeMap<DocKey, u64>,
+}
+
+impl Tangled {
+    pub(super) const fn after(start: u64) -> Self {
+        Self { start, latest: BTreeMap::new() }
+    }
+
+    pub(super) fn insert(&mut self, key: DocKey, sequence: u64) {
+        if self.latest.len() == DOCUMENTS_MAX {
+            *self = Self::after(self.latest.values().copied().fold(self.start, u64::max));
+        }
+        self.latest.entry(key).and_modify(|latest| *latest = sequence.max(*latest)).or_insert(sequence);
+    }
+
+    /// Whether all updates of the document after `sequence` are known to be plain.
+    pub(super) fn is_plain_after(&self, key: &DocKey, sequence: u64) -> bool {
+        self.start <= sequence && self.latest.get(key).is_none_or(|latest| *latest <= sequence)
+    }
+}

@@ -5,6 +5,7 @@
 //! 3. A reader that applies a feed's events holds the query's result, wherever it has resumed.
 
 mod indexes;
+mod live;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -18,8 +19,11 @@ use support::cluster::{self, SPREAD_TIMEOUT};
 use support::{Client, Server, Setup};
 
 type Documents = BTreeMap<String, Value>;
+/// A pointer or [`KEY`], and what follows it in the parameter `order`.
+type SortField = (&'static str, &'static str);
 
 const FIELDS: [&str; 3] = ["/a", "/b", "/in/c"];
+const KEY: &str = "/key()";
 
 fn pick<T: Clone>(random: &mut Random, among: &[T]) -> T {
     among[random.index(among.len())].clone()
@@ -76,31 +80,45 @@ struct Condition {
     is_negated: bool,
     operator: &'static str,
     operands: Vec<Value>,
+    /// Those of a group.
+    parts: Vec<Self>,
 }
 
 impl Condition {
     fn random(random: &mut Random) -> Self {
-        let operator = pick(random, &["eq", "neq", "lt", "lte", "gt", "gte", "in", "like", "cs", "is"]);
+        Self::within(2, random)
+    }
+
+    fn within(depth: u8, random: &mut Random) -> Self {
+        let all = ["eq", "neq", "lt", "lte", "gt", "gte", "in", "like", "ilike", "cs", "is", "or", "or", "and"];
+        let operator = pick(random, &all[..if depth == 0 { 11 } else { 14 }]);
+        let count = if ["or", "and"].contains(&operator) { 1 + random.below(3) } else { 0 };
+        let parts = (0..count).map(|_| Self::within(depth - 1, random)).collect();
         let operands = match operator {
             "in" | "cs" => (0..=random.below(2)).map(|_| scalar(random)).collect(),
             "like" => vec![json!(pick(random, &["*", "a*", "*b", "a*ab", "*a*b*", "2"]))],
+            "ilike" => vec![json!(pick(random, &["A*", "*b", "É*"]))],
             "is" => vec![json!(pick(random, &["null", "missing", "true", "false"]))],
             "eq" | "neq" => vec![scalar(random)],
             _ => vec![Some(scalar(random)).filter(|bound| !bound.is_null()).unwrap_or(json!(1))],
         };
-        Self { field: pick(random, &FIELDS), is_negated: random.below(3) == 0, operator, operands }
+        Self { field: pick(random, &FIELDS), is_negated: random.below(3) == 0, operator, operands, parts }
     }
 
-    fn parameter(&self) -> String {
+    fn text(&self) -> String {
+        let not = if self.is_negated { "not." } else { "" };
+        if !self.parts.is_empty() {
+            let parts: Vec<String> = self.parts.iter().map(Self::text).collect();
+            return format!("{not}{}({})", self.operator, parts.join(","));
+        }
         let list = self.operands.iter().map(Value::to_string).collect::<Vec<_>>().join(",");
         let operand = match self.operator {
             "in" => format!("({list})"),
             "cs" => format!("{{{list}}}"),
-            "like" | "is" => self.operands[0].as_str().unwrap().to_owned(),
+            "like" | "ilike" | "is" => self.operands[0].as_str().unwrap().to_owned(),
             _ => list,
         };
-        let not = if self.is_negated { "not." } else { "" };
-        format!("&where={}", encoded(&format!("{}.{not}{}.{operand}", dotted(self.field), self.operator)))
+        format!("{}.{not}{}.{operand}", dotted(self.field), self.operator)
     }
 
     fn holds(&self, document: &Value) -> bool {
@@ -109,6 +127,10 @@ impl Condition {
         let order = field.and_then(|field| compare(field, first));
         let holds = match (self.operator, first.as_str()) {
             ("eq" | "in", _) => self.operands.iter().any(|operand| field.is_some_and(|field| is_equal(field, operand))),
+            ("or", _) => self.parts.iter().any(|part| part.holds(document)),
+            ("and", _) => self.parts.iter().all(|part| part.holds(document)),
+            ("ilike", Some(pattern)) => (field.and_then(Value::as_str))
+                .is_some_and(|text| is_like(text.to_lowercase().as_bytes(), pattern.to_lowercase().as_bytes())),
             ("neq", _) => order != Some(Ordering::Equal),
             ("lt", _) => order == Some(Ordering::Less),
             ("gt", _) => order == Some(Ordering::Greater),
@@ -130,7 +152,7 @@ impl Condition {
 
 fn conditions(random: &mut Random, count: u64) -> (Vec<Condition>, String) {
     let conditions: Vec<Condition> = (0..count).map(|_| Condition::random(random)).collect();
-    let parameters = conditions.iter().map(Condition::parameter).collect();
+    let parameters = conditions.iter().map(|condition| format!("&where={}", encoded(&condition.text()))).collect();
     (conditions, parameters)
 }
 
@@ -140,9 +162,11 @@ fn matching(documents: &Documents, conditions: &[Condition]) -> Documents {
     found
 }
 
-/// `sorting` is what follows the field in the parameter `order`.
-fn by_field(one: &Value, other: &Value, (field, sorting): (&str, &str)) -> Ordering {
-    let [one, other] = [one, other].map(|document| document.pointer(field).unwrap_or(&Value::Null));
+fn by_field(one: &(String, Value), other: &(String, Value), (field, sorting): SortField) -> Ordering {
+    let of = |(key, document): &(String, Value)| {
+        if field == KEY { json!(key) } else { document.pointer(field).cloned().unwrap_or_default() }
+    };
+    let (one, other) = (&of(one), &of(other));
     let nulls_first = [".desc", ".nullsfirst"].contains(&sorting);
     if one.is_null() || other.is_null() {
         return (one.is_null() != nulls_first).cmp(&(other.is_null() != nulls_first));
@@ -153,13 +177,17 @@ fn by_field(one: &Value, other: &Value, (field, sorting): (&str, &str)) -> Order
     if sorting.starts_with(".desc") { ascending.reverse() } else { ascending }
 }
 
-/// Sorts by this many random fields, and returns the parameter for that order.
-fn sort(entries: &mut [(String, Value)], fields: u64, random: &mut Random) -> String {
+fn order(fields: u64, random: &mut Random) -> Vec<SortField> {
     let sortings = ["", ".asc", ".desc", ".nullsfirst", ".desc.nullslast"];
-    let order: Vec<_> = (0..fields).map(|_| (pick(random, &FIELDS), pick(random, &sortings))).collect();
-    for field in order.iter().rev() {
-        entries.sort_by(|(_, one), (_, other)| by_field(one, other, *field));
-    }
+    (0..fields).map(|_| (pick(random, &[&FIELDS[..], &[KEY]].concat()), pick(random, &sortings))).collect()
+}
+
+/// The entries must be in key order.
+fn sort(entries: &mut [(String, Value)], order: &[SortField]) {
+    order.iter().rev().for_each(|field| entries.sort_by(|one, other| by_field(one, other, *field)));
+}
+
+fn parameter(order: &[SortField]) -> String {
     let order: Vec<String> = order.iter().map(|(field, sorting)| dotted(field) + sorting).collect();
     if order.is_empty() { String::new() } else { format!("&order={}", order.join(",")) }
 }
@@ -181,6 +209,13 @@ fn list(client: &Client, query: &str, mut between: impl FnMut()) -> (Vec<(String
 
 fn path(key: &str) -> String {
     format!("/api/documents/things/{key}")
+}
+
+/// The documents that the server has read since its start.
+fn reads(client: &Client) -> u64 {
+    let metrics = client.get("/metrics").text();
+    let counts = metrics.lines().filter(|line| line.starts_with("knot_stored_reads") || line.starts_with("knot_reads"));
+    counts.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
 }
 
 /// Writes or deletes one of `count` documents.
@@ -208,8 +243,9 @@ fn lists_agree_with_the_model_on_every_server_while_other_documents_change() {
         let (conditions, mut query) = conditions(&mut random, count);
         let mut expected = Vec::from_iter(matching(&documents, &conditions));
         let fields = random.below(3);
-        let order = sort(&mut expected, fields, &mut random);
-        query.push_str(&order);
+        let order = order(fields, &mut random);
+        sort(&mut expected, &order);
+        query.push_str(&parameter(&order));
         write!(query, "&limit={}", pick(&mut random, &[7, 20, 1_000])).unwrap();
         selective += usize::from((1..documents.len()).contains(&expected.len()));
 

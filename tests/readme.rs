@@ -144,14 +144,14 @@ fn run_examples(server: &Server, script: &str) -> String {
 fn query_examples_run() {
     let server = Server::start(Setup::new("n1", "au"));
     let setup = HTTP_API.split("```").nth(1).unwrap().strip_prefix("sh").unwrap();
-    // The last example ends with curl's timeout.
+    // The feeds end with curl's timeout.
     let output = run_examples(&server, &format!("{setup}{}true", sh_blocks(QUERIES)));
     let error = QUERIES.lines().find_map(|line| line.strip_prefix("  \"error\": ")).unwrap();
     for shown in [r#""value":{"due":"2027-01-04","title":"Buy milk"}}],"next":null,"count":2}"#, error, "snapshot-end"]
     {
         assert!(output.contains(shown), "the examples do not show {shown}:\n{output}");
     }
-    assert_eq!(["Pay rent", "Call Ann", "\"error\""].map(|text| output.matches(text).count()), [3, 0, 1], "{output}");
+    assert_eq!(["Pay rent", "Call Ann", "\"error\""].map(|text| output.matches(text).count()), [4, 2, 1], "{output}");
 }
 
 #[test]

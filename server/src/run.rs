@@ -234,7 +234,7 @@ async fn assemble_and_run(
     tasks.spawn(indexing);
     let state = api_state(&settings, &platform, &spaces, &accounts, stopped.clone());
     let serving = serving(&settings, &platform, state, leaf_role, indexes, arrivals);
-    let http_task = tokio::spawn(serve::serve(http, serving, stopped));
+    let http_task = tokio::spawn(serve::serve_boxed(http, serving, settings.max_feeds as usize, stopped));
     let shutdown = drain(shutdown, handle.clone(), config.shutdown_delay);
     let _ = ready.send(Running { handle, accounts, spaces, http: http_addr, url, advertised });
     let (leave, left) = watch::channel(false);

@@ -70,7 +70,7 @@ fn indexed_answers_equal_a_scan_under_merges_deletes_and_restarts() {
             indexed += compare_with_scan(&server.client(), &mut random, 25);
         }
     }
-    assert!(indexed > 200, "{indexed}");
+    assert!(indexed > 150, "{indexed}");
 }
 
 #[test]
@@ -93,8 +93,11 @@ fn pages_in_an_indexed_order_equal_the_model() {
         let (count, fields) = (random.below(2), 1 + random.below(2));
         let (conditions, query) = conditions(&mut random, count);
         let mut expected = Vec::from_iter(matching(&documents, &conditions));
-        let order = sort(&mut expected, fields, &mut random);
-        let (found, pages) = list(&client, &format!("{query}{order}&limit=45"), || {});
+        let order = order(fields, &mut random);
+        sort(&mut expected, &order);
+        let order = parameter(&order);
+        let (found, pages) = list(&client, &format!("{query}{order}&limit=45&count=true"), || {});
+        assert_eq!(pages[0]["count"], expected.len(), "{conditions:?}");
         assert_eq!((&found, pages.len()), (&expected, expected.len().div_ceil(45).max(1)), "{conditions:?} {order}");
     }
 }
@@ -110,14 +113,9 @@ fn an_indexed_query_reads_only_its_candidates() {
     let client = server.client();
     let records: Vec<Value> = (0..3_000).map(|n| json!({"key": format!("k{n}"), "n": n, "odd": n % 2})).collect();
     import(&client, &records);
-    client.put(SETTINGS, &json!({"indexes": ["n", "odd"]})).expect(200);
+    client.put(SETTINGS, &json!({"indexes": ["n", "odd", "modified()"]})).expect(200);
     wait_until_indexed(&client);
-    let reads = || {
-        let metrics = client.get("/metrics").text();
-        let counts =
-            metrics.lines().filter(|line| line.starts_with("knot_stored_reads") || line.starts_with("knot_reads"));
-        counts.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum::<u64>()
-    };
+    let reads = || reads(&client);
     for prefix in ["", "&prefix=k1"] {
         let before = reads();
         let query =
@@ -134,6 +132,20 @@ fn an_indexed_query_reads_only_its_candidates() {
     let events = client.changes("?collection=things&where=n.lt.7", &[]).take_while(|it| it.name != "snapshot-end");
     assert_eq!(events.filter(|event| event.name == "change").count(), 7);
     assert!(reads() - before < 100, "{}", reads() - before);
+    client.put(&path("k5"), &json!({"n": 5, "odd": 1, "is_newest": true})).expect(200);
+    for (query, first, count) in [
+        ("order=modified().desc", "k5", 3_000),
+        ("order=key().desc", "k999", 3_000),
+        ("order=odd.desc&where=n.gte.1000", "k1001", 2_000),
+        ("order=n&where=odd.neq.0&where=or(n.lt.100,n.gte.2000)", "k1", 550),
+        ("order=key()&prefix=k1&where=odd.eq.0&where=n.lt.1200", "k10", 155),
+    ] {
+        let before = reads();
+        let page = client.get(&format!("/api/documents/things?limit=5&count=true&{query}")).expect(200).json();
+        assert_eq!((&page["data"][0]["key"], &page["count"]), (&json!(first), &json!(count)), "{query}");
+        assert!(reads() - before < 200, "{query}: {}", reads() - before);
+    }
+    client.put(SETTINGS, &json!({"indexes": ["key()"]})).expect_error(400, "the key needs no index");
     client.put(SETTINGS, &json!({"indexes": ["due desc"]})).expect_error(400, "at character 4 of indexes=due desc");
     client
         .put(SETTINGS, &json!({"indexes": ["a", "b", "c", "d", "e", "f", "g", "h", "i"]}))

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::documents::FieldConflict;
+use crate::documents::{FieldConflict, PAGE_ROWS_MAX};
 
 /// Change feed options.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -35,6 +35,14 @@ pub struct ChangesQuery {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub conflicts: bool,
+    /// Only this many documents of `collection`: the first in `order`. The event `leave` names one that drops out. Such
+    /// a feed cannot resume, and answers `since` with a reset.
+    #[schemars(range(min = 1, max = PAGE_ROWS_MAX))]
+    pub limit: Option<usize>,
+    /// With `limit`, the fields to sort by, such as `at.desc`. By default, documents are sorted by key.
+    pub order: Option<String>,
+    /// With `limit`, follows the collection of this zone instead of the global one.
+    pub zone: Option<String>,
 }
 
 /// One event of the feed. It serializes as its data alone, because the name travels beside the data.
@@ -79,6 +87,9 @@ pub struct DocumentChange<T = Value> {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(!skip_serializing_if)]
     pub conflicts: Vec<FieldConflict>,
+    /// Sent with `limit`. Ranks compare as text like their documents do in the order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rank: Option<String>,
     /// Sent with `values=true`, unless the document is deleted or damaged. It may be newer than `sequence`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<T>,

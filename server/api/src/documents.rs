@@ -157,7 +157,7 @@ pub struct ListQuery {
     pub limit: Option<usize>,
     /// Whether to return the documents' values; true by default.
     pub values: Option<bool>,
-    /// Conditions that must all hold, such as `done.eq.false` or `address.city.in.(Perth,Leeds)`.
+    /// Conditions that must all hold, such as `done.eq.false` or `or(city.eq.Perth,name.ilike.ann*)`.
     #[serde(default, rename = "where", skip_serializing_if = "Vec::is_empty")]
     #[schemars(!skip_serializing_if)]
     pub conditions: Vec<String>,
@@ -165,7 +165,7 @@ pub struct ListQuery {
     #[serde(default, rename = "key", skip_serializing_if = "Vec::is_empty")]
     #[schemars(!skip_serializing_if)]
     pub keys: Vec<String>,
-    /// The fields to sort by, such as `due.desc,title`. By default, documents are sorted by key.
+    /// The fields to sort by, such as `due.desc,title` or `modified().desc`. By default, documents are sorted by key.
     pub order: Option<String>,
     /// Only these fields of each value, such as `title,address.city`.
     pub fields: Option<String>,

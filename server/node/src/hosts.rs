@@ -40,6 +40,12 @@ impl Hosts {
         Some(Counted { host, hosts: self.clone() })
     }
 
+    /// The entries that a host holds now.
+    #[doc(hidden)]
+    pub fn count(&self, host: Host) -> usize {
+        self.lock().get(&host).copied().unwrap_or(0)
+    }
+
     fn lock(&self) -> MutexGuard<'_, HashMap<Host, usize>> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }

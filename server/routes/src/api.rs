@@ -138,8 +138,8 @@ pub(crate) fn too_many_connections(limit: usize) -> Vec<u8> {
     ApiError::TooManyConnections(limit).raw()
 }
 
-pub(crate) fn too_many_streams(limit: usize) -> impl IntoResponse {
-    ApiError::TooManyStreams(limit)
+pub(crate) fn too_many_streams(all: usize, per_host: usize) -> impl IntoResponse {
+    ApiError::TooManyStreams { all, per_host }
 }
 
 pub(crate) fn too_many_of_one_host(limit: usize) -> Vec<u8> {

@@ -3,6 +3,7 @@
 //! One coarse ticker per connection enforces the timeouts, so requests need no timers. No task outlives [`serve`].
 
 mod activity;
+mod capacity;
 mod exchange;
 mod pool;
 mod repoll;
@@ -37,6 +38,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use self::activity::{Activity, Overdue, Watched};
+use self::capacity::{Capacity, three_quarters};
 use self::exchange::{RequestBody, ResponseBody, Streams, is_event_stream};
 use self::pool::{Full, Pool};
 use self::repoll::Repoll;
@@ -45,10 +47,11 @@ use crate::api;
 use crate::api::state::stopped;
 use crate::metrics::Metrics;
 
-/// Maximum open connections. At the limit, a new connection evicts a waiting one or gets a 503. Also capped at half the
-/// open file limit, leaving descriptors for peers and storage.
+/// Maximum open connections besides event streams. At the limit, a new connection evicts a waiting one or gets a 503.
+/// Also capped at half the open file limit, leaving descriptors for peers and storage.
 pub const CONNECTIONS_MAX: usize = 1_024;
-/// Maximum connections per IPv4 address or IPv6 /64, excluding WebSockets. High, because a reverse proxy is one host.
+/// Maximum connections per IPv4 address or IPv6 /64, excluding WebSockets and event streams. High,
+/// because a reverse proxy is one host.
 pub const CONNECTIONS_A_HOST_MAX: usize = 768;
 /// Maximum concurrent 503 refusals. Further connections are dropped.
 pub const REFUSALS_MAX: usize = 64;
@@ -126,26 +129,35 @@ struct Shared {
 }
 
 /// Serves until `shutdown` becomes true or closes, then drains requests within [`Limits::shutdown_timeout`].
+///
+/// It admits three event streams for every four [other connections](Limits::connections_max).
 pub async fn serve<L: Listener>(listener: L, serving: Serving, shutdown: watch::Receiver<bool>) {
-    serve_boxed(BoxedListener::new(listener), serving, shutdown).await;
+    let feeds_max = three_quarters(serving.limits.connections_max);
+    serve_boxed(BoxedListener::new(listener), serving, feeds_max, shutdown).await;
 }
 
-/// Boxing compiles the future in this crate instead of in each caller.
+/// Like [`serve`], for up to `feeds_max` event streams. Boxing compiles the future in this crate instead of in each
+/// caller.
+#[doc(hidden)]
 #[inline(never)]
-fn serve_boxed(listener: BoxedListener, serving: Serving, shutdown: watch::Receiver<bool>) -> BoxedFuture<'static, ()> {
-    Box::pin(accept(listener, serving, shutdown))
+pub fn serve_boxed(
+    listener: BoxedListener,
+    serving: Serving,
+    feeds_max: usize,
+    shutdown: watch::Receiver<bool>,
+) -> BoxedFuture<'static, ()> {
+    Box::pin(accept(listener, serving, feeds_max, shutdown))
 }
 
-async fn accept(mut listener: BoxedListener, serving: Serving, mut shutdown: watch::Receiver<bool>) {
-    let Limits { connections_max, connections_a_host_max, shutdown_timeout, .. } = serving.limits;
-    let files_max = files_max();
-    let connections_max = connections_max.min((files_max / 2).max(1));
-    let streams = Streams::new(connections_max, connections_a_host_max);
+async fn accept(mut listener: BoxedListener, serving: Serving, feeds_max: usize, mut shutdown: watch::Receiver<bool>) {
+    let (files_max, shutdown_timeout) = (files_max(), serving.limits.shutdown_timeout);
+    let capacity = Capacity::of(&serving.limits, feeds_max, files_max);
+    let (connections_max, streams) = (capacity.requests.all, Streams::new(capacity.streams));
+    let mut pool = Pool::new(capacity, streams.clone());
     let metrics = Arc::clone(&serving.metrics);
     let shared = Arc::new(Shared { serving, streams, shutdown: shutdown.clone() });
     let mut connections = JoinSet::new();
     let mut refusals = JoinSet::new();
-    let mut pool = Pool::new(connections_max, connections_a_host_max);
     let mut files = FileLimitWarning { is_reported: false };
     loop {
         let accepted = tokio::select! {
@@ -179,7 +191,7 @@ async fn accept(mut listener: BoxedListener, serving: Serving, mut shutdown: wat
                 if shared.serving.tls.is_none() && refusals.len() < REFUSALS_MAX {
                     let answer = match full {
                         Full::All => api::too_many_connections(connections_max),
-                        Full::Host => api::too_many_of_one_host(connections_a_host_max),
+                        Full::Host => api::too_many_of_one_host(capacity.requests.per_host),
                     };
                     refusals.spawn(refuse(io, answer));
                 }
@@ -344,7 +356,7 @@ fn service(
             }
             Ok(match shared.streams.enter(peer.ip()) {
                 Some(permit) => answer.map(|body| ResponseBody::stream(body, activity, permit)),
-                None => api::too_many_streams(shared.streams.per_host_max)
+                None => api::too_many_streams(shared.streams.limits.all, shared.streams.limits.per_host)
                     .into_response()
                     .map(|body| ResponseBody::new(body, activity)),
             })

@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 use super::raw::RawSettings;
 use super::{Config, ConfigError, HostDefaults, build, candidates, cors, host_name, source};
 
+const FEEDS: u32 = 10_000;
+const FEEDS_MAX: u32 = 1_000_000;
+
 /// A server's validated configuration, with what was learned while loading it.
 ///
 /// Pass it to [`start_server`](crate::start::start_server) or [`run_server`](crate::run_server).
@@ -28,6 +31,8 @@ pub struct Settings {
     pub config: Config,
     /// The origins whose scripts may call the API. Each is written as a browser sends it, or is `*`.
     pub cors_origins: Vec<String>,
+    /// The most change feeds and live pages that are open at once. The open file limit can lower it.
+    pub max_feeds: u32,
     /// The file that was read, if any.
     pub source: Option<PathBuf>,
     /// Messages for the operator that do not prevent a start.
@@ -68,6 +73,7 @@ impl Settings {
             cors_origins: given
                 .get("server.cors_origins")
                 .map_or(Ok(Vec::new()), |raw| raw.check_each(cors::origin))?,
+            max_feeds: given.get("server.max_feeds").map_or(Ok(FEEDS), |raw| raw.number(1..=FEEDS_MAX))?,
             source: file.map(|(path, _)| path.to_owned()),
             warnings,
             host_defaults: HostDefaults {
@@ -81,8 +87,9 @@ impl Settings {
     /// The keys whose values a program loses if it keeps only [`Settings::config`].
     pub(crate) fn keys_beyond_config(&self) -> impl Iterator<Item = &'static str> {
         // Without `..`, a new field fails to compile until it is listed here.
-        let Self { cors_origins, config: _, source: _, warnings: _, host_defaults: _ } = self;
-        [("cors_origins", !cors_origins.is_empty())].into_iter().filter_map(|(key, is_set)| is_set.then_some(key))
+        let Self { cors_origins, max_feeds, config: _, source: _, warnings: _, host_defaults: _ } = self;
+        let keys = [("cors_origins", !cors_origins.is_empty()), ("max_feeds", *max_feeds != FEEDS)];
+        keys.into_iter().filter_map(|(key, is_set)| is_set.then_some(key))
     }
 
     /// Compares the values of all keys, and ignores where they came from.
@@ -98,6 +105,7 @@ impl From<Config> for Settings {
         Self {
             config,
             cors_origins: Vec::new(),
+            max_feeds: FEEDS,
             source: None,
             warnings: Vec::new(),
             host_defaults: HostDefaults::default(),
@@ -185,4 +193,5 @@ pub const SETTINGS: &[Setting] = settings![
     "server.cors_origins" "KNOT_CORS_ORIGINS" List "origins whose scripts may call the API with a bearer token (none)",
     "server.expire_by_clock" "KNOT_EXPIRE_BY_CLOCK" Flag "let a time to live also run while servers are down, by their wall clocks (false)",
     "server.backup.command" "KNOT_BACKUP_COMMAND" Text "shell command that receives each scheduled backup on its standard input (none)",
+    "server.max_feeds" "KNOT_MAX_FEEDS" Number "change feeds and live pages that may be open at once (10000)",
 ];

@@ -3,7 +3,7 @@
 use knot_node::os::OPEN_FILES_MAX;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Covers 1,024 client connections plus peer streams.
+/// Covers 1,024 client connections, as many feeds, and the streams of peers.
 const OPEN_FILES_LOW: u64 = 4_096;
 
 /// Raises the soft limit, which is low only for the sake of `select`.

@@ -7,45 +7,57 @@
 //! It also gets `reset` if its grants have changed what it may see, while it reads or since its position.
 //!
 //! With conditions or `conflicts=true`, a change of a document that does not match becomes a `leave`, if the reader may hold it.
+//! With `limit`, so does a document that drops out of the first ones. Such a feed cannot resume, and starts over instead.
 //!
 //! The events are produced on demand, so a slow reader holds at most one chunk, one lookup of stored values
 //! and one document.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `dispatch` | wakes a feed for the live updates that can concern it |
+//! | `result`, `window` | what a reader with conditions holds; the same with `limit` |
+//! | `indexed` | narrows a snapshot with an index |
+//! | `view`, `position`, `event` | the readable documents; event ids; the text of an event |
 
+mod dispatch;
+mod event;
 mod indexed;
 mod position;
 mod result;
 mod view;
+mod window;
 
 use std::collections::VecDeque;
-use std::fmt::{self, Write as _};
-use std::io::Write as _;
-use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, mem};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use knot_api::ExactValue;
 use knot_api::changes::{ChangesQuery, DocumentChange, FeedEvent, FeedProgress, FeedReset};
+use knot_engine::Summary;
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, NameError, Scope, is_label};
-use knot_engine::{ReadError, Summary};
 use knot_node::handle::{
-    ChangeStream, DocumentJson, FEED_EVENTS_MAX, Handle, Interrupt, Outbox, Position, Reader, Runs, ServerEngine,
-    Stopped,
+    ChangeStream, DocumentJson, FEED_EVENTS_MAX, Handle, Interrupt, Outbox, Position, Reader, Runs, Stopped,
 };
+use serde_json::Value;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::watch;
 
+pub use self::dispatch::Dispatcher;
+use self::dispatch::{Interest, Subscription};
+use self::event::{describe, push, read_value};
 pub use self::position::{EventId, Since};
 use self::result::HeldResult;
 use self::view::View;
-use super::conflicts;
+use self::window::{Placement, Window};
 use super::error::DocumentError;
 use super::holdings::Holdings;
 use super::indexes::Indexes;
-use super::list::{end_object, summary_id};
+use super::list::summary_id;
 use crate::accounts::{Access, KeySet, Permission};
-use crate::documents::search::Filter;
+use crate::documents::search::{Filter, Subject};
 
 const PAGE: usize = 512;
 /// Live changes queue up while the values of a snapshot's last page are read, so a longer page is never the last.
@@ -83,36 +95,43 @@ pub struct FeedRequest {
 /// Starts a feed of the documents that the caller may read.
 pub async fn open(
     holdings: &Holdings,
-    indexes: &Indexes,
+    (indexes, dispatcher): (&Indexes, &Arc<Dispatcher>),
     access: Access,
     request: FeedRequest,
 ) -> Result<Feed, DocumentError> {
     let FeedRequest { ref query, since, .. } = request;
-    let filter = Filter::parse(&request.conditions)?;
+    let filter = Filter::parse(&request.conditions)?.map(Arc::new);
+    let window = Window::of(query, filter.clone())?;
+    if window.is_some() && since == Since::Now {
+        return Err(DocumentError::InvalidQuery("a feed with `limit` always begins with a snapshot".to_owned()));
+    }
     if query.collection.as_ref().is_some_and(|name| !is_label(name, COLLECTION_BYTES_MAX)) {
         return Err(NameError::Collection.into());
     }
     if !may_follow(&access, query) {
         return Err(DocumentError::denied(&access));
     }
+    let scope = window.as_ref().map_or(&Scope::Global, Window::scope);
     match &query.collection {
-        Some(collection) => holdings.ensure_collection(&Scope::Global, collection, false).await?,
+        Some(collection) => holdings.ensure_collection(scope, collection, false).await?,
         None => holdings.ensure_all().await?,
     }
     let (handle, own) = (holdings.handle(), holdings.handle().clone());
     let start = handle.query(move |engine, _| (engine.me().record.node, engine.sequence(), own.runs(engine)));
     let (node, sequence, runs) = start.await?;
-    let mut feed = Feed::new(handle.clone(), access, runs, request, filter);
+    let sources = Sources { handle: handle.clone(), indexes: indexes.clone(), dispatcher: dispatcher.clone() };
+    let mut feed = Feed::new(sources, access, runs, request, (filter, window));
     feed.out.buffer().extend_from_slice(format!("retry: {RETRY_MS}\n\n").as_bytes());
     match since {
         Since::Start => {
-            (feed.began, feed.held) = (sequence, HeldResult::EMPTY);
-            if let (Some(collection), Some(filter)) = (&feed.query.collection, &feed.filter) {
-                let keys = readable_keys(&feed.access, collection, &feed.query);
+            feed.begin_empty(sequence);
+            if let (Some(collection), Some(filter), None) = (&feed.query.collection, &feed.filter, &feed.window) {
+                let keys = readable_keys(&feed.access, &feed.query);
                 let found = indexed::sequences((handle, indexes), collection, &keys, filter).await?;
                 found.into_iter().for_each(|sequences| feed.changes.select(sequences, sequence));
             }
         }
+        Since::After(_) if feed.window.is_some() => feed.start_over(sequence, "a feed with `limit` cannot resume"),
         Since::Now => (feed.began, feed.cursor) = (sequence, sequence),
         Since::After(EventId { view, .. }) if view != feed.view.tag() => feed.start_over(sequence, OTHER_VIEW),
         Since::After(EventId { position, within, .. }) if feed.runs.holds(position, sequence) => {
@@ -132,6 +151,12 @@ pub async fn open(
                 },
             );
         }
+    }
+    if feed.window.is_some() {
+        // A list that fails now can still fail the request.
+        feed.extend_window().await?;
+    } else if !feed.held.is_exact() {
+        feed.live.watch_all();
     }
     Ok(feed)
 }
@@ -156,8 +181,14 @@ enum Phase {
     Ended,
 }
 
-pub struct Feed {
+struct Sources {
     handle: Handle,
+    indexes: Indexes,
+    dispatcher: Arc<Dispatcher>,
+}
+
+pub struct Feed {
+    sources: Sources,
     stopping: watch::Receiver<bool>,
     access: Access,
     view: View,
@@ -165,8 +196,9 @@ pub struct Feed {
     reader: Reader,
     runs: Arc<Runs>,
     query: ChangesQuery,
-    filter: Option<Filter>,
-    /// Only kept with a filter.
+    filter: Option<Arc<Filter>>,
+    window: Option<Window>,
+    /// Only kept with a filter, and without a window.
     held: HeldResult,
     /// The documents and bytes that the filter has rejected since the last heartbeat of the snapshot.
     silent: (usize, usize),
@@ -177,12 +209,14 @@ pub struct Feed {
     /// The last purged tombstone, as of the latest page.
     feed_start: u64,
     phase: Phase,
-    /// The unsent rest of the current snapshot page.
+    /// The unsent rest of a page of the snapshot, or of what the window has gained.
     page: VecDeque<Summary>,
     /// The stored values of the first of `page`.
     stored: VecDeque<Option<DocumentJson>>,
     has_more: bool,
+    /// The source of the snapshot.
     changes: ChangeStream,
+    live: Subscription,
     /// The previous change, whose strings the next one reuses.
     spare: DocumentChange,
     out: Outbox,
@@ -210,23 +244,33 @@ impl From<Stopped> for End {
 }
 
 const OTHER_VIEW: &str = "the documents that you may read have changed";
+const BUSY: End = End::Reset("too many reads are waiting");
 const TOO_SLOW: End = End::Reset("the reader is too slow: the change buffer overflowed");
 
 impl Feed {
-    fn new(handle: Handle, access: Access, runs: Arc<Runs>, request: FeedRequest, filter: Option<Filter>) -> Self {
+    fn new(
+        sources: Sources,
+        access: Access,
+        runs: Arc<Runs>,
+        request: FeedRequest,
+        (filter, window): (Option<Arc<Filter>>, Option<Window>),
+    ) -> Self {
         let FeedRequest { query, subscriber, heartbeat, stopping, .. } = request;
-        let right = handle.rights().of(access.caller().user());
+        let right = sources.handle.rights().of(access.caller().user());
+        let (changes, live) = sources.subscribe(&access, &query, filter.clone());
         Self {
-            changes: subscribe(&handle, &access, &query),
+            changes,
+            live,
             reader: Reader::new(right, heartbeat, stopping.clone()),
             view: View::new(&access, &query),
-            handle,
+            sources,
             stopping,
             access,
             subscriber,
             runs,
             query,
             filter,
+            window,
             held: HeldResult::UNKNOWN,
             silent: (0, 0),
             cursor: 0,
@@ -272,7 +316,10 @@ impl Feed {
         if self.phase == Phase::Ended && !self.out.is_empty() {
             return Ok(());
         }
+        let has_room = self.window.as_ref().is_some_and(|window| window.has_room() || !self.page.is_empty());
         match self.phase {
+            Phase::Snapshot | Phase::Live if has_room => self.fill_window().await,
+            Phase::Snapshot if self.window.is_some() => self.end_snapshot().await,
             Phase::Snapshot => self.snapshot().await,
             Phase::Live => self.live().await,
             Phase::Ended => Err(End::Closed),
@@ -283,9 +330,10 @@ impl Feed {
         if self.page.is_empty() && self.has_more {
             let cursor = self.cursor;
             self.changes.seek(cursor);
+            self.live.skip_pending();
             let page = self.changes.next_page(PAGE).await?;
             if cursor.max(self.began) < page.feed_start {
-                let sequence = self.handle.sequence().await?;
+                let sequence = self.sources.handle.sequence().await?;
                 self.began = sequence;
                 // An empty reader has missed nothing.
                 if cursor > 0 {
@@ -293,30 +341,63 @@ impl Feed {
                 }
                 return Ok(());
             }
-            self.page = page.changes.into_iter().filter(|summary| self.is_asked(&summary.id)).collect();
+            self.set_page(page.changes);
             self.has_more = page.has_more || self.reads_values() && self.page.len() > LAST_PAGE_OF_VALUES_MAX;
             self.feed_start = page.feed_start;
         }
+        self.push_page().await?;
+        if self.page.is_empty() {
+            self.cursor = self.changes.cursor();
+        }
+        if self.page.is_empty() && !self.has_more { self.end_snapshot().await } else { Ok(()) }
+    }
+
+    async fn end_snapshot(&mut self) -> Result<(), End> {
+        self.phase = Phase::Live;
+        let mut progress = FeedProgress::new(self.cursor);
+        progress.incomplete = self.may_lack_documents().await?;
+        self.push(Some(self.cursor), &FeedEvent::SnapshotEnd(progress));
+        Ok(())
+    }
+
+    async fn fill_window(&mut self) -> Result<(), End> {
+        if self.page.is_empty() {
+            self.extend_window().await.map_err(|_| End::Reset("the next documents of the order cannot be listed"))?;
+        }
+        self.push_page().await
+    }
+
+    async fn extend_window(&mut self) -> Result<(), DocumentError> {
+        let Some(window) = &mut self.window else { return Ok(()) };
+        if self.phase == Phase::Snapshot {
+            self.cursor = self.began;
+        }
+        let gained = window.extend(&self.sources.handle, &self.sources.indexes).await?;
+        self.set_page(gained);
+        Ok(())
+    }
+
+    fn set_page(&mut self, changes: Vec<Summary>) {
+        self.page = changes.into_iter().filter(|summary| self.is_asked(&summary.id)).collect();
+        self.page.iter().for_each(|summary| self.live.watch(&summary.id));
+    }
+
+    /// Sends documents of the page until a chunk is full.
+    async fn push_page(&mut self) -> Result<(), End> {
         while !self.out.is_full() && !self.page.is_empty() {
             if self.reads_values() && self.stored.is_empty() {
-                let _permit = self.handle.value_permit().await?;
-                self.stored = self.handle.stored_json(self.page.iter().map(summary_id)).await?;
+                let handle = &self.sources.handle;
+                let _permit = handle.value_permit().await?;
+                self.stored = handle.stored_json(self.page.iter().map(summary_id)).await?;
             }
             let (Some(summary), stored) = (self.page.pop_front(), self.stored.pop_front().flatten()) else { break };
-            self.push_change(&summary, stored).await?;
+            // The documents that a window gains are in no order of their updates.
+            let position = if self.window.is_some() { self.cursor } else { summary.sequence };
+            self.push_change(&summary, stored, position).await?;
             if self.silent.0 >= SILENT_DOCUMENTS_MAX || self.silent.1 >= SILENT_BYTES_MAX {
                 self.silent = (0, 0);
                 self.push(Some(self.cursor), &FeedEvent::Heartbeat(FeedProgress::new(self.cursor)));
             }
-        }
-        if self.page.is_empty() {
-            self.cursor = self.changes.cursor();
-        }
-        if self.page.is_empty() && !self.has_more {
-            self.phase = Phase::Live;
-            let mut progress = FeedProgress::new(self.cursor);
-            progress.incomplete = self.may_lack_documents().await?;
-            self.push(Some(self.cursor), &FeedEvent::SnapshotEnd(progress));
         }
         Ok(())
     }
@@ -324,7 +405,7 @@ impl Feed {
     /// Whether the server's own state up to the cursor may lack documents that the reader has asked for.
     async fn may_lack_documents(&mut self) -> Result<bool, Stopped> {
         let cursor = self.cursor;
-        let state = self.handle.query(move |engine, now| {
+        let state = self.sources.handle.query(move |engine, now| {
             let has_caught_up = engine.complete_from(now).is_some_and(|sequence| sequence <= cursor);
             let damaged = engine.damaged(0, DAMAGED_MAX);
             let is_unsure = !has_caught_up || damaged.len() == DAMAGED_MAX;
@@ -342,7 +423,7 @@ impl Feed {
         tokio::select! {
             biased;
             interrupt = self.reader.interrupted(|| subscriber.now()) => self.on_interrupt(interrupt).await,
-            summary = self.changes.recv() => self.on_live(summary).await,
+            summary = self.live.recv() => self.on_live(summary).await,
         }
     }
 
@@ -352,6 +433,7 @@ impl Feed {
         }
         self.reauthorize().await?;
         if interrupt == Interrupt::Heartbeat && self.phase == Phase::Live {
+            self.cursor = self.cursor.max(self.live.passed().unwrap_or(0));
             self.push(Some(self.cursor), &FeedEvent::Heartbeat(FeedProgress::new(self.cursor)));
         }
         Ok(())
@@ -391,9 +473,10 @@ impl Feed {
             }
             self.out = Outbox::default();
         }
-        (self.view, self.changes) = (view, subscribe(&self.handle, &self.access, &self.query));
+        (self.changes, self.live) = self.sources.subscribe(&self.access, &self.query, self.filter.clone());
+        self.view = view;
         (self.phase, self.has_more, self.page, self.stored) = (Phase::Snapshot, true, VecDeque::new(), VecDeque::new());
-        let present = self.handle.sequence().await?;
+        let present = self.sources.handle.sequence().await?;
         self.start_over(present, OTHER_VIEW);
         Ok(())
     }
@@ -405,11 +488,15 @@ impl Feed {
             Err(RecvError::Lagged(_)) => return Err(TOO_SLOW),
         };
         for sent in 1..=BATCH {
-            self.push_change(&summary, None).await?;
+            // The snapshot may have covered it.
+            if summary.sequence > self.cursor && self.is_asked(&summary.id) {
+                self.live.watch(&summary.id);
+                self.push_change(&summary, None, summary.sequence).await?;
+            }
             if sent == BATCH || self.out.is_full() {
                 break;
             }
-            match self.changes.try_recv() {
+            match self.live.try_recv() {
                 Ok(next) => summary = next,
                 Err(TryRecvError::Empty | TryRecvError::Closed) => break,
                 Err(TryRecvError::Lagged(_)) => return Err(TOO_SLOW),
@@ -422,39 +509,36 @@ impl Feed {
     fn is_asked(&self, id: &DocumentId) -> bool {
         self.query.collection.as_deref().is_none_or(|name| name == id.collection())
             && id.key().starts_with(&self.query.prefix)
+            && self.window.as_ref().is_none_or(|window| window.scope() == id.scope())
             && self.access.may_read(id)
     }
 
-    /// Advances the cursor even if the change is filtered out. `stored` is its value, if that has been looked up.
-    async fn push_change(&mut self, summary: &Summary, stored: Option<DocumentJson>) -> Result<(), End> {
-        if self.is_asked(&summary.id) {
-            let mut change = describe(summary, mem::take(&mut self.spare));
-            change.expired = self.changes.has_expired(summary);
-            let needs_value = self.reads_values() && !summary.deleted;
-            let mut document = stored.filter(|_| needs_value);
-            let lacks_conflicts = |stored: &DocumentJson| self.query.conflicts && stored.may_conflict;
-            let must_read = needs_value && document.as_ref().is_none_or(lacks_conflicts);
-            let handle = must_read.then(|| self.handle.clone());
-            let permit = if let Some(handle) = &handle { Some(handle.value_permit().await?) } else { None };
-            if must_read {
-                document = read_value(&self.handle, summary, self.query.conflicts, &mut change).await?;
-            }
-            // The value may be newer than the change.
-            if let Some(newer) = document.as_ref().filter(|document| document.etag != summary.etag) {
-                change.etag = newer.etag.to_string();
-            }
-            let json = document.as_ref().map(|document| &document.json[..]);
-            if let Some(event) = self.event_for(summary, change, json) {
-                let value = json.filter(|_| self.query.values && matches!(event, FeedEvent::Change(_)));
-                let id = self.event_id(summary.sequence);
-                push(self.out.buffer(), Some(id), &event, value);
-                if let FeedEvent::Change(change) = event {
-                    self.spare = change;
-                }
-            }
-            drop(permit);
+    /// Moves the cursor to `position`. `stored` is the document's value, if that has been looked up.
+    async fn push_change(&mut self, summary: &Summary, stored: Option<DocumentJson>, position: u64) -> Result<(), End> {
+        let mut change = describe(summary, mem::take(&mut self.spare));
+        change.expired = self.changes.has_expired(summary);
+        let needs_value = self.reads_values() && !summary.deleted;
+        let mut document = stored.filter(|_| needs_value);
+        let lacks_conflicts = |stored: &DocumentJson| self.query.conflicts && stored.may_conflict;
+        let must_read = needs_value && document.as_ref().is_none_or(lacks_conflicts);
+        let handle = must_read.then(|| self.sources.handle.clone());
+        let _permit = if let Some(handle) = &handle { Some(handle.value_permit().await?) } else { None };
+        if let Some(handle) = &handle {
+            document = read_value(handle, summary, self.query.conflicts, &mut change).await?;
         }
-        self.cursor = summary.sequence;
+        // The value may be newer than the change.
+        if let Some(newer) = document.as_ref().filter(|document| document.etag != summary.etag) {
+            change.etag = newer.etag.to_string();
+        }
+        self.cursor = position;
+        if let Some(event) = self.event_for(summary, change, document.as_ref()) {
+            let is_shown = self.query.values && matches!(event, FeedEvent::Change(_));
+            let (id, value) = (self.event_id(self.cursor), document.as_ref().filter(|_| is_shown));
+            push(self.out.buffer(), Some(id), &event, value.map(|document| &document.json[..]));
+            if let FeedEvent::Change(change) = event {
+                self.spare = change;
+            }
+        }
         Ok(())
     }
 
@@ -464,31 +548,60 @@ impl Feed {
 
     /// Whether documents can enter and leave the feed as they change.
     const fn is_selective(&self) -> bool {
-        self.filter.is_some() || self.query.conflicts
+        self.filter.is_some() || self.window.is_some() || self.query.conflicts
     }
 
     /// `None` if the reader need not hear of the change.
-    fn event_for(&mut self, summary: &Summary, mut change: DocumentChange, json: Option<&[u8]>) -> Option<FeedEvent> {
+    fn event_for(
+        &mut self,
+        summary: &Summary,
+        mut change: DocumentChange,
+        document: Option<&DocumentJson>,
+    ) -> Option<FeedEvent> {
         if !self.is_selective() {
             return Some(FeedEvent::Change(change));
         }
         // A damaged document cannot be judged. It returns to the feed when it is healed.
-        let matches = |json: &[u8]| match &self.filter {
-            _ if self.query.conflicts && change.conflicts.is_empty() => Some(false),
-            Some(filter) => Some(filter.matches(&ExactValue::parse(json).ok()?)),
-            None => Some(true),
+        let value = if change.deleted { None } else { self.value_if_matching(&change, document?)? };
+        let key = summary.id.key();
+        let matching = value.as_ref().zip(document).map(|(value, it)| Subject { key, modified: it.modified, value });
+        let was_held = match self.window.as_mut().map(|window| window.place(summary, matching)) {
+            Some(Placement::Inside(rank, displaced)) => {
+                if let Some(displaced) = displaced {
+                    self.live.unwatch(&displaced.id);
+                    self.push(Some(self.cursor), &FeedEvent::Leave(describe(&displaced, DocumentChange::default())));
+                }
+                change.rank = Some(rank);
+                return Some(FeedEvent::Change(change));
+            }
+            Some(Placement::Outside { was_inside }) => was_inside,
+            None if matching.is_some() => {
+                self.held.insert(&summary.id);
+                if !self.held.is_exact() {
+                    self.live.watch_all();
+                }
+                return Some(FeedEvent::Change(change));
+            }
+            // Up to where it began, a snapshot meets each document for the first time.
+            None => summary.sequence > self.began && self.held.remove(&summary.id),
         };
-        if !change.deleted && matches(json?)? {
-            self.held.insert(&summary.id);
-            return Some(FeedEvent::Change(change));
-        }
-        // Up to where it began, a snapshot meets each document for the first time.
-        if summary.sequence <= self.began || !self.held.remove(&summary.id) {
-            self.silent = (self.silent.0 + 1, self.silent.1 + json.map_or(0, <[u8]>::len));
+        self.live.unwatch(&summary.id);
+        if !was_held {
+            self.silent = (self.silent.0 + 1, self.silent.1 + document.map_or(0, |document| document.json.len()));
             return None;
         }
         change.conflicts.clear();
         Some(if change.deleted { FeedEvent::Change(change) } else { FeedEvent::Leave(change) })
+    }
+
+    /// The value is null unless something needs it. The outer `None` means that it cannot be parsed.
+    fn value_if_matching(&self, change: &DocumentChange, document: &DocumentJson) -> Option<Option<Value>> {
+        if self.query.conflicts && change.conflicts.is_empty() {
+            return Some(None);
+        }
+        let is_needed = self.filter.is_some() || self.window.is_some();
+        let value = if is_needed { ExactValue::parse(&document.json).ok()? } else { Value::Null };
+        Some(Some(value).filter(|value| self.filter.as_ref().is_none_or(|filter| filter.matches(value))))
     }
 
     fn event_id(&self, sequence: u64) -> EventId {
@@ -501,8 +614,15 @@ impl Feed {
 
     /// Restarts the snapshot. `present` is the last sequence number.
     fn start_over(&mut self, present: u64, reason: &'static str) {
-        (self.cursor, self.began, self.held) = (0, present, HeldResult::EMPTY);
+        self.begin_empty(present);
         self.push_reset(reason, Some(0));
+    }
+
+    fn begin_empty(&mut self, present: u64) {
+        (self.cursor, self.began, self.held) = (0, present, HeldResult::EMPTY);
+        if let Some(window) = &mut self.window {
+            window.reset(readable_keys(&self.access, &self.query));
+        }
     }
 
     /// Without `sequence`, the reader keeps its last event id.
@@ -518,108 +638,25 @@ impl Feed {
     }
 }
 
-/// A snapshot of one collection skips the keys outside the readable range.
-fn subscribe(handle: &Handle, access: &Access, query: &ChangesQuery) -> ChangeStream {
-    let mut changes = handle.changes(0);
-    if let Some(collection) = &query.collection {
-        let keys = readable_keys(access, collection, query);
-        changes.narrow(collection, if keys.is_empty() { &query.prefix } else { keys.common_prefix() });
-    }
-    changes
-}
-
-fn readable_keys(access: &Access, collection: &str, query: &ChangesQuery) -> KeySet {
-    access.readable_keys(collection).intersection(&KeySet::starting_with(&query.prefix))
-}
-
-/// Overwrites `change`, so that an event allocates nothing.
-fn describe(summary: &Summary, mut change: DocumentChange) -> DocumentChange {
-    let set = |text: &mut String, to: &dyn fmt::Display| {
-        text.clear();
-        let _ = write!(text, "{to}");
-    };
-    set(&mut change.scope, summary.id.scope());
-    set(&mut change.etag, &summary.etag);
-    summary.id.collection().clone_into(&mut change.collection);
-    summary.id.key().clone_into(&mut change.key);
-    (change.sequence, change.deleted) = (summary.sequence, summary.deleted);
-    change.conflicts.clear();
-    change
-}
-
-/// Marks `change` as a delete if the document is gone by now.
-async fn read_value(
-    handle: &Handle,
-    summary: &Summary,
-    with_conflicts: bool,
-    change: &mut DocumentChange,
-) -> Result<Option<DocumentJson>, End> {
-    let read = match handle.read_json(summary.id.clone()).await? {
-        Ok(document) if with_conflicts => conflicts::add(handle, &summary.id, document).await?,
-        read => read.map(|document| (document, Vec::new())),
-    };
-    match read {
-        Ok((document, conflicts)) => {
-            change.conflicts = conflicts;
-            return Ok(Some(document));
+impl Sources {
+    /// A feed of one collection skips the keys that its caller may not read.
+    fn subscribe(
+        &self,
+        access: &Access,
+        query: &ChangesQuery,
+        filter: Option<Arc<Filter>>,
+    ) -> (ChangeStream, Subscription) {
+        let (mut changes, keys) = (self.handle.changes(0), readable_keys(access, query));
+        if let Some(collection) = &query.collection {
+            changes.narrow_to(collection, keys.prefixes());
         }
-        Err(ReadError::Gone { etag }) => {
-            let id = summary.id.clone();
-            let has_expired = move |engine: &ServerEngine, _| {
-                engine.summary(&id).is_some_and(|now| now.etag == etag && engine.has_expired(&now))
-            };
-            (change.etag, change.deleted) = (etag.to_string(), true);
-            change.expired = handle.query(has_expired).await?;
-        }
-        // Deleted and purged meanwhile.
-        Err(ReadError::NotFound) => change.deleted = true,
-        Err(ReadError::Busy) => return Err(End::Reset("too many reads are waiting")),
-        // Omit the value; a direct read reports the error.
-        Err(_) => {}
+        let interest = Interest { collection: query.collection.clone(), keys, filter };
+        (changes, self.dispatcher.subscribe(&self.handle, interest))
     }
-    Ok(None)
 }
 
-/// `value` is compact JSON, and becomes the last field of the event.
-fn push(out: &mut Vec<u8>, id: Option<EventId>, event: &FeedEvent, value: Option<&[u8]>) {
-    // These writes cannot fail, and compact JSON has no line breaks.
-    let _ = writeln!(out, "event: {}", event.name());
-    if let Some(id) = id {
-        let _ = writeln!(out, "id: {id}");
-    }
-    out.extend_from_slice(b"data: ");
-    let _ = serde_json::to_writer(&mut *out, event);
-    out.pop();
-    end_object(out, value);
-    out.extend_from_slice(b"\n\n");
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const RUN: &str = "00112233445566778899aabbccddeeff";
-
-    #[test]
-    fn a_copied_value_gives_the_bytes_of_the_declared_type() {
-        let (mut change, value) = (DocumentChange::default(), serde_json::json!({"a": [1.5, "\n"]}));
-        let (mut copied, mut typed) = (Vec::new(), Vec::new());
-        push(&mut copied, None, &FeedEvent::Change(change.clone()), Some(value.to_string().as_bytes()));
-        change.value = Some(value);
-        push(&mut typed, None, &FeedEvent::Change(change), None);
-        assert_eq!(copied, typed);
-    }
-
-    #[test]
-    fn an_event_is_framed_on_lines_of_its_own() {
-        let mut out = Vec::new();
-        let mut reset = FeedReset::default();
-        reset.reason = "a\nb".to_owned();
-        push(&mut out, EventId::parse(&format!("{RUN}-1")), &FeedEvent::Reset(reset), None);
-        let data = r#"{"buffer":0,"reason":"a\nb","sequence":0}"#;
-        assert_eq!(out, format!("event: reset\nid: {RUN}-1\ndata: {data}\n\n").as_bytes());
-        out.clear();
-        push(&mut out, None, &FeedEvent::Heartbeat(FeedProgress::new(7)), None);
-        assert_eq!(out, b"event: heartbeat\ndata: {\"sequence\":7}\n\n");
-    }
+/// Without a collection, it includes keys that the caller may read in none.
+fn readable_keys(access: &Access, query: &ChangesQuery) -> KeySet {
+    let asked = KeySet::starting_with(&query.prefix);
+    query.collection.as_ref().map(|name| access.readable_keys(name).intersection(&asked)).unwrap_or(asked)
 }

@@ -14,12 +14,15 @@ use knot_node::handle::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 use self::follower::Follower;
+use crate::accounts::KeySet;
 use crate::collections::Collections;
-use crate::documents::search::{Candidates, Filter, Index};
+use crate::documents::search::{Candidates, Counted, Filter, Index, IndexedField};
 
 /// A query scans if the follower is further behind, or if this many queries already wait for it.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const WAITING_MAX: usize = 4_096;
+/// For a request that reads all matches. Their keys are in memory.
+pub(super) const ENTRIES_MAX: usize = 100_000;
 
 /// The indexes of one server. Clones share them. The default has none, so that every query scans.
 #[derive(Clone, Debug, Default)]
@@ -35,6 +38,8 @@ pub(crate) type Place = (Scope, Arc<str>);
 struct Built {
     index: Index,
     state: IndexState,
+    /// It may hold documents that were purged before the change stream showed their deletes.
+    may_hold_purged: bool,
 }
 
 #[doc(hidden)]
@@ -76,20 +81,27 @@ impl Indexes {
         search(&self.read().get(place).filter(|built| built.state == IndexState::Ready)?.index)
     }
 
+    /// Like [`Indexes::search`] for [`Index::count`].
+    pub(crate) async fn count(&self, place: &Place, filter: &Filter, readable: &KeySet) -> Option<Counted> {
+        self.caught_up().await?;
+        let all = self.read();
+        let built = all.get(place).filter(|built| built.state == IndexState::Ready && !built.may_hold_purged)?;
+        built.index.count(filter, readable, ENTRIES_MAX)
+    }
+
     /// The documents of a collection that may match now, in all scopes. `None` means that the caller must scan.
     pub(crate) async fn matching(
         &self,
         collection: &str,
         filter: &Filter,
-        is_wanted: impl Fn(&str) -> bool,
-        entries_max: usize,
+        readable: &KeySet,
     ) -> Option<Vec<(Scope, Candidates)>> {
         let is_its = |place: &Place| *place.1 == *collection;
         self.read().iter().any(|(place, built)| is_its(place) && built.index.serves(filter)).then_some(())?;
         self.caught_up().await?;
         let found = |(place, built): (&Place, &Built)| {
             let index = Some(&built.index).filter(|_| built.state == IndexState::Ready)?;
-            Some((place.0.clone(), index.candidates(filter, &is_wanted, entries_max)?))
+            Some((place.0.clone(), index.candidates(filter, readable, ENTRIES_MAX)?))
         };
         let all: Option<Vec<_>> = self.read().iter().filter(|(place, _)| is_its(place)).map(found).collect();
         all.filter(|scopes| !scopes.is_empty())
@@ -99,7 +111,7 @@ impl Indexes {
     #[doc(hidden)]
     pub async fn status(&self, collection: &str) -> Vec<IndexStatus> {
         self.caught_up().await;
-        let status = |((scope, _), Built { index, state }): (&Place, &Built)| IndexStatus {
+        let status = |((scope, _), Built { index, state, .. }): (&Place, &Built)| IndexStatus {
             scope: scope.clone(),
             state: state.clone(),
             documents: index.len(),
@@ -122,6 +134,12 @@ impl Indexes {
 
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Place, Built>> {
         self.built.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Built {
+    fn empty(fields: Vec<IndexedField>, state: IndexState) -> Self {
+        Self { index: Index::new(fields), state, may_hold_purged: false }
     }
 }
 

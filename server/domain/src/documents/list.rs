@@ -6,6 +6,7 @@
 //! Grants split a request into one `KeyRange` for each readable prefix. A walk or scan sees one range at a time, and
 //! so needs to know nothing of grants. An index can narrow those ranges further: see `plan`.
 
+mod count;
 mod ordered;
 mod plan;
 mod scan;
@@ -29,13 +30,14 @@ use serde_json::Value;
 
 use self::scan::{Ranking, Scanned, scan};
 pub use self::visible::{VisibleCollection, collections};
+pub use self::walk::named;
 pub(super) use self::walk::summary_id;
 use self::walk::{Head, KeyRange, Omitted, Visited, Walk};
 use super::error::DocumentError;
 use super::holdings::Holdings;
 use super::indexes::Indexes;
 use crate::accounts::{Access, KeySet};
-use crate::documents::search::{Filter, Projection, SortOrder};
+use crate::documents::search::{Filter, Projection, SortKey, SortOrder};
 
 pub const LIMIT_DEFAULT: usize = 100;
 /// Soft limit: the last document may exceed it.
@@ -85,12 +87,12 @@ pub async fn list(
     if !(1..=PAGE_ROWS_MAX).contains(&limit) {
         return Err(DocumentError::InvalidQuery(format!("limit must be 1 to {PAGE_ROWS_MAX}")));
     }
-    let (filter, projection) = (Filter::parse(&conditions)?, fields.as_deref().map(Projection::parse).transpose()?);
+    let filter = Filter::parse(&conditions)?.map(Arc::new);
+    let projection = fields.as_deref().map(Projection::parse).transpose()?;
     let order = order.as_deref().map(SortOrder::parse).transpose()?;
     let readable = access.readable_keys(&collection).intersection(&KeySet::starting_with(&prefix));
-    let whole =
-        KeyRange { scope, collection, prefix, keys: BTreeSet::new(), candidates: None, has_conflicts: conflicts };
-    let mut ranges = split(&whole, &readable, &keys);
+    let whole = KeyRange::new(scope, collection, conflicts);
+    let ranges = split(&whole, &readable, &keys);
     let Some(range) = ranges.first().cloned() else {
         let mut json = PAGE_START.to_vec();
         end_page(&mut json, None, count.then_some(0), &Omitted::default())?;
@@ -100,16 +102,37 @@ pub async fn list(
     let Listed { json, index } = if let Some(order) = order {
         ordered::page((handle, indexes), (listing, ranges), &order, after).await?
     } else {
-        let entries_max = if count { plan::ENTRIES_MAX } else { plan::PAGED_ENTRIES_MAX };
-        let index = match &listing.filter {
-            Some(filter) => plan::narrow(handle, indexes, &mut ranges, filter, entries_max).await?,
-            None => None,
-        };
-        Listed { json: by_key(handle, (Listing { range: ranges[0].clone(), ..listing }, ranges), after).await?, index }
+        by_key((handle, indexes), (listing, ranges), after).await?
     };
     // The choice of an index depends on documents that a caller with grants may not know of.
     let index = index.filter(|_| access.readable_keys(&whole.collection).is_all());
     Ok(Listed { json, index })
+}
+
+/// The documents that a feed follows the first of.
+#[derive(Debug)]
+pub(super) struct OrderedQuery {
+    pub(super) scope: Scope,
+    pub(super) collection: String,
+    pub(super) readable: KeySet,
+    pub(super) filter: Option<Arc<Filter>>,
+    pub(super) has_conflicts: bool,
+    pub(super) order: SortOrder,
+}
+
+/// Up to `limit` documents that follow `after`, and the position of the last one if more follow.
+pub(super) async fn first(
+    sources: (&Handle, &Indexes),
+    query: &OrderedQuery,
+    after: Option<SortKey>,
+    limit: usize,
+) -> Result<(Vec<DocumentId>, Option<SortKey>), DocumentError> {
+    let whole = KeyRange::new(query.scope.clone(), query.collection.clone(), query.has_conflicts);
+    let (ranges, filter) = (split(&whole, &query.readable, &[]), query.filter.clone());
+    let Some(range) = ranges.first().cloned() else { return Ok((Vec::new(), None)) };
+    let mut listing = Listing { range, filter, projection: None, with_values: false, with_count: false, limit };
+    let (found, last) = ordered::rank(sources, &mut listing, ranges, (&query.order, after)).await?.ranking.finish();
+    Ok((found.into_iter().map(|(id, _)| id).collect(), last))
 }
 
 /// The readable parts of a collection, in key order. If the request names `keys`, only the parts that have some.
@@ -141,12 +164,18 @@ async fn scan_all(
 }
 
 async fn by_key(
-    handle: &Handle,
-    (mut listing, ranges): (Listing, Vec<Arc<KeyRange>>),
+    (handle, indexes): (&Handle, &Indexes),
+    (mut listing, mut ranges): (Listing, Vec<Arc<KeyRange>>),
     after: Option<String>,
-) -> Result<PageJson, DocumentError> {
-    let counted =
-        if listing.with_count { scan_all(handle, &mut listing, &ranges, None).await? } else { Scanned::default() };
+) -> Result<Listed, DocumentError> {
+    let (mut counted, mut index) = (Scanned::default(), None);
+    if listing.with_count {
+        (counted, index) = count::count((handle, indexes), &mut listing, ranges.clone()).await?;
+    }
+    if let Some(filter) = &listing.filter {
+        index = plan::narrow(handle, indexes, &mut ranges, filter, plan::PAGED_ENTRIES_MAX).await?.or(index);
+        listing.range = ranges[0].clone();
+    }
     let count = listing.with_count.then_some(counted.count);
     let (names_max, budget) = if listing.is_selective() {
         (NAMES_AT_ONCE, PAGE_BUDGET)
@@ -163,14 +192,17 @@ async fn by_key(
         Page { listing, walk, later, budget, count, damaged, json, entries: 0, bytes: 0, last: None, is_done: false };
     // An error in the first chunk can still fail the request.
     page.advance().await?;
-    Ok(if page.is_done { PageJson::Whole(page.json) } else { PageJson::Streamed(Box::new(page)) })
+    Ok(Listed {
+        json: if page.is_done { PageJson::Whole(page.json) } else { PageJson::Streamed(Box::new(page)) },
+        index,
+    })
 }
 
 /// What a request asks for, apart from its order and position.
 struct Listing {
     /// The range that is being read.
     range: Arc<KeyRange>,
-    filter: Option<Filter>,
+    filter: Option<Arc<Filter>>,
     projection: Option<Projection>,
     with_values: bool,
     with_count: bool,

@@ -6,12 +6,15 @@
 //! |---|---|
 //! | `syntax` | field paths, literals, and errors that point at their place |
 //! | `scalar` | how values compare |
-//! | `filter` | `where` |
+//! | `filter`, `filter_set` | `where`; which of many filters a document matches |
+//! | `attribute` | a field, `key()` or `modified()` |
 //! | `order` | `order`, and the cursor of an ordered list |
 //! | `projection` | `fields` |
-//! | `index` | finds the keys that may match a `where`, or come first in an `order` |
+//! | `index` | finds or counts the keys that match a `where`, and those that come first in an `order` |
 
+mod attribute;
 mod filter;
+mod filter_set;
 mod index;
 mod order;
 mod projection;
@@ -20,9 +23,11 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::attribute::Subject;
 pub(crate) use self::filter::Filter;
+pub(crate) use self::filter_set::FilterSet;
 pub use self::index::IndexedField;
-pub(crate) use self::index::{Candidates, Index, Leading};
+pub(crate) use self::index::{Candidates, Counted, Index, Leading};
 pub(crate) use self::order::{SortKey, SortOrder};
 pub(crate) use self::projection::Projection;
 pub use self::syntax::SyntaxError;

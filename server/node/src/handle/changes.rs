@@ -68,7 +68,13 @@ impl ChangeStream {
     /// Lets pages skip the updates of other collections and of keys without `prefix`. Catching up then costs what a
     /// small collection holds. Pages and live updates may still include other documents.
     pub fn narrow(&mut self, collection: &str, prefix: &str) {
-        self.wanted = Some(Wanted { collection: collection.into(), prefix: prefix.into() });
+        self.narrow_to(collection, &[prefix.to_owned()]);
+    }
+
+    /// Like [`ChangeStream::narrow`], for the keys with any of these prefixes. None may begin with another.
+    #[doc(hidden)]
+    pub fn narrow_to(&mut self, collection: &str, prefixes: &[String]) {
+        self.wanted = Some(Wanted { collection: collection.into(), prefixes: prefixes.into() });
         self.shortcut = Shortcut::Undecided;
     }
 

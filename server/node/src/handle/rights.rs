@@ -77,8 +77,9 @@ impl Right {
     /// Waits until a check is due.
     pub async fn changed(&mut self, now: impl Fn() -> i64) {
         while !self.is_stale(&now) {
+            let interval = if self.expires_at.is_some() { CLOCK_INTERVAL } else { CHECK_INTERVAL_MAX };
             // The sender is dropped at shutdown; avoid spinning.
-            if let Ok(Err(_)) = timeout(CLOCK_INTERVAL, self.counters.changed()).await {
+            if let Ok(Err(_)) = timeout(interval, self.counters.changed()).await {
                 sleep(CLOCK_INTERVAL).await;
             }
         }

@@ -22,7 +22,7 @@ const GAIN_MIN: u64 = 2;
 #[derive(Clone, Debug)]
 pub(super) struct Wanted {
     pub(super) collection: Arc<str>,
-    pub(super) prefix: Arc<str>,
+    pub(super) prefixes: Arc<[String]>,
 }
 
 #[derive(Debug)]
@@ -41,7 +41,7 @@ impl Selection {
         let Some((scopes, mut room)) = room else { return Ok(None) };
         let mut sequences = Vec::new();
         for scope in scopes {
-            let mut next = Some(Part::Live(None));
+            let mut next = Some(Part::Live(0, None));
             while let Some(part) = next {
                 let (scope, wanted) = (scope.clone(), wanted.clone());
                 let found;
@@ -72,14 +72,15 @@ fn room(engine: &ServerEngine, wanted: &Wanted, cursor: u64) -> Option<(Vec<Scop
     let collections = scopes.iter().flat_map(|scope| engine.collections(&scope.scope));
     let live: usize = collections.filter(|(name, _)| *name == wanted.collection).map(|(_, count)| count).sum();
     // Only the search can tell how many keys have a prefix.
-    (live <= room || !wanted.prefix.is_empty()).then(|| (scopes.into_iter().map(|scope| scope.scope).collect(), room))
+    (live <= room || !wanted.prefixes.contains(&String::new()))
+        .then(|| (scopes.into_iter().map(|scope| scope.scope).collect(), room))
 }
 
 /// The next page of the search in one scope.
 #[derive(Debug)]
 enum Part {
-    /// After this key.
-    Live(Option<String>),
+    /// Under the prefix with this index, after this key.
+    Live(usize, Option<String>),
     /// After this sequence number.
     Deleted(u64),
 }
@@ -87,10 +88,13 @@ enum Part {
 impl Part {
     fn read(self, engine: &ServerEngine, scope: &Scope, wanted: &Wanted, cursor: u64) -> (Vec<u64>, Option<Self>) {
         match self {
-            Self::Live(after) => {
-                let page = engine.list(scope, &wanted.collection, &wanted.prefix, after.as_deref(), PAGE);
+            Self::Live(index, after) => {
+                let Some(prefix) = wanted.prefixes.get(index) else {
+                    return Self::Deleted(cursor).read(engine, scope, wanted, cursor);
+                };
+                let page = engine.list(scope, &wanted.collection, prefix, after.as_deref(), PAGE);
                 let last = page.get(PAGE - 1).map(|last| last.id.key().to_owned());
-                let next = last.map_or(Self::Deleted(cursor), |last| Self::Live(Some(last)));
+                let next = last.map_or(Self::Live(index + 1, None), |last| Self::Live(index, Some(last)));
                 (page.iter().map(|summary| summary.sequence).collect(), Some(next))
             }
             Self::Deleted(after) => {

@@ -14,6 +14,7 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
 use knot_domain::accounts::Access;
+use knot_domain::documents::list::named;
 use knot_engine::Summary;
 use knot_engine::documents::DocumentId;
 use knot_node::handle::ServerEngine;
@@ -225,10 +226,7 @@ impl Table {
         self.next = page.next;
         let (scope, collection) = (selection.scope.clone(), selection.collection.clone());
         let summaries = move |engine: &ServerEngine, _| {
-            // `DocumentId::new` rejects some names that earlier releases took, so look each key up in the list.
-            let find =
-                |key: &str| engine.list(&scope, &collection, key, None, 1).pop().filter(|found| found.id.key() == key);
-            page.data.iter().filter_map(|listed| find(&listed.key)).collect()
+            page.data.iter().filter_map(|listed| named(engine, &scope, &collection, &listed.key)).collect()
         };
         Ok(api.handle.query(summaries).await?)
     }

@@ -62,7 +62,7 @@ pub(super) async fn changes(
         heartbeat: api.limits.heartbeat,
         stopping: api.stopping.clone(),
     };
-    let feed = match feed::open(api.documents.holdings(), &api.indexes, access, request).await {
+    let feed = match feed::open(api.documents.holdings(), (&api.indexes, &api.feeds), access, request).await {
         Err(refusal @ (DocumentError::Forbidden | DocumentError::NotGranted)) => {
             return Err(confirm_refusal(&api, &headers, refusal.into(), |it| may_follow(it, &query)).await);
         }

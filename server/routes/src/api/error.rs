@@ -80,7 +80,10 @@ pub enum ApiError {
     BadConfig(String),
     TooManyConnections(usize),
     TooManyOfOneHost(usize),
-    TooManyStreams(usize),
+    TooManyStreams {
+        all: usize,
+        per_host: usize,
+    },
 }
 
 impl From<RequestError> for ApiError {
@@ -292,10 +295,10 @@ impl ApiError {
                 format!("too many connections from this host (limit {limit})"),
                 "reuse connections with keep-alive; in a reverse proxy, limit the connections per upstream server",
             ),
-            Self::TooManyStreams(limit) => parts(
+            Self::TooManyStreams { all, per_host } => parts(
                 StatusCode::SERVICE_UNAVAILABLE,
-                format!("too many event streams (limit {limit} per host)"),
-                "close unused change feeds and browser tabs, or use another server",
+                format!("too many event streams (limit {all}, and {per_host} per host)"),
+                "close unused change feeds and browser tabs, or raise `max_feeds` and the open file limit",
             ),
             Self::Member(error) => member::describe(error),
             Self::Causal(error) => causal::describe(*error),

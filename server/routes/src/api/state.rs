@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::http::HeaderValue;
 use ipnet::IpNet;
 use knot_domain::accounts::{Access, Accounts, Caller};
+use knot_domain::documents::feed::Dispatcher;
 use knot_domain::documents::{DocumentWriter, Indexes};
 use knot_domain::spaces::Spaces;
 use knot_engine::Wall;
@@ -76,6 +77,7 @@ pub struct Api {
     pub openapi: Value,
     pub leaf_role: LeafRole,
     pub indexes: Indexes,
+    pub(super) feeds: Arc<Dispatcher>,
     pub(super) pages: Pages,
     pub(super) bulk_answers: Arc<Semaphore>,
     pub(super) large_uploads: Arc<Semaphore>,
@@ -90,7 +92,8 @@ impl Api {
             documents = documents.on_leaf(uplink.clone(), state.stopping.clone());
         }
         let run_id = super::causal::run_id(&token, &state.name, (state.wall)());
-        Self { token, run_id, documents, openapi, leaf_role, indexes, pages, bulk_answers, large_uploads, state }
+        let feeds = Arc::default();
+        Self { token, run_id, documents, openapi, leaf_role, indexes, feeds, pages, bulk_answers, large_uploads, state }
     }
 
     /// Adds the grants of the user's roles. A token with grants gets no document here, only from the guard.

@@ -10,11 +10,12 @@ use axum::body::Body;
 use axum::http::{HeaderMap, header};
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
-use knot_node::hosts::{Counted, Hosts};
+use knot_node::hosts::{Counted, Host, Hosts};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use super::activity::Activity;
+use super::capacity::Share;
 
 /// How often to probe a half-closed event stream. A disconnected client replies with a reset.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -134,12 +135,12 @@ impl Drop for ResponseBody {
     }
 }
 
-/// Caps event streams at three quarters of the connections, leaving room for requests.
+/// Counts the open event streams. Clones share the counts.
 #[derive(Clone, Debug)]
 pub(super) struct Streams {
     all: Arc<Semaphore>,
     hosts: Hosts,
-    pub(super) per_host_max: usize,
+    pub(super) limits: Share,
 }
 
 #[derive(Debug)]
@@ -149,15 +150,21 @@ pub(super) struct StreamPermit {
 }
 
 impl Streams {
-    pub(super) fn new(connections_max: usize, connections_a_host_max: usize) -> Self {
-        let share = |connections: usize| (connections - connections / 4).max(1);
-        let per_host_max = share(connections_a_host_max);
-        Self { all: Arc::new(Semaphore::new(share(connections_max))), hosts: Hosts::new(per_host_max), per_host_max }
+    pub(super) fn new(limits: Share) -> Self {
+        Self { all: Arc::new(Semaphore::new(limits.all)), hosts: Hosts::new(limits.per_host), limits }
     }
 
     pub(super) fn enter(&self, from: IpAddr) -> Option<StreamPermit> {
         let global = Arc::clone(&self.all).try_acquire_owned().ok()?;
         Some(StreamPermit { _global: global, _per_host: self.hosts.enter(from)? })
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.limits.all - self.all.available_permits()
+    }
+
+    pub(super) fn count_of(&self, host: Host) -> usize {
+        self.hosts.count(host)
     }
 }
 

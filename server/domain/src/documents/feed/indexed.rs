@@ -4,10 +4,9 @@ use knot_node::handle::{Handle, ServerEngine, Stopped};
 
 use crate::accounts::KeySet;
 use crate::documents::Indexes;
+use crate::documents::list::named;
 use crate::documents::search::Filter;
 
-/// With more matches, the snapshot reads the collection.
-const ENTRIES_MAX: usize = 100_000;
 /// Keys per call into the engine.
 const KEYS_AT_ONCE: usize = 512;
 
@@ -20,8 +19,7 @@ pub(super) async fn sequences(
     keys: &KeySet,
     filter: &Filter,
 ) -> Result<Option<Vec<u64>>, Stopped> {
-    let is_wanted = |key: &str| keys.prefixes().iter().any(|prefix| key.starts_with(prefix));
-    let Some(scopes) = indexes.matching(collection, filter, is_wanted, ENTRIES_MAX).await else { return Ok(None) };
+    let Some(scopes) = indexes.matching(collection, filter, keys).await else { return Ok(None) };
     let mut sequences = Vec::new();
     for (scope, candidates) in scopes {
         let mut left = candidates.keys.into_iter().peekable();
@@ -29,9 +27,7 @@ pub(super) async fn sequences(
             let keys: Vec<String> = left.by_ref().take(KEYS_AT_ONCE).collect();
             let (scope, collection) = (scope.clone(), collection.to_owned());
             let find = move |engine: &ServerEngine, _| {
-                // Only a list finds the documents whose names are no longer valid.
-                let first = |key: &String| engine.list(&scope, &collection, key, None, 1).pop();
-                let found = keys.iter().filter_map(|key| first(key).filter(|found| found.id.key() == key));
+                let found = keys.iter().filter_map(|key| named(engine, &scope, &collection, key));
                 found.map(|summary| summary.sequence).collect::<Vec<u64>>()
             };
             sequences.extend(handle.query(find).await?);

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 
 use knot_engine::documents::DocumentId;
 
-/// About 100 kB for one feed.
+/// About 350 kB for one feed, with the dispatcher's lists of the same documents.
 const KNOWN_MAX: usize = 4_096;
 
 /// A hash of a document's id.
-type Fingerprint = [u8; 16];
+pub(super) type Fingerprint = [u8; 16];
 
 #[derive(Debug)]
 pub(super) enum HeldResult {
@@ -24,6 +24,10 @@ pub(super) enum HeldResult {
 impl HeldResult {
     pub(super) const EMPTY: Self = Self::Exactly(BTreeSet::new());
     pub(super) const UNKNOWN: Self = Self::AnyExcept(BTreeSet::new());
+
+    pub(super) const fn is_exact(&self) -> bool {
+        matches!(self, Self::Exactly(_))
+    }
 
     pub(super) fn insert(&mut self, id: &DocumentId) {
         match self {
@@ -48,7 +52,7 @@ impl HeldResult {
     }
 }
 
-fn fingerprint(id: &DocumentId) -> Fingerprint {
+pub(super) fn fingerprint(id: &DocumentId) -> Fingerprint {
     let name = format!("{}\0{}\0{}", id.scope(), id.collection(), id.key());
     *blake3::hash(name.as_bytes()).as_bytes().first_chunk().expect("a hash is longer than a fingerprint")
 }
@@ -70,7 +74,7 @@ mod tests {
                 held.insert(number);
                 result.insert(&id);
             } else {
-                let (was_held, is_exact) = (held.remove(&number), matches!(result, HeldResult::Exactly(_)));
+                let (was_held, is_exact) = (held.remove(&number), result.is_exact());
                 let is_reported = result.remove(&id);
                 assert!(if is_exact { is_reported == was_held } else { is_reported || !was_held });
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use knot_api::ExactValue;
 use knot_engine::documents::{DocumentId, Scope};
-use knot_engine::{ReadError, Summary};
+use knot_engine::{ReadError, Summary, Wall};
 use knot_node::handle::{ChangeStream, Handle, Stopped};
 use serde_json::Value;
 use tokio::sync::broadcast::error::RecvError;
@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::{Built, IndexState, Place};
 use crate::collections::{COLLECTION_SETTINGS, Collections};
-use crate::documents::search::{Index, IndexedField};
+use crate::documents::search::{Index, IndexedField, Subject};
 
 /// The estimated memory of all indexes together.
 const BYTES_MAX: usize = 2 << 30;
@@ -80,7 +80,7 @@ impl Follower {
                 self.declare().await?;
             }
             if page.may_miss_deletes {
-                self.sweep = Some(0);
+                self.set_sweep(Some(0));
             }
             {
                 let all = self.write();
@@ -107,7 +107,7 @@ impl Follower {
                 let place = (scope, Arc::from(name.as_str()));
                 let is_same = old.get(&place).is_some_and(|built| built.index.fields() == fields);
                 let kept = is_same.then(|| old.remove(&place)).flatten();
-                let new = || Built { index: Index::new(fields.clone()), state: IndexState::Building(None) };
+                let new = || Built::empty(fields.clone(), IndexState::Building(None));
                 all.insert(place, kept.unwrap_or_else(new));
             }
         }
@@ -145,8 +145,13 @@ impl Follower {
         for id in self.handle.purged_among(&documents).await? {
             self.write().entry(place_of(&id)).and_modify(|built| built.index.remove(id.key()));
         }
-        self.sweep = Some(part + 1).filter(|next| *next < Index::PARTS);
+        self.set_sweep(Some(part + 1).filter(|next| *next < Index::PARTS));
         Ok(true)
+    }
+
+    fn set_sweep(&mut self, part: Option<usize>) {
+        self.sweep = part;
+        self.write().values_mut().for_each(|built| built.may_hold_purged = part.is_some());
     }
 
     async fn update(&self, mut documents: &[Summary]) -> Result<(), Stopped> {
@@ -156,7 +161,9 @@ impl Follower {
             let (read, rest) = documents.split_at(stored.len());
             for (summary, stored) in read.iter().zip(stored) {
                 let value = match stored {
-                    Some(stored) => ExactValue::parse(&stored.json).map_err(|_| ReadError::Unreadable),
+                    Some(stored) => ExactValue::parse(&stored.json)
+                        .map(|value| (stored.modified, value))
+                        .map_err(|_| ReadError::Unreadable),
                     // The stream names it again if it is recreated.
                     None if summary.deleted => Err(ReadError::NotFound),
                     None => self.load(&summary.id).await?,
@@ -164,7 +171,7 @@ impl Follower {
                 let mut all = self.write();
                 let Some(Built { index, .. }) = all.get_mut(&place_of(&summary.id)) else { continue };
                 match value {
-                    Ok(value) => index.set(summary.id.key(), &value),
+                    Ok((modified, value)) => index.set(Subject { key: summary.id.key(), modified, value: &value }),
                     Err(ReadError::NotFound | ReadError::Gone { .. }) => index.remove(summary.id.key()),
                     Err(_) => index.set_unknown(summary.id.key()),
                 }
@@ -175,11 +182,11 @@ impl Follower {
         Ok(())
     }
 
-    async fn load(&self, id: &DocumentId) -> Result<Result<Value, ReadError>, Stopped> {
+    async fn load(&self, id: &DocumentId) -> Result<Result<(Wall, Value), ReadError>, Stopped> {
         loop {
             match self.handle.read(id.clone(), false).await? {
                 Err(ReadError::Busy) => sleep(BUSY_PAUSE).await,
-                answer => return Ok(answer.map(|view| view.value)),
+                answer => return Ok(answer.map(|view| (view.summary.modified, view.value))),
             }
         }
     }
@@ -195,7 +202,7 @@ impl Follower {
             "the indexes of {scope}/{name} are dropped, because all indexes would exceed {} GiB",
             BYTES_MAX >> 30
         );
-        let empty = Built { index: Index::new(built.index.fields().to_vec()), state: IndexState::TooLarge };
+        let empty = Built::empty(built.index.fields().to_vec(), IndexState::TooLarge);
         let _freed_last = std::mem::replace(built, empty);
         drop(all);
     }

@@ -1,4 +1,4 @@
-//! Decides whether an index narrows a query, by its conditions or by its order.
+//! Decides whether an index narrows a query, by its conditions or by its order, or counts its matches.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,16 +6,15 @@ use std::sync::Arc;
 use knot_node::handle::{Handle, ServerEngine, Stopped};
 
 use super::walk::KeyRange;
+use crate::accounts::KeySet;
 use crate::documents::Indexes;
-use crate::documents::indexes::Place;
+use crate::documents::indexes::{ENTRIES_MAX, Place};
 use crate::documents::search::{Filter, Index, Leading, SortKey, SortOrder};
 
 /// Ranges with no more documents are scanned.
 const SMALL_RANGE: usize = 256;
 /// A page in key order ends once it is full, so with more matches a scan is faster than sorting their keys.
 pub(super) const PAGED_ENTRIES_MAX: usize = 10_000;
-/// For a request that reads all matches. Their keys are in memory.
-pub(super) const ENTRIES_MAX: usize = 100_000;
 /// With an indexed order, a condition is the better guide only if it selects no more than this.
 pub(super) const SELECTIVE_ENTRIES_MAX: usize = 256;
 
@@ -28,15 +27,32 @@ pub(super) async fn narrow(
     entries_max: usize,
 ) -> Result<Option<String>, Stopped> {
     let Some(place) = place(handle, indexes, ranges, |index| index.serves(filter)).await? else { return Ok(None) };
-    let search = |index: &Index| index.candidates(filter, |key| has(ranges, key), entries_max);
+    let search = |index: &Index| index.candidates(filter, &keys_of(ranges), entries_max);
     let Some(found) = indexes.search(&place, search).await else { return Ok(None) };
     restrict(ranges, found.keys);
     Ok(Some(found.field))
 }
 
+/// Restricts `ranges` to the keys whose entries do not tell whether they match. Returns how many others match, and the
+/// field of the index.
+pub(super) async fn count(
+    (handle, indexes): (&Handle, &Indexes),
+    ranges: &mut [Arc<KeyRange>],
+    filter: &Filter,
+) -> Result<Option<(usize, String)>, Stopped> {
+    let Some(place) = place(handle, indexes, ranges, |index| index.serves(filter)).await? else { return Ok(None) };
+    // An index keeps a document that has been damaged since, and knows nothing of conflicts.
+    if ranges[0].has_conflicts || !handle.damaged(0, 1).await?.is_empty() {
+        return Ok(None);
+    }
+    let Some(counted) = indexes.count(&place, filter, &keys_of(ranges)).await else { return Ok(None) };
+    restrict(ranges, counted.doubtful.keys);
+    Ok(Some((counted.proven, counted.doubtful.field)))
+}
+
 /// Whether an index is ready that has the first field of the order.
 pub(super) fn is_sorted(indexes: &Indexes, range: &KeyRange, order: &SortOrder) -> bool {
-    indexes.is_ready(&(range.scope.clone(), range.collection.as_str().into()), |index| index.sorts(order))
+    indexes.is_ready(&place_of(range), |index| index.sorts(order))
 }
 
 /// Restricts `ranges` to at least `wanted` keys that follow a position in the order.
@@ -48,7 +64,7 @@ pub(super) async fn lead(
     wanted: usize,
 ) -> Result<Option<Leading>, Stopped> {
     let Some(place) = place(handle, indexes, ranges, |index| index.sorts(position.0)).await? else { return Ok(None) };
-    let search = |index: &Index| index.leading(position, filter, |key| has(ranges, key), (wanted, ENTRIES_MAX));
+    let search = |index: &Index| index.leading(position, filter, &keys_of(ranges), (wanted, ENTRIES_MAX));
     let Some(mut leading) = indexes.search(&place, search).await else { return Ok(None) };
     restrict(ranges, std::mem::take(&mut leading.keys));
     Ok(Some(leading))
@@ -62,13 +78,17 @@ async fn place(
     serves: impl FnOnce(&Index) -> bool,
 ) -> Result<Option<Place>, Stopped> {
     let Some(first) = ranges.first().filter(|first| first.keys.is_empty()) else { return Ok(None) };
-    let place = (first.scope.clone(), first.collection.as_str().into());
+    let place = place_of(first);
     let is_useless = !indexes.is_ready(&place, serves) || !first.prefix.is_empty() && are_small(handle, ranges).await?;
     Ok((!is_useless).then_some(place))
 }
 
-fn has(ranges: &[Arc<KeyRange>], key: &str) -> bool {
-    ranges.iter().any(|range| key.starts_with(&range.prefix))
+fn place_of(range: &KeyRange) -> Place {
+    (range.scope.clone(), range.collection.as_str().into())
+}
+
+fn keys_of(ranges: &[Arc<KeyRange>]) -> KeySet {
+    ranges.iter().map(|range| range.prefix.clone()).collect::<Vec<_>>().into()
 }
 
 fn restrict(ranges: &mut [Arc<KeyRange>], mut keys: BTreeSet<String>) {

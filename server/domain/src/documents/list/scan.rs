@@ -1,13 +1,14 @@
-//! The lists that must see their whole range before they respond: those with `order` or `count`.
+//! Reads a range for the lists that cannot respond before they have seen it: those with `order` or `count`.
 
 use std::collections::BTreeMap;
 
+use knot_engine::documents::DocumentId;
 use knot_node::handle::Handle;
 
 use super::walk::{Omitted, Visited, Walk};
 use super::{Budget, Listing, NAMES_AT_ONCE, write_entry};
 use crate::documents::error::DocumentError;
-use crate::documents::search::{Leading, SortKey, SortOrder};
+use crate::documents::search::{Leading, SortKey, SortOrder, Subject};
 
 const SCAN_BUDGET: Budget = Budget { documents: 1_000_000, bytes: 1 << 30 };
 /// An ordered page is in memory as a whole. Soft limit: the last document may exceed it.
@@ -19,12 +20,12 @@ pub(super) struct Ranking<'a> {
     order: &'a SortOrder,
     after: Option<SortKey>,
     limit: usize,
-    entries: BTreeMap<SortKey, Vec<u8>>,
+    entries: BTreeMap<SortKey, (DocumentId, Vec<u8>)>,
     bytes: usize,
     /// The least key that did not fit. Nothing behind it may enter, or the next page would skip that entry.
     ceiling: Option<SortKey>,
     /// Only these documents are offered. One that has moved behind them must not end the page, for the same reason.
-    leading: Option<&'a Leading>,
+    leading: Option<Leading>,
 }
 
 #[derive(Debug, Default)]
@@ -38,7 +39,7 @@ impl<'a> Ranking<'a> {
         Self { order, after, limit, entries: BTreeMap::new(), bytes: 0, ceiling: None, leading: None }
     }
 
-    pub(super) const fn within(mut self, leading: &'a Leading) -> Self {
+    pub(super) fn within(mut self, leading: Leading) -> Self {
         self.leading = Some(leading);
         self
     }
@@ -48,32 +49,37 @@ impl<'a> Ranking<'a> {
         self.ceiling.is_some()
     }
 
-    /// The entries, and the cursor if more follow.
-    pub(super) fn finish(self) -> (Vec<Vec<u8>>, Option<String>) {
-        let next = self.ceiling.and(self.entries.last_key_value()).map(|(last, _)| last.cursor());
-        (self.entries.into_values().collect(), next)
+    /// The documents with their entries, and the position of the last one if more follow.
+    pub(super) fn finish(self) -> (Vec<(DocumentId, Vec<u8>)>, Option<SortKey>) {
+        let last = self.ceiling.and(self.entries.last_key_value()).map(|(last, _)| last.clone());
+        (self.entries.into_values().collect(), last)
     }
 
-    fn offer(&mut self, key: SortKey, entry: impl FnOnce() -> Vec<u8>) {
+    /// In an order by key, the documents are offered in their order.
+    fn is_final(&self) -> bool {
+        self.order.by_key().is_some() && self.is_full()
+    }
+
+    fn offer(&mut self, id: &DocumentId, key: SortKey, entry: impl FnOnce() -> Vec<u8>) {
         if Some(&key) <= self.after.as_ref() || self.ceiling.as_ref().is_some_and(|ceiling| key >= *ceiling) {
             return;
         }
         let entry = entry();
         self.bytes += entry.len();
-        self.entries.insert(key, entry);
+        self.entries.insert(key, (id.clone(), entry));
         loop {
             let is_long = self.entries.len() > self.limit;
             let Some(last) = self.entries.last_entry() else { return };
-            if !is_long && self.bytes - last.get().len() < RANKED_BYTES_MAX {
+            if !is_long && self.bytes - last.get().1.len() < RANKED_BYTES_MAX {
                 return;
             }
-            let (key, entry) = last.remove_entry();
+            let (key, (_, entry)) = last.remove_entry();
             (self.bytes, self.ceiling) = (self.bytes - entry.len(), Some(key));
         }
     }
 }
 
-/// Counts the matches of the whole range, and offers each to `ranking`.
+/// Counts the matches of the range, and offers each to `ranking`. In an order by key, it reads only those of the page.
 pub(super) async fn scan(
     handle: &Handle,
     listing: &Listing,
@@ -91,9 +97,14 @@ pub(super) async fn scan(
             return Ok(Scanned { count, ..Scanned::default() });
         }
     }
-    let (mut walk, damaged) = Walk::begin(handle, (range, None), NAMES_AT_ONCE, with_values).await?;
+    let by_key = ranking.as_ref().filter(|ranking| ranking.order.by_key().is_some());
+    let after = by_key.and_then(|ranking| ranking.order.key_in(ranking.after.as_ref()?));
+    let names_max = if by_key.is_some() && !listing.is_selective() { listing.limit + 1 } else { NAMES_AT_ONCE };
+    let (mut walk, damaged) = Walk::begin(handle, (range, after), names_max, with_values).await?;
     let (mut scanned, mut budget) = (Scanned { count: 0, damaged }, SCAN_BUDGET);
-    while let Some((id, visited)) = walk.next().await? {
+    while !ranking.as_ref().is_some_and(|ranking| ranking.is_final())
+        && let Some((id, visited)) = walk.next().await?
+    {
         if budget.is_spent() {
             let Budget { documents, bytes } = SCAN_BUDGET;
             return Err(DocumentError::ScanTooLarge { documents, bytes });
@@ -105,10 +116,11 @@ pub(super) async fn scan(
                 let Some(value) = listing.parse_if_matching(&json)? else { continue };
                 scanned.count += 1;
                 let Some(ranking) = &mut ranking else { continue };
-                if ranking.leading.is_some_and(|leading| !leading.covers(&value)) {
+                let subject = Subject { key: id.key(), modified: head.modified, value: &value };
+                if ranking.leading.as_ref().is_some_and(|leading| !leading.covers(subject)) {
                     continue;
                 }
-                ranking.offer(ranking.order.key_of(id.key(), &value), || {
+                ranking.offer(&id, ranking.order.key_of(subject), || {
                     let mut entry = Vec::new();
                     write_entry(&mut entry, id.key(), &head, listing.shown(json, value).as_deref());
                     entry

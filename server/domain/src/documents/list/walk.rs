@@ -1,4 +1,4 @@
-//! Reads a range of a collection in key order, a few documents at a time.
+//! Reads a range of a collection in key order or its reverse, a few documents at a time.
 //!
 //! Stored values are read as they are. The engine reads the documents that have none.
 
@@ -36,6 +36,8 @@ pub(super) struct KeyRange {
     pub(super) candidates: Option<BTreeSet<String>>,
     /// Only documents that have conflicts. The walk must read values.
     pub(super) has_conflicts: bool,
+    /// The walk begins at the greatest key.
+    pub(super) is_descending: bool,
 }
 
 /// What a walk finds under one key.
@@ -91,15 +93,21 @@ impl Omitted {
 }
 
 impl KeyRange {
+    pub(super) fn new(scope: Scope, collection: String, has_conflicts: bool) -> Self {
+        let (prefix, keys) = (String::new(), BTreeSet::new());
+        Self { scope, collection, prefix, keys, candidates: None, has_conflicts, is_descending: false }
+    }
+
     pub(super) fn names(&self, engine: &ServerEngine, after: Option<&str>, limit: usize) -> Vec<Summary> {
         let Some(keys) = self.candidates.as_ref().or(Some(&self.keys).filter(|keys| !keys.is_empty())) else {
-            return engine.list(&self.scope, &self.collection, &self.prefix, after, limit);
+            let list = if self.is_descending { ServerEngine::list_backwards } else { ServerEngine::list };
+            return list(engine, &self.scope, &self.collection, &self.prefix, after, limit);
         };
-        let keys = keys.range::<str, _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let (start, end) = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let mut keys = keys.range::<str, _>(if self.is_descending { (end, start) } else { (start, end) });
+        let keys = std::iter::from_fn(|| if self.is_descending { keys.next_back() } else { keys.next() });
         let keys = keys.filter(|key| self.has(key, after));
-        // Only a list finds the documents whose names are no longer valid.
-        let first = |key: &String| engine.list(&self.scope, &self.collection, key, None, 1).pop();
-        keys.filter_map(|key| first(key).filter(|found| found.id.key() == key)).take(limit).collect()
+        keys.filter_map(|key| named(engine, &self.scope, &self.collection, key)).take(limit).collect()
     }
 
     /// The documents that the index hides.
@@ -114,7 +122,8 @@ impl KeyRange {
     }
 
     fn has(&self, key: &str, after: Option<&str>) -> bool {
-        key.starts_with(&self.prefix) && Some(key) > after && (self.keys.is_empty() || self.keys.contains(key))
+        let follows = after.is_none_or(|after| if self.is_descending { key < after } else { key > after });
+        key.starts_with(&self.prefix) && follows && (self.keys.is_empty() || self.keys.contains(key))
     }
 }
 
@@ -227,6 +236,11 @@ impl Walk {
         }
         self.loaded.pop_front().unwrap_or(Err(Stopped))
     }
+}
+
+/// The live document with this key. Unlike a lookup by id, it also finds one whose name is no longer valid.
+pub fn named(engine: &ServerEngine, scope: &Scope, collection: &str, key: &str) -> Option<Summary> {
+    engine.list(scope, collection, key, None, 1).pop().filter(|found| found.id.key() == key)
 }
 
 /// A closure in its place would keep the future that holds it from being `Send`.

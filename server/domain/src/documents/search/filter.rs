@@ -1,4 +1,5 @@
-//! The parameter `where`: `FIELD.OPERATOR.VALUE`, with an optional `not` before the operator.
+//! The parameter `where`: `FIELD.OPERATOR.VALUE`, with an optional `not` before the operator, or a group of such
+//! conditions in `or(..)` or `and(..)`.
 
 use std::cmp::Ordering;
 use std::mem;
@@ -9,20 +10,33 @@ use super::scalar::Scalar;
 use super::syntax::{FieldPath, Scanner, SyntaxError};
 use crate::nearest::nearest;
 
-/// Bounds the work for one document.
+/// These bound the work for one document. A test is a condition that is no group.
 const CONDITIONS_MAX: usize = 16;
-pub(super) const OPERATORS: [&str; 10] = ["eq", "neq", "lt", "lte", "gt", "gte", "in", "like", "cs", "is"];
-const FORM: &str = "write FIELD.OPERATOR.VALUE, with eq, neq, lt, lte, gt, gte, in, like, cs or is";
+const TESTS_MAX: usize = 64;
+const GROUP_DEPTH_MAX: usize = 4;
+const OPERATORS: [&str; 11] = ["eq", "neq", "lt", "lte", "gt", "gte", "in", "like", "cs", "is", "ilike"];
+/// Earlier releases read `ilike` as the name of a field. A condition that they accept keeps its meaning.
+pub(super) const RESERVED_OPERATORS: &[&str] = OPERATORS.split_at(10).0;
+const FORM: &str = "write FIELD.OPERATOR.VALUE, with eq, neq, lt, lte, gt, gte, in, like, ilike, cs or is";
+/// What ends a value without quotes in a group.
+const GROUP_ENDS: [char; 2] = [',', ')'];
 
 /// Conditions that must all hold.
 #[derive(Clone, Debug)]
 pub(crate) struct Filter(Vec<Condition>);
 
+/// Only tests are negated, and only an alternative has a group of conditions that must all hold.
 #[derive(Clone, Debug)]
-struct Condition {
-    path: FieldPath,
-    check: Check,
-    is_negated: bool,
+pub(super) enum Condition {
+    Test(Test),
+    Any(Vec<Filter>),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Test {
+    pub(super) path: FieldPath,
+    pub(super) check: Check,
+    pub(super) is_negated: bool,
 }
 
 /// Lists of values are sorted, and have no duplicates.
@@ -32,6 +46,8 @@ pub(super) enum Check {
     Compare(Scalar<'static>, fn(Ordering) -> bool),
     /// The texts between the wildcards.
     Like(Vec<String>),
+    /// The same, [without case](without_case).
+    LikeInAnyCase(Vec<String>),
     Contains(Vec<Scalar<'static>>),
     NullOrMissing,
     Missing,
@@ -39,55 +55,109 @@ pub(super) enum Check {
 
 impl Filter {
     /// `None` without conditions.
-    pub(crate) fn parse(conditions: &[String]) -> Result<Option<Self>, SyntaxError> {
-        if let Some(excess) = conditions.get(CONDITIONS_MAX) {
+    pub(crate) fn parse(texts: &[String]) -> Result<Option<Self>, SyntaxError> {
+        if let Some(excess) = texts.get(CONDITIONS_MAX) {
             let problem = format!("a query has at most {CONDITIONS_MAX} conditions, but another begins");
             return Err(Scanner::new("where", excess).error(problem, "use `in` to test for several values"));
         }
-        let conditions: Vec<Condition> =
-            conditions.iter().map(|text| Condition::parse(text)).collect::<Result<_, _>>()?;
-        Ok((!conditions.is_empty()).then_some(Self(conditions)))
+        let (mut all, mut room) = (Vec::new(), TESTS_MAX);
+        for text in texts {
+            let mut parser = Parser { scanner: Scanner::new("where", text), room: &mut room };
+            all.extend(parser.condition(0, false)?.0);
+            parser.scanner.end("give each condition its own `where`")?;
+        }
+        Ok((!texts.is_empty()).then_some(Self(all)))
     }
 
-    /// The conditions without `not`.
-    pub(super) fn positive_checks(&self) -> impl Iterator<Item = (&FieldPath, &Check)> {
-        self.0.iter().filter(|condition| !condition.is_negated).map(|condition| (&condition.path, &condition.check))
+    pub(super) fn conditions(&self) -> &[Condition] {
+        &self.0
     }
 
     pub(crate) fn matches(&self, document: &Value) -> bool {
-        self.0.iter().all(|condition| condition.check.holds(condition.path.find(document)) != condition.is_negated)
+        self.0.iter().all(|condition| match condition {
+            Condition::Test(Test { path, check, is_negated }) => check.holds(path.find(document)) != *is_negated,
+            Condition::Any(alternatives) => alternatives.iter().any(|one| one.matches(document)),
+        })
     }
 }
 
-impl Condition {
-    fn parse(text: &str) -> Result<Self, SyntaxError> {
-        if let Some(error) = misspelled_operator(text) {
-            return Err(error);
+struct Parser<'a> {
+    scanner: Scanner<'a>,
+    /// The tests that the query may still have.
+    room: &'a mut usize,
+}
+
+impl Parser<'_> {
+    /// `depth` counts the groups around the condition. `is_negated` says that an odd number of them has a `not`.
+    fn condition(&mut self, depth: usize, is_negated: bool) -> Result<Filter, SyntaxError> {
+        let group = [("or(", true, false), ("and(", false, false), ("not.or(", true, true), ("not.and(", false, true)];
+        let Some((opening, is_or, has_not)) = group.into_iter().find(|it| self.scanner.rest().starts_with(it.0)) else {
+            let test = self.test(depth)?;
+            return Ok(Filter(vec![Condition::Test(Test { is_negated: test.is_negated != is_negated, ..test })]));
+        };
+        if depth == GROUP_DEPTH_MAX {
+            let problem = format!("groups nest at most {GROUP_DEPTH_MAX} deep, but another begins");
+            return Err(self.scanner.error(problem, "a group can have any number of conditions"));
         }
-        let mut scanner = Scanner::new("where", text);
-        let path = scanner.path(is_keyword)?;
-        let mut is_negated = scanner.take_word("not");
-        let Some(operator) = OPERATORS.into_iter().find(|operator| scanner.take_word(operator)) else {
+        self.scanner.offset += opening.len();
+        let (mut parts, is_negated) = (Vec::new(), is_negated != has_not);
+        while !self.scanner.take(')') {
+            if !parts.is_empty() && !self.scanner.take(',') {
+                let hint = "close the group, and put values with commas or brackets in double quotes";
+                return Err(self.scanner.error("expected `,` or `)`", hint));
+            }
+            while self.scanner.take(' ') {}
+            parts.push(self.condition(depth + 1, is_negated)?);
+            while self.scanner.take(' ') {}
+        }
+        // By De Morgan's laws, a negation turns one kind of group into the other.
+        let is_any = is_or != is_negated;
+        Ok(Filter(if is_any { vec![Condition::Any(parts)] } else { parts.into_iter().flat_map(|it| it.0).collect() }))
+    }
+
+    fn test(&mut self, depth: usize) -> Result<Test, SyntaxError> {
+        let Self { scanner, room } = self;
+        **room = room.checked_sub(1).ok_or_else(|| {
+            let problem = format!("a query has at most {TESTS_MAX} conditions in all its groups, but another begins");
+            scanner.error(problem, "use `in` to test for several values")
+        })?;
+        if depth > 0 && scanner.rest().starts_with("not.") {
+            return Err(scanner.error("`not` precedes a field", "write FIELD.not.OPERATOR.VALUE, or quote the name"));
+        }
+        if depth > 0 {
+            return Test::parse(scanner, &OPERATORS, &GROUP_ENDS);
+        }
+        let text = scanner.rest();
+        Test::parse(scanner, RESERVED_OPERATORS, &[]).or_else(|_| {
+            scanner.offset = 0;
+            misspelled_operator(text).map_or_else(|| Test::parse(scanner, &OPERATORS, &[]), Err)
+        })
+    }
+}
+
+impl Test {
+    fn parse(scanner: &mut Scanner<'_>, operators: &[&'static str], ends: &[char]) -> Result<Self, SyntaxError> {
+        let path = scanner.path(|word| word == "not" || operators.contains(&word))?;
+        let is_negated = scanner.take_word("not");
+        let Some(operator) = operators.iter().copied().find(|operator| scanner.take_word(operator)) else {
             scanner.take('.');
             return Err(scanner.error("expected an operator", FORM));
         };
         if !scanner.take('.') {
             return Err(scanner.error("expected a dot and a value", FORM));
         }
-        is_negated ^= operator == "neq";
-        let check = Check::parse(operator, &mut scanner)?;
-        scanner.end("give each condition its own `where`")?;
-        Ok(Self { path, check, is_negated })
+        let check = Check::parse(operator, scanner, ends)?;
+        Ok(Self { path, check, is_negated: is_negated != (operator == "neq") })
     }
 }
 
 impl Check {
-    fn parse(operator: &str, scanner: &mut Scanner<'_>) -> Result<Self, SyntaxError> {
+    fn parse(operator: &str, scanner: &mut Scanner<'_>, ends: &[char]) -> Result<Self, SyntaxError> {
         let mut compare = |accepts: fn(Ordering) -> bool| {
-            if scanner.rest() == "null" {
+            if scanner.token(ends) == "null" {
                 return Err(scanner.error("null has no order", "write `is.null` or `not.is.null`"));
             }
-            Ok(Self::Compare(scanner.literal(&[])?, accepts))
+            Ok(Self::Compare(scanner.literal(ends)?, accepts))
         };
         Ok(match operator {
             "lt" => compare(Ordering::is_lt)?,
@@ -98,21 +168,23 @@ impl Check {
                 Some(values) => Self::OneOf(values),
                 None => return Err(scanner.error("expected a list", "write `in.(a,b)`")),
             },
-            "cs" => Self::Contains(list(scanner)?.map_or_else(|| scanner.literal(&[]).map(|one| vec![one]), Ok)?),
-            "like" => Self::Like(pattern(scanner)?),
+            "cs" => Self::Contains(list(scanner)?.map_or_else(|| scanner.literal(ends).map(|one| vec![one]), Ok)?),
+            "like" => Self::Like(pattern(scanner, ends)?),
+            "ilike" => Self::LikeInAnyCase(pattern(scanner, ends)?.iter().map(|part| without_case(part)).collect()),
             "is" => {
-                let check = match scanner.rest() {
+                let word = scanner.token(ends);
+                let check = match word {
                     "null" => Self::NullOrMissing,
                     "missing" => Self::Missing,
-                    word @ ("true" | "false") => Self::OneOf(vec![Scalar::Bool(word == "true")]),
+                    "true" | "false" => Self::OneOf(vec![Scalar::Bool(word == "true")]),
                     _ => {
                         return Err(scanner.error("expected null, missing, true or false", "use `eq` for other values"));
                     }
                 };
-                scanner.offset += scanner.rest().len();
+                scanner.offset += word.len();
                 check
             }
-            _ => Self::OneOf(vec![scanner.literal(&[])?]),
+            _ => Self::OneOf(vec![scanner.literal(ends)?]),
         })
     }
 
@@ -125,6 +197,7 @@ impl Check {
                 field.has_type_of(bound) && accepts(field.cmp(bound))
             }
             (Self::Like(parts), Some(Value::String(text))) => is_like(text, parts),
+            (Self::LikeInAnyCase(parts), Some(Value::String(text))) => is_like(&without_case(text), parts),
             (Self::Contains(values), Some(Value::Array(elements))) => {
                 let mut found: Vec<usize> = elements.iter().filter_map(|element| position(values, element)).collect();
                 found.sort_unstable();
@@ -136,15 +209,11 @@ impl Check {
     }
 }
 
-fn is_keyword(word: &str) -> bool {
-    word == "not" || OPERATORS.contains(&word)
-}
-
 /// Without a known operator, the whole condition would read as a path, and the error would point at its end.
 fn misspelled_operator(text: &str) -> Option<SyntaxError> {
     let mut scanner = Scanner::new("where", text);
     let words = text.match_indices('.').map(|(at, _)| (at + 1, text[at + 1..].split('.').next().unwrap_or_default()));
-    if words.clone().any(|(_, word)| is_keyword(word)) {
+    if words.clone().any(|(_, word)| word == "not" || OPERATORS.contains(&word)) {
         return None;
     }
     let is_near = |(_, word): &(usize, &str)| nearest(word, OPERATORS).is_some();
@@ -174,15 +243,16 @@ fn list(scanner: &mut Scanner<'_>) -> Result<Option<Vec<Scalar<'static>>>, Synta
     Ok(Some(values))
 }
 
-fn pattern(scanner: &mut Scanner<'_>) -> Result<Vec<String>, SyntaxError> {
-    let text = if scanner.rest().starts_with('"') {
-        scanner.quoted()?
-    } else if scanner.rest().is_empty() {
-        return Err(scanner.error("a pattern is missing", "write `like.*text*` to find text anywhere in a string"));
-    } else {
-        let text = scanner.rest();
-        scanner.offset += text.len();
-        text.to_owned()
+fn pattern(scanner: &mut Scanner<'_>, ends: &[char]) -> Result<Vec<String>, SyntaxError> {
+    let text = match scanner.token(ends) {
+        text if text.starts_with('"') => scanner.quoted()?,
+        "" => {
+            return Err(scanner.error("a pattern is missing", "write `like.*text*` to find text anywhere in a string"));
+        }
+        text => {
+            scanner.offset += text.len();
+            text.to_owned()
+        }
     };
     let (mut parts, mut part, mut characters) = (Vec::new(), String::new(), text.chars().peekable());
     while let Some(character) = characters.next() {
@@ -199,6 +269,16 @@ fn pattern(scanner: &mut Scanner<'_>) -> Result<Vec<String>, SyntaxError> {
 fn position(values: &[Scalar<'static>], field: &Value) -> Option<usize> {
     let field = Scalar::of(field);
     values.binary_search_by(|value| value.cmp(&field)).ok()
+}
+
+/// Lower case alone would tell `ς` from `σ` and `ß` from `SS`, and upper case alone `ẞ` from both.
+fn without_case(text: &str) -> String {
+    if text.is_ascii() {
+        return text.to_ascii_uppercase();
+    }
+    // Turkish tells `ı` from `i`, and the upper case of both is `I`.
+    let upper = |lower: char| lower.to_uppercase().map(move |upper| if lower == 'ı' { lower } else { upper });
+    text.chars().flat_map(char::to_lowercase).flat_map(upper).collect()
 }
 
 /// The earliest match of a part leaves the most room for the others, so nothing is searched twice.

@@ -6,19 +6,27 @@
 //!
 //! An *entry* is the bytes of a value, followed by the document's key. The bytes sort like the values, and no value's
 //! bytes are a prefix of another's. So a condition is a few [`Span`]s of entries.
+//!
+//! Most entries also prove that their document matches. A [count](Index::count) then reads only the other candidates.
 
 mod ordered;
+mod requirement;
+mod spans;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, btree_set};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use serde_json::Value;
 
 pub(crate) use self::ordered::Leading;
-use super::filter::{Check, Filter};
+use self::requirement::{Requirement, Requirements};
+use self::spans::{Span, contains, difference};
+use super::attribute::{Attribute, Subject};
+use super::filter::Filter;
 use super::scalar::Scalar;
-use super::syntax::{FieldPath, Scanner, SyntaxError};
+use super::syntax::{Scanner, SyntaxError};
+use crate::accounts::KeySet;
 
 /// Longer strings share the entry bytes of their beginning.
 const TEXT_BYTES_MAX: usize = 128;
@@ -38,7 +46,7 @@ const LONG_ARRAY: u8 = 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexedField {
     name: String,
-    path: FieldPath,
+    attribute: Attribute,
 }
 
 #[derive(Debug)]
@@ -59,32 +67,32 @@ pub(crate) struct Candidates {
     pub(crate) keys: BTreeSet<String>,
 }
 
-type Entry = Arc<[u8]>;
-
-/// The entries from the first bytes up to, and not including, the second.
-type Span = (Vec<u8>, Vec<u8>);
-
-/// Every match has an entry in one of these spans. They ascend, and do not overlap.
+/// The documents that are proven to match, and the other candidates.
 #[derive(Debug)]
-struct Requirement {
-    field: usize,
-    is_of_elements: bool,
-    spans: Vec<Span>,
+pub(crate) struct Counted {
+    pub(crate) proven: usize,
+    pub(crate) doubtful: Candidates,
 }
+
+type Entry = Arc<[u8]>;
 
 impl IndexedField {
     pub fn parse(text: &str) -> Result<Self, SyntaxError> {
         let mut scanner = Scanner::new("indexes", text);
-        let path = scanner.path(|_| false)?;
+        let attribute = Attribute::parse(&mut scanner, |_| false)?;
+        if attribute == Attribute::Key {
+            scanner.offset = 0;
+            return Err(scanner.error("the key needs no index", "remove it from the list"));
+        }
         scanner.end("give each field its own index")?;
-        Ok(Self { name: text.to_owned(), path })
+        Ok(Self { name: text.to_owned(), attribute })
     }
 }
 
 impl Index {
     pub(crate) const PARTS: usize = SHARDS;
 
-    /// There must be fewer than 256 fields.
+    /// There must be fewer than 255 fields.
     pub(crate) fn new(fields: Vec<IndexedField>) -> Self {
         let documents = vec![HashMap::new(); SHARDS];
         Self { fields, entries: BTreeSet::new(), documents, unknown: BTreeSet::new(), bytes: 0 }
@@ -105,7 +113,7 @@ impl Index {
 
     /// Whether some condition of `filter` can use this index.
     pub(crate) fn serves(&self, filter: &Filter) -> bool {
-        !self.requirements(filter).is_empty()
+        !Requirements::of(filter, &self.fields).all.is_empty()
     }
 
     /// The keys of one of [`Index::PARTS`] parts.
@@ -114,12 +122,12 @@ impl Index {
         self.documents[part].keys().chain(unknown).map(Box::as_ref)
     }
 
-    pub(crate) fn set(&mut self, key: &str, value: &Value) {
-        let mut entries = Vec::with_capacity(self.fields.len());
+    pub(crate) fn set(&mut self, document: Subject<'_>) {
+        let (key, mut entries) = (document.key, Vec::with_capacity(self.fields.len()));
         for (number, field) in (0..=u8::MAX).zip(&self.fields) {
-            let found = field.path.find(value);
+            let found = field.attribute.path().and_then(|path| path.find(document.value));
             let entry = |bytes: Vec<u8>| Entry::from([&bytes, key.as_bytes()].concat());
-            entries.push(entry(bytes_of(&[number], &found.map_or(Scalar::Null, Scalar::of))));
+            entries.push(entry(bytes_of(&[number], &field.attribute.of(document))));
             match found.and_then(Value::as_array) {
                 Some(elements) if elements.len() > ELEMENTS_MAX => entries.push(entry(vec![number, LONG_ARRAY])),
                 Some(elements) => {
@@ -154,102 +162,71 @@ impl Index {
     }
 
     /// `None` if every condition that can use the index selects more than `entries_max` entries.
-    pub(crate) fn candidates(
-        &self,
-        filter: &Filter,
-        is_wanted: impl Fn(&str) -> bool,
-        entries_max: usize,
-    ) -> Option<Candidates> {
-        let requirements = self.requirements(filter);
-        // Advancing all in turn finds the most selective one at the cost of that one.
-        let mut walks: Vec<_> = requirements.iter().map(|requirement| self.entries_of(requirement)).collect();
-        let best = (0..=entries_max).find_map(|_| walks.iter_mut().position(|walk| walk.next().is_none()))?;
-        let meets_all = |key: &&str| requirements.len() == 1 || self.meets(key, &requirements);
-        let keys = self.entries_of(&requirements[best]).map(|entry| key_of(entry)).filter(|key| is_wanted(key));
-        let unknown = self.unknown.iter().map(Box::as_ref).filter(|key| is_wanted(key));
-        let keys = keys.filter(meets_all).chain(unknown).map(str::to_owned).collect();
-        Some(Candidates { field: self.fields[requirements[best].field].name.clone(), keys })
+    pub(crate) fn candidates(&self, filter: &Filter, readable: &KeySet, entries_max: usize) -> Option<Candidates> {
+        let requirements = Requirements::of(filter, &self.fields).all;
+        let best = self.most_selective(&requirements, entries_max)?;
+        let meets_all = |key: &&str| requirements.len() == 1 || self.meets(key, &requirements, |it| &it.spans);
+        let keys = self.entries_of(&best.spans).map(|entry| key_of(entry)).filter(|key| readable.contains(key));
+        let keys = keys.filter(meets_all).map(str::to_owned).chain(self.unknown_among(readable)).collect();
+        Some(Candidates { field: self.name_of(best), keys })
     }
 
-    fn meets(&self, key: &str, requirements: &[Requirement]) -> bool {
-        let entries = || self.documents[shard(key)].get(key).into_iter().flatten();
-        requirements.iter().all(|one| entries().any(|entry| one.contains(entry)))
-    }
-
-    fn entries_of<'a>(&'a self, requirement: &'a Requirement) -> impl Iterator<Item = &'a Entry> {
-        let within = |(from, to): &'a Span| {
-            self.entries.range::<[u8], _>((Bound::Included(&from[..]), Bound::Excluded(&to[..])))
-        };
-        requirement.spans.iter().flat_map(within)
-    }
-
-    /// Conditions on the single value of one field become one requirement, because each alone may select most of it.
-    fn requirements(&self, filter: &Filter) -> Vec<Requirement> {
-        let mut all: Vec<Requirement> = Vec::new();
-        for (path, check) in filter.positive_checks() {
-            let Some((number, _)) = (0..=u8::MAX).zip(&self.fields).find(|(_, field)| field.path == *path) else {
-                continue;
-            };
-            let field = usize::from(number);
-            if let Check::Contains(values) = check {
-                let of_element =
-                    |value| vec![under(bytes_of(&[number, ELEMENT], value)), under(vec![number, LONG_ARRAY])];
-                all.extend(values.iter().map(|value| Requirement {
-                    field,
-                    is_of_elements: true,
-                    spans: of_element(value),
-                }));
+    /// `None` unless the index stands for all conditions, and leaves at most `doubtful_max` documents in doubt.
+    pub(crate) fn count(&self, filter: &Filter, readable: &KeySet, doubtful_max: usize) -> Option<Counted> {
+        let Requirements { all, are_complete: true } = Requirements::of(filter, &self.fields) else { return None };
+        let best = if let [only] = &all[..] { only } else { self.most_selective(&all, usize::MAX)? };
+        let (mut proven, mut open) = (0, best.spans.clone());
+        if all.len() == 1 && best.is_of_one_value && readable.is_all() {
+            // This reads no entry.
+            (proven, open) = (self.entries_of(&best.proofs).count(), difference(&best.spans, &best.proofs));
+        }
+        let (mut keys, mut seen): (BTreeSet<String>, _) = (self.unknown_among(readable).collect(), BTreeSet::new());
+        for key in self.entries_of(&open).map(|entry| key_of(entry)).filter(|key| readable.contains(key)) {
+            if !best.is_of_one_value && !seen.insert(key) {
                 continue;
             }
-            let spans = spans_of(number, check);
-            match all.iter_mut().find(|known| known.field == field && !known.is_of_elements) {
-                Some(known) => known.spans = intersection(&known.spans, &spans),
-                None => all.push(Requirement { field, is_of_elements: false, spans }),
+            if self.meets(key, &all, |it| &it.proofs) {
+                proven += 1;
+            } else if self.meets(key, &all, |it| &it.spans) {
+                (keys.len() < doubtful_max).then(|| keys.insert(key.to_owned()))?;
             }
         }
-        all
+        Some(Counted { proven, doubtful: Candidates { field: self.name_of(best), keys } })
+    }
+
+    /// Advancing all in turn finds the most selective one at the cost of that one.
+    fn most_selective<'a>(&self, requirements: &'a [Requirement], entries_max: usize) -> Option<&'a Requirement> {
+        let mut walks: Vec<_> = requirements.iter().map(|requirement| self.entries_of(&requirement.spans)).collect();
+        requirements.first()?;
+        requirements.get((0..=entries_max).find_map(|_| walks.iter_mut().position(|walk| walk.next().is_none()))?)
+    }
+
+    /// Whether the document has an entry in the chosen `spans` of each requirement.
+    fn meets(&self, key: &str, requirements: &[Requirement], spans: fn(&Requirement) -> &Vec<Span>) -> bool {
+        let entries = self.documents[shard(key)].get(key).map_or(&[][..], |entries| entries);
+        requirements.iter().all(|one| entries.iter().any(|entry| contains(spans(one), entry)))
+    }
+
+    fn entries_of<'a>(&'a self, spans: &'a [Span]) -> impl Iterator<Item = &'a Entry> {
+        spans.iter().flat_map(|(from, to)| self.between(from, to))
+    }
+
+    fn between(&self, from: &[u8], to: &[u8]) -> btree_set::Range<'_, Entry> {
+        self.entries.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
+    }
+
+    fn unknown_among(&self, readable: &KeySet) -> impl Iterator<Item = String> {
+        self.unknown.iter().filter(|key| readable.contains(key)).map(|key| key.to_string())
+    }
+
+    fn name_of(&self, requirement: &Requirement) -> String {
+        self.fields[usize::from(requirement.field)].name.clone()
     }
 }
 
-impl Requirement {
-    fn contains(&self, entry: &[u8]) -> bool {
-        let at = self.spans.partition_point(|(_, to)| to[..] <= *entry);
-        self.spans.get(at).is_some_and(|(from, _)| from[..] <= *entry)
-    }
-}
-
-/// The spans for a check of a field's single value.
-fn spans_of(number: u8, check: &Check) -> Vec<Span> {
-    match check {
-        Check::OneOf(values) => {
-            let spans: BTreeSet<Span> = values.iter().map(|value| under(bytes_of(&[number], value))).collect();
-            spans.into_iter().collect()
-        }
-        Check::Compare(bound, accepts) => {
-            // The bound itself is always included: a shortened string can hide values on either side.
-            let (bytes, is_below) = (bytes_of(&[number], bound), accepts(std::cmp::Ordering::Less));
-            let ((first, last), (from, to)) = (under(bytes[..2].to_vec()), under(bytes));
-            vec![if is_below { (first, to) } else { (from, last) }]
-        }
-        Check::Like(parts) => {
-            let mut bytes = bytes_of(&[number], &Scalar::Text(parts.first().map_or("", String::as_str).into()));
-            // Without the byte that ends a string, these bytes begin every longer one.
-            bytes.pop();
-            vec![under(bytes)]
-        }
-        Check::NullOrMissing | Check::Missing => vec![under(vec![number, NULL_OR_MISSING])],
-        Check::Contains(_) => vec![under(vec![number])],
-    }
-}
-
-fn intersection(one: &[Span], other: &[Span]) -> Vec<Span> {
-    let (mut shared, mut one, mut other) = (Vec::new(), one, other);
-    while let ([(from, to), rest @ ..], [(other_from, other_to), other_rest @ ..]) = (one, other) {
-        let (start, end) = (from.max(other_from), to.min(other_to));
-        shared.extend((start < end).then(|| (start.clone(), end.clone())));
-        if to < other_to { one = rest } else { other = other_rest }
-    }
-    shared
+/// Each document has exactly one entry in this span.
+fn single_values(number: u8) -> Span {
+    (vec![number], vec![number, ELEMENT])
 }
 
 fn bytes_of(prefix: &[u8], value: &Scalar<'_>) -> Vec<u8> {
@@ -258,14 +235,6 @@ fn bytes_of(prefix: &[u8], value: &Scalar<'_>) -> Vec<u8> {
         bytes.push(NULL_OR_MISSING);
     }
     bytes
-}
-
-/// All entries that begin with `prefix`, which has a byte below 0xff.
-fn under(prefix: Vec<u8>) -> Span {
-    let mut end = prefix.clone();
-    while end.pop_if(|last| *last == u8::MAX).is_some() {}
-    end.last_mut().into_iter().for_each(|last| *last += 1);
-    (prefix, end)
 }
 
 fn key_of(entry: &[u8]) -> &str {

@@ -5,10 +5,11 @@
 //! document, and on every server.
 
 use data_encoding::BASE32HEX_NOPAD;
-use serde_json::Value;
+use knot_engine::documents::KEY_BYTES_MAX;
 
+use super::attribute::{Attribute, Subject};
 use super::scalar::Scalar;
-use super::syntax::{FieldPath, Scanner, SyntaxError};
+use super::syntax::{Scanner, SyntaxError};
 
 /// With [`TEXT_BYTES_MAX`], this keeps a cursor well within a URL.
 const FIELDS_MAX: usize = 4;
@@ -28,7 +29,7 @@ pub(crate) struct SortOrder {
 
 #[derive(Clone, Debug)]
 pub(super) struct SortField {
-    pub(super) path: FieldPath,
+    pub(super) attribute: Attribute,
     pub(super) is_descending: bool,
     pub(super) has_nulls_first: bool,
 }
@@ -44,20 +45,22 @@ impl SortOrder {
                 let problem = format!("an order has at most {FIELDS_MAX} fields, but another begins");
                 return Err(scanner.error(problem, "documents with equal fields are sorted by key"));
             }
-            let path = scanner.path(|word| KEYWORDS.contains(&word))?;
+            let attribute = Attribute::parse(&mut scanner, |word| KEYWORDS.contains(&word))?;
             let is_descending = !scanner.take_word("asc") && scanner.take_word("desc");
             let has_nulls_first = scanner.take_word("nullsfirst") || (!scanner.take_word("nullslast") && is_descending);
-            fields.push(SortField { path, is_descending, has_nulls_first });
+            fields.push(SortField { attribute, is_descending, has_nulls_first });
         }
         scanner.end(FORM)?;
+        // No two documents share a key. Later fields would only move a document's position when they change.
+        fields.truncate(fields.iter().position(|it| it.attribute == Attribute::Key).map_or(FIELDS_MAX, |at| at + 1));
         let tag = *blake3::hash(text.as_bytes()).as_bytes().first_chunk().expect("a hash is longer than a tag");
         Ok(Self { fields, tag })
     }
 
-    pub(crate) fn key_of(&self, key: &str, document: &Value) -> SortKey {
+    pub(crate) fn key_of(&self, document: Subject<'_>) -> SortKey {
         let mut bytes = self.tag.to_vec();
         self.fields.iter().for_each(|field| field.write(document, &mut bytes));
-        bytes.extend(key.as_bytes());
+        bytes.extend(document.key.as_bytes());
         SortKey(bytes)
     }
 
@@ -66,27 +69,46 @@ impl SortOrder {
         BASE32HEX_NOPAD.decode(cursor.as_bytes()).ok().filter(|bytes| bytes.starts_with(&self.tag)).map(SortKey)
     }
 
+    /// `Some(is_descending)` if the order begins with the key.
+    pub(crate) fn by_key(&self) -> Option<bool> {
+        let first = self.first_field();
+        (first.attribute == Attribute::Key).then_some(first.is_descending)
+    }
+
+    /// The key in a sort key of an order [by key](Self::by_key).
+    pub(crate) fn key_in(&self, key: &SortKey) -> Option<String> {
+        Scalar::written_text(&self.first_value(key)?.0)
+    }
+
     pub(super) fn first_field(&self) -> &SortField {
         &self.fields[0]
     }
 
-    /// What [`Scalar::write`] wrote for the first field of this key; empty for null. The key may come from a client.
-    pub(super) fn first_value(&self, SortKey(key): &SortKey) -> Option<Vec<u8>> {
+    pub(super) const fn has_one_field(&self) -> bool {
+        self.fields.len() == 1
+    }
+
+    /// What [`Scalar::write`] wrote for the first field of this key, or nothing for null, and the rest of the key. The
+    /// key may come from a client.
+    pub(super) fn first_value<'a>(&self, SortKey(key): &'a SortKey) -> Option<(Vec<u8>, &'a [u8])> {
         let bytes = key.get(TAG_BYTES..)?;
-        if let u8::MIN | u8::MAX = *bytes.first()? {
-            return Some(Vec::new());
+        if let [u8::MIN | u8::MAX, rest @ ..] = bytes {
+            return Some((Vec::new(), rest));
         }
         let mask = if self.first_field().is_descending { u8::MAX } else { 0 };
-        let bytes: Vec<u8> = bytes.iter().map(|byte| byte ^ mask).collect();
-        bytes.get(..Scalar::written_length(&bytes)).map(<[u8]>::to_vec)
+        let mut value: Vec<u8> = bytes.iter().map(|byte| byte ^ mask).collect();
+        value.truncate(Scalar::written_length(&value));
+        let rest = bytes.get(Scalar::written_length(&value)..)?;
+        Some((value, rest))
     }
 }
 
 impl SortField {
     /// No field's bytes are a prefix of another's, so inverting them reverses their order.
-    fn write(&self, document: &Value, bytes: &mut Vec<u8>) {
+    fn write(&self, document: Subject<'_>, bytes: &mut Vec<u8>) {
         let start = bytes.len();
-        if !self.path.find(document).map_or(Scalar::Null, Scalar::of).write(TEXT_BYTES_MAX, bytes) {
+        let text_bytes_max = if self.attribute == Attribute::Key { KEY_BYTES_MAX } else { TEXT_BYTES_MAX };
+        if !self.attribute.of(document).write(text_bytes_max, bytes) {
             return bytes.push(if self.has_nulls_first { u8::MIN } else { u8::MAX });
         }
         if self.is_descending {

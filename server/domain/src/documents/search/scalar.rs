@@ -76,6 +76,12 @@ impl<'a> Scalar<'a> {
         }
     }
 
+    /// The string for which [`Scalar::write`] has written exactly these bytes.
+    pub(super) fn written_text(bytes: &[u8]) -> Option<String> {
+        let [TEXT, text @ .., 0] = bytes else { return None };
+        String::from_utf8(text.iter().map(|byte| byte.wrapping_sub(1)).collect()).ok()
+    }
+
     pub(super) fn has_type_of(&self, other: &Self) -> bool {
         discriminant(self) == discriminant(other)
     }

@@ -6,7 +6,7 @@ use knot_formats::json;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
-use super::filter::OPERATORS;
+use super::filter::RESERVED_OPERATORS;
 use super::scalar::Scalar;
 
 /// These would make a habit from another language, such as `due desc` or `age>3`, pass for the name of a field.
@@ -96,13 +96,18 @@ impl<'a> Scanner<'a> {
         Ok(FieldPath(names))
     }
 
+    /// The text before the next of `ends`. It does not pass it.
+    pub(super) fn token(&self, ends: &[char]) -> &'a str {
+        let token = self.rest().split(ends).next().unwrap_or_default();
+        if ends.is_empty() { token } else { token.trim_end_matches(' ') }
+    }
+
     /// Reads one value, which ends before one of `ends` unless it is quoted.
     pub(super) fn literal(&mut self, ends: &[char]) -> Result<Scalar<'static>, SyntaxError> {
         if self.rest().starts_with('"') {
             return Ok(Scalar::Text(self.quoted()?.into()));
         }
-        let token = self.rest().split(ends).next().unwrap_or_default();
-        let token = if ends.is_empty() { token } else { token.trim_end_matches(' ') };
+        let token = self.token(ends);
         let is_number = token.starts_with(|first: char| first == '-' || first.is_ascii_digit())
             && token.ends_with(|last: char| last.is_ascii_digit())
             && serde_json::from_str::<IgnoredAny>(token).is_ok();
@@ -166,5 +171,6 @@ impl<'a> Scanner<'a> {
 }
 
 fn is_condition(text: &str) -> bool {
-    text.rsplit_once('.').is_some_and(|(start, _)| start.split('.').skip(1).any(|word| OPERATORS.contains(&word)))
+    text.rsplit_once('.')
+        .is_some_and(|(start, _)| start.split('.').skip(1).any(|word| RESERVED_OPERATORS.contains(&word)))
 }

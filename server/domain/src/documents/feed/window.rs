@@ -1,0 +1,120 @@
+//! The first documents of an order, for a feed with `limit`.
+//!
+//! The law: the reader holds exactly the matches up to the window's [`Reach`], and at most `limit`. An update moves one
+//! document in or out. If that leaves too many, the last one goes, and the reach ends before it. If it leaves too few,
+//! a list [extends](Window::extend) the reach, and the feed treats the documents that it names like updates.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use knot_api::changes::ChangesQuery;
+use knot_api::documents::PAGE_ROWS_MAX;
+use knot_engine::Summary;
+use knot_engine::documents::{DocumentId, NameError, Scope, ZONE_BYTES_MAX, is_label};
+use knot_node::handle::{Handle, ServerEngine};
+
+use crate::accounts::KeySet;
+use crate::documents::Indexes;
+use crate::documents::error::DocumentError;
+use crate::documents::list::{self, OrderedQuery};
+use crate::documents::search::{Filter, SortKey, SortOrder, Subject};
+
+#[derive(Debug)]
+pub(super) struct Window {
+    query: OrderedQuery,
+    limit: usize,
+    held: BTreeMap<SortKey, Summary>,
+    positions: BTreeMap<DocumentId, SortKey>,
+    reach: Reach,
+}
+
+#[derive(Debug)]
+enum Reach {
+    Nothing,
+    /// This position included.
+    UpTo(SortKey),
+    Everything,
+}
+
+/// What an update means for the reader.
+#[derive(Debug)]
+pub(super) enum Placement {
+    /// With the document's rank, and the one that it pushes out.
+    Inside(String, Option<Summary>),
+    Outside {
+        was_inside: bool,
+    },
+}
+
+impl Window {
+    /// `None` if the query has no `limit`. The window stays empty until it is [reset](Window::reset).
+    pub(super) fn of(query: &ChangesQuery, filter: Option<Arc<Filter>>) -> Result<Option<Self>, DocumentError> {
+        let invalid = |why: &str| Err(DocumentError::InvalidQuery(why.to_owned()));
+        let (limit, collection) = match (query.limit, &query.collection) {
+            (None, _) if query.order.is_none() && query.zone.is_none() => return Ok(None),
+            (None, _) => return invalid("`order` and `zone` need a `limit`"),
+            (Some(_), None) => return invalid("`limit` needs a `collection`"),
+            (Some(limit @ 1..=PAGE_ROWS_MAX), Some(collection)) => (limit, collection.clone()),
+            (Some(_), Some(_)) => return invalid(&format!("limit must be 1 to {PAGE_ROWS_MAX}")),
+        };
+        let scope = match query.zone.as_deref() {
+            Some(zone) if !is_label(zone, ZONE_BYTES_MAX) => return Err(NameError::Zone.into()),
+            zone => zone.map_or(Scope::Global, |zone| Scope::Zone(zone.into())),
+        };
+        let (order, readable) = (SortOrder::parse(query.order.as_deref().unwrap_or("key()"))?, Vec::new().into());
+        let query = OrderedQuery { scope, collection, readable, filter, has_conflicts: query.conflicts, order };
+        Ok(Some(Self { query, limit, held: BTreeMap::new(), positions: BTreeMap::new(), reach: Reach::Nothing }))
+    }
+
+    pub(super) const fn scope(&self) -> &Scope {
+        &self.query.scope
+    }
+
+    /// Begins again for a reader that holds nothing.
+    pub(super) fn reset(&mut self, readable: KeySet) {
+        (self.held, self.positions, self.reach) = (BTreeMap::new(), BTreeMap::new(), Reach::Nothing);
+        self.query.readable = readable;
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.held.len() < self.limit && !matches!(self.reach, Reach::Everything)
+    }
+
+    /// Returns the documents that now belong inside. [Place](Window::place) each before the next call.
+    pub(super) async fn extend(&mut self, handle: &Handle, indexes: &Indexes) -> Result<Vec<Summary>, DocumentError> {
+        let after = if let Reach::UpTo(last) = &self.reach { Some(last.clone()) } else { None };
+        let (found, last) = list::first((handle, indexes), &self.query, after, self.limit - self.held.len()).await?;
+        self.reach = last.map_or(Reach::Everything, Reach::UpTo);
+        let summaries = move |engine: &ServerEngine, _| found.iter().filter_map(|id| engine.summary(id)).collect();
+        Ok(handle.query(summaries).await?)
+    }
+
+    /// `matching` is the document, unless it is deleted or does not match.
+    pub(super) fn place(&mut self, summary: &Summary, matching: Option<Subject<'_>>) -> Placement {
+        let was_inside = self.positions.remove(&summary.id).and_then(|old| self.held.remove(&old)).is_some();
+        let position = matching.map(|document| self.query.order.key_of(document));
+        let Some(position) = position.filter(|position| self.reach.includes(position)) else {
+            return Placement::Outside { was_inside };
+        };
+        let rank = position.cursor();
+        self.positions.insert(summary.id.clone(), position.clone());
+        self.held.insert(position, summary.clone());
+        let excess = (self.held.len() > self.limit).then(|| self.held.pop_last()).flatten();
+        let Some(((_, excess), (last, _))) = excess.zip(self.held.last_key_value()) else {
+            return Placement::Inside(rank, None);
+        };
+        self.positions.remove(&excess.id);
+        self.reach = Reach::UpTo(last.clone());
+        if excess.id == summary.id { Placement::Outside { was_inside } } else { Placement::Inside(rank, Some(excess)) }
+    }
+}
+
+impl Reach {
+    fn includes(&self, position: &SortKey) -> bool {
+        match self {
+            Self::Nothing => false,
+            Self::UpTo(last) => position <= last,
+            Self::Everything => true,
+        }
+    }
+}

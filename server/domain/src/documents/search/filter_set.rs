@@ -1,0 +1,81 @@
+//! Finds the filters that a document matches, without trying all of them.
+//!
+//! Most live queries differ only in the value of one `eq`, such as `room.eq.r7`. Such a filter is listed under that
+//! value, and is tried only on documents that have it. Other filters are tried on every document.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::filter::{Check, Condition, Filter, Test};
+use super::scalar::Scalar;
+use super::syntax::FieldPath;
+
+/// Longer strings are listed under their beginning.
+const TEXT_BYTES_MAX: usize = 128;
+
+/// Filters by the numbers that their owner gives them.
+#[derive(Debug, Default)]
+pub(crate) struct FilterSet {
+    filters: BTreeMap<u64, Arc<Filter>>,
+    by_value: BTreeMap<FieldPath, BTreeSet<(Vec<u8>, u64)>>,
+    unlisted: BTreeSet<u64>,
+}
+
+impl FilterSet {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.filters.is_empty()
+    }
+
+    pub(crate) fn numbers(&self) -> impl Iterator<Item = u64> {
+        self.filters.keys().copied()
+    }
+
+    pub(crate) fn insert(&mut self, number: u64, filter: Arc<Filter>) {
+        match equality(&filter) {
+            Some((path, values)) => {
+                let listed = self.by_value.entry(path.clone()).or_default();
+                listed.extend(values.iter().map(|value| (bytes_of(value), number)));
+            }
+            None => _ = self.unlisted.insert(number),
+        }
+        self.filters.insert(number, filter);
+    }
+
+    pub(crate) fn remove(&mut self, number: u64) {
+        self.unlisted.remove(&number);
+        let Some(filter) = self.filters.remove(&number) else { return };
+        let Some((path, values)) = equality(&filter) else { return };
+        let Some(listed) = self.by_value.get_mut(path) else { return };
+        values.iter().for_each(|value| _ = listed.remove(&(bytes_of(value), number)));
+        if listed.is_empty() {
+            self.by_value.remove(path);
+        }
+    }
+
+    pub(crate) fn matching<'a>(&'a self, document: &'a Value) -> impl Iterator<Item = u64> {
+        let listed = self.by_value.iter().filter_map(|(path, listed)| {
+            let bytes = bytes_of(&Scalar::of(path.find(document)?));
+            Some(listed.range((bytes.clone(), 0)..=(bytes, u64::MAX)).map(|(_, number)| *number))
+        });
+        let tried = listed.flatten().chain(self.unlisted.iter().copied());
+        tried.filter(|number| self.filters.get(number).is_some_and(|filter| filter.matches(document)))
+    }
+}
+
+/// A field that must have one of some values. A boolean is the last choice, because many filters share it.
+fn equality(filter: &Filter) -> Option<(&FieldPath, &[Scalar<'static>])> {
+    let equalities = filter.conditions().iter().filter_map(|condition| match condition {
+        Condition::Test(Test { path, check: Check::OneOf(values), is_negated: false }) => Some((path, &values[..])),
+        Condition::Test(_) | Condition::Any(_) => None,
+    });
+    let is_common = |values: &[Scalar<'_>]| matches!(values, [Scalar::Bool(_) | Scalar::Null, ..]);
+    equalities.filter(|(_, values)| !values.is_empty()).min_by_key(|(_, values)| is_common(values))
+}
+
+fn bytes_of(value: &Scalar<'_>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    value.write(TEXT_BYTES_MAX, &mut bytes);
+    bytes
+}

@@ -1,0 +1,57 @@
+//! Divides the open file limit between requests, event streams and the rest of the server.
+
+use super::Limits;
+
+/// Peers and storage keep half of the descriptors, and at most this many.
+const KEPT_FILES_MAX: usize = 2_048;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Capacity {
+    pub(super) connections: usize,
+    /// The connections that are no event streams.
+    pub(super) requests: Share,
+    pub(super) streams: Share,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Share {
+    pub(super) all: usize,
+    pub(super) per_host: usize,
+}
+
+impl Capacity {
+    /// A host gets the same fraction of the streams as of the requests.
+    pub(super) fn of(limits: &Limits, feeds_max: usize, files_max: usize) -> Self {
+        let files = (files_max - files_max.div_ceil(2).min(KEPT_FILES_MAX)).max(1);
+        let connections = files.min(limits.connections_max.saturating_add(feeds_max));
+        let requests = Share { all: limits.connections_max.min(files), per_host: limits.connections_a_host_max };
+        let streams = Share {
+            all: feeds_max.min(three_quarters(connections).max(connections - requests.all)),
+            per_host: feeds_max.saturating_mul(requests.per_host).div_ceil(limits.connections_max.max(1)),
+        };
+        Self { connections, requests, streams }
+    }
+}
+
+pub(super) const fn three_quarters(count: usize) -> usize {
+    count - count / 4
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn streams_always_leave_room_for_requests() {
+        for (files, expected) in [
+            (256, [128, 128, 96]),
+            (1_024, [512, 512, 384]),
+            (8_192, [6_144, 1_024, 5_120]),
+            (13_072, [11_024, 1_024, 10_000]),
+            (usize::MAX, [11_024, 1_024, 10_000]),
+        ] {
+            let Capacity { connections, requests, streams } = Capacity::of(&Limits::default(), 10_000, files);
+            assert_eq!(([connections, requests.all, streams.all], streams.per_host), (expected, 7_500), "{files}");
+        }
+    }
+}

@@ -8,7 +8,7 @@ mod queries;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use knot_client::{Client, Error, ErrorKind, Field, Mirror, MirrorStatus, MirrorView, Query};
+use knot_client::{Client, Condition, Error, ErrorKind, Field, Mirror, MirrorStatus, MirrorView, Query};
 use knot_engine::{Random, Seed};
 use serde_json::{Value, json};
 use support::cluster::{self, wait_until_equal};
@@ -73,6 +73,28 @@ async fn end_of(mirror: &mut Mirror) -> ErrorKind {
     timeout(PATIENCE, waiting).await.unwrap();
     assert!(matches!(mirror.status(), MirrorStatus::Ended(_)) && mirror.refresh().await.is_err());
     mirror.view().unwrap_err().kind()
+}
+
+#[test]
+fn a_mirror_of_the_first_documents_keeps_their_order_across_a_restart() {
+    let mut server = Server::start(Setup::alone());
+    let chat = client(&[&server]).collection("c").in_zone("au");
+    let wanted = Condition::any([Field::new("text").contains_text_in_any_case("HI"), Field::new("at").eq(0)]);
+    run(async {
+        for (key, at, text) in [("a", 0, ""), ("b", 2, "hi"), ("c", 1, "Hi"), ("d", 3, "bye")] {
+            chat.put(key, &json!({"at": at, "text": text})).await.unwrap();
+        }
+        let newest = chat.mirror(&Query::new().matching(wanted)).first(2, [Field::new("at").descending()]);
+        let mut mirror = newest.await.unwrap();
+        assert_eq!(keys(&mirror), "bc");
+        chat.put("e", &json!({"at": 4, "text": "high"})).await.unwrap();
+        until(&mut mirror, "it has the new message", |mirror| keys(mirror) == "eb").await;
+        server.kill();
+        server.restart();
+        chat.delete("b").await.unwrap();
+        chat.delete("c").await.unwrap();
+        until(&mut mirror, "it has an older message again", |mirror| keys(mirror) == "ea").await;
+    });
 }
 
 #[test]

@@ -40,7 +40,7 @@ export interface Selection {
 }
 
 export interface ListQuery extends Selection {
-  /** Such as `due.desc,title`. By default, documents are sorted by key. */
+  /** Such as `due.desc,title` or `modified().desc`. By default, documents are sorted by key. */
   order?: string;
   /** Only these fields of each value, such as `title,address.city`. */
   fields?: string;
@@ -232,10 +232,11 @@ export class Collection<T extends object> {
   }
 
   /** Loads the matching documents, and keeps them current. Close the mirror when you are done. */
-  async mirror({ prefix, where }: Omit<FeedQuery, "since"> = {}, options: MirrorOptions = {}): Promise<Mirror<T>> {
+  async mirror(query: Omit<FeedQuery, "since"> = {}, options: MirrorOptions = {}): Promise<Mirror<T>> {
+    const wanted = { ...query, since: undefined };
     const reconnectsMax = options.reconnectsMax ?? Infinity;
     return Mirror.open(
-      new Follower<T>(this.#route, this.#subject, { prefix, where }, { ...options, reconnectsMax, needsAll: true }),
+      new Follower<T>(this.#route, this.#subject, wanted, { ...options, reconnectsMax, needsAll: true }),
       options,
     );
   }

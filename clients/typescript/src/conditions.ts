@@ -22,6 +22,16 @@ export function field(...path: [string | number, ...(string | number)[]]): Field
   return new Field(path.map(quote).join("."), false);
 }
 
+/** Holds if at least one of the conditions does. */
+export function or(...conditions: string[]): string {
+  return `or(${conditions.join(",")})`;
+}
+
+/** Holds if all of the conditions do. It is needed only inside {@link or}. */
+export function and(...conditions: string[]): string {
+  return `and(${conditions.join(",")})`;
+}
+
 /** A field of a document. Each method returns a condition for `where`. */
 export class Field {
   readonly #path: string;
@@ -85,6 +95,16 @@ export class Field {
   /** The field fits a pattern in which `*` stands for any text. For a user's text, call {@link includes}. */
   like(pattern: string): string {
     return this.#condition("like", quote(pattern));
+  }
+
+  /** Like {@link like}, but case does not matter. */
+  ilike(pattern: string): string {
+    return this.#condition("ilike", quote(pattern));
+  }
+
+  /** Like {@link includes}, but case does not matter. */
+  includesInAnyCase(text: string): string {
+    return this.ilike(`*${literal(text)}*`);
   }
 
   /** The field is a string that begins with exactly this text. */

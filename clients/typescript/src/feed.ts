@@ -22,6 +22,10 @@ export interface FeedQuery {
   where?: string | readonly string[];
   /** Only documents that have conflicts. */
   conflicts?: boolean;
+  /** Only this many documents, up to 1,000: the first in `order`. Each connection then begins with a full snapshot. */
+  limit?: number;
+  /** With `limit`, such as `at.desc`. By default, documents are sorted by key. */
+  order?: string;
   /** The {@link Feed.position} of an earlier feed with the same query, or `now` to skip the snapshot. */
   since?: string;
 }
@@ -35,8 +39,11 @@ export interface FeedOptions extends CallOptions {
 }
 
 export type FeedEvent<T> =
-  /** The document matches the query. `value` is missing only if the document is damaged on this server. */
-  | { type: "change"; key: string; etag: string; value?: T }
+  /**
+   * The document matches the query. `value` is missing only if the document is damaged on this server. With `limit`,
+   * ranks compare like their documents do in the order.
+   */
+  | { type: "change"; key: string; etag: string; value?: T; rank?: string }
   /**
    * The document is deleted, or no longer matches. It may be one that the reader does not hold. With `expired`, its
    * deadline has deleted it.
@@ -76,6 +83,7 @@ interface EventData<T> {
   deleted: boolean;
   expired?: true;
   value?: T;
+  rank?: string;
   reason: string;
 }
 
@@ -150,10 +158,11 @@ export class Follower<T> {
   ) {
     // A position is valid on one server and for one user, so the feed must not follow other calls.
     this.#route = route.fork();
+    const { prefix, where, conflicts, limit, order } = query;
     this.#request = {
       method: "GET",
       path: "/api/changes",
-      query: { collection, prefix: query.prefix, where: query.where, conflicts: query.conflicts, values: true },
+      query: { collection, prefix, where, conflicts, values: true, order, ...(limit !== undefined && { limit, zone }) },
       // A server outside the zone would serve an empty feed, but answers a list with 421.
       prerequisite: zone === undefined ? undefined : `${path}?limit=1&values=false`,
       signal: this.#closed.signal,
@@ -258,7 +267,7 @@ export class Follower<T> {
       throw new NoResponse(server, "broken", "has not caught up with its cluster, or has damaged data");
     }
     if (name !== "reset" && name !== "change" && name !== "leave") return undefined;
-    const { scope, key, etag, deleted, expired, value, reason } = parseJson(this.server, data) as EventData<T>;
+    const { scope, key, etag, deleted, expired, value, rank, reason } = parseJson(this.server, data) as EventData<T>;
     if (name === "reset") {
       // Without an id, the reader keeps its state and resumes.
       if (id === undefined) throw new NoResponse(this.server, "broken", `has ended the feed: ${reason}`);
@@ -266,7 +275,8 @@ export class Follower<T> {
     }
     if (scope !== this.#scope) return undefined;
     if (deleted) return { type: "delete", key, etag, ...(expired && { expired }) };
-    return name === "leave" ? { type: name, key, etag } : { type: name, key, etag, value };
+    if (name === "leave") return { type: name, key, etag };
+    return { type: name, key, etag, value, ...(rank !== undefined && { rank }) };
   }
 
   /** The random part keeps the readers of a lost server from arriving at the next one together. */

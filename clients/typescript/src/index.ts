@@ -18,7 +18,7 @@ export type {
   EditOptions,
   Written,
 } from "./collection.js";
-export { type Field, field, quote, type Scalar } from "./conditions.js";
+export { and, type Field, field, or, quote, type Scalar } from "./conditions.js";
 export { type ErrorBody, type ErrorKind, KnotError } from "./error.js";
 export type { CallOptions, Failover } from "./failover.js";
 export type { Feed, FeedEvent, FeedOptions, FeedQuery } from "./feed.js";

@@ -36,7 +36,7 @@ export type MirrorState =
   | "ended";
 
 interface Result<T> {
-  documents: Map<string, Versioned<T> & { length: number }>;
+  documents: Map<string, Versioned<T> & { length: number; rank?: string }>;
   length: number;
 }
 
@@ -95,9 +95,12 @@ export class Mirror<T> implements Iterable<[string, T]> {
     return this.#documents().get(key)?.etag;
   }
 
-  /** Keys and values, in no particular order. */
+  /** Keys and values, sorted if the query has a `limit`, and otherwise in no particular order. */
   *[Symbol.iterator](): Generator<[string, T], void> {
-    for (const [key, { value }] of this.#documents()) yield [key, value];
+    const documents = this.#documents();
+    const isRanked = documents.values().next().value?.rank !== undefined;
+    const sorted = () => [...documents].sort(([, one], [, other]) => ((one.rank ?? "") < (other.rank ?? "") ? -1 : 1));
+    for (const [key, { value }] of isRanked ? sorted() : documents) yield [key, value];
   }
 
   /**
@@ -179,7 +182,7 @@ export class Mirror<T> implements Iterable<[string, T]> {
         }
         // The feed sends a damaged document again once it is healed.
         if (event.value === undefined) return false;
-        result.documents.set(event.key, { value: event.value, etag: event.etag, length });
+        result.documents.set(event.key, { value: event.value, etag: event.etag, length, rank: event.rank });
         result.length += length - (held?.length ?? 0);
         this.#checkLimits(result);
         return this.#state === "live";

@@ -14,17 +14,18 @@ use serde_json::Value;
 #[derive(Clone, Debug)]
 pub struct Field(String);
 
-/// A test of one field, for [`Query::matching`](crate::Query::matching).
+/// A test of one field or a group of tests, for [`Query::matching`](crate::Query::matching).
 ///
 /// `!condition` selects exactly the other documents, including those without the field. Its text is a value for the
 /// parameter `where`.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Condition {
-    field: Field,
+    /// `None` for a group.
+    field: Option<Field>,
     is_negated: bool,
-    operator: &'static str,
-    operand: String,
+    /// The operator with its operand.
+    test: String,
 }
 
 /// One field of an order, for [`Find::order_by`](crate::Find::order_by).
@@ -48,6 +49,18 @@ impl Field {
     pub fn from_names(names: impl IntoIterator<Item: AsRef<str>>) -> Self {
         let quoted: Vec<String> = names.into_iter().map(|name| Value::from(name.as_ref()).to_string()).collect();
         Self(quoted.join("."))
+    }
+
+    /// The document's key. Only an order can use it.
+    #[must_use]
+    pub fn key() -> Self {
+        Self("key()".to_owned())
+    }
+
+    /// The time of the document's latest change. Only an order can use it.
+    #[must_use]
+    pub fn modified() -> Self {
+        Self("modified()".to_owned())
     }
 
     /// The field has this type and value.
@@ -106,6 +119,16 @@ impl Field {
         self.like(&format!("*{}*", without_wildcards(text)))
     }
 
+    /// Like [`like`](Self::like), but case does not matter. Servers of release 51b150e7 and earlier refuse it.
+    pub fn ilike(self, pattern: &str) -> Condition {
+        self.test("ilike", Value::from(pattern))
+    }
+
+    /// Like [`contains_text`](Self::contains_text), but case does not matter.
+    pub fn contains_text_in_any_case(self, text: &str) -> Condition {
+        self.ilike(&format!("*{}*", without_wildcards(text)))
+    }
+
     /// The field is null or missing.
     pub fn null_or_missing(self) -> Condition {
         self.test("is", "null")
@@ -127,7 +150,24 @@ impl Field {
     }
 
     fn test(self, operator: &'static str, operand: impl fmt::Display) -> Condition {
-        Condition { field: self, is_negated: false, operator, operand: operand.to_string() }
+        Condition { field: Some(self), is_negated: false, test: format!("{operator}.{operand}") }
+    }
+}
+
+impl Condition {
+    /// At least one of `conditions` holds. Servers of release 51b150e7 and earlier refuse a group.
+    pub fn any(conditions: impl IntoIterator<Item = Self>) -> Self {
+        Self::group("or", conditions)
+    }
+
+    /// All of `conditions` hold. It is needed only inside [`any`](Self::any), or to negate them together.
+    pub fn all(conditions: impl IntoIterator<Item = Self>) -> Self {
+        Self::group("and", conditions)
+    }
+
+    fn group(operator: &str, conditions: impl IntoIterator<Item = Self>) -> Self {
+        let texts: Vec<String> = conditions.into_iter().map(|condition| condition.to_string()).collect();
+        Self { field: None, is_negated: false, test: format!("{operator}({})", texts.join(",")) }
     }
 }
 
@@ -160,7 +200,8 @@ impl fmt::Display for Field {
 impl fmt::Display for Condition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let not = if self.is_negated { "not." } else { "" };
-        write!(f, "{}.{not}{}.{}", self.field, self.operator, self.operand)
+        self.field.iter().try_for_each(|field| write!(f, "{field}."))?;
+        write!(f, "{not}{}", self.test)
     }
 }
 

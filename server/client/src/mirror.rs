@@ -35,10 +35,11 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use self::session::Selection;
+use self::session::{Selection, Window};
 use self::task::{MirrorTask, Published};
 pub use self::view::MirrorView;
 use crate::collection::Collection;
+use crate::condition::Sort;
 use crate::error::Error;
 use crate::query::Query;
 use crate::url::ServerUrl;
@@ -167,8 +168,16 @@ impl<T> MirrorBuilder<T> {
         self
     }
 
+    /// Keeps only the first `count` documents in this order, up to 1,000, such as the newest messages of a chat.
+    /// [`MirrorView::iter`] then has that order. Servers of release 51b150e7 and earlier refuse such a mirror.
+    pub fn first(mut self, count: usize, order: impl IntoIterator<Item = Sort>) -> Self {
+        let order = order.into_iter().map(|sort| sort.to_string()).reduce(|list, sort| format!("{list},{sort}"));
+        self.selection.window = Some(Window { count, order });
+        self
+    }
+
     pub(crate) fn new(collection: Collection, query: Query, key: Option<String>) -> Self {
-        let selection = Selection { scope: collection.scope(), query, key, bytes_max: MIRROR_BYTES_MAX };
+        let selection = Selection { scope: collection.scope(), query, key, window: None, bytes_max: MIRROR_BYTES_MAX };
         Self { collection, selection, document: PhantomData }
     }
 }

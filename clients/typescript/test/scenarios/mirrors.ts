@@ -1,4 +1,4 @@
-import { field, type Mirror } from "knot-client";
+import { field, type Mirror, or } from "knot-client";
 import { createUser, type Doc, equal, EVERYWHERE, fails, fill, PASSWORD, type Scenarios } from "./rig.js";
 
 const TRIES = 90;
@@ -23,6 +23,20 @@ export const mirrors: Scenarios = {
     const waiting = fails("closed", ending(mirror));
     mirror.close();
     await waiting;
+  },
+
+  "a mirror keeps the first documents of an order": async ({ docs, urls, signal }) => {
+    const chat = docs(urls[0]);
+    for (const [at, key] of ["b", "c", "a"].entries()) await chat.put(key, { at, text: "Hello" });
+    const where = or(field("text").includesInAnyCase("HELL"), field("at").gt(2));
+    const mirror = await chat.mirror({ where, order: "at.desc", limit: 2 }, { signal });
+    const keys = () => [...mirror].map(([key]) => key).join("");
+    equal(keys(), "ac");
+    await chat.put("d", { at: 3 });
+    await mirror.until(() => keys() === "da");
+    await chat.delete("a");
+    await mirror.until(() => keys() === "dc");
+    mirror.close();
   },
 
   "a mirror shows no half snapshot, after a reset or a resume": async ({ control, docs, urls, signal }) => {

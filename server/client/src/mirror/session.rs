@@ -37,7 +37,15 @@ pub(super) struct Selection {
     pub(super) query: Query,
     /// A feed cannot select one key. The query then has it as its prefix.
     pub(super) key: Option<String>,
+    pub(super) window: Option<Window>,
     pub(super) bytes_max: usize,
+}
+
+/// The first documents of an order.
+#[derive(Debug)]
+pub(super) struct Window {
+    pub(super) count: usize,
+    pub(super) order: Option<String>,
 }
 
 /// An open feed.
@@ -66,7 +74,7 @@ impl Session {
     ) -> Result<(Self, MirrorView<T>), Error> {
         let client = collection.client();
         client.with_causal_token(&CausalToken::default()).call::<IgnoredAny>(ApiRequest::get("/readyz")).await?;
-        if position.is_some() {
+        if position.is_some() && selection.window.is_none() {
             let mut session = Self::connect(collection, selection, position).await?;
             match session.catch_up(selection, view.clone()).await {
                 Ok(view) => return Ok((session, view)),
@@ -132,6 +140,10 @@ impl Session {
     async fn connect(collection: &Collection, selection: &Selection, position: Option<String>) -> Result<Self, Error> {
         let mut query = selection.query.to_changes(collection.name());
         query.since.clone_from(&position);
+        if let Some(Window { count, order }) = &selection.window {
+            (query.limit, query.order) = (Some(*count), order.clone());
+            query.zone = selection.scope.strip_prefix("zone:").map(str::to_owned);
+        }
         let (url, events) = connect(collection.client(), &query).await?;
         Ok(Self { url, events, position, is_silent: false })
     }
@@ -152,11 +164,11 @@ impl Session {
         change: DocumentChange<ExactValue>,
         bytes: usize,
     ) -> Result<Update<T>, Error> {
-        let DocumentChange { key, etag, value, .. } = change;
+        let DocumentChange { key, etag, rank, value, .. } = change;
         let value = value.ok_or_else(|| damaged(&self.url, &key))?;
         let name = key.as_str().into();
         let document = T::deserialize(Value::from(value)).map(|value| KeyedDocument { key, etag, value });
-        Ok((name, Some(Mirrored { document: document.map_err(|error| error.to_string()), bytes })))
+        Ok((name, Some(Mirrored { document: document.map_err(|error| error.to_string()), rank, bytes })))
     }
 
     fn interrupted(&self, why: &str) -> Error {
@@ -172,6 +184,10 @@ impl Selection {
 
 /// This also fails on a server outside the collection's zone, whose feed would be empty.
 async fn ensure_undamaged(collection: &Collection, selection: &Selection) -> Result<(), Error> {
+    // A server that knows windows reports both in its feed.
+    if selection.window.is_some() {
+        return Ok(());
+    }
     // A list leaves out a forbidden key as if it were missing.
     if let Some(key) = &selection.key
         && let Err(error) = collection.get::<IgnoredAny>(key).await

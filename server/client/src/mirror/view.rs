@@ -23,6 +23,8 @@ pub struct MirrorView<T = Value> {
 pub(super) struct Mirrored<T> {
     /// Or why it does not fit `T`.
     pub(super) document: Result<KeyedDocument<T>, String>,
+    /// Its place in the order of a window.
+    pub(super) rank: Option<String>,
     pub(super) bytes: usize,
 }
 
@@ -36,9 +38,12 @@ impl<T> MirrorView<T> {
         self.documents.get(key)?.document.as_ref().ok()
     }
 
-    /// The documents, in byte order of their keys.
+    /// The documents, in the order of [`first`](crate::MirrorBuilder::first), or else in byte order of their keys.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &KeyedDocument<T>> {
-        self.documents.values().filter_map(|held| held.document.as_ref().ok())
+        let mut ranked: Vec<_> = self.documents.values().take_while(|held| held.rank.is_some()).collect();
+        ranked.sort_unstable_by_key(|held| &held.rank);
+        let unranked = ranked.is_empty().then(|| self.documents.values()).into_iter().flatten();
+        ranked.into_iter().chain(unranked).filter_map(|held| held.document.as_ref().ok())
     }
 
     /// The number of documents.

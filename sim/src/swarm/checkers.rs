@@ -14,6 +14,7 @@ mod reads;
 mod replicas;
 mod rights;
 mod status;
+mod windows;
 
 use std::collections::BTreeMap;
 
@@ -86,7 +87,7 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
             Err(why) => verdicts.breach(Promise::Own, ended, 0, &format!("{name}: {why}")),
         }
     }
-    let checkers: [fn(&Swarm, &History, &mut Verdicts); 11] = [
+    let checkers: [fn(&Swarm, &History, &mut Verdicts); 12] = [
         kept::check,
         once::check,
         deletes::check,
@@ -95,6 +96,7 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
         expiry::check,
         queries::check,
         feeds::check,
+        windows::check,
         merging::check,
         rights::check,
         status::check,

@@ -9,6 +9,7 @@ mod rights;
 mod secrets;
 mod set_up;
 mod status;
+mod window;
 mod writes;
 
 use std::collections::BTreeSet;
@@ -105,7 +106,9 @@ async fn send_all(client: &Client) {
                 Verb::Query => drop(reads::query(&client, step).await),
                 // Each view of a collection has one reader.
                 Verb::Follow if followed.get().insert((step.collection.clone(), step.view)) => {
-                    feed::follow(&client, step.node, &step.collection, step.view).await;
+                    let has_window = client.swarm.settings.earlier.is_empty() && step.at_ms.is_multiple_of(2);
+                    let window = async { has_window.then(|| Box::pin(window::follow(&client, &step)))?.await };
+                    tokio::join!(feed::follow(&client, step.node, &step.collection, step.view), window);
                     followed.get().remove(&(step.collection, step.view));
                 }
                 Verb::Follow => {}

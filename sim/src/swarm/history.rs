@@ -24,6 +24,7 @@ pub(crate) struct History {
     pub(crate) queries: Vec<Query>,
     /// In order for each collection.
     pub(crate) feeds: Vec<FeedSession>,
+    pub(crate) windows: Vec<WindowSession>,
     pub(crate) views: Vec<View>,
     pub(crate) claims: Vec<Claim>,
     /// The steps `history`, with the number of trimmed changes.
@@ -145,6 +146,22 @@ pub(crate) struct FeedSession {
     pub(crate) node: usize,
     pub(crate) at: Instant,
     pub(crate) events: Vec<FeedEvent>,
+}
+
+/// One connection to a feed of the first documents by their time of modification. Writes had paused before its end.
+#[derive(Debug)]
+pub(crate) struct WindowSession {
+    pub(crate) step: Step,
+    pub(crate) at: Instant,
+    pub(crate) size: usize,
+    pub(crate) is_descending: bool,
+    /// Only documents that lack the first mark, or have the second.
+    pub(crate) is_filtered: bool,
+    pub(crate) events: Vec<FeedEvent>,
+    /// The whole collection during that pause, in key order.
+    pub(crate) rows: Value,
+    /// Of the documents that have an array, as the machine has counted them then.
+    pub(crate) count: u64,
 }
 
 #[derive(Debug)]

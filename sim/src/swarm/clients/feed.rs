@@ -32,7 +32,7 @@ pub(super) async fn follow(client: &Client, node: usize, collection: &str, view:
 }
 
 /// Leaves out an event that was cut off.
-fn parse(stream: &str) -> Vec<FeedEvent> {
+pub(super) fn parse(stream: &str) -> Vec<FeedEvent> {
     let event = |block: &str| {
         let field = |name: &str| block.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
         let data = field("data").and_then(|data| data.parse().ok()).unwrap_or_default();

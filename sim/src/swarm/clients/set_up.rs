@@ -44,7 +44,8 @@ pub(super) async fn set_up(client: &Client) -> Result<(), String> {
         connect(client, leaf).await?;
     }
     if swarm.settings.indexed {
-        send(client, "PUT", &format!("/api/collections/{LEDGERS}"), json!({ "indexes": [LIST] })).await?;
+        let fields = if swarm.settings.earlier.is_empty() { &[LIST, "modified()"][..] } else { &[LIST] };
+        send(client, "PUT", &format!("/api/collections/{LEDGERS}"), json!({ "indexes": fields })).await?;
     }
     let steps = swarm.steps.iter().filter(|step| step.collection == LEDGERS && step.action != Verb::Follow);
     let ledgers: BTreeSet<Target> = steps.filter(|it| !it.key.starts_with(NEW_LEDGER)).map(|it| it.target()).collect();

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Measures queries beside CouchDB, and documents that expire. docs/benchmarks.md explains the rows.
+"""Measures queries beside CouchDB, open feeds, and documents that expire. docs/benchmarks.md explains the rows.
 
     bench/applications.py queries --knot target/release/knot --couchdb PREFIX/lib/couchdb
+    bench/applications.py feeds --knot target/release/knot
     bench/applications.py expiry --knot target/release/knot
 
 All servers listen on loopback, and every answer is checked.
@@ -10,8 +11,11 @@ All servers listen on loopback, and every answer is checked.
 import argparse
 import base64
 import contextlib
+import itertools
 import json
 import os
+import resource
+import socket
 import statistics
 import tempfile
 import time
@@ -25,6 +29,8 @@ from harness import Server, free_port, running, start_knot, wait_until
 MATCHES = 100
 BATCH = 5_000
 RENEWERS = 16
+IDLE_FEEDS = 500
+WRITES = 2_000
 
 
 def start_couchdb(stack: contextlib.ExitStack, home: Path) -> Server:
@@ -52,15 +58,38 @@ def batches(count: int, key: str) -> Iterator[list[dict[str, object]]]:
         yield [{key: f"u{n:08}", "city": f"c{n % (count // MATCHES)}", "n": n, "note": "x" * 100} for n in numbers]
 
 
-def median_ms(query: Callable[[], list[int]], count: int, repetitions: int) -> float:
+def timed_ms(query: Callable[[], object], expected: object, repetitions: int) -> float:
+    """The median."""
     times = []
     for _ in range(repetitions):
         start = time.perf_counter()
         found = query()
         times.append((time.perf_counter() - start) * 1000)
-        if found != list(range(7, count, count // MATCHES)):
+        if found != expected:
             raise RuntimeError(f"a wrong result: {found}")
     return statistics.median(times)
+
+
+def median_ms(query: Callable[[], list[int]], count: int, repetitions: int) -> float:
+    return timed_ms(query, list(range(7, count, count // MATCHES)), repetitions)
+
+
+def open_feed(server: Server, query: str, host: int = 1) -> socket.socket:
+    feed = socket.create_connection(("127.0.0.1", server.port), 60, (f"127.0.0.{host}", 0))
+    feed.sendall(
+        f"GET /api/changes?{query} HTTP/1.1\r\nhost: x\r\nauthorization: {server.authorization}\r\n\r\n".encode()
+    )
+    return feed
+
+
+def read_until(feed: socket.socket, text: bytes) -> bytes:
+    received = b""
+    while text not in received:
+        piece = feed.recv(1 << 16)
+        if not piece or piece.startswith(b"HTTP/1.1 5"):
+            raise RuntimeError(f"the feed has failed: {(received + piece)[-300:]!r}")
+        received += piece
+    return received
 
 
 def query_knot(server: Server, count: int) -> dict[str, float]:
@@ -85,12 +114,26 @@ def query_knot(server: Server, count: int) -> dict[str, float]:
         raise RuntimeError("the list is incomplete")
     rows["list of all documents, ms"] = (time.perf_counter() - start) * 1000
     settings, before = f"/api/collections/users{count}", server.resident_mb()
-    knot.ask("PUT", settings, {"indexes": ["city"]})
+    knot.ask("PUT", settings, {"indexes": ["city", "n"]})
     rows["building the index, s"] = wait_until(
         "the index is built", lambda: knot.json("GET", settings)["index_status"][0]["state"] == "ready"
     )
     rows["memory of the index, MB"] = server.resident_mb() - before
-    return rows | {"with the index, ms": median_ms(find, count, 101)}
+    rows["with the index, ms"] = median_ms(find, count, 101)
+
+    def newest() -> list[int]:
+        return [row["value"]["n"] for row in knot.json("GET", f"{path}?order=n.desc&limit=20")["data"]]
+
+    def counted() -> int:
+        return int(knot.json("GET", f"{path}?where=n.gte.10&count=true&limit=1")["count"])
+
+    def snapshot() -> int:
+        with open_feed(server, f"collection=users{count}&where=city.eq.c7&values=true") as feed:
+            return read_until(feed, b"snapshot-end").count(b"event: change")
+
+    rows["the last 20 by a field, ms"] = timed_ms(newest, list(range(count - 1, count - 21, -1)), 101)
+    rows["count of nearly all, ms"] = timed_ms(counted, count - 10, 101)
+    return rows | {"opening the live query, ms": timed_ms(snapshot, MATCHES, 101)}
 
 
 def query_couchdb(server: Server, count: int) -> dict[str, float]:
@@ -118,6 +161,55 @@ def queries(stack: contextlib.ExitStack, options: argparse.Namespace) -> None:
         for name, figure in ours.items():
             other = f"{theirs[name]:,.1f}" if name in theirs else ""
             print(f"| {count:,} | {name} | {figure:,.1f} | {other} |", flush=True)
+
+
+@contextlib.contextmanager
+def idle_feeds(server: Server, query: str, count: int) -> Iterator[list[socket.socket]]:
+    """Each has its number in place of `{}`."""
+    with contextlib.ExitStack() as stack:
+        opened = []
+        for number in range(count):
+            opened.append(stack.enter_context(open_feed(server, query.format(number), 1 + number % 2)))
+            read_until(opened[-1], b"snapshot-end")
+        # Each feed checks its reader's rights once soon after it has opened.
+        time.sleep(1.5)
+        yield opened
+
+
+def feeds(stack: contextlib.ExitStack, options: argparse.Namespace) -> None:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    [server] = start_knot(stack, options.knot, 1)
+    knot, numbers = server.connect(), itertools.count()
+    knot.ask("PUT", "/api/collections/chat", {"indexes": ["room"]})
+
+    def write_us() -> float:
+        before = server.processor_ms()
+        for number in itertools.islice(numbers, WRITES):
+            knot.ask("PUT", f"/api/documents/chat/mine:{number}", {"room": "mine", "text": "x" * 80})
+        return (server.processor_ms() - before) * 1000 / WRITES
+
+    print(f"| {IDLE_FEEDS} feeds | Write alone, µs | Beside them, µs | Ratio |\n|---|--:|--:|--:|")
+    for query in ("collection=other{}", "collection=chat&prefix=user{}:", "collection=chat&where=room.eq.r{}"):
+        alone, beside = [], []
+        for _ in range(3):
+            alone.append(write_us())
+            with idle_feeds(server, query, IDLE_FEEDS):
+                beside.append(write_us())
+            # The server takes this long to notice a closed feed.
+            time.sleep(2.5)
+        one, other = statistics.median(alone), statistics.median(beside)
+        print(f"| `{query.format('N')}` | {one:.0f} | {other:.0f} | {other / one:.2f} |", flush=True)
+    memory_mb = server.resident_mb()
+    with idle_feeds(server, "collection=news&values=true", options.feeds) as opened:
+        before_ms, each_kb = server.processor_ms(), (server.resident_mb() - memory_mb) * 1000 / options.feeds
+        time.sleep(15)
+        idle_share, start = (server.processor_ms() - before_ms) / 15_000, time.perf_counter()
+        knot.ask("PUT", "/api/documents/news/one", {"text": "for everybody"})
+        for feed in opened:
+            read_until(feed, b"for everybody")
+        took_ms = (time.perf_counter() - start) * 1000
+    print(f"\n{options.feeds:,} open feeds take {each_kb:.0f} kB each, and {idle_share:.0%} of a core while idle.")
+    print(f"One client has read a write from all of them after {took_ms:.0f} ms.")
 
 
 def renew(server: Server, services: range, start: float, seconds: int) -> int:
@@ -154,15 +246,17 @@ def expiry(stack: contextlib.ExitStack, options: argparse.Namespace) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("section", choices=["queries", "expiry"])
+    sections = {"queries": queries, "feeds": feeds, "expiry": expiry}
+    parser.add_argument("section", choices=sections)
     parser.add_argument("--knot", required=True, help="the binary")
     parser.add_argument("--couchdb", type=Path, help="the folder that holds bin/couchdb and etc/default.ini")
     parser.add_argument("--documents", type=int, nargs="+", default=[1_000, 1_000_000])
+    parser.add_argument("--feeds", type=int, default=10_000)
     parser.add_argument("--services", type=int, default=10_000)
     parser.add_argument("--seconds", type=int, default=900)
     options = parser.parse_args()
     with contextlib.ExitStack() as stack:
-        (queries if options.section == "queries" else expiry)(stack, options)
+        sections[options.section](stack, options)
 
 
 if __name__ == "__main__":

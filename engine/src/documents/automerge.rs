@@ -469,9 +469,9 @@ impl AutomergeDocument {
         let request = self.request(by, edit, receipt.as_ref(), deleted, author);
         let mut style = self.planned(by).map_or(Style::Exact, |(style, _)| style);
         let authored = loop {
-            let written = self.write(by, &request, style)?;
-            match (self.sign(by, written, receipt, deleted), style.next()) {
-                (Err(_too_large), Some(next)) => style = next,
+            let written = self.write(by, &request, style);
+            match (written.and_then(|written| self.sign(by, written, receipt, deleted)), style.next()) {
+                (Err(EditRefused::TooLarge), Some(next)) => style = next,
                 (authored, _) => break authored?,
             }
         };

@@ -198,16 +198,6 @@ fn a_document_does_not_grow_beyond_its_limit_but_may_stay_there() {
 }
 
 #[test]
-fn an_array_whose_difference_does_not_fit_a_change_is_replaced_as_a_whole() {
-    let mut a = Auto::new(1);
-    let many = usize::try_from(CHANGE_OPS_MAX).unwrap() / 2 + 1;
-    a.put(json!({"in": {"a/b": vec![0; many], "kept": [1]}, "gone": 1}));
-    let other = json!({"in": {"a/b": vec![1; many + 1], "kept": [1]}, "new": null});
-    a.put(other.clone());
-    assert_eq!(a.doc.value(), other);
-}
-
-#[test]
 fn a_change_of_too_many_operations_is_refused() {
     let mut a = Auto::new(1);
     let many = usize::try_from(CHANGE_OPS_MAX).unwrap() / 2 + 1;

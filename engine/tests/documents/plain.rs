@@ -228,6 +228,15 @@ fn a_conflict_that_an_earlier_release_guessed_survives_the_next_write() {
 }
 
 #[test]
+fn an_array_whose_difference_does_not_fit_a_change_is_replaced_as_a_whole() {
+    let (mut a, many) = (Auto::new(1), 50_001);
+    let first = a.put(json!({"in": {"a/b": vec![0; many], "kept": [1]}, "gone": 1})).unwrap();
+    let other = json!({"in": {"a/b": vec![1; many + 1], "kept": [1]}, "new": null});
+    let second = a.put(other.clone()).unwrap();
+    assert!(a.doc.value() == other && Plain::new(9, &[first, second]).value() == other);
+}
+
+#[test]
 fn an_element_too_large_to_copy_still_moves_and_takes_edits() {
     let mut a = tasks();
     for field in ["a", "b"] {

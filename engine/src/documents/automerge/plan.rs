@@ -15,7 +15,8 @@ use super::view::Object;
 use super::written::Written;
 use super::{whole_arrays, write};
 use crate::documents::{
-    ACTOR_BYTES, Actor, DOCUMENT_BYTES_MAX, Document, Edit, EditRefused, IdempotencyKey, Signature, json,
+    ACTOR_BYTES, Actor, CHANGE_OPS_MAX, DOCUMENT_BYTES_MAX, Document, Edit, EditRefused, IdempotencyKey, Signature,
+    json,
 };
 use crate::faults::planted;
 use crate::identity::ChangeHash;
@@ -50,18 +51,18 @@ enum Found {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Style {
     Exact,
-    /// See [`write::document`] for what `updates_plain` adds.
-    MergedOnly,
     /// See [`whole_arrays`].
     WholeArrays,
+    /// It comes last, because earlier releases [miss](mod@write) such an edit.
+    MergedOnly,
 }
 
 impl Style {
     pub(super) const fn next(self) -> Option<Self> {
         match self {
-            Self::Exact => Some(Self::MergedOnly),
-            Self::MergedOnly => Some(Self::WholeArrays),
-            Self::WholeArrays => None,
+            Self::Exact => Some(Self::WholeArrays),
+            Self::WholeArrays => Some(Self::MergedOnly),
+            Self::MergedOnly => None,
         }
     }
 }
@@ -84,7 +85,7 @@ impl AutomergeDocument {
         let mut style = Style::Exact;
         let written = loop {
             let written = self.write(by, &request, style);
-            match style.next().filter(|_| written.as_ref().is_ok_and(|written| self.is_too_large(by, written))) {
+            match style.next().filter(|_| self.is_too_large(by, &written)) {
                 Some(next) => style = next,
                 None => break written,
             }
@@ -96,7 +97,8 @@ impl AutomergeDocument {
     }
 
     /// Tries to encode many operations, so that the next style does not have to be written on the engine's task.
-    fn is_too_large(&mut self, by: Signature<'_>, written: &Written) -> bool {
+    fn is_too_large(&mut self, by: Signature<'_>, written: &Result<Written, EditRefused>) -> bool {
+        let Ok(written) = written else { return matches!(written, Err(EditRefused::TooLarge)) };
         let by = Signature { actor: &Actor(Bytes::from_static(&ANY_AUTHOR)), ..by };
         written.len() > QUICK_FLAT_NODES_MAX
             && self.seal(by, None, &written.clone().with_note(false, None, None)).is_err()
@@ -134,7 +136,11 @@ impl AutomergeDocument {
                 let flat = self.built.flat().filter(|_| by.replays.is_none()).and_then(|flat| flat.write(request));
                 flat.unwrap_or_else(|| self.write_full(by, request, true))
             }
-            Style::MergedOnly => self.write_full(by, request, false),
+            Style::MergedOnly => {
+                // It is for copies that do not fit. Earlier releases would never catch up with an edit that does not.
+                let fits = |written: &Written| (written.len() + written.overwrites()) as u64 <= CHANGE_OPS_MAX;
+                Some(self.write_full(by, request, false)?).filter(fits).ok_or(EditRefused::TooLarge)
+            }
             // A replay must not overwrite the elements that its author had left alone.
             Style::WholeArrays if request.recreates || by.replays.is_some() => Err(EditRefused::TooLarge),
             Style::WholeArrays => {

@@ -37,6 +37,11 @@ impl Written {
         self.ops.len()
     }
 
+    /// The number of values that only the note overwrites.
+    pub(super) const fn overwrites(&self) -> usize {
+        self.note.overwrites.len()
+    }
+
     pub(super) fn is_own(&self, id: Id) -> bool {
         id >= self.first
     }

@@ -31,7 +31,7 @@ const QUICK_UNBUILT_BYTES_MAX: usize = 32 << 10;
 /// Copying this many bytes of text costs as much as one value.
 const BYTES_PER_NODE: usize = 128;
 
-/// The operations of an edit, before its author is chosen. See [`Document::plan`](crate::documents::Document::plan).
+/// The operations of an edit, before its author is chosen. See [`Document::plan`].
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Plan {

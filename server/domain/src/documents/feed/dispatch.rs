@@ -1,6 +1,6 @@
 //! Offers each live update only to the feeds that it can concern, so that a write wakes no other feed.
 //!
-//! One task follows the server's updates, and keeps the latest ones on a [board](board). It marks an update as pending
+//! One task follows the server's updates, and keeps the latest ones on a [`board`]. It marks an update as pending
 //! for the feeds whose [`Interest`] has the document, and wakes those. They take it from the board at their own pace.
 //!
 //! A feed with conditions needs an update only if the document matches them now, or if its reader may hold it. The

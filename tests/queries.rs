@@ -80,7 +80,7 @@ struct Condition {
     is_negated: bool,
     operator: &'static str,
     operands: Vec<Value>,
-    /// Those of a group.
+    /// The conditions inside `or` and `and`.
     parts: Vec<Self>,
 }
 

@@ -46,8 +46,8 @@ pub const CHANGE_OPS_MAX: u64 = 100_000;
 pub const CHANGE_DEPS_MAX: usize = 256;
 /// Nesting limit of objects and arrays.
 pub const JSON_DEPTH_MAX: usize = 32;
-/// No edit grows a document beyond this many fields and elements, at all levels together. So many fit one change, with
-/// the removal of what they replace. Every release enforces [`CHANGE_OPS_MAX`], so that cannot be raised.
+/// No edit grows a document beyond this many fields and elements, at all levels together. Each takes one operation, so
+/// the limit stays below [`CHANGE_OPS_MAX`], which every release enforces. The rest is left for removals.
 pub const JSON_NODES_MAX: usize = 99_000;
 /// No edit grows a document beyond this size: the UTF-8 bytes of its field names and strings, plus 8 for each other scalar.
 pub const DOCUMENT_BYTES_MAX: usize = 16 << 20;

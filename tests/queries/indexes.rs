@@ -67,10 +67,10 @@ fn indexed_answers_equal_a_scan_under_merges_deletes_and_restarts() {
         cluster::wait_until_equal(&servers, TIMEOUT);
         for server in &servers {
             wait_until_indexed(&server.client());
-            indexed += compare_with_scan(&server.client(), &mut random, 25);
+            indexed += compare_with_scan(&server.client(), &mut random, 45);
         }
     }
-    assert!(indexed > 150, "{indexed}");
+    assert!(indexed > 200, "{indexed}");
 }
 
 #[test]

@@ -433,10 +433,8 @@ mod tests {
 
     #[test]
     fn a_patch_that_copies_a_document_into_itself_meets_a_limit() {
-        let doubling: Vec<Value> =
-            (0..40).map(|i| json!({"op": "copy", "from": "/a", "path": format!("/a/{i}")})).collect();
-        let outcome = json_patch(json!({"a": {"x": 1}}), &Value::Array(doubling));
-        assert!(matches!(outcome, Err(EditRefused::TooManyNodes | EditRefused::TooLarge)), "{outcome:?}");
+        let doubling = vec![json!({"op": "copy", "from": "/a", "path": "/a/-"}); 40];
+        assert_eq!(json_patch(json!({"a": [""]}), &Value::Array(doubling)), Err(EditRefused::TooManyNodes));
         let wide: Vec<Value> =
             (0..10_000).map(|i| json!({"op": "copy", "from": "/a", "path": format!("/{i}")})).collect();
         let outcome = json_patch(json!({"a": "x".repeat(1 << 16)}), &Value::Array(wide));

@@ -98,6 +98,6 @@ pub(crate) fn damaged(url: &ServerUrl, key: &str) -> Error {
     Error::Incomplete { url: url.clone(), why: format!("the document `{key}` is damaged") }
 }
 
-fn append(list: &mut Option<String>, item: &str) {
+pub(crate) fn append(list: &mut Option<String>, item: &str) {
     *list = Some(list.take().map_or_else(|| item.to_owned(), |list| format!("{list},{item}")));
 }

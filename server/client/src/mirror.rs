@@ -41,6 +41,7 @@ pub use self::view::MirrorView;
 use crate::collection::Collection;
 use crate::condition::Sort;
 use crate::error::Error;
+use crate::find::append;
 use crate::query::Query;
 use crate::url::ServerUrl;
 
@@ -171,8 +172,9 @@ impl<T> MirrorBuilder<T> {
     /// Keeps only the first `count` documents in this order, up to 1,000, such as the newest messages of a chat.
     /// [`MirrorView::iter`] then has that order. Servers of release 51b150e7 and earlier refuse such a mirror.
     pub fn first(mut self, count: usize, order: impl IntoIterator<Item = Sort>) -> Self {
-        let order = order.into_iter().map(|sort| sort.to_string()).reduce(|list, sort| format!("{list},{sort}"));
-        self.selection.window = Some(Window { count, order });
+        let mut window = Window { count, order: None };
+        order.into_iter().for_each(|sort| append(&mut window.order, &sort.to_string()));
+        self.selection.window = Some(window);
         self
     }
 

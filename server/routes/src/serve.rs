@@ -48,7 +48,7 @@ use crate::api::state::stopped;
 use crate::metrics::Metrics;
 
 /// Maximum open connections besides event streams. At the limit, a new connection evicts a waiting one or gets a 503.
-/// Also capped at half the open file limit, leaving descriptors for peers and storage.
+/// An open file limit below 2,048 lowers it to half of that limit, leaving descriptors for peers and storage.
 pub const CONNECTIONS_MAX: usize = 1_024;
 /// Maximum connections per IPv4 address or IPv6 /64, excluding WebSockets and event streams. High,
 /// because a reverse proxy is one host.

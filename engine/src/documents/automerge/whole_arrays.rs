@@ -1,6 +1,6 @@
-//! Rewrites a PUT or merge patch whose difference from the document does not fit one change.
+//! Turns a PUT or merge patch into a JSON Patch that replaces whole arrays, for when its diff exceeds one change.
 //!
-//! The difference of two arrays can be larger than either: it removes each old element, and records each move. Writing a
+//! The diff of two arrays can be larger than either: it removes each old element, and records each move. Writing a
 //! new array costs only what it holds.
 
 use std::borrow::Cow;

@@ -33,8 +33,8 @@ pub(super) async fn narrow(
     Ok(Some(found.field))
 }
 
-/// Restricts `ranges` to the keys whose entries do not tell whether they match. Returns how many others match, and the
-/// field of the index.
+/// Returns the number of matches that index entries prove, and the indexed field. Restricts `ranges` to the remaining
+/// candidates, which the caller must read and test.
 pub(super) async fn count(
     (handle, indexes): (&Handle, &Indexes),
     ranges: &mut [Arc<KeyRange>],

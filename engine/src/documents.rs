@@ -437,11 +437,29 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// If they do not apply. The document is then unusable.
     fn apply(&mut self, changes: &[Bytes]) -> Result<(), Quarantine>;
 
-    /// The document that consists of these untrusted changes, if the flat form takes them all. That is much faster
-    /// than a [trial](Document::trial), and means that a trial accepts them.
+    /// The document that consists of the snapshot and these untrusted changes, if the flat form takes them all. That is
+    /// much faster than a [trial](Document::trial), and means that a trial accepts them.
+    ///
+    /// A change comes with its hash if [`Document::reread`] has just computed that.
+    ///
+    /// Only an image gets past a snapshot or a merge. It must be empty, or come from [`Document::take_image`] on this
+    /// server. With the image of another history, the result is `None`.
     #[doc(hidden)]
-    fn load_flat(id: &DocumentId, changes: &mut dyn Iterator<Item = &Bytes>) -> Option<Self> {
-        let _ = (id, changes);
+    fn load_flat(
+        id: &DocumentId,
+        snapshot: Option<(&Cut, &Bytes)>,
+        image: &[u8],
+        changes: &mut dyn Iterator<Item = (&Bytes, Option<ChangeHash>)>,
+    ) -> Option<Self> {
+        let _ = (id, snapshot, image, changes);
+        None
+    }
+
+    /// The flat form as bytes, if it has come from a full state since the last call, and holds at least this many
+    /// values and changes.
+    #[doc(hidden)]
+    fn take_image(&mut self, values_min: usize) -> Option<Bytes> {
+        let _ = values_min;
         None
     }
 
@@ -475,6 +493,14 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// Like [`Document::edit_by`], but records as much of the signature as the document type can.
     fn edit_signed(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Vec<Authored>, EditRefused> {
         self.edit_by(by.actor, edit, deleted, by.wall, by.editor)
+    }
+
+    /// The change of a planned edit that would take long to apply. The document is unchanged, and must get that change
+    /// through a [trial](Document::trial) next. `None` leaves the edit to [`Document::edit_signed`].
+    #[doc(hidden)]
+    fn edit_unapplied(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Authored> {
+        let _ = (by, edit, deleted);
+        None
     }
 
     /// Whether an edit, or else a read of the whole value, should not run on the engine's task. The edit comes with
@@ -555,6 +581,12 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         None
     }
 
+    /// [`Document::first_value`] for a change whose hash has just been computed, and need not be again.
+    #[doc(hidden)]
+    fn first_value_of_intact(chunk: &[u8]) -> Option<Vec<u8>> {
+        Self::first_value(chunk)
+    }
+
     /// Whether the change creates no conflict if it follows a document's only head.
     #[doc(hidden)]
     fn is_ordinary(chunk: &[u8]) -> bool {
@@ -607,19 +639,6 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// Loads a snapshot from [`Document::compact`], if it is valid.
     fn resume(id: &DocumentId, cut: &Cut, kept: &Bytes) -> Option<Self> {
         let _ = (id, cut, kept);
-        None
-    }
-
-    /// Like [`Document::compact`]. Also returns an image from which the flat form loads quickly, or empty bytes.
-    #[doc(hidden)]
-    fn compact_with_image(&mut self, cut: &Cut) -> Option<(Bytes, Bytes)> {
-        Some((self.compact(cut)?, Bytes::new()))
-    }
-
-    /// Like [`Document::resume`], with the image of that snapshot. It must come from this server.
-    #[doc(hidden)]
-    fn resume_flat(id: &DocumentId, cut: &Cut, kept: &Bytes, image: &[u8]) -> Option<Self> {
-        let _ = (id, cut, kept, image);
         None
     }
 

@@ -12,7 +12,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | [`chunk`], [`rows`], [`op`], [`encode`] | validate, decode and encode changes |
-//! | [`flat`], [`form`] | read and edit a document that has one head, without building its trees |
+//! | [`flat`], [`form`], [`image`] | read, edit and load a document that has one head, without building its trees |
 //! | [`history`] | who has seen what, and the creations of the document |
 //! | [`tree`], [`id_map`], [`state`] | hold and apply operations |
 //! | [`read`], [`view`] | choose winners, unite equal writes, list conflicts |
@@ -24,7 +24,7 @@
 //! | [`provenance`] | tells a replay which writes made each value |
 //! | [`legacy`] | the changes of earlier releases |
 //!
-//! The Automerge library encodes and decodes the changes. It panics on hostile input, so bytes reach it only through
+//! The Automerge library decodes the changes for a full state. It panics on hostile input, so bytes reach it only through
 //! [`chunk`]. Chunks are never compressed.
 
 mod align;
@@ -36,6 +36,7 @@ mod form;
 mod history;
 mod id_map;
 mod identity;
+mod image;
 mod legacy;
 mod note;
 mod op;
@@ -56,18 +57,16 @@ mod write;
 mod written;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZeroU64;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use automerge::ActorId;
 use blake3::hazmat::{ContextKey, HasherExt};
 use bytes::Bytes;
 use serde_json::Value;
 
-use self::flat::Flat;
+use self::encode::{Envelope, Operations, SEQ, START_OP};
 use self::form::Built;
 use self::legacy::Joined;
-use self::op::{Envelope, Op};
+use self::op::Op;
 pub use self::plan::Plan;
 use self::plan::Style;
 use self::retries::Receipt;
@@ -76,11 +75,9 @@ use self::source::{Applied, Decoded, Source};
 use self::state::Invalid;
 use self::view::Object;
 use self::written::Written;
-use super::gate::OPERATION_COUNTER_MAX;
 use super::{
-    Actor, Authored, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Conflict, Correction, Cut, DeadlineEffect,
-    Document, DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Lifetime, Lineage, Malformed, Quarantine,
-    Signature, Trial, lifetime,
+    Actor, Authored, ChangeHeader, Conflict, Correction, Cut, DeadlineEffect, Document, DocumentId, Edit, EditRefused,
+    Editor, IdempotencyKey, Lifetime, Lineage, Malformed, Quarantine, Signature, Trial, lifetime,
 };
 use crate::identity::ChangeHash;
 use crate::time::Wall;
@@ -128,8 +125,19 @@ impl Document for AutomergeDocument {
         Ok(())
     }
 
-    fn load_flat(id: &DocumentId, changes: &mut dyn Iterator<Item = &Bytes>) -> Option<Self> {
-        Built::flat_of(genesis(id), changes).map(|built| Self { built, joined: None })
+    fn load_flat(
+        id: &DocumentId,
+        snapshot: Option<(&Cut, &Bytes)>,
+        image: &[u8],
+        changes: &mut dyn Iterator<Item = (&Bytes, Option<ChangeHash>)>,
+    ) -> Option<Self> {
+        let genesis = genesis(id);
+        let source = snapshot.map_or(Source::new(genesis), |(cut, kept)| Source::after(genesis, cut, kept));
+        Built::flat_of(source, image, changes).map(|built| Self { built, joined: None })
+    }
+
+    fn take_image(&mut self, values_min: usize) -> Option<Bytes> {
+        self.joined.is_none().then(|| self.built.take_image(values_min))?
     }
 
     fn trial(mut self, candidates: &[Bytes]) -> Result<Trial<Self>, Quarantine> {
@@ -175,6 +183,10 @@ impl Document for AutomergeDocument {
             }
         };
         Ok(authored.into_iter().collect())
+    }
+
+    fn edit_unapplied(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Authored> {
+        self.seal_planned(by, edit, deleted)
     }
 
     fn plan(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Plan> {
@@ -247,7 +259,11 @@ impl Document for AutomergeDocument {
     }
 
     fn first_value(chunk: &[u8]) -> Option<Vec<u8>> {
-        flat::first_json(chunk).filter(|_| chunk::has_checksum(chunk, chunk::hash(chunk)))
+        Self::first_value_of_intact(chunk).filter(|_| chunk::has_checksum(chunk, chunk::hash(chunk)))
+    }
+
+    fn first_value_of_intact(chunk: &[u8]) -> Option<Vec<u8>> {
+        flat::first_json(chunk)
     }
 
     fn is_ordinary(chunk: &[u8]) -> bool {
@@ -292,19 +308,9 @@ impl Document for AutomergeDocument {
     }
 
     fn compact(&mut self, cut: &Cut) -> Option<Bytes> {
-        self.compact_with_image(cut).map(|(kept, _)| kept)
-    }
-
-    fn compact_with_image(&mut self, cut: &Cut) -> Option<(Bytes, Bytes)> {
-        let (document, kept, image) = catch_unwind(AssertUnwindSafe(|| self.compacted(cut))).ok()??;
+        let (document, kept) = catch_unwind(AssertUnwindSafe(|| self.compacted(cut))).ok()??;
         *self = document;
-        Some((kept, image))
-    }
-
-    fn resume_flat(id: &DocumentId, cut: &Cut, kept: &Bytes, image: &[u8]) -> Option<Self> {
-        let genesis = genesis(id);
-        let flat = Flat::from_image(genesis, cut, image)?;
-        Some(Self { built: Built::with_flat(Source::after(genesis, cut, kept), flat), joined: None })
+        Some(kept)
     }
 
     fn resume(id: &DocumentId, cut: &Cut, kept: &Bytes) -> Option<Self> {
@@ -399,8 +405,8 @@ impl AutomergeDocument {
         Ok(Some((hash, why)))
     }
 
-    /// Returns the compacted document, its snapshot and that one's image, unless compaction would alter reads.
-    fn compacted(&mut self, cut: &Cut) -> Option<(Self, Bytes, Bytes)> {
+    /// Returns the compacted document and its snapshot, unless compaction would alter reads.
+    fn compacted(&mut self, cut: &Cut) -> Option<(Self, Bytes)> {
         let mut sequences: BTreeMap<&[u8], u64> = BTreeMap::new();
         for kept in cut.kept() {
             sequences.entry(&kept.actor).and_modify(|seq| *seq = kept.seq.max(*seq)).or_insert(kept.seq);
@@ -419,10 +425,8 @@ impl AutomergeDocument {
             document.built.forbid_flat();
         }
         document.built.flatten_if_calm();
-        let image = document.built.flat().and_then(Flat::image).unwrap_or_default();
         document.apply(&later.iter().map(|change| change.chunk.clone()).collect::<Vec<_>>()).ok()?;
-        (document.value() == self.value() && document.conflicts() == self.conflicts())
-            .then_some((document, kept, image))
+        (document.value() == self.value() && document.conflicts() == self.conflicts()).then_some((document, kept))
     }
 
     fn create(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
@@ -431,7 +435,9 @@ impl AutomergeDocument {
             return Ok(None);
         }
         let message = by.message().unwrap_or_default();
-        let authored = creation.seal(self.built.source().genesis(), by.actor, by.wall, &message)?;
+        let (deps, actor) = (vec![self.built.source().genesis()], by.actor);
+        let envelope = Envelope { deps, actor, seq: SEQ, start_op: START_OP, wall: by.wall, message: &message };
+        let authored = envelope.seal(&creation)?;
         self.built.push_unbuilt(authored.clone());
         Ok(Some(authored))
     }
@@ -452,12 +458,14 @@ impl AutomergeDocument {
                 .last()
                 .filter(|last| self.built.is_unbuilt() && last.header.actor == *by.actor);
             authored.push(match own {
-                Some(last) => {
-                    let empty = encode::empty(&last.header, by.wall, &message);
+                Some(Applied { header: last, .. }) => {
+                    let (deps, seq, start_op) = (vec![last.hash], last.seq + 1, last.start_op + last.ops);
+                    let envelope = Envelope { deps, actor: by.actor, seq, start_op, wall: by.wall, message: &message };
+                    let empty = envelope.seal(&Operations::default())?;
                     self.built.push_unbuilt(empty.clone());
                     empty
                 }
-                None => self.commit(by, Some(message), Vec::new())?,
+                None => self.commit(by, &message, Vec::new())?,
             });
         }
         Ok(authored)
@@ -495,29 +503,21 @@ impl AutomergeDocument {
         }
         // Repeating a mere renewal is harmless, and its key would stay in every snapshot.
         let receipt = receipt.filter(|_| written.has_effect);
-        self.commit(by, by.message(), written.with_note(recreates, receipt, by.replays)).map(Some)
+        self.commit(by, &by.message().unwrap_or_default(), written.with_note(recreates, receipt, by.replays)).map(Some)
     }
 
     /// Encodes the next local change, without applying it.
-    fn seal(&mut self, by: Signature<'_>, message: Option<String>, ops: &[Op]) -> Result<Authored, EditRefused> {
+    fn seal(&mut self, by: Signature<'_>, message: &str, operations: &Operations) -> Result<Authored, EditRefused> {
         let history = self.built.history();
         let (seq, deps) = history.next(&op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?);
-        let start_op = NonZeroU64::MIN.saturating_add(history.last_op().into());
-        let count = ops.len() as u64;
-        if count > CHANGE_OPS_MAX || deps.len() > CHANGE_DEPS_MAX || start_op.get() + count > OPERATION_COUNTER_MAX {
-            return Err(EditRefused::TooLarge);
-        }
-        let deps = deps.into_iter().map(|dep| automerge::ChangeHash(dep.0)).collect();
-        let actor = ActorId::from(&by.actor.0[..]);
-        let change = Envelope { actor, seq, start_op, deps, time: by.wall.0, message }.seal(ops);
-        let chunk = Bytes::copy_from_slice(change.raw_bytes());
-        let header = chunk::own_header(&chunk, ChangeHash(change.hash().0)).map_err(|_| EditRefused::TooLarge)?;
-        Ok(Authored { chunk, header })
+        let start_op = u64::from(history.last_op()) + 1;
+        Envelope { deps, actor: by.actor, seq, start_op, wall: by.wall, message }.seal(operations)
     }
 
     /// Encodes a local change and applies it. On error, the document is unchanged.
-    fn commit(&mut self, by: Signature<'_>, message: Option<String>, ops: Vec<Op>) -> Result<Authored, EditRefused> {
-        let Authored { chunk, header } = self.seal(by, message, &ops)?;
+    fn commit(&mut self, by: Signature<'_>, message: &str, ops: Vec<Op>) -> Result<Authored, EditRefused> {
+        let operations = Operations::of(ops.iter(), op::author(&by.actor.0).as_slice());
+        let Authored { chunk, header } = self.seal(by, message, &operations)?;
         if !self.built.apply_flat(&chunk, Some(&header)) {
             let (source, state) = self.built.full();
             let applied = source.apply(state, Decoded { chunk: chunk.clone(), header: header.clone(), ops });

@@ -92,7 +92,7 @@ pub(crate) enum Request<D> {
     Blocked,
     Again,
     /// The content lacks changes that have not been verified, or the request must be [prepared](prepare).
-    Trial(Update<D>),
+    Trial(Box<Update<D>>),
     /// The content is ready and current.
     Serve(Waiter, Option<Box<Prepared>>),
 }

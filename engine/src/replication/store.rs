@@ -222,6 +222,12 @@ impl Store {
         self.batches.bytes_waiting()
     }
 
+    /// Whether a row that is only a cache may be written. Such rows leave most of [`Limits::persist_bytes`] to edits.
+    pub(crate) fn has_room_for_caches(&self) -> bool {
+        const PENDING_SHARE: usize = 4;
+        !self.is_full() && !self.is_failed() && self.bytes_waiting() < self.limits().persist_bytes / PENDING_SHARE
+    }
+
     pub(crate) fn write(&mut self, write: Write) -> BatchId {
         self.batches.write(write)
     }

@@ -6,8 +6,8 @@ use std::panic::catch_unwind;
 use automerge::Change;
 use bytes::Bytes;
 use knot_engine::documents::{
-    Actor, AutomergeDocument, Document, Edit, EditRefused, Editor, IdempotencyKey, JSON_DEPTH_MAX, JSON_NODES_MAX,
-    Judgement, Log, Signature, judge,
+    Actor, Authored, AutomergeDocument, Cut, Document, Edit, EditRefused, Editor, IdempotencyKey, JSON_DEPTH_MAX,
+    JSON_NODES_MAX, Judgement, Log, Signature, judge,
 };
 use knot_engine::{Boot, Etag, NodeId, Random, Wall};
 use knot_testkit::Backend;
@@ -53,6 +53,7 @@ impl Pair {
         );
         let authored = authored?;
         for change in &authored {
+            assert_is_automerges(change);
             self.log.push(&change.header, None);
             self.changes.push(change.chunk.clone());
         }
@@ -88,16 +89,21 @@ impl Pair {
         assert_eq!(self.either.json(json.len()), Some(json));
     }
 
-    /// Continues from the snapshot's image, if it has one. Returns that.
+    /// Continues from an image, if the flat form has one to give. Returns that.
     fn compact(&mut self, lag: usize) -> Option<Bytes> {
         let cut = self.log.cut(lag)?;
-        let compacted = self.either.compact_with_image(&cut);
-        assert_eq!(compacted.as_ref().map(|(kept, _)| kept), self.full.compact(&cut).as_ref());
+        let kept = self.either.compact(&cut);
+        assert_eq!(kept, self.full.compact(&cut));
         self.compare();
-        let (kept, image) = compacted?;
-        self.either = AutomergeDocument::resume_flat(&id(), &cut, &kept, &image)?;
-        assert!(self.either.is_flat());
-        assert_eq!(self.either.apply(&self.changes[cut.changes() as usize..]), Ok(()));
+        self.load_image(Some((&cut, &kept?)))
+    }
+
+    fn load_image(&mut self, snapshot: Option<(&Cut, &Bytes)>) -> Option<Bytes> {
+        let image = self.either.take_image(0)?;
+        let changes = &self.changes[snapshot.map_or(0, |(cut, _)| cut.changes() as usize)..];
+        self.either =
+            AutomergeDocument::load_flat(&id(), snapshot, &image, &mut changes.iter().map(|it| (it, None))).unwrap();
+        assert!(self.either.is_flat() && self.either.take_image(0).is_none());
         self.compare();
         Some(image)
     }
@@ -108,6 +114,7 @@ impl Pair {
         (self.either, self.full) = (either, full);
         assert_eq!((self.either.apply(&self.changes), self.full.apply(&self.changes)), (Ok(()), Ok(())));
         self.compare();
+        self.load_image(None);
     }
 
     fn base(&mut self) -> Base {
@@ -117,6 +124,11 @@ impl Pair {
             (_, _) => Base::Present(Etag([0; 16]), self.full.value()),
         }
     }
+}
+
+/// Automerge encodes the same operations as the same bytes, and a peer reads the same header.
+fn assert_is_automerges(Authored { chunk, header }: &Authored) {
+    assert_eq!((&encoded(expanded(chunk)), AutomergeDocument::header(chunk).as_ref()), (chunk, Ok(header)));
 }
 
 fn actor(number: usize) -> Actor {
@@ -196,11 +208,53 @@ fn the_layout_of_an_image_changes_only_with_its_version() {
     by.key = Some(IdempotencyKey::new(b"once"));
     pair.edit(by, &Edit::Increment { pointer: "/n".to_owned(), by: 2 }).unwrap();
     let image = pair.compact(0).unwrap();
-    assert_eq!(
-        (image[0], &blake3::hash(&image).to_hex()[..16]),
-        (1, "ae119307e461a3db"),
-        "raise VERSION in flat/image.rs"
-    );
+    assert_eq!((image[0], &blake3::hash(&image).to_hex()[..16]), (2, "ae119307e461a3db"), "raise VERSION in image.rs");
+}
+
+#[test]
+fn an_image_fits_only_its_own_history() {
+    let history = |last: u8, lag: usize| {
+        let (mut pair, actor) = (Pair::new(), actor(0));
+        for n in [0, 1, last] {
+            pair.edit(Signature::new(&actor, Wall(7)), &Edit::Put(json!({"n": n}))).unwrap();
+        }
+        let cut = pair.log.cut(lag).unwrap();
+        let kept = pair.either.compact(&cut).unwrap();
+        (pair.changes.split_off(cut.changes() as usize), cut, kept, pair.either.take_image(0).unwrap())
+    };
+    let histories = [history(2, 0), history(3, 0), history(2, 1), history(3, 1), history(2, 2)];
+    for (one, (changes, cut, kept, own)) in histories.iter().enumerate() {
+        let loads = |image: &[u8], changes: &[Bytes]| {
+            AutomergeDocument::load_flat(&id(), Some((cut, kept)), image, &mut changes.iter().map(|it| (it, None)))
+                .is_some()
+        };
+        for (other, (.., image)) in histories.iter().enumerate() {
+            assert_eq!(loads(image, changes), one == other, "{one} with the image of {other}");
+        }
+        assert!(changes.is_empty() || !loads(own, &changes[..changes.len() - 1]));
+        for at in 0..own.len() {
+            let mut damaged = own.to_vec();
+            damaged[at] ^= 1;
+            assert!(!loads(&damaged, changes) && !loads(&own[..at], changes));
+        }
+    }
+}
+
+#[test]
+fn a_large_edit_has_the_same_bytes_whether_or_not_it_is_applied() {
+    let list =
+        |step: usize| Edit::Put(json!({"l": (0..300).map(|n| json!({"id": n * step % 301})).collect::<Vec<_>>()}));
+    let mut pair = Pair::new();
+    for (turn, edit) in [list(1), list(2), list(3), Edit::Put(json!({"m": vec![0; 300]})), list(1)].iter().enumerate() {
+        let actor = actor(turn / 2 % 2);
+        let mut by = Signature::new(&actor, Wall(7));
+        by.key = Some(IdempotencyKey::new(&turn.to_le_bytes()));
+        let (mut document, deleted) = (pair.either.clone(), turn == 0);
+        let (plan, before) = (document.plan(by, edit, deleted), document.value());
+        let change = document.edit_unapplied(by.with_plan(plan.as_ref()), edit, deleted).unwrap();
+        assert_eq!((pair.edit(by, edit), document.value()), (Ok(1), before));
+        assert_eq!(pair.changes.last(), Some(&change.chunk));
+    }
 }
 
 #[test]

@@ -60,6 +60,18 @@ fn a_large_creation_waits_for_a_job_and_stores_no_value() {
 }
 
 #[test]
+fn a_job_applies_a_large_change_after_it_is_acknowledged() {
+    let mut node = node();
+    let rewritten = json!({"other": vec![0; 3_000]});
+    node.put(&large(), rewritten.clone());
+    node.faults.drops_jobs = true;
+    assert!(!is_answered(&mut node, large(), Edit::MergePatch(json!({"version": 1}))));
+    node.faults.drops_jobs = false;
+    node.restart();
+    assert_eq!(node.read(&large()), Ok(rewritten));
+}
+
+#[test]
 fn a_list_of_8_000_records_can_be_stored_and_replaced_in_another_order() {
     let (mut node, list) = (node(), id(Scope::Global, "list"));
     for step in [1, 3_001] {

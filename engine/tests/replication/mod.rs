@@ -8,6 +8,7 @@ mod displaced;
 mod expiry;
 mod healing;
 mod history;
+mod images;
 mod large;
 mod range;
 mod repeats;

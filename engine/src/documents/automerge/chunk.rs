@@ -21,10 +21,10 @@ pub(super) const MAGIC: [u8; 4] = [0x85, 0x6f, 0x4a, 0x83];
 pub(super) const CHECKSUM_BYTES: usize = 4;
 const HASHED_AT: usize = MAGIC.len() + CHECKSUM_BYTES;
 pub(super) const CHUNK_CHANGE: u8 = 1;
-const CHANGE_PREDECESSORS_MAX: u64 = 4 * CHANGE_OPS_MAX;
+pub(super) const CHANGE_PREDECESSORS_MAX: u64 = 4 * CHANGE_OPS_MAX;
 /// The field names of all operations together. A chunk stores a repeated name once, but each decoded operation has a
 /// copy. An edit can remove one whole document and write another, and merges can exceed a document's limit.
-const CHANGE_NAME_BYTES_MAX: u64 = 4 * DOCUMENT_BYTES_MAX as u64;
+pub(super) const CHANGE_NAME_BYTES_MAX: u64 = 4 * DOCUMENT_BYTES_MAX as u64;
 
 pub(super) const OBJECT_ACTOR: u64 = 0x01;
 pub(super) const OBJECT_COUNTER: u64 = 0x02;
@@ -77,11 +77,12 @@ pub(super) fn header(bytes: &[u8]) -> Result<ChangeHeader, Malformed> {
 
 /// Like [`parse`] for previously validated bytes. The checksum shows that their columns are still valid.
 pub(super) fn reread(bytes: &[u8]) -> Result<ChangeHeader, Malformed> {
-    checked(bytes, hash(bytes), read_outline(bytes)?.0)
+    reread_with(bytes, hash(bytes))
 }
 
-pub(super) fn own_header(bytes: &[u8], hash: ChangeHash) -> Result<ChangeHeader, Malformed> {
-    Ok(ChangeHeader { hash, ..read(bytes)? })
+/// Like [`reread`] for bytes whose hash has just been computed.
+pub(super) fn reread_with(bytes: &[u8], hash: ChangeHash) -> Result<ChangeHeader, Malformed> {
+    checked(bytes, hash, read_outline(bytes)?.0)
 }
 
 /// Validates a snapshot's change and counts its operations.

@@ -22,20 +22,19 @@
 //! | [`draft`], [`elements`] | find the values that a request touches |
 //! | [`write`](mod@write) | turns those into operations |
 //! | [`flatten`] | builds the slots of a full state |
-//! | [`image`] | stores the form beside a snapshot |
 
 mod apply;
 mod draft;
 mod elements;
 mod flatten;
 mod ids;
-mod image;
 mod read;
 mod slots;
 mod write;
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use self::draft::Draft;
@@ -54,7 +53,7 @@ use crate::documents::lineage::Replayed;
 use crate::documents::{ChangeHeader, DOCUMENT_BYTES_MAX, Edit, EditRefused};
 use crate::identity::ChangeHash;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Flat {
     history: History,
     slots: Slots,

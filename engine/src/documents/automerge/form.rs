@@ -5,13 +5,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 
-use super::chunk;
 use super::flat::Flat;
 use super::history::History;
 use super::op::Author;
 use super::retries::Receipts;
 use super::source::Source;
 use super::state::{Rules, State};
+use super::{chunk, image};
 use crate::documents::lineage::Replayed;
 use crate::documents::{Authored, ChangeHeader};
 use crate::identity::ChangeHash;
@@ -32,6 +32,8 @@ pub(super) struct Built {
     /// `None` if that has not happened since its snapshot.
     disturbed_at: Option<usize>,
     may_flatten: bool,
+    /// The flat form has come from a full state, and has no image yet.
+    needs_image: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -44,23 +46,31 @@ enum Form {
 
 impl Built {
     pub(super) const fn new(source: Source) -> Self {
-        Self { source, form: Form::None, disturbed_at: None, may_flatten: true }
+        Self { source, form: Form::None, disturbed_at: None, may_flatten: true, needs_image: false }
     }
 
-    /// `None` unless the flat form takes all of these untrusted changes.
-    pub(super) fn flat_of<'a>(genesis: ChangeHash, changes: impl Iterator<Item = &'a Bytes>) -> Option<Self> {
-        let (mut source, mut flat) = (Source::new(genesis), Flat::new(genesis));
-        for chunk in changes {
-            let header = chunk::reread(chunk).ok()?;
-            let rules = flat.apply(&header, chunk)?;
-            source.push_unapplied(chunk.clone(), header, rules);
+    /// `None` unless the flat form takes all of these untrusted changes that the image, if there is one, does not cover.
+    /// `source` must have no changes.
+    pub(super) fn flat_of<'a>(
+        mut source: Source,
+        image: &[u8],
+        changes: impl Iterator<Item = (&'a Bytes, Option<ChangeHash>)>,
+    ) -> Option<Self> {
+        let read = |(chunk, hash): (&Bytes, Option<ChangeHash>)| {
+            let header = chunk::reread_with(chunk, hash.unwrap_or_else(|| chunk::hash(chunk))).ok()?;
+            Some((chunk.clone(), header))
+        };
+        let mut changes = changes.map(read);
+        let mut flat = match (image, source.has_snapshot()) {
+            ([], false) => Flat::new(source.genesis()),
+            (_, _) => image::decode(image, &mut source, &mut changes)?,
+        };
+        for change in changes {
+            let (chunk, header) = change?;
+            let rules = flat.apply(&header, &chunk)?;
+            source.push_unapplied(chunk, header, rules);
         }
-        Some(Self::with_flat(source, flat))
-    }
-
-    /// `flat` must be that of `source`.
-    pub(super) fn with_flat(source: Source, flat: Flat) -> Self {
-        Self { form: Form::Flat(Box::new(flat)), ..Self::new(source) }
+        Some(Self { form: Form::Flat(Box::new(flat)), ..Self::new(source) })
     }
 
     /// `state` must be that of `source`.
@@ -177,10 +187,19 @@ impl Built {
         let Form::Full(state) = &self.form else { return };
         if is_calm && self.may_flatten {
             match Flat::of(state) {
-                Some(flat) => self.form = Form::Flat(Box::new(flat)),
+                Some(flat) => (self.form, self.needs_image) = (Form::Flat(Box::new(flat)), true),
                 None => self.disturbed_at = Some(changes),
             }
         }
+    }
+
+    /// See [`Document::take_image`](crate::documents::Document::take_image).
+    pub(super) fn take_image(&mut self, values_min: usize) -> Option<Bytes> {
+        self.flatten_if_calm();
+        let Form::Flat(flat) = &self.form else { return None };
+        let is_worth =
+            std::mem::take(&mut self.needs_image) && flat.size().0 + self.source.changes().len() >= values_min;
+        is_worth.then(|| image::encode(&self.source, flat))?
     }
 
     pub(super) fn weight(&self) -> usize {

@@ -16,9 +16,10 @@ use super::op::{Author, Id, author};
 use crate::documents::Cut;
 use crate::identity::ChangeHash;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct History {
     /// `None` for a change before the cut that later changes name only beside one of its descendants.
+    #[serde(with = "indexed")]
     stamps: BTreeMap<ChangeHash, Option<Arc<Stamp>>>,
     authors: BTreeMap<Author, Authorship>,
     /// Authors by the index of their latest change.
@@ -28,7 +29,7 @@ pub(super) struct History {
     last_op: u32,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Authorship {
     /// The index of each change, and the progress that it made.
     changes: Vec<(u32, Progress)>,
@@ -250,11 +251,6 @@ impl History {
         hashes.into_iter().filter_map(kept).collect()
     }
 
-    /// What [`History::after`] was given, if no change has been applied since.
-    pub(super) fn stamps(&self) -> Stamps {
-        self.stamps.iter().filter_map(|(hash, stamp)| Some((*hash, Stamp::clone(stamp.as_ref()?)))).collect()
-    }
-
     pub(super) fn weight(&self) -> usize {
         const CHANGE_BYTES: usize = 240;
         const AUTHOR_BYTES: usize = 200;
@@ -302,4 +298,31 @@ fn ascending<'a>(lives: impl Iterator<Item = &'a Arc<Life>>) -> Vec<Arc<Life>> {
     lives.sort_by_key(|life| life.root);
     lives.dedup_by_key(|life| life.root);
     lives
+}
+
+/// Serialises stamps with the indexes of their clocks, which a snapshot leaves out.
+mod indexed {
+    use serde::{Deserializer, Serializer};
+
+    use super::{Arc, BTreeMap, ChangeHash, Deserialize, Stamp};
+
+    type ByHash = BTreeMap<ChangeHash, Option<Arc<Stamp>>>;
+
+    pub(super) fn serialize<S: Serializer>(stamps: &ByHash, serializer: S) -> Result<S::Ok, S::Error> {
+        let indexes = |stamp: &Stamp| {
+            let lives = stamp.lives.iter().chain(&stamp.lingering);
+            lives.map(|life| life.clock.index).chain([stamp.clock.index]).collect::<Vec<u32>>()
+        };
+        serializer.collect_seq(stamps.iter().map(|(hash, stamp)| (hash, stamp.as_ref().map(|it| (it, indexes(it))))))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ByHash, D::Error> {
+        let indexed = |(mut stamp, indexes): (Stamp, Vec<u32>)| {
+            let lives = stamp.lives.iter_mut().chain(&mut stamp.lingering).map(|life| &mut Arc::make_mut(life).clock);
+            lives.chain([&mut stamp.clock]).zip(indexes).for_each(|(clock, index)| clock.index = index);
+            Arc::new(stamp)
+        };
+        let stamps = Vec::<(ChangeHash, Option<_>)>::deserialize(deserializer)?;
+        Ok(stamps.into_iter().map(|(hash, stamp)| (hash, stamp.map(indexed))).collect())
+    }
 }

@@ -1,10 +1,9 @@
-//! Operations, and their conversion from and to Automerge changes.
+//! Operations, and their conversion from Automerge changes.
 
-use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use automerge::legacy::{self, ElementId, Key, ObjectId, OpId, OpType};
-use automerge::{ActorId, ExpandedChange, ObjType, ScalarValue};
+use automerge::{ExpandedChange, ObjType, ScalarValue};
 use serde::{Deserialize, Serialize};
 use serde_json::{Number, Value};
 
@@ -68,17 +67,6 @@ pub(super) enum Atom {
     List,
 }
 
-/// The fields of a change other than its operations.
-#[derive(Clone, Debug)]
-pub(super) struct Envelope {
-    pub(super) actor: ActorId,
-    pub(super) seq: u64,
-    pub(super) start_op: NonZeroU64,
-    pub(super) deps: Vec<automerge::ChangeHash>,
-    pub(super) time: i64,
-    pub(super) message: Option<String>,
-}
-
 impl Id {
     /// The top-level map.
     pub(super) const ROOT: Self = Self { counter: 0, author: [0; ACTOR_BYTES] };
@@ -96,10 +84,6 @@ impl Id {
     fn decode(OpId(counter, actor): &OpId) -> Option<Self> {
         let counter = u32::try_from(*counter).ok().filter(|counter| *counter > 0)?;
         Some(Self { counter, author: author(actor.to_bytes())? })
-    }
-
-    fn encode(self) -> OpId {
-        OpId(self.counter.into(), ActorId::from(&self.author[..]))
     }
 }
 
@@ -167,48 +151,9 @@ impl Op {
         Some(Self { id, target: Target { container, place }, action, preds })
     }
 
-    fn encode(&self) -> legacy::Op {
-        let Target { container, place } = &self.target;
-        let key = match place {
-            Place::Field(key) => Key::Map(key.as_ref().into()),
-            Place::Element(id) | Place::After(Some(id)) => Key::Seq(ElementId::Id(id.encode())),
-            Place::After(None) => Key::Seq(ElementId::Head),
-        };
-        legacy::Op {
-            action: match &self.action {
-                Action::Set(atom) => atom.encode(),
-                Action::Delete => OpType::Delete,
-                Action::Increment(by) => OpType::Increment(*by),
-            },
-            obj: if *container == Id::ROOT { ObjectId::Root } else { ObjectId::Id(container.encode()) },
-            key,
-            pred: self.preds.iter().map(|pred| pred.encode()).collect(),
-            insert: matches!(place, Place::After(_)),
-        }
-    }
-
     /// The ids that this operation refers to.
     pub(super) fn references(&self) -> impl Iterator<Item = Id> {
         self.target.references().chain(self.preds.iter().copied())
-    }
-}
-
-impl Envelope {
-    /// `ops` must be consecutive from `start_op`.
-    pub(super) fn seal(self, ops: &[Op]) -> automerge::Change {
-        let Self { actor, seq, start_op, deps, time, message } = self;
-        automerge::Change::from(ExpandedChange {
-            operations: ops.iter().map(Op::encode).collect(),
-            actor_id: actor,
-            hash: None,
-            seq,
-            start_op,
-            time,
-            message,
-            deps,
-            extra_bytes: Vec::new(),
-            author: None,
-        })
     }
 }
 
@@ -257,20 +202,6 @@ impl Atom {
             ScalarValue::Str(text) => Self::Text(text.as_str().into()),
             ScalarValue::Counter(counter) => Self::Counter(i64::from(counter)),
             ScalarValue::Bytes(_) | ScalarValue::Timestamp(_) | ScalarValue::Unknown { .. } => return None,
-        })
-    }
-
-    fn encode(&self) -> OpType {
-        OpType::Put(match self {
-            Self::Null => ScalarValue::Null,
-            Self::Bool(yes) => ScalarValue::Boolean(*yes),
-            Self::Integer(number) => ScalarValue::Int(*number),
-            Self::Unsigned(number) => ScalarValue::Uint(*number),
-            Self::Float(number) => ScalarValue::F64(*number),
-            Self::Text(text) => ScalarValue::Str(text.as_ref().into()),
-            Self::Counter(number) => ScalarValue::counter(*number),
-            Self::Map => return OpType::Make(ObjType::Map),
-            Self::List => return OpType::Make(ObjType::List),
         })
     }
 }

@@ -7,16 +7,16 @@ use serde_json::{Map, Value};
 
 use super::AutomergeDocument;
 use super::edit::Editing;
-use super::encode::Creation;
+use super::encode::Operations;
 use super::flat::Request;
-use super::op::{Author, Id};
+use super::op::{self, Author, Id};
 use super::retries::Receipt;
 use super::view::Object;
 use super::written::Written;
 use super::{whole_arrays, write};
 use crate::documents::{
-    ACTOR_BYTES, Actor, CHANGE_OPS_MAX, DOCUMENT_BYTES_MAX, Document, Edit, EditRefused, IdempotencyKey, Signature,
-    json,
+    ACTOR_BYTES, Actor, Authored, CHANGE_OPS_MAX, DOCUMENT_BYTES_MAX, Document, Edit, EditRefused, IdempotencyKey,
+    Signature, json,
 };
 use crate::faults::planted;
 use crate::identity::ChangeHash;
@@ -26,6 +26,8 @@ const ANY_AUTHOR: Author = [u8::MAX; ACTOR_BYTES];
 /// Work on this many values takes about a quarter of a millisecond in the flat form, and two in a full state.
 const QUICK_FLAT_NODES_MAX: usize = 2_000;
 const QUICK_FULL_NODES_MAX: usize = 1_000;
+/// Applying this many operations to a full state takes about two milliseconds.
+const QUICK_OPS_MAX: usize = 200;
 /// A creation of this size is as quick to decode.
 const QUICK_UNBUILT_BYTES_MAX: usize = 32 << 10;
 /// Copying this many bytes of text costs as much as one value.
@@ -42,7 +44,7 @@ pub struct Plan {
 
 #[derive(Debug)]
 enum Found {
-    Creation(Result<Creation, EditRefused>),
+    Creation(Result<Operations, EditRefused>),
     /// With the heads that the operations follow.
     Operations(Vec<ChangeHash>, Style, Result<Written, EditRefused>),
 }
@@ -100,8 +102,18 @@ impl AutomergeDocument {
     fn is_too_large(&mut self, by: Signature<'_>, written: &Result<Written, EditRefused>) -> bool {
         let Ok(written) = written else { return matches!(written, Err(EditRefused::TooLarge)) };
         let by = Signature { actor: &Actor(Bytes::from_static(&ANY_AUTHOR)), ..by };
-        written.len() > QUICK_FLAT_NODES_MAX
-            && self.seal(by, None, &written.clone().with_note(false, None, None)).is_err()
+        written.len() > QUICK_OPS_MAX && self.seal(by, "", &written.encode_by(ANY_AUTHOR, false, None)).is_err()
+    }
+
+    /// See [`Document::edit_unapplied`].
+    pub(super) fn seal_planned(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Authored> {
+        let written = self.planned(by)?.1.as_ref().ok()?;
+        let is_large = written.len() > QUICK_OPS_MAX || by.faults.prepares_all();
+        // The answer to an increment may need the new total.
+        (is_large && written.has_effect && !matches!(edit, Edit::Increment { .. })).then_some(())?;
+        let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
+        let operations = written.encode_by(op::author(&by.actor.0)?, deleted, receipt);
+        self.seal(by, &by.message().unwrap_or_default(), &operations).ok()
     }
 
     pub(super) fn request<'a>(
@@ -129,7 +141,7 @@ impl AutomergeDocument {
         style: Style,
     ) -> Result<Written, EditRefused> {
         if let Some((_, written)) = self.planned(by).filter(|(planned, _)| *planned == style) {
-            return written.clone().map(|written| written.by(request.first.author));
+            return written.as_ref().map(|written| written.by(request.first.author)).map_err(Clone::clone);
         }
         match style {
             Style::Exact => {
@@ -200,8 +212,8 @@ impl AutomergeDocument {
 }
 
 /// Uses the signature's plan, if it has one for a creation.
-pub(super) fn creation<'a>(by: Signature<'a>, edit: &Edit) -> Result<Cow<'a, Creation>, EditRefused> {
-    let of = |value: &Value| Creation::of(json::fields(value, by.faults.nodes_max())?).map(Cow::Owned);
+pub(super) fn creation<'a>(by: Signature<'a>, edit: &Edit) -> Result<Cow<'a, Operations>, EditRefused> {
+    let of = |value: &Value| Operations::of_creation(json::fields(value, by.faults.nodes_max())?).map(Cow::Owned);
     match (by.plan, edit) {
         (Some(Plan { found: Found::Creation(found), .. }), _) => {
             found.as_ref().map(Cow::Borrowed).map_err(Clone::clone)

@@ -12,15 +12,12 @@ use super::chunk::{
     self, ACTION, Columns, INSERT, KEY_ACTOR, KEY_COUNTER, KEY_TEXT, OBJECT_ACTOR, OBJECT_COUNTER, PREDECESSOR_ACTOR,
     PREDECESSOR_COUNT, PREDECESSOR_COUNTER, Reader, VALUE, VALUE_META,
 };
-use super::encode::{DELETE, DOUBLE, FALSE, MAKE_LIST, MAKE_MAP, NULL, SET, SIGNED, TEXT, TRUE, UNSIGNED};
+use super::encode::{
+    COUNTER, DELETE, DOUBLE, FALSE, INCREMENT, MAKE_LIST, MAKE_MAP, NULL, SET, SIGNED, TEXT, TRUE, UNSIGNED,
+};
 use super::op::{Atom, Author, Id};
 use crate::documents::{CHANGE_BYTES_MAX, OPERATION_COUNTER_MAX};
 use crate::identity::ChangeHash;
-
-/// An action.
-const INCREMENT: u64 = 5;
-/// A value type.
-const COUNTER: u64 = 8;
 
 /// A change whose operations are not decoded yet.
 pub(super) struct Encoded<'a> {

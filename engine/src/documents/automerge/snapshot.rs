@@ -7,25 +7,25 @@
 //! is dropped only if all operations that overwrote it are settled, so no later change can tell the difference.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZeroU64;
 
-use automerge::legacy::{Key, ObjectId, OpId, OpType};
-use automerge::{ActorId, Change, ExpandedChange, ScalarValue};
+use automerge::Change;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::chunk;
+use super::encode::{Envelope, Operations};
 use super::history::{History, Stamps};
 use super::legacy::Translation;
 use super::note::{pack, unpack};
-use super::op::{Action, Atom, Author, Envelope, Id, Op, Place};
+use super::op::{Action, Atom, Author, Id, Op, Place, Target};
 use super::retries::Receipts;
 use super::source::Applied;
 use super::state::{Copies, State, apply_plain};
 use super::tree::{Node, Position, Tree};
 use crate::documents::lineage::Replayed;
-use crate::documents::{CHANGE_OPS_MAX, Cut};
+use crate::documents::{Actor, CHANGE_OPS_MAX, Cut};
 use crate::identity::ChangeHash;
+use crate::time::Wall;
 
 /// Starts the message of the last change.
 const MARK: &str = "knot state 1 ";
@@ -81,14 +81,13 @@ pub(super) fn encode(state: &State, later: &[&Applied]) -> Option<Bytes> {
     receipts.prune(&is_settled);
     let (replayed, may_lack_notes) = (state.replayed.clone(), state.may_lack_notes);
     let rest = Rest { stamps, merged, shared_texts, copies, receipts, replayed, may_lack_notes };
-    let changes = changes(plain.ops(), history.last_op(), Some(format!("{MARK}{}", pack(&rest))));
-    Some(changes.iter().flat_map(Change::raw_bytes).copied().collect())
+    Some(changes(&plain.ops(), history.last_op(), &format!("{MARK}{}", pack(&rest))).concat().into())
 }
 
 /// Like [`encode`], but only the changes that rebuild the plain tree. The last one descends from all others.
 pub(super) fn plain_changes(state: &State, later: &[&Applied]) -> Option<Vec<Change>> {
     let plain = Pruning::plain(&state.plain, &settled(&state.history, later)?);
-    Some(changes(plain.ops(), state.history.last_op(), None))
+    changes(&plain.ops(), state.history.last_op(), "").iter().map(|chunk| Change::try_from(&chunk[..]).ok()).collect()
 }
 
 /// Tests whether all `later` changes have seen an operation. Each descends from one that has only applied dependencies.
@@ -162,40 +161,37 @@ fn roots(stamps: &Stamps) -> BTreeSet<Id> {
 
 /// Chains sorted operations into as few changes as possible. The last changes raise the operation counter to `last_op`
 /// and carry the message.
-fn changes(ops: Vec<Op>, last_op: u32, message: Option<String>) -> Vec<Change> {
-    let mut changes: Vec<Change> = Vec::new();
-    let mut sequences: BTreeMap<ActorId, u64> = BTreeMap::new();
-    let mut envelope = |changes: &[Change], actor: &[u8], counter: u32| {
-        let (actor, deps) = (ActorId::from(actor), changes.last().map(Change::hash).into_iter().collect());
+fn changes(ops: &[Op], last_op: u32, message: &str) -> Vec<Vec<u8>> {
+    let (mut chunks, mut last, mut sequences) = (Vec::new(), None, BTreeMap::new());
+    let mut push = |actor: &[u8], first: Id, ops: &[Op], message: &str| {
+        let actor = &Actor(Bytes::copy_from_slice(actor));
         let seq = *sequences.entry(actor.clone()).and_modify(|seq| *seq += 1).or_insert(1);
-        let start_op = NonZeroU64::new(counter.into()).unwrap_or(NonZeroU64::MIN);
-        Envelope { actor, seq, start_op, deps, time: 0, message: None }
+        let (deps, start_op) = (last.into_iter().collect(), first.counter.max(1).into());
+        let envelope = Envelope { deps, actor, seq, start_op, wall: Wall(0), message };
+        let (chunk, hash) = envelope.encode(&Operations::of(ops.iter(), &[first.author]));
+        last = Some(hash);
+        chunks.push(chunk);
     };
     let runs = ops.chunk_by(|op, next| op.id.plus(1) == Some(next.id));
     for run in runs.flat_map(|run| run.chunks(usize::try_from(CHANGE_OPS_MAX).unwrap_or(usize::MAX))) {
-        let Some(first) = run.first() else { continue };
-        changes.push(envelope(&changes, &first.id.author, first.id.counter).seal(run));
+        push(&run[0].id.author, run[0].id, run, "");
     }
     if ops.last().map_or(0, |op| op.id.counter) < last_op {
         // `last_op` exceeds 1 here, since a sole operation is live.
-        changes.push(filler(envelope(&changes, &FILLER, last_op.saturating_sub(1).max(1))));
+        let first = Id { counter: last_op.saturating_sub(1).max(1), ..Id::ROOT };
+        push(&FILLER, first, &filler(first), "");
     }
-    changes.push(Envelope { message, ..envelope(&changes, &FILLER, last_op + 1) }.seal(&[]));
-    changes
+    push(&FILLER, Id { counter: last_op + 1, ..Id::ROOT }, &[], message);
+    chunks
 }
 
 /// Sets and deletes the scratch field.
-fn filler(envelope: Envelope) -> Change {
-    let op = |action: OpType, pred: Vec<OpId>| automerge::legacy::Op {
-        action,
-        obj: ObjectId::Root,
-        key: Key::from(String::new()),
-        pred: pred.into(),
-        insert: false,
-    };
-    let set = OpId(envelope.start_op.get(), envelope.actor.clone());
-    let operations = vec![op(OpType::Put(ScalarValue::Null), Vec::new()), op(OpType::Delete, vec![set])];
-    Change::from(ExpandedChange { operations, ..envelope.seal(&[]).decode() })
+fn filler(id: Id) -> [Op; 2] {
+    let (next, target) = (Id { counter: id.counter + 1, ..id }, Target::scratch());
+    [
+        Op { id, target: target.clone(), action: Action::Set(Atom::Null), preds: Vec::new() },
+        Op { id: next, target, action: Action::Delete, preds: vec![id] },
+    ]
 }
 
 struct Pruning<'a> {

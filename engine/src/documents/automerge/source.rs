@@ -61,6 +61,10 @@ impl Source {
         &self.changes
     }
 
+    pub(super) fn snapshot(&self) -> Option<&(Cut, Bytes)> {
+        self.snapshot.as_deref()
+    }
+
     pub(super) const fn has_snapshot(&self) -> bool {
         self.snapshot.is_some()
     }
@@ -113,7 +117,7 @@ impl Source {
         Ok((source, state))
     }
 
-    fn push(&mut self, change: Applied) {
+    pub(super) fn push(&mut self, change: Applied) {
         self.bytes += change.chunk.len();
         if self.changes.is_empty() {
             // Many documents keep one change, and a `Vec` would reserve four.

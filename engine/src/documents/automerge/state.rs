@@ -45,7 +45,7 @@ pub(super) struct Copies {
 }
 
 /// Which rules a change was written for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) enum Rules {
     /// It has a note.
     Current,

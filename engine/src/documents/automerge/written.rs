@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::encode::Operations;
 use super::identity::Digest;
 use super::note::{Note, Role};
 use super::op::{Action, Author, Id, Op, Place, Target};
@@ -100,29 +101,21 @@ impl Written {
     }
 
     /// The same operations by another author.
-    pub(super) fn by(mut self, author: Author) -> Self {
-        let first = self.first.counter;
-        let sign = |id: &mut Id| id.author = if id.counter >= first { author } else { id.author };
-        let sign_target = |Target { container, place }: &mut Target| {
-            sign(container);
-            if let Place::Element(id) | Place::After(Some(id)) = place {
-                sign(id);
-            }
-        };
-        for Op { id, target, preds, .. } in &mut self.ops {
-            preds.iter_mut().chain([id]).for_each(sign);
-            sign_target(target);
+    pub(super) fn by(&self, author: Author) -> Self {
+        let renaming = Renaming { from: self.first.counter, author };
+        let mut written = Self { ops: self.ops.clone(), ..self.without_ops(renaming) };
+        for Op { id, target, preds, .. } in &mut written.ops {
+            preds.iter_mut().chain([id]).for_each(|id| renaming.id(id));
+            renaming.target(target);
         }
-        for (_, role) in &mut self.note.roles {
-            match role {
-                Role::Put(target) | Role::Move { to: target, .. } => sign_target(target),
-                Role::Copy(values) => values.iter_mut().for_each(sign),
-                Role::Increment { counter: id, .. } | Role::Shows(id) => sign(id),
-                Role::Follows(_) | Role::Identity(_) | Role::Loses => {}
-            }
-        }
-        self.scratch.iter_mut().chain([&mut self.first]).for_each(sign);
-        self
+        written
+    }
+
+    /// Like encoding the result of [`Written::by`] and [`Written::with_note`], without a copy of the operations.
+    pub(super) fn encode_by(&self, author: Author, recreates: bool, receipt: Option<Receipt>) -> Operations {
+        let Self { note, scratch, .. } = self.without_ops(Renaming { from: self.first.counter, author });
+        let closing = Note { recreates, receipt, ..note }.ops(Id { author, ..self.next() }, scratch);
+        Operations::of(self.ops.iter().chain(&closing), &[self.first.author, author])
     }
 
     pub(super) fn with_note(
@@ -134,5 +127,41 @@ impl Written {
         let (id, Self { mut ops, note, scratch, .. }) = (self.next(), self);
         ops.extend(Note { recreates, receipt, replays: replays.cloned(), ..note }.ops(id, scratch));
         ops
+    }
+
+    fn without_ops(&self, renaming: Renaming) -> Self {
+        let mut written = Self { ops: Vec::new(), note: self.note.clone(), scratch: self.scratch.clone(), ..*self };
+        for (_, role) in &mut written.note.roles {
+            match role {
+                Role::Put(target) | Role::Move { to: target, .. } => renaming.target(target),
+                Role::Copy(values) => values.iter_mut().for_each(|id| renaming.id(id)),
+                Role::Increment { counter: id, .. } | Role::Shows(id) => renaming.id(id),
+                Role::Follows(_) | Role::Identity(_) | Role::Loses => {}
+            }
+        }
+        written.scratch.iter_mut().chain([&mut written.first]).for_each(|id| renaming.id(id));
+        written
+    }
+}
+
+/// Gives the ids from a counter on another author.
+#[derive(Clone, Copy)]
+struct Renaming {
+    from: u32,
+    author: Author,
+}
+
+impl Renaming {
+    const fn id(self, id: &mut Id) {
+        if id.counter >= self.from {
+            id.author = self.author;
+        }
+    }
+
+    const fn target(self, Target { container, place }: &mut Target) {
+        self.id(container);
+        if let Place::Element(id) | Place::After(Some(id)) = place {
+            self.id(id);
+        }
     }
 }

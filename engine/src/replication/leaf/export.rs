@@ -18,7 +18,7 @@ use crate::identity::{ChangeHash, NodeId};
 use crate::replication::recovery::replay::{Additions, LateChanges, show_losers};
 use crate::replication::store::base::{Fit, Rank};
 use crate::replication::store::index::etag;
-use crate::replication::store::records::{DocKey, DocumentRecord, Snapshot, StoredChange, changes_between};
+use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot, StoredChange, changes_between};
 use crate::replication::store::stored::{Chunks, Stored, content_at};
 use crate::storage::Query;
 
@@ -310,7 +310,7 @@ impl StoredDocument {
         }
         let mut rejection = Rejection::Outdated;
         for (snapshot, stored, log) in self.logs::<D>(scan) {
-            let trial = || self.trial::<D>(snapshot.as_ref(), &stored, log, &changes);
+            let trial = || self.trial::<D>(scan, snapshot.as_ref(), &stored, log, &changes);
             match catch_unwind(AssertUnwindSafe(trial)).unwrap_or(Err(Quarantine::Panic.into())) {
                 Ok(()) => return Ok(changes.len()),
                 Err(why) if snapshot.is_none() => rejection = why,
@@ -322,6 +322,7 @@ impl StoredDocument {
 
     fn trial<D: Document>(
         &self,
+        scan: Scan<'_>,
         snapshot: Option<&Snapshot>,
         stored: &Stored,
         mut log: Log,
@@ -345,8 +346,10 @@ impl StoredDocument {
         if log.heads().len() > HEADS_MAX {
             return Err(Rejection::Limit);
         }
-        let start = || content_at::<D>(&self.id, snapshot.or(stored.base_snapshot()));
-        let mut trial = chunks.apply_to::<D>(start()?)?;
+        let snapshot = snapshot.or(stored.base_snapshot());
+        let start = || content_at::<D>(&self.id, snapshot);
+        let flat = chunks.load_flat::<D>(&self.id, snapshot, &self.image(scan));
+        let mut trial = flat.map_or_else(|| chunks.apply_to(start()?), Ok)?;
         // Merges can pass the limit. Such a document may still change, as long as it does not grow.
         let is_too_large = |nodes_after| {
             let before = || Chunks::of(applied(), verified).apply_to::<D>(start().ok()?).ok();
@@ -364,7 +367,13 @@ impl StoredDocument {
         let (snapshot, stored, log) = self.logs::<D>(scan).next()?;
         let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
         let snapshot = snapshot.as_ref().or(stored.base_snapshot());
-        Some(Chunks::of(applied, verified).build::<D>(&self.id, snapshot).ok()?.document)
+        let chunks = Chunks::of(applied, verified);
+        let flat = chunks.load_flat::<D>(&self.id, snapshot, &self.image(scan));
+        Some(flat.or_else(|| chunks.build(&self.id, snapshot).ok())?.document)
+    }
+
+    fn image(&self, scan: Scan<'_>) -> Image {
+        scan(&Image::query(&self.key)).and_then(|mut rows| Image::take(&self.key, &mut rows)).unwrap_or_default()
     }
 
     /// Lazily reads the log after the latest snapshot, then the whole log.

@@ -62,13 +62,13 @@ impl<D: Document> Documents<D> {
     }
 
     /// Returns the job, if a compaction is due. That includes documents that are never read, to bound their logs.
-    pub(crate) fn compact(&mut self, store: &mut Store, key: DocKey) -> Option<Update<D>> {
+    pub(crate) fn compact(&mut self, store: &mut Store, key: DocKey) -> Option<Box<Update<D>>> {
         self.cache.get(&key).filter(|open| !open.is_awaited())?;
         self.compact_if_due(store, key)
     }
 
     /// The same for a document that requests wait for. If each of them takes a job, their queue may never be empty.
-    pub(super) fn compact_if_due(&mut self, store: &mut Store, key: DocKey) -> Option<Update<D>> {
+    pub(super) fn compact_if_due(&mut self, store: &mut Store, key: DocKey) -> Option<Box<Update<D>>> {
         let may_write = D::COMPACTS && store.is_started() && !store.is_failed() && !store.is_full();
         let open = self.cache.get_mut(&key).filter(|_| may_write)?;
         let (log, record) = (open.log.as_ref()?, open.record.as_ref()?);

@@ -13,7 +13,7 @@ use crate::api::{BatchId, LoadId};
 use crate::documents::{Document, DocumentId, Log};
 use crate::replication::store::Store;
 use crate::replication::store::base::Base;
-use crate::replication::store::records::DocumentRecord;
+use crate::replication::store::records::{DocumentRecord, Image};
 use crate::replication::store::value::Rendered;
 use crate::storage::Write;
 
@@ -60,6 +60,10 @@ pub(crate) struct Open<D> {
     pub(super) batch: Option<BatchId>,
     /// Load the full log, ignoring snapshots.
     pub(super) is_whole: bool,
+    /// Look up the image when the content is loaded.
+    pub(super) wants_image: bool,
+    /// Present from that lookup until the content is built.
+    pub(super) image: Option<Image>,
     /// Load from a snapshot before this index.
     pub(super) start_before: Option<usize>,
     /// Replaces snapshots later than the log's start. Written with the next change or snapshot.
@@ -93,6 +97,8 @@ impl<D: Document> Open<D> {
             rendered: None,
             batch: None,
             is_whole: false,
+            wants_image: false,
+            image: None,
             start_before: None,
             outdated_snapshots: Vec::new(),
             changes_max: 0,
@@ -155,6 +161,10 @@ impl<D: Document> Open<D> {
 
     pub(super) fn is_awaited(&self) -> bool {
         !self.waiters.is_empty() || !self.incoming.is_empty() || !self.tasks.is_empty() || self.wants_content
+    }
+
+    pub(super) fn looks_up_image(&self) -> bool {
+        self.wants_image && !self.is_whole && (self.wants_content || !self.waiters.is_empty())
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -224,6 +234,7 @@ impl<D: Document> Open<D> {
         self.log = None;
         self.base = None;
         self.replays = None;
+        self.image = None;
         self.start_before = None;
         self.outdated_snapshots.clear();
         self.wants_content = false;

@@ -87,6 +87,15 @@ impl Renewal {
     }
 }
 
+/// The changes of a local edit.
+pub(crate) struct Made {
+    /// It still has the etag from before the changes.
+    pub(crate) edited: Edited,
+    pub(crate) changes: Vec<Authored>,
+    /// If not, call [`Documents::apply_later`].
+    pub(crate) is_applied: bool,
+}
+
 /// A change that is in the log and in the open batch. Its record must be [staged](Documents::stage_appended) next.
 #[derive(Debug)]
 #[must_use]
@@ -136,28 +145,38 @@ impl<D: Document> Documents<D> {
         may_edit(before.as_ref(), edit, precondition, recreates)
     }
 
-    /// Edits the content. Each returned change must then pass [`Documents::check_own`] and be appended. The caller sets
-    /// the etag of the last one in the answer.
+    /// Edits the content. Each returned change must then pass [`Documents::check_own`] and be appended.
     pub(crate) fn edit(
         &mut self,
         key: &DocKey,
         by: Signature<'_>,
         edit: &Edit,
         stats: &mut Stats,
-    ) -> Result<(Edited, Vec<Authored>), EditError> {
+    ) -> Result<Made, EditError> {
         let open = self.cache.get_mut(key).ok_or(EditError::Busy)?;
         let created = open.record.as_ref().is_none_or(|record| record.deleted);
         let (is_stored, before) = (open.record.is_some(), unchanged(open.record.as_ref().map_or(&[], |it| &it.heads)));
         let document = open.content_mut().ok_or(EditError::Busy)?;
         sometimes!("recreated", created && is_stored);
-        let Ok(made) = catch_unwind(AssertUnwindSafe(|| document.edit_signed(by, edit, created))) else {
+        let make = || match document.edit_unapplied(by, edit, created) {
+            Some(change) => Ok((vec![change], false)),
+            None => document.edit_signed(by, edit, created).map(|changes| (changes, true)),
+        };
+        let Ok(made) = catch_unwind(AssertUnwindSafe(make)) else {
             // The content is undefined after a panic.
             stats.dropped("edit panicked");
             open.drop_content();
             return Err(EditError::Unreadable);
         };
-        let made = made?;
-        Ok((if made.is_empty() { before } else { Edited { created, changed: true, ..before } }, made))
+        let (changes, is_applied) = made?;
+        let edited = if changes.is_empty() { before } else { Edited { created, changed: true, ..before } };
+        Ok(Made { edited, changes, is_applied })
+    }
+
+    /// Call after appending a local change that the content lacks. The next request has a job apply it, like a peer's.
+    pub(crate) fn apply_later(&mut self, key: &DocKey, chunk: Bytes) {
+        let Some(open) = self.cache.get_mut(key).filter(|open| matches!(open.state(), State::Ready(_))) else { return };
+        open.unapplied.extend(open.log.as_ref().map(|log| (log.len() - 1, chunk)));
     }
 
     /// A local change must pass the same gate as on peers.

@@ -1,20 +1,22 @@
-//! Loads a document: its snapshot, then its rows, then its log, and its content if that is wanted.
+//! Loads a document: its snapshot and image, then its rows, then its log, and its content if that is wanted.
 
 use bytes::Bytes;
 
 use super::Documents;
 use super::document::State;
 use super::prepare::Preparation;
-use super::update::{LogRead, Read, Start, Update, Updated};
+use super::update::{LogRead, NotBuilt, Read, Start, Update, Updated};
 use super::value::ValueRow;
 use crate::api::{Event, LoadId};
-use crate::documents::{Cut, Document, Log, Quarantine};
+use crate::documents::{ChangeHeader, Cut, Document, Log, Quarantine};
 use crate::faults::planted;
 use crate::identity::ChangeHash;
 use crate::replication::store::Store;
 use crate::replication::store::meta::meta_removal;
 use crate::replication::store::outbox::LoadPurpose;
-use crate::replication::store::records::{DocKey, Snapshot, StoredChange, change_write, changes_from, changes_of};
+use crate::replication::store::records::{
+    DocKey, Image, Snapshot, StoredChange, change_write, changes_from, changes_of,
+};
 use crate::replication::store::stored::{Chunks, Stored};
 use crate::sometimes;
 use crate::stats::Stats;
@@ -65,13 +67,18 @@ impl<D: Document> Documents<D> {
 
     fn start_load(&mut self, store: &mut Store, key: DocKey) {
         sometimes!("loaded");
-        let may_have_snapshot = store.index().record(&key).is_some_and(|record| self.may_be_cut(&record));
+        let record = store.index().record(&key);
+        let may_have_snapshot = record.as_ref().is_some_and(|record| self.may_be_cut(record));
         let Some(open) = self.cache.get_mut(&key) else { return };
-        let (query, purpose) = match open.start_before {
-            _ if open.is_whole || !may_have_snapshot => (changes_of(&key), LoadPurpose::Open(key, None)),
-            Some(_) => (Snapshot::all_of(&key), LoadPurpose::Snapshot(key)),
-            None => (Snapshot::of(&key), LoadPurpose::Snapshot(key)),
+        // Other documents look for an image only after the flat form has declined one of their changes.
+        open.wants_image |= may_have_snapshot || record.is_some_and(|record| record.base.changes > 0);
+        let (query, purpose) = match (open.start_before, open.looks_up_image()) {
+            (_, false) if open.is_whole || !may_have_snapshot => (changes_of(&key), LoadPurpose::Open(key, None)),
+            (Some(_), _) => (Snapshot::all_of(&key), LoadPurpose::Snapshot(key)),
+            (None, true) => (Snapshot::with_image(&key), LoadPurpose::Snapshot(key)),
+            (None, false) => (Snapshot::of(&key), LoadPurpose::Snapshot(key)),
         };
+        open.image = open.looks_up_image().then(Image::default);
         open.begin_load(store.outbox.load(query, purpose));
     }
 
@@ -82,9 +89,10 @@ impl<D: Document> Documents<D> {
         }
     }
 
-    pub(crate) fn on_snapshot_loaded(&mut self, store: &mut Store, key: DocKey, entries: &[(Bytes, Bytes)]) {
+    pub(crate) fn on_snapshot_loaded(&mut self, store: &mut Store, key: DocKey, mut entries: Vec<(Bytes, Bytes)>) {
         let record = store.index().record(&key).filter(|record| self.may_be_cut(record));
         let Some(open) = self.cache.get_mut(&key) else { return };
+        open.image = Image::take(&key, &mut entries).or(open.image.take());
         // A log in memory may have admitted changes that do not follow a later snapshot.
         let before = open.log.as_ref().map(|log| log.start() + 1).or(open.start_before).unwrap_or(usize::MAX);
         let fits = |snapshot: &Snapshot| {
@@ -92,7 +100,7 @@ impl<D: Document> Documents<D> {
                 && (snapshot.cut.changes() as usize) < before
         };
         let mut usable = Vec::new();
-        for entry in entries {
+        for entry in &entries {
             match Snapshot::read(&key, std::slice::from_ref(entry)).filter(fits) {
                 Some(snapshot) => usable.push(Box::new(snapshot)),
                 None => open.outdated_snapshots.push(meta_removal(&entry.0, &[])),
@@ -123,7 +131,7 @@ impl<D: Document> Documents<D> {
         store: &mut Store,
         key: DocKey,
         LogRead { load, snapshot, stored }: LogRead,
-    ) -> Result<Option<Update<D>>, CorruptLog> {
+    ) -> Result<Option<Box<Update<D>>>, CorruptLog> {
         // Another load may have begun since.
         let open = self.cache.get_mut(&key).filter(|open| matches!(open.state(), State::Loading(now) if *now == load));
         let Some(open) = open else { return Ok(None) };
@@ -158,7 +166,7 @@ impl<D: Document> Documents<D> {
             (open.log, open.base, open.record) = (Some(log), base.map(Box::new), record);
             self.apply_review(store, key, &mut changes, &headers);
         }
-        Ok(self.begin_build(store, &key, start, &changes, known))
+        Ok(self.begin_build(store, &key, start, (&changes, &headers), known))
     }
 
     /// `changes` follow `start`, and end at the log index `known`.
@@ -167,43 +175,52 @@ impl<D: Document> Documents<D> {
         store: &mut Store,
         key: &DocKey,
         start: Start<D>,
-        changes: &[StoredChange],
+        (changes, headers): (&[StoredChange], &[ChangeHeader]),
         known: usize,
-    ) -> Option<Update<D>> {
+    ) -> Option<Box<Update<D>>> {
         let open = self.cache.get_mut(key)?;
+        let found = open.image.take();
         let is_wanted = std::mem::take(&mut open.wants_content) || !open.waiters.is_empty();
         let log = open.log.as_ref().filter(|_| is_wanted)?;
-        let applied = changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
-        let mut chunks = Chunks::of(applied, open.record.as_ref().map_or(0, |record| record.verified));
+        let applied = changes.iter().zip(headers).filter(|(it, _)| log.quarantined(it.order as usize).is_none());
+        let verified = open.record.as_ref().map_or(0, |record| record.verified);
+        let mut chunks = Chunks::of(applied.clone().map(|(change, _)| change), verified);
+        chunks.hashes = applied.map(|(_, header)| header.hash).collect();
         planted!(store.faults(), ArrivedDuringLoad, open.unapplied.clear());
         let appended = open.unapplied.drain(..).filter(|(order, _)| *order >= known);
         chunks.candidates.extend(appended.map(|(_, chunk)| chunk));
         let (number, genesis, log_len) = (store.outbox.next_number(), store.genesis(&open.id), log.len());
         open.begin_job(number);
         chunks.forbids_flat = store.forbids_flat_form();
-        let mut update = Update { number, genesis, start, chunks, log_len, cut: None, preparation: None };
+        // A document with several heads is not flat, and one with quarantined changes skips some of its log.
+        let is_plain = open.record.as_ref().is_some_and(|record| record.heads.len() == 1 && record.quarantined == 0);
+        let image = if D::COMPACTS && is_plain && !open.is_whole { found } else { Some(Image::default()) };
+        let (cut, preparation, faults) = (None, None, store.faults());
+        let mut update = Update { number, genesis, start, image, chunks, log_len, cut, preparation, faults };
         // A small update runs on the engine's task, so it must not take the request along.
         update.preparation = Preparation::of(store, open).filter(|_| !update.is_small()).map(Box::new);
         sometimes!("trial elsewhere", !update.is_small());
-        Some(update)
+        Some(Box::new(update))
     }
 
     /// Lends the content, which must be ready, to a job that applies the rest of the log.
-    pub(super) fn begin_update(&mut self, store: &mut Store, key: &DocKey, cut: Option<Cut>) -> Option<Update<D>> {
+    pub(super) fn begin_update(&mut self, store: &mut Store, key: &DocKey, cut: Option<Cut>) -> Option<Box<Update<D>>> {
         let (open, number) = (self.cache.get_mut(key)?, store.outbox.next_number());
         let start = Start::Content(open.begin_job(number).expect("the content is ready"));
         let candidates = open.unapplied.drain(..).map(|(_, chunk)| chunk).collect();
         let (genesis, log_len) = (store.genesis(&open.id), open.log.as_ref().map_or(0, Log::len));
         let preparation = Preparation::of(store, open).filter(|_| cut.is_none()).map(Box::new);
-        Some(Update {
+        Some(Box::new(Update {
             number,
             genesis,
             start,
+            image: None,
             chunks: Chunks { candidates, ..Chunks::default() },
             log_len,
             cut,
             preparation,
-        })
+            faults: store.faults(),
+        }))
     }
 
     pub(crate) fn on_content_built(
@@ -213,7 +230,7 @@ impl<D: Document> Documents<D> {
         updated: Updated<D>,
         stats: &mut Stats,
     ) -> Result<(), Unreadable> {
-        let Updated { number, log_len, from_log, outcome, refused, snapshot, compacts, prepared } = updated;
+        let Updated { number, log_len, outcome, refused, snapshot, image, compacts, prepared } = updated;
         let Some(open) = self.cache.get_mut(&key) else { return Ok(()) };
         let is_current = matches!(open.state(), State::InJob(job) if *job == number);
         planted!(store.faults(), StaleVerdict, let is_current = open.is_in_job());
@@ -222,12 +239,16 @@ impl<D: Document> Documents<D> {
             sometimes!("verdict of an earlier trial", open.is_in_job());
             return Ok(());
         }
-        let Ok(trial) = outcome else {
-            open.drop_content();
-            // Retry with the full log.
-            open.is_whole |= open.log.as_ref().is_some_and(Log::is_cut);
-            return if from_log { Err(Unreadable) } else { Ok(()) };
+        let trial = match outcome {
+            Ok(trial) => trial,
+            Err(why) => {
+                open.drop_content();
+                open.wants_image |= why == NotBuilt::NeedsImage;
+                open.is_whole |= why != NotBuilt::NeedsImage && open.log.as_ref().is_some_and(Log::is_cut);
+                return if why == NotBuilt::Unreadable { Err(Unreadable) } else { Ok(()) };
+            }
         };
+        let image = image.filter(|_| open.record.as_ref().is_some_and(|record| record.quarantined == 0));
         open.set_content(trial.document);
         open.prepared = prepared.filter(|_| open.log.as_ref().is_some_and(|log| log.len() == log_len));
         let verified = u32::try_from(log_len).unwrap_or(u32::MAX);
@@ -236,6 +257,9 @@ impl<D: Document> Documents<D> {
         }
         if compacts {
             self.on_compacted(store, key, snapshot.as_ref(), log_len);
+        }
+        if let Some(image) = image.filter(|_| store.has_room_for_caches()) {
+            store.write(image.write(&key));
         }
         // Otherwise the staged record updates `verified` once it is durable.
         if refused.is_empty() {

@@ -37,6 +37,7 @@ enum Requested {
         faults: Faults,
     },
     Read(ReadId, ReadOptions),
+    Scrub,
 }
 
 /// The result of a [`Preparation`]. With `None`, the request does all its work itself.
@@ -44,22 +45,25 @@ enum Requested {
 pub(crate) enum Prepared {
     Edit(EditId, Option<Box<Plan>>),
     Read(ReadId, Option<Contents>),
+    Scrub(Option<Contents>),
 }
 
 /// The parts of a [`DocumentView`](crate::DocumentView) that come from the content.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub(crate) struct Contents {
     pub(super) value: Value,
     pub(super) conflicts: Vec<Conflict>,
 }
 
 impl Preparation {
-    /// `None` unless the first waiter is an edit or a read that nothing is prepared for.
+    /// `None` unless the first waiter is an edit, a read or a scrub that nothing is prepared for.
     pub(super) fn of<D: Document>(store: &Store, open: &Open<D>) -> Option<Self> {
         let deleted = open.record().is_none_or(|record| record.deleted);
         let request = match (open.first_waiter()?, open.prepared.as_deref()) {
             (Waiter::Edit { id, .. }, Some(Prepared::Edit(prepared, _))) if id == prepared => return None,
             (Waiter::Read { id, .. }, Some(Prepared::Read(prepared, _))) if id == prepared => return None,
+            (Waiter::Scrub, Some(Prepared::Scrub(_))) => return None,
+            (Waiter::Scrub, _) => Requested::Scrub,
             (Waiter::Edit { id, request, options, .. }, _) => Requested::Edit {
                 id: *id,
                 request: Arc::clone(request),
@@ -78,7 +82,7 @@ impl Preparation {
         let is_slow = || match &self.request {
             Requested::Edit { request, deleted, .. } => document.is_slow(Some((&request.edit, *deleted))),
             Requested::Read(_, ReadOptions { value: ValueForm::Omitted, .. }) if document.is_flat() => false,
-            Requested::Read(..) => document.is_slow(None),
+            Requested::Read(..) | Requested::Scrub => document.is_slow(None),
         };
         self.is_forced || catch_unwind(AssertUnwindSafe(is_slow)).unwrap_or(false)
     }
@@ -95,6 +99,7 @@ impl Preparation {
             Requested::Read(id, options) => {
                 Prepared::Read(id, catch_unwind(AssertUnwindSafe(|| Contents::of(document, options))).ok())
             }
+            Requested::Scrub => Prepared::Scrub(Contents::for_scrub(document)),
         })
     }
 }
@@ -104,12 +109,22 @@ impl Prepared {
         if let Self::Edit(id, plan) = self { plan.filter(|_| id == edit).map(|plan| *plan) } else { None }
     }
 
+    pub(crate) fn into_scrubbed(self) -> Option<Contents> {
+        if let Self::Scrub(contents) = self { contents } else { None }
+    }
+
     pub(crate) fn into_contents(self, read: ReadId) -> Option<Contents> {
         if let Self::Read(id, contents) = self { contents.filter(|_| id == read) } else { None }
     }
 }
 
 impl Contents {
+    /// All that a client can read. `None` after a panic.
+    pub(crate) fn for_scrub(document: &mut impl Document) -> Option<Self> {
+        let options = ReadOptions { value: ValueForm::Text, conflicts: true };
+        catch_unwind(AssertUnwindSafe(|| Self::of(document, options))).ok()
+    }
+
     /// Text comes with the conflicts, so that it can be stored as the document's value.
     pub(super) fn of(document: &mut impl Document, options: ReadOptions) -> Self {
         let value = match options.value {

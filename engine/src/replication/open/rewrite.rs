@@ -8,7 +8,7 @@ use crate::documents::Document;
 use crate::replication::store::Store;
 use crate::replication::store::base::Base;
 use crate::replication::store::batch::Completion;
-use crate::replication::store::records::{DocKey, DocumentRecord};
+use crate::replication::store::records::{DocKey, DocumentRecord, Image};
 
 impl<D: Document> Documents<D> {
     /// Whether no write, load or job of the document is in flight, so that a task may start.
@@ -49,11 +49,14 @@ impl<D: Document> Documents<D> {
         }
     }
 
-    /// Removes the document's changes and snapshots. The caller must then stage or remove the record.
+    /// Removes the document's changes, snapshots and image. The caller must then stage or remove the record.
     pub(crate) fn clear(&mut self, store: &mut Store, key: DocKey) {
         let record = store.index().record(&key);
         if let Some(record) = &record {
             store.remove_rows(&key, record.base.rows().start..record.changes);
+        }
+        if D::COMPACTS && record.as_ref().is_none_or(|record| record.changes > 1 || record.base.changes > 0) {
+            store.write(Image::removal(&key));
         }
         store.extend(self.compaction.removals(key, record.map_or(usize::MAX, |record| record.changes as usize)));
         self.drop_orphans(store, &key);
@@ -92,12 +95,16 @@ impl<D: Document> Documents<D> {
         store: &mut Store,
         key: DocKey,
         mut record: DocumentRecord,
-        base: &Base,
+        (base, image): (&Base, Option<Image>),
     ) {
         store.remove_rows(&key, record.base.rows().start..base.rank.rows().start);
         store.extend(base.writes(&key));
         let stored = (record.changes - base.rank.changes) as usize;
         store.extend(self.compaction.removals_beyond(key, stored, record.changes as usize));
+        // Otherwise loads may still begin at a snapshot, whose image must stay.
+        if !self.may_be_cut(&record) || stored <= self.compaction.kept {
+            store.write(image.map_or_else(|| Image::removal(&key), |image| image.write(&key)));
+        }
         (record.base, record.verified) = (base.rank, record.verified.max(base.rank.changes));
         store.note_removal(0);
         let batch = store.write(record.write(&key));

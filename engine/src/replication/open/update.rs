@@ -9,7 +9,7 @@ use crate::api::LoadId;
 use crate::documents::{Cut, Document, DocumentId, Quarantine, Trial};
 use crate::faults::Faults;
 use crate::identity::ChangeHash;
-use crate::replication::store::records::Snapshot;
+use crate::replication::store::records::{Image, Snapshot};
 use crate::replication::store::stored::{Chunks, Stored, content_at};
 
 /// Smaller jobs run inline, since a handoff would cost more.
@@ -24,12 +24,15 @@ pub(crate) struct Update<D> {
     pub(super) number: u64,
     pub(super) genesis: DocumentId,
     pub(super) start: Start<D>,
+    /// `None` if it has not been looked up. The job then fails instead of building a full state for a load.
+    pub(super) image: Option<Image>,
     pub(super) chunks: Chunks,
     /// The log length covered, including quarantined changes.
     pub(super) log_len: usize,
     /// Where to compact afterwards.
     pub(super) cut: Option<Cut>,
     pub(super) preparation: Option<Box<Preparation>>,
+    pub(super) faults: Faults,
 }
 
 #[derive(Debug)]
@@ -54,14 +57,22 @@ pub(crate) struct Read {
 pub(crate) struct Updated<D> {
     pub(super) number: u64,
     pub(super) log_len: usize,
-    /// Built from the full log, so a retry cannot help.
-    pub(super) from_log: bool,
-    pub(super) outcome: Result<Trial<D>, Quarantine>,
+    pub(super) outcome: Result<Trial<D>, NotBuilt>,
     pub(super) refused: Vec<(Bytes, ChangeHash, Quarantine)>,
     pub(super) snapshot: Option<Snapshot>,
+    pub(super) image: Option<Image>,
     /// Whether compaction was attempted.
     pub(super) compacts: bool,
     pub(super) prepared: Option<Box<Prepared>>,
+}
+
+/// Why an [`Update`] has no content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NotBuilt {
+    NeedsImage,
+    NeedsWholeLog,
+    /// Built from the whole log, so a retry cannot help.
+    Unreadable,
 }
 
 /// The result of a [`Read`].
@@ -85,51 +96,72 @@ impl Read {
     }
 }
 
+impl<D> Start<D> {
+    /// For a load: the snapshot or base that it begins at, if any.
+    fn of_load(&self) -> Option<Option<&Snapshot>> {
+        match self {
+            Self::Content(_) => None,
+            Self::Snapshot(snapshot) => Some(Some(snapshot)),
+            Self::Log(base) => Some(base.as_ref()),
+        }
+    }
+}
+
 impl<D: Document> Update<D> {
     pub(crate) fn run(self) -> Updated<D> {
-        let Self { number, genesis, start, chunks, log_len, cut, preparation } = self;
-        let from_log = matches!(start, Start::Log(_));
+        let flat = self.load_flat();
+        let Self { number, genesis, start, chunks, log_len, cut, preparation, faults, .. } = self;
+        let is_load = start.of_load().is_some();
+        let failure = if matches!(start, Start::Log(_)) { NotBuilt::Unreadable } else { NotBuilt::NeedsWholeLog };
         let work = || match start {
             Start::Content(document) => chunks.apply_to(document),
             Start::Snapshot(snapshot) => chunks.apply_to(content_at(&genesis, Some(&snapshot))?),
             Start::Log(base) => chunks.build(&genesis, base.as_ref()),
         };
-        let mut outcome = catch_unwind(AssertUnwindSafe(work)).unwrap_or(Err(Quarantine::Panic));
+        let mut outcome =
+            flat.unwrap_or_else(|| catch_unwind(AssertUnwindSafe(work)).ok().and_then(Result::ok).ok_or(failure));
         let refused =
             outcome.as_ref().map_or_else(|_| Vec::new(), |trial| chunks_of::<D>(&chunks.candidates, &trial.refused));
         let cut = cut.filter(|_| refused.is_empty());
         let compacts = cut.is_some();
-        let snapshot = match (&mut outcome, cut) {
-            (Ok(trial), Some(cut)) => {
-                trial.document.compact_with_image(&cut).map(|(kept, image)| Snapshot { cut, kept, image })
+        let (mut snapshot, mut image, mut prepared) = (None, None, None);
+        if let (Ok(Trial { document, .. }), []) = (&mut outcome, &refused[..]) {
+            snapshot = cut.and_then(|cut| Some(Snapshot { kept: document.compact(&cut)?, cut }));
+            // A document that stays in memory needs no image after each merge.
+            if is_load || snapshot.is_some() {
+                image = catch_unwind(AssertUnwindSafe(|| Image::of(document, faults))).ok().flatten();
             }
-            (_, _) => None,
-        };
-        let due = preparation.filter(|_| refused.is_empty()).zip(outcome.as_mut().ok());
-        let prepared = due.and_then(|(preparation, trial)| preparation.run(&mut trial.document)).map(Box::new);
-        Updated { number, log_len, from_log, outcome, refused, snapshot, compacts, prepared }
+            prepared = preparation.and_then(|preparation| preparation.run(document)).map(Box::new);
+        }
+        Updated { number, log_len, outcome, refused, snapshot, image, compacts, prepared }
     }
 
     /// Loads a small document in the flat form, which is quick even with unverified changes.
     pub(crate) fn run_if_flat(&self) -> Option<Updated<D>> {
-        let Self { number, log_len, chunks, .. } = self;
-        let all = || chunks.trusted.iter().chain(&chunks.candidates);
-        let is_small =
-            matches!(self.start, Start::Log(None)) && all().map(Bytes::len).sum::<usize>() <= INLINE_BYTES_MAX;
-        let load = AssertUnwindSafe(|| D::load_flat(&self.genesis, &mut all()));
-        let document = (is_small && !chunks.forbids_flat).then(|| catch_unwind(load))?.ok()??;
-        let (outcome, refused) = (Ok(Trial { document, refused: Vec::new() }), Vec::new());
-        let (number, log_len) = (*number, *log_len);
+        let stored = self.start.of_load()?.map_or(0, |snapshot| snapshot.kept.len());
+        let bytes = stored + self.image.as_ref().map_or(0, |image| image.0.len()) + self.chunks.bytes();
+        let outcome = (bytes <= INLINE_BYTES_MAX).then(|| self.load_flat())??;
+        let (refused, snapshot, image, compacts, prepared) = Default::default();
         Some(Updated {
-            number,
-            log_len,
-            from_log: true,
+            number: self.number,
+            log_len: self.log_len,
             outcome,
             refused,
-            snapshot: None,
-            compacts: false,
-            prepared: None,
+            snapshot,
+            image,
+            compacts,
+            prepared,
         })
+    }
+
+    /// `None` leaves the work to a full state.
+    fn load_flat(&self) -> Option<Result<Trial<D>, NotBuilt>> {
+        let (start, absent) = (self.start.of_load()?, Image::default());
+        match (self.chunks.load_flat(&self.genesis, start, self.image.as_ref().unwrap_or(&absent)), &self.image) {
+            (Some(trial), _) => Some(Ok(trial)),
+            (None, None) => Some(Err(NotBuilt::NeedsImage)),
+            (None, Some(_)) => None,
+        }
     }
 
     pub(crate) fn is_small(&self) -> bool {

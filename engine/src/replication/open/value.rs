@@ -154,6 +154,6 @@ impl<D: Document> Documents<D> {
 }
 
 fn first_value<D: Document>(chunk: &[u8]) -> Option<Rendered> {
-    let json = catch_unwind(|| D::first_value(chunk)).ok().flatten()?;
+    let json = catch_unwind(|| D::first_value_of_intact(chunk)).ok().flatten()?;
     Some(Rendered { json, is_conflict_free: true })
 }

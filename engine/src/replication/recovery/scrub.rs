@@ -1,8 +1,8 @@
 //! Checks that a document reads as its log says.
 //!
-//! Reads come from a snapshot or from the cache. If either is wrong, a node serves another value than its peers under
+//! Reads come from a snapshot, an image or the cache. If one is wrong, a node serves another value than its peers under
 //! equal heads, and repair sees nothing. So the scrub reads each long or cached document as a client would, builds it
-//! again from its stored changes alone, and compares the two. If they differ, it drops the snapshots and the cache.
+//! again from its stored changes alone, and compares the two. If they differ, it drops all three.
 
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,9 +14,10 @@ use super::Context;
 use crate::api::BatchId;
 use crate::documents::{Document, DocumentId};
 use crate::faults::Faults;
+use crate::replication::open::prepare::Contents;
 use crate::replication::open::queue::{Task, Waiter};
 use crate::replication::store::outbox::LoadPurpose;
-use crate::replication::store::records::{DocKey, DocumentRecord, changes_between};
+use crate::replication::store::records::{DocKey, DocumentRecord, Image, changes_between};
 use crate::replication::store::stored::{Chunks, Stored};
 use crate::retention::Notice;
 use crate::stats::Stats;
@@ -57,7 +58,7 @@ pub(crate) struct Reading {
     key: DocKey,
     genesis: DocumentId,
     record: DocumentRecord,
-    digest: blake3::Hash,
+    contents: Contents,
 }
 
 impl Reading {
@@ -68,14 +69,10 @@ impl Reading {
             let log = stored.log.as_ref().filter(|log| log.heads() == self.record.heads)?;
             let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
             let trial = Chunks::of(applied, self.record.verified).build::<D>(&self.genesis, stored.base_snapshot());
-            Some(digest(&mut trial.ok()?.document))
+            Contents::for_scrub(&mut trial.ok()?.document)
         };
-        catch_unwind(AssertUnwindSafe(build)).ok().flatten().is_some_and(|digest| digest != self.digest)
+        catch_unwind(AssertUnwindSafe(build)).ok().flatten().is_some_and(|contents| contents != self.contents)
     }
-}
-
-fn digest(document: &mut impl Document) -> blake3::Hash {
-    blake3::hash(serde_json::json!([document.value(), document.conflicts()]).to_string().as_bytes())
 }
 
 impl Scrub {
@@ -114,16 +111,14 @@ impl Scrub {
     }
 
     /// Serves [`Waiter::Scrub`].
-    pub(crate) fn read(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+    pub(crate) fn read(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, prepared: Option<Contents>) {
         self.skip();
         let Some((open, record)) = cx.open.get(&key).and_then(|open| Some((open, open.record()?.clone()))) else {
             return;
         };
         let (genesis, batch) = (cx.store.genesis(open.id()), open.pending_batch(cx.store));
-        if let Some(Ok(digest)) =
-            cx.open.content(&key).map(|content| catch_unwind(AssertUnwindSafe(|| digest(content))))
-        {
-            self.state = State::Read(Box::new(Reading { key, genesis, record, digest }), batch);
+        if let Some(contents) = prepared.or_else(|| Contents::for_scrub(cx.open.content(&key)?)) {
+            self.state = State::Read(Box::new(Reading { key, genesis, record, contents }), batch);
         }
     }
 
@@ -160,7 +155,7 @@ impl Scrub {
     /// Runs [`Task::Recompute`].
     pub(crate) fn recompute(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
         let Some(document) = cx.store.index().id(&key) else { return };
-        cx.store.extend(cx.open.compaction().removals(key, usize::MAX));
+        cx.store.extend(cx.open.compaction().removals(key, usize::MAX).chain([Image::removal(&key)]));
         cx.open.rewrite_record(cx.store, key);
         self.recomputed += 1;
         cx.store.outbox.notify(Notice::Recomputed { document });

@@ -14,7 +14,7 @@ use crate::documents::{
 use crate::faults::planted;
 use crate::replication::leaf;
 use crate::replication::open::admit::Admission;
-use crate::replication::open::edit::{Attribution, Renewal};
+use crate::replication::open::edit::{Attribution, Made, Renewal};
 use crate::replication::open::queue::{Incoming, Task};
 use crate::replication::recovery::late;
 use crate::replication::recovery::replay::{Progress, Target};
@@ -124,8 +124,8 @@ impl<D: Document> Replica<D> {
             }
             Err(error) => self.store.outbox.event(Event::Edited(id, Err(error))),
         }
-        if plan.is_some() {
-            self.hand_off(key, Work::Drop(edit));
+        if let Some(plan) = plan {
+            self.hand_off(key, Work::Drop(edit, Box::new(plan)));
         }
     }
 
@@ -164,13 +164,16 @@ impl<D: Document> Replica<D> {
             plan,
             faults,
         };
-        let (mut edited, changes) = self.open.edit(&key, by, edit, stats)?;
+        let Made { mut edited, changes, is_applied } = self.open.edit(&key, by, edit, stats)?;
         let mut changes = changes.into_iter().peekable();
         while let Some(Authored { chunk, header }) = changes.next() {
-            let source = if changes.peek().is_none() { source } else { ValueSource::Nowhere };
+            let source = if changes.peek().is_none() && is_applied { source } else { ValueSource::Nowhere };
             self.open.check_own(&key, &header, stats)?;
             self.leaf.note_unsent(&mut self.store, &self.open, key, header.hash);
-            edited.etag = self.append(key, (&header, chunk), None, (Origin::Here, source), now, stats);
+            edited.etag = self.append(key, (&header, chunk.clone()), None, (Origin::Here, source), now, stats);
+            if !is_applied {
+                self.open.apply_later(&key, chunk);
+            }
             self.retained.on_actor_used(name.scope(), &actor);
         }
         Ok(edited)

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::api::{HistoryEntry, ReadError, ReadId, VersionView};
-use crate::documents::{Document, Edit};
+use crate::documents::{Document, Edit, Plan};
 use crate::replication::open::queue::Cause;
 use crate::replication::open::update::{LogRead, Read, Update, Updated};
 use crate::replication::readers::history::HistoryPage;
@@ -22,7 +22,7 @@ pub struct Job<D> {
 
 #[derive(Debug)]
 pub(super) enum Work<D> {
-    Update(Update<D>),
+    Update(Box<Update<D>>),
     Read(Read),
     History(Box<HistoryPage>),
     Version(Box<Version>),
@@ -30,7 +30,7 @@ pub(super) enum Work<D> {
     Rebuild(Box<Rebuild>),
     Scrub(Box<Reading>, Vec<(Bytes, Bytes)>),
     /// Freeing a large request takes as long as comparing it with the document.
-    Drop(Edit),
+    Drop(Edit, Box<Plan>),
 }
 
 /// The result of a [`Job`].
@@ -66,8 +66,8 @@ impl<D: Document> Job<D> {
             }
             Work::Trim(number, trimmer, rows) => JobOutput::Trimmed(number, trimmer.read(&rows)),
             Work::Scrub(reading, rows) => JobOutput::Scrubbed { differs: reading.differs_from::<D>(&rows) },
-            Work::Drop(edit) => {
-                drop(edit);
+            Work::Drop(edit, plan) => {
+                drop((edit, plan));
                 JobOutput::Dropped
             }
             Work::Rebuild(rebuild) => JobOutput::Rebuilt(Box::new(rebuild.run::<D>())),
@@ -84,7 +84,7 @@ impl<D: Document> Work<D> {
             Self::Read(read) => read.is_small(),
             Self::History(page) => page.is_small(),
             Self::Version(version) => version.is_small(),
-            Self::Trim(..) | Self::Rebuild(_) | Self::Scrub(..) | Self::Drop(_) => false,
+            Self::Trim(..) | Self::Rebuild(_) | Self::Scrub(..) | Self::Drop(..) => false,
         }
     }
 }

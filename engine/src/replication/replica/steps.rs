@@ -120,7 +120,7 @@ impl<D: Document> Replica<D> {
             }
             Waiter::Scrub => {
                 let (recovery, mut cx) = self.recovery();
-                recovery.scrub.read(&mut cx, key);
+                recovery.scrub.read(&mut cx, key, prepared.and_then(|prepared| prepared.into_scrubbed()));
             }
         }
     }

@@ -223,7 +223,7 @@ impl<D: Document> Replica<D> {
     ) {
         let Some(purpose) = self.store.outbox.end_load(load) else { return };
         match purpose {
-            LoadPurpose::Snapshot(key) => self.open.on_snapshot_loaded(&mut self.store, key, &rows),
+            LoadPurpose::Snapshot(key) => self.open.on_snapshot_loaded(&mut self.store, key, rows),
             LoadPurpose::Open(key, snapshot) => {
                 if let Some(read) = self.open.on_rows_loaded(&self.store, (key, load), snapshot, rows) {
                     self.run_job(key, Work::Read(read), stats);

@@ -12,13 +12,10 @@ use crate::replication::store::value::Rendered;
 use crate::stats::Stats;
 use crate::time::Instant;
 
-/// Values that are written alone leave the rest of [`Limits::persist_bytes`](crate::Limits::persist_bytes) to edits.
-const PENDING_SHARE: usize = 4;
-
 /// Where the value that goes with a change can come from.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ValueSource {
-    /// More changes of the same edit or replay may follow.
+    /// More changes of the same edit or replay may follow, or the content lacks this one.
     Nowhere,
     /// The content ends with this local change.
     Content { is_recent: bool },
@@ -53,9 +50,8 @@ impl<D: Document> Replica<D> {
         stats: &mut Stats,
     ) -> Option<usize> {
         let (store, key) = (&self.store, self.index().key(id));
-        let has_room = !store.is_full() && store.bytes_waiting() < store.limits().persist_bytes / PENDING_SHARE;
         let is_quiet = self.open.is_quiet(store, &key) && !store.is_recent(&key, now, RECENT);
-        let may_write = has_room && !store.is_failed() && !self.is_closed;
+        let may_write = store.has_room_for_caches() && !self.is_closed;
         (may_write && is_quiet && self.may_have_value(&key) && !self.is_maintenance_due(&key)).then_some(())?;
         let bytes = self.open.store_value(&mut self.store, key, bytes_max, stats);
         self.open.settle(&self.store, &key);

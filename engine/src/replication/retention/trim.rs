@@ -20,7 +20,7 @@ use crate::replication::open::queue::Task;
 use crate::replication::store::Store;
 use crate::replication::store::base::{Base, Rank};
 use crate::replication::store::outbox::LoadPurpose;
-use crate::replication::store::records::{DocKey, Snapshot, StoredChange, changes_between};
+use crate::replication::store::records::{DocKey, Image, Snapshot, StoredChange, changes_between};
 use crate::replication::store::stored::{Chunks, content_at, extend_log, log_at, read_from};
 use crate::stats::Stats;
 
@@ -52,6 +52,8 @@ pub(crate) struct Trimmer<D> {
     applied: Option<(Log, D)>,
     /// The next base, valid for changes that build on a higher counter than this.
     found: Option<(Base, u64)>,
+    /// For loads that begin at that base.
+    image: Option<Image>,
     faults: Faults,
 }
 
@@ -103,7 +105,8 @@ impl<D: Document> Trimmer<D> {
             // The changes are deleted next, so the base has to load.
             D::resume(&self.genesis, &cut, &kept)?;
             log = log.since(&cut);
-            self.found = Base::new(Snapshot { cut, kept, image: Bytes::new() }, &log).map(|base| (base, limit_op));
+            self.found = Base::new(Snapshot { cut, kept }, &log).map(|base| (base, limit_op));
+            self.image = self.pages.is_empty().then(|| Image::of(&mut document, self.faults)).flatten();
         }
         self.applied = Some((log, document));
         Some(())
@@ -128,6 +131,7 @@ impl<D: Document> Retained<D> {
             pages: VecDeque::new(),
             applied: None,
             found: None,
+            image: None,
             faults: store.faults(),
         };
         let number = store.outbox.next_number();
@@ -192,9 +196,10 @@ impl<D: Document> Retained<D> {
     pub(crate) fn commit_trim(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey) {
         let Some(trim) = self.trim.as_mut().filter(|trim| trim.key == key) else { return };
         let Some((base, limit_op)) = trim.trimmer.as_mut().and_then(|trimmer| trimmer.found.take()) else { return };
+        let image = trim.trimmer.as_mut().and_then(|trimmer| trimmer.image.take());
         let is_valid = trim.appended_op > limit_op;
         match store.index().record(&key).filter(|record| is_valid && record.quarantined == 0) {
-            Some(record) => open.replace_with_base(store, key, record, &base),
+            Some(record) => open.replace_with_base(store, key, record, (&base, image)),
             None => self.abandon_trim(),
         }
     }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::base::Rank;
 use super::terms::{Deadline, Terms};
 use crate::documents::{CHANGE_BYTES_MAX, Cut, Document, DocumentId, Log, Quarantine, Scope};
+use crate::faults::Faults;
 use crate::identity::{ChangeHash, ClusterId, words};
 use crate::membership::{Record, Status};
 use crate::storage::{Query, Table, Write};
@@ -259,14 +260,16 @@ pub(crate) struct Snapshot {
     pub(crate) cut: Cut,
     /// The output of [`Document::compact`].
     pub(crate) kept: Bytes,
-    /// From [`Document::compact_with_image`], or empty. Only a snapshot's own row has it, and a base never.
-    #[serde(skip)]
-    pub(crate) image: Bytes,
 }
 
 impl Snapshot {
     /// Slot 0 holds the latest snapshot.
     pub(crate) fn of(key: &DocKey) -> Query {
+        Query { end: Image::key(key), ..Self::all_of(key) }
+    }
+
+    /// Also reads the document's [`Image`].
+    pub(crate) fn with_image(key: &DocKey) -> Query {
         Query { end: Self::key(key, 1), ..Self::all_of(key) }
     }
 
@@ -280,9 +283,9 @@ impl Snapshot {
         [SNAPSHOTS[0], &key.0, (slot > 0).then_some(slot).as_slice()].concat().into()
     }
 
-    /// `format (1) | checksum (16) | cut, kept | image`. Earlier releases ignore the image.
+    /// `format (1) | checksum (16) | cut, kept`.
     pub(crate) fn write(&self, key: &DocKey, slot: u8) -> Write {
-        let record = [&encode(self)[..], &self.image].concat();
+        let record = encode(self);
         let (format, record) = record.split_at(1);
         let value = [format, &checksum(key, record), record].concat().into();
         Write { table: Table::Meta, key: Self::key(key, slot), value: Some(value) }
@@ -305,8 +308,46 @@ impl Snapshot {
         let (format, value) = row.split_first()?;
         let (sum, record) = value.split_at_checked(CHECKSUM_BYTES)?;
         let is_whole = *format == FORMAT && checksum(key, record) == sum;
-        let (snapshot, image) = is_whole.then(|| postcard::take_from_bytes(record).ok())??;
-        Some(Self { image: row.slice_ref(image), ..snapshot })
+        is_whole.then(|| postcard::from_bytes(record).ok())?
+    }
+}
+
+/// The output of [`Document::take_image`], or empty. A document has one at most, for the snapshot or base that its loads
+/// begin at. It checks itself, so an outdated one only takes space.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Image(pub(crate) Bytes);
+
+impl Image {
+    /// For fewer values and changes, a full state is built about as quickly as an image is looked up.
+    const VALUES_MIN: usize = 24;
+
+    /// `None` unless it saves later loads a full state.
+    pub(crate) fn of(document: &mut impl Document, faults: Faults) -> Option<Self> {
+        document.take_image(if faults.prepares_all() { 0 } else { Self::VALUES_MIN }).map(Self)
+    }
+
+    /// Earlier releases take the row for a damaged snapshot, which they ignore or remove.
+    fn key(key: &DocKey) -> Bytes {
+        [SNAPSHOTS[0], &key.0, &[0]].concat().into()
+    }
+
+    pub(crate) fn query(key: &DocKey) -> Query {
+        Query { start: Self::key(key), ..Snapshot::with_image(key) }
+    }
+
+    pub(crate) fn write(&self, key: &DocKey) -> Write {
+        Write { value: Some([&[FORMAT], &self.0[..]].concat().into()), ..Self::removal(key) }
+    }
+
+    pub(crate) fn removal(key: &DocKey) -> Write {
+        Write { table: Table::Meta, key: Self::key(key), value: None }
+    }
+
+    /// Removes the image's row from the rows of a document's snapshots.
+    pub(crate) fn take(key: &DocKey, entries: &mut Vec<(Bytes, Bytes)>) -> Option<Self> {
+        let wanted = Self::key(key);
+        let (_, row) = entries.remove(entries.iter().position(|(found, _)| *found == wanted)?);
+        (row.first() == Some(&FORMAT)).then(|| Self(row.slice(1..)))
     }
 }
 

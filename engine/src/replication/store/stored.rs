@@ -1,9 +1,11 @@
 //! Decodes stored rows into logs and content.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use bytes::Bytes;
 
 use super::base::Base;
-use super::records::{Snapshot, StoredChange};
+use super::records::{Image, Snapshot, StoredChange};
 use crate::documents::{ChangeHeader, Document, DocumentId, Log, Quarantine, Trial};
 use crate::faults::{Faults, planted};
 use crate::identity::ChangeHash;
@@ -76,9 +78,7 @@ pub(crate) fn extend_log<D: Document>(
 
 pub(crate) fn content_at<D: Document>(genesis: &DocumentId, snapshot: Option<&Snapshot>) -> Result<D, Quarantine> {
     match snapshot {
-        Some(Snapshot { cut, kept, image }) => {
-            D::resume_flat(genesis, cut, kept, image).or_else(|| D::resume(genesis, cut, kept)).ok_or(Quarantine::Apply)
-        }
+        Some(Snapshot { cut, kept }) => D::resume(genesis, cut, kept).ok_or(Quarantine::Apply),
         None => Ok(D::new(genesis)),
     }
 }
@@ -88,6 +88,8 @@ pub(crate) struct Chunks {
     /// Already verified.
     pub(crate) trusted: Vec<Bytes>,
     pub(crate) candidates: Vec<Bytes>,
+    /// Those of the first changes, as far as they are known.
+    pub(crate) hashes: Vec<ChangeHash>,
     /// Only in a simulation.
     pub(crate) forbids_flat: bool,
 }
@@ -100,6 +102,25 @@ impl Chunks {
             list.push(change.chunk.clone());
         }
         chunks
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.trusted.iter().chain(&self.candidates).map(Bytes::len).sum()
+    }
+
+    /// The content without a full state, if that can be had. All candidates then pass their trial.
+    pub(crate) fn load_flat<D: Document>(
+        &self,
+        id: &DocumentId,
+        start: Option<&Snapshot>,
+        Image(image): &Image,
+    ) -> Option<Trial<D>> {
+        let hashes = self.hashes.iter().copied().map(Some).chain(std::iter::repeat(None));
+        let mut all = self.trusted.iter().chain(&self.candidates).zip(hashes);
+        let start = start.map(|it| (&it.cut, &it.kept));
+        let load = AssertUnwindSafe(|| D::load_flat(id, start, image, &mut all));
+        let document = (!self.forbids_flat).then(|| catch_unwind(load))?.ok()??;
+        Some(Trial { document, refused: Vec::new() })
     }
 
     pub(crate) fn apply_to<D: Document>(&self, mut document: D) -> Result<Trial<D>, Quarantine> {
@@ -120,7 +141,7 @@ impl Chunks {
         if all.is_ok() || base.is_none() {
             return all;
         }
-        let mut passed = Self { trusted: self.trusted.clone(), candidates: Vec::new(), ..*self };
+        let mut passed = Self { trusted: self.trusted.clone(), forbids_flat: self.forbids_flat, ..Self::default() };
         let Trial { mut document, mut refused } = passed.apply_to::<D>(content_at(id, base)?)?;
         for chunk in &self.candidates {
             let header = D::reread(chunk).map_err(|_| Quarantine::Apply)?;

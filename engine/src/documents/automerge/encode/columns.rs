@@ -1,0 +1,261 @@
+//! Collects operations, and writes them column by column.
+
+use super::{
+    COUNTER, DELETE, DOUBLE, FALSE, INCREMENT, LIST_HEAD, MAKE_LIST, MAKE_MAP, NULL, SET, SIGNED, TEXT, TRUE, UNSIGNED,
+};
+use crate::documents::automerge::chunk::{
+    ACTION, INSERT, KEY_ACTOR, KEY_COUNTER, KEY_TEXT, OBJECT_ACTOR, OBJECT_COUNTER, PREDECESSOR_ACTOR,
+    PREDECESSOR_COUNT, PREDECESSOR_COUNTER, VALUE, VALUE_META,
+};
+use crate::documents::automerge::rows::{Address, Effect, Literal, Reference};
+
+/// Capacity hints.
+const COLUMNS: usize = 12;
+const VALUE_BYTES_PER_ROW: usize = 16;
+const OTHER_BYTES_PER_ROW: usize = 16;
+
+/// The operations of one change, in order.
+pub(super) struct Table<'a> {
+    rows: Vec<Row<'a>>,
+    values: Vec<u8>,
+    /// Of all rows: the actor, and the difference to the counter before.
+    predecessors: Vec<(u32, i64)>,
+    last_position: u32,
+    last_predecessor: u32,
+}
+
+struct Row<'a> {
+    /// `None` for the root.
+    container: Option<Reference>,
+    key: Address<'a>,
+    /// To the last position in a list that an earlier row has named.
+    difference: i64,
+    action: u64,
+    /// `length << 4 | type`.
+    value_meta: u64,
+    predecessors: u64,
+}
+
+/// The encoded operations.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Columns {
+    /// Id and byte length of each non-empty column.
+    lengths: Vec<(u64, usize)>,
+    data: Vec<u8>,
+}
+
+impl<'a> Table<'a> {
+    pub(super) fn with_capacity(rows: usize) -> Self {
+        let (rows, values) = (Vec::with_capacity(rows), Vec::with_capacity(rows * VALUE_BYTES_PER_ROW));
+        Self { rows, values, predecessors: Vec::new(), last_position: 0, last_predecessor: 0 }
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    pub(super) const fn predecessors(&self) -> usize {
+        self.predecessors.len()
+    }
+
+    #[inline]
+    pub(super) fn push(&mut self, container: Option<Reference>, key: Address<'a>, effect: Effect<'_>) {
+        let position = match key {
+            Address::Field(_) => self.last_position,
+            Address::Element(position) | Address::After(Some(position)) => position.counter,
+            Address::After(None) => LIST_HEAD,
+        };
+        let difference = i64::from(position) - i64::from(std::mem::replace(&mut self.last_position, position));
+        let start = self.values.len();
+        let (action, value_type) = match effect {
+            Effect::Set(Literal::Map) => (MAKE_MAP, NULL),
+            Effect::Set(Literal::List) => (MAKE_LIST, NULL),
+            Effect::Set(scalar) => (SET, self.push_value(scalar)),
+            Effect::Delete => (DELETE, NULL),
+            Effect::Increment(by) => (INCREMENT, self.push_value(Literal::Integer(by))),
+        };
+        let value_meta = (((self.values.len() - start) as u64) << 4) | value_type;
+        self.rows.push(Row { container, key, difference, action, value_meta, predecessors: 0 });
+    }
+
+    /// Adds to the last row. Its predecessors must ascend.
+    pub(super) fn push_predecessor(&mut self, Reference { actor, counter }: Reference) {
+        let before = std::mem::replace(&mut self.last_predecessor, counter);
+        self.predecessors.push((actor, i64::from(counter) - i64::from(before)));
+        self.rows.last_mut().expect("a predecessor belongs to a row").predecessors += 1;
+    }
+
+    /// Returns the value's type.
+    #[inline]
+    fn push_value(&mut self, scalar: Literal<'_>) -> u64 {
+        let out = &mut self.values;
+        match scalar {
+            Literal::Integer(number) | Literal::Counter(number) => signed(out, number),
+            Literal::Unsigned(number) => unsigned(out, number),
+            Literal::Float(number) => out.extend_from_slice(&number.to_le_bytes()),
+            Literal::Text(text) => out.extend_from_slice(text.as_bytes()),
+            Literal::Null | Literal::Bool(_) | Literal::Map | Literal::List => {}
+        }
+        match scalar {
+            Literal::Null | Literal::Map | Literal::List => NULL,
+            Literal::Bool(false) => FALSE,
+            Literal::Bool(true) => TRUE,
+            Literal::Integer(_) => SIGNED,
+            Literal::Unsigned(_) => UNSIGNED,
+            Literal::Float(_) => DOUBLE,
+            Literal::Text(_) => TEXT,
+            Literal::Counter(_) => COUNTER,
+        }
+    }
+}
+
+impl<'a> Row<'a> {
+    fn key_actor(&self) -> Option<u64> {
+        let (Address::Element(position) | Address::After(Some(position))) = self.key else { return None };
+        Some(position.actor.into())
+    }
+
+    fn key_difference(&self) -> Option<i64> {
+        self.key_text().is_none().then_some(self.difference)
+    }
+
+    const fn key_text(&self) -> Option<&'a str> {
+        if let Address::Field(key) = self.key { Some(key) } else { None }
+    }
+}
+
+impl Columns {
+    pub(super) fn of(Table { rows, values, predecessors, .. }: &Table<'_>) -> Self {
+        let data = Vec::with_capacity(values.len() + OTHER_BYTES_PER_ROW * rows.len());
+        let mut columns = Self { lengths: Vec::with_capacity(COLUMNS), data };
+        columns.add(OBJECT_ACTOR, |out| runs(out, rows, |row| Some(row.container?.actor.into()), unsigned));
+        columns.add(OBJECT_COUNTER, |out| runs(out, rows, |row| Some(row.container?.counter.into()), unsigned));
+        columns.add(KEY_ACTOR, |out| runs(out, rows, Row::key_actor, unsigned));
+        columns.add(KEY_COUNTER, |out| runs(out, rows, Row::key_difference, signed));
+        columns.add(KEY_TEXT, |out| runs(out, rows, Row::key_text, |out, key| prefixed(out, key.as_bytes())));
+        columns.add(INSERT, |out| booleans(out, rows, |row| matches!(row.key, Address::After(_))));
+        columns.add(ACTION, |out| runs(out, rows, |row| Some(row.action), unsigned));
+        columns.add(VALUE_META, |out| runs(out, rows, |row| Some(row.value_meta), unsigned));
+        columns.add(VALUE, |out| out.extend_from_slice(values));
+        columns.add(PREDECESSOR_COUNT, |out| runs(out, rows, |row| Some(row.predecessors), unsigned));
+        columns.add(PREDECESSOR_ACTOR, |out| runs(out, predecessors, |(actor, _)| Some((*actor).into()), unsigned));
+        columns.add(PREDECESSOR_COUNTER, |out| runs(out, predecessors, |(_, difference)| Some(*difference), signed));
+        columns
+    }
+
+    /// Without the list of the columns.
+    pub(super) const fn bytes(&self) -> usize {
+        self.data.len()
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        unsigned(out, self.lengths.len() as u64);
+        for (column, length) in &self.lengths {
+            unsigned(out, *column);
+            unsigned(out, *length as u64);
+        }
+        out.extend_from_slice(&self.data);
+    }
+
+    fn add(&mut self, column: u64, write: impl FnOnce(&mut Vec<u8>)) {
+        let start = self.data.len();
+        write(&mut self.data);
+        if self.data.len() > start {
+            self.lengths.push((column, self.data.len() - start));
+        }
+    }
+}
+
+/// Run-length encoding: a positive count repeats a value, a negative count precedes literals, and zero precedes a count
+/// of nulls. An all-null column is empty.
+fn runs<R, T: Copy + PartialEq>(
+    out: &mut Vec<u8>,
+    rows: &[R],
+    value: impl Fn(&R) -> Option<T>,
+    write: impl Fn(&mut Vec<u8>, T),
+) {
+    let mut left = rows;
+    while let Some(first) = left.first().map(&value) {
+        let run = left.iter().take_while(|row| value(row) == first).count();
+        let taken = match first {
+            None if run == rows.len() => return,
+            None => {
+                signed(out, 0);
+                unsigned(out, run as u64);
+                run
+            }
+            Some(repeated) if run > 1 => {
+                signed(out, count(run));
+                write(out, repeated);
+                run
+            }
+            Some(_) => {
+                let differ = literals(left, &value);
+                signed(out, -count(differ));
+                left.iter().take(differ).filter_map(&value).for_each(|literal| write(out, literal));
+                differ
+            }
+        };
+        left = left.get(taken..).unwrap_or_default();
+    }
+}
+
+fn literals<R, T: PartialEq>(rows: &[R], value: impl Fn(&R) -> Option<T>) -> usize {
+    let mut values = rows.iter().map(value).peekable();
+    let mut count = 0;
+    while let Some(Some(literal)) = values.next() {
+        if values.peek().is_some_and(|next| next.as_ref() == Some(&literal)) {
+            break;
+        }
+        count += 1;
+    }
+    count
+}
+
+/// Alternating run lengths, starting with false.
+fn booleans<R>(out: &mut Vec<u8>, rows: &[R], value: impl Fn(&R) -> bool) {
+    let mut left = rows;
+    let mut expected = false;
+    while !left.is_empty() {
+        let run = left.iter().take_while(|row| value(row) == expected).count();
+        unsigned(out, run as u64);
+        left = left.get(run..).unwrap_or_default();
+        expected = !expected;
+    }
+}
+
+fn count(rows: usize) -> i64 {
+    (rows as u64).cast_signed()
+}
+
+pub(super) fn prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
+    unsigned(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+/// Unsigned LEB128.
+pub(super) fn unsigned(out: &mut Vec<u8>, mut value: u64) {
+    loop {
+        let [byte, ..] = value.to_le_bytes();
+        value >>= 7;
+        if value == 0 {
+            out.push(byte & 0x7f);
+            return;
+        }
+        out.push(byte | 0x80);
+    }
+}
+
+/// Signed LEB128.
+pub(super) fn signed(out: &mut Vec<u8>, mut value: i64) {
+    loop {
+        let [byte, ..] = value.to_le_bytes();
+        let sign = value >> 6;
+        value >>= 7;
+        if sign == 0 || sign == -1 {
+            out.push(byte & 0x7f);
+            return;
+        }
+        out.push(byte | 0x80);
+    }
+}

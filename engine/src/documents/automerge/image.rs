@@ -1,0 +1,53 @@
+//! A flat form as bytes, so that a load need not build a full state to get past a snapshot or a merge.
+//!
+//! An image is a cache, and never leaves its server. It checks itself: its checksum covers the genesis and the snapshot
+//! that its changes follow, and its only head has seen exactly those changes. So it fits one history, and no other.
+
+use bytes::Bytes;
+
+use super::flat::Flat;
+use super::source::{Applied, Source};
+use super::state::Rules;
+use crate::documents::ChangeHeader;
+
+/// The first byte. Raise it when the layout or the meaning of a serialised type changes: other images count as absent.
+const VERSION: u8 = 2;
+const CHECKSUM_BYTES: usize = 16;
+
+/// What [`Applied`] knows of a change besides its bytes.
+type Findings = (Rules, bool);
+
+/// `version (1) | checksum (16) | findings of each change | flat form`. `flat` must be that of `source`.
+pub(super) fn encode(source: &Source, flat: &Flat) -> Option<Bytes> {
+    let findings: Vec<Findings> = source.changes().iter().map(|it| (it.rules, it.only_increments)).collect();
+    let body = postcard::to_stdvec(&(findings, flat)).ok()?;
+    Some([&[VERSION], &checksum(source, &body)[..], &body].concat().into())
+}
+
+/// Adds the changes that the image covers to an empty source. After `None`, the source is unusable.
+pub(super) fn decode(
+    image: &[u8],
+    source: &mut Source,
+    changes: &mut impl Iterator<Item = Option<(Bytes, ChangeHeader)>>,
+) -> Option<Flat> {
+    let (sum, body) = image.strip_prefix(&[VERSION])?.split_first_chunk()?;
+    (*sum == checksum(source, body)).then_some(())?;
+    let (findings, flat): (Vec<Findings>, Flat) = postcard::from_bytes(body).ok()?;
+    for (rules, only_increments) in findings {
+        let (chunk, header) = changes.next()??;
+        source.push(Applied { chunk, header, rules, only_increments });
+    }
+    // As many changes as the head has ancestors precede it, so they are its ancestors.
+    source.changes().last().is_none_or(|last| flat.history().heads() == [last.header.hash]).then_some(flat)
+}
+
+fn checksum(source: &Source, body: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    let mut hasher = blake3::Hasher::new_keyed(&source.genesis().0);
+    if let Some((cut, kept)) = source.snapshot() {
+        for head in cut.heads() {
+            hasher.update(&head.0);
+        }
+        hasher.update(kept);
+    }
+    hasher.update(body).finalize().as_bytes().first_chunk().copied().unwrap_or_default()
+}

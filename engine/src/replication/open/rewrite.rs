@@ -101,8 +101,9 @@ impl<D: Document> Documents<D> {
         store.extend(base.writes(&key));
         let stored = (record.changes - base.rank.changes) as usize;
         store.extend(self.compaction.removals_beyond(key, stored, record.changes as usize));
-        // Otherwise loads may still begin at a snapshot, whose image must stay.
-        if !self.may_be_cut(&record) || stored <= self.compaction.kept {
+        // Otherwise loads probably still begin at a snapshot, whose image should stay.
+        let stored_before = (record.changes - record.base.changes) as usize;
+        if stored_before < self.compaction.after || stored <= self.compaction.kept {
             store.write(image.map_or_else(|| Image::removal(&key), |image| image.write(&key)));
         }
         (record.base, record.verified) = (base.rank, record.verified.max(base.rank.changes));

@@ -24,8 +24,8 @@
 //! | [`provenance`] | tells a replay which writes made each value |
 //! | [`legacy`] | the changes of earlier releases |
 //!
-//! The Automerge library decodes the changes for a full state. It panics on hostile input, so bytes reach it only through
-//! [`chunk`]. Chunks are never compressed.
+//! The Automerge library decodes the changes for a full state. It panics on hostile input, so bytes reach it only
+//! through [`chunk`]. Chunks are never compressed.
 
 mod align;
 mod chunk;

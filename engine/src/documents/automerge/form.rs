@@ -49,8 +49,8 @@ impl Built {
         Self { source, form: Form::None, disturbed_at: None, may_flatten: true, needs_image: false }
     }
 
-    /// `None` unless the flat form takes all of these untrusted changes that the image, if there is one, does not cover.
-    /// `source` must have no changes.
+    /// `None` unless the flat form takes all of these untrusted changes that the image does not cover. The image
+    /// may be empty, and `source` must have no changes.
     pub(super) fn flat_of<'a>(
         mut source: Source,
         image: &[u8],

@@ -312,13 +312,13 @@ impl Snapshot {
     }
 }
 
-/// The output of [`Document::take_image`], or empty. A document has one at most, for the snapshot or base that its loads
-/// begin at. It checks itself, so an outdated one only takes space.
+/// The output of [`Document::take_image`], or empty. A document has one at most, for the snapshot or base that its
+/// loads begin at. It checks itself, so an outdated one only takes space.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image(pub(crate) Bytes);
 
 impl Image {
-    /// For fewer values and changes, a full state is built about as quickly as an image is looked up.
+    /// With fewer values and changes, a full state is too cheap to be worth a row.
     const VALUES_MIN: usize = 24;
 
     /// `None` unless it saves later loads a full state.

@@ -31,16 +31,8 @@ TURNS = 5
 Json = dict[str, Any]
 
 
-def write(knot: Connection, method: str, path: str, body: bytes, headers: dict[str, str]) -> None:
-    knot.http.request(method, path, body, {"authorization": knot.authorization, **headers})
-    response = knot.http.getresponse()
-    answer = response.read()
-    if response.status >= 300:
-        raise RuntimeError(f"{method} {path}: {response.status} {answer[:200]!r}")
-
-
 def patch(knot: Connection, path: str, operation: Json) -> None:
-    write(knot, "PATCH", path, json.dumps([operation]).encode(), {"content-type": "application/json-patch+json"})
+    knot.send("PATCH", path, json.dumps([operation]).encode(), {"content-type": "application/json-patch+json"})
 
 
 def count_to(knot: Connection, path: str, numbers: range) -> None:
@@ -89,15 +81,15 @@ def longest_wait_ms(server: Server, large: Callable[[int], None]) -> float:
 
 
 def large_changes(server: Server) -> None:
-    knot, headers = server.connect(), {"content-type": "application/json"}
+    knot = server.connect()
     values = [{f"list{turn}": list(range(LARGE_VALUES))} for turn in range(TURNS)]
     bodies = [json.dumps(value).encode() for value in values]
 
     def create(turn: int) -> None:
-        write(knot, "PUT", f"/api/documents/large/d{turn}", bodies[turn], {**headers, "idempotency-key": f"k{turn}"})
+        knot.send("PUT", f"/api/documents/large/d{turn}", bodies[turn], {"idempotency-key": f"k{turn}"})
 
     def rewrite(turn: int) -> None:
-        write(knot, "PUT", f"/api/documents/large/d{turn}", bodies[turn - 1], headers)
+        knot.send("PUT", f"/api/documents/large/d{turn}", bodies[turn - 1], {})
 
     print(f"\n| Beside {LARGE_VALUES:,} values | Slowest small write, ms |\n|---|--:|")
     print(f"| a creation with an idempotency key | {longest_wait_ms(server, create):.1f} |", flush=True)

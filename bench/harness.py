@@ -50,8 +50,12 @@ class Connection:
     authorization: str
 
     def ask(self, method: str, path: str, body: object = None) -> bytes:
-        headers = {"authorization": self.authorization, "content-type": "application/json"}
-        self.http.request(method, path, None if body is None else json.dumps(body).encode(), headers)
+        return self.send(method, path, None if body is None else json.dumps(body).encode(), {})
+
+    def send(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> bytes:
+        """`headers` add to the usual ones, or replace them."""
+        usual = {"authorization": self.authorization, "content-type": "application/json"}
+        self.http.request(method, path, body, usual | headers)
         response = self.http.getresponse()
         answer = response.read()
         if response.status >= 300:

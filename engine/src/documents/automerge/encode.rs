@@ -56,7 +56,7 @@ pub(super) struct Operations {
     /// The actor table without the author, ascending.
     others: Vec<Author>,
     columns: Columns,
-    /// A peer would refuse so many predecessors, or so many bytes of field names.
+    /// The operations exceed [`CHANGE_PREDECESSORS_MAX`] or [`CHANGE_NAME_BYTES_MAX`].
     is_excessive: bool,
 }
 

@@ -101,7 +101,7 @@ impl<D: Document> Documents<D> {
         store.extend(base.writes(&key));
         let stored = (record.changes - base.rank.changes) as usize;
         store.extend(self.compaction.removals_beyond(key, stored, record.changes as usize));
-        // Otherwise loads probably still begin at a snapshot, whose image should stay.
+        // A long log probably has a snapshot after the base. Loads begin there, so keep that snapshot's image.
         let stored_before = (record.changes - record.base.changes) as usize;
         if stored_before < self.compaction.after || stored <= self.compaction.kept {
             store.write(image.map_or_else(|| Image::removal(&key), |image| image.write(&key)));

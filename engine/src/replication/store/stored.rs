@@ -88,7 +88,7 @@ pub(crate) struct Chunks {
     /// Already verified.
     pub(crate) trusted: Vec<Bytes>,
     pub(crate) candidates: Vec<Bytes>,
-    /// Those of the first changes, as far as they are known.
+    /// The hashes of `trusted` and then `candidates`. The list may be shorter; the load computes the rest.
     pub(crate) hashes: Vec<ChangeHash>,
     /// Only in a simulation.
     pub(crate) forbids_flat: bool,

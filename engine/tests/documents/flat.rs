@@ -258,6 +258,29 @@ fn a_large_edit_has_the_same_bytes_whether_or_not_it_is_applied() {
 }
 
 #[test]
+fn large_nested_values_have_the_same_bytes_in_both_forms_and_stay_flat() {
+    let rows = |turn: usize| (0..60).map(|n| json!({"at": [turn, [n]], "by": {"n": n}})).collect::<Vec<_>>();
+    let add = |path: &str, turn| json!({"op": "add", "path": path, "value": rows(turn)});
+    let edits = [
+        Edit::Put(json!({"a": rows(0), "l": [1, 2], "z": 1})),
+        Edit::MergePatch(json!({"b": {"rows": rows(1)}, "z": null})),
+        Edit::JsonPatch(json!([add("/l/1", 2), add("/l/-", 3), add("/a/0/by", 4)])),
+        Edit::Put(json!({"l": [rows(5), 1, rows(2), 2, rows(3), {"last": rows(6)}]})),
+        Edit::Delete,
+        Edit::Put(json!({"l": rows(7)})),
+    ];
+    let mut pair = Pair::new();
+    for (turn, edit) in edits.iter().enumerate() {
+        let actor = actor(turn % 2);
+        let mut by = Signature::new(&actor, Wall(7));
+        by.key = Some(IdempotencyKey::new(&turn.to_le_bytes()));
+        assert_eq!(pair.edit(by, edit), Ok(1));
+        assert!(pair.either.is_flat(), "{turn}");
+    }
+    pair.reload();
+}
+
+#[test]
 fn both_forms_write_and_read_the_same_in_random_histories() {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for seed in 0..160 {

@@ -134,6 +134,36 @@ fn automerge_reads_the_same_value_after_every_write() {
     }
 }
 
+/// A large change has its operations in another order than a small one.
+#[test]
+fn automerge_and_peers_read_large_nested_values_as_they_were_written() {
+    for seed in 0..20 {
+        let mut draw = Draw::new(seed, "large");
+        let mut replicas = [tasks(), Auto::new(2)];
+        for turn in 0..10 {
+            let (other, on) = (replicas[draw.index(2)].clone(), &mut replicas[draw.index(2)]);
+            on.pull(&other);
+            let mut value = if on.log.is_deleted() { json!({}) } else { on.doc.value() };
+            if draw.index(3) == 0 {
+                on.edit(&any_edit(&mut draw, value));
+                continue;
+            }
+            let tags: Vec<Value> = (0..40).map(|n| json!({"at": [turn, [n]], "by": {"n": n}})).collect();
+            let mut list = value["l"].as_array().cloned().unwrap_or_default();
+            for _ in 0..=draw.index(2) {
+                list.insert(draw.index(list.len() + 1), json!({"id": draw.index(99), "n": 0, "tags": tags}));
+            }
+            list.drain(..draw.index(2));
+            (value["l"], value["turn"]) = (list.into(), json!({turn.to_string(): [tags.first()]}));
+            on.put(value.clone());
+            let mut peer = Auto::new(3);
+            peer.pull(on);
+            let read = [on.doc.value(), peer.doc.value(), Plain::new(9, &on.changes).value()];
+            assert!(read.iter().all(|read| *read == value), "seed {seed}, turn {turn}");
+        }
+    }
+}
+
 #[test]
 fn an_earlier_release_edits_a_moved_element() {
     let mut a = tasks();

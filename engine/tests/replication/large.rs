@@ -86,6 +86,19 @@ fn a_list_of_8_000_records_can_be_stored_and_replaced_in_another_order() {
 }
 
 #[test]
+fn a_list_that_fits_a_creation_also_fits_with_a_key_in_place_of_another_and_after_a_delete() {
+    let (mut node, list) = (node(), id(Scope::Global, "list"));
+    let put = |name: &str| Edit::Put(json!({"l": (0..49_000).map(|n| json!({name: n})).collect::<Vec<_>>()}));
+    for (turn, edit) in [put("a"), put("b"), Edit::Delete, put("c")].into_iter().enumerate() {
+        let options = EditOptions::default().with_key(IdempotencyKey::new(&turn.to_le_bytes()));
+        let request = node.engine.edit_with(EditRequest::new(list.clone(), edit.clone()), options, Wall(0), node.now);
+        node.settle();
+        assert_eq!(node.edited(request).map(|edited| edited.changed), Some(true), "{turn}");
+        assert!(node.read(&list).map_or(Edit::Delete, Edit::Put) == edit, "{turn}");
+    }
+}
+
+#[test]
 fn only_concurrent_changes_make_a_document_a_suspect_for_conflicts() {
     let (mut node, ada) = (node(), id(Scope::Global, "ada"));
     let before = node.engine.sequence();

@@ -28,7 +28,7 @@ pub(super) fn document(state: &State, root: &Object, overwritten: &[Id], first: 
     let overwritten = all.iter().copied().filter(is_outermost).collect();
     let mut writer = Writer { state, written: Written::new(first), overwritten };
     writer.object(root, Id::ROOT, if updates_plain { &[Id::ROOT] } else { &[] });
-    writer.written.overwriting(writer.overwritten)
+    writer.written.finish(writer.overwritten)
 }
 
 struct Writer<'a> {

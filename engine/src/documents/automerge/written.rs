@@ -10,6 +10,9 @@ use super::retries::Receipt;
 use super::view::Origin;
 use crate::documents::lineage::ReplayRecord;
 
+/// With more operations than this, their order matters for the size of the change.
+const DEPTH_FIRST_OPS_MAX: usize = 200;
+
 #[derive(Clone, Debug)]
 pub(super) struct Written {
     /// The id of the first operation.
@@ -89,7 +92,7 @@ impl Written {
     }
 
     /// Call after the last operation, with the merged values that the change overwrites.
-    pub(super) fn overwriting(mut self, mut overwritten: BTreeSet<Id>) -> Self {
+    pub(super) fn finish(mut self, mut overwritten: BTreeSet<Id>) -> Self {
         self.has_effect |= !overwritten.is_empty();
         let overwriting = self.ops.iter().filter(|op| !matches!(op.action, Action::Increment(_)));
         let preds: BTreeSet<Id> = overwriting.flat_map(|op| &op.preds).copied().collect();
@@ -97,24 +100,24 @@ impl Written {
         overwritten.retain(|id| self.note.ignores_preds || !preds.contains(id));
         self.note.overwrites = overwritten.into_iter().collect();
         self.note.roles.sort_by_key(|(index, _)| *index);
+        if self.len() > DEPTH_FIRST_OPS_MAX {
+            self.sort_by_level();
+        }
         self
     }
 
     /// The same operations by another author.
     pub(super) fn by(&self, author: Author) -> Self {
-        let renaming = Renaming { from: self.first.counter, author };
-        let mut written = Self { ops: self.ops.clone(), ..self.without_ops(renaming) };
-        for Op { id, target, preds, .. } in &mut written.ops {
-            preds.iter_mut().chain([id]).for_each(|id| renaming.id(id));
-            renaming.target(target);
-        }
+        let mut written = self.clone();
+        written.rename_own(|id| id.author = author);
         written
     }
 
     /// Like encoding the result of [`Written::by`] and [`Written::with_note`], without a copy of the operations.
     pub(super) fn encode_by(&self, author: Author, recreates: bool, receipt: Option<Receipt>) -> Operations {
-        let Self { note, scratch, .. } = self.without_ops(Renaming { from: self.first.counter, author });
-        let closing = Note { recreates, receipt, ..note }.ops(Id { author, ..self.next() }, scratch);
+        let mut rest = Self { ops: Vec::new(), note: self.note.clone(), scratch: self.scratch.clone(), ..*self };
+        rest.rename_own(|id| id.author = author);
+        let closing = Note { recreates, receipt, ..rest.note }.ops(Id { author, ..self.next() }, rest.scratch);
         Operations::of(self.ops.iter().chain(&closing), &[self.first.author, author])
     }
 
@@ -129,39 +132,54 @@ impl Written {
         ops
     }
 
-    fn without_ops(&self, renaming: Renaming) -> Self {
-        let mut written = Self { ops: Vec::new(), note: self.note.clone(), scratch: self.scratch.clone(), ..*self };
-        for (_, role) in &mut written.note.roles {
+    /// Moves the contents of new containers to the end, breadth first, as in a creation. Depth first, the elements of a
+    /// list alternate with their fields. That breaks the runs in every column, and can make the change twice as large as
+    /// its JSON. The operations of each container keep their order.
+    fn sort_by_level(&mut self) {
+        let first = self.first.counter;
+        let mut levels: Vec<u8> = Vec::with_capacity(self.len());
+        for op in &self.ops {
+            let made_by = op.target.container.counter.checked_sub(first);
+            levels.push(made_by.map_or(0, |index| levels[index as usize] + 1));
+        }
+        // A role can put a value into another container than its operation names.
+        let is_plain = self.scratch.is_empty() && self.note.roles.iter().all(|(index, _)| levels[*index as usize] == 0);
+        if !is_plain || levels.is_sorted() {
+            return;
+        }
+        self.ops.sort_by_cached_key(|op| levels[(op.id.counter - first) as usize]);
+        let mut places = vec![0; self.len()];
+        (0..).zip(&self.ops).for_each(|(place, op)| places[(op.id.counter - first) as usize] = place);
+        self.note.roles.iter_mut().for_each(|(index, _)| *index = places[*index as usize]);
+        self.rename_own(|id| id.counter = first + places[(id.counter - first) as usize]);
+    }
+
+    /// Calls `rename` wherever the change names one of its own operations.
+    fn rename_own(&mut self, rename: impl Fn(&mut Id)) {
+        let first = self.first.counter;
+        let rename = |id: &mut Id| {
+            if id.counter >= first {
+                rename(id);
+            }
+        };
+        let rename_target = |Target { container, place }: &mut Target| {
+            rename(container);
+            if let Place::Element(id) | Place::After(Some(id)) = place {
+                rename(id);
+            }
+        };
+        for Op { id, target, preds, .. } in &mut self.ops {
+            preds.iter_mut().chain([id]).for_each(rename);
+            rename_target(target);
+        }
+        for (_, role) in &mut self.note.roles {
             match role {
-                Role::Put(target) | Role::Move { to: target, .. } => renaming.target(target),
-                Role::Copy(values) => values.iter_mut().for_each(|id| renaming.id(id)),
-                Role::Increment { counter: id, .. } | Role::Shows(id) => renaming.id(id),
+                Role::Put(target) | Role::Move { to: target, .. } => rename_target(target),
+                Role::Copy(values) => values.iter_mut().for_each(rename),
+                Role::Increment { counter: id, .. } | Role::Shows(id) => rename(id),
                 Role::Follows(_) | Role::Identity(_) | Role::Loses => {}
             }
         }
-        written.scratch.iter_mut().chain([&mut written.first]).for_each(|id| renaming.id(id));
-        written
-    }
-}
-
-/// Gives the ids from a counter on another author.
-#[derive(Clone, Copy)]
-struct Renaming {
-    from: u32,
-    author: Author,
-}
-
-impl Renaming {
-    const fn id(self, id: &mut Id) {
-        if id.counter >= self.from {
-            id.author = self.author;
-        }
-    }
-
-    const fn target(self, Target { container, place }: &mut Target) {
-        self.id(container);
-        if let Place::Element(id) | Place::After(Some(id)) = place {
-            self.id(id);
-        }
+        self.scratch.iter_mut().chain([&mut self.first]).for_each(rename);
     }
 }

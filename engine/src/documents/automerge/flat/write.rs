@@ -25,7 +25,7 @@ pub(super) fn document(root: Subtree<'_>, draft: &Draft<'_>, first: Id, recreate
     let Writer { mut written, overwritten, size } = writer;
     written.has_effect = recreates || written.next() != first;
     // The values of a deleted document stay in its old top-level map of the merged tree.
-    Some((written.overwriting(if recreates { BTreeSet::new() } else { overwritten }), size))
+    Some((written.finish(if recreates { BTreeSet::new() } else { overwritten }), size))
 }
 
 struct Writer {

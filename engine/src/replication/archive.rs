@@ -16,9 +16,10 @@ use super::store::base::Rank;
 use super::store::meta::{DAMAGED, NEWCOMER, PURGED, TRIMMED, UNPLACED};
 use super::store::outbox::ActorRange;
 use super::store::records::{
-    DocKey, DocumentRecord, NODE, NodeRecord, SNAPSHOTS, Snapshot, StoredChange, change_key, decode, encode, prefix_end,
+    DocKey, DocumentRecord, Image, NODE, NodeRecord, SNAPSHOTS, Snapshot, StoredChange, change_key, decode, encode,
+    prefix_end,
 };
-use super::store::stored::{Chunks, Stored, content_at};
+use super::store::stored::{Chunks, Stored};
 use super::store::terms::{Term, Terms};
 use crate::documents::{AutomergeDocument, Document, DocumentId, Scope};
 use crate::faults::Faults;
@@ -231,11 +232,9 @@ impl ArchivedDocument {
         let stored = Stored::read::<D>(&rows, snapshot, &D::genesis_hash(self.id()), Faults::default())?;
         let log = stored.log.as_ref().filter(|log| log.heads() == self.record.heads)?;
         let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
-        let chunks = Chunks::of(applied, self.record.verified);
-        let trial = match snapshot {
-            Some(_) => chunks.apply_to(content_at(self.id(), snapshot).ok()?),
-            None => chunks.build::<D>(self.id(), stored.base_snapshot()),
-        };
+        // An image never leaves its server.
+        let (chunks, image) = (Chunks::of(applied, self.record.verified), Image::default());
+        let trial = chunks.load::<D>(self.id(), snapshot, stored.base_snapshot(), &image);
         Some(trial.ok()?.document.value())
     }
 

@@ -15,6 +15,8 @@ use knot_testkit::node;
 use serde_json::Value;
 
 pub(super) const VERSIONS: u32 = 4;
+/// Long enough for everything that was written before to expire.
+pub(super) const EXPIRY_MS: u64 = 8_000;
 const HISTORY: Duration = Duration::from_secs(2);
 const ANSWER_MS_MAX: u64 = 3_100;
 const STEPS_MAX: usize = 1_000_000;

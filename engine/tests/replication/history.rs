@@ -1,6 +1,6 @@
 //! Reading history and old versions.
 
-use knot_engine::documents::{DocumentId, Edit, Scope};
+use knot_engine::documents::{Document, DocumentId, Edit, Scope};
 use knot_engine::{EditRequest, Event, Limits, ReadError, Table, VersionView};
 use knot_testkit::{Disk, TestNode, id};
 use serde_json::json;
@@ -78,12 +78,16 @@ fn history_shows_only_durable_changes() {
     assert_eq!(history_lengths(&node), [1]);
 }
 
-fn versions(node: &TestNode) -> Vec<Result<VersionView, ReadError>> {
+fn versions<D: Document>(node: &TestNode<D>) -> Vec<Result<VersionView, ReadError>> {
     let answer = |event: &Event| if let Event::Version(_, answer) = event { Some(answer.clone()) } else { None };
     node.events.iter().filter_map(answer).collect()
 }
 
-fn version(node: &mut TestNode, document: &DocumentId, heads: &[&str]) -> Result<VersionView, ReadError> {
+pub(super) fn version<D: Document>(
+    node: &mut TestNode<D>,
+    document: &DocumentId,
+    heads: &[&str],
+) -> Result<VersionView, ReadError> {
     let heads = heads.iter().map(|hash| hash.parse().expect("a hash")).collect();
     node.engine.version(document, heads, node.now);
     node.settle();

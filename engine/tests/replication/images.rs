@@ -6,10 +6,8 @@ use knot_engine::{EditRequest, Limits, Table};
 use knot_testkit::{Disk, TestNode, id};
 use serde_json::{Value, json};
 
-use super::cluster::Cluster;
-
-/// Long enough for everything that was written before to expire.
-const EXPIRY_MS: u64 = 8_000;
+use super::cluster::{Cluster, EXPIRY_MS};
+use super::history::version;
 
 fn ann() -> DocumentId {
     id(Scope::Global, "ann")
@@ -99,6 +97,22 @@ fn a_snapshot_has_an_image_and_a_damaged_image_is_replaced() {
         let mut again = started(&disk);
         assert_eq!(again.read(&ann()), node.read(&ann()));
         assert!(loads_flat(&again.disk));
+    }
+}
+
+#[test]
+fn versions_before_and_after_the_image_have_their_own_values() {
+    let mut node = started(&Disk::new());
+    node.put(&ann(), items());
+    for count in 1..22 {
+        node.edit(EditRequest::new(ann(), Edit::MergePatch(json!({"count": count}))));
+    }
+    assert!(image_key(&node.disk).is_some());
+    let history = node.history(&ann()).unwrap();
+    assert_eq!(history.len(), 22);
+    for (count, entry) in history.iter().enumerate().skip(1) {
+        let expected = json!({"count": count, "items": items()["items"]});
+        assert_eq!(version(&mut node, &ann(), &[&entry.hash]).unwrap().value, expected);
     }
 }
 

@@ -7,10 +7,7 @@ use knot_engine::{Event, ReadError, Table, UnplacedReason};
 use knot_testkit::{Disk, id};
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, VERSIONS};
-
-/// Long enough for everything that was written before to expire.
-const EXPIRY_MS: u64 = 8_000;
+use super::cluster::{Cluster, EXPIRY_MS, VERSIONS};
 
 fn named(key: &str) -> DocumentId {
     id(Scope::Global, key)

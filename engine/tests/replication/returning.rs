@@ -10,10 +10,7 @@ use knot_testkit::draw::Draw;
 use knot_testkit::{Disk, id, node};
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, VERSIONS, number};
-
-/// Long enough for everything that was written before to expire.
-const EXPIRY_MS: u64 = 8_000;
+use super::cluster::{Cluster, EXPIRY_MS, VERSIONS, number};
 
 fn named(key: &str) -> DocumentId {
     id(Scope::Global, key)

@@ -19,7 +19,7 @@ use crate::replication::recovery::replay::{Additions, LateChanges, show_losers};
 use crate::replication::store::base::{Fit, Rank};
 use crate::replication::store::index::etag;
 use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot, StoredChange, changes_between};
-use crate::replication::store::stored::{Chunks, Stored, content_at};
+use crate::replication::store::stored::{Chunks, Stored};
 use crate::storage::Query;
 
 /// The next edit must be able to depend on all heads.
@@ -347,12 +347,13 @@ impl StoredDocument {
             return Err(Rejection::Limit);
         }
         let snapshot = snapshot.or(stored.base_snapshot());
-        let start = || content_at::<D>(&self.id, snapshot);
-        let flat = chunks.load_flat::<D>(&self.id, snapshot, &self.image(scan));
-        let mut trial = flat.map_or_else(|| chunks.apply_to(start()?), Ok)?;
+        // A base counts as a snapshot here: trying a leaf's changes one by one could take a build for each.
+        let image = self.image(scan);
+        let load = |chunks: &Chunks| chunks.load::<D>(&self.id, snapshot, None, &image);
+        let mut trial = load(&chunks)?;
         // Merges can pass the limit. Such a document may still change, as long as it does not grow.
         let is_too_large = |nodes_after| {
-            let before = || Chunks::of(applied(), verified).apply_to::<D>(start().ok()?).ok();
+            let before = || load(&Chunks::of(applied(), verified)).ok();
             nodes_after > NODES_MAX && before().is_none_or(|mut before| nodes_after > nodes(&before.document.value()))
         };
         match trial.refused.iter().find(|(hash, _)| changes.iter().any(|(_, header)| header.hash == *hash)) {
@@ -364,12 +365,12 @@ impl StoredDocument {
 
     fn content<D: Document>(&self, scan: Scan<'_>) -> Option<D> {
         let verified = self.record.as_ref()?.verified;
-        let (snapshot, stored, log) = self.logs::<D>(scan).next()?;
-        let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
-        let snapshot = snapshot.as_ref().or(stored.base_snapshot());
-        let chunks = Chunks::of(applied, verified);
-        let flat = chunks.load_flat::<D>(&self.id, snapshot, &self.image(scan));
-        Some(flat.or_else(|| chunks.build(&self.id, snapshot).ok())?.document)
+        let image = self.image(scan);
+        self.logs::<D>(scan).find_map(|(snapshot, stored, log)| {
+            let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
+            let trial = Chunks::of(applied, verified).load(&self.id, snapshot.as_ref(), stored.base_snapshot(), &image);
+            Some(trial.ok()?.document)
+        })
     }
 
     fn image(&self, scan: Scan<'_>) -> Image {

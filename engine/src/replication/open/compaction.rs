@@ -8,7 +8,7 @@ use super::document::State;
 use super::update::Update;
 use crate::documents::Document;
 use crate::replication::store::Store;
-use crate::replication::store::records::{DocKey, DocumentRecord, Snapshot};
+use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot};
 use crate::storage::Write;
 
 /// Snapshot bytes that cost about as much as one edit.
@@ -46,6 +46,11 @@ impl Compaction {
     pub(crate) fn removals(self, key: DocKey, changes: usize) -> impl Iterator<Item = Write> {
         let latest = (changes >= self.after).then(|| Snapshot::removal(&key, 0));
         latest.into_iter().chain(self.removals_beyond(key, 0, changes))
+    }
+
+    /// Removes all snapshots and the image, whatever the length of the log.
+    pub(crate) fn all_removals(self, key: DocKey) -> impl Iterator<Item = Write> {
+        self.removals(key, usize::MAX).chain([Image::removal(&key)])
     }
 
     /// Removes snapshots that are obsolete once only `stored` changes remain.

@@ -8,12 +8,13 @@ use super::TRIALS_AWAITED_MAX;
 use super::prepare::{Preparation, Prepared};
 use super::queue::{Incoming, Task, Waiter};
 use super::replays::Replays;
+use super::update::Lookup;
 use super::value::ValueRow;
 use crate::api::{BatchId, LoadId};
 use crate::documents::{Document, DocumentId, Log};
 use crate::replication::store::Store;
 use crate::replication::store::base::Base;
-use crate::replication::store::records::{DocumentRecord, Image};
+use crate::replication::store::records::DocumentRecord;
 use crate::replication::store::value::Rendered;
 use crate::storage::Write;
 
@@ -62,8 +63,8 @@ pub(crate) struct Open<D> {
     pub(super) is_whole: bool,
     /// Look up the image when the content is loaded.
     pub(super) wants_image: bool,
-    /// Present from that lookup until the content is built.
-    pub(super) image: Option<Image>,
+    /// The result of that lookup, until the content is built.
+    pub(super) image: Lookup,
     /// Load from a snapshot before this index.
     pub(super) start_before: Option<usize>,
     /// Replaces snapshots later than the log's start. Written with the next change or snapshot.
@@ -98,7 +99,7 @@ impl<D: Document> Open<D> {
             batch: None,
             is_whole: false,
             wants_image: false,
-            image: None,
+            image: Lookup::Skipped,
             start_before: None,
             outdated_snapshots: Vec::new(),
             changes_max: 0,
@@ -234,7 +235,7 @@ impl<D: Document> Open<D> {
         self.log = None;
         self.base = None;
         self.replays = None;
-        self.image = None;
+        self.image = Lookup::Skipped;
         self.start_before = None;
         self.outdated_snapshots.clear();
         self.wants_content = false;

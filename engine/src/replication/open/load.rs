@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::Documents;
 use super::document::State;
 use super::prepare::Preparation;
-use super::update::{LogRead, NotBuilt, Read, Start, Update, Updated};
+use super::update::{LogRead, Lookup, NotBuilt, Read, Start, Update, Updated};
 use super::value::ValueRow;
 use crate::api::{Event, LoadId};
 use crate::documents::{ChangeHeader, Cut, Document, Log, Quarantine};
@@ -78,7 +78,7 @@ impl<D: Document> Documents<D> {
             (None, true) => (Snapshot::with_image(&key), LoadPurpose::Snapshot(key)),
             (None, false) => (Snapshot::of(&key), LoadPurpose::Snapshot(key)),
         };
-        open.image = open.looks_up_image().then(Image::default);
+        open.image = if open.looks_up_image() { Lookup::Absent } else { Lookup::Skipped };
         open.begin_load(store.outbox.load(query, purpose));
     }
 
@@ -92,7 +92,9 @@ impl<D: Document> Documents<D> {
     pub(crate) fn on_snapshot_loaded(&mut self, store: &mut Store, key: DocKey, mut entries: Vec<(Bytes, Bytes)>) {
         let record = store.index().record(&key).filter(|record| self.may_be_cut(record));
         let Some(open) = self.cache.get_mut(&key) else { return };
-        open.image = Image::take(&key, &mut entries).or(open.image.take());
+        if let Some(image) = Image::take(&key, &mut entries) {
+            open.image = Lookup::Found(image);
+        }
         // A log in memory may have admitted changes that do not follow a later snapshot.
         let before = open.log.as_ref().map(|log| log.start() + 1).or(open.start_before).unwrap_or(usize::MAX);
         let fits = |snapshot: &Snapshot| {
@@ -179,7 +181,7 @@ impl<D: Document> Documents<D> {
         known: usize,
     ) -> Option<Box<Update<D>>> {
         let open = self.cache.get_mut(key)?;
-        let found = open.image.take();
+        let found = std::mem::take(&mut open.image);
         let is_wanted = std::mem::take(&mut open.wants_content) || !open.waiters.is_empty();
         let log = open.log.as_ref().filter(|_| is_wanted)?;
         let applied = changes.iter().zip(headers).filter(|(it, _)| log.quarantined(it.order as usize).is_none());
@@ -194,7 +196,7 @@ impl<D: Document> Documents<D> {
         chunks.forbids_flat = store.forbids_flat_form();
         // A document with several heads is not flat, and one with quarantined changes skips some of its log.
         let is_plain = open.record.as_ref().is_some_and(|record| record.heads.len() == 1 && record.quarantined == 0);
-        let image = if D::COMPACTS && is_plain && !open.is_whole { found } else { Some(Image::default()) };
+        let image = if D::COMPACTS && is_plain && !open.is_whole { found } else { Lookup::Absent };
         let (cut, preparation, faults) = (None, None, store.faults());
         let mut update = Update { number, genesis, start, image, chunks, log_len, cut, preparation, faults };
         // A small update runs on the engine's task, so it must not take the request along.
@@ -214,7 +216,7 @@ impl<D: Document> Documents<D> {
             number,
             genesis,
             start,
-            image: None,
+            image: Lookup::Skipped,
             chunks: Chunks { candidates, ..Chunks::default() },
             log_len,
             cut,

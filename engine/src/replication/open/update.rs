@@ -24,8 +24,7 @@ pub(crate) struct Update<D> {
     pub(super) number: u64,
     pub(super) genesis: DocumentId,
     pub(super) start: Start<D>,
-    /// `None` if it has not been looked up. The job then fails instead of building a full state for a load.
-    pub(super) image: Option<Image>,
+    pub(super) image: Lookup,
     pub(super) chunks: Chunks,
     /// The log length covered, including quarantined changes.
     pub(super) log_len: usize,
@@ -41,6 +40,17 @@ pub(super) enum Start<D> {
     Snapshot(Snapshot),
     /// The beginning of the log: its base, or the genesis.
     Log(Option<Snapshot>),
+}
+
+/// What a load knows about the document's image.
+#[derive(Debug, Default)]
+pub(super) enum Lookup {
+    /// If the flat form declines a change, the load fails with [`NotBuilt::NeedsImage`] and starts again.
+    #[default]
+    Skipped,
+    /// There is no image, or it would be of no use.
+    Absent,
+    Found(Image),
 }
 
 /// Decodes loaded rows into a log.
@@ -96,6 +106,13 @@ impl Read {
     }
 }
 
+impl Lookup {
+    /// Empty unless it was found.
+    fn image(&self) -> Image {
+        if let Self::Found(image) = self { image.clone() } else { Image::default() }
+    }
+}
+
 impl<D> Start<D> {
     /// For a load: the snapshot or base that it begins at, if any.
     fn of_load(&self) -> Option<Option<&Snapshot>> {
@@ -139,7 +156,7 @@ impl<D: Document> Update<D> {
     /// Loads a small document in the flat form, which is quick even with unverified changes.
     pub(crate) fn run_if_flat(&self) -> Option<Updated<D>> {
         let stored = self.start.of_load()?.map_or(0, |snapshot| snapshot.kept.len());
-        let bytes = stored + self.image.as_ref().map_or(0, |image| image.0.len()) + self.chunks.bytes();
+        let bytes = stored + self.image.image().0.len() + self.chunks.bytes();
         let outcome = (bytes <= INLINE_BYTES_MAX).then(|| self.load_flat())??;
         let (refused, snapshot, image, compacts, prepared) = Default::default();
         Some(Updated {
@@ -156,11 +173,10 @@ impl<D: Document> Update<D> {
 
     /// `None` leaves the work to a full state.
     fn load_flat(&self) -> Option<Result<Trial<D>, NotBuilt>> {
-        let (start, absent) = (self.start.of_load()?, Image::default());
-        match (self.chunks.load_flat(&self.genesis, start, self.image.as_ref().unwrap_or(&absent)), &self.image) {
+        match (self.chunks.load_flat(&self.genesis, self.start.of_load()?, &self.image.image()), &self.image) {
             (Some(trial), _) => Some(Ok(trial)),
-            (None, None) => Some(Err(NotBuilt::NeedsImage)),
-            (None, Some(_)) => None,
+            (None, Lookup::Skipped) => Some(Err(NotBuilt::NeedsImage)),
+            (None, Lookup::Absent | Lookup::Found(_)) => None,
         }
     }
 

@@ -14,8 +14,8 @@ use crate::replication::open::Documents;
 use crate::replication::open::update::INLINE_BYTES_MAX;
 use crate::replication::store::Store;
 use crate::replication::store::outbox::LoadPurpose;
-use crate::replication::store::records::{DocKey, DocumentRecord, Snapshot, changes_between};
-use crate::replication::store::stored::{Chunks, Stored, content_at, extend_log, log_at};
+use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot, changes_between};
+use crate::replication::store::stored::{Chunks, Stored, extend_log, log_at};
 
 /// Allows for keys and concurrent changes.
 const ROW_BYTES_MAX: usize = 4 * VERSION_BYTES_MAX;
@@ -28,6 +28,7 @@ pub(crate) struct Version {
     genesis: DocumentId,
     record: DocumentRecord,
     snapshot: Option<Snapshot>,
+    image: Image,
     rows: Vec<(Bytes, Bytes)>,
     /// Whether `rows` reach the end of the log.
     is_complete: bool,
@@ -41,7 +42,7 @@ impl Version {
 
     pub(crate) fn is_small(&self) -> bool {
         let snapshot = self.snapshot.as_ref().map_or(0, |snapshot| snapshot.kept.len());
-        let bytes = snapshot + self.rows.iter().map(|(_, value)| value.len()).sum::<usize>();
+        let bytes = snapshot + self.image.0.len() + self.rows.iter().map(|(_, value)| value.len()).sum::<usize>();
         self.record.verified == self.record.changes && bytes <= INLINE_BYTES_MAX
     }
 
@@ -77,7 +78,7 @@ impl Version {
         let then =
             extend_log::<D>(log_at(&root, start), &changes, &headers, self.faults).ok_or(ReadError::Unreadable)?;
         let chunks = Chunks::of(changes.iter(), self.record.verified);
-        let trial = content_at::<D>(&self.genesis, start).and_then(|document| chunks.apply_to(document));
+        let trial = chunks.load::<D>(&self.genesis, self.snapshot.as_ref(), stored.base_snapshot(), &self.image);
         let mut trial = trial.map_err(|_| ReadError::Unreadable)?;
         match trial.refused.first() {
             Some((_, why)) => Err(ReadError::NotApplied(*why)),
@@ -120,18 +121,29 @@ impl Versions {
             Err(error) => return store.outbox.event(Event::Version(id, Err(error))),
         };
         self.pending += 1;
-        let (genesis, rows, faults) = (store.genesis(document), Vec::new(), store.faults());
-        let version = Version { id, key, heads, genesis, record, snapshot: None, rows, is_complete: true, faults };
-        if open.may_be_cut(&version.record) {
-            self.loading.insert(store.outbox.load(Snapshot::of(&key), LoadPurpose::VersionSnapshot), Box::new(version));
+        let (genesis, faults) = (store.genesis(document), store.faults());
+        let (snapshot, image, rows) = Default::default();
+        let version = Version { id, key, heads, genesis, record, snapshot, image, rows, is_complete: true, faults };
+        let query = match open.may_be_cut(&version.record) {
+            true => Some(Snapshot::with_image(&key)),
+            false => (version.record.base.changes > 0).then(|| Image::query(&key)),
+        };
+        if let Some(query) = query {
+            self.loading.insert(store.outbox.load(query, LoadPurpose::VersionSnapshot), Box::new(version));
         } else {
             self.load_changes(store, Box::new(version), None);
         }
     }
 
-    pub(crate) fn on_snapshot_loaded<D: Document>(&mut self, store: &mut Store, load: LoadId, rows: &[(Bytes, Bytes)]) {
-        let version = self.end_load(load);
-        let snapshot = Snapshot::read(&version.key, rows).filter(|found| found.is_usable::<D>(&version.record));
+    pub(crate) fn on_snapshot_loaded<D: Document>(
+        &mut self,
+        store: &mut Store,
+        load: LoadId,
+        mut rows: Vec<(Bytes, Bytes)>,
+    ) {
+        let mut version = self.end_load(load);
+        version.image = Image::take(&version.key, &mut rows).unwrap_or_default();
+        let snapshot = Snapshot::read(&version.key, &rows).filter(|found| found.is_usable::<D>(&version.record));
         self.load_changes(store, version, snapshot);
     }
 

@@ -31,7 +31,7 @@ use crate::replication::store::batch::{Completion, Origin};
 use crate::replication::store::index::Index;
 use crate::replication::store::meta::{DAMAGED, document_in, meta_removal, meta_write};
 use crate::replication::store::outbox::LoadPurpose;
-use crate::replication::store::records::{Corrupt, DOC_KEY_BYTES, DocKey, Image, SCOPE_TAG_BYTES, Snapshot, decode};
+use crate::replication::store::records::{Corrupt, DOC_KEY_BYTES, DocKey, SCOPE_TAG_BYTES, Snapshot, decode};
 use crate::retention::{DamageKind, Damaged, Notice};
 use crate::storage::{LOST_COMMITS_KEY, Table, Write};
 
@@ -495,7 +495,7 @@ impl Healing {
         let changes = self.damaged.get(&key).map_or(0, |damage| damage.changes);
         if self.needs_salvage(&key) && !cx.store.index().contains(&key) && cx.open.get(&key).is_none() {
             cx.store.remove_rows(&key, 0..changes);
-            cx.store.extend(cx.open.compaction().removals(key, usize::MAX).chain([Image::removal(&key)]));
+            cx.store.extend(cx.open.compaction().all_removals(key));
         }
         self.save(cx, key, None);
         self.remove(&key);

@@ -17,7 +17,7 @@ use crate::faults::Faults;
 use crate::replication::open::prepare::Contents;
 use crate::replication::open::queue::{Task, Waiter};
 use crate::replication::store::outbox::LoadPurpose;
-use crate::replication::store::records::{DocKey, DocumentRecord, Image, changes_between};
+use crate::replication::store::records::{DocKey, DocumentRecord, changes_between};
 use crate::replication::store::stored::{Chunks, Stored};
 use crate::retention::Notice;
 use crate::stats::Stats;
@@ -155,7 +155,7 @@ impl Scrub {
     /// Runs [`Task::Recompute`].
     pub(crate) fn recompute(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
         let Some(document) = cx.store.index().id(&key) else { return };
-        cx.store.extend(cx.open.compaction().removals(key, usize::MAX).chain([Image::removal(&key)]));
+        cx.store.extend(cx.open.compaction().all_removals(key));
         cx.open.rewrite_record(cx.store, key);
         self.recomputed += 1;
         cx.store.outbox.notify(Notice::Recomputed { document });

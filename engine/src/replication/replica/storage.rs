@@ -236,7 +236,7 @@ impl<D: Document> Replica<D> {
                     self.run_job(key, Work::History(Box::new(page)), stats);
                 }
             }
-            LoadPurpose::VersionSnapshot => self.readers.versions.on_snapshot_loaded::<D>(&mut self.store, load, &rows),
+            LoadPurpose::VersionSnapshot => self.readers.versions.on_snapshot_loaded::<D>(&mut self.store, load, rows),
             LoadPurpose::Version => {
                 let version = self.readers.versions.on_loaded(load, rows, complete);
                 self.run_job(version.key(), Work::Version(version), stats);

@@ -50,11 +50,17 @@ pub(crate) struct Trimmer<D> {
     /// End and lowest counter of each unapplied page.
     pages: VecDeque<(u32, u64)>,
     applied: Option<(Log, D)>,
-    /// The next base, valid for changes that build on a higher counter than this.
-    found: Option<(Base, u64)>,
-    /// For loads that begin at that base.
-    image: Option<Image>,
+    found: Option<NextBase>,
     faults: Faults,
+}
+
+#[derive(Debug)]
+struct NextBase {
+    base: Base,
+    /// The base is valid for changes that build on a higher counter than this.
+    limit_op: u64,
+    /// For loads that begin at the base.
+    image: Option<Image>,
 }
 
 impl<D: Document> Trimmer<D> {
@@ -105,8 +111,10 @@ impl<D: Document> Trimmer<D> {
             // The changes are deleted next, so the base has to load.
             D::resume(&self.genesis, &cut, &kept)?;
             log = log.since(&cut);
-            self.found = Base::new(Snapshot { cut, kept }, &log).map(|base| (base, limit_op));
-            self.image = self.pages.is_empty().then(|| Image::of(&mut document, self.faults)).flatten();
+            self.found = Base::new(Snapshot { cut, kept }, &log).map(|base| {
+                let image = self.pages.is_empty().then(|| Image::of(&mut document, self.faults)).flatten();
+                NextBase { base, limit_op, image }
+            });
         }
         self.applied = Some((log, document));
         Some(())
@@ -131,7 +139,6 @@ impl<D: Document> Retained<D> {
             pages: VecDeque::new(),
             applied: None,
             found: None,
-            image: None,
             faults: store.faults(),
         };
         let number = store.outbox.next_number();
@@ -195,8 +202,8 @@ impl<D: Document> Retained<D> {
 
     pub(crate) fn commit_trim(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey) {
         let Some(trim) = self.trim.as_mut().filter(|trim| trim.key == key) else { return };
-        let Some((base, limit_op)) = trim.trimmer.as_mut().and_then(|trimmer| trimmer.found.take()) else { return };
-        let image = trim.trimmer.as_mut().and_then(|trimmer| trimmer.image.take());
+        let found = trim.trimmer.as_mut().and_then(|trimmer| trimmer.found.take());
+        let Some(NextBase { base, limit_op, image }) = found else { return };
         let is_valid = trim.appended_op > limit_op;
         match store.index().record(&key).filter(|record| is_valid && record.quarantined == 0) {
             Some(record) => open.replace_with_base(store, key, record, (&base, image)),

@@ -108,6 +108,21 @@ impl Chunks {
         self.trusted.iter().chain(&self.candidates).map(Bytes::len).sum()
     }
 
+    /// The content after `snapshot`, or after `base` without one. It is flat if possible, and a full state otherwise.
+    pub(crate) fn load<D: Document>(
+        &self,
+        id: &DocumentId,
+        snapshot: Option<&Snapshot>,
+        base: Option<&Snapshot>,
+        image: &Image,
+    ) -> Result<Trial<D>, Quarantine> {
+        match (self.load_flat(id, snapshot.or(base), image), snapshot) {
+            (Some(trial), _) => Ok(trial),
+            (None, Some(_)) => self.apply_to(content_at(id, snapshot)?),
+            (None, None) => self.build(id, base),
+        }
+    }
+
     /// The content without a full state, if that can be had. All candidates then pass their trial.
     pub(crate) fn load_flat<D: Document>(
         &self,

@@ -128,7 +128,9 @@ impl Flat {
             return json::json_patch(self.value(), patch).err().map(Err);
         };
         let (written, size) = write::document(self.root(), &draft, first, recreates)?;
-        (size.nodes <= nodes_max && size.bytes <= DOCUMENT_BYTES_MAX).then_some(Ok(written))
+        // A merge can pass the limit. Such a document may still change, as long as it does not grow.
+        let room = if recreates { nodes_max } else { nodes_max.max(self.slots.size().nodes) };
+        (size.nodes <= room && size.bytes <= DOCUMENT_BYTES_MAX).then_some(Ok(written))
     }
 
     /// Whether [`Flat::write`] can decide on the edit, if the result is within the limits.
@@ -186,4 +188,29 @@ pub(super) fn first_json(chunk: &[u8]) -> Option<Vec<u8>> {
     let mut slots = Slots::default();
     apply::change(&mut slots, &change, apply::note(&change)?.map(|(_, note)| note).as_ref())?;
     Some(read::json(&slots))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use serde_json::json;
+
+    use super::*;
+    use crate::documents::{ACTOR_BYTES, Actor, AutomergeDocument, Document, DocumentId, Scope};
+    use crate::time::Wall;
+
+    #[test]
+    fn a_document_above_the_limit_stays_flat_unless_it_grows() {
+        let mut document = AutomergeDocument::new(&DocumentId::new(Scope::Global, "notes", "first").unwrap());
+        let author = [1; ACTOR_BYTES];
+        let creation = Edit::Put(json!({"a": 1, "b": 2}));
+        document.edit(&Actor(Bytes::copy_from_slice(&author)), &creation, true, Wall(0)).unwrap();
+        let flat = document.built.flat().unwrap();
+        let is_written = |patch: Value, recreates| {
+            let (edit, first) = (&Edit::MergePatch(patch), Id { counter: 3, author });
+            flat.write(&Request { edit, receipt: None, recreates, first, nodes_max: 1 }).is_some()
+        };
+        assert!(is_written(json!({"a": 3}), false));
+        assert!(!is_written(json!({"c": 3}), false) && !is_written(json!({"a": 3, "b": 4}), true));
+    }
 }

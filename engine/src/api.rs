@@ -217,6 +217,34 @@ pub struct ExpiryStatus {
     pub expired: u64,
     /// How long ago the first deadline passed, if that document is still there.
     pub overdue: Duration,
+    /// A scope has documents with a deadline, but too few of its replicas are live to delete them.
+    pub lacks_replicas: bool,
+}
+
+/// A repair that has run for some time and has more to fetch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CatchUpStatus {
+    /// The peer that it fetches from.
+    pub from: NodeId,
+    /// A document with a long history can count several times.
+    pub documents_fetched: u64,
+    /// The documents that this node is known to lack. The repair may find more.
+    pub documents_left: u64,
+    /// At the rate so far. `None` until a document has arrived.
+    pub time_left: Option<Duration>,
+}
+
+/// The bytes that a node has exchanged with the members of one zone: those of frames, before compression.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ZoneBytes {
+    /// The zone of the peers.
+    pub zone: String,
+    /// Since this node's start.
+    pub sent: u64,
+    /// Since this node's start.
+    pub received: u64,
 }
 
 /// HTTP's `If-Match` and `If-None-Match`.

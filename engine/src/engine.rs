@@ -3,6 +3,7 @@
 //! A driver calls the `handle_*` methods, drains [`Engine::poll_output`], then sleeps until [`Engine::poll_deadline`].
 //! Bad input from a peer results in a counter, a closed session or an event, never an error.
 
+mod absences;
 mod broadcast;
 mod causal;
 mod circuits;
@@ -24,11 +25,13 @@ mod timeouts;
 mod values;
 mod views;
 mod witnesses;
+mod zone_traffic;
 
 pub use self::eviction::{EVICTED, eviction_of};
 pub use self::timeouts::{TimeoutReason, TimerKind};
 
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -53,6 +56,7 @@ use crate::storage::Table;
 use crate::time::{Instant, Wall};
 use crate::wire::Frame;
 
+use self::absences::Absences;
 use self::broadcast::BroadcastTree;
 use self::circuits::Circuits;
 use self::context::{Ids, context};
@@ -63,6 +67,7 @@ use self::repair::Repair;
 use self::retention::Retainer;
 use self::returning::Returning;
 use self::sessions::Sessions;
+use self::zone_traffic::ZoneTraffic;
 
 /// One node. It does no I/O: a driver performs each [`Output`], and reports the result with a `handle_*` method.
 ///
@@ -125,11 +130,14 @@ pub struct Engine<D> {
     datagrams: Datagrams,
     replica: Replica<D>,
     sessions: Sessions,
+    /// Of the sessions that have ended.
+    zone_traffic: ZoneTraffic,
     repair: Repair,
     retainer: Retainer,
     expirer: Expirer,
     joining: Joining,
     returning: Returning,
+    absences: Option<Absences>,
     push: Push,
     broadcast_tree: BroadcastTree,
     circuits: Circuits,
@@ -190,11 +198,13 @@ impl<D: Document> Engine<D> {
             membership,
             replica,
             sessions: Sessions::default(),
+            zone_traffic: ZoneTraffic::default(),
             repair: Repair::new(node, Random::new(&seed, "repairs")),
             retainer: Retainer::default(),
             expirer: Expirer::default(),
             joining: Joining::new(has_no_list),
             returning: Returning::new(now),
+            absences: None,
             push: Push::new(faults),
             broadcast_tree: BroadcastTree::default(),
             circuits: Circuits::new(boot),
@@ -254,6 +264,12 @@ impl<D: Document> Engine<D> {
         self.settle(now);
     }
 
+    /// Reports that bytes arrive on a session without completing a frame. Call it a few times a second while that lasts,
+    /// or a repair over a slow link counts as stalled.
+    pub fn handle_partial_frame(&mut self, session: SessionId, now: Instant) {
+        self.run_repair(repair::InEvent::Arriving(session), now);
+    }
+
     /// Completes a storage request.
     pub fn handle_storage(&mut self, event: StorageEvent, now: Instant) {
         match event {
@@ -293,6 +309,11 @@ impl<D: Document> Engine<D> {
             self.run_retention(retention::InEvent::Timeout { is_joining }, now);
             let is_settled = !self.is_joining() && !self.is_catching_up(now);
             self.run_expiry(expiry::InEvent::Timeout { is_settled }, now);
+            let absences = self.absences.as_mut().filter(|_| !self.left);
+            for node in absences.map_or(Vec::new(), |it| it.handle_timeout(&self.membership, is_joining, now)) {
+                // It fails only for a member that is no longer down.
+                let _ = self.force_leave(&node, false, now);
+            }
             self.replica.end_holds(now, &mut self.stats);
             self.close_idle_sessions(now);
             self.run_broadcast(broadcast::InEvent::Timeout, now);
@@ -320,6 +341,7 @@ impl<D: Document> Engine<D> {
             self.repair.poll_timeout(),
             self.retainer.poll_timeout().map(|at| (at, TimeoutReason::Retention)),
             self.expirer.poll_timeout().map(|at| (at, TimeoutReason::Expiry)),
+            self.absences.as_ref().filter(|_| !self.left).map(|it| (it.poll_timeout(), TimeoutReason::Absences)),
             self.replica.poll_hold_timeout().map(|at| (at, TimeoutReason::ReplayHold)),
             self.push.poll_timeout().map(|at| (at, TimeoutReason::Replicas)),
             self.save_members.map(|at| (at, TimeoutReason::SaveMembers)),
@@ -361,6 +383,12 @@ impl<D: Document> Engine<D> {
     pub fn begin_handover(&mut self, now: Instant) {
         self.run_retention(retention::InEvent::BeginHandover, now);
         self.settle(now);
+    }
+
+    /// Lets the last server of a zone retire although the zone has documents. It lasts until
+    /// [`Engine::cancel_handover`].
+    pub fn give_up_zone(&mut self, gives_up: bool, now: Instant) {
+        self.run_retention(retention::InEvent::GiveUpZone(gives_up), now);
     }
 
     /// This node stays after all, so retiring peers may rely on it again.
@@ -520,12 +548,25 @@ impl<D: Document> Engine<D> {
     /// Enables trimming, purging and healing. Call it once, first. A member that omits it blocks trimming everywhere.
     pub fn retain(&mut self, retention: Retention, now: Instant) {
         self.run_expiry(expiry::InEvent::TrustClocks(retention.expire_by_clock), now);
+        self.absences = retention.retire_after.map(|retire_after| Absences::new(retire_after, now));
         self.run_retention(retention::InEvent::Enable(retention), now);
         let knows_members = !self.is_last_member();
         let has_lost_members = self.joining.suspect_loss(knows_members, &self.replica);
         if self.replica.begin_first_sync(has_lost_members || !knows_members && !self.replica.is_established()) {
             self.joining.begin_first_sync(self.replica.is_fetching(), now);
         }
+    }
+
+    /// Caps what repairs fetch from other zones, in bytes a second before compression. Pushes and membership are not
+    /// capped, and neither is what other nodes fetch from this one.
+    pub fn cap_catch_up(&mut self, bytes_per_second: Option<NonZeroU64>, now: Instant) {
+        self.run_repair(repair::InEvent::Cap(bytes_per_second), now);
+    }
+
+    /// Asks the connected peers for their roots. Their answers show in [`Engine::confirmed_with`].
+    #[doc(hidden)]
+    pub fn confirm_roots(&mut self, now: Instant) {
+        self.run_repair(repair::InEvent::Confirm, now);
     }
 
     /// Lets this node delete the documents whose [`Ttl`] has ended. Call it once, after [`Engine::retain`], which starts

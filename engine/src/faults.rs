@@ -7,6 +7,7 @@ use std::fmt;
 
 use crate::documents::JSON_NODES_MAX;
 use crate::identity::NodeId;
+use crate::wire::WIRE_VERSION;
 
 /// Plants a bug, like a fail point in TiKV. Deleting the line leaves the correct code.
 ///
@@ -200,7 +201,7 @@ faults! {
     Push {
         /// Pushes before persisting.
         PushBeforePersist = "push_before_persist",
-        /// Relays before persisting.
+        /// Acknowledges a relay before persisting.
         RelayBeforePersist = "relay_before_persist",
         /// Counts sending as an acknowledgement.
         HeldOnSend = "held_on_send",
@@ -534,13 +535,20 @@ pub struct Faults {
     slice_increments: Option<u8>,
     mixes_forms: bool,
     prepares_all: bool,
+    mixes_versions: bool,
 }
 
 const WORDS: usize = 3;
 
 impl Faults {
-    pub(crate) const NONE: Self =
-        Self { bugs: [0; WORDS], nodes_max: None, slice_increments: None, mixes_forms: false, prepares_all: false };
+    pub(crate) const NONE: Self = Self {
+        bugs: [0; WORDS],
+        nodes_max: None,
+        slice_increments: None,
+        mixes_forms: false,
+        prepares_all: false,
+        mixes_versions: false,
+    };
 
     /// Lowers [`JSON_NODES_MAX`] for edits, so that small documents reach it. It needs the feature `planted` too.
     #[doc(hidden)]
@@ -570,6 +578,13 @@ impl Faults {
         Self { prepares_all, ..self }
     }
 
+    /// Likewise makes about a third of the nodes speak the first version of the wire format, which has no hints.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_mixed_versions(self, mixes_versions: bool) -> Self {
+        Self { mixes_versions, ..self }
+    }
+
     /// Adds the bugs of another set.
     #[doc(hidden)]
     #[must_use]
@@ -587,6 +602,13 @@ impl Faults {
 
     pub(crate) const fn forbids_flat_form(self, node: NodeId) -> bool {
         cfg!(feature = "planted") && self.mixes_forms && node.0[0] % 2 == 1
+    }
+
+    /// A node with a planted bug in repair uses no hints either, because they would work around most such bugs.
+    pub(crate) fn wire_version(self, node: NodeId) -> u16 {
+        let has_bug = || Fault::ALL.iter().any(|fault| fault.area() == Area::Repair && self.has(*fault));
+        let is_earlier = cfg!(feature = "planted") && (self.mixes_versions && node.0[1].is_multiple_of(3) || has_bug());
+        if is_earlier { 1 } else { WIRE_VERSION }
     }
 
     pub(crate) const fn prepares_all(self) -> bool {

@@ -45,7 +45,7 @@ pub(crate) use self::retention::rounds::Report;
 pub(crate) use self::store::Author;
 pub(crate) use self::store::base::Rank;
 pub(crate) use self::store::batch::{Flush, Origin};
-pub(crate) use self::store::index::summary;
+pub(crate) use self::store::index::{Settled, summary};
 pub(crate) use self::store::outbox::{ActorRange, DurableEdit, Effect, Ticket};
 pub use self::store::records::Corrupt;
 pub(crate) use self::store::records::{DocKey, NodeRecord};

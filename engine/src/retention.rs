@@ -28,13 +28,16 @@ pub struct Retention {
     /// Whether a document also expires once the wall clocks of most members show its deadline. Its time to live then
     /// runs during downtime too, but ends early if those clocks were set ahead meanwhile.
     pub expire_by_clock: bool,
+    /// A member that is down blocks trimming. After this time it is retired, as by a force-leave, if most members and
+    /// one of its zone are alive. `None` never retires a member.
+    pub retire_after: Option<Duration>,
 }
 
 impl Retention {
     /// Keeps `history`, and at least 100 versions of each document.
     #[must_use]
     pub const fn new(history: Duration) -> Self {
-        Self { history, collections: BTreeMap::new(), versions: 100, expire_by_clock: false }
+        Self { history, collections: BTreeMap::new(), versions: 100, expire_by_clock: false, retire_after: None }
     }
 
     /// The collection's own retention, or else the default.

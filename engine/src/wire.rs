@@ -3,6 +3,7 @@
 //! A frame is `kind (1 byte) | body (postcard)`. Unknown kinds are skipped for forward compatibility. No type is
 //! recursive or zero-sized, so decoded size is linear in input size.
 
+pub(crate) mod hint;
 pub(crate) mod history;
 
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use crate::membership;
 use crate::replication::Sum;
 
 /// The newest version of these messages that this release supports. The handshake announces it.
-pub const WIRE_VERSION: u16 = 1;
+pub const WIRE_VERSION: u16 = 2;
 /// The limit of one encoded frame, before compression.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
 /// The length of a hashed name.
@@ -213,10 +214,11 @@ impl Frame {
         }
     }
 
-    /// Whether an encoded frame is a [`Frame::Push`] that asks for no acknowledgement. A driver may delay these.
+    /// Whether an encoded frame is a push that asks for no acknowledgement, which includes such a [`Frame::Relay`]. A
+    /// driver may delay these.
     #[must_use]
     pub fn is_push_without_ack(bytes: &[u8]) -> bool {
-        matches!(postcard::take_from_bytes::<(u8, u64, bool)>(bytes), Ok(((PUSH, _, false), _)))
+        matches!(postcard::take_from_bytes::<(u8, u64, bool)>(bytes), Ok(((PUSH | RELAY, _, false), _)))
     }
 
     /// The inverse of [`Frame::decode`]. It does not enforce [`FRAME_BYTES_MAX`].

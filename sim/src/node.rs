@@ -227,6 +227,8 @@ pub(crate) struct Node<D: Document> {
     hasty: bool,
     compacts: bool,
     pub(crate) values: ValueUse,
+    /// In this run, some servers exchange no hints, like earlier releases.
+    mixes_versions: bool,
     /// When the disk was last restored or replaced.
     pub(crate) restored: Instant,
     /// The machine that runs a duplicate of this server.
@@ -267,6 +269,7 @@ impl<D: Document> Node<D> {
             hasty: scenario.hasty,
             compacts: scenario.compacts_early(),
             values: ValueUse::of(seed),
+            mixes_versions: Draw::new(seed, "versions").chance(300),
             restored: Instant::ZERO,
             duplicate: None,
             duplicate_ended: None,
@@ -325,6 +328,7 @@ impl<D: Document> Node<D> {
     }
 
     fn engine(&self, image: &Image, seed: Seed, faults: Faults, now: Instant) -> Engine<D> {
+        let faults = faults.with_mixed_versions(self.mixes_versions);
         let mut engine = Engine::new(self.config(), recovered(image, !self.clean), seed, faults, self.clock.read(now));
         if let Some(retention) = self.bounds.retention() {
             engine.retain(retention, self.clock.read(now));

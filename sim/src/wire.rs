@@ -3,7 +3,7 @@
 /// Membership messages, by tag.
 const MESSAGES: [&str; 9] = ["ping", "ack", "ping request", "vouch", "nack", "gossip", "digest", "table", "goodbye"];
 /// Frames from tag 2 on; tag 1 is membership.
-const FRAMES: [&str; 12] = [
+const FRAMES: [&str; 13] = [
     "push",
     "held",
     "roots",
@@ -16,6 +16,7 @@ const FRAMES: [&str; 12] = [
     "evicted",
     "circuit",
     "history",
+    "hint",
 ];
 pub(crate) const WINDOW: &str = "window";
 

@@ -33,7 +33,7 @@ fn recording_changes_nothing_of_a_run() {
 #[test]
 fn large_runs_are_sampled() {
     let shape = Shape { nodes: Some(14), length: Some(Length::Long), ..Shape::default() };
-    let html = page(&Scenario::generate(3, &shape), Fault::WindowTruncated.into());
+    let html = page(&Scenario::generate(3, &shape), Fault::RootCountOnly.into());
     assert!(html.len() <= BYTES_MAX, "{} bytes", html.len());
     let data = data(&html);
     assert!(!data["violations"].as_array().expect("a list").is_empty());

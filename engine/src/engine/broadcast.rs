@@ -1,24 +1,28 @@
-//! Broadcast: forwards a push along a tree when the cluster is too large for a full mesh.
+//! Broadcast: forwards a push along a tree. A full mesh uses it to reach other zones, and a larger cluster for all pushes.
 //!
 //! The tree partitions a ring, as in El-Ansary et al., "Efficient Broadcast in Structured P2P Networks" (2003).
 //!
 //! 1. The sender splits its zone's ring of node ids into spans. Each other zone is one span.
-//! 2. It sends the changes to one member of each span, the *head*, preferring a connected one.
-//! 3. Once the changes are durable there, the head splits the rest of its span and forwards them.
+//! 2. It sends the changes to one member of each span, the *head*, preferring a connected one that [responds](heads).
+//! 3. The head splits the rest of its span and forwards the changes at once. They are durable at their author, so they
+//!    need not wait for the head's disk.
 //!
 //! Spans are id ranges, so nodes with different member lists still agree on which head covers a member. A span lies
 //! within its parent and excludes the sender, which rules out cycles. Repair delivers whatever times out.
+
+mod heads;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::heads::Heads;
 use super::context::Context;
 use crate::documents::{Document, Scope};
 use crate::drain;
 use crate::faults::planted;
 use crate::identity::{NodeId, SessionId, Span};
-use crate::replication::Ticket;
+use crate::membership::Status;
 use crate::stats::Queue;
 use crate::time::Instant;
 use crate::wire::{DocumentChanges, Frame, changes_bytes};
@@ -28,10 +32,6 @@ const FANOUT: usize = 6;
 /// Caps the wider fanout of an edit that waits for replicas.
 const FANOUT_MAX: usize = 64;
 const SPARE_RECIPIENTS: usize = 2;
-const FORWARDS_MAX: usize = 4_096;
-const FORWARD_BYTES_MAX: usize = 16 << 20;
-/// By then, downstream members have started a repair.
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(3);
 const QUEUED_MAX: usize = 1_024;
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,13 +41,13 @@ pub(super) enum InEvent<'a> {
     Broadcast(Broadcast),
     /// A peer made this node the head of `span`.
     Forward {
-        ticket: Ticket,
+        from: NodeId,
         span: Span,
         changes: &'a [DocumentChanges],
     },
-    Delivered {
-        ticket: Ticket,
-        complete: bool,
+    Held {
+        peer: NodeId,
+        seq: u64,
     },
     SessionOpened {
         peer: NodeId,
@@ -71,26 +71,18 @@ pub(super) struct Broadcast {
     pub(super) scope: Scope,
     pub(super) seq: u64,
     pub(super) acks_needed: usize,
+    /// `None` for all zones.
+    pub(super) zones: Option<Vec<String>>,
     pub(super) changes: Vec<DocumentChanges>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct BroadcastTree {
-    /// Waiting to become durable, oldest first.
-    forwards: BTreeMap<Ticket, Forward>,
-    forward_bytes: usize,
+    heads: Heads,
     /// Waiting for a session to the head.
     queued: BTreeMap<NodeId, Vec<SpanSend>>,
     queued_count: usize,
     events: VecDeque<OutEvent>,
-}
-
-#[derive(Debug)]
-struct Forward {
-    span: Span,
-    changes: Vec<DocumentChanges>,
-    bytes: usize,
-    deadline: Instant,
 }
 
 #[derive(Debug)]
@@ -117,11 +109,11 @@ impl BroadcastTree {
     pub(super) fn handle(&mut self, cx: &mut Context<'_, impl Document>, event: InEvent<'_>, now: Instant) {
         match event {
             InEvent::Broadcast(broadcast) => self.broadcast(cx, broadcast, now),
-            InEvent::Forward { ticket, span, changes } => self.on_forward(cx, ticket, span, changes, now),
-            InEvent::Delivered { ticket, complete } => self.on_delivered(cx, ticket, complete, now),
+            InEvent::Forward { from, span, changes } => self.forward(cx, from, span, changes, now),
+            InEvent::Held { peer, seq } => self.heads.on_held(peer, seq, now),
             InEvent::SessionOpened { peer, session } => {
                 for send in self.take_queued(peer) {
-                    self.send_relay(cx, session, &send);
+                    self.send_relay(cx, (peer, session), &send, now);
                 }
             }
             InEvent::Timeout => self.on_timeout(cx, now),
@@ -132,32 +124,25 @@ impl BroadcastTree {
         drain::next(&mut self.events)
     }
 
-    pub(super) fn awaits(&self, ticket: Ticket) -> bool {
-        self.forwards.contains_key(&ticket)
-    }
-
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        let forwards = self.forwards.values().next().map(|oldest| oldest.deadline);
-        self.queued.values().flatten().map(|send| send.deadline).chain(forwards).min()
+        self.queued.values().flatten().map(|send| send.deadline).min()
     }
 
     pub(super) fn queues(&self) -> [Queue; 2] {
         [
-            Queue { name: "relays", depth: self.forwards.len() + self.queued_count, limit: FORWARDS_MAX + QUEUED_MAX },
-            Queue {
-                name: "relay_bytes",
-                depth: self.forward_bytes + queued_bytes(self.queued.values().flatten()),
-                limit: FORWARD_BYTES_MAX + QUEUED_BYTES_MAX,
-            },
+            Queue { name: "relays", depth: self.queued_count, limit: QUEUED_MAX },
+            Queue { name: "relay_bytes", depth: queued_bytes(self.queued.values().flatten()), limit: QUEUED_BYTES_MAX },
         ]
     }
 
     fn broadcast(&mut self, cx: &mut Context<'_, impl Document>, broadcast: Broadcast, now: Instant) {
-        let Broadcast { scope, seq, acks_needed, changes } = broadcast;
+        let Broadcast { scope, seq, acks_needed, zones: only, changes } = broadcast;
         let me = cx.node;
         let whole = Span { from: me, to: me };
         let ack = acks_needed > 0;
-        let zones: Vec<(String, usize)> = cx.membership.zones().map(|(zone, n)| (zone.to_owned(), n)).collect();
+        let is_meant = |(zone, _): &(&str, usize)| only.as_ref().is_none_or(|only| only.iter().any(|it| it == zone));
+        let zones: Vec<(String, usize)> =
+            cx.membership.zones().filter(is_meant).map(|(zone, n)| (zone.to_owned(), n)).collect();
         // Acknowledgements travel one hop, so the author needs enough direct recipients, plus spares for slow ones.
         let recipients = (acks_needed + SPARE_RECIPIENTS).min(FANOUT_MAX);
         let remote_fanout = if ack { recipients.div_ceil(zones.len().max(1)) } else { 1 };
@@ -179,45 +164,23 @@ impl BroadcastTree {
         }
     }
 
-    fn on_forward(
+    fn forward(
         &mut self,
         cx: &mut Context<'_, impl Document>,
-        ticket: Ticket,
+        from: NodeId,
         span: Span,
         changes: &[DocumentChanges],
         now: Instant,
     ) {
-        let changes = changes.to_vec();
-        planted!(cx.faults, RelayBeforePersist, return self.forward(cx, span, changes, now));
-        planted!(cx.faults, RelayNotTaken, let changes = Vec::new());
-        let bytes = bytes_of(&changes);
-        self.add_forward(ticket, Forward { span, changes, bytes, deadline: now + FORWARD_TIMEOUT });
-        self.expire_forwards(cx, now);
-    }
-
-    fn expire_forwards(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
-        while self.take_expired_forward(now).is_some() {
-            cx.stats.dropped("relay left to repair");
-        }
-    }
-
-    fn on_delivered(&mut self, cx: &mut Context<'_, impl Document>, ticket: Ticket, complete: bool, now: Instant) {
-        let Some(Forward { span, changes, .. }) = self.take_forward(ticket) else { return };
-        if complete {
-            self.forward(cx, span, changes, now);
-        } else {
-            cx.stats.dropped("relay of what is not whole here");
-        }
-    }
-
-    fn forward(
-        &mut self,
-        cx: &mut Context<'_, impl Document>,
-        span: Span,
-        changes: Vec<DocumentChanges>,
-        now: Instant,
-    ) {
-        if cx.has_left {
+        planted!(cx.faults, RelayNotTaken, return);
+        // While the sender knows purges that this node lacks, a name can stand for another document there.
+        let is_passed_on = |DocumentChanges { document, .. }: &&DocumentChanges| {
+            let scope = document.scope();
+            let has_same_purges = cx.replica.scope_state(scope).is_none_or(|state| !state.is_comparing(from));
+            scope.is_held_in(&cx.config.zone) && document.check().is_ok() && has_same_purges
+        };
+        let changes: Vec<DocumentChanges> = changes.iter().filter(is_passed_on).cloned().collect();
+        if changes.is_empty() || cx.has_left {
             return;
         }
         let zone = &cx.config.zone;
@@ -242,9 +205,9 @@ impl BroadcastTree {
 
     fn send_to_span(&mut self, cx: &mut Context<'_, impl Document>, mut send: SpanSend, now: Instant) {
         // Without another candidate, retry the last head.
-        let Some(head) = head(cx, &send).or(send.tried.last().copied()) else { return };
+        let Some(head) = self.head(cx, &send, now).or(send.tried.last().copied()) else { return };
         if let Some(session) = cx.sessions.of(head) {
-            self.send_relay(cx, session, &send);
+            self.send_relay(cx, (head, session), &send, now);
             return;
         }
         if !self.has_room_for(&send) {
@@ -258,15 +221,47 @@ impl BroadcastTree {
         self.events.push_back(OutEvent::Connect(head));
     }
 
-    fn send_relay(&mut self, cx: &mut Context<'_, impl Document>, session: SessionId, send: &SpanSend) {
+    /// Prefers a member that has not failed as a head, then a connected one, an unsuspected one and a direct session.
+    fn head(&self, cx: &Context<'_, impl Document>, send: &SpanSend, now: Instant) -> Option<NodeId> {
+        let untried = |node: &NodeId| *node != cx.node && !send.tried.contains(node);
+        let is_member = |node: &NodeId| {
+            let member = cx.membership.record_and_status(node);
+            member.is_some_and(|(record, status)| record.zone == send.zone && status <= Status::Suspect)
+        };
+        let failed_at = |node: NodeId| self.heads.failed_at(node, now);
+        let open = cx.sessions.peers().filter(|(peer, _)| send.span.holds(peer) && is_member(peer) && untried(peer));
+        let open = open.filter(|(_, session)| !cx.is_congested(*session)).min_by_key(|(peer, session)| {
+            (failed_at(*peer), !cx.membership.is_alive(peer), !cx.sessions.is_direct(*session))
+        });
+        let open = open.map(|(peer, _)| peer);
+        open.filter(|peer| failed_at(*peer).is_none() || cx.membership.is_full_mesh()).or_else(|| {
+            let members = || cx.membership.live_in_span(&send.span, &send.zone).filter(untried);
+            members()
+                .find(|node| cx.membership.is_alive(node) && failed_at(*node).is_none())
+                .or(open)
+                .or(members().next())
+        })
+    }
+
+    fn send_relay(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        (head, session): (NodeId, SessionId),
+        send: &SpanSend,
+        now: Instant,
+    ) {
         if cx.is_congested(session) {
             cx.stats.dropped("push without room");
             return;
         }
         let Push { seq, ack, .. } = *send.push;
         let (span, changes) = (send.span, send.push.changes.clone());
-        let frame =
-            if send.shared { Frame::Relay { seq, ack, span, changes } } else { Frame::Push { seq, ack, changes } };
+        let frame = if send.shared {
+            let round_trip = || cx.membership.member(&head).and_then(|member| member.rtt);
+            Frame::Relay { seq, ack: self.heads.probe(head, seq, round_trip, now) || ack, span, changes }
+        } else {
+            Frame::Push { seq, ack, changes }
+        };
         cx.send(session, &frame);
         if ack {
             self.events.push_back(OutEvent::Sent { seq, session });
@@ -277,7 +272,6 @@ impl BroadcastTree {
         if self.poll_timeout().is_none_or(|at| at > now) {
             return;
         }
-        self.expire_forwards(cx, now);
         for send in self.take_expired_sends(now) {
             if send.tried.len() >= TRIES_MAX {
                 cx.stats.dropped("push that reached nobody");
@@ -285,24 +279,6 @@ impl BroadcastTree {
                 self.send_to_span(cx, send, now);
             }
         }
-    }
-
-    fn add_forward(&mut self, ticket: Ticket, forward: Forward) {
-        self.forward_bytes += forward.bytes;
-        self.forwards.insert(ticket, forward);
-    }
-
-    fn take_forward(&mut self, ticket: Ticket) -> Option<Forward> {
-        let forward = self.forwards.remove(&ticket)?;
-        self.forward_bytes -= forward.bytes;
-        Some(forward)
-    }
-
-    /// Removes the oldest forward if it has expired or a limit is exceeded.
-    fn take_expired_forward(&mut self, now: Instant) -> Option<Forward> {
-        let (&ticket, oldest) = self.forwards.first_key_value()?;
-        let is_crowded = self.forwards.len() > FORWARDS_MAX || self.forward_bytes > FORWARD_BYTES_MAX;
-        if is_crowded || oldest.deadline <= now { self.take_forward(ticket) } else { None }
     }
 
     fn has_room_for(&self, send: &SpanSend) -> bool {
@@ -350,20 +326,6 @@ fn split_span(cx: &Context<'_, impl Document>, span: Span, zone: &str, fanout: u
         }
     }
     subspans
-}
-
-/// Prefers a connected member, then an unsuspected one.
-fn head(cx: &Context<'_, impl Document>, send: &SpanSend) -> Option<NodeId> {
-    let untried = |node: &NodeId| *node != cx.node && !send.tried.contains(node);
-    let is_member = |node: &NodeId| cx.membership.record(node).is_some_and(|record| record.zone == send.zone);
-    let open = cx.sessions.peers().filter(|(_, session)| !cx.is_congested(*session));
-    let mut open = open.map(|(peer, _)| peer).filter(|peer| send.span.holds(peer) && is_member(peer));
-    open.find(untried).or_else(|| {
-        let mut members = cx.membership.live_in_span(&send.span, &send.zone).filter(untried);
-        let first = members.next()?;
-        let alive = std::iter::once(first).chain(members).find(|node| cx.membership.is_alive(node));
-        alive.or(Some(first))
-    })
 }
 
 fn bytes_of(changes: &[DocumentChanges]) -> usize {

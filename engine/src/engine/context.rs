@@ -13,6 +13,7 @@ use crate::identity::{NodeId, SessionId};
 use crate::membership::Membership;
 use crate::replication::{Replica, Ticket};
 use crate::stats::Stats;
+use crate::wire::hint::Hint;
 use crate::wire::{Frame, Root};
 
 /// Frames go straight to the output queue, so each backpressure check counts the frames sent before it.
@@ -53,6 +54,10 @@ pub(super) use context;
 impl<D: Document> Context<'_, D> {
     pub(super) fn send(&mut self, session: SessionId, frame: &Frame) {
         self.send_encoded(session, frame.kind(), frame.encode());
+    }
+
+    pub(super) fn send_hint(&mut self, session: SessionId, scope: &Scope, hint: &Hint) {
+        self.send_encoded(session, Hint::NAME, hint.encode(scope));
     }
 
     pub(super) fn send_encoded(&mut self, session: SessionId, kind: &'static str, bytes: Bytes) {

@@ -197,7 +197,7 @@ impl Expirer {
                 let may_expire = self.enabled_at.is_some() && !cx.replica.is_leaf() && !cx.has_left;
                 if may_expire
                     && self.held.len() < HELD_MAX
-                    && self.replicas(cx, edit.request.document.scope()).has_quorum()
+                    && self.replicas(cx.membership, cx.faults, edit.request.document.scope()).has_quorum()
                 {
                     self.held.push((now + HOLD_MAX, *edit));
                     self.release_at.get_or_insert(now + PAUSE);
@@ -278,10 +278,21 @@ impl Expirer {
         self.trusts_clocks.then(|| membership.agreed_wall(now))?
     }
 
-    pub(super) fn status(&self, replica: &Replica<impl Document>, scopes: &[Scope], now: Instant) -> ExpiryStatus {
+    pub(super) fn status(
+        &self,
+        replica: &Replica<impl Document>,
+        membership: &Membership,
+        scopes: &[Scope],
+        now: Instant,
+    ) -> ExpiryStatus {
         let first_ms = scopes.iter().filter_map(|scope| replica.first_deadline_ms(scope, now)).min().unwrap_or(0);
         let overdue = Duration::from_millis(first_ms.min(0).unsigned_abs());
-        ExpiryStatus { expiring: replica.expiring(), expired: self.expired, overdue }
+        let lacks_replicas = |scope: &Scope| {
+            replica.first_deadline_ms(scope, now).is_some()
+                && !self.replicas(membership, Faults::NONE, scope).has_quorum()
+        };
+        let lacks_replicas = !replica.is_leaf() && scopes.iter().any(lacks_replicas);
+        ExpiryStatus { expiring: replica.expiring(), expired: self.expired, overdue, lacks_replicas }
     }
 
     fn review_versions(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
@@ -325,7 +336,8 @@ impl Expirer {
     }
 
     fn begin_check(&mut self, cx: &Context<'_, impl Document>, scope: &Scope, now: Instant) -> Option<Check> {
-        let rank = u32::try_from(self.replicas(cx, scope).live.range(..cx.node).count()).unwrap_or(u32::MAX);
+        let rank = u32::try_from(self.replicas(cx.membership, cx.faults, scope).live.range(..cx.node).count())
+            .unwrap_or(u32::MAX);
         let is_wide = !cx.membership.is_full_mesh();
         let delay =
             GRACE + if is_wide { STAGGER_WIDE * rank.saturating_pow(2) } else { STAGGER * rank.min(STAGGERED_MAX) };
@@ -349,7 +361,7 @@ impl Expirer {
         now: Instant,
     ) -> (Phase, Duration) {
         let scope = cx.scopes[at].clone();
-        let replicas = self.replicas(cx, &scope);
+        let replicas = self.replicas(cx.membership, cx.faults, &scope);
         let has_quorum = replicas.has_quorum();
         planted!(cx.faults, MinorityExpires, let has_quorum = true);
         check.documents.retain(|id, etag| cx.replica.has_etag(id, *etag));
@@ -400,10 +412,10 @@ impl Expirer {
         Phase::Deleting { left, in_flight, has_deleted }
     }
 
-    fn replicas(&self, cx: &Context<'_, impl Document>, scope: &Scope) -> Replicas {
-        let mut live = expected_members(cx.membership, cx.faults, scope);
+    fn replicas(&self, membership: &Membership, faults: Faults, scope: &Scope) -> Replicas {
+        let mut live = expected_members(membership, faults, scope);
         let (expected, has_met_one) = (live.len(), !live.is_disjoint(&self.met));
-        let status = |node: &NodeId| cx.membership.record_and_status(node).map(|(_, status)| status);
+        let status = |node: &NodeId| membership.record_and_status(node).map(|(_, status)| status);
         live.retain(|node| matches!(status(node), Some(Status::Alive | Status::Suspect)));
         Replicas { expected, live, has_met_one }
     }

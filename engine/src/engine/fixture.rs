@@ -54,7 +54,7 @@ impl Fixture {
     }
 
     pub(super) fn connect(&mut self, n: u8, now: Instant) {
-        let identity = PeerIdentity { public: key(n).public(), ..self.0.identity() };
+        let identity = PeerIdentity { public: key(n).public(), wire: 1, ..self.0.identity() };
         self.0.handle_session(session(n), SessionEvent::Opened(identity), now);
         self.persist(now);
     }

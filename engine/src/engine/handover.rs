@@ -16,6 +16,8 @@ pub(super) struct Handover {
     attempt: u64,
     /// While this node is retiring: the peers that have agreed.
     agreed: Option<BTreeSet<NodeId>>,
+    /// The last server of a zone may retire without handing over the zone's documents.
+    gives_up_zone: bool,
 }
 
 impl Handover {
@@ -28,7 +30,15 @@ impl Handover {
     }
 
     pub(super) fn cancel(&mut self) {
-        self.agreed = None;
+        (self.agreed, self.gives_up_zone) = (None, false);
+    }
+
+    pub(super) const fn give_up_zone(&mut self, gives_up: bool) {
+        self.gives_up_zone = gives_up;
+    }
+
+    pub(super) const fn gives_up_zone(&self) -> bool {
+        self.gives_up_zone
     }
 
     pub(super) const fn is_retiring(&self) -> bool {

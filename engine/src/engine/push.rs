@@ -4,7 +4,9 @@
 //! best effort: [`repair`](super::repair) delivers whatever a disconnected or congested peer misses.
 //!
 //! 1. The author groups changes by scope into numbered `Push` frames.
-//! 2. In a full mesh it sends them to every peer of the scope. Otherwise the [broadcast tree](super::broadcast) forwards them.
+//! 2. In a full mesh it sends them to every peer of the scope in its own zone, and to one server of each other zone,
+//!    which [forwards](super::broadcast) them. If an edit waits for replicas, all peers get them directly. In a larger
+//!    cluster, the broadcast tree carries all pushes.
 //! 3. If an edit waits for replicas, each receiver acknowledges with `Held` once the frame is durable there.
 //! 4. The edit completes when enough peers have acknowledged or reported an equal root, or when it times out.
 
@@ -22,6 +24,7 @@ use crate::api::{EditId, Edited, Event};
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
+use crate::membership::Status;
 use crate::replication::{DurableEdit, Ticket};
 use crate::time::Instant;
 use crate::wire::{DocumentChanges, Frame, Root, name_bytes};
@@ -217,6 +220,7 @@ impl Push {
                     scope: scope.clone(),
                     seq,
                     acks_needed,
+                    zones: None,
                     changes,
                 }));
             }
@@ -225,11 +229,16 @@ impl Push {
             }
             return;
         }
-        let peers = cx.holders(scope);
+        let mut peers = cx.holders(scope);
         sometimes!("pushed to some", peers.len() < cx.sessions.len());
         sometimes!("pushed to nobody", peers.is_empty());
+        let zones = if ack { Vec::new() } else { take_distant_zones(cx, &mut peers) };
         for changes in split(changes) {
             let seq = cx.ids.next_seq();
+            if !zones.is_empty() {
+                let (scope, zones, changes) = (scope.clone(), Some(zones.clone()), changes.clone());
+                self.events.push_back(OutEvent::Broadcast(Broadcast { scope, seq, acks_needed: 0, zones, changes }));
+            }
             let mut sent = BTreeSet::new();
             let frame = Frame::Push { seq, ack, changes };
             let bytes = frame.encode();
@@ -278,6 +287,19 @@ impl Push {
             }
         }
     }
+}
+
+/// Removes the peers of each other zone that has several live ones among them, and returns those zones.
+fn take_distant_zones(cx: &Context<'_, impl Document>, peers: &mut Vec<(NodeId, SessionId)>) -> Vec<String> {
+    let zone_of = |peer: &NodeId| {
+        let (record, status) = cx.membership.record_and_status(peer)?;
+        (record.zone != cx.config.zone && status <= Status::Suspect).then_some(record.zone.as_str())
+    };
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    peers.iter().filter_map(|(peer, _)| zone_of(peer)).for_each(|zone| *counts.entry(zone).or_default() += 1);
+    counts.retain(|_, count| *count > 1);
+    peers.retain(|(peer, _)| counts.is_empty() || zone_of(peer).is_none_or(|zone| !counts.contains_key(zone)));
+    counts.into_keys().map(str::to_owned).collect()
 }
 
 fn answer(cx: &mut Context<'_, impl Document>, edit: DurableEdit) {

@@ -5,45 +5,54 @@
 //!
 //! 1. Peers exchange each scope's *root*: the sum of its documents' fingerprints.
 //! 2. A peer that reports a recent local root is merely behind. Any other root is a mismatch.
-//! 3. Several consecutive mismatches start a *pull*, which sends the sums of 256 key ranges in `Compare`.
-//! 4. For each differing range, the peer lists the documents, offers the whole range, or suggests another split.
-//! 5. The pull requests changes with `Want`, and asks for the next `Window` once the previous one is durable.
+//! 3. Several consecutive mismatches start a *pull*, from the [nearest](sources) peer first. It asks for [`hints`].
+//! 4. Unless those explain the mismatch, the pull sends the sums of 256 key ranges in `Compare`.
+//! 5. For each differing range, the peer lists the documents, offers the whole range, or suggests another split.
+//! 6. The pull requests the changes that it lacks with `Want`, and asks for the next `Window` once the previous one is
+//!    durable.
 //!
 //! Each side pulls for itself. Pulls that fetch nothing back off exponentially.
 
+mod hints;
+mod peer;
 mod pull;
+mod pulls;
+mod requests;
 mod respond;
 mod roots;
+mod sources;
 
 pub(super) use self::pull::FullSync;
 pub(super) use self::respond::{Request, differences};
+pub(super) use self::sources::distance;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::pull::{Pull, Task};
+use self::peer::{PeerScope, ROOT_STABLE_AFTER};
+use self::pull::{Hinted, Pull, Task};
+use self::pulls::{PULLS_MAX, Pulls};
 use self::respond::respond;
 use self::roots::RootHistory;
+use self::sources::Offers;
 use super::TimeoutReason;
 use super::context::Context;
-use crate::api::{Event, InSync};
+use crate::api::{CatchUpStatus, InSync};
 use crate::config::{ROOT_MISMATCHES, ROOT_TICK};
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId, SessionId};
 use crate::membership::Via;
 use crate::random::Random;
-use crate::replication::{Origin, Sum, Ticket};
+use crate::replication::{Sum, Ticket};
 use crate::sometimes;
 use crate::time::Instant;
-use crate::wire::history::HistoryMessage;
-use crate::wire::{Differences, DocumentChanges, DocumentHeads, Frame, Root, Wanted};
+use crate::wire::hint::{Answer, Hint};
+use crate::wire::{Differences, DocumentChanges, Frame, Root};
 
-const PULLS_MAX: usize = 3;
-/// Beside the other pulls. A check asks every live replica, and most answers are empty.
-const CHECKS_MAX: usize = 32;
 /// Caps the backoff.
 const MISMATCHES_MAX: u32 = 8;
 /// Per message: the global scope and one zone.
@@ -52,11 +61,17 @@ const ROOTS_MAX: usize = 2;
 const ANNOUNCE_FANOUT: usize = 3;
 /// The same peers receive enough consecutive announcements to start a pull.
 const ANNOUNCE_REPEATS: u32 = ROOT_MISMATCHES;
-/// A root unchanged this long goes to every peer.
-const ROOT_STABLE_AFTER: Duration = Duration::from_secs(2);
+/// A peer whose pull has waited for this many mismatches goes before nearer ones.
+const OVERTAKEN_MAX: u32 = 12;
+/// Peers are asked for their roots no more often.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
+/// A shorter repair is not shown as a catch-up.
+const CATCH_UP_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) enum InEvent<'a> {
     Started,
+    /// Sets the bytes a second that repairs may fetch from other zones.
+    Cap(Option<NonZeroU64>),
     ScopeChanged(&'a Scope),
     /// The replica dropped changes, so a peer with an earlier root may no longer be merely behind.
     ScopeShrunk(&'a Scope),
@@ -98,6 +113,21 @@ pub(super) enum InEvent<'a> {
         ticket: Ticket,
         complete: bool,
     },
+    Hint {
+        peer: NodeId,
+        session: SessionId,
+        scope: Scope,
+        hint: Hint,
+    },
+    Searched {
+        ticket: Ticket,
+        document: DocumentId,
+        landmarks: Option<Vec<ChangeHash>>,
+    },
+    /// Part of a frame has arrived.
+    Arriving(SessionId),
+    /// Ask all peers for their roots.
+    Confirm,
     /// Pull one document without comparing.
     Fetch {
         document: DocumentId,
@@ -122,6 +152,7 @@ pub(super) enum InEvent<'a> {
 pub(super) enum OutEvent {
     FullSyncEnded { peer: NodeId, scope: Scope, sync: FullSync, is_complete: bool },
     CheckEnded { peer: NodeId, scope: Scope, check: u64, is_complete: bool },
+    Connect(NodeId),
 }
 
 /// Whether this node has fetched what a peer held at some time of their session.
@@ -136,8 +167,8 @@ pub(super) enum CatchUp {
 pub(super) struct Repair {
     peers: BTreeMap<NodeId, BTreeMap<Scope, PeerScope>>,
     history: RootHistory,
-    pulls: Vec<Pull>,
-    last_request: u32,
+    pulls: Pulls,
+    confirm_after: Instant,
     tick: Option<Instant>,
     compared_at: Instant,
     /// Announcements start after this peer.
@@ -152,8 +183,8 @@ impl Repair {
         Self {
             peers: BTreeMap::new(),
             history: RootHistory::default(),
-            pulls: Vec::new(),
-            last_request: 0,
+            pulls: Pulls::default(),
+            confirm_after: Instant::ZERO,
             tick: None,
             compared_at: Instant::default(),
             announce_cursor: node,
@@ -165,18 +196,15 @@ impl Repair {
 
     pub(super) fn handle(&mut self, cx: &mut Context<'_, impl Document>, event: InEvent<'_>, now: Instant) {
         match event {
-            InEvent::Started => {
-                for scope in cx.scopes {
-                    self.history.add(scope, cx.replica.index().root(scope), now);
-                }
-            }
+            InEvent::Started => cx.scopes.iter().for_each(|scope| self.note_root(cx, scope, now)),
+            InEvent::Cap(rate) => self.pulls.cap(rate, cx.config.limits.window_bytes),
             InEvent::ScopeChanged(scope) => {
-                self.history.add(scope, cx.replica.index().root(scope), now);
+                self.note_root(cx, scope, now);
                 self.arm(now);
             }
             InEvent::ScopeShrunk(scope) => {
                 self.history.clear(scope);
-                self.history.add(scope, cx.replica.index().root(scope), now);
+                self.note_root(cx, scope, now);
                 self.arm(now);
             }
             InEvent::PeersChanged => self.arm(now),
@@ -187,24 +215,50 @@ impl Repair {
             }
             InEvent::SessionClosed { peer } => {
                 self.peers.remove(&peer);
-                self.pulls.retain(|pull| pull.peer != peer);
+                self.pulls.on_session_closed(peer);
             }
             InEvent::Roots { peer, roots } => self.on_roots(cx, peer, roots, Via::Stream, now),
             InEvent::UnorderedRoots { peer, roots } => self.on_roots(cx, peer, roots, Via::Datagram, now),
             InEvent::Request { peer, session, request, body } => respond(cx, peer, session, request, body, now),
             InEvent::Differences { peer, request, differences } => {
-                self.on_differences(cx, peer, request, differences, now)
+                let lacks = requests::differing(cx, &differences.documents);
+                if let Some(pull) = self.pulls.awaiting(peer, request) {
+                    pull.differences(request, differences, lacks, now);
+                }
+                self.drive_pulls(cx, now);
             }
-            InEvent::Window { peer, request, changes, next } => self.on_window(cx, peer, request, changes, next, now),
-            InEvent::Delivered { ticket, complete } => self.on_delivered(cx, ticket, complete, now),
-            InEvent::Fetch { document, from } => self.fetch(cx, document, from, now),
+            InEvent::Window { peer, request, changes, next } => {
+                self.pulls.on_window(cx, peer, request, changes, next, now);
+                self.drive_pulls(cx, now);
+            }
+            InEvent::Delivered { ticket, complete } => {
+                self.pulls.on_delivered(cx, ticket, complete, now);
+                self.drive_pulls(cx, now);
+            }
+            InEvent::Hint { peer, session, scope, hint } => self.on_hint(cx, (peer, session), &scope, hint, now),
+            InEvent::Searched { ticket, document, landmarks } => {
+                self.pulls.on_searched(ticket, document, landmarks, now);
+                self.drive_pulls(cx, now);
+            }
+            InEvent::Arriving(session) => self.pulls.on_arriving(session, now),
+            InEvent::Confirm => self.ask_for_roots(cx, now),
+            InEvent::Fetch { document, from } => {
+                self.pulls.fetch(cx, document, from, now);
+                self.drive_pulls(cx, now);
+            }
             InEvent::FullSync { peer, scope, sync } => self.start_full_sync(cx, peer, scope, sync, now),
             InEvent::Check { peer, scope, check, documents } => {
-                self.start_check(cx, (peer, scope), check, documents, now)
+                self.pulls.start_check(cx, (peer, scope), check, documents, now);
+                self.drive_pulls(cx, now);
             }
             InEvent::Timeout => {
                 self.compare_roots(cx, now);
-                self.expire_pulls(cx, now);
+                for pull in self.pulls.expire(cx, now) {
+                    self.finish_pull(pull, now);
+                }
+                if self.pulls.may_resume(now) {
+                    self.drive_pulls(cx, now);
+                }
             }
         }
     }
@@ -214,8 +268,7 @@ impl Repair {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<(Instant, TimeoutReason)> {
-        let pulls = self.pulls.iter().map(|pull| (pull.deadline, TimeoutReason::StalledPull));
-        pulls.chain(self.tick.map(|at| (at, TimeoutReason::RootComparison))).min()
+        self.pulls.poll_timeout().into_iter().chain(self.tick.map(|at| (at, TimeoutReason::RootComparison))).min()
     }
 
     /// Whether the local state includes everything under `root`.
@@ -259,13 +312,37 @@ impl Repair {
         }
     }
 
-    pub(super) fn active_pulls(&self) -> (usize, usize) {
-        (self.repairs(), PULLS_MAX)
+    /// Like [`Repair::agreed_at`], but no later than the question that the peer has answered with that root. This node
+    /// therefore also has all that the peer had at that time.
+    pub(super) fn confirmed_at(&self, peer: NodeId, scope: &Scope, ours: Sum, now: Instant) -> Option<Instant> {
+        let state = self.peers.get(&peer)?.get(scope)?;
+        let (theirs, asked_at) = state.answered?;
+        let earlier = || self.history.held_until(scope, &theirs, now).filter(|_| theirs.count > 0);
+        let held = if theirs == ours { Some(now) } else { earlier() };
+        held.min(Some(asked_at)).max(state.confirmed_at)
     }
 
-    /// The pulls that are not checks.
-    fn repairs(&self) -> usize {
-        self.pulls.iter().filter(|pull| pull.check.is_none()).count()
+    /// The repair with the most documents left. `held` counts the local documents of a scope.
+    pub(super) fn catch_up_status(&self, held: impl Fn(&Scope) -> u64, now: Instant) -> Option<CatchUpStatus> {
+        let status = |pull: &Pull| {
+            let (elapsed, documents_fetched, named) = pull.progress(now);
+            let theirs = self.peers.get(&pull.peer)?.get(&pull.scope)?.theirs?;
+            let documents_left = named.max(theirs.count.saturating_sub(held(&pull.scope)));
+            let left_ms = (elapsed.as_millis() * u128::from(documents_left)).checked_div(documents_fetched.into());
+            let time_left = left_ms.and_then(|ms| ms.try_into().ok()).map(Duration::from_millis);
+            let status = CatchUpStatus { from: pull.peer, documents_fetched, documents_left, time_left };
+            (elapsed >= CATCH_UP_AFTER && documents_left > 0).then_some(status)
+        };
+        let repairs = self.pulls.iter().filter(|pull| pull.compares && pull.is_fetching());
+        repairs.filter_map(status).max_by_key(|status| status.documents_left)
+    }
+
+    pub(super) fn active_pulls(&self) -> (usize, usize) {
+        (self.pulls.repairs(), PULLS_MAX)
+    }
+
+    fn note_root(&mut self, cx: &Context<'_, impl Document>, scope: &Scope, now: Instant) {
+        self.history.add(scope, cx.replica.index().root(scope), cx.replica.index().sequence(), now);
     }
 
     fn on_roots(
@@ -289,7 +366,7 @@ impl Repair {
             let ours = cx.replica.index().root(&scope);
             differs |= ours != sum;
             planted!(cx.faults, RootCountOnly, let sum = Sum { count: sum.count, ..ours });
-            let held = self.history.held_until(&scope, &sum, now);
+            let held = self.history.note_report(&scope, peer, sum, now);
             state.on_report(sum, held, now);
         }
         planted!(cx.faults, RootWakeLost, let differs = false);
@@ -329,8 +406,7 @@ impl Repair {
                 let is_quiet = now.since(changed) >= ROOT_STABLE_AFTER * 2;
                 let since = if is_quiet { state.reported_at } else { changed.min(compared_at) };
                 planted!(cx.faults, RepairWaitsForCalm if !is_quiet, let since = now);
-                let has_held = |theirs: &Sum| self.history.held_until(&scope, theirs, now).is_some();
-                state.compare(has_held, since);
+                state.compare(|theirs| self.history.note_report(&scope, peer, theirs, now).is_some(), since);
                 settled &= !state.may_have_more();
                 if state.announced == Some(sum) {
                     continue;
@@ -365,7 +441,7 @@ impl Repair {
     /// Compares each scope with one peer at a time, to avoid duplicate transfers. With `only`, considers just that
     /// peer's first report in a session.
     fn start_pulls(&mut self, cx: &mut Context<'_, impl Document>, now: Instant, only: Option<NodeId>) {
-        let mut due: Vec<(NodeId, Scope)> = Vec::new();
+        let mut due = Vec::new();
         let (from, to) = only.map_or((NodeId([0; 16]), NodeId([0xff; 16])), |peer| (peer, peer));
         for (peer, scopes) in self.peers.range(from..=to) {
             for (scope, state) in scopes {
@@ -373,31 +449,53 @@ impl Repair {
                 let backs_off = state.mismatches < state.threshold;
                 let first = state.announced.is_none();
                 if differs && !backs_off && (only.is_none() || first) {
-                    due.push((*peer, scope.clone()));
+                    let may_be_overtaken = state.mismatches - state.threshold < OVERTAKEN_MAX;
+                    due.push((may_be_overtaken.then(|| distance(cx, *peer)), *peer, scope.clone()));
                 }
             }
         }
         self.random.shuffle(&mut due);
-        for (peer, scope) in due {
-            let busy = self
-                .pulls
-                .iter()
-                .any(|pull| pull.scope == scope && pull.is_comparing() && (pull.peer == peer || !pull.is_stalled(now)));
+        due.sort_by_key(|(distance, ..)| *distance);
+        for (_, peer, scope) in due {
+            let is_rival = |pull: &Pull| {
+                pull.scope == scope && pull.blocks_others() && (pull.peer == peer || !pull.is_stalled(now))
+            };
+            let busy = self.pulls.iter().any(is_rival);
             let Some(session) = cx.sessions.of(peer) else { continue };
             sometimes!("repair waits", busy);
-            if busy || self.repairs() >= PULLS_MAX {
+            if busy || self.pulls.repairs() >= PULLS_MAX || self.awaits_nearer(cx, (peer, session), &scope, now) {
                 continue;
             }
-            if let Some(state) = self.peers.get_mut(&peer).and_then(|scopes| scopes.get_mut(&scope)) {
-                state.mismatches = 0;
-                state.announced.get_or_insert_default();
-            }
-            sometimes!("repair started");
-            cx.stats.repairs += 1;
-            cx.emit(Event::RepairStarted { peer, scope: scope.clone() });
-            self.pulls.push(Pull::new(peer, session, scope, Task::Compare(Vec::new()), now));
+            let Some(state) = self.peers.get_mut(&peer).and_then(|scopes| scopes.get_mut(&scope)) else { continue };
+            state.mismatches = 0;
+            state.announced.get_or_insert_default();
+            // An empty node fetches whole ranges, which need no names.
+            let may_ask = cx.sessions.takes_hints(session) && cx.replica.index().root(&scope).count > 0;
+            let first = if may_ask {
+                hints::question(cx, &self.history, &scope, state, now)
+            } else {
+                Task::Compare(Vec::new())
+            };
+            self.pulls.begin(cx, Pull::new(peer, session, scope, first, now));
         }
         self.drive_pulls(cx, now);
+    }
+
+    /// Whether a pull from another zone should wait, because a member of this zone may have the same documents.
+    fn awaits_nearer(
+        &mut self,
+        cx: &Context<'_, impl Document>,
+        (peer, session): (NodeId, SessionId),
+        scope: &Scope,
+        now: Instant,
+    ) -> bool {
+        let count = |peer: &NodeId| Some(self.peers.get(peer)?.get(scope)?.theirs?.count);
+        let Some(far) = count(&peer).filter(|_| sources::is_far(cx, peer)) else { return false };
+        let near = self.peers.keys().filter(|peer| !sources::is_far(cx, **peer)).filter_map(count).max();
+        let offers = Offers { ours: cx.replica.index().root(scope).count, far, near };
+        let Some(nearer) = sources::await_nearer(cx, &offers, cx.sessions.age(session, now)) else { return false };
+        self.events.extend(nearer.into_iter().map(OutEvent::Connect));
+        true
     }
 
     /// Does nothing while another pull compares the scope.
@@ -411,87 +509,24 @@ impl Repair {
     ) {
         let is_rival =
             |pull: &Pull| pull.scope == *scope && pull.compares && (pull.peer == peer || !pull.is_stalled(now));
-        let is_free = self.repairs() < PULLS_MAX && !self.pulls.iter().any(is_rival);
+        let is_free = self.pulls.repairs() < PULLS_MAX && !self.pulls.iter().any(is_rival);
         let Some(session) = cx.sessions.of(peer).filter(|_| is_free) else { return };
-        let mut pull = Pull::new(peer, session, scope.clone(), Task::Compare(Vec::new()), now);
-        pull.full_sync = Some(sync);
-        self.pulls.push(pull);
-        self.drive_pulls(cx, now);
-    }
-
-    fn start_check<'a>(
-        &mut self,
-        cx: &mut Context<'_, impl Document>,
-        (peer, scope): (NodeId, &Scope),
-        check: u64,
-        documents: impl Iterator<Item = &'a DocumentId>,
-        now: Instant,
-    ) {
-        let is_rival = |pull: &Pull| pull.peer == peer && pull.scope == *scope && pull.check.is_some();
-        let is_free = self.pulls.len() - self.repairs() < CHECKS_MAX && !self.pulls.iter().any(is_rival);
-        let Some(session) = cx.sessions.of(peer).filter(|_| is_free) else { return };
-        // Empty heads mean unknown.
-        let mut documents = documents.map(|id| (id.clone(), Vec::new()));
-        let first = Task::documents(documents.next().into_iter().collect());
-        let mut pull = Pull::new(peer, session, scope.clone(), first, now);
-        pull.add_documents(documents.collect());
-        pull.check = Some(check);
-        self.pulls.push(pull);
-        self.drive_pulls(cx, now);
-    }
-
-    fn fetch(&mut self, cx: &mut Context<'_, impl Document>, document: DocumentId, from: NodeId, now: Instant) {
-        let Some(session) = cx.sessions.of(from) else { return };
-        let scope = document.scope().clone();
-        if self.pulls.iter().any(|pull| pull.peer == from && pull.covers(&document)) {
+        if self.awaits_nearer(cx, (peer, session), scope, now) {
             return;
         }
-        // Empty heads mean unknown.
-        let documents = vec![(document, Vec::new())];
-        let room = self.repairs() < PULLS_MAX;
-        planted!(cx.faults, FetchesUnbounded, let room = true);
-        match self.pulls.iter_mut().find(|pull| pull.peer == from && pull.scope == scope && pull.check.is_none()) {
-            Some(pull) => {
-                sometimes!("fetch joined");
-                pull.add_documents(documents);
-            }
-            None if room => {
-                sometimes!("fetched alone");
-                self.pulls.push(Pull::new(from, session, scope, Task::documents(documents), now));
-            }
-            None => {
-                sometimes!("fetch without room");
-                cx.stats.dropped("fetch without room");
-            }
-        }
+        let mut pull = Pull::new(peer, session, scope.clone(), Task::Compare(Vec::new()), now);
+        pull.full_sync = Some(sync);
+        self.pulls.begin(cx, pull);
         self.drive_pulls(cx, now);
     }
 
+    /// Call after everything that can give a pull work or end it.
     fn drive_pulls(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
-        for at in 0..self.pulls.len() {
-            while let Some(pull) = self.pulls.get_mut(at)
-                && let Some(mut task) = pull.next()
-            {
-                let (session, scope, is_full) = (pull.session, pull.scope.clone(), pull.full_sync.is_some());
-                let request = self.next_request();
-                let has_skipped = self.skip_long_transfers(&mut task, now);
-                let frame = request_frame(cx, request, &scope, &task, is_full);
-                let Some(pull) = self.pulls.get_mut(at) else { break };
-                pull.is_complete &= !has_skipped;
-                let Some(frame) = frame else { continue };
-                pull.sent(request, task);
-                if is_full && let Frame::Compare { prefix, sums, .. } = frame {
-                    let bytes = HistoryMessage::CompareAll { request, prefix, sums }.encode(&scope);
-                    cx.send_encoded(session, HistoryMessage::NAME, bytes);
-                } else {
-                    cx.send(session, &frame);
-                }
-            }
-        }
-        let pulls = std::mem::take(&mut self.pulls);
-        let (done, left): (Vec<Pull>, Vec<Pull>) = pulls.into_iter().partition(Pull::is_done);
-        self.pulls = left;
-        for pull in done {
+        let needs_comparison = |pull: &Pull, hinted| {
+            let state = self.peers.get_mut(&pull.peer).and_then(|scopes| scopes.get_mut(&pull.scope));
+            state.is_some_and(|state| hints::needs_comparison(&mut self.history, state, (pull, hinted), now))
+        };
+        for pull in self.pulls.drive(cx, needs_comparison, now) {
             self.finish_pull(pull, now);
         }
     }
@@ -499,7 +534,7 @@ impl Repair {
     fn finish_pull(&mut self, pull: Pull, now: Instant) {
         let is_complete = pull.is_complete && pull.is_done();
         if let Some(state) = self.peers.get_mut(&pull.peer).and_then(|scopes| scopes.get_mut(&pull.scope)) {
-            state.is_fetched |= is_complete && pull.compares;
+            state.is_fetched |= is_complete && pull.is_exact;
         }
         if let Some(check) = pull.check {
             return self.events.push_back(OutEvent::CheckEnded {
@@ -521,96 +556,87 @@ impl Repair {
             return;
         };
         state.mismatches = 0;
-        sometimes!("fruitless repair", !pull.has_fetched);
+        // Hints alone cost too little for a backoff.
+        let is_fruitless = !pull.is_done() || pull.is_counted && !pull.has_fetched();
+        sometimes!("fruitless repair", is_fruitless);
         state.threshold =
-            if pull.has_fetched { ROOT_MISMATCHES } else { state.threshold.saturating_mul(2).min(MISMATCHES_MAX) };
+            if is_fruitless { state.threshold.saturating_mul(2).min(MISMATCHES_MAX) } else { ROOT_MISMATCHES };
         self.arm(now);
     }
 
-    fn expire_pulls(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
-        planted!(cx.faults, ExpiredPullKept, return);
-        let pulls = std::mem::take(&mut self.pulls);
-        let (left, expired): (Vec<Pull>, Vec<Pull>) = pulls.into_iter().partition(|pull| pull.deadline > now);
-        self.pulls = left;
-        for mut pull in expired {
-            sometimes!("repair expired");
-            cx.stats.dropped("repair without progress");
-            pull.has_fetched = false;
-            self.finish_pull(pull, now);
-        }
-    }
-
-    fn on_differences(
+    fn on_hint(
         &mut self,
         cx: &mut Context<'_, impl Document>,
-        peer: NodeId,
-        request: u32,
-        differences: Differences,
+        (peer, session): (NodeId, SessionId),
+        scope: &Scope,
+        hint: Hint,
         now: Instant,
     ) {
-        let mut lacks = Vec::new();
-        for (id, theirs) in &differences.documents {
-            if id.check().is_err() || !id.scope().is_held_in(&cx.config.zone) {
-                continue;
-            }
-            let index = cx.replica.index();
-            let key = index.key(id);
-            let ours = index.heads(&key).unwrap_or_default();
-            let known = theirs.iter().filter(|head| ours.contains(head)).count();
-            planted!(cx.faults, AnyHeadKnown if known > 0, continue);
-            planted!(cx.faults, DeletedNotRepaired if index.is_deleted(&key), continue);
-            if known < theirs.len() {
-                planted!(cx.faults, StaleReturnee if index.is_deleted(&key), cx.replica.purge(&key));
-                lacks.push((id.clone(), theirs.clone()));
-            }
-        }
-        if let Some(pull) = self.pulls.iter_mut().find(|pull| pull.peer == peer && pull.awaits(request)) {
-            pull.differences(request, differences, lacks, now);
-        }
-
-        self.drive_pulls(cx, now);
-    }
-
-    fn on_window(
-        &mut self,
-        cx: &mut Context<'_, impl Document>,
-        peer: NodeId,
-        request: u32,
-        changes: Vec<DocumentChanges>,
-        next: Option<Bytes>,
-        now: Instant,
-    ) {
-        let Some(pull) = self.pulls.iter_mut().find(|pull| pull.peer == peer && pull.awaits(request)) else {
-            // Probably late. The changes pass the same gate as a push.
-            sometimes!("late window");
-            cx.stats.dropped("window of a repair that is over");
-            cx.replica.receive(peer, Origin::Repair, changes, None, now, cx.stats);
+        if !cx.is_entitled(peer, scope) {
             return;
+        }
+        let ours = cx.replica.index().root(scope);
+        let is_fetching =
+            |pull: &Pull| pull.scope == *scope && pull.compares && pull.is_fetching() && !pull.is_stalled(now);
+        let reply = match hint {
+            Hint::Answer { request, answer } => return self.on_answer(cx, (peer, scope), request, answer, now),
+            Hint::LimitWindows { bytes } => return cx.replica.limit_windows(session, bytes as usize),
+            Hint::Root { number, root } => {
+                let confirmed_at = self.confirmed_at(peer, scope, ours, now);
+                self.on_roots(cx, peer, vec![Root { scope: scope.clone(), sum: root }], Via::Stream, now);
+                if let Some(state) = self.peers.get_mut(&peer).and_then(|scopes| scopes.get_mut(scope)) {
+                    let asked_at = Instant::from_micros(number).min(now);
+                    (state.answered, state.confirmed_at) = (Some((root, asked_at)), confirmed_at);
+                }
+                return;
+            }
+            _ if cx.is_congested(session) => return cx.stats.dropped("request of a peer that does not read"),
+            Hint::AskRoot { number } => Hint::Root { number, root: ours },
+            Hint::AskMore { request, rest } => Hint::Answer { request, answer: hints::news(cx, scope, rest) },
+            Hint::Ask { request, may_wait: true, .. } if self.pulls.iter().any(is_fetching) => {
+                Hint::Answer { request, answer: Answer::Busy }
+            }
+            Hint::Ask { request, settled, .. } => {
+                Hint::Answer { request, answer: hints::answer(cx, &mut self.history, (peer, scope), settled) }
+            }
         };
-        planted!(cx.faults, WindowTruncated, let next = None);
-        pull.has_fetched |= !changes.is_empty();
-        let ticket = cx.ids.next_ticket();
-        pull.window(request, ticket, next, now);
-        cx.replica.receive(peer, Origin::Repair, changes, Some(ticket), now, cx.stats);
+        cx.send_hint(session, scope, &reply);
     }
 
-    fn on_delivered(&mut self, cx: &mut Context<'_, impl Document>, ticket: Ticket, complete: bool, now: Instant) {
-        for pull in &mut self.pulls {
-            if pull.delivered(ticket, complete, now) {
-                break;
+    fn on_answer(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        (peer, scope): (NodeId, &Scope),
+        request: u32,
+        answer: Answer,
+        now: Instant,
+    ) {
+        let (hinted, news) = match answer {
+            Answer::Busy => (Hinted::Busy, (Vec::new(), None)),
+            Answer::Same => (Hinted::Same, (Vec::new(), None)),
+            Answer::News { root, documents, rest } => {
+                self.on_roots(cx, peer, vec![Root { scope: scope.clone(), sum: root }], Via::Stream, now);
+                (Hinted::News, (requests::differing(cx, &documents), rest))
             }
+        };
+        if let Some(pull) = self.pulls.awaiting(peer, request) {
+            pull.hints(request, hinted, news, now);
         }
         self.drive_pulls(cx, now);
     }
 
-    /// Removes documents already in transfer, and returns whether there were any.
-    fn skip_long_transfers(&self, task: &mut Task, now: Instant) -> bool {
-        let Task::Documents { documents, .. } = task else { return false };
-        let active = self.pulls.iter().filter(|pull| !pull.is_stalled(now));
-        let (transferred, before): (BTreeSet<_>, _) =
-            (active.flat_map(Pull::long_transfers).collect(), documents.len());
-        documents.retain(|(id, _)| !transferred.contains(id));
-        documents.len() < before
+    fn ask_for_roots(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
+        if now < self.confirm_after {
+            return;
+        }
+        self.confirm_after = now + CONFIRM_INTERVAL;
+        for scope in cx.scopes {
+            for (_, session) in cx.holders(scope) {
+                if cx.sessions.takes_hints(session) && !cx.is_congested(session) {
+                    cx.send_hint(session, scope, &Hint::AskRoot { number: now.as_micros() });
+                }
+            }
+        }
     }
 
     fn rotate_announcements(&mut self, last: Option<NodeId>) {
@@ -627,127 +653,6 @@ impl Repair {
 
     fn arm_at(&mut self, at: Instant) {
         self.tick = Some(self.tick.map_or(at, |tick| tick.min(at)));
-    }
-
-    fn next_request(&mut self) -> u32 {
-        self.last_request = self.last_request.wrapping_add(1);
-        self.last_request
-    }
-}
-
-/// None if nothing is missing any more.
-fn request_frame(
-    cx: &Context<'_, impl Document>,
-    request: u32,
-    scope: &Scope,
-    task: &Task,
-    is_full: bool,
-) -> Option<Frame> {
-    let index = cx.replica.index();
-    match task {
-        Task::Compare(prefix) => {
-            let (scope, prefix) = (scope.clone(), prefix.clone());
-            let sums = index.split(&scope, &prefix);
-            Some(Frame::Compare { request, scope, prefix, sums })
-        }
-        Task::Range { prefix, after } => {
-            let (scope, prefix, after) = (scope.clone(), prefix.clone(), after.clone());
-            Some(Frame::Want { request, wanted: Wanted::Range { scope, prefix, after } })
-        }
-        Task::Documents { documents, after } => {
-            let ours = |id: &DocumentId| index.heads(&index.key(id)).unwrap_or_default().to_vec();
-            let lacking = |(id, theirs, ours): &(DocumentId, &Vec<ChangeHash>, Vec<_>)| {
-                let known = theirs.iter().all(|head| ours.contains(head))
-                    || if is_full { cx.replica.stores_all(id, theirs) } else { cx.replica.knows_all(id, theirs) };
-                theirs.is_empty() || !known
-            };
-            let documents: Vec<DocumentHeads> = documents
-                .iter()
-                .map(|(id, theirs)| (id.clone(), theirs, ours(id)))
-                .filter(lacking)
-                .map(|(id, _, ours)| {
-                    let known = [ours, cx.replica.landmarks(&id)].concat();
-                    let known = if cx.replica.is_outranked(&id) { Vec::new() } else { known };
-                    (id, known)
-                })
-                .collect();
-            let (is_over, after) = (documents.is_empty(), after.clone());
-            (!is_over).then_some(Frame::Want { request, wanted: Wanted::Documents { documents, after } })
-        }
-    }
-}
-
-#[derive(Debug)]
-struct PeerScope {
-    theirs: Option<Sum>,
-    /// The last root that came on the stream, which keeps the order and reports every lasting change.
-    streamed: Option<Sum>,
-    reported_at: Instant,
-    /// `theirs` is in the local root history.
-    is_behind: bool,
-    /// The peer has been behind, or a complete pull has ended.
-    is_fetched: bool,
-    agreed_at: Option<Instant>,
-    announced: Option<Sum>,
-    /// Ignores the brief lag of pushes in flight.
-    differs_since: Option<Instant>,
-    mismatches: u32,
-    /// Consecutive mismatches that start a pull.
-    threshold: u32,
-}
-
-impl Default for PeerScope {
-    fn default() -> Self {
-        Self {
-            theirs: None,
-            streamed: None,
-            reported_at: Instant::default(),
-            is_behind: false,
-            is_fetched: false,
-            agreed_at: None,
-            announced: None,
-            differs_since: None,
-            // A new session pulls on its first mismatch.
-            mismatches: ROOT_MISMATCHES,
-            threshold: ROOT_MISMATCHES,
-        }
-    }
-}
-
-impl PeerScope {
-    /// `held` is when the local scope last had this root.
-    fn on_report(&mut self, theirs: Sum, held: Option<Instant>, now: Instant) {
-        (self.theirs, self.reported_at) = (Some(theirs), now);
-        self.differs_since = held
-            .map_or(self.differs_since.or(Some(now)), |held| (now.since(held) >= ROOT_STABLE_AFTER).then_some(held));
-        self.agreed_at = self.agreed_at.max(held.filter(|_| theirs.count > 0));
-        self.set_behind(held.is_some());
-    }
-
-    /// Reports older than `since` do not count as mismatches.
-    fn compare(&mut self, has_held: impl Fn(&Sum) -> bool, since: Instant) {
-        let Some(theirs) = &self.theirs else { return };
-        if self.is_behind {
-            return;
-        }
-        if has_held(theirs) {
-            self.differs_since = None;
-            self.set_behind(true);
-        } else if self.reported_at >= since {
-            self.mismatches = self.mismatches.saturating_add(1);
-        }
-    }
-
-    fn set_behind(&mut self, is_behind: bool) {
-        self.is_behind = is_behind;
-        self.is_fetched |= is_behind;
-        if is_behind {
-            (self.mismatches, self.threshold) = (0, ROOT_MISMATCHES);
-        }
-    }
-
-    fn may_have_more(&self) -> bool {
-        self.theirs.is_some() && !self.is_behind
     }
 }
 

@@ -14,7 +14,7 @@ use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
 use crate::membership::{Membership, Status};
-use crate::replication::{ActorRange, DocKey, RANGES_MAX, Replica, Report, Synced};
+use crate::replication::{ActorRange, DocKey, RANGES_MAX, Replica, Report, Sum, Synced};
 use crate::retention::Retention;
 use crate::time::Instant;
 use crate::wire::history::HistoryMessage;
@@ -38,6 +38,7 @@ pub(super) enum InEvent {
     Enable(Retention),
     RefreshMembers,
     BeginHandover,
+    GiveUpZone(bool),
     CancelHandover,
     SessionOpened {
         peer: NodeId,
@@ -100,6 +101,8 @@ struct Announcement {
 struct Peer {
     /// The latest report, possibly not counted yet.
     report: Report,
+    /// The peer's root at that report.
+    root: Sum,
     /// Its reports carry [`KEEPS_NOTES`].
     keeps_notes: bool,
     /// The scope's `syncs_wanted` when the last complete sync began.
@@ -123,6 +126,7 @@ impl Retainer {
             }
             InEvent::RefreshMembers => self.update_members(cx),
             InEvent::BeginHandover => self.ask_who_stays(cx),
+            InEvent::GiveUpZone(gives_up) => self.handover.give_up_zone(gives_up),
             InEvent::CancelHandover => self.handover.cancel(),
             InEvent::SessionOpened { peer, session } => self.on_session_opened(cx, peer, session),
             InEvent::Message { peer, session, scope, message } => {
@@ -183,6 +187,10 @@ impl Retainer {
     /// Whether a peer's copy of the data counts when this node retires.
     pub(super) fn relies_on(&self, peer: NodeId) -> bool {
         self.handover.relies_on(peer) || !self.is_current_release(peer)
+    }
+
+    pub(super) const fn gives_up_zone(&self) -> bool {
+        self.handover.gives_up_zone()
     }
 
     pub(super) const fn witnesses(&self) -> &Witnesses {
@@ -373,7 +381,8 @@ impl Retainer {
         if is_news(cx, &scope, &report) {
             self.sync_at = Some(now);
         }
-        self.peers.entry((scope, peer)).or_default().report = report;
+        let known = self.peers.entry((scope, peer)).or_default();
+        (known.report, known.root) = (report, sum);
     }
 
     fn collect(&mut self, cx: &mut Context<'_, impl Document>, scope: &Scope, report: &Report, now: Instant) {
@@ -391,7 +400,17 @@ impl Retainer {
         let may_place = !cx.replica.salvage_all(now, cx.stats) && self.place_after <= now;
         for scope in cx.scopes.clone() {
             let wanted = syncs_wanted(cx, &scope).unwrap_or(0);
-            for (node, _) in cx.holders(&scope) {
+            let mut holders = cx.holders(&scope);
+            holders.sort_by_cached_key(|(node, _)| repair::distance(cx, *node));
+            for (node, _) in holders {
+                // An ordinary repair may have reached the peer's root since its report.
+                let is_reached =
+                    |peer: &&Peer| is_news(cx, &scope, &peer.report) && repair.has_held(&scope, &peer.root, now);
+                if let Some(report) =
+                    self.peers.get(&(scope.clone(), node)).filter(is_reached).map(|it| it.report.clone())
+                {
+                    self.collect(cx, &scope, &report, now);
+                }
                 let Some(peer) = self.peers.get(&(scope.clone(), node)) else { continue };
                 if peer.synced < wanted || is_news(cx, &scope, &peer.report) {
                     if peer.retry_after <= now {

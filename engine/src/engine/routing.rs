@@ -70,6 +70,7 @@ impl<D: Document> Engine<D> {
                 repair::OutEvent::CheckEnded { peer, scope, check, is_complete } => {
                     self.run_expiry(expiry::InEvent::Checked { peer, scope, check, is_complete }, now);
                 }
+                repair::OutEvent::Connect(peer) => self.membership.call(peer, now),
             }
         }
     }
@@ -136,11 +137,17 @@ impl<D: Document> Engine<D> {
                 self.replica.receive(peer, Origin::Push, changes, ticket, now, &mut self.stats);
             }
             Frame::Relay { seq, ack, span, changes } => {
-                let ticket = if ack { self.ticket_with_ack(session, seq, now) } else { self.ids.next_ticket() };
-                self.run_broadcast(broadcast::InEvent::Forward { ticket, span, changes: &changes }, now);
-                self.replica.receive(peer, Origin::Push, changes, Some(ticket), now, &mut self.stats);
+                // A purge must reach each peer before a new document with the purged name does.
+                self.retainer.send_announcements(&mut context!(self));
+                self.run_broadcast(broadcast::InEvent::Forward { from: peer, span, changes: &changes }, now);
+                planted!(self.faults, RelayBeforePersist if ack, self.send(session, &Frame::Held { seq }));
+                let ticket = ack.then(|| self.ticket_with_ack(session, seq, now));
+                self.replica.receive(peer, Origin::Push, changes, ticket, now, &mut self.stats);
             }
-            Frame::Held { seq } => self.run_push(push::InEvent::Ack { seq, session, peer }, now),
+            Frame::Held { seq } => {
+                self.run_broadcast(broadcast::InEvent::Held { peer, seq }, now);
+                self.run_push(push::InEvent::Ack { seq, session, peer }, now);
+            }
             Frame::Roots(roots) => self.on_session_roots(peer, roots, now),
             Frame::Compare { request, scope, prefix, sums } => {
                 let body = repair::Request::Compare { scope, prefix, sums };
@@ -180,8 +187,7 @@ impl<D: Document> Engine<D> {
     fn on_delivered(&mut self, ticket: Ticket, complete: bool, now: Instant) {
         if self.transfers.pending.remove(&ticket) {
             self.transfers.done.push_back((ticket.0, complete));
-        } else if self.broadcast_tree.awaits(ticket) || self.push.awaits(ticket) {
-            self.run_broadcast(broadcast::InEvent::Delivered { ticket, complete }, now);
+        } else if self.push.awaits(ticket) {
             self.run_push(push::InEvent::Delivered { ticket, complete }, now);
         } else {
             self.run_repair(repair::InEvent::Delivered { ticket, complete }, now);
@@ -227,6 +233,9 @@ impl<D: Document> Engine<D> {
                 self.run_push(push::InEvent::Durable { authored, edits }, now);
             }
             Effect::Delivered { ticket, complete } => self.on_delivered(ticket, complete, now),
+            Effect::Searched { ticket, document, landmarks } => {
+                self.run_repair(repair::InEvent::Searched { ticket, document, landmarks }, now);
+            }
             Effect::Missing { document, from } => self.run_repair(repair::InEvent::Fetch { document, from }, now),
             Effect::Late { document, peer } => self.run_retention(retention::InEvent::Diverged { document, peer }, now),
             Effect::Purged { to, scope, ranges, documents } => {

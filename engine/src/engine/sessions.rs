@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::zone_traffic::Bytes;
 use super::{Engine, broadcast, circuits, repair, retention};
 use crate::api::{Event, Output};
 use crate::documents::Document;
@@ -21,6 +22,7 @@ use crate::identity::{Address, Boot, ClusterId, NodeId, PeerIdentity, SessionId}
 use crate::membership::{Closed, Route};
 use crate::sometimes;
 use crate::time::Instant;
+use crate::wire::hint::{self, Hint};
 use crate::wire::history::HistoryMessage;
 use crate::wire::{BadFrame, Frame};
 
@@ -44,6 +46,9 @@ struct Session {
     peer: Option<(NodeId, Boot)>,
     /// The peer has another cluster id, and adoption is pending.
     foreign: bool,
+    /// Both ends know [`Hint`]s.
+    takes_hints: bool,
+    bytes: Bytes,
     /// Unsent bytes in the driver.
     queued: usize,
     /// When the session became active.
@@ -53,6 +58,11 @@ struct Session {
 }
 
 impl Session {
+    /// `None` for a circuit, whose bytes count on the sessions that carry it.
+    fn traffic(&self) -> Option<(NodeId, Bytes)> {
+        self.peer.filter(|_| self.route != Route::Circuit).map(|(peer, _)| (peer, self.bytes))
+    }
+
     fn address(&self) -> Option<&Address> {
         match &self.route {
             Route::To(address) => Some(address),
@@ -94,6 +104,7 @@ impl Sessions {
     pub(super) fn queue(&mut self, session: SessionId, bytes: usize) {
         if let Some(session) = self.sessions.get_mut(&session) {
             session.queued += bytes;
+            session.bytes.sent += bytes as u64;
         }
     }
 
@@ -109,6 +120,15 @@ impl Sessions {
 
     pub(super) fn age(&self, session: SessionId, now: Instant) -> Duration {
         self.sessions.get(&session).and_then(|session| session.since).map_or(Duration::ZERO, |since| now.since(since))
+    }
+
+    pub(super) fn takes_hints(&self, session: SessionId) -> bool {
+        self.sessions.get(&session).is_some_and(|session| session.takes_hints)
+    }
+
+    /// The bytes of the open sessions.
+    pub(super) fn traffic(&self) -> impl Iterator<Item = (NodeId, Bytes)> {
+        self.sessions.values().filter_map(Session::traffic)
     }
 
     pub(super) fn is_outbound(&self, session: SessionId) -> bool {
@@ -313,6 +333,7 @@ impl<D: Document> Engine<D> {
         if let Some(session) = self.sessions.sessions.get_mut(&id) {
             session.peer = Some((peer, identity.boot));
             session.foreign = foreign;
+            session.takes_hints = identity.wire.min(self.faults.wire_version(self.node)) >= hint::FIRST_VERSION;
         }
         if !foreign {
             self.establish(id, peer, now);
@@ -439,6 +460,7 @@ impl<D: Document> Engine<D> {
             self.stats.dropped("stream that did not verify");
             return;
         };
+        self.zone_traffic.add(&self.membership, session.traffic());
         self.run_circuits(circuits::InEvent::SessionClosed(id), now);
         self.replica.forget_session(id);
         let Some((peer, _)) = session.peer else {
@@ -472,6 +494,7 @@ impl<D: Document> Engine<D> {
         self.run_circuits(circuits::InEvent::SessionClosed(id), now);
         self.replica.forget_session(id);
         let Some(session) = self.sessions.sessions.remove(&id) else { return };
+        self.zone_traffic.add(&self.membership, session.traffic());
         if let Some((peer, _)) = session.peer
             && self.sessions.of(peer) == Some(id)
         {
@@ -481,15 +504,24 @@ impl<D: Document> Engine<D> {
     }
 
     pub(super) fn on_frame(&mut self, id: SessionId, bytes: &[u8], now: Instant) {
-        match HistoryMessage::decode(bytes) {
-            None => self.on_plain_frame(id, bytes, now),
-            Some(Ok((scope, message))) => {
+        if let Some(session) = self.sessions.sessions.get_mut(&id) {
+            session.bytes.received += bytes.len() as u64;
+        }
+        match (HistoryMessage::decode(bytes), Hint::decode(bytes)) {
+            (None, None) => self.on_plain_frame(id, bytes, now),
+            (Some(Ok((scope, message))), _) => {
                 self.stats.received(HistoryMessage::NAME, bytes.len());
                 if let Some(peer) = self.sender(id, now) {
                     self.run_retention(retention::InEvent::Message { peer, session: id, scope, message }, now);
                 }
             }
-            Some(Err(_)) => {
+            (_, Some(Ok((scope, hint)))) => {
+                self.stats.received(Hint::NAME, bytes.len());
+                if let Some(peer) = self.sender(id, now) {
+                    self.run_repair(repair::InEvent::Hint { peer, session: id, scope, hint }, now);
+                }
+            }
+            (Some(Err(_)), _) | (_, Some(Err(_))) => {
                 self.stats.dropped("malformed frame");
                 self.on_protocol_violation(id, now);
             }

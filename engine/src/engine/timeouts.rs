@@ -28,6 +28,10 @@ pub enum TimeoutReason {
     CircuitRequest,
     /// Check and delete the documents whose time to live has ended.
     Expiry,
+    /// Go on with a repair that has waited for the cap on catch-up traffic.
+    CatchUpRate,
+    /// Retire the members that have been down for too long.
+    Absences,
 }
 
 /// A coarser [`TimeoutReason`], from the deprecated [`Engine::poll_timeout`](super::Engine::poll_timeout).
@@ -59,9 +63,9 @@ impl From<TimeoutReason> for TimerKind {
             | TimeoutReason::Retention
             | TimeoutReason::ReplayHold
             | TimeoutReason::Expiry => Self::Roots,
-            TimeoutReason::StalledPull => Self::Pull,
+            TimeoutReason::StalledPull | TimeoutReason::CatchUpRate => Self::Pull,
             TimeoutReason::Replicas => Self::Replicas,
-            TimeoutReason::SaveMembers => Self::Members,
+            TimeoutReason::SaveMembers | TimeoutReason::Absences => Self::Members,
             TimeoutReason::IdleSessions => Self::Streams,
             TimeoutReason::Broadcast => Self::Relays,
             TimeoutReason::CircuitRequest => Self::Circuits,

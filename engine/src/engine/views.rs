@@ -6,18 +6,17 @@ use std::time::Duration;
 use super::Engine;
 use super::context::shared_scopes;
 use super::retention::expected_members;
-use crate::api::{ExpiryStatus, InSync, ScopeStatus, Summary};
+use crate::api::{CatchUpStatus, ExpiryStatus, InSync, ScopeStatus, Summary, ZoneBytes};
 use crate::circuit::CIRCUITS_MAX;
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::planted;
-use crate::identity::{ClusterId, NodeId, PeerIdentity, SessionId};
+use crate::identity::{ClusterId, NodeId, PeerIdentity, SessionId, Span};
 use crate::membership::{Departures, Member, Record, STRANGERS_MAX, Status};
 use crate::replication::Newcomer;
 use crate::retention::{Damaged, HistoryStatus, Unplaced};
 use crate::seal::{ClusterKey, KeyId, KeyRing};
 use crate::stats::{Queue, Stats};
 use crate::time::Instant;
-use crate::wire::WIRE_VERSION;
 
 impl<D: Document> Engine<D> {
     /// This node's own entry in the member table.
@@ -92,7 +91,7 @@ impl<D: Document> Engine<D> {
             boot: self.boot,
             cluster: self.record.cluster,
             empty: self.replica.is_empty(),
-            wire: WIRE_VERSION,
+            wire: self.faults.wire_version(self.node),
         }
     }
 
@@ -138,7 +137,7 @@ impl<D: Document> Engine<D> {
     /// Counts the documents that expire, and tells whether their deletion is late.
     #[must_use]
     pub fn expiry_status(&self, now: Instant) -> ExpiryStatus {
-        self.expirer.status(&self.replica, &self.scopes, now)
+        self.expirer.status(&self.replica, &self.membership, &self.scopes, now)
     }
 
     /// Lists live documents in key order.
@@ -199,6 +198,30 @@ impl<D: Document> Engine<D> {
         agreed.filter(|at| !self.replica.has_awaited_replay_since(*at))
     }
 
+    /// Like [`Engine::agreed_with`], from the answers to [`Engine::confirm_roots`]. This server also has everything that
+    /// the peer had then. `None` for a peer of release 0.1.1 or earlier.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn confirmed_with(&self, peer: NodeId, now: Instant) -> Option<Instant> {
+        let confirmed_at = |scope| self.repair.confirmed_at(peer, scope, self.replica.index().root(scope), now);
+        let confirmed = shared_scopes(&self.scopes, &self.membership, peer).map(confirmed_at).min().flatten();
+        confirmed.filter(|at| !self.replica.has_awaited_replay_since(*at))
+    }
+
+    /// The progress of a repair that takes more than a second.
+    #[must_use]
+    pub fn catch_up_status(&self, now: Instant) -> Option<CatchUpStatus> {
+        self.repair.catch_up_status(|scope| self.replica.index().root(scope).count, now)
+    }
+
+    /// The traffic with each zone, including this node's own. Datagrams are not counted.
+    #[must_use]
+    pub fn bytes_by_zone(&self) -> Vec<ZoneBytes> {
+        let mut traffic = self.zone_traffic.clone();
+        traffic.add(&self.membership, self.sessions.traffic());
+        traffic.into_list()
+    }
+
     /// Documents changed or deleted after `sequence`, in sequence order.
     #[must_use]
     pub fn changes_since(&self, sequence: u64, limit: usize) -> Vec<Summary> {
@@ -235,7 +258,8 @@ impl<D: Document> Engine<D> {
         self.replica.index().scopes()
     }
 
-    /// Whether peers have all local data, or this is the last member.
+    /// Whether peers have all local data, or this is the last member. The last server of a zone need not hand over the
+    /// zone's tombstones, nor its documents after [`Engine::give_up_zone`].
     #[must_use]
     pub fn is_held_elsewhere(&self) -> bool {
         let index = self.replica.index();
@@ -243,7 +267,28 @@ impl<D: Document> Engine<D> {
             let root = index.root(scope);
             root.count == 0 || self.repair.in_sync(scope, root).any(|peer| self.retainer.relies_on(peer))
         };
-        self.is_last_member() || self.scopes.iter().all(held)
+        let may_close = |documents| documents == 0 || self.retainer.gives_up_zone();
+        let [global, zone] = &self.scopes;
+        self.is_last_member() || held(global) && (held(zone) || self.documents_only_here().is_some_and(may_close))
+    }
+
+    /// The live documents of this node's zone, if it is the zone's last server.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn documents_only_here(&self) -> Option<u64> {
+        let is_last = self.is_last_of_zone(&self.me().record);
+        is_last.then(|| self.scopes().iter().filter(|it| it.scope != Scope::Global).map(|it| it.documents).sum())
+    }
+
+    /// Whether no other member of that server's zone is live or expected to return.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_last_of_zone(&self, server: &Record) -> bool {
+        let ring = Span { from: self.node, to: self.node };
+        let live = self.membership.live_in_span(&ring, &server.zone);
+        let missing = self.departures().missing().map(|missing| &*missing.record);
+        let others = missing.chain([&*self.me().record]).filter(|it| it.zone == server.zone).map(|it| it.node);
+        others.chain(live).all(|node| node == server.node)
     }
 
     /// Counts members that are expected to return.

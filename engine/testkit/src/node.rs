@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use knot_engine::documents::{Document, DocumentId, Edit, ModelDocument};
 use knot_engine::membership::{self, BUCKETS, Closed, Message, Record};
-use knot_engine::wire::{DocumentChanges, Frame, WIRE_VERSION};
+use knot_engine::wire::{DocumentChanges, Frame};
 use knot_engine::{
     Address, BatchId, Boot, Config, EditId, EditOptions, EditRequest, Edited, Engine, Event, Faults, HistoryEntry,
     Incarnation, Instant, Job, Limits, LoadId, NodeId, NodeKey, Output, PeerIdentity, Query, ReadError, Recovered,
@@ -359,7 +359,7 @@ impl<D: Document> TestNode<D> {
             version: String::new(),
             url: String::new(),
         };
-        (PeerIdentity { public: key.public(), boot, cluster, empty: false, wire: WIRE_VERSION }, record.into())
+        (PeerIdentity { public: key.public(), boot, cluster, empty: false, wire: 1 }, record.into())
     }
 
     fn introduce(&mut self, session: SessionId, peer: Peer) {

@@ -1,4 +1,4 @@
-//! Several engines with a retention, on disks in memory and a network without delay.
+//! Several engines with a retention, on disks in memory and a network that by default has no delay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,6 +13,8 @@ use knot_engine::{
 use knot_testkit::disk::{Disk, apply, scan};
 use knot_testkit::node;
 use serde_json::Value;
+
+use super::link::Link;
 
 pub(super) const VERSIONS: u32 = 4;
 /// Long enough for everything that was written before to expire.
@@ -35,6 +37,8 @@ pub(super) struct Cluster {
     pub(super) limits: Limits,
     /// These nodes start in another zone than "au".
     pub(super) abroad: BTreeSet<usize>,
+    /// If present, it carries the frames between those nodes and the others.
+    pub(super) link: Option<Link>,
     /// These nodes reach each other and no other node.
     partitioned: BTreeSet<usize>,
     streams: BTreeMap<(usize, SessionId), (usize, SessionId)>,
@@ -59,6 +63,7 @@ impl Cluster {
             retention,
             limits,
             abroad: BTreeSet::new(),
+            link: None,
             partitioned,
             streams,
             numbers: 0,
@@ -147,13 +152,17 @@ impl Cluster {
                 return;
             }
             let due = |(at, node): (usize, &Node)| Some((node.engine.poll_deadline()?.0, at));
-            let Some((at, node)) = self.nodes.iter().enumerate().filter_map(due).min().filter(|(at, _)| *at <= end)
-            else {
+            let timeout = self.nodes.iter().enumerate().filter_map(due).min().map(|(at, node)| (at, Some(node)));
+            let arrival = self.link.as_ref().and_then(Link::next_arrival).map(|at| (at, None));
+            let Some((at, node)) = timeout.into_iter().chain(arrival).min().filter(|(at, _)| *at <= end) else {
                 self.now = end;
                 return;
             };
             self.now = self.now.max(at);
-            self.nodes[node].engine.handle_timeout(self.now);
+            match node {
+                Some(node) => self.nodes[node].engine.handle_timeout(self.now),
+                None => self.deliver_arrived(),
+            }
         }
         panic!("time does not advance");
     }
@@ -218,6 +227,17 @@ impl Cluster {
         self.nodes[node].disk.keys().filter(|(of, _)| *of == table).count()
     }
 
+    fn deliver_arrived(&mut self) {
+        let arrival = self.link.as_mut().and_then(|link| link.take_arrived(self.now));
+        match arrival.filter(|(to, session, _)| self.streams.contains_key(&(*to, *session))) {
+            Some((to, session, Some(frame))) => {
+                self.nodes[to].engine.handle_session(session, SessionEvent::Frame(frame), self.now);
+            }
+            Some((to, session, None)) => self.nodes[to].engine.handle_partial_frame(session, self.now),
+            None => {}
+        }
+    }
+
     fn close_streams(&mut self, is_closed: impl Fn(usize, usize) -> bool) {
         for ((node, session), _) in self.streams.extract_if(.., |(one, _), (other, _)| is_closed(*one, *other)) {
             self.nodes[node].engine.handle_session(session, SessionEvent::Closed(Closed::Local), self.now);
@@ -278,6 +298,11 @@ impl Cluster {
             },
             Output::SendFrame { session, frame } => {
                 engine.handle_session(session, SessionEvent::Writable { queued: 0 }, now);
+                let is_abroad = self.abroad.contains(&from);
+                let far = self.streams.get(&(from, session)).filter(|(to, _)| self.abroad.contains(to) != is_abroad);
+                if let Some((link, to)) = self.link.as_mut().zip(far) {
+                    return link.send((from, is_abroad), *to, frame, now);
+                }
                 match (self.streams.get(&(from, session)), &mut self.held) {
                     (Some((to, session)), Some(held)) => held.push((*to, *session, frame)),
                     (Some((to, session)), None) => {

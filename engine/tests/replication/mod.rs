@@ -1,15 +1,18 @@
 //! Replication, observed through an engine's frames, writes and responses.
 
+mod absences;
 mod acknowledgements;
 mod circuits;
 mod cluster;
 mod damaged;
 mod displaced;
+mod distance;
 mod expiry;
 mod healing;
 mod history;
 mod images;
 mod large;
+mod link;
 mod range;
 mod repeats;
 mod replays;

@@ -6,6 +6,7 @@ use knot_engine::{Edited, NodeId};
 use super::identity::Identity;
 use super::{Context, Facts, Invariant, phantom};
 use crate::tap::ChangeNo;
+use crate::wire;
 
 /// The tap must not have recorded yet that the server stores these changes.
 pub(crate) fn check_stored(cx: &mut Context<'_>, identity: &mut Identity, node: usize, changes: &[ChangeNo]) {
@@ -49,9 +50,12 @@ pub(crate) fn check_dependencies(cx: &mut Context<'_>, node: usize, number: Chan
 
 pub(crate) fn check_sent(cx: &mut Context<'_>, node: usize, frame: &Bytes) {
     let held = &cx.facts.tap.nodes[node];
+    // A server passes on the push of another author at once. That author has been checked.
+    let (is_push, here) = (matches!(wire::frame(frame), "push" | "relay"), cx.facts.machines.server_on(node));
     let early = held.in_flight.keys().copied().find(|&number| {
-        let bytes = &cx.facts.tap.change(number).bytes;
-        bytes.len() <= frame.len() && contains(frame, bytes)
+        let change = cx.facts.tap.change(number);
+        let is_passed_on = is_push && (change.is_forged || change.author != Some(here));
+        !is_passed_on && change.bytes.len() <= frame.len() && contains(frame, &change.bytes)
     });
     if let Some(number) = early {
         let hash = cx.facts.tap.change(number).hash;

@@ -68,6 +68,7 @@ fn value_at<D: Document>(
     hostile: &Hostile,
 ) -> Option<String> {
     let mut live: Vec<_> = facts.ancestry(heads).into_iter().map(|number| facts.tap.change(number)).collect();
+    let mut has_marks = false;
     if live.iter().any(|change| change.is_forged) {
         let headers = live.iter().filter_map(|change| facts.tap.header(&change.bytes));
         let changes: Changes = headers.map(|header| (header.hash, header)).collect();
@@ -75,13 +76,15 @@ fn value_at<D: Document>(
         let rows = disk.range((Table::Changes, Bytes::copy_from_slice(place))..);
         let marked = rows.take_while(|((_, key), _)| key.starts_with(place)).filter(|(_, row)| row[1] != 0);
         let marked: BTreeSet<_> = marked.filter_map(|(_, row)| Some(facts.tap.header(&row.slice(2..))?.hash)).collect();
+        has_marks = !marked.is_empty();
         let condemned = condemned(&changes, |hash| {
             marked.contains(hash) || hostile.forged(hash).is_some_and(|it| matches!(it.content, Content::Into(..)))
         });
         live.retain(|change| !condemned.contains_key(&change.hash));
     }
     let parents: BTreeSet<&ChangeHash> = live.iter().flat_map(|change| &change.deps).collect();
-    live.iter().any(|change| !change.is_delete && !parents.contains(&change.hash)).then_some(())?;
+    // The simulator writes such marks without the record, which can then miss that they have uncovered a delete.
+    (has_marks || live.iter().any(|change| !change.is_delete && !parents.contains(&change.hash))).then_some(())?;
     let mut document = D::new(id);
     document.apply(&live.iter().map(|change| change.bytes.clone()).collect::<Vec<_>>()).ok()?;
     Some(document.value().to_string())

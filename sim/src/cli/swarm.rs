@@ -160,6 +160,7 @@ pub(super) fn cannot_play(swarm: &Swarm, level: Level) -> Vec<&'static str> {
         ("nodes_max", is_real && swarm.settings.nodes_max.is_some()),
         ("slice_increments", is_real && swarm.settings.slice_increments.is_some()),
         ("mixed_forms", is_real && swarm.settings.mixed_forms),
+        ("mixed_versions", is_real && swarm.settings.mixed_versions),
         ("all_prepared", is_real && swarm.settings.all_prepared),
         ("mistake", is_real && swarm.settings.mistake.is_some()),
     ];

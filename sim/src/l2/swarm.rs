@@ -41,7 +41,7 @@ fn run_with(swarm: &Swarm, faults: Faults, programs: Vec<Box<dyn Program>>) -> O
     let (swarm, history) = (Arc::new(swarm.clone()), Shared::new(History::default()));
     let faults = faults.with_nodes_max(swarm.settings.nodes_max).with_slice_increments(swarm.settings.slice_increments);
     let faults = faults.with_mixed_forms(swarm.settings.mixed_forms).with_all_prepared(swarm.settings.all_prepared);
-    let planted = Planted { faults, defect: None };
+    let planted = Planted { faults: faults.with_mixed_versions(swarm.settings.mixed_versions), defect: None };
     GrantDefect::choose(swarm.settings.mistake.and_then(grant_defect));
     let (report, lines) = server_log::collect(|| {
         caught(swarm.played(), |stage| {

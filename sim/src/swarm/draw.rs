@@ -49,6 +49,7 @@ impl Preset {
         swarm.settings.slice_increments = Draw::new(seed, "swarm slices").chance(500).then_some(1);
         let mut paths = Draw::new(seed, "swarm paths");
         (swarm.settings.mixed_forms, swarm.settings.all_prepared) = (paths.chance(500), paths.chance(300));
+        swarm.settings.mixed_versions = paths.chance(300);
         swarm.steps.retain(|step| step.at_ms <= swarm.stage.quiet_at_ms);
         swarm.steps.sort_by_key(|step| step.at_ms);
         swarm.stage.faults.sort_by_key(|fault| fault.at_ms);

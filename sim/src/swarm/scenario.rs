@@ -66,6 +66,9 @@ pub(crate) struct Settings {
     /// About half of the servers and leaves never use the flat form of documents.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) mixed_forms: bool,
+    /// About a third of the servers exchange no hints, like earlier releases.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) mixed_versions: bool,
     /// A job prepares every edit and read, as for large documents.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) all_prepared: bool,

@@ -6,7 +6,7 @@ fn changes() -> Vec<DocumentChanges> {
 }
 
 fn broadcast(acks_needed: usize) -> InEvent<'static> {
-    InEvent::Broadcast(Broadcast { scope: Scope::Global, seq: 1, acks_needed, changes: changes() })
+    InEvent::Broadcast(Broadcast { scope: Scope::Global, seq: 1, acks_needed, zones: None, changes: changes() })
 }
 
 #[test]
@@ -22,17 +22,38 @@ fn spans_cover_every_other_member_once() {
 }
 
 #[test]
-fn forwards_only_what_becomes_durable_in_time() {
-    for (complete, at, forwarded) in [(true, NOW, 2), (false, NOW, 0), (true, NOW + FORWARD_TIMEOUT, 0)] {
+fn forwards_at_once_what_its_zone_holds() {
+    for (zone, forwarded) in [("a", 2), ("b", 0)] {
         let (mut tree, mut local) = (BroadcastTree::default(), Fixture::connected(&["a", "a", "b"]));
-        let (ticket, span) = (Ticket(1), Span { from: node(3), to: node(3) });
-        tree.handle(&mut local.cx(), InEvent::Forward { ticket, span, changes: &changes() }, NOW);
-        tree.handle(&mut local.cx(), InEvent::Timeout, at);
-        assert!(local.frames().is_empty());
-        tree.handle(&mut local.cx(), InEvent::Delivered { ticket, complete }, at);
+        let changes = &[DocumentChanges { document: document(Scope::Zone(zone.into())), ..changes().remove(0) }];
+        let (from, span) = (node(3), Span { from: node(3), to: node(3) });
+        tree.handle(&mut local.cx(), InEvent::Forward { from, span, changes }, NOW);
         assert_eq!(local.frames().len(), forwarded);
-        assert!(tree.queues().iter().all(|queue| queue.depth == 0));
     }
+}
+
+#[test]
+fn replaces_a_head_that_does_not_acknowledge_in_time() {
+    let (mut tree, mut local) = (BroadcastTree::default(), Fixture::connected(&["b"; 3]));
+    let mut heads = Vec::new();
+    for (turn, held_after_ms) in [(0, 900), (1, 1_100), (2, 1_100), (3, 1_100), (4, 0), (5, 0)] {
+        let now = NOW + Duration::from_secs(2 * turn);
+        tree.handle(&mut local.cx(), broadcast(0), now);
+        let [(head, Frame::Relay { ack: true, seq, .. })] = local.frames()[..] else { panic!("expected one relay") };
+        tree.handle(
+            &mut local.cx(),
+            InEvent::Held { peer: node(head), seq },
+            now + Duration::from_millis(held_after_ms),
+        );
+        heads.push(head);
+    }
+    let [first, second, third] = [heads[0], heads[2], heads[3]];
+    assert!(first != second && second != third && third != first, "{heads:?}");
+    assert_eq!(
+        heads,
+        [first, first, second, third, first, first],
+        "once all have failed, the earliest gets another turn"
+    );
 }
 
 #[test]

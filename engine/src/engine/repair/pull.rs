@@ -1,19 +1,26 @@
-//! The requesting side of repair: compare sums, descend, fetch. Each side pulls independently.
+//! The requesting side of repair: ask for hints, compare sums, descend, fetch. Each side pulls independently.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::config::{PULL_MAX, PULL_STALLED, PULL_TIMEOUT};
 use crate::documents::{DocumentId, Scope};
-use crate::identity::{NodeId, SessionId};
-use crate::replication::{Report, Ticket};
+use crate::identity::{ChangeHash, NodeId, SessionId};
+use crate::replication::{Report, Settled, Ticket};
 use crate::sometimes;
 use crate::time::Instant;
-use crate::wire::{Differences, DocumentHeads, PREFIX_BYTES_MAX, heads_bytes};
+use crate::wire::hint::Positions;
+use crate::wire::{Differences, DocumentChanges, DocumentHeads, PREFIX_BYTES_MAX, heads_bytes};
 
-/// Requests for changes in flight. Each brings up to a window.
-const FETCHES_MAX: usize = 3;
+/// Requests for changes in flight, at first and at most. Each brings up to a window.
+pub(super) const FETCHES_FIRST: usize = 3;
+const FETCHES_MAX: usize = 8;
+/// A quicker window allows one more request in flight. A slower one has queued on the link, and allows one less.
+const WINDOW_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Bytes that keep arriving excuse a missing answer this long. They may belong to other frames.
+const ARRIVING_MAX: Duration = Duration::from_secs(60);
 /// Comparisons are small, so many go out at once: at least this many, and more while they fit [`COMPARING_BYTES_MAX`].
 const COMPARISONS_MIN: usize = 3;
 const COMPARING_BYTES_MAX: usize = 1 << 20;
@@ -24,20 +31,48 @@ const DOCUMENTS_BYTES: usize = 32 << 10;
 /// The next pull rediscovers dropped tasks.
 const TASKS_MAX: usize = 65_536;
 
+/// Earlier changes of documents, which the peer may know even if it knows no local head.
+type Landmarks = BTreeMap<DocumentId, Vec<ChangeHash>>;
+
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Task {
+    /// Ask for hints.
+    Ask { settled: Option<Settled>, may_wait: bool },
+    /// Ask for the next page of news.
+    News(Positions),
     /// Compare the sums below a prefix.
     Compare(Vec<u8>),
     /// Fetch everything below a prefix.
     Range { prefix: Vec<u8>, after: Option<Bytes> },
-    /// Fetch documents, listed with the peer's heads.
-    Documents { documents: Vec<DocumentHeads>, after: Option<Bytes> },
+    /// Fetch documents, listed with the peer's heads. `searched` is `None` until the local logs have been searched for
+    /// those heads.
+    Documents { documents: Vec<DocumentHeads>, after: Option<Bytes>, searched: Option<Landmarks> },
 }
 
 impl Task {
-    pub(super) fn documents(documents: Vec<DocumentHeads>) -> Self {
-        Self::Documents { documents, after: None }
+    pub(super) const fn documents(documents: Vec<DocumentHeads>) -> Self {
+        Self::Documents { documents, after: None, searched: None }
     }
+
+    pub(super) const fn brings_window(&self) -> bool {
+        matches!(self, Self::Range { .. } | Self::Documents { .. })
+    }
+
+    const fn is_comparison(&self) -> bool {
+        matches!(self, Self::Ask { .. } | Self::Compare(_))
+    }
+
+    fn named(&self) -> &[DocumentHeads] {
+        if let Self::Documents { documents, .. } = self { documents } else { &[] }
+    }
+}
+
+/// What the peer has answered to [`Task::Ask`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Hinted {
+    Busy,
+    Same,
+    News,
 }
 
 /// A pull that must fetch all of the peer's data.
@@ -60,19 +95,35 @@ pub(super) struct Pull {
     fetches: VecDeque<Task>,
     /// The largest answer below the root. Keys are hashes, so it predicts the others.
     answer_bytes: Option<usize>,
-    asked: BTreeMap<u32, Task>,
+    /// With the time of each request.
+    asked: BTreeMap<u32, (Task, Instant)>,
+    /// Tasks that wait for this many searches of local logs.
+    searching: BTreeMap<Ticket, (Task, usize)>,
     /// Windows awaiting storage, with their continuations.
     persisting: BTreeMap<Ticket, Option<Task>>,
+    fetches_max: usize,
+    began: Instant,
+    progress_at: Instant,
     pub(super) deadline: Instant,
-    pub(super) has_fetched: bool,
+    /// Counts a document once for each window that has some of its changes.
+    fetched: u64,
+    /// Whether the pull looks for all differences, unlike one that fetches named documents.
     pub(super) compares: bool,
+    /// Whether it has compared sums. Only then does its end prove anything.
+    pub(super) is_exact: bool,
+    /// Present from the answer until the pull has fetched what that named.
+    pub(super) hinted: Option<Hinted>,
+    /// Whether it has counted as a repair. It does not while hints show nothing to fetch.
+    pub(super) is_counted: bool,
     pub(super) full_sync: Option<FullSync>,
     /// The number of the expiry check that this pull belongs to.
     pub(super) check: Option<u64>,
     /// False once a task was dropped or a change was not stored.
     pub(super) is_complete: bool,
-    /// Hard deadline, regardless of progress.
+    /// From then on it blocks no other pull. Only new documents move that time.
     ends: Instant,
+    /// The local documents of the scope when `ends` last moved.
+    documents_held: u64,
 }
 
 impl Pull {
@@ -81,15 +132,23 @@ impl Pull {
             peer,
             session,
             scope,
-            compares: matches!(first, Task::Compare(_)),
+            compares: first.is_comparison(),
+            is_exact: false,
+            hinted: None,
+            is_counted: false,
             comparisons: VecDeque::new(),
             fetches: VecDeque::new(),
             answer_bytes: None,
             asked: BTreeMap::new(),
+            searching: BTreeMap::new(),
             persisting: BTreeMap::new(),
+            fetches_max: FETCHES_FIRST,
+            began: now,
+            progress_at: now,
             deadline: now + PULL_TIMEOUT,
             ends: now + PULL_MAX,
-            has_fetched: false,
+            documents_held: 0,
+            fetched: 0,
             full_sync: None,
             check: None,
             is_complete: true,
@@ -99,31 +158,71 @@ impl Pull {
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.comparisons.is_empty() && self.fetches.is_empty() && self.asked.is_empty() && self.persisting.is_empty()
+        self.tasks().next().is_none() && self.persisting.is_empty()
     }
 
-    pub(super) fn is_comparing(&self) -> bool {
-        let compares = |task: &Task| matches!(task, Task::Compare(_) | Task::Range { .. });
-        self.comparisons.iter().chain(&self.fetches).any(compares) || self.asked.values().any(compares)
+    pub(super) const fn has_fetched(&self) -> bool {
+        self.fetched > 0
+    }
+
+    /// Whether it has found something to fetch.
+    pub(super) fn is_fetching(&self) -> bool {
+        self.has_fetched() || self.tasks().any(Task::brings_window)
+    }
+
+    pub(super) fn has_queued_fetches(&self) -> bool {
+        !self.fetches.is_empty()
+    }
+
+    pub(super) fn windows_awaited(&self) -> usize {
+        self.asked.values().filter(|(task, _)| task.brings_window()).count()
+    }
+
+    /// Whether another pull of the scope would fetch the same. That one skips the rest of a single long document.
+    pub(super) fn blocks_others(&self) -> bool {
+        let is_rest =
+            |task: &Task| matches!(task, Task::Documents { documents, after: Some(_), .. } if documents.len() == 1);
+        self.compares && (!self.tasks().all(is_rest) || self.persisting.values().any(Option::is_none))
     }
 
     /// Whether other pulls should stop waiting for this one. A half-dead stream looks open.
     pub(super) fn is_stalled(&self, now: Instant) -> bool {
-        self.ends <= now || self.deadline <= now + (PULL_TIMEOUT - PULL_STALLED)
+        self.ends <= now || !self.asked.is_empty() && self.deadline <= now + (PULL_TIMEOUT - PULL_STALLED)
     }
 
-    pub(super) fn next(&mut self) -> Option<Task> {
-        let comparing = self.asked.values().filter(|task| matches!(task, Task::Compare(_))).count();
+    /// How long it has run, the documents that it has fetched, and those that it has yet to ask for by name.
+    pub(super) fn progress(&self, now: Instant) -> (Duration, u64, u64) {
+        (now.since(self.began), self.fetched, self.tasks().map(|task| task.named().len() as u64).sum())
+    }
+
+    /// No more than `fetches_max` fetches may be in progress.
+    pub(super) fn next(&mut self, fetches_max: usize) -> Option<Task> {
+        let comparing = self.asked.values().filter(|(task, _)| task.is_comparison()).count();
         let fitting = self.answer_bytes.map_or(0, |bytes| COMPARING_BYTES_MAX / bytes.max(COMPARISON_BYTES_MIN));
         if comparing < fitting.max(COMPARISONS_MIN) && !self.comparisons.is_empty() {
             return self.comparisons.pop_front();
         }
-        let fetching = self.asked.len() - comparing + self.persisting.len();
-        self.fetches.pop_front_if(|_| fetching < FETCHES_MAX)
+        let fetching = self.asked.len() - comparing + self.searching.len() + self.persisting.len();
+        self.fetches.pop_front_if(|_| fetching < fetches_max.min(self.fetches_max))
     }
 
-    pub(super) fn sent(&mut self, request: u32, task: Task) {
-        self.asked.insert(request, task);
+    pub(super) fn sent(&mut self, request: u32, task: Task, now: Instant) {
+        if self.asked.is_empty() {
+            self.note_progress(now);
+        }
+        self.asked.insert(request, (task, now));
+    }
+
+    /// The pull waits for its budget, which is no fault of the peer.
+    pub(super) fn rest_until(&mut self, at: Instant) {
+        if self.asked.is_empty() {
+            self.deadline = self.deadline.max(at + PULL_TIMEOUT);
+        }
+    }
+
+    /// A frame of the peer is on its way.
+    pub(super) fn on_arriving(&mut self, now: Instant) {
+        self.deadline = self.deadline.max((now + PULL_TIMEOUT).min(self.progress_at + ARRIVING_MAX));
     }
 
     pub(super) fn awaits(&self, request: u32) -> bool {
@@ -131,29 +230,49 @@ impl Pull {
     }
 
     pub(super) fn covers(&self, document: &DocumentId) -> bool {
-        let names = |task: &Task| match task {
-            Task::Documents { documents, .. } => documents.iter().any(|(id, _)| id == document),
-            Task::Compare(_) | Task::Range { .. } => false,
-        };
-        self.fetches.iter().any(names) || self.asked.values().any(names)
+        let tasks = self.fetches.iter().chain(self.asked.values().map(|(task, _)| task));
+        tasks.flat_map(Task::named).any(|(id, _)| id == document)
     }
 
     pub(super) fn long_transfers(&self) -> impl Iterator<Item = &DocumentId> {
-        let tasks = self.asked.values().chain(self.persisting.values().flatten()).chain(self.fetches.front());
-        let documents = tasks.flat_map(|task| match task {
-            Task::Documents { documents, after: Some(_) } => documents.as_slice(),
-            Task::Documents { after: None, .. } | Task::Compare(_) | Task::Range { .. } => &[],
-        });
-        documents.map(|(id, _)| id)
+        let asked = self.asked.values().map(|(task, _)| task);
+        let tasks = asked.chain(self.persisting.values().flatten()).chain(self.fetches.front());
+        tasks
+            .filter(|task| matches!(task, Task::Documents { after: Some(_), .. }))
+            .flat_map(Task::named)
+            .map(|it| &it.0)
     }
 
-    fn add(&mut self, task: Task) {
-        let queue = if matches!(task, Task::Compare(_)) { &mut self.comparisons } else { &mut self.fetches };
+    pub(super) fn add(&mut self, task: Task) {
+        self.is_exact |= matches!(task, Task::Compare(_));
+        let queue = if task.is_comparison() { &mut self.comparisons } else { &mut self.fetches };
         if queue.len() < TASKS_MAX {
             queue.push_back(task);
         } else {
             self.is_complete = false;
         }
+    }
+
+    /// Takes an answer to [`Task::Ask`] or [`Task::News`]. The next page is asked for after the documents of this one.
+    pub(super) fn hints(
+        &mut self,
+        request: u32,
+        hinted: Hinted,
+        (missing, rest): (Vec<DocumentHeads>, Option<Positions>),
+        now: Instant,
+    ) {
+        let Some((task @ (Task::Ask { .. } | Task::News(_)), _)) = self.asked.remove(&request) else {
+            self.is_complete = false;
+            return;
+        };
+        self.note_progress(now);
+        self.hinted = Some(hinted);
+        self.add_documents(missing);
+        let advances = |rest: &Positions| match task {
+            Task::News(asked) => rest.after > asked.after && rest.until == asked.until,
+            Task::Ask { .. } | Task::Compare(_) | Task::Range { .. } | Task::Documents { .. } => true,
+        };
+        rest.filter(advances).into_iter().for_each(|rest| self.add(Task::News(rest)));
     }
 
     pub(super) fn differences(
@@ -163,8 +282,8 @@ impl Pull {
         missing: Vec<DocumentHeads>,
         now: Instant,
     ) {
-        let Some(Task::Compare(prefix)) = self.asked.remove(&request) else { return };
-        self.deadline = now + PULL_TIMEOUT;
+        let Some((Task::Compare(prefix), _)) = self.asked.remove(&request) else { return };
+        self.note_progress(now);
         if !prefix.is_empty() {
             self.answer_bytes = self.answer_bytes.max(Some(differences.documents.iter().map(heads_bytes).sum()));
         }
@@ -185,10 +304,12 @@ impl Pull {
     /// Filling up the last request saves a round trip for each range or push that lacks a few documents.
     pub(super) fn add_documents(&mut self, missing: Vec<DocumentHeads>) {
         let size = |documents: &[DocumentHeads]| documents.iter().map(heads_bytes).sum::<usize>();
-        let has_room = |task: &mut Task| matches!(task, Task::Documents { documents, after: None } if size(documents) < DOCUMENTS_BYTES);
+        let has_room = |task: &mut Task| {
+            matches!(task, Task::Documents { after: None, searched: None, .. }) && size(task.named()) < DOCUMENTS_BYTES
+        };
         let mut documents = match self.fetches.pop_back_if(has_room) {
             Some(Task::Documents { documents, .. }) => documents,
-            Some(Task::Compare(_) | Task::Range { .. }) | None => Vec::new(),
+            _ => Vec::new(),
         };
         let mut bytes = size(&documents);
         for document in missing {
@@ -204,22 +325,79 @@ impl Pull {
         }
     }
 
-    pub(super) fn window(&mut self, request: u32, ticket: Ticket, next: Option<Bytes>, now: Instant) {
-        let Some(task) = self.asked.remove(&request) else { return };
-        self.deadline = now + PULL_TIMEOUT;
+    /// The documents wait for this many results with the ticket.
+    pub(super) fn search(&mut self, ticket: Ticket, documents: Vec<DocumentHeads>, searches: usize) {
+        let task = Task::Documents { documents, after: None, searched: Some(Landmarks::new()) };
+        self.searching.insert(ticket, (task, searches));
+    }
+
+    /// Without landmarks, this node holds all that the peer has of the document.
+    pub(super) fn searched(
+        &mut self,
+        ticket: Ticket,
+        id: DocumentId,
+        landmarks: Option<Vec<ChangeHash>>,
+        now: Instant,
+    ) {
+        let Some((Task::Documents { documents, searched: Some(found), .. }, left)) = self.searching.get_mut(&ticket)
+        else {
+            return;
+        };
+        match landmarks {
+            Some(landmarks) => drop(found.insert(id, landmarks)),
+            // A push may have named the document again, without heads.
+            None => documents.retain(|(other, theirs)| *other != id || theirs.is_empty()),
+        }
+        *left -= 1;
+        if *left == 0
+            && let Some((task, _)) = self.searching.remove(&ticket)
+        {
+            self.fetches.push_front(task);
+        }
+        self.note_progress(now);
+    }
+
+    pub(super) fn is_searching(&self, ticket: Ticket) -> bool {
+        self.searching.contains_key(&ticket)
+    }
+
+    pub(super) fn window(
+        &mut self,
+        (request, ticket): (u32, Ticket),
+        changes: &[DocumentChanges],
+        next: Option<Bytes>,
+        now: Instant,
+    ) {
+        let Some((task, asked_at)) = self.asked.remove(&request) else { return };
+        self.note_progress(now);
+        self.fetched += changes.len() as u64;
+        let is_slow = now.since(asked_at) > WINDOW_WAIT_MAX;
+        self.fetches_max = if is_slow { self.fetches_max - 1 } else { self.fetches_max + 1 }.clamp(1, FETCHES_MAX);
         let then = match (task, next) {
-            (_, None) | (Task::Compare(_), Some(_)) => None,
-            (Task::Range { prefix, .. }, Some(after)) => Some(Task::Range { prefix, after: Some(after) }),
-            (Task::Documents { documents, .. }, Some(after)) => Some(Task::Documents { documents, after: Some(after) }),
+            (_, None) | (Task::Ask { .. } | Task::News(_) | Task::Compare(_), Some(_)) => None,
+            (Task::Range { prefix, .. }, after) => Some(Task::Range { prefix, after }),
+            (Task::Documents { mut documents, searched, .. }, after) => {
+                // Only the last document of a window can have more.
+                let whole: BTreeSet<&DocumentId> = changes.iter().rev().skip(1).map(|it| &it.document).collect();
+                documents.retain(|(id, _)| !whole.contains(id));
+                Some(Task::Documents { documents, after, searched })
+            }
         };
         self.persisting.insert(ticket, then);
     }
 
-    /// Returns whether `ticket` belongs to this pull.
-    pub(super) fn delivered(&mut self, ticket: Ticket, complete: bool, now: Instant) -> bool {
-        let Some(then) = self.persisting.remove(&ticket) else { return false };
+    pub(super) fn is_persisting(&self, ticket: Ticket) -> bool {
+        self.persisting.contains_key(&ticket)
+    }
+
+    /// The scope now has `documents_held` documents.
+    pub(super) fn delivered(&mut self, ticket: Ticket, complete: bool, documents_held: u64, now: Instant) {
+        let Some(then) = self.persisting.remove(&ticket) else { return };
         self.is_complete &= complete;
-        self.deadline = now + PULL_TIMEOUT;
+        self.note_progress(now);
+        if documents_held > self.documents_held {
+            (self.documents_held, self.ends) = (documents_held, now + PULL_MAX);
+        }
         match then {
             // A range continues past rejected changes; a document request would only repeat them.
             Some(task @ Task::Range { .. }) => {
@@ -232,6 +410,15 @@ impl Pull {
             }
             Some(_) | None => {}
         }
-        true
+    }
+
+    fn note_progress(&mut self, now: Instant) {
+        (self.progress_at, self.deadline) = (now, now + PULL_TIMEOUT);
+    }
+
+    fn tasks(&self) -> impl Iterator<Item = &Task> {
+        let asked = self.asked.values().map(|(task, _)| task);
+        let searching = self.searching.values().map(|(task, _)| task);
+        asked.chain(searching).chain(self.persisting.values().flatten()).chain(&self.comparisons).chain(&self.fetches)
     }
 }

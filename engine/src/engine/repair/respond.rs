@@ -18,7 +18,7 @@ const WHOLE_CHILD_MIN: u64 = 8;
 /// Larger ranges are split again.
 const LISTED_CHILD_MAX: u64 = 64;
 /// Per response; further ranges are split again.
-const LISTED_BYTES: usize = 256 << 10;
+pub(super) const LISTED_BYTES: usize = 256 << 10;
 
 pub(in crate::engine) enum Request {
     Compare { scope: Scope, prefix: Vec<u8>, sums: Vec<Sum> },

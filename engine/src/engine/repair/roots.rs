@@ -1,35 +1,68 @@
-//! The recent roots of each local scope.
+//! The earlier roots of each local scope: the recent ones, and the last that each peer has shared.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::documents::Scope;
+use crate::identity::NodeId;
 use crate::replication::Sum;
 use crate::time::Instant;
 
 /// A peer may lag this many writes without causing a pull.
 const ROOTS_KEPT: usize = 64;
+/// For each scope. The oldest agreement is dropped first.
+const AGREEMENTS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
-pub(super) struct RootHistory(BTreeMap<Scope, VecDeque<(Sum, Instant)>>);
+pub(super) struct RootHistory(BTreeMap<Scope, Roots>);
+
+#[derive(Debug, Default)]
+struct Roots {
+    recent: VecDeque<Recent>,
+    /// They outlast sessions.
+    agreements: BTreeMap<NodeId, Agreement>,
+}
+
+#[derive(Debug)]
+struct Recent {
+    root: Sum,
+    since: Instant,
+    sequence: u64,
+}
+
+/// The latest local state that a peer is known to have had.
+#[derive(Debug, Default)]
+struct Agreement {
+    /// With a time at which the scope still had it.
+    root: Option<(Sum, Instant)>,
+    sequence: u64,
+}
 
 impl RootHistory {
-    pub(super) fn add(&mut self, scope: &Scope, root: Sum, now: Instant) {
-        let roots = self.0.entry(scope.clone()).or_default();
-        if roots.back().is_some_and(|(last, _)| *last == root) {
+    /// The root includes the updates up to `sequence`.
+    pub(super) fn add(&mut self, scope: &Scope, root: Sum, sequence: u64, now: Instant) {
+        let Roots { recent, agreements } = self.0.entry(scope.clone()).or_default();
+        if recent.back().is_some_and(|last| last.root == root) {
             return;
         }
-        if roots.len() >= ROOTS_KEPT {
-            roots.pop_front();
+        recent.push_back(Recent { root, since: now, sequence });
+        if recent.len() > ROOTS_KEPT
+            && let Some((oldest, next)) = recent.pop_front().zip(recent.front())
+        {
+            let agreed = agreements.values_mut().filter_map(|agreement| agreement.root.as_mut());
+            agreed.filter(|(root, _)| *root == oldest.root).for_each(|(_, until)| *until = next.since);
         }
-        roots.push_back((root, now));
     }
 
+    /// Forgets the roots. The positions stay, because they are only hints.
     pub(super) fn clear(&mut self, scope: &Scope) {
-        self.0.remove(scope);
+        if let Some(Roots { recent, agreements }) = self.0.get_mut(scope) {
+            recent.clear();
+            agreements.values_mut().for_each(|agreement| agreement.root = None);
+        }
     }
 
     pub(super) fn changed_at(&self, scope: &Scope) -> Instant {
-        self.0.get(scope).and_then(|roots| roots.back()).map(|(_, since)| *since).unwrap_or_default()
+        self.0.get(scope).and_then(|roots| roots.recent.back()).map(|last| last.since).unwrap_or_default()
     }
 
     /// Returns `other` if the scope had both roots, and `other` later. Otherwise returns `root`.
@@ -41,14 +74,52 @@ impl RootHistory {
 
     /// When the scope last had `root`. The empty root always matches.
     pub(super) fn held_until(&self, scope: &Scope, root: &Sum, now: Instant) -> Option<Instant> {
-        let roots = self.0.get(scope)?;
+        let Roots { recent, agreements } = self.0.get(scope)?;
         let mut until = now;
-        for (earlier, since) in roots.iter().rev() {
-            if earlier == root {
+        for earlier in recent.iter().rev() {
+            if earlier.root == *root {
                 return Some(until);
             }
-            until = *since;
+            until = earlier.since;
         }
-        (root.count == 0).then_some(until)
+        let agreed = agreements.values().filter_map(|agreement| agreement.root).filter(|(agreed, _)| agreed == root);
+        agreed.map(|(_, until)| until).max().or((root.count == 0).then_some(until))
+    }
+
+    /// Like [`RootHistory::held_until`] for a root that `peer` has reported. Remembers a recent one for that peer.
+    pub(super) fn note_report(&mut self, scope: &Scope, peer: NodeId, root: Sum, now: Instant) -> Option<Instant> {
+        let (until, roots) = (self.held_until(scope, &root, now)?, self.0.get_mut(scope)?);
+        if root.count == 0 {
+            roots.agreements.remove(&peer);
+        } else if let Some(sequence) = roots.recent.iter().rev().find(|it| it.root == root).map(|it| it.sequence) {
+            *roots.agreement(peer) = Agreement { root: Some((root, until)), sequence };
+        }
+        Some(until)
+    }
+
+    /// The peer has the updates up to `sequence`.
+    pub(super) fn note_position(&mut self, scope: &Scope, peer: NodeId, sequence: u64) {
+        self.0.entry(scope.clone()).or_default().agreement(peer).sequence = sequence;
+    }
+
+    /// The sequence number up to which the peer has had all updates. A restore can have taken some from it since.
+    pub(super) fn position(&self, scope: &Scope, peer: NodeId) -> Option<u64> {
+        Some(self.0.get(scope)?.agreements.get(&peer)?.sequence)
+    }
+
+    /// Whether the scope has changed since the peer's [position](RootHistory::position).
+    pub(super) fn has_news_for(&self, scope: &Scope, peer: NodeId) -> bool {
+        let latest = self.0.get(scope).and_then(|roots| roots.recent.back());
+        self.position(scope, peer).zip(latest).is_some_and(|(position, latest)| position < latest.sequence)
+    }
+}
+
+impl Roots {
+    fn agreement(&mut self, peer: NodeId) -> &mut Agreement {
+        if self.agreements.len() >= AGREEMENTS_MAX && !self.agreements.contains_key(&peer) {
+            let oldest = self.agreements.iter().min_by_key(|(_, it)| it.sequence).map(|(peer, _)| *peer);
+            oldest.and_then(|oldest| self.agreements.remove(&oldest));
+        }
+        self.agreements.entry(peer).or_default()
     }
 }

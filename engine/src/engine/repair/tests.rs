@@ -2,6 +2,7 @@ use super::*;
 use crate::config::{PULL_TIMEOUT, RECENT};
 use crate::engine::fixture::{Fixture, NOW, document, node, session};
 use crate::replication::FANOUT;
+use crate::wire::Wanted;
 
 const UNKNOWN_ROOT: Sum = Sum { count: 9, sum: 9 };
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::missing::{MissingRanges, Scan};
 use crate::documents::gate::Log;
-use crate::documents::{COLLECTION_BYTES_MAX, Document, DocumentId, KEY_BYTES_MAX, ZONE_BYTES_MAX};
+use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{ChangeHash, SessionId};
 use crate::replication::open::Documents;
@@ -25,8 +25,8 @@ use crate::stats::Stats;
 use crate::storage::{Query, Table};
 use crate::wire::{DocumentChanges, Wanted};
 
-/// Includes length prefixes.
-const NAME_BYTES_MAX: usize = ZONE_BYTES_MAX + COLLECTION_BYTES_MAX + KEY_BYTES_MAX + 16;
+/// The length prefixes of a document's name and of its list of changes.
+const PREFIX_BYTES: usize = 12;
 
 /// A response in progress.
 #[derive(Debug)]
@@ -38,6 +38,7 @@ struct Serve {
     left: VecDeque<RequestedDocument>,
     changes: Vec<DocumentChanges>,
     bytes: usize,
+    window_bytes: usize,
     full: bool,
 }
 
@@ -73,6 +74,8 @@ struct Cursor {
 #[derive(Debug, Default)]
 pub(crate) struct Serves {
     in_flight: BTreeMap<u64, Serve>,
+    /// The sessions whose peers have asked for smaller windows.
+    window_limits: BTreeMap<SessionId, usize>,
 }
 
 impl Cursor {
@@ -83,9 +86,9 @@ impl Cursor {
 }
 
 impl Serve {
-    fn new(session: SessionId, request: u32) -> Self {
+    fn new(session: SessionId, request: u32, window_bytes: usize) -> Self {
         let (left, changes) = (VecDeque::new(), Vec::new());
-        Self { session, request, current: None, left, changes, bytes: 0, full: false }
+        Self { session, request, current: None, left, changes, bytes: 0, window_bytes, full: false }
     }
 
     fn cursor(&self) -> Option<Cursor> {
@@ -96,16 +99,16 @@ impl Serve {
         current.or_else(|| self.left.front().map(|next| Cursor { key: next.key.0, missing: next.missing.clone() }))
     }
 
-    fn take(&mut self, entries: &[(Bytes, Bytes)], window_bytes: usize) {
+    fn take(&mut self, entries: &[(Bytes, Bytes)]) {
         let Some(Current { id, step: Step::Send(missing), .. }) = &mut self.current else { return };
         for change in entries.iter().filter_map(|(key, value)| StoredChange::read(key, value)) {
             if !missing.contains(change.order) {
                 continue;
             }
             let begun = self.changes.last().is_some_and(|last| last.document == *id);
-            let bytes = change.chunk.len() + if begun { 0 } else { NAME_BYTES_MAX };
+            let bytes = change.chunk.len() + if begun { 0 } else { name_bytes(id) };
             // An oversized change is sent alone.
-            if !self.changes.is_empty() && self.bytes + bytes > window_bytes {
+            if !self.changes.is_empty() && self.bytes + bytes > self.window_bytes {
                 sometimes!("window cut");
                 self.full = true;
                 return;
@@ -117,7 +120,7 @@ impl Serve {
                 None => self.changes.push(DocumentChanges { document: id.clone(), changes: vec![change.chunk] }),
             }
         }
-        self.full |= self.bytes >= window_bytes;
+        self.full |= self.bytes >= self.window_bytes;
     }
 }
 
@@ -137,7 +140,8 @@ impl Serves {
             return;
         }
         let number = store.outbox.next_number();
-        let mut serve = Serve::new(session, request);
+        let limit = self.window_limits.get(&session).copied().unwrap_or(usize::MAX);
+        let mut serve = Serve::new(session, request, store.limits().window_bytes.min(limit));
         match wanted {
             Wanted::Range { scope, prefix, after } => {
                 let full = store.index().key_prefix(&scope, &prefix);
@@ -147,7 +151,7 @@ impl Serves {
                 planted!(store.faults(), CursorNotAdvanced, let after = None);
                 // Appending zero gives the next key.
                 let start = after.map_or_else(|| full.into(), |after| [&after[..], &[0]].concat().into());
-                let query = Query { table: Table::Changes, start, end, bytes_max: store.limits().window_bytes };
+                let query = Query { table: Table::Changes, start, end, bytes_max: serve.window_bytes };
                 self.in_flight.insert(number, serve);
                 store.outbox.load(query, LoadPurpose::Serve(number));
             }
@@ -180,7 +184,7 @@ impl Serves {
 
     fn proceed<D: Document>(&mut self, store: &mut Store, open: &Documents<D>, number: u64) {
         while let Some(serve) = self.in_flight.get_mut(&number) {
-            let bytes_max = store.limits().window_bytes;
+            let bytes_max = serve.window_bytes;
             let read = match &mut serve.current {
                 None if serve.full || serve.left.is_empty() => {
                     self.finish(store, number);
@@ -218,7 +222,7 @@ impl Serves {
         let Some(serve) = self.in_flight.remove(&number) else { return };
         let next = serve.cursor().map(|cursor| cursor.encode());
         let Serve { session, request, changes, .. } = serve;
-        planted!(store.faults(), ServesLeak, self.in_flight.insert(number, Serve::new(session, request)));
+        planted!(store.faults(), ServesLeak, self.in_flight.insert(number, Serve::new(session, request, 0)));
         store.outbox.emit(Effect::Window { session, request, changes, next });
     }
 
@@ -232,7 +236,6 @@ impl Serves {
         trimming: Option<DocKey>,
         stats: &mut Stats,
     ) {
-        let window_bytes = store.limits().window_bytes;
         let Some(serve) = self.in_flight.get_mut(&number) else { return };
         match &mut serve.current {
             None => {
@@ -242,17 +245,17 @@ impl Serves {
             Some(Current { step: Step::Scan(scan), .. }) => {
                 let whole = complete && scan.wants().is_some_and(|(from, _)| from == 0) && scan.found_nothing();
                 sometimes!("piece too large", !complete);
-                if scan.read::<D>(entries, complete, window_bytes).is_err() {
+                if scan.read::<D>(entries, complete, serve.window_bytes).is_err() {
                     return self.skip_unreadable(store, open, number, trimming, stats);
                 } else if whole {
                     // These rows hold all missing changes.
                     serve.current = serve.current.take().and_then(Current::next);
-                    serve.take(entries, window_bytes);
+                    serve.take(entries);
                 }
             }
             Some(Current { step: Step::Send(missing), .. }) => {
                 let before = missing.first();
-                serve.take(entries, window_bytes);
+                serve.take(entries);
                 let missing = serve.current.as_ref().and_then(Current::missing);
                 if !serve.full && missing.and_then(MissingRanges::first) == before {
                     return self.skip_unreadable(store, open, number, trimming, stats);
@@ -286,28 +289,17 @@ impl Serves {
     }
 
     fn served_range(&mut self, store: &mut Store, number: u64, entries: &[(Bytes, Bytes)], complete: bool) {
-        let fitting = fitting(entries, store.limits().window_bytes);
-        let whole = complete && fitting.len() == entries.len();
+        let Some(Serve { session, request, window_bytes, .. }) = self.in_flight.remove(&number) else { return };
+        // The load has counted keys instead of names. The allowance lets ordinary names take all rows that were read.
+        let (changes, taken) = by_document(store, entries, window_bytes + window_bytes / 2);
+        let whole = complete && taken == entries.len();
         sometimes!("range cut", !whole);
-        let next = if whole { None } else { fitting.last().map(|(key, _)| key.clone()) };
-        let changes = Self::by_document(store, fitting);
-        let Some(Serve { session, request, .. }) = self.in_flight.remove(&number) else { return };
+        let next = entries.get(..taken).and_then(<[_]>::last).filter(|_| !whole).map(|(key, _)| key.clone());
         store.outbox.emit(Effect::Window { session, request, changes, next });
     }
 
-    fn by_document(store: &Store, entries: &[(Bytes, Bytes)]) -> Vec<DocumentChanges> {
-        let mut grouped: Vec<(DocKey, DocumentChanges)> = Vec::new();
-        for change in entries.iter().filter_map(|(key, value)| StoredChange::read(key, value)) {
-            match grouped.last_mut() {
-                Some((key, group)) if *key == change.key => group.changes.push(change.chunk),
-                _ => {
-                    if let Some(document) = store.index().id(&change.key) {
-                        grouped.push((change.key, DocumentChanges { document, changes: vec![change.chunk] }));
-                    }
-                }
-            }
-        }
-        grouped.into_iter().map(|(_, group)| group).collect()
+    pub(crate) fn limit_windows(&mut self, session: SessionId, bytes: usize) {
+        self.window_limits.insert(session, bytes.max(1));
     }
 
     /// The peer asks again.
@@ -321,6 +313,7 @@ impl Serves {
 
     pub(crate) fn forget_session(&mut self, session: SessionId) {
         self.in_flight.retain(|_, serve| serve.session != session);
+        self.window_limits.remove(&session);
     }
 }
 
@@ -370,15 +363,31 @@ fn begin(record: DocumentRecord, log: Option<&Log>, asked: RequestedDocument, fa
     Some(Current { key, id, step })
 }
 
-/// The leading entries that fit a window; at least one.
-fn fitting(entries: &[(Bytes, Bytes)], bytes_max: usize) -> &[(Bytes, Bytes)] {
-    let mut bytes = 0;
-    let mut last = None;
-    let end = entries.iter().position(|(key, value)| {
-        let document = key.get(..DOC_KEY_BYTES);
-        bytes += value.len() + if last == document { 0 } else { NAME_BYTES_MAX };
-        last = document;
-        bytes > bytes_max
-    });
-    entries.get(..end.unwrap_or(entries.len()).max(1)).unwrap_or(entries)
+/// Groups the leading entries that fit `bytes_max`, at least one. Also returns their number.
+fn by_document(store: &Store, entries: &[(Bytes, Bytes)], bytes_max: usize) -> (Vec<DocumentChanges>, usize) {
+    let (mut grouped, mut last, mut bytes) = (Vec::new(), None, 0);
+    for (at, (key, value)) in entries.iter().enumerate() {
+        let Some(change) = StoredChange::read(key, value) else { continue };
+        let is_begun = last == Some(change.key);
+        let document = (!is_begun).then(|| store.index().id(&change.key)).flatten();
+        if !is_begun && document.is_none() {
+            continue;
+        }
+        bytes += value.len() + document.as_ref().map_or(0, name_bytes);
+        if at > 0 && bytes > bytes_max {
+            return (grouped, at);
+        }
+        last = Some(change.key);
+        grouped.extend(document.map(|document| DocumentChanges { document, changes: Vec::new() }));
+        if let Some(group) = grouped.last_mut() {
+            group.changes.push(change.chunk);
+        }
+    }
+    (grouped, entries.len())
+}
+
+/// At least the encoded size.
+fn name_bytes(id: &DocumentId) -> usize {
+    let zone = if let Scope::Zone(zone) = id.scope() { zone.len() } else { 0 };
+    PREFIX_BYTES + zone + id.collection().len() + id.key().len()
 }

@@ -9,7 +9,7 @@ use super::Replica;
 use crate::api::{
     EditError, EditId, EditOptions, EditRequest, Event, ReadError, ReadId, ReadOptions, Review, ReviewError,
 };
-use crate::documents::{Document, DocumentId, Edit};
+use crate::documents::{Document, DocumentId, Edit, Log};
 use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId, SessionId};
 use crate::replication::leaf::Transfer;
@@ -20,7 +20,7 @@ use crate::replication::store::outbox::Ticket;
 use crate::sometimes;
 use crate::stats::Stats;
 use crate::time::{Instant, Wall};
-use crate::wire::{DocumentChanges, Wanted};
+use crate::wire::{DocumentChanges, DocumentHeads, Wanted};
 
 /// The sender of a transfer's changes. It has no session, so the engine sends it no replies.
 const OUTSIDE: NodeId = NodeId([0; 16]);
@@ -135,6 +135,23 @@ impl<D: Document> Replica<D> {
     /// Starts the response to a peer's repair request.
     pub(crate) fn serve(&mut self, session: SessionId, request: u32, wanted: Wanted, stats: &mut Stats) {
         self.readers.serves.start(&mut self.store, &self.open, (session, request), wanted, stats);
+    }
+
+    pub(crate) fn limit_windows(&mut self, session: SessionId, bytes: usize) {
+        self.readers.serves.limit_windows(session, bytes);
+    }
+
+    /// Whether only the stored log can tell if this node holds a peer's heads of the document.
+    pub(crate) fn needs_search(&self, document: &DocumentId) -> bool {
+        let key = self.index().key(document);
+        let has_history = self.index().record(&key).is_some_and(|record| record.changes as usize > record.heads.len());
+        let is_intact = !self.index().is_hidden(&key) && !self.store.is_replacing(&key) && !self.is_outranked(document);
+        has_history && is_intact && self.open.log(&key).is_none_or(Log::is_cut)
+    }
+
+    /// Ends in [`Effect::Searched`](crate::replication::Effect::Searched).
+    pub(crate) fn search(&mut self, ticket: Ticket, theirs: DocumentHeads) {
+        self.readers.searches.start(&mut self.store, ticket, theirs);
     }
 
     pub(crate) fn forget_session(&mut self, session: SessionId) {

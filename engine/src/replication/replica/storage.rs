@@ -245,6 +245,9 @@ impl<D: Document> Replica<D> {
                 let trimming = self.retained.trimming();
                 self.readers.serves.on_loaded(&mut self.store, &self.open, number, (&rows, complete), trimming, stats);
             }
+            LoadPurpose::Ancestors => {
+                self.readers.searches.on_loaded::<D>(&mut self.store, load, Some((&rows, complete)))
+            }
             LoadPurpose::Trim(number) => {
                 if let Some((key, trimmer)) = self.retained.on_trim_loaded(number) {
                     self.hand_off(key, Work::Trim(number, trimmer, rows));
@@ -281,6 +284,7 @@ impl<D: Document> Replica<D> {
                 self.readers.versions.on_load_failed(&mut self.store, load)
             }
             LoadPurpose::Serve(number) => self.readers.serves.on_load_failed(number),
+            LoadPurpose::Ancestors => self.readers.searches.on_loaded::<D>(&mut self.store, load, None),
             LoadPurpose::Trim(_) => self.retained.abandon_trim(),
             LoadPurpose::Rebuild(key) => {
                 let cause = self.recovery.end_rebuild_load(load);

@@ -9,6 +9,7 @@
 //! | [`order`], [`sort`] | keep sets of those numbers sorted, and sort them at the start |
 //! | [`catalog`] | finds records by key, name and sequence number |
 //! | [`deadlines`] | finds the documents that expire next |
+//! | [`unsettled`] | takes the latest changes out of a root |
 //!
 //! The [`Index`] adds the sums for repair, the limits of the change feed and the hidden documents.
 
@@ -18,6 +19,7 @@ mod entries;
 mod order;
 mod records;
 mod sort;
+mod unsettled;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
@@ -29,6 +31,8 @@ use self::catalog::Catalog;
 use self::deadlines::Deadlines;
 use self::entries::Entry;
 pub(crate) use self::records::Records;
+pub(crate) use self::unsettled::Settled;
+use self::unsettled::Unsettled;
 use super::base::Rank;
 use super::records::{DocKey, DocumentRecord, SCOPE_TAG_BYTES, prefix_end, scope_tag};
 use super::tree::{FANOUT, Sum, Tree, fingerprint};
@@ -84,6 +88,7 @@ struct Totals {
 struct ScopeTotals {
     tag: [u8; SCOPE_TAG_BYTES],
     tree: Tree,
+    unsettled: Unsettled,
     deleted: u64,
 }
 
@@ -145,6 +150,7 @@ impl Index {
 
     /// `record` must be durable.
     pub(super) fn update(&mut self, key: DocKey, record: DocumentRecord) {
+        let before = self.root(record.id.scope());
         match self.catalog.find(&key) {
             Some(number) => {
                 self.totals.subtract(self.catalog.records(), self.catalog.entry(number));
@@ -155,6 +161,8 @@ impl Index {
         self.sequence = self.sequence.max(record.sequence);
         self.totals.add(record.id.scope(), &key, &record.heads, record.deleted);
         self.totals.quarantined += u64::from(record.quarantined);
+        let totals = self.totals.of(record.id.scope());
+        totals.unsettled.note(record.modified(), record.sequence, before, totals.tree.root());
     }
 
     pub(super) fn purge(&mut self, key: &DocKey, deleted: Option<Summary>) {
@@ -255,6 +263,13 @@ impl Index {
 
     pub(crate) fn root(&self, scope: &Scope) -> Sum {
         self.totals.scopes.get(scope).map(|totals| totals.tree.root()).unwrap_or_default()
+    }
+
+    /// Also returns the sequence number up to which the settled root includes every update.
+    pub(crate) fn settled(&self, scope: &Scope, slot: i64) -> Option<(Settled, u64)> {
+        let totals = self.totals.scopes.get(scope)?;
+        let (settled, left_out) = totals.unsettled.settle(totals.tree.root(), slot);
+        Some((settled, left_out.map_or(self.sequence, |first| first.saturating_sub(1))))
     }
 
     /// The sums of the children of `prefix`.
@@ -391,7 +406,9 @@ impl Totals {
     }
 
     fn of(&mut self, scope: &Scope) -> &mut ScopeTotals {
-        let new = || ScopeTotals { tag: scope_tag(&self.secret, scope), tree: Tree::default(), deleted: 0 };
+        let (tree, unsettled) = (Tree::default, Unsettled::default);
+        let new =
+            || ScopeTotals { tag: scope_tag(&self.secret, scope), tree: tree(), unsettled: unsettled(), deleted: 0 };
         self.scopes.entry(scope.clone()).or_insert_with(new)
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::records::{DocKey, Snapshot};
 use crate::api::{EditId, Edited, Event, LoadId, ReadId};
 use crate::documents::{DocumentId, Scope};
-use crate::identity::{NodeId, SessionId};
+use crate::identity::{ChangeHash, NodeId, SessionId};
 use crate::retention::Notice;
 use crate::sometimes;
 use crate::storage::Query;
@@ -67,6 +67,13 @@ pub(crate) enum Effect {
     Listed(DocumentId),
     /// The node dropped data of this scope.
     Shrunk(Scope),
+    /// The search for a peer's heads has ended.
+    Searched {
+        ticket: Ticket,
+        document: DocumentId,
+        /// `None` if this node holds them all. Otherwise earlier changes that the peer may know.
+        landmarks: Option<Vec<ChangeHash>>,
+    },
     /// A repair response.
     Window {
         session: SessionId,
@@ -98,6 +105,7 @@ pub(crate) enum LoadPurpose {
     Salvage(DocKey),
     Rebuild(DocKey),
     Serve(u64),
+    Ancestors,
     Scrub,
 }
 

@@ -22,7 +22,8 @@ pub(super) async fn compare(client: &Client, step: Step) -> Option<()> {
     };
     let claim = |peer: &Value| {
         let node = swarm.holders(&target).into_iter().find(|node| peer["name"] == swarm.stage.nodes[*node].name)?;
-        let agreed = sent.since(Instant::ZERO).checked_sub(Duration::from_millis(peer["agreed_ms_ago"].as_u64()?))?;
+        let ms_ago = ["agreed_ms_ago", "confirmed_ms_ago"].iter().filter_map(|field| peer[field].as_u64()).min()?;
+        let agreed = sent.since(Instant::ZERO).checked_sub(Duration::from_millis(ms_ago))?;
         Some((node, Instant::ZERO + agreed))
     };
     for (peer, agreed) in rows(&peers).filter_map(claim).collect::<Vec<_>>() {

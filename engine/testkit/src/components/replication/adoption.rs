@@ -1,6 +1,6 @@
 //! An empty server adopts a peer's cluster. Two servers with data from different clusters refuse each other.
 
-use knot_engine::wire::{Frame, WIRE_VERSION};
+use knot_engine::wire::Frame;
 use knot_engine::{Boot, ClusterId, Event, Limits, PeerIdentity, SessionId};
 
 use crate::components::fixtures::{Generated, note};
@@ -46,7 +46,7 @@ impl Adoption {
         let (key, peer_has_data) = (node_key(draw), draw.chance(500));
         let cluster = ClusterId(node_key(draw).node_id().0);
         let boot = Boot(key.node_id().0);
-        let identity = PeerIdentity { public: key.public(), boot, cluster, empty: !peer_has_data, wire: WIRE_VERSION };
+        let identity = PeerIdentity { public: key.public(), boot, cluster, empty: !peer_has_data, wire: 1 };
         self.server.events.clear();
         let session = self.server.accept(identity);
         self.server.settle();

@@ -1,0 +1,66 @@
+//! Finds the heads of spans that are slow or silent.
+//!
+//! A member can be alive and still forward nothing, for example behind a stream that has stalled. So the sender asks for
+//! an acknowledgement of some relays. A head that misses one is replaced, and repair delivers what it has held back.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::identity::NodeId;
+use crate::time::Instant;
+
+/// The time for an acknowledgement is this, plus a multiple of the round trip.
+const COMMIT_WAIT: Duration = Duration::from_secs(1);
+const ROUND_TRIPS: u32 = 3;
+/// The pause between an acknowledgement and the next probe.
+const TRUSTED_FOR: Duration = Duration::from_millis(500);
+/// Each return to a head that has failed risks another delay for its span.
+const AVOIDED_FOR: Duration = Duration::from_secs(300);
+/// The entry with the earliest time is dropped first.
+const HEADS_MAX: usize = 1_024;
+
+#[derive(Debug, Default)]
+pub(super) struct Heads(BTreeMap<NodeId, Probe>);
+
+#[derive(Clone, Copy, Debug)]
+struct Probe {
+    /// `None` once the head has acknowledged it in time.
+    awaited: Option<u64>,
+    /// The deadline of that acknowledgement, and afterwards the time for the next probe.
+    until: Instant,
+}
+
+impl Heads {
+    /// Call for each relay. Returns whether it must ask for an acknowledgement.
+    pub(super) fn probe(
+        &mut self,
+        head: NodeId,
+        seq: u64,
+        round_trip: impl FnOnce() -> Option<Duration>,
+        now: Instant,
+    ) -> bool {
+        match self.0.get(&head) {
+            Some(probe) if now <= probe.until => return false,
+            None if self.0.len() >= HEADS_MAX => {
+                let earliest = self.0.iter().min_by_key(|(_, probe)| probe.until).map(|(head, _)| *head);
+                earliest.and_then(|earliest| self.0.remove(&earliest));
+            }
+            Some(_) | None => {}
+        }
+        let until = now + COMMIT_WAIT + round_trip().unwrap_or_default() * ROUND_TRIPS;
+        self.0.insert(head, Probe { awaited: Some(seq), until });
+        true
+    }
+
+    pub(super) fn on_held(&mut self, head: NodeId, seq: u64, now: Instant) {
+        if let Some(probe) = self.0.get_mut(&head).filter(|probe| probe.awaited == Some(seq) && now <= probe.until) {
+            *probe = Probe { awaited: None, until: now + TRUSTED_FOR };
+        }
+    }
+
+    /// When the member last missed an acknowledgement, if that still counts against it.
+    pub(super) fn failed_at(&self, head: NodeId, now: Instant) -> Option<Instant> {
+        let probe = self.0.get(&head).filter(|probe| probe.awaited.is_some())?;
+        (probe.until < now && now < probe.until + AVOIDED_FOR).then_some(probe.until)
+    }
+}

@@ -1,0 +1,112 @@
+//! Hints: what a pull tries before it compares sums.
+//!
+//! A comparison costs about 5 kB for each range that differs, and finds one missed change among 200,000 documents with
+//! 69 kB. So a pull first asks its peer, which has three cheaper answers:
+//!
+//! | Answer | When | The pull then |
+//! |---|---|---|
+//! | `Same` | the [settled roots](crate::replication::Settled) are equal, so only pushes on their way differ | ends |
+//! | `Busy` | the peer is catching up itself | ends, up to [`WAITS_MAX`] times in a row |
+//! | `News` | otherwise; it lists what has changed since the asker last had all of the peer's data | fetches that |
+//!
+//! News proves nothing: the asker may have been restored since, and the peer forgets positions when it restarts. Unless
+//! the roots are equal afterwards, this pull or the next one compares sums.
+
+use std::time::Duration;
+
+use super::peer::PeerScope;
+use super::pull::{Hinted, Pull, Task};
+use super::respond::LISTED_BYTES;
+use super::roots::RootHistory;
+use crate::config::RECENT;
+use crate::documents::{Document, Scope};
+use crate::engine::context::Context;
+use crate::identity::NodeId;
+use crate::replication::Settled;
+use crate::time::{Instant, Wall};
+use crate::wire::heads_bytes;
+use crate::wire::hint::{Answer, Positions};
+
+/// About half a minute.
+const WAITS_MAX: u32 = 20;
+/// A scope that has not changed for this long has nothing on its way.
+const STEADY_FOR: Duration = Duration::from_secs(2);
+/// The updates that one page looks at. Some belong to the other scope.
+const PAGE_UPDATES: usize = 8_192;
+/// For a peer that receives steady writes. It holds most of what it would be told, so sums are cheaper beyond this.
+const STEADY_UPDATES_MAX: u64 = 256;
+
+pub(super) fn question(
+    cx: &Context<'_, impl Document>,
+    history: &RootHistory,
+    scope: &Scope,
+    state: &PeerScope,
+    now: Instant,
+) -> Task {
+    // Equal settled roots do not show that this node has all that the peer held, so they do not end a first pull.
+    let is_steady = state.is_fetched && now.since(history.changed_at(scope)) < STEADY_FOR;
+    let settled = cx.membership.wall(now).filter(|_| is_steady).and_then(|Wall(ms)| {
+        let slot = Settled::slot_of(Wall(ms.saturating_sub(RECENT.as_millis().try_into().ok()?)));
+        Some(cx.replica.index().settled(scope, slot)?.0)
+    });
+    let may_wait = (state.is_fetched || state.shortcuts > 0) && state.shortcuts < WAITS_MAX;
+    Task::Ask { settled, may_wait }
+}
+
+/// The answer of a node that is not busy.
+pub(super) fn answer(
+    cx: &Context<'_, impl Document>,
+    history: &mut RootHistory,
+    (peer, scope): (NodeId, &Scope),
+    settled: Option<Settled>,
+) -> Answer {
+    let (index, until) = (cx.replica.index(), cx.replica.index().sequence());
+    if let Some((ours, sequence)) = settled.and_then(|theirs| index.settled(scope, theirs.slot))
+        && Some(ours) == settled
+    {
+        history.note_position(scope, peer, sequence);
+        return Answer::Same;
+    }
+    let is_worth = |after: &u64| settled.is_none() || until.saturating_sub(*after) <= STEADY_UPDATES_MAX;
+    news(cx, scope, Positions { after: history.position(scope, peer).filter(is_worth).unwrap_or(until), until })
+}
+
+pub(super) fn news(cx: &Context<'_, impl Document>, scope: &Scope, Positions { after, until }: Positions) -> Answer {
+    let index = cx.replica.index();
+    let (mut documents, mut bytes, mut rest) = (Vec::new(), 0, None);
+    let updates = index.updated_after(after.min(index.sequence())).take_while(|(_, record)| record.sequence <= until);
+    for (seen, (_, record)) in updates.enumerate() {
+        if seen >= PAGE_UPDATES || bytes >= LISTED_BYTES {
+            rest = Some(Positions { after: record.sequence - 1, until });
+            break;
+        }
+        if record.id.scope() == scope {
+            let document = (record.id, record.heads);
+            bytes += heads_bytes(&document);
+            documents.push(document);
+        }
+    }
+    Answer::News { root: index.root(scope), documents, rest }
+}
+
+/// Decides whether a pull goes on to compare sums, once it has fetched what the hints named.
+pub(super) fn needs_comparison(
+    history: &mut RootHistory,
+    state: &mut PeerScope,
+    (pull, hinted): (&Pull, Hinted),
+    now: Instant,
+) -> bool {
+    state.compare(|theirs| history.note_report(&pull.scope, pull.peer, theirs, now).is_some(), now);
+    // After news, the next pull can still find equal roots: of steady writes, or of a peer that fetches from this node.
+    let may_agree_soon =
+        if state.is_fetched { pull.has_fetched() } else { history.has_news_for(&pull.scope, pull.peer) };
+    let (shortcuts, needs_comparison) = match hinted {
+        _ if state.is_behind => (0, false),
+        Hinted::Same if state.is_fetched => (0, false),
+        Hinted::Busy if state.shortcuts < WAITS_MAX => (state.shortcuts + 1, false),
+        Hinted::News if state.shortcuts == 0 && may_agree_soon => (1, false),
+        Hinted::Same | Hinted::Busy | Hinted::News => (0, true),
+    };
+    state.shortcuts = shortcuts;
+    needs_comparison
+}

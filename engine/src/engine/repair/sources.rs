@@ -1,0 +1,91 @@
+//! Chooses where a pull fetches from, and paces what it fetches from other zones.
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use crate::documents::Document;
+use crate::engine::context::Context;
+use crate::identity::{NodeId, Span};
+use crate::time::Instant;
+
+/// Round trips that differ by less count as equal, so that equally near peers share the load.
+const ROUND_TRIP_STEP: Duration = Duration::from_millis(10);
+/// A peer with this many documents more has a bulk to offer, which is worth a short wait for a nearer peer.
+const BULK_DOCUMENTS: u64 = 256;
+/// The age of a session by which its peer has sent the list of members, and by which one of those has answered.
+const MEMBERS_KNOWN_AFTER: Duration = Duration::from_secs(1);
+const NEARER_AWAITED_FOR: Duration = Duration::from_secs(4);
+const NEARER_CALLED: usize = 2;
+/// Under a cap, a window takes a quarter of a second, so that a push waits no longer behind it.
+const WINDOWS_PER_SECOND: u64 = 4;
+/// A request for documents is repeated for each window, so smaller windows would waste the link.
+const WINDOW_BYTES_MIN: u64 = 64 << 10;
+
+/// Orders peers: those of this zone first, then by round trip.
+pub(in crate::engine) fn distance(cx: &Context<'_, impl Document>, peer: NodeId) -> (bool, u128) {
+    let round_trip = cx.membership.member(&peer).and_then(|member| member.rtt).unwrap_or(Duration::MAX);
+    (is_far(cx, peer), round_trip.as_millis() / ROUND_TRIP_STEP.as_millis())
+}
+
+/// Also true for a peer whose record has not arrived.
+pub(super) fn is_far(cx: &Context<'_, impl Document>, peer: NodeId) -> bool {
+    cx.membership.record(&peer).is_none_or(|record| record.zone != cx.config.zone)
+}
+
+/// The numbers of global documents that the local node and its peers have.
+pub(super) struct Offers {
+    pub(super) ours: u64,
+    pub(super) far: u64,
+    /// The most that a peer in this zone has reported.
+    pub(super) near: Option<u64>,
+}
+
+/// `Some` if a pull on a session of this age to another zone should wait. It has the members to call meanwhile.
+pub(super) fn await_nearer(cx: &Context<'_, impl Document>, offers: &Offers, age: Duration) -> Option<Vec<NodeId>> {
+    let is_bulk = |theirs: u64| theirs > offers.ours.saturating_add(BULK_DOCUMENTS);
+    (is_bulk(offers.far) && age < NEARER_AWAITED_FOR).then_some(())?;
+    if let Some(near) = offers.near {
+        return is_bulk(near).then(Vec::new);
+    }
+    let members = cx.membership.live_in_span(&Span { from: cx.node, to: cx.node }, &cx.config.zone);
+    let nearer: Vec<NodeId> = members.take(NEARER_CALLED).collect();
+    (!nearer.is_empty() || age < MEMBERS_KNOWN_AFTER).then_some(nearer)
+}
+
+/// The cap on what repairs fetch from other zones. A request is paid for when it is sent, as a full window.
+#[derive(Debug)]
+pub(super) struct Budget {
+    bytes_per_second: NonZeroU64,
+    window_bytes: u64,
+    /// All requests so far are paid for at this time.
+    free_at: Instant,
+}
+
+impl Budget {
+    pub(super) fn new(bytes_per_second: NonZeroU64, window_bytes_max: usize) -> Self {
+        let window_bytes = (bytes_per_second.get() / WINDOWS_PER_SECOND).max(WINDOW_BYTES_MIN);
+        Self { bytes_per_second, window_bytes: window_bytes.min(window_bytes_max as u64), free_at: Instant::ZERO }
+    }
+
+    pub(super) fn window_bytes(&self) -> u32 {
+        self.window_bytes.try_into().unwrap_or(u32::MAX)
+    }
+
+    pub(super) const fn free_at(&self) -> Instant {
+        self.free_at
+    }
+
+    pub(super) fn on_request(&mut self, now: Instant) {
+        self.free_at = self.free_at.max(now) + Duration::from_micros(self.micros(self.window_bytes));
+    }
+
+    /// Corrects the payment by the window's real size.
+    pub(super) fn on_window(&mut self, bytes: usize) {
+        let paid = self.free_at.as_micros() + self.micros(bytes as u64);
+        self.free_at = Instant::from_micros(paid.saturating_sub(self.micros(self.window_bytes)));
+    }
+
+    fn micros(&self, bytes: u64) -> u64 {
+        bytes * 1_000_000 / self.bytes_per_second
+    }
+}

@@ -1,0 +1,73 @@
+//! The messages that spare a repair its comparison of sums. They share one frame kind.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{BadFrame, DocumentHeads, body, whole};
+use crate::documents::Scope;
+use crate::replication::{Settled, Sum};
+
+const KIND: u8 = 14;
+/// The first [`WIRE_VERSION`](super::WIRE_VERSION) that has these messages.
+pub(crate) const FIRST_VERSION: u16 = 2;
+
+/// The sender's sequence numbers above `after`, up to `until`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Positions {
+    pub(crate) after: u64,
+    pub(crate) until: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Hint {
+    /// Asks what the receiver has that the sender lacks. With `may_wait`, the answer can be [`Answer::Busy`].
+    Ask {
+        request: u32,
+        settled: Option<Settled>,
+        may_wait: bool,
+    },
+    /// Asks for the next page of [`Answer::News`].
+    AskMore {
+        request: u32,
+        rest: Positions,
+    },
+    Answer {
+        request: u32,
+        answer: Answer,
+    },
+    AskRoot {
+        number: u64,
+    },
+    Root {
+        number: u64,
+        root: Sum,
+    },
+    /// From now on, windows on this session should have no more than about this size.
+    LimitWindows {
+        bytes: u32,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Answer {
+    /// The sender is fetching this scope itself.
+    Busy,
+    /// The settled roots are equal.
+    Same,
+    /// The documents that have changed since the receiver last had all of the sender's data. There are none if the
+    /// sender knows no such time.
+    News { root: Sum, documents: Vec<DocumentHeads>, rest: Option<Positions> },
+}
+
+impl Hint {
+    pub(crate) const NAME: &str = "hint";
+
+    pub(crate) fn encode(&self, scope: &Scope) -> Bytes {
+        body(KIND, &(scope, self))
+    }
+
+    /// None for other frame kinds.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Result<(Scope, Self), BadFrame>> {
+        Some(whole(bytes.strip_prefix(&[KIND])?))
+    }
+}

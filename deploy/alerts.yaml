@@ -93,6 +93,11 @@ groups:
         expr: knot_history_held_back_seconds > 86400
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} cannot trim history; run knot status"}
+      - alert: KnotExpiryStopped
+        expr: knot_expiry_stopped == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} expires nothing, because most of its peers are down; run knot status"}
       - alert: KnotCertificateExpiring
         expr: knot_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

@@ -83,6 +83,45 @@ fn a_stopped_server_is_missing_until_it_returns_and_a_retired_one_is_not() {
 }
 
 #[test]
+fn failed_members_are_removed_at_once_but_a_zone_is_closed_only_on_request() {
+    let mut servers = cluster::start(Setup::cluster(&["au", "au", "au", "lima"]));
+    servers[0].client().put("/api/documents/invitations/ann?ttl=1h", &json!({})).expect(201);
+    servers[1..].iter_mut().for_each(Server::kill);
+    for name in ["n1", "n2", "n3"] {
+        wait_for_status(&servers[0], name, "failed", 2 * FAILED_TIMEOUT);
+    }
+    wait_for_report(&servers[0], "nothing expires");
+    assert!(servers[0].client().get("/metrics").text().contains("knot_expiry_stopped 1"));
+
+    let removal = knot(&servers[0], &["cluster", "force-leave", "--failed"]);
+    assert_eq!((out(&removal).matches(" is left").count(), removal.status.code()), (2, Some(1)), "{}", err(&removal));
+    assert!(err(&removal).contains("n3 of zone lima"), "{}", err(&removal));
+    let report = out(&knot(&servers[0], &["status"]));
+    assert!(report.contains("only copy of zone lima") && !report.contains("nothing expires"), "{report}");
+    let closing = knot(&servers[0], &["cluster", "force-leave", "n3"]);
+    assert!(closing.status.success() && err(&closing).contains("zone lima has no server left"), "{}", err(&closing));
+    assert_eq!(out(&knot(&servers[0], &["cluster", "force-leave", "--failed"])).trim(), "no member has failed");
+}
+
+#[test]
+fn a_replaced_server_is_retired_after_the_set_time_and_the_last_of_a_zone_can_close_it() {
+    let mut setups = Setup::cluster(&["au", "au", "lima"]);
+    setups.iter_mut().for_each(|setup| setup.extra = "retire_after = \"2s\"\ncatch_up_kbps = 8000\n".to_owned());
+    let mut servers = cluster::start(setups);
+    servers[1].kill();
+    replace(&mut servers[1]);
+    wait_for("the old member is retired", 2 * FAILED_TIMEOUT, || {
+        (ids(&servers[0], "n1", "left").len() == 1).then_some(())
+    });
+    assert!(knot(&servers[2], &["doc", "put", "site/here", "{}", "--zone", "lima"]).status.success());
+    let left = knot(&servers[2], &["cluster", "leave", "--close-zone"]);
+    assert!(left.status.success(), "{}", err(&left));
+    assert!(
+        servers[0].client().get("/metrics").text().contains(r#"knot_zone_bytes_total{direction="sent",zone="lima"}"#)
+    );
+}
+
+#[test]
 fn removed_seed_is_not_a_problem() {
     let mut servers = cluster::start(Setup::cluster(&["au", "gb", "us"]));
     servers[2].kill();

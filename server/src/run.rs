@@ -203,6 +203,7 @@ async fn assemble_and_run(
     };
     let mut tasks = JoinSet::new();
     let mut node = Node::open(options, &mut tasks)?;
+    node.cap_catch_up(settings.catch_up_kbps.and_then(|kbps| std::num::NonZeroU64::new(u64::from(kbps) * 1_000 / 8)));
     if config.origin.is_some() {
         node.become_leaf();
     }

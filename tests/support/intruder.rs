@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use knot_engine::membership::{BUCKETS, Message, Record};
 use knot_engine::seal::ClusterKey;
 use knot_engine::session::{Config, Role, Session, SessionEvent};
-use knot_engine::wire::{Frame, WIRE_VERSION};
+use knot_engine::wire::Frame;
 use knot_engine::{Address, Boot, Incarnation, NodeId, NodeKey, PeerIdentity};
 
 use super::{KEY, Server};
@@ -29,7 +29,7 @@ impl Intruder {
         let (key, boot) = (NodeKey::from_bytes([number; 32]), Boot([number; 16]));
         let cluster_key = ClusterKey::new(KEY).unwrap();
         let cluster = cluster_key.cluster_id("knot");
-        let identity = PeerIdentity { public: key.public(), boot, cluster, empty: false, wire: WIRE_VERSION };
+        let identity = PeerIdentity { public: key.public(), boot, cluster, empty: false, wire: 1 };
         let config = Config {
             keys: cluster_key.into(),
             cluster: "knot".to_owned(),

@@ -129,6 +129,9 @@ pub struct MissingMember {
     pub state: MemberStatus,
     /// When it went down, if known.
     pub since: Option<String>,
+    /// Its zone has no other member, so it holds the only copy of that zone's documents. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub last_of_zone: bool,
 }
 
 /// An address that several live servers advertise. Only one of them is reachable there.
@@ -234,6 +237,9 @@ pub struct MemberOutcome {
     pub name: Option<String>,
     /// `left`, `evicted` or `readmitted`.
     pub status: String,
+    /// The server's zone, if that has no member left. Its documents are then on no server of the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub closed_zone: Option<String>,
 }
 
 /// The body of `POST /api/cluster/leave`, which retires the server that receives it.
@@ -244,6 +250,9 @@ pub struct MemberOutcome {
 pub struct LeaveRequest {
     /// Wait for the outcome instead of returning 202 immediately.
     pub wait: bool,
+    /// Leave even as the last server of a zone that has documents. The cluster loses them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub close_zone: bool,
 }
 
 /// The response of `POST /api/cluster/leave`.
@@ -337,6 +346,9 @@ pub struct SyncStatus {
     pub clustered: bool,
     /// The other members, without retired and evicted servers.
     pub peers: Vec<PeerSync>,
+    /// Present while this server fetches many documents from a peer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catch_up: Option<CatchUpProgress>,
 }
 
 /// How the data of one peer compares.
@@ -355,6 +367,38 @@ pub struct PeerSync {
     pub connected: bool,
     /// Time since both servers were last known to hold the same data.
     pub agreed_ms_ago: Option<u64>,
+    /// Each server has all writes that the other one had taken this long ago. Each request asks the peers, and a later
+    /// one shows their answers. Omitted until then, and if either server runs a release before 0.1.2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed_ms_ago: Option<u64>,
+}
+
+/// How far a server is with fetching documents that it lacks.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct CatchUpProgress {
+    /// The name of the peer that it fetches from.
+    pub from: String,
+    /// A document with a long history can count several times.
+    pub documents_fetched: u64,
+    /// The documents that it is known to lack. It may find more.
+    pub documents_left: u64,
+    /// The time for those at the rate so far. Null until a document has arrived.
+    pub left_s: Option<u64>,
+}
+
+impl std::fmt::Display for CatchUpProgress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { from, documents_fetched, documents_left, left_s } = self;
+        write!(f, "{documents_fetched} documents fetched from {from}, {documents_left} left")?;
+        match *left_s {
+            None => Ok(()),
+            Some(seconds @ ..120) => write!(f, ", about {seconds} s"),
+            Some(seconds) => write!(f, ", about {} min", seconds.div_ceil(60)),
+        }
+    }
 }
 
 /// The query of `GET /api/cluster`.

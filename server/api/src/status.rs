@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{MemberStatus, MissingMember};
+use crate::cluster::{CatchUpProgress, MemberStatus, MissingMember};
 use crate::evolution::present;
 use crate::leaves::LeafStatus;
 use crate::store::StoreStatus;
@@ -124,6 +124,12 @@ pub struct ServerStatus {
     /// The server's files. Releases before 0.1.2 omit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreStatus>,
+    /// Present while the server fetches many documents from a peer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub catch_up: Option<CatchUpProgress>,
+    /// Documents have a deadline, but too few of their servers are alive to delete them. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub expiry_stopped: bool,
 }
 
 /// The documents of one scope on one server.

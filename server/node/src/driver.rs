@@ -51,6 +51,7 @@ mod threads;
 mod upkeep;
 
 use std::collections::HashMap;
+use std::num::NonZeroU64;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -226,6 +227,11 @@ impl Driver {
         self.engine.become_leaf(None);
     }
 
+    pub(crate) fn cap_catch_up(&mut self, bytes_per_second: Option<NonZeroU64>) {
+        let now = self.now();
+        self.engine.cap_catch_up(bytes_per_second, now);
+    }
+
     /// Starts receiving on the cluster sockets and on WebSockets from the API.
     pub(crate) fn listen(
         &mut self,
@@ -372,6 +378,7 @@ impl Driver {
                     self.observers.stalls.offer_detour(session, &mut self.engine, &mut self.streams, now);
                 }
             }
+            Input::Partial(session) => self.engine.handle_partial_frame(session, now),
             Input::Circuit(session, step) => {
                 if let (Step::End, Some(opener)) = (&step, &mut self.opener) {
                     opener.close_circuit(session);

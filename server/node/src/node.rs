@@ -1,5 +1,6 @@
 //! Starts a replica: recovers the engine from storage and connects it to the driver.
 
+use std::num::NonZeroU64;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::{fmt, io};
@@ -220,6 +221,11 @@ impl Node {
     /// See [`Engine::become_leaf`].
     pub fn become_leaf(&mut self) {
         self.driver.become_leaf();
+    }
+
+    /// See [`Engine::cap_catch_up`].
+    pub fn cap_catch_up(&mut self, bytes_per_second: Option<NonZeroU64>) {
+        self.driver.cap_catch_up(bytes_per_second);
     }
 
     /// Takes the WebSockets that peers open to an HTTP server.

@@ -25,6 +25,7 @@ use knot_routes::api::eviction;
 use knot_routes::api::member_status::{EVICTED, status_name};
 use knot_routes::api::operation::Needs;
 use knot_routes::api::state::Shared;
+use knot_routes::api::sync::catch_up;
 
 use self::history::HistorySection;
 use super::leaves::LeafTable;
@@ -287,8 +288,10 @@ struct Overview {
     connection_problems: Vec<(String, String, Moment)>,
     /// Names of live members with which replication makes no progress.
     stalled: Vec<String>,
-    /// Id, name, state and departure time.
-    missing: Vec<(String, String, &'static str, Option<Moment>)>,
+    missing: Vec<Gone>,
+    /// The progress, as a sentence.
+    catch_up: Option<String>,
+    is_expiry_stopped: bool,
     shared: Vec<SharedAddress>,
     /// Id, name and reason.
     evicted: Vec<(String, String, String)>,
@@ -311,6 +314,7 @@ async fn overview(
         return Err(ApiError::NoRoute.into());
     }
     let links = api.handle.links().clone();
+    let wall = (api.wall)().0;
     let (mut rows, documents, settled, missing, shared) = api
         .handle
         .query(move |engine, now| {
@@ -319,7 +323,7 @@ async fn overview(
             let unlisted = engine.evicted().iter().filter(is_unknown).map(Row::unknown_evicted);
             let rows: Vec<Row> = rows.chain(unlisted).collect();
             let documents = engine.scopes().iter().map(|scope| scope.documents).sum();
-            let missing: Vec<Missing> = engine.departures().missing().cloned().collect();
+            let missing = engine.departures().missing().map(|one| Gone::of(engine, one, wall)).collect();
             (rows, documents, settled_addresses(engine), missing, shared_addresses(engine, now))
         })
         .await?;
@@ -339,7 +343,8 @@ async fn overview(
     let leaves = LeafTable::section(&api, &by, None).await?;
     let coordination = api.accounts.coordination().await.map_err(ApiError::from)?;
     let places = api.spaces.places().await?;
-    let wall = (api.wall)().0;
+    let progress = |engine: &ServerEngine, now| (catch_up(engine, now), engine.expiry_status(now).lacks_replicas);
+    let (catch_up, is_expiry_stopped) = api.handle.query(progress).await?;
     let mut rows: Vec<Row> = rows.into_iter().map(|row| row.with(&places, wall)).collect();
     rows.sort_by_cached_key(|row| (row.zone.clone(), row.name.to_lowercase(), row.id.clone()));
     let now = (api.wall)();
@@ -362,7 +367,9 @@ async fn overview(
         documents,
         connection_problems,
         stalled: api.handle.links().stalls().into_iter().map(|stall| stall.name).collect(),
-        missing: missing.iter().map(|one| gone(one, now.0)).collect(),
+        missing,
+        catch_up: catch_up.map(|progress| progress.to_string()),
+        is_expiry_stopped,
         shared,
         evicted,
         history,
@@ -370,9 +377,26 @@ async fn overview(
     }))
 }
 
-fn gone(Missing { record, stopped, since }: &Missing, now: i64) -> (String, String, &'static str, Option<Moment>) {
-    let how = if *stopped { "stopped" } else { "failed" };
-    (record.node.to_string(), record.name.clone(), how, since.map(|since| Moment::of(since.0, now)))
+/// A server that is down and expected to return.
+struct Gone {
+    id: String,
+    name: String,
+    state: &'static str,
+    since: Option<Moment>,
+    /// Its zone, if that has no other member.
+    last_of: Option<String>,
+}
+
+impl Gone {
+    fn of(engine: &ServerEngine, Missing { record, stopped, since }: &Missing, now: i64) -> Self {
+        Self {
+            id: record.node.to_string(),
+            name: record.name.clone(),
+            state: if *stopped { "stopped" } else { "failed" },
+            since: since.map(|since| Moment::of(since.0, now)),
+            last_of: engine.is_last_of_zone(record).then(|| record.zone.clone()),
+        }
+    }
 }
 
 fn counts(rows: &[Row]) -> Vec<(&'static str, usize)> {

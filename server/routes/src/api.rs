@@ -41,7 +41,7 @@ mod spaces;
 pub mod state;
 mod status;
 mod store;
-mod sync;
+pub mod sync;
 mod templates;
 mod timeline;
 mod users;

@@ -7,8 +7,8 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
-use knot_engine::ExpiryStatus;
 use knot_engine::membership::Status;
+use knot_engine::{CatchUpStatus, ExpiryStatus, ZoneBytes};
 use knot_node::handle::ServerEngine;
 use knot_node::os::resident_bytes;
 use knot_node::storage::StoreStats;
@@ -166,6 +166,8 @@ impl Metrics {
 #[derive(Debug, Default)]
 pub struct EngineSample {
     traffic: Vec<(&'static str, &'static str, u64, u64)>,
+    zones: Vec<ZoneBytes>,
+    documents_to_fetch: u64,
     drops: Vec<(&'static str, u64)>,
     work: Vec<(&'static str, &'static str, u64)>,
     queues: Vec<(&'static str, u64, u64)>,
@@ -208,6 +210,8 @@ impl EngineSample {
         let offset_ms = alive.filter_map(|member| Some(member.clock?.ahead_ms.unsigned_abs())).max();
         Self {
             traffic: sent.chain(received).collect(),
+            zones: engine.bytes_by_zone(),
+            documents_to_fetch: 0,
             drops: stats.drops.iter().map(|(reason, count)| (*reason, *count)).collect(),
             work: vec![
                 ("edits", "Edit requests", stats.edits),
@@ -259,6 +263,10 @@ impl EngineSample {
         Self { expiry, ..self }
     }
 
+    pub(crate) fn with_catch_up(self, catch_up: Option<CatchUpStatus>) -> Self {
+        Self { documents_to_fetch: catch_up.map_or(0, |status| status.documents_left), ..self }
+    }
+
     pub(crate) fn with_store(self, store: Option<StoreStats>) -> Self {
         Self { store, ..self }
     }
@@ -279,6 +287,14 @@ impl EngineSample {
             messages.get_or_create(&labels.into()).inc_by(count);
             bytes.get_or_create(&labels.into()).inc_by(length);
         }
+        let zones = Family::<OwnedLabels, Counter>::default();
+        registry.register("zone_bytes", "Bytes of frames by direction and by the zone of the peer", zones.clone());
+        for ZoneBytes { zone, sent, received, .. } in self.zones {
+            for (direction, bytes) in [("sent", sent), ("received", received)] {
+                zones.get_or_create(&vec![("direction", direction.to_owned()), ("zone", zone.clone())]).inc_by(bytes);
+            }
+        }
+        gauge(registry, "catch_up_documents_left", "Documents that a repair has yet to fetch", self.documents_to_fetch);
         let drops = counters(registry, "drops", "Dropped items by reason");
         for (reason, count) in self.drops {
             drops.get_or_create(&vec![("reason", reason)]).inc_by(count);
@@ -309,10 +325,11 @@ impl EngineSample {
         gauge(registry, "sequence", "Document updates persisted on this server", self.sequence);
         gauge(registry, "disk_full", "1 if the disk is full", u64::from(self.disk_full));
         gauge(registry, "index_bytes", "Estimated memory of all indexes", wide(self.index_bytes));
-        let ExpiryStatus { expiring, expired, overdue, .. } = self.expiry;
+        let ExpiryStatus { expiring, expired, overdue, lacks_replicas, .. } = self.expiry;
         gauge(registry, "expiring_documents", "Documents that have a deadline", wide(expiring));
         counter(registry, "expired_documents", "Documents that this server deleted at their deadline", expired);
         gauge(registry, "expiry_overdue_seconds", "How long ago the first deadline passed", overdue.as_secs());
+        gauge(registry, "expiry_stopped", "1 if too few servers are alive to delete documents", lacks_replicas.into());
         let backup_s = self.last_backup_ms.and_then(|ms| u64::try_from(ms / 1_000).ok()).unwrap_or(0);
         gauge(registry, "last_backup_timestamp_seconds", "Start of the zone's last scheduled backup, or 0", backup_s);
         let help = "Greatest difference from the clock of a live member";

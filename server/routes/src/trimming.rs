@@ -97,6 +97,13 @@ impl Awaited {
         };
         let remedy = if state == "alive" {
             format!("upgrade {name}; if it runs this version already, run `knot status` there")
+        } else if let Some(last) =
+            missing.map(|missing| &missing.record).filter(|record| engine.is_last_of_zone(record))
+        {
+            let zone = &last.zone;
+            format!(
+                "start or reconnect {name}; to give up the documents of zone {zone}: knot cluster force-leave --id {node} --close-zone"
+            )
         } else {
             // By id, because a new machine may have taken the name.
             format!("start or reconnect {name}; if it is permanently gone: knot cluster force-leave --id {node}")

@@ -1,5 +1,6 @@
 //! `knot cluster` and `knot ping`.
 
+mod force_leave;
 mod keys;
 mod quarantine;
 pub(super) mod recovery;
@@ -10,13 +11,14 @@ use clap::Subcommand;
 use hyper::{Method, StatusCode};
 use knot_api::build;
 use knot_api::cluster::{
-    EvictionRequest, ForceLeaveRequest, LeaveOutcome, LeaveRequest, LeaveState, MemberInfo, MemberList, MemberOutcome,
-    MemberStatus, MemberTimeline, SharedAddressInfo,
+    EvictionRequest, LeaveOutcome, LeaveRequest, LeaveState, MemberInfo, MemberList, MemberOutcome, MemberStatus,
+    MemberTimeline, SharedAddressInfo,
 };
 use knot_api::status::{Pong, ServerStatus};
 use serde::Serialize;
 use serde_json::json;
 
+use self::force_leave::ForceLeaveArgs;
 use self::keys::KeysCommand;
 use self::quarantine::QuarantineCommand;
 use self::recovery::{DamagedCommand, UnplacedCommand};
@@ -60,20 +62,15 @@ pub(super) enum ClusterCommand {
         /// Retry the handover for this long, then wait until the server stops answering
         #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "10m", value_parser = crate::config::parse_duration)]
         wait: Option<Duration>,
+        /// Even as the last server of a zone that has documents, which the cluster then loses
+        #[arg(long)]
+        close_zone: bool,
         #[command(flatten)]
         client: ClientArgs,
     },
     /// Remove a permanently lost member
-    #[command(after_help = FORCE_LEAVE_EXAMPLES)]
-    ForceLeave {
-        #[command(flatten)]
-        member: MemberArgs,
-        /// Even if it is alive
-        #[arg(long)]
-        force: bool,
-        #[command(flatten)]
-        client: ClientArgs,
-    },
+    #[command(after_help = force_leave::EXAMPLES)]
+    ForceLeave(ForceLeaveArgs),
     /// Block a server, even if it has the cluster key
     #[command(after_help = EVICT_EXAMPLES)]
     Evict {
@@ -146,13 +143,8 @@ const LEAVE_EXAMPLES: &str = "EXAMPLES:
   knot cluster leave --wait --server https://knot3.internal:3000
 A stop by SIGTERM does not retire a server; this does. It first waits until another server has all its data, for 30 s
 at most, or 10 minutes with --wait. Apply or dismiss its unplaced edits first. A retired server refuses to start
-until you delete the file `retired` in its data folder.
+until you delete the file `retired` in its data folder. The last server of a zone leaves once the zone has no documents.
 Exit code 0: it has left. 6: it could not hand over its data, and stays. 3: it does not answer.";
-const FORCE_LEAVE_EXAMPLES: &str = "EXAMPLES:
-  knot cluster force-leave knot3
-  knot cluster force-leave --id 0c8b5d2e9f1a4b6c8d7e6f5a4b3c2d1e --force
-If a live and a failed server share the name, the failed one is removed.";
-
 const EVICT_EXAMPLES: &str = "EXAMPLES:
   knot cluster evict knot3 --reason 'stolen laptop'
   knot cluster evict --id 0c8b5d2e9f1a4b6c8d7e6f5a4b3c2d1e
@@ -166,27 +158,25 @@ pub(super) async fn run(command: ClusterCommand) -> Result<(), CliError> {
         ClusterCommand::Members { status, client } => members(status, &client).await,
         ClusterCommand::Timeline { name, id, client } => timeline(name, id, &client).await,
         ClusterCommand::Status { client } => status(&client).await,
-        ClusterCommand::Leave { wait, client } => leave(wait, &client).await,
-        ClusterCommand::ForceLeave { member: MemberArgs { name, id }, force, client } => {
-            update_member(Method::DELETE, "/api/cluster", &build!(ForceLeaveRequest { name, id, force }), &client).await
-        }
+        ClusterCommand::Leave { wait, close_zone, client } => leave(wait, close_zone, &client).await,
+        ClusterCommand::ForceLeave(args) => force_leave::run(args).await,
         ClusterCommand::Evict { member: MemberArgs { name, id }, reason, client } => {
             let body = build!(EvictionRequest { name, id, reason });
-            update_member(Method::POST, "/api/cluster/evict", &body, &client).await
+            update_member("/api/cluster/evict", &body, &client).await
         }
         ClusterCommand::Keys(command) => keys::run(command).await,
         ClusterCommand::Quarantine(command) => quarantine::run(command).await,
         ClusterCommand::Unplaced(command) => recovery::unplaced(command).await,
         ClusterCommand::Damaged(command) => recovery::damaged(command).await,
         ClusterCommand::Readmit { member: MemberArgs { name, id }, client } => {
-            update_member(Method::POST, "/api/cluster/readmit", &build!(EvictionRequest { name, id }), &client).await
+            update_member("/api/cluster/readmit", &build!(EvictionRequest { name, id }), &client).await
         }
     }
 }
 
-async fn leave(wait: Option<Duration>, args: &ClientArgs) -> Result<(), CliError> {
+async fn leave(wait: Option<Duration>, close_zone: bool, args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::for_one_server(args)?;
-    let ask = request(Method::POST, "/api/cluster/leave", &build!(LeaveRequest { wait: true }))?;
+    let ask = request(Method::POST, "/api/cluster/leave", &build!(LeaveRequest { wait: true, close_zone }))?;
     let ask = ask.waiting(RETIREMENT_TIMEOUT);
     let started = Instant::now();
     let answer = loop {
@@ -226,10 +216,13 @@ async fn wait_until_stopped(client: &Client) -> Result<(), CliError> {
     )))
 }
 
-async fn update_member(method: Method, path: &str, body: &impl Serialize, args: &ClientArgs) -> Result<(), CliError> {
-    let answer = send::<MemberOutcome>(&Client::from_args(args)?, method, path, body).await?;
-    let sentence = format!("{} ({}) is {}", or_dash(answer.name.as_deref()), answer.id, answer.status);
-    answer.print_or(args, format_args!("{}", printable(&sentence)))
+async fn update_member(path: &str, body: &impl Serialize, args: &ClientArgs) -> Result<(), CliError> {
+    let answer = send::<MemberOutcome>(&Client::from_args(args)?, Method::POST, path, body).await?;
+    answer.print_or(args, format_args!("{}", sentence(&answer)))
+}
+
+fn sentence(outcome: &MemberOutcome) -> String {
+    printable(&format!("{} ({}) is {}", or_dash(outcome.name.as_deref()), outcome.id, outcome.status))
 }
 
 pub(super) async fn ping(args: &ClientArgs) -> Result<(), CliError> {

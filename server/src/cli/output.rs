@@ -30,6 +30,16 @@ pub(super) fn diagnose(text: Arguments<'_>) {
     let _ = std::io::stderr().write_fmt(text);
 }
 
+/// Asks a question on the terminal. Without one, the answer is no.
+pub(super) fn is_confirmed(question: &str) -> bool {
+    if !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
+        return false;
+    }
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
+}
+
 pub(super) fn print_pretty(value: &Value) -> Result<(), CliError> {
     print(format_args!("{value:#}"))
 }

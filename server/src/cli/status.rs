@@ -1,7 +1,7 @@
 //! `knot status`: a verdict, details and a suggested command.
 
 use indicatif::DecimalBytes;
-use knot_api::cluster::{MemberInfo, MemberList, MemberStatus, StallCause};
+use knot_api::cluster::{MemberInfo, MemberList, MemberStatus, MissingMember, StallCause};
 use knot_api::status::{AwaitedServer, ServerStatus, TaskInfo, TrimmingStatus};
 use knot_api::store::StoreStatus;
 use serde_json::{Value, json};
@@ -89,6 +89,7 @@ fn details(status: &ServerStatus, members: &MemberList) -> Vec<[String; 2]> {
     for scope in &status.scopes {
         add(&scope.scope, &format!("{} documents, {} deleted", scope.documents, scope.deleted));
     }
+    status.catch_up.iter().for_each(|progress| add("catching up", &progress.to_string()));
     status.store.iter().flat_map(store_details).for_each(|(label, value)| add(label, &value));
     let alive = members.data.iter().filter(|member| member.status == MemberStatus::Alive);
     if let Some(ms) = alive.filter_map(|member| Some(member.clock_ahead_ms?.unsigned_abs())).max() {
@@ -174,6 +175,12 @@ fn findings(status: &ServerStatus, members: &MemberList) -> Vec<StatusFinding> {
     }
     findings.extend(status.leaf.iter().flat_map(leaf::findings));
     findings.extend(member_findings(members));
+    if status.expiry_stopped {
+        findings.push(StatusFinding::new(
+            "nothing expires: too few of the expected servers are alive",
+            "restart the missing servers; if they are permanently lost: knot cluster force-leave --failed",
+        ));
+    }
     findings.extend(clock_finding(status, members));
     if !status.quarantined.is_empty() {
         findings.push(StatusFinding::new("changes are in quarantine", "knot cluster quarantine list"));
@@ -199,7 +206,13 @@ fn member_findings(members: &MemberList) -> Vec<StatusFinding> {
         let names = missing(members, &state);
         let Some((_, first)) = names.first() else { continue };
         let shown: Vec<&str> = names.iter().map(|(shown, _)| shown.as_str()).collect();
-        let restart = format!("restart it; if it is permanently lost: knot cluster force-leave {first}");
+        let is_first = |server: &&MissingMember| server.state == state && printable(&server.name) == *first;
+        let restart = match members.missing.iter().flatten().find(is_first).filter(|server| server.last_of_zone) {
+            Some(MissingMember { zone, .. }) => format!(
+                "restart it, because it has the only copy of zone {zone}; to give up that zone's documents: knot cluster force-leave {first} --close-zone"
+            ),
+            None => format!("restart it; if it is permanently lost: knot cluster force-leave {first}"),
+        };
         let next = if state == MemberStatus::Failed {
             format!("knot netcheck {first}; {restart}")
         } else if state == MemberStatus::Stopped {

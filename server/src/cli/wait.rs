@@ -27,7 +27,9 @@ Heavy writing on several servers at once can prevent --in-sync from ending.";
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
-/// A peer may take this long to report a write.
+/// Ages are rounded down.
+const ROUNDING: Duration = Duration::from_millis(1);
+/// A peer that is not asked may take this long to report a write.
 const REPORT_DELAY: Duration = Duration::from_millis(2_500);
 /// A server may take this long to announce a write to its leaves.
 const ANNOUNCE_DELAY: Duration = Duration::from_millis(500);
@@ -91,7 +93,11 @@ fn is_transient(error: &ClientError) -> bool {
 async fn pending(args: &WaitArgs, started: Instant) -> Result<Option<String>, CliError> {
     // Clients are rebuilt, because a first start creates the token and the certificate.
     for client in Client::anonymous(&args.client)?.each() {
-        client.ask(Ask::new(Method::GET, "/readyz".to_owned())).await?;
+        if let Err(error) = client.ask(Ask::new(Method::GET, "/readyz".to_owned())).await {
+            let is_answer = matches!(error, ClientError::Refused { .. });
+            let progress = if is_answer { first_sync(args, client.url()).await } else { None };
+            return progress.map(Some).ok_or_else(|| error.into());
+        }
     }
     if !args.in_sync {
         return Ok(None);
@@ -118,6 +124,12 @@ async fn pending(args: &WaitArgs, started: Instant) -> Result<Option<String>, Cl
         ensure_covered(&views)?;
     }
     Ok(reason)
+}
+
+/// The progress of a server that is not ready yet. It needs a token that the server knows already.
+async fn first_sync(args: &WaitArgs, url: &str) -> Option<String> {
+    let client = Client::from_args(&args.client).ok()?.each().into_iter().find(|client| client.url() == url)?;
+    Some(format!("catching up ({})", view(&client).await.ok()?.catch_up.as_ref()?))
 }
 
 async fn leaf_pending(
@@ -162,7 +174,9 @@ fn peers_pending(args: &WaitArgs, view: &SyncStatus, waited: Duration) -> Option
     let live = 1 + view.peers.iter().filter(|peer| !peer.down).count();
     let is_partial_mesh = live > MESH_SERVERS_MAX && view.peers.iter().any(|peer| peer.connected);
     let problem = |peer: &PeerSync| {
-        let has_agreed = peer.agreed_ms_ago.is_some_and(|ms| Duration::from_millis(ms) + REPORT_DELAY <= waited);
+        let is_since_start = |ms: Option<u64>, delay| ms.is_some_and(|ms| Duration::from_millis(ms) + delay <= waited);
+        let has_agreed =
+            is_since_start(peer.confirmed_ms_ago, ROUNDING) || is_since_start(peer.agreed_ms_ago, REPORT_DELAY);
         let problem = match peer {
             PeerSync { down: true, .. } => args.all.then_some("is down"),
             PeerSync { connected: false, .. } => (!is_partial_mesh).then_some("is not connected"),
@@ -175,6 +189,9 @@ fn peers_pending(args: &WaitArgs, view: &SyncStatus, waited: Duration) -> Option
     let wanted = args.servers.unwrap_or(if view.clustered { 2 } else { 1 });
     if live < wanted {
         problems.push(format!("{live} of {wanted} servers alive (see --servers)"));
+    }
+    if let Some(progress) = view.catch_up.as_ref().filter(|_| !problems.is_empty()) {
+        problems.insert(0, format!("catching up ({progress})"));
     }
     (!problems.is_empty()).then(|| problems.join(", "))
 }

@@ -17,6 +17,7 @@ pub(super) fn read(settings: &RawSettings<'_>) -> Result<Retention, ConfigError>
     const COLLECTIONS: &str = "server.collection_history";
     let mut retention = Retention::new(setting(settings, "server.history")?.unwrap_or(HISTORY));
     retention.expire_by_clock = settings.get("server.expire_by_clock").map_or(Ok(false), |raw| raw.flag())?;
+    retention.retire_after = settings.get("server.cluster.retire_after").map_or(Ok(None), |raw| raw.check(absence))?;
     let Some(raw) = settings.get(COLLECTIONS) else { return Ok(retention) };
     for (collection, duration) in raw.check_each(of_collection)? {
         if retention.collections.insert(collection.clone(), duration).is_some() {
@@ -28,6 +29,15 @@ pub(super) fn read(settings: &RawSettings<'_>) -> Result<Retention, ConfigError>
 
 pub(super) fn setting(settings: &RawSettings<'_>, path: &str) -> Result<Option<Duration>, ConfigError> {
     settings.get(path).map(|raw| raw.check(parse)).transpose()
+}
+
+fn absence(text: &str) -> Result<Option<Duration>, String> {
+    let text = text.trim();
+    match parse_duration(text) {
+        Ok(duration) if (RETENTION_MIN..=RETENTION_MAX).contains(&duration) => Ok(Some(duration)),
+        _ if text.eq_ignore_ascii_case("never") => Ok(None),
+        _ => Err(format!("`{text}` is not a time from \"1s\" to \"36500d\", such as \"24h\", or \"never\"")),
+    }
 }
 
 fn of_collection(entry: &str) -> Result<(String, Duration), String> {

@@ -8,6 +8,7 @@ use super::{Config, ConfigError, HostDefaults, build, candidates, cors, host_nam
 
 const FEEDS: u32 = 10_000;
 const FEEDS_MAX: u32 = 1_000_000;
+const CATCH_UP_KBPS: std::ops::RangeInclusive<u32> = 64..=100_000_000;
 
 /// A server's validated configuration, with what was learned while loading it.
 ///
@@ -33,6 +34,8 @@ pub struct Settings {
     pub cors_origins: Vec<String>,
     /// The most change feeds and live pages that are open at once. The open file limit can lower it.
     pub max_feeds: u32,
+    /// The kilobits a second that repairs may fetch from other zones. `None` sets no cap.
+    pub catch_up_kbps: Option<u32>,
     /// The file that was read, if any.
     pub source: Option<PathBuf>,
     /// Messages for the operator that do not prevent a start.
@@ -74,6 +77,10 @@ impl Settings {
                 .get("server.cors_origins")
                 .map_or(Ok(Vec::new()), |raw| raw.check_each(cors::origin))?,
             max_feeds: given.get("server.max_feeds").map_or(Ok(FEEDS), |raw| raw.number(1..=FEEDS_MAX))?,
+            catch_up_kbps: given
+                .get("server.cluster.catch_up_kbps")
+                .map(|raw| raw.number(CATCH_UP_KBPS))
+                .transpose()?,
             source: file.map(|(path, _)| path.to_owned()),
             warnings,
             host_defaults: HostDefaults {
@@ -87,8 +94,12 @@ impl Settings {
     /// The keys whose values a program loses if it keeps only [`Settings::config`].
     pub(crate) fn keys_beyond_config(&self) -> impl Iterator<Item = &'static str> {
         // Without `..`, a new field fails to compile until it is listed here.
-        let Self { cors_origins, max_feeds, config: _, source: _, warnings: _, host_defaults: _ } = self;
-        let keys = [("cors_origins", !cors_origins.is_empty()), ("max_feeds", *max_feeds != FEEDS)];
+        let Self { cors_origins, max_feeds, catch_up_kbps, config: _, source: _, warnings: _, host_defaults: _ } = self;
+        let keys = [
+            ("cors_origins", !cors_origins.is_empty()),
+            ("max_feeds", *max_feeds != FEEDS),
+            ("catch_up_kbps", catch_up_kbps.is_some()),
+        ];
         keys.into_iter().filter_map(|(key, is_set)| is_set.then_some(key))
     }
 
@@ -106,6 +117,7 @@ impl From<Config> for Settings {
             config,
             cors_origins: Vec::new(),
             max_feeds: FEEDS,
+            catch_up_kbps: None,
             source: None,
             warnings: Vec::new(),
             host_defaults: HostDefaults::default(),
@@ -194,4 +206,6 @@ pub const SETTINGS: &[Setting] = settings![
     "server.expire_by_clock" "KNOT_EXPIRE_BY_CLOCK" Flag "let a time to live also run while servers are down, by their wall clocks (false)",
     "server.backup.command" "KNOT_BACKUP_COMMAND" Text "shell command that receives each scheduled backup on its standard input (none)",
     "server.max_feeds" "KNOT_MAX_FEEDS" Number "change feeds and live pages that may be open at once (10000)",
+    "server.cluster.retire_after" "KNOT_CLUSTER_RETIRE_AFTER" Text "retire a member that has been down for this long (never)",
+    "server.cluster.catch_up_kbps" "KNOT_CLUSTER_CATCH_UP_KBPS" Number "kilobits a second that repairs may fetch from other zones (no cap)",
 ];

@@ -189,6 +189,18 @@ fn a_server_may_be_reached_both_ways() {
 }
 
 #[test]
+fn absences_and_catch_up_have_no_limit_unless_one_is_set() {
+    let limits = |lines: &str| {
+        let loaded = parse(&format!("{KEY}{lines}")).expect("valid");
+        (loaded.config.retention.retire_after.map(|after| after.as_secs()), loaded.catch_up_kbps)
+    };
+    assert_eq!(["", "retire_after = 'never'"].map(limits), [(None, None); 2]);
+    assert_eq!(limits("retire_after = '2h'\ncatch_up_kbps = 800"), (Some(7_200), Some(800)));
+    assert!(refusal(&format!("{KEY}retire_after = '0s'")).contains("never"));
+    assert!(refusal(&format!("{KEY}catch_up_kbps = 0")).contains("64"));
+}
+
+#[test]
 fn trust_settings_are_validated() {
     let pins = format!("[server.cluster.tls]\npins = ['{}', '{}']", "ab:".repeat(31) + "AB", "0".repeat(64));
     let trust = cluster_of(&pins).trust;

@@ -17,6 +17,8 @@ use crate::tunnels::Offer;
 pub(super) enum Input {
     /// The permit bounds the stream's unhandled bytes.
     Session(SessionId, SessionEvent, Option<OwnedSemaphorePermit>),
+    /// Part of a frame has arrived.
+    Partial(SessionId),
     /// The string is the peer's address.
     Ended(SessionId, String, Role, StreamError),
     Accepted(StreamHandle, SessionId),

@@ -34,6 +34,8 @@ pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const FRAMES_MAX: usize = 16_384;
 /// Enough for the largest segment at 20 kbit/s.
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// While a frame takes longer than this to arrive, the engine hears that the stream is alive.
+const PARTIAL_REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// Longest time without write progress. Without a proxy, TCP times out first. WebSocket and TLS buffer up to 192 KiB,
 /// so a peer slower than 13 kbit/s counts as stalled.
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -200,6 +202,7 @@ where
         unhandled,
         unflushed: false,
         unfinished: None,
+        partial_since: None,
         blocked: None,
         key_since: Instant::now(),
     };
@@ -248,6 +251,8 @@ struct Connection<S> {
     unflushed: bool,
     /// The partly received segment and its deadline.
     unfinished: Option<(u64, Instant)>,
+    /// Since when bytes arrive without completing a frame, or when that was last reported.
+    partial_since: Option<Instant>,
     /// Deadline for write progress.
     blocked: Option<Instant>,
     key_since: Instant,
@@ -394,7 +399,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     async fn on_bytes(&mut self, incoming: &[u8]) -> Result<(), StreamError> {
         let verified = self.session.handle_bytes(incoming);
+        self.partial_since.get_or_insert_with(Instant::now);
         self.report().await?;
+        if self.partial_since.is_some_and(|since| since.elapsed() >= PARTIAL_REPORT_INTERVAL) {
+            self.partial_since = Some(Instant::now());
+            self.inputs.send(Input::Partial(self.id)).await.map_err(|_| StreamError::Local)?;
+        }
         let waited_for = self.unfinished.map(|(segment, _)| segment);
         let unfinished = self.session.unfinished_segment();
         if unfinished != waited_for {
@@ -413,6 +423,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Waiting for the driver here applies backpressure to the peer.
     async fn report(&mut self) -> Result<(), StreamError> {
         while let Some(event) = self.session.poll_event() {
+            self.partial_since = None;
             let (event, bytes) = match event {
                 session::SessionEvent::Established(peer) => (SessionEvent::Opened(peer), 0),
                 session::SessionEvent::Frame(frame) if LineEnd::takes(&frame) => {

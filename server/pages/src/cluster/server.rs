@@ -28,6 +28,7 @@ struct Details {
     path: String,
     last_seen: Option<std::time::Duration>,
     is_expected: bool,
+    is_last_of_zone: bool,
 }
 
 impl Details {
@@ -41,6 +42,7 @@ impl Details {
             path: String::new(),
             last_seen: None,
             is_expected: false,
+            is_last_of_zone: false,
         }
     }
 }
@@ -84,6 +86,7 @@ impl ServerPage {
                 path: path_to(engine, &member, &links),
                 last_seen: member.last_seen.map(|seen| now.since(seen)),
                 is_expected: member.is_expected(),
+                is_last_of_zone: engine.is_last_of_zone(&member.record),
             };
             Ok((details, documents))
         });

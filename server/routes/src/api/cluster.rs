@@ -165,6 +165,7 @@ pub(super) fn missing(engine: &ServerEngine) -> Vec<MissingMember> {
             address: record.addresses.first().map(ToString::to_string),
             state: if *stopped { MemberStatus::Stopped } else { MemberStatus::Failed },
             since: since.map(timestamp::rfc3339),
+            last_of_zone: engine.is_last_of_zone(record),
         })
     };
     engine.departures().missing().map(row).collect()
@@ -183,17 +184,7 @@ pub(super) async fn force_leave(
     let request: ForceLeaveRequest =
         serde_json::from_value(body::json(&api, &headers, body).await?).map_err(|_| FORM)?;
     let selector = MemberSelector::of(request.name, request.id).ok_or(FORM)?;
-    let left = api
-        .handle
-        .look(move |engine, now| {
-            let (node, name) = force_leave_member(engine, &selector, request.force, now)?;
-            Ok::<_, MemberError>(build!(MemberOutcome {
-                id: node.to_string(),
-                name: Some(name),
-                status: status_name(Status::Left).to_owned()
-            }))
-        })
-        .await??;
+    let left = api.handle.look(move |engine, now| force_leave_member(engine, &selector, request.force, now)).await??;
     Ok(axum::Json(left).into_response())
 }
 
@@ -202,19 +193,23 @@ pub fn force_leave_member(
     selector: &MemberSelector,
     force: bool,
     now: Instant,
-) -> Result<(NodeId, String), MemberError> {
+) -> Result<MemberOutcome, MemberError> {
     let (node, name) = find_gone(engine, selector)?;
+    let listed = engine.member(&node).filter(Member::is_expected).map(|member| member.record);
+    let record = listed.or_else(|| Some(engine.departures().get(&node)?.record.clone()));
+    let closed_zone = record.filter(|record| engine.is_last_of_zone(record)).map(|record| record.zone.clone());
     engine.force_leave(&node, force, now).map_err(|error| match error {
         ForceLeaveError::Unknown => MemberError::Unknown,
         ForceLeaveError::Alive => MemberError::Alive,
         ForceLeaveError::Myself => MemberError::ThisServer,
     })?;
-    Ok((node, name))
+    let status = status_name(Status::Left).to_owned();
+    Ok(build!(MemberOutcome { id: node.to_string(), name: Some(name), status, closed_zone }))
 }
 
 async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Body) -> Result<Response, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
-    let LeaveRequest { wait, .. } = body::form_or_default(&api, &headers, body).await?;
+    let LeaveRequest { wait, close_zone, .. } = body::form_or_default(&api, &headers, body).await?;
     // Older clients do not wait, and expect even the last server to stop.
     let is_last = api.handle.query(|engine, _| engine.is_last_member()).await?;
     if wait && is_last {
@@ -222,9 +217,10 @@ async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Bo
     }
     // The server may still place a pending edit while it hands over. The others need an operator.
     if !is_last && recovery::has_settled_unplaced(&api).await? {
-        return Err(why_it_stays(&api).await?.into());
+        return Err(why_it_stays(&api, close_zone).await?.into());
     }
     let mut retirement = api.handle.transitions().watch_retirement();
+    api.handle.look(move |engine, now| engine.give_up_zone(close_zone, now)).await?;
     api.handle.leave(true).await?;
     if !wait {
         let leaving = build!(LeaveOutcome { status: LeaveState::Leaving });
@@ -238,14 +234,18 @@ async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Bo
             let left = build!(LeaveOutcome { status: LeaveState::Left, name: Some(api.name.to_string()) });
             Ok(axum::Json(left).into_response())
         }
-        Some(Retirement::Refused) => Err(why_it_stays(&api).await?.into()),
+        Some(Retirement::Refused) => Err(why_it_stays(&api, close_zone).await?.into()),
         Some(Retirement::Stopped | Retirement::Open) | None => Err(ApiError::Stopping),
     }
 }
 
-async fn why_it_stays(api: &Shared) -> Result<MemberError, ApiError> {
+async fn why_it_stays(api: &Shared, close_zone: bool) -> Result<MemberError, ApiError> {
     let unplaced = api.handle.history_status().await?.unplaced;
-    Ok(if unplaced > 0 { MemberError::HasUnplaced(unplaced) } else { MemberError::OnlyReplica })
+    Ok(match api.handle.query(|engine, _| engine.documents_only_here()).await? {
+        _ if unplaced > 0 => MemberError::HasUnplaced(unplaced),
+        Some(documents @ 1..) if !close_zone => MemberError::LastOfZone { zone: api.zone.to_string(), documents },
+        Some(_) | None => MemberError::OnlyReplica,
+    })
 }
 
 /// The WebSocket endpoint for peers.

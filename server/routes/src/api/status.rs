@@ -13,7 +13,7 @@ use knot_api::status::{
 };
 use knot_domain::backup;
 use knot_domain::coordinator::{Coordination, Run, TaskStatus};
-use knot_engine::{ScopeStatus, Wall};
+use knot_engine::{Instant, ScopeStatus, Wall};
 use knot_formats::timestamp;
 use knot_node::handle::ServerEngine;
 use knot_node::tls::{Certificate, Identity};
@@ -26,7 +26,7 @@ use super::operation::{Needs, Operation, get};
 use super::query::{self, NoQuery};
 use super::reload::Reloaded;
 use super::state::{Api, Shared};
-use super::{cluster, leaves, store};
+use super::{cluster, leaves, store, sync};
 use crate::metrics::EngineSample;
 use crate::trimming::{Awaited, Joining, Trimming};
 
@@ -118,7 +118,7 @@ async fn ensure_synced(api: &Api) -> Result<(), ApiError> {
 
 pub(super) async fn status(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
-    let mut status = api.handle.query(|engine, _| describe(engine)).await?;
+    let mut status = api.handle.query(describe).await?;
     if let Ok(uplink) = api.leaf_role.uplink() {
         uplink.refresh().await?;
     }
@@ -193,7 +193,7 @@ fn certificate(certificate: &Certificate) -> CertificateInfo {
 }
 
 /// The fields that the engine knows.
-fn describe(engine: &ServerEngine) -> ServerStatus {
+fn describe(engine: &ServerEngine, now: Instant) -> ServerStatus {
     let me = &engine.me().record;
     let mut members = BTreeMap::from([("alive", 0), ("suspect", 0), ("failed", 0), ("left", 0)]);
     for member in engine.members() {
@@ -228,12 +228,16 @@ fn describe(engine: &ServerEngine) -> ServerStatus {
         quarantined: quarantined.collect(),
         disk_full: engine.is_disk_full(),
         fenced: engine.is_fenced(),
+        catch_up: sync::catch_up(engine, now),
+        expiry_stopped: engine.expiry_status(now).lacks_replicas,
     })
 }
 
 pub(super) async fn metrics(State(api): State<Shared>) -> Result<Response, ApiError> {
-    let sample =
-        api.handle.query(|engine, now| EngineSample::of(engine).with_expiry(engine.expiry_status(now))).await?;
+    let sample = |engine: &ServerEngine, now| {
+        EngineSample::of(engine).with_expiry(engine.expiry_status(now)).with_catch_up(engine.catch_up_status(now))
+    };
+    let sample = api.handle.query(sample).await?;
     let mut sample = sample
         .with_store(api.handle.store_stats())
         .with_trimming(api.trimming().await?)

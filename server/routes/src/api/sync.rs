@@ -3,9 +3,9 @@
 use axum::Json;
 use axum::extract::State;
 use knot_api::build;
-use knot_api::cluster::{PeerSync, SyncStatus};
-use knot_engine::Instant;
+use knot_api::cluster::{CatchUpProgress, PeerSync, SyncStatus};
 use knot_engine::membership::{Member, Record, Status};
+use knot_engine::{CatchUpStatus, Instant};
 use knot_node::handle::ServerEngine;
 
 use super::cluster::{TAG, VIEW};
@@ -18,8 +18,19 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 async fn sync(State(api): State<Shared>) -> Result<Json<SyncStatus>, ApiError> {
-    let (id, peers) = api.handle.query(|engine, now| (engine.me().record.node.to_string(), peers(engine, now))).await?;
-    Ok(Json(build!(SyncStatus { id, zone: api.zone.to_string(), clustered: api.is_clustered, peers })))
+    let compare = |engine: &mut ServerEngine, now| {
+        engine.confirm_roots(now);
+        (engine.me().record.node.to_string(), peers(engine, now), catch_up(engine, now))
+    };
+    let (id, peers, catch_up) = api.handle.look(compare).await?;
+    Ok(Json(build!(SyncStatus { id, zone: api.zone.to_string(), clustered: api.is_clustered, peers, catch_up })))
+}
+
+pub fn catch_up(engine: &ServerEngine, now: Instant) -> Option<CatchUpProgress> {
+    let CatchUpStatus { from, documents_fetched, documents_left, time_left, .. } = engine.catch_up_status(now)?;
+    let from = engine.record_and_status(&from).map_or_else(|| from.to_string(), |(record, _)| record.name.clone());
+    let left_s = time_left.map(|left| left.as_secs() + 1);
+    Some(build!(CatchUpProgress { from, documents_fetched, documents_left, left_s }))
 }
 
 fn expected(engine: &ServerEngine) -> impl Iterator<Item = Member> {
@@ -28,6 +39,7 @@ fn expected(engine: &ServerEngine) -> impl Iterator<Item = Member> {
 }
 
 fn peers(engine: &ServerEngine, now: Instant) -> Vec<PeerSync> {
+    let ms_ago = |at: Instant| now.since(at).as_millis().try_into().ok();
     let row = |record: &Record, down, last_seen: Option<Instant>| {
         // A silent peer may have taken writes since its last report.
         let agreed = engine.agreed_with(record.node, now).min(last_seen);
@@ -37,7 +49,8 @@ fn peers(engine: &ServerEngine, now: Instant) -> Vec<PeerSync> {
             zone: record.zone.clone(),
             down,
             connected: engine.stream_to(record.node).is_some(),
-            agreed_ms_ago: agreed.and_then(|at| now.since(at).as_millis().try_into().ok()),
+            agreed_ms_ago: agreed.and_then(ms_ago),
+            confirmed_ms_ago: engine.confirmed_with(record.node, now).and_then(ms_ago),
         })
     };
     let listed = expected(engine).filter(|member| member.record.node != engine.me().record.node);

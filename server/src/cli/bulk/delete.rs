@@ -1,7 +1,5 @@
 //! `knot doc delete --prefix`. Deletes only the keys that the preview counted.
 
-use std::io::{IsTerminal, stdin};
-
 use clap::Args;
 use knot_api::bulk::{BulkQuery, BulkRecord};
 use knot_api::documents::EditQuery;
@@ -13,7 +11,7 @@ use super::collection::{Collection, RawDocument, ensure_complete};
 use crate::cli::client::{Client, ClientArgs};
 use crate::cli::doc::UNNAMED_DAMAGE;
 use crate::cli::error::CliError;
-use crate::cli::output::{print, printable};
+use crate::cli::output::{is_confirmed, print, printable};
 
 const PREVIEW_KEYS: usize = 10;
 
@@ -54,7 +52,7 @@ pub(in crate::cli) async fn run(
         eprintln!("  and {} more", rest.len());
     }
     let mut counts = Counts::default();
-    if !args.dry_run && !keys.is_empty() && !args.yes && !is_confirmed() {
+    if !args.dry_run && !keys.is_empty() && !args.yes && !is_confirmed("Delete them on all servers?") {
         return Err(CliError::Usage("nothing was deleted: confirm with --yes".to_owned()));
     }
     let mut query = BulkQuery::default();
@@ -80,13 +78,4 @@ pub(in crate::cli) async fn run(
         print(format_args!("{deleted} deleted"))?;
     }
     ensure_complete(&counts)
-}
-
-fn is_confirmed() -> bool {
-    if !stdin().is_terminal() {
-        return false;
-    }
-    eprint!("Delete them on all servers? [y/N] ");
-    let mut answer = String::new();
-    stdin().read_line(&mut answer).is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
 }

@@ -14,6 +14,11 @@ pub enum MemberError {
     ThisServer,
     /// No peer has all of this server's data.
     OnlyReplica,
+    /// This server holds the only copy of its zone's documents.
+    LastOfZone {
+        zone: String,
+        documents: u64,
+    },
     /// The number of unplaced edits, which exist only on this server.
     HasUnplaced(usize),
     NotEvicted,
@@ -56,6 +61,13 @@ pub(super) fn describe(error: &MemberError) -> ErrorParts {
             StatusCode::CONFLICT,
             "this server cannot leave: no other server holds all of its data",
             "reconnect it to the cluster (GET /api/cluster, knot cluster members) or add a server to its zone, then retry",
+        ),
+        MemberError::LastOfZone { zone, documents } => parts(
+            StatusCode::CONFLICT,
+            format!(
+                "this server cannot leave: no other server holds all of its data; it is the last of zone {zone}, which has documents ({documents})"
+            ),
+            "add a server to its zone or delete those documents; to give them up, set \"close_zone\": true (--close-zone)",
         ),
         MemberError::HasUnplaced(count) => parts(
             StatusCode::CONFLICT,

@@ -1,0 +1,115 @@
+//! `knot cluster force-leave`.
+
+use std::collections::BTreeSet;
+use std::io::{IsTerminal, stdin};
+
+use hyper::Method;
+use knot_api::build;
+use knot_api::cluster::{ForceLeaveRequest, MemberList, MemberOutcome, MemberStatus, MissingMember};
+use serde_json::json;
+
+use super::sentence;
+use crate::cli::client::{Client, ClientArgs};
+use crate::cli::error::CliError;
+use crate::cli::output::{is_confirmed, print, printable};
+use crate::cli::typed::{Received, get, send};
+
+pub(super) const EXAMPLES: &str = "EXAMPLES:
+  knot cluster force-leave knot3
+  knot cluster force-leave --id 0c8b5d2e9f1a4b6c8d7e6f5a4b3c2d1e --force
+  knot cluster force-leave --failed
+If a live and a failed server share the name, the failed one is removed.
+Only the servers of a zone hold its documents. On a terminal, the command asks before it removes the last of them.";
+
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct ForceLeaveArgs {
+    /// Member name
+    #[arg(required_unless_present_any = ["id", "failed"], conflicts_with = "id")]
+    name: Option<String>,
+    /// Member id, if the name is ambiguous
+    #[arg(long)]
+    id: Option<String>,
+    /// Even if it is alive
+    #[arg(long)]
+    force: bool,
+    /// All failed members, except those of zones that would have no member left
+    #[arg(long, conflicts_with_all = ["name", "id", "force"])]
+    failed: bool,
+    /// Also remove the last servers of zones, without asking
+    #[arg(long)]
+    close_zone: bool,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+pub(super) async fn run(args: ForceLeaveArgs) -> Result<(), CliError> {
+    let client = Client::from_args(&args.client)?;
+    if args.failed {
+        return remove_failed(&client, &args).await;
+    }
+    if stdin().is_terminal() && !args.close_zone {
+        ask_if_last(&client, &args).await?;
+    }
+    let (name, id) = (args.name, args.id);
+    let answer = remove(&client, &build!(ForceLeaveRequest { name, id, force: args.force })).await?;
+    answer.print_or(&args.client, format_args!("{}", sentence(&answer)))
+}
+
+async fn ask_if_last(client: &Client, args: &ForceLeaveArgs) -> Result<(), CliError> {
+    let members = get::<MemberList>(client, "/api/cluster").await?;
+    let is_meant =
+        |server: &&MissingMember| Some(&server.name) == args.name.as_ref() || Some(&server.id) == args.id.as_ref();
+    let Some(last) = members.missing.iter().flatten().filter(is_meant).find(|server| server.last_of_zone) else {
+        return Ok(());
+    };
+    let (name, zone) = (printable(&last.name), printable(&last.zone));
+    match is_confirmed(&format!("{name} has the only copy of the documents of zone {zone}. Remove it?")) {
+        true => Ok(()),
+        false => Err(CliError::NotSo(format!("{name} stays a member"))),
+    }
+}
+
+async fn remove_failed(client: &Client, args: &ForceLeaveArgs) -> Result<(), CliError> {
+    let members = get::<MemberList>(client, "/api/cluster").await?;
+    if members.missing.is_none() && members.data.iter().any(|member| member.status == MemberStatus::Failed) {
+        return Err(CliError::Usage(format!("{} runs an earlier release: ask an upgraded server", client.url())));
+    }
+    let (failed, stopped): (Vec<_>, Vec<_>) =
+        members.missing.iter().flatten().partition(|server| server.state == MemberStatus::Failed);
+    let live = members.data.iter().filter(|it| [MemberStatus::Alive, MemberStatus::Suspect].contains(&it.status));
+    let open_zones: BTreeSet<&String> =
+        live.filter_map(|member| member.zone.as_ref()).chain(stopped.iter().map(|server| &server.zone)).collect();
+    let (gone, kept): (Vec<_>, Vec<_>) =
+        failed.into_iter().partition(|server| args.close_zone || open_zones.contains(&server.zone));
+    let mut removed = Vec::new();
+    for server in gone {
+        let answer = remove(client, &build!(ForceLeaveRequest { id: Some(server.id.clone()) })).await?;
+        if !args.client.json {
+            print(sentence(&answer))?;
+        }
+        removed.push(answer.json().clone());
+    }
+    if args.client.json {
+        print(json!({"removed": removed, "kept": kept}))?;
+    } else if removed.is_empty() && kept.is_empty() {
+        print("no member has failed")?;
+    }
+    let kept: Vec<String> = kept.iter().map(|it| printable(&format!("{} of zone {}", it.name, it.zone))).collect();
+    match kept.is_empty() {
+        true => Ok(()),
+        false => Err(CliError::NotSo(format!(
+            "kept {}: no other server holds the documents of their zones; --close-zone gives those up",
+            kept.join(", ")
+        ))),
+    }
+}
+
+async fn remove(client: &Client, request: &ForceLeaveRequest) -> Result<Received<MemberOutcome>, CliError> {
+    let answer = send::<MemberOutcome>(client, Method::DELETE, "/api/cluster", request).await?;
+    if let Some(zone) = answer.closed_zone.as_deref().map(printable) {
+        eprintln!(
+            "warning: zone {zone} has no server left; its documents return only with that server, or from a backup of the zone"
+        );
+    }
+    Ok(answer)
+}

@@ -147,14 +147,16 @@ fn a_position_from_before_a_restore_only_costs_a_comparison() {
     let mut cluster = zones(1, 1);
     fill(&mut cluster, 10, 0);
     let backup = cluster.nodes[1].disk.clone();
-    write(&mut cluster, 0, 10..200, 0);
+    // One by one, so that the first node forgets the root of the backup.
+    (10..200).for_each(|number| write(&mut cluster, 0, number..number + 1, 0));
     cluster.run(10_000);
     cluster.partition(&[1]);
     write(&mut cluster, 0, 200..201, 0);
     cluster.start(1, backup);
     cluster.heal();
     cluster.run_watching(20_000, &mut |cluster| assert!(cluster.nodes[1].engine.is_returning() || is_equal(cluster)));
-    assert!(is_equal(&cluster) && link(&mut cluster).count(&COMPARISONS).0 > 0);
+    assert!(is_equal(&cluster));
+    assert!(link(&mut cluster).count(&COMPARISONS).0 > 0);
 }
 
 #[test]

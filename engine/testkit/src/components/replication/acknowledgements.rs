@@ -30,7 +30,10 @@ struct PendingEdit {
 #[derive(Default)]
 struct Push {
     scope: Option<Scope>,
+    is_awaited: bool,
     sent: BTreeSet<SessionId>,
+    /// The servers that were asked to forward it in their zone.
+    gateways: Vec<SessionId>,
     held_by: BTreeSet<usize>,
 }
 
@@ -100,8 +103,12 @@ impl Model {
         let has_room = self.waits.len() < self.waits_max;
         self.server.settle();
         for (session, frame) in self.server.frames.clone() {
+            if let Frame::Relay { seq, .. } = frame {
+                self.pushes.entry(seq).or_default().gateways.push(session);
+            }
             let Frame::Push { seq, ack, changes } = frame else { continue };
             let push = self.pushes.entry(seq).or_default();
+            push.is_awaited = ack;
             push.sent.insert(session);
             for id in changes.iter().map(|change| &change.document) {
                 push.scope = Some(id.scope().clone());
@@ -118,12 +125,18 @@ impl Model {
             }
         }
         check!(asked.is_empty(), asked.len())?;
-        let recipients = |push: &Push| {
-            let holds = |at: &usize| push.scope == Some(Scope::Global) || ZONES[*at] == ZONE;
-            (0..ZONES.len()).filter(holds).map(|at| self.peers[at]).collect::<BTreeSet<_>>()
-        };
-        let is_sent = self.pushes.values().next_back().is_none_or(|push| push.sent == recipients(push));
-        check!(is_sent)
+        self.pushes.values().next_back().map_or(Ok(()), |push| self.check_recipients(push))
+    }
+
+    /// A push crosses to the other zone once, unless an edit waits for its acknowledgements.
+    fn check_recipients(&self, push: &Push) -> Checked {
+        let is_global = push.scope == Some(Scope::Global);
+        let is_direct = |at: &usize| ZONES[*at] == ZONE || is_global && push.is_awaited;
+        let direct: BTreeSet<SessionId> = (0..ZONES.len()).filter(is_direct).map(|at| self.peers[at]).collect();
+        check!(push.sent == direct, push.sent, direct)?;
+        let gateways = usize::from(is_global && !push.is_awaited);
+        let is_abroad = |gateway: &SessionId| self.peers.contains(gateway) && !direct.contains(gateway);
+        check!(push.gateways.len() == gateways && push.gateways.iter().all(is_abroad), push.gateways, gateways)
     }
 
     fn ask(&mut self, target: &DocumentId, replicas: usize, timeout: Duration) -> EditId {
@@ -150,7 +163,7 @@ impl Model {
         }
         // No push is sent, so only roots can acknowledge it.
         let push = self.pushes.last_key_value().map_or(0, |(seq, _)| *seq) + 1;
-        self.pushes.insert(push, Push { scope: Some(scope), sent: BTreeSet::new(), held_by });
+        self.pushes.insert(push, Push { scope: Some(scope), held_by, ..Push::default() });
         self.waits.push(PendingEdit { edit, needed, deadline: self.server.now + timeout, push });
     }
 

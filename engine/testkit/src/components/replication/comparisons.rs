@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use knot_engine::documents::{DocumentId, ZONE_BYTES_MAX};
 use knot_engine::wire::{Differences, DocumentChanges, DocumentHeads, Frame, Wanted};
-use knot_engine::{ChangeHash, Event, Limits, SessionId, Table};
+use knot_engine::{ChangeHash, Event, Limits, PeerIdentity, SessionId, Table};
 
 use crate::components::fixtures::{Generated, hash_of, note};
 use crate::components::{Checked, check};
@@ -118,7 +118,8 @@ impl Comparisons {
 
     /// Both converge, and then start no more repairs.
     fn check_convergence(&mut self) -> Checked {
-        let identities = [0, 1].map(|at| self.servers[1 - at].engine.identity());
+        // The first wire version has no hints, so every repair compares.
+        let identities = [0, 1].map(|at| PeerIdentity { wire: 1, ..self.servers[1 - at].engine.identity() });
         let [one, other] = identities;
         self.streams = [self.servers[0].accept(one), self.servers[1].accept(other)];
         self.run_for(CONVERGED_AFTER)?;

@@ -29,9 +29,8 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 const STEP: Duration = Duration::from_millis(100);
 /// Longer than the failover to the next head.
 const SLOW: Duration = Duration::from_millis(1_500);
-/// Sends waiting for a session. `LANDING` limits relays waiting for the disk.
+/// Sends waiting for a session.
 const WAITING: usize = 1_024;
-const LANDING: usize = 4_096;
 const WAITING_BYTES: usize = 16 << 20;
 
 struct Cluster {
@@ -98,7 +97,7 @@ fn write_large(draw: &mut Draw) -> Checked {
     let bytes = waits(&server)?;
     check!(bytes == 0, bytes)?;
 
-    // Without settling, relays wait for the disk.
+    // The same limit holds for the changes of other servers.
     let peer = server.connect(ZONE);
     let node = server.peer_of(peer).node;
     let mut most = 0;
@@ -132,12 +131,12 @@ fn write_many(draw: &mut Draw) -> Checked {
     let document = Generated::by_two(draw, &note(None, "k"), 1);
     let changes = vec![DocumentChanges { document: document.id, changes: document.chunks }];
     let mut most = 0;
-    for seq in 0..LANDING as u64 + 3 {
+    for seq in 0..WAITING as u64 + 3 {
         let (span, changes) = (Span { from: node, to: node }, changes.clone());
         server.deliver(peer, &Frame::Relay { seq, ack: false, span, changes });
         most = most.max(server.depth("relays").ok_or("unknown queue")?);
     }
-    check!(most == LANDING, most)
+    check!(most == WAITING, most)
 }
 
 fn among_many(draw: &mut Draw) -> (TestNode, Vec<Peer>) {

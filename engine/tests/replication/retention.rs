@@ -316,6 +316,7 @@ fn a_side_that_gives_up_its_trimmed_history_lists_both_values_of_a_conflict() {
     cluster.partition(&[0]);
     cluster.run(60_000);
     assert_eq!([&ann, &gone].map(|id| cluster.contested(1, id).len()), [2, 2]);
+    let winner = cluster.read(1, &ann).unwrap()["city"].clone();
     [(0, 1), (0, 2), (1, 0)].into_iter().for_each(|(by, node)| cluster.force_leave(by, node));
     cluster.edit(0, &gone, Edit::Delete).unwrap();
     cluster.count_to(0, &ann, 60);
@@ -330,6 +331,9 @@ fn a_side_that_gives_up_its_trimmed_history_lists_both_values_of_a_conflict() {
             assert!(listed.contains(&(reason, Some(json!({"city": city, "count": 39})), vec![])), "{listed:?}");
         }
     }
+    let mut entries = cluster.nodes[1].engine.unplaced(0, 100).into_iter().filter(|entry| entry.document == ann);
+    let loser = entries.find(|entry| entry.value.as_ref().unwrap()["city"] != winner).unwrap();
+    assert!(loser.keeps_deadline, "applying a losing value must not remove the document's deadline");
 }
 
 #[test]

@@ -85,8 +85,10 @@ impl Rebuild {
             Cause::Damage(snapshot) => Ok(self.salvage::<D>(&root, snapshot.as_deref())),
             Cause::Purged(actors, _) => self.rebase::<D>(&root, None, actors).ok_or(NotRebuilt::Damaged),
             Cause::Base(base, _) => {
-                content_at::<D>(&self.genesis, Some(&base.snapshot)).map_err(|_| NotRebuilt::Unusable)?.value();
-                self.rebase::<D>(&root, Some(base), &BTreeSet::new()).ok_or(NotRebuilt::Damaged)
+                let mut document =
+                    content_at::<D>(&self.genesis, Some(&base.snapshot)).map_err(|_| NotRebuilt::Unusable)?;
+                document.value();
+                self.rebase(&root, Some((base, document)), &BTreeSet::new()).ok_or(NotRebuilt::Damaged)
             }
         };
         let rebuilt = catch_unwind(AssertUnwindSafe(work)).unwrap_or(Err(NotRebuilt::Unusable));
@@ -117,7 +119,13 @@ impl Rebuild {
         }
     }
 
-    fn rebase<D: Document>(&self, root: &ChangeHash, base: Option<&Base>, purged: &BTreeSet<Actor>) -> Option<Rebuilt> {
+    fn rebase<D: Document>(
+        &self,
+        root: &ChangeHash,
+        base: Option<(&Base, D)>,
+        purged: &BTreeSet<Actor>,
+    ) -> Option<Rebuilt> {
+        let (base, mut base_document) = base.unzip();
         let old = Stored::read::<D>(&self.rows, None, root, Faults::default())?;
         let changes = self.record.as_ref().map_or(0, |record| record.changes as usize);
         let log = old.log.as_ref().filter(|log| log.len() == changes)?;
@@ -164,12 +172,16 @@ impl Rebuild {
         let others = left_out().filter(|header| !is_own(header) && !purged.contains(&header.actor));
         let mut of_others = value.as_ref().map(|value| losers_of(others, value, &conflicts, || earlier.clone()));
         let modified = left_out().next_back().map_or(new.modified, |header| header.wall);
+        // Dropping this node's base also drops the losing values in it. List those that the new base lacks.
         if let Some((entries, value)) = of_others.as_mut().zip(value.as_ref()).filter(|_| !keeps_base) {
             let trimmed = log_at(root, old.base_snapshot());
             let is_dropped = |it: &&Actor| new.log.greatest_seq(it) < trimmed.greatest_seq(it) && !purged.contains(it);
-            let authors = trimmed.actors().filter(is_dropped).filter_map(Actor::node).collect();
-            let versions = self.trimmed_losers::<D>(base, &authors, value, &conflicts);
-            entries.extend(versions.into_iter().map(|version| Edits::new(Some(version), modified)));
+            let authors: BTreeSet<NodeId> = trimmed.actors().filter(is_dropped).filter_map(Actor::node).collect();
+            let kept = || base_document.as_mut().map(D::conflicts).unwrap_or_default();
+            if let Some(kept) = (!conflicts.is_empty()).then(kept) {
+                let entry = |author| losing_version(author, modified, value, &conflicts, || kept.clone());
+                entries.extend(authors.into_iter().filter_map(entry).map(|(edits, _)| edits));
+            }
         }
         let losers = value.as_mut().map(|value| show_losers(value, &conflicts, &own, || earlier.clone()));
         let mut fields = losers.unwrap_or_default();
@@ -218,27 +230,6 @@ impl Rebuild {
         }
         (new.edits, new.losers) = (Some((edits, fields)), of_others.unwrap_or_default());
         Some(new)
-    }
-
-    /// This node's own base is dropped, and with it the losers of its conflicts. Returns a version of `value` for each of
-    /// the `authors` that has losers which the new `base` lacks.
-    fn trimmed_losers<D: Document>(
-        &self,
-        base: Option<&Base>,
-        authors: &BTreeSet<NodeId>,
-        value: &Value,
-        conflicts: &[Conflict],
-    ) -> Vec<Value> {
-        let kept = LazyCell::new(|| {
-            let document = base.and_then(|base| content_at::<D>(&self.genesis, Some(&base.snapshot)).ok());
-            document.map(|mut document| document.conflicts()).unwrap_or_default()
-        });
-        let version = |author: &NodeId| {
-            let mut version = value.clone();
-            let fields = show_losers(&mut version, conflicts, &BTreeSet::from([author.to_string()]), || kept.clone());
-            (!fields.is_empty()).then_some(version)
-        };
-        authors.iter().filter(|_| !conflicts.is_empty()).filter_map(version).collect()
     }
 
     /// The actors whose replays are recorded only in the `late` changes. `None` means that all changes are dropped.
@@ -397,13 +388,27 @@ fn losers_of<'a>(
 ) -> Vec<Edits> {
     let authors: BTreeSet<NodeId> = late.clone().filter_map(|header| header.actor.node()).collect();
     let entry = |author: NodeId| {
-        let (mut value, headers) = (value.clone(), late.clone().filter(|header| header.actor.node() == Some(author)));
-        let fields = show_losers(&mut value, conflicts, &BTreeSet::from([author.to_string()]), &earlier);
-        (!fields.is_empty()).then_some(())?;
-        let mut edits = Edits::new(Some(value), headers.clone().last()?.wall);
+        let headers = late.clone().filter(|header| header.actor.node() == Some(author));
+        let (mut edits, fields) = losing_version(author, headers.clone().last()?.wall, value, conflicts, &earlier)?;
         edits.set_segments(Some(vec![Segment::of_losers(headers, fields)?]), Authors::Peers);
-        edits.keeps_deadline = true;
         Some(edits)
     };
     authors.into_iter().filter(|_| !conflicts.is_empty()).filter_map(entry).collect()
+}
+
+/// `value` with the author's losing values in place of the winners, and their fields. Ignores the `earlier` conflicts.
+fn losing_version(
+    author: NodeId,
+    modified: Wall,
+    value: &Value,
+    conflicts: &[Conflict],
+    earlier: impl Fn() -> Vec<Conflict>,
+) -> Option<(Edits, Vec<String>)> {
+    let mut value = value.clone();
+    let fields = show_losers(&mut value, conflicts, &BTreeSet::from([author.to_string()]), earlier);
+    (!fields.is_empty()).then(|| {
+        let mut edits = Edits::new(Some(value), modified);
+        edits.keeps_deadline = true;
+        (edits, fields)
+    })
 }

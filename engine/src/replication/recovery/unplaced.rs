@@ -24,7 +24,7 @@ use crate::replication::store::batch::Completion;
 use crate::replication::store::index::Index;
 use crate::replication::store::meta::{PAUSED, UNPLACED, meta_removal, meta_write};
 use crate::replication::store::outbox::Effect;
-use crate::replication::store::records::{Corrupt, DocKey, decode};
+use crate::replication::store::records::{Corrupt, DocKey, decode, decode_start};
 use crate::retention::{Notice, Unplaced, UnplacedReason};
 use crate::storage::{Table, Write};
 use crate::time::{Instant, Wall};
@@ -122,21 +122,16 @@ struct Entry {
 }
 
 impl Entry {
+    /// The rows of earlier releases lack some or all of the trailing fields.
     fn read(row: &[u8]) -> Result<Self, Corrupt> {
-        type Rest = (Option<Vec<Segment>>, Option<Vec<String>>);
-        let Ok((mut entry, (mut segments, own_fields))) = decode::<(Self, Rest)>(Table::Meta, row) else {
-            return decode(Table::Meta, row);
-        };
-        entry.edits.ttl_ms = decode::<(Self, Rest, _)>(Table::Meta, row).ok().and_then(|(_, _, ttl_ms)| ttl_ms);
-        type Last = (bool, Vec<u128>, Vec<Details>);
-        if let Ok((.., (keeps_deadline, actors, details))) = decode::<(Self, Rest, Option<u64>, Last)>(Table::Meta, row)
-        {
-            (entry.edits.keeps_deadline, entry.edits.late_actors) = (keeps_deadline, actors);
-            segments.iter_mut().flatten().zip(details).for_each(|(segment, it)| segment.details = it);
-        }
-        if let Ok((.., losers)) = decode::<(Self, Rest, Option<u64>, Last, Vec<_>)>(Table::Meta, row) {
-            segments.iter_mut().flatten().zip(losers).for_each(|(segment, it)| segment.details.seen_losers = it);
-        }
+        let (mut entry, mut rest) = decode_start::<Self>(Table::Meta, row)?;
+        let (mut segments, own_fields): (Option<Vec<Segment>>, _) = take_or_default(&mut rest);
+        entry.edits.ttl_ms = take_or_default(&mut rest);
+        let details: Vec<Details>;
+        (entry.edits.keeps_deadline, entry.edits.late_actors, details) = take_or_default(&mut rest);
+        segments.iter_mut().flatten().zip(details).for_each(|(segment, it)| segment.details = it);
+        let losers: Vec<_> = take_or_default(&mut rest);
+        segments.iter_mut().flatten().zip(losers).for_each(|(segment, it)| segment.details.seen_losers = it);
         (entry.edits.segments, entry.own_fields) = (segments.map(Arc::new), own_fields);
         Ok(entry)
     }
@@ -430,7 +425,7 @@ impl UnplacedEdits {
         self.retry(cx, number);
     }
 
-    /// Removes the entry, lists what is left of it, or keeps it for another attempt.
+    /// Removes the entry, lists its unresolved fields, or keeps it for a retry.
     pub(crate) fn end_placing(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -506,10 +501,17 @@ impl UnplacedEdits {
         self.holds.poll_timeout()
     }
 
-    /// A document whose hold has ended while requests wait for it.
+    /// The next document with an expired hold and queued requests.
     pub(crate) fn pop_ended_hold(&mut self, now: Instant) -> Option<DocKey> {
         self.holds.pop_ended(now)
     }
+}
+
+/// Decodes the next field. If that fails, it empties `rest`, so that all later fields have their defaults too.
+fn take_or_default<'a, T: Deserialize<'a> + Default>(rest: &mut &'a [u8]) -> T {
+    let field;
+    (field, *rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+    field
 }
 
 fn number_in(key: &[u8], prefix: &[u8]) -> Option<u64> {

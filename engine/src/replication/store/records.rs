@@ -421,7 +421,8 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(table: Table, value: &'a [u8]) -> R
     decode_start(table, value).map(|(record, _)| record)
 }
 
-fn decode_start<'a, T: Deserialize<'a>>(table: Table, value: &'a [u8]) -> Result<(T, &'a [u8]), Corrupt> {
+/// Also returns the bytes after the record.
+pub(crate) fn decode_start<'a, T: Deserialize<'a>>(table: Table, value: &'a [u8]) -> Result<(T, &'a [u8]), Corrupt> {
     match value.split_first() {
         Some((&FORMAT, record)) => postcard::take_from_bytes(record).map_err(|_| Corrupt::Record(table)),
         Some((&found, _)) => Err(Corrupt::Version { table, found }),

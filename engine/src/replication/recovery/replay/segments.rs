@@ -55,7 +55,7 @@ pub(crate) struct Segment {
     /// By JSON pointer: the places of `before`, and the counters in `after`.
     pub(super) places: BTreeMap<String, Place>,
     pub(super) counters: BTreeMap<String, Counter>,
-    /// The idempotency keys of the changes, and what they recorded if they are replays themselves.
+    /// The idempotency keys of the changes, and the replay records of those that are replays.
     pub(super) recorded: ReplayRecord,
     /// Stored apart, where earlier releases do not look.
     #[serde(skip)]
@@ -120,7 +120,7 @@ struct Entry<'a> {
     exists: [bool; 2],
 }
 
-/// Where a segment ends although its actor and editor go on.
+/// Segment boundaries within a run of changes by one actor and editor.
 struct Cuts {
     /// Of its changes together.
     bytes_max: usize,

@@ -80,7 +80,8 @@ enum Shape {
     /// A number to some programs, and perhaps a calibre or a dialling code: `.73`, `+1.5`, `+49`. Holds the only
     /// separator with which it is a number.
     Loose(Option<Decimal>),
-    /// A number in a notation that the import does not read: `12%`, `$5`, `(3.50)`, `1'250`.
+    /// A number in a notation that the import does not read: `12%`, `$5`, `(3.50)`, `1'250`, `1,23,456`. Also one that
+    /// is too large for a document.
     Decorated,
 }
 
@@ -292,7 +293,7 @@ fn is_code(cell: &str) -> bool {
             is_digits(head)
                 && (is_digits(tail) || head.len() > 1 && tail.strip_prefix(['+', '-']).is_some_and(is_digits))
         }
-        None => is_digits(cell.strip_prefix('+').unwrap_or(cell)) && number(cell, Decimal::Point).is_none(),
+        None => cell.strip_prefix(['+', '0']).is_some_and(is_digits),
     }
 }
 
@@ -313,7 +314,17 @@ fn is_decorated(cell: &str) -> bool {
         return false;
     }
     let grouped = bare.replace(['\'', '’', ' '], "\u{A0}");
-    bare.parse::<f64>().is_ok() || [Decimal::Point, Decimal::Comma].iter().any(|it| number(&grouped, *it).is_some())
+    bare.parse::<f64>().is_ok()
+        || has_indian_groups(bare)
+        || [Decimal::Point, Decimal::Comma].iter().any(|it| number(&grouped, *it).is_some())
+}
+
+/// As in `12,34,567.50`.
+fn has_indian_groups(cell: &str) -> bool {
+    let (whole, fraction) = cell.split_once('.').unwrap_or((cell, "0"));
+    let Some((pairs, last)) = whole.rsplit_once(',') else { return false };
+    let is_pair = |(at, group): (usize, &str)| is_digits(group) && (group.len() == 2 || at == 0 && group.len() == 1);
+    is_digits(fraction) && is_digits(last) && last.len() == 3 && pairs.split(',').enumerate().all(is_pair)
 }
 
 fn boolean(cell: &str) -> Option<Value> {

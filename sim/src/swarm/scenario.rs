@@ -89,6 +89,9 @@ pub(crate) struct Settings {
     /// The names of the servers that run an earlier release, at level 3.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) earlier: Vec<String>,
+    /// Sets the ledgers' counters to 0 first, because concurrent first increments conflict in release 0.1.0.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) counters_created: bool,
     /// The collections of a program's own workloads.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) collections: Vec<String>,

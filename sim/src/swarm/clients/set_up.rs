@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use knot_engine::Instant;
+use knot_engine::documents::Edit;
+use knot_engine::{EditRequest, Instant};
 use serde_json::{Value, json};
 
 use super::{Client, logins, rights, shelves, text};
@@ -55,20 +56,18 @@ pub(super) async fn set_up(client: &Client) -> Result<(), String> {
     for ledger in &ledgers {
         client.insist(swarm.holders(ledger)[0], &Request::json("PUT", &path(ledger), &json!({ LIST: [] }))).await?;
     }
-    if !swarm.settings.earlier.is_empty() {
-        Box::pin(begin_counters(client, &ledgers)).await?;
+    if swarm.settings.counters_created {
+        Box::pin(create_counters(client, &ledgers)).await?;
     }
     Box::pin(logins::set_up(client)).await
 }
 
-/// For release 0.1.0, concurrent first increments of a field are a conflict.
-async fn begin_counters(client: &Client, ledgers: &BTreeSet<Target>) -> Result<(), String> {
+async fn create_counters(client: &Client, ledgers: &BTreeSet<Target>) -> Result<(), String> {
     let increments =
         client.swarm.steps.iter().filter(|it| it.action == Verb::Increment && ledgers.contains(&it.target()));
     let counters: BTreeSet<_> = increments.map(|step| (step.target(), marks::increment(step.mark).0)).collect();
     for (ledger, pointer) in counters {
-        let request = Request::json("PATCH", &path(&ledger), &json!({ "pointer": pointer, "by": 0 }));
-        let request = request.with("content-type", "application/vnd.knot.increment+json");
+        let request = Request::edit(&ledger, EditRequest::new(ledger.id(), Edit::Increment { pointer, by: 0 }));
         client.insist(client.swarm.holders(&ledger)[0], &request).await?;
     }
     Ok(())

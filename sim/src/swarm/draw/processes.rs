@@ -55,7 +55,8 @@ impl Swarm {
         let servers = self.servers().count();
         self.stage.nodes.truncate(servers);
         self.stage.faults.retain(|fault| fault.kind.nodes().iter().all(|node| *node < servers));
-        self.settings = Settings { earlier: std::mem::take(&mut self.settings.earlier), ..Settings::default() };
+        let earlier = std::mem::take(&mut self.settings.earlier);
+        self.settings = Settings { earlier, counters_created: true, ..Settings::default() };
         let mut marks = BTreeSet::new();
         self.steps.retain(|step| {
             let is_plain =

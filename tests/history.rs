@@ -115,17 +115,14 @@ fn while_partitioned(server: &mut Server, write: impl FnOnce(&Server)) {
     server.configure(|setup| *setup = connected);
 }
 
-/// Dismisses a force-left server's own record, which is listed only if the cluster has had the time to purge it.
+/// Also waits until a force-left server has dismissed the late edits of its own record, which takes up to 5 s.
 fn settled_unplaced(server: &Server) -> Vec<Value> {
-    let mut rows = wait_for("no edit is pending", TIMEOUT, || {
+    let is_own_record = |row: &Value| row["document"].as_str().unwrap().starts_with("global/knot.servers/");
+    let is_settled = |row: &Value| row["reason"] != "pending" && !is_own_record(row);
+    wait_for("no edit is pending", TIMEOUT, || {
         let list = server.client().get("/api/cluster/unplaced").expect(200).json();
-        list["data"].as_array().filter(|rows| rows.iter().all(|row| row["reason"] != "pending")).cloned()
-    });
-    for row in rows.extract_if(.., |row| row["document"].as_str().unwrap().starts_with("global/knot.servers/")) {
-        let reply = server.client().delete(&format!("/api/cluster/unplaced/{}", row["number"]));
-        assert!((200..300).contains(&reply.status), "{}", reply.text());
-    }
-    rows
+        list["data"].as_array().filter(|rows| rows.iter().all(is_settled)).cloned()
+    })
 }
 
 fn write_own(server: &Server) {

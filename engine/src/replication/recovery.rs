@@ -185,6 +185,10 @@ impl Recovery {
         }
         cx.retained.clear(cx.store, cx.open, key);
         cx.store.extend(std::mem::take(&mut new.writes));
+        // `apply --all` goes by number, and must not end with a losing version.
+        for losers in std::mem::take(&mut new.trimmed_losers) {
+            self.unplaced.add(cx, id.clone(), losers, Vec::new());
+        }
         match new.edits.take() {
             Some((edits, losers)) => self.unplaced.add(cx, id.clone(), edits, losers),
             None => cx.retained.end_actors(cx.store, id.scope(), new.late_actors.iter().copied()),

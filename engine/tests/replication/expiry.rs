@@ -499,3 +499,24 @@ fn a_patch_that_has_given_way_keeps_the_deadline_when_it_revives_the_document() 
     cluster.run(120_000);
     assert!((0..3).all(|node| !is_live(&cluster, node)));
 }
+
+#[test]
+fn each_listed_version_of_a_conflict_has_the_ttl() {
+    let mut cluster = Cluster::new(3);
+    for node in [1, 2] {
+        cluster.partition(&[node]);
+        write(&mut cluster, node, &service(), Edit::Put(json!({"port": node})), seconds(100));
+    }
+    cluster.partition(&[0]);
+    cluster.run(60_000);
+    [(0, 1), (0, 2), (1, 0)].into_iter().for_each(|(by, node)| cluster.force_leave(by, node));
+    cluster.count_to(0, &service(), 60);
+    for count in 0..40 {
+        write(&mut cluster, 1, &service(), Edit::MergePatch(json!({"count": count})), seconds(1_000));
+    }
+    cluster.run(8_000);
+    cluster.converge();
+    cluster.run(60_000);
+    let ttls: Vec<_> = cluster.nodes[1].engine.unplaced(0, 10).into_iter().map(|entry| entry.ttl).collect();
+    assert_eq!(ttls, [Some(Duration::from_secs(1_000)); 2]);
+}

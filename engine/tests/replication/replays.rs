@@ -147,8 +147,8 @@ fn a_counter_that_is_set_during_a_pause_is_listed() {
     assert_eq!(listed, [["/visits"]]);
 }
 
-#[test]
-fn the_loser_of_a_late_conflict_is_listed_until_its_author_lists_it() {
+/// Nodes 2 and 3 are force-left. After `meanwhile` and a trim, they each write a title and receive the other's.
+fn with_late_conflict(meanwhile: fn(&mut Cluster)) -> Cluster {
     let mut cluster = Cluster::new(4);
     cluster.patch(0, &page(), json!({"title": 0}));
     cluster.run(1_000);
@@ -156,11 +156,41 @@ fn the_loser_of_a_late_conflict_is_listed_until_its_author_lists_it() {
     cluster.run(60_000);
     [2, 3].into_iter().for_each(|node| cluster.force_leave(0, node));
     cluster.count_to(0, &page(), 50);
+    meanwhile(&mut cluster);
     cluster.run(8_000);
     cluster.partition(&[3]);
     [2, 3].into_iter().for_each(|node| cluster.patch(node, &page(), json!({"title": node})));
     cluster.partition(&[2, 3]);
     cluster.run(30_000);
+    cluster
+}
+
+#[test]
+fn either_author_of_a_late_conflict_keeps_both_values_if_the_other_stays_away() {
+    let purge: fn(&mut Cluster) = |cluster| _ = cluster.edit(0, &page(), Edit::Delete).unwrap();
+    let trim_too = |cluster: &mut Cluster| {
+        [0, 1].into_iter().for_each(|node| cluster.force_leave(2, node));
+        cluster.count_to(2, &page(), 40);
+    };
+    let mut lost = Vec::new();
+    for (case, meanwhile) in [("purged", purge), ("trimmed", |_| ()), ("both trimmed", trim_too)] {
+        for (returns, absent) in [(2, 3), (3, 2)] {
+            let mut cluster = with_late_conflict(meanwhile);
+            cluster.heal();
+            cluster.partition(&[absent]);
+            cluster.run(60_000);
+            let listed = cluster.nodes[returns].engine.unplaced(0, 10).into_iter().filter_map(|entry| entry.value);
+            let versions: Vec<_> = listed.chain(cluster.read(0, &page())).collect();
+            let is_lost = |title: &usize| versions.iter().all(|version| version["title"] != *title);
+            lost.extend([2, 3].into_iter().filter(is_lost).map(|title| (case, returns, title)));
+        }
+    }
+    assert_eq!(lost, []);
+}
+
+#[test]
+fn the_loser_of_a_late_conflict_is_listed_until_its_author_lists_it() {
+    let mut cluster = with_late_conflict(|_| ());
     let title = cluster.read(2, &page()).unwrap()["title"].clone();
     assert_eq!(cluster.read(3, &page()).unwrap()["title"], title);
     let (winner, loser) = if title == 2 { (2, 3) } else { (3, 2) };

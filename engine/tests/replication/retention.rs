@@ -334,6 +334,7 @@ fn a_side_that_gives_up_its_trimmed_history_lists_both_values_of_a_conflict() {
     let mut entries = cluster.nodes[1].engine.unplaced(0, 100).into_iter().filter(|entry| entry.document == ann);
     let loser = entries.find(|entry| entry.value.as_ref().unwrap()["city"] != winner).unwrap();
     assert!(loser.keeps_deadline, "applying a losing value must not remove the document's deadline");
+    assert_eq!(entries.next().unwrap().value.unwrap()["city"], winner, "`apply --all` must end with the winner");
 }
 
 #[test]

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::Context;
 use super::dropped::dots_of;
-use super::replay::{LateChanges, Segment, WHOLE, may_hide_edits, show_losers};
+use super::replay::{LateChanges, Segment, WHOLE, may_hide_edits, rank_as_shown, show_losers};
 use super::unplaced::{Authors, Edits};
 use crate::api::{Etag, LoadId};
 use crate::causal::Dot;
@@ -60,8 +60,10 @@ pub(crate) struct Rebuilt {
     pub(super) left_out: Vec<(Bytes, ChangeHeader)>,
     /// With the fields to list whatever the replay finds, such as those in which this node had lost a conflict.
     pub(super) edits: Option<(Edits, Vec<String>)>,
-    /// The late writes of other authors that had lost a conflict, by author.
+    /// The conflicting late writes of other authors that `edits` does not show, by author.
     pub(super) losers: Vec<Edits>,
+    /// Whole versions with the losing values of this node's dropped base, by author.
+    pub(super) trimmed_losers: Vec<Edits>,
     /// This node's actors that have lost changes or the record of their replay, other than by damage.
     pub(super) late_actors: Vec<u128>,
     /// The actors that only the record of a replay has named, and that the new log no longer records.
@@ -167,24 +169,24 @@ impl Rebuild {
             let document = self.content::<D>(&old, |hash| seen.contains(hash) && !late.contains(hash));
             document.map(|mut document| document.conflicts()).unwrap_or_default()
         });
-        let conflicts = if is_shown { document.conflicts() } else { Vec::new() };
-        // A purge has seen the changes of the actors that it names.
-        let others = left_out().filter(|header| !is_own(header) && !purged.contains(&header.actor));
-        let mut of_others = value.as_ref().map(|value| losers_of(others, value, &conflicts, || earlier.clone()));
+        let mut conflicts = if is_shown { document.conflicts() } else { Vec::new() };
         let modified = left_out().next_back().map_or(new.modified, |header| header.wall);
-        // Dropping this node's base also drops the losing values in it. List those that the new base lacks.
-        if let Some((entries, value)) = of_others.as_mut().zip(value.as_ref()).filter(|_| !keeps_base) {
-            let trimmed = log_at(root, old.base_snapshot());
-            let is_dropped = |it: &&Actor| new.log.greatest_seq(it) < trimmed.greatest_seq(it) && !purged.contains(it);
-            let authors: BTreeSet<NodeId> = trimmed.actors().filter(is_dropped).filter_map(Actor::node).collect();
-            let kept = || base_document.as_mut().map(D::conflicts).unwrap_or_default();
-            if let Some(kept) = (!conflicts.is_empty()).then(kept) {
-                let entry = |author| losing_version(author, modified, value, &conflicts, || kept.clone());
-                entries.extend(authors.into_iter().filter_map(entry).map(|(edits, _)| edits));
+        let (mut fields, mut of_others, mut of_base) = (Vec::new(), Vec::new(), Vec::new());
+        if let Some(value) = value.as_mut().filter(|_| !conflicts.is_empty()) {
+            let merged = value.clone();
+            fields = show_losers(value, &conflicts, &own, || earlier.clone());
+            rank_as_shown(&mut conflicts, value, &own);
+            // A purge has seen the changes of the actors that it names.
+            let others = left_out().filter(|header| !is_own(header) && !purged.contains(&header.actor));
+            of_others = losers_of(others, &merged, &conflicts, || earlier.clone());
+            // Dropping this node's base also drops the losing values in it. List those that the new base lacks.
+            if !keeps_base {
+                let authors = dropped_authors(&log_at(root, old.base_snapshot()), &new.log, purged);
+                let kept = base_document.as_mut().map(D::conflicts).unwrap_or_default();
+                let entry = |author| losing_version(author, modified, &merged, &conflicts, || kept.clone());
+                of_base.extend(authors.into_iter().filter_map(entry).map(|(edits, _)| edits));
             }
         }
-        let losers = value.as_mut().map(|value| show_losers(value, &conflicts, &own, || earlier.clone()));
-        let mut fields = losers.unwrap_or_default();
         // Two partitions that each add 1 to a counter end with equal values, and only one increment is kept.
         if base.is_some() && !keeps_base && value.as_ref().is_some_and(|it| may_hide_edits(it, &document.lineage())) {
             fields.push(WHOLE.to_owned());
@@ -228,7 +230,8 @@ impl Rebuild {
             edits.created_by = creation.and_then(|header| number_of(&header.actor));
             edits.actors = log.actors().filter_map(number_of).collect();
         }
-        (new.edits, new.losers) = (Some((edits, fields)), of_others.unwrap_or_default());
+        of_others.iter_mut().chain(&mut of_base).for_each(|losers| losers.ttl_ms = edits.ttl_ms);
+        (new.edits, new.losers, new.trimmed_losers) = (Some((edits, fields)), of_others, of_base);
         Some(new)
     }
 
@@ -299,11 +302,18 @@ impl Rebuild {
             left_out,
             edits: None,
             losers: Vec::new(),
+            trimmed_losers: Vec::new(),
             late_actors: Vec::new(),
             lost_replays: Vec::new(),
             old_state: None,
         }
     }
+}
+
+/// The nodes with changes in `old` that `new` lacks, apart from the changes of `purged` actors.
+fn dropped_authors(old: &Log, new: &Log, purged: &BTreeSet<Actor>) -> BTreeSet<NodeId> {
+    let is_dropped = |actor: &&Actor| new.greatest_seq(actor) < old.greatest_seq(actor) && !purged.contains(actor);
+    old.actors().filter(is_dropped).filter_map(Actor::node).collect()
 }
 
 /// `headers` are in causal order.
@@ -393,7 +403,7 @@ fn losers_of<'a>(
         edits.set_segments(Some(vec![Segment::of_losers(headers, fields)?]), Authors::Peers);
         Some(edits)
     };
-    authors.into_iter().filter(|_| !conflicts.is_empty()).filter_map(entry).collect()
+    authors.into_iter().filter_map(entry).collect()
 }
 
 /// `value` with the author's losing values in place of the winners, and their fields. Ignores the `earlier` conflicts.

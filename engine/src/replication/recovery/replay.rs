@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 pub use self::additions::Additions;
-pub(crate) use self::losers::show_losers;
+pub(crate) use self::losers::{rank_as_shown, show_losers};
 use self::plan::{Permit, Plan};
 pub(super) use self::plan::{WHOLE, may_hide_edits};
 use self::segments::LateIncrement;

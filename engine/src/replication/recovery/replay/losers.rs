@@ -27,6 +27,17 @@ pub(crate) fn show_losers(
     losers.into_iter().map(|(pointer, loser)| show(value, pointer, loser)).collect()
 }
 
+/// Moves the `authors`' values that [`show_losers`] has put into `value` to the front of their conflicts. The winners that
+/// they replace then count as losers and get entries of their own, in case their authors never return.
+pub(crate) fn rank_as_shown(conflicts: &mut [Conflict], value: &Value, authors: &BTreeSet<String>) {
+    for Conflict { pointer, values } in conflicts {
+        let is_shown = |side: &ConflictValue| value.pointer(pointer) == Some(&side.value);
+        if let Some(at) = values.iter().position(|side| authors.contains(&side.node) && is_shown(side)) {
+            values.swap(0, at);
+        }
+    }
+}
+
 fn losers_of<'a>(conflicts: &'a [Conflict], authors: &BTreeSet<String>) -> Vec<(&'a str, &'a Value)> {
     let loser = |Conflict { pointer, values }: &'a Conflict| {
         let (winner, losers) = values.split_first()?;

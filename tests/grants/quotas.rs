@@ -180,6 +180,26 @@ fn the_deletes_of_a_leaf_make_room_for_documents_of_an_earlier_push() {
 }
 
 #[test]
+fn a_delete_makes_room_although_the_edits_before_it_take_several_pushes() {
+    let mut cluster = Cluster::start(1, "1h");
+    let ann = ann_with(&cluster.admin(), &grant("", 1, 1_000_000));
+    put(&ann.client, "z").expect(201);
+    let leaf = Server::start(leaf_setup(&cluster, ann.token(&["leaf"], &["write todos"]).0.token().unwrap()));
+    Shell::on(&leaf).run("knot wait --in-sync");
+    cluster.cut();
+    put(&leaf.client(), "a").expect(201);
+    for n in 10..80 {
+        leaf.client().put(&path("todos/z"), &json!({"text": n.to_string().repeat(5_000)})).expect(200);
+    }
+    leaf.client().delete(&path("todos/z")).expect(200);
+    cluster.connect(0);
+    leaf.client().post("/api/leaf/retry", &json!({})).expect(200);
+    wait_for_status(&leaf, "synced", true);
+    wait_for_status(&leaf, "waiting", 0);
+    assert_eq!(keys(&ann.client, "todos"), ["a"]);
+}
+
+#[test]
 fn an_earlier_release_denies_a_grant_with_a_quota_and_keeps_it() {
     releases::with_each(Commit::C51b150e7.., "quotas beside a release without them", |release| {
         let servers = two_servers(Some(&release.binary));

@@ -358,7 +358,9 @@ impl<'a> Backlog<'a> {
             let Response::Pushed(verdicts) = connection.ask(&Request::Push(pushes)).await? else {
                 return Err(unexpected());
             };
-            let has_more = !self.queue.is_empty() || verdicts.len() < sent.len();
+            let is_partial = (verdicts.iter().zip(&sent))
+                .any(|(verdict, (_, total, _))| matches!(verdict, Pushed::Stored(count) if Some(*count) != *total));
+            let has_more = !self.queue.is_empty() || verdicts.len() < sent.len() || is_partial;
             let (mut verdicts, mut latest) = (verdicts.into_iter(), None);
             for (stored, total, last) in sent {
                 match verdicts.next() {
@@ -366,8 +368,7 @@ impl<'a> Backlog<'a> {
                         (self.progress_at, latest) = (Instant::now(), last);
                         confirmed.push(stored);
                     }
-                    Some(Pushed::Stored(_)) => self.add(stored.id),
-                    None => self.put_back(stored.id),
+                    Some(Pushed::Stored(_)) | None => self.put_back(stored.id),
                     Some(Pushed::Retry) => self.defer(stored.id),
                     Some(Pushed::Refused(_)) if has_more && self.requeued.insert(stored.id.clone()) => {
                         self.add(stored.id)

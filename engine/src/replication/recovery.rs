@@ -167,7 +167,7 @@ impl Recovery {
         }
     }
 
-    /// Puts a rebuilt log and what it has left out into one batch.
+    /// Stores a rebuilt log and its excluded changes in one batch.
     pub(crate) fn commit_rebuild(
         &mut self,
         cx: &mut Context<'_, impl Document>,

@@ -512,11 +512,40 @@ fn each_listed_version_of_a_conflict_has_the_ttl() {
     [(0, 1), (0, 2), (1, 0)].into_iter().for_each(|(by, node)| cluster.force_leave(by, node));
     cluster.count_to(0, &service(), 60);
     for count in 0..40 {
-        write(&mut cluster, 1, &service(), Edit::MergePatch(json!({"count": count})), seconds(1_000));
+        // The write that sets the TTL is trimmed.
+        let ttl = if count == 0 { seconds(1_000) } else { Ttl::Keep };
+        write(&mut cluster, 1, &service(), Edit::MergePatch(json!({"count": count})), ttl);
     }
     cluster.run(8_000);
     cluster.converge();
     cluster.run(60_000);
     let ttls: Vec<_> = cluster.nodes[1].engine.unplaced(0, 10).into_iter().map(|entry| entry.ttl).collect();
     assert_eq!(ttls, [Some(Duration::from_secs(1_000)); 2]);
+}
+
+#[test]
+fn concurrent_late_writes_are_listed_with_their_merged_ttl() {
+    let long = Some(Duration::from_secs(2_000));
+    assert_eq!(listed_ttls(seconds(2_000), Ttl::Keep), [long]);
+    assert_eq!(listed_ttls(seconds(2_000), seconds(1_000)), [long]);
+    assert_eq!(listed_ttls(Ttl::Never, seconds(1_000)), [None]);
+}
+
+/// Nodes 1 and 2 write concurrently, merge, and return after a trim. Gives the TTLs that node 1 lists.
+fn listed_ttls(own: Ttl, other: Ttl) -> Vec<Option<Duration>> {
+    let mut cluster = Cluster::new(3);
+    register(&mut cluster, 0, Ttl::Never);
+    cluster.run(1_000);
+    for (node, patch, ttl) in [(1, json!({"count": -1}), own), (2, json!({"port": 81}), other)] {
+        cluster.partition(&[node]);
+        write(&mut cluster, node, &service(), Edit::MergePatch(patch), ttl);
+    }
+    cluster.partition(&[0]);
+    cluster.run(60_000);
+    [1, 2].into_iter().for_each(|node| cluster.force_leave(0, node));
+    cluster.count_to(0, &service(), 60);
+    cluster.run(8_000);
+    cluster.converge();
+    cluster.run(60_000);
+    cluster.nodes[1].engine.unplaced(0, 10).into_iter().map(|entry| entry.ttl).collect()
 }

@@ -22,7 +22,7 @@ use super::unplaced::{Authors, Edits};
 use crate::api::{Etag, LoadId};
 use crate::causal::Dot;
 use crate::documents::{
-    Actor, ChangeHeader, ChangeKind, Conflict, DeadlineEffect, Document, DocumentId, Judgement, Log, judge,
+    Actor, ChangeHeader, ChangeKind, Conflict, DeadlineEffect, Document, DocumentId, Judgement, Lifetime, Log, judge,
 };
 use crate::faults::Faults;
 use crate::identity::{ChangeHash, NodeId};
@@ -159,7 +159,8 @@ impl Rebuild {
         let can_merge = base.is_some() && keeps_base;
         // List the edits as their authors saw them. A concurrent change that arrived later may hide their values.
         let seen = with_ancestors(late.clone(), &old.headers);
-        let mut document = self.content::<D>(&old, |hash| !can_merge || seen.contains(hash))?;
+        let is_seen = |hash: &ChangeHash| !can_merge || seen.contains(hash);
+        let mut document = self.content::<D>(&old, is_seen)?;
         // No client has asked for an expiry, so it is not the edit to list.
         let is_shown = !log.is_deleted() || base.is_some() && log.is_expired();
         let mut value = is_shown.then(|| document.value());
@@ -192,9 +193,7 @@ impl Rebuild {
             fields.push(WHOLE.to_owned());
         }
         let mut edits = Edits::new(value, modified);
-        let written = || new.left_out.iter().filter(|(_, header)| header.ops > 0).map(|(chunk, _)| chunk);
-        edits.ttl_ms = written().next_back().and_then(D::lifetime).map(|lifetime| lifetime.full_ms);
-        edits.keeps_deadline = written().all(|chunk| D::deadline_effect(chunk) == DeadlineEffect::Keeps);
+        (edits.ttl_ms, edits.keeps_deadline) = self.late_deadline::<D>(root, &old, is_seen, &new.left_out);
         edits.late_actors.clone_from(&new.late_actors);
         let verified = self.record.as_ref().map_or(0, |record| record.verified);
         let changes = LateChanges {
@@ -233,6 +232,35 @@ impl Rebuild {
         of_others.iter_mut().chain(&mut of_base).for_each(|losers| losers.ttl_ms = edits.ttl_ms);
         (new.edits, new.losers, new.trimmed_losers) = (Some((edits, fields)), of_others, of_base);
         Some(new)
+    }
+
+    /// The time to live after the `late` changes and those they have seen, and whether no late change has mentioned it.
+    fn late_deadline<D: Document>(
+        &self,
+        root: &ChangeHash,
+        old: &Stored,
+        is_seen: impl Fn(&ChangeHash) -> bool,
+        late: &[(Bytes, ChangeHeader)],
+    ) -> (Option<u64>, bool) {
+        let written = || late.iter().rev().filter(|(_, header)| header.ops > 0).map(|(chunk, _)| chunk);
+        if written().all(|chunk| D::deadline_effect(chunk) == DeadlineEffect::Keeps) {
+            return (None, true);
+        }
+        let ttl_of = |chunk| D::lifetime(chunk).map(|lifetime| lifetime.full_ms);
+        let seen = old.changes.iter().zip(&old.headers).filter(|(_, header)| is_seen(&header.hash));
+        let (changes, headers): (Vec<_>, Vec<_>) =
+            seen.map(|(change, header)| (change.clone(), header.clone())).unzip();
+        let Rebuilt { log, terms, .. } = self.admit::<D>(root, old.base.as_ref(), &changes, &headers, &BTreeSet::new());
+        let merged = terms.and_then(|terms| terms.deadline()).map(|deadline| deadline.ttl_ms);
+        // Among concurrent changes, the last to arrive need not be the one that decides the deadline.
+        let ttl_ms = if log.is_expired() || merged == Some(Lifetime::ENDED.full_ms) {
+            written().find_map(ttl_of)
+        } else if log.live_heads().len() > 1 && !log.is_deleted() {
+            merged
+        } else {
+            written().next().and_then(ttl_of)
+        };
+        (ttl_ms, false)
     }
 
     /// The actors whose replays are recorded only in the `late` changes. `None` means that all changes are dropped.

@@ -48,7 +48,7 @@ pub(super) struct Edits {
     /// `None` if the edits cannot be replayed. Stored after the entry, where earlier releases do not look.
     #[serde(skip)]
     segments: Option<Arc<Vec<Segment>>>,
-    /// The time to live of the last edit. Stored after the segments, like the following fields.
+    /// The time to live after the edits. Stored after the segments, like the following fields.
     #[serde(skip)]
     pub(super) ttl_ms: Option<u64>,
     /// No edit said anything about the deadline.
@@ -355,7 +355,7 @@ impl UnplacedEdits {
         key
     }
 
-    /// Up to `room` listed edits of other servers whose documents have changed: the author may have returned.
+    /// Up to `room` of other servers' listed edits whose documents have changed, since their authors may have returned.
     pub(crate) fn take_changed(&mut self, index: &Index, room: usize) -> Vec<(DocKey, DocumentId, u64)> {
         let mut due = Vec::new();
         for entry in self.entries.values_mut().filter(|entry| entry.own_fields.is_some()) {

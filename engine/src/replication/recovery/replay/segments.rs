@@ -55,7 +55,7 @@ pub(crate) struct Segment {
     /// By JSON pointer: the places of `before`, and the counters in `after`.
     pub(super) places: BTreeMap<String, Place>,
     pub(super) counters: BTreeMap<String, Counter>,
-    /// The idempotency keys of the changes, and the replay records of those that are replays.
+    /// The changes' idempotency keys and replay records.
     pub(super) recorded: ReplayRecord,
     /// Stored apart, where earlier releases do not look.
     #[serde(skip)]
@@ -179,7 +179,7 @@ impl Segment {
         record.changes.extend(self.progress(has_conflicts));
         let conflicts = &plan.conflicts;
         if self.is_own && conflicts.len() <= CONFLICTS_RECORDED_MAX {
-            // The document forgets keys from the oldest on, so the first of these vouches for the others.
+            // The document evicts its oldest keys first, so if the first of these is present, all are.
             let listed = [None].into_iter().chain(conflicts.iter().map(|field| Some(field.as_str())));
             record.keys.extend(listed.map(|field| (self.listing_key(field), EditHash::default())));
         }

@@ -191,6 +191,9 @@ fn a_delete_makes_room_although_the_edits_before_it_take_several_pushes() {
     for n in 10..80 {
         leaf.client().put(&path("todos/z"), &json!({"text": n.to_string().repeat(5_000)})).expect(200);
     }
+    // Small changes leave room for `a` in each push, but a server takes only 512 at once.
+    let edits: Vec<_> = (0..1_600).map(|n| json!({"key": "z", "value": {"text": n}})).collect();
+    leaf.client().post(&path("todos?mode=merge"), &json!(edits)).expect(200);
     leaf.client().delete(&path("todos/z")).expect(200);
     cluster.connect(0);
     leaf.client().post("/api/leaf/retry", &json!({})).expect(200);

@@ -23,6 +23,8 @@ const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(15);
 /// If a server with the data of all members lacks changes for this long, the cluster has lost them.
 const LOST_AFTER: Duration = Duration::from_secs(30);
+/// How long a refusal waits for another document whose push makes no progress.
+const UNFINISHED_WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// The documents that may differ. Each is queued at most once.
 pub(super) struct Backlog<'a> {
@@ -40,6 +42,8 @@ pub(super) struct Backlog<'a> {
     deferred: BTreeSet<DocumentId>,
     /// Refused once, and queued again: the documents behind them may make room in a quota.
     requeued: BTreeSet<DocumentId>,
+    /// Pushed in part, or to be retried, with the time of the last progress or else of the first attempt.
+    unfinished: BTreeMap<DocumentId, Instant>,
     pub(super) retry_at: Option<Instant>,
     backoff: Duration,
     /// When a push last succeeded, or nothing was deferred.
@@ -69,6 +73,7 @@ impl<'a> Backlog<'a> {
             purged: BTreeMap::new(),
             deferred: BTreeSet::new(),
             requeued: BTreeSet::new(),
+            unfinished: BTreeMap::new(),
             retry_at: None,
             backoff: RETRY_MIN,
             progress_at: Instant::now(),
@@ -358,32 +363,31 @@ impl<'a> Backlog<'a> {
             let Response::Pushed(verdicts) = connection.ask(&Request::Push(pushes)).await? else {
                 return Err(unexpected());
             };
-            let is_partial = (verdicts.iter().zip(&sent))
-                .any(|(verdict, (_, total, _))| matches!(verdict, Pushed::Stored(count) if Some(*count) != *total));
-            let has_more = !self.queue.is_empty() || verdicts.len() < sent.len() || is_partial;
-            let (mut verdicts, mut latest) = (verdicts.into_iter(), None);
+            let (mut verdicts, mut latest, mut refused) = (verdicts.into_iter(), None, Vec::new());
             for (stored, total, last) in sent {
                 match verdicts.next() {
                     Some(Pushed::Stored(count)) if Some(count) == total => {
                         (self.progress_at, latest) = (Instant::now(), last);
                         confirmed.push(stored);
                     }
-                    Some(Pushed::Stored(_)) | None => self.put_back(stored.id),
-                    Some(Pushed::Retry) => self.defer(stored.id),
-                    Some(Pushed::Refused(_)) if has_more && self.requeued.insert(stored.id.clone()) => {
-                        self.add(stored.id)
+                    Some(Pushed::Stored(_)) => {
+                        self.progress_at = Instant::now();
+                        self.unfinished.insert(stored.id.clone(), self.progress_at);
+                        self.put_back(stored.id);
+                    }
+                    None => self.put_back(stored.id),
+                    Some(Pushed::Retry) => {
+                        self.unfinished.entry(stored.id.clone()).or_insert_with(Instant::now);
+                        self.defer(stored.id);
                     }
                     Some(Pushed::Refused(reason)) => {
                         // Changes that a server confirmed and then lost do not count as unsent.
                         let unsent = stored.unsent.map_or(0, |unsent| unsent.changes as usize);
-                        store
-                            .removal
-                            .discard_for_cluster(&stored.id, &Reason::Rejected(reason), unsent < total.unwrap_or(1))
-                            .await?;
-                        self.add_first(stored.id);
+                        refused.push((stored.id, Reason::Rejected(reason), unsent < total.unwrap_or(1)));
                     }
                 }
             }
+            self.on_refused(refused).await?;
             if latest.is_some() {
                 // A leaf with a full disk must still send its changes.
                 store.state.save(|saved| saved.last_push = latest).await.ok();
@@ -391,6 +395,24 @@ impl<'a> Backlog<'a> {
         }
         store.handle().look(move |engine, _| confirmed.iter().for_each(|stored| engine.confirm(stored))).await?;
         store.monitor.note_verdict();
+        Ok(())
+    }
+
+    /// A refusal is final only after the other documents, since a delete among them may make room in a quota.
+    async fn on_refused(&mut self, refused: Vec<(DocumentId, Reason, bool)>) -> Result<(), Ended> {
+        self.unfinished.retain(|id, _| self.queued.contains(id) || self.deferred.contains(id));
+        let must_wait = self.unfinished.values().any(|since| since.elapsed() < UNFINISHED_WAIT_MAX);
+        let has_more = !self.queue.is_empty();
+        for (id, reason, is_whole) in refused {
+            if must_wait {
+                self.defer(id);
+            } else if has_more && self.requeued.insert(id.clone()) {
+                self.add(id);
+            } else {
+                self.store.removal.discard_for_cluster(&id, &reason, is_whole).await?;
+                self.add_first(id);
+            }
+        }
         Ok(())
     }
 

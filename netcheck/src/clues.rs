@@ -59,6 +59,7 @@ pub(crate) struct Clues {
     /// The responder said, with the key, that the stream began with a PROXY protocol header.
     pub(crate) has_proxy_header: bool,
     pub(crate) stop: Option<Stop>,
+    pub(crate) lossy_port: Option<LossyPort>,
     pub(crate) around: Surroundings,
 }
 
@@ -70,6 +71,15 @@ pub enum ExactError {
     Prohibited,
     PortUnreachable,
     NoSourceAddress,
+}
+
+/// The pings of another source port that has lost many, after the first port had lost few.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct LossyPort {
+    pub(crate) sent: u32,
+    pub(crate) answered: u32,
+    /// Whether the first port still worked afterwards.
+    pub(crate) is_alone: bool,
 }
 
 /// The end of a sustained transfer that had begun well.

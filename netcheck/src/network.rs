@@ -63,6 +63,12 @@ pub trait Network: Send + Sync {
         Box::pin(async { connecting.await.map_err(|error| (error, None)) })
     }
 
+    /// `None` if this network has no source ports.
+    #[doc(hidden)]
+    fn datagrams_from_new_port(&self, _to: SocketAddr) -> Option<io::Result<Box<dyn Datagrams>>> {
+        None
+    }
+
     #[doc(hidden)]
     fn surroundings<'a>(&'a self, _seen: &'a Observation, _is_faulty: bool) -> BoxFuture<'a, Surroundings> {
         Box::pin(async { Surroundings::default() })
@@ -113,6 +119,10 @@ impl Network for OsNetwork {
         let socket = udp_socket(to)?;
         socket.set_nonblocking(true)?;
         Ok(Box::new(OsDatagrams { socket: UdpSocket::from_std(socket)?, to }))
+    }
+
+    fn datagrams_from_new_port(&self, to: SocketAddr) -> Option<io::Result<Box<dyn Datagrams>>> {
+        Some(self.datagrams(to))
     }
 
     fn unix_ms(&self) -> i64 {

@@ -204,11 +204,17 @@ impl<'a> Probe<'a> {
             self.seen.run = u64::from_le_bytes(random());
             echo = self.echo(last.address);
         }
-        if let Some(echo) = echo {
+        if let Some(mut echo) = echo {
             let is_refused = last.error.is_some_and(|error| error != ConnectError::TimedOut);
             let round_trip = if is_refused { Duration::ZERO } else { self.round_trip() };
             let has_retransmitted = micros(round_trip).abs_diff(last.elapsed_us) > RETRANSMIT_US;
             self.seen.udp = Some(echo.finish(round_trip, self.prober.thorough || has_retransmitted).await);
+            if channel.is_some() && micros(round_trip) <= CONNECT_TIMEOUT_US {
+                let found =
+                    Box::pin(echo.find_lossy_port(&*self.prober.network, self.prober.limits.loss_percent)).await;
+                self.seen.is_incomplete |= found.is_err();
+                self.clues.lossy_port = found.unwrap_or_default();
+            }
         }
         channel
     }

@@ -64,6 +64,15 @@ fn mtu(way: &Direction<'_>) -> Option<Finding> {
 }
 
 fn loss(way: &Direction<'_>) -> Option<Finding> {
+    if let Some((first, other)) = way.seen.echoes().zip(way.clues.lossy_port.as_ref()) {
+        let seen =
+            format!("{} of {} pings answered, then {} of {}", first.answered, first.sent, other.answered, other.sent);
+        return Some(if other.is_alone {
+            way.suspected(Symptom::Loss, Cause::Loss, Side::Neither, seen + " from another source port")
+        } else {
+            way.suspected(Symptom::LateLoss, Cause::Loss, Side::Neither, seen)
+        });
+    }
     let udp = way.seen.echoes().filter(|_| way.is_lossy())?;
     let first = udp.answered_before_loss;
     let (answered, sent) = (udp.answered.saturating_sub(first), udp.sent.saturating_sub(first));

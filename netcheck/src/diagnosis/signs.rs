@@ -276,7 +276,11 @@ impl Direction<'_> {
     /// One connection failed at once, and another worked.
     pub(super) fn works_sometimes(&self) -> bool {
         let was_retried = self.seen.cut.is_some_and(|cut| cut.after_s == 0) && self.clues.stop.is_none();
-        self.clues.around.connects_sometimes || was_retried
+        self.clues.around.connects_sometimes || was_retried || self.clues.lossy_port.is_some_and(|port| port.is_alone)
+    }
+
+    pub(super) fn has_silent_port(&self) -> bool {
+        self.clues.lossy_port.is_some_and(|port| port.is_alone && port.answered == 0)
     }
 
     pub(super) fn acknowledges(&self) -> bool {

@@ -1,5 +1,7 @@
 //! UDP pings: loss, round trip, jitter and path MTU.
 
+mod ports;
+
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -27,6 +29,8 @@ pub(super) struct Echo {
     socket: Box<dyn Datagrams>,
     key: Key,
     run: [u8; 8],
+    /// Lower numbers of the run belong to other sockets.
+    first_number: usize,
     planned: Vec<u16>,
     sent: Vec<Ping>,
     answered: usize,
@@ -45,7 +49,18 @@ impl Echo {
         let mut planned = vec![SMALL_PACKET_BYTES; FIRST_PINGS];
         planned.push(MTU_MIN);
         let next_at = Instant::now();
-        Self { address, socket, key, run, planned, sent: Vec::new(), answered: 0, next_at, denied_locally: false }
+        Self {
+            address,
+            socket,
+            key,
+            run,
+            first_number: 0,
+            planned,
+            sent: Vec::new(),
+            answered: 0,
+            next_at,
+            denied_locally: false,
+        }
     }
 
     pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
@@ -59,7 +74,7 @@ impl Echo {
         }
     }
 
-    pub(super) async fn finish(mut self, round_trip: Duration, thorough: bool) -> Udp {
+    pub(super) async fn finish(&mut self, round_trip: Duration, thorough: bool) -> Udp {
         self.planned.extend([SMALL_PACKET_BYTES; USUAL_PINGS - FIRST_PINGS]);
         let mut udp = self.settle(round_trip).await;
         if thorough || self.answered < self.sent.len() || udp.jitter_us > micros(REPLY_MARGIN / 4) {
@@ -97,7 +112,7 @@ impl Echo {
     }
 
     fn send(&mut self, packet_bytes: u16) {
-        let number = u8::try_from(self.sent.len()).expect("a run plans at most 256 pings");
+        let number = u8::try_from(self.first_number + self.sent.len()).expect("a run plans at most 256 pings");
         let header_bytes = if self.address.is_ipv4() { 28 } else { 48 };
         let ping = Datagram::Ping { run: self.run, number, got_pong: self.answered > 0 };
         let sealed = ping.seal(&self.key, usize::from(packet_bytes - header_bytes));
@@ -115,7 +130,8 @@ impl Echo {
         };
         if let Some(Datagram::Pong { run, number }) = Datagram::open(&self.key, &buffer[..length])
             && run == self.run
-            && let Some(ping) = self.sent.get_mut(usize::from(number))
+            && let Some(index) = usize::from(number).checked_sub(self.first_number)
+            && let Some(ping) = self.sent.get_mut(index)
             && ping.round_trip_us.is_none()
         {
             ping.round_trip_us = Some(micros(ping.sent_at.elapsed()));

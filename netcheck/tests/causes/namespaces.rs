@@ -74,6 +74,21 @@ const FIREWALLS: &[Case] = &[
     ("loss", |lab| {
         _ = lab.filter("oif wire1 udp dport 3100 numgen inc mod 5 0 drop").finds(LISTENER, Degraded, Loss, &[])
     }),
+    ("loss on every fourth flow", |lab| {
+        lab.filter("oif wire1 udp dport 3100 ct mark 0 ct mark set numgen inc mod 4 offset 1");
+        // A flow whose first packet is dropped would lose its mark.
+        let report =
+            lab.filter("oif wire1 ct mark 4 ct status confirmed numgen inc mod 2 0 drop").suspects("parallel paths");
+        assert_eq!((report.verdict, report.problems[0].cause), (Degraded, Loss));
+    }),
+    ("rate limit that begins on a later port", |lab| {
+        lab.filter("oif wire1 udp dport 3100 limit rate over 1/minute burst 60 packets drop")
+            .suspects("limits the rate");
+    }),
+    ("UDP from one source port only", |lab| {
+        lab.filter("oif wire1 udp dport 3100 ct mark 0 ct mark set numgen inc mod 1000 offset 1");
+        assert_eq!(lab.filter("ct mark > 1 drop").call(LISTENER).verdict, Well);
+    }),
     ("rate limit", |lab| {
         lab.filter("oif wire1 udp dport 3100 limit rate over 1/second burst 20 packets drop");
         lab.finds(&format!("{LISTENER} --thorough"), Degraded, RateLimited, &[]);

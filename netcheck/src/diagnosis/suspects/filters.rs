@@ -27,6 +27,12 @@ suspects! {
         causes [Silence 7, NoPongs 3]
         when [loses_replies 30, host_answers 3, reaches_nobody 2, lacks_neighbour 0];
 
+    "a firewall or stateless ACL passes only a part of the source ports of {from}"
+        check "`sysctl net.ipv4.ip_local_port_range` on {from}, `nft list ruleset` on {router}, and the cloud's rules"
+        fix "allow that whole range"
+        causes [Loss 1000]
+        unless [has_silent_port 0];
+
     "{from} connects from its other address {source}, and a firewall or route at {to} expects {bound}"
         check "`nft list ruleset` on {to}"
         fix "allow TCP on port {port} from {source}, or set `src {bound}` in the route on {from}"

@@ -74,6 +74,10 @@ impl Network for ClusterNetwork {
         }
     }
 
+    fn datagrams_from_new_port(&self, to: SocketAddr) -> Option<io::Result<Box<dyn Datagrams>>> {
+        OsNetwork.datagrams_from_new_port(to)
+    }
+
     fn connect_exactly(
         &self,
         to: SocketAddr,
@@ -106,6 +110,10 @@ impl Network for Pinned {
 
     fn datagrams(&self, to: SocketAddr) -> io::Result<Box<dyn Datagrams>> {
         OsNetwork.datagrams(to)
+    }
+
+    fn datagrams_from_new_port(&self, to: SocketAddr) -> Option<io::Result<Box<dyn Datagrams>>> {
+        OsNetwork.datagrams_from_new_port(to)
     }
 
     fn connect_exactly(

@@ -60,6 +60,10 @@ fn templates_select_documents_and_keep_values_text() {
         ("[[true, none], {'a': false}] | map('string') | join | replace('\"', \"'\")", "[true, null]{'a': false}"),
         ("[{'a': true}, {'a': 1}] | join(',', attribute='a')", "true,1"),
         ("('a' if false) | upper", ""),
+        ("'on=' ~ doc('c', 'one').in.on ~ none~[false] ~ ('a' if false)", "on=truenull[false]"),
+        ("('é~' ~ true) ~ 2 * 3 ~ -1 ~ 1 is odd ~ (1 ~ none) | length", "é~true6-1true5"),
+        ("{1 ~ true: 2 ~ false}[1 ~ true][(0 ~ 1) | int:] if 'null' in '' ~ none else 1 ~ 2", "false"),
+        (&format!("(''{}) | length", " ~ true".repeat(990)), "3960"),
         ("(none | join(',')) ~ ([1, 2] | join(none)) ~ ('a' | replace('a', 'b', none))", "12b"),
         ("'%d%% %s' | format(true, true)", "1% true"),
         ("'a\u{7f}\u{85}\u{2028}é' | tojson", r#""a\u007f\u0085\u2028é""#),
@@ -73,6 +77,15 @@ fn templates_select_documents_and_keep_values_text() {
     ] {
         assert_eq!(render(&shell, format!("{{{{ {expression} }}}}"), 0, ""), text);
     }
+    for template in [
+        "{% macro m(a=1~true) %}{{ caller(a) }}{% endmacro %}{% call(a) m() %}{{-a~''-}}{% endcall %}",
+        "{% for a in [1 ~ true] if a ~ '' %}{% with b = a ~ '' %}{{ b }}{% endwith %}{% endfor %}",
+        "{% filter replace('~', 1 ~ true) %}{# a ~ b #}{% raw %}~{% endraw %}{% endfilter %}",
+        "{% set ns = namespace() %}{% set ns.a, b = 1, ''~true%}{{ ns.a ~ b }}",
+        "{% set ns = namespace(a=[]) %}{% for n in range(5000) %}{% set ns.a = ns.a + [[n]] %}{% endfor %}{{ ns.a[1][0] ~ true }}",
+    ] {
+        assert_eq!(render(&shell, template, 0, ""), "1true", "{template}");
+    }
     let escaped = "{% autoescape true %}{{ '<a' | e | replace('a', '<br>' | safe) }}{% endautoescape %}";
     assert_eq!(render(&shell, escaped, 0, ""), "&lt;<br>");
     render(&shell, "{{ docs('c') | selectattr('value.nn') | list }}", 0, "no element has the attribute `value.nn`");
@@ -85,11 +98,18 @@ fn errors_name_their_line_and_work_is_bounded() {
     let shell = Shell::on(&server);
     put(&server, "k", &json!({"v": 1}));
     let nested = "{% for a in range(9999) %}{% for b in range(9999) %}";
+    let repeated = |value: &str| {
+        format!("{{% set ns = namespace(a=[]) %}}{nested}{{% set ns.a = {value} %}}{{% endfor %}}{{% endfor %}}")
+    };
     for (line, code, words) in [
         ("{{ nothing }}", 1, "`nothing` is undefined"),
         ("{% if doc('c', 'k').w %}{% endif %}", 1, "undefined"),
         ("{{ doc('c', 'none') }}", 1, "there is no document c/none"),
         ("{{ nothing | e }}", 1, "undefined"),
+        ("{{ 'a' ~ nothing }}", 1, "`nothing` is undefined\n  2 | {{ 'a' ~ nothing }}"),
+        ("{{ 'a' ~ [nothing] }}", 1, "undefined"),
+        (&repeated("[ns.a, b]"), 1, "deeper than 64"),
+        (&repeated("{'a': ns.a}"), 1, "deeper than 64"),
         ("{{ doc('c', 'k').w | indent(2) }}", 1, "undefined"),
         ("{{ [nothing] }}", 1, "undefined"),
         ("{{ {'a': doc('c', 'k').w} | tojson }}", 1, "undefined"),

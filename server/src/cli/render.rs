@@ -13,6 +13,7 @@
 //! | [`language`] | compiles and evaluates a template, with its functions and limits |
 //! | [`filters`] | keeps values text in the format of the output |
 //! | [`builtins`] | makes the filters of Jinja strict |
+//! | [`rewrite`] | adds filters to the operator `~` and to assignments |
 //! | [`depth`] | refuses expressions that are too long to compile |
 //! | [`sources`] | a mirror for each document and query that the template has used |
 //! | [`connection`] | the client of those mirrors |
@@ -25,6 +26,7 @@ mod connection;
 mod depth;
 mod filters;
 mod language;
+mod rewrite;
 mod sources;
 mod target;
 

@@ -7,14 +7,14 @@
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
-use minijinja::value::{Kwargs, Object, ObjectRepr, Rest, Tuple, ValueKind, ValueOrKwargs};
+use minijinja::value::{DynObject, Kwargs, Object, ObjectRepr, Rest, Tuple, ValueKind, ValueOrKwargs};
 use minijinja::{AutoEscape, Environment, Error, State, Value, filters};
 
 use super::filters::invalid;
 use super::language::{OUTPUT_BYTES_MAX, warn_once};
 
 /// Twice the depth of a document.
-const DEPTH_MAX: usize = 64;
+pub(super) const DEPTH_MAX: usize = 64;
 const INDENT_MAX: usize = 1_024;
 /// These print their input.
 const PRINTING: &str = "capitalize e escape indent lower pprint safe string title trim upper";
@@ -138,14 +138,27 @@ fn ensure_defined(state: &State<'_, '_>, value: &Value) -> Result<(), Error> {
 /// Charges for all that the value will print, because a list can hold one large value many times.
 fn visit(state: &State<'_, '_>, value: &Value, depth: usize) -> Result<(), Error> {
     state.consume_fuel(1 + value.as_str().map_or(0, str::len) as u64 / 64)?;
-    if depth > DEPTH_MAX {
-        return Err(invalid(format!("the value is nested deeper than {DEPTH_MAX} levels")));
-    }
+    ensure_depth(depth)?;
     ensure_defined(state, value)
 }
 
+fn ensure_depth(depth: usize) -> Result<(), Error> {
+    if depth > DEPTH_MAX { Err(invalid(format!("the value is nested deeper than {DEPTH_MAX} levels"))) } else { Ok(()) }
+}
+
+pub(super) fn ensure_shallow(state: &State<'_, '_>, value: &Value, depth: usize) -> Result<(), Error> {
+    state.consume_fuel(1)?;
+    ensure_depth(depth)?;
+    let pairs = value.as_object().and_then(DynObject::try_iter_pairs);
+    pairs
+        .into_iter()
+        .flatten()
+        .flat_map(<[Value; 2]>::from)
+        .try_for_each(|part| ensure_shallow(state, &part, depth + 1))
+}
+
 /// A value that prints its booleans and nulls as JSON does. `None` if it has none.
-fn spelled(state: &State<'_, '_>, value: &Value, depth: usize) -> Result<Option<Value>, Error> {
+pub(super) fn spelled(state: &State<'_, '_>, value: &Value, depth: usize) -> Result<Option<Value>, Error> {
     visit(state, value, depth)?;
     let kind = value.kind();
     if matches!(kind, ValueKind::None | ValueKind::Bool) {

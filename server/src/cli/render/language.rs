@@ -17,6 +17,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value as Json;
 
 use super::filters::{self, invalid};
+use super::rewrite::{self, as_written, rewrite};
 use super::{builtins, depth};
 use crate::cli::error::CliError;
 use crate::cli::output::{printable, shortened};
@@ -34,6 +35,8 @@ const WARNINGS_MAX: usize = 64;
 #[derive(Clone)]
 pub(super) struct Program {
     name: String,
+    /// As the user wrote it.
+    text: Arc<str>,
     environment: Environment<'static>,
 }
 
@@ -74,8 +77,9 @@ impl Program {
         let mut environment = environment();
         depth::check(&source, environment.syntax().clone())
             .map_err(|(line, problem)| CliError::Usage(format!("{name}:{line}: {problem}")))?;
-        match environment.add_template_owned(name.clone(), source.clone()) {
-            Ok(()) => Ok(Self { name, environment }),
+        let rewritten = rewrite(&name, &source, environment.syntax());
+        match rewritten.and_then(|rewritten| environment.add_template_owned(name.clone(), rewritten)) {
+            Ok(()) => Ok(Self { name, text: source.into(), environment }),
             Err(error) => Err(CliError::Usage(describe(&name, &source, &error))),
         }
     }
@@ -93,11 +97,12 @@ impl Program {
         self.environment.add_function("docs", move |collection: &str, options: Kwargs| {
             read(source(collection, Selector::Query(query(&options)?), &options)?)
         });
+        rewrite::add_filters(&mut self.environment);
         let template = self.environment.get_template(&self.name).expect("`load` has added the template");
         let mut output = BoundedOutput(Vec::new());
         match template.render_captured_to((), &mut output) {
             Ok(_) => Ok(String::from_utf8(output.0).expect("a template writes only text")),
-            Err(error) => Err(describe(&self.name, template.source(), &error)),
+            Err(error) => Err(describe(&self.name, &self.text, &error)),
         }
     }
 }
@@ -217,7 +222,7 @@ fn from_json(json: Json) -> Value {
 
 /// Names the place and shows its line. It leaves out the variables, which may hold secrets.
 fn describe(name: &str, source: &str, error: &Error) -> String {
-    let problem = match (error.kind(), error.detail()) {
+    let problem = match (error.kind(), error.detail().map(as_written).as_deref()) {
         (ErrorKind::OutOfFuel, _) => format!("the template exceeds the limit of {FUEL_MAX} steps"),
         (ErrorKind::WriteFailure, _) => format!("the output exceeds the limit of {} MiB", OUTPUT_BYTES_MAX >> 20),
         (ErrorKind::InvalidOperation | ErrorKind::UndefinedError, Some(detail)) => printable(detail),

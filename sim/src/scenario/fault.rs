@@ -348,6 +348,7 @@ impl FaultKind {
     }
 
     /// The server that the fault leaves with corrupt data.
+    #[cfg(any(feature = "l2", feature = "l3"))]
     pub(crate) const fn damages(&self) -> Option<usize> {
         if let Self::BitRot { node, .. } | Self::MisdirectedWrite { node } = self { Some(*node) } else { None }
     }

@@ -310,7 +310,7 @@ fn tightened(cell: &str) -> Option<String> {
 
 fn is_decorated(cell: &str) -> bool {
     let bare = cell.trim_matches(|mark| "%$€£¥₹()+- \u{A0}".contains(mark));
-    if bare.len() > NUMBER_BYTES_MAX || !bare.starts_with(|first: char| first.is_ascii_digit()) {
+    if !bare.starts_with(|first: char| first.is_ascii_digit()) {
         return false;
     }
     let grouped = bare.replace(['\'', '’', ' '], "\u{A0}");

@@ -11,6 +11,8 @@ use super::syntax::{FieldPath, Role, Scanner, is_condition};
 
 const WARNINGS_MAX: usize = 4;
 const DIRECTIONS: [&str; 7] = ["asc", "desc", "ascending", "descending", "reverse", "nullsfirst", "nullslast"];
+/// Usual names of fields that differ from a direction by one letter.
+const NEAR_WORDS: [&str; 9] = ["abc", "acc", "arc", "ask", "asn", "descr", "desk", "dest", "disc"];
 
 #[derive(Debug, Default)]
 pub struct Outline {
@@ -69,7 +71,7 @@ fn in_any_path(role: Role, word: &str) -> Option<&'static str> {
 
 fn in_order(role: Role, word: &str) -> Option<&'static str> {
     let is_direction = |word: &str| word == "-1" || DIRECTIONS.contains(&word);
-    let is_near = DIRECTIONS.iter().any(|known| strsim::osa_distance(known, word) <= 1);
+    let is_near = !NEAR_WORDS.contains(&word) && DIRECTIONS.iter().any(|known| strsim::osa_distance(known, word) <= 1);
     match (role, word) {
         (Role::OnlyName, "key") => Some("to sort by the document's key, write key()"),
         (Role::OnlyName, "modified") => Some("to sort by the latest change, write modified()"),

@@ -108,7 +108,7 @@ fn what_looks_mistyped_gets_a_warning_until_it_is_quoted() {
         assert!(warning.ends_with(&format!("quote it as \"{word}\"")), "{warning}");
         assert_eq!(warnings(&query.replace(['<', '>'], "\"")), [""; 0]);
     }
-    for query in ["order=key().desc", "order=a.description,b.size.asc", "a.key.not.eq.x", "a.like.*5%", "v.eq.1.2.3"] {
+    for query in ["order=key().desc", "order=a.description,m.dest.asc", "a.key.not.eq.x", "a.like.*5%", "v.eq.1.2.3"] {
         assert_eq!(warnings(query), [""; 0]);
     }
 }

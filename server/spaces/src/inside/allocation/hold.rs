@@ -54,17 +54,18 @@ struct Held {
 impl Held {
     /// Also returns whether the output has ended.
     async fn next(&mut self) -> Result<(Vec<Chunk>, bool), InsideError> {
-        let cut = || {
-            InsideError::Failed(
-                "Nomad may have cut the output: the image needs `sleep`, and room for a process".to_owned(),
-            )
-        };
         let next = match &mut self.release {
             None => self.output.try_next().await?,
             Some((_, (_, releasing))) => tokio::select! {
                 biased;
                 next = self.output.try_next() => next?,
-                _ = releasing.next() => return Err(cut()),
+                said = releasing.next() => return Err(cut(&match said {
+                    Some(Ok(Chunk::Stdout(text) | Chunk::Stderr(text))) => {
+                        format!("a helper command printed {:?}", String::from_utf8_lossy(&text).trim())
+                    }
+                    Some(Err(error)) => format!("a helper command failed: {error}"),
+                    Some(Ok(_)) | None => "a helper command ended early".to_owned(),
+                })),
             },
         };
         let is_on_stdout = self.has_terminal || self.release.is_some();
@@ -74,7 +75,7 @@ impl Held {
             Some(other) => return Ok((vec![other], false)),
             // The script was killed, as when the space stops.
             None if self.exec.exit_code() != Some(0) => return Ok((Vec::new(), true)),
-            None => return Err(cut()),
+            None => return Err(cut("the shell around the command ended early")),
         };
         let (text, words) = self.search.split(&data);
         let chunks = text.chunks(CHUNK_BYTES_MAX).map(|piece| kind(text.slice_ref(piece))).collect();
@@ -83,12 +84,21 @@ impl Held {
             self.exec.set_exit_code(*code);
             return Ok((chunks, true));
         }
-        let [code, sleeper, script] = words.split_whitespace().collect::<Vec<_>>()[..] else { return Err(cut()) };
+        let unreadable = || cut("the shell around the command reported no exit code");
+        let [code, sleeper, script] = words.split_whitespace().collect::<Vec<_>>()[..] else {
+            return Err(unreadable());
+        };
         let (_, streams) =
             Exec::start(&self.task, &["/bin/sh", "-c", RELEASE, "sh", sleeper, script], &[], None).await?;
-        self.release = Some((code.parse().map_err(|_| cut())?, streams));
+        self.release = Some((code.parse().map_err(|_| unreadable())?, streams));
         Ok((chunks, false))
     }
+}
+
+fn cut(seen: &str) -> InsideError {
+    InsideError::Failed(format!(
+        "Nomad may have cut the output: {seen:.300}; check that the image has `sleep`, and room for a process"
+    ))
 }
 
 struct Search {

@@ -577,7 +577,9 @@ fn slow_reader_is_reset_and_resumes() {
     feed.snapshot();
     // Fill the socket buffers, then overflow the server's backlog.
     write_many(&client, UNREAD_BYTES / LARGE, &json!({"text": "x".repeat(LARGE)}), |index| format!("large-{index}"));
-    write_many(&client, SMALL, &json!({}), |index| format!("small-{index}"));
+    // On a busy machine, single requests can outlast the 60 s after which the server drops a stalled reader.
+    let small: Vec<_> = (0..SMALL).map(|index| json!({"key": format!("small-{index}"), "value": {}})).collect();
+    client.post("/api/documents/items", &json!(small)).expect(200);
 
     let (mut seen, mut last) = (Vec::new(), None);
     let reset = loop {

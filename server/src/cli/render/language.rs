@@ -17,7 +17,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value as Json;
 
 use super::filters::{self, invalid};
-use super::rewrite::{self, as_written, rewrite};
+use super::rewrite::{self, rewrite};
 use super::{builtins, depth};
 use crate::cli::error::CliError;
 use crate::cli::output::{printable, shortened};
@@ -222,7 +222,7 @@ fn from_json(json: Json) -> Value {
 
 /// Names the place and shows its line. It leaves out the variables, which may hold secrets.
 fn describe(name: &str, source: &str, error: &Error) -> String {
-    let problem = match (error.kind(), error.detail().map(as_written).as_deref()) {
+    let problem = match (error.kind(), error.detail()) {
         (ErrorKind::OutOfFuel, _) => format!("the template exceeds the limit of {FUEL_MAX} steps"),
         (ErrorKind::WriteFailure, _) => format!("the output exceeds the limit of {} MiB", OUTPUT_BYTES_MAX >> 20),
         (ErrorKind::InvalidOperation | ErrorKind::UndefinedError, Some(detail)) => printable(detail),

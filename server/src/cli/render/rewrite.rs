@@ -15,9 +15,9 @@ use minijinja::{Environment, Error, State, Value};
 
 use super::builtins::{DEPTH_MAX, ensure_shallow, spelled};
 
-/// The form feeds make these differ from what people write, so that [`as_written`] can remove them.
-const OPEN: &str = "\u{c}(";
-const CLOSE_TEXT: &str = ")|_text\u{c}";
+const OPEN: &str = "(";
+/// A keyword may follow without a space.
+const CLOSE_TEXT: &str = ")|_text ";
 
 /// Where the expressions to rewrite end, by their start. Both are byte offsets.
 #[derive(Default)]
@@ -53,11 +53,6 @@ pub(super) fn rewrite(name: &str, source: &str, syntax: &SyntaxConfig) -> Result
         rest = after;
     }
     Ok(rewritten + rest)
-}
-
-/// For an error that quotes an expression.
-pub(super) fn as_written(detail: &str) -> String {
-    detail.replace(CLOSE_TEXT, "").replace(OPEN, "")
 }
 
 /// Call it for each evaluation, since it counts assignments.

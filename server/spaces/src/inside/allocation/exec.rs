@@ -10,9 +10,9 @@ use futures_util::{SinkExt, StreamExt, TryStreamExt};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, DuplexStream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::{oneshot, watch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
@@ -24,6 +24,11 @@ use crate::runtime::{CALL_TIMEOUT, Call, encoded};
 const WHAT: &str = "run the command";
 /// Nomad's API takes no environment.
 const EXPORT: &str = r#"while [ "$1" != -- ]; do export "$1"; shift; done; shift; exec "$@""#;
+/// Prints [`READY`], and goes on only after a line of input.
+const HANDSHAKE: &str = r"printf '\036'; read -r _ || exit;";
+const READY: &[u8] = b"\x1e";
+const ATTEMPTS_MAX: usize = 5;
+const EARLY_CHUNKS_MAX: usize = 16;
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 const INPUT_BYTES: usize = 32 << 10;
 /// Keeps a proxy from closing an idle connection.
@@ -39,6 +44,8 @@ pub(in crate::inside) struct Exec {
 }
 
 impl Exec {
+    /// Nomad's Docker driver takes a process that has not started yet for one that has exited with 0, and hangs up.
+    /// The command therefore runs only after a handshake, which makes it safe to try again.
     pub(super) async fn start(
         task: &Task,
         command: &[&str],
@@ -46,8 +53,36 @@ impl Exec {
         window: Option<&Window>,
     ) -> Result<(Self, (Input, Output)), InsideError> {
         let environment: Vec<&str> = environment.iter().map(String::as_str).collect();
-        let words = json!([&["/bin/sh", "-c", EXPORT, "sh"][..], &environment, &["--"], command].concat()).to_string();
-        let query = format!("task={}&tty={}&command={}", encoded(&task.name), window.is_some(), encoded(&words));
+        let words = |script: &str| {
+            json!([&["/bin/sh", "-c", script, "sh"][..], &environment, &["--"], command].concat()).to_string()
+        };
+        // A terminal would echo the line, and its input does not end when Nomad hangs up.
+        if window.is_some() {
+            return Self::connect(task, &words(EXPORT), window).await;
+        }
+        let words = words(&format!("{HANDSHAKE} {EXPORT}"));
+        for _ in 0..ATTEMPTS_MAX {
+            let (exec, (mut input, mut output)) = Self::connect(task, &words, None).await?;
+            let late = |_| InsideError::cannot(WHAT, "it does not start");
+            let (is_ready, early) = timeout(CALL_TIMEOUT, until_ready(&mut output)).await.map_err(late)??;
+            let early = stream::iter(early).map(Ok);
+            if is_ready {
+                input.write_all(b"\n").await.map_err(|error| InsideError::cannot(WHAT, error))?;
+                return Ok((exec, (input, early.chain(output).boxed())));
+            }
+            if exec.exit_code() != Some(0) {
+                return Ok((exec, (input, early.boxed())));
+            }
+        }
+        Err(InsideError::cannot(WHAT, "Nomad keeps reporting its end before its start"))
+    }
+
+    async fn connect(
+        task: &Task,
+        words: &str,
+        window: Option<&Window>,
+    ) -> Result<(Self, (Input, Output)), InsideError> {
+        let query = format!("task={}&tty={}&command={}", encoded(&task.name), window.is_some(), encoded(words));
         let request = Call::get(format!("/v1/client/allocation/{}/exec?{query}", task.allocation_id));
         let response = within(CALL_TIMEOUT, task.nomad.client().send(request.with_upgrade("websocket"))).await;
         let upgraded = hyper::upgrade::on(response.map_err(|failure| refusal(WHAT, &failure))?).await;
@@ -91,6 +126,18 @@ impl Exec {
     pub(in crate::inside) fn exit_code(&self) -> Option<i64> {
         self.exit_code.get().copied()
     }
+}
+
+/// Whether [`READY`] has arrived, and the output before it, such as a warning of the shell or the runtime's error.
+async fn until_ready(output: &mut Output) -> Result<(bool, Vec<Chunk>), InsideError> {
+    let mut early = Vec::new();
+    while let Some(chunk) = output.try_next().await? {
+        if matches!(&chunk, Chunk::Stdout(data) if data.ends_with(READY)) {
+            return Ok((true, early));
+        }
+        early.extend((early.len() < EARLY_CHUNKS_MAX).then_some(chunk));
+    }
+    Ok((false, early))
 }
 
 async fn send_input(
@@ -138,4 +185,21 @@ fn read(message: Option<Message>, exit_code: &OnceLock<i64>) -> Result<Vec<Chunk
         chunks.extend(data.chunks(CHUNK_BYTES_MAX).map(|piece| chunk(data.slice_ref(piece))));
     }
     Ok(chunks)
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_command_runs_only_after_the_handshake_and_gets_the_rest_of_the_input() {
+        let script = format!("printf \"$INPUT\" | ({HANDSHAKE} {EXPORT})");
+        for (input, printed) in [("", "\x1e"), ("\nrest", "\x1eran\nrest")] {
+            let words = ["-c", &script, "sh", "--", "sh", "-c", "echo ran; cat"];
+            let output = Command::new("/bin/sh").args(words).env("INPUT", input).output().unwrap();
+            assert_eq!(output.stdout, printed.as_bytes());
+        }
+    }
 }

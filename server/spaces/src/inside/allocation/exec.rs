@@ -57,8 +57,10 @@ impl Exec {
             json!([&["/bin/sh", "-c", script, "sh"][..], &environment, &["--"], command].concat()).to_string()
         };
         // A terminal would echo the line, and its input does not end when Nomad hangs up.
-        if window.is_some() {
-            return Self::connect(task, &words(EXPORT), window).await;
+        if let Some(Window { columns, rows, .. }) = window {
+            // Nomad sets the size concurrently with the start, so the command may begin without one.
+            let size = format!("case $(stty size) in ''|'0 0') stty rows {rows} cols {columns};; esac");
+            return Self::connect(task, &words(&format!("{{ {size}; }} 2>/dev/null; {EXPORT}")), window).await;
         }
         let words = words(&format!("{HANDSHAKE} {EXPORT}"));
         for _ in 0..ATTEMPTS_MAX {

@@ -9,7 +9,7 @@ use support::{Server, Setup, cluster, say, skip};
 
 use super::{OTHER_KEY, expect, netcheck, settings};
 
-const PACKETS_MAX: u64 = 730;
+const PACKETS_MAX: u64 = 600;
 const BYTES_MAX: u64 = 700_000;
 
 pub(super) struct Lab(pub(super) Net);

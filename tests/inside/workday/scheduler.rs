@@ -40,10 +40,8 @@ pub(super) fn a_job_file_runs_and_follows_a_drain(Team { ann, bob, admin, runtim
     // The first drain may have left the same reason, since a command works before the record says so.
     wait_until("the space runs", || show(ann, "file")["state"] == "running");
     let undo = drain(&ann.sh("file", "printf $NOMAD_ALLOC_ID"));
-    wait_until("the space waits, with the reason", || {
-        let shown = show(ann, "file");
-        shown["state"] == "starting" && shown["reason"].as_str().is_some_and(|it| it.contains("cannot place it"))
-    });
+    wait_until("the reason", || show(ann, "file")["reason"].as_str().is_some_and(|it| it.contains("cannot place it")));
+    assert_eq!(show(ann, "file")["state"], "starting");
     undo();
     wait_until("the space has its volume again", has_note);
 

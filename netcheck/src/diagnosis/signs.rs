@@ -273,7 +273,7 @@ impl Direction<'_> {
         self.clues.around.is_answered_nearby
     }
 
-    /// One connection failed at once, and another worked.
+    /// One connection failed at once and another worked, or UDP loss depends on the source port.
     pub(super) fn works_sometimes(&self) -> bool {
         let was_retried = self.seen.cut.is_some_and(|cut| cut.after_s == 0) && self.clues.stop.is_none();
         self.clues.around.connects_sometimes || was_retried || self.clues.lossy_port.is_some_and(|port| port.is_alone)

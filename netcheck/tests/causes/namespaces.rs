@@ -76,7 +76,7 @@ const FIREWALLS: &[Case] = &[
     }),
     ("loss on every fourth flow", |lab| {
         lab.filter("oif wire1 udp dport 3100 ct mark 0 ct mark set numgen inc mod 4 offset 1");
-        // A flow whose first packet is dropped would lose its mark.
+        // Dropping a flow's first packet would discard its conntrack entry, and with it the mark.
         let report =
             lab.filter("oif wire1 ct mark 4 ct status confirmed numgen inc mod 2 0 drop").suspects("parallel paths");
         assert_eq!((report.verdict, report.problems[0].cause), (Degraded, Loss));

@@ -35,6 +35,11 @@ impl Echo {
             return Ok(None);
         }
         let round_trip = Duration::from_micros((own.round_trip_us + own.jitter_us).into());
+        let on_socket = |socket: Box<dyn Datagrams>, next_number: &mut usize, pings: usize| {
+            let (first_number, planned) = (*next_number, vec![SMALL_PACKET_BYTES; pings]);
+            *next_number += pings;
+            Self { first_number, planned, ..Self::new(socket, self.address, self.key.clone(), self.run) }
+        };
         let mut next_number = self.sent.len();
         for round in 0..ROUNDS {
             if next_number + PORTS_AT_ONCE * PINGS_PER_PORT + CONFIRMING_PINGS + CONTROL_PINGS > PINGS_PER_RUN {
@@ -43,7 +48,7 @@ impl Echo {
             let mut ports = Vec::new();
             for turn in (0..).take(PORTS_AT_ONCE) {
                 let Some(socket) = network.datagrams_from_new_port(self.address) else { return Ok(None) };
-                let mut port = self.on_socket(socket?, &mut next_number, PINGS_PER_PORT);
+                let mut port = on_socket(socket?, &mut next_number, PINGS_PER_PORT);
                 port.next_at += PING_INTERVAL * turn;
                 ports.push(port);
             }
@@ -54,26 +59,16 @@ impl Echo {
             }
             let worst = ports.into_iter().min_by_key(|port| port.answered);
             if let Some(port) = worst.filter(|port| port.answered < PINGS_PER_PORT) {
-                let mut again = self.on_socket(port.socket, &mut next_number, CONFIRMING_PINGS);
+                let mut again = on_socket(port.socket, &mut next_number, CONFIRMING_PINGS);
                 let udp = again.settle(round_trip).await;
                 if udp.loss_percent() >= limit_percent.max(LOSS_PERCENT_MIN) {
                     // A rate limit or an outage would hit the first port too.
-                    let mut control = Self {
-                        first_number: next_number,
-                        planned: vec![SMALL_PACKET_BYTES; CONTROL_PINGS],
-                        ..Self::new(self.socket, self.address, self.key, self.run)
-                    };
+                    let mut control = on_socket(self.socket, &mut next_number, CONTROL_PINGS);
                     let is_alone = control.settle(round_trip).await.loss_percent() * 2 < udp.loss_percent();
                     return Ok(Some(LossyPort { sent: udp.sent, answered: udp.answered, is_alone }));
                 }
             }
         }
         Ok(None)
-    }
-
-    fn on_socket(&self, socket: Box<dyn Datagrams>, next_number: &mut usize, pings: usize) -> Self {
-        let (first_number, planned) = (*next_number, vec![SMALL_PACKET_BYTES; pings]);
-        *next_number += pings;
-        Self { first_number, planned, ..Self::new(socket, self.address, self.key.clone(), self.run) }
     }
 }

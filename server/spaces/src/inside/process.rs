@@ -390,7 +390,7 @@ impl Channel {
 }
 
 /// Standard error as one line.
-fn quote(stderr: &[u8]) -> String {
+pub(super) fn quote(stderr: &[u8]) -> String {
     String::from_utf8_lossy(stderr).trim().replace('\n', "; ")
 }
 

@@ -24,7 +24,7 @@ use crate::runtime::{CALL_TIMEOUT, Call, encoded};
 const WHAT: &str = "run the command";
 /// Nomad's API takes no environment.
 const EXPORT: &str = r#"while [ "$1" != -- ]; do export "$1"; shift; done; shift; exec "$@""#;
-/// Prints [`READY`], and goes on only after a line of input.
+/// Prints [`READY`], then blocks until it reads a line. Exits on EOF.
 const HANDSHAKE: &str = r"printf '\036'; read -r _ || exit;";
 const READY: &[u8] = b"\x1e";
 const ATTEMPTS_MAX: usize = 5;

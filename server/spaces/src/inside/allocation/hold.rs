@@ -15,7 +15,9 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 
 use super::{Exec, Task};
+use crate::inside::process::quote;
 use crate::inside::{CHUNK_BYTES_MAX, Chunk, Input, InsideError, Output, Window};
+use crate::runtime::shortened;
 
 const HOLD: &str = include_str!("../hold.sh");
 const RELEASE: &str = r#"kill -KILL "$1"; read -r _; kill -KILL "$2""#;
@@ -61,7 +63,7 @@ impl Held {
                 next = self.output.try_next() => next?,
                 said = releasing.next() => return Err(cut(&match said {
                     Some(Ok(Chunk::Stdout(text) | Chunk::Stderr(text))) => {
-                        format!("a helper command printed {:?}", String::from_utf8_lossy(&text).trim())
+                        format!("a helper command printed {:?}", quote(&text))
                     }
                     Some(Err(error)) => format!("a helper command failed: {error}"),
                     Some(Ok(_)) | None => "a helper command ended early".to_owned(),
@@ -96,8 +98,9 @@ impl Held {
 }
 
 fn cut(seen: &str) -> InsideError {
+    let seen = shortened(seen);
     InsideError::Failed(format!(
-        "Nomad may have cut the output: {seen:.300}; check that the image has `sleep`, and room for a process"
+        "Nomad may have cut the output: {seen}; check that the image has `sleep`, and room for a process"
     ))
 }
 

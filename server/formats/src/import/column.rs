@@ -313,10 +313,11 @@ fn is_decorated(cell: &str) -> bool {
     if !bare.starts_with(|first: char| first.is_ascii_digit()) {
         return false;
     }
-    let grouped = bare.replace(['\'', '’', ' '], "\u{A0}");
-    bare.parse::<f64>().is_ok()
-        || has_indian_groups(bare)
-        || [Decimal::Point, Decimal::Comma].iter().any(|it| number(&grouped, *it).is_some())
+    let is_grouped = || {
+        let grouped = bare.replace(['\'', '’', ' '], "\u{A0}");
+        [Decimal::Point, Decimal::Comma].iter().any(|it| number(&grouped, *it).is_some())
+    };
+    bare.parse::<f64>().is_ok() || has_indian_groups(bare) || (bare.len() <= NUMBER_BYTES_MAX && is_grouped())
 }
 
 /// As in `12,34,567.50`.

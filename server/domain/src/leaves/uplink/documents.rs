@@ -23,7 +23,7 @@ const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(15);
 /// If a server with the data of all members lacks changes for this long, the cluster has lost them.
 const LOST_AFTER: Duration = Duration::from_secs(30);
-/// How long a refusal waits for another document whose push makes no progress.
+/// The longest that a stalled push of one document delays the refusal of another.
 const UNFINISHED_WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// The documents that may differ. Each is queued at most once.

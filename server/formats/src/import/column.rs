@@ -317,7 +317,7 @@ fn is_decorated(cell: &str) -> bool {
         let grouped = bare.replace(['\'', '’', ' '], "\u{A0}");
         [Decimal::Point, Decimal::Comma].iter().any(|it| number(&grouped, *it).is_some())
     };
-    bare.parse::<f64>().is_ok() || has_indian_groups(bare) || (bare.len() <= NUMBER_BYTES_MAX && is_grouped())
+    bare.parse::<f64>().is_ok() || has_indian_groups(bare) || (bare.chars().count() <= NUMBER_BYTES_MAX && is_grouped())
 }
 
 /// As in `12,34,567.50`.

@@ -91,7 +91,7 @@ impl Direction<'_> {
         !dialed.is_loopback() && route.source != dialed && self.prober.hosts.iter().any(is_shared)
     }
 
-    /// TCP leaves from another of the prober's addresses than the one that it binds or advertises.
+    /// The TCP source address differs from the prober's bind or advertised address.
     pub(super) fn has_two_sources(&self) -> bool {
         let Some((bound, route)) = self.prober.bound.zip(self.seen.route) else { return false };
         !bound.is_loopback() && bound.is_ipv4() == route.source.is_ipv4() && bound != route.source
@@ -232,7 +232,7 @@ impl Direction<'_> {
     }
 }
 
-/// What came back from the path.
+/// Replies and ICMP errors from the peer and from routers.
 impl Direction<'_> {
     /// Packets reach the dialed address, and its answers return.
     pub(super) fn host_answers(&self) -> bool {
@@ -248,7 +248,7 @@ impl Direction<'_> {
         self.clues.around.last_router.is_some() || self.error_sender().is_some() && !self.is_own_error()
     }
 
-    /// The gateway answers ARP, but does not report a packet whose hop limit ends there, as a router would.
+    /// The gateway answers ARP, but sends no ICMP Time Exceeded, which a router would.
     pub(super) fn vanishes_at_gateway(&self) -> bool {
         self.is_routed() && self.ignores_ping() && !self.leaves_machine()
     }

@@ -148,7 +148,7 @@ impl Container {
         if self.seen.has_commands { self.end_if_possible(&["abandoned", run]).await } else { Ok(()) }
     }
 
-    /// Ends all that the streams of a visitor have started, also what has outlived them.
+    /// Kills every process that a visitor's streams started, including those of closed streams.
     #[doc(hidden)]
     pub async fn end_visitor(&self, visitor: &str) -> Result<(), InsideError> {
         self.end_if_possible(&["stream", &format!("*-{visitor}x*"), ""]).await

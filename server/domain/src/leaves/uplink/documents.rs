@@ -107,7 +107,7 @@ impl<'a> Backlog<'a> {
         }
     }
 
-    /// For a document that its batch had no time or room for. It stays ahead of those that wait for it in `requeued`.
+    /// Queues a document again after its batch hit the time or size limit, ahead of the refused ones in `requeued`.
     fn put_back(&mut self, id: DocumentId) {
         if self.requeued.is_empty() || self.requeued.contains(&id) { self.add(id) } else { self.add_first(id) }
     }

@@ -44,8 +44,8 @@ pub(in crate::inside) struct Exec {
 }
 
 impl Exec {
-    /// Nomad's Docker driver takes a process that has not started yet for one that has exited with 0, and hangs up.
-    /// The command therefore runs only after a handshake, which makes it safe to try again.
+    /// Nomad's Docker driver can report exit code 0 and close the connection before the process has started.
+    /// The command therefore runs only after a handshake, so a retry cannot run it twice.
     pub(super) async fn start(
         task: &Task,
         command: &[&str],

@@ -3,8 +3,13 @@
 //! `tests/fixtures/format-4` is `4847fd2/server` after its conversion. That server stored the values, took one more
 //! write, and was killed.
 
+mod access;
 mod features;
+mod images;
+mod provider;
+mod recovery;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -39,6 +44,23 @@ fn unpack_folder(folder: &Path, setup: Setup) -> Server {
         fs::write(file, bytes).unwrap();
     }
     server
+}
+
+/// The rows below `{prefix}/` in the storage of a stopped server, by the rest of their keys.
+fn meta_rows(server: &Server, prefix: &str) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    // Opening repairs what a kill has left, and the server must do that itself.
+    let copy = tempfile::tempdir().unwrap();
+    support::copy_folder(&server.data_dir(), copy.path());
+    let storage = JournaledStorage::open(copy.path()).unwrap();
+
+    let mut rows = BTreeMap::new();
+    let range = (Table::Meta, format!("{prefix}/").into(), format!("{prefix}0").into());
+    for_each_row::<StorageError>(&storage, range, |key, value| {
+        rows.insert(key[prefix.len() + 1..].to_vec(), value.to_vec());
+        Ok(())
+    })
+    .unwrap();
+    rows
 }
 
 fn recorded_answers(name: &str) -> Vec<Value> {
@@ -119,7 +141,17 @@ fn the_data_of_a_server_reads_as_in_4847fd2() {
 
 #[test]
 fn the_data_of_a_server_reads_as_in_51b150e7() {
-    let (mut server, answers) = (unpack("51b150e7/server", Setup::new("a", "au")), recorded_answers("51b150e7/server"));
+    assert_server_reads("51b150e7/server");
+}
+
+#[test]
+fn the_data_of_a_server_reads_as_in_ef1e0830() {
+    assert_server_reads("ef1e0830/server");
+}
+
+fn assert_server_reads(name: &str) {
+    let mut server = unpack(name, Setup::new("a", "au"));
+    let answers = recorded_answers(name);
     server.restart();
     assert_answers(&server, &answers);
     assert_values_survive_a_write(&mut server, &answers);
@@ -142,32 +174,31 @@ fn the_data_of_a_killed_server_of_format_4_reads_as_it_was_written() {
 
 #[test]
 fn the_server_fixtures_have_snapshots_and_trimmed_histories() {
-    ["4847fd2/server", "51b150e7/server"].into_iter().for_each(assert_has_snapshots_and_trimmed_histories);
+    ["4847fd2/server", "51b150e7/server", "ef1e0830/server"]
+        .into_iter()
+        .for_each(assert_has_snapshots_and_trimmed_histories);
 }
 
 fn assert_has_snapshots_and_trimmed_histories(name: &str) {
     let server = unpack(name, Setup::new("a", "au"));
-    let storage = JournaledStorage::open(&server.data_dir()).unwrap();
-    let mut snapshots = 0;
-    for_each_row::<StorageError>(&storage, (Table::Meta, "snapshot/".into(), "snapshot0".into()), |_, _| {
-        snapshots += 1;
-        Ok(())
-    })
-    .unwrap();
+    // The keys of images and of older snapshots have one more byte.
+    let snapshots = meta_rows(&server, "snapshot").keys().filter(|key| key.len() == 24).count();
     assert!(snapshots >= SNAPSHOTS_MIN, "{snapshots}");
     assert!(recorded_answers(name).iter().any(|answer| answer["history"]["trimmed"] != 0));
 }
 
 /// Commits write only part 0 of a generation.
 #[test]
-fn the_server_fixture_of_51b150e7_is_compacted() {
-    let files = support::files_in(&fixture("51b150e7/server/data/segments"));
-    assert!(files.iter().any(|file| file.to_str().unwrap().ends_with("-0001.data.lz4")), "{files:?}");
+fn the_server_fixtures_of_format_4_are_compacted() {
+    for release in ["51b150e7", "ef1e0830"] {
+        let files = support::files_in(&fixture(release).join("server/data/segments"));
+        assert!(files.iter().any(|file| file.to_str().unwrap().ends_with("-0001.data.lz4")), "{files:?}");
+    }
 }
 
 /// Starts a new cluster from the backup of a release.
-fn restore(release: &str) -> Server {
-    let mut server = Server::prepare(Setup::new("copy", "au"));
+fn restore(release: &str, setup: Setup) -> Server {
+    let mut server = Server::prepare(setup);
     for arguments in [&["verify"][..], &["restore", "--new-cluster"]] {
         let mut command = Command::new(support::knot());
         command.env_clear().env("KNOT_CONFIG", server.config()).arg("backup").args(arguments);
@@ -179,7 +210,8 @@ fn restore(release: &str) -> Server {
 }
 
 fn assert_backup_restores(release: &str) {
-    let (mut server, answers) = (restore(release), recorded_answers(&format!("{release}/backup")));
+    let mut server = restore(release, Setup::new("copy", "au"));
+    let answers = recorded_answers(&format!("{release}/backup"));
     assert_answers(&server, &answers);
     assert_values_survive_a_write(&mut server, &answers);
 }
@@ -194,6 +226,11 @@ fn a_backup_restores_as_in_51b150e7() {
     assert_backup_restores("51b150e7");
 }
 
+#[test]
+fn a_backup_restores_as_in_ef1e0830() {
+    assert_backup_restores("ef1e0830");
+}
+
 const LEAF_COLLECTIONS: [&str; 3] = ["merged", "trimmed", "notes"];
 
 #[test]
@@ -204,6 +241,11 @@ fn the_data_of_a_leaf_reads_as_in_4847fd2() {
 #[test]
 fn the_data_of_a_leaf_reads_as_in_51b150e7() {
     assert_leaf_reads("51b150e7/leaf");
+}
+
+#[test]
+fn the_data_of_a_leaf_reads_as_in_ef1e0830() {
+    assert_leaf_reads("ef1e0830/leaf");
 }
 
 fn assert_leaf_reads(name: &str) {
@@ -226,27 +268,41 @@ fn a_leaf_delivers_the_changes_that_51b150e7_left_unsent() {
     assert_eq!(hours_left(&server.client(), "notes/new"), Some(3));
 }
 
+#[test]
+fn a_leaf_delivers_the_changes_that_ef1e0830_left_unsent() {
+    let server = deliver_unsent_changes("ef1e0830");
+    assert_eq!(hours_left(&server.client(), "notes/new"), Some(3));
+}
+
 /// Returns the server that has received them.
 fn deliver_unsent_changes(release: &str) -> Server {
     let leaf_fixture = format!("{release}/leaf");
     let mut server = unpack(&format!("{release}/server"), Setup::new("a", "au"));
     server.restart();
+
+    // Otherwise the server waits a minute for these members before it accepts leaves.
+    for member in ["b", "c"] {
+        let body = json!({"name": member, "force": true}).to_string();
+        server.client().request("DELETE", "/api/cluster", &[], Some(body.as_bytes())).expect(200);
+    }
+
     // The fixture's own token expires when it is unused for two weeks.
     let token = create_leaf_token(&server);
     let mut leaf = unpack(&leaf_fixture, leaf_setup(&server.setup, &token, &LEAF_COLLECTIONS));
     leaf.restart();
+
     let expected = json!({
         "shared": {"title": "Trip", "items": ["a", "b", "c"], "owner": "ann", "visits": 16},
         "sorted": {"tasks": [{"id": 3, "done": true}, {"id": 1}, {"id": 2}]},
         "new": {"written": "offline"},
     });
-    // The server waits a minute for the other members of its former cluster before it accepts leaves.
     for holder in [&server, &leaf] {
-        wait_for(&format!("{} holds {expected}", holder.setup.name), 6 * START_TIMEOUT, || {
+        wait_for(&format!("{} holds {expected}", holder.setup.name), START_TIMEOUT, || {
             (json!(support::cluster::documents(&holder.client(), "notes")) == expected).then_some(())
         });
     }
     wait_until_synced(&leaf);
+
     server.client().get("/api/documents/scratch/local").expect(404);
     let mut answers = recorded_answers(&leaf_fixture);
     answers.retain(|answer| !path(answer).contains("/notes/"));

@@ -79,6 +79,8 @@ pub struct Datagrams {
     keys: Option<KeyRing>,
     me: Endpoint,
     peers: BTreeMap<Endpoint, Peer>,
+    /// The one boot of each node in `peers` that is not retired.
+    active: BTreeMap<NodeId, Boot>,
     /// Eviction candidates, oldest first.
     retired: BTreeMap<u64, Endpoint>,
     retirements: u64,
@@ -120,6 +122,7 @@ impl Datagrams {
             keys,
             me: (me, boot),
             peers: BTreeMap::new(),
+            active: BTreeMap::new(),
             retired: BTreeMap::new(),
             retirements: 0,
             first_counter: 0,
@@ -219,14 +222,14 @@ impl Datagrams {
 
     /// Marks the state of `node` as evictable. Counters and replay windows survive until space is needed.
     pub fn forget(&mut self, node: NodeId) {
-        self.retire_boots(node, None);
+        self.retire_active_boot(node);
     }
 
     /// Gets or creates a peer's state and retires its other boots.
     fn activate(&mut self, them: Endpoint) -> Option<&mut Peer> {
-        let active = self.peers.get(&them).is_some_and(|peer| peer.retired.is_none());
-        if !active {
-            self.retire_boots(them.0, Some(them.1));
+        let (node, boot) = them;
+        if self.active.get(&node) != Some(&boot) {
+            self.retire_active_boot(node);
             if !self.peers.contains_key(&them) {
                 self.make_room()?;
             }
@@ -234,19 +237,18 @@ impl Datagrams {
             if let Some(turn) = peer.retired.take() {
                 self.retired.remove(&turn);
             }
+            self.active.insert(node, boot);
         }
         self.peers.get_mut(&them)
     }
 
-    fn retire_boots(&mut self, node: NodeId, except: Option<Boot>) {
-        let all = (node, Boot([0; 16]))..=(node, Boot([0xff; 16]));
-        for (them, peer) in self.peers.range_mut(all) {
-            if Some(them.1) != except && peer.retired.is_none() {
-                self.retirements += 1;
-                peer.retired = Some(self.retirements);
-                self.retired.insert(self.retirements, *them);
-            }
-        }
+    fn retire_active_boot(&mut self, node: NodeId) {
+        let Some(boot) = self.active.remove(&node) else { return };
+        let peer = self.peers.get_mut(&(node, boot)).expect("only retired peers are evicted");
+
+        self.retirements += 1;
+        peer.retired = Some(self.retirements);
+        self.retired.insert(self.retirements, (node, boot));
     }
 
     fn make_room(&mut self) -> Option<()> {

@@ -55,7 +55,7 @@ struct Docs {
 }
 
 async fn docs(State(api): State<Shared>, Extension(shell): Extension<Shell>) -> Response {
-    show(&Docs { shell, groups: groups(&api.openapi), is_part: false })
+    show(&Docs { shell, groups: groups(api.openapi()), is_part: false })
 }
 
 async fn part(
@@ -63,7 +63,7 @@ async fn part(
     Extension(shell): Extension<Shell>,
     Path(tag): Path<String>,
 ) -> Result<Response, PageError> {
-    let groups: Vec<Group> = groups(&api.openapi).into_iter().filter(|group| group.tag == tag).collect();
+    let groups: Vec<Group> = groups(api.openapi()).into_iter().filter(|group| group.tag == tag).collect();
     if groups.is_empty() { Err(ApiError::NoRoute.into()) } else { Ok(show(&Docs { shell, groups, is_part: true })) }
 }
 

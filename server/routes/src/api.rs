@@ -108,7 +108,7 @@ fn operations() -> Vec<Operation> {
 }
 
 async fn describe(State(api): State<Shared>) -> axum::Json<Value> {
-    axum::Json(api.openapi.clone())
+    axum::Json(api.openapi().clone())
 }
 
 /// The pages, which build on this crate.
@@ -121,15 +121,13 @@ pub struct Pages {
 
 /// Builds the router for the API and the pages.
 pub fn router(leaf_role: LeafRole, indexes: Indexes, state: ApiState, pages: Pages) -> Router {
-    let operations: Vec<Arc<Operation>> = operations().into_iter().map(Arc::new).collect();
-    let openapi = openapi::document(&operations, &state.version);
     let streams: BTreeSet<String> =
         state.stream_prefixes.iter().map(|prefix| format!("{prefix}{}", websocket::PATH)).collect();
-    let api: Shared = Arc::new(Api::new(state, openapi, leaf_role, indexes, pages));
+    let api: Shared = Arc::new(Api::new(state, leaf_role, indexes, pages));
     // No guard: peers authenticate inside the stream.
     let router =
         streams.iter().fold(Router::new(), |router, path| router.route(path, axum::routing::get(cluster::stream)));
-    let router = operations.into_iter().fold(router, |router, operation| {
+    let router = operations().into_iter().map(Arc::new).fold(router, |router, operation| {
         let mut handler = operation.handler.clone();
         if let Some(collection) = operation.record {
             handler = handler.layer(from_fn_with_state((Arc::clone(&api), collection), conditions::apply));

@@ -13,12 +13,12 @@ use serde_json::{Map, Value, json};
 use super::idempotency;
 use super::operation::{Needs, Operation};
 
-pub(super) fn document(operations: &[impl AsRef<Operation>], version: &str) -> Value {
+pub(super) fn document(operations: &[Operation], version: &str) -> Value {
     let settings =
         SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = "/components/schemas".into());
     let mut schemas = settings.with_transform(without_booleans()).into_generator();
     let mut paths: BTreeMap<String, Map<String, Value>> = BTreeMap::new();
-    for operation in operations.iter().map(AsRef::as_ref) {
+    for operation in operations {
         let path = operation.path.replace("{*", "{");
         paths
             .entry(path)

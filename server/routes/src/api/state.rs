@@ -1,7 +1,7 @@
 //! State shared by the API and page handlers.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::http::HeaderValue;
 use ipnet::IpNet;
@@ -76,7 +76,7 @@ pub struct Api {
     pub(super) token: blake3::Hash,
     pub(super) run_id: HeaderValue,
     pub documents: DocumentWriter,
-    pub openapi: Value,
+    openapi: OnceLock<Value>,
     pub leaf_role: LeafRole,
     pub indexes: Indexes,
     pub(super) feeds: Arc<Dispatcher>,
@@ -88,7 +88,7 @@ pub struct Api {
 }
 
 impl Api {
-    pub(super) fn new(state: ApiState, openapi: Value, leaf_role: LeafRole, indexes: Indexes, pages: Pages) -> Self {
+    pub(super) fn new(state: ApiState, leaf_role: LeafRole, indexes: Indexes, pages: Pages) -> Self {
         let bulk_answers = Arc::new(Semaphore::new(BULK_ANSWER_BYTES_MAX));
         let large_uploads = Arc::new(Semaphore::new(LARGE_UPLOADS_MAX));
         let (token, mut documents) = (blake3::hash(state.token.as_bytes()), state.accounts.documents().clone());
@@ -101,7 +101,7 @@ impl Api {
             token,
             run_id,
             documents,
-            openapi,
+            openapi: OnceLock::new(),
             leaf_role,
             indexes,
             feeds,
@@ -112,6 +112,11 @@ impl Api {
             large_uploads,
             state,
         }
+    }
+
+    /// The OpenAPI document. Most servers are never asked for it, so the first request builds it.
+    pub fn openapi(&self) -> &Value {
+        self.openapi.get_or_init(|| super::openapi::document(&super::operations(), &self.state.version))
     }
 
     /// Adds the grants of the user's roles. A token with grants gets no document here, only from the guard.

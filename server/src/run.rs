@@ -8,6 +8,7 @@ pub(crate) mod shutdown;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use knot_domain::accounts::Accounts;
 use knot_domain::coordinator::coordinate;
 use knot_domain::spaces::Spaces;
@@ -220,27 +221,28 @@ async fn assemble_and_run(
     if let Some(check) = wiring.origin_check {
         handle.netcheck().set_origin(check);
     }
-    tasks.spawn(accounts.clone().follow());
-    tasks.spawn(accounts.clone().keep());
+    // Boxed tasks have one type, so tokio's code for a task is compiled once.
+    tasks.spawn(accounts.clone().follow().boxed());
+    tasks.spawn(accounts.clone().keep().boxed());
     let mut coordinated = coordinated(&settings, &accounts);
     if let Some(certificate) = shared_certificate(&settings, platform.tls.as_ref(), &accounts) {
-        tasks.spawn(certificate.clone().follow());
+        tasks.spawn(certificate.clone().follow().boxed());
         coordinated.push(certificate);
     }
-    tasks.spawn(coordinate(accounts.clone(), config.coordinator, coordinated));
-    tasks.spawn(knot_http::web::follow_conflicts(handle.clone()));
-    tasks.spawn(handle.clone().backfill_values());
+    tasks.spawn(coordinate(accounts.clone(), config.coordinator, coordinated).boxed());
+    tasks.spawn(knot_http::web::follow_conflicts(handle.clone()).boxed());
+    tasks.spawn(handle.clone().backfill_values().boxed());
     let node_id = platform.node_key.node_id().to_string();
     let spaces = Spaces::new(accounts.clone(), node_id, &config.zone, &url, platform.wall.clone());
     let agent = settings.nomad.as_ref().map(|it| nomad::agent(it, platform.network.clone())).transpose()?;
     let spaces = Arc::new(spaces.with_nomad(agent).with_server_variables(config.server_variables.clone()));
     if let Some(source) = wiring.containers {
-        tasks.spawn(spaces.clone().host(source, cluster_name(config), config.cluster.is_none()));
+        tasks.spawn(spaces.clone().host(source, cluster_name(config), config.cluster.is_none()).boxed());
     }
-    tasks.spawn(spaces.clone().serve_streams());
+    tasks.spawn(spaces.clone().serve_streams().boxed());
     let leaf_role = start_leaf_role(&settings, &platform, &spaces, &accounts, &mut tasks);
     let (indexes, indexing) = Indexes::follow(handle.clone(), accounts.documents().collections().clone(), &config.zone);
-    tasks.spawn(indexing);
+    tasks.spawn(indexing.boxed());
     let state = api_state(&settings, &platform, &spaces, &accounts, stopped.clone());
     let serving = serving(&settings, &platform, state, leaf_role, indexes, arrivals);
     let http_task = tokio::spawn(serve::serve_boxed(http, serving, settings.max_feeds as usize, stopped));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use knot_domain::accounts::{Accounts, Passwords, SignOnSettings};
 use knot_domain::certificates::SharedCertificate;
 use knot_domain::coordinator::Task;
@@ -121,7 +122,7 @@ pub(super) fn start_leaf_role(
     let Some(OriginConfig { server, token, collections, offline_login, .. }) = config.origin.clone() else {
         let is_allowed = config.allow_leaf_nodes && config.cluster.iter().all(|cluster| cluster.allow_leaf_nodes);
         let hub = Hub::new(accounts.clone(), is_allowed);
-        tasks.spawn(hub.clone().run());
+        tasks.spawn(hub.clone().run().boxed());
         return LeafRole::Hub(hub);
     };
     let origin = Origin { server: server.to_string(), token, collections: collections.clone() };
@@ -129,8 +130,8 @@ pub(super) fn start_leaf_role(
     let report =
         Report { name: config.name.clone(), version: env!("CARGO_PKG_VERSION").to_owned(), spaces: Vec::new() };
     let uplink = Uplink::new(accounts.clone(), origin, dial, report);
-    tasks.spawn(leaves::attach(uplink.clone(), accounts.clone(), spaces.clone(), offline_login));
-    tasks.spawn(uplink.clone().run());
+    tasks.spawn(leaves::attach(uplink.clone(), accounts.clone(), spaces.clone(), offline_login).boxed());
+    tasks.spawn(uplink.clone().run().boxed());
     LeafRole::Leaf { uplink, collections }
 }
 

@@ -20,7 +20,7 @@ impl Handle {
         &self,
         query: impl FnOnce(&ServerEngine, Instant) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
-        self.look(|engine, now| query(engine, now)).await
+        self.channels.look(|engine, now| query(engine, now)).await
     }
 
     /// This server's member record, with its name, zone and URL.

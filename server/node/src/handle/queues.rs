@@ -2,9 +2,11 @@
 //!
 //! [`Command`] is public and cannot grow, so newer kinds of requests have channels of their own.
 
+use std::any::Any;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures_util::FutureExt as _;
 use knot_engine::{Instant, RecentExpiries, Summary};
 use tokio::sync::{broadcast, mpsc, oneshot};
 
@@ -93,8 +95,7 @@ impl Channels {
     /// Sends a command, and waits for its answer.
     pub(super) async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Result<T, Stopped> {
         let (answer, answered) = oneshot::channel();
-        self.commands.send(command(answer)).await.map_err(|_| Stopped)?;
-        answered.await.map_err(|_| Stopped)
+        self.exchange(command(answer), answered).await
     }
 
     /// Runs `look` on the driver's task.
@@ -102,11 +103,9 @@ impl Channels {
         &self,
         look: impl FnOnce(&mut ServerEngine, Instant) -> T + Send + 'static,
     ) -> impl Future<Output = Result<T, Stopped>> {
-        self.ask(|answer| {
-            Command::Look(Box::new(move |engine, now| {
-                let _ = answer.send(look(engine, now));
-            }))
-        })
+        let (answer, answered) = oneshot::channel();
+        let command = Command::Look(Box::new(move |engine, now| drop(answer.send(erase(look(engine, now))))));
+        self.exchange(command, answered).map(downcast)
     }
 
     /// Runs `job` on a thread that may block.
@@ -114,7 +113,14 @@ impl Channels {
         &self,
         job: impl FnOnce(&dyn Storage) -> T + Send + 'static,
     ) -> impl Future<Output = Result<T, Stopped>> {
-        self.ask(|answer| Command::Storage(Box::new(move |storage| drop(answer.send(job(storage))))))
+        let (answer, answered) = oneshot::channel();
+        let command = Command::Storage(Box::new(move |storage| drop(answer.send(erase(job(storage))))));
+        self.exchange(command, answered).map(downcast)
+    }
+
+    async fn exchange<T>(&self, command: Command, answered: oneshot::Receiver<T>) -> Result<T, Stopped> {
+        self.commands.send(command).await.map_err(|_| Stopped)?;
+        answered.await.map_err(|_| Stopped)
     }
 
     pub(super) fn subscribe(&self) -> broadcast::Receiver<Summary> {
@@ -179,4 +185,13 @@ mod tests {
         let received: Vec<u64> = std::iter::from_fn(|| Some(changes.try_recv().ok()?.sequence)).collect();
         assert_eq!(received, [2, 3, 259, 515]);
     }
+}
+
+/// Hides the type of a closure's result. Otherwise each of about a hundred callers compiles a channel of its own.
+fn erase(result: impl Any + Send) -> Box<dyn Any + Send> {
+    Box::new(result)
+}
+
+fn downcast<T: Any>(answer: Result<Box<dyn Any + Send>, Stopped>) -> Result<T, Stopped> {
+    Ok(*answer?.downcast().expect("the answer is the result of the caller's closure"))
 }

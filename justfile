@@ -24,7 +24,7 @@ semver:
 deny:
     .ci/run deny
 
-# All tests
+# The tests that need only the toolchain
 test:
     cargo test --workspace
 
@@ -71,8 +71,7 @@ measure-leaves binary="target/release/knot":
 
 # Every history of up to five edits against the reference model of merging; also `just laws moves 4`, `just laws random 30 0 1000`
 laws *args:
-    cargo build --workspace --example laws
-    "${CARGO_TARGET_DIR:-target}/debug/examples/laws" {{args}}
+    cargo run --profile full -p knot-testkit --example laws -- {{args}}
 
 # Seeds until each planted bug is found: `just matrix --area deletes`
 matrix *args:
@@ -94,7 +93,7 @@ bench *args:
 # Update the screenshots of docs/pages.md; needs Chromium, Node and pngquant
 pictures:
     rm -rf target/pictures docs/images/pages && mkdir -p docs/images/pages
-    KNOT_SCREENSHOTS=$PWD/target/pictures cargo test --workspace --test server browser::
+    KNOT_SCREENSHOTS=$PWD/target/pictures cargo test --workspace --test gate browser::
     for name in $(grep -o 'images/pages/[a-z0-9-]*.png' docs/pages.md | sort -u); do \
         pngquant --speed 1 --strip --output "docs/$name" 32 "target/pictures/$(basename "$name")"; done
 

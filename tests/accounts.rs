@@ -6,15 +6,14 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use steps::accounts::ADMINISTRATOR;
 use support::accounts::{PASSWORD, create_role, create_user, log_in};
 use support::cluster::{self, SPREAD_TIMEOUT};
 use support::{Client, Server, Setup, wait_for};
 
-const ADMINISTRATOR: &str = "00000000000000000000000000000000";
-
 /// Uses cheap password hashing for speed.
 fn standalone() -> Setup {
-    Setup::new("n0", "au").with_cheap_hashes()
+    Setup::new("n0", "au")
 }
 
 fn events(client: &Client) -> BTreeSet<String> {
@@ -48,7 +47,7 @@ fn setup_link_creates_the_first_admin() {
 
 #[test]
 fn setup_link_works_on_every_member_and_nowhere_else() {
-    let servers = cluster::start(Setup::cluster(&["au", "gb"]).into_iter().map(Setup::with_cheap_hashes).collect());
+    let servers = cluster::start(Setup::cluster(&["au", "gb"]));
     let other_cluster_with_the_same_key = Server::start(Setup::cluster(&["au"]).remove(0));
     let code = servers[0].setup_code();
     let open =
@@ -69,9 +68,7 @@ fn setup_link_works_on_every_member_and_nowhere_else() {
 
 #[test]
 fn ended_setup_links_stay_invalid_when_all_users_are_removed() {
-    for setups in
-        [vec![standalone()], Setup::cluster(&["au", "gb"]).into_iter().map(Setup::with_cheap_hashes).collect()]
-    {
+    for setups in [vec![standalone()], Setup::cluster(&["au", "gb"])] {
         let mut servers: Vec<Server> = setups.into_iter().map(Server::start).collect();
         let codes: Vec<String> = servers.iter().map(Server::setup_code).collect();
         let open = |server: &Server, code: &str| server.client().get(&format!("/setup?code={code}")).status;
@@ -103,36 +100,6 @@ fn ended_setup_links_stay_invalid_when_all_users_are_removed() {
         for file in [&with_ann, &without_users] {
             state(&servers, &["set", "--yes", "--file", file]);
             assert!(servers.iter().all(|server| open(server, &fresh) == 403));
-        }
-    }
-}
-
-#[test]
-fn a_server_offers_no_setup_until_it_has_met_its_peers() {
-    for has_users in [true, false] {
-        let mut setups: Vec<Setup> = Setup::cluster(&["au", "gb"]).into_iter().map(Setup::with_cheap_hashes).collect();
-        let (newcomer, mut founder) = (setups.remove(1), setups.remove(0));
-        founder.cluster.as_mut().unwrap().peers.clear();
-        let mut founder = Server::start(founder);
-        if has_users {
-            create_user(&founder.client(), "ann", &[ADMINISTRATOR]);
-        }
-        founder.stop();
-        let newcomer = Server::start(newcomer);
-        wait_for("the newcomer waits", support::START_TIMEOUT, || newcomer.log().find("a setup link follows once"));
-        assert!(!newcomer.log().contains("/setup?code="));
-        let unmet = |count: u8| {
-            let line = format!("\nknot_peers_unmet {count}\n");
-            wait_for(&line, cluster::JOIN_TIMEOUT, || newcomer.client().get("/metrics").text().find(&line));
-        };
-        unmet(1);
-        founder.restart();
-        unmet(0);
-        if has_users {
-            cluster::wait_until_equal([&founder, &newcomer], SPREAD_TIMEOUT);
-            assert!(!newcomer.log().contains("/setup?code="));
-        } else {
-            newcomer.client().get(&format!("/setup?code={}", newcomer.setup_code())).expect(200);
         }
     }
 }
@@ -467,7 +434,7 @@ fn failed_logins_are_throttled_without_locking_out_sessions() {
 
 #[test]
 fn accounts_replicate() {
-    let setups: Vec<Setup> = Setup::cluster(&["au", "gb", "us"]).into_iter().map(Setup::with_cheap_hashes).collect();
+    let setups: Vec<Setup> = Setup::cluster(&["au", "gb", "us"]);
     let servers = cluster::start(setups);
     let clients: Vec<Client> = servers.iter().map(Server::client).collect();
     let nobody = |at: usize| clients[at].with_token(None);

@@ -5,61 +5,17 @@ mod store;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use knot_server::storage::{JournaledStorage, Storage, StorageError, Table, Write, for_each_row};
 use serde_json::{Value, json};
+use steps::backup::{Shell, TIMEOUT};
 use support::accounts::{PASSWORD, log_in, try_log_in};
 use support::cluster::{self, documents, status, wait_until_alive, wait_until_equal, wait_until_reads};
-use support::releases::{self, Commit, Release};
 use support::{Client, Server, Setup, wait_for};
 
-const TIMEOUT: Duration = Duration::from_secs(90);
 const ANN: &str = "/api/documents/users/ann";
-
-/// The working folder of the commands.
-struct Shell(tempfile::TempDir);
-
-impl Shell {
-    fn new() -> Self {
-        Self(tempfile::tempdir().unwrap())
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
-    }
-
-    fn run(&self, server: &Server, line: &str) -> Output {
-        let (line, input) = line
-            .split_once(" < ")
-            .map_or((line, Stdio::null()), |(line, file)| (line, fs::File::open(self.path(file)).unwrap().into()));
-        let mut command = Command::new(support::knot());
-        command.env_clear().env("KNOT_CONFIG", server.config()).env("HOME", self.0.path());
-        command.args(line.split(' ')).arg("--json").current_dir(self.0.path()).stdin(input).output().unwrap()
-    }
-
-    fn ok(&self, server: &Server, line: &str) -> Value {
-        let output = self.run(server, line);
-        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
-        serde_json::from_slice(&output.stdout).unwrap_or_default()
-    }
-
-    /// Expects success with `words` on standard error.
-    fn warns(&self, server: &Server, line: &str, words: &str) -> Value {
-        let output = self.run(server, line);
-        let text = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && text.contains(words), "{line}: {}: {text}", output.status);
-        serde_json::from_slice(&output.stdout).unwrap_or_default()
-    }
-
-    fn fails(&self, server: &Server, line: &str, code: i32, words: &str) {
-        let output = self.run(server, line);
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert!(output.status.code() == Some(code) && text.contains(words), "{line}: {}: {text}", output.status);
-    }
-}
 
 fn standalone() -> (Server, Client) {
     let server = Server::start(Setup::new("one", "au"));
@@ -640,32 +596,4 @@ fn a_failed_backup_shows_in_the_status_and_is_retried() {
     wait_for("the backup succeeds", TIMEOUT, || has_failed(false));
     server.stop();
     shell.ok(&server, &format!("backup verify {} --passphrase-file secret", files(&dir)[0].display()));
-}
-
-#[test]
-fn an_old_server_coordinates_only_if_its_release_can() {
-    releases::with_each(.., "the coordinator beside an earlier release", roll_back_the_coordinator);
-}
-
-fn roll_back_the_coordinator(old: &Release) {
-    let mut servers = cluster::start(Setup::cluster(&["au", "au"]));
-    servers.sort_by_key(|server| status(server)["id"].to_string());
-    let coordinator = |server: &Server| status(server)["coordinator"]["server"].clone();
-    wait_for("the lowest id coordinates", TIMEOUT, || {
-        (coordinator(&servers[1]) == servers[0].setup.name).then_some(())
-    });
-    servers[0].stop();
-    if old.commit.format() < 4 {
-        Shell::new().ok(&servers[0], "downgrade");
-    }
-    servers[0].configure(|setup| setup.binary = Some(old.binary.clone()));
-    servers[0].restart();
-    wait_until_alive(&servers);
-    wait_until_equal(&servers, TIMEOUT);
-    match old.commit {
-        Commit::C4524b05 => assert_eq!(coordinator(&servers[1]), servers[1].setup.name),
-        Commit::C4847fd2 | Commit::C51b150e7 => wait_for("the old server coordinates", TIMEOUT, || {
-            servers.iter().all(|server| coordinator(server) == servers[0].setup.name).then_some(())
-        }),
-    }
 }

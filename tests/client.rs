@@ -8,22 +8,18 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use futures_util::future::join_all;
-use knot_api::changes::{ChangesQuery, FeedEvent};
+use knot_api::changes::FeedEvent;
 use knot_api::documents::{CollectionsQuery, HistoryQuery, ListQuery};
 use knot_api::error::AuthFailure;
-use knot_client::{
-    ApiRequest, CALLS_MAX, CausalToken, ChangeFeed, Client, ClientBuilder, Error, ErrorKind, HttpProxy, Method,
-};
+use knot_client::{ApiRequest, CALLS_MAX, CausalToken, Client, ClientBuilder, Error, ErrorKind, HttpProxy, Method};
 use serde_json::{Value, json};
+use steps::client::{builder, changes_of, client, exercise, failure, run, runtime, snapshot, start, value};
 use support::authority::Authority;
 use support::between::Between;
 use support::cluster::{self, SPREAD_TIMEOUT, wait_until_equal, wait_until_reads};
 use support::proxy::Proxy;
-use support::{START_TIMEOUT, Server, Setup, TOKEN, releases, wait_for};
-use tokio::runtime::Runtime;
+use support::{START_TIMEOUT, Server, Setup, TOKEN, wait_for};
 use tokio::time::timeout;
-
-use crate::operate::shell::Shell;
 
 /// The example that opens the crate's documentation.
 mod documented {
@@ -34,102 +30,11 @@ mod documented {
     }
 }
 
-fn start<const N: usize>(zones: [&str; N]) -> [Server; N] {
-    cluster::start(Setup::cluster(&zones)).try_into().unwrap()
-}
-
-fn builder(servers: &[&Server]) -> ClientBuilder {
-    Client::builder().servers(servers.iter().map(|server| server.setup.url())).token(TOKEN)
-}
-
-fn client(servers: &[&Server]) -> Client {
-    builder(servers).build().unwrap()
-}
-
 /// The signal takes effect only when the process next runs.
 fn freeze(server: &Server) {
     server.signal("STOP");
     let status = format!("/proc/{}/status", server.pid());
     wait_for("the server has stopped", START_TIMEOUT, || fs::read_to_string(&status).unwrap().find("(stopped)"));
-}
-
-/// Its threads keep running while the test blocks on a server process.
-fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
-}
-
-fn run(test: impl Future<Output = ()>) {
-    runtime().block_on(Box::pin(test));
-}
-
-async fn failure<T: std::fmt::Debug>(call: impl IntoFuture<Output = Result<T, Error>>) -> ErrorKind {
-    call.await.unwrap_err().kind()
-}
-
-async fn value(client: &Client, key: &str) -> Result<Option<Value>, Error> {
-    Ok(client.collection("c").get(key).await?.map(|document| document.value))
-}
-
-/// Returns the keys before the next `snapshot-end`, and `!` for a reset.
-async fn snapshot(feed: &mut ChangeFeed) -> Vec<String> {
-    let mut seen = Vec::new();
-    loop {
-        let event = timeout(START_TIMEOUT, feed.next()).await.unwrap().unwrap().unwrap();
-        if let FeedEvent::Change(change) = &event {
-            seen.push(change.key.clone());
-        }
-        match event.name() {
-            "reset" => seen.push("!".to_owned()),
-            "snapshot-end" => return seen,
-            _ => {}
-        }
-    }
-}
-
-fn changes_of(collection: &str) -> ChangesQuery {
-    let mut query = ChangesQuery::default();
-    (query.collection, query.values) = (Some(collection.to_owned()), true);
-    query
-}
-
-/// What every release supports.
-async fn exercise(client: &Client) {
-    let (documents, key) = (client.collection("c"), "a b/é+%/history");
-    assert_eq!(value(client, key).await.unwrap(), None);
-    let created = documents.put(key, &json!({"n": 1, "old": true})).if_absent().await.unwrap();
-    assert!(created.created && created.changed && created.replicated);
-    assert_eq!(documents.get::<Value>(key).await.unwrap().unwrap().etag, created.etag);
-    let merged = documents.merge(key, &json!({"old": null})).if_match(&created.etag).await.unwrap();
-    let stale = documents.put(key, &json!({})).if_match(&created.etag).await.unwrap_err();
-    assert_eq!(stale.kind(), ErrorKind::PreconditionFailed);
-    assert_eq!(stale.response().unwrap().body.as_ref().unwrap().etag, Some(Some(merged.etag)));
-    documents.patch(key, &json!([{"op": "add", "path": "/tags", "value": ["x"]}])).if_exists().await.unwrap();
-    let test = json!([{"op": "test", "path": "/n", "value": 9}]);
-    assert_eq!(failure(documents.patch(key, &test)).await, ErrorKind::Conflict);
-    documents.increment(key, "/n", 2).await.unwrap();
-    let view = documents.get_with_conflicts::<Value>(key).await.unwrap().unwrap().value;
-    assert_eq!((view.value, view.conflicts), (json!({"n": 3, "tags": ["x"]}), Vec::new()));
-    let history = documents.history(key, &HistoryQuery::default()).await.unwrap().data;
-    assert_eq!(history.len(), 4);
-    assert_eq!(documents.get_at::<Value>(key, &history[1].hash).await.unwrap(), json!({"n": 1}));
-    assert_eq!(failure(documents.get::<u8>(key)).await, ErrorKind::Decode);
-    documents.delete(key).await.unwrap();
-    assert_eq!(value(client, key).await.unwrap(), None);
-    assert_eq!(failure(documents.delete(key)).await, ErrorKind::Deleted);
-
-    let (listed, keys) = (client.collection("listed"), ["p &1", "p &2", "p &3", "q"]);
-    for key in keys {
-        listed.put(key, &json!({"key": key})).await.unwrap();
-    }
-    let mut query = ListQuery::default();
-    (query.prefix, query.limit) = ("p &".to_owned(), Some(2));
-    let (mut pages, mut found) = (listed.list::<Value>(&query), Vec::new());
-    while let Some(page) = pages.next().await.unwrap() {
-        found.push(page.data.into_iter().map(|row| row.key).collect::<Vec<_>>());
-    }
-    assert_eq!(found, [&keys[..2], &keys[2..3]]);
-    assert_eq!(snapshot(&mut client.changes(&changes_of("listed")).await.unwrap()).await, keys);
-    assert_eq!(failure(value(&client.with_token("wrong").unwrap(), "k")).await, ErrorKind::Unauthenticated);
 }
 
 #[test]
@@ -166,24 +71,6 @@ fn documents_are_written_read_and_listed() {
         assert!(!format!("{:?}", client.causal_token()).contains(&client.short_causal_token().encode()));
         let refused = client.call::<Value>(login).await.unwrap_err();
         assert_eq!(refused.response().unwrap().body.as_ref().unwrap().auth, Some(AuthFailure::WrongPassword));
-    });
-}
-
-#[test]
-fn earlier_releases_work_with_the_client_and_the_commands() {
-    releases::with_each(.., "the client", |release| {
-        let server = Server::start(Setup { binary: Some(release.binary.clone()), ..Setup::alone() });
-        run(exercise(&client(&[&server])));
-        let shell = Shell::on(&server);
-        shell.expect("knot doc put c/k {}", 0, "c/k created");
-        shell.expect("knot doc list listed --prefix 'p &'", 0, "p &3");
-        shell.expect("knot doc history c/k", 0, "edit");
-        shell.expect("knot doc watch listed --once --values", 0, "listed/q");
-        if release.commit >= releases::Commit::C4847fd2 {
-            shell.expect("knot doc export listed | knot doc import - --collection copy", 0, "4 created");
-            shell.expect("knot doc delete copy --prefix p --yes", 0, "3 deleted");
-            shell.expect("knot doc collections", 0, "copy");
-        }
     });
 }
 
@@ -301,30 +188,6 @@ fn a_restored_server_confirms_the_writes_again() {
         wait_until_equal([&a, &gb], START_TIMEOUT);
         gb.kill();
         assert_eq!(failure(au.list::<Value>(&ListQuery::default()).next()).await, ErrorKind::Behind);
-    });
-}
-
-#[test]
-fn rewriting_old_documents_keeps_the_latest_writes_in_the_short_token() {
-    let [mut a, mut b] = start(["au", "au"]);
-    let (writer, empty) = (client(&[&a]), json!({}));
-    let documents = writer.collection("c");
-    run(async {
-        for n in 0..300 {
-            documents.put(&n.to_string(), &empty).await.unwrap();
-        }
-        wait_until_equal([&a, &b], START_TIMEOUT);
-        b.kill();
-        documents.put("missed", &empty).await.unwrap();
-        // These change nothing, so `b` lacks only the write above.
-        for n in 1..10 {
-            documents.put(&(n * 30).to_string(), &empty).await.unwrap();
-        }
-        a.kill();
-        b.spawn();
-        wait_for("b answers", START_TIMEOUT, || b.client().try_request("GET", "/healthz", &[], None).ok());
-        let reader = client(&[&b]).with_causal_token(&writer.short_causal_token());
-        assert_eq!(failure(value(&reader, "missed")).await, ErrorKind::Behind);
     });
 }
 

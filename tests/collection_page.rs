@@ -1,9 +1,8 @@
 //! The collection page and its exports, without a browser.
 
 use serde_json::json;
+use steps::leaves::fixture::{knot, path};
 use support::{Client, Server, Setup};
-
-use crate::leaves::fixture::{knot, path};
 
 const PAGE: &str = "/documents/global/things";
 
@@ -56,7 +55,7 @@ fn the_fields_of_a_query_have_columns_and_its_typos_a_warning() {
         assert!(client.get(&format!("{PAGE}?{query}")).text().contains("quote it as"));
         let warnings = &client.get(&format!("{}?{query}", path("things"))).expect(200).json()["warnings"];
         assert!(warnings[0].as_str().unwrap().contains("quote it as"));
-        let shell = crate::operate::shell::Shell::on(&server);
+        let shell = steps::operate::Shell::on(&server);
         shell.expect(&format!("knot doc list things --{query}"), 0, "quote it as");
     }
 }

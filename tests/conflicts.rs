@@ -1,10 +1,9 @@
 //! Programs find the documents that have conflicts.
 
 use serde_json::{Value, json};
+use steps::leaves::fixture::knot;
 use support::Setup;
 use support::cluster::{self, SPREAD_TIMEOUT};
-
-use crate::leaves::fixture::knot;
 
 const CARDS: &str = "/api/documents/cards";
 

@@ -1,28 +1,13 @@
 //! Documents with a time to live, on real servers. The engine's tests and the swarm cover faults and clocks.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
-use support::cluster::{self, SPREAD_TIMEOUT, wait_until_answers, wait_until_reads};
-use support::releases::{self, Commit, Release};
-use support::{Client, Reply, Server, Setup, wait_for};
-
-use crate::leaves::fixture::knot;
+use steps::expiry::{SETTINGS, TIMEOUT, minutes, path};
+use steps::leaves::fixture::knot;
+use support::cluster::{self, wait_until_answers};
+use support::{Client, Reply, Server, Setup};
 
 const MERGE: &str = "application/merge-patch+json";
 const INCREMENT: &str = "application/vnd.knot.increment+json";
-const SETTINGS: &str = "/api/collections/services";
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn path(rest: &str) -> String {
-    format!("/api/documents/services/{rest}")
-}
-
-/// The minutes that a document has left, rounded up.
-fn minutes(client: &Client, key: &str) -> Option<u64> {
-    let reply = client.get(&path(key)).expect(200);
-    reply.header("knot-expires-in").map(|seconds| seconds.parse::<u64>().unwrap().div_ceil(60))
-}
 
 fn import(client: &Client, query: &str, records: &Value) -> Reply {
     let (path, body) = (format!("/api/documents/services{query}"), records.to_string());
@@ -150,34 +135,6 @@ fn a_restore_into_a_running_server_keeps_each_time_to_live() {
     ["short", "kept"].into_iter().for_each(|key| drop(client.delete(&path(key)).expect(200)));
     knot(&server, &format!("backup restore {} --collection services", file.display()), 0);
     assert_eq!(["short", "kept"].map(|key| minutes(&client, key)), [Some(10), None]);
-}
-
-#[test]
-fn earlier_releases_replicate_documents_that_expire() {
-    releases::with_each(.., "expiry in a mixed cluster", |old: &Release| {
-        let mut setups = Setup::cluster(&["au", "au"]);
-        setups[1].binary = Some(old.binary.clone());
-        let servers = cluster::start(setups);
-        let (client, body) = (servers[0].client(), json!({"tags": ["a"]}));
-        client.put(SETTINGS, &json!({"indexes": ["tags"]})).expect(200);
-        (0..3).for_each(|_| assert!(client.put(&path("web?ttl=1h"), &body).status < 300));
-        cluster::wait_until_equal(&servers, SPREAD_TIMEOUT);
-        wait_until_reads(&servers, &path("web"), &body);
-        if old.commit < Commit::C51b150e7 {
-            assert_eq!(servers[1].client().put(&path("web?ttl=1s"), &body).status, 400);
-        } else {
-            assert_eq!(minutes(&servers[1].client(), "web"), Some(60));
-            servers[1].client().put(&path("db?ttl=1s&w=1"), &body).expect(201);
-            wait_for("the new server has the delete", TIMEOUT, || {
-                (client.get(&path("db")).status == 410).then_some(())
-            });
-        }
-        client.put(&path("web?ttl=1s"), &body).expect(200);
-        wait_for("the old server has the delete", TIMEOUT, || {
-            (servers[1].client().get(&path("web")).status == 410).then_some(())
-        });
-        assert_eq!(servers[1].client().get("/api/cluster/status").json()["quarantined"], json!([]));
-    });
 }
 
 #[test]

@@ -7,7 +7,6 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use knot_measure::Counters;
 use serde_json::{Value, json};
 use support::accounts::{create_role, create_user, log_in};
 use support::cluster::{self, SPREAD_TIMEOUT};
@@ -161,43 +160,6 @@ fn pages_refresh_after_a_restart() {
     assert_eq!(told.as_deref(), Some("event: page"));
 }
 
-fn resident_bytes(server: &Server) -> u64 {
-    Counters::of(server.pid()).resident_bytes().unwrap()
-}
-
-#[cfg(target_os = "linux")]
-#[test]
-fn readers_of_large_documents_take_little_memory() {
-    const DOCUMENTS: usize = 32;
-    const READERS: usize = 8;
-    /// Allows several copies of a few 1 MB documents.
-    const READER_BYTES: u64 = 16 << 20;
-    let server = Server::start(Setup::new("n0", "au"));
-    let client = server.client();
-    let text = "x".repeat(1_000_000);
-    for index in 0..DOCUMENTS {
-        client.put(&format!("/api/documents/large/{index:02}"), &json!({"text": text})).expect(201);
-    }
-    let before = resident_bytes(&server);
-    let feeds: Vec<Events> = (0..READERS)
-        .map(|_| {
-            let mut feed = client.changes("?values=true&collection=large", &[]);
-            feed.expect("change");
-            feed
-        })
-        .collect();
-    let grown = resident_bytes(&server).saturating_sub(before);
-    let limit = u64::try_from(READERS).unwrap() * READER_BYTES;
-    assert!(grown < limit, "{READERS} readers that wait take {} MB", grown >> 20);
-    std::thread::scope(|scope| {
-        for mut feed in feeds {
-            scope.spawn(move || assert_eq!(feed.snapshot().0.len(), DOCUMENTS - 1));
-        }
-    });
-    let grown = resident_bytes(&server).saturating_sub(before);
-    assert!(grown < limit, "after {READERS} readers {} MB more are taken", grown >> 20);
-}
-
 #[test]
 fn streamed_list_is_complete() {
     let server = Server::start(Setup::new("n0", "au"));
@@ -244,7 +206,7 @@ fn ends(servers: &[Server], reader: &Client, what: &str, deed: impl FnOnce()) {
 
 #[test]
 fn open_streams_end_with_the_right_to_read_on_every_server() {
-    let servers = cluster::start(Setup::cluster(&["au", "gb"]).into_iter().map(Setup::with_cheap_hashes).collect());
+    let servers = cluster::start(Setup::cluster(&["au", "gb"]));
     let machine = servers[0].client();
     let nobody = machine.with_token(None);
     let role = create_role(&machine, "Reader", &[1001, 1003]);
@@ -291,7 +253,7 @@ fn open_streams_end_with_the_right_to_read_on_every_server() {
 
 #[test]
 fn a_reader_that_loses_one_collection_keeps_the_others() {
-    let server = Server::start(Setup::new("n0", "au").with_cheap_hashes());
+    let server = Server::start(Setup::new("n0", "au"));
     let machine = server.client();
     let clerk = create_role(&machine, "Clerk", &[0, 1001]);
     let reader = create_role(&machine, "Reader", &[1001]);

@@ -16,12 +16,12 @@ use std::process::Command;
 
 use knot_server::storage::{JournaledStorage, StorageError, Table, for_each_row};
 use serde_json::{Value, json};
+use steps::upgrade::{
+    MERGE, assert_nothing_is_quarantined, create_leaf_token, leaf_setup, wait_for_conversion, wait_until_synced,
+};
 use support::{Client, START_TIMEOUT, Server, Setup, wait_for};
 
 use self::features::hours_left;
-use crate::upgrade::{
-    MERGE, assert_nothing_is_quarantined, create_leaf_token, leaf_setup, wait_for_conversion, wait_until_synced,
-};
 
 /// The collections `long` and `forked` have eight documents each.
 const SNAPSHOTS_MIN: usize = 16;

@@ -6,86 +6,18 @@ mod feed;
 mod leaves;
 mod pages;
 mod quotas;
-mod releases;
 pub(crate) mod shares;
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use support::accounts::{PASSWORD, log_in, standalone};
+use steps::grants::{SECRET, USE_TOKENS, User, fill, grants, keys};
+use steps::leaves::fixture::{create, knot, path};
+use support::accounts::{PASSWORD, standalone};
 use support::cluster::{self, SPREAD_TIMEOUT};
 use support::{Client, Server, Setup, wait_for};
 
-use crate::leaves::fixture::{create, knot, path};
-
-const SECRET: &str = "top-secret";
-const USE_TOKENS: u16 = 1003;
 const MERGE: &str = "application/merge-patch+json";
-
-pub(crate) struct User {
-    id: String,
-    role: String,
-    /// With a session.
-    pub(crate) client: Client,
-}
-
-/// From `ACCESS COLLECTION PREFIX`. `+share` may follow the access.
-fn grants(texts: &[&str]) -> Value {
-    let grant = |text: &&str| {
-        let mut words = text.splitn(3, ' ');
-        let access = words.next().unwrap();
-        let plain = access.trim_end_matches("+share");
-        let mut grant =
-            json!({"access": plain, "collection": words.next(), "prefix": words.next().unwrap_or_default()});
-        if plain != access {
-            grant["share"] = true.into();
-        }
-        grant
-    };
-    texts.iter().map(grant).collect()
-}
-
-impl User {
-    pub(crate) fn new(admin: &Client, name: &str, permissions: &[u16], granted: &[&str]) -> Self {
-        let role = json!({"name": name, "permissions": permissions, "grants": grants(granted)});
-        let role = create(admin, "roles", "role_id", &role);
-        let id = create(admin, "users", "user_id", &json!({"username": name, "password": PASSWORD, "roles": [role]}));
-        Self { id, role, client: log_in(admin, name) }
-    }
-
-    fn set_grants(&self, admin: &Client, granted: &[&str]) {
-        admin.put(&format!("/api/roles/{}", self.role), &json!({"grants": grants(granted)})).expect(200);
-    }
-
-    /// Also returns the token's path.
-    fn token(&self, scopes: &[&str], granted: &[&str]) -> (Client, String) {
-        let wanted = json!({"name": "program", "scopes": scopes, "grants": grants(granted)});
-        let token = self.client.post("/api/tokens", &wanted).expect(201).json();
-        (
-            self.client.with_token(token["token"].as_str()),
-            format!("/api/tokens/{}", token["token_id"].as_str().unwrap()),
-        )
-    }
-}
-
-/// Writes `COLLECTION/KEY` documents that repeat their names.
-fn fill(admin: &Client, names: &[impl AsRef<str>]) {
-    for (number, name) in names.iter().enumerate() {
-        admin.put(&path(name.as_ref()), &json!({"name": name.as_ref(), "n": number})).expect(201);
-    }
-}
-
-/// The keys on all pages of a list.
-fn keys(client: &Client, list: &str) -> Vec<String> {
-    let (mut keys, mut after) = (Vec::new(), String::new());
-    for _ in 0..100 {
-        let page = client.get(&path(&format!("{list}{after}"))).expect(200).json();
-        keys.extend(page["data"].as_array().unwrap().iter().map(|row| row["key"].as_str().unwrap().to_owned()));
-        let Some(next) = page["next"].as_str() else { return keys };
-        after = format!("&after={next}");
-    }
-    panic!("{list} has no end");
-}
 
 #[test]
 fn no_route_shows_or_changes_a_document_outside_the_grants() {
@@ -361,7 +293,7 @@ fn invalid_grants_are_refused_with_the_reason() {
 
 #[test]
 fn concurrent_edits_of_a_role_merge_into_grants_that_were_written() {
-    let mut servers = cluster::start(Setup::cluster(&["au", "gb"]).into_iter().map(Setup::with_cheap_hashes).collect());
+    let mut servers = cluster::start(Setup::cluster(&["au", "gb"]));
     let admin = servers[0].client();
     let users = [User::new(&admin, "ann", &[], &["read a x", "write gone"]), User::new(&admin, "bob", &[], &[])];
     cluster::wait_until_equal(&servers, SPREAD_TIMEOUT);

@@ -2,158 +2,17 @@
 
 mod away;
 
-use std::fs;
-use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
-
 use knot_server::storage::{JournaledStorage, Query, Storage, Table, Write};
 use serde_json::{Value, json};
+use steps::history::{
+    EDITS, GONE, HOT, NEW, TIMEOUT, churn, cluster_with_unplaced_edits, history, knot, merge, merged, metric, page,
+    return_after_force_leave, settled_unplaced, setups, short, start, trimming, wait_until, wait_until_all_hold,
+    wait_until_purged, wait_until_trimmed, while_partitioned, write_own,
+};
 use support::accounts::{PASSWORD, create_administrator, log_in};
-use support::cluster::{self, documents, wait_until_equal};
+use support::cluster::{documents, wait_until_equal};
 use support::output::assert_has;
-use support::releases::{self, Commit, Release};
-use support::{Client, Reply, Server, Setup, cli, wait_for};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
-const HOT: &str = "/api/documents/things/hot";
-const GONE: &str = "/api/documents/things/gone";
-const NEW: &str = "/api/documents/things/new";
-/// Enough for a trim: 100 versions stay, and at least a fifth of the log has to go.
-const EDITS: u64 = 160;
-
-fn short(mut setup: Setup) -> Setup {
-    let variables =
-        [("KNOT_HISTORY", "1s"), ("KNOT_COLLECTION_HISTORY", "kept=forever"), ("KNOT_ACCOUNTS_ARGON2_MEMORY_KIB", "8")];
-    setup.variables.extend(variables.map(|(name, value)| (name, value.to_owned())));
-    setup
-}
-
-fn setups() -> Vec<Setup> {
-    Setup::cluster(&["au"; 3]).into_iter().map(short).collect()
-}
-
-fn start(setups: Vec<Setup>) -> Vec<Server> {
-    let servers = cluster::start(setups);
-    servers[0].client().put(HOT, &json!({"n": 0})).expect(201);
-    servers[0].client().put(GONE, &json!({"a": 1})).expect(201);
-    wait_until_equal(&servers, TIMEOUT);
-    servers
-}
-
-fn merge(server: &Server, path: &str, patch: &Value) {
-    let reply = server.client().patch(path, "application/merge-patch+json", patch);
-    assert!(matches!(reply.status, 200 | 201), "{}", reply.text());
-}
-
-fn churn(server: &Server) {
-    server.client().delete(GONE).expect(200);
-    (1..=EDITS).for_each(|n| merge(server, HOT, &json!({"n": n})));
-}
-
-fn history(server: &Server, query: &str) -> Value {
-    server.client().get(&format!("{HOT}/history{query}")).json()
-}
-
-fn trimming(server: &Server) -> Value {
-    server.client().get("/api/cluster/status").expect(200).json()["history"].take()
-}
-
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    wait_for(what, TIMEOUT, || condition().then_some(()));
-}
-
-fn wait_until_purged(server: &Server, path: &str) {
-    wait_until(&format!("{} purges {path}", server.setup.name), || server.client().get(path).status == 404);
-}
-
-fn wait_until_trimmed(servers: &[Server]) {
-    for server in servers {
-        wait_until(&format!("{} trims", server.setup.name), || history(server, "?limit=1")["start"].as_u64() > Some(5));
-        wait_until_purged(server, GONE);
-    }
-}
-
-fn wait_until_all_hold(servers: &[Server], expected: &Value) {
-    for server in servers {
-        let what = format!("{} holds {expected}", server.setup.name);
-        wait_until(&what, || json!(documents(&server.client(), "things")) == *expected);
-    }
-    wait_until_equal(servers, TIMEOUT);
-}
-
-/// Runs a command against a server. Returns its exit code, and stdout followed by stderr.
-fn knot(server: &Server, command: &str) -> (i32, String) {
-    let output = cli::knot(&cli::words(command))
-        .env("KNOT_SERVER", server.setup.url())
-        .env("KNOT_TOKEN", server.client().token().unwrap())
-        .output()
-        .unwrap();
-    (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
-}
-
-fn metric(server: &Server, name: &str) -> u64 {
-    let text = server.client().get("/metrics").text();
-    text.lines()
-        .find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
-        .unwrap_or_else(|| panic!("{name}: {text}"))
-}
-
-fn page(user: &Client, path: &str) -> String {
-    let cookie = format!("__Host-knot={}", user.token().unwrap());
-    user.with_token(None).request("GET", path, &[("cookie", &cookie)], None).expect(200).text()
-}
-
-/// Runs a stopped server under another cluster key, so that its writes reach no other server.
-fn while_partitioned(server: &mut Server, write: impl FnOnce(&Server)) {
-    let connected = server.setup.clone();
-    server
-        .configure(|setup| setup.cluster.as_mut().unwrap().keys = vec!["NDJuIFxrRbWLp6tKhVzyqNs5H5fCK1Cl".to_owned()]);
-    server.restart();
-    write(server);
-    assert!(server.stop().success());
-    server.configure(|setup| *setup = connected);
-}
-
-/// Also waits until a force-left server has dismissed the late edits of its own record, which takes up to 5 s.
-fn settled_unplaced(server: &Server) -> Vec<Value> {
-    let is_own_record = |row: &Value| row["document"].as_str().unwrap().starts_with("global/knot.servers/");
-    let is_settled = |row: &Value| row["reason"] != "pending" && !is_own_record(row);
-    wait_for("no edit is pending", TIMEOUT, || {
-        let list = server.client().get("/api/cluster/unplaced").expect(200).json();
-        list["data"].as_array().filter(|rows| rows.iter().all(is_settled)).cloned()
-    })
-}
-
-fn write_own(server: &Server) {
-    merge(server, HOT, &json!({"own": true}));
-    merge(server, NEW, &json!({"own": true}));
-}
-
-/// The collection after `churn` and `write_own`.
-fn merged() -> Value {
-    json!({"hot": {"n": EDITS, "own": true}, "new": {"own": true}})
-}
-
-fn replace_folder(to: &Path, from: &Path) {
-    fs::remove_dir_all(to).unwrap();
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
-}
-
-/// Waits until trimming is overdue because of n2, checks that nothing was dropped, and returns n2's entry.
-fn wait_until_held_back(server: &Server) -> Value {
-    let mut status =
-        wait_for("trimming is overdue", TIMEOUT, || Some(trimming(server)).filter(|status| status["overdue"] == true));
-    let names: Vec<&Value> = status["held_back_by"].as_array().unwrap().iter().map(|row| &row["name"]).collect();
-    assert_eq!(names, ["n2"]);
-    assert_eq!(history(server, "")["start"], 0);
-    server.client().get(GONE).expect(410);
-    assert!(metric(server, "knot_history_held_back_seconds") >= 10);
-    let (code, text) = knot(server, "status");
-    assert_eq!(code, 1);
-    assert_has(&text, "trimming is held back by n2");
-    status["held_back_by"][0].take()
-}
+use support::{Client, Reply, Server, Setup, wait_for};
 
 #[test]
 fn a_trimmed_history_says_where_it_begins_and_a_collection_may_keep_everything() {
@@ -254,24 +113,6 @@ fn ended_sessions_revoked_tokens_and_logins_are_purged_and_the_rest_stays() {
 }
 
 #[test]
-fn a_stopped_server_holds_trimming_back_until_it_returns_with_its_writes() {
-    let mut servers = start(setups());
-    assert!(servers[2].stop().success());
-    churn(&servers[0]);
-    let awaited = wait_until_held_back(&servers[0]);
-    assert_eq!(metric(&servers[0], r#"knot_history_held_back_by{server="n2",state="stopped"}"#), 1);
-    create_administrator(&servers[0].client(), "ann");
-    assert_has(&page(&log_in(&servers[0].client(), "ann"), "/cluster-info"), awaited["remedy"].as_str().unwrap());
-    while_partitioned(&mut servers[2], write_own);
-    servers[2].restart();
-    wait_until_all_hold(&servers, &merged());
-    // The late edit builds on the first version, which stays while that edit is among the latest 100.
-    (1..=EDITS).for_each(|n| merge(&servers[0], HOT, &json!({"n": n})));
-    wait_until_trimmed(&servers);
-    assert_eq!(trimming(&servers[0])["overdue"], false);
-}
-
-#[test]
 fn a_history_is_missing_or_whole_while_its_document_is_created() {
     let server = Server::start(Setup::new("one", "au"));
     let (writer, reader) = (server.client(), server.client());
@@ -289,85 +130,6 @@ fn a_history_is_missing_or_whole_while_its_document_is_created() {
             assert_eq!(reply.expect(200).json()["data"].as_array().map(Vec::len), Some(1));
         });
     }
-}
-
-#[test]
-fn an_old_server_holds_trimming_back_until_it_is_upgraded() {
-    releases::with_each(..Commit::C51b150e7, "trimming beside a release that blocks it", hold_trimming_back);
-}
-
-#[test]
-fn servers_trim_together_with_an_earlier_release() {
-    releases::with_each(Commit::C51b150e7.., "trimming beside an earlier release", |old| {
-        let mut setups = setups();
-        setups[2].binary = Some(old.binary.clone());
-        let servers = start(setups);
-        churn(&servers[2]);
-        wait_until_trimmed(&servers);
-        wait_until_all_hold(&servers, &json!({"hot": {"n": EDITS}}));
-    });
-}
-
-fn hold_trimming_back(old: &Release) {
-    let mut setups = setups();
-    let new = setups[2].clone();
-    setups[2].binary = Some(old.binary.clone());
-    // 4524b05 lacks these settings. 4847fd2 keeps them, or its own retention would be what holds trimming back.
-    if old.commit == Commit::C4524b05 {
-        setups[2].variables.retain(|(name, _)| !name.contains("HISTORY"));
-    }
-    let mut servers = start(setups);
-    churn(&servers[2]);
-    assert_has(wait_until_held_back(&servers[0])["remedy"].as_str().unwrap(), "upgrade n2");
-    assert!(servers[2].stop().success());
-    servers[2].setup = new;
-    servers[2].restart();
-    wait_until_trimmed(&servers);
-    wait_until_all_hold(&servers, &json!({"hot": {"n": EDITS}}));
-}
-
-#[test]
-fn a_restored_server_repeats_its_writes_and_revives_nothing() {
-    let mut servers = start(setups());
-    create_administrator(&servers[2].client(), "ann");
-    let ann = log_in(&servers[2].client(), "ann");
-    let session = documents(&ann, "knot.sessions").pop_first().unwrap().0;
-    let backup = tempfile::tempdir().unwrap();
-    assert!(servers[2].stop().success());
-    replace_folder(backup.path(), &servers[2].data_dir());
-    servers[2].restart();
-    ann.post("/api/auth/logout", &json!({})).expect(200);
-    churn(&servers[0]);
-    wait_until_trimmed(&servers);
-    servers.iter().for_each(|server| wait_until_purged(server, &format!("/api/documents/knot.sessions/{session}")));
-
-    servers[2].kill();
-    replace_folder(&servers[2].data_dir(), backup.path());
-    while_partitioned(&mut servers[2], write_own);
-    servers[2].restart();
-    wait_until_all_hold(&servers, &merged());
-    for server in &servers {
-        server.client().with_token(ann.token()).get("/api/users").expect(401);
-        // The backup cannot tell whether the cluster saw its latest writes before it purged their documents.
-        let unplaced = settled_unplaced(server);
-        assert!(unplaced.iter().all(|row| row["reason"] == "deleted"), "{unplaced:?}");
-    }
-}
-
-/// n2 edits `HOT` and `GONE` while partitioned, and restarts after it was force-left and the cluster has trimmed.
-fn return_after_force_leave(write_first: fn(&Server)) -> Vec<Server> {
-    let mut servers = start(setups());
-    assert!(servers[2].stop().success());
-    while_partitioned(&mut servers[2], |server| {
-        write_first(server);
-        merge(server, HOT, &json!({"n": "mine"}));
-        merge(server, GONE, &json!({"b": 2}));
-    });
-    assert_eq!(knot(&servers[0], "cluster force-leave n2 --force").0, 0);
-    churn(&servers[0]);
-    wait_until_trimmed(&servers[..2]);
-    servers[2].restart();
-    servers
 }
 
 #[test]
@@ -412,14 +174,6 @@ fn a_force_left_server_returns_and_lists_what_it_cannot_place() {
     assert_eq!(trimming(&servers[2])["unplaced"], 0);
 }
 
-/// n2 returns with a conflict in `/n` of `HOT`, and with an edit of the purged `GONE`.
-fn cluster_with_unplaced_edits() -> Vec<Server> {
-    let servers = return_after_force_leave(|_| ());
-    wait_until_all_hold(&servers, &json!({"hot": {"n": EDITS}}));
-    wait_until("both edits are listed", || settled_unplaced(&servers[2]).len() == 2);
-    servers
-}
-
 #[test]
 fn a_server_with_unplaced_edits_does_not_leave() {
     let mut servers = cluster_with_unplaced_edits();
@@ -441,35 +195,6 @@ fn press(user: &Client, path: &str) -> Reply {
 }
 
 #[test]
-fn applying_an_unplaced_edit_changes_only_its_fields() {
-    let servers = cluster_with_unplaced_edits();
-    let (server, client) = (&servers[2], servers[2].client());
-    merge(server, HOT, &json!({"later": true}));
-    let rows = settled_unplaced(server);
-    let number = |reason: &str| &rows.iter().find(|row| row["reason"] == reason).unwrap()["number"];
-
-    // Managing the cluster is not enough to edit documents.
-    let role = client.post("/api/roles", &json!({"name": "Ops", "permissions": [1000]})).expect(201).json();
-    client
-        .post("/api/users", &json!({"username": "ann", "password": PASSWORD, "roles": [role["role_id"]]}))
-        .expect(201);
-    let operator = log_in(&server.client(), "ann");
-    operator.post(&format!("/api/cluster/unplaced/{}/apply", number("conflict")), &json!({})).expect(403);
-    let refused = operator.post("/api/cluster/unplaced/apply", &json!({})).expect(200).json();
-    assert_eq!([&refused["resolved"], &refused["skipped"]], [0, 2]);
-    assert_eq!(refused["errors"][0]["error"], "permission denied");
-
-    let apply = format!("cluster unplaced apply {}", number("conflict"));
-    assert_has(&knot(server, &apply).1, "global/things/hot");
-    wait_until_all_hold(&servers, &json!({"hot": {"n": "mine", "later": true}}));
-    assert_eq!(knot(server, &apply).0, 5);
-    assert_eq!(knot(server, "cluster unplaced apply --all"), (0, "1 applied\n".to_owned()));
-    wait_until_all_hold(&servers, &json!({"hot": {"n": "mine", "later": true}, "gone": {"a": 1, "b": 2}}));
-    assert_eq!(trimming(server)["unplaced"], 0);
-    assert_eq!(client.get("/api/audit-logs?event=unplaced.apply").json()["count"], 2);
-}
-
-#[test]
 fn grants_decide_which_unplaced_edits_an_operator_reads_and_applies() {
     let servers = cluster_with_unplaced_edits();
     let (server, client) = (&servers[2], servers[2].client());
@@ -486,28 +211,6 @@ fn grants_decide_which_unplaced_edits_an_operator_reads_and_applies() {
         operator.post(&format!("{path}/apply"), &json!({})).expect(status);
     }
     assert_eq!(operator.get("/api/cluster/unplaced").json()["data"][0]["fields"], Value::Null);
-}
-
-#[test]
-fn an_unplaced_edit_of_a_large_document_is_applied() {
-    let mut servers = start(setups());
-    assert!(servers[2].stop().success());
-    let mut large = json!({"a": 1});
-    while_partitioned(&mut servers[2], |server| {
-        for name in ["x", "y", "z"] {
-            large[name] = name.repeat(500_000).into();
-            merge(server, &format!("{GONE}?ttl=1h"), &json!({name: large[name]}));
-        }
-    });
-    assert_eq!(knot(&servers[0], "cluster force-leave n2 --force").0, 0);
-    churn(&servers[0]);
-    wait_until_trimmed(&servers[..2]);
-    servers[2].restart();
-    wait_until("the edit is listed", || settled_unplaced(&servers[2]).len() == 1);
-    assert_eq!(knot(&servers[2], "cluster unplaced apply --all"), (0, "1 applied\n".to_owned()));
-    wait_until("the cluster holds the document", || servers[0].client().get(GONE).json() == large);
-    let left_s: u64 = servers[0].client().get(GONE).header("knot-expires-in").unwrap().parse().unwrap();
-    assert_eq!(left_s.div_ceil(600), 6);
 }
 
 #[test]

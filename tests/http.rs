@@ -2,21 +2,14 @@
 
 use std::io::{BufReader, Read, Write};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use steps::http::start;
 use support::client::read_reply;
-use support::{Client, Server, Setup};
 
 const MERGE: &str = "application/merge-patch+json";
 const PATCH: &str = "application/json-patch+json";
 const INCREMENT: &str = "application/vnd.knot.increment+json";
-
-fn start() -> (Server, Client) {
-    let server = Server::start(Setup::new("n1", "au"));
-    let client = server.client();
-    (server, client)
-}
 
 fn keys(page: &Value) -> Vec<&str> {
     page["data"].as_array().unwrap().iter().map(|entry| entry["key"].as_str().unwrap()).collect()
@@ -379,17 +372,6 @@ fn invalid_heads_are_rejected_with_their_limit() {
 }
 
 #[test]
-fn incomplete_head_gets_408() {
-    let (_server, client) = start();
-    let began = Instant::now();
-    let mut stream = client.connect().unwrap();
-    stream.write_all(b"GET /api/ping HTTP/1.1\r\nhost: x\r\nx-slow: ").unwrap();
-    read_reply(&mut BufReader::new(stream), "GET").unwrap().expect_error(408, "10 s");
-    let took = began.elapsed();
-    assert!((Duration::from_secs(10)..Duration::from_secs(20)).contains(&took), "{took:?}");
-}
-
-#[test]
 fn supports_keep_alive_and_pipelining() {
     let (_server, client) = start();
     let mut stream = client.connect().unwrap();
@@ -542,77 +524,6 @@ fn the_feed_starts_over_for_ids_that_are_not_its_own() {
         client.get(&format!("/api/changes?since={id}")).expect_error(400, "since");
         client.request("GET", "/api/changes", &[("last-event-id", id)], None).expect_error(400, "Last-Event-ID");
     }
-}
-
-/// Well above the default socket buffers.
-const UNREAD_BYTES: usize = 24 << 20;
-
-/// Writes concurrently to share fsyncs.
-fn write_many(client: &Client, count: usize, value: &Value, key: impl Fn(usize) -> String + Sync) {
-    const WRITERS: usize = 16;
-    let body = value.to_string();
-    std::thread::scope(|scope| {
-        for writer in 0..WRITERS {
-            let (body, key) = (&body, &key);
-            scope.spawn(move || {
-                let mut reader = BufReader::new(client.connect().unwrap());
-                for index in (writer..count).step_by(WRITERS) {
-                    let length = body.len().to_string();
-                    let path = format!("/api/documents/items/{}", key(index));
-                    let head = client.head("PUT", &path, &[("content-length", &length)]);
-                    reader.get_mut().write_all(format!("{head}\r\n{body}").as_bytes()).unwrap();
-                    read_reply(&mut reader, "PUT").unwrap().expect(201);
-                }
-            });
-        }
-    });
-}
-
-#[test]
-fn slow_reader_is_reset_and_resumes() {
-    const LARGE: usize = 256 << 10;
-    const SMALL: usize = 9_000;
-    let (_server, client) = start();
-    let mut feed = client.changes("?values=true", &[]);
-    feed.snapshot();
-    // Fill the socket buffers, then overflow the server's backlog.
-    write_many(&client, UNREAD_BYTES / LARGE, &json!({"text": "x".repeat(LARGE)}), |index| format!("large-{index}"));
-    // On a busy machine, single requests can outlast the 60 s after which the server drops a stalled reader.
-    let small: Vec<_> = (0..SMALL).map(|index| json!({"key": format!("small-{index}"), "value": {}})).collect();
-    client.post("/api/documents/items", &json!(small)).expect(200);
-
-    let (mut seen, mut last) = (Vec::new(), None);
-    let reset = loop {
-        let event = feed.next().expect("the feed says why it ends");
-        match event.name.as_str() {
-            "change" => {
-                seen.push(event.data["sequence"].as_u64().unwrap());
-                last = event.id;
-            }
-            "heartbeat" => last = event.id,
-            _ => break event,
-        }
-    };
-    assert_eq!((reset.name.as_str(), &reset.id), ("reset", &None), "{reset:?}");
-    assert!(reset.data["reason"].as_str().unwrap().contains("too slow"), "{reset:?}");
-    assert_eq!(reset.data["buffer"], json!(8_192));
-    assert!(feed.next().is_none(), "it ends there");
-
-    let (rest, end) = client.changes(&format!("?since={}", last.unwrap()), &[]).snapshot();
-    seen.extend(rest.iter().map(|event| event.data["sequence"].as_u64().unwrap()));
-    let all = u64::try_from(UNREAD_BYTES / LARGE + SMALL).unwrap();
-    assert_eq!(seen, (1..=all).collect::<Vec<_>>(), "each change once, in order");
-    assert_eq!(end.data["sequence"], json!(all));
-}
-
-#[test]
-fn feed_sends_heartbeats() {
-    let (_server, client) = start();
-    let mut feed = client.changes("", &[]);
-    let (_, end) = feed.snapshot();
-    let beat = feed.next().unwrap();
-    assert_eq!((beat.name.as_str(), &beat.data), ("heartbeat", &end.data));
-    assert_eq!(beat.id, end.id);
 }
 
 #[test]

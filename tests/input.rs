@@ -10,7 +10,7 @@ use support::{Client, Reply, STOP_TIMEOUT, Server, Setup, wait_for};
 const PATH: &str = "/api/documents/things/a";
 
 fn start() -> (Server, Client) {
-    let server = Server::start(Setup::new("n1", "au").with_cheap_hashes());
+    let server = Server::start(Setup::new("n1", "au"));
     let client = server.client();
     (server, client)
 }

@@ -1,4 +1,4 @@
-//! A leaf as its user sees it: setup, login, error messages, commands and spaces.
+//! A leaf as its user sees it: setup, login, error messages and commands.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,66 +7,15 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
 
 use knot_server::config::Settings;
 use serde_json::{Value, json};
+use steps::laptop::{TIMEOUT, create, leaf_of, login, standalone, synced, try_login, user, wait_until};
 use support::accounts::PASSWORD;
 use support::authority::Authority;
 use support::between::Between;
 use support::output::assert_has;
-use support::podman::{BUSYBOX, IMAGE, Podman};
-use support::{Client, Reply, Server, Setup, cli, cluster, free_port, wait_for};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
-const CHEAP_HASHES: &str = "\n[server.accounts]\nargon2_memory_kib = 64\n";
-/// Use Spaces, Read Documents, Use API Tokens.
-const PERMISSIONS: [u16; 3] = [7, 1001, 1003];
-
-fn create(client: &Client, path: &str, body: &Value, field: &str) -> String {
-    client.post(path, body).expect(201).json()[field].as_str().unwrap().to_owned()
-}
-
-fn try_login(server: &Server, name: &str, password: &str) -> Reply {
-    let body = json!({"email": format!("{name}@example.org"), "password": password});
-    server.client().with_token(None).post("/api/auth", &body)
-}
-
-fn login(server: &Server, name: &str) -> Client {
-    server.client().with_token(try_login(server, name, PASSWORD).expect(200).json()["token"].as_str())
-}
-
-/// Returns the user's id and a token without scopes.
-fn user(server: &Server, name: &str) -> (String, String) {
-    let role = create(&server.client(), "/api/roles", &json!({"name": name, "permissions": PERMISSIONS}), "role_id");
-    let email = format!("{name}@example.org");
-    let body = json!({"username": name, "email": email, "password": PASSWORD, "roles": [role], "zone": "au"});
-    let id = create(&server.client(), "/api/users", &body, "user_id");
-    (id, create(&login(server, name), "/api/tokens", &json!({"name": "Leaf Test"}), "token"))
-}
-
-fn standalone(name: &str) -> Setup {
-    Setup { extra: CHEAP_HASHES.to_owned(), ..Setup::new(name, "au") }
-}
-
-fn leaf_of(url: &str, token: &str, more: &str) -> Setup {
-    let mut setup = standalone("laptop");
-    setup.extra += &format!("[server.origin]\nserver = {url:?}\ntoken = {token:?}\n{more}\n");
-    setup.variables.push(("NO_PROXY", "127.0.0.1".to_owned()));
-    setup
-}
-
-fn wait_until(client: &Client, path: &str, pointer: &str, wanted: impl Into<Value>) -> Value {
-    let wanted = wanted.into();
-    wait_for(&format!("{pointer} of {path} is {wanted}"), TIMEOUT, || {
-        Some(client.get(path).json()).filter(|found| found.pointer(pointer) == Some(&wanted))
-    })
-}
-
-fn synced(leaf: Server) -> Server {
-    wait_until(&leaf.client(), "/api/leaf", "/synced", true);
-    leaf
-}
+use support::{Server, Setup, cli, cluster, free_port, wait_for};
 
 /// Runs in the server's folder with the password on standard input. Returns the output, or the errors without any.
 #[track_caller]
@@ -156,7 +105,7 @@ fn captive_portal() -> String {
 #[test]
 fn each_failure_has_its_own_sentence_in_log_status_and_pages() {
     let origin = Server::start(standalone("origin"));
-    let extra = format!("{CHEAP_HASHES}[server.cluster]\nallow_leaf_nodes = false\n");
+    let extra = "[server.cluster]\nallow_leaf_nodes = false\n".to_owned();
     let closed = Server::start(Setup { extra, ..standalone("closed") });
     let (url, (_, token)) = (origin.setup.url(), user(&origin, "ann"));
     let reader = create(&login(&origin, "ann"), "/api/tokens", &json!({"name": "r", "scopes": ["read"]}), "token");
@@ -189,8 +138,7 @@ fn each_failure_has_its_own_sentence_in_log_status_and_pages() {
 
 #[test]
 fn commands_connect_through_a_proxy_list_and_disconnect() {
-    let setups = Setup::cluster(&["au", "gb"]).into_iter();
-    let servers = cluster::start(setups.map(|setup| Setup { extra: CHEAP_HASHES.to_owned(), ..setup }).collect());
+    let servers = cluster::start(Setup::cluster(&["au", "gb"]));
     user(&servers[0], "ann");
     user(&servers[0], "bob");
     let folder = tempfile::tempdir().unwrap();
@@ -269,37 +217,4 @@ fn a_data_folder_keeps_its_role() {
         assert!(!server.wait_for_exit().success());
         assert_has(&server.log(), words);
     }
-}
-
-#[test]
-fn spaces_from_cluster_templates_run_on_the_leaf() {
-    let mut origin = Server::start(standalone("origin"));
-    let admin = origin.client();
-    admin.post("/api/templatevars", &json!({"name": "word", "value": "hello"})).expect(201);
-    let script = format!("trap 'exit 0' TERM; while true; do {BUSYBOX} sleep 0.1; done");
-    let job = format!("image: {IMAGE}\nnetwork: none\ncommand: [{BUSYBOX}, sh, -c, {script:?}]\n")
-        + "environment:\n  - WORD=${{ .var.word }}\n";
-    let [local, _, _] = [("local", "leaf"), ("remote", "!leaf"), ("sydney", "au")].map(|(name, zone)| {
-        let body = json!({"name": name, "platform": "container", "job": job, "zones": [zone]});
-        create(&admin, "/api/templates", &body, "template_id")
-    });
-    let podman = Podman::start();
-    let mut setup = leaf_of(&origin.setup.url(), &user(&origin, "ann").1, "");
-    setup.variables.extend(podman.iter().map(|podman| ("KNOT_SPACES_RUNTIME", podman.socket().display().to_string())));
-    let leaf = synced(Server::start(setup));
-    wait_until(&leaf.client(), "/api/templates", "/count", 1);
-    let (ann, web) = (login(&leaf, "ann"), json!({"name": "web", "template_id": local}));
-    login(&origin, "ann").post("/api/spaces", &web).expect_error(409, "not allowed in zone au");
-    let space = format!("/api/spaces/{}", create(&ann, "/api/spaces", &web, "space_id"));
-    wait_until(&admin, "/api/leaves", "/data/0/spaces/0/name", "web");
-    assert_eq!(admin.get("/api/spaces").json()["spaces"], json!([]));
-
-    let Some(podman) = &podman else { return };
-    origin.kill();
-    wait_for("a start", TIMEOUT, || (ann.post(&format!("{space}/start"), &json!({})).status < 300).then_some(()));
-    wait_until(&ann, &space, "/state", "running");
-    assert_has(&podman.run(&["exec", &podman.run(&["ps", "--quiet"]), BUSYBOX, "env"]), "WORD=hello");
-    origin.restart();
-    ann.post("/api/leaf/retry", &json!({})).expect(200);
-    wait_until(&admin, "/api/leaves", "/data/0/spaces/0/state", "running");
 }

@@ -2,7 +2,6 @@
 
 mod away;
 mod daily;
-pub(crate) mod fixture;
 mod resolve;
 
 use std::fs;
@@ -17,31 +16,16 @@ use knot_domain::leaves::wire::{FromHub, Pulled, Pushed, Request};
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Editor, Scope};
 use knot_engine::{NodeId, Wall};
 use knot_measure::Counters;
-use serde_json::{Value, json};
-use support::cluster::wait_until_equal;
-use support::{Server, say, wait_until};
-
-use self::fixture::{
+use serde_json::json;
+use steps::leaves::fixture::{
     Cluster, ManualLeaf, TIMEOUT, create, id, merge, path, wait_for_code, wait_for_status, wait_for_value,
 };
+use steps::leaves::{is_on_disk, refused};
+use support::cluster::wait_until_equal;
+use support::{say, wait_until};
 
 fn contains(bytes: &[u8], text: &str) -> bool {
     String::from_utf8_lossy(bytes).contains(text)
-}
-
-fn is_on_disk(server: &Server, text: &str) -> bool {
-    support::is_on_disk(&server.data_dir(), text)
-}
-
-/// Values by key.
-fn refused(leaf: &Server) -> Value {
-    let list = leaf.client().get("/api/leaf/refused").expect(200).json();
-    list["data"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|entry| (entry["key"].as_str().unwrap(), entry["value"].clone()))
-        .collect()
 }
 
 fn scaled(full: usize) -> usize {
@@ -286,22 +270,6 @@ fn a_leaf_returns_after_the_retention() {
     wait_for_code(&cluster.servers[0], "notes/recreated", 404);
     cluster.connect(0);
     wait_for_value(&[&leaf, &cluster.servers[0]], "notes/recreated", &json!({"new": 1}));
-}
-
-#[test]
-fn a_leaf_that_returns_long_after_its_revocation_keeps_no_cluster_data() {
-    let mut cluster = Cluster::start(1, "1s");
-    let (admin, ann) = (cluster.admin(), cluster.user("ann"));
-    merge(&cluster.servers[0], "notes/a", &json!({"text": "shown-note"}));
-    let leaf = cluster.leaf(&ann);
-    cluster.cut();
-    merge(&leaf, "notes/a", &json!({"mine": 1}));
-    admin.delete(&format!("/api/tokens/{}", ann.token_id)).expect(200);
-    wait_for_code(&cluster.servers[0], &format!("knot.tokens/{}", ann.token_id), 404);
-    cluster.connect(0);
-    wait_for_code(&leaf, "notes/a", 404);
-    assert_eq!(refused(&leaf), json!({"a": {"mine": 1}}));
-    wait_until("the files are erased", || !is_on_disk(&leaf, "shown-"));
 }
 
 fn changes(id: &DocumentId, public: [u8; 32], editor: &str, values: &[u32]) -> Vec<Bytes> {

@@ -1,13 +1,12 @@
-//! Black-box tests of `knot`. They share one binary, so that waiting tests overlap.
+//! Black-box tests of `knot` that need only the toolchain. They share one binary, so that waiting tests overlap.
 //!
-//! `flood.rs` compares latencies, so it runs alone.
+//! `gate` and `full` hold the other two tiers, and `steps` what several tiers share.
 
 #![expect(clippy::unwrap_used, reason = "tests panic on failure")]
 
 mod accounts;
 mod arrays;
 mod backup;
-mod browser;
 mod bulk;
 mod causal;
 mod circuits;
@@ -28,7 +27,6 @@ mod history;
 mod hostile;
 mod http;
 mod input;
-mod inside;
 mod keys;
 mod laptop;
 mod leaves;
@@ -40,7 +38,6 @@ mod openapi;
 mod operate;
 mod origins;
 mod pages;
-mod partition;
 mod queries;
 mod readme;
 mod recording;

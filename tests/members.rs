@@ -3,32 +3,13 @@
 use std::fs;
 use std::io::Read;
 use std::net::{SocketAddr, TcpStream};
-use std::process::Output;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use support::cluster::{self, JOIN_TIMEOUT, member, members, wait_for_status, wait_until_alive};
+use steps::members::{FAILED_TIMEOUT, REPORT_TIMEOUT, ids, knot, wait_for_report, wait_until_healthy};
+use support::cluster::{self, JOIN_TIMEOUT, member, wait_for_status, wait_until_alive};
 use support::output::{err, out};
-use support::{Server, Setup, cli, free_port, wait_for};
-
-const FAILED_TIMEOUT: Duration = Duration::from_secs(30);
-/// Some checks run only every ten seconds.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(40);
-
-fn knot(server: &Server, arguments: &[&str]) -> Output {
-    cli::knot(arguments).arg("--config").arg(server.config()).current_dir("/").output().unwrap()
-}
-
-fn wait_for_report(server: &Server, words: &str) -> String {
-    wait_for(&format!("`knot status` says {words:?}"), REPORT_TIMEOUT, || {
-        let report = out(&knot(server, &["status"]));
-        report.contains(words).then_some(report)
-    })
-}
-
-fn wait_until_healthy(server: &Server) {
-    wait_for("all is well", REPORT_TIMEOUT, || knot(server, &["status"]).status.success().then_some(()));
-}
+use support::{Server, Setup, free_port, wait_for};
 
 /// Wipes the data, so the server restarts with a new id.
 fn replace(server: &mut Server) {
@@ -83,33 +64,6 @@ fn a_stopped_server_is_missing_until_it_returns_and_a_retired_one_is_not() {
 }
 
 #[test]
-fn failed_members_are_removed_at_once_but_a_zone_is_closed_only_on_request() {
-    let mut servers = cluster::start(Setup::cluster(&["au", "au", "au", "lima"]));
-    servers[0].client().put("/api/documents/invitations/ann?ttl=1h", &json!({})).expect(201);
-    // A server that has not synced with any expected member since its start lets nothing expire.
-    assert!(knot(&servers[0], &["wait", "--in-sync", "--servers", "4"]).status.success());
-    servers[1..].iter_mut().for_each(Server::kill);
-    for name in ["n1", "n2", "n3"] {
-        wait_for_status(&servers[0], name, "failed", 2 * FAILED_TIMEOUT);
-    }
-    wait_for_report(&servers[0], "nothing expires");
-    assert!(servers[0].client().get("/metrics").text().contains("knot_expiry_stopped 1"));
-
-    let removal = knot(&servers[0], &["cluster", "force-leave", "--failed"]);
-    assert_eq!((out(&removal).matches(" is left").count(), removal.status.code()), (2, Some(1)), "{}", err(&removal));
-    assert!(err(&removal).contains("n3 of zone lima"), "{}", err(&removal));
-    let report = out(&knot(&servers[0], &["status"]));
-    assert!(report.contains("only copy of zone lima") && !report.contains("nothing expires"), "{report}");
-    let closing = knot(&servers[0], &["cluster", "force-leave", "n3"]);
-    assert!(
-        closing.status.success() && err(&closing).contains("no live server is known to hold zone lima"),
-        "{}",
-        err(&closing)
-    );
-    assert_eq!(out(&knot(&servers[0], &["cluster", "force-leave", "--failed"])).trim(), "no member has failed");
-}
-
-#[test]
 fn a_replaced_server_is_retired_after_the_set_time_and_the_last_of_a_zone_can_close_it() {
     let mut setups = Setup::cluster(&["au", "au", "lima"]);
     setups.iter_mut().for_each(|setup| setup.extra = "retire_after = \"2s\"\ncatch_up_kbps = 8000\n".to_owned());
@@ -125,29 +79,6 @@ fn a_replaced_server_is_retired_after_the_set_time_and_the_last_of_a_zone_can_cl
     assert!(
         servers[0].client().get("/metrics").text().contains(r#"knot_zone_bytes_total{direction="sent",zone="lima"}"#)
     );
-}
-
-#[test]
-fn the_record_of_a_retired_server_is_purged_and_written_again_if_the_server_returns() {
-    let mut setups = Setup::cluster(&["au", "au", "au"]);
-    setups.iter_mut().for_each(|setup| setup.variables.push(("KNOT_HISTORY", "2s".to_owned())));
-    let mut servers = cluster::start(setups);
-    let record_of =
-        |name| format!("/api/documents/knot.servers/{}", ids(&servers[0], name, "alive")[0].as_str().unwrap());
-    let (kept, retired, admin) = (record_of("n1"), record_of("n2"), servers[0].client());
-    let wait_for_code = |path: &str, code| {
-        wait_for(&format!("{path} answers {code}"), 3 * REPORT_TIMEOUT, || {
-            (admin.get(path).status == code).then_some(())
-        });
-    };
-    wait_for_code(&retired, 200);
-    servers[2].kill();
-    assert!(knot(&servers[0], &["cluster", "force-leave", "n2", "--force"]).status.success());
-    wait_for_code(&retired, 404);
-    admin.get(&kept).expect(200);
-    servers[2].restart();
-    wait_for_code(&retired, 200);
-    wait_until_healthy(&servers[2]);
 }
 
 #[test]
@@ -209,11 +140,6 @@ fn servers_that_advertise_one_address_are_reported_with_their_names() {
     }
 }
 
-fn ids(server: &Server, name: &str, status: &str) -> Vec<Value> {
-    let rows = members(&server.client()).unwrap_or_default().into_iter();
-    rows.filter(|row| row["name"] == name && row["status"] == status).map(|row| row["id"].clone()).collect()
-}
-
 #[test]
 fn datagrams_to_a_name_go_to_an_address_that_the_socket_can_reach() {
     // `localhost` usually resolves to IPv6 first, but the sockets are IPv4.
@@ -254,30 +180,6 @@ fn ambiguous_name_selects_the_failed_server() {
             assert!(out(&again).contains(before.as_str().unwrap()), "{}", err(&again));
         }
     }
-}
-
-#[test]
-fn a_server_that_cannot_hand_over_its_data_stays_and_says_so() {
-    let mut servers = cluster::start(Setup::cluster(&["au", "gb"]));
-    servers[1].kill();
-    wait_for_status(&servers[0], "n1", "failed", FAILED_TIMEOUT);
-    servers[0].client().put("/api/documents/notes/alone", &json!({"n": 1})).expect(201);
-    let refused = knot(&servers[0], &["cluster", "leave"]);
-    assert_eq!(refused.status.code(), Some(6), "{}{}", out(&refused), err(&refused));
-    assert!(err(&refused).contains("cannot leave") && err(&refused).contains("hint: "), "{}", err(&refused));
-    assert_eq!(servers[0].exit_status(), None);
-    servers[0].client().get("/readyz").expect(200);
-    assert_eq!(knot(&servers[1], &["cluster", "leave"]).status.code(), Some(3), "nobody answers there");
-    // Leaving succeeds once a peer has the data.
-    servers[1].restart();
-    wait_until_alive(&servers);
-    assert!(knot(&servers[0], &["cluster", "leave"]).status.success());
-    assert!(servers[0].wait_for_exit().success());
-    servers[1].client().get("/api/documents/notes/alone").expect(200);
-    // The last server cannot leave.
-    let refused = knot(&servers[1], &["cluster", "leave"]);
-    assert_eq!(refused.status.code(), Some(6), "{}{}", out(&refused), err(&refused));
-    servers[1].client().get("/api/documents/notes/alone").expect(200);
 }
 
 #[test]

@@ -6,24 +6,18 @@ mod expiry;
 mod queries;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use knot_client::{Client, Condition, Error, ErrorKind, Field, Mirror, MirrorStatus, MirrorView, Query};
 use knot_engine::{Random, Seed};
 use serde_json::{Value, json};
-use support::cluster::{self, wait_until_equal};
+use steps::mirror::{PATIENCE, start};
+use support::cluster::wait_until_equal;
 use support::{Server, Setup, TOKEN};
 use tokio::time::timeout;
 
 use self::balancer::Balancer;
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
-
 type Documents = BTreeMap<String, Value>;
-
-pub(crate) fn start<const N: usize>(zones: [&str; N]) -> [Server; N] {
-    cluster::start(Setup::cluster(&zones)).try_into().unwrap()
-}
 
 /// Creates a user with an API token for the collection `c`. Returns the token, and a function that revokes it.
 pub(crate) fn api_token(server: &Server) -> (String, impl FnOnce() + use<>) {

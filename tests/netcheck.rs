@@ -1,79 +1,26 @@
 //! `knot netcheck` against real servers.
 
 #[cfg(target_os = "linux")]
-mod firewalls;
-#[cfg(target_os = "linux")]
-mod names;
-#[cfg(target_os = "linux")]
 mod paths;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use knot_engine::NodeId;
 use knot_engine::seal::ClusterKey;
 use knot_netcheck::{Cause, Identity, Key, Path, Prober, Report, Target, Verdict};
 use serde_json::{Value, json};
+use steps::netcheck::{OTHER_KEY, SETTLE_TIMEOUT, expect, knot, running_and_new, settings};
 use support::accounts::{PASSWORD, log_in};
 use support::authority::Authority;
 use support::between::Between;
 use support::cluster::{self, JOIN_TIMEOUT};
-use support::releases::{self, Commit};
-use support::{Client, Cluster, Server, Setup, free_port, wait_for};
+use support::{Client, Server, Setup, free_port, wait_for};
 
 const ROUTE: &str = "/api/cluster/netcheck";
-const OTHER_KEY: &str = "NDJuIFxrRbWLp6tKhVzyqNs5H5fCK1Cl";
 const VIEW_CLUSTER_INFO: u8 = 12;
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
-
-fn knot(server: &Server, arguments: &[&str]) -> Command {
-    let mut command = Command::new(support::knot());
-    command.args(arguments).arg("--config").arg(server.config()).envs(server.setup.variables.clone());
-    command
-}
-
-fn netcheck(server: &Server, arguments: &[&str]) -> Report {
-    let output = knot(server, &["netcheck", "--json"]).args(arguments).output().unwrap();
-    let report: Report = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
-    println!("{}$ knot netcheck {}\n{report}\n", server.setup.name, arguments.join(" "));
-    assert_eq!(output.status.code(), Some(report.verdict.exit_code().into()));
-    report
-}
-
-/// Waits for exactly these causes and blamed servers. An overloaded machine adds true findings, such as `slow`.
-#[track_caller]
-fn expect(server: &Server, arguments: &[&str], verdict: Verdict, causes: &[(Cause, &str)]) -> Report {
-    wait_for(&format!("{verdict} with {causes:?}"), SETTLE_TIMEOUT, || {
-        let report = netcheck(server, arguments);
-        assert!(verdict == Verdict::Well || report.verdict != Verdict::Well, "a false well:\n{report}");
-        let found = report.problems.iter().map(|problem| (problem.cause, problem.servers.join(" ")));
-        let is_expected = found.eq(causes.iter().map(|(cause, at)| (*cause, (*at).to_owned())));
-        (is_expected && report.verdict == verdict).then_some(report)
-    })
-}
-
-/// Waits until `knot status` prints `text`, and returns its output.
-#[cfg(target_os = "linux")]
-#[track_caller]
-fn wait_for_status(server: &Server, text: &str) -> String {
-    wait_for(text, 2 * SETTLE_TIMEOUT, || {
-        let output = knot(server, &["status"]).output().unwrap();
-        Some(String::from_utf8(output.stdout).unwrap()).filter(|status| status.contains(text))
-    })
-}
-
-fn settings(setup: &mut Setup) -> &mut Cluster {
-    setup.cluster.as_mut().unwrap()
-}
-
-/// A running `n0` without peers, and an unstarted `n1` that lists it.
-fn running_and_new() -> (Server, Server) {
-    let [mut running, new] = Setup::cluster(&["au", "gb"]).try_into().unwrap();
-    settings(&mut running).peers.clear();
-    (Server::start(running), Server::prepare(new))
-}
 
 fn log_in_with_role(server: &Server, role: &Value) -> Client {
     server.client().post("/api/users", &json!({"username": "ann", "password": PASSWORD, "roles": [role]})).expect(201);
@@ -106,36 +53,6 @@ fn a_healthy_cluster_is_well_until_a_server_dies() {
     let status = String::from_utf8(knot(&servers[0], &["status"]).output().unwrap().stdout).unwrap();
     assert!(status.contains("next: knot netcheck n2"), "{status}");
     wait_for("the log has a hint", JOIN_TIMEOUT, || servers[0].log().find("knot netcheck"));
-}
-
-#[test]
-fn a_configuration_is_checked_without_joining() {
-    let (running, mut new) = running_and_new();
-    let good = new.setup.clone();
-    assert!(expect(&new, &[], Verdict::Well, &[]).pairs[1].both_directions);
-
-    let taken = TcpListener::bind(new.cluster_address()).unwrap();
-    expect(&new, &[], Verdict::Unreachable, &[(Cause::PortTaken, "n1")]);
-    drop(taken);
-
-    let dir = tempfile::tempdir().unwrap();
-    let authority = Authority::new(dir.path(), "authority");
-    let misnamed = authority.sign("misnamed", "other.test", |_| {});
-    let expired = authority.sign("expired", "127.0.0.1", |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1));
-    let mut check = |change: &dyn Fn(&mut Setup), verdict, cause, at| {
-        new.setup = good.clone();
-        new.configure(change);
-        expect(&new, &[], verdict, &[(cause, at)]);
-    };
-    check(&|setup| settings(setup).keys = vec![OTHER_KEY.to_owned()], Verdict::Unreachable, Cause::WrongKey, "");
-    check(&|setup| setup.extra = "name = \"other\"\n".to_owned(), Verdict::Unreachable, Cause::OtherCluster, "");
-    check(&|setup| setup.tls = Some(misnamed.toml()), Verdict::Degraded, Cause::TlsWrongName, "n1");
-    check(&|setup| setup.tls = Some(expired.toml()), Verdict::Degraded, Cause::TlsExpired, "n1");
-    let copied = running.cluster_address().to_owned();
-    check(&|setup| settings(setup).advertised = Some(copied.clone()), Verdict::Degraded, Cause::DuplicateAddress, "n1");
-
-    assert_eq!(cluster::members(&running.client()).unwrap().len(), 1);
-    assert_eq!(std::fs::read_dir(new.data_dir()).unwrap().count(), 1, "only the test's token");
 }
 
 #[test]
@@ -175,30 +92,6 @@ fn websocket_peers_are_checked_through_their_proxies() {
     let pair = expect(&servers[0], &[&urls[1]], Verdict::Well, &[]).pairs.remove(0);
     assert_eq!((pair.to.as_str(), pair.path, pair.both_directions), ("n1", Some(Path::Wss), true));
     expect(&servers[0], &["--all"], Verdict::Degraded, &[(Cause::TlsWrongName, "n2")]);
-}
-
-#[test]
-fn a_release_with_netcheck_gets_a_full_verdict() {
-    releases::with_each(Commit::C4847fd2.., "netcheck between releases", |old| {
-        let mut setups = Setup::cluster(&["au", "gb"]);
-        setups[1].binary = Some(old.binary.clone());
-        let servers = cluster::start(setups);
-        assert!(expect(&servers[0], &[], Verdict::Well, &[]).pairs[0].both_directions);
-        expect(&servers[0], &["--all"], Verdict::Well, &[]);
-    });
-}
-
-#[test]
-fn a_release_without_netcheck_gets_a_partial_verdict() {
-    releases::with_each(..Commit::C4847fd2, "netcheck of a release without it", |old| {
-        let mut setups = Setup::cluster(&["au", "gb"]);
-        setups[1].binary = Some(old.binary.clone());
-        let servers = cluster::start(setups);
-        let report = expect(&servers[0], &[], Verdict::Well, &[(Cause::NotChecked, "n1")]);
-        assert!(!report.pairs[0].both_directions && report.problems[0].remedy.contains("upgrade n1"));
-        expect(&servers[0], &["--all"], Verdict::Degraded, &[(Cause::NotChecked, "n1"); 2]);
-        servers[0].client().put("/api/documents/after/check?w=1", &json!({})).expect(201);
-    });
 }
 
 #[tokio::test]

@@ -1,13 +1,10 @@
-//! Setting up and operating servers: `init`, `--check`, `wait`, failover, upgrades and the files in `deploy`.
+//! Setting up and operating servers: `init`, `--check`, `wait` and failover.
 
 mod commands;
-mod deploy;
 mod failover;
 mod outbound;
-mod packages;
 mod previews;
 mod rolling;
 mod setup;
-pub(crate) mod shell;
 mod trust;
 mod uploads;

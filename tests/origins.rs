@@ -9,10 +9,7 @@ const LOGIN: &[u8] = br#"{"email": "ann", "password": "correct horse battery"}"#
 
 fn start(origins: &str) -> Server {
     let mut setup = Setup::new("n1", "au");
-    setup.variables.extend(
-        [("KNOT_CORS_ORIGINS", origins), ("KNOT_ACCOUNTS_ARGON2_MEMORY_KIB", "8")]
-            .map(|(name, text)| (name, text.to_owned())),
-    );
+    setup.variables.push(("KNOT_CORS_ORIGINS", origins.to_owned()));
     let server = Server::start(setup);
     let ann = json!({"username": "ann", "email": "ann@example.org", "password": "correct horse battery", "roles": ["0".repeat(32)]});
     server.client().post("/api/users", &ann).expect(201);

@@ -320,7 +320,7 @@ fn readmission_requires_cluster_management() {
 #[test]
 fn stored_tokens_can_be_revealed() {
     let mut setup = Setup::new("n1", "au");
-    setup.extra += "\n[server.accounts]\nargon2_memory_kib = 64\nreveal_tokens = true\n";
+    setup.extra += "\n[server.accounts]\nreveal_tokens = true\n";
     let server = Server::start(setup);
     let client = server.client().with_token(None);
     let cookie = set_up(&server, &client);

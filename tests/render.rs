@@ -1,70 +1,20 @@
 //! `knot render` against real servers.
 
 mod language;
-mod registry;
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
-use std::process::{Child, Command};
 
-use serde_json::{Value, json};
+use serde_json::json;
+use steps::mirror::{PATIENCE, start};
+use steps::operate::Shell;
+use steps::render::{Background, put, read};
 use support::cluster::wait_until_equal;
 use support::{Server, Setup, TOKEN, wait_for};
 
-use crate::mirror::{PATIENCE, api_token, start};
-use crate::operate::shell::Shell;
+use crate::mirror::api_token;
 
-const MANUAL: &str = include_str!("../docs/render.md");
 const VALUE: &str = "{{ doc('c', 'k').v }}";
-
-/// A process that gets SIGTERM on drop. Its output goes to a file, which a failed test prints.
-struct Background<'a> {
-    child: Child,
-    shell: &'a Shell,
-    log: String,
-}
-
-impl<'a> Background<'a> {
-    fn start(shell: &'a Shell, line: &str) -> Self {
-        let log = format!("{}.log", &blake3::hash(line.as_bytes()).to_hex()[..8]);
-        let file = File::create(shell.path(&log)).unwrap();
-        let child = shell.command(&format!("exec {line}")).stdout(file.try_clone().unwrap()).stderr(file).spawn();
-        Self { child: child.unwrap(), shell, log }
-    }
-
-    fn log(&self) -> String {
-        read(self.shell, &self.log)
-    }
-
-    fn wait_for_log(&self, words: &str) {
-        wait_for(&format!("the log has `{words}`"), PATIENCE, || self.log().find(words));
-    }
-
-    fn signal(&self, name: &str) {
-        Command::new("kill").args([format!("-{name}"), self.child.id().to_string()]).status().unwrap();
-    }
-
-    fn exit_code(&mut self) -> Option<i32> {
-        wait_for("the process has ended", PATIENCE, || self.child.try_wait().unwrap()).code()
-    }
-}
-
-impl Drop for Background<'_> {
-    fn drop(&mut self) {
-        if matches!(self.child.try_wait(), Ok(None)) {
-            self.signal("TERM");
-            let _ = self.child.wait();
-        }
-        if std::thread::panicking() {
-            eprintln!("--- {} ---\n{}", self.log, self.log());
-        }
-    }
-}
-
-/// The code blocks of the manual with this label, in order.
-fn blocks(label: &str) -> Vec<&'static str> {
-    MANUAL.split("```").skip(1).step_by(2).filter_map(|block| block.strip_prefix(label)?.strip_prefix('\n')).collect()
-}
 
 /// A shell on the server's machine, with the template `t`.
 fn with_template(server: &Server, template: &str) -> Shell {
@@ -76,15 +26,6 @@ fn with_template(server: &Server, template: &str) -> Shell {
 fn options(servers: &[Server]) -> String {
     let urls: Vec<String> = servers.iter().map(|server| server.setup.url()).collect();
     format!("--server {} --token {TOKEN}", urls.join(","))
-}
-
-fn put(server: &Server, key: &str, value: &Value) {
-    let reply = server.client().put(&format!("/api/documents/c/{key}"), value);
-    assert!(reply.status < 300, "{reply:?}");
-}
-
-fn read(shell: &Shell, name: &str) -> String {
-    fs::read_to_string(shell.path(name)).unwrap_or_default()
 }
 
 #[track_caller]

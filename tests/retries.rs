@@ -5,11 +5,10 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::thread;
 
 use serde_json::{Value, json};
+use steps::operate::Shell;
 use support::client::read_reply;
 use support::cluster::{self, SPREAD_TIMEOUT, wait_until_equal, wait_until_reads};
 use support::{Client, Reply, Server, Setup};
-
-use crate::operate::shell::Shell;
 
 const DOC: &str = "/api/documents/c/k";
 const INCREMENT: &str = "application/vnd.knot.increment+json";

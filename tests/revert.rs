@@ -1,68 +1,19 @@
 //! The laws of "Undoing a bad write" in `docs/history.md`, on real servers.
 
 mod corners;
-mod model;
 mod page;
 
-use std::process::Command;
-use std::time::Duration;
-
-use jiff::Timestamp;
 use serde_json::{Value, json};
+use steps::grants::User;
+use steps::revert::{Printed, documents, now, path, revert, run, user};
 use support::accounts::standalone;
-use support::{Client, Server, wait_for};
-
-use crate::grants::User;
 
 const MERGE: &str = "application/merge-patch+json";
-const READ_AND_EDIT: [u16; 2] = [1001, 1002];
-
-struct Printed {
-    code: i32,
-    out: String,
-    err: String,
-}
-
-fn user(server: &Server, name: &str) -> Client {
-    User::new(&server.client(), name, &READ_AND_EDIT, &[]).client
-}
-
-fn path(key: &str) -> String {
-    format!("/api/documents/c/{key}")
-}
-
-/// A time that is after all earlier writes, and before all later ones.
-fn now() -> String {
-    let now = Timestamp::now();
-    let has_passed = || (Timestamp::now().as_millisecond() > now.as_millisecond()).then_some(());
-    wait_for("the clock advances", Duration::from_secs(5), has_passed);
-    format!("{now:.3}")
-}
-
-fn run(url: &str, client: &Client, arguments: &str) -> Printed {
-    let mut command = Command::new(support::knot());
-    command.args(["doc", "revert"]).args(arguments.split(' ')).env_clear();
-    let output = command.env("KNOT_SERVER", url).env("KNOT_TOKEN", client.token().unwrap()).output().unwrap();
-    let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
-    Printed { code: output.status.code().unwrap(), out, err }
-}
-
-/// Reverts with the admin token, and returns the report.
-#[track_caller]
-fn revert(server: &Server, arguments: &str, exit: i32) -> Value {
-    let Printed { code, out, err } = run(&server.setup.url(), &server.client(), &format!("{arguments} --json"));
-    assert_eq!(code, exit, "{out}{err}");
-    serde_json::from_str(&out).unwrap()
-}
 
 /// One field of the report's rows, by key.
 fn column(report: &Value, field: &str) -> Value {
     let rows = report["data"].as_array().unwrap().iter().filter(|row| !row[field].is_null());
     rows.map(|row| (row["key"].as_str().unwrap(), row[field].clone())).collect()
-}
-
-fn documents(server: &Server) -> Value {
-    json!(support::cluster::documents(&server.client(), "c"))
 }
 
 #[test]

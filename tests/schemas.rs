@@ -4,21 +4,16 @@ use std::{fs, thread};
 
 use knot_api::schemas::InvalidQuery;
 use serde_json::{Value, json};
+use steps::grants::two_servers;
+use steps::leaves::fixture::{Cluster, path, wait_for_status};
+use steps::operate::Shell;
+use steps::schemas::{INCREMENT, NOTE, SCHEMA, SETTINGS, add, schema};
 use support::accounts::standalone;
 use support::cluster::{self, SPREAD_TIMEOUT};
-use support::releases::{self, Commit};
-use support::{Client, Reply, Server, Setup, wait_until};
+use support::{Client, Reply, Server, wait_until};
 
-use crate::grants::shares::two_servers;
-use crate::leaves::fixture::{Cluster, path, wait_for_code, wait_for_status};
-use crate::operate::shell::Shell;
-
-pub(crate) const INCREMENT: &str = "application/vnd.knot.increment+json";
 pub(crate) const JSON_PATCH: &str = "application/json-patch+json";
 const MERGE: &str = "application/merge-patch+json";
-const SETTINGS: &str = "/api/collections/notes";
-const SCHEMA: &str = "/api/collections/notes/schema";
-const NOTE: &str = "/api/documents/notes/a";
 
 /// The status of each record.
 pub(crate) fn bulk(client: &Client, target: &str, records: &[Value]) -> Vec<u64> {
@@ -32,19 +27,11 @@ pub(crate) fn post_form(client: &Client, path: &str, form: &str) -> Reply {
     client.request("POST", path, &[("content-type", "application/x-www-form-urlencoded")], Some(form.as_bytes()))
 }
 
-fn schema() -> Value {
-    json!({"required": ["n"], "properties": {"n": {"maximum": 5}, "tags": {"items": {"type": "string"}}}})
-}
-
 fn start() -> (Server, Client) {
     let server = standalone();
     let client = server.client();
     client.put(SCHEMA, &schema()).expect(200);
     (server, client)
-}
-
-fn add(client: &Client, by: i64) -> Reply {
-    client.patch(NOTE, INCREMENT, &json!({"pointer": "/n", "by": by}))
 }
 
 fn append(client: &Client, tag: &Value) -> Reply {
@@ -165,27 +152,6 @@ fn a_leaf_checks_its_writes_and_the_hub_checks_them_again() {
     wait_until("the leaf drops the schema", || local.get(SETTINGS).json()["schema"].is_null());
     local.post("/api/leaf/refused/1/apply", &json!({})).expect(200);
     cluster::wait_until_reads(&cluster.servers, NOTE, &json!({"n": 7}));
-}
-
-#[test]
-fn an_earlier_release_keeps_the_schema_and_its_leaf_is_checked() {
-    releases::with_each(Commit::C51b150e7.., "schemas beside a release without them", |release| {
-        let servers = two_servers(Some(&release.binary));
-        servers[0].client().put(SCHEMA, &schema()).expect(200);
-        cluster::wait_until_equal(&servers, SPREAD_TIMEOUT);
-        servers[1].client().put(SETTINGS, &json!({"ttl": "1h"})).expect(200);
-        cluster::wait_until_equal(&servers, SPREAD_TIMEOUT);
-        assert_eq!(servers[0].client().get(SETTINGS).json()["schema"], schema());
-
-        let cluster = Cluster::start(1, "1h");
-        cluster.admin().put(SCHEMA, &schema()).expect(200);
-        add(&cluster.admin(), 1).expect(201);
-        let leaf =
-            Server::start(Setup { binary: Some(release.binary.clone()), ..cluster.leaf_setup(&cluster.user("ann")) });
-        wait_for_code(&leaf, "notes/a", 200);
-        add(&leaf.client(), 9).expect(200);
-        wait_for_status(&leaf, "refused", 1);
-    });
 }
 
 #[test]

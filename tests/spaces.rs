@@ -1,86 +1,15 @@
-//! The lifecycle of spaces over HTTP, with Podman if available.
+//! Spaces over HTTP, without real containers.
 
 mod lifecycle;
 
 use std::fs;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
-use serde_json::{Value, json};
-use support::accounts::{PASSWORD, wait_for_login};
-use support::cluster::{self, SPREAD_TIMEOUT};
-use support::podman::{BUSYBOX, IMAGE, Podman};
-use support::{Client, Reply, Server, Setup, wait_for};
-
-const USE_SPACES: u16 = 7;
-const TRANSFER_SPACES: u16 = 10;
-const SHARE_SPACES: u16 = 11;
-const CONTAINER_TIMEOUT: Duration = Duration::from_secs(90);
-
-fn text(value: &Value) -> String {
-    value.as_str().unwrap().to_owned()
-}
-
-/// Takes (zone, runtime) pairs.
-fn servers(zones: &[(&str, &str)]) -> Vec<Server> {
-    let names: Vec<&str> = zones.iter().map(|(zone, _)| *zone).collect();
-    let mut setups = Setup::cluster(&names);
-    for (setup, (_, runtime)) in setups.iter_mut().zip(zones) {
-        setup.extra += "\n[server.accounts]\nargon2_memory_kib = 64\n";
-        setup.variables = vec![("KNOT_SPACES_RUNTIME", (*runtime).to_owned())];
-    }
-    cluster::start(setups)
-}
-
-fn user(client: &Client, name: &str, facts: &Value) -> (String, Client) {
-    let permissions = [USE_SPACES, TRANSFER_SPACES, SHARE_SPACES];
-    let role = json!({"name": format!("of {name}"), "permissions": permissions});
-    let role = text(&client.post("/api/roles", &role).expect(201).json()["role_id"]);
-    let mut body = json!({"username": name, "password": PASSWORD, "roles": [role]});
-    body.as_object_mut().unwrap().extend(facts.as_object().unwrap().clone());
-    let id = text(&client.post("/api/users", &body).expect(201).json()["user_id"]);
-    (id, wait_for_login(&client.with_token(None), name, SPREAD_TIMEOUT))
-}
-
-fn template(client: &Client, name: &str, more: &Value) -> String {
-    let job = format!(
-        "image: {IMAGE}\nnetwork: none\nvolumes:\n  - ${{{{ .space.id }}}}-home:/home\ncommand:\n  - {BUSYBOX}\n  - sh\n  - -c\n  - \"trap 'exit 0' TERM; echo ${{{{ .custom.word }}}} >> /home/words; while true; do {BUSYBOX} sleep 0.1; done\"\n"
-    );
-    let mut body = json!({
-        "name": name, "platform": "container", "job": job, "volumes": "volumes:\n  ${{ .space.id }}-home: {}\n",
-        "custom_fields": [{"name": "word", "description": "What to write"}],
-    });
-    body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-    text(&client.post("/api/templates", &body).expect(201).json()["template_id"])
-}
-
-fn create_space(client: &Client, name: &str, template: &str, more: &Value) -> String {
-    let mut body = json!({"name": name, "template_id": template});
-    body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-    let made = || Some(client.post("/api/spaces", &body)).filter(|reply| reply.status == 201);
-    text(&wait_for("a space of a template that this server hears of", SPREAD_TIMEOUT, made).json()["space_id"])
-}
-
-fn space(client: &Client, id: &str) -> Value {
-    client.get(&format!("/api/spaces/{id}")).expect(200).json()
-}
-
-fn act(client: &Client, id: &str, what: &str, body: &Value) -> Reply {
-    client.post(&format!("/api/spaces/{id}/{what}"), body)
-}
-
-fn wait_for_state(client: &Client, id: &str, state: &str) -> Value {
-    let look = || {
-        let reply = client.get(&format!("/api/spaces/{id}"));
-        (reply.status == 200).then(|| reply.json())
-    };
-    let mut last = Value::Null;
-    wait_for(&format!("space {id} is {state}"), CONTAINER_TIMEOUT, || {
-        last = look()?;
-        assert!(state == "failed" || last["state"] != "failed", "{last}");
-        (last["state"] == state).then(|| last.clone())
-    })
-}
+use serde_json::json;
+use steps::spaces::{act, create_space, servers, space, template, text, user};
+use support::accounts::wait_for_login;
+use support::cluster::SPREAD_TIMEOUT;
+use support::wait_for;
 
 #[test]
 fn only_start_fails_without_a_runtime() {
@@ -186,104 +115,6 @@ fn a_space_that_is_resident_is_a_stub_elsewhere() {
     }
     ann.delete(&format!("/api/spaces/{id}")).expect(200);
     wait_for("the end of the stub", SPREAD_TIMEOUT, || (list()["elsewhere"] == json!([])).then_some(()));
-}
-
-#[test]
-fn spaces_run_where_assigned_and_move_on_request() {
-    let Some(podman) = Podman::start() else { return };
-    let socket = podman.socket().display().to_string();
-    let mut servers = servers(&[("gb", socket.as_str()), ("gb", socket.as_str()), ("us", "none")]);
-    let us = servers[2].client();
-    let (_, ann) = user(&us, "ann", &json!({}));
-    let id = template(&us, "sleeper", &json!({"zones": ["gb"]}));
-    let [web, db] = ["web", "db"].map(|name| {
-        create_space(&ann, name, &id, &json!({"zone": "gb", "custom_fields": [{"name": "word", "value": name}]}))
-    });
-    let have = || {
-        let info = us.get("/api/cluster-info").expect(200).json();
-        let able = info.as_array()?.iter().filter(|server| server["metadata"]["runtimes"] != "").count();
-        (able == 2).then_some(())
-    };
-    wait_for("two servers that can", CONTAINER_TIMEOUT, have);
-    act(&ann, &web, "start", &json!({})).expect(200);
-    let runs = wait_for_state(&ann, &web, "running");
-    act(&ann, &db, "start", &json!({})).expect(200);
-    let other = wait_for_state(&ann, &db, "running");
-    assert_ne!(runs["node_id"], other["node_id"], "the second goes where less is to be carried");
-    let containers =
-        |space: &str| podman.run(&["ps", "--all", "--quiet", "--filter", &format!("label=knot.space={space}")]);
-    let first = containers(&web);
-    // Start is idempotent.
-    act(&ann, &web, "start", &json!({})).expect(200);
-    act(&ann, &web, "start", &json!({"node": runs["node_hostname"]})).expect(200);
-    act(&ann, &web, "start", &json!({"node": other["node_hostname"]})).expect_error(409, "the space runs on");
-    assert_eq!(
-        (space(&ann, &web)["started_at"].clone(), containers(&web)),
-        (runs["started_at"].clone(), first.clone())
-    );
-    assert_eq!(podman.run(&["exec", &first, BUSYBOX, "cat", "/home/words"]), "web");
-    // A restart replaces the container and keeps the volume.
-    act(&ann, &web, "restart", &json!({})).expect(200);
-    let anew = || Some(containers(&web)).filter(|ids| *ids != first && !ids.contains('\n') && !ids.is_empty());
-    let second = wait_for("another container", CONTAINER_TIMEOUT, anew);
-    wait_for_state(&ann, &web, "running");
-    let words = || podman.run(&["exec", &second, BUSYBOX, "cat", "/home/words"]);
-    wait_for("what it writes again", CONTAINER_TIMEOUT, || (words() == "web\nweb").then_some(()));
-    // There is no automatic failover.
-    let name = text(&runs["node_hostname"]);
-    let index = servers.iter().position(|server| server.setup.name == name).unwrap();
-    servers[index].kill();
-    assert!(wait_for_state(&ann, &web, "unreachable")["unreachable_since"].is_i64());
-    act(&ann, &web, "start", &json!({})).expect_error(409, "is unreachable");
-    act(&ann, &web, "start", &json!({"node": name})).expect_error(409, "cannot run this space");
-    act(&ann, &web, "start", &json!({"node": other["node_hostname"]})).expect(200);
-    // The volume follows only because both servers share a runtime.
-    let moved = wait_for_state(&ann, &web, "running");
-    assert_eq!(moved["node_id"], other["node_id"]);
-    // The restarted server removes its stale container.
-    servers[index].restart();
-    let alone =
-        || Some(containers(&web)).filter(|ids| !ids.is_empty() && !ids.contains('\n') && !ids.contains(&second));
-    wait_for("the end of the container that was left", CONTAINER_TIMEOUT, alone);
-    assert_eq!(space(&ann, &web)["state"], "running");
-    // Stop keeps the volume, and delete removes it.
-    act(&ann, &web, "stop", &json!({})).expect(200);
-    wait_for_state(&ann, &web, "stopped");
-    let volumes =
-        |space: &str| podman.run(&["volume", "ls", "--quiet", "--filter", &format!("label=knot.space={space}")]);
-    assert_eq!(volumes(&web), format!("{web}-home"));
-    for space in [&web, &db] {
-        ann.delete(&format!("/api/spaces/{space}")).expect(200);
-        let gone = || (containers(space).is_empty() && volumes(space).is_empty()).then_some(());
-        wait_for("the end of all of it", CONTAINER_TIMEOUT, gone);
-    }
-    let listed = || (ann.get("/api/spaces").expect(200).json()["count"] == 0).then_some(());
-    wait_for("an empty list", CONTAINER_TIMEOUT, listed);
-}
-
-#[test]
-fn a_space_whose_program_ends_or_cannot_start_says_why() {
-    let Some(podman) = Podman::start() else { return };
-    let server = &servers(&[("au", podman.socket().display().to_string().as_str())])[0];
-    let machine = server.client();
-    let (_, ann) = user(&machine, "ann", &json!({}));
-    for (name, job, said) in [
-        (
-            "ends",
-            format!("image: {IMAGE}\nnetwork: none\ncommand: [{BUSYBOX}, sh, -c, \"exit 3\"]\n"),
-            "ended with status 3",
-        ),
-        ("absent", "image: localhost/knot-none:1\n".to_owned(), "could not be fetched"),
-        ("nothing", format!("image: {IMAGE}\nnetwork: none\ncommand: [/bin/nothing]\n"), "/bin/nothing"),
-    ] {
-        let template = template(&machine, name, &json!({"job": job, "volumes": "", "custom_fields": []}));
-        let id = create_space(&ann, name, &template, &json!({}));
-        let started = || (act(&ann, &id, "start", &json!({})).status == 200).then_some(());
-        wait_for("a server that can", CONTAINER_TIMEOUT, started);
-        let failed = wait_for_state(&ann, &id, "failed");
-        assert!(failed["failure"].as_str().unwrap().contains(said), "{said}\n{failed}");
-    }
-    assert!(!server.log().contains("panicked"));
 }
 
 #[test]

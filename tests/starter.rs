@@ -5,17 +5,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use steps::starter::names;
 use support::accounts::{PASSWORD, create_administrator, log_in};
-use support::releases::{self, Commit};
 use support::{Client, Server, Setup, cluster};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The names of all roles, then of all templates.
-fn names(client: &Client) -> Vec<String> {
-    let of = |kind: &str| client.get(&format!("/api/{kind}")).expect(200).json()[kind].as_array().unwrap().clone();
-    [of("roles"), of("templates")].concat().iter().map(|record| record["name"].as_str().unwrap().to_owned()).collect()
-}
 
 /// The command line of one user.
 struct Cli {
@@ -62,7 +56,7 @@ impl Cli {
 
 #[test]
 fn servers_that_each_get_a_first_account_share_one_role_and_template_which_stay_deleted() {
-    let mut servers = cluster::start(Setup::cluster(&["au", "gb"]).into_iter().map(Setup::with_cheap_hashes).collect());
+    let mut servers = cluster::start(Setup::cluster(&["au", "gb"]));
     // The link tells that a server has met its cluster.
     for server in &servers {
         server.setup_code();
@@ -91,28 +85,14 @@ fn servers_that_each_get_a_first_account_share_one_role_and_template_which_stay_
 
 #[test]
 fn a_server_that_has_not_met_its_cluster_adds_nothing() {
-    let server = Server::start(Setup::cluster(&["au", "gb", "us"]).remove(0).with_cheap_hashes());
+    let server = Server::start(Setup::cluster(&["au", "gb", "us"]).remove(0));
     create_administrator(&server.client(), "ann");
     assert_eq!(names(&server.client()), ["Administrator"]);
 }
 
 #[test]
-fn an_upgrade_adds_nothing() {
-    releases::with_each(Commit::C4847fd2..Commit::C51b150e7, "an upgrade without starter records", |old| {
-        let mut server =
-            Server::start(Setup { binary: Some(old.binary.clone()), ..Setup::new("n1", "au").with_cheap_hashes() });
-        create_administrator(&server.client(), "ann");
-        server.stop();
-        server.configure(|setup| setup.binary = None);
-        server.restart();
-        create_administrator(&server.client(), "bob");
-        assert_eq!(names(&server.client()), ["Administrator"]);
-    });
-}
-
-#[test]
 fn a_script_can_create_its_own_developer_role_unless_the_starter_is_in_use() {
-    let server = Server::start(Setup::new("n1", "au").with_cheap_hashes());
+    let server = Server::start(Setup::new("n1", "au"));
     let cli = Cli::of(&server, &server.client());
     cli.run("user create ann --admin");
     cli.run("user create bob --role Developer");
@@ -126,7 +106,7 @@ fn a_script_can_create_its_own_developer_role_unless_the_starter_is_in_use() {
 
 #[test]
 fn developers_name_edit_and_show_their_spaces() {
-    let server = Server::start(Setup::new("n1", "au").with_cheap_hashes());
+    let server = Server::start(Setup::new("n1", "au"));
     let machine = Cli::of(&server, &server.client());
     machine.run("user create ann --admin");
     let [bob, cyd] = ["bob", "cyd"].map(|name| {

@@ -131,6 +131,17 @@ fn no_placeholders_remain() {
 }
 
 #[test]
+fn assertions_hold_in_every_build() {
+    check(|source, complaints| {
+        for (number, line) in source.code() {
+            if source.is("rs") && line.trim_start().starts_with("debug_assert") {
+                complaints.push(format!("{number}: no profile checks debug assertions; use assert!"));
+            }
+        }
+    });
+}
+
+#[test]
 fn lints_are_silenced_with_a_reason() {
     check(|source, complaints| {
         if !source.is("rs") {

@@ -6,12 +6,11 @@ mod limits;
 mod signup;
 
 use serde_json::json;
+use steps::leaves::fixture::create;
 use support::{Client, Reply, Server, Setup};
 
-use crate::leaves::fixture::create;
-
 fn start(variables: &[(&'static str, &str)]) -> Server {
-    let mut setup = Setup::new("n0", "au").with_cheap_hashes();
+    let mut setup = Setup::new("n0", "au");
     setup.variables.extend(variables.iter().map(|(name, value)| (*name, (*value).to_owned())));
     Server::start(setup)
 }

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use steps::leaves::fixture::knot;
 use support::cluster::{self, SPREAD_TIMEOUT};
 use support::{Client, Server, Setup, wait_for};
-
-use crate::leaves::fixture::knot;
 
 const MERGE_PATCH: &str = "application/merge-patch+json";
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(30);

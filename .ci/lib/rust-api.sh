@@ -1,21 +1,22 @@
 # Checks the documentation and the compatibility of the Rust API. One run of rustdoc serves both.
 
 # The release whose Rust API must keep working.
-semver_baseline=51b150e7f3fad92a0633d7695f874b91badc30f9
+semver_baseline=ef1e083005b990ce2e620beb9d4846cc709a0f77
 
 # Writes the rustdoc JSON of a workspace to a new folder.
-describe_api() { # workspace folder rustdoc-flags
+describe_api() { # workspace folder rustdoc-flags [cargo-argument...]
   local -x RUSTDOC=$PWD/.ci/rustdoc-json RUSTDOCFLAGS=$3 CARGO_TARGET_DIR=$target
   # Cargo does not track the JSON files. It reruns rustdoc if the HTML is missing.
   rm -rf "$target/doc" "$2"
-  cargo doc --quiet --locked --no-deps --workspace --keep-going --manifest-path "$1/Cargo.toml"
+  cargo doc --quiet --locked --no-deps --workspace --keep-going --manifest-path "$1/Cargo.toml" "${@:4}"
   mkdir -p "$(dirname "$2")"
   mv "$target/doc" "$2"
 }
 
 # Fails on any warning of rustdoc.
 docs() {
-  describe_api . "$report/api" -Dwarnings
+  # With this feature, the crates are those that `lint` has checked.
+  with_clippy describe_api . "$report/api" -Dwarnings --features knot-engine/self-checks
 }
 
 # Describes the baseline, and lists its published libraries in `published`. That file marks the folder as complete.

@@ -156,6 +156,7 @@ pub struct Engine<D> {
 impl<D: Document> Engine<D> {
     /// Starts a node from its stored state. It sends and acknowledges nothing until its new start count is durable.
     #[must_use]
+    #[inline(never)]
     pub fn new(config: Config, mut recovered: Recovered, seed: Seed, faults: Faults, now: Instant) -> Self {
         let mut random = Random::new(&seed, "boot");
         let boot = Boot(random.bytes16());
@@ -229,11 +230,13 @@ impl<D: Document> Engine<D> {
 
     /// Reports the wall clock, which serves to display clock skew and to [expire](Engine::expire_documents) documents
     /// after downtime. Call it periodically and after a jump.
+    #[inline(never)]
     pub fn set_wall(&mut self, wall: Wall, now: Instant) {
         self.membership.set_wall(wall, now);
     }
 
     /// Invalid datagrams are counted and dropped.
+    #[inline(never)]
     pub fn handle_datagram(&mut self, bytes: Bytes, now: Instant) {
         if !self.started {
             return;
@@ -253,6 +256,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// The driver gives accepted sessions odd ids.
+    #[inline(never)]
     pub fn handle_session(&mut self, session: SessionId, event: SessionEvent, now: Instant) {
         match event {
             SessionEvent::Opened(identity) => self.on_opened(session, identity, now),
@@ -266,11 +270,13 @@ impl<D: Document> Engine<D> {
 
     /// Reports that bytes arrive on a session without completing a frame. Call it a few times a second while that lasts,
     /// or a repair over a slow link counts as stalled.
+    #[inline(never)]
     pub fn handle_partial_frame(&mut self, session: SessionId, now: Instant) {
         self.run_repair(repair::InEvent::Arriving(session), now);
     }
 
     /// Completes a storage request.
+    #[inline(never)]
     pub fn handle_storage(&mut self, event: StorageEvent, now: Instant) {
         match event {
             StorageEvent::Persisted(batch) => self.replica.persisted(batch, now, &mut self.stats),
@@ -292,12 +298,14 @@ impl<D: Document> Engine<D> {
     }
 
     /// Takes the result of an [`Output::Verify`] job.
+    #[inline(never)]
     pub fn handle_verdict(&mut self, verdict: Verdict<D>, now: Instant) {
         self.replica.verdict(verdict, now, &mut self.stats);
         self.settle(now);
     }
 
     /// Does the work that is due at `now`. Calling it early is harmless.
+    #[inline(never)]
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.started {
             if self.membership.poll_timeout().is_some_and(|(at, _)| at <= now) {
@@ -332,6 +340,7 @@ impl<D: Document> Engine<D> {
 
     /// When to call [`Engine::handle_timeout`], and why.
     #[must_use]
+    #[inline(never)]
     pub fn poll_deadline(&self) -> Option<(Instant, TimeoutReason)> {
         if !self.started {
             return None;
@@ -355,6 +364,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Joins through `seeds`, and retries them whenever the node is isolated. See also [`Engine::is_joining`].
+    #[inline(never)]
     pub fn join(&mut self, seeds: Vec<Address>, now: Instant) {
         self.joining.set_seeds(&seeds);
         if self.started {
@@ -367,6 +377,7 @@ impl<D: Document> Engine<D> {
 
     /// For simulators: adds live members without the join protocol.
     #[doc(hidden)]
+    #[inline(never)]
     pub fn introduce(&mut self, records: &[Arc<Record>], now: Instant) {
         self.membership.introduce(records, now);
         self.settle(now);
@@ -380,6 +391,7 @@ impl<D: Document> Engine<D> {
 
     /// Asks the peers whether they stay while this node retires. From now on, [`Engine::is_held_elsewhere`] counts only
     /// peers that have confirmed. Another call repeats the question to the remaining peers.
+    #[inline(never)]
     pub fn begin_handover(&mut self, now: Instant) {
         self.run_retention(retention::InEvent::BeginHandover, now);
         self.settle(now);
@@ -387,16 +399,19 @@ impl<D: Document> Engine<D> {
 
     /// Lets the last server of a zone retire although the zone has documents. It lasts until
     /// [`Engine::cancel_handover`].
+    #[inline(never)]
     pub fn give_up_zone(&mut self, gives_up: bool, now: Instant) {
         self.run_retention(retention::InEvent::GiveUpZone(gives_up), now);
     }
 
     /// This node stays after all, so retiring peers may rely on it again.
+    #[inline(never)]
     pub fn cancel_handover(&mut self, now: Instant) {
         self.run_retention(retention::InEvent::CancelHandover, now);
     }
 
     /// Leaves the cluster; [`Event::LeaveDone`] follows. `retire` also leaves the expected members.
+    #[inline(never)]
     pub fn leave(&mut self, retire: bool, now: Instant) {
         self.left = true;
         self.replica.close();
@@ -417,6 +432,7 @@ impl<D: Document> Engine<D> {
     ///
     /// # Errors
     /// If it is unknown, is this node, or is alive and `force` is false.
+    #[inline(never)]
     pub fn force_leave(&mut self, who: &NodeId, force: bool, now: Instant) -> Result<(), ForceLeaveError> {
         let result = match self.membership.force_leave(who, force, now) {
             Err(ForceLeaveError::Unknown) => self.membership.retire_unlisted(who, now),
@@ -430,6 +446,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Writes a document. Answered by [`Event::Edited`]. `wall` only labels the change.
+    #[inline(never)]
     pub fn edit_with(&mut self, request: EditRequest, options: EditOptions, wall: Wall, now: Instant) -> EditId {
         self.last_request += 1;
         let id = EditId(self.last_request);
@@ -481,6 +498,7 @@ impl<D: Document> Engine<D> {
 
     /// Like [`Engine::read`], for a caller that needs no tree of values.
     #[doc(hidden)]
+    #[inline(never)]
     pub fn read_with(&mut self, document: &DocumentId, options: ReadOptions, now: Instant) -> ReadId {
         self.last_request += 1;
         let id = ReadId(self.last_request);
@@ -496,6 +514,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Like [`Engine::history`]. Changes are numbered from 0 in local arrival order.
+    #[inline(never)]
     pub fn history_part(&mut self, document: &DocumentId, changes: Range<u32>, now: Instant) -> ReadId {
         self.last_request += 1;
         let id = ReadId(self.last_request);
@@ -527,6 +546,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Reads a document as of `heads`. Answered by [`Event::Version`].
+    #[inline(never)]
     pub fn version(&mut self, document: &DocumentId, heads: Vec<ChangeHash>, now: Instant) -> ReadId {
         self.last_request += 1;
         let id = ReadId(self.last_request);
@@ -537,6 +557,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Answered by [`Event::Reviewed`] once the result is durable.
+    #[inline(never)]
     pub fn review(&mut self, document: &DocumentId, review: Review, now: Instant) -> ReadId {
         self.last_request += 1;
         let id = ReadId(self.last_request);
@@ -546,6 +567,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Enables trimming, purging and healing. Call it once, first. A member that omits it blocks trimming everywhere.
+    #[inline(never)]
     pub fn retain(&mut self, retention: Retention, now: Instant) {
         self.run_expiry(expiry::InEvent::TrustClocks(retention.expire_by_clock), now);
         self.absences = retention.retire_after.map(|retire_after| Absences::new(retire_after, now));
@@ -559,12 +581,14 @@ impl<D: Document> Engine<D> {
 
     /// Caps what repairs fetch from other zones, in bytes a second before compression. Pushes and membership are not
     /// capped, and neither is what other nodes fetch from this one.
+    #[inline(never)]
     pub fn cap_catch_up(&mut self, bytes_per_second: Option<NonZeroU64>, now: Instant) {
         self.run_repair(repair::InEvent::Cap(bytes_per_second), now);
     }
 
     /// Asks the connected peers for their roots. Their answers show in [`Engine::confirmed_with`].
     #[doc(hidden)]
+    #[inline(never)]
     pub fn confirm_roots(&mut self, now: Instant) {
         self.run_repair(repair::InEvent::Confirm, now);
         // An earlier release cannot be asked, but the answer to a ping has its roots.
@@ -576,12 +600,14 @@ impl<D: Document> Engine<D> {
 
     /// Lets this node delete the documents whose [`Ttl`] has ended. Call it once, after [`Engine::retain`], which starts
     /// the clock that they go by. The deletes show as [`Event::Changed`]. A leaf deletes nothing.
+    #[inline(never)]
     pub fn expire_documents(&mut self, now: Instant) {
         self.run_expiry(expiry::InEvent::Enable, now);
     }
 
     /// Removes an entry of [`Engine::unplaced`] or [`Engine::damaged`]; false if there is none. A damaged document then reads
     /// as its last intact version.
+    #[inline(never)]
     pub fn dismiss(&mut self, number: u64, now: Instant) -> bool {
         let is_found = self.replica.dismiss(number, now, &mut self.stats);
         self.settle(now);
@@ -595,6 +621,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Restores a corrupt record from memory or from peers.
+    #[inline(never)]
     pub fn handle_damage(&mut self, table: Table, key: &[u8], now: Instant) {
         if table == Table::Meta {
             (self.save_node, self.save_members) = (true, Some(now));
@@ -606,6 +633,7 @@ impl<D: Document> Engine<D> {
 
     /// Takes the next step of comparing documents with their logs, and heals those that differ. Call it about once a
     /// second; it paces itself.
+    #[inline(never)]
     pub fn scrub(&mut self, now: Instant) {
         self.replica.scrub(now, &mut self.stats);
         self.settle(now);
@@ -617,6 +645,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Drain it after every call.
+    #[inline(never)]
     pub fn poll_output(&mut self) -> Option<Output<D>> {
         if let Some(output) = drain::next(&mut self.outputs) {
             return Some(output);

@@ -26,6 +26,8 @@ mod engine;
 mod expiries;
 mod faults;
 mod identity;
+#[cfg(not(test))]
+mod instances;
 pub mod marks;
 pub mod membership;
 mod random;
@@ -50,6 +52,9 @@ pub use self::engine::{EVICTED, Engine, TimeoutReason, TimerKind, eviction_of};
 pub use self::expiries::RecentExpiries;
 pub use self::faults::{Area, ExpiryFault, Fault, Faults, PromiseFault, ReturnFault, ValueFault};
 pub use self::identity::*;
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use self::instances::instantiate;
 pub use self::random::{Random, Seed};
 pub use self::replication::{Corrupt, Job, Recovered, StoredValue, Sum, ValueLocator, Verdict, archive};
 pub use self::retention::{DamageKind, Damaged, HistoryStatus, Notice, Retention, Unplaced, UnplacedReason};

@@ -1,13 +1,16 @@
-//! What knot's benchmarks and its simulator share: percentiles, the format of numbers, and the counters of a process.
+//! What knot's benchmarks, tests and simulator share: percentiles, the format of numbers, the counters of a process,
+//! and the size of a search.
 //!
 //! This crate is internal, and any release can change it. It has no dependencies, so every benchmark can use it.
 
 #![deny(missing_docs)]
 
 mod figures;
+mod sample;
 mod usage;
 
 pub use self::figures::{median, millis, number, percentile};
+pub use self::sample::sampled;
 pub use self::usage::Counters;
 
 /// Whether `cargo bench` has started this program. `cargo test --all-targets` also starts benchmarks, which then exit.

@@ -424,7 +424,7 @@ fn edge_key(number: usize) -> NodeKey {
     let mut draw = Draw::new(0, "edges");
     let secret = std::iter::repeat_with(|| draw.bytes()).nth(number).expect("draws have no end");
     let key = NodeKey::from_bytes(secret);
-    debug_assert!([0, BUCKETS - 1].contains(&(usize::from(key.node_id().0[0]) % BUCKETS)), "{key:?} is at no edge");
+    assert!([0, BUCKETS - 1].contains(&(usize::from(key.node_id().0[0]) % BUCKETS)), "{key:?} is at no edge");
     key
 }
 

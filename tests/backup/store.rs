@@ -1,9 +1,16 @@
 //! Lost commits, `knot store`, and backups that leave the machine.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
+use std::path::{Path, PathBuf};
 
-use super::*;
+use serde_json::{Value, json};
+use steps::backup::{Shell, TIMEOUT};
+use support::cluster::{self, documents, status};
+use support::{Server, Setup, wait_for};
+
+use super::{ANN, files};
 
 const GLOBAL: &str = "/api/documents/orders";
 const ZONE: &str = "/api/zones/au/documents/orders";

@@ -75,8 +75,7 @@ fn a_client_may_send_everything_before_it_reads() {
 
 #[test]
 fn an_open_upload_is_answered_until_its_session_ends() {
-    let extra = "[server.accounts]\nargon2_memory_kib = 8\n".to_owned();
-    let server = Server::start(Setup { extra, ..Setup::new("one", "au") });
+    let server = Server::start(Setup::new("one", "au"));
     let (machine, password) = (server.client(), "correct horse battery");
     let account = json!({"code": server.setup_code(), "username": "ann", "password": password});
     let ann = machine.with_token(post_text(&machine, "auth/setup", &account.to_string()).json()["token"].as_str());

@@ -2,10 +2,10 @@
 
 use knot_http::import::{Decimal, Options, Parser};
 use serde_json::{Value, json};
+use steps::bulk::{command, knot};
 use support::{Server, Setup};
 
 use super::commands::save;
-use super::{command, knot};
 
 /// Returns the values of a column with these cells, and all messages.
 fn column(separator: char, cells: &[&str], decimal: Option<Decimal>) -> (Value, String) {

@@ -3,9 +3,10 @@ use std::io::Write;
 use std::process::Stdio;
 
 use serde_json::json;
+use steps::bulk::{command, knot};
 use support::{START_TIMEOUT, Server, Setup, wait_for};
 
-use super::{command, knot, numbered};
+use super::numbered;
 
 pub(super) fn save(server: &Server, name: &str, text: &str) -> File {
     let path = server.config().with_file_name(name);

@@ -2,11 +2,11 @@
 
 use knot_http::import::{Format, Options};
 use serde_json::{Value, json};
+use steps::bulk::knot;
 use support::{Server, Setup};
 
 use super::commands::save;
 use super::formats::entries;
-use super::knot;
 
 /// Written by etcdctl 3.4.23.
 const ETCD: &str = r#"{"header":{"cluster_id":15118495548433857066,"member_id":13668033151171901709,"revision":6,"raft_term":2},"kvs":[{"key":"L2FwcC9iaW4=","create_revision":5,"mod_revision":5,"version":1,"value":"/wA="},{"key":"L2FwcC9kYg==","create_revision":2,"mod_revision":2,"version":1,"value":"eyJob3N0IjoiZGIxIiwicG9ydCI6NTQzMn0="},{"key":"L2FwcC9lbXB0eQ==","create_revision":4,"mod_revision":4,"version":1},{"key":"L2FwcC9u","create_revision":6,"mod_revision":6,"version":1,"value":"MDA3"}],"count":4}"#;

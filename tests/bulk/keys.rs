@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use knot_http::import::Options;
 use serde_json::{Value, json};
+use steps::bulk::knot;
 use support::{Server, Setup};
 
 use super::commands::save;
 use super::formats::entries;
-use super::{knot, numbered};
+use super::numbered;
 
 #[test]
 fn the_first_record_decides_the_key_field() {

@@ -5,10 +5,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
+use steps::grants::{SECRET, USE_TOKENS, User, fill, grants};
 use support::Events;
 use support::accounts::standalone;
-
-use super::{SECRET, USE_TOKENS, User, fill, grants};
 
 /// What a reader has built from the feed.
 #[derive(Default)]

@@ -2,25 +2,10 @@
 
 use knot_domain::leaves::wire::{Bucket, Pulled, Request, Response};
 use serde_json::json;
+use steps::grants::{SECRET, USE_TOKENS, User, fill, grants, keys, leaf_setup, wait_for_keys};
+use steps::leaves::fixture::{Cluster, ManualLeaf, id, merge, path, wait_for_code, wait_for_status};
 use support::accounts::{log_in, standalone};
-use support::releases::{self, Commit};
-use support::{Server, Setup, wait_until};
-
-use super::{SECRET, USE_TOKENS, User, fill, grants, keys};
-use crate::leaves::fixture::{Cluster, ManualLeaf, id, merge, path, wait_for_code, wait_for_status};
-
-pub(super) fn leaf_setup(cluster: &Cluster, token: &str) -> Setup {
-    let origin = cluster.addresses[0];
-    let extra = format!("\n[server.origin]\nserver = 'http://{origin}'\ntoken = '{token}'\ncollections = ['*']\n");
-    Setup { extra, ..Setup::new("laptop", "leaf") }.with_cheap_hashes()
-}
-
-pub(super) fn wait_for_keys(leaf: &Server, expected: &[&str]) {
-    wait_until(&format!("the leaf holds {expected:?}"), || {
-        let page = leaf.client().get(&path("todos")).json();
-        page["data"].as_array().is_some_and(|rows| rows.iter().map(|row| &row["key"]).eq(expected))
-    });
-}
+use support::{Server, wait_until};
 
 fn refused_keys(leaf: &Server) -> Vec<String> {
     let page = leaf.client().get("/api/leaf/refused").json();
@@ -104,22 +89,4 @@ async fn a_leaf_that_knows_no_grants_gets_nothing_whatever_it_asks() {
     assert!(matches!(&compared, Ok(Response::Compared(contents)) if contents.is_empty()), "{compared:?}");
     let (unscoped, _) = ann.token(&[], &["read *"]);
     assert!(ManualLeaf::open(&server, unscoped.token().unwrap(), [2; 32]).await.is_err());
-}
-
-#[test]
-fn a_leaf_of_an_earlier_release_holds_all_documents_or_none() {
-    releases::with_each(Commit::C4847fd2..Commit::C51b150e7, "grants and an earlier leaf", |old| {
-        let cluster = Cluster::start(1, "1h");
-        let admin = cluster.admin();
-        let ann = User::new(&admin, "ann", &[USE_TOKENS], &["write *"]);
-        fill(&admin, &["todos/a:1", "todos/b:1"]);
-        let (token, _) = ann.token(&["leaf"], &["write *"]);
-        let leaf =
-            Server::start(Setup { binary: Some(old.binary.clone()), ..leaf_setup(&cluster, token.token().unwrap()) });
-        wait_for_keys(&leaf, &["a:1", "b:1"]);
-        ann.set_grants(&admin, &["write todos a:"]);
-        fill(&admin, &[format!("todos/{SECRET}")]);
-        wait_for_keys(&leaf, &[]);
-        assert!(!String::from_utf8_lossy(&cluster.traffic()).contains(SECRET));
-    });
 }

@@ -3,18 +3,17 @@
 use std::io::{BufRead, BufReader, Write};
 
 use serde_json::json;
+use steps::grants::{SECRET, User, fill};
+use steps::leaves::fixture::path;
 use support::accounts::standalone;
 use support::cluster::{self, SPREAD_TIMEOUT};
 use support::{Setup, wait_for};
-
-use super::{SECRET, User, fill};
-use crate::leaves::fixture::path;
 
 const FORM: [(&str, &str); 1] = [("content-type", "application/x-www-form-urlencoded")];
 
 #[test]
 fn pages_show_and_change_only_granted_documents() {
-    let mut servers = cluster::start(Setup::cluster(&["au", "gb"]).into_iter().map(Setup::with_cheap_hashes).collect());
+    let mut servers = cluster::start(Setup::cluster(&["au", "gb"]));
     let admin = servers[0].client();
     let ann = User::new(&admin, "ann", &[], &["write todos own:", "read todos shared:"]);
     let names = ["todos/own:1", "todos/shared:1", &format!("todos/{SECRET}"), &format!("{SECRET}/own:1")];

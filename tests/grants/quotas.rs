@@ -2,42 +2,16 @@
 
 use std::thread;
 
-use serde_json::{Value, json};
+use serde_json::json;
+use steps::grants::{USE_TOKENS, User, add_grant, ann_with, grant, keys, leaf_setup, put, share, used, wait_for_keys};
+use steps::leaves::fixture::{Cluster, path, wait_for_status};
+use steps::operate::Shell;
+use steps::schemas::INCREMENT;
 use support::accounts::{log_in, standalone};
-use support::cluster::{self, SPREAD_TIMEOUT};
-use support::releases::{self, Commit};
-use support::{Client, Reply, Server, wait_until};
+use support::{Server, wait_until};
 
-use super::leaves::{leaf_setup, wait_for_keys};
-use super::shares::{share, two_servers};
-use super::{MERGE, USE_TOKENS, User, keys};
-use crate::leaves::fixture::{Cluster, path, wait_for_status};
-use crate::operate::shell::Shell;
-use crate::schemas::{INCREMENT, JSON_PATCH, bulk, post_form};
-
-fn grant(prefix: &str, documents: u64, bytes: u64) -> Value {
-    json!({"collection": "todos", "prefix": prefix, "access": "write", "max_documents": documents, "max_bytes": bytes})
-}
-
-fn add_grant(by: &Client, user: &User, grant: &Value) -> Reply {
-    by.put(&format!("/api/roles/{}", user.role), &json!({"add_grants": [grant]}))
-}
-
-fn ann_with(admin: &Client, grant: &Value) -> User {
-    let ann = User::new(admin, "ann", &[USE_TOKENS], &[]);
-    add_grant(admin, &ann, grant).expect(200);
-    ann
-}
-
-fn put(client: &Client, key: &str) -> Reply {
-    client.put(&path(&format!("todos/{key}")), &json!({}))
-}
-
-/// Documents and bytes.
-fn used(client: &Client) -> [u64; 2] {
-    let list = client.get("/api/quotas").expect(200).json();
-    ["documents", "bytes"].map(|unit| list["data"][0][unit].as_u64().unwrap())
-}
+use super::MERGE;
+use crate::schemas::{JSON_PATCH, bulk, post_form};
 
 #[test]
 fn a_quota_counts_all_collections_and_scopes_of_its_grant_across_restarts() {
@@ -177,46 +151,6 @@ fn the_deletes_of_a_leaf_make_room_for_documents_of_an_earlier_push() {
     wait_for_status(&leaf, "synced", true);
     wait_for_status(&leaf, "waiting", 0);
     assert_eq!(keys(&ann.client, "todos?prefix=a").len() as u64, DOCUMENTS);
-}
-
-#[test]
-fn a_delete_makes_room_although_the_edits_before_it_take_several_pushes() {
-    let mut cluster = Cluster::start(1, "1h");
-    let ann = ann_with(&cluster.admin(), &grant("", 1, 1_000_000));
-    put(&ann.client, "z").expect(201);
-    let leaf = Server::start(leaf_setup(&cluster, ann.token(&["leaf"], &["write todos"]).0.token().unwrap()));
-    Shell::on(&leaf).run("knot wait --in-sync");
-    cluster.cut();
-    put(&leaf.client(), "a").expect(201);
-    for n in 10..80 {
-        leaf.client().put(&path("todos/z"), &json!({"text": n.to_string().repeat(5_000)})).expect(200);
-    }
-    // Small changes leave room for `a` in each push, but a server takes only 512 at once.
-    let edits: Vec<_> = (0..1_600).map(|n| json!({"key": "z", "value": {"text": n}})).collect();
-    leaf.client().post(&path("todos?mode=merge"), &json!(edits)).expect(200);
-    leaf.client().delete(&path("todos/z")).expect(200);
-    cluster.connect(0);
-    leaf.client().post("/api/leaf/retry", &json!({})).expect(200);
-    wait_for_status(&leaf, "synced", true);
-    wait_for_status(&leaf, "waiting", 0);
-    assert_eq!(keys(&ann.client, "todos"), ["a"]);
-}
-
-#[test]
-fn an_earlier_release_denies_a_grant_with_a_quota_and_keeps_it() {
-    releases::with_each(Commit::C51b150e7.., "quotas beside a release without them", |release| {
-        let servers = two_servers(Some(&release.binary));
-        let (new, old) = (servers[0].client(), servers[1].client());
-        let ann = ann_with(&new, &grant("", 1, 100));
-        let role = format!("/api/roles/{}", ann.role);
-        assert_eq!(used(&ann.client), [0, 0]);
-        put(&old, "a").expect(201);
-        cluster::wait_until_equal(&servers, SPREAD_TIMEOUT);
-        wait_until("the old server denies", || put(&old.with_token(ann.client.token()), "b").status == 403);
-        old.put(&role, &json!({"name": "renamed", "grants": old.get(&role).json()["grants"]})).expect(200);
-        wait_until("the edit arrives", || new.get(&role).json()["name"] == "renamed");
-        put(&ann.client, "b").expect(409);
-    });
 }
 
 #[test]

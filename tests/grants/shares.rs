@@ -3,37 +3,19 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use steps::grants::{
+    OWN, SECRET, USE_TOKENS, User, fill, grants, keys, leaf_setup, share, try_share, two_servers, wait_for_keys,
+};
+use steps::leaves::fixture::{Cluster, create, path};
+use steps::operate::Shell;
 use support::accounts::{PASSWORD, log_in, standalone};
 use support::cluster::{self, SPREAD_TIMEOUT};
-use support::releases::{self, Commit};
-use support::{Client, Reply, Server, Setup, wait_until};
+use support::{Client, Server, wait_until};
 
 use super::feed::Mirror;
-use super::leaves::{leaf_setup, wait_for_keys};
-use super::{SECRET, USE_TOKENS, User, fill, grants, keys};
-use crate::leaves::fixture::{Cluster, create, path};
-use crate::operate::shell::Shell;
-
-const OWN: &str = "write+share todos {user_id}:";
-
-fn try_share(giver: &Client, to: (&str, &str), access: &str, prefix: &str) -> Reply {
-    giver.post("/api/shares", &json!({to.0: to.1, "collection": "todos", "prefix": prefix, "access": access}))
-}
-
-/// Returns the share's path.
-pub(super) fn share(giver: &Client, user: &str, access: &str, prefix: &str) -> String {
-    let created = try_share(giver, ("user", user), access, prefix).expect(201).json();
-    format!("/api/shares/{}", created["share_id"].as_str().unwrap())
-}
 
 fn shares(user: &Client, side: &str) -> Vec<Value> {
     user.get("/api/shares").expect(200).json()[side].as_array().unwrap().clone()
-}
-
-pub(crate) fn two_servers(old: Option<&std::path::Path>) -> Vec<Server> {
-    let mut setups: Vec<Setup> = Setup::cluster(&["au", "au"]).into_iter().map(Setup::with_cheap_hashes).collect();
-    setups[1].binary = old.map(Into::into);
-    cluster::start(setups)
 }
 
 #[test]
@@ -197,29 +179,6 @@ fn a_leaf_follows_the_shares_of_its_user() {
     local.get("/api/shares").expect(409);
     ann.client.delete(&shared).expect(200);
     wait_for_keys(&leaf, &[]);
-}
-
-#[test]
-fn an_earlier_release_denies_shares_and_keeps_them() {
-    releases::with_each(.., "shares beside a release without them", |release| {
-        let servers = two_servers(Some(&release.binary));
-        let new = servers[0].client();
-        let [ann, bob] = ["ann", "bob"].map(|name| User::new(&new, name, &[], &[OWN]));
-        let item = format!("todos/{}:1", ann.id);
-        fill(&new, &[&item]);
-        share(&ann.client, "bob", "read", "{user_id}:");
-        let (old, role) = (servers[1].client(), format!("/api/roles/{}", ann.role));
-        cluster::wait_until_equal(&servers, SPREAD_TIMEOUT);
-        let edit = if release.commit >= Commit::C51b150e7 {
-            json!({"name": "renamed", "grants": []})
-        } else {
-            json!({"name": "renamed"})
-        };
-        wait_until("the old server edits the role", || old.put(&role, &edit).status == 200);
-        old.with_token(bob.client.token()).get(&path(&item)).expect(403);
-        wait_until("the edit arrives", || new.get(&role).json()["name"] == "renamed");
-        bob.client.get(&path(&item)).expect(200);
-    });
 }
 
 #[test]

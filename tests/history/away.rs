@@ -1,12 +1,13 @@
 //! New servers, replacements, and disks that are restored twice.
 
-use super::*;
-
-fn run_on_folder(server: &Server, arguments: &[&str]) {
-    let output = support::cli::knot(arguments).env("KNOT_CONFIG", server.config()).output();
-    let output = output.unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-}
+use serde_json::json;
+use steps::history::{
+    EDITS, HOT, TIMEOUT, churn, knot, replace_folder, settled_unplaced, setups, start, wait_until, wait_until_all_hold,
+    wait_until_trimmed, while_partitioned,
+};
+use support::Server;
+use support::accounts::{create_administrator, log_in};
+use support::cluster::wait_until_equal;
 
 fn add(server: &Server, by: i64) {
     let increment = json!({"pointer": "/credit", "by": by});
@@ -24,7 +25,14 @@ fn a_joiner_is_ready_only_once_it_serves_the_documents_and_users_of_its_peers() 
     create_administrator(&servers[0].client(), "ann");
     let session = log_in(&servers[0].client(), "ann");
     wait_until_equal(&servers, TIMEOUT);
-    joiner.restart();
+
+    // A server is also ready while no seed has answered for 2 s, as on a busy machine. The engine's test
+    // `the_first_sync_ends_once_the_newcomer_holds_what_its_peers_hold` covers that phase on the virtual clock.
+    joiner.spawn();
+    let documents = || support::cluster::scopes(&joiner.client())?["global"]["documents"].as_u64();
+    wait_until("the joiner has more than its own records", || documents() > Some(20));
+    joiner.wait_until_ready();
+
     let ann = joiner.client().with_token(session.token());
     for id in (0..3_000).step_by(100) {
         ann.get(&format!("/api/documents/many/{id}")).expect(200);
@@ -37,36 +45,6 @@ fn an_empty_server_that_has_met_no_peer_gives_no_backup() {
     let folder = tempfile::tempdir().unwrap();
     let (code, text) = knot(&server, &format!("backup create {}", folder.path().join("nightly").display()));
     assert!(code == 1 && text.contains("had not synced"), "{text}");
-}
-
-#[test]
-fn an_isolated_replacement_without_peers_purges_nothing_and_says_why() {
-    let mut servers = start(setups());
-    let folder = tempfile::tempdir().unwrap();
-    let backup = folder.path().join("backup").display().to_string();
-    servers[0].client().delete(GONE).expect(200);
-    run_on_folder(&servers[0], &["backup", "create", &backup]);
-    servers[0].client().put(GONE, &json!({"again": true})).expect(201);
-    wait_until_equal(&servers, TIMEOUT);
-    servers.iter_mut().for_each(|server| assert!(server.stop().success()));
-
-    let mut setup = servers[2].setup.clone();
-    setup.cluster.as_mut().unwrap().peers.clear();
-    servers[2] = Server::prepare(setup);
-    run_on_folder(&servers[2], &["backup", "restore", &backup, "--same-cluster"]);
-    servers[2].restart();
-    wait_until("trimming is overdue", || trimming(&servers[2])["overdue"] == true);
-    let (code, text) = knot(&servers[2], &format!("backup create {backup}.2"));
-    assert!(code == 1 && text.contains("had not synced"), "{text}");
-    assert_eq!(trimming(&servers[2])["joining"]["unmet_peers"], json!([]));
-    let (code, text) = knot(&servers[2], "status");
-    assert_eq!(code, 1);
-    assert_has(&text, "list a running server in `peers`");
-    servers[2].client().get(GONE).expect(410);
-
-    servers[..2].iter_mut().for_each(Server::restart);
-    wait_until_all_hold(&servers, &json!({"hot": {"n": 0}, "gone": {"again": true}}));
-    wait_until("the replacement has joined", || trimming(&servers[2])["joining"].is_null());
 }
 
 #[test]

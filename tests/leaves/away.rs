@@ -1,32 +1,11 @@
 //! A leaf loses nothing when it, its user or its cluster was away.
 
 use serde_json::json;
+use steps::leaves::fixture::{
+    Cluster, User, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value,
+};
+use steps::leaves::{back_up, is_on_disk, reconfigure, refused, restore};
 use support::{Server, wait_until};
-use tempfile::TempDir;
-
-use super::fixture::{Cluster, User, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value};
-use super::{is_on_disk, refused};
-
-fn back_up(server: &mut Server) -> TempDir {
-    let backup = tempfile::tempdir().unwrap();
-    assert!(server.stop().success());
-    support::copy_folder(&server.data_dir(), backup.path());
-    server.restart();
-    backup
-}
-
-fn restore(server: &mut Server, backup: &TempDir) {
-    server.kill();
-    support::copy_folder(backup.path(), &server.data_dir());
-    server.restart();
-}
-
-/// Restarts the leaf with one word of its configuration replaced.
-fn reconfigure(leaf: &mut Server, old: &str, new: &str) {
-    leaf.kill();
-    leaf.configure(|setup| setup.extra = setup.extra.replace(old, new));
-    leaf.restart();
-}
 
 /// Activates or deactivates the user, or else grants or withdraws all permissions.
 fn allow(cluster: &Cluster, user: &User, is_deactivation: bool, is_allowed: bool) {
@@ -126,29 +105,6 @@ fn a_deselected_collection_is_sent_before_it_is_removed() {
 }
 
 #[test]
-fn a_cluster_restored_to_before_the_token_gets_the_work_back() {
-    let mut cluster = Cluster::start(1, "30d");
-    let mut ann = cluster.user("ann");
-    let (backup, first_token) = (back_up(&mut cluster.servers[0]), ann.token.clone());
-    (ann.token, ann.token_id) = cluster.token("ann");
-    merge(&cluster.servers[0], "notes/theirs", &json!({"by": "bob"}));
-    let mut leaf = cluster.leaf(&ann);
-    leaf.client().put(&path("notes/mine?w=1&timeout=60000"), &json!({"by": "ann"})).expect(201);
-
-    restore(&mut cluster.servers[0], &backup);
-    wait_for_status(&leaf, "warnings/0/code", "restored");
-    wait_for_status(&leaf, "state", "offline");
-    for name in ["notes/mine", "notes/theirs"] {
-        leaf.client().get(&path(name)).expect(200);
-    }
-    reconfigure(&mut leaf, &ann.token, &first_token);
-    wait_for_value(&[&leaf, &cluster.servers[0]], "notes/mine", &json!({"by": "ann"}));
-    // A leaf may not send changes of other authors.
-    wait_for_status(&leaf, "synced", true);
-    assert_eq!(refused(&leaf), json!({"theirs": {"by": "bob"}}));
-}
-
-#[test]
 fn a_revocation_after_a_restore_lists_the_confirmed_work() {
     let mut cluster = Cluster::start(1, "30d");
     let ann = cluster.user("ann");
@@ -228,50 +184,6 @@ fn a_recreated_document_that_a_running_server_purges_is_not_listed() {
     cluster.connect(0);
     wait_for_code(&leaf, "notes/job", 404);
     assert_eq!(refused(&leaf), json!({}));
-}
-
-#[test]
-fn a_folder_that_is_restored_twice_creates_no_document_twice() {
-    let mut cluster = Cluster::start(1, "1s");
-    let (admin, ann) = (cluster.admin(), cluster.user("ann"));
-    let mut leaf = cluster.leaf(&ann);
-    cluster.cut();
-    // The leaf creates `both` beside the cluster, which trims it.
-    increment(&leaf, "notes/both", 5).expect(201);
-    (1..=160).for_each(|n| merge(&cluster.servers[0], "notes/both", &json!({"version": n})));
-    let start = || admin.get(&path("notes/both/history?limit=1")).json()["start"].as_u64();
-    wait_until("the history is trimmed", || start() > Some(5));
-    let first = back_up(&mut leaf);
-    cluster.connect(0);
-    wait_for_value(&[&leaf, &cluster.servers[0]], "notes/both", &json!({"version": 160, "n": 5}));
-
-    // It creates `again` on a tombstone that the cluster purges.
-    merge(&leaf, "notes/again", &json!({"old": 1}));
-    leaf.client().delete(&path("notes/again?w=1&timeout=60000")).expect(200);
-    cluster.cut();
-    leaf.client().put(&path("notes/again"), &json!({})).expect(201);
-    increment(&leaf, "notes/again", 7).expect(200);
-    wait_for_code(&cluster.servers[0], "notes/again", 404);
-    let second = back_up(&mut leaf);
-    increment(&cluster.servers[0], "notes/again", 100).expect(201);
-    cluster.connect(0);
-    wait_for_value(&[&leaf, &cluster.servers[0]], "notes/again", &json!({"n": 107}));
-    wait_for_status(&leaf, "synced", true);
-    restore(&mut leaf, &second);
-    wait_for_status(&leaf, "synced", true);
-    assert!(knot(&leaf, "leaf refused apply --all", 1).contains("has received some or all"));
-    wait_for_value(&[&leaf, &cluster.servers[0]], "notes/again", &json!({"n": 107}));
-
-    for name in ["notes/both", "notes/again"] {
-        admin.delete(&path(name)).expect(200);
-        wait_for_code(&cluster.servers[0], name, 404);
-    }
-    for (copy, listed) in [(first, json!({"both": {"n": 5}})), (second, json!({"again": {"n": 7}}))] {
-        restore(&mut leaf, &copy);
-        wait_for_status(&leaf, "synced", true);
-        assert_eq!(refused(&leaf), listed);
-        ["notes/both", "notes/again"].into_iter().for_each(|name| drop(admin.get(&path(name)).expect(404)));
-    }
 }
 
 #[test]

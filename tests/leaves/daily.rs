@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};
+use steps::leaves::fixture::{Cluster, TIMEOUT, create, knot, merge, path, wait_for_code, wait_for_status};
 use support::accounts::PASSWORD;
 use support::authority::Authority;
 use support::between::Between;
 use support::{Server, Setup, wait_for, wait_until};
 
 use super::contains;
-use super::fixture::{Cluster, TIMEOUT, create, knot, merge, path, wait_for_code, wait_for_status};
 
 #[test]
 fn synced_w_and_wait_mean_that_the_cluster_holds_the_write() {

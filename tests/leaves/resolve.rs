@@ -1,13 +1,12 @@
 //! Applying and dismissing a leaf's refused changes.
 
 use serde_json::{Value, json};
-use support::accounts::PASSWORD;
-use support::{Reply, Server, wait_until};
-
-use super::fixture::{
+use steps::leaves::fixture::{
     Cluster, User, create, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value,
 };
-use super::refused;
+use steps::leaves::refused;
+use support::accounts::PASSWORD;
+use support::{Reply, Server, wait_until};
 
 const READ: &[u16] = &[1001];
 const READ_AND_EDIT: &[u16] = &[7, 1001, 1002, 1003];

@@ -2,9 +2,10 @@
 
 use knot_client::{Collection, Error, Field, KeyedDocument, Mirror, Query};
 use serde_json::json;
+use steps::mirror::PATIENCE;
 use support::{Server, Setup};
 
-use super::{PATIENCE, client, run};
+use super::{client, run};
 
 async fn next_todos(todos: &Collection, owner: &str) -> Result<Vec<KeyedDocument>, Error> {
     let open = Query::new().matching(Field::new("owner").eq(owner)).matching(!Field::new("done").eq(true));

@@ -3,10 +3,11 @@
 use knot_api::changes::FeedEvent;
 use knot_client::{Collection, Condition, Error, ErrorKind, Field, Query};
 use serde_json::{Value, json};
+use steps::mirror::PATIENCE;
 use support::{Server, Setup};
 use tokio::time::timeout;
 
-use super::{PATIENCE, client, run};
+use super::{client, run};
 
 async fn keys(documents: &Collection, condition: Condition) -> String {
     let found = documents.find::<Value>(&Query::new().matching(condition)).all().await.unwrap();

@@ -4,9 +4,8 @@ use std::fs;
 use std::process::Stdio;
 
 use serde_json::json;
+use steps::operate::Shell;
 use support::{START_TIMEOUT, Server, Setup, free_port, wait_for};
-
-use super::shell::Shell;
 
 const LOG_IN: &str = "echo 'correct horse battery' | knot login ann --password-stdin";
 
@@ -15,7 +14,7 @@ fn closed() -> Stdio {
 }
 
 fn with_user() -> (Server, Shell) {
-    let extra = "[server.accounts]\nargon2_memory_kib = 8\nreveal_tokens = true\n".to_owned();
+    let extra = "[server.accounts]\nreveal_tokens = true\n".to_owned();
     let server = Server::start(Setup { extra, ..Setup::new("n1", "au") });
     let shell = Shell::on(&server);
     shell.run("echo 'correct horse battery' | knot user create ann --admin --password-stdin");

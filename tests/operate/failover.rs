@@ -4,10 +4,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 
 use serde_json::json;
+use steps::operate::Shell;
 use support::cluster::{self, SPREAD_TIMEOUT, wait_until_equal};
 use support::{Server, Setup};
-
-use super::shell::Shell;
 
 #[test]
 fn one_login_works_on_all_servers_and_survives_failures() {

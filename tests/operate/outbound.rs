@@ -4,10 +4,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::mpsc::{Receiver, channel};
 
+use steps::operate::Shell;
 use support::between::Between;
 use support::{Server, Setup};
-
-use super::shell::Shell;
 
 /// One command for each piece of code that connects. `URL` stands for the server.
 const COMMANDS: [&str; 3] = [

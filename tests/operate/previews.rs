@@ -1,9 +1,8 @@
 //! A preview reports what the real run then does.
 
 use serde_json::{Value, json};
+use steps::operate::Shell;
 use support::{START_TIMEOUT, Server, Setup, free_port, wait_for};
-
-use super::shell::Shell;
 
 /// A start that is not refused would never end.
 const START: &str = "timeout 60 knot server";

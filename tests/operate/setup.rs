@@ -6,10 +6,9 @@ use std::os::unix::net::UnixDatagram;
 
 use knot_server::config::{Config, Settings};
 use serde_json::json;
+use steps::operate::Shell;
 use support::authority::Authority;
 use support::{KEY, START_TIMEOUT, Server, Setup, free_port, wait_for};
-
-use super::shell::Shell;
 
 const CHECK: &str = "knot server --check";
 

@@ -2,11 +2,10 @@
 
 use std::io::{BufReader, Read, Write};
 
+use steps::operate::Shell;
 use support::client::read_reply;
 use support::proxy::Proxy;
 use support::{Server, Setup};
-
-use super::shell::Shell;
 
 /// Exceeds the socket buffers.
 const LARGE_BYTES: usize = 12 << 20;

@@ -1,18 +1,15 @@
 //! An indexed answer equals what the model finds in a scan of the same server, under merges, deletes and restarts.
 
-use std::time::Duration;
+use knot_engine::{Random, Seed};
+use knot_measure::sampled;
+use serde_json::{Value, json};
+use steps::queries::{
+    Documents, SETTINGS, TIMEOUT, conditions, document, import, list, matching, path, pick, scalar, wait_until_indexed,
+};
+use support::cluster::{self, SPREAD_TIMEOUT};
+use support::{Client, Server, Setup};
 
-use support::wait_for;
-
-use super::*;
-
-const SETTINGS: &str = "/api/collections/things";
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn wait_until_indexed(client: &Client) {
-    let is_ready = || client.get(SETTINGS).expect(200).json()["index_status"][0]["state"] == "ready";
-    wait_for("the indexes are built", TIMEOUT, || is_ready().then_some(()));
-}
+use super::reads;
 
 /// Returns how many of the answers came from an index.
 fn compare_with_scan(client: &Client, random: &mut Random, rounds: usize) -> usize {
@@ -60,51 +57,17 @@ fn indexed_answers_equal_a_scan_under_merges_deletes_and_restarts() {
             wait_until_indexed(&servers[alone].client());
             for _ in 0..8 {
                 (0..4).for_each(|_| write(&servers[alone], &mut random));
-                indexed += compare_with_scan(&servers[alone].client(), &mut random, 3);
+                indexed += compare_with_scan(&servers[alone].client(), &mut random, sampled(3));
             }
         }
         servers[0].restart();
         cluster::wait_until_equal(&servers, TIMEOUT);
         for server in &servers {
             wait_until_indexed(&server.client());
-            indexed += compare_with_scan(&server.client(), &mut random, 45);
+            indexed += compare_with_scan(&server.client(), &mut random, sampled(45));
         }
     }
-    assert!(indexed > 200, "{indexed}");
-}
-
-#[test]
-fn pages_in_an_indexed_order_equal_the_model() {
-    let (server, mut random) = (Server::start(Setup::new("n1", "au")), Random::new(&Seed::from([5; 32]), "orders"));
-    let client = server.client();
-    let record = |number: usize| {
-        let mut value = document(&mut random);
-        // The index cannot tell these strings apart, and the order can.
-        if number.is_multiple_of(4) {
-            value["a"] = json!("x".repeat(126 + random.index(4)) + pick(&mut random, &["", "a", "z"]));
-        }
-        json!({"key": format!("k{number}"), "value": value})
-    };
-    import(&client, &(0..400).map(record).collect::<Vec<_>>());
-    client.put(SETTINGS, &json!({"indexes": ["a", "in.c"]})).expect(200);
-    wait_until_indexed(&client);
-    let documents: Documents = list(&client, "&limit=1000", || {}).0.into_iter().collect();
-    for _ in 0..40 {
-        let (count, fields) = (random.below(2), 1 + random.below(2));
-        let (conditions, query) = conditions(&mut random, count);
-        let mut expected = Vec::from_iter(matching(&documents, &conditions));
-        let order = order(fields, &mut random);
-        sort(&mut expected, &order);
-        let order = parameter(&order);
-        let (found, pages) = list(&client, &format!("{query}{order}&limit=45&count=true"), || {});
-        assert_eq!(pages[0]["count"], expected.len(), "{conditions:?}");
-        assert_eq!((&found, pages.len()), (&expected, expected.len().div_ceil(45).max(1)), "{conditions:?} {order}");
-    }
-}
-
-fn import(client: &Client, records: &[Value]) {
-    let json = [("content-type", "application/json")];
-    client.request("POST", "/api/documents/things", &json, Some(json!(records).to_string().as_bytes())).expect(200);
+    assert!(indexed > sampled(200), "{indexed}");
 }
 
 #[test]

@@ -1,8 +1,15 @@
 //! Many open feeds at once: each reader holds its result, and a write costs nothing for the feeds that it does not concern.
 
-use support::client::Events;
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
 
-use super::*;
+use knot_engine::{Random, Seed};
+use serde_json::{Value, json};
+use steps::queries::{Condition, Documents, SortField, change, conditions, matching, order, parameter, path, sort};
+use support::client::{Event, Events};
+use support::{Client, Server, Setup};
+
+use super::reads;
 
 /// A reader with the model of its query.
 struct Reader {

@@ -6,11 +6,12 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use serde_json::{Value, json};
+use steps::revert::{documents, now, path, revert, run, user};
 use support::accounts::standalone;
 use support::cluster::{self, SPREAD_TIMEOUT};
 use support::{Client, Setup};
 
-use super::{MERGE, column, documents, now, path, revert, run, user};
+use super::{MERGE, column};
 
 fn add(client: &Client, key: &str, by: i64) {
     client.patch(&path(key), "application/vnd.knot.increment+json", &json!({"pointer": "/n", "by": by})).expect(200);
@@ -104,7 +105,7 @@ fn deadlines_stay_and_expired_documents_return_only_on_request() {
 
 #[test]
 fn concurrent_changes_stay_and_the_revert_reaches_every_server() {
-    let mut servers = cluster::start(Setup::cluster(&["au", "au"]).into_iter().map(Setup::with_cheap_hashes).collect());
+    let mut servers = cluster::start(Setup::cluster(&["au", "au"]));
     let (ann, bob) = (user(&servers[0], "ann"), user(&servers[0], "bob"));
     let [ann_there, bob_there] = [&ann, &bob].map(|user| servers[1].client().with_token(user.token()));
     // Winners are arbitrary, so several documents take each part.

@@ -1,11 +1,10 @@
 //! The button that restores a version on the document page.
 
 use serde_json::json;
+use steps::grants::User;
+use steps::revert::{path, user};
 use support::accounts::standalone;
 use support::{Client, Reply};
-
-use super::{path, user};
-use crate::grants::User;
 
 const PAGE: &str = "/documents/global/c/a";
 

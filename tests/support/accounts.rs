@@ -11,7 +11,7 @@ pub const PASSWORD: &str = "correct horse battery";
 
 /// A standalone server on which logins are fast.
 pub fn standalone() -> Server {
-    Server::start(Setup::new("n0", "au").with_cheap_hashes())
+    Server::start(Setup::new("n0", "au"))
 }
 
 /// Returns the user's id. The e-mail address is `{name}@example.org`.

@@ -44,6 +44,7 @@ pub const KEY: &str = "0123456789abcdefghijklmnopqrstuv";
 pub const TOKEN: &str = "a-token-that-all-of-them-share";
 const CONDITION_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(20);
+const POLL_MAX: Duration = Duration::from_millis(200);
 
 /// All files below `dir`, in order.
 pub fn files_in(dir: &Path) -> Vec<PathBuf> {
@@ -57,7 +58,7 @@ pub fn files_in(dir: &Path) -> Vec<PathBuf> {
 
 /// Whether any file below `dir` has `text`.
 pub fn is_on_disk(dir: &Path, text: &str) -> bool {
-    let has_text = |bytes: Vec<u8>| bytes.windows(text.len()).any(|window| window == text.as_bytes());
+    let has_text = |bytes: Vec<u8>| memchr::memmem::find(&bytes, text.as_bytes()).is_some();
     files_in(dir).iter().any(|file| fs::read(file).is_ok_and(has_text))
 }
 
@@ -65,7 +66,7 @@ pub fn is_on_disk(dir: &Path, text: &str) -> bool {
 pub fn erase(dir: &Path, text: &str) {
     for path in files_in(dir) {
         let bytes = fs::read(&path).unwrap();
-        for (at, _) in bytes.windows(text.len()).enumerate().filter(|(_, found)| *found == text.as_bytes()) {
+        for at in memchr::memmem::find_iter(&bytes, text.as_bytes()) {
             fs::File::options().write(true).open(&path).unwrap().write_all_at(&[0], at as u64).unwrap();
         }
     }
@@ -79,13 +80,15 @@ pub fn copy_folder(from: &Path, to: &Path) {
 
 /// Polls `condition`, and panics on timeout.
 pub fn wait_for<T>(what: &str, timeout: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + timeout;
+    let began = Instant::now();
     loop {
         if let Some(value) = condition() {
             return value;
         }
-        assert!(Instant::now() < deadline, "{what}: not within {timeout:?}");
-        std::thread::sleep(POLL);
+        assert!(began.elapsed() < timeout, "{what}: not within {timeout:?}");
+
+        // A long wait polls less often, because each poll takes processor time from the servers.
+        std::thread::sleep((began.elapsed() / 10).clamp(POLL, POLL_MAX));
     }
 }
 
@@ -148,6 +151,7 @@ pub struct Setup {
     pub token: Option<String>,
     /// Appended to `knot.toml`.
     pub extra: String,
+    /// The last value of a name counts.
     pub variables: Vec<(&'static str, String)>,
     /// The open file limit.
     pub descriptors: Option<u32>,
@@ -178,8 +182,12 @@ impl Setup {
             tls: None,
             token: None,
             extra: String::new(),
-            // Leave the host's containers alone.
-            variables: vec![("KNOT_SPACES_RUNTIME", "none".to_owned())],
+            variables: vec![
+                // Leave the host's containers alone.
+                ("KNOT_SPACES_RUNTIME", "none".to_owned()),
+                // Every start and every login hashes a password. The tests of the demo keep the default cost.
+                ("KNOT_ACCOUNTS_ARGON2_MEMORY_KIB", "8".to_owned()),
+            ],
             descriptors: None,
             binary: None,
         }
@@ -206,12 +214,6 @@ impl Setup {
             setup
         };
         zones.iter().enumerate().map(setup).collect()
-    }
-
-    /// Hashes passwords at the lowest cost, so that logins are fast.
-    pub fn with_cheap_hashes(mut self) -> Self {
-        self.variables.push(("KNOT_ACCOUNTS_ARGON2_MEMORY_KIB", "8".to_owned()));
-        self
     }
 
     pub fn url(&self) -> String {

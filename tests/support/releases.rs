@@ -16,19 +16,21 @@ pub enum Commit {
     C4524b05,
     /// It has no laws of merging, deadlines, idempotency keys, indexes or grants.
     C4847fd2,
-    /// Version 0.1.1.
+    /// Version 0.1.1. It has no shares, quotas, schemas or second factors.
     C51b150e7,
+    /// Version 0.1.2.
+    Cef1e0830,
 }
 
 impl Commit {
-    const ALL: [Self; 3] = [Self::C4524b05, Self::C4847fd2, Self::C51b150e7];
+    const ALL: [Self; 4] = [Self::C4524b05, Self::C4847fd2, Self::C51b150e7, Self::Cef1e0830];
 
     /// The data format that the release writes.
     pub const fn format(self) -> u32 {
         match self {
             Self::C4524b05 => 2,
             Self::C4847fd2 => 3,
-            Self::C51b150e7 => 4,
+            Self::C51b150e7 | Self::Cef1e0830 => 4,
         }
     }
 
@@ -38,6 +40,7 @@ impl Commit {
             Self::C4524b05 => "4524b05",
             Self::C4847fd2 => "4847fd2",
             Self::C51b150e7 => "51b150e",
+            Self::Cef1e0830 => "ef1e083",
         }
     }
 }
@@ -58,6 +61,7 @@ impl Release {
             Some("0.1.0") if run(&["backup", "--help"]).status.success() => Commit::C4847fd2,
             Some("0.1.0") => Commit::C4524b05,
             Some("0.1.1") => Commit::C51b150e7,
+            Some("0.1.2") => Commit::Cef1e0830,
             _ => panic!("{} is not a release: {version}", binary.display()),
         };
         Self { commit, binary }

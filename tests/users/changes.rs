@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use steps::leaves::fixture::create;
+use steps::operate::Shell;
 use support::accounts::{PASSWORD, create_role, create_user, log_in, try_log_in};
 use support::{Client, Reply, wait_for};
 
 use super::{create_app_role, post_form, start};
-use crate::leaves::fixture::create;
-use crate::operate::shell::Shell;
 
 fn write_if(client: &Client, method: &str, path: &str, condition: (&str, &str), body: &Value) -> Reply {
     client.request(method, path, &[condition], Some(body.to_string().as_bytes()).filter(|_| method == "PUT"))

@@ -1,65 +1,14 @@
 //! The laws of docs/second-factor.md. The codes come from the HMAC of aws-lc, which the server's do not use.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
-use aws_lc_rs::hmac;
-use serde_json::{Value, json};
+use serde_json::json;
+use steps::leaves::fixture::{Cluster, TIMEOUT, create};
+use steps::operate::Shell;
+use steps::users::{code, enrol, enrolment, expect_refusal, is_valid, pair, with_code};
 use support::accounts::{PASSWORD, create_role, create_user, log_in, try_log_in, wait_for_login};
 use support::cluster::{self, SPREAD_TIMEOUT};
-use support::{Client, Reply, Server, Setup, is_on_disk, releases, wait_for, wait_until};
+use support::{Server, is_on_disk, wait_for, wait_until};
 
 use super::{post_form, start};
-use crate::leaves::fixture::{Cluster, TIMEOUT, create};
-use crate::operate::shell::Shell;
-
-/// A user's authenticator app and recovery codes, and the session of the enrolment.
-struct Enrolled {
-    key: String,
-    first_code: String,
-    recovery: Vec<String>,
-    session: Client,
-}
-
-/// RFC 6238, for the period that is `ahead` of the present one.
-fn code(key: &str, ahead: u64) -> String {
-    let step = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() / 30 + ahead;
-    let key = data_encoding::BASE32.decode(key.as_bytes()).unwrap();
-    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, &key), &step.to_be_bytes());
-    let word = tag.as_ref()[usize::from(tag.as_ref()[19] & 15)..].first_chunk().unwrap();
-    format!("{:06}", (u32::from_be_bytes(*word) & 0x7fff_ffff) % 1_000_000)
-}
-
-fn enrolment(server: &Client, name: &str) -> Value {
-    let key = create(server, "auth/factor/offer", "key", &json!({"account": name}));
-    json!({"email": name, "password": PASSWORD, "code": code(&key, 0), "key": key})
-}
-
-fn enrol(server: &Client, name: &str) -> Enrolled {
-    let body = enrolment(server, name);
-    let mut answer = server.with_token(None).post("/api/auth/factor", &body).expect(200).json();
-    let [key, first_code] = ["key", "code"].map(|field| body[field].as_str().unwrap().to_owned());
-    let recovery = serde_json::from_value(answer["recovery_codes"].take()).unwrap();
-    Enrolled { key, first_code, recovery, session: server.with_token(answer["token"].as_str()) }
-}
-
-fn with_code(server: &Client, code: &str) -> Reply {
-    server.post("/api/auth", &json!({"email": "ann", "password": PASSWORD, "code": code}))
-}
-
-#[track_caller]
-fn expect_refusal(reply: Reply, reason: &str) {
-    assert_eq!(reply.expect(401).json()["auth"], reason);
-}
-
-fn is_valid(session: &Client) -> bool {
-    session.get("/api/users/whoami").status == 200
-}
-
-fn pair(second: Option<&releases::Release>) -> Vec<Server> {
-    let mut setups: Vec<Setup> = Setup::cluster(&["au", "au"]).into_iter().map(Setup::with_cheap_hashes).collect();
-    setups[1].binary = second.map(|release| release.binary.clone());
-    cluster::start(setups)
-}
 
 #[test]
 fn a_login_needs_a_code_and_each_code_works_once() {
@@ -175,36 +124,6 @@ fn a_concurrent_enrolment_and_password_change_both_hold() {
         expect_refusal(login(None), "code_required");
         login(Some(code)).expect(200);
     }
-}
-
-#[test]
-fn an_earlier_release_does_not_take_the_password_alone() {
-    releases::with_each(.., "a second factor beside an earlier release", |release| {
-        let servers = pair(Some(release));
-        let (new, old) = (servers[0].client(), servers[1].client());
-        let role = create_role(&new, "ops", &[1]);
-        let ann = create_user(&new, "ann", &[]);
-        create_user(&new, "bob", &[&role]);
-        let sessions = ["ann", "bob"].map(|name| wait_for_login(&old, name, SPREAD_TIMEOUT));
-        cluster::wait_until_equal(&servers, SPREAD_TIMEOUT);
-        let enrolled = enrol(&new, "ann");
-        new.put(&format!("/api/roles/{role}"), &json!({"second_factor": true})).expect(200);
-        let is_refused = |name| try_log_in(&old, name).status == 401;
-        wait_for("the sessions end", TIMEOUT, || (!sessions.iter().any(is_valid)).then_some(()));
-        wait_for("the logins end", TIMEOUT, || (is_refused("ann") && is_refused("bob")).then_some(()));
-
-        old.put(&format!("/api/users/{ann}"), &json!({"password": PASSWORD})).expect(200);
-        cluster::wait_until_equal(&servers, SPREAD_TIMEOUT);
-        expect_refusal(try_log_in(&new, "ann"), "code_required");
-        // The server that sweeps in this round has noted both changes.
-        let carol = create_user(&new, "carol", &[]);
-        let session = wait_for_login(&old, "carol", SPREAD_TIMEOUT);
-        cluster::wait_until_equal(&servers, SPREAD_TIMEOUT);
-        new.put(&format!("/api/users/{carol}"), &json!({"add_roles": [role]})).expect(200);
-        wait_for("the next sweep", TIMEOUT, || (!is_valid(&session)).then_some(()));
-        wait_for("the new hash is hidden", TIMEOUT, || is_refused("ann").then_some(()));
-        with_code(&new, &enrolled.recovery[0]).expect(200);
-    });
 }
 
 #[test]

@@ -1,11 +1,11 @@
 //! Sign-up and invitations.
 
 use serde_json::{Value, json};
+use steps::operate::Shell;
 use support::accounts::{PASSWORD, create_role, create_user, log_in};
 use support::{Client, Reply, wait_until};
 
 use super::{create_app_role, post_form, start};
-use crate::operate::shell::Shell;
 
 fn sign_up(server: &Client, name: &str, invitation: &Value) -> Reply {
     let body = json!({"username": name, "password": PASSWORD, "invitation": invitation["code"]});

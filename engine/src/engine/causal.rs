@@ -52,6 +52,7 @@ impl<D: Document> Engine<D> {
     ///
     /// Returns false while the log loads. A node without a cluster key adds nothing, since no other node serves its
     /// clients.
+    #[inline(never)]
     pub fn cover(&mut self, token: &mut CausalToken, document: &DocumentId, etag: Option<Etag>, now: Instant) -> bool {
         if self.config.cluster_keys.is_none() {
             return true;
@@ -64,6 +65,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Removes from `token` what is durable here or belongs to another zone. Call it again until the token is empty.
+    #[inline(never)]
     pub fn remove_held(&mut self, token: &mut CausalToken, now: Instant) {
         token.entries.retain(|state| !self.replica.holds(state, now, &mut self.stats));
         self.settle(now);

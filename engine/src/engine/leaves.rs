@@ -52,6 +52,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Answered by [`Engine::poll_transfer`].
+    #[inline(never)]
     pub fn transfer(&mut self, document: DocumentId, transfer: Transfer, now: Instant) -> u64 {
         let ticket = self.ids.next_ticket();
         self.transfers.pending.insert(ticket);
@@ -72,11 +73,13 @@ impl<D: Document> Engine<D> {
     }
 
     /// Records that the cluster holds all of `stored`.
+    #[inline(never)]
     pub fn confirm(&mut self, stored: &StoredDocument) {
         self.replica.confirm(stored);
     }
 
     /// Repeats a leaf's pending [unplaced](Engine::unplaced) edits on current documents, and ends their healing.
+    #[inline(never)]
     pub fn place(&mut self, documents: &BTreeSet<DocumentId>, now: Instant) {
         documents.iter().for_each(|id| self.replica.on_pulled(id, now, &mut self.stats));
         self.replica.place_where(&Scope::Global, |id| documents.contains(id), now, &mut self.stats);

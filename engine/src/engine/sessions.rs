@@ -208,6 +208,7 @@ impl<D: Document> Engine<D> {
     ///
     /// The engine looks for a circuit to stand by, which takes over when the direct session ends or the peer calls
     /// [`Engine::switch_to_circuit`]. Each call makes at most one search, so repeat it every few seconds.
+    #[inline(never)]
     pub fn avoid_direct_route(&mut self, peer: NodeId, now: Instant) {
         if self.membership.admitted(&peer).is_none() {
             return;
@@ -223,6 +224,7 @@ impl<D: Document> Engine<D> {
 
     /// Makes an established circuit the active session of its peer, and avoids the direct route to that peer. Does
     /// nothing for any other session.
+    #[inline(never)]
     pub fn switch_to_circuit(&mut self, session: SessionId, now: Instant) {
         let Some(peer) = self.sessions.peer(session).filter(|_| !self.sessions.is_direct(session)) else { return };
         self.sessions.avoided.insert(peer);
@@ -234,6 +236,7 @@ impl<D: Document> Engine<D> {
 
     /// Undoes [`Engine::avoid_direct_route`] and [`Engine::switch_to_circuit`]. A pair on a circuit returns to the
     /// direct route with the next periodic attempt.
+    #[inline(never)]
     pub fn allow_direct_route(&mut self, peer: NodeId, now: Instant) {
         if !self.sessions.avoided.remove(&peer) {
             return;
@@ -250,6 +253,7 @@ impl<D: Document> Engine<D> {
     /// Reports that the driver needs a session to the member `peer` for frames of its own.
     ///
     /// A partial mesh then makes one attempt to connect, or keeps the session that it has. Repeat it every second.
+    #[inline(never)]
     pub fn keep_session(&mut self, peer: NodeId, now: Instant) {
         match self.sessions.of(peer) {
             Some(session) => self.sessions.note_use(session, now),

@@ -46,6 +46,7 @@ impl<D: Document> Engine<D> {
 
     /// Like [`Engine::store_value`], but returns zero for a value of more than `bytes_max`.
     #[doc(hidden)]
+    #[inline(never)]
     pub fn store_value_within(&mut self, document: &DocumentId, bytes_max: usize, now: Instant) -> Option<usize> {
         self.replica.store_value(document, bytes_max, now, &mut self.stats)
     }

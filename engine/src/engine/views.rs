@@ -123,6 +123,7 @@ impl<D: Document> Engine<D> {
 
     /// Includes deleted documents.
     #[must_use]
+    #[inline(never)]
     pub fn summary(&self, id: &DocumentId) -> Option<Summary> {
         let index = self.replica.index();
         index.summary(&index.key(id))
@@ -143,6 +144,7 @@ impl<D: Document> Engine<D> {
 
     /// Lists live documents in key order.
     #[must_use]
+    #[inline(never)]
     pub fn list(
         &self,
         scope: &Scope,
@@ -235,6 +237,7 @@ impl<D: Document> Engine<D> {
 
     /// Documents changed or deleted after `sequence`, in sequence order.
     #[must_use]
+    #[inline(never)]
     pub fn changes_since(&self, sequence: u64, limit: usize) -> Vec<Summary> {
         let changes = self.replica.index().changes_since(sequence, limit);
         planted!(self.faults, DeletesUnfed, return changes.into_iter().filter(|it| !it.deleted).collect());
@@ -265,6 +268,7 @@ impl<D: Document> Engine<D> {
 
     /// The document counts and root hash of each scope in the local index.
     #[must_use]
+    #[inline(never)]
     pub fn scopes(&self) -> Vec<ScopeStatus> {
         self.replica.index().scopes()
     }
@@ -406,6 +410,7 @@ impl<D: Document> Engine<D> {
 
     /// Every queue and its bound.
     #[must_use]
+    #[inline(never)]
     pub fn queues(&self) -> Vec<Queue> {
         let limits = &self.config.limits;
         let (repairs, repairs_max) = self.repair.active_pulls();
@@ -491,6 +496,7 @@ impl<D: Document> Engine<D> {
 
     /// Trimming progress and blockers.
     #[must_use]
+    #[inline(never)]
     pub fn history_status(&self, now: Instant) -> HistoryStatus {
         let mut status = self.replica.history_status(now);
         if !status.held_back_by.is_empty() {

@@ -169,7 +169,7 @@ impl Core {
 
     pub(super) fn buckets(&self) -> Vec<u64> {
         let mut buckets = self.table.buckets().to_vec();
-        debug_assert_eq!(buckets.len(), BUCKETS);
+        assert_eq!(buckets.len(), BUCKETS);
         if let Some(mine) = buckets.get_mut(bucket(&self.me.record.node)) {
             *mine = mine.wrapping_add(self.me.hash());
         }

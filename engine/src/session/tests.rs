@@ -1,4 +1,5 @@
-use quickcheck::quickcheck;
+use knot_measure::sampled;
+use quickcheck::{QuickCheck, quickcheck};
 
 use super::*;
 use crate::seal::ClusterKey;
@@ -581,31 +582,9 @@ fn a_wrong_uncompressed_length_is_rejected() {
     assert_eq!(decode(&framed(1, &[&limit, &bomb])), Err(PeerMisbehaved::Compression));
 }
 
-quickcheck! {
-    fn arbitrary_bytes_get_no_reply(bytes: Vec<u8>, portion: u8, hello: bool) -> bool {
-        let (mut alice, mut bob) = start();
-        alice.poll_transmit().unwrap();
-        let id = key(KEY).id().0;
-        let head: &[u8] = if hello { &[SESSION_VERSION, id[0], id[1], id[2], id[3]] } else { &[] };
-        for victim in [&mut alice, &mut bob] {
-            let stream = [head, &bytes].concat();
-            for bytes in stream.chunks(usize::from(portion) + 1) {
-                if victim.handle_bytes(bytes).is_err() {
-                    break;
-                }
-            }
-            assert_silent(victim);
-        }
-        true
-    }
-
-    fn arbitrary_bytes_after_the_handshake_end_it(bytes: Vec<u8>) -> bool {
-        let (_, mut bob) = established(false);
-        let _ = bob.handle_bytes(&bytes);
-        frames(&mut bob).is_empty() && bob.poll_transmit().is_none()
-    }
-
-    fn frames_survive_any_fragmentation(sent: Vec<(u32, bool)>, portion: u16) -> bool {
+#[test]
+fn frames_survive_any_fragmentation() {
+    fn holds(sent: Vec<(u32, bool)>, portion: u16) -> bool {
         let (mut alice, mut bob) = established(true);
         let noise = noise(200_000);
         let sent: Vec<Vec<u8>> = sent
@@ -628,6 +607,33 @@ quickcheck! {
         bob.handle_bytes(&alice.poll_transmit().unwrap_or_default()).unwrap();
         arrived.extend(frames(&mut bob));
         arrived == sent
+    }
+
+    QuickCheck::new().tests(sampled(100)).quickcheck(holds as fn(Vec<(u32, bool)>, u16) -> bool);
+}
+
+quickcheck! {
+    fn arbitrary_bytes_get_no_reply(bytes: Vec<u8>, portion: u8, hello: bool) -> bool {
+        let (mut alice, mut bob) = start();
+        alice.poll_transmit().unwrap();
+        let id = key(KEY).id().0;
+        let head: &[u8] = if hello { &[SESSION_VERSION, id[0], id[1], id[2], id[3]] } else { &[] };
+        for victim in [&mut alice, &mut bob] {
+            let stream = [head, &bytes].concat();
+            for bytes in stream.chunks(usize::from(portion) + 1) {
+                if victim.handle_bytes(bytes).is_err() {
+                    break;
+                }
+            }
+            assert_silent(victim);
+        }
+        true
+    }
+
+    fn arbitrary_bytes_after_the_handshake_end_it(bytes: Vec<u8>) -> bool {
+        let (_, mut bob) = established(false);
+        let _ = bob.handle_bytes(&bytes);
+        frames(&mut bob).is_empty() && bob.poll_transmit().is_none()
     }
 
     fn arbitrary_streams_of_frames_stay_within_the_limits(stream: Vec<u8>, portion: u8) -> bool {

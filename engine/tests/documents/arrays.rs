@@ -1,6 +1,7 @@
 //! Concurrent array edits.
 
 use knot_engine::documents::{AutomergeDocument, Document, Edit};
+use knot_measure::sampled;
 use knot_testkit::replica::{Replica, exchange};
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 use serde_json::{Value, json};
@@ -86,7 +87,7 @@ fn one_body_sent_to_two_replicas_reads_as_that_body() {
         a.put(json!({ "list": later.0 }));
         once && synced(&mut a, &mut b) == later.0 && a.doc.conflicts().is_empty()
     }
-    QuickCheck::new().tests(500).quickcheck(holds as fn(Array, Array, Array, usize) -> bool);
+    QuickCheck::new().tests(sampled(500)).quickcheck(holds as fn(Array, Array, Array, usize) -> bool);
 }
 
 #[test]
@@ -104,7 +105,7 @@ fn a_sequence_of_bodies_sent_to_two_replicas_reads_as_the_last() {
         }
         synced(&mut a, &mut b) == last && a.doc.conflicts().iter().all(|conflict| conflict.pointer == "/other")
     }
-    QuickCheck::new().tests(500).quickcheck(holds as fn(Array, Vec<(Array, bool)>) -> bool);
+    QuickCheck::new().tests(sampled(500)).quickcheck(holds as fn(Array, Vec<(Array, bool)>) -> bool);
 }
 
 #[test]
@@ -364,7 +365,7 @@ fn repeated_reordering_does_not_duplicate() {
             ids == [0, 1, 2, 3]
         })
     }
-    QuickCheck::new().tests(100).quickcheck(holds as fn(Vec<(Vec<u8>, Vec<u8>)>) -> bool);
+    QuickCheck::new().tests(sampled(100)).quickcheck(holds as fn(Vec<(Vec<u8>, Vec<u8>)>) -> bool);
 }
 
 #[test]

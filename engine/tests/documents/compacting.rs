@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use knot_engine::Wall;
 use knot_engine::documents::{AutomergeDocument, Cut, Document, Edit, Judgement, Log, judge};
+use knot_measure::sampled;
 use knot_testkit::replica::{Replica, id};
 use quickcheck::QuickCheck;
 use serde_json::json;
@@ -131,7 +132,7 @@ fn compaction_preserves_behaviour() {
         }
         true
     }
-    QuickCheck::new().tests(100).quickcheck(holds as fn(Vec<Step>, usize) -> bool);
+    QuickCheck::new().tests(sampled(100)).quickcheck(holds as fn(Vec<Step>, usize) -> bool);
 }
 
 #[test]

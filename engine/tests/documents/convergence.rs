@@ -1,6 +1,7 @@
 //! Replicas with the same changes have the same value, in any sync order.
 
 use knot_engine::documents::{AutomergeDocument, Document, Edit, ModelDocument};
+use knot_measure::sampled;
 use knot_testkit::replica::{Replica, exchange};
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 use serde_json::{Value, json};
@@ -97,10 +98,10 @@ fn converges<D: Document + Clone>(steps: Vec<Step>) -> bool {
 
 #[test]
 fn automerge_replicas_converge() {
-    QuickCheck::new().tests(150).quickcheck(converges::<AutomergeDocument> as fn(Vec<Step>) -> bool);
+    QuickCheck::new().tests(sampled(150)).quickcheck(converges::<AutomergeDocument> as fn(Vec<Step>) -> bool);
 }
 
 #[test]
 fn model_replicas_converge() {
-    QuickCheck::new().tests(150).quickcheck(converges::<ModelDocument> as fn(Vec<Step>) -> bool);
+    QuickCheck::new().tests(sampled(150)).quickcheck(converges::<ModelDocument> as fn(Vec<Step>) -> bool);
 }

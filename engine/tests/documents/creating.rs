@@ -6,6 +6,7 @@ use knot_engine::documents::{
     JSON_NODES_MAX,
 };
 use knot_engine::{Boot, NodeId, Wall};
+use knot_measure::sampled;
 use knot_testkit::replica::id;
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 use serde_json::{Map, Value, json};
@@ -137,7 +138,7 @@ fn a_created_document_is_the_change_that_automerge_makes() {
         assert_eq!(trial.refused, []);
         merge || elsewhere.value() == value
     }
-    QuickCheck::new().tests(CASES).quickcheck(holds as fn(Creation) -> bool);
+    QuickCheck::new().tests(sampled(CASES)).quickcheck(holds as fn(Creation) -> bool);
 }
 
 #[test]

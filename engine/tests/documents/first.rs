@@ -10,6 +10,7 @@ use knot_engine::documents::{
     Judgement, Log, ModelDocument, Signature, judge,
 };
 use knot_engine::{Boot, NodeId, Random, Wall};
+use knot_measure::sampled;
 use knot_testkit::replica::id;
 use quickcheck::QuickCheck;
 use serde_json::{Value, json};
@@ -83,7 +84,7 @@ fn every_created_document_has_the_first_value_that_a_trial_reads() {
     fn holds(Creation { value, wall, .. }: Creation) -> bool {
         created(&value, Wall(wall)).is_none_or(|chunk| agrees(&chunk))
     }
-    QuickCheck::new().tests(CASES).quickcheck(holds as fn(Creation) -> bool);
+    QuickCheck::new().tests(sampled(CASES)).quickcheck(holds as fn(Creation) -> bool);
     let deep = (1..JSON_DEPTH_MAX).fold(json!({"a": 1}), |inner, _| json!({"a": inner}));
     for value in [deep, json!({"a": vec![0; JSON_NODES_MAX - 1]})] {
         assert!(agrees(&created(&value, Wall(0)).unwrap()));
@@ -98,8 +99,8 @@ fn mutated_bytes_have_no_first_value_or_that_of_a_trial() {
         mutate(&mut random, &mut body);
         sealed(&body)
     };
-    let accepted = (0..MUTATIONS).filter(|_| agrees(&mutated())).count();
-    assert!(accepted > MUTATIONS / 100 && accepted < MUTATIONS / 2, "{accepted}");
+    let accepted = (0..sampled(MUTATIONS)).filter(|_| agrees(&mutated())).count();
+    assert!(accepted > sampled(MUTATIONS) / 100 && accepted < sampled(MUTATIONS) / 2, "{accepted}");
 }
 
 /// Automerge encodes the forgeries, so their columns are well formed.
@@ -112,8 +113,8 @@ fn forged_operations_have_no_first_value_or_that_of_a_trial() {
         (0..=random.index(2)).for_each(|_| forge(&mut random, &mut change));
         catch_unwind(|| encoded(change)).ok()
     };
-    let accepted = (0..FORGERIES).filter(|_| forged().is_some_and(|chunk| agrees(&chunk))).count();
-    assert!(accepted > FORGERIES / 100 && accepted < FORGERIES / 2, "{accepted}");
+    let accepted = (0..sampled(FORGERIES)).filter(|_| forged().is_some_and(|chunk| agrees(&chunk))).count();
+    assert!(accepted > sampled(FORGERIES) / 100 && accepted < sampled(FORGERIES) / 2, "{accepted}");
 }
 
 pub(super) fn expanded(chunk: &[u8]) -> ExpandedChange {

@@ -10,6 +10,7 @@ use knot_engine::documents::{
     JSON_NODES_MAX, Judgement, Log, Signature, judge,
 };
 use knot_engine::{Boot, Etag, NodeId, Random, Wall};
+use knot_measure::sampled;
 use knot_testkit::Backend;
 use knot_testkit::draw::Draw;
 use knot_testkit::edits::{self, Base};
@@ -283,7 +284,7 @@ fn large_nested_values_have_the_same_bytes_in_both_forms_and_stay_flat() {
 #[test]
 fn both_forms_write_and_read_the_same_in_random_histories() {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for seed in 0..160 {
+    for seed in 0..sampled(160) {
         let (mut draw, mut pair) = (Draw::new(seed, "flat"), Pair::new());
         let (of_lists, mut was_full) = (seed % 2 == 0, false);
         for _ in 0..40 {
@@ -307,7 +308,7 @@ fn both_forms_write_and_read_the_same_in_random_histories() {
             was_full |= !pair.either.is_flat();
         }
     }
-    assert!(counts.values().all(|count| *count > 200), "{counts:?}");
+    assert!(counts.values().all(|count| *count > sampled(200)), "{counts:?}");
 }
 
 /// Each replica before a change that the flat form applies, with that change. Some have been through a full state.
@@ -341,22 +342,22 @@ fn try_forgeries(count: usize, mut forged: impl FnMut(&mut Random, &Bytes) -> Op
 
 #[test]
 fn both_forms_judge_mutated_bytes_alike() {
-    let flat = try_forgeries(20_000, |random, chunk| {
+    let flat = try_forgeries(sampled(20_000), |random, chunk| {
         let mut body = body(chunk);
         mutate(random, &mut body);
         Some(sealed(&body))
     });
-    assert!(flat > 200, "{flat}");
+    assert!(flat > sampled(200), "{flat}");
 }
 
 #[test]
 fn both_forms_judge_forged_operations_alike() {
-    let flat = try_forgeries(5_000, |random, chunk| {
+    let flat = try_forgeries(sampled(5_000), |random, chunk| {
         let mut change = Some(expanded(chunk)).filter(|change| !change.operations.is_empty())?;
         (0..=random.index(2)).for_each(|_| forge(random, &mut change));
         catch_unwind(|| encoded(change)).ok()
     });
-    assert!(flat > 40, "{flat}");
+    assert!(flat > sampled(40), "{flat}");
 }
 
 /// A note is postcard, packed with LZ4 and base64.
@@ -367,7 +368,7 @@ fn both_forms_judge_forged_notes_alike() {
     use data_encoding::BASE64_NOPAD;
 
     const PLAIN_NOTE: [u8; 6] = [0; 6];
-    let flat = try_forgeries(8_000, |random, chunk| {
+    let flat = try_forgeries(sampled(8_000), |random, chunk| {
         let mut change = expanded(chunk);
         let [.., set, _] = &mut change.operations[..] else { return None };
         let Put(Str(text)) = &set.action else { return None };
@@ -383,7 +384,7 @@ fn both_forms_judge_forged_notes_alike() {
         set.action = Put(Str(format!("k1{}", BASE64_NOPAD.encode(&lz4_flex::compress_prepend_size(&note))).into()));
         Some(encoded(change))
     });
-    assert!(flat > 40, "{flat}");
+    assert!(flat > sampled(40), "{flat}");
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! Samples of the histories that `just laws` compares with the reference model.
 
 use knot_engine::documents::{Conflict, ConflictValue, Edit};
+use knot_measure::sampled;
 use knot_testkit::laws::{Model, Reading, Rejection, exhaustive, random};
 use serde_json::{Value, json};
 
-/// Every history of up to this many edits is tried.
+/// `.ci/run full` tries every history of up to this many edits.
 const EDITS_ALL: usize = 3;
 const SEED: u64 = 0;
 /// The share of continuations that the sample follows after the second edit.
@@ -12,36 +13,36 @@ const SAMPLED_PER_MILLE: u64 = 180;
 const RANDOM_SEEDS: u64 = 150;
 const RANDOM_EDITS: usize = 25;
 
-fn assert_all_pass(edits: usize, sample: Option<(u64, u64)>) {
+fn assert_all_pass(edits: usize, per_mille: u64) {
     for alphabet in exhaustive::alphabets() {
-        let tally = exhaustive::run(&alphabet, edits, sample);
+        let tally = exhaustive::run(&alphabet, edits, Some((SEED, sampled(per_mille))));
         let first = tally.failures.first().map_or("", |(_, failure)| failure);
         assert_eq!(tally.failed, 0, "{}: {first}", alphabet.name);
-        assert!(tally.histories > 50 && tally.snapshots > tally.histories, "{}: {tally:?}", alphabet.name);
+        assert!(tally.histories > sampled(50) && tally.snapshots > tally.histories, "{}: {tally:?}", alphabet.name);
     }
 }
 
 #[test]
-fn every_short_history_obeys_the_laws() {
-    assert_all_pass(EDITS_ALL, None);
+fn short_histories_obey_the_laws() {
+    assert_all_pass(EDITS_ALL, 1_000);
 }
 
 #[test]
 fn a_sample_of_longer_histories_obeys_the_laws() {
-    assert_all_pass(exhaustive::EDITS_MAX, Some((SEED, SAMPLED_PER_MILLE)));
+    assert_all_pass(exhaustive::EDITS_MAX, SAMPLED_PER_MILLE);
 }
 
 #[test]
 fn random_histories_obey_the_laws() {
     let mut unfinished = 0;
-    for seed in 0..RANDOM_SEEDS {
+    for seed in 0..sampled(RANDOM_SEEDS) {
         match random::run(seed, RANDOM_EDITS) {
             Ok(()) => {}
             Err(Rejection::Wrong(why)) => panic!("seed {seed}: {why}"),
             Err(_) => unfinished += 1,
         }
     }
-    assert!(unfinished < RANDOM_SEEDS / 5, "the model gave up on {unfinished} histories");
+    assert!(unfinished < sampled(RANDOM_SEEDS) / 5, "the model gave up on {unfinished} histories");
 }
 
 /// Whether the model allows this value and these conflicts after two concurrent edits of `start`.

@@ -7,6 +7,7 @@ use automerge::transaction::{CommitOptions, Transactable};
 use automerge::{ActorId, AutoCommit, Change, ExpandedChange, ObjId, ObjType, Prop, ROOT, ReadDoc, ScalarValue};
 use bytes::Bytes;
 use knot_engine::documents::{AutomergeDocument, Document, Edit, Judgement};
+use knot_measure::sampled;
 use knot_testkit::draw::Draw;
 use knot_testkit::replica::{Replica, exchange, id};
 use serde_json::{Value, json};
@@ -115,7 +116,7 @@ fn any_edit(draw: &mut Draw, mut value: Value) -> Edit {
 
 #[test]
 fn automerge_reads_the_same_value_after_every_write() {
-    for seed in 0..150 {
+    for seed in 0..sampled(150) {
         let mut draw = Draw::new(seed, "plain");
         let mut replicas = [tasks(), Auto::new(2), Auto::new(3)];
         for _ in 0..16 {
@@ -137,7 +138,7 @@ fn automerge_reads_the_same_value_after_every_write() {
 /// A large change has its operations in another order than a small one.
 #[test]
 fn automerge_and_peers_read_large_nested_values_as_they_were_written() {
-    for seed in 0..20 {
+    for seed in 0..sampled(20) {
         let mut draw = Draw::new(seed, "large");
         let mut replicas = [tasks(), Auto::new(2)];
         for turn in 0..10 {

@@ -12,6 +12,7 @@ mod healing;
 mod history;
 mod images;
 mod large;
+mod late;
 mod link;
 mod range;
 mod repeats;

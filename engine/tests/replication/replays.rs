@@ -1,50 +1,13 @@
 //! Late increments count once, however many there are and whatever interrupts their replay. A late write that has
 //! lost a conflict is listed, and a replay overwrites no loser that its author had not seen.
 
-use knot_engine::documents::{DocumentId, Edit, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey, Scope};
-use knot_engine::{EditOptions, EditRequest, Event, Table, Wall};
-use knot_testkit::{Disk, id};
+use knot_engine::Table;
+use knot_engine::documents::Edit;
+use knot_testkit::Disk;
 use serde_json::json;
 
 use super::cluster::Cluster;
-
-const LATE: usize = 2;
-
-fn page() -> DocumentId {
-    id(Scope::Global, "page")
-}
-
-/// Adds 1 for each number. With `is_keyed`, the number is the idempotency key.
-fn count(cluster: &mut Cluster, node: usize, numbers: std::ops::Range<usize>, is_keyed: bool) {
-    for number in numbers {
-        let request = EditRequest::new(page(), Edit::Increment { pointer: "/visits".into(), by: 1 });
-        let engine = &mut cluster.nodes[node].engine;
-        if is_keyed {
-            engine.edit_with(
-                request,
-                EditOptions::default().with_key(IdempotencyKey::new(&number.to_le_bytes())),
-                Wall(1),
-                cluster.now,
-            );
-        } else {
-            engine.edit_with(request, EditOptions::default(), Wall(1), cluster.now);
-        }
-        cluster.answer(node, |event| if let Event::Edited(_, answer) = event { Some(answer) } else { None }).unwrap();
-    }
-}
-
-/// The others have force-left node [`LATE`], and have trimmed the page.
-fn with_late_node() -> Cluster {
-    let mut cluster = Cluster::new(3);
-    cluster.patch(0, &page(), json!({"visits": 0}));
-    cluster.run(1_000);
-    cluster.partition(&[LATE]);
-    cluster.run(60_000);
-    cluster.force_leave(0, LATE);
-    cluster.count_to(0, &page(), 50);
-    cluster.run(8_000);
-    cluster
-}
+use super::late::{LATE, assert_visits, count, page, with_late_node};
 
 /// Starts [`LATE`] on this disk, and lets it meet only `peer`.
 fn meet(cluster: &mut Cluster, disk: Disk, peer: usize) {
@@ -76,13 +39,6 @@ fn paused_disks(cluster: &mut Cluster) -> Vec<Disk> {
     disks
 }
 
-#[track_caller]
-fn assert_visits(mut cluster: Cluster, visits: usize) {
-    cluster.converge();
-    cluster.assert_all_read(&page(), &Ok(json!({"visits": visits, "count": 49})));
-    assert_eq!(cluster.nodes[LATE].engine.unplaced(0, 10), []);
-}
-
 #[test]
 fn two_copies_of_a_disk_replay_their_common_increments_once() {
     for is_keyed in [false, true] {
@@ -108,17 +64,6 @@ fn any_late_increment_counts_once_beside_its_retry() {
     count(&mut cluster, 1, 2..5, true);
     count(&mut cluster, 0, 5..9, true);
     assert_visits(cluster, 600);
-}
-
-#[test]
-fn a_long_replay_leaves_the_keys_of_clients() {
-    let (mut cluster, late) = (with_late_node(), IDEMPOTENCY_KEYS_KEPT + 100);
-    count(&mut cluster, 0, 0..1, true);
-    count(&mut cluster, LATE, 0..late, false);
-    cluster.converge();
-    cluster.restart(0);
-    count(&mut cluster, 0, 0..1, true);
-    assert_visits(cluster, late + 1);
 }
 
 #[test]

@@ -1,24 +1,17 @@
 //! Servers that were away: newcomers, replacements, and the replay of late changes.
 
 use knot_engine::archive::{self, ArchiveEntry};
-use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Scope};
+use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, EditRefused, Editor, IdempotencyKey};
 use knot_engine::{
     EditOptions, EditRequest, Engine, Event, Faults, Limits, ReadError, Recovered, Table, UnplacedReason, Wall,
 };
 use knot_testkit::disk::{apply, scan};
 use knot_testkit::draw::Draw;
-use knot_testkit::{Disk, id, node};
+use knot_testkit::{Disk, node};
 use serde_json::{Value, json};
 
 use super::cluster::{Cluster, EXPIRY_MS, VERSIONS, number};
-
-fn named(key: &str) -> DocumentId {
-    id(Scope::Global, key)
-}
-
-fn add(cluster: &mut Cluster, node: usize, id: &DocumentId, pointer: &str, by: i64) {
-    cluster.edit(node, id, Edit::Increment { pointer: pointer.into(), by }).unwrap();
-}
+use super::late::{add, leave_behind, listed, named};
 
 /// Adds 1 to `/n`, always with the same key.
 fn add_once(cluster: &mut Cluster, node: usize, id: &DocumentId) {
@@ -30,20 +23,6 @@ fn add_once(cluster: &mut Cluster, node: usize, id: &DocumentId) {
         cluster.now,
     );
     cluster.run(0);
-}
-
-fn listed(cluster: &Cluster) -> Vec<(usize, Vec<String>)> {
-    let of = |node: usize| cluster.nodes[node].engine.unplaced(0, 100).into_iter().map(move |at| (node, at.fields));
-    (0..cluster.nodes.len()).flat_map(of).collect()
-}
-
-/// Node 0 force-leaves the partitioned nodes, and trims the document.
-fn leave_behind(cluster: &mut Cluster, nodes: &[usize], id: &DocumentId) {
-    cluster.run(60_000);
-    nodes.iter().for_each(|node| cluster.force_leave(0, *node));
-    cluster.count_to(0, id, 50);
-    cluster.run(EXPIRY_MS);
-    assert!(cluster.nodes[0].engine.history_start(id) > 0);
 }
 
 /// Heals, and stops when node 1 has dropped its late changes but has not replayed them.
@@ -576,26 +555,6 @@ fn a_second_restore_does_not_repeat_a_recreation() {
     cluster.start(1, copy);
     cluster.converge();
     cluster.assert_all_read(&ann, &Err(ReadError::NotFound));
-}
-
-#[test]
-fn late_edits_beyond_one_change_are_replayed_or_listed_by_field() {
-    let (mut cluster, ann, part) = (Cluster::new(2), named("ann"), "x".repeat(600_000));
-    cluster.patch(0, &ann, json!({"owner": "old", "n": 10}));
-    cluster.converge();
-    cluster.partition(&[1]);
-    ["a", "b"].into_iter().for_each(|field| cluster.patch(1, &ann, json!({field: part})));
-    // These no longer fit into the document once the cluster has filled it.
-    (0..3).for_each(|field| cluster.patch(1, &ann, json!({format!("mine{field}"): vec![0; 17_000]})));
-    add(&mut cluster, 1, &ann, "/n", 5);
-    (0..3).for_each(|field| cluster.patch(0, &ann, json!({format!("theirs{field}"): vec![0; 17_000]})));
-    cluster.patch(0, &ann, json!({"owner": "new"}));
-    leave_behind(&mut cluster, &[1], &ann);
-    cluster.converge();
-    let value = cluster.read(0, &ann).unwrap();
-    assert!(value["a"] == part && value["b"] == part && value["owner"] == "new" && value["n"] == 15);
-    let missing = (0..3).map(|field| format!("/mine{field}")).filter(|pointer| value.pointer(pointer).is_none());
-    assert_eq!(listed(&cluster), [(1, missing.collect())]);
 }
 
 #[test]

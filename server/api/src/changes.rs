@@ -154,25 +154,3 @@ impl FeedProgress {
         Self { sequence, incomplete: false }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn events_read_back_and_unknown_ones_are_skipped() {
-        let progress = FeedProgress::new(7);
-        let events: [FeedEvent; 5] = [
-            FeedEvent::Leave(DocumentChange::default()),
-            FeedEvent::Change(DocumentChange::default()),
-            FeedEvent::SnapshotEnd(progress),
-            FeedEvent::Heartbeat(progress),
-            FeedEvent::Reset(FeedReset::default()),
-        ];
-        for event in events {
-            let data = serde_json::to_string(&event).unwrap().replacen('{', r#"{"new":1,"#, 1);
-            assert_eq!(FeedEvent::parse(event.name(), &data).unwrap(), Some(event));
-        }
-        assert_eq!(FeedEvent::<Value>::parse("new", "?").unwrap(), None);
-    }
-}

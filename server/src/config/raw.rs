@@ -140,7 +140,7 @@ impl<'a> RawSettings<'a> {
     }
 
     pub(super) fn get(&self, path: &str) -> Option<&Raw<'a>> {
-        debug_assert!(SETTINGS.iter().any(|setting| setting.path == path), "{path} is no setting");
+        assert!(SETTINGS.iter().any(|setting| setting.path == path), "{path} is no setting");
         self.given.get(path)
     }
 

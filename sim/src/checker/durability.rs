@@ -92,11 +92,6 @@ fn change_of_write(facts: &Facts, node: usize, id: u32) -> Option<ChangeNo> {
     durable.into_iter().find(|&number| facts.tap.change(number).write == Some(id))
 }
 
-/// Substring search. Changes share a prefix, so the middle byte is compared early.
 pub(super) fn contains(hay: &[u8], needle: &[u8]) -> bool {
-    let Some((&first, _)) = needle.split_first() else {
-        return true;
-    };
-    let middle = needle.len() / 2;
-    hay.windows(needle.len()).any(|window| window[0] == first && window[middle] == needle[middle] && window == needle)
+    memchr::memmem::find(hay, needle).is_some()
 }

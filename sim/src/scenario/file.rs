@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn generated_scenarios_round_trip() {
-        for seed in 0..50 {
+        for seed in 0..knot_measure::sampled(50) {
             let scenario = Scenario::generate(seed, &Shape::default());
             let text = scenario.to_toml().unwrap();
             assert_eq!(Scenario::from_toml(&text).unwrap(), scenario, "{text}");

@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn drawn_scenarios_are_valid_and_round_trip() {
-        for swarm in (0..30).flat_map(|seed| Preset::ALL.map(|preset| preset.draw(seed))) {
+        for swarm in (0..knot_measure::sampled(30)).flat_map(|seed| Preset::ALL.map(|preset| preset.draw(seed))) {
             assert_eq!(Swarm::from_toml(&swarm.to_toml().unwrap()).unwrap().as_ref(), Some(&swarm));
             assert_eq!(swarm.cut_to(swarm.outline()), swarm);
         }

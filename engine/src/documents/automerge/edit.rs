@@ -195,7 +195,8 @@ impl Editing {
             };
             done.expect("the patch was applied to the same JSON value");
         }
-        debug_assert_eq!(root.value(), *result);
+        #[cfg(feature = "self-checks")]
+        assert_eq!(root.value(), *result);
     }
 
     fn add(&mut self, root: &mut Object, path: &[String], value: &Value, origin: Origin) -> Option<()> {

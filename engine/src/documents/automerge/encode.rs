@@ -8,7 +8,6 @@ mod creation;
 
 use std::collections::BTreeSet;
 
-use automerge::Change;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
@@ -163,7 +162,8 @@ fn frame(body: &[u8]) -> (Vec<u8>, ChangeHash) {
     for (byte, hashed) in chunk.iter_mut().skip(MAGIC.len()).zip(hash.0).take(CHECKSUM_BYTES) {
         *byte = hashed;
     }
-    debug_assert_eq!(Change::try_from(&chunk[..]).ok().map(|change| change.hash().0), Some(hash.0));
+    #[cfg(feature = "self-checks")]
+    assert_eq!(automerge::Change::try_from(&chunk[..]).ok().map(|change| change.hash().0), Some(hash.0));
     (chunk, hash)
 }
 

@@ -55,6 +55,7 @@ pub(super) enum JobOutput<D> {
 impl<D: Document> Job<D> {
     /// Takes microseconds to milliseconds. Never panics, even on hostile changes.
     #[must_use]
+    #[inline(never)]
     pub fn run(self) -> Verdict<D> {
         let found = match self.work {
             Work::Update(update) => JobOutput::Updated(update.run()),

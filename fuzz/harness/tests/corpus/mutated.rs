@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use knot_fuzz::alter::Alterer;
 use knot_fuzz::{TARGETS, target};
+use knot_measure::sampled;
 
 /// Per input, allowing for a busy machine.
 const LONGEST: Duration = Duration::from_secs(10);
@@ -54,6 +55,7 @@ fn altered_inputs_stay_within_their_targets_bounds() {
     ];
     assert_eq!(counts.map(|(name, _)| name), TARGETS.map(|target| target.name));
     for (name, count) in counts {
+        let count = sampled(count);
         let began = Instant::now();
         try_altered(name, count);
         println!("{name}: {count} inputs in {:.1?}", began.elapsed());

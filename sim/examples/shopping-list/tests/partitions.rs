@@ -67,7 +67,7 @@ impl Workload for Household {
 
 #[test]
 fn added_items_stay_on_the_list() {
-    rehearse(Household { edit, items }).seeds(0..60).servers(3..=5).run();
+    rehearse(Household { edit, items }).seeds(0..knot_measure::sampled(60)).servers(3..=5).run();
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Compares the index with a list of records that is searched in full for each query.
 
+use knot_measure::sampled;
+
 use super::*;
 use crate::Random;
 
@@ -224,12 +226,13 @@ impl Model {
 
 #[test]
 fn the_index_agrees_with_a_plain_model_while_it_grows_restarts_and_empties() {
-    for seed in 0..4 {
+    for seed in 0..sampled(4) {
         let (mut run, mut most) = (Run::new(seed), 0);
         for updates in [15, 8, 0, 12, 0, 0] {
-            for _ in 0..50 {
-                (0..40).for_each(|_| run.step(updates));
-                if run.random.index(20) == 0 {
+            // The checks take most of the time. A sample has fewer, among as many steps and restarts.
+            for _ in 0..sampled(50) {
+                (0..2_000 / sampled(50)).for_each(|_| run.step(updates));
+                if run.random.index(sampled(20)) == 0 {
                     run.restart();
                 }
                 run.check();

@@ -15,6 +15,7 @@ use std::ops::ControlFlow;
 
 use knot_engine::storage::VALUE_PREFIX;
 use knot_engine::{Random, Seed};
+use knot_measure::sampled;
 
 use super::memory::{MemoryFolder, Volume};
 use super::scrub::Scrub;
@@ -164,7 +165,7 @@ fn has_compacted(folder: &MemoryFolder) -> bool {
 
 #[test]
 fn it_reads_like_a_map_through_compactions_and_restarts() {
-    for seed in 0..4 {
+    for seed in 0..sampled(4) {
         let (mut random, mut folder, mut model) = (random(seed), MemoryFolder::default(), Model::new());
         let mut store = open(&folder).unwrap();
         for _ in 0..500 {
@@ -182,7 +183,7 @@ fn it_reads_like_a_map_through_compactions_and_restarts() {
 #[test]
 fn crashes_full_disks_and_failed_syncs_keep_acknowledged_commits_and_drop_refused_ones() {
     let (mut refusals, mut failures) = (0, 0);
-    for seed in 0..12 {
+    for seed in 0..sampled(12) {
         let (mut random, mut folder, mut model) = (random(seed), MemoryFolder::default(), Model::new());
         // What the store holds if the last failed commit took effect.
         let mut alternative = None;
@@ -230,14 +231,14 @@ fn crashes_full_disks_and_failed_syncs_keep_acknowledged_commits_and_drop_refuse
             folder = if random.below(3) == 0 { folder.after_kill() } else { folder.after_power_cut(&mut random) };
         }
     }
-    assert!(refusals > 100 && failures > 100, "{refusals} and {failures}");
+    assert!(refusals > sampled(100) && failures > sampled(100), "{refusals} and {failures}");
 }
 
 #[test]
 fn a_lack_of_descriptors_refuses_commits_and_ends_nothing() {
     let (mut random, folder, mut model, mut refusals) = (random(0), MemoryFolder::default(), Model::new(), 0);
     let mut store = open(&folder).unwrap();
-    for round in 0..600 {
+    for round in 0..sampled(600) {
         // The shortage begins at any call of a commit, a checkpoint, a scrub or a compaction.
         folder.volume().descriptors = Some(below(&mut random, 12));
         for _ in 0..8 {
@@ -261,7 +262,7 @@ fn a_lack_of_descriptors_refuses_commits_and_ends_nothing() {
     }
     folder.volume().descriptors = None;
     store.erase_removed().unwrap();
-    assert!(refusals > 50 && contents(&open(&folder.after_kill()).unwrap()) == model, "{refusals}");
+    assert!(refusals > sampled(50) && contents(&open(&folder.after_kill()).unwrap()) == model, "{refusals}");
 }
 
 fn damage_somewhere(bytes: &mut Vec<u8>, random: &mut Random) {
@@ -283,7 +284,7 @@ fn damage_to_any_file_removes_rows_visibly_and_revives_none() {
     (0..300).for_each(|_| commit(&store, &mut model, some_writes(&mut random)));
     store.close().unwrap();
     let (names, mut salvages) = (whole.list().unwrap(), 0);
-    for trial in 0..1_000 {
+    for trial in 0..sampled(1_000) {
         let (folder, name) = (whole.after_kill(), &names[below(&mut random, names.len())]);
         folder.damage(name, |bytes| damage_somewhere(bytes, &mut random));
         let is_noticed = open(&folder.after_kill()).is_err();
@@ -314,7 +315,7 @@ fn damage_to_any_file_removes_rows_visibly_and_revives_none() {
         assert!(found.contains_key(&(Table::Meta, NODE_KEY.into())), "trial {trial}");
         salvages += usize::from(is_marked);
     }
-    assert!(salvages > 100, "{salvages}");
+    assert!(salvages > sampled(100), "{salvages}");
 }
 
 /// Flips a bit of the first `text` in the data files.

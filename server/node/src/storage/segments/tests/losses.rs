@@ -6,6 +6,7 @@
 //! 4. What a start has accepted stays as it is, and is not reported again.
 
 use knot_engine::storage::LOST_COMMITS_KEY;
+use knot_measure::sampled;
 
 use super::*;
 
@@ -63,7 +64,7 @@ fn rows_of(replayed: &Replayed) -> Vec<((Table, Bytes), Bytes, bool)> {
 #[test]
 fn damage_to_any_files_costs_only_their_rows_and_leaves_no_older_row_undoubted() {
     let (mut outdated, mut rebuilt, mut spared) = (0, 0, 0);
-    for seed in 0..6 {
+    for seed in 0..sampled(6) {
         let mut random = random(seed);
         let (whole, model) = used_store(&mut random);
         // A value that is compressed or packed is in no file as it is.
@@ -101,7 +102,10 @@ fn damage_to_any_files_costs_only_their_rows_and_leaves_no_older_row_undoubted()
             }
         }
     }
-    assert!(outdated > 100 && rebuilt > 30 && spared > 10, "{outdated}, {rebuilt} and {spared}");
+    assert!(
+        outdated > sampled(100) && rebuilt > sampled(30) && spared > sampled(10),
+        "{outdated}, {rebuilt} and {spared}"
+    );
 }
 
 /// The first start can be cut off at any point.

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use knot_engine::{Random, Seed};
+use knot_measure::sampled;
 
 use super::*;
 use crate::storage::Folder;
@@ -108,7 +109,7 @@ fn journal_overlays_the_tree() {
 
 #[test]
 fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
-    for seed in 0..60_u8 {
+    for seed in 0..sampled(60_u8) {
         let mut random = Random::new(&Seed::from([seed; 32]), "power");
         let mut disks = Disks::default();
         let mut model = Model::new();
@@ -341,7 +342,7 @@ fn inject_faults(disks: &Disks, random: &mut Random) {
 
 #[test]
 fn random_faults_keep_acknowledged_writes_and_drop_refused_ones() {
-    for seed in 0..40_u8 {
+    for seed in 0..sampled(40_u8) {
         let mut random = Random::new(&Seed::from([seed; 32]), "lives");
         let mut disks = Disks::default();
         // An unsynced tail may or may not survive until the next acknowledgement.
@@ -424,7 +425,7 @@ fn scans_beside_checkpoints_and_a_full_disk_miss_nothing() {
             });
         }
         let mut random = Random::new(&Seed::from([7; 32]), "beside");
-        for round in 0..600 {
+        for round in 0..sampled(600) {
             if round % 50 == 20 {
                 disks.tree.set(|state| state.full_for = 1);
             }

@@ -1,10 +1,5 @@
-#[expect(unreachable_pub, reason = "the file belongs to the library in tests/support")]
-#[path = "../../../../../../tests/support/skip.rs"]
-mod skip;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
 
 use super::super::checksum::Section;
 use super::super::tables::{FORMAT, FORMAT_KEY};
@@ -222,60 +217,6 @@ fn a_store_of_an_older_version_is_read() {
         assert_eq!(all(&store, table), expected.join(" "));
     }
     store.commit(&[&[put(Table::Meta, "new", "1")]]).expect("and written");
-}
-
-struct Tmpfs(tempfile::TempDir);
-
-impl Tmpfs {
-    fn mount(megabytes: usize) -> Option<Self> {
-        let dir = tempfile::tempdir().ok()?;
-        let size = format!("size={megabytes}m");
-        let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
-            .arg(dir.path())
-            .output()
-            .is_ok_and(|output| output.status.success());
-        mounted.then_some(Self(dir))
-    }
-}
-
-impl Drop for Tmpfs {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg(self.0.path()).output();
-    }
-}
-
-#[test]
-fn a_real_disk_that_fills_up_recovers_unaided() {
-    let Some(disk) = Tmpfs::mount(12) else {
-        return skip::skip("storage on a full disk", &["tmpfs"], "mounting is not allowed here");
-    };
-    let data_dir = disk.0.path().join("data");
-    let store = RedbStorage::open(&data_dir).expect("made");
-    store.commit(&[&[put(Table::Meta, "kept", "1")]]).expect("committed");
-    let ballast = disk.0.path().join("ballast");
-    fs::write(&ballast, vec![1; 6 << 20]).expect("it fits");
-
-    let value = "x".repeat(100_000);
-    let mut written = 0;
-    let error = loop {
-        match store.commit(&[&[put(Table::Changes, &format!("{written:04}"), &value)]]) {
-            Ok(()) => written += 1,
-            Err(error) => break error,
-        }
-        assert!(written < 200, "the disk never filled up");
-    };
-    assert!(matches!(error, StorageError::Full), "{error}");
-    let again = store.commit(&[&[put(Table::Changes, "again", &value)]]).expect_err("it is full");
-    assert!(matches!(again, StorageError::Full), "{again}");
-    assert_eq!(all(&store, Table::Meta), "kept=1");
-
-    fs::remove_file(&ballast).expect("removed");
-    store.commit(&[&[put(Table::Meta, "later", "1")]]).expect("there is space again");
-    drop(store);
-    let store = RedbStorage::open(&data_dir).expect("opened");
-    assert_eq!(all(&store, Table::Meta), "kept=1 later=1");
-    assert_eq!(all(&store, Table::Changes).split(' ').count(), written);
 }
 
 #[test]

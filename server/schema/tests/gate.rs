@@ -1,0 +1,48 @@
+//! The official tests of JSON Schema, which need a download.
+
+#[path = "../../../tests/support/skip.rs"]
+#[expect(unreachable_pub, reason = "the file belongs to another crate")]
+mod skip;
+
+use std::fs;
+use std::path::PathBuf;
+
+use knot_schema::{STEPS_MAX, Schema};
+use serde_json::Value;
+
+/// `.ci/run` downloads the JSON-Schema-Test-Suite, and names its folder `tests` in `KNOT_SCHEMA_SUITE`.
+#[test]
+fn the_official_suite_passes_except_for_remote_schemas() {
+    // These need assertions of formats and contents, other drafts, or numbers that no document can hold.
+    const UNSUPPORTED: [&str; 4] = ["format-assertion", "optional/content", "cross-draft", "bignum"];
+    let Some(suite) = std::env::var_os("KNOT_SCHEMA_SUITE").map(PathBuf::from) else {
+        return skip::skip("the JSON Schema test suite", &["schema-suite"], "KNOT_SCHEMA_SUITE is not set");
+    };
+    let (mut failures, mut counts) = (Vec::new(), Vec::new());
+    for folder in ["draft2020-12", "draft2020-12/optional", "draft7", "draft7/optional"] {
+        let (mut passed, mut remote) = (0, 0);
+        let files = fs::read_dir(suite.join(folder)).unwrap().map(|entry| entry.unwrap().path());
+        for file in
+            files.filter(|it| it.is_file() && !UNSUPPORTED.iter().any(|name| it.with_extension("").ends_with(name)))
+        {
+            for mut group in serde_json::from_slice::<Vec<Value>>(&fs::read(&file).unwrap()).unwrap() {
+                if folder.starts_with("draft7") && group["schema"].is_object() {
+                    group["schema"]["$schema"] = "http://json-schema.org/draft-07/schema#".into();
+                }
+                let schema = Schema::new(&group["schema"]);
+                for case in group["tests"].as_array().unwrap() {
+                    match schema.as_ref().map(|schema| schema.check(&case["data"], STEPS_MAX)) {
+                        Ok(report) if report.is_complete() && case["valid"] == report.first().is_none() => passed += 1,
+                        Err(error) if error.to_string().contains("is remote") || file.ends_with("vocabulary.json") => {
+                            remote += 1
+                        }
+                        other => failures.push(format!("{folder}: {}: {case}: {other:?}", group["description"])),
+                    }
+                }
+            }
+        }
+        counts.push((passed, remote));
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert_eq!(counts, [(1204, 53), (144, 0), (886, 27), (97, 0)]);
+}

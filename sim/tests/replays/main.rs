@@ -1,0 +1,28 @@
+//! Recorded scenarios and seeds: the corpora, and a replay for each planted bug. The gate runs them.
+
+#[path = "../support/binary.rs"]
+mod binary;
+#[path = "../support/faults.rs"]
+mod faults;
+#[path = "../support/scenarios.rs"]
+mod scenarios;
+#[path = "../support/seeds.rs"]
+mod seeds;
+
+mod l1;
+mod l2;
+mod swarm;
+
+use std::path::{Path, PathBuf};
+
+/// The allocator of `knot-sim`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Lists the files of a corpus, sorted by name.
+fn corpus(folder: &str) -> Vec<PathBuf> {
+    let entries = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder).read_dir().expect("the folder is there");
+    let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("readable").path()).collect();
+    files.sort_unstable();
+    files
+}

@@ -1,0 +1,10 @@
+//! Short tests of the `knot-sim` binary. Those of the library are in `../clusters`.
+
+#[path = "../support/binary.rs"]
+mod binary;
+
+mod campaign;
+mod cli;
+mod planted;
+#[cfg(feature = "l2")]
+mod swarm;

@@ -1,0 +1,31 @@
+//! The swarm, through the command line.
+
+use std::path::Path;
+
+use crate::binary::{folder, path, printed};
+use crate::cli::usage_error;
+
+const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus-swarm");
+
+#[test]
+fn a_seed_and_its_file_give_one_trace() {
+    let file = folder("swarm-file").join("6.toml");
+    std::fs::write(&file, printed(&["scenario", "6", "--swarm"], 0)).expect("it is writable");
+    assert_eq!(printed(&["trace", "6", "--swarm"], 0), printed(&["trace", path(&file)], 0));
+    assert!(usage_error(&["replay", "region-lost", "--swarm"]).contains("has no table [swarm]"));
+}
+
+#[test]
+fn a_failure_has_a_page_a_log_and_a_smaller_scenario() {
+    let (out, late) = (folder("swarm-failure"), Path::new(CORPUS).join("unplaced-dropped.toml"));
+    let plant = ["--plant", "unplaced_dropped"];
+    let replays = knot_measure::sampled(12_u32).to_string();
+    let shrunk = printed(&[&["shrink", path(&late), "--replays", &replays], &plant[..]].concat(), 0);
+    let (file, page) = (out.join("small.toml"), out.join("small.html"));
+    std::fs::write(&file, shrunk).expect("it is writable");
+    let log = printed(&[&["replay", path(&file), "--log", "--page", path(&page)], &plant[..]].concat(), 1);
+    for words in ["n1 append 24 global/ledgers/k2", "fault begins", "n0 logs: member", "neither visible nor listed"] {
+        assert!(log.contains(words), "{words:?} is not in {log}");
+    }
+    assert!(std::fs::read_to_string(page).expect("it was written").contains("neither visible nor listed"));
+}

@@ -1,0 +1,24 @@
+//! Black-box tests that need a browser, containers, root, another program or the latest release.
+//!
+//! `.ci/run system` provides those, and runs the tests.
+
+#![expect(clippy::unwrap_used, reason = "tests panic on failure")]
+
+mod backup;
+mod browser;
+mod client;
+mod disk;
+mod expiry;
+mod grants;
+mod history;
+mod inside;
+mod laptop;
+mod netcheck;
+mod operate;
+mod partition;
+mod readme;
+mod render;
+mod responses;
+mod runtime;
+mod spaces;
+mod upgrade;

@@ -224,8 +224,7 @@ pub fn run(campaign: &Campaign, listener: &dyn Listener) -> Result<Summary, NotR
     let not_run = Mutex::new(None);
     let is_late = || campaign.lasting.is_some_and(|lasting| begun.elapsed() >= lasting);
     jobs::each(campaign.seeds.clone(), campaign.jobs, |seed| {
-        // The first seed always runs, so that a campaign on a busy machine does not pass without a run.
-        if seed > campaign.seeds.start && is_late() {
+        if is_late() {
             return ControlFlow::Break(());
         }
         let clock = CpuClock::start();

@@ -15,8 +15,8 @@ describe_api() { # workspace folder rustdoc-flags [cargo-argument...]
 
 # Fails on any warning of rustdoc.
 docs() {
-  # With this feature, the crates are those that `lint` has checked.
-  with_clippy describe_api . "$report/api" -Dwarnings --features knot-engine/self-checks
+  # With these features, the crates are those that `lint` has checked.
+  with_clippy describe_api . "$report/api" -Dwarnings --features knot-engine/self-checks,knot-sim/mutation
 }
 
 # Describes the baseline, and lists its published libraries in `published`. That file marks the folder as complete.
@@ -26,8 +26,10 @@ describe_baseline() { # folder
   git archive "$semver_baseline" | tar -x -C "$source"
   # With a wrapper, cargo keeps the artifacts of these crates apart from those of today's.
   RUSTC_WORKSPACE_WRAPPER=$(command -v env) describe_api "$source" "$1" "--cap-lints allow"
+  # An internal crate promises nothing. What other crates re-export from it is checked with them.
   cargo metadata --no-deps --format-version 1 --manifest-path "$source/Cargo.toml" |
-    jq -r '.packages[] | select(.publish != []) | .targets[] | select(.kind == ["lib"]) | .name' >"$source/published"
+    jq -r '.packages[] | select(.publish != [] and (.description | startswith("Internal") | not))
+      | .targets[] | select(.kind == ["lib"]) | .name' >"$source/published"
   mv "$source/published" "$1"
 }
 

@@ -3,6 +3,7 @@
 //! Each module has the name of its tests' file. What suits any subject is in `tests/support`.
 
 #![expect(missing_debug_implementations, reason = "nobody prints a fixture")]
+#![expect(clippy::new_without_default, reason = "these constructors create folders")]
 #![expect(clippy::unwrap_used, reason = "tests panic on failure")]
 
 pub mod accounts;

@@ -163,6 +163,15 @@ impl DriverQueues {
     }
 }
 
+/// Hides the type of a closure's result. Otherwise each of about a hundred callers compiles a channel of its own.
+fn erase(result: impl Any + Send) -> Box<dyn Any + Send> {
+    Box::new(result)
+}
+
+fn downcast<T: Any>(answer: Result<Box<dyn Any + Send>, Stopped>) -> Result<T, Stopped> {
+    Ok(*answer?.downcast().expect("the answer is the result of the caller's closure"))
+}
+
 #[cfg(test)]
 mod tests {
     use knot_engine::documents::{DocumentId, Scope};
@@ -185,13 +194,4 @@ mod tests {
         let received: Vec<u64> = std::iter::from_fn(|| Some(changes.try_recv().ok()?.sequence)).collect();
         assert_eq!(received, [2, 3, 259, 515]);
     }
-}
-
-/// Hides the type of a closure's result. Otherwise each of about a hundred callers compiles a channel of its own.
-fn erase(result: impl Any + Send) -> Box<dyn Any + Send> {
-    Box::new(result)
-}
-
-fn downcast<T: Any>(answer: Result<Box<dyn Any + Send>, Stopped>) -> Result<T, Stopped> {
-    Ok(*answer?.downcast().expect("the answer is the result of the caller's closure"))
 }

@@ -18,7 +18,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub type Documents = BTreeMap<String, Value>;
 
-/// A pointer or [`KEY`], and what follows it in the parameter `order`.
+/// A pointer or `KEY`, and what follows it in the parameter `order`.
 pub type SortField = (&'static str, &'static str);
 
 pub fn pick<T: Clone>(random: &mut Random, among: &[T]) -> T {

@@ -7,6 +7,7 @@ mod endings;
 mod files;
 mod fixture;
 mod ports;
+mod relay;
 mod rights;
 mod workday;
 

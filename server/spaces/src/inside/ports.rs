@@ -8,8 +8,6 @@
 //! Both work with `network: none`, which still has a loopback interface.
 
 mod half_close;
-#[cfg(test)]
-mod tests;
 
 use std::fmt::Write as _;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};

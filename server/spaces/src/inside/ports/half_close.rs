@@ -73,3 +73,19 @@ impl Drop for SocketInput {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::{FutureExt, TryStreamExt};
+
+    use super::*;
+
+    #[test]
+    fn the_end_of_the_output_waits_for_the_data_that_it_has_overtaken() {
+        let data = Chunk::Stdout("hi".into());
+        let overtaken = stream::iter([Chunk::Stderr("ended 2\n".into()), data.clone()]).map(Ok).boxed();
+
+        let chunks: Vec<Chunk> = of_relay(overtaken).try_collect().now_or_never().unwrap().unwrap();
+        assert_eq!(chunks[1..], [data, Chunk::OutputEnded]);
+    }
+}

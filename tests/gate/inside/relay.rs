@@ -3,17 +3,14 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::symlink;
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use support::skip;
 use tempfile::TempDir;
 
-use super::{RELAY, half_close};
-use crate::inside::Chunk;
-
+const RELAY: &str = include_str!("../../../server/spaces/src/inside/relay.sh");
 /// The programs of three images.
 const IMAGES: [&[&str]; 3] = [&["perl"], &["bash", "dd", "sleep", "readlink", "grep"], &["busybox"]];
 
@@ -21,7 +18,10 @@ const IMAGES: [&[&str]; 3] = [&["perl"], &["bash", "dd", "sleep", "readlink", "g
 fn image(programs: &[&str]) -> Option<TempDir> {
     let (folder, path) = (TempDir::new().unwrap(), std::env::var_os("PATH")?);
     for program in programs {
-        let found: PathBuf = std::env::split_paths(&path).map(|it| it.join(program)).find(|it| it.is_file())?;
+        let Some(found) = std::env::split_paths(&path).map(|it| it.join(program)).find(|it| it.is_file()) else {
+            skip("a relay", &[program], "the program is not installed");
+            return None;
+        };
         symlink(found, folder.path().join(program)).unwrap();
     }
     Some(folder)
@@ -36,7 +36,7 @@ fn relay(image: &TempDir, port: u16, half_close: &str) -> Child {
 }
 
 /// Runs `check` with the name of each relay, its process, and the service's end of the connection.
-fn with_each_relay(check: impl Fn(&str, Child, TcpStream)) {
+fn with_each_relay(mut check: impl FnMut(&str, Child, TcpStream)) {
     for (name, image) in IMAGES.iter().filter_map(|programs| Some((programs[0], image(programs)?))) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let process = relay(&image, listener.local_addr().unwrap().port(), "");
@@ -107,25 +107,27 @@ fn perl_goes_on_sending_after_the_service_has_ended_its_output() {
     process.stdin.take().unwrap().write_all(b"late").unwrap();
     assert!(process.wait().unwrap().success());
     assert_eq!(std::io::read_to_string(service).unwrap(), "late");
-
-    let data = Chunk::Stdout(output_of(&mut process).into());
-    let overtaken = stream::iter([Chunk::Stderr(announcement.into()), data.clone()]).map(Ok).boxed();
-    let chunks: Vec<Chunk> = half_close::of_relay(overtaken).try_collect().now_or_never().unwrap().unwrap();
-    assert_eq!(chunks[1..], [data, Chunk::OutputEnded]);
+    assert_eq!(announcement, b"ended 2\n");
+    assert_eq!(output_of(&mut process), "hi");
 }
 
 #[test]
 fn a_reset_is_a_failure_even_during_an_upload() {
+    let mut uploads = Vec::new();
     for bytes in [1, 32 << 20].repeat(5) {
         with_each_relay(|name, mut process, service| {
             let mut input = process.stdin.take().unwrap();
-            let upload = thread::spawn(move || (input.write_all(&vec![0; bytes]), input));
+            uploads.push(thread::spawn(move || (input.write_all(&vec![0; bytes]), input)));
             service.peek(&mut [0]).unwrap();
             // Closing with unread input resets the connection.
             drop(service);
             assert!(!process.wait().unwrap().success(), "{name}, {bytes} bytes");
-            drop(upload.join().unwrap());
         });
+    }
+
+    // The `sleep` of a relay keeps its input open for seconds, so these waits overlap.
+    for upload in uploads {
+        drop(upload.join().unwrap());
     }
 }
 

@@ -8,8 +8,6 @@ mod exchange;
 mod pool;
 mod repoll;
 mod takeover;
-#[cfg(test)]
-mod tests;
 mod unread;
 
 use std::convert::Infallible;

@@ -1,19 +1,31 @@
-use std::net::SocketAddr;
-use std::time::Instant;
+//! The limits, timeouts and shutdown of connections.
 
+#![expect(clippy::unwrap_used, reason = "tests panic on failure")]
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
 use futures_util::{StreamExt, stream};
 use knot_domain::accounts::{Accounts, PasswordCost, Passwords};
 use knot_domain::documents::Indexes;
 use knot_domain::spaces::Spaces;
 use knot_node::handle::{Command, Handle};
-use knot_node::net::{Network, OsNetwork};
+use knot_node::net::{Listener, Network, OsNetwork};
+use knot_routes::api::state::ApiState;
+use knot_routes::api::{self, Pages};
+use knot_routes::leaf_role::LeafRole;
+use knot_routes::metrics::Metrics;
+use knot_routes::serve::{Limits, Serving, serve};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::TcpStream;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
-
-use super::*;
-use crate::api::Pages;
-use crate::api::state::ApiState;
-use crate::leaf_role::LeafRole;
+use tokio::time::{Instant, sleep, timeout};
 
 /// Generous, for busy machines.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -22,7 +34,7 @@ const SHORT: Duration = Duration::from_millis(300);
 /// The test acts as the driver.
 struct Fixture {
     address: SocketAddr,
-    commands: tokio::sync::mpsc::Receiver<Command>,
+    commands: mpsc::Receiver<Command>,
     stop: watch::Sender<bool>,
     served: JoinHandle<()>,
 }
@@ -43,7 +55,7 @@ async fn start(limits: Limits) -> Fixture {
         name: "n1".into(),
         zone: "au".into(),
         version: "0".into(),
-        started: tokio::time::Instant::now(),
+        started: Instant::now(),
         wall,
         metrics: Arc::clone(&metrics),
         stopping: stopping.clone(),
@@ -66,8 +78,8 @@ async fn start(limits: Limits) -> Fixture {
 }
 
 /// There is no engine to look at, so responses carry no causal token.
-fn without_looks(mut commands: tokio::sync::mpsc::Receiver<Command>) -> tokio::sync::mpsc::Receiver<Command> {
-    let (sender, others) = tokio::sync::mpsc::channel(commands.max_capacity());
+fn without_looks(mut commands: mpsc::Receiver<Command>) -> mpsc::Receiver<Command> {
+    let (sender, others) = mpsc::channel(commands.max_capacity());
     tokio::spawn(async move {
         loop {
             let command = tokio::select! {
@@ -136,21 +148,38 @@ async fn idle_connection_is_closed() {
     assert!(began.elapsed() >= SHORT, "it was not kept");
 }
 
-/// Exceeds the socket buffers.
-const LARGE_BYTES: usize = 64 << 20;
+const PIPE_BYTES: usize = 64 << 10;
+const LARGE_BYTES: usize = 64 * PIPE_BYTES;
 
-#[tokio::test]
+/// Accepts pipes in memory. Unlike a socket, they cannot fall behind a paused clock.
+struct Pipes(mpsc::Receiver<DuplexStream>);
+
+impl Listener for Pipes {
+    type Stream = DuplexStream;
+
+    async fn accept(&mut self) -> io::Result<(DuplexStream, SocketAddr)> {
+        let pipe = self.0.recv().await.ok_or(io::ErrorKind::BrokenPipe)?;
+        Ok((pipe, self.local_addr()?))
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(([127, 0, 0, 1], 0).into())
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn write_timeout_closes_stalled_but_not_slow_clients() {
     let large = async || vec![b'x'; LARGE_BYTES];
     let router = Router::new().route("/large", axum::routing::get(large));
     let metrics = Arc::new(Metrics::default());
     let limits = Limits { write_timeout: 2 * SHORT, ..Limits::default() };
-    let listener = OsNetwork.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
-    let address = listener.local_addr().unwrap();
+    let (pipes, accepted) = mpsc::channel(1);
+    let listener = Pipes(accepted);
     let (_stop, stopping) = watch::channel(false);
     tokio::spawn(serve(listener, Serving { router, tls: None, arrivals: None, metrics, limits }, stopping));
     let ask = async || {
-        let mut stream = TcpStream::connect(address).await.unwrap();
+        let (mut stream, far) = tokio::io::duplex(PIPE_BYTES);
+        pipes.send(far).await.unwrap();
         stream.write_all(b"GET /large HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
         (stream, Instant::now())
     };

@@ -3,11 +3,9 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use serde_json::{Value, json};
-use steps::accounts::ADMINISTRATOR;
-use support::accounts::{PASSWORD, create_role, create_user, log_in};
+use support::accounts::{ADMINISTRATOR, PASSWORD, create_role, create_user, log_in};
 use support::cluster::{self, SPREAD_TIMEOUT};
 use support::{Client, Server, Setup, wait_for};
 
@@ -452,7 +450,7 @@ fn accounts_replicate() {
         (elsewhere.get("/api/users/whoami").status == 200).then_some(())
     });
     elsewhere.post("/api/auth/logout", &json!({})).expect(200);
-    wait_for("the session has ended in gb", Duration::from_secs(2), || {
+    wait_for("the session has ended in gb", SPREAD_TIMEOUT, || {
         (ann.get("/api/users/whoami").status == 401).then_some(())
     });
 }

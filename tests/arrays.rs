@@ -1,7 +1,7 @@
 //! Concurrent array edits.
 
 use serde_json::{Value, json};
-use support::cluster::{self, HEAL_TIMEOUT, wait_until_equal};
+use support::cluster::{self, JOIN_TIMEOUT, wait_until_equal};
 use support::{Server, Setup};
 
 const MERGE: &str = "application/merge-patch+json";
@@ -20,7 +20,7 @@ fn concurrently(servers: &mut [Server], left: impl FnOnce(&Server), right: impl 
     b.restart();
     right(b);
     a.restart();
-    wait_until_equal([&*a, &*b], HEAL_TIMEOUT);
+    wait_until_equal([&*a, &*b], JOIN_TIMEOUT);
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn arrays_edited_on_two_servers_merge_element_by_element() {
     for name in ["different", "moved"] {
         client.put(&document(name), &tasks).expect(201);
     }
-    wait_until_equal(&servers, HEAL_TIMEOUT);
+    wait_until_equal(&servers, JOIN_TIMEOUT);
 
     let wanted = json!({ "hosts": ["h3", "h4", "h4"] });
     let add = json!([

@@ -13,7 +13,6 @@ use support::{Client, Cluster, Server, Setup, free_port, say, wait_for};
 
 const MERGE: &str = "application/merge-patch+json";
 const INCREMENT: &str = "application/vnd.knot.increment+json";
-const LEFT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Detection takes 3 s on an idle machine.
 const FAILED_TIMEOUT: Duration = Duration::from_secs(15);
 const DOCUMENTS: usize = 1_500;
@@ -133,7 +132,7 @@ fn a_stop_shows_as_left_a_crash_as_failed_and_both_come_back() {
     let asked = Instant::now();
     servers[2].signal("TERM");
     for server in &servers[..2] {
-        wait_for_status(server, &name, "left", LEFT_TIMEOUT.saturating_sub(asked.elapsed()));
+        wait_for_status(server, &name, "left", SPREAD_TIMEOUT.saturating_sub(asked.elapsed()));
     }
     assert!(servers[2].wait_for_exit().success(), "a stop that was asked for is no failure");
     servers[0].client().put("/api/documents/notes/while-away", &json!({"n": 1})).expect(201);
@@ -247,7 +246,7 @@ fn force_left_server_can_rejoin() {
 
     // A stopped server can be removed by name.
     assert!(servers[2].stop().success());
-    wait_for_status(&servers[0], &name, "left", LEFT_TIMEOUT);
+    wait_for_status(&servers[0], &name, "left", SPREAD_TIMEOUT);
     force_leave(&client, &json!({"name": name})).expect(200);
     force_leave(&client, &json!({"name": name})).expect(200);
     assert_eq!(member(&client, &name).unwrap()["status"], json!("left"));

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use support::cluster::{
-    self, HEAL_TIMEOUT, SPREAD_TIMEOUT, wait_for_status, wait_until_alive, wait_until_equal, wait_until_reads,
-};
+use support::cluster::{self, SPREAD_TIMEOUT, wait_for_status, wait_until_alive, wait_until_equal, wait_until_reads};
 use support::{Reply, Server, Setup, wait_for};
 
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -71,7 +69,7 @@ fn an_evicted_server_is_refused_by_all_until_it_is_readmitted() {
         wait_for_status(server, "n2", "alive", RETRY_TIMEOUT);
     }
     wait_until_reads(&servers, "/api/documents/users/from-outside", &json!({"n": 1}));
-    wait_until_equal(&servers, HEAL_TIMEOUT);
+    wait_until_equal(&servers, SPREAD_TIMEOUT);
 }
 
 #[test]

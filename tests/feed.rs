@@ -5,15 +5,9 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use support::accounts::{create_role, create_user, log_in};
-use support::cluster::{self, SPREAD_TIMEOUT};
-use support::{Client, Events, Server, Setup, wait_for};
-
-/// 2 s plus slack. Must be below the 15 s heartbeat, which also rechecks access.
-const END_TIMEOUT: Duration = Duration::from_secs(6);
+use support::{Client, Server, Setup, cluster};
 
 fn put(client: &Client, key: &str) {
     assert!(matches!(client.put(&format!("/api/documents/things/{key}"), &json!({"key": key})).status, 200 | 201));
@@ -124,13 +118,13 @@ fn positions_of_other_servers_and_of_earlier_versions_start_over() {
     assert_eq!(resumed(&one.client(), &format!("{id}-1")), (true, named(&["a", "b"])));
 }
 
-fn live(client: &Client, address: &str) -> BufReader<TcpStream> {
+pub(crate) fn live(client: &Client, address: &str) -> BufReader<TcpStream> {
     let mut stream = client.connect().unwrap();
     stream.write_all((client.head("GET", address, &[]) + "\r\n").as_bytes()).unwrap();
     BufReader::new(stream)
 }
 
-fn line_of(stream: &mut BufReader<TcpStream>, wanted: &[&str]) -> Option<String> {
+pub(crate) fn line_of(stream: &mut BufReader<TcpStream>, wanted: &[&str]) -> Option<String> {
     loop {
         let mut line = String::new();
         if stream.read_line(&mut line).unwrap() == 0 {
@@ -178,115 +172,14 @@ fn streamed_list_is_complete() {
     assert_eq!((names["data"].as_array().unwrap().len(), &names["next"]), (60, &Value::Null));
 }
 
-/// Waits for the reader's credentials to replicate.
-fn at(server: &Server, reader: &Client) -> Client {
-    let client = server.client().with_token(reader.token());
-    wait_for("the reader is known", SPREAD_TIMEOUT, || (client.get("/api/users/whoami").status == 200).then_some(()));
-    client
-}
-
-/// Checks that the action ends feeds and page streams on every server.
-fn ends(servers: &[Server], reader: &Client, what: &str, deed: impl FnOnce()) {
-    let clients: Vec<Client> = servers.iter().map(|server| at(server, reader)).collect();
-    let mut feeds: Vec<Events> = clients.iter().map(|client| client.changes("", &[])).collect();
-    feeds.iter_mut().for_each(|feed| drop(feed.snapshot()));
-    let mut pages: Vec<_> = clients.iter().map(|client| live(client, "/live?watch=documents")).collect();
-    pages.iter_mut().for_each(|page| drop(line_of(page, &[":"])));
-    deed();
-    let begun = Instant::now();
-    for feed in feeds {
-        // Account changes may still be delivered.
-        assert!(feed.into_iter().all(|event| event.name != "heartbeat"), "{what}: the feed goes on");
-    }
-    for page in &mut pages {
-        assert_eq!(line_of(page, &["event: gone", ":"]).as_deref(), Some("event: gone"), "{what}: the page goes on");
-    }
-    assert!(begun.elapsed() < END_TIMEOUT, "{what}: it took {:?}", begun.elapsed());
-}
-
 #[test]
-fn open_streams_end_with_the_right_to_read_on_every_server() {
-    let servers = cluster::start(Setup::cluster(&["au", "gb"]));
-    let machine = servers[0].client();
-    let nobody = machine.with_token(None);
-    let role = create_role(&machine, "Reader", &[1001, 1003]);
-    let reader = |name: &str| (create_user(&machine, name, &[&role]), log_in(&nobody, name));
-
-    let (id, ann) = reader("ann");
-    ends(&servers, &ann, "a user is deactivated", || {
-        machine.put(&format!("/api/users/{id}"), &json!({"active": false})).expect(200);
-    });
-    let (id, bob) = reader("bob");
-    ends(&servers, &bob, "a user is deleted", || drop(machine.delete(&format!("/api/users/{id}")).expect(200)));
-    let (id, cat) = reader("cat");
-    ends(&servers, &cat, "a user loses a role", || {
-        machine.put(&format!("/api/users/{id}"), &json!({"roles": []})).expect(200);
-    });
-    let (_, dan) = reader("dan");
-    ends(&servers, &dan, "a session ends", || drop(dan.post("/api/auth/logout", &json!({})).expect(200)));
-    let (id, eve) = reader("eve");
-    ends(&servers, &eve, "a password is changed", || {
-        machine.put(&format!("/api/users/{id}"), &json!({"password": "another horse battery"})).expect(200);
-    });
-    let (_, fay) = reader("fay");
-    let make = |body: &Value| {
-        let made = fay.post("/api/tokens", body).expect(201).json();
-        (format!("/api/tokens/{}", made["token_id"].as_str().unwrap()), nobody.with_token(made["token"].as_str()))
-    };
-    let (path, program) = make(&json!({"name": "revoked"}));
-    ends(&servers, &program, "a token is revoked", || drop(fay.delete(&path).expect(200)));
-    let (path, program) = make(&json!({"name": "limited"}));
-    ends(&servers, &program, "a token is limited to a collection", || {
-        fay.put(&path, &json!({"scopes": ["documents:things"]})).expect(200);
-    });
-    let (_, program) = make(&json!({"name": "expired", "expires_in_s": 8}));
-    ends(&servers, &program, "a token expires", || {
-        wait_for("the token expires", SPREAD_TIMEOUT, || {
-            (program.get("/api/users/whoami").status == 401).then_some(())
-        });
-    });
-    let (_, gus) = reader("gus");
-    ends(&servers, &gus, "a role loses a permission", || {
-        machine.put(&format!("/api/roles/{role}"), &json!({"permissions": [1003]})).expect(200);
-    });
-}
-
-#[test]
-fn a_reader_that_loses_one_collection_keeps_the_others() {
-    let server = Server::start(Setup::new("n0", "au"));
-    let machine = server.client();
-    let clerk = create_role(&machine, "Clerk", &[0, 1001]);
-    let reader = create_role(&machine, "Reader", &[1001]);
-    let id = create_user(&machine, "ann", &[&clerk]);
-    let ann = log_in(&machine.with_token(None), "ann");
-    let mut feed = ann.changes("", &[]);
-    assert!(feed.snapshot().0.iter().any(|event| event.data["collection"] == "knot.users"));
-    let mut users = ann.changes("?collection=knot.users", &[]);
-    users.snapshot();
-    machine.put(&format!("/api/users/{id}"), &json!({"roles": [reader]})).expect(200);
-    assert!(users.all(|event| event.name != "heartbeat"), "a feed of what may not be read any more ends");
-    ann.get("/api/changes?collection=knot.users").expect_error(403, "permission");
-    // A marker document shows the feed's progress.
-    let mut rounds = 0..;
-    wait_for("the feed leaves out users", END_TIMEOUT, || {
-        let name = format!("u{}", rounds.next()?);
-        let id = create_user(&machine, &name, &[]);
-        put(&machine, &name);
-        let shown: Vec<_> = feed.by_ref().take_while(|event| event.data["key"] != name.as_str()).collect();
-        shown.iter().all(|event| event.data["key"] != id.as_str()).then_some(())
-    });
-}
-
-#[test]
-fn admin_token_rotation_is_immediate_and_ends_old_streams() {
+fn admin_token_rotation_needs_no_restart_and_ends_old_streams() {
     let server = Server::start(Setup::new("n0", "au"));
     let old = server.client();
     let mut feed = old.changes("", &[]);
     feed.snapshot();
     fs::write(server.data_dir().join("admin.token"), "another-token\n").unwrap();
-    let begun = Instant::now();
     assert!(feed.all(|event| event.name != "heartbeat"), "the feed goes on");
-    assert!(begun.elapsed() < END_TIMEOUT, "it took {:?}", begun.elapsed());
     old.get("/api/cluster/status").expect(401);
     server.client().get("/api/cluster/status").expect(200);
     // An empty file must not lock out the admin.

@@ -4,8 +4,8 @@ use std::io::{BufReader, Read, Write};
 use std::process::Command;
 
 use serde_json::{Value, json};
-use steps::http::start;
 use support::client::read_reply;
+use support::{Client, Server, Setup};
 
 const MERGE: &str = "application/merge-patch+json";
 const PATCH: &str = "application/json-patch+json";
@@ -13,6 +13,12 @@ const INCREMENT: &str = "application/vnd.knot.increment+json";
 
 fn keys(page: &Value) -> Vec<&str> {
     page["data"].as_array().unwrap().iter().map(|entry| entry["key"].as_str().unwrap()).collect()
+}
+
+fn start() -> (Server, Client) {
+    let server = Server::start(Setup::new("n1", "au"));
+    let client = server.client();
+    (server, client)
 }
 
 #[test]

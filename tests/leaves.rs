@@ -20,7 +20,7 @@ use serde_json::json;
 use steps::leaves::fixture::{
     Cluster, ManualLeaf, TIMEOUT, create, id, merge, path, wait_for_code, wait_for_status, wait_for_value,
 };
-use steps::leaves::{is_on_disk, refused};
+use steps::leaves::refused;
 use support::cluster::wait_until_equal;
 use support::{say, wait_until};
 
@@ -156,7 +156,7 @@ fn a_leaf_holds_only_what_its_user_may_read() {
     let note = json!({"text": "shown-note"});
     merge(&cluster.servers[0], "notes/a", &note);
     let mut leaf = cluster.leaf(&ann);
-    assert!(!contains(&cluster.traffic(), "shown-tag") && is_on_disk(&leaf, "shown-note"));
+    assert!(!contains(&cluster.traffic(), "shown-tag") && support::is_on_disk(&leaf.data_dir(), "shown-note"));
     for (groups, code) in [(json!([group]), 200), (json!([]), 404)] {
         admin.put(&format!("/api/users/{}", ann.id), &json!({"groups": groups})).expect(200);
         wait_for_code(&leaf, &format!("knot.templates/{template}"), code);
@@ -173,7 +173,7 @@ fn a_leaf_holds_only_what_its_user_may_read() {
     cluster.permit(&ann, &[]);
     cluster.connect(0);
     wait_for_code(&leaf, "notes/a", 404);
-    wait_until("the files are erased", || !is_on_disk(&leaf, "shown-"));
+    wait_until("the files are erased", || !support::is_on_disk(&leaf.data_dir(), "shown-"));
     leaf.kill();
     leaf.restart();
     wait_for_status(&leaf, "refused", 2);

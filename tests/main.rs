@@ -59,4 +59,5 @@ mod upgrade;
 mod users;
 mod values;
 mod version;
+mod virtual_clock;
 mod wss;

@@ -262,6 +262,3 @@ async fn assemble_and_run(
     storage.close()?;
     Ok(stop)
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,6 +1,6 @@
 //! The setup of a server that waits for its peers.
 
-use steps::accounts::ADMINISTRATOR;
+use support::accounts::ADMINISTRATOR;
 use support::accounts::create_user;
 use support::cluster::{self, SPREAD_TIMEOUT};
 use support::{Server, Setup, wait_for};

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use steps::history::{
     EDITS, GONE, HOT, TIMEOUT, churn, cluster_with_unplaced_edits, history, knot, merge, merged, metric, page,
-    replace_folder, settled_unplaced, setups, start, trimming, wait_until, wait_until_all_hold, wait_until_purged,
-    wait_until_trimmed, while_partitioned, write_own,
+    settled_unplaced, setups, start, trimming, wait_until, wait_until_all_hold, wait_until_purged, wait_until_trimmed,
+    while_partitioned, write_own,
 };
 use support::accounts::{PASSWORD, create_administrator, log_in};
 use support::cluster::{documents, wait_until_equal};
@@ -76,7 +76,7 @@ fn a_restored_server_repeats_its_writes_and_revives_nothing() {
     let session = documents(&ann, "knot.sessions").pop_first().unwrap().0;
     let backup = tempfile::tempdir().unwrap();
     assert!(servers[2].stop().success());
-    replace_folder(backup.path(), &servers[2].data_dir());
+    support::copy_folder(&servers[2].data_dir(), backup.path());
     servers[2].restart();
     ann.post("/api/auth/logout", &json!({})).expect(200);
     churn(&servers[0]);
@@ -84,7 +84,7 @@ fn a_restored_server_repeats_its_writes_and_revives_nothing() {
     servers.iter().for_each(|server| wait_until_purged(server, &format!("/api/documents/knot.sessions/{session}")));
 
     servers[2].kill();
-    replace_folder(&servers[2].data_dir(), backup.path());
+    support::copy_folder(backup.path(), &servers[2].data_dir());
     while_partitioned(&mut servers[2], write_own);
     servers[2].restart();
     wait_until_all_hold(&servers, &merged());

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use steps::leaves::fixture::{Cluster, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value};
-use steps::leaves::{back_up, is_on_disk, reconfigure, refused, restore};
+use steps::leaves::{back_up, reconfigure, refused, restore};
 use support::wait_until;
 
 #[test]
@@ -18,7 +18,7 @@ fn a_leaf_that_returns_long_after_its_revocation_keeps_no_cluster_data() {
     cluster.connect(0);
     wait_for_code(&leaf, "notes/a", 404);
     assert_eq!(refused(&leaf), json!({"a": {"mine": 1}}));
-    wait_until("the files are erased", || !is_on_disk(&leaf, "shown-"));
+    wait_until("the files are erased", || !support::is_on_disk(&leaf.data_dir(), "shown-"));
 }
 
 #[test]

@@ -13,7 +13,6 @@ mod disk;
 mod feed;
 mod grants;
 mod history;
-mod http;
 mod keys;
 mod leaves;
 mod mangled;

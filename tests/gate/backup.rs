@@ -1,6 +1,6 @@
 //! The coordinator beside an earlier release.
 
-use steps::backup::{Shell, TIMEOUT};
+use steps::backup::{JsonCli, TIMEOUT};
 use support::cluster::{self, status, wait_until_alive, wait_until_equal};
 use support::releases::{self, Commit, Release};
 use support::{Server, Setup, wait_for};
@@ -19,7 +19,7 @@ fn roll_back_the_coordinator(old: &Release) {
     });
     servers[0].stop();
     if old.commit.format() < 4 {
-        Shell::new().ok(&servers[0], "downgrade");
+        JsonCli::new().ok(&servers[0], "downgrade");
     }
     servers[0].configure(|setup| setup.binary = Some(old.binary.clone()));
     servers[0].restart();

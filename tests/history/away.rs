@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use steps::history::{
-    EDITS, HOT, TIMEOUT, churn, knot, replace_folder, settled_unplaced, setups, start, wait_until, wait_until_all_hold,
+    EDITS, HOT, TIMEOUT, churn, knot, settled_unplaced, setups, start, wait_until, wait_until_all_hold,
     wait_until_trimmed, while_partitioned,
 };
 use support::Server;
@@ -53,7 +53,7 @@ fn a_disk_that_is_restored_twice_replays_once() {
     assert!(servers[2].stop().success());
     while_partitioned(&mut servers[2], |server| add(server, 5));
     let copy = tempfile::tempdir().unwrap();
-    replace_folder(copy.path(), &servers[2].data_dir());
+    support::copy_folder(&servers[2].data_dir(), copy.path());
     assert_eq!(knot(&servers[0], "cluster force-leave n2 --force").0, 0);
     add(&servers[0], 100);
     churn(&servers[0]);
@@ -63,7 +63,7 @@ fn a_disk_that_is_restored_twice_replays_once() {
     add(&servers[0], -5);
 
     servers[2].kill();
-    replace_folder(&servers[2].data_dir(), copy.path());
+    support::copy_folder(copy.path(), &servers[2].data_dir());
     servers[2].restart();
     wait_until_equal(&servers, TIMEOUT);
     assert!(settled_unplaced(&servers[2]).iter().all(|row| row["document"] != "global/things/hot"));

@@ -4,7 +4,7 @@ use serde_json::json;
 use steps::leaves::fixture::{
     Cluster, User, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value,
 };
-use steps::leaves::{back_up, is_on_disk, reconfigure, refused, restore};
+use steps::leaves::{back_up, reconfigure, refused, restore};
 use support::{Server, wait_until};
 
 /// Activates or deactivates the user, or else grants or withdraws all permissions.
@@ -330,7 +330,7 @@ fn pending_work_arrives_once_a_deactivated_user_is_active_again() {
     cluster.connect(0);
     wait_for_status(&leaf, "refused", 5);
     wait_for_code(&leaf, "notes/a", 404);
-    wait_until("the files are erased", || !is_on_disk(&leaf, "shown-"));
+    wait_until("the files are erased", || !support::is_on_disk(&leaf.data_dir(), "shown-"));
     increment(&leaf, "notes/visits", 1).expect_error(503, "has not fetched");
     let list = leaf.client().get("/api/leaf/refused").json();
     let entry = list["data"].as_array().unwrap().iter().find(|entry| entry["key"] == "dismissed").unwrap();

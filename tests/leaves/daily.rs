@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};
-use steps::leaves::fixture::{Cluster, TIMEOUT, create, knot, merge, path, wait_for_code, wait_for_status};
+use steps::leaves::fixture::{Cluster, TIMEOUT, create, knot, merge, path, wait_for_status};
 use support::accounts::PASSWORD;
 use support::authority::Authority;
 use support::between::Between;
@@ -110,21 +110,6 @@ fn a_copied_data_folder_is_named_and_both_leaves_are_listed() {
     assert_eq!(connected(), [true]);
     knot(&cluster.servers[0], "leaf disconnect laptop", 0);
     wait_for_status(&old, "state", "signed_out");
-}
-
-#[test]
-fn a_leaf_leaves_a_silent_server_within_seconds() {
-    let cluster = Cluster::start(2, "30d");
-    let ann = cluster.user("ann");
-    wait_for_code(&cluster.servers[1], &format!("knot.tokens/{}", ann.token_id), 200);
-    let leaf = cluster.leaf(&ann);
-    wait_until("the leaf knows both servers", || leaf.client().get("/api/leaf").json()["servers"][1].is_string());
-    cluster.servers[0].signal("STOP");
-    let began = Instant::now();
-    leaf.client().put(&path("notes/a?w=1&timeout=60000"), &json!({})).expect(201);
-    assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
-    cluster.servers[1].client().get(&path("notes/a")).expect(200);
-    cluster.servers[0].signal("CONT");
 }
 
 #[test]

@@ -10,10 +10,10 @@ use support::Server;
 
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The working folder of the commands.
-pub struct Shell(pub tempfile::TempDir);
+/// Runs `knot --json` in a working folder of its own.
+pub struct JsonCli(pub tempfile::TempDir);
 
-impl Shell {
+impl JsonCli {
     pub fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }

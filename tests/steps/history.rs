@@ -1,8 +1,5 @@
 //! What the tests in `history` share across tiers.
 
-use std::fs;
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -126,11 +123,6 @@ pub fn write_own(server: &Server) {
 /// The collection after `churn` and `write_own`.
 pub fn merged() -> Value {
     json!({"hot": {"n": EDITS, "own": true}, "new": {"own": true}})
-}
-
-pub fn replace_folder(to: &Path, from: &Path) {
-    fs::remove_dir_all(to).unwrap();
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
 /// n2 edits `HOT` and `GONE` while partitioned, and restarts after it was force-left and the cluster has trimmed.

@@ -6,10 +6,6 @@ use serde_json::Value;
 use support::Server;
 use tempfile::TempDir;
 
-pub fn is_on_disk(server: &Server, text: &str) -> bool {
-    support::is_on_disk(&server.data_dir(), text)
-}
-
 /// Values by key.
 pub fn refused(leaf: &Server) -> Value {
     let list = leaf.client().get("/api/leaf/refused").expect(200).json();

@@ -6,7 +6,6 @@
 #![expect(clippy::new_without_default, reason = "these constructors create folders")]
 #![expect(clippy::unwrap_used, reason = "tests panic on failure")]
 
-pub mod accounts;
 pub mod backup;
 pub mod bulk;
 pub mod causal;
@@ -16,7 +15,6 @@ pub mod disk;
 pub mod expiry;
 pub mod grants;
 pub mod history;
-pub mod http;
 pub mod keys;
 pub mod laptop;
 pub mod leaves;

@@ -8,6 +8,8 @@ use super::{Client, Reply, Server, Setup, wait_for};
 
 /// The password of every user that these functions create.
 pub const PASSWORD: &str = "correct horse battery";
+/// The id of the built-in role.
+pub const ADMINISTRATOR: &str = "00000000000000000000000000000000";
 
 /// A standalone server on which logins are fast.
 pub fn standalone() -> Server {
@@ -22,7 +24,7 @@ pub fn create_user(client: &Client, name: &str, roles: &[&str]) -> String {
 
 /// The user has no e-mail address.
 pub fn create_administrator(client: &Client, name: &str) {
-    client.post("/api/users", &json!({"username": name, "password": PASSWORD, "roles": ["0".repeat(32)]})).expect(201);
+    client.post("/api/users", &json!({"username": name, "password": PASSWORD, "roles": [ADMINISTRATOR]})).expect(201);
 }
 
 /// Returns the role's id.

@@ -88,7 +88,8 @@ pub fn wait_for<T>(what: &str, timeout: Duration, mut condition: impl FnMut() ->
         assert!(began.elapsed() < timeout, "{what}: not within {timeout:?}");
 
         // A long wait polls less often, because each poll takes processor time from the servers.
-        std::thread::sleep((began.elapsed() / 10).clamp(POLL, POLL_MAX));
+        let pause = (began.elapsed() / 10).clamp(POLL, POLL_MAX);
+        std::thread::sleep(pause.min(timeout.saturating_sub(began.elapsed())));
     }
 }
 

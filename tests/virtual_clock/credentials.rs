@@ -1,83 +1,25 @@
-//! Account tests on a whole server in simulated time.
+//! How tokens, sessions and setup links age over hours and weeks.
+//!
+//! These tests use no socket, so tokio's paused clock may jump from one timer to the next.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use knot_domain::accounts::{Accounts, AuditFilter, Caller, LoginFrom, NewUser, SESSIONS, Secret, TOKENS, Token, USES};
 use knot_domain::leaves::{self, Dial, Hub, Problem};
 use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_engine::{EditOptions, EditRequest, Faults, NodeKey, Wall};
-use knot_node::net::{BoxedStream, OsNetwork};
-use knot_node::storage::JournaledStorage;
-use knot_node::websocket::Dialer;
+use knot_engine::{EditOptions, EditRequest};
+use knot_node::net::BoxedStream;
 use serde_json::json;
-use tempfile::TempDir;
-use tokio::sync::{oneshot, watch};
-use tokio::time::Instant;
 
-use crate::config::{Settings, Trust};
-use crate::simulated::Simulated;
-use crate::{Platform, Running, run_server};
+use super::server::{Server, settings};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY_MS: i64 = 24 * 3_600_000;
-const CONFIG: &str = "[server]\nlisten = '127.0.0.1:0'\n[server.tls]\nuse_tls = false\n\
-                      [server.accounts]\nargon2_memory_kib = 8\n";
-
-struct Server {
-    running: Running,
-    clock_off_ms: Arc<AtomicI64>,
-    _stop: watch::Sender<bool>,
-    _folder: TempDir,
-}
 
 impl Server {
-    async fn start() -> Self {
-        Self::retaining(crate::config::HISTORY).await
-    }
-
-    async fn retaining(history: Duration) -> Self {
-        Self::configured(CONFIG, history).await
-    }
-
-    async fn configured(text: &str, history: Duration) -> Self {
-        let (clock_off_ms, began) = (Arc::new(AtomicI64::new(0)), Instant::now());
-        let off = clock_off_ms.clone();
-        let wall = move || {
-            Wall(1_800_000_000_000 + i64::try_from(began.elapsed().as_millis()).unwrap() + off.load(Ordering::Relaxed))
-        };
-        let mut settings = Settings::parse(Some((Path::new("knot.toml"), text)), &BTreeMap::new(), "n1").unwrap();
-        settings.config.retention.history = history;
-        let simulated = Simulated {
-            commit_takes: Arc::new(|| Duration::from_millis(1)),
-            tune: Arc::new(|_| {}),
-            faults: Faults::default(),
-            defect: None,
-            containers: None,
-            later: None,
-        };
-        let folder = TempDir::new().unwrap();
-        let platform = Platform {
-            network: OsNetwork,
-            storage: Arc::new(JournaledStorage::open(folder.path()).unwrap()),
-            node_key: NodeKey::from_bytes([7; 32]),
-            token: "admin".into(),
-            tls: None,
-            dialer: Dialer::new(&Trust { skip_verify: true, ..Trust::default() }).unwrap(),
-            seed: [3; 32],
-            wall: Arc::new(wall),
-            reload: None,
-            simulated: Some(simulated),
-        };
-        let (ready, is_ready) = oneshot::channel();
-        let (stop, stopped) = watch::channel(false);
-        tokio::spawn(run_server(settings, platform, ready, stopped));
-        Self { running: is_ready.await.unwrap(), clock_off_ms, _stop: stop, _folder: folder }
-    }
-
     fn accounts(&self) -> &Arc<Accounts> {
         &self.running.accounts
     }
@@ -128,7 +70,7 @@ async fn pass_a_day() {
 
 #[tokio::test(start_paused = true)]
 async fn tokens_are_removed_after_two_weeks_without_use_whatever_the_clock_shows() {
-    let server = Server::start().await;
+    let server = Server::start(settings("n1", "")).await;
     let ann = server.make_user("ann").await;
     let (_, used) = server.make_token(&ann, "used").await;
     let (token, unused) = server.make_token(&ann, "unused").await;
@@ -164,7 +106,7 @@ async fn tokens_are_removed_after_two_weeks_without_use_whatever_the_clock_shows
 
 #[tokio::test(start_paused = true)]
 async fn a_leaf_keeps_its_token_in_use_and_learns_that_it_was_unused() {
-    let server = Server::start().await;
+    let server = Server::start(settings("n1", "")).await;
     let (ann, hub) = (server.make_user("ann").await, Hub::new(server.accounts().clone(), true));
     tokio::spawn(hub.clone().run());
     let dial: Dial = Arc::new(move |_| {
@@ -182,7 +124,7 @@ async fn a_leaf_keeps_its_token_in_use_and_learns_that_it_was_unused() {
 
 #[tokio::test(start_paused = true)]
 async fn setup_link_expires_by_monotonic_time() {
-    let server = Server::start().await;
+    let server = Server::start(settings("n1", "")).await;
     let code = server.accounts().open_setup().await.unwrap().unwrap();
     server.clock_off_ms.store(20_000 * DAY_MS, Ordering::Relaxed);
     assert!(server.accounts().is_setup_open(&code));
@@ -193,7 +135,7 @@ async fn setup_link_expires_by_monotonic_time() {
 #[tokio::test(start_paused = true)]
 async fn a_signed_setup_link_expires_by_the_clock() {
     let cluster = "[server.cluster]\nkey = '0123456789abcdefghijklmnopqrstuv'\nbind_addr = '127.0.0.1:0'\n";
-    let server = Server::configured(&format!("{CONFIG}{cluster}"), crate::config::HISTORY).await;
+    let server = Server::start(settings("n1", cluster)).await;
     let code = server.accounts().open_setup().await.unwrap().unwrap();
     // After the next code, only its signature vouches for the first, as on another member.
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -206,7 +148,9 @@ async fn a_signed_setup_link_expires_by_the_clock() {
 
 #[tokio::test(start_paused = true)]
 async fn sessions_tokens_and_logins_expire_by_running_time_whatever_the_clock_shows() {
-    let server = Server::retaining(48 * HOUR).await;
+    let mut settings = settings("n1", "");
+    settings.config.retention.history = 48 * HOUR;
+    let server = Server::start(settings).await;
     let (accounts, ann) = (server.accounts(), server.make_user("ann").await);
     let from = LoginFrom { address: [127, 0, 0, 1].into(), agent: String::new(), session: None };
     let session = accounts.login("ann", &Secret::new("correct horse battery"), from).await.unwrap();

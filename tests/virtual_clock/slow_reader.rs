@@ -1,10 +1,11 @@
 //! A feed whose reader has stopped reading.
 
-use serde_json::json;
-use support::Client;
-use tokio::runtime::Builder;
+use std::time::Duration;
 
-use crate::Server;
+use serde_json::json;
+
+use super::clock::Clock;
+use super::server::standalone;
 
 /// Well above the default socket buffers.
 const UNREAD_BYTES: usize = 24 << 20;
@@ -12,19 +13,12 @@ const UNREAD_BYTES: usize = 24 << 20;
 /// The server drops a reader that has stalled for 60 s. Its clock stands still here, so the writes may take any time.
 #[test]
 fn slow_reader_is_reset_and_resumes() {
-    let server = Server::start(&mut Builder::new_current_thread());
-    let client = Client::new(server.running.http, Some("admin"));
-    server.runtime.block_on(async {
-        // A paused clock does not advance while a blocking task runs.
-        tokio::time::pause();
-        tokio::task::spawn_blocking(move || overflow_and_resume(&client)).await.unwrap();
-    });
-}
-
-fn overflow_and_resume(client: &Client) {
     const LARGE: usize = 256 << 10;
     const SMALL: usize = 9_000;
 
+    let clock = Clock::new();
+    let server = standalone(&clock);
+    let client = server.client();
     let mut feed = client.changes("?values=true", &[]);
     feed.snapshot();
 
@@ -35,6 +29,8 @@ fn overflow_and_resume(client: &Client) {
     }
     let small: Vec<_> = (0..SMALL).map(|index| json!({"key": format!("small-{index}"), "value": {}})).collect();
     client.post("/api/documents/items", &json!(small)).expect(200);
+    // Time passes only when all tasks are idle, so every change has then reached the backlog.
+    clock.advance(Duration::from_secs(1));
 
     let (mut seen, mut last) = (Vec::new(), None);
     let reset = loop {

@@ -1,10 +1,8 @@
-//! The server runs in this process, on a store in memory, so a test can count what a write costs or stop the clock.
+//! The server runs in this process, on a store in memory, so a test can count what a write costs.
 //!
 //! Background tasks add to some counts at random, so a test takes the least count of many writes.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
-mod slow_reader;
 
 use std::alloc::System;
 use std::collections::BTreeMap;

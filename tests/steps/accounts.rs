@@ -1,3 +1,0 @@
-//! What the tests in `accounts` share across tiers.
-
-pub const ADMINISTRATOR: &str = "00000000000000000000000000000000";

@@ -1,0 +1,117 @@
+//! A whole server that runs as tasks of the test's runtime, with real sockets and files.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use knot_engine::{Faults, NodeKey, Wall};
+use knot_node::net::OsNetwork;
+use knot_node::storage::JournaledStorage;
+use knot_node::websocket::Dialer;
+use knot_server::config::{Settings, Trust};
+use knot_server::simulated::Simulated;
+use knot_server::{Platform, Running, run_server};
+use support::{Client, KEY, TOKEN, free_port};
+use tempfile::TempDir;
+use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
+
+use super::clock::Clock;
+
+/// The time that a server needs to join, and to fetch what it lacks.
+pub(super) const JOIN_TIME_MAX: Duration = Duration::from_secs(5);
+const WALL_AT_START_MS: i64 = 1_800_000_000_000;
+
+pub(super) struct Server {
+    pub(super) running: Running,
+    /// How far the wall clock is ahead of the true time.
+    pub(super) clock_off_ms: Arc<AtomicI64>,
+    stop: watch::Sender<bool>,
+}
+
+impl Server {
+    pub(super) async fn start(settings: Settings) -> Self {
+        let clock_off_ms = Arc::new(AtomicI64::new(0));
+        let off_ms = clock_off_ms.clone();
+        let began = Instant::now();
+        let wall = move || {
+            let elapsed_ms = i64::try_from(began.elapsed().as_millis()).unwrap();
+            Wall(WALL_AT_START_MS + elapsed_ms + off_ms.load(Ordering::Relaxed))
+        };
+
+        // A simulated server has no threads, whose work the clock would overtake.
+        let simulated = Simulated {
+            commit_takes: Arc::new(|| Duration::ZERO),
+            tune: Arc::new(|_| {}),
+            faults: Faults::default(),
+            defect: None,
+            containers: None,
+            later: None,
+        };
+        let folder = TempDir::new().unwrap();
+        let seed = *blake3::hash(settings.config.name.as_bytes()).as_bytes();
+        let platform = Platform {
+            network: OsNetwork,
+            storage: Arc::new(JournaledStorage::open(folder.path()).unwrap()),
+            node_key: NodeKey::from_bytes(seed),
+            token: TOKEN.into(),
+            tls: None,
+            dialer: Dialer::new(&Trust { skip_verify: true, ..Trust::default() }).unwrap(),
+            seed,
+            wall: Arc::new(wall),
+            reload: None,
+            simulated: Some(simulated),
+        };
+
+        let (ready, is_ready) = oneshot::channel();
+        let (stop, stopped) = watch::channel(false);
+        tokio::spawn(async move {
+            run_server(settings, platform, ready, stopped).await.unwrap();
+            drop(folder);
+        });
+        Self { running: is_ready.await.unwrap(), clock_off_ms, stop }
+    }
+
+    /// Uses the admin token.
+    pub(super) fn client(&self) -> Client {
+        Client::new(self.running.http, Some(TOKEN))
+    }
+
+    /// Begins a graceful shutdown.
+    pub(super) fn stop(&self) {
+        self.stop.send_replace(true);
+    }
+}
+
+/// `extra` continues the table `[server]`.
+pub(super) fn settings(name: &str, extra: &str) -> Settings {
+    let text = format!(
+        "[server]\nlisten = '127.0.0.1:0'\n{extra}\n\
+         [server.tls]\nuse_tls = false\n\
+         [server.accounts]\nargon2_memory_kib = 8\n"
+    );
+    Settings::parse(Some((Path::new("knot.toml"), &text)), &BTreeMap::new(), name).unwrap()
+}
+
+pub(super) fn standalone(clock: &Clock) -> Server {
+    clock.run(Server::start(settings("n0", "")))
+}
+
+/// Starts the members `n0`, `n1` and so on, each with these lines in `[server]`, and gives them the time to join.
+pub(super) fn cluster<const N: usize>(clock: &Clock, extras: [&str; N]) -> [Server; N] {
+    let addresses = extras.map(|_| format!("127.0.0.1:{}", free_port()));
+    let servers = std::array::from_fn(|index| {
+        let extra = format!(
+            "{}\n[server.cluster]\nkey = '{KEY}'\nbind_addr = '{}'\npeers = {:?}",
+            extras[index],
+            addresses[index],
+            &addresses[..index],
+        );
+        clock.run(Server::start(settings(&format!("n{index}"), &extra)))
+    });
+
+    clock.advance(JOIN_TIME_MAX);
+    servers
+}

@@ -7,6 +7,8 @@ const WEIGHT_MAX = 100_000;
 const NARROWEST = 360;
 const WIDTHS = [390, 1440];
 const COLOURS = ["light", "dark"];
+// The themes differ only in their colours, so the other rules of axe run once.
+const AXE_OPTIONS = { light: {}, dark: { runOnly: ["color-contrast", "link-in-text-block"] } };
 
 /** Takes screenshots in both themes and widths, if a folder is set. */
 export function camera(page) {
@@ -27,7 +29,9 @@ export function camera(page) {
 export async function look(page, name, found) {
   for (const colorScheme of COLOURS) {
     await page.emulateMedia({ colorScheme });
-    for (const violation of await violations(page)) found.push(`${name}, ${colorScheme}: ${violation}`);
+    for (const violation of await violations(page, AXE_OPTIONS[colorScheme])) {
+      found.push(`${name}, ${colorScheme}: ${violation}`);
+    }
   }
   await page.setViewportSize({ width: NARROWEST, height: 800 });
   const wide = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);

@@ -73,10 +73,11 @@ export async function logIn(page, server, name, password, next = "/") {
 }
 
 /** Runs axe-core. */
-export async function violations(page) {
+export async function violations(page, options = {}) {
   // Inject through the debugger to keep the CSP strict.
-  await page.evaluate(axe);
-  const { violations } = await page.evaluate(() => globalThis.axe.run(document, { resultTypes: ["violations"] }));
+  if (await page.evaluate(() => !globalThis.axe)) await page.evaluate(axe);
+  const run = (options) => globalThis.axe.run(document, { resultTypes: ["violations"], ...options });
+  const { violations } = await page.evaluate(run, options);
   return violations.map(({ id, nodes }) => `${id}: ${nodes.map((node) => `${node.html} ${node.any[0]?.message ?? ""}`).join("; ")}`);
 }
 

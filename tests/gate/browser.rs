@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 
 use serde_json::json;
 use support::podman::{BUSYBOX, Podman};
@@ -116,14 +116,12 @@ fn import_example_image(podman: &Podman) {
 }
 
 fn drive(script: &str, start: impl FnOnce() -> Vec<Server>) {
-    // One browser at a time, because the scripts measure latency.
-    static SCRIPTS: LazyLock<Mutex<Result<PathBuf, String>>> = LazyLock::new(|| Mutex::new(prepare()));
+    static SCRIPTS: LazyLock<Result<PathBuf, String>> = LazyLock::new(prepare);
     let browser = BROWSERS.iter().find_map(|name| find(name));
     let (Some(browser), Some(node)) = (browser, find("node")) else {
         return skip("the pages in a browser", &["browser"], "there is no Chromium here, or no Node.js");
     };
-    let prepared = SCRIPTS.lock().unwrap_or_else(PoisonError::into_inner);
-    let scripts = match &*prepared {
+    let scripts = match &*SCRIPTS {
         Ok(scripts) => scripts,
         Err(why) => return skip("the pages in a browser", &["npm"], why),
     };

@@ -1,4 +1,4 @@
-/** Finds and starts the system's Chromium, as `tests/browser.rs` does. */
+/** Finds and starts the system's Chromium, as `tests/gate/browser.rs` does. */
 
 import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";

@@ -15,7 +15,7 @@ const RANDOM_EDITS: usize = 25;
 
 fn assert_all_pass(edits: usize, per_mille: u64) {
     for alphabet in exhaustive::alphabets() {
-        let tally = exhaustive::run(&alphabet, edits, Some((SEED, sampled(per_mille))));
+        let tally = exhaustive::run(&alphabet, edits, Some((SEED, per_mille)));
         let first = tally.failures.first().map_or("", |(_, failure)| failure);
         assert_eq!(tally.failed, 0, "{}: {first}", alphabet.name);
         assert!(tally.histories > sampled(50) && tally.snapshots > tally.histories, "{}: {tally:?}", alphabet.name);
@@ -24,12 +24,15 @@ fn assert_all_pass(edits: usize, per_mille: u64) {
 
 #[test]
 fn short_histories_obey_the_laws() {
-    assert_all_pass(EDITS_ALL, 1_000);
+    assert_all_pass(EDITS_ALL, sampled(1_000));
 }
 
 #[test]
 fn a_sample_of_longer_histories_obeys_the_laws() {
-    assert_all_pass(exhaustive::EDITS_MAX, SAMPLED_PER_MILLE);
+    // The share applies at the third, fourth and fifth edit, so the number of histories goes with its cube.
+    let cube = sampled(SAMPLED_PER_MILLE.pow(3));
+    let per_mille = (1..=SAMPLED_PER_MILLE).find(|share| share.pow(3) >= cube).expect("the sample is a part of all");
+    assert_all_pass(exhaustive::EDITS_MAX, per_mille);
 }
 
 #[test]

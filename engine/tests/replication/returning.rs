@@ -5,6 +5,7 @@ use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, EditRefused, E
 use knot_engine::{
     EditOptions, EditRequest, Engine, Event, Faults, Limits, ReadError, Recovered, Table, UnplacedReason, Wall,
 };
+use knot_measure::sampled;
 use knot_testkit::disk::{apply, scan};
 use knot_testkit::draw::Draw;
 use knot_testkit::{Disk, node};
@@ -722,7 +723,7 @@ impl Ledger {
 
 #[test]
 fn a_ledger_adds_up_while_servers_return_and_are_restored() {
-    for seed in 0..30 {
+    for seed in 0..sampled(30) {
         let (mut draw, mut ledger) = (Draw::new(seed, "returning"), Ledger::default());
         let (mut cluster, id) = (Cluster::new(3), named("ledger"));
         cluster.patch(0, &id, json!({"old": 0, "stats": {}}));

@@ -5,7 +5,6 @@ mod store;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use knot_server::storage::{JournaledStorage, Storage, StorageError, Table, Write, for_each_row};
@@ -476,25 +475,6 @@ fn a_state_removes_the_last_administrator_only_when_confirmed() {
     assert!(cli.run(&server, "state set < documents").stderr.is_empty());
     cli.warns(&server, "state set --yes < state", "no administrator");
     client.get(ANN).expect(200);
-}
-
-#[test]
-fn a_terminal_is_asked_before_a_lock_out() {
-    let (cli, (server, client)) = (JsonCli::new(), standalone());
-    create_admin(&client, "ann");
-    cli.ok(&server, "state get --out state");
-    create_admin(&client, "bob");
-    for (answer, code, login_status) in [("n\n", 2, 200), ("y\n", 0, 401)] {
-        fs::write(cli.path("answer"), answer).unwrap();
-        // `script` provides the terminal, while the state arrives on standard input.
-        let mut command = Command::new("script");
-        command.args(["-qec", &format!("{} state set < state", support::knot().display()), "/dev/null"]);
-        command.env("KNOT_CONFIG", server.config()).env("HOME", cli.0.path()).current_dir(cli.0.path());
-        let output = command.stdin(fs::File::open(cli.path("answer")).unwrap()).output().unwrap();
-        let text = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.code() == Some(code) && text.contains("[y/N]"), "{}: {text}", output.status);
-        try_log_in(&client, "bob").expect(login_status);
-    }
 }
 
 #[test]

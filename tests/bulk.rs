@@ -7,6 +7,7 @@ mod commands;
 mod foreign;
 mod formats;
 mod keys;
+mod large;
 
 fn numbered(count: usize) -> String {
     (0..count).map(|number| format!("{{\"id\":\"k{number:05}\",\"n\":{number}}}\n")).collect()

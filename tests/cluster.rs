@@ -4,10 +4,10 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use steps::cluster::{ZONES, three};
+use steps::cluster::{ZONES, kill_under_load, three};
 use support::cluster::{
-    self, JOIN_TIMEOUT, SPREAD_TIMEOUT, member, members, wait_for_status, wait_until_alive, wait_until_answers,
-    wait_until_equal, wait_until_reads,
+    self, JOIN_TIMEOUT, SPREAD_TIMEOUT, member, members, statuses, wait_for_status, wait_until_alive,
+    wait_until_answers, wait_until_equal, wait_until_reads,
 };
 use support::{Client, Cluster, Server, Setup, free_port, say, wait_for};
 
@@ -419,4 +419,38 @@ fn one_seed_is_enough_to_find_all_members() {
     wait_until_alive(&servers);
     wait_until_reads(&servers, "/api/documents/notes/early", &json!({"n": 1, "m": 2}));
     wait_until_equal(&servers, SPREAD_TIMEOUT);
+}
+
+#[test]
+fn a_server_with_another_key_is_never_listed_and_the_reason_is_logged_once() {
+    let mut setups = Setup::cluster(&ZONES);
+    setups[2].cluster.as_mut().unwrap().keys = vec!["vutsrqponmlkjihgfedcba9876543210".to_owned()];
+    let mut stranger = Server::prepare(setups.pop().unwrap());
+    let servers = cluster::start(setups);
+    let started = Instant::now();
+    stranger.restart();
+    stranger.client().put("/api/documents/users/eve", &json!({"from": "outside"})).expect(201);
+    let refusals = |server: &Server| server.log().lines().filter(|line| line.contains("another cluster key")).count();
+    for server in &servers {
+        wait_for("the reason is logged", JOIN_TIMEOUT, || (refusals(server) > 0).then_some(()));
+    }
+    // Retries come every few seconds, log lines every ten.
+    wait_for("the stranger has tried again", Duration::from_secs(30), || {
+        let suppressed = |server: &Server| {
+            server.log().lines().any(|line| line.contains("another cluster key") && !line.contains("suppressed=0"))
+        };
+        servers.iter().all(suppressed).then_some(())
+    });
+    let most = 1 + usize::try_from(started.elapsed().as_secs()).unwrap() / 10;
+    for server in &servers {
+        assert!((2..=most).contains(&refusals(server)), "{} lines in {:?}", refusals(server), started.elapsed());
+        assert_eq!(statuses(&server.client()).unwrap().len(), 2, "the stranger is not listed");
+        server.client().get("/api/documents/users/eve").expect(404);
+    }
+    assert_eq!(statuses(&stranger.client()).unwrap().len(), 1, "the stranger lists nobody");
+}
+
+#[test]
+fn nothing_acknowledged_is_lost_when_a_server_is_killed() {
+    kill_under_load(2, JOIN_TIMEOUT);
 }

@@ -5,7 +5,6 @@ mod daily;
 mod resolve;
 
 use std::fs;
-use std::net::TcpListener;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -196,19 +195,6 @@ fn a_server_with_an_empty_disk_does_not_sign_leaves_out() {
     wait_for_status(&leaf, "problem/code", "token_unknown");
     wait_for_status(&leaf, "state", "offline");
     leaf.client().get(&path("notes/a")).expect(200);
-}
-
-#[test]
-fn a_silent_server_does_not_prolong_an_outage() {
-    let mut cluster = Cluster::start(2, "30d");
-    let leaf = cluster.leaf(&cluster.user("ann"));
-    wait_until("the leaf knows both servers", || leaf.client().get("/api/leaf").json()["servers"][1].is_string());
-    cluster.cut();
-    let silent = support::wait_for("the port is free", TIMEOUT, || TcpListener::bind(cluster.addresses[1]).ok());
-    let (_attempt, began) = (silent.accept().unwrap(), Instant::now());
-    cluster.connect(0);
-    wait_for_status(&leaf, "synced", true);
-    assert!(began.elapsed().as_secs() < 14, "the leaf waited for its timeout of 15 s");
 }
 
 #[test]

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
@@ -180,21 +179,4 @@ fn a_command_that_reads_only_a_part_has_not_taken_the_backup() {
     let last = || Some(status(&server)["coordinator"]["tasks"][0]["last"].take()).filter(|last| !last.is_null());
     let last = wait_for("the command has run", TIMEOUT, last);
     assert!(last["failed"] == true && last.to_string().contains("has not read the whole backup"), "{last}");
-}
-
-#[test]
-fn a_restore_by_root_leaves_all_files_to_the_owner_of_the_folder() {
-    let (cli, server) = (JsonCli::new(), Server::start(Setup::new("n1", "au")));
-    cli.ok(&server, "backup create b");
-    let new = Server::prepare(Setup::new("n2", "au"));
-    fs::create_dir_all(new.data_dir()).unwrap();
-    // Only root can give the folder away. Any other user owns it already.
-    let _ = chown(new.data_dir(), Some(4471), Some(4471));
-    let (owner, earlier) = (new.data_dir().metadata().unwrap().uid(), support::files_in(&new.data_dir()));
-    cli.ok(&new, "backup restore b --new-cluster");
-    let files = [new.data_dir(), new.data_dir().join("segments")].map(|folder| support::files_in(&folder)).concat();
-    assert!(files.iter().any(|path| path.ends_with("knot.redb")), "{files:?}");
-    for path in files.iter().filter(|path| !earlier.contains(path)) {
-        assert_eq!(path.metadata().unwrap().uid(), owner, "{}", path.display());
-    }
 }

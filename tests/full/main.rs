@@ -6,7 +6,6 @@
 
 mod accounts;
 mod bulk;
-mod causal;
 mod client;
 mod cluster;
 mod disk;

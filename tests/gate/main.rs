@@ -20,5 +20,7 @@ mod readme;
 mod render;
 mod responses;
 mod runtime;
+mod schemas;
 mod spaces;
 mod upgrade;
+mod users;

@@ -2,41 +2,15 @@
 
 use serde_json::json;
 use steps::history::{
-    EDITS, HOT, TIMEOUT, churn, knot, settled_unplaced, setups, start, wait_until, wait_until_all_hold,
-    wait_until_trimmed, while_partitioned,
+    EDITS, HOT, TIMEOUT, churn, knot, settled_unplaced, setups, start, wait_until_all_hold, wait_until_trimmed,
+    while_partitioned,
 };
 use support::Server;
-use support::accounts::{create_administrator, log_in};
 use support::cluster::wait_until_equal;
 
 fn add(server: &Server, by: i64) {
     let increment = json!({"pointer": "/credit", "by": by});
     server.client().patch(HOT, "application/vnd.knot.increment+json", &increment).expect(200);
-}
-
-#[test]
-fn a_joiner_is_ready_only_once_it_serves_the_documents_and_users_of_its_peers() {
-    let mut setups = setups();
-    let mut joiner = Server::prepare(setups.remove(2));
-    let servers = start(setups);
-    let lines: String = (0..3_000).map(|id| format!("{{\"id\": \"{id}\"}}\n")).collect();
-    let headers = [("content-type", "application/x-ndjson")];
-    servers[0].client().request("POST", "/api/documents/many?key=id", &headers, Some(lines.as_bytes())).expect(200);
-    create_administrator(&servers[0].client(), "ann");
-    let session = log_in(&servers[0].client(), "ann");
-    wait_until_equal(&servers, TIMEOUT);
-
-    // A server is also ready while no seed has answered for 2 s, as on a busy machine. The engine's test
-    // `the_first_sync_ends_once_the_newcomer_holds_what_its_peers_hold` covers that phase on the virtual clock.
-    joiner.spawn();
-    let documents = || support::cluster::scopes(&joiner.client())?["global"]["documents"].as_u64();
-    wait_until("the joiner has more than its own records", || documents() > Some(20));
-    joiner.wait_until_ready();
-
-    let ann = joiner.client().with_token(session.token());
-    for id in (0..3_000).step_by(100) {
-        ann.get(&format!("/api/documents/many/{id}")).expect(200);
-    }
 }
 
 #[test]

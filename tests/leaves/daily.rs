@@ -1,6 +1,6 @@
 //! A leaf's status tells the truth, and its errors say what to do.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -110,27 +110,6 @@ fn a_copied_data_folder_is_named_and_both_leaves_are_listed() {
     assert_eq!(connected(), [true]);
     knot(&cluster.servers[0], "leaf disconnect laptop", 0);
     wait_for_status(&old, "state", "signed_out");
-}
-
-#[test]
-fn the_offline_login_counts_from_the_last_contact() {
-    const OFFLINE_LOGIN: Duration = Duration::from_secs(10);
-    let mut cluster = Cluster::start(1, "30d");
-    let mut setup = cluster.leaf_setup(&cluster.user("ann"));
-    setup.extra += &format!("offline_login = '{}s'\n", OFFLINE_LOGIN.as_secs());
-    let leaf = Server::start(setup);
-    let body = json!({"email": "ann", "password": PASSWORD}).to_string();
-    let log_in = || leaf.client().with_token(None).request("POST", "/api/auth", &[], Some(body.as_bytes()));
-    wait_for_status(&leaf, "synced", true);
-    log_in().expect(200);
-    let logged_in = Instant::now();
-    wait_until("the leaf has had contact long after the login", || {
-        let ago = leaf.client().get("/api/leaf").json()["agreed_ms_ago"].as_u64().map(Duration::from_millis);
-        logged_in.elapsed() > OFFLINE_LOGIN && ago.is_some_and(|ago| ago < Duration::from_secs(1))
-    });
-    cluster.cut();
-    wait_for_status(&leaf, "state", "offline");
-    log_in().expect(200);
 }
 
 #[test]

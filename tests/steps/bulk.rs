@@ -1,5 +1,7 @@
 //! What the tests in `bulk` share across tiers.
 
+pub mod large;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;

@@ -8,7 +8,6 @@
 
 pub mod backup;
 pub mod bulk;
-pub mod causal;
 pub mod client;
 pub mod cluster;
 pub mod disk;

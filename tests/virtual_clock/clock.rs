@@ -9,6 +9,7 @@ use tokio::runtime::Builder;
 
 /// Tokio jumps to its next timer even if a socket has data. With a timer at each step, a message takes one step.
 const STEP: Duration = Duration::from_millis(1);
+const POLL: Duration = Duration::from_millis(10);
 
 /// Runs tasks on a thread of its own, so that a test can call them with blocking clients.
 pub(super) struct Clock {
@@ -39,6 +40,16 @@ impl Clock {
 
     pub(super) fn advance(&self, duration: Duration) {
         self.run(async move { tokio::time::sleep(duration).await });
+    }
+
+    /// Advances until `condition` holds, and panics if that takes longer than `timeout`.
+    pub(super) fn advance_until(&self, what: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
+        let mut elapsed = Duration::ZERO;
+        while !condition() {
+            assert!(elapsed < timeout, "{what}: not within {timeout:?}");
+            self.advance(POLL);
+            elapsed += POLL;
+        }
     }
 }
 

@@ -62,10 +62,11 @@ impl Server {
     }
 }
 
-/// Skips 22 hours and runs two, enough for hourly maintenance.
+/// Skips most of the day, and runs just long enough for the hourly maintenance.
 async fn pass_a_day() {
-    tokio::time::advance(22 * HOUR).await;
-    tokio::time::sleep(2 * HOUR).await;
+    let running = HOUR + Duration::from_secs(60);
+    tokio::time::advance(24 * HOUR - running).await;
+    tokio::time::sleep(running).await;
 }
 
 #[tokio::test(start_paused = true)]

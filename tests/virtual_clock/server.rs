@@ -13,9 +13,10 @@ use knot_node::websocket::Dialer;
 use knot_server::config::{Settings, Trust};
 use knot_server::simulated::Simulated;
 use knot_server::{Platform, Running, run_server};
-use support::{Client, KEY, TOKEN, free_port};
+use support::{Client, KEY, TOKEN};
 use tempfile::TempDir;
 use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::clock::Clock;
@@ -24,18 +25,25 @@ use super::clock::Clock;
 pub(super) const JOIN_TIME_MAX: Duration = Duration::from_secs(5);
 const WALL_AT_START_MS: i64 = 1_800_000_000_000;
 
+thread_local! {
+    /// Each test runs its servers on one thread, so their wall clocks agree.
+    static FIRST_START: Instant = Instant::now();
+}
+
+#[derive(Debug)]
 pub(super) struct Server {
     pub(super) running: Running,
     /// How far the wall clock is ahead of the true time.
     pub(super) clock_off_ms: Arc<AtomicI64>,
     stop: watch::Sender<bool>,
+    task: JoinHandle<()>,
 }
 
 impl Server {
     pub(super) async fn start(settings: Settings) -> Self {
         let clock_off_ms = Arc::new(AtomicI64::new(0));
         let off_ms = clock_off_ms.clone();
-        let began = Instant::now();
+        let began = FIRST_START.with(|instant| *instant);
         let wall = move || {
             let elapsed_ms = i64::try_from(began.elapsed().as_millis()).unwrap();
             Wall(WALL_AT_START_MS + elapsed_ms + off_ms.load(Ordering::Relaxed))
@@ -67,11 +75,11 @@ impl Server {
 
         let (ready, is_ready) = oneshot::channel();
         let (stop, stopped) = watch::channel(false);
-        tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             run_server(settings, platform, ready, stopped).await.unwrap();
             drop(folder);
         });
-        Self { running: is_ready.await.unwrap(), clock_off_ms, stop }
+        Self { running: is_ready.await.unwrap(), clock_off_ms, stop, task }
     }
 
     /// Uses the admin token.
@@ -79,9 +87,9 @@ impl Server {
         Client::new(self.running.http, Some(TOKEN))
     }
 
-    /// Begins a graceful shutdown.
-    pub(super) fn stop(&self) {
+    pub(super) async fn stop(self) {
         self.stop.send_replace(true);
+        self.task.await.unwrap();
     }
 }
 
@@ -101,17 +109,19 @@ pub(super) fn standalone(clock: &Clock) -> Server {
 
 /// Starts the members `n0`, `n1` and so on, each with these lines in `[server]`, and gives them the time to join.
 pub(super) fn cluster<const N: usize>(clock: &Clock, extras: [&str; N]) -> [Server; N] {
-    let addresses = extras.map(|_| format!("127.0.0.1:{}", free_port()));
-    let servers = std::array::from_fn(|index| {
-        let extra = format!(
-            "{}\n[server.cluster]\nkey = '{KEY}'\nbind_addr = '{}'\npeers = {:?}",
-            extras[index],
-            addresses[index],
-            &addresses[..index],
-        );
-        clock.run(Server::start(settings(&format!("n{index}"), &extra)))
-    });
+    let mut servers = Vec::new();
+    for extra in extras {
+        servers.push(join(clock, &servers, extra));
+    }
 
     clock.advance(JOIN_TIME_MAX);
-    servers
+    servers.try_into().unwrap()
+}
+
+/// Starts the next member.
+pub(super) fn join(clock: &Clock, members: &[Server], extra: &str) -> Server {
+    let name = format!("n{}", members.len());
+    let peers: Vec<String> = members.iter().map(|member| member.running.advertised[0].to_string()).collect();
+    let extra = format!("{extra}\n[server.cluster]\nkey = '{KEY}'\nbind_addr = '127.0.0.1:0'\npeers = {peers:?}");
+    clock.run(Server::start(settings(&name, &extra)))
 }

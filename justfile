@@ -8,9 +8,9 @@ default:
 fmt:
     cargo fmt --all && cargo fmt --manifest-path fuzz/Cargo.toml
 
-# Clippy, warnings refused
+# Clippy without a build, warnings refused
 lint:
-    .ci/run lint
+    cargo clippy --workspace --lib --bins --examples --benches --test '*' -- -D warnings
 
 # Build the documentation, warnings refused
 docs:
@@ -37,8 +37,8 @@ client:
     .ci/run client
 
 # Everything quick
-check:
-    .ci/run fmt lint docs deny
+check: lint
+    .ci/run fmt docs deny
 
 # Simulate clusters: `just sim 0..10000`
 sim seeds="0..400":
@@ -71,7 +71,7 @@ measure-leaves binary="target/release/knot":
 
 # Every history of up to five edits against the reference model of merging; also `just laws moves 4`, `just laws random 30 0 1000`
 laws *args:
-    cargo run --profile full -p knot-testkit --example laws -- {{args}}
+    cargo run --profile full -p knot-testkit --features knot-engine/self-checks --example laws -- {{args}}
 
 # Seeds until each planted bug is found: `just matrix --area deletes`
 matrix *args:

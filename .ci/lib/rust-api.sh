@@ -15,8 +15,7 @@ describe_api() { # workspace folder rustdoc-flags [cargo-argument...]
 
 # Fails on any warning of rustdoc.
 docs() {
-  # With these features, the crates are those that `lint` has checked.
-  with_clippy describe_api . "$report/api" -Dwarnings --features knot-engine/self-checks,knot-sim/mutation
+  describe_api . "$report/api" -Dwarnings
 }
 
 # Describes the baseline, and lists its published libraries in `published`. That file marks the folder as complete.

@@ -28,7 +28,7 @@ deny:
 test:
     cargo test --workspace
 
-# Check a real server against its OpenAPI document
+# Call a real server with clients generated from its OpenAPI document
 api:
     .ci/run api
 

@@ -1,4 +1,4 @@
-//! A runtime whose time stands still while the test's own thread works.
+//! A tokio runtime with a paused clock. Time passes only inside the methods of [`Clock`].
 
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use support::accounts::{create_administrator, log_in};
 use support::cluster::member;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::clock::Clock;
 use super::server::{JOIN_TIME_MAX, cluster, join};
@@ -33,10 +34,16 @@ fn a_joiner_is_ready_only_once_it_serves_the_documents_and_users_of_its_peers() 
 #[test]
 fn a_stopped_server_is_listed_as_left_within_seconds() {
     let clock = Clock::new();
-    let [au, _gb, us] = cluster(&clock, ["zone = 'au'", "zone = 'gb'", "zone = 'us'"]);
+    let [au, gb, us] = cluster(&clock, ["zone = 'au'", "zone = 'gb'", "zone = 'us'"]);
     assert_eq!(member(&au.client(), "n2").unwrap()["status"], "alive");
 
-    clock.run(us.stop());
-    clock.advance(Duration::from_secs(5));
-    assert_eq!(member(&au.client(), "n2").unwrap()["status"], "left");
+    // The five seconds include the shutdown.
+    clock.run(async {
+        let deadline = Instant::now() + Duration::from_secs(5);
+        timeout_at(deadline, us.stop()).await.expect("the server stops in time");
+        sleep_until(deadline).await;
+    });
+    for peer in [&au, &gb] {
+        assert_eq!(member(&peer.client(), "n2").unwrap()["status"], "left");
+    }
 }

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::clock::Clock;
 
-/// The time that a server needs to join, and to fetch what it lacks.
+/// The deadline for a join, including the first sync.
 pub(super) const JOIN_TIME_MAX: Duration = Duration::from_secs(5);
 const WALL_AT_START_MS: i64 = 1_800_000_000_000;
 
@@ -49,7 +49,7 @@ impl Server {
             Wall(WALL_AT_START_MS + elapsed_ms + off_ms.load(Ordering::Relaxed))
         };
 
-        // A simulated server has no threads, whose work the clock would overtake.
+        // Commits and password hashes then run as tasks. Tokio's paused clock would not wait for other threads.
         let simulated = Simulated {
             commit_takes: Arc::new(|| Duration::ZERO),
             tune: Arc::new(|_| {}),

@@ -1,4 +1,4 @@
-//! A feed whose reader has stopped reading.
+//! A stalled client overflows the change feed's buffer, gets a reset and resumes.
 
 use std::time::Duration;
 

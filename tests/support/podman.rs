@@ -73,6 +73,13 @@ impl Podman {
         self.service = serve(self.folder.path(), self.has_own_network).unwrap();
     }
 
+    /// Runs `action` while the monitors of the running commands get no processor time, as on a busy machine.
+    pub fn with_paused_monitors(&self, action: impl FnOnce()) {
+        signal_monitors(self.folder.path(), Signal::STOP);
+        action();
+        signal_monitors(self.folder.path(), Signal::CONT);
+    }
+
     /// The body of a page, requested in Podman's network.
     pub fn fetch(&self, url: &str) -> Result<String, String> {
         self.output(Command::new("timeout").args(["10", BUSYBOX, "wget", "-q", "-Y", "off", "-O", "-", url]))
@@ -107,19 +114,21 @@ impl Drop for Podman {
         let _ = self.output(podman(self.folder.path(), "timeout").args(["rm", "--all", "--force", "--time=0"]));
         let _ = self.service.kill();
         let _ = self.service.wait();
-        end_monitors(self.folder.path());
+
+        // Podman keeps a monitor for five minutes after each command, which would then create the folder again.
+        signal_monitors(self.folder.path(), Signal::KILL);
     }
 }
 
-/// Podman keeps a `conmon` for five minutes after each command, which would then create the folder again.
-fn end_monitors(folder: &Path) {
+/// Signals each `conmon` of the Podman in `folder`.
+fn signal_monitors(folder: &Path, signal: Signal) {
     let ours = format!("{}/", folder.display());
     for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let words = fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
         let is_ours = words.split('\0').next().is_some_and(|it| it.ends_with("/conmon")) && words.contains(&ours);
         let pid = process.file_name().to_str().and_then(|name| Pid::from_raw(name.parse().ok()?));
         if let Some(pid) = pid.filter(|_| is_ours) {
-            let _ = kill_process(pid, Signal::KILL);
+            let _ = kill_process(pid, signal);
         }
     }
 }

@@ -84,7 +84,7 @@ pub(super) fn unread_input_does_not_cut_the_output(World { ann, .. }: &mut World
     early.expect(0);
 }
 
-pub(super) fn a_shell_has_a_terminal_that_follows_the_window(World { ann, .. }: &mut World) {
+pub(super) fn a_shell_has_a_terminal_that_follows_the_window(World { ann, podman, .. }: &mut World) {
     let session = format!(
         "tty > tty; stty rows 30 cols 100; stty -g > before; '{}' space shell web; echo code=$?; stty -g > after",
         support::knot().display()
@@ -101,7 +101,13 @@ pub(super) fn a_shell_has_a_terminal_that_follows_the_window(World { ann, .. }: 
         b"\x15until [ \"$(stty size)\" = '41 132' ]; do sleep 0.1; done; sh -c 'echo re''sized; exec sleep 999'\r";
     terminal.stdin().write_all(watch).unwrap();
     let tty = fs::read_to_string(ann.home.join("tty")).unwrap();
-    spawn(Command::new("stty").args(["-F", tty.trim(), "rows", "41", "cols", "132"])).expect(0);
+    podman.with_paused_monitors(|| {
+        for change in [["rows", "41"], ["cols", "132"]] {
+            spawn(Command::new("stty").args(["-F", tty.trim()]).args(change)).expect(0);
+            // This takes longer than the resize, so both sizes end up in the monitor's queue.
+            ann.sh("web", "true");
+        }
+    });
     terminal.wait_for("resized");
     // Ctrl-C goes to the program in the space, and the shell prompts again.
     let prompts = terminal.text().matches("# ").count();

@@ -16,6 +16,7 @@ mod entry;
 mod hosting;
 mod link;
 mod replay;
+mod resize;
 mod rights;
 mod slots;
 mod stream;

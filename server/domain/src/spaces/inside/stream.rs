@@ -14,6 +14,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::StreamError;
 use super::hosting::HostingServer;
 use super::link::{FrameReader, FrameWriter, INPUT, JSON, Link, Request};
+use super::resize::Resizer;
 use super::warnings::Warnings;
 use crate::spaces::condition::AutoStop;
 
@@ -177,7 +178,14 @@ impl<'a> Stream<'a> {
 
     /// A process may close its input and go on, so a failed write ends nothing.
     async fn pass_input(&self, reader: &mut FrameReader, input: &mut Input) {
-        while let Ok(frame) = reader.next().await {
+        let mut resizer = self.process.zip(self.request.terminal()).map(|(process, size)| Resizer::new(process, size));
+        loop {
+            let next = match &mut resizer {
+                Some(resizer) => resizer.repeat_until(reader.next()).await,
+                None => reader.next().await,
+            };
+            let Ok(frame) = next else { return };
+
             let (tag, payload) = (frame[0], &frame[1..]);
             if tag == INPUT {
                 self.note_traffic();
@@ -187,10 +195,10 @@ impl<'a> Stream<'a> {
                 }
             }
             let control = (tag == JSON).then(|| serde_json::from_slice(payload).ok()).flatten();
-            match (control, self.process.filter(|_| self.has_terminal())) {
+            match (control, &mut resizer) {
                 (Some(Control::Eof), None) => drop(input.shutdown().await),
-                (Some(Control::Resize { columns, rows }), Some(process)) if columns > 0 && rows > 0 => {
-                    let _ = Box::pin(process.resize(columns, rows)).await;
+                (Some(Control::Resize { columns, rows }), Some(resizer)) if columns > 0 && rows > 0 => {
+                    resizer.resize(columns, rows).await;
                 }
                 _ => {}
             }

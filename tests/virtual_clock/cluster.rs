@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use serde_json::json;
 use support::accounts::{create_administrator, log_in};
 use support::cluster::member;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::clock::Clock;
-use super::server::{JOIN_TIME_MAX, cluster, join};
+use super::server::{JOIN_TIME_MAX, Server, cluster, join, next_member_settings};
 
 /// A server is also ready while no seed has answered for 2 s. On the real clock, a busy machine is enough for that.
 #[test]
@@ -46,4 +47,17 @@ fn a_stopped_server_is_listed_as_left_within_seconds() {
     for peer in [&au, &gb] {
         assert_eq!(member(&peer.client(), "n2").unwrap()["status"], "left");
     }
+}
+
+#[test]
+fn a_restarted_server_catches_up_within_seconds() {
+    let clock = Clock::new();
+    let [others @ .., us] = cluster(&clock, ["zone = 'au'", "zone = 'gb'", "zone = 'us'"]);
+    let folder = clock.run(us.stop());
+    others[0].client().put("/api/documents/notes/missed", &json!({})).expect(201);
+    clock.advance(Duration::from_secs(30));
+
+    let us = clock.run(Server::start_in(folder, next_member_settings(&others, "zone = 'us'")));
+    clock.advance(JOIN_TIME_MAX);
+    us.client().get("/api/documents/notes/missed").expect(200);
 }

@@ -36,11 +36,15 @@ pub(super) struct Server {
     /// How far the wall clock is ahead of the true time.
     pub(super) clock_off_ms: Arc<AtomicI64>,
     stop: watch::Sender<bool>,
-    task: JoinHandle<()>,
+    task: JoinHandle<TempDir>,
 }
 
 impl Server {
     pub(super) async fn start(settings: Settings) -> Self {
+        Self::start_in(TempDir::new().unwrap(), settings).await
+    }
+
+    pub(super) async fn start_in(folder: TempDir, settings: Settings) -> Self {
         let clock_off_ms = Arc::new(AtomicI64::new(0));
         let off_ms = clock_off_ms.clone();
         let began = FIRST_START.with(|instant| *instant);
@@ -58,12 +62,14 @@ impl Server {
             containers: None,
             later: None,
         };
-        let folder = TempDir::new().unwrap();
-        let seed = *blake3::hash(settings.config.name.as_bytes()).as_bytes();
+
+        // A restarted server keeps its key, and draws other random numbers.
+        let key = *blake3::hash(settings.config.name.as_bytes()).as_bytes();
+        let seed = *blake3::keyed_hash(&key, &wall().0.to_be_bytes()).as_bytes();
         let platform = Platform {
             network: OsNetwork,
             storage: Arc::new(JournaledStorage::open(folder.path()).unwrap()),
-            node_key: NodeKey::from_bytes(seed),
+            node_key: NodeKey::from_bytes(key),
             token: TOKEN.into(),
             tls: None,
             dialer: Dialer::new(&Trust { skip_verify: true, ..Trust::default() }).unwrap(),
@@ -77,7 +83,7 @@ impl Server {
         let (stop, stopped) = watch::channel(false);
         let task = tokio::spawn(async move {
             run_server(settings, platform, ready, stopped).await.unwrap();
-            drop(folder);
+            folder
         });
         Self { running: is_ready.await.unwrap(), clock_off_ms, stop, task }
     }
@@ -87,9 +93,10 @@ impl Server {
         Client::new(self.running.http, Some(TOKEN))
     }
 
-    pub(super) async fn stop(self) {
+    /// Returns the data folder.
+    pub(super) async fn stop(self) -> TempDir {
         self.stop.send_replace(true);
-        self.task.await.unwrap();
+        self.task.await.unwrap()
     }
 }
 
@@ -120,8 +127,12 @@ pub(super) fn cluster<const N: usize>(clock: &Clock, extras: [&str; N]) -> [Serv
 
 /// Starts the next member.
 pub(super) fn join(clock: &Clock, members: &[Server], extra: &str) -> Server {
+    clock.run(Server::start(next_member_settings(members, extra)))
+}
+
+pub(super) fn next_member_settings(members: &[Server], extra: &str) -> Settings {
     let name = format!("n{}", members.len());
     let peers: Vec<String> = members.iter().map(|member| member.running.advertised[0].to_string()).collect();
     let extra = format!("{extra}\n[server.cluster]\nkey = '{KEY}'\nbind_addr = '127.0.0.1:0'\npeers = {peers:?}");
-    clock.run(Server::start(settings(&name, &extra)))
+    settings(&name, &extra)
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use knot_server::storage::{JournaledStorage, Storage, StorageError, Table, Write, for_each_row};
 use serde_json::{Value, json};
 use steps::backup::{JsonCli, TIMEOUT};
-use support::accounts::{PASSWORD, log_in, try_log_in};
+use support::accounts::{ADMINISTRATOR, PASSWORD, log_in, try_log_in};
 use support::cluster::{self, documents, status, wait_until_alive, wait_until_equal, wait_until_reads};
 use support::{Client, Server, Setup, wait_for};
 
@@ -28,7 +28,7 @@ fn create_user(client: &Client, name: &str, role: &str) -> Client {
 }
 
 fn create_admin(client: &Client, name: &str) -> Client {
-    create_user(client, name, &"0".repeat(32))
+    create_user(client, name, ADMINISTRATOR)
 }
 
 fn files(dir: &Path) -> Vec<PathBuf> {
@@ -483,7 +483,7 @@ fn a_restore_removes_the_last_administrator_only_when_confirmed() {
     let created = client.post("/api/users", &json!({"username": "ann", "password": PASSWORD})).expect(201).json();
     cli.ok(&server, "backup create b");
     let ann = format!("/api/users/{}", created["user_id"].as_str().unwrap());
-    client.put(&ann, &json!({"roles": ["0".repeat(32)]})).expect(200);
+    client.put(&ann, &json!({"roles": [ADMINISTRATOR]})).expect(200);
     let roles = || client.get(&ann).json()["roles"].as_array().unwrap().len();
     for selection in ["--all", "--collection knot.users"] {
         cli.fails(&server, &format!("backup restore b {selection}"), 2, "confirm with --yes");

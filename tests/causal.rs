@@ -6,7 +6,7 @@ use std::thread;
 use knot_measure::sampled;
 use serde_json::{Value, json};
 use steps::operate::Shell;
-use support::accounts::PASSWORD;
+use support::accounts::{ADMINISTRATOR, PASSWORD};
 use support::client::read_reply;
 use support::cluster::{self, SPREAD_TIMEOUT, wait_until_equal};
 use support::{Client, Reply, START_TIMEOUT, Server, Setup, wait_for, wait_until};
@@ -51,7 +51,7 @@ fn send(client: &Client, method: &str, path: &str, token: &str, body: &Value) ->
 
 /// Returns the response to the login.
 fn create_and_log_in(admin: &Client) -> Reply {
-    let ann = json!({"username": "ann", "password": PASSWORD, "roles": ["0".repeat(32)]});
+    let ann = json!({"username": "ann", "password": PASSWORD, "roles": [ADMINISTRATOR]});
     send(admin, "POST", "/api/users", "", &ann).expect(201);
     send(&admin.with_token(None), "POST", "/api/auth", "", &json!({"email": "ann", "password": PASSWORD})).expect(200)
 }

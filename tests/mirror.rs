@@ -11,6 +11,7 @@ use knot_client::{Client, Condition, Error, ErrorKind, Field, Mirror, MirrorStat
 use knot_engine::{Random, Seed};
 use serde_json::{Value, json};
 use steps::mirror::{PATIENCE, start};
+use support::accounts::ADMINISTRATOR;
 use support::cluster::wait_until_equal;
 use support::{Server, Setup, TOKEN};
 use tokio::time::timeout;
@@ -23,7 +24,7 @@ type Documents = BTreeMap<String, Value>;
 pub(crate) fn api_token(server: &Server) -> (String, impl FnOnce() + use<>) {
     let post = |client: &support::Client, path, body: Value| client.post(path, &body).json();
     let (admin, password) = (server.client(), "correct horse battery");
-    post(&admin, "/api/users", json!({"username": "ann", "password": password, "roles": ["0".repeat(32)]}));
+    post(&admin, "/api/users", json!({"username": "ann", "password": password, "roles": [ADMINISTRATOR]}));
     let login = post(&admin.with_token(None), "/api/auth", json!({"email": "ann", "password": password}));
     let ann = admin.with_token(login["token"].as_str());
     let created = post(&ann, "/api/tokens", json!({"name": "app", "scopes": ["documents:c"]}));

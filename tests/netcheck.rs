@@ -13,7 +13,7 @@ use knot_engine::seal::ClusterKey;
 use knot_netcheck::{Cause, Identity, Key, Path, Prober, Report, Target, Verdict};
 use serde_json::{Value, json};
 use steps::netcheck::{OTHER_KEY, SETTLE_TIMEOUT, expect, knot, running_and_new, settings};
-use support::accounts::{PASSWORD, log_in};
+use support::accounts::{ADMINISTRATOR, PASSWORD, log_in};
 use support::authority::Authority;
 use support::between::Between;
 use support::cluster::{self, JOIN_TIMEOUT};
@@ -187,7 +187,7 @@ fn cutting_downloads(origin: SocketAddr) -> String {
 fn a_leaf_checks_proxy_portal_certificate_and_token() {
     let origin = Server::start(Setup::new("origin", "au"));
     origin.client().post(ROUTE, &json!({})).expect(409);
-    let ann = log_in_with_role(&origin, &json!("0".repeat(32)));
+    let ann = log_in_with_role(&origin, &json!(ADMINISTRATOR));
     let [token, unfit] = ["leaf", "read"].map(|scope| {
         ann.post("/api/tokens", &json!({"name": scope, "scopes": [scope]})).expect(201).json()["token"].clone()
     });

@@ -1,6 +1,7 @@
 //! Requests from the scripts of other origins. `tests/browser/origins.mjs` makes them in a real browser.
 
 use serde_json::json;
+use support::accounts::ADMINISTRATOR;
 use support::{Client, Reply, Server, Setup};
 
 const APP: &str = "https://app.example.com";
@@ -11,7 +12,7 @@ fn start(origins: &str) -> Server {
     let mut setup = Setup::new("n1", "au");
     setup.variables.push(("KNOT_CORS_ORIGINS", origins.to_owned()));
     let server = Server::start(setup);
-    let ann = json!({"username": "ann", "email": "ann@example.org", "password": "correct horse battery", "roles": ["0".repeat(32)]});
+    let ann = json!({"username": "ann", "email": "ann@example.org", "password": "correct horse battery", "roles": [ADMINISTRATOR]});
     server.client().post("/api/users", &ann).expect(201);
     server
 }

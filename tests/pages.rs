@@ -1,6 +1,7 @@
 //! Tests the pages over HTTP, without a browser.
 
 use serde_json::json;
+use support::accounts::ADMINISTRATOR;
 use support::{Client, Reply, START_TIMEOUT, Server, Setup, cluster, wait_for};
 
 const FORM: (&str, &str) = ("content-type", "application/x-www-form-urlencoded");
@@ -493,7 +494,7 @@ fn conflicts_are_counted_and_listed_also_after_a_restart() {
     servers[0].restart();
     support::cluster::wait_until_equal(&servers, std::time::Duration::from_secs(60));
     let machine = servers[0].client();
-    let body = json!({"username": "ann", "password": "correct horse", "roles": ["0".repeat(32)]}).to_string();
+    let body = json!({"username": "ann", "password": "correct horse", "roles": [ADMINISTRATOR]}).to_string();
     machine.request("POST", "/api/users", &[], Some(body.as_bytes())).expect(201);
     let listed = |server: &Server| {
         let client = server.client().with_token(None);
@@ -536,7 +537,7 @@ fn the_page_resolves_each_conflict_of_a_removed_value_on_its_own() {
     servers[0].restart();
     support::cluster::wait_until_equal(&servers, std::time::Duration::from_secs(60));
     let (machine, client) = (servers[0].client(), servers[0].client().with_token(None));
-    let body = json!({"username": "ann", "password": "correct horse", "roles": ["0".repeat(32)]}).to_string();
+    let body = json!({"username": "ann", "password": "correct horse", "roles": [ADMINISTRATOR]}).to_string();
     machine.request("POST", "/api/users", &[], Some(body.as_bytes())).expect(201);
     let login = post_form(&client, "/login", &[SAME], "email=ann&password=correct+horse").expect(303);
     let cookie = login.header("set-cookie").unwrap().split(';').next().unwrap().to_owned();

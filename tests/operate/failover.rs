@@ -5,13 +5,14 @@ use std::net::TcpListener;
 
 use serde_json::json;
 use steps::operate::Shell;
+use support::accounts::ADMINISTRATOR;
 use support::cluster::{self, SPREAD_TIMEOUT, wait_until_equal};
 use support::{Server, Setup};
 
 #[test]
 fn one_login_works_on_all_servers_and_survives_failures() {
     let mut servers = cluster::start(Setup::cluster(&["au", "au", "gb"]));
-    let ann = json!({"username": "ann", "password": "correct horse battery", "roles": ["0".repeat(32)]});
+    let ann = json!({"username": "ann", "password": "correct horse battery", "roles": [ADMINISTRATOR]});
     servers[0].client().post("/api/users", &ann).expect(201);
     let urls: Vec<String> = servers.iter().map(|server| server.setup.url()).collect();
     let (shell, knot) = (Shell::new(), format!("KNOT_SERVER='{}' knot", urls.join(", ")));

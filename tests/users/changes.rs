@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use steps::leaves::fixture::create;
 use steps::operate::Shell;
-use support::accounts::{PASSWORD, create_role, create_user, log_in, try_log_in};
+use support::accounts::{ADMINISTRATOR, PASSWORD, create_role, create_user, log_in, try_log_in};
 use support::{Client, Reply, wait_for};
 
 use super::{create_app_role, post_form, start};
@@ -18,7 +18,7 @@ fn write_if(client: &Client, method: &str, path: &str, condition: (&str, &str), 
 fn a_session_alone_cannot_take_over_its_account() {
     let server = start(&[]);
     let admin = server.client();
-    let id = create_user(&admin, "ann", &[&"0".repeat(32)]);
+    let id = create_user(&admin, "ann", &[ADMINISTRATOR]);
     let (ann, path) = (log_in(&admin, "ann"), format!("/api/users/{id}"));
     let token = ann.with_token(ann.post("/api/tokens", &json!({"name": "ci"})).json()["token"].as_str());
     for field in ["password", "username", "email", "ssh_public_key", "github_username"] {
@@ -31,9 +31,8 @@ fn a_session_alone_cannot_take_over_its_account() {
     ann.put(&path, &json!({"email": "ann@example.org", "timezone": "Europe/Rome"})).expect(200);
     for page in ["/profile".to_owned(), format!("/users/{id}")] {
         let form = format!(
-            "was={}&username=ann&active=on&role={}&timezone=Europe/Rome&email=",
+            "was={}&username=ann&active=on&role={ADMINISTRATOR}&timezone=Europe/Rome&email=",
             crate::pages::marks(&ann.get(&page).text()),
-            "0".repeat(32)
         );
         assert!(
             post_form(&ann, &page, &format!("{form}thief@example.org")).expect(403).text().contains("current password")
@@ -98,7 +97,7 @@ fn deleted_groups_leave_room_for_others() {
 #[test]
 fn every_record_honours_conditions() {
     let server = start(&[]);
-    create_user(&server.client(), "ann", &[&"0".repeat(32)]);
+    create_user(&server.client(), "ann", &[ADMINISTRATOR]);
     let ann = log_in(&server.client(), "ann");
     let record = |kind: &str, body: Value| {
         format!("/api/{kind}s/{}", create(&ann, &format!("{kind}s"), &format!("{kind}_id"), &body))

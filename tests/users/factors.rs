@@ -4,7 +4,7 @@ use serde_json::json;
 use steps::leaves::fixture::{Cluster, TIMEOUT, create};
 use steps::operate::Shell;
 use steps::users::{code, enrol, enrolment, expect_refusal, is_valid, pair, with_code};
-use support::accounts::{PASSWORD, create_role, create_user, log_in, try_log_in, wait_for_login};
+use support::accounts::{ADMINISTRATOR, PASSWORD, create_role, create_user, log_in, try_log_in, wait_for_login};
 use support::cluster::{self, SPREAD_TIMEOUT};
 use support::{Server, is_on_disk, wait_for, wait_until};
 
@@ -50,7 +50,7 @@ fn a_login_needs_a_code_and_each_code_works_once() {
 fn neither_a_session_nor_a_password_nor_a_restore_removes_a_factor() {
     let server = start(&[]);
     let (admin, shell) = (server.client(), Shell::on(&server));
-    let user = format!("/api/users/{}", create_user(&admin, "ann", &[&"0".repeat(32)]));
+    let user = format!("/api/users/{}", create_user(&admin, "ann", &[ADMINISTRATOR]));
     create_user(&admin, "bob", &[&create_role(&admin, "managers", &[0])]);
     shell.run("knot state get > without.json");
     let ann = enrol(&admin, "ann");
@@ -68,7 +68,7 @@ fn neither_a_session_nor_a_password_nor_a_restore_removes_a_factor() {
 
     shell.run("knot state set < with.json --yes");
     log_in(&admin, "ann");
-    create_user(&admin, "root", &[&"0".repeat(32)]);
+    create_user(&admin, "root", &[ADMINISTRATOR]);
     admin.delete(&user).expect(200);
     shell.run("knot state set < with.json --yes");
     admin.put(&user, &json!({"password": "another password"})).expect(200);

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use steps::operate::Shell;
-use support::accounts::{PASSWORD, create_role, create_user, log_in};
+use support::accounts::{ADMINISTRATOR, PASSWORD, create_role, create_user, log_in};
 use support::{Client, Reply, wait_until};
 
 use super::{create_app_role, post_form, start};
@@ -33,7 +33,7 @@ fn visitors_get_the_configured_role_at_a_limited_rate() {
     assert_eq!(account(&admin, sign_up(&admin, "ann", &none))["roles"], json!([role]));
     sign_up(&admin, "ANN", &none).expect(409);
     visitor
-        .post("/api/auth/signup", &json!({"username": "eve", "password": PASSWORD, "roles": ["0".repeat(32)]}))
+        .post("/api/auth/signup", &json!({"username": "eve", "password": PASSWORD, "roles": [ADMINISTRATOR]}))
         .expect(400);
     post_form(&visitor, "/signup", "username=bob&password=correct+horse&again=other").expect(400);
     assert!(
@@ -55,7 +55,7 @@ fn an_invitation_works_once_and_only_while_its_inviter_could_create_the_account(
     let (reader, managers) = (create_role(&admin, "reader", &[1001]), create_role(&admin, "managers", &[0, 1001]));
     let manager = format!("/api/users/{}", create_user(&admin, "manager", &[&managers]));
     let by = log_in(&admin, "manager");
-    by.post("/api/invitations", &json!({"roles": ["0".repeat(32)]})).expect(403);
+    by.post("/api/invitations", &json!({"roles": [ADMINISTRATOR]})).expect(403);
     let invite = |seconds: u32| {
         by.post("/api/invitations", &json!({"roles": [reader], "expires_in_s": seconds})).expect(201).json()
     };

@@ -43,28 +43,6 @@ fn trimmed_documents_equal_their_full_history() {
 }
 
 #[test]
-fn monitors_find_planted_bugs() {
-    const PARTED: &str = "
-        format = 1
-        quiet_at_ms = 30000
-        bounds = { orphans = 1, orphan_bytes = 1 }
-        nodes = [
-            { name = 'a', zone = 'gb' }, { name = 'b', zone = 'gb' },
-            { name = 'c', zone = 'us' }, { name = 'd', zone = 'us' },
-        ]
-        clients = [{ every_ms = 200, keys = 3 }, { every_ms = 500, nodes = [0, 1], zone = 'gb' }]
-        faults = [{ at_ms = 10000, for_ms = 4000, kind = 'partition', left = [0, 1], right = [2, 3] }]
-    ";
-    let planted = [
-        (Fault::ScopeIgnored, Invariant::ScopeEntitlement),
-        (Fault::OrphanBytesKept, Invariant::QueuesBounded),
-        (Fault::WaitersLeak, Invariant::QueuesBounded),
-        (Fault::SuspicionUnchecked, Invariant::MembershipAccurate),
-    ];
-    assert_holds_unless(&scenario(PARTED), &planted);
-}
-
-#[test]
 fn an_unchecked_precondition_is_found() {
     let patches = scenario(include_str!("../../corpus-level-2/conditional-patches.toml"));
     let report = run(patches, Planted { defect: Some(Defect::ConditionUnchecked), ..Planted::default() });

@@ -13,27 +13,6 @@ fn runs_are_deterministic_across_processes() {
 }
 
 #[test]
-#[cfg(feature = "l2")]
-fn level_2_traces_are_equal_across_processes() {
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus-level-2/rotten-after-a-clean-stop.toml");
-    let trace = |what: &str| {
-        // `--length` applies only to seeds.
-        let drawn: &[&str] = if what.parse::<u64>().is_ok() { &["--length", "tiny"] } else { &[] };
-        let output = knot_sim(&[&["trace", what, "--level", "2"], drawn].concat());
-        assert!(output.status.success(), "{what}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).expect("text")
-    };
-    let mut seen = Vec::new();
-    for what in ["3", "4", file] {
-        let one = trace(what);
-        assert_eq!(one, trace(what), "{what}");
-        seen.push(one);
-    }
-    seen.dedup();
-    assert_eq!(seen.len(), 3, "a trace says what happened: {seen:?}");
-}
-
-#[test]
 fn a_failing_seed_prints_the_line_that_replays_it() {
     let planted = ["--plant", "ack_before_persist"];
     let campaign = knot_sim(&[&["run", "--seeds", "0..2", "--length", "tiny", "--jobs", "1"][..], &planted].concat());

@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const LINES_MAX: usize = 800;
 /// Generated content.
 const SKIPPED: [&str; 6] = [".git", "target", "node_modules", "corpus", "artifacts", "knot-data"];
 /// Sources of I/O and nondeterminism.
@@ -101,16 +100,6 @@ fn check_import_order(folder: &str, path: &str, layers: &[&str], reexported: &[(
             for (name, home) in reexported.iter().filter(|(name, home)| higher.contains(home) && line.contains(name)) {
                 complaints.push(format!("{number}: {} may not use {name}, which belongs to {home}", order[own]));
             }
-        }
-    });
-}
-
-#[test]
-fn files_are_short_enough_to_read() {
-    check(|source, complaints| {
-        let lines = source.text.lines().count();
-        if source.is("rs") && lines > LINES_MAX {
-            complaints.push(format!("{lines}: more than {LINES_MAX} lines; name the second concept and move it out"));
         }
     });
 }

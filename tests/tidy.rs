@@ -191,15 +191,41 @@ fn the_parts_of_the_replica_import_in_one_direction() {
 fn the_modules_of_the_simulator_import_in_one_direction() {
     const LAYERS: [&str; 5] = [
         "draw scenario library",
-        "histogram jobs shared later wire disk network workload edits ledger tap hostile node state watch \
-         trace spread checker costs parts recording report panics",
-        "world servers swarm l2 l3 netcheck level campaign recorder shrink matrix",
+        "primitives models observation checker compat results",
+        "engines blackbox swarm servers processes search",
         "analysis application",
         "cli main lib",
     ];
-    const SWARM: &str = "scenario draw history site clients checkers features timeline outcome";
+    const FOLDERS: [(&str, &str); 7] = [
+        ("primitives", "histogram jobs shared"),
+        ("models", "later wire disk network workload edits ledger tap hostile node"),
+        ("observation", "state watch trace spread"),
+        ("compat", "costs parts"),
+        ("results", "recording report panics"),
+        ("search", "netcheck level campaign recorder shrink matrix"),
+        ("swarm", "scenario draw history site clients checkers features timeline outcome"),
+    ];
+
     check_import_order("sim/src", "crate::", &LAYERS, &[]);
-    check_import_order("sim/src/swarm", "crate::swarm::", &[SWARM], &[]);
+    for (folder, order) in FOLDERS {
+        check_import_order(&format!("sim/src/{folder}"), &format!("crate::{folder}::"), &[order], &[]);
+    }
+
+    // A re-export of the crate root, or a group of imports, would hide a module from the checks above.
+    let modules: Vec<&str> = LAYERS.iter().flat_map(|layer| layer.split(' ')).collect();
+    check(|source, complaints| {
+        if !source.is("rs") || !source.path.starts_with("sim/src") {
+            return;
+        }
+        for (number, line) in source.code() {
+            for rest in line.split("crate::").skip(1) {
+                let name = rest.split(|c: char| !c.is_alphanumeric()).next().unwrap();
+                if !modules.contains(&name) {
+                    complaints.push(format!("{number}: crate::{rest} must begin with the module that defines it"));
+                }
+            }
+        }
+    });
 }
 
 #[test]

@@ -16,7 +16,7 @@ use serde_json::Value;
 pub(crate) use self::bound::Bound;
 pub use self::rehearsal::{Rehearsal, SEED_VARIABLE, rehearse};
 use crate::draw::Draw;
-pub use crate::workload::custom::Outcome;
+pub use crate::models::workload::custom::Outcome;
 
 /// An application that keeps its data in documents.
 pub trait Workload {

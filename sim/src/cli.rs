@@ -31,8 +31,8 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
 use self::output::print;
-use crate::level::NotRun;
 use crate::scenario::ScenarioError;
+use crate::search::level::NotRun;
 
 const STDOUT: &str = "to stdout";
 
@@ -143,19 +143,19 @@ enum Command {
     /// Run a cluster with leaves under many seeds
     #[cfg(feature = "l2")]
     #[command(after_help = presets::LEAVES_EXAMPLES)]
-    Leaves(presets::PresetArgs<crate::l2::leaves::Sabotage>),
+    Leaves(presets::PresetArgs<crate::servers::leaves::Sabotage>),
     /// Check under many seeds that documents expire on time, and never while they are renewed
     #[cfg(feature = "l2")]
     #[command(after_help = presets::EXPIRY_EXAMPLES)]
-    Expiry(presets::PresetArgs<crate::l2::expiry::Sabotage>),
+    Expiry(presets::PresetArgs<crate::servers::expiry::Sabotage>),
     /// Replace, restore and isolate servers and leaves under many seeds
     #[cfg(feature = "l2")]
     #[command(after_help = presets::AWAY_EXAMPLES)]
-    Away(presets::PresetArgs<crate::l2::away::Sabotage>),
+    Away(presets::PresetArgs<crate::servers::away::Sabotage>),
     /// Check under many seeds that users and leaves get only the documents of their grants
     #[cfg(feature = "l2")]
     #[command(after_help = presets::GRANTS_EXAMPLES)]
-    Grants(presets::PresetArgs<crate::l2::grants::Sabotage>),
+    Grants(presets::PresetArgs<crate::servers::grants::Sabotage>),
     /// Retry the edits of many small documents across partitions, under many seeds
     #[cfg(feature = "l2")]
     #[command(after_help = presets::RETRIES_EXAMPLES)]

@@ -94,9 +94,9 @@ mod tests {
     use knot_engine::Faults;
 
     use super::*;
-    use crate::recording::record;
+    use crate::observation::watch::Kind;
+    use crate::results::recording::record;
     use crate::scenario::FaultKind;
-    use crate::watch::Kind;
 
     /// Gateways depend on node ids, and therefore on the seed.
     #[test]
@@ -106,7 +106,7 @@ mod tests {
         assert_eq!(report.violations.len(), 0, "{:?}", report.violations);
         for fault in &scenario.faults {
             let FaultKind::Crash { node, .. } = fault.kind else { panic!("{fault:?} is not a crash") };
-            let is_brought = |message: &&crate::recording::Message| {
+            let is_brought = |message: &&crate::results::recording::Message| {
                 let before_ms = fault.at_ms.checked_sub(message.sent.as_micros() / 1_000);
                 let is_from_afar = scenario.nodes[message.from].zone != scenario.nodes[node].zone;
                 message.kind == Kind::Relay

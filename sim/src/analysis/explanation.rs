@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::checker::settle_bound;
-use crate::network::Links;
+use crate::models::network::Links;
 use crate::scenario::{Action, Scenario, words};
 
 /// The output of `knot-sim explain`.

@@ -9,9 +9,9 @@ use knot_engine::Faults;
 
 use self::data::{Data, Share};
 use crate::analysis::plan::Plan;
-use crate::level::Level;
-use crate::report::Report;
+use crate::results::report::Report;
 use crate::scenario::Scenario;
+use crate::search::level::Level;
 
 /// The size limit of a page.
 pub const BYTES_MAX: usize = 1_000_000;

@@ -14,7 +14,7 @@ use serde::Serialize;
 use self::gauge::{Carried, Gauge, Meters};
 pub use self::rows::Row;
 use crate::checker::Violation;
-use crate::jobs;
+use crate::primitives::jobs;
 use crate::scenario::Scenario;
 
 /// A distribution in milliseconds.

@@ -14,11 +14,11 @@ use serde::Serialize;
 
 use crate::checker::idle::Sent;
 use crate::draw::Draw;
+use crate::engines::Manual;
 use crate::scenario::{
     Action, Bounds, DiskSpec, DocumentKind, FORMAT, LinkSpec, NetworkSpec, NodeSpec, Operation, Promises, Scenario,
     Target,
 };
-use crate::world::Manual;
 
 /// Larger clusters start with complete member tables instead of joining.
 pub const JOIN_MAX: usize = 1_000;

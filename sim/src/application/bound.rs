@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use super::{Cluster, Done, Draws, Finished, Outcome, Planned, Server, Workload};
 use crate::draw::Draw;
+use crate::models::workload::custom::Application;
 use crate::scenario::{Action, Operation, Scenario, Target};
-use crate::workload::custom::Application;
 
 /// A workload and the commands of one run.
 pub(crate) struct Bound<W: Workload> {

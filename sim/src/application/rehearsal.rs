@@ -11,13 +11,13 @@ use knot_engine::Faults;
 
 use super::{Bound, Workload};
 use crate::analysis::page::{Page, default_folder, file_name};
-use crate::level::Level;
-use crate::recorder::record_with;
-use crate::report::Report;
+use crate::engines::play;
+use crate::observation::watch::Watch;
+use crate::results::report::Report;
 use crate::scenario::{DocumentKind, Length, Profile, Scenario, Shape};
-use crate::shrink::{REPLAYS_MAX, Shrunk, shrink_with};
-use crate::watch::Watch;
-use crate::world::play;
+use crate::search::level::Level;
+use crate::search::recorder::record_with;
+use crate::search::shrink::{REPLAYS_MAX, Shrunk, shrink_with};
 
 /// The environment variable that selects one seed and prints its log.
 pub const SEED_VARIABLE: &str = "KNOT_SIM_SEED";

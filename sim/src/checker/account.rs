@@ -12,11 +12,11 @@ use serde::Serialize;
 
 use super::convergence::Seen;
 use super::{Context, Facts, promised};
-use crate::histogram::Histogram;
-use crate::ledger::{Outcome, Write};
+use crate::models::ledger::{Outcome, Write};
+use crate::models::tap::ChangeNo;
+use crate::observation::spread::Spread;
+use crate::primitives::histogram::Histogram;
 use crate::scenario::{Action, Target};
-use crate::spread::Spread;
-use crate::tap::ChangeNo;
 
 /// The fate of acknowledged writes. Excludes no-ops and, at levels 2 and 3, writes that may be overwritten.
 #[derive(Clone, Debug, Default, Serialize)]

@@ -10,9 +10,9 @@ use super::convergence::Seen;
 use super::edited::{Edits, Shown};
 use super::phantom::written_fields;
 use super::{Context, Facts, Invariant, convergence, deleted, phantom};
-use crate::ledger::{Outcome, Write};
+use crate::models::ledger::{Outcome, Write};
+use crate::models::workload::increment_of;
 use crate::scenario::{Action, Target};
-use crate::workload::increment_of;
 
 /// Checks the final state of every replica.
 pub(crate) fn audit(

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::{Context, Invariant};
+use crate::models::tap::ChangeNo;
 use crate::scenario::{Action, Target};
-use crate::tap::ChangeNo;
 
 pub(super) fn check_causes(cx: &mut Context<'_>, node: usize, target: &Target, shown: &BTreeSet<u32>) {
     let mut open: Vec<ChangeNo> = shown.iter().filter_map(|id| cx.facts.tap.number_of_write(*id)).collect();

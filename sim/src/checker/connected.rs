@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Context, Invariant};
-use crate::network::CONNECT_TIMEOUT;
+use crate::models::network::CONNECT_TIMEOUT;
 
 /// Time for a restarted server to reconnect on a healthy network: a commit, one attempt per peer and a lost packet or
 /// two.

@@ -3,7 +3,7 @@
 use knot_engine::Stats;
 
 use super::{Context, Invariant};
-use crate::node::Tally;
+use crate::models::node::Tally;
 
 pub(crate) fn check_disk(cx: &mut Context<'_>, node: usize, reported: bool, is: bool) {
     if reported != is {

@@ -5,8 +5,8 @@ use knot_engine::{Edited, NodeId};
 
 use super::identity::Identity;
 use super::{Context, Facts, Invariant, phantom};
-use crate::tap::ChangeNo;
-use crate::wire;
+use crate::models::tap::ChangeNo;
+use crate::models::wire;
 
 /// The tap must not have recorded yet that the server stores these changes.
 pub(crate) fn check_stored(cx: &mut Context<'_>, identity: &mut Identity, node: usize, changes: &[ChangeNo]) {

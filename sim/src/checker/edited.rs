@@ -1,7 +1,7 @@
 //! An edit follows the RFCs and applies only to the state in its precondition.
 //!
-//! The dependencies of the resulting change must match `If-Match`. [`crate::edits`] predicts the new value. An etag
-//! must denote the same value at any time on any server. [`super::laws`] judges the merges of Automerge documents.
+//! The dependencies of the resulting change must match `If-Match`. [`crate::models::edits`] predicts the new value. An
+//! etag must denote the same value at any time on any server. [`super::laws`] judges the merges of Automerge documents.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,8 @@ use serde_json::{Map, Value};
 
 use super::laws::Laws;
 use super::{Context, Facts, Invariant, etag_of};
-use crate::edits::merged::Pair;
-use crate::edits::{Base, Drawn, Expected};
+use crate::models::edits::merged::Pair;
+use crate::models::edits::{Base, Drawn, Expected};
 use crate::scenario::{DocumentKind, Target};
 
 /// Values in reports are truncated to this many characters.

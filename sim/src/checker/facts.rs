@@ -7,10 +7,10 @@ use knot_engine::{ChangeHash, Edited, Etag};
 
 use super::machines::Machines;
 use super::retention::Trimmed;
-use crate::hostile::Hostile;
-use crate::ledger::Ledger;
+use crate::models::hostile::Hostile;
+use crate::models::ledger::Ledger;
+use crate::models::tap::{ChangeNo, Tap};
 use crate::scenario::{Promises, Scenario, Target};
-use crate::tap::{ChangeNo, Tap};
 
 /// See docs/protocol.md.
 const ETAG_CONTEXT: &str = "knot 2026 etag";

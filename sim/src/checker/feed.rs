@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use knot_engine::Summary;
 
 use super::{Context, Invariant};
-use crate::hostile::is_name;
+use crate::models::hostile::is_name;
 
 /// `documents` includes tombstones.
 pub(crate) fn check_feed(cx: &mut Context<'_>, node: usize, documents: u64, feed: &[Summary]) {

@@ -6,8 +6,8 @@ use knot_testkit::forge::value_of;
 
 use super::convergence::Seen;
 use super::{Context, Facts, Invariant, convergence};
-use crate::hostile::rules::{Changes, Why, condemned};
-use crate::hostile::{Content, Hostile};
+use crate::models::hostile::rules::{Changes, Why, condemned};
+use crate::models::hostile::{Content, Hostile};
 use crate::scenario::Target;
 
 /// Every server must quarantine exactly the changes that the rules reject. The value is checked too if only the

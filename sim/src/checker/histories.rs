@@ -4,7 +4,7 @@ use knot_engine::ChangeHash;
 
 use super::acknowledged::must_be_kept;
 use super::{Context, Invariant, Past};
-use crate::ledger::Outcome;
+use crate::models::ledger::Outcome;
 use crate::scenario::Target;
 
 /// A final history contains all acknowledged writes, and otherwise only unanswered ones.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{Context, Invariant};
-use crate::tap::ChangeNo;
+use crate::models::tap::ChangeNo;
 
 #[derive(Debug, Default)]
 pub(crate) struct Identity {

@@ -12,9 +12,9 @@ use knot_testkit::laws::{Model, Reading, Rejection};
 
 use super::edited::Shown;
 use super::{Context, Facts, Invariant, etag_of};
-use crate::edits::Drawn;
+use crate::models::edits::Drawn;
+use crate::models::workload;
 use crate::scenario::Target;
-use crate::workload;
 
 #[derive(Debug, Default)]
 pub(crate) struct Laws {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use knot_engine::NodeId;
 
-use crate::tap::{ChangeNo, Tap};
+use crate::models::tap::{ChangeNo, Tap};
 
 #[derive(Debug, Default)]
 pub(crate) struct Machines {

@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::convergence::Seen;
 use super::{Context, Invariant};
+use crate::models::tap::ChangeNo;
 use crate::scenario::Target;
-use crate::tap::ChangeNo;
 
 pub(super) fn check_traces(cx: &mut Context<'_>, node: usize, number: ChangeNo) {
     let change = cx.facts.tap.change(number);

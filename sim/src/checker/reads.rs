@@ -8,9 +8,9 @@ use serde_json::Value;
 use super::account::Accounting;
 use super::phantom::written_fields;
 use super::{Context, Invariant, causal, phantom};
-use crate::ledger::{Outcome, Write};
+use crate::models::ledger::{Outcome, Write};
+use crate::models::workload;
 use crate::scenario::{Action, Target};
-use crate::workload;
 
 /// `asked` is when the read started; `since` is when the disk was last restored.
 pub(crate) fn check_read(

@@ -6,7 +6,7 @@ use knot_engine::Edited;
 
 use super::propagation::Timing;
 use super::{Context, Invariant};
-use crate::tap::ChangeNo;
+use crate::models::tap::ChangeNo;
 
 /// Allowance for other requests.
 const LOCAL_WORK: Duration = Duration::from_millis(250);

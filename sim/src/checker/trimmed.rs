@@ -12,9 +12,9 @@ use super::durability::contains;
 use super::edited::{Edits, Shown};
 use super::phantom::written_fields;
 use super::{Context, Facts, Invariant, acknowledged, convergence, etag_of, phantom};
+use crate::models::tap::ChangeNo;
+use crate::models::workload::field;
 use crate::scenario::{Action, Operation, Target};
-use crate::tap::ChangeNo;
-use crate::workload::field;
 
 /// The engine's name for a change that it refuses as late.
 const LATE: &str = "change on trimmed history";

@@ -10,9 +10,9 @@ use knot_engine::documents::{Document, DocumentId};
 use knot_engine::{ChangeHash, Table};
 
 use super::{Context, Facts, Invariant};
-use crate::disk::{Batch, Image};
-use crate::hostile::rules::{Changes, condemned};
-use crate::hostile::{Content, Hostile};
+use crate::models::disk::{Batch, Image};
+use crate::models::hostile::rules::{Changes, condemned};
+use crate::models::hostile::{Content, Hostile};
 
 const PREFIX: &[u8] = b"value/";
 /// The version, the flags and the binding.

@@ -3,7 +3,7 @@
 use std::iter::once;
 
 use crate::checker::Account;
-use crate::histogram::{Class, Histogram};
+use crate::primitives::histogram::{Class, Histogram};
 use crate::scenario::words::millis;
 
 const BAR_CHARACTERS: u64 = 40;

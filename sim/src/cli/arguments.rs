@@ -8,11 +8,11 @@ use clap::Args;
 use knot_engine::{Fault, Faults};
 
 use super::CliError;
-use crate::campaign::{named_bugs, options, plant_option};
-use crate::level::{Level, NotRun};
 use crate::library::{LIBRARY, about, named};
-use crate::report::Report;
+use crate::results::report::Report;
 use crate::scenario::{DocumentKind, Length, NodeSpec, Profile, Scenario, Shape};
+use crate::search::campaign::{named_bugs, options, plant_option};
+use crate::search::level::{Level, NotRun};
 #[cfg(feature = "l2")]
 use crate::swarm::{outcome::Outcome, scenario::Swarm};
 
@@ -78,7 +78,7 @@ impl LevelArgs {
         }
         #[cfg(all(feature = "l3", target_os = "linux"))]
         if self.level == Level::Processes {
-            crate::l3::ready().map_err(NotRun::from)?;
+            crate::processes::ready().map_err(NotRun::from)?;
         }
         Ok(self.level)
     }

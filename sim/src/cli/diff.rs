@@ -10,9 +10,9 @@ use serde::Serialize;
 use super::arguments::{RunOptions, Selection, ShapeArgs, pick, planted_by_name};
 use super::output::{print, print_json};
 use super::{CliError, Exit};
-use crate::Sink;
-use crate::campaign::run_watched;
-use crate::watch::Watch;
+use crate::observation::watch::Sink;
+use crate::observation::watch::Watch;
+use crate::search::campaign::run_watched;
 
 pub(super) const EXAMPLES: &str = "\
 EXAMPLES:

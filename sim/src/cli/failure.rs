@@ -10,10 +10,10 @@ use super::arguments::Selection;
 use super::output::write_file;
 use crate::analysis::page::{Page, file_name};
 use crate::analysis::plan::Plan;
-use crate::level::Level;
-use crate::recording::record;
-use crate::report::Report;
+use crate::results::recording::record;
+use crate::results::report::Report;
 use crate::scenario::Scenario;
+use crate::search::level::Level;
 
 /// Includes the level, because a seed differs between levels.
 pub(super) fn page_path(picked: &Selection, folder: &Path) -> PathBuf {

@@ -12,7 +12,7 @@ use quick_xml::events::{BytesDecl, BytesText, Event};
 
 use super::CliError;
 use super::output::write_file;
-use crate::report::Report;
+use crate::results::report::Report;
 
 /// The report of one campaign.
 #[derive(Debug)]

@@ -6,9 +6,9 @@ use knot_engine::{Area, Fault};
 use super::arguments::{fault_by_name, jobs, jobs_by_number};
 use super::output::{print, print_json, print_to_reader};
 use super::{CliError, Exit};
-use crate::matrix::{Detection, EVENTS_FEW, Least, Totals, detect, least};
 use crate::scenario::Length;
-use crate::shrink::REPLAYS_MAX;
+use crate::search::matrix::{Detection, EVENTS_FEW, Least, Totals, detect, least};
+use crate::search::shrink::REPLAYS_MAX;
 
 pub(super) const EXAMPLES: &str = "\
 EXAMPLES:

@@ -6,7 +6,7 @@ use comfy_table::Cell;
 use super::arguments::{jobs, jobs_by_number};
 use super::output::{number, print, table, text_of};
 use super::{CliError, Exit};
-use crate::netcheck::{Tally, campaign};
+use crate::search::netcheck::{Tally, campaign};
 
 const RIGHT_PERCENT_MIN: u64 = 95;
 

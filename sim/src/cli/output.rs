@@ -8,8 +8,8 @@ use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
 
 use super::arguments::Selection;
 use super::{CliError, STDOUT, account};
-use crate::Sink;
-use crate::report::Report;
+use crate::observation::watch::Sink;
+use crate::results::report::Report;
 use crate::scenario::Scenario;
 
 /// Ignores a closed pipe, so that the exit code still reports the result.

@@ -9,7 +9,7 @@ use super::arguments::{RunOptions, Selection, ShapeArgs, jobs, jobs_by_number, p
 use super::output::{number, print, print_json, table, text_of};
 use super::{CliError, Exit, failure};
 use crate::analysis::plan::{Plan, Row, plan};
-use crate::recording::record;
+use crate::results::recording::record;
 
 pub(super) const EXAMPLES: &str = "\
 EXAMPLES:

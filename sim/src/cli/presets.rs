@@ -14,12 +14,12 @@ use super::junit::{Case, JunitFile};
 use super::output::{print, print_to_reader};
 use super::{CliError, Exit, failure};
 use crate::analysis::page;
-use crate::campaign::FAILURES_MAX;
-use crate::jobs::{each, gathered, lock};
-use crate::l2::swarm::report_of_preset;
-use crate::l2::{away, expiry, grants, leaves};
-use crate::level::Level;
-use crate::report::Report;
+use crate::primitives::jobs::{each, gathered, lock};
+use crate::results::report::Report;
+use crate::search::campaign::FAILURES_MAX;
+use crate::search::level::Level;
+use crate::servers::swarm::report_of_preset;
+use crate::servers::{away, expiry, grants, leaves};
 use crate::swarm::draw::Preset;
 use crate::swarm::scenario::Mistake;
 

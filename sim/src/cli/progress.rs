@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use knot_engine::marks::MARKS;
 
-use crate::campaign::Progress;
+use crate::search::campaign::Progress;
 
 const PLAIN_EVERY: Duration = Duration::from_secs(10);
 const LIVE_EVERY: Duration = Duration::from_millis(100);

@@ -8,10 +8,10 @@ use serde::Serialize;
 use super::arguments::{Moment, RunOf, Selection};
 use super::output::{number, print, print_json, print_report, printing_log, table, text_of};
 use super::{CliError, Exit, failure};
-use crate::level::Level;
-use crate::recording::record;
-use crate::report::Report;
-use crate::state::{Disagreement, MemberState, NodeState, ProcessState, disagreements};
+use crate::observation::state::{Disagreement, MemberState, NodeState, ProcessState, disagreements};
+use crate::results::recording::record;
+use crate::results::report::Report;
+use crate::search::level::Level;
 
 pub(super) const EXAMPLES: &str = "\
 EXAMPLES:

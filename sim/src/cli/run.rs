@@ -17,11 +17,11 @@ use super::output::{print, print_json};
 use super::progress::ProgressLine;
 use super::{CliError, Exit, account, failure};
 use crate::analysis::page;
-use crate::campaign::{self, Campaign, FAILURES_MAX, Listener, Progress, Runs, Summary};
-use crate::jobs::{gathered, lock};
-use crate::level::Level;
-use crate::report::Report;
+use crate::primitives::jobs::{gathered, lock};
+use crate::results::report::Report;
 use crate::scenario::Shape;
+use crate::search::campaign::{self, Campaign, FAILURES_MAX, Listener, Progress, Runs, Summary};
+use crate::search::level::Level;
 
 pub(super) const EXAMPLES: &str = "\
 EXAMPLES:

@@ -8,7 +8,7 @@ use super::arguments::RunOf;
 use super::output::{print, print_scenario, write_file};
 use super::{CliError, Exit, failure};
 use crate::analysis::page::Page;
-use crate::shrink::{REPLAYS_MAX, Shrunk, shrink_with};
+use crate::search::shrink::{REPLAYS_MAX, Shrunk, shrink_with};
 
 pub(super) const EXAMPLES: &str = "\
 EXAMPLES:

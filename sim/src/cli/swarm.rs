@@ -15,9 +15,9 @@ use super::junit::{Case, JunitFile};
 use super::output::{number, print, print_json, table, text_of};
 use super::{CliError, Exit, failure};
 use crate::analysis::page;
-use crate::campaign::FAILURES_MAX;
-use crate::jobs::{each, gathered, lock};
-use crate::level::{Level, NotRun};
+use crate::primitives::jobs::{each, gathered, lock};
+use crate::search::campaign::FAILURES_MAX;
+use crate::search::level::{Level, NotRun};
 use crate::swarm::checkers::{Cases, Promise};
 use crate::swarm::draw::Preset;
 use crate::swarm::features::Pair;
@@ -146,7 +146,7 @@ pub(super) fn draw(seed: u64, level: Level) -> Result<Swarm, NotRun> {
     let swarm = Preset::Mixed.draw(seed);
     #[cfg(all(feature = "l3", target_os = "linux"))]
     if level == Level::Processes {
-        return Ok(swarm.fitted_to_processes(crate::l3::swarm::earlier_release()?));
+        return Ok(swarm.fitted_to_processes(crate::processes::swarm::earlier_release()?));
     }
     if level.is_built() { Ok(swarm) } else { Err(NotRun::NotBuilt(level.number())) }
 }
@@ -173,9 +173,9 @@ pub(super) fn cannot_play(swarm: &Swarm, level: Level) -> Vec<&'static str> {
 
 pub(super) fn run(swarm: &Swarm, level: Level, planted: Faults) -> Result<Outcome, NotRun> {
     match level {
-        Level::Engines | Level::Servers => Ok(crate::l2::swarm::run(swarm, planted)),
+        Level::Engines | Level::Servers => Ok(crate::servers::swarm::run(swarm, planted)),
         #[cfg(all(feature = "l3", target_os = "linux"))]
-        Level::Processes => Ok(crate::l3::swarm::run(swarm, &crate::l3::ready()?)?),
+        Level::Processes => Ok(crate::processes::swarm::run(swarm, &crate::processes::ready()?)?),
         #[cfg(not(all(feature = "l3", target_os = "linux")))]
         Level::Processes => Err(NotRun::NotBuilt(level.number())),
     }

@@ -25,9 +25,9 @@ use serde::Serialize;
 
 use super::history::{History, Write};
 use super::scenario::Swarm;
+use crate::blackbox::Loss;
 use crate::checker::{Invariant, Violation};
 use crate::scenario::{Fault, FaultKind};
-use crate::servers::Loss;
 
 const LOST_DISK: &str = "a disk was lost";
 const LISTED: &str = "the edit is listed";

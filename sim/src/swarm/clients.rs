@@ -31,9 +31,9 @@ use self::set_up::User;
 use super::history::{History, View};
 use super::scenario::{Credential, SET_UP_MS, Step, Swarm, Verb};
 use super::site::{Link, Site};
+use crate::blackbox::{self, Answer, Findings, Request, joined, rows};
 use crate::checker::Invariant;
-use crate::servers::{self, Answer, Findings, Request, joined, rows};
-use crate::shared::Shared;
+use crate::primitives::shared::Shared;
 
 const VIEW_INTERVAL: Duration = Duration::from_millis(400);
 const TRIES: u32 = 30;
@@ -64,7 +64,7 @@ pub(crate) async fn run(
     let stage = Arc::new(client.swarm.played().expanded());
     let ended = tokio::select! {
         biased;
-        never = servers::operate(client.site.clone(), stage, client.findings.clone()) => match never {},
+        never = blackbox::operate(client.site.clone(), stage, client.findings.clone()) => match never {},
         ended = Box::pin(play(&client, &programs)) => ended,
     };
     client.history.get().losses = client.findings.get().losses().to_vec();

@@ -15,8 +15,8 @@ use self::marks::Marks;
 pub(crate) use self::secrets::Place;
 use self::secrets::{RightsChange, Secret, Setting, Sighting};
 use super::scenario::{self, Step, Verb};
+use crate::blackbox::Loss;
 use crate::scenario::Target;
-use crate::servers::Loss;
 
 #[derive(Debug, Default)]
 pub(crate) struct History {

@@ -9,7 +9,7 @@ use super::features::{self, Pair};
 use super::history::History;
 use super::scenario::Swarm;
 use super::timeline::{self, Line};
-use crate::report::Report;
+use crate::results::report::Report;
 
 #[derive(Debug)]
 pub(crate) struct Outcome {

@@ -5,9 +5,9 @@ use knot_engine::Instant;
 use super::history::logins::Attempt;
 use super::history::{Claim, History, Listed, Look, Place, Write};
 use super::scenario::{Credential, Step, Swarm};
-use crate::recording::Recording;
+use crate::observation::watch::{Answer, Observed, Observer};
+use crate::results::recording::Recording;
 use crate::scenario::{Action, Operation, words};
-use crate::watch::{Answer, Observed, Observer};
 
 /// A line of the log, without its time.
 pub(crate) type Line = (Instant, String);

@@ -7,11 +7,11 @@ mod pages;
 #[path = "../support/scenarios.rs"]
 mod scenarios;
 
-mod l1;
-mod l2;
+mod engines;
 mod leaves;
 mod own_workload;
 mod page;
+mod servers;
 
 /// The allocator of `knot-sim`.
 #[global_allocator]

@@ -16,15 +16,15 @@ mod seeds;
 
 mod away;
 mod cli;
+mod engines;
 mod expiry;
 mod grants;
-mod l1;
-mod l2;
-#[cfg(target_os = "linux")]
-mod l3;
 mod leaves;
 mod planted;
+#[cfg(target_os = "linux")]
+mod processes;
 mod sabotage;
+mod servers;
 
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 

@@ -9,8 +9,8 @@ mod scenarios;
 #[path = "../support/seeds.rs"]
 mod seeds;
 
-mod l1;
-mod l2;
+mod engines;
+mod servers;
 mod swarm;
 
 use std::path::{Path, PathBuf};

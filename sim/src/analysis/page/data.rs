@@ -9,12 +9,12 @@ use serde::Serialize;
 use super::Page;
 use super::thin::{self, Rule, kept_at};
 use crate::analysis::plan::{Plan, Row};
-use crate::level::Level;
-use crate::recording::{Asked, Fate, Message};
-use crate::report::Counts;
+use crate::observation::state::{Disagreement, NodeState, disagreements, status_name};
+use crate::observation::watch::{Answer, End, Kind};
+use crate::results::recording::{Asked, Fate, Message};
+use crate::results::report::Counts;
 use crate::scenario::{DocumentKind, words};
-use crate::state::{Disagreement, NodeState, disagreements, status_name};
-use crate::watch::{Answer, End, Kind};
+use crate::search::level::Level;
 
 const TOML_BYTES_MAX: usize = 220_000;
 const DIFFERENT_MAX: usize = 40;
@@ -168,7 +168,7 @@ type Series = (usize, usize, Vec<u64>, Vec<usize>, Vec<u64>);
 
 #[derive(Debug, Serialize)]
 struct State<'a> {
-    process: crate::state::ProcessState,
+    process: crate::observation::state::ProcessState,
     members: Vec<(&'a str, &'static str, &'a str)>,
     scopes: &'a [ScopeStatus],
     queues: Vec<(&'static str, usize, usize)>,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use knot_engine::Instant;
 use serde::Serialize;
 
-use crate::recording::{Fate, Message};
+use crate::results::recording::{Fate, Message};
 
 /// Candidate lengths of the unsampled end; the longest that fits is used.
 const TAILS: [Duration; 8] = [

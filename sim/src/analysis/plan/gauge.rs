@@ -7,11 +7,11 @@ use std::rc::Rc;
 use knot_engine::membership::Status;
 use knot_engine::{Faults, Instant};
 
-use crate::campaign::run_watched;
 use crate::checker::Violation;
+use crate::observation::spread::Spread;
+use crate::observation::watch::{End, Kind, Observed, Observer, Watch};
 use crate::scenario::{Scenario, Target};
-use crate::spread::Spread;
-use crate::watch::{End, Kind, Observed, Observer, Watch};
+use crate::search::campaign::run_watched;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Carried {

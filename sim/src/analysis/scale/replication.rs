@@ -10,8 +10,8 @@ use knot_engine::{Instant, Retention};
 use serde::Serialize;
 
 use super::{CALM_MET, IDLE, NEVER_MS, STEP, millis, scenario, target};
+use crate::engines::Manual;
 use crate::scenario::{Action, Operation, Target};
-use crate::world::Manual;
 
 /// Each phase takes whole rounds: at least this many, and at least [`IDLE`].
 const ROUNDS_MIN: u32 = 2;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
-use crate::servers::Loss;
+use crate::blackbox::Loss;
 use crate::swarm::history::{History, Look};
 use crate::swarm::scenario::{LEASES, Swarm};
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::{Promise, Verdicts};
-use crate::servers::rows;
+use crate::blackbox::rows;
 use crate::swarm::history::marks::LIST;
 use crate::swarm::history::{History, WindowSession};
 use crate::swarm::scenario::{LEDGERS, Swarm};

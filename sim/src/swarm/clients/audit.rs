@@ -8,8 +8,8 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use super::{Client, collection_path, feed, logins, operator, reads, rights, secrets, text};
+use crate::blackbox::joined;
 use crate::scenario::Target;
-use crate::servers::joined;
 use crate::swarm::history::secrets::Setting;
 use crate::swarm::history::{End, Look, State};
 use crate::swarm::scenario::{BOARDS, COLLECTIONS, LEASE_TTL_MAX_S, LEASES, LEDGERS, NOTES, Verb, View};

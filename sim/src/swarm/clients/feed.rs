@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Client;
-use crate::servers::Request;
+use crate::blackbox::Request;
 use crate::swarm::history::{FeedEvent, FeedSession};
 use crate::swarm::scenario::View;
 

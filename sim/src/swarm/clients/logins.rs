@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::set_up::{PASSWORD, create};
 use super::{Client, text};
-use crate::servers::Request;
+use crate::blackbox::Request;
 use crate::swarm::history::logins::{
     Account, Attempt, CLAIMS, CLIENT_ID, FACTOR_KEY, ISSUER, RECOVERY_CODES, account, claims,
 };

@@ -7,8 +7,8 @@ use knot_engine::Instant;
 use serde_json::{Value, json};
 
 use super::{Client, set_up};
-use crate::servers::{Command, Loss, Request, rows};
-use crate::shared::Shared;
+use crate::blackbox::{Command, Loss, Request, rows};
+use crate::primitives::shared::Shared;
 use crate::swarm::scenario::{Mistake, Step, Verb};
 use crate::swarm::site::Order;
 

@@ -9,9 +9,9 @@ use knot_engine::Instant;
 use serde_json::Value;
 
 use super::Client;
+use crate::blackbox::{Answer, Request};
 use crate::draw::Draw;
-use crate::servers::{Answer, Request};
-use crate::shared::Shared;
+use crate::primitives::shared::Shared;
 
 /// Clients and their checker. Each run has a value of its own, which can remember what the clients did.
 pub trait Workload: 'static {

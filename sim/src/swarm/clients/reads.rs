@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use super::{Client, collection_path, text};
+use crate::blackbox::{Answer, Request, path, rows};
 use crate::scenario::Target;
-use crate::servers::{Answer, Request, path, rows};
 use crate::swarm::history::marks::{self, LIST};
 use crate::swarm::history::{Listed, Look, Query, Read, State};
 use crate::swarm::scenario::{LEASES, LEDGERS, Mistake, Step};

@@ -7,7 +7,7 @@ use knot_server::accounts::Permission::{EditDocuments, ReadDocuments, UseSpaces,
 use serde_json::{Value, json};
 
 use super::{Client, text};
-use crate::servers::{Request, rows};
+use crate::blackbox::{Request, rows};
 use crate::swarm::history::secrets::{RightsChange, Setting};
 use crate::swarm::scenario::{COLLECTIONS, Grant, Mistake, Right, Step, Verb};
 

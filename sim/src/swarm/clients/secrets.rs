@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::Client;
 use super::feed::FOLLOWS_FOR;
-use crate::servers::Request;
+use crate::blackbox::Request;
 use crate::swarm::history::secrets::{self, Audience, Holder, Place, Secret, Sighting};
 use crate::swarm::scenario::{Credential, NOTES, Step, Verb, View};
 

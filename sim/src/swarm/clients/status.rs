@@ -6,7 +6,7 @@ use knot_engine::Instant;
 use serde_json::{Value, json};
 
 use super::{Client, reads};
-use crate::servers::{path, rows};
+use crate::blackbox::{path, rows};
 use crate::swarm::history::Claim;
 use crate::swarm::scenario::Step;
 

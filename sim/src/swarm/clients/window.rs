@@ -6,7 +6,7 @@ use tokio::time::sleep;
 
 use super::Client;
 use super::feed::{FOLLOWS_FOR, parse};
-use crate::servers::Request;
+use crate::blackbox::Request;
 use crate::swarm::history::WindowSession;
 use crate::swarm::history::marks::LIST;
 use crate::swarm::scenario::Step;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::{Client, collection_path, reads, text};
-use crate::servers::{Answer, Request, joined, path, rows};
+use crate::blackbox::{Answer, Request, joined, path, rows};
 use crate::swarm::history::marks::{self, LIST, TITLE};
 use crate::swarm::history::{Look, Reply, State, Write};
 use crate::swarm::scenario::{BOARDS, Step, Verb};

@@ -1,0 +1,218 @@
+//! Evicts and readmits servers over HTTP, and checks that no write crosses an eviction.
+//!
+//! Evictions replicate as documents and can return with a restored disk, so readmission is repeated wherever needed.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use knot_engine::Instant;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use super::request::{Request, body};
+use super::{Findings, Transport, joined};
+use crate::checker::Invariant;
+use crate::primitives::shared::Shared;
+use crate::scenario::{FaultKind, Scenario};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) struct Operator<R> {
+    transport: R,
+    scenario: Arc<Scenario>,
+    findings: Shared<Findings>,
+    evictions: Vec<Eviction>,
+}
+
+#[derive(Debug)]
+struct Eviction {
+    node: usize,
+    by: usize,
+    from: Instant,
+    until: Instant,
+    id: Option<String>,
+    is_done: bool,
+    trial: Option<Trial>,
+}
+
+/// Documents written after the eviction reached every other server.
+#[derive(Debug)]
+struct Trial {
+    /// Paths, and the servers that must not have them.
+    hidden: Vec<(String, Vec<usize>)>,
+    /// The number of disk losses at the start. A later one may undo the eviction.
+    losses: usize,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct EvictionView {
+    id: String,
+    evicted: BTreeSet<String>,
+    /// Alive or suspect members.
+    counted: BTreeSet<String>,
+}
+
+impl<R: Transport> Operator<R> {
+    pub(super) fn new(transport: &R, scenario: &Arc<Scenario>, findings: &Shared<Findings>) -> Self {
+        let mut evictions = Vec::new();
+        for fault in &scenario.faults {
+            let FaultKind::Evict { node, by } = fault.kind else { continue };
+            evictions.extend(fault.begins_at_ms().map(|begins_ms| Eviction {
+                node,
+                by,
+                from: Instant::from_micros(begins_ms * 1_000),
+                until: Instant::from_micros((begins_ms + fault.for_ms.unwrap_or_default()) * 1_000),
+                id: None,
+                is_done: false,
+                trial: None,
+            }));
+        }
+        Self { transport: transport.clone(), scenario: scenario.clone(), findings: findings.clone(), evictions }
+    }
+
+    pub(super) async fn work(mut self) -> Infallible {
+        if self.evictions.is_empty() {
+            return std::future::pending().await;
+        }
+        loop {
+            self.evict_due().await;
+            if self.evictions.iter().any(|eviction| eviction.id.is_some()) {
+                self.poll().await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn evict_due(&mut self) {
+        let now = self.transport.now();
+        let is_due = |eviction: &&mut Eviction| !eviction.is_done && eviction.from <= now && now < eviction.until;
+        for eviction in self.evictions.iter_mut().filter(is_due) {
+            if eviction.id.is_none() {
+                eviction.id = view(&self.transport, eviction.node).await.map(|view| view.id);
+            }
+            let Some(id) = &eviction.id else { continue };
+            let others = (0..self.scenario.nodes.len()).filter(|node| *node != eviction.by);
+            for by in std::iter::once(eviction.by).chain(others).filter(|node| *node != eviction.node) {
+                eviction.is_done = change(&self.transport, by, "evict", id).await;
+                if eviction.is_done {
+                    break;
+                }
+            }
+        }
+    }
+
+    async fn poll(&mut self) {
+        let losses = self.losses();
+        let views = self.views().await;
+        let now = self.transport.now();
+        let wanted = |id: &String| {
+            self.evictions.iter().any(|eviction| eviction.id.as_ref() == Some(id) && now < eviction.until)
+        };
+        for (node, view) in views.iter().enumerate() {
+            let Some(EvictionView { id, evicted, counted }) = view else { continue };
+            if let Some(there) = evicted.intersection(counted).find(|there| *there != id) {
+                self.violation(node, format!("lists evicted server {there} as a member"));
+            }
+            for id in evicted.iter().filter(|evicted| *evicted != id && !wanted(evicted)) {
+                change(&self.transport, node, "readmit", id).await;
+            }
+        }
+        for place in 0..self.evictions.len() {
+            let eviction = &self.evictions[place];
+            if eviction.is_done && now < eviction.until {
+                match eviction.trial.as_ref().filter(|trial| trial.losses == losses) {
+                    None => self.evictions[place].trial = self.begin_trial(place, &views, losses).await,
+                    Some(trial) => self.check_isolation(eviction, trial).await,
+                }
+            }
+        }
+    }
+
+    async fn begin_trial(&self, place: usize, views: &[Option<EvictionView>], losses: usize) -> Option<Trial> {
+        // A clone would put one identity on both sides.
+        if self.scenario.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Clone { .. })) {
+            return None;
+        }
+        let Eviction { node, id, .. } = &self.evictions[place];
+        let id = id.as_ref()?;
+        let others: Vec<usize> = (0..views.len()).filter(|other| other != node).collect();
+        let holds = |other: &usize| views[*other].as_ref().is_some_and(|view| view.evicted.contains(id));
+        // A replacement machine has a new identity.
+        let is_there = views[*node].as_ref().is_some_and(|view| view.id == *id);
+        if !is_there || !others.iter().all(holds) {
+            return None;
+        }
+        let mut hidden = Vec::new();
+        for (at, name, from) in [(others[0], "without", vec![*node]), (*node, "within", others.clone())] {
+            let path = format!("/api/documents/shut-out/{place}-{losses}-{name}");
+            let put = Request::json("PUT", &path, &json!({})).ask(&self.transport, at).await;
+            if put.is_ok_and(|answer| (200..300).contains(&answer.status)) {
+                hidden.push((path, from));
+            }
+        }
+        Some(Trial { hidden, losses })
+    }
+
+    async fn check_isolation(&self, eviction: &Eviction, trial: &Trial) {
+        for (path, nodes) in &trial.hidden {
+            for node in nodes {
+                let answer = Request::get(path).ask(&self.transport, *node).await;
+                if answer.is_ok_and(|answer| answer.status == 200) && self.losses() == trial.losses {
+                    let name = &self.scenario.nodes[eviction.node].name;
+                    self.violation(*node, format!("has {path} although {name} is evicted everywhere"));
+                }
+            }
+        }
+    }
+
+    async fn views(&self) -> Vec<Option<EvictionView>> {
+        let mut requests = JoinSet::new();
+        for node in 0..self.scenario.nodes.len() {
+            let transport = self.transport.clone();
+            requests.spawn(async move { (node, view(&transport, node).await) });
+        }
+        let mut views = vec![None; self.scenario.nodes.len()];
+        while let Some(asked) = requests.join_next().await {
+            let (node, view) = joined(asked);
+            views[node] = view;
+        }
+        views
+    }
+
+    fn losses(&self) -> usize {
+        self.findings.get().losses().len()
+    }
+
+    fn violation(&self, node: usize, detail: String) {
+        let mut findings = self.findings.get();
+        if !findings.is_over {
+            findings.end_with(Invariant::ShutOut, self.transport.now(), node, detail);
+        }
+    }
+}
+
+/// Ignores evictions that changed during the poll.
+async fn view<R: Transport>(transport: &R, node: usize) -> Option<EvictionView> {
+    let (id, before) = evicted(body(transport, node, "/api/cluster/status").await?)?;
+    let members = body(transport, node, "/api/cluster-info").await?;
+    let (_, after) = evicted(body(transport, node, "/api/cluster/status").await?)?;
+    let is_there = |member: &&Value| member["state"] == "alive" || member["state"] == "suspect";
+    let counted = members.as_array()?.iter().filter(is_there).map(|member| text(&member["id"]));
+    Some(EvictionView { id, evicted: &before & &after, counted: counted.collect::<Option<_>>()? })
+}
+
+fn evicted(status: Value) -> Option<(String, BTreeSet<String>)> {
+    let evicted = status["evicted"].as_array()?.iter().map(text).collect::<Option<_>>()?;
+    Some((text(&status["id"])?, evicted))
+}
+
+fn text(value: &Value) -> Option<String> {
+    value.as_str().map(str::to_owned)
+}
+
+async fn change<R: Transport>(transport: &R, node: usize, what: &str, id: &str) -> bool {
+    let request = Request::json("POST", &format!("/api/cluster/{what}"), &json!({ "id": id }));
+    request.ask(transport, node).await.is_ok_and(|answer| answer.status == 200)
+}

@@ -1,0 +1,180 @@
+//! A minimal HTTP client.
+
+use std::io;
+use std::time::Duration;
+
+use knot_engine::documents::Edit;
+use knot_engine::{EditRequest, EtagMatch, Precondition};
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::Transport;
+use crate::models::workload;
+use crate::scenario::{Operation, Target};
+
+pub(crate) const HTTP_PORT: u16 = 3_000;
+pub(crate) const TOKEN: &str = "a-token-of-more-than-thirty-two-characters";
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Debug)]
+pub(crate) struct Answer {
+    pub(crate) status: u16,
+    pub(crate) etag: Option<String>,
+    pub(super) head: String,
+    /// A string if the body is not valid JSON.
+    pub(crate) body: Value,
+}
+
+impl Answer {
+    pub(crate) fn header(&self, wanted: &str) -> Option<&str> {
+        let mut headers = self.head.lines().filter_map(|line| line.split_once(':'));
+        headers.find_map(|(name, value)| name.eq_ignore_ascii_case(wanted).then(|| value.trim()))
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Request {
+    method: &'static str,
+    path: String,
+    headers: String,
+    body: String,
+    /// Defaults to [`TOKEN`].
+    token: Option<String>,
+}
+
+impl Request {
+    pub(crate) fn get(path: &str) -> Self {
+        Self::empty("GET", path)
+    }
+
+    pub(crate) fn empty(method: &'static str, path: &str) -> Self {
+        Self { method, path: path.to_owned(), ..Self::default() }
+    }
+
+    pub(crate) fn json(method: &'static str, path: &str, body: &Value) -> Self {
+        Self { method, path: path.to_owned(), body: body.to_string(), ..Self::default() }
+    }
+
+    pub(crate) fn by(self, token: &str) -> Self {
+        Self { token: Some(token.to_owned()), ..self }
+    }
+
+    #[cfg(feature = "l2")]
+    pub(crate) fn with(self, header: &str, value: &str) -> Self {
+        Self { headers: format!("{}{header}: {value}\r\n", self.headers), ..self }
+    }
+
+    pub(crate) fn of(operation: &Operation) -> Self {
+        match workload::request(operation) {
+            Some(request) => Self::edit(&operation.target, request),
+            None => Self::get(&path(&operation.target)),
+        }
+    }
+
+    pub(crate) fn edit(target: &Target, request: EditRequest) -> Self {
+        let mut path = path(target);
+        let Precondition { if_match, if_none_match } = &request.precondition;
+        let mut headers = [("if-match", if_match), ("if-none-match", if_none_match)]
+            .into_iter()
+            .filter_map(|(name, states)| Some(format!("{name}: {}\r\n", listed(states.as_ref()?))))
+            .collect::<String>();
+        if request.replicas > 0 {
+            path.push_str(&format!("?w={}&timeout={}", request.replicas, request.timeout.as_millis()));
+        }
+        let (method, kind, body) = match request.edit {
+            Edit::Put(value) => ("PUT", "application/json", value.to_string()),
+            Edit::MergePatch(value) => ("PATCH", "application/merge-patch+json", value.to_string()),
+            Edit::JsonPatch(value) => ("PATCH", "application/json-patch+json", value.to_string()),
+            Edit::Increment { pointer, by } => {
+                let body = json!({ "pointer": pointer, "by": by }).to_string();
+                ("PATCH", "application/vnd.knot.increment+json", body)
+            }
+            Edit::Delete => ("DELETE", "application/json", String::new()),
+        };
+        headers.push_str(&format!("content-type: {kind}\r\n"));
+        Self { method, path, headers, body, token: None }
+    }
+
+    /// Sends the request on a new connection.
+    pub(crate) async fn ask<R: Transport>(&self, transport: &R, node: usize) -> io::Result<Answer> {
+        let answer = tokio::time::timeout(TIMEOUT, self.exchange(transport, node)).await;
+        answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    }
+
+    /// What arrives of an endless response within `lasting`. `None` unless its status is 200.
+    #[cfg(feature = "l2")]
+    pub(crate) async fn listen<R: Transport>(&self, transport: &R, node: usize, lasting: Duration) -> Option<String> {
+        let mut reply = Vec::new();
+        let read = async { self.send(transport, node).await?.read_to_end(&mut reply).await };
+        // The events before an error count.
+        let _ = tokio::time::timeout(lasting, read).await;
+        let reply = String::from_utf8_lossy(&reply);
+        let (_, body) = reply.strip_prefix("HTTP/1.1 200")?.split_once("\r\n\r\n")?;
+        Some(chunks(body).collect())
+    }
+
+    async fn send<R: Transport>(&self, transport: &R, node: usize) -> io::Result<R::Stream> {
+        let Self { method, path, headers, body, token } = self;
+        let token = token.as_deref().unwrap_or(TOKEN);
+        let mut stream = transport.connect(node).await?;
+        let head = format!(
+            "{method} {path} HTTP/1.1\r\nhost: knot\r\nauthorization: Bearer {token}\r\nconnection: close\r\n{headers}\
+             content-length: {}\r\n\r\n",
+            body.len()
+        );
+        stream.write_all(head.as_bytes()).await?;
+        stream.write_all(body.as_bytes()).await?;
+        Ok(stream)
+    }
+
+    async fn exchange<R: Transport>(&self, transport: &R, node: usize) -> io::Result<Answer> {
+        let mut reply = String::new();
+        self.send(transport, node).await?.read_to_string(&mut reply).await?;
+        let (head, body) = reply.split_once("\r\n\r\n").ok_or(io::ErrorKind::InvalidData)?;
+        let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or(io::ErrorKind::InvalidData)?;
+        let answer = Answer { status, etag: None, head: head.to_owned(), body: Value::Null };
+        let is_chunked =
+            answer.header("transfer-encoding").is_some_and(|encoding| encoding.eq_ignore_ascii_case("chunked"));
+        let body = if is_chunked { dechunk(body).ok_or(io::ErrorKind::InvalidData)? } else { body.to_owned() };
+        let body = serde_json::from_str(&body).unwrap_or(Value::String(body));
+        Ok(Answer { etag: answer.header("etag").map(str::to_owned), body, ..answer })
+    }
+}
+
+/// `None` unless the last, empty chunk has arrived.
+fn dechunk(body: &str) -> Option<String> {
+    chunks(body).any(str::is_empty).then(|| chunks(body).collect())
+}
+
+/// The chunks that have arrived whole.
+fn chunks(mut body: &str) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        let (length, rest) = body.split_once("\r\n")?;
+        let (chunk, rest) = rest.split_at_checked(usize::from_str_radix(length, 16).ok()?)?;
+        body = rest.strip_prefix("\r\n")?;
+        Some(chunk)
+    })
+}
+
+/// The body of a successful GET.
+pub(crate) async fn body<R: Transport>(transport: &R, node: usize, path: &str) -> Option<Value> {
+    match Request::get(path).ask(transport, node).await {
+        Ok(Answer { status: 200, body, .. }) => Some(body),
+        Ok(_) | Err(_) => None,
+    }
+}
+
+fn listed(states: &EtagMatch) -> String {
+    match states {
+        EtagMatch::Any => "*".to_owned(),
+        EtagMatch::OneOf(etags) => etags.iter().map(|etag| format!("\"{etag}\"")).collect::<Vec<_>>().join(", "),
+    }
+}
+
+pub(crate) fn path(target: &Target) -> String {
+    let Target { zone, collection, key } = target;
+    match zone {
+        Some(zone) => format!("/api/zones/{zone}/documents/{collection}/{key}"),
+        None => format!("/api/documents/{collection}/{key}"),
+    }
+}

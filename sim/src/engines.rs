@@ -1,0 +1,395 @@
+//! Level 1: an event loop that runs engines, disks, network and clients on one virtual clock.
+//!
+//! | Modules | Job |
+//! |---|---|
+//! | `cluster`, `queue`, `backlogs`, `circuits` | the machines, the network and the pending events |
+//! | `calm`, `timeline` | since when the cluster has been healthy, which decides the deadlines that apply |
+//! | `clients`, `roaming`, `evictions`, `upgrades`, `retention`, `strangers` | workloads, each with its state and its checks |
+//! | `accuracy`, `connectivity`, `detection`, `duplicates`, `health`, `pairs`, `propagation`, `routes`, `spread` | look at the engines, and tell a [checker] what they see |
+//! | `disks`, `observe` | keep the facts and the observer up to date |
+//! | this file, `inputs`, `outputs`, `faults` | `World`, which passes each event to the modules above |
+//! | `settle`, `audit`, `versions`, `idle`, `unchanged`, `scale` | advance a world, and question it |
+//!
+//! A workload that asks an engine returns its process, and `World` then executes the engine's outputs.
+
+mod accuracy;
+mod audit;
+mod backlogs;
+mod calm;
+mod circuits;
+mod clients;
+mod cluster;
+mod connectivity;
+mod detection;
+mod disks;
+mod duplicates;
+mod evictions;
+mod faults;
+mod health;
+mod idle;
+mod inputs;
+mod observe;
+mod outputs;
+mod pairs;
+mod propagation;
+mod queue;
+mod retention;
+mod roaming;
+mod routes;
+mod scale;
+mod settle;
+mod spread;
+mod strangers;
+mod timeline;
+mod unchanged;
+mod upgrades;
+mod versions;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use knot_engine::documents::{AutomergeDocument, Document, ModelDocument};
+use knot_engine::{Faults, Instant, PeerIdentity};
+
+use self::accuracy::Accuracy;
+use self::backlogs::Backlogs;
+use self::circuits::Circuits;
+use self::clients::Clients;
+use self::cluster::Cluster;
+use self::connectivity::Connectivity;
+use self::evictions::Evictions;
+use self::pairs::Pairs;
+use self::propagation::Propagation;
+use self::queue::SimEvent;
+use self::roaming::Roaming;
+pub(crate) use self::scale::Manual;
+use self::settle::Answers;
+use self::upgrades::Upgrades;
+use crate::checker;
+use crate::checker::identity::Identity;
+use crate::checker::push_acks::PendingPushes;
+use crate::checker::{Facts, Invariant, Machines, Referee};
+use crate::draw::Draw;
+use crate::models::hostile::Hostile;
+use crate::models::later::Later;
+use crate::models::ledger::Outcome;
+use crate::models::network::RETRANSMIT;
+use crate::models::tap::Tap;
+use crate::models::workload::custom::Application;
+use crate::observation::watch::Watch;
+use crate::results::recording::Recording;
+use crate::results::report::Report;
+use crate::scenario::{DiskFaults, DocumentKind, Scenario};
+
+/// Pairwise checks are too expensive in larger clusters.
+const SERVERS_MAX: usize = 64;
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+const MEMBERSHIP_CHECK_EVERY: Duration = Duration::from_millis(250);
+/// After this time with only probe traffic, periodic checks slow down by [`IDLE_SLOWDOWN`].
+const IDLE_SINCE: Duration = Duration::from_secs(60);
+const IDLE_SLOWDOWN: u32 = 8;
+
+/// Runs a scenario, optionally with an application instead of the built-in workload.
+pub(crate) fn play(
+    scenario: Scenario,
+    planted: Faults,
+    watch: Watch,
+    application: Option<Box<dyn Application>>,
+) -> Report {
+    match scenario.document {
+        DocumentKind::Model => World::<ModelDocument>::new(scenario, planted, watch, application).run(),
+        DocumentKind::Automerge => World::<AutomergeDocument>::new(scenario, planted, watch, application).run(),
+    }
+}
+
+struct World<D: Document> {
+    cluster: Cluster<D>,
+    backlogs: Backlogs<D>,
+    circuits: Circuits,
+    disk_faults: DiskFaults,
+    /// Peer identities for stream ends that have not opened yet.
+    introductions: BTreeMap<(u64, usize), PeerIdentity>,
+    verdicts: Draw,
+    trial_max_us: u64,
+    exits: Draw,
+
+    clients: Clients,
+    roaming: Roaming,
+    evictions: Evictions,
+    upgrades: Upgrades,
+    hostile: Hostile,
+    later: Later,
+
+    referee: Referee,
+    checkers: Checkers,
+    answers: Answers,
+    /// The last event other than probe traffic.
+    busy_at: Instant,
+    /// Whether any write waits for replicas.
+    waits_for_peers: bool,
+    until: Option<Instant>,
+}
+
+/// The checkers that have state, and belong to no workload.
+#[derive(Debug, Default)]
+struct Checkers {
+    identity: Identity,
+    pushes: PendingPushes,
+    pairs: Pairs,
+    propagation: Propagation,
+    connectivity: Connectivity,
+    accuracy: Accuracy,
+}
+
+impl<D: Document> World<D> {
+    fn new(scenario: Scenario, planted: Faults, watch: Watch, application: Option<Box<dyn Application>>) -> Self {
+        let (until, cluster) = (watch.until, Cluster::new(scenario.expanded(), planted, watch));
+        let Cluster { scenario, nodes, .. } = &cluster;
+        let machines = Machines::new(nodes.iter().map(|node| node.key.node_id()).collect());
+        let mut facts = Facts::new(scenario, Tap::new(|bytes| D::header(bytes).ok(), nodes.len()), machines);
+        for target in scenario.operations.iter().map(|operation| &operation.target).collect::<BTreeSet<_>>() {
+            facts.expect_document(D::genesis_hash(&target.id()));
+        }
+        facts.values_are_own = application.is_none();
+        facts.counters_add_up = scenario.document == DocumentKind::Automerge;
+        facts.tap.trims = facts.trimmed.is_some();
+        let mut verdicts = Draw::new(scenario.seed, "verdicts");
+        let mut world = Self {
+            backlogs: Backlogs::new(nodes.len()),
+            circuits: Circuits::new(scenario.seed),
+            disk_faults: DiskFaults::default(),
+            introductions: BTreeMap::new(),
+            trial_max_us: outputs::trial_max_us(&mut verdicts),
+            verdicts,
+            exits: Draw::new(scenario.seed, "exits"),
+            clients: Clients::new(application),
+            roaming: Roaming::new(scenario.seed),
+            evictions: Evictions::default(),
+            upgrades: Upgrades::default(),
+            hostile: Hostile::new(scenario.seed, scenario.document, |bytes| D::header(bytes).ok()),
+            later: Later::new(Draw::new(scenario.seed, "later version")),
+            referee: Referee { facts, violations: Vec::new() },
+            checkers: Checkers::default(),
+            answers: Answers::default(),
+            busy_at: Instant::ZERO,
+            waits_for_peers: scenario.operations.iter().any(|operation| operation.replicas > 0),
+            until,
+            cluster,
+        };
+        world.schedule_scenario();
+        world
+    }
+
+    fn schedule_scenario(&mut self) {
+        let millis = |at_ms: u64| Instant::from_micros(at_ms.saturating_mul(1_000));
+        for index in 0..self.cluster.nodes.len() {
+            let at = millis(self.cluster.nodes[index].spec.start_at_ms);
+            self.cluster.insert(at, SimEvent::Start(index));
+        }
+        for index in 0..self.cluster.scenario.faults.len() {
+            let fault = self.cluster.scenario.faults[index].clone();
+            for begins_ms in fault.begins_at_ms() {
+                self.cluster.insert(millis(begins_ms), SimEvent::FaultBegins(index));
+                if let Some(lasting_ms) = fault.for_ms {
+                    self.cluster.insert(millis(begins_ms.saturating_add(lasting_ms)), SimEvent::FaultEnds(index));
+                }
+            }
+        }
+        for index in 0..self.cluster.scenario.operations.len() {
+            let at = Instant::from_micros(self.cluster.scenario.operations[index].at_us);
+            self.cluster.insert(at, SimEvent::Operation(index));
+        }
+        self.cluster.insert(Instant::ZERO + CHECK_EVERY, SimEvent::PeriodicCheck);
+        self.cluster.insert(Instant::ZERO + MEMBERSHIP_CHECK_EVERY, SimEvent::MembershipCheck);
+    }
+
+    /// Runs until the first violation or the end of the final audit.
+    fn run(mut self) -> Report {
+        let quiet = self.cluster.scenario.quiet_at();
+        self.run_until(quiet);
+        if !self.cluster.scenario.core.is_empty() {
+            self.heal_core();
+        }
+        if self.cluster.scenario.canary {
+            self.referee.at(self.cluster.now).report(Invariant::Canary, 0, || "deliberate failure".to_owned());
+        }
+        let settled = settle::settle(&mut self);
+        if let Some(took) = settled {
+            let within_ms = self.cluster.scenario.promises.settled_within_ms;
+            checker::promised::check_promised(&mut self.referee.at(self.cluster.now), 0, within_ms, took, || {
+                "converged".to_owned()
+            });
+            audit::audit(&mut self);
+            idle::idle(&mut self);
+            routes::await_direct_routes(&mut self);
+        }
+        observe::observe_state(&mut self.cluster);
+        self.report(settled)
+    }
+
+    fn report(mut self, settled: Option<Duration>) -> Report {
+        for running in self.cluster.nodes.iter().filter_map(|node| node.running.as_ref()) {
+            self.cluster.counts.add_drops(running.engine.stats());
+        }
+        let mut counts = self.cluster.counts;
+        for write in self.referee.facts.ledger.writes() {
+            match write.outcome {
+                Outcome::Acknowledged { .. } => counts.acknowledged += 1,
+                Outcome::Refused(_) => counts.refused += 1,
+                Outcome::Pending | Outcome::Unknown => counts.unknown += 1,
+            }
+        }
+        counts.events = self.cluster.trace.events();
+        counts.datagrams = self.cluster.links.counts.datagrams;
+        counts.datagrams_lost = self.cluster.links.counts.lost;
+        counts.frames = self.cluster.links.counts.frames;
+        counts.connects = self.cluster.links.counts.connects;
+        counts.changes = self.referee.facts.tap.changes().count() as u64;
+        let account = self.clients.accounting.account(&self.referee.facts, |_| true);
+        Report {
+            seed: self.cluster.scenario.seed,
+            nodes: self.cluster.nodes.len(),
+            account,
+            violations: self.referee.violations,
+            trace: blake3::Hash::from_bytes(self.cluster.trace.hash()).to_hex().to_string(),
+            simulated_us: self.cluster.now.as_micros(),
+            settled_us: settled.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
+            counts,
+            marks: Vec::new(),
+            left_behind: None,
+            recording: Recording::default(),
+        }
+    }
+
+    fn is_over(&self) -> bool {
+        !self.referee.violations.is_empty() || self.until.is_some_and(|until| self.cluster.now >= until)
+    }
+
+    /// Processes events before `end`, stopping at a violation.
+    fn run_until(&mut self, end: Instant) {
+        let end = self.until.map_or(end, |until| until.min(end));
+        while !self.is_over()
+            && let Some(what) = self.cluster.next_before(end)
+        {
+            self.dispatch(what);
+        }
+        if !self.is_over() {
+            self.cluster.now = end;
+        }
+    }
+
+    fn dispatch(&mut self, what: SimEvent<D>) {
+        if let Some(node) = backlogs::node_of(&self.cluster, &what)
+            && self.backlogs.is_suspended(&mut self.cluster, node)
+        {
+            self.backlogs.defer(&mut self.cluster, node, what);
+            return;
+        }
+        self.perform_now(what);
+    }
+
+    fn perform_now(&mut self, what: SimEvent<D>) {
+        if !what.is_routine() {
+            self.busy_at = self.cluster.now;
+        }
+        match what {
+            SimEvent::Network(delivery) => self.on_delivery(delivery),
+            SimEvent::Circuit(process, session, event) => self.on_circuit_event(process, session, event),
+            SimEvent::Wake(process, at) => self.on_wake(process, at),
+            SimEvent::CommitDone(process) => self.on_commit_done(process),
+            SimEvent::Load(process, load, query) => {
+                if self.cluster.runs(process) {
+                    let event = self.cluster.nodes[process.node].disk.load(load, &query);
+                    self.on_storage(process, event);
+                }
+            }
+            SimEvent::Verdict(process, verdict) => {
+                self.cluster.trace.add(self.cluster.now, process.node, "verdict", &[]);
+                self.call_engine(process, |engine, now| engine.handle_verdict(*verdict, now));
+            }
+            SimEvent::Operation(index) => {
+                let asked = clients::on_operation(&mut self.cluster, &mut self.referee, index);
+                self.drain_some(asked);
+            }
+            SimEvent::ForgedRead(node, target) => {
+                let asked = strangers::on_forged_read(&mut self.cluster, &mut self.hostile, node, &target);
+                self.drain_some(asked);
+            }
+            SimEvent::Arrives(node, carried) => {
+                let asked = roaming::on_arrival(&mut self.cluster, node, *carried);
+                self.drain_some(asked);
+            }
+            SimEvent::FaultBegins(index) => self.on_fault_begins(index),
+            SimEvent::FaultEnds(index) => self.on_fault_ends(index),
+            SimEvent::Start(node) => self.start(node),
+            SimEvent::Exit(process) => self.on_exit(process),
+            SimEvent::Turn(node) => {
+                if let Some(what) = self.backlogs.on_turn(&mut self.cluster, node) {
+                    self.perform_now(what);
+                }
+            }
+            SimEvent::Spread(change) => {
+                spread::on_spread_due(&self.cluster, &mut self.referee.at(self.cluster.now), &change)
+            }
+            SimEvent::Overdue(change) => {
+                let cx = &mut self.referee.at(self.cluster.now);
+                spread::on_overdue(&mut self.cluster, cx, change);
+            }
+            SimEvent::PeriodicCheck => self.on_periodic_check(),
+            SimEvent::MembershipCheck => self.on_membership_check(),
+        }
+    }
+
+    fn on_membership_check(&mut self) {
+        if self.cluster.has_other_faults() {
+            self.cluster.timeline.on_trouble(self.cluster.now);
+        }
+        self.checkers.propagation.check_propagation(&self.cluster, &mut self.referee.at(self.cluster.now));
+        self.cluster.insert(self.cluster.now + self.unless_idle(MEMBERSHIP_CHECK_EVERY), SimEvent::MembershipCheck);
+    }
+
+    fn unless_idle(&self, every: Duration) -> Duration {
+        let is_idle = self.cluster.now.since(self.busy_at) >= IDLE_SINCE;
+        if is_idle { every * IDLE_SLOWDOWN } else { every }
+    }
+
+    fn on_periodic_check(&mut self) {
+        self.checkers.propagation.forget_complete();
+        self.retry_readmissions();
+        self.retry_releases();
+        retention::note_late_join(&self.cluster, &mut self.referee);
+        self.force_leave_absent();
+        // A fault's effect on streams outlasts the fault.
+        if self.cluster.streams.are_disturbed(8 * RETRANSMIT, self.cluster.now) {
+            self.cluster.calm.interrupt(self.cluster.now);
+        }
+        let cx = &mut self.referee.at(self.cluster.now);
+        health::check_engines(&self.cluster, cx);
+        self.checkers.pairs.check_pairs(&self.cluster, cx, &self.hostile);
+        self.checkers.connectivity.check_connectivity(&self.cluster, cx);
+        duplicates::check_duplicates(&self.cluster, cx);
+        self.cluster.insert(self.cluster.now + self.unless_idle(CHECK_EVERY), SimEvent::PeriodicCheck);
+    }
+
+    fn retry_readmissions(&mut self) {
+        for id in self.evictions.readmissions() {
+            let asked = self.evictions.retry_readmission(&mut self.cluster, &mut self.referee, id);
+            self.drain_some(asked);
+        }
+    }
+
+    fn retry_releases(&mut self) {
+        for (node, document) in self.upgrades.unreleased(&self.cluster) {
+            let asked = upgrades::ask_release(&mut self.cluster, node, document);
+            self.drain_some(asked);
+        }
+    }
+
+    fn force_leave_absent(&mut self) {
+        for process in retention::force_leavers(&self.cluster, &self.referee.facts) {
+            for id in retention::choose_absent(&mut self.cluster, &mut self.referee, process.node) {
+                self.call_engine(process, |engine, now| _ = engine.force_leave(&id, true, now));
+            }
+        }
+    }
+}

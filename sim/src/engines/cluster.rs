@@ -1,0 +1,264 @@
+//! The simulated machines and their network, at one instant. Checkers read it, and workloads ask its engines.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use knot_engine::documents::Document;
+use knot_engine::membership::Records;
+use knot_engine::{Address, Engine, Faults, Instant, NodeId};
+
+use super::calm::Calm;
+use super::queue::{Queue, SimEvent};
+use super::timeline::{Timeline, is_end};
+use crate::checker::Facts;
+use crate::checker::idle::Sent;
+use crate::checker::propagation::Timing;
+use crate::models::network::{Links, Plan, Process, Streams, named_by};
+use crate::models::node::{Node, Running};
+use crate::observation::state::{NodeState, ProcessState};
+use crate::observation::trace::Trace;
+use crate::observation::watch::Watch;
+use crate::results::report::Counts;
+use crate::scenario::SEEDS;
+use crate::scenario::{FaultKind, Scenario};
+
+/// Helpers per indirect probe.
+const HELPERS: usize = 3;
+/// A key in the engine's traffic statistics.
+const DATAGRAM: &str = "datagram";
+
+pub(super) struct Cluster<D: Document> {
+    pub(super) scenario: Scenario,
+    pub(super) planted: Faults,
+    pub(super) now: Instant,
+    pub(super) nodes: Vec<Node<D>>,
+    pub(super) links: Links,
+    pub(super) streams: Streams,
+    pub(super) calm: Calm,
+    pub(super) timeline: Timeline,
+    pub(super) trace: Trace,
+    pub(super) counts: Counts,
+    /// The servers know each other from the start, and never restart. So they get no seeds, and their disks need not keep
+    /// the rows that list all members, which would take 14 GB for 10,000 servers.
+    pub(super) is_introduced: bool,
+    queue: Queue<D>,
+    spare_plan: Plan,
+}
+
+impl<D: Document> Cluster<D> {
+    pub(super) fn new(scenario: Scenario, planted: Faults, watch: Watch) -> Self {
+        let records = Records::shared();
+        let nodes: Vec<Node<D>> =
+            (0..scenario.nodes.len()).map(|index| Node::new(index, &scenario, &records)).collect();
+        Self {
+            planted,
+            now: Instant::ZERO,
+            links: Links::new(scenario.seed, &scenario.network, &scenario.nodes),
+            streams: Streams::default(),
+            calm: Calm::default(),
+            timeline: Timeline::new(&scenario, nodes[0].membership()),
+            trace: Trace::new(watch),
+            counts: Counts::default(),
+            is_introduced: false,
+            queue: Queue::default(),
+            spare_plan: Plan::new(),
+            nodes,
+            scenario,
+        }
+    }
+
+    /// Advances to the next event before `end`.
+    pub(super) fn next_before(&mut self, end: Instant) -> Option<SimEvent<D>> {
+        let (at, what) = self.queue.pop_before(end)?;
+        self.now = at;
+        Some(what)
+    }
+
+    pub(super) fn is_fenced(&self, node: usize) -> bool {
+        self.nodes[node].running.as_ref().is_some_and(|running| running.fenced.is_some())
+    }
+
+    /// The server's process, unless it is about to stop.
+    pub(super) fn active(&self, node: usize) -> Option<&Running<D>> {
+        self.nodes[node].running.as_ref().filter(|running| !running.engine.has_left())
+    }
+
+    pub(super) fn id_of(&self, node: usize) -> NodeId {
+        self.nodes[node].key.node_id()
+    }
+
+    /// Time since either server started or any fault changed.
+    pub(super) fn both_healthy_for(&self, one: &Running<D>, other: &Running<D>) -> Duration {
+        self.now.since(one.since.max(other.since).max(self.calm.changed_at()))
+    }
+
+    /// Whether all active faults match.
+    pub(super) fn has_only_faults(&self, is_such: impl Fn(&FaultKind) -> bool) -> bool {
+        self.calm.active().iter().all(|index| is_such(&self.scenario.faults[*index].kind))
+    }
+
+    /// Whether datagrams are reliable and timely in a full mesh; streams may stall.
+    pub(super) fn datagrams_pass(&self) -> bool {
+        let usual = &self.scenario.network;
+        let narrow = usual.links.iter().any(|link| link.bytes_per_s.is_some());
+        self.has_only_faults(|kind| matches!(kind, FaultKind::StreamsStall { .. }))
+            && self.scenario.core.is_empty()
+            && usual.loss_per_mille_most() == 0
+            && !narrow
+            && self.is_full_mesh()
+    }
+
+    pub(super) fn is_healthy(&self) -> bool {
+        self.calm.active().is_empty() && self.datagrams_pass()
+    }
+
+    /// Leaves a margin for replaced machines, which stay in the member table.
+    pub(super) fn is_full_mesh(&self) -> bool {
+        2 * self.nodes.len() <= self.scenario.bounds.full_mesh
+    }
+
+    /// Like [`Self::joined_for`], if the cluster is so small that indirect probes use every helper.
+    pub(super) fn reached_for(&self, observer: usize, subject: usize) -> Option<Duration> {
+        let all_help = self.nodes.len() <= HELPERS + 2;
+        self.joined_for(observer, subject).filter(|_| all_help)
+    }
+
+    /// How long a relay has been available, if two-way partitions are the only faults.
+    pub(super) fn joined_for(&self, observer: usize, subject: usize) -> Option<Duration> {
+        let cuts_alone = self.has_only_faults(|kind| matches!(kind, FaultKind::Partition { one_way: false, .. }));
+        if !cuts_alone || !self.is_full_mesh() || !self.scenario.core.is_empty() {
+            return None;
+        }
+        let helps = |helper: &usize| {
+            let reaches = |node: usize| !self.links.is_blocked(*helper, node) && !self.links.is_blocked(node, *helper);
+            *helper != observer && *helper != subject && reaches(observer) && reaches(subject)
+        };
+        let ran = |helper: usize| Some(self.active(helper)?.since);
+        let helped = (0..self.nodes.len()).filter(helps).filter_map(ran).min()?;
+        Some(self.now.since(helped.max(self.calm.changed_at())))
+    }
+
+    /// The running engines in the healed core.
+    pub(super) fn promised(&self, facts: &Facts) -> impl Iterator<Item = (usize, &Engine<D>)> {
+        let promised = self.nodes.iter().filter(|node| !facts.outside.contains(&node.index));
+        promised.filter_map(|node| Some((node.index, &node.running.as_ref()?.engine)))
+    }
+
+    pub(super) fn sequences(&self) -> Vec<Option<u64>> {
+        self.nodes.iter().map(|node| Some(node.running.as_ref()?.engine.sequence())).collect()
+    }
+
+    pub(super) fn sent(&self) -> BTreeMap<usize, Sent> {
+        let running = self.nodes.iter().filter_map(|node| Some((node.index, node.running.as_ref()?.engine.stats())));
+        running
+            .map(|(node, stats)| {
+                let bytes = |datagrams: bool| {
+                    let kinds = stats.sent.iter().filter(|(kind, _)| (**kind == DATAGRAM) == datagrams);
+                    kinds.map(|(_, traffic)| traffic.bytes).sum()
+                };
+                let sent = Sent { datagram_bytes: bytes(true), frame_bytes: bytes(false), repairs: stats.repairs };
+                (node, sent)
+            })
+            .collect()
+    }
+
+    /// The current quiet time, if timing bounds apply.
+    pub(super) fn quiet(&self) -> Option<(Duration, Arc<Timing>)> {
+        self.timeline.quiet(self.now).filter(|_| !self.has_other_faults())
+    }
+
+    pub(super) fn has_other_faults(&self) -> bool {
+        !self.has_only_faults(is_end) || self.nodes.iter().any(|node| node.duplicate.is_some())
+    }
+
+    pub(super) fn active_seeds(&self) -> usize {
+        (0..self.nodes.len().min(SEEDS)).filter(|seed| self.active(*seed).is_some()).count()
+    }
+
+    pub(super) fn resolve(&self, address: &Address) -> Option<usize> {
+        let (node, moves) = named_by(address)?;
+        let known = self.nodes.get(node)?;
+        moves.is_none_or(|moves| moves == known.moves).then_some(node)
+    }
+
+    pub(super) fn state(&self) -> Vec<NodeState> {
+        let nodes = self.nodes.iter().map(|node| {
+            let mut state = NodeState::down(node.index, &node.spec.name, &node.spec.zone);
+            if let Some(running) = &node.running {
+                state.process = if node.paused > 0 { ProcessState::Paused } else { ProcessState::Running };
+                state.look_into(&running.engine, self.now);
+            }
+            state
+        });
+        nodes.collect()
+    }
+
+    pub(super) fn links_changed(&mut self) {
+        let mut plan = Plan::new();
+        self.streams.on_links_changed(&self.links, self.now, &mut plan);
+        self.insert_plan(plan);
+    }
+
+    /// Once the core is healed, the remaining faults are frozen.
+    pub(super) fn is_past_healing(&self) -> bool {
+        !self.scenario.core.is_empty() && self.now >= self.scenario.quiet_at()
+    }
+
+    pub(super) fn hold_down(&mut self, node: usize) {
+        self.nodes[node].held_down += 1;
+    }
+
+    /// Restarts the server once no fault keeps it down.
+    pub(super) fn release(&mut self, node: usize, wait: Duration) {
+        let held = &mut self.nodes[node].held_down;
+        *held = held.saturating_sub(1);
+        if *held == 0 {
+            self.insert(self.now + wait, SimEvent::Start(node));
+        }
+    }
+
+    pub(super) fn insert(&mut self, at: Instant, what: SimEvent<D>) {
+        self.queue.insert(at.max(self.now), what);
+    }
+
+    /// Reuses the previous plan's allocation.
+    pub(super) fn plan(&mut self) -> Plan {
+        std::mem::take(&mut self.spare_plan)
+    }
+
+    pub(super) fn insert_plan(&mut self, mut plan: Plan) {
+        for (at, delivery) in plan.drain(..) {
+            self.insert(at, SimEvent::Network(delivery));
+        }
+        self.spare_plan = plan;
+    }
+
+    pub(super) fn runs(&self, process: Process) -> bool {
+        let running = self.nodes[process.node].running.as_ref();
+        running.is_some_and(|running| running.start == process.start)
+    }
+
+    pub(super) fn process_of(&self, node: usize) -> Option<Process> {
+        let running = self.nodes[node].running.as_ref()?;
+        let start = running.start;
+        Some(Process { node, start })
+    }
+
+    /// Schedules the next timer unless an earlier wake is queued.
+    pub(super) fn schedule_wake(&mut self, process: Process) {
+        let now = self.now;
+        let node = &mut self.nodes[process.node];
+        let Some(running) = &mut node.running else {
+            return;
+        };
+        let Some((at, _)) = running.engine.poll_deadline() else {
+            return;
+        };
+        let at = node.clock.shows_at(at).max(now);
+        if running.wake_at.is_none_or(|earlier| at < earlier) {
+            running.wake_at = Some(at);
+            self.insert(at, SimEvent::Wake(process, at));
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Builds events for the observer.
+
+use bytes::Bytes;
+use knot_engine::documents::Document;
+use knot_engine::membership::Status;
+use knot_engine::{MemberChange, SessionId};
+
+use super::cluster::Cluster;
+use super::detection;
+use crate::checker::{Context, Facts, Referee};
+use crate::models::disk::Batch;
+use crate::models::network::{Plan, Process, arrivals};
+use crate::models::tap::ChangeNo;
+use crate::observation::watch::Observed;
+
+pub(super) fn observe_start<D: Document>(cluster: &mut Cluster<D>, facts: &Facts, node: usize) {
+    if !cluster.trace.is_observed() {
+        return;
+    }
+    cluster.trace.observe(cluster.now, || Observed::Starts { node });
+    let held: Vec<ChangeNo> = facts.tap.nodes[node].asked.iter().copied().collect();
+    observe_held(cluster, facts, node, &held);
+    observe_scopes(cluster, node);
+}
+
+pub(super) fn observe_durable<D: Document>(
+    cluster: &mut Cluster<D>,
+    referee: &mut Referee,
+    node: usize,
+    batches: &[Batch],
+) {
+    if cluster.trace.is_observed() {
+        let held: Vec<ChangeNo> = batches.iter().flat_map(|batch| referee.facts.tap.read(&batch.writes)).collect();
+        observe_held(cluster, &referee.facts, node, &held);
+    }
+}
+
+fn observe_held<D: Document>(cluster: &mut Cluster<D>, facts: &Facts, node: usize, changes: &[ChangeNo]) {
+    for write in changes.iter().filter_map(|&number| facts.tap.change(number).write) {
+        cluster.trace.observe(cluster.now, || Observed::Holds { node, write });
+    }
+}
+
+pub(super) fn observe_scopes<D: Document>(cluster: &mut Cluster<D>, node: usize) {
+    if let Some(running) = &cluster.nodes[node].running {
+        cluster.trace.observe(cluster.now, || Observed::Scopes { node, scopes: running.engine.scopes() });
+    }
+}
+
+/// Events about a lost machine count for its index until the replacement starts.
+pub(super) fn observe_member<D: Document>(
+    cluster: &mut Cluster<D>,
+    cx: &mut Context<'_>,
+    observer: usize,
+    change: &MemberChange,
+) {
+    let is_lost = cx.facts.machines.present(change.node).is_none();
+    let subject = cx.facts.machines.node_of(change.node);
+    if let Some(subject) = subject.filter(|subject| !is_lost || cluster.nodes[*subject].running.is_none()) {
+        cluster.trace.observe(cluster.now, || Observed::Member { observer, subject, status: change.to });
+        if change.to == Status::Failed {
+            detection::on_noticed(cluster, cx, observer, subject);
+        }
+    }
+}
+
+/// `plan` must contain only this datagram's deliveries.
+pub(super) fn observe_datagram<D: Document>(
+    cluster: &mut Cluster<D>,
+    (from, to): (usize, usize),
+    bytes: &Bytes,
+    plan: &Plan,
+) {
+    let links = &cluster.links;
+    cluster.trace.observe(cluster.now, || {
+        let arrives = arrivals(plan);
+        let blocked = from != to && links.is_blocked(from, to);
+        Observed::Datagram { from, to, bytes: bytes.clone(), arrives, blocked }
+    });
+}
+
+pub(super) fn observe_frame<D: Document>(
+    cluster: &mut Cluster<D>,
+    (process, session): (Process, SessionId),
+    to: usize,
+    frame: &Bytes,
+) {
+    let from = process.node;
+    if let Some(end) = cluster.streams.far_end(process, session) {
+        cluster.trace.observe(cluster.now, || Observed::Frame { end, from, to, bytes: frame.clone() });
+    }
+}
+
+pub(super) fn observe_state<D: Document>(cluster: &mut Cluster<D>) {
+    if cluster.trace.is_observed() {
+        let state = cluster.state();
+        cluster.trace.observe(cluster.now, || Observed::State(state));
+    }
+}

@@ -1,0 +1,158 @@
+//! Observes trims and purges, and force-leaves members that hold them back.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use knot_engine::documents::Document;
+use knot_engine::membership::Status;
+use knot_engine::{NodeId, Summary, UnplacedReason};
+
+use super::cluster::Cluster;
+use crate::checker;
+use crate::checker::account::Accounting;
+use crate::checker::convergence::Seen;
+use crate::checker::edited::{Edits, Shown};
+use crate::checker::{Context, Facts, Invariant, Referee};
+use crate::models::network::Process;
+use crate::scenario::Target;
+
+/// Remembers the heads of a tombstone, which the engine forgets when it purges the document.
+pub(super) fn note_tombstone<D: Document>(cluster: &mut Cluster<D>, facts: &Facts, node: usize, summary: &Summary) {
+    let (Some(_), Some(running)) = (&facts.trimmed, &mut cluster.nodes[node].running) else { return };
+    match running.engine.heads(&summary.id).filter(|_| summary.deleted) {
+        Some(heads) => running.tombstones.insert(summary.id.clone(), heads.to_vec()),
+        None => running.tombstones.remove(&summary.id),
+    };
+}
+
+/// Records what a server has trimmed and purged since its last storage event.
+pub(super) fn note_expired<D: Document>(cluster: &mut Cluster<D>, referee: &mut Referee, node: usize) {
+    let local = cluster.nodes[node].clock.read(cluster.now);
+    let (Some(trimmed), Some(running)) = (&mut referee.facts.trimmed, &mut cluster.nodes[node].running) else {
+        return;
+    };
+    let before = std::mem::replace(&mut running.history, running.engine.history_status(local));
+    let changes = running.history.trimmed_changes - before.trimmed_changes;
+    let documents = running.history.purged_documents - before.purged_documents;
+    cluster.counts.add_expired(changes, documents);
+    if changes > 0 {
+        cluster.trace.log(cluster.now, node, || format!("has trimmed {changes} changes"));
+    }
+    if documents > 0 {
+        running.tombstones.retain(|id, heads| {
+            let is_held = running.engine.heads(id).is_some();
+            if !is_held {
+                cluster.trace.log(cluster.now, node, || format!("has purged {id}"));
+                trimmed.purged.entry(node).or_default().append(heads);
+            }
+            is_held
+        });
+    }
+    while let Some(notice) = running.engine.poll_notice() {
+        cluster.trace.log(cluster.now, node, || notice.to_string());
+    }
+    if running.history.damaged > 0 {
+        referee.at(cluster.now).report(Invariant::ReplayEqual, node, || "it finds an intact disk damaged".to_owned());
+    }
+    checker::trimmed::check_not_late(&mut referee.at(cluster.now), node, running.engine.stats());
+}
+
+/// A server that has not met all peers when the first changes expire joins late.
+pub(super) fn note_late_join<D: Document>(cluster: &Cluster<D>, referee: &mut Referee) {
+    let (Some(trimmed), Some(history_ms)) = (&mut referee.facts.trimmed, cluster.scenario.bounds.history_ms) else {
+        return;
+    };
+    if cluster.now.as_micros() / 1_000_000 == (history_ms / 1_000).max(1) {
+        let mut running = cluster.nodes.iter().filter_map(|node| node.running.as_ref());
+        trimmed.has_outsider |= running.any(|running| running.engine.members().count() < cluster.nodes.len());
+    }
+}
+
+/// While faults last, the operator uses the first running server. Afterwards it uses every server.
+pub(super) fn force_leavers<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Vec<Process> {
+    let count = if cluster.now >= cluster.scenario.quiet_at() { usize::MAX } else { 1 };
+    let nodes = (0..cluster.nodes.len()).filter(|_| facts.trimmed.is_some());
+    nodes.filter_map(|node| cluster.process_of(node)).take(count).collect()
+}
+
+/// The members to force-leave on a server. While faults last, these are the unreachable members that hold trimming
+/// back. Afterwards they are the members that never return.
+pub(super) fn choose_absent<D: Document>(cluster: &mut Cluster<D>, referee: &mut Referee, by: usize) -> Vec<NodeId> {
+    let is_quiet = cluster.now >= cluster.scenario.quiet_at();
+    let after = cluster.scenario.bounds.force_leave_after_ms.map(Duration::from_millis);
+    // A server takes requests once its start is durable.
+    let Some(here) = cluster.active(by).filter(|here| here.tally.batches > 0) else { return Vec::new() };
+    let status = here.engine.history_status(cluster.nodes[by].clock.read(cluster.now));
+    let is_overdue = !is_quiet && after.is_some_and(|after| status.held_back >= after);
+    let mut absent = status.held_back_by;
+    absent.retain(|id| here.engine.member(id).is_none_or(|member| member.status != Status::Alive));
+    absent.retain(|id| {
+        let is_gone =
+            referee.facts.machines.present(*id).is_none_or(|node| is_quiet && cluster.nodes[node].held_down > 0);
+        if is_gone || is_overdue {
+            referee.facts.trimmed.iter_mut().for_each(|trimmed| trimmed.has_outsider |= !is_gone);
+            cluster.trace.log(cluster.now, by, || format!("force-leaves {id}"));
+            cluster.timeline.on_change(cluster.now);
+            cluster.calm.interrupt(cluster.now);
+        }
+        is_gone || is_overdue
+    });
+    absent
+}
+
+/// The first overdue purge, trim or unplaced edit.
+pub(super) fn retention_gap<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Option<(Invariant, usize, String)> {
+    let versions = cluster.scenario.bounds.retention()?.versions;
+    cluster.promised(facts).find_map(|(node, engine)| {
+        let is_overdue = |summary: &Summary| {
+            let Some(heads) = engine.heads(&summary.id) else { return false };
+            let is_long = D::COMPACTS && summary.changes - engine.history_start(&summary.id) > 2 * versions + 2;
+            summary.deleted || is_long && facts.ends_in_chain(heads, versions as usize + 2)
+        };
+        let overdue = engine.changes_since(0, usize::MAX).into_iter().find(is_overdue).map(|summary| {
+            let Summary { id, changes, deleted, .. } = summary;
+            let status = engine.history_status(cluster.nodes[node].clock.read(cluster.now));
+            format!("{id} keeps changes {}..{changes}, deleted: {deleted}; {status:?}", engine.history_start(&id))
+        });
+        let pending = engine.unplaced(0, usize::MAX).into_iter().find(|edit| edit.reason == UnplacedReason::Pending);
+        let detail = overdue.or(pending.map(|edit| format!("edits of {} are still pending", edit.document)))?;
+        Some((Invariant::HistoryBounded, node, detail))
+    })
+}
+
+/// Compares a read of a trimmed document with the full history.
+pub(super) fn check_trimmed_read<D: Document>(
+    cluster: &Cluster<D>,
+    cx: &mut Context<'_>,
+    edits: &mut Edits,
+    node: usize,
+    target: &Target,
+    shown: Shown<'_>,
+) {
+    let (Some(_), Some(running)) = (&cx.facts.trimmed, &cluster.nodes[node].running) else { return };
+    edits.watch_edits(target);
+    let id = target.id();
+    if let Some(heads) = running.engine.heads(&id).filter(|_| running.engine.history_start(&id) > 0) {
+        checker::trimmed::check_full_history::<D>(cx, (node, &id), heads, shown);
+    }
+}
+
+pub(super) fn audit_trimmed<D: Document>(
+    cluster: &Cluster<D>,
+    cx: &mut Context<'_>,
+    edits: &mut Edits,
+    accounting: &mut Accounting,
+    all: &BTreeMap<Target, Vec<(usize, Seen)>>,
+) {
+    let unplaced: Vec<_> = cluster.promised(cx.facts).flat_map(|(_, engine)| engine.unplaced(0, usize::MAX)).collect();
+    for (target, replicas) in all {
+        let Some((node, seen)) = replicas.first() else { continue };
+        let (Some(running), id) = (&cluster.nodes[*node].running, target.id()) else { continue };
+        let heads = running.engine.heads(&id).unwrap_or_default();
+        if let Some(etag) = seen.etag {
+            let shown = Shown { etag, value: seen.value.as_ref(), revived: None, conflicts: Some(&seen.conflicts) };
+            checker::trimmed::check_full_history::<D>(cx, (*node, &id), heads, shown);
+        }
+        checker::trimmed::audit_trimmed(cx, edits, accounting, (target, replicas), heads, &unplaced);
+    }
+}

@@ -1,0 +1,205 @@
+//! Tracks the changes on each disk by reading all batches, independently of the engine's index.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use knot_engine::documents::{ChangeHeader, ChangeKind};
+use knot_engine::{ChangeHash, NodeId, Table, Write};
+
+use crate::models::disk::{Batch, Image};
+use crate::models::workload;
+
+/// Numbers changes in the order in which they first reach a disk.
+pub(crate) type ChangeNo = u32;
+
+#[derive(Debug)]
+pub(crate) struct ChangeInfo {
+    pub(crate) hash: ChangeHash,
+    pub(crate) deps: Vec<ChangeHash>,
+    pub(crate) author: Option<NodeId>,
+    pub(crate) actor: Bytes,
+    pub(crate) seq: u64,
+    /// The write id encoded in its timestamp.
+    pub(crate) write: Option<u32>,
+    pub(crate) is_forged: bool,
+    pub(crate) is_delete: bool,
+    pub(crate) bytes: Bytes,
+}
+
+/// Which changes one server has.
+#[derive(Debug, Default)]
+pub(crate) struct Held {
+    /// Submitted to the disk, or read from it at startup.
+    pub(crate) asked: BTreeSet<ChangeNo>,
+    pub(crate) durable: BTreeSet<ChangeNo>,
+    /// Includes changes lost in a restore.
+    pub(crate) ever_durable: BTreeSet<ChangeNo>,
+    /// Not yet durable, with the number of batches that contain each.
+    pub(crate) in_flight: BTreeMap<ChangeNo, u32>,
+}
+
+pub(crate) type ReadHeader = fn(&Bytes) -> Option<ChangeHeader>;
+
+#[derive(Debug)]
+pub(crate) struct Tap {
+    read: ReadHeader,
+    by_bytes: BTreeMap<Bytes, ChangeNo>,
+    by_hash: BTreeMap<ChangeHash, ChangeNo>,
+    by_write: BTreeMap<u32, ChangeNo>,
+    changes: Vec<ChangeInfo>,
+    forged: BTreeSet<ChangeHash>,
+    pub(crate) nodes: Vec<Held>,
+    /// Whether servers trim history. A change then counts as held after its row is gone.
+    pub(crate) trims: bool,
+}
+
+impl Tap {
+    pub(crate) fn new(read: ReadHeader, nodes: usize) -> Self {
+        Self {
+            read,
+            by_bytes: BTreeMap::new(),
+            by_hash: BTreeMap::new(),
+            by_write: BTreeMap::new(),
+            changes: Vec::new(),
+            forged: BTreeSet::new(),
+            trims: false,
+            nodes: (0..nodes).map(|_| Held::default()).collect(),
+        }
+    }
+
+    pub(crate) fn change(&self, number: ChangeNo) -> &ChangeInfo {
+        &self.changes[number as usize]
+    }
+
+    pub(crate) fn number_of_bytes(&self, bytes: &[u8]) -> Option<ChangeNo> {
+        self.by_bytes.get(bytes).copied()
+    }
+
+    pub(crate) fn number_of(&self, hash: &ChangeHash) -> Option<ChangeNo> {
+        self.by_hash.get(hash).copied()
+    }
+
+    /// The write's first change.
+    pub(crate) fn number_of_write(&self, id: u32) -> Option<ChangeNo> {
+        self.by_write.get(&id).copied()
+    }
+
+    pub(crate) fn changes(&self) -> impl Iterator<Item = (ChangeNo, &ChangeInfo)> {
+        (0..).zip(&self.changes)
+    }
+
+    pub(crate) fn on_forged(&mut self, hashes: impl IntoIterator<Item = ChangeHash>) {
+        self.forged.extend(hashes);
+    }
+
+    pub(crate) fn is_forged(&self, hash: &ChangeHash) -> bool {
+        self.forged.contains(hash)
+    }
+
+    pub(crate) fn header(&self, bytes: &Bytes) -> Option<ChangeHeader> {
+        (self.read)(bytes)
+    }
+
+    pub(crate) fn read(&mut self, writes: &[Write]) -> Vec<ChangeNo> {
+        let entries = writes.iter().filter(|write| write.table == Table::Changes);
+        entries.filter_map(|write| self.number(write.value.as_ref()?)).collect()
+    }
+
+    fn number(&mut self, stored: &Bytes) -> Option<ChangeNo> {
+        let bytes = change_in(stored);
+        if let Some(&number) = self.by_bytes.get(&bytes) {
+            return Some(number);
+        }
+        let header = (self.read)(&bytes)?;
+        let number = ChangeNo::try_from(self.changes.len()).ok()?;
+        self.by_bytes.insert(bytes.clone(), number);
+        self.by_hash.insert(header.hash, number);
+        let is_forged = self.forged.contains(&header.hash);
+        let write = workload::write_of(header.wall).filter(|_| !is_forged);
+        if let Some(write) = write {
+            self.by_write.entry(write).or_insert(number);
+        }
+        self.changes.push(ChangeInfo {
+            hash: header.hash,
+            deps: header.deps,
+            author: header.actor.node(),
+            actor: header.actor.0,
+            seq: header.seq,
+            write,
+            is_forged,
+            is_delete: header.kind == ChangeKind::Delete,
+            bytes,
+        });
+        Some(number)
+    }
+
+    pub(crate) fn on_persist(&mut self, node: usize, changes: &[ChangeNo]) {
+        let held = &mut self.nodes[node];
+        held.asked.extend(changes);
+        // A durable change may be rewritten with new metadata.
+        for number in changes.iter().filter(|number| !held.durable.contains(number)) {
+            *held.in_flight.entry(*number).or_default() += 1;
+        }
+    }
+
+    pub(crate) fn on_durable(&mut self, node: usize, batches: &[Batch]) -> Vec<ChangeNo> {
+        let changes: Vec<ChangeNo> = batches.iter().flat_map(|batch| self.read(&batch.writes)).collect();
+        let held = &mut self.nodes[node];
+        for number in &changes {
+            held.in_flight.remove(number);
+            held.durable.insert(*number);
+            held.ever_durable.insert(*number);
+        }
+        changes
+    }
+
+    /// A change stays in flight if a later batch also contains it.
+    pub(crate) fn on_refused(&mut self, node: usize, batches: &[Batch]) {
+        for batch in batches {
+            for number in self.read(&batch.writes) {
+                let held = &mut self.nodes[node];
+                let left = held.in_flight.remove(&number).map_or(0, |batches| batches - 1);
+                if left > 0 {
+                    held.in_flight.insert(number, left);
+                } else if !held.durable.contains(&number) {
+                    held.asked.remove(&number);
+                }
+            }
+        }
+    }
+
+    /// Resets the state from the disk image.
+    pub(crate) fn on_disk_read(&mut self, node: usize, visible: &Image, durable: &Image) {
+        let asked = self.numbers_in(node, visible);
+        let durable = self.numbers_in(node, durable);
+        let held = &mut self.nodes[node];
+        held.in_flight = asked.difference(&durable).map(|number| (*number, 1)).collect();
+        held.ever_durable.extend(&durable);
+        held.asked = asked;
+        held.durable = durable;
+    }
+
+    /// Returns the changes that became durable with the tail.
+    pub(crate) fn on_tail_written(&mut self, node: usize, durable: &Image) -> Vec<ChangeNo> {
+        let durable = self.numbers_in(node, durable);
+        let held = &mut self.nodes[node];
+        held.in_flight.retain(|number, _| !durable.contains(number));
+        held.ever_durable.extend(&durable);
+        let tail = durable.difference(&held.durable).copied().collect();
+        held.durable = durable;
+        tail
+    }
+
+    fn numbers_in(&mut self, node: usize, image: &Image) -> BTreeSet<ChangeNo> {
+        let earlier = if self.trims { self.nodes[node].durable.clone() } else { BTreeSet::new() };
+        let entries = image.iter().filter(|((table, _), _)| *table == Table::Changes);
+        entries.filter_map(|(_, value)| self.number(value)).chain(earlier).collect()
+    }
+}
+
+/// The layout and quarantine bytes.
+const ENTRY_HEADER_BYTES: usize = 2;
+
+fn change_in(stored: &Bytes) -> Bytes {
+    stored.slice(ENTRY_HEADER_BYTES.min(stored.len())..)
+}

@@ -1,0 +1,354 @@
+//! One server process with its folder and namespace.
+
+#[cfg(feature = "l2")]
+mod operations;
+
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+use std::{fs, io};
+
+use knot_server::storage::{ACCEPT_LOSS_NAME, ADMIN_TOKEN_FILE, node_key};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::{Child, Command};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::unready::{At, Unready};
+use crate::blackbox::TOKEN;
+
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A thread may be blocked on disk I/O.
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
+const FREEZE_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const CONFIG: &str = "knot.toml";
+const DATA: &str = "data";
+const COPY: &str = "copy";
+const ASIDE: &str = "aside";
+const LOG: &str = "log";
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Ended {
+    Requested,
+    Unexpected(String),
+}
+
+#[derive(Debug)]
+pub(super) struct Machine {
+    binary: PathBuf,
+    namespace: String,
+    folder: PathBuf,
+    process: Option<Child>,
+    leaves_by: Option<Instant>,
+    /// The process runs only while this is zero.
+    held_down: u32,
+    /// The number of active pause faults.
+    paused: u32,
+}
+
+impl Machine {
+    /// The process starts at the first [`Self::release`].
+    pub(super) fn new(binary: &Path, namespace: &str, folder: PathBuf, config: &str) -> Result<Self, Unready> {
+        let machine = Self {
+            binary: binary.to_owned(),
+            namespace: namespace.to_owned(),
+            folder,
+            process: None,
+            leaves_by: None,
+            held_down: 1,
+            paused: 0,
+        };
+        machine.reset_disk()?;
+        let file = machine.folder.join(CONFIG);
+        fs::write(&file, config).at_path(&file)?;
+        Ok(machine)
+    }
+
+    /// Wipes the data. The key is created now so that every copy has the same identity; a key without data needs the
+    /// accept-loss marker.
+    pub(super) fn reset_disk(&self) -> Result<(), Unready> {
+        let data = data_folder(&self.folder);
+        remove(&data)?;
+        fs::create_dir_all(&data).at_path(&data)?;
+        let token = data.join(ADMIN_TOKEN_FILE);
+        fs::write(&token, TOKEN).at_path(&token)?;
+        node_key(&data).map_err(io::Error::other).at_path(&data)?;
+        let accepted = data.join(ACCEPT_LOSS_NAME);
+        fs::write(&accepted, "").at_path(&accepted)
+    }
+
+    fn start(&mut self) -> Result<(), Unready> {
+        if self.process.is_some() || self.held_down > 0 {
+            return Ok(());
+        }
+        let path = self.folder.join(LOG);
+        let log = fs::OpenOptions::new().create(true).append(true).open(&path).at_path(&path)?;
+        // Each command execs the next, so the server inherits the parent-death signal.
+        let child = Command::new("setpriv")
+            .args(["--pdeathsig", "KILL", "ip", "netns", "exec", &self.namespace])
+            .arg(&self.binary)
+            .args(["server", "--config"])
+            .arg(self.folder.join(CONFIG))
+            .current_dir(&self.folder)
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().at_path(&path)?)
+            .stderr(log)
+            .kill_on_drop(true)
+            .spawn()
+            .at("setpriv")?;
+        self.process = Some(child);
+        if self.paused > 0 {
+            self.signal(Signal::STOP);
+        }
+        Ok(())
+    }
+
+    /// Reaps the process, and kills it if it is slow to stop. After a requested exit, restarts it unless held down.
+    pub(super) fn supervise(&mut self) -> Result<Option<Ended>, Unready> {
+        let Some(process) = &mut self.process else { return Ok(None) };
+        let ended = process.try_wait().at_path(&self.folder)?;
+        match (ended, self.leaves_by) {
+            (None, None) => Ok(None),
+            (None, Some(by)) => {
+                if Instant::now() >= by {
+                    process.start_kill().at_path(&self.folder)?;
+                }
+                Ok(None)
+            }
+            (Some(status), leaving) => {
+                (self.process, self.leaves_by) = (None, None);
+                if leaving.is_none() || !has_left(status) {
+                    return Ok(Some(Ended::Unexpected(status.to_string())));
+                }
+                self.start()?;
+                Ok(Some(Ended::Requested))
+            }
+        }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.process.is_some()
+    }
+
+    pub(super) fn hold_down(&mut self) {
+        self.held_down += 1;
+    }
+
+    /// Adds a hold and waits for the process to die.
+    pub(super) async fn kill(&mut self) -> Result<(), Unready> {
+        self.hold_down();
+        self.leaves_by = None;
+        match self.process.take() {
+            Some(mut process) => process.kill().await.at_path(&self.folder),
+            None => Ok(()),
+        }
+    }
+
+    /// Adds a hold and sends SIGTERM without waiting.
+    pub(super) fn stop(&mut self) {
+        self.hold_down();
+        self.signal(Signal::TERM);
+        if self.process.is_some() && self.leaves_by.is_none() {
+            self.leaves_by = Some(Instant::now() + LEAVE_TIMEOUT);
+        }
+    }
+
+    pub(super) fn release(&mut self) -> Result<(), Unready> {
+        self.held_down = self.held_down.saturating_sub(1);
+        self.start()
+    }
+
+    pub(super) fn pause(&mut self, on: bool) {
+        self.paused = if on { self.paused + 1 } else { self.paused.saturating_sub(1) };
+        self.signal(if self.paused > 0 { Signal::STOP } else { Signal::CONT });
+    }
+
+    pub(super) async fn back_up(&self) -> Result<(), Unready> {
+        self.copy_to(&self.folder.join(COPY)).await
+    }
+
+    /// Freezes the process to get a consistent copy.
+    async fn copy_to(&self, folder: &Path) -> Result<(), Unready> {
+        self.signal(Signal::STOP);
+        let copied = match self.process.as_ref().and_then(Child::id) {
+            Some(pid) => wait_until_frozen(pid).await,
+            None => Ok(()),
+        };
+        let copied = copied.and_then(|()| replace(&self.folder.join(DATA), folder));
+        if self.paused == 0 {
+            self.signal(Signal::CONT);
+        }
+        copied
+    }
+
+    /// The process must be down, as for mounting and unmounting.
+    pub(super) fn restore(&self) -> Result<(), Unready> {
+        replace(&self.folder.join(COPY), &self.folder.join(DATA))
+    }
+
+    pub(super) async fn mount_copy(&self, other: &Self) -> Result<(), Unready> {
+        let [own, aside] = [DATA, ASIDE].map(|name| self.folder.join(name));
+        fs::rename(&own, &aside).at_path(&aside)?;
+        other.copy_to(&own).await
+    }
+
+    pub(super) fn unmount_copy(&self) -> Result<(), Unready> {
+        let [own, aside] = [DATA, ASIDE].map(|name| self.folder.join(name));
+        remove(&own)?;
+        fs::rename(&aside, &own).at_path(&own)
+    }
+
+    fn signal(&self, signal: Signal) {
+        let pid = self.process.as_ref().and_then(Child::id).and_then(|id| Pid::from_raw(id.cast_signed()));
+        if let Some(pid) = pid {
+            // It may have exited.
+            let _ = kill_process(pid, signal);
+        }
+    }
+}
+
+/// SIGTERM may arrive before the handler is installed, and SIGKILL follows a timeout.
+fn has_left(status: ExitStatus) -> bool {
+    let signals = [Signal::TERM, Signal::KILL].map(Signal::as_raw);
+    status.success() || status.signal().is_some_and(|signal| signals.contains(&signal))
+}
+
+pub(super) fn data_setting(folder: &Path) -> String {
+    format!("data_dir = {:?}\n", data_folder(folder).display().to_string())
+}
+
+fn data_folder(folder: &Path) -> PathBuf {
+    folder.join(DATA)
+}
+
+/// SIGSTOP is asynchronous.
+async fn wait_until_frozen(pid: u32) -> Result<(), Unready> {
+    let threads = PathBuf::from(format!("/proc/{pid}/task"));
+    let still = async {
+        while !are_stopped(&threads)? {
+            sleep(FREEZE_POLL_INTERVAL).await;
+        }
+        Ok(())
+    };
+    timeout(FREEZE_TIMEOUT, still).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).at_path(&threads)
+}
+
+fn are_stopped(threads: &Path) -> io::Result<bool> {
+    let gone = |error: &io::Error| {
+        // A thread may exit during the scan.
+        error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error())
+    };
+    let entries = match fs::read_dir(threads) {
+        Err(error) if gone(&error) => return Ok(true),
+        entries => entries?,
+    };
+    for entry in entries {
+        match fs::read_to_string(entry?.path().join("stat")) {
+            Err(error) if gone(&error) => {}
+            stat => {
+                if !is_stopped(&stat?) {
+                    return Ok(false);
+                }
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Parses proc_pid_stat(5). The state follows the name, which may contain parentheses.
+fn is_stopped(stat: &str) -> bool {
+    let state = stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
+    state.is_some_and(|state| "TZX".contains(state))
+}
+
+fn remove(folder: &Path) -> Result<(), Unready> {
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).at_path(folder),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+fn replace(from: &Path, to: &Path) -> Result<(), Unready> {
+    remove(to)?;
+    fs::create_dir_all(to).at_path(to)?;
+    for entry in fs::read_dir(from).at_path(from)? {
+        let entry = entry.at_path(from)?;
+        let path = entry.path();
+        let (kind, copy) = (entry.file_type().at_path(&path)?, to.join(entry.file_name()));
+        if kind.is_dir() {
+            replace(&path, &copy)?;
+        } else if kind.is_file() {
+            fs::copy(&path, &copy).at_path(&path)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+
+    /// A shell with `leaving` installed as its SIGTERM trap.
+    async fn process(leaving: &str) -> (Machine, tempfile::TempDir) {
+        let folder = tempfile::tempdir().unwrap();
+        let mut machine = Machine::new(Path::new("none"), "none", folder.path().to_owned(), "").unwrap();
+        let script = format!("trap '{leaving}' TERM; echo; while :; do :; done");
+        let mut child =
+            Command::new("sh").args(["-c", &script]).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+        child.stdout.take().unwrap().read_u8().await.unwrap();
+        machine.process = Some(child);
+        (machine, folder)
+    }
+
+    async fn ended(machine: &mut Machine) -> Ended {
+        loop {
+            if let Some(ended) = machine.supervise().unwrap() {
+                return ended;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    #[test]
+    fn thread_state_is_parsed() {
+        assert!(is_stopped("12 (knot) T 1 12"));
+        assert!(is_stopped("12 (a) R (b) T 1 12"));
+        assert!(!is_stopped("12 (knot) S 1 12"));
+        assert!(!is_stopped("12 (T) R 1 12"));
+        assert!(!is_stopped(""));
+    }
+
+    #[tokio::test]
+    async fn a_copy_is_made_while_nothing_runs() {
+        let (mut machine, _folder) = process("").await;
+        let pid = machine.process.as_ref().and_then(Child::id).unwrap();
+        machine.signal(Signal::STOP);
+        wait_until_frozen(pid).await.unwrap();
+        assert!(are_stopped(Path::new(&format!("/proc/{pid}/task"))).unwrap());
+        machine.back_up().await.unwrap();
+        assert!(machine.folder.join(COPY).join(ADMIN_TOKEN_FILE).is_file());
+        machine.kill().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_hung_process_is_killed_without_blocking() {
+        let (mut machine, _folder) = process("").await;
+        machine.stop();
+        assert_eq!(machine.supervise().unwrap(), None);
+        assert!(machine.is_running());
+        machine.leaves_by = Some(Instant::now());
+        assert_eq!(ended(&mut machine).await, Ended::Requested);
+    }
+
+    #[tokio::test]
+    async fn a_failing_exit_is_reported() {
+        for (leaving, how) in [("exit 0", Ended::Requested), ("exit 3", Ended::Unexpected("exit status: 3".to_owned()))]
+        {
+            let (mut machine, _folder) = process(leaving).await;
+            machine.stop();
+            assert_eq!(ended(&mut machine).await, how);
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Applies the fault schedule to real processes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use knot_engine::Instant;
+use tokio::sync::{mpsc, oneshot};
+
+use super::POLL_INTERVAL;
+use super::machine::{Ended, Machine};
+use super::router::SharedRoutes;
+use super::unready::Unready;
+use crate::blackbox::{Command, Findings, Schedule};
+use crate::checker::Invariant;
+use crate::observation::watch::{End, Observed};
+use crate::primitives::shared::Shared;
+use crate::scenario::{FaultKind, RESTART_AFTER, Scenario};
+#[cfg(feature = "l2")]
+use crate::swarm::site::Order;
+
+/// An operator's order, and where to report whether it has succeeded.
+#[cfg(feature = "l2")]
+pub(super) type Task = (Order, oneshot::Sender<bool>);
+#[cfg(not(feature = "l2"))]
+pub(super) type Task = std::convert::Infallible;
+
+#[derive(Debug)]
+pub(super) struct Stage {
+    scenario: Arc<Scenario>,
+    machines: Vec<Machine>,
+    routes: SharedRoutes,
+    schedule: Schedule,
+    findings: Shared<Findings>,
+    pub(super) crashes: u64,
+}
+
+impl Stage {
+    pub(super) fn new(
+        scenario: &Arc<Scenario>,
+        machines: Vec<Machine>,
+        routes: SharedRoutes,
+        findings: Shared<Findings>,
+        leaves: &[usize],
+    ) -> Self {
+        let mut schedule = Schedule::new(scenario, &findings);
+        for (node, spec) in scenario.nodes.iter().enumerate().filter(|(node, _)| !leaves.contains(node)) {
+            schedule.release_at(Instant::ZERO + Duration::from_millis(spec.start_at_ms), node);
+        }
+        Self { scenario: scenario.clone(), machines, routes, schedule, findings, crashes: 0 }
+    }
+
+    /// Runs until the clients drop the sender of `done`.
+    pub(super) async fn play(
+        &mut self,
+        mut done: oneshot::Receiver<()>,
+        mut tasks: mpsc::UnboundedReceiver<Task>,
+    ) -> Result<(), Unready> {
+        loop {
+            while let Some(command) = self.schedule.poll_command(self.now()) {
+                self.execute(command).await?;
+            }
+            self.supervise()?;
+            for node in self.schedule.left_fenced() {
+                if self.machines[node].is_running() {
+                    self.kill(node, End::Killed).await?;
+                    self.schedule.release_at(self.now() + RESTART_AFTER, node);
+                }
+            }
+            let next = self.schedule.poll_timeout().map_or(POLL_INTERVAL, |at| at.since(self.now()));
+            tokio::select! {
+                _ = &mut done => return Ok(()),
+                Some(task) = tasks.recv() => self.carry_out(task).await?,
+                () = tokio::time::sleep(next.min(POLL_INTERVAL)) => {}
+            }
+        }
+    }
+
+    pub(super) async fn stop_all(&mut self) -> Result<(), Unready> {
+        self.machines.iter_mut().for_each(Machine::stop);
+        while self.machines.iter().any(Machine::is_running) {
+            self.supervise()?;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    fn now(&self) -> Instant {
+        self.routes.get().now()
+    }
+
+    fn supervise(&mut self) -> Result<(), Unready> {
+        let now = self.now();
+        for (node, machine) in self.machines.iter_mut().enumerate() {
+            match machine.supervise()? {
+                None => {}
+                Some(Ended::Requested) => {
+                    self.routes.get().observe(Observed::Ends { node, how: End::Clean });
+                    if machine.is_running() {
+                        self.routes.get().observe(Observed::Starts { node });
+                    }
+                }
+                Some(Ended::Unexpected(how)) => {
+                    self.routes.get().observe(Observed::Ends { node, how: End::Killed });
+                    // No fault at this level makes a server exit.
+                    let detail = format!("the process exited unexpectedly: {how}");
+                    self.findings.get().violation(Invariant::NoPanic, now, node, detail);
+                    machine.hold_down();
+                    self.schedule.release_at(now + RESTART_AFTER, node);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn release(&mut self, node: usize) -> Result<(), Unready> {
+        let ran = self.machines[node].is_running();
+        self.machines[node].release()?;
+        if !ran && self.machines[node].is_running() {
+            self.routes.get().observe(Observed::Starts { node });
+        }
+        Ok(())
+    }
+
+    async fn execute(&mut self, command: Command) -> Result<(), Unready> {
+        match command {
+            Command::Fault { index, on } => self.on_fault(index, on),
+            Command::Crash { node, power: true } => self.kill(node, End::Power).await?,
+            Command::Crash { node, power: false } | Command::Halt(node) => self.kill(node, End::Killed).await?,
+            Command::Stop(node) => self.machines[node].stop(),
+            Command::Release(node) => self.release(node)?,
+            Command::BackUp(node) => self.machines[node].back_up().await?,
+            Command::Restore(node) => self.machines[node].restore()?,
+            Command::ReplaceDisk(node) => self.machines[node].reset_disk()?,
+            Command::MountCopy { from, to } => self.machines[to].mount_copy(&self.machines[from]).await?,
+            Command::UnmountCopy(node) => self.machines[node].unmount_copy()?,
+            // Level 3 rejects scenarios with a core.
+            Command::Heal => {}
+        }
+        Ok(())
+    }
+
+    #[cfg(not(feature = "l2"))]
+    async fn carry_out(&mut self, task: Task) -> Result<(), Unready> {
+        match task {}
+    }
+
+    #[cfg(feature = "l2")]
+    async fn carry_out(&mut self, (order, done): Task) -> Result<(), Unready> {
+        let mut has_succeeded = true;
+        match order {
+            Order::Machine(command) => self.execute(command).await?,
+            Order::Connect { leaf, origin, token, collections } => {
+                let [own, origin] = [leaf, origin].map(|node| super::address(node).to_string());
+                let config = |data: &str| crate::blackbox::leaf_config([&own, &origin], &token, &collections, data);
+                if self.machines[leaf].configure_leaf(config)? {
+                    self.release(leaf)?;
+                }
+            }
+            Order::Rename { node, cluster } => self.machines[node].rename_cluster(&cluster)?,
+            Order::BackUp(node, _) => has_succeeded = self.machines[node].write_backup(super::address(node)).await?,
+            Order::Restore { node, new_cluster } => self.machines[node].restore_backup(new_cluster.is_some()).await?,
+        }
+        // The clients may have ended.
+        let _ = done.send(has_succeeded);
+        Ok(())
+    }
+
+    fn on_fault(&mut self, index: usize, on: bool) {
+        let mut routes = self.routes.get();
+        routes.observe(if on { Observed::FaultBegins(index) } else { Observed::FaultEnds(index) });
+        let kind = &self.scenario.faults[index].kind;
+        if let FaultKind::Pause { node } = *kind {
+            routes.observe(Observed::Pauses { node, on });
+            self.machines[node].pause(on);
+        } else if let FaultKind::Crash { node, power: true, .. } | FaultKind::DiskLost { node } = *kind {
+            // A machine without power must not even refuse connections.
+            let right = (0..self.machines.len()).filter(|other| *other != node).collect();
+            routes.set(&FaultKind::Partition { left: vec![node], right, one_way: false }, on);
+        } else {
+            routes.set(kind, on);
+        }
+    }
+
+    async fn kill(&mut self, node: usize, how: End) -> Result<(), Unready> {
+        self.crashes += 1;
+        if self.machines[node].is_running() {
+            self.routes.get().observe(Observed::Ends { node, how });
+        }
+        self.machines[node].kill().await?;
+        self.findings.get().fenced_now.remove(&node);
+        Ok(())
+    }
+}

@@ -1,0 +1,286 @@
+//! Sockets for netcheck on the simulated network, in tokio's paused time.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use knot_engine::membership::Closed;
+use knot_engine::{Instant, SessionEvent, SessionId};
+use knot_netcheck::{
+    BoxFuture, CLUSTER_PORT, ConnectError, Datagrams, Identity, Key, Network, Pipe, Responder, Route, Segments, Service,
+};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::{Notify, mpsc, oneshot};
+
+use crate::models::network::{Delivery, Links, Plan, Process, Streams};
+use crate::primitives::jobs::lock;
+use crate::scenario::FaultKind;
+
+pub(super) const NODES: usize = 3;
+const ADDRESSES: [[u8; 4]; NODES] = [[10, 0, 0, 1], [10, 0, 0, 2], [10, 0, 0, 3]];
+const STREAM_BUFFER_BYTES: usize = 64 << 10;
+const QUEUE_MAX: usize = 1_024;
+
+type Connected = Result<Box<dyn Pipe>, ConnectError>;
+
+pub(super) struct Fabric {
+    started: tokio::time::Instant,
+    traffic: Mutex<Traffic>,
+    changed: Notify,
+}
+
+struct Traffic {
+    links: Links,
+    streams: Streams,
+    due: BTreeMap<(Instant, u64), Delivery>,
+    counter: u64,
+    connecting: BTreeMap<SessionId, oneshot::Sender<Connected>>,
+    readers: BTreeMap<SessionId, mpsc::Sender<Bytes>>,
+    pongs: [Option<mpsc::Sender<Bytes>>; NODES],
+    /// The latest sender to each node; only one probe runs at a time.
+    pinged_by: [usize; NODES],
+    crashed: Option<usize>,
+    clock_offsets_ms: [i64; NODES],
+}
+
+#[derive(Clone)]
+pub(super) struct Station {
+    pub(super) fabric: Arc<Fabric>,
+    pub(super) node: usize,
+}
+
+struct PingSocket {
+    station: Station,
+    to: usize,
+    pongs: mpsc::Receiver<Bytes>,
+}
+
+pub(super) fn address(node: usize) -> SocketAddr {
+    (ADDRESSES[node], CLUSTER_PORT).into()
+}
+
+fn node_at(to: SocketAddr) -> Option<usize> {
+    (0..NODES).find(|node| address(*node) == to)
+}
+
+fn process(node: usize) -> Process {
+    Process { node, start: 1 }
+}
+
+impl Fabric {
+    pub(super) fn new(mut links: Links) -> Arc<Self> {
+        (0..NODES).for_each(|node| links.process_started(process(node)));
+        let traffic = Traffic {
+            links,
+            streams: Streams::default(),
+            due: BTreeMap::new(),
+            counter: 0,
+            connecting: BTreeMap::new(),
+            readers: BTreeMap::new(),
+            pongs: Default::default(),
+            pinged_by: [0; NODES],
+            crashed: None,
+            clock_offsets_ms: [0; NODES],
+        };
+        Arc::new(Self { started: tokio::time::Instant::now(), traffic: Mutex::new(traffic), changed: Notify::new() })
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the links handle the other faults")]
+    pub(super) fn inject(&self, fault: &FaultKind) {
+        self.act(|traffic, now, plan| match *fault {
+            FaultKind::Reset { node } => traffic.streams.reset_all(node, now, plan),
+            FaultKind::HalfOpen { node } => traffic.streams.forget_all(node, now, plan),
+            FaultKind::Clock { node, offset_s } => traffic.clock_offsets_ms[node] = offset_s * 1_000,
+            FaultKind::Crash { node, power, .. } => {
+                traffic.links.process_died(node, !power);
+                traffic.crashed = Some(node);
+            }
+            _ => traffic.links.set(fault, true),
+        });
+    }
+
+    pub(super) async fn run(self: Arc<Self>, responders: [Responder; NODES]) {
+        loop {
+            let next = lock(&self.traffic).due.first_key_value().map(|((at, _), _)| *at);
+            let wait = next.map_or(Duration::MAX, |at| at.since(self.now()));
+            if !wait.is_zero() {
+                let _ = tokio::time::timeout(wait, self.changed.notified()).await;
+                continue;
+            }
+            let Some((_, delivery)) = lock(&self.traffic).due.pop_first() else { continue };
+            if let Delivery::Datagram { to, bytes } = delivery {
+                self.on_datagram(&responders[to], to, bytes);
+            } else {
+                self.act(|traffic, now, plan| traffic.on_stream_event(&self, &responders, delivery, now, plan));
+            }
+        }
+    }
+
+    fn now(&self) -> Instant {
+        Instant::ZERO + self.started.elapsed()
+    }
+
+    fn act<T>(&self, action: impl FnOnce(&mut Traffic, Instant, &mut Plan) -> T) -> T {
+        let (mut traffic, mut plan) = (lock(&self.traffic), Plan::new());
+        let result = action(&mut traffic, self.now(), &mut plan);
+        for (at, delivery) in plan {
+            let order = traffic.next_number();
+            traffic.due.insert((at, order), delivery);
+            self.changed.notify_one();
+        }
+        result
+    }
+
+    fn on_datagram(&self, responder: &Responder, node: usize, bytes: Bytes) {
+        self.act(|traffic, now, plan| {
+            let from = traffic.pinged_by[node];
+            if let Some(socket) = traffic.pongs[node].as_ref().filter(|socket| !socket.is_closed()) {
+                let _ = socket.try_send(bytes);
+            } else if traffic.crashed != Some(node)
+                && let Some(pong) = responder.handle_datagram(&bytes, address(from))
+            {
+                traffic.links.send_datagram((node, from), &pong.into(), now, plan);
+            }
+        });
+    }
+
+    fn pipe(self: Arc<Self>, end: (Process, SessionId), mut frames: mpsc::Receiver<Bytes>) -> Box<dyn Pipe> {
+        let (outer, mut inner) = tokio::io::duplex(STREAM_BUFFER_BYTES);
+        tokio::spawn(async move {
+            loop {
+                let mut written = BytesMut::with_capacity(STREAM_BUFFER_BYTES);
+                tokio::select! {
+                    biased;
+                    frame = frames.recv() => match frame {
+                        Some(frame) if inner.write_all(&frame).await.is_ok() => continue,
+                        _ => break,
+                    },
+                    read = inner.read_buf(&mut written) => if !matches!(read, Ok(1..)) { break },
+                }
+                self.act(|traffic, now, plan| {
+                    traffic.streams.send(&mut traffic.links, end, written.freeze(), now, plan)
+                });
+            }
+            self.act(|traffic, now, plan| traffic.streams.close(&mut traffic.links, end, now, plan));
+        });
+        Box::new(outer)
+    }
+}
+
+impl Traffic {
+    fn next_number(&mut self) -> u64 {
+        self.counter += 1;
+        self.counter
+    }
+
+    fn on_stream_event(
+        &mut self,
+        fabric: &Arc<Fabric>,
+        responders: &[Responder],
+        delivery: Delivery,
+        now: Instant,
+        plan: &mut Plan,
+    ) -> Option<()> {
+        match delivery {
+            Delivery::Connect(attempt) => {
+                let acceptor =
+                    (Streams::on_connect(&mut self.links, &attempt, now, plan)?, SessionId(self.next_number()));
+                self.streams.open(&mut self.links, (attempt.from, attempt.session), acceptor, now, plan);
+            }
+            Delivery::Session { session, event, .. } => {
+                let is_refused = matches!(event, SessionEvent::Closed(Closed::Refused));
+                let error = if is_refused { ConnectError::Refused } else { ConnectError::TimedOut };
+                self.connecting.remove(&session)?.send(Err(error)).ok()?;
+            }
+            Delivery::Opened { stream, side } => {
+                let (process, session) = self.streams.on_opened(stream, side)?;
+                let (reader, frames) = mpsc::channel(QUEUE_MAX);
+                self.readers.insert(session, reader);
+                let pipe = fabric.clone().pipe((process, session), frames);
+                if let Some(opener) = self.connecting.remove(&session) {
+                    return opener.send(Ok(pipe)).ok();
+                }
+                let (responder, from) = (responders[process.node].clone(), address(self.streams.node_of(stream, 0)?));
+                tokio::spawn(async move { responder.serve(pipe, from, ()).await });
+            }
+            Delivery::Arrive { stream, side, frame } => {
+                let (_, session, frame) = self.streams.on_arrive(&mut self.links, (stream, side), frame, now, plan)?;
+                self.readers.get(&session)?.try_send(frame).ok()?;
+            }
+            Delivery::Break { stream, side, .. } => drop(self.readers.remove(&self.streams.on_break(stream, side)?.1)),
+            Delivery::Retry { stream, since } => self.streams.on_retry(&mut self.links, (stream, since), now, plan),
+            Delivery::GiveUp { stream, since } => self.streams.on_give_up(stream, since, now, plan),
+            Delivery::Departed { .. } | Delivery::Datagram { .. } => {}
+        }
+        Some(())
+    }
+}
+
+impl Network for Station {
+    fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
+        Box::pin(async move { Ok(vec![(host.parse::<IpAddr>().map_err(io::Error::other)?, port).into()]) })
+    }
+
+    fn route(&self, _: SocketAddr) -> Option<Route> {
+        Some(Route { source: address(self.node).ip(), mtu: None })
+    }
+
+    fn connect(&self, to: SocketAddr, _: Segments) -> BoxFuture<'_, Connected> {
+        let (opener, connected) = oneshot::channel();
+        self.fabric.act(|traffic, now, plan| {
+            let session = SessionId(traffic.next_number());
+            traffic.connecting.insert(session, opener);
+            traffic.streams.connect(&mut traffic.links, (process(self.node), session), node_at(to), now, plan);
+        });
+        Box::pin(async { connected.await.unwrap_or(Err(ConnectError::TimedOut)) })
+    }
+
+    fn datagrams(&self, to: SocketAddr) -> io::Result<Box<dyn Datagrams>> {
+        let to = node_at(to).ok_or(io::ErrorKind::HostUnreachable)?;
+        let (socket, pongs) = mpsc::channel(QUEUE_MAX);
+        let mut traffic = lock(&self.fabric.traffic);
+        (traffic.pongs[self.node], traffic.pinged_by[to]) = (Some(socket), self.node);
+        Ok(Box::new(PingSocket { station: self.clone(), to, pongs }))
+    }
+
+    fn unix_ms(&self) -> i64 {
+        (self.fabric.now().as_micros() / 1_000).cast_signed() + lock(&self.fabric.traffic).clock_offsets_ms[self.node]
+    }
+}
+
+impl Service for Station {
+    fn keys(&self) -> Vec<Key> {
+        vec![Key::derive(b"simulated")]
+    }
+
+    fn identity(&self) -> Identity {
+        Identity { id: self.node.to_string(), ..Identity::default() }
+    }
+
+    fn unix_ms(&self) -> i64 {
+        Network::unix_ms(self)
+    }
+
+    fn answer<'a>(&'a self, _: &'a Identity, _: SocketAddr, request: Vec<u8>) -> BoxFuture<'a, Vec<u8>> {
+        Box::pin(async { request })
+    }
+}
+
+impl Datagrams for PingSocket {
+    fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let (link, bytes) = ((self.station.node, self.to), Bytes::copy_from_slice(bytes));
+        self.station.fabric.act(|traffic, now, plan| traffic.links.send_datagram(link, &bytes, now, plan));
+        Ok(())
+    }
+
+    fn receive<'a>(&'a mut self, buffer: &'a mut [u8]) -> BoxFuture<'a, io::Result<usize>> {
+        Box::pin(async move {
+            let pong = self.pongs.recv().await.ok_or(io::ErrorKind::BrokenPipe)?;
+            buffer[..pong.len()].copy_from_slice(&pong);
+            Ok(pong.len())
+        })
+    }
+}

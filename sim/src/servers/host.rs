@@ -1,0 +1,375 @@
+//! A simulated machine and its process supervisor.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use knot_engine::storage::LOST_COMMITS_KEY;
+use knot_engine::{Instant, NodeKey, Table, Wall, Write, membership};
+use knot_server::config::{Settings, Trust};
+use knot_server::simulated::{self, Simulated};
+use knot_server::spaces::Containers;
+use knot_server::storage::{JournaledStorage, Storage, StorageError};
+use knot_server::websocket::Dialer;
+use knot_server::{Platform, RunError, run_server};
+use tokio::sync::{oneshot, watch};
+
+use super::containers::SimContainers;
+use super::disk::CrashDisk;
+use super::laptop::Laptop;
+use super::network::SimNetwork;
+use super::watched::WatchedStorage;
+use super::wires::Wires;
+use super::{Planted, provider};
+use crate::blackbox::{Findings, Loss, Runtimes, TOKEN, config};
+use crate::checker::Invariant;
+use crate::draw::Draw;
+use crate::models::later::Later;
+use crate::models::network::Process;
+use crate::models::node::hasty;
+use crate::observation::watch::End;
+use crate::primitives::shared::Shared;
+use crate::scenario::{FaultKind, LEAF_ZONE, RESTART_AFTER, Scenario};
+
+pub(super) const WALL_ORIGIN_MS: i64 = 1_800_000_000_000;
+
+#[derive(Clone, Debug)]
+pub(super) struct Host {
+    pub(super) node: usize,
+    pub(super) disk: CrashDisk,
+    pub(super) laptop: Option<Shared<Laptop>>,
+    /// More lines for the table `[server.cluster]`.
+    pub(super) cluster_settings: String,
+    pub(super) has_provider: bool,
+    scenario: Arc<Scenario>,
+    names: Arc<[String]>,
+    wires: Wires,
+    findings: Shared<Findings>,
+    planted: Planted,
+    machine: Shared<Machine>,
+    containers: SimContainers,
+}
+
+/// State that survives restarts, besides the disk.
+#[derive(Debug)]
+struct Machine {
+    randomness: Draw,
+    commits: Draw,
+    later: Later,
+    /// Added to every commit.
+    slow: Duration,
+    offset_s: i64,
+    /// How often the machine was replaced.
+    replaced: u64,
+    /// The key stream of a mounted copy.
+    copied_key: Option<String>,
+    stop: Option<watch::Sender<bool>>,
+    stays_down: bool,
+    storage: Option<Weak<dyn Storage>>,
+    /// The rows of a backup, which the next start puts on the empty disk.
+    restored: Vec<Write>,
+    /// Replaces the default name.
+    cluster_name: Option<String>,
+}
+
+impl Host {
+    pub(super) fn new(
+        node: usize,
+        scenario: &Arc<Scenario>,
+        wires: &Wires,
+        findings: &Shared<Findings>,
+        runtimes: &Shared<Runtimes>,
+        planted: Planted,
+    ) -> Self {
+        let draw = |what: &str| Draw::new(scenario.seed, &format!("{what} {node}"));
+        let (runtimes, draws) = (runtimes.clone(), Shared::new(draw("containers")));
+        let containers = SimContainers { node, runtimes, findings: findings.clone(), draw: draws };
+        Self {
+            node,
+            disk: CrashDisk::new(draw("crash disk")),
+            laptop: None,
+            cluster_settings: String::new(),
+            has_provider: false,
+            scenario: scenario.clone(),
+            names: scenario.nodes.iter().map(|node| node.name.clone()).collect(),
+            wires: wires.clone(),
+            findings: findings.clone(),
+            planted,
+            machine: Shared::new(Machine {
+                randomness: draw("randomness"),
+                commits: draw("commits"),
+                later: Later::new(draw("later version")),
+                slow: Duration::ZERO,
+                offset_s: scenario.nodes[node].clock_offset_s,
+                replaced: 0,
+                copied_key: None,
+                stop: None,
+                stays_down: false,
+                storage: None,
+                restored: Vec::new(),
+                cluster_name: None,
+            }),
+            containers,
+        }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.scenario.nodes[self.node].name
+    }
+
+    /// Stops the process gracefully, without a restart.
+    pub(super) fn stop(&self) {
+        let mut machine = self.machine.get();
+        machine.stays_down = true;
+        if let Some(stop) = machine.stop.take() {
+            // It may have stopped already.
+            let _ = stop.send(true);
+        }
+    }
+
+    pub(super) fn may_start(&self) {
+        self.machine.get().stays_down = false;
+    }
+
+    /// Replaces the machine: same name, new key, empty disk.
+    pub(super) fn replace(&self) {
+        self.machine.get().replaced += 1;
+        self.restore(Vec::new());
+        self.containers.runtimes.get().replace(self.node);
+        self.disk.lose();
+    }
+
+    /// `None` while the process is down.
+    pub(super) fn storage(&self) -> Option<Arc<dyn Storage>> {
+        self.machine.get().storage.as_ref()?.upgrade()
+    }
+
+    /// Fills the disk of a replaced machine, as `knot backup restore` does.
+    pub(super) fn restore(&self, rows: Vec<Write>) {
+        self.machine.get().restored = rows;
+    }
+
+    /// Takes effect at the next start.
+    pub(super) fn rename_cluster(&self, name: &str) {
+        self.machine.get().cluster_name = Some(name.to_owned());
+    }
+
+    /// Mounts a copy of another machine's data and key.
+    pub(super) fn mount_copy(&self, other: &Self) {
+        let key = other.key();
+        self.machine.get().copied_key = Some(key);
+        self.disk.mount_copy(&other.disk);
+    }
+
+    pub(super) fn unmount_copy(&self) {
+        self.machine.get().copied_key = None;
+        self.disk.unmount_copy();
+    }
+
+    /// The name of the random stream for the node key.
+    fn key(&self) -> String {
+        let machine = self.machine.get();
+        machine.copied_key.clone().unwrap_or_else(|| format!("key {} of {}", self.node, machine.replaced))
+    }
+
+    pub(super) fn clear_fenced(&self) {
+        self.findings.get().fenced_now.remove(&self.node);
+    }
+
+    pub(super) fn lose_power(&self) {
+        self.containers.runtimes.get().power_lost(self.node);
+    }
+
+    pub(super) fn set_slow(&self, by: Duration) {
+        self.machine.get().slow = by;
+    }
+
+    pub(super) fn set_clock(&self, by_s: i64) {
+        self.machine.get().offset_s += by_s;
+    }
+
+    pub(super) async fn supervise(self) -> turmoil::Result {
+        let starts = Duration::from_millis(self.scenario.nodes[self.node].start_at_ms);
+        tokio::time::sleep(starts.saturating_sub(turmoil::sim_elapsed().unwrap_or_default())).await;
+        loop {
+            match self.open() {
+                Ok(storage) => self.serve(storage).await,
+                Err(error @ (StorageError::Corrupt(_) | StorageError::Version { .. })) => self.wipe(&error.to_string()),
+                // The error may be transient.
+                Err(_) => {}
+            }
+            if self.machine.get().stays_down {
+                return Ok(());
+            }
+            tokio::time::sleep(RESTART_AFTER).await;
+        }
+    }
+
+    /// Opens the store as a cluster member does. A real folder holds a restored backup before it gets its name.
+    fn open(&self) -> Result<JournaledStorage, StorageError> {
+        let folder = Arc::new(self.disk.take_over());
+        let open = |accepts_damage| {
+            JournaledStorage::on_segments_simulated(folder.clone(), accepts_damage, self.planted.defect)
+        };
+        let storage = match open(false) {
+            Err(StorageError::Corrupt(why)) => {
+                self.note_damage(&why);
+                let storage = open(true)?;
+                // A leaf starts only with its operator's consent, which accepts the doubtful documents.
+                if self.scenario.nodes[self.node].zone == LEAF_ZONE {
+                    storage.commit(&[&[Write { table: Table::Meta, key: LOST_COMMITS_KEY.into(), value: None }]])?;
+                }
+                storage
+            }
+            opened => opened?,
+        };
+        if !self.disk.is_installed() {
+            let restored = self.machine.get().restored.clone();
+            storage.commit(&[&restored])?;
+            self.disk.mark_installed();
+        }
+        Ok(storage)
+    }
+
+    async fn serve(&self, storage: JournaledStorage) {
+        let process = self.wires.get().process_started(self.node);
+        let (ready, _) = oneshot::channel();
+        let (stop, stopped) = watch::channel(false);
+        self.machine.get().stop = Some(stop);
+        let ended = run_server(self.settings(), self.platform(process, storage), ready, stopped).await;
+        self.wires.get().process_died(self.node, if ended.is_ok() { End::Clean } else { End::Killed });
+        match ended {
+            Err(RunError::Corrupt(why)) => self.wipe(&why.to_string()),
+            Err(RunError::Storage(damage @ StorageError::Corrupt(_))) => self.wipe(&damage.to_string()),
+            Err(RunError::Panicked(why)) => self.violation(Invariant::NoPanic, why),
+            Ok(_) | Err(_) => {}
+        }
+    }
+
+    /// Wipes the disk, as the corruption error tells operators to.
+    fn wipe(&self, why: &str) {
+        self.note_damage(why);
+        self.disk.lose();
+    }
+
+    /// Corruption excuses lost writes, but must itself be explained by a fault.
+    fn note_damage(&self, why: &str) {
+        let now = now();
+        let began = |at_ms: u64| Instant::from_micros(at_ms * 1_000) <= now;
+        let begun = || self.scenario.faults.iter().filter(|fault| began(fault.at_ms)).map(|fault| &fault.kind);
+        // A copy inherits the corruption of its source.
+        let copied = begun().filter_map(|kind| {
+            if let FaultKind::Clone { node, to } = kind { (*to == self.node).then_some(*node) } else { None }
+        });
+        let disks: Vec<usize> = copied.chain([self.node]).collect();
+        if !begun().any(|kind| kind.damages().is_some_and(|node| disks.contains(&node))) {
+            self.violation(Invariant::AcknowledgedKept, format!("data is corrupt without a fault: {why}"));
+        }
+        self.has_lost(Instant::ZERO, now);
+    }
+
+    pub(super) fn has_lost(&self, since: Instant, until: Instant) {
+        self.findings.get().lose(Loss { node: self.node, since, until });
+    }
+
+    fn violation(&self, invariant: Invariant, detail: String) {
+        self.findings.get().violation(invariant, now(), self.node, detail);
+    }
+
+    fn settings(&self) -> Settings {
+        let name = &self.scenario.nodes[self.node].name;
+        let address = self.wires.get().address(self.node).to_string();
+        let text = config(&self.scenario, self.node, &address, |seed| self.scenario.nodes[seed].name.clone(), "");
+        let text = text + &self.cluster_settings;
+        let text = self.machine.get().cluster_name.iter().fold(text, |text, name| format!("{text}name = '{name}'\n"));
+        let text = if self.has_provider { text + &provider::config() } else { text };
+        let text = self.laptop.as_ref().and_then(|laptop| laptop.get().config.clone()).unwrap_or(text);
+        let file = std::path::Path::new("knot.toml");
+        let mut settings =
+            Settings::parse(Some((file, &text)), &BTreeMap::new(), name).expect("the configuration is right");
+        provider::set_issuer(&mut settings);
+        if let Some(mut retention) = self.scenario.bounds.retention() {
+            retention.retire_after = settings.config.retention.retire_after;
+            settings.config.retention = retention;
+        }
+        settings
+    }
+
+    fn platform(&self, process: Process, storage: JournaledStorage) -> Platform<SimNetwork> {
+        let seed = self.machine.get().randomness.bytes();
+        let mut key = Draw::new(self.scenario.seed, &self.key());
+        let machine = self.machine.clone();
+        Platform {
+            network: SimNetwork { process, names: self.names.clone(), wires: self.wires.clone() },
+            storage: self.watched(storage),
+            node_key: NodeKey::from_bytes(key.bytes()),
+            token: TOKEN.into(),
+            tls: None,
+            dialer: Dialer::new(&Trust { skip_verify: true, ..Trust::default() }).expect("it reads nothing"),
+            seed,
+            wall: Arc::new(move || {
+                let elapsed = turmoil::sim_elapsed().unwrap_or_default().as_millis();
+                let elapsed = i64::try_from(elapsed).unwrap_or(i64::MAX);
+                Wall(WALL_ORIGIN_MS + elapsed + machine.get().offset_s * 1_000)
+            }),
+            reload: None,
+            simulated: Some(self.simulated()),
+        }
+    }
+
+    fn watched(&self, storage: JournaledStorage) -> Arc<dyn Storage> {
+        let findings = self.scenario.bounds.history_ms.map(|_| self.findings.clone());
+        let laptop = self.laptop.clone();
+        let on_commit = move |writes: &[Write]| {
+            if let Some(laptop) = &laptop {
+                for value in writes.iter().flat_map(|write| &write.value) {
+                    laptop.get().committed.extend_from_slice(value);
+                }
+            } else if let Some(findings) = &findings {
+                findings.get().archive.get_or_insert_default().on_commit(writes);
+            }
+        };
+        let storage: Arc<dyn Storage> = Arc::new(WatchedStorage { storage, on_commit });
+        self.machine.get().storage = Some(Arc::downgrade(&storage));
+        if let Some(laptop) = &self.laptop {
+            laptop.get().storage = Some(Arc::downgrade(&storage));
+        }
+        storage
+    }
+
+    fn simulated(&self) -> Simulated {
+        let (machine, disk) = (self.machine.clone(), self.scenario.disk.clone());
+        let (bounds, is_hasty) = (self.scenario.bounds.clone(), self.scenario.hasty);
+        Simulated {
+            commit_takes: Arc::new(move || {
+                let mut machine = machine.get();
+                let usual = machine.commits.between(disk.commit_min_us, disk.commit_max_us + 1);
+                Duration::from_micros(usual) + machine.slow
+            }),
+            tune: Arc::new(move |config| {
+                config.limits = bounds.limits();
+                config.membership = bounds.membership(if is_hasty { hasty() } else { membership::Config::default() });
+            }),
+            faults: self.planted.faults,
+            defect: self.planted.defect,
+            containers: self.scenario.tenants.then(|| Arc::new(self.containers.clone()) as Arc<dyn Containers>),
+            later: self.scenario.nodes[self.node].later_version.then(|| self.later()),
+        }
+    }
+
+    /// Injects messages from a future release until the quiet period.
+    fn later(&self) -> Arc<dyn Fn() -> simulated::Later + Send + Sync> {
+        let (quiet_at, machine) = (self.scenario.quiet_at(), self.machine.clone());
+        Arc::new(move || {
+            let mut machine = machine.get();
+            if now() >= quiet_at {
+                return simulated::Later::default();
+            }
+            simulated::Later { frame: machine.later.frame(), datagram: machine.later.datagram() }
+        })
+    }
+}
+
+pub(super) fn now() -> Instant {
+    Instant::ZERO + turmoil::sim_elapsed().unwrap_or_default()
+}

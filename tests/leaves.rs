@@ -2,6 +2,7 @@
 
 mod away;
 mod daily;
+mod laptop;
 mod resolve;
 
 use std::fs;

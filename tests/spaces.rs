@@ -1,6 +1,8 @@
 //! Spaces over HTTP, without real containers.
 
 mod lifecycle;
+mod runtime;
+mod starter;
 
 use std::fs;
 use std::process::{Command, Stdio};

@@ -17,7 +17,8 @@
 //! | [`replica`] | the parts; it routes requests, rows, verdicts and completions between them |
 //!
 //! A lower part never names a higher one. It returns a value instead, such as a [`Step`](open::Step), a job or a
-//! [`Completion`](store::batch::Completion), and the replica passes that on. `tests/tidy.rs` checks the imports.
+//! [`Completion`](store::batch::Completion), and the replica passes that on. `tests/repository/tidy.rs` checks the
+//! imports.
 //!
 //! A *job* is pure work that the driver may run on another thread, and its *verdict* is the result. A *trial* is the
 //! job that applies a peer's changes for the first time, and so verifies them. A *full sync* is a repair that leaves no

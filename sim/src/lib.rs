@@ -11,7 +11,7 @@
 //!
 //! # Layout of the source
 //!
-//! A module imports only those above it in this table, which `tests/tidy.rs` checks. Most are private, and
+//! A module imports only those above it in this table, which `tests/repository/tidy.rs` checks. Most are private, and
 //! the crate root re-exports their public parts.
 //!
 //! | Module | Job |

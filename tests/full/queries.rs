@@ -1,4 +1,4 @@
-//! Many and large queries, compared with the model. `tests/queries.rs` states the laws.
+//! Many and large queries, compared with the model. `tests/documents/queries.rs` states the laws.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! Runs `tests/browser` in headless Chromium against three servers.
+//! Runs `tests/gate/browser` in headless Chromium against three servers.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -38,7 +38,7 @@ fn find(name: &str) -> Option<PathBuf> {
 
 /// Copies the scripts out of the source tree. Reinstalls packages when their versions change.
 fn prepare() -> Result<PathBuf, String> {
-    let from = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("tests/browser");
+    let from = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("tests/gate/browser");
     let to = Path::new(env!("CARGO_TARGET_TMPDIR")).join("browser");
     fs::create_dir_all(&to).unwrap();
     let lock = fs::read(from.join("package-lock.json")).unwrap();

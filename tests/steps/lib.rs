@@ -1,6 +1,6 @@
 //! The steps and constants that the black-box tests of one subject share across tiers.
 //!
-//! Each module has the name of its tests' file. What suits any subject is in `tests/support`.
+//! Each module has the name of its tests' file or folder. What suits any subject is in `tests/support`.
 
 #![expect(missing_debug_implementations, reason = "nobody prints a fixture")]
 #![expect(clippy::new_without_default, reason = "these constructors create folders")]

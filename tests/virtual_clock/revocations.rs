@@ -11,7 +11,7 @@ use support::accounts::{create_role, create_user, log_in};
 
 use super::clock::Clock;
 use super::server::{Server, cluster, standalone};
-use crate::feed::{line_of, live};
+use crate::documents::feed::{line_of, live};
 
 const DELAY_MAX: Duration = Duration::from_secs(2);
 

@@ -1,7 +1,7 @@
 //! The calls that only Linux has, each with a fallback for other Unix systems.
 //!
-//! No other module of the server names an operating system or reads `/proc`; `tests/tidy.rs` checks that. The network
-//! check is a program of its own, so it has its own such module.
+//! No other module of the server names an operating system or reads `/proc`; `tests/repository/tidy.rs` checks that.
+//! The network check is a program of its own, so it has its own such module.
 
 #[cfg(not(target_os = "linux"))]
 use self::fallback as system;

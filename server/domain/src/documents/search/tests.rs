@@ -1,4 +1,4 @@
-//! Single cases of the language. `tests/queries.rs` compares whole answers with a model.
+//! Single cases of the language. `tests/documents/queries.rs` compares whole answers with a model.
 
 use quickcheck::quickcheck;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Requests from the scripts of other origins. `tests/browser/origins.mjs` makes them in a real browser.
+//! Requests from the scripts of other origins. `tests/gate/browser/origins.mjs` makes them in a real browser.
 
 use serde_json::json;
 use support::accounts::ADMINISTRATOR;

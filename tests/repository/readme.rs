@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use knot_engine::seal::ClusterKey;
 use steps::readme::{DOCUMENTED_URLS, TOUR_TIMEOUT, sh_blocks};
 
-const README: &str = include_str!("../README.md");
+const README: &str = include_str!("../../README.md");
 const DEMO_TIMEOUT: Duration = Duration::from_secs(90);
 
 struct ChildGuard(Child);
@@ -59,7 +59,7 @@ fn demo(folder: &Path) -> (ChildGuard, Vec<String>) {
 
 #[test]
 fn readme_tour_runs() {
-    let _ports = crate::demo::lock_ports();
+    let _ports = crate::cli::demo::lock_ports();
     let folder = tempfile::tempdir().unwrap();
     let (_demo, urls) = demo(folder.path());
     assert_eq!(urls.len(), DOCUMENTED_URLS.len(), "{urls:?}");
@@ -95,7 +95,7 @@ fn readme_tour_runs() {
 
 #[test]
 fn documented_cluster_keys_are_rejected() {
-    for page in [include_str!("../docs/deploy.md"), include_str!("../docs/network.md")] {
+    for page in [include_str!("../../docs/deploy.md"), include_str!("../../docs/network.md")] {
         let key = page.lines().find_map(|line| line.strip_prefix("key = ")).unwrap();
         assert!(ClusterKey::new(key.trim_matches('"')).is_err(), "{key}");
     }

@@ -12,7 +12,7 @@ use steps::render::{Background, put, read};
 use support::cluster::wait_until_equal;
 use support::{Server, Setup, TOKEN, wait_for};
 
-use crate::mirror::api_token;
+use crate::documents::mirror::api_token;
 
 const VALUE: &str = "{{ doc('c', 'k').v }}";
 

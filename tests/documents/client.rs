@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 /// The example that opens the crate's documentation.
 mod documented {
-    include!("../server/client/src/example.rs");
+    include!("../../server/client/src/example.rs");
 
     pub(super) async fn run(urls: &[String], token: &str) {
         example(urls, token).await.unwrap();
@@ -41,7 +41,7 @@ fn freeze(server: &Server) {
 fn the_documented_example_runs() {
     let server = Server::start(Setup::alone());
     run(documented::run(&[server.setup.url()], TOKEN));
-    assert!(include_str!("../docs/client.md").contains(include_str!("../server/client/src/example.rs")));
+    assert!(include_str!("../../docs/client.md").contains(include_str!("../../server/client/src/example.rs")));
 }
 
 #[test]

@@ -9,8 +9,8 @@ use support::{Server, Setup};
 fn format_2_is_served_before_and_after_its_conversion() {
     let mut server = Server::prepare(Setup::new("one", "au"));
     let files: [(&str, &[u8]); 2] = [
-        ("knot.redb", include_bytes!("../server/node/fixtures/format-2.redb.lz4")),
-        ("knot.journal", include_bytes!("../server/node/fixtures/format-2.journal.lz4")),
+        ("knot.redb", include_bytes!("../../server/node/fixtures/format-2.redb.lz4")),
+        ("knot.journal", include_bytes!("../../server/node/fixtures/format-2.journal.lz4")),
     ];
     for (name, packed) in files {
         std::fs::write(server.data_dir().join(name), lz4_flex::decompress_size_prepended(packed).unwrap()).unwrap();

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const MARKER: &str = "<!-- tests/reference.rs generates the rest of this page. -->\n";
+const MARKER: &str = "<!-- tests/repository/reference.rs generates the rest of this page. -->\n";
 const REGENERATE: &str = "UPDATE_DOCS=1 cargo test --workspace --test server reference::";
 
 #[test]

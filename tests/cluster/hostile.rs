@@ -1,7 +1,7 @@
 //! Servers survive a malicious peer with the cluster key, and quarantine its invalid changes.
 
 #[allow(dead_code, unreachable_pub, reason = "the fuzzer needs more of it, in a library")]
-#[path = "../fuzz/harness/src/gate/parts.rs"]
+#[path = "../../fuzz/harness/src/gate/parts.rs"]
 mod parts;
 
 use std::process::Command;

@@ -11,7 +11,7 @@ use support::accounts::{log_in, standalone};
 use support::{Server, wait_until};
 
 use super::MERGE;
-use crate::schemas::{JSON_PATCH, bulk, post_form};
+use crate::documents::schemas::{JSON_PATCH, bulk, post_form};
 
 #[test]
 fn a_quota_counts_all_collections_and_scopes_of_its_grant_across_restarts() {

@@ -32,7 +32,7 @@ fn a_session_alone_cannot_take_over_its_account() {
     for page in ["/profile".to_owned(), format!("/users/{id}")] {
         let form = format!(
             "was={}&username=ann&active=on&role={ADMINISTRATOR}&timezone=Europe/Rome&email=",
-            crate::pages::marks(&ann.get(&page).text()),
+            crate::web::pages::marks(&ann.get(&page).text()),
         );
         assert!(
             post_form(&ann, &page, &format!("{form}thief@example.org")).expect(403).text().contains("current password")

@@ -1,0 +1,15 @@
+//! Writing, reading and following documents, over HTTP and through `knot-client`.
+
+mod arrays;
+mod bulk;
+mod causal;
+mod client;
+mod conflicts;
+mod expiry;
+pub(crate) mod feed;
+mod history;
+pub(crate) mod mirror;
+mod queries;
+mod retries;
+mod revert;
+pub(crate) mod schemas;

@@ -1,0 +1,9 @@
+//! What a server offers over HTTP: the rules of its API, and its pages.
+
+mod collection_page;
+mod drafts;
+mod http;
+mod input;
+mod openapi;
+mod origins;
+pub(crate) mod pages;

@@ -90,11 +90,11 @@ bench *args:
     cargo build --release
     cargo run --release -p knot-bench -- --knot "${CARGO_TARGET_DIR:-target}/release/knot" --dir "${CARGO_TARGET_DIR:-target}" {{args}}
 
-# Update the screenshots of docs/pages.md; needs Chromium, Node and pngquant
+# Update the screenshots of docs/operate/pages.md; needs Chromium, Node and pngquant
 pictures:
     rm -rf target/pictures docs/images/pages && mkdir -p docs/images/pages
     KNOT_SCREENSHOTS=$PWD/target/pictures cargo test --workspace --test gate browser::
-    for name in $(grep -o 'images/pages/[a-z0-9-]*.png' docs/pages.md | sort -u); do \
+    for name in $(grep -o 'images/pages/[a-z0-9-]*.png' docs/operate/pages.md | sort -u); do \
         pngquant --speed 1 --strip --output "docs/$name" 32 "target/pictures/$(basename "$name")"; done
 
 # Logins, lists and requests of a server with 10,000 users, 100,000 tokens and 1,000 templates

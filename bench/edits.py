@@ -3,7 +3,7 @@
 
     bench/edits.py --knot target/release/knot
 
-The server listens on loopback, and every document is checked. docs/benchmarks.md explains the rows.
+The server listens on loopback, and every document is checked. docs/reference/benchmarks.md explains the rows.
 """
 
 import argparse

@@ -3,8 +3,8 @@
 
     bench/store.py --knot target/release/knot
 
-docs/benchmarks.md has the results. The default size needs 25 GB in the temporary folder. The server listens on
-loopback, and every document is checked at the end.
+docs/reference/benchmarks.md has the results. The default size needs 25 GB in the temporary folder. The server listens
+on loopback, and every document is checked at the end.
 """
 
 import argparse

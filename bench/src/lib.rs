@@ -1,7 +1,7 @@
 //! Starts knot, etcd and Redis side by side on loopback, gives all the same work, and prints Markdown tables.
 //!
-//! `docs/benchmarks.md` explains the method and the rows. The sections are `writes`, `updates` and `large`. They
-//! drive a `cluster` of each `system`, and check every response: a wrong result fails the run.
+//! `docs/reference/benchmarks.md` explains the method and the rows. The sections are `writes`, `updates` and `large`.
+//! They drive a `cluster` of each `system`, and check every response: a wrong result fails the run.
 //!
 //! All clients share one thread, because they compete with the servers for the processors. Servers and folders are
 //! removed when their owners are dropped, so an error, a panic and a signal all clean up in the same way.

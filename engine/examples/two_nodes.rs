@@ -1,6 +1,6 @@
 //! Two nodes in one process, without sockets, disks or a clock: one writes a document, the other reads it.
 //!
-//! `cargo run -p knot-engine --example two_nodes`. `docs/embedding.md` walks through it.
+//! `cargo run -p knot-engine --example two_nodes`. `docs/develop/embedding.md` walks through it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Range;

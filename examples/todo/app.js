@@ -1,4 +1,4 @@
-// A to-do list for several users, with no backend but knot. docs/tutorial.md explains it.
+// A to-do list for several users, with no backend but knot. docs/develop/tutorial.md explains it.
 
 import { Client, KnotError } from "./dist/index.js";
 

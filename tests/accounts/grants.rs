@@ -1,4 +1,4 @@
-//! The laws of `docs/grants.md`, on real servers.
+//! The laws of `docs/develop/grants.md`, on real servers.
 //!
 //! Every document that a test's user must not see has [`SECRET`] in its key and in its value.
 

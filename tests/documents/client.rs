@@ -41,7 +41,7 @@ fn freeze(server: &Server) {
 fn the_documented_example_runs() {
     let server = Server::start(Setup::alone());
     run(documented::run(&[server.setup.url()], TOKEN));
-    assert!(include_str!("../../docs/client.md").contains(include_str!("../../server/client/src/example.rs")));
+    assert!(include_str!("../../docs/develop/client.md").contains(include_str!("../../server/client/src/example.rs")));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The laws of "Undoing a bad write" in `docs/history.md`, on real servers.
+//! The laws of "Undoing a bad write" in `docs/operate/history.md`, on real servers.
 
 mod corners;
 mod page;
@@ -27,7 +27,7 @@ fn the_example_of_the_manual_prints_what_it_says() {
     importer.delete("/api/documents/users/bob").expect(200);
     importer.put("/api/documents/users/test", &json!({})).expect(201);
 
-    let manual = include_str!("../../docs/history.md").replace("2026-12-29T09:30:00.000Z", &time);
+    let manual = include_str!("../../docs/operate/history.md").replace("2026-12-29T09:30:00.000Z", &time);
     let examples = manual.lines().filter_map(|line| line.strip_prefix("    knot doc revert "));
     let printed: Vec<Printed> = examples.map(|arguments| run(&server.setup.url(), &admin, arguments)).collect();
     assert!(printed.len() == 2 && printed.iter().all(|it| it.code == 0));

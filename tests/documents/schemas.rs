@@ -1,4 +1,4 @@
-//! The laws of `docs/schemas.md`. The crate `knot-schema` tests the keywords.
+//! The laws of `docs/develop/schemas.md`. The crate `knot-schema` tests the keywords.
 
 use std::{fs, thread};
 

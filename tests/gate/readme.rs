@@ -5,9 +5,9 @@ use std::process::Command;
 use steps::readme::{DOCUMENTED_URLS, TOUR_TIMEOUT, sh_blocks};
 use support::{Server, Setup};
 
-const HTTP_API: &str = include_str!("../../docs/http-api.md");
-const QUERIES: &str = include_str!("../../docs/queries.md");
-const EXPIRY: &str = include_str!("../../docs/expiry.md");
+const HTTP_API: &str = include_str!("../../docs/reference/http-api.md");
+const QUERIES: &str = include_str!("../../docs/develop/queries.md");
+const EXPIRY: &str = include_str!("../../docs/develop/expiry.md");
 
 /// Runs `script` against `server`, and returns its output.
 fn run_examples(server: &Server, script: &str) -> String {

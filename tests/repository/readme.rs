@@ -95,7 +95,7 @@ fn readme_tour_runs() {
 
 #[test]
 fn documented_cluster_keys_are_rejected() {
-    for page in [include_str!("../../docs/deploy.md"), include_str!("../../docs/network.md")] {
+    for page in [include_str!("../../docs/operate/deploy.md"), include_str!("../../docs/operate/network.md")] {
         let key = page.lines().find_map(|line| line.strip_prefix("key = ")).unwrap();
         assert!(ClusterKey::new(key.trim_matches('"')).is_err(), "{key}");
     }

@@ -16,13 +16,13 @@ fn the_cli_reference_is_current() {
     let text = format!("\n## Server options\n\n```text\n{server_options}\n```\n");
     let mut reference = CliReference { text, server_options, examples: BTreeSet::new() };
     reference.add(&[]);
-    Page::read("docs/cli.md").expect(&reference.text);
+    Page::read("docs/reference/cli.md").expect(&reference.text);
 }
 
 /// The source gives the events. Their descriptions are written in the page, and survive its regeneration.
 #[test]
 fn the_list_of_audit_events_is_current() {
-    let page = Page::read("docs/audit-events.md");
+    let page = Page::read("docs/reference/audit-events.md");
     let rows = page.generated.lines().filter_map(|row| row.strip_prefix("| `")?.strip_suffix('|')?.split_once("` |"));
     let descriptions: BTreeMap<&str, &str> = rows.map(|(event, text)| (event, text.trim())).collect();
     let mut table = String::from("\n| Event | The server records it when |\n|---|---|\n");

@@ -9,7 +9,7 @@ use support::{Server, wait_for};
 use crate::mirror::PATIENCE;
 use crate::operate::Shell;
 
-const MANUAL: &str = include_str!("../../docs/render.md");
+const MANUAL: &str = include_str!("../../docs/develop/render.md");
 
 /// A process that gets SIGTERM on drop. Its output goes to a file, which a failed test prints.
 pub struct Background<'a> {

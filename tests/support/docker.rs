@@ -30,7 +30,7 @@ impl Docker {
         let (path, log) = (folder.path().display(), File::create(folder.path().join("log")).unwrap());
         let daemon = Command::new("unshare")
             .args(["--net", "--mount", "sh", "-c", PRIVATE, "sh", "dockerd", "--storage-driver=vfs"])
-            // Nested containers can only lower limits. docs/nomad.md asks for `--icc=false`.
+            // Nested containers can only lower limits. docs/spaces/nomad.md asks for `--icc=false`.
             .args(["--default-ulimit=nofile=1024:1024", "--icc=false"])
             .args([format!("--host=unix://{path}/docker.sock"), format!("--data-root={path}/root")])
             .stdout(log.try_clone().unwrap())

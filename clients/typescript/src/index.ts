@@ -1,5 +1,6 @@
 /**
- * A client for a knot cluster, for browsers and Node. Start with {@link Client}; the manual is `docs/typescript.md`.
+ * A client for a knot cluster, for browsers and Node. Start with {@link Client}; the manual is
+ * `docs/develop/typescript.md`.
  *
  * @module
  */

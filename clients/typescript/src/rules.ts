@@ -1,4 +1,4 @@
-/** Quotas and schemas. The manuals are `docs/quotas.md` and `docs/schemas.md`. */
+/** Quotas and schemas. The manuals are `docs/develop/quotas.md` and `docs/develop/schemas.md`. */
 
 /** The quota of one grant, and what counts against it. */
 export interface Quota {

@@ -1,4 +1,4 @@
-/** Shares, by which a user gives documents to another user or to a group. The manual is `docs/sharing.md`. */
+/** Shares, by which a user gives documents to another user or to a group. The manual is `docs/develop/sharing.md`. */
 
 /** The receiver is named by its name or id. */
 export type NewShare = ({ user: string } | { group: string }) & {

@@ -10,10 +10,10 @@ import { DEADLINE_MS, ENVIRONMENT, KNOT, Servers, SOURCE } from "./support/clust
 import { snippets } from "./support/markdown.js";
 
 test(
-  "the examples of docs/typescript.md and the README compile, and print what their comments say",
+  "the examples of docs/develop/typescript.md and the README compile, and print what their comments say",
   { timeout: DEADLINE_MS },
   async (t) => {
-    const all = snippets("typescript.md");
+    const all = snippets("develop/typescript.md");
     assert.deepEqual(new Set(all.map(({ language }) => language)), new Set(["sh", "ts"]));
     const code = (wanted: string) => all.flatMap(({ language, code }) => (language === wanted ? code : [])).join("\n");
     const [install, example, ...rest] = snippets("../clients/typescript/README.md");

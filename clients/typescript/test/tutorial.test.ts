@@ -15,7 +15,7 @@ const PASSWORDS = { ann: "correct horse battery", bob: "staple paper clip" };
 
 /** One shell, which runs the tutorial's commands in order. Only the page's port differs from the text. */
 class Terminal {
-  readonly remaining = snippets("tutorial.md").filter(({ language }) => language === "sh");
+  readonly remaining = snippets("develop/tutorial.md").filter(({ language }) => language === "sh");
   readonly #shell;
   readonly #lines;
 
@@ -108,10 +108,10 @@ async function shows(page: Page, ...items: string[]): Promise<void> {
   );
 }
 
-test("the excerpts of docs/tutorial.md are lines of the page", () => {
+test("the excerpts of docs/develop/tutorial.md are lines of the page", () => {
   const trim = (code: string) => code.replace(/^ +/gm, "");
   const app = trim(readFileSync(join(SOURCE, "examples/todo/app.js"), "utf8"));
-  for (const { language, code } of snippets("tutorial.md"))
+  for (const { language, code } of snippets("develop/tutorial.md"))
     assert.ok(language === "sh" || app.includes(trim(code)), code);
 });
 

@@ -1,4 +1,4 @@
-//! Runs the example from `docs/embedding.md`.
+//! Runs the example from `docs/develop/embedding.md`.
 
 use std::time::Duration;
 

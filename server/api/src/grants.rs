@@ -1,4 +1,4 @@
-//! Grants, which give roles and tokens a part of the documents. `docs/grants.md` describes them.
+//! Grants, which give roles and tokens a part of the documents. `docs/develop/grants.md` describes them.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 //!
 //! The server encodes these types, generates its OpenAPI document from them, and the command line and `knot-client`
 //! decode them. The crate performs no I/O and depends on no other crate of knot. Each module covers one
-//! group of routes, and each type names the route that uses it. `docs/http-api.md` describes the routes.
+//! group of routes, and each type names the route that uses it. `docs/reference/http-api.md` describes the routes.
 //!
 //! ```
 //! use knot_api::build;

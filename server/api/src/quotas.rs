@@ -1,4 +1,4 @@
-//! The use of quotas. `docs/quotas.md` describes them.
+//! The use of quotas. `docs/develop/quotas.md` describes them.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

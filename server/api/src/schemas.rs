@@ -1,4 +1,4 @@
-//! The documents that break their collection's JSON Schema. `docs/schemas.md` describes schemas.
+//! The documents that break their collection's JSON Schema. `docs/develop/schemas.md` describes schemas.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Shares, by which a user gives documents to another user or to a group. `docs/sharing.md` describes them.
+//! Shares, by which a user gives documents to another user or to a group. `docs/develop/sharing.md` describes them.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

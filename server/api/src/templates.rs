@@ -1,6 +1,6 @@
 //! Templates and their variables.
 //!
-//! A template travels as a JSON object with the fields of the template file, which `docs/templates.md` lists.
+//! A template travels as a JSON object with the fields of the template file, which `docs/spaces/templates.md` lists.
 //! [`TemplateSummary`] reads the fields that identify it.
 
 use schemars::JsonSchema;

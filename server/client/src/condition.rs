@@ -1,4 +1,4 @@
-//! Fields, conditions and sort orders, written in the syntax of `docs/queries.md`.
+//! Fields, conditions and sort orders, written in the syntax of `docs/develop/queries.md`.
 //!
 //! Every name and every string is quoted as JSON. So no text can change the meaning of a query, wherever it comes from.
 

@@ -1,4 +1,4 @@
-//! The JSON API, documented in `docs/http-api.md`.
+//! The JSON API, documented in `docs/reference/http-api.md`.
 
 use axum::Router;
 pub use knot_domain::documents::Indexes;

@@ -1,4 +1,4 @@
-//! The JSON API, documented in `docs/http-api.md`.
+//! The JSON API, documented in `docs/reference/http-api.md`.
 //!
 //! Each module declares its `Operation`s, which generate the routes, permission checks and OpenAPI document. `guard`
 //! authenticates requests and `error` maps errors to responses. Handlers are stateless.

@@ -180,7 +180,7 @@ fn overview(demo: &Demo, latencies: &[Duration], setup_url: Option<&str>, lastin
         line(format_args!("  knot cluster members"));
         line(format_args!("  kill -9 {}", last.pid()));
     }
-    line(format_args!("\nWith Docker or Podman, work in a container (see docs/spaces.md):\n"));
+    line(format_args!("\nWith Docker or Podman, work in a container (see docs/spaces/spaces.md):\n"));
     line(format_args!("  knot user create ann --admin     # unless you have an account"));
     line(format_args!("  unset KNOT_TOKEN; knot login ann"));
     line(format_args!("  knot space create web --template alpine-example --start --wait"));

@@ -1,4 +1,4 @@
-//! `knot render`: writes a file from a template and documents. `docs/render.md` is its manual.
+//! `knot render`: writes a file from a template and documents. `docs/develop/render.md` is its manual.
 //!
 //! ```text
 //!   render --> check and replace, if different --> run the command, if one is owed --> wait for a change

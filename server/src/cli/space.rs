@@ -212,7 +212,7 @@ pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot space start web --node knot2
   knot space share web bob
 A name means your own space. To change the space of another user, write OWNER/NAME.
-A space runs in a container on a server of its zone that has Docker, Podman or Nomad; see docs/spaces.md.";
+A space runs in a container on a server of its zone that has Docker, Podman or Nomad; see docs/spaces/spaces.md.";
 
 fn field(argument: &str) -> Result<(String, String), String> {
     let named = argument.split_once('=').filter(|(name, _)| !name.is_empty());

@@ -67,7 +67,7 @@ pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot template apply php.yaml --check
   knot template export php > php.toml
   knot template export php | knot template apply - --server https://other.example
-See docs/templates.md for the file format.";
+See docs/spaces/templates.md for the file format.";
 
 pub(super) async fn run(command: TemplateCommand) -> Result<(), CliError> {
     match command {

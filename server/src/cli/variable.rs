@@ -82,7 +82,7 @@ pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot variable set deploy_key --protected < deploy.key
   knot variable get registry --zone gb
   knot variable list
-A template reads a variable as ${{ .var.NAME }}; see docs/templates.md.";
+A template reads a variable as ${{ .var.NAME }}; see docs/spaces/templates.md.";
 
 pub(super) async fn run(command: VariableCommand) -> Result<(), CliError> {
     match command {

@@ -81,7 +81,7 @@ pub struct Rehearsal<W> {
 /// ```
 ///
 /// By default, it runs 100 seeds with Automerge documents and mixed faults. `sim/examples/shopping-list` is the
-/// complete example, and `docs/testing-your-application.md` explains its failure report.
+/// complete example, and `docs/simulate/testing-your-application.md` explains its failure report.
 pub fn rehearse<W: Workload + 'static>(workload: W) -> Rehearsal<W> {
     Rehearsal {
         workload: Rc::new(workload),

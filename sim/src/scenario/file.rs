@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn the_files_in_the_manual_are_scenarios() {
-        let manual = include_str!("../../../docs/scenarios.md");
+        let manual = include_str!("../../../docs/reference/scenarios.md");
         let blocks = manual.split("\n\n").filter(|block| block.starts_with("    "));
         let text: Vec<&str> = blocks.flat_map(str::lines).filter_map(|line| line.strip_prefix("    ")).collect();
         let scenario = Scenario::from_toml(&text.join("\n")).unwrap();

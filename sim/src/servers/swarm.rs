@@ -1,7 +1,7 @@
 //! The swarm at level 2, with your own workloads.
 //!
 //! A [`Workload`] sends HTTP requests to whole servers and leaves while they suffer faults, and checks the result once
-//! they are in sync. `docs/swarm.md` has an example.
+//! they are in sync. `docs/simulate/swarm.md` has an example.
 
 mod campaign;
 mod site;

@@ -1,4 +1,4 @@
-//! A program's own workload in the swarm. docs/swarm.md shows the first part.
+//! A program's own workload in the swarm. docs/simulate/swarm.md shows the first part.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -62,6 +62,6 @@ fn a_retry_without_a_key_is_found_and_replays() {
 
 #[test]
 fn the_manual_shows_this_workload() {
-    let (_, example) = include_str!("../../../docs/swarm.md").split_once("```rust\n").unwrap();
+    let (_, example) = include_str!("../../../docs/simulate/swarm.md").split_once("```rust\n").unwrap();
     assert!(include_str!("own_workload.rs").contains(example.split_once("```").unwrap().0));
 }

@@ -31,7 +31,7 @@ fn the_odd_files_of_the_corpus_pass() {
 #[test]
 fn the_checkers_find_planted_bugs() {
     let (_, manual) =
-        include_str!("../../../docs/swarm.md").split_once("| Planted bugs |\n").expect("it has the table");
+        include_str!("../../../docs/simulate/swarm.md").split_once("| Planted bugs |\n").expect("it has the table");
     let rows = manual.lines().skip(1).take_while(|line| line.starts_with('|'));
     let rows: Vec<Vec<&str>> = rows.map(|row| row.split('|').map(str::trim).collect()).collect();
     assert!(rows.len() >= 24);

@@ -35,7 +35,7 @@ fn every_command_has_examples() {
 
 #[test]
 fn every_line_of_the_manual_is_understood() {
-    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/simulator.md");
+    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/simulate/simulator.md");
     let manual = std::fs::read_to_string(manual).expect("readable");
     let lines = manual.lines().filter_map(|line| line.strip_prefix("    knot-sim "));
     let mut shown = 0;

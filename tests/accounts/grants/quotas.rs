@@ -1,4 +1,4 @@
-//! The laws of `docs/quotas.md`.
+//! The laws of `docs/develop/quotas.md`.
 
 use std::thread;
 

@@ -1,4 +1,4 @@
-//! The laws of `docs/sharing.md`.
+//! The laws of `docs/develop/sharing.md`.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The laws of docs/second-factor.md. The codes come from the HMAC of aws-lc, which the server's do not use.
+//! The laws of docs/operate/second-factor.md. The codes come from the HMAC of aws-lc, which the server's do not use.
 
 use serde_json::json;
 use steps::leaves::fixture::{Cluster, TIMEOUT, create};

@@ -1,4 +1,4 @@
-//! The examples of `docs/client.md`.
+//! The examples of `docs/develop/client.md`.
 
 use knot_client::{Collection, Error, Field, KeyedDocument, Mirror, Query};
 use serde_json::json;
@@ -24,7 +24,7 @@ async fn follow_flags(flags: &Collection) -> Result<(), Box<dyn std::error::Erro
 #[test]
 fn the_examples_of_queries_and_mirrors_run() {
     for section in ["## Queries", "## Mirrors"] {
-        let text = include_str!("../../../docs/client.md").split_once(section).unwrap().1;
+        let text = include_str!("../../../docs/develop/client.md").split_once(section).unwrap().1;
         let example = text.split("```").nth(1).unwrap().strip_prefix("rust").unwrap();
         assert!(include_str!("documented.rs").contains(example), "{example}");
     }

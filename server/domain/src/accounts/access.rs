@@ -1,4 +1,4 @@
-//! Which documents a caller may read and write. `docs/grants.md` states the laws.
+//! Which documents a caller may read and write. `docs/develop/grants.md` states the laws.
 //!
 //! ```text
 //! documents = (permissions ∪ grants of the roles ∪ shares in effect) ∩ scopes of the token ∩ grants of the token

@@ -1,4 +1,4 @@
-//! Quotas, which limit the documents under a grant. `docs/quotas.md` states the laws.
+//! Quotas, which limit the documents under a grant. `docs/develop/quotas.md` states the laws.
 //!
 //! Grants add up, so a write needs room under only one of the grants that cover its document.
 

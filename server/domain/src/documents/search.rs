@@ -1,6 +1,6 @@
 //! The query language of lists and feeds: the parameters `where`, `order` and `fields`.
 //!
-//! `docs/queries.md` defines it. This module parses and evaluates it, and reads nothing from the store.
+//! `docs/develop/queries.md` defines it. This module parses and evaluates it, and reads nothing from the store.
 //!
 //! | Module | Job |
 //! |---|---|

@@ -425,7 +425,7 @@ fn no_route() -> ErrorParts {
     parts(
         StatusCode::NOT_FOUND,
         "no such path",
-        "documents are at /api/documents/{collection}/{key}; the other paths are in docs/http-api.md",
+        "documents are at /api/documents/{collection}/{key}; the other paths are in docs/reference/http-api.md",
     )
 }
 
@@ -433,7 +433,7 @@ fn no_peer_websocket(why: &str) -> ErrorParts {
     parts(
         StatusCode::UPGRADE_REQUIRED,
         format!("this endpoint only accepts WebSockets from cluster members and leaves: {why}"),
-        "see docs/http-api.md for the client API",
+        "see docs/reference/http-api.md for the client API",
     )
 }
 
@@ -441,7 +441,7 @@ fn no_space_websocket(why: &str) -> ErrorParts {
     parts(
         StatusCode::UPGRADE_REQUIRED,
         format!("this endpoint only accepts WebSockets: {why}"),
-        "a proxy must pass on the headers Upgrade and Connection; see docs/inside-a-space.md",
+        "a proxy must pass on the headers Upgrade and Connection; see docs/spaces/inside-a-space.md",
     )
 }
 

@@ -33,7 +33,7 @@ pub(super) fn document(operations: &[Operation], version: &str) -> Value {
         "info": {
             "title": "knot",
             "version": version,
-            "description": "Replicated JSON documents, accounts and cluster management. See docs/http-api.md for details.",
+            "description": "Replicated JSON documents, accounts and cluster management. See docs/reference/http-api.md for details.",
             "license": {"name": "MIT OR Apache-2.0"},
         },
         "servers": [{"url": "/"}],

@@ -72,7 +72,7 @@ fn explain(mut error: RuntimeError) -> RuntimeError {
     if let RuntimeError::Refused { message, .. } = &mut error
         && message.contains("address pool")
     {
-        message.push_str("; set `default-address-pools` in Docker's daemon.json, as docs/spaces.md shows");
+        message.push_str("; set `default-address-pools` in Docker's daemon.json, as docs/spaces/spaces.md shows");
     }
     error
 }

@@ -1,7 +1,7 @@
 //! `knot doc revert`: undoes the changes since a time, by writing the earlier values as new changes.
 //!
-//! `docs/history.md` states the laws. The command uses only the routes of any client, so it needs no rights of its own
-//! and adds no kind of replicated data:
+//! `docs/operate/history.md` states the laws. The command uses only the routes of any client, so it needs no rights of
+//! its own and adds no kind of replicated data:
 //!
 //! 1. [`candidates`] lists the documents, and notes each one's ETag.
 //! 2. [`history`] splits a document's changes into those to undo and those to keep.

@@ -1,4 +1,5 @@
-//! The laws of `docs/second-factor.md` and `docs/sign-on.md`: no user gets a session or a role that nothing has granted.
+//! The laws of `docs/operate/second-factor.md` and `docs/operate/sign-on.md`: no user gets a session or a role that
+//! nothing has granted.
 //!
 //! Each server decides by what it knows. A *witness* is an earlier response of the same server which proves that it knew
 //! of a factor, a spent code or a block. A refusal breaks no law, so throttling and wrong clocks need no excuse.

@@ -125,5 +125,8 @@ impl Runtime {
 
 /// The first block of this language in the manual of Nomad.
 pub(super) fn example(language: &str) -> &'static str {
-    include_str!("../../../../docs/nomad.md").split("```").find_map(|block| block.strip_prefix(language)).unwrap()
+    include_str!("../../../../docs/spaces/nomad.md")
+        .split("```")
+        .find_map(|block| block.strip_prefix(language))
+        .unwrap()
 }

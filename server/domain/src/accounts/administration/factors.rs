@@ -1,4 +1,4 @@
-//! Enrols and removes second factors. `docs/second-factor.md` has their laws.
+//! Enrols and removes second factors. `docs/operate/second-factor.md` has their laws.
 //!
 //! An enrolment takes the password instead of a session, because a user whose role requires a factor gets no session
 //! without one.

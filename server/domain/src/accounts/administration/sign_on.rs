@@ -1,4 +1,4 @@
-//! Single sign-on through an OpenID Connect provider. `docs/sign-on.md` has its laws.
+//! Single sign-on through an OpenID Connect provider. `docs/operate/sign-on.md` has its laws.
 //!
 //! ```text
 //! client --begin--> any server          gives the provider's URL and a secret

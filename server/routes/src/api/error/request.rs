@@ -139,7 +139,7 @@ pub(super) fn describe(error: &RequestError) -> ErrorParts {
         RequestError::BadQuery(why) => (
             StatusCode::BAD_REQUEST,
             format!("invalid query: {why}"),
-            "see docs/http-api.md for the supported parameters",
+            "see docs/reference/http-api.md for the supported parameters",
         ),
         RequestError::Syntax(error) => (StatusCode::BAD_REQUEST, format!("invalid query: {error}"), error.hint),
         RequestError::ScanTooLarge { documents, bytes } => (

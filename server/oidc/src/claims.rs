@@ -24,7 +24,7 @@ impl Claims {
         others
     }
 
-    /// A claim with one text, such as `sub`.
+    /// The value of a claim that is a string, such as `sub`.
     #[must_use]
     pub fn text(&self, name: &str) -> Option<&str> {
         self.get(name)?.as_str()
@@ -47,12 +47,15 @@ impl Claims {
         self.texts("amr").iter().any(|method| SECOND_FACTORS.contains(method))
     }
 
-    /// A name may be a URL, so its dots form a path only if no claim has the whole name.
+    /// Finds a claim by its name, or by a path such as `realm.roles`. A name may be a URL, so its dots form a path only
+    /// if no claim has the whole name.
     pub(crate) fn get(&self, name: &str) -> Option<&Value> {
-        self.0.get(name).or_else(|| {
-            let (first, rest) = name.split_once('.')?;
-            rest.split('.').try_fold(self.0.get(first)?, |value, field| value.get(field))
-        })
+        if let Some(claim) = self.0.get(name) {
+            return Some(claim);
+        }
+
+        let (first, rest) = name.split_once('.')?;
+        rest.split('.').try_fold(self.0.get(first)?, |value, field| value.get(field))
     }
 }
 

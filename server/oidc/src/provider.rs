@@ -1,4 +1,7 @@
 //! The two halves of a login at the provider.
+//!
+//! [`Provider::begin`] builds the URL at which the user logs in. The provider then sends the user to the *callback*
+//! with a *code*, which [`Provider::finish`] exchanges for the user's claims.
 
 use std::error::Error;
 use std::fmt;
@@ -8,7 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use knot_netcheck::BoxFuture;
 use openidconnect::core::{
     CoreAuthenticationFlow, CoreClient, CoreClientAuthMethod, CoreErrorResponseType, CoreGenderClaim,
-    CoreJweContentEncryptionAlgorithm, CoreJwsSigningAlgorithm, CoreProviderMetadata,
+    CoreJweContentEncryptionAlgorithm, CoreJwsSigningAlgorithm, CoreProviderMetadata, CoreTokenResponse,
 };
 use openidconnect::url::Url;
 use openidconnect::{
@@ -27,7 +30,7 @@ use crate::transport::Transport;
 const DISCOVERY_AGE_MAX: Duration = Duration::from_secs(300);
 /// How far the provider's clock may be ahead.
 const CLOCK_SKEW_MAX_S: i64 = 300;
-/// From RFC 7636.
+/// The lengths that RFC 7636 allows for a verifier.
 const VERIFIER_BYTES: std::ops::RangeInclusive<usize> = 43..=128;
 
 type Client =
@@ -38,13 +41,13 @@ type IdToken =
 /// How knot is registered at the provider.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Registration {
-    /// Exactly as the provider writes it.
+    /// The provider's URL, exactly as the provider writes it.
     pub issuer: String,
     /// The provider's name for knot.
     pub client_id: String,
     /// `None` for a public client.
     pub client_secret: Option<String>,
-    /// Requested beside `openid`.
+    /// The scopes to request in addition to `openid`.
     pub scopes: Vec<String>,
     /// The claim that decides about roles and groups.
     pub claim: String,
@@ -73,9 +76,17 @@ pub enum ProviderError {
 pub struct Provider {
     registration: Registration,
     transport: Transport,
-    discovered: Mutex<Option<(Instant, Client)>>,
+    discovered: Mutex<Option<Discovered>>,
 }
 
+/// A client with the provider's endpoints and keys, and when those were fetched.
+#[derive(Clone, Debug)]
+struct Discovered {
+    at: Instant,
+    client: Client,
+}
+
+/// The claims for which the library has no field, such as groups.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct OtherClaims {
     #[serde(flatten)]
@@ -88,8 +99,10 @@ impl Attempt {
     /// `None` unless the verifier has 43 to 128 bytes, and the callback is a URL.
     #[must_use]
     pub fn new(verifier: &str, callback: &str) -> Option<Self> {
-        let callback =
-            RedirectUrl::new(callback.to_owned()).ok().filter(|_| VERIFIER_BYTES.contains(&verifier.len()))?;
+        if !VERIFIER_BYTES.contains(&verifier.len()) {
+            return None;
+        }
+        let callback = RedirectUrl::new(callback.to_owned()).ok()?;
         Some(Self { verifier: PkceCodeVerifier::new(verifier.to_owned()), callback })
     }
 
@@ -97,7 +110,7 @@ impl Attempt {
         PkceCodeChallenge::from_code_verifier_sha256(&self.verifier)
     }
 
-    /// It binds the code to the verifier even if the provider ignores PKCE.
+    /// The nonce binds the code to the verifier even if the provider ignores PKCE.
     fn nonce(&self) -> Nonce {
         Nonce::new(self.challenge().as_str().to_owned())
     }
@@ -118,9 +131,12 @@ impl Provider {
     /// The URL at which the user logs in. The provider passes `state` on to the callback.
     pub fn begin(&self, attempt: Attempt, state: String) -> BoxFuture<'_, Result<Url, ProviderError>> {
         Box::pin(async move {
-            let (nonce, challenge) = (attempt.nonce(), attempt.challenge());
+            let nonce = attempt.nonce();
+            let challenge = attempt.challenge();
             let client = self.client().await?.set_redirect_uri(attempt.callback);
-            let scopes = self.registration.scopes.iter().filter(|it| *it != "openid").cloned().map(Scope::new);
+
+            // The library adds `openid` itself.
+            let scopes = self.registration.scopes.iter().filter(|scope| *scope != "openid").cloned().map(Scope::new);
             let flow = CoreAuthenticationFlow::AuthorizationCode;
             let request = client.authorize_url(flow, || CsrfToken::new(state), || nonce);
             Ok(request.add_scopes(scopes).set_pkce_challenge(challenge).url().0)
@@ -130,34 +146,21 @@ impl Provider {
     /// Redeems the code that the callback has received. `now_ms` is Unix time.
     pub fn finish(&self, attempt: Attempt, code: String, now_ms: i64) -> BoxFuture<'_, Result<Claims, ProviderError>> {
         Box::pin(async move {
-            let (nonce, client) = (attempt.nonce(), self.client().await?.set_redirect_uri(attempt.callback));
-            let request = client.exchange_code(AuthorizationCode::new(code)).map_err(failed("its settings"))?;
-            let tokens = match request.set_pkce_verifier(attempt.verifier).request_async(&self.transport).await {
-                Err(RequestTokenError::ServerResponse(it)) if *it.error() == CoreErrorResponseType::InvalidGrant => {
-                    return Err(ProviderError::InvalidCode);
-                }
-                tokens => tokens.map_err(failed("its token endpoint"))?,
-            };
-            let token = tokens.id_token().ok_or_else(|| ProviderError::Failed("it has sent no ID token".to_owned()))?;
-            let token: IdToken = token.to_string().parse().map_err(failed("its ID token"))?;
-            let verified = match self.verify(&client, &token, &nonce, now_ms) {
-                Err(ClaimsVerificationError::InvalidNonce(_)) => return Err(ProviderError::InvalidCode),
-                // The provider may have a new key.
-                Err(ClaimsVerificationError::SignatureVerification(_)) => {
-                    self.verify(&self.discover().await?, &token, &nonce, now_ms)
-                }
-                verified => verified,
-            };
-            let (subject, mut claims) = verified.map_err(failed("its ID token"))?;
+            let nonce = attempt.nonce();
+            let client = self.client().await?.set_redirect_uri(attempt.callback);
+            let tokens = self.exchange_code(&client, code, attempt.verifier).await?;
+            let (subject, mut claims) = self.read_id_token(&client, &tokens, &nonce, now_ms).await?;
+
+            // The userinfo endpoint, if the provider has one, may know what the ID token omits.
             let claim = &self.registration.claim;
-            if (claims.get(claim).is_none() || claims.get("email").is_none())
-                && let Ok(request) = client.user_info(tokens.access_token().clone(), Some(subject))
-            {
+            let is_incomplete = claims.get(claim).is_none() || claims.get("email").is_none();
+            if is_incomplete && let Ok(request) = client.user_info(tokens.access_token().clone(), Some(subject)) {
                 let more: UserInfoClaims<OtherClaims, CoreGenderClaim> =
                     request.request_async(&self.transport).await.map_err(failed("its userinfo endpoint"))?;
                 claims = claims.or(Claims::new(json!(more)));
             }
-            // Such a claim is unknown, not empty.
+
+            // `_claim_names` lists claims whose values are elsewhere. Such a claim is unknown, not empty.
             if claims.get(claim).is_none() && claims.texts("_claim_names").contains(&claim.as_str()) {
                 return Err(ProviderError::Failed(format!("it has sent only a reference to the claim `{claim}`")));
             }
@@ -165,6 +168,45 @@ impl Provider {
         })
     }
 
+    async fn exchange_code(
+        &self,
+        client: &Client,
+        code: String,
+        verifier: PkceCodeVerifier,
+    ) -> Result<CoreTokenResponse, ProviderError> {
+        let request = client.exchange_code(AuthorizationCode::new(code)).map_err(failed("its settings"))?;
+        match request.set_pkce_verifier(verifier).request_async(&self.transport).await {
+            Err(RequestTokenError::ServerResponse(reply)) if *reply.error() == CoreErrorResponseType::InvalidGrant => {
+                Err(ProviderError::InvalidCode)
+            }
+            tokens => tokens.map_err(failed("its token endpoint")),
+        }
+    }
+
+    /// Returns the verified subject and claims of the ID token among `tokens`.
+    async fn read_id_token(
+        &self,
+        client: &Client,
+        tokens: &CoreTokenResponse,
+        nonce: &Nonce,
+        now_ms: i64,
+    ) -> Result<(SubjectIdentifier, Claims), ProviderError> {
+        let token = tokens.id_token().ok_or_else(|| ProviderError::Failed("it has sent no ID token".to_owned()))?;
+        // Parse it again, into a type that keeps the other claims.
+        let token: IdToken = token.to_string().parse().map_err(failed("its ID token"))?;
+
+        let verified = match self.verify(client, &token, nonce, now_ms) {
+            Err(ClaimsVerificationError::InvalidNonce(_)) => return Err(ProviderError::InvalidCode),
+            // The provider may have a new key.
+            Err(ClaimsVerificationError::SignatureVerification(_)) => {
+                self.verify(&self.discover().await?, &token, nonce, now_ms)
+            }
+            verified => verified,
+        };
+        verified.map_err(failed("its ID token"))
+    }
+
+    /// Runs the library's checks of an ID token, then checks its audience and the start of its validity.
     fn verify(
         &self,
         client: &Client,
@@ -175,44 +217,55 @@ impl Provider {
         let now = UNIX_EPOCH + Duration::from_millis(now_ms.try_into().unwrap_or_default());
         let verifier = client.id_token_verifier().set_time_fn(move || now.into());
         let claims = token.claims(&verifier.set_other_audience_verifier_fn(|_| true), nonce)?;
+
         // Some providers add audiences. `azp` must then say that they have issued the token to knot.
-        let party = claims.authorized_party();
-        if party.map_or(claims.audiences().len() > 1, |party| **party != self.registration.client_id) {
+        let may_be_for_another_client = match claims.authorized_party() {
+            Some(party) => **party != self.registration.client_id,
+            None => claims.audiences().len() > 1,
+        };
+        if may_be_for_another_client {
             return Err(ClaimsVerificationError::InvalidAudience("`azp` does not name this client".to_owned()));
         }
-        let starts_s = claims.additional_claims().claims.get("nbf").and_then(Value::as_i64);
-        if starts_s.unwrap_or_default().max(claims.issue_time().timestamp()) > now_ms / 1_000 + CLOCK_SKEW_MAX_S {
+
+        let not_before_s = claims.additional_claims().claims.get("nbf").and_then(Value::as_i64);
+        let valid_from_s = not_before_s.unwrap_or_default().max(claims.issue_time().timestamp());
+        if valid_from_s > now_ms / 1_000 + CLOCK_SKEW_MAX_S {
             return Err(ClaimsVerificationError::Other("it is not valid yet: check the clocks".to_owned()));
         }
+
         Ok((claims.subject().clone(), Claims::new(json!(claims))))
     }
 
+    /// Returns the cached client, or a new one if that is too old.
     async fn client(&self) -> Result<Client, ProviderError> {
-        let known = self.discovered().clone().filter(|(at, _)| at.elapsed() < DISCOVERY_AGE_MAX);
-        match known {
-            Some((_, client)) => Ok(client),
-            None => self.discover().await,
+        let cached = self.discovered().clone();
+        match cached {
+            Some(Discovered { at, client }) if at.elapsed() < DISCOVERY_AGE_MAX => Ok(client),
+            Some(_) | None => self.discover().await,
         }
     }
 
+    /// Fetches the provider's endpoints and keys, and caches a client with them.
     async fn discover(&self) -> Result<Client, ProviderError> {
         let Registration { issuer, client_id, client_secret, .. } = self.registration.clone();
         let issuer = IssuerUrl::new(issuer).map_err(failed("its issuer"))?;
         let metadata =
             CoreProviderMetadata::discover_async(issuer, &self.transport).await.map_err(failed("its settings"))?;
+
         let methods = metadata.token_endpoint_auth_methods_supported();
-        let takes_basic = methods.is_none_or(|it| it.contains(&CoreClientAuthMethod::ClientSecretBasic));
+        let takes_basic = methods.is_none_or(|methods| methods.contains(&CoreClientAuthMethod::ClientSecretBasic));
         let client = CoreClient::from_provider_metadata(
             metadata,
             ClientId::new(client_id),
             client_secret.map(ClientSecret::new),
         )
         .set_auth_type(if takes_basic { AuthType::BasicAuth } else { AuthType::RequestBody });
-        *self.discovered() = Some((Instant::now(), client.clone()));
+
+        *self.discovered() = Some(Discovered { at: Instant::now(), client: client.clone() });
         Ok(client)
     }
 
-    fn discovered(&self) -> MutexGuard<'_, Option<(Instant, Client)>> {
+    fn discovered(&self) -> MutexGuard<'_, Option<Discovered>> {
         self.discovered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! Servers publish their certificate files, and the coordinator issues a certificate if there are none. Every server
 //! ranks the stored certificates alike, so two coordinators do no harm.
+//!
+//! A *bundle* is a certificate chain with its private key. It comes either from an operator's *files*, or from a
+//! self-signed *authority*. While files are in use, the cluster keeps a self-signed bundle as a *fallback*.
 
 mod vault;
 
@@ -20,7 +23,7 @@ use knot_node::tls::{Authority, Bundle, Certificate, TlsConfig, TlsError};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
-use self::vault::Vault;
+use self::vault::{Source, Vault};
 use crate::accounts::AccountError;
 use crate::clock::Clock;
 use crate::coordinator::{Run, Task};
@@ -28,10 +31,10 @@ use crate::coordinator::{Run, Task};
 const DAY_S: u64 = 24 * 3_600;
 const LIFETIME: Duration = Duration::from_secs(90 * DAY_S);
 const RENEW_BEFORE_S: u64 = 30 * DAY_S;
-/// For clients with slow clocks.
+/// A certificate is valid from this long before its issue, so that clients with slow clocks accept it.
 const BACKDATE_S: u64 = 3_600;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Each check of expiring files records a failure.
+/// The coordinator checks files less often, because each check of expiring files records a failure.
 const FILES_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps this server on the cluster's shared certificate. Run [`SharedCertificate::follow`] on every server, and offer
@@ -42,17 +45,20 @@ pub struct SharedCertificate {
     config: TlsConfig,
     data_dir: PathBuf,
     served: Arc<Certificate>,
-    state: Mutex<State>,
+    known: Mutex<KnownCertificates>,
 }
 
+/// What this server found at its last refresh.
 #[derive(Default)]
-struct State {
+struct KnownCertificates {
     vault: Vault,
+    /// The bundles in `vault` that this server can decrypt.
     stored: Vec<Candidate>,
-    /// Outlives the keys that it was sealed with.
+    /// The certificate in use. This copy outlives the cluster keys that it was sealed with.
     current: Option<Candidate>,
 }
 
+/// A bundle with its first and last valid second, in Unix time.
 #[derive(Clone)]
 struct Candidate {
     bundle: Bundle,
@@ -80,14 +86,15 @@ impl SharedCertificate {
         data_dir: PathBuf,
         served: Arc<Certificate>,
     ) -> Self {
-        Self { handle, clock, config, data_dir, served, state: Mutex::default() }
+        Self { handle, clock, config, data_dir, served, known: Mutex::default() }
     }
 
     /// Publishes, reseals and installs the certificate. Runs on every server.
     pub async fn follow(self: Arc<Self>) {
         let mut logged = None;
         while self.handle.is_running() {
-            let error = self.refresh(&mut *self.state.lock().await).await.err().map(|error| error.to_string());
+            let outcome = self.refresh(&mut *self.known.lock().await).await;
+            let error = outcome.err().map(|error| error.to_string());
             if error.is_some() && error != logged {
                 tracing::warn!(error, "cannot update the shared certificate; will retry");
             }
@@ -96,65 +103,91 @@ impl SharedCertificate {
         }
     }
 
-    async fn refresh(&self, state: &mut State) -> Result<(), CertificateError> {
+    /// Chooses the best certificate, stores it under every cluster key, and installs it.
+    async fn refresh(&self, known: &mut KnownCertificates) -> Result<(), CertificateError> {
         let handle = &self.handle;
-        let vault = handle.query(|engine, _| Vault::of(engine)).await?;
-        if vault != state.vault {
-            state.stored = vault.bundles(handle).await?.into_iter().filter_map(Candidate::new).collect();
-            state.vault = vault;
+        let vault = handle.query(|engine, _| Vault::from_engine(engine)).await?;
+        if vault != known.vault {
+            known.stored = vault.bundles(handle).await?.into_iter().filter_map(Candidate::new).collect();
+            known.vault = vault;
         }
-        let own = match self.config.clone() {
-            TlsConfig::SelfSigned => None,
-            TlsConfig::Files { cert, key } => {
-                // The file watcher reports unreadable files.
-                spawn_blocking(move || Candidate::new(Bundle::read(&cert, &key).ok()?)).await.map_err(|_| Stopped)?
-            }
-        };
+
+        // Withdraw the files that the operator has replaced or no longer configures. Unreadable files are neither.
+        let own = self.read_own_files().await?;
         if own.is_some() || self.config == TlsConfig::SelfSigned {
-            state.vault.withdraw(handle, own.as_ref().map(|own| &own.bundle)).await?;
+            known.vault.withdraw(handle, own.as_ref().map(|own| &own.bundle)).await?;
         }
-        // Files count only while their records exist.
-        let remembered = state.current.iter().filter(|current| current.bundle.authority.is_some());
-        let (now_s, candidates) = (self.now_s(), state.stored.iter().chain(remembered).chain(&own));
-        state.current = candidates.max_by_key(|candidate| candidate.rank(now_s)).cloned();
-        let Some(Candidate { bundle, .. }) = state.current.clone() else { return Ok(()) };
-        state.vault.store(handle, &bundle, own.is_some_and(|own| own.bundle.chain == bundle.chain)).await?;
-        if let Some(fallback) = state.self_signed().filter(|_| bundle.authority.is_none()) {
-            state.vault.store(handle, &fallback.bundle, false).await?;
+
+        known.current = known.best(own.as_ref(), self.now_s());
+        let Some(Candidate { bundle, .. }) = known.current.clone() else { return Ok(()) };
+
+        let is_own = own.is_some_and(|own| own.bundle.chain == bundle.chain);
+        let source = if is_own { Source::OwnFiles } else { Source::Cluster };
+        known.vault.store(handle, &bundle, source).await?;
+        if bundle.authority.is_none()
+            && let Some(fallback) = known.self_signed()
+        {
+            known.vault.store(handle, &fallback.bundle, Source::Cluster).await?;
         }
+
         if self.config == TlsConfig::SelfSigned {
-            let (data_dir, served) = (self.data_dir.clone(), self.served.clone());
-            let install = move || if bundle.install(&data_dir)? { served.renew() } else { Ok(None) };
-            if let Some(identity) = spawn_blocking(install).await.map_err(|_| Stopped)?? {
-                tracing::info!(fingerprint = identity.fingerprint, "installed the shared certificate");
-            }
+            self.install(bundle).await?;
         }
         Ok(())
     }
 
-    /// Describes the certificate in use.
+    /// Returns `None` if this server has no files, or cannot read them. The file watcher reports unreadable files.
+    async fn read_own_files(&self) -> Result<Option<Candidate>, Stopped> {
+        let TlsConfig::Files { cert, key } = self.config.clone() else { return Ok(None) };
+        spawn_blocking(move || Candidate::new(Bundle::read(&cert, &key).ok()?)).await.map_err(|_| Stopped)
+    }
+
+    /// Writes the bundle into the data folder, and starts serving it if it is new.
+    async fn install(&self, bundle: Bundle) -> Result<(), CertificateError> {
+        let data_dir = self.data_dir.clone();
+        let served = self.served.clone();
+        let installing = spawn_blocking(move || {
+            let has_changed = bundle.install(&data_dir)?;
+            if has_changed { served.renew() } else { Ok(None) }
+        });
+
+        if let Some(identity) = installing.await.map_err(|_| Stopped)?? {
+            tracing::info!(fingerprint = identity.fingerprint, "installed the shared certificate");
+        }
+        Ok(())
+    }
+
+    /// Issues a certificate if one is due. Returns a description of the certificate in use.
     async fn renew(&self) -> Result<String, CertificateError> {
-        let (handle, state) = (&self.handle, &mut *self.state.lock().await);
-        self.refresh(state).await?;
-        let (names, now_s) = (handle.query(|engine, _| names(engine)).await?, self.now_s());
-        let valid = state.current.as_ref().filter(|current| current.is_valid(now_s));
-        if let Some(current) = valid.filter(|current| !current.is_due(&names, now_s)) {
-            for old in state.stored.iter().filter(|old| old.bundle.chain != current.bundle.chain) {
-                // Clients still trust the authority when the files are withdrawn.
-                let is_fallback = old.bundle.authority.is_some() && current.bundle.authority.is_none();
-                // A server with a faster clock may already use it.
-                if old.from_s + BACKDATE_S <= now_s && !is_fallback {
-                    state.vault.delete(handle, &old.bundle).await?;
+        let known = &mut *self.known.lock().await;
+        self.refresh(known).await?;
+        let names = self.handle.query(|engine, _| names(engine)).await?;
+        let now_s = self.now_s();
+
+        let valid = known.current.as_ref().filter(|current| current.is_valid(now_s));
+        if let Some(current) = valid
+            && !current.needs_renewal(&names, now_s)
+        {
+            for old in &known.stored {
+                if old.is_superseded_by(current, now_s) {
+                    known.vault.delete(&self.handle, &old.bundle).await?;
                 }
             }
             let text = current.describe(&names, now_s);
             return if current.expires_soon(now_s) { Err(CertificateError::Expiring(text)) } else { Ok(text) };
         }
-        let authority = state.self_signed().and_then(|found| found.bundle.authority.clone());
-        let authority = authority.map_or_else(|| Authority::generate(now_s), Ok)?;
-        let from_s = now_s.saturating_sub(BACKDATE_S).max(valid.map_or(0, |current| current.from_s + 1));
+
+        // Keep the authority, so that clients need to trust it only once.
+        let authority = match known.self_signed().and_then(|found| found.bundle.authority.clone()) {
+            Some(authority) => authority,
+            None => Authority::generate(now_s)?,
+        };
+        // The new certificate must start after the current one in order to outrank it.
+        let after_current_s = valid.map_or(0, |current| current.from_s + 1);
+        let from_s = now_s.saturating_sub(BACKDATE_S).max(after_current_s);
+
         let bundle = authority.issue(&names, from_s, LIFETIME)?;
-        state.vault.store(handle, &bundle, false).await?;
+        known.vault.store(&self.handle, &bundle, Source::Cluster).await?;
         Ok(Candidate { bundle, from_s, until_s: from_s + LIFETIME.as_secs() }.describe(&names, now_s))
     }
 
@@ -169,32 +202,49 @@ impl Task for SharedCertificate {
     }
 
     fn interval(&self) -> Duration {
-        let is_from_files = |current: &Candidate| current.bundle.authority.is_none();
-        let has_files = self.state.try_lock().is_ok_and(|state| state.current.as_ref().is_some_and(is_from_files));
-        if has_files { FILES_INTERVAL } else { POLL_INTERVAL }
+        let Ok(known) = self.known.try_lock() else { return POLL_INTERVAL };
+        let uses_files = known.current.as_ref().is_some_and(|current| !current.is_self_signed());
+        if uses_files { FILES_INTERVAL } else { POLL_INTERVAL }
     }
 
     fn run(&self, last: Option<Run>) -> BoxedFuture<'_, Result<Option<String>, String>> {
         Box::pin(async move {
             let outcome = self.renew().await.map_err(|error| error.to_string())?;
-            Ok(last.is_none_or(|last| last.outcome != outcome).then_some(outcome))
+            let has_changed = last.is_none_or(|last| last.outcome != outcome);
+            Ok(has_changed.then_some(outcome))
         })
     }
 }
 
-impl State {
-    /// The certificate in use, or else the latest one of the oldest authority.
+impl KnownCertificates {
+    /// The certificate with the highest rank, including this server's `own` files.
+    fn best(&self, own: Option<&Candidate>, now_s: u64) -> Option<Candidate> {
+        // Files count only while their records exist.
+        let remembered = self.current.as_ref().filter(|current| current.is_self_signed());
+        let candidates = self.stored.iter().chain(remembered).chain(own);
+        candidates.max_by_key(|candidate| candidate.rank(now_s)).cloned()
+    }
+
+    /// The certificate in use if it is self-signed, or else the latest one of the oldest authority.
     fn self_signed(&self) -> Option<&Candidate> {
-        let has_authority = |candidate: &&Candidate| candidate.bundle.authority.is_some();
-        let stored = self.stored.iter().filter(has_authority);
-        let fallback = stored.max_by_key(|candidate| (Reverse(&candidate.bundle.authority), candidate.from_s));
-        self.current.as_ref().filter(has_authority).or(fallback)
+        if let Some(current) = &self.current
+            && current.is_self_signed()
+        {
+            return Some(current);
+        }
+
+        let stored = self.stored.iter().filter(|candidate| candidate.is_self_signed());
+        stored.max_by_key(|candidate| (Reverse(&candidate.bundle.authority), candidate.from_s))
     }
 }
 
 impl Candidate {
     fn new(bundle: Bundle) -> Option<Self> {
         bundle.validity_s().map(|(from_s, until_s)| Self { bundle, from_s, until_s })
+    }
+
+    fn is_self_signed(&self) -> bool {
+        self.bundle.authority.is_some()
     }
 
     fn is_valid(&self, now_s: u64) -> bool {
@@ -205,8 +255,24 @@ impl Candidate {
         self.until_s <= now_s + RENEW_BEFORE_S
     }
 
-    fn is_due(&self, names: &[String], now_s: u64) -> bool {
-        self.bundle.authority.is_some() && (self.expires_soon(now_s) || !self.bundle.uncovered(names).is_empty())
+    /// Whether the coordinator should replace this certificate. Only the operator can replace files.
+    fn needs_renewal(&self, names: &[String], now_s: u64) -> bool {
+        self.is_self_signed() && (self.expires_soon(now_s) || !self.bundle.uncovered(names).is_empty())
+    }
+
+    /// Whether this certificate may be deleted while `current` is in use.
+    fn is_superseded_by(&self, current: &Self, now_s: u64) -> bool {
+        if self.bundle.chain == current.bundle.chain {
+            return false;
+        }
+
+        // Keep the fallback: clients still trust its authority when the files are withdrawn.
+        if self.is_self_signed() && !current.is_self_signed() {
+            return false;
+        }
+
+        // If its issue lies in the future, a server with a faster clock may already use it.
+        self.from_s + BACKDATE_S <= now_s
     }
 
     /// Prefers valid certificates, then files, then the oldest authority, then the latest issue.
@@ -216,19 +282,20 @@ impl Candidate {
 
     fn describe(&self, names: &[String], now_s: u64) -> String {
         let days = self.until_s.saturating_sub(now_s) / DAY_S;
-        if self.bundle.authority.is_some() {
+        if self.is_self_signed() {
             return format!("the self-signed certificate for {} names expires in {days} days", names.len());
         }
         format!("the certificate from files expires in {days} days")
     }
 }
 
-/// Loopback, and each member's name, URL host and advertised hosts.
+/// The names that a certificate must cover: loopback, and each member's name, URL host and advertised hosts.
 fn names(engine: &ServerEngine) -> Vec<String> {
     let mut names = BTreeSet::from(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
     for member in engine.members().filter(|member| member.is_expected() || member.status == Status::Alive) {
         let url = member.record.url.parse::<hyper::Uri>().unwrap_or_default();
-        let endpoints: Vec<Endpoint> = member.record.addresses.iter().filter_map(|it| it.0.parse().ok()).collect();
+        let endpoints: Vec<Endpoint> =
+            member.record.addresses.iter().filter_map(|address| address.0.parse().ok()).collect();
         let advertised = endpoints.iter().map(|endpoint| endpoint.host().host());
         let own = url.host().into_iter().chain([member.record.name.as_str()]).chain(advertised);
         names.extend(own.map(|name| name.trim_matches(['[', ']', '.']).to_ascii_lowercase()));

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+/// Each unit with its milliseconds, largest first.
 const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 /// Parses durations such as `1h30m`, with units `ms`, `s`, `m`, `h` and `d`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("`{text}` is not a duration such as \"72h\", \"1h30m\" or \"30s\"");
+    let invalid = || format!("`{text}` is not a duration such as \"72h\", \"1h30m\" or \"30s\"");
     let mut total = Duration::ZERO;
     let mut rest = text;
     loop {
@@ -14,10 +15,12 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         let (number, tail) = rest.split_at(digits);
         let unit_bytes = tail.bytes().take_while(u8::is_ascii_alphabetic).count();
         let (unit, tail) = tail.split_at(unit_bytes);
-        let (_, unit_ms) = UNITS.into_iter().find(|(name, _)| *name == unit).ok_or_else(wrong)?;
-        let number: u64 = number.parse().map_err(|_| wrong())?;
-        let part = number.checked_mul(unit_ms).ok_or_else(wrong)?;
-        total = total.checked_add(Duration::from_millis(part)).ok_or_else(wrong)?;
+
+        let (_, unit_ms) = UNITS.into_iter().find(|(name, _)| *name == unit).ok_or_else(invalid)?;
+        let number: u64 = number.parse().map_err(|_| invalid())?;
+        let part = number.checked_mul(unit_ms).ok_or_else(invalid)?;
+        total = total.checked_add(Duration::from_millis(part)).ok_or_else(invalid)?;
+
         if tail.is_empty() {
             return Ok(total);
         }
@@ -28,10 +31,15 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 /// The shortest text that [`parse_duration`] reads as `duration`, to the millisecond.
 #[must_use]
 pub fn duration_text(duration: Duration) -> String {
-    let (mut text, mut left_ms) = (String::new(), duration.as_millis());
+    let mut left_ms = duration.as_millis();
+    if left_ms == 0 {
+        return "0ms".to_owned();
+    }
+
+    let mut text = String::new();
     for (unit, unit_ms) in UNITS {
         let count = left_ms / u128::from(unit_ms);
-        if count > 0 || unit_ms == 1 && text.is_empty() {
+        if count > 0 {
             text.extend([count.to_string().as_str(), unit]);
         }
         left_ms %= u128::from(unit_ms);

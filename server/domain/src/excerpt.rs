@@ -24,6 +24,7 @@ impl Excerpt {
         let line_start = before.rfind('\n').map_or(0, |at| at + 1);
         let line_end = text[start..].find('\n').map_or(text.len(), |at| start + at);
         let end = floor_boundary(text, span.end).clamp(start, line_end);
+
         Self {
             path: path.to_owned(),
             line: before.matches('\n').count() + 1,
@@ -37,26 +38,33 @@ impl Excerpt {
     }
 }
 
+/// A word of this length may be a key, unless it is a path.
 const SECRET_CHARACTERS_MIN: usize = 24;
 
 /// Masks key-length words, and the whole value if the line mentions a key. Quotes may be missing.
 fn redact(line: &str) -> String {
     let mentions_key = line.to_ascii_lowercase().contains("key") && !line.contains("key_file");
     let value_at = line.find('=').map_or(0, |at| at + 1);
+
     let mut shown = String::with_capacity(line.len());
     let mut word_at = 0;
-    for part in line.split_inclusive(|c: char| c.is_whitespace() || "\"'".contains(c)) {
-        let word = part.trim_end_matches(|c: char| c.is_whitespace() || "\"'".contains(c));
+    for part in line.split_inclusive(ends_word) {
+        let word = part.trim_end_matches(ends_word);
         let may_be_a_key = word.chars().count() >= SECRET_CHARACTERS_MIN && !word.contains('/');
         for (at, character) in word.char_indices() {
             let is_value = mentions_key && word_at + at >= value_at;
-            let is_shown = ",[]".contains(character) || !(may_be_a_key || is_value);
-            shown.push(if is_shown { character } else { '*' });
+            let is_masked = (may_be_a_key || is_value) && !",[]".contains(character);
+            shown.push(if is_masked { '*' } else { character });
         }
+
         shown.push_str(&part[word.len()..]);
         word_at += part.len();
     }
     shown
+}
+
+fn ends_word(character: char) -> bool {
+    character.is_whitespace() || matches!(character, '"' | '\'')
 }
 
 fn floor_boundary(text: &str, at: usize) -> usize {
@@ -66,13 +74,15 @@ fn floor_boundary(text: &str, at: usize) -> usize {
 impl fmt::Display for Excerpt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let gutter = self.line.to_string().len();
-        let tabs_kept: String =
+        // Tabs are kept, so that the carets line up with the quoted line.
+        let indent: String =
             self.source_line.chars().take(self.column - 1).map(|c| if c == '\t' { '\t' } else { ' ' }).collect();
         let carets = "^".repeat(self.width);
+
         writeln!(f, "{}:{}:{}: {}", self.path.display(), self.line, self.column, self.message)?;
         writeln!(f, "{:gutter$} |", "")?;
         writeln!(f, "{} | {}", self.line, self.source_line)?;
-        write!(f, "{:gutter$} | {tabs_kept}{carets}", "")?;
+        write!(f, "{:gutter$} | {indent}{carets}", "")?;
         match &self.hint {
             Some(hint) => write!(f, "\n{:gutter$} = {hint}", ""),
             None => Ok(()),

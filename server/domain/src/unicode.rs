@@ -8,7 +8,7 @@ const NFC: ComposingNormalizerBorrowed<'static> = ComposingNormalizerBorrowed::n
 const NFKC: ComposingNormalizerBorrowed<'static> = ComposingNormalizerBorrowed::new_nfkc();
 const NFD: DecomposingNormalizerBorrowed<'static> = DecomposingNormalizerBorrowed::new_nfd();
 
-/// `OpaqueString` of RFC 8265: ASCII spaces and NFC. Preserves case and width.
+/// Normalizes a password as an `OpaqueString` of RFC 8265, with ASCII spaces and NFC. Preserves case and width.
 #[must_use]
 pub(crate) fn prepared_password(typed: &str) -> String {
     let spaces: String = typed.chars().map(|c| if is_space(c) { ' ' } else { c }).collect();
@@ -45,6 +45,7 @@ pub(crate) fn folded(name: &str) -> Cow<'_, str> {
     if name.bytes().all(|byte| byte.is_ascii_graphic() && !byte.is_ascii_uppercase()) {
         return name.into();
     }
+
     let visible: String = NFKC.normalize(name).chars().filter(|c| !is_invisible(*c)).collect();
     let words: Vec<&str> = visible.split_whitespace().collect();
     NFKC.normalize(&words.join(" ").to_lowercase()).into_owned().into()
@@ -56,12 +57,12 @@ pub(crate) fn has_bidi_controls(name: &str) -> bool {
     name.contains(|c: char| matches!(c, '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}'))
 }
 
-/// The category Zs.
+/// Whether the character is in the Unicode category Zs (space separators).
 fn is_space(c: char) -> bool {
     matches!(c, ' ' | '\u{A0}' | '\u{1680}' | '\u{2000}'..='\u{200A}' | '\u{202F}' | '\u{205F}' | '\u{3000}')
 }
 
-/// `Default_Ignorable_Code_Point`, as far as it is assigned.
+/// Whether the character is an assigned `Default_Ignorable_Code_Point`.
 fn is_invisible(c: char) -> bool {
     matches!(
         c,

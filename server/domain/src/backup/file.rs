@@ -1,4 +1,5 @@
-//! A manifest, compressed blocks of entries, and totals. Memory is bounded by one block plus one document's history.
+//! A backup is a sequence of frames: a manifest, compressed blocks of entries, and totals. Reading or writing one needs
+//! memory for one block plus one document's history.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,11 +16,13 @@ use super::error::BackupError;
 use super::frames::{Encryption, FRAME_BYTES_MAX, FrameReader, FrameWriter};
 use crate::accounts::Secret;
 
+/// The writer ends a block once it has this size, before compression.
 const BLOCK_BYTES: usize = 256 << 10;
 const BLOCK_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
 const COMPRESSION: Compression = Compression::new(2);
 const DAMAGED_NAMES_MAX: usize = 20;
 
+// The first byte of a frame says what it holds.
 const MANIFEST: u8 = 0;
 const BLOCK: u8 = 1;
 const END: u8 = 2;
@@ -36,7 +39,7 @@ pub struct Manifest {
     pub server: String,
     /// The server's zone. The backup holds its documents and the global ones.
     pub zone: String,
-    /// Their documents are not included.
+    /// The cluster's other zones. Their documents are not included.
     pub other_zones: BTreeSet<String>,
     /// The cluster's id.
     pub cluster: String,
@@ -57,7 +60,7 @@ pub struct Contents {
     pub documents: u64,
     /// Deleted documents that have not been purged.
     pub deleted: u64,
-    /// Left out because they were damaged on the server.
+    /// The number of documents that were left out because they were damaged on the server.
     pub damaged: u64,
     /// The first 20 damaged documents whose names are known.
     pub damaged_names: Vec<String>,
@@ -71,26 +74,26 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// `now` is in Unix milliseconds.
+    /// Takes a snapshot of the storage. `now` is in Unix milliseconds.
     pub(crate) async fn take(handle: &Handle, now: i64) -> Result<Self, BackupError> {
         let manifest = handle
             .query(move |engine, at| {
                 let is_empty_joiner = engine.is_joining() && engine.sequence() == 0;
-                Manifest::of(engine, now, is_empty_joiner || engine.is_partial(at))
+                Manifest::from_engine(engine, now, is_empty_joiner || engine.is_partial(at))
             })
             .await?;
         let snapshot = handle.with_storage(|storage| storage.snapshot()).await??;
         Ok(Self::of(manifest, snapshot))
     }
 
-    /// For the simulator, which has the store but no accounts.
+    /// Wraps a snapshot. The simulator uses this, because it has the store but no accounts.
     #[doc(hidden)]
     #[must_use]
     pub const fn of(manifest: Manifest, snapshot: Box<dyn StoreSnapshot>) -> Self {
         Self { manifest, snapshot }
     }
 
-    /// Blocks until done.
+    /// Writes the whole backup, and blocks the thread until that is done.
     pub fn write(self, to: &mut dyn Write, encryption: Option<Encryption>) -> Result<Contents, BackupError> {
         let mut writer = BackupWriter::new(to, &self.manifest, encryption)?;
         archive::export(&|query| Ok(self.snapshot.scan(query)?.entries), &mut |entry| writer.push(&entry))?;
@@ -120,9 +123,12 @@ impl<'a> BackupWriter<'a> {
     pub fn push(&mut self, entry: &ArchiveEntry) -> Result<(), BackupError> {
         self.contents.count(entry);
         entry.encode(&mut self.block);
-        if let (ArchiveEntry::Document(document), true) = (entry, self.block.len() > BLOCK_BYTES_MAX) {
+        if let ArchiveEntry::Document(document) = entry
+            && self.block.len() > BLOCK_BYTES_MAX
+        {
             return Err(BackupError::TooLarge(document.id().to_string()));
         }
+
         if self.block.len() >= BLOCK_BYTES {
             self.frames.write(block_frame(&self.block)?)?;
             self.block.clear();
@@ -149,11 +155,12 @@ pub struct BackupReader<'a> {
     manifest: Manifest,
     contents: Option<Contents>,
     block: Vec<u8>,
+    /// How many bytes at the end of `block` have not been decoded yet.
     unread_bytes: usize,
 }
 
 impl<'a> BackupReader<'a> {
-    /// Calls `passphrase` only for an encrypted backup.
+    /// Reads the header and the manifest. Calls `passphrase` only for an encrypted backup.
     pub fn open(from: Box<dyn Read + 'a>, passphrase: &mut dyn FnMut() -> Option<Secret>) -> Result<Self, BackupError> {
         let mut frames = FrameReader::new(from, passphrase)?;
         let manifest = frames.read()?.strip_prefix(&[MANIFEST]).and_then(|json| serde_json::from_slice(json).ok());
@@ -161,12 +168,12 @@ impl<'a> BackupReader<'a> {
         Ok(Self { frames, manifest, contents: None, block: Vec::new(), unread_bytes: 0 })
     }
 
-    /// Available before the first entry is read.
+    /// The manifest, which is available before the first entry is read.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// Known after the last entry.
+    /// The totals, which are known only after the last entry.
     pub fn contents(&self) -> Option<&Contents> {
         self.contents.as_ref()
     }
@@ -181,16 +188,13 @@ impl<'a> BackupReader<'a> {
         self.frames.position
     }
 
-    /// `None` proves that the backup was complete.
+    /// Reads the next entry. `None` proves that the backup was complete.
     pub fn next_entry(&mut self) -> Result<Option<ArchiveEntry>, BackupError> {
         while self.unread_bytes == 0 {
             let Some(frame) = self.next_block()? else { return Ok(None) };
-            self.block.clear();
-            let inflated =
-                DeflateDecoder::new(&frame[1..]).take(BLOCK_BYTES_MAX as u64 + 1).read_to_end(&mut self.block);
-            let bytes = inflated.ok().filter(|bytes| *bytes <= BLOCK_BYTES_MAX);
-            self.unread_bytes = bytes.ok_or_else(|| self.frames.damaged())?;
+            self.unread_bytes = self.decompress(&frame[1..])?;
         }
+
         let unread = &self.block[self.block.len() - self.unread_bytes..];
         let (entry, rest) = ArchiveEntry::decode(unread).ok_or_else(|| self.frames.damaged())?;
         self.unread_bytes = rest.len();
@@ -207,10 +211,12 @@ impl<'a> BackupReader<'a> {
         frames.write(json_frame(END, &self.contents))
     }
 
+    /// Returns the frame of the next block. After the last block, it reads the totals and returns `None`.
     fn next_block(&mut self) -> Result<Option<Vec<u8>>, BackupError> {
         if self.contents.is_some() {
             return Ok(None);
         }
+
         let frame = self.frames.read()?;
         match frame.split_first() {
             Some((&BLOCK, _)) => Ok(Some(frame)),
@@ -222,6 +228,16 @@ impl<'a> BackupReader<'a> {
             Some(_) | None => Err(self.frames.damaged()),
         }
     }
+
+    /// Replaces the current block, and returns the size of the new one.
+    fn decompress(&mut self, compressed: &[u8]) -> Result<usize, BackupError> {
+        self.block.clear();
+        let mut decoder = DeflateDecoder::new(compressed).take(BLOCK_BYTES_MAX as u64 + 1);
+        match decoder.read_to_end(&mut self.block) {
+            Ok(bytes) if bytes <= BLOCK_BYTES_MAX => Ok(bytes),
+            Ok(_) | Err(_) => Err(self.frames.damaged()),
+        }
+    }
 }
 
 impl fmt::Debug for BackupReader<'_> {
@@ -231,7 +247,8 @@ impl fmt::Debug for BackupReader<'_> {
 }
 
 impl Manifest {
-    /// A folder of segments does not know the names of its server and its cluster, nor the keys.
+    /// The manifest for a salvaged folder of segments, which knows neither the names of its server and cluster nor the
+    /// keys.
     #[doc(hidden)]
     #[must_use]
     pub fn of_salvage(created_ms: i64, zone: String, cluster: String) -> Self {
@@ -248,11 +265,12 @@ impl Manifest {
         }
     }
 
-    fn of(engine: &ServerEngine, created_ms: i64, is_partial: bool) -> Self {
+    fn from_engine(engine: &ServerEngine, created_ms: i64, is_partial: bool) -> Self {
         let me = &engine.me().record;
         let zones = engine.members().filter(|member| member.is_expected()).map(|member| member.record.zone.clone());
         // The member list forgets a server that has been down for long.
         let zones = zones.chain(engine.departures().missing().map(|missing| missing.record.zone.clone()));
+
         Self {
             created_ms,
             version: me.version.clone(),

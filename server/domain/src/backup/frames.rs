@@ -1,4 +1,9 @@
 //! Numbered frames, each with a checksum or encrypted. The tag covers the file's header and the frame's position.
+//!
+//! ```text
+//! header: MAGIC | FORMAT | 1 if encrypted, else 0 | salt, if encrypted
+//! frame:  length (4 bytes) | payload | checksum or authentication tag
+//! ```
 
 use std::io::{Read, Write};
 
@@ -14,7 +19,7 @@ pub(super) const FRAME_BYTES_MAX: usize = 1 << 30;
 const MAGIC: &[u8] = b"knot-backup";
 const FORMAT: u8 = 1;
 const SALT_BYTES: usize = 16;
-/// Part of the format; RFC 9106's second recommendation.
+/// The cost of argon2 is part of the format. It follows the second recommendation of RFC 9106.
 const ARGON2_MEMORY_KIB: u32 = 64 << 10;
 const ARGON2_PASSES: u32 = 3;
 const ARGON2_LANES: u32 = 4;
@@ -50,6 +55,7 @@ impl<'a> FrameWriter<'a> {
 pub(super) struct FrameReader<'a> {
     from: Box<dyn Read + 'a>,
     seal: Seal,
+    /// The number of bytes read so far.
     pub(super) position: u64,
 }
 
@@ -62,10 +68,12 @@ impl<'a> FrameReader<'a> {
         if reader.take(MAGIC.len())? != MAGIC {
             return Err(BackupError::NotABackup);
         }
+
         match reader.array()? {
             [FORMAT, 0] => {}
             [FORMAT, 1] => {
-                let (salt, passphrase) = (reader.array()?, passphrase().ok_or(BackupError::Encrypted)?);
+                let salt = reader.array()?;
+                let passphrase = passphrase().ok_or(BackupError::Encrypted)?;
                 reader.seal = Seal::new(Some(Encryption { passphrase, salt }))?;
             }
             [FORMAT, _] => return Err(reader.damaged()),
@@ -83,10 +91,13 @@ impl<'a> FrameReader<'a> {
         if length > FRAME_BYTES_MAX {
             return Err(self.damaged());
         }
+
         let sealed = self.take(length)?;
         if sealed.len() < length {
             return Err(BackupError::Truncated(self.position));
         }
+
+        // Once a frame has decrypted, the key is known to be right, and a failure must be damage.
         let tests_key = self.is_encrypted() && self.seal.frames == 0;
         self.seal.open(sealed).ok_or_else(|| if tests_key { BackupError::WrongPassphrase } else { self.damaged() })
     }
@@ -103,6 +114,7 @@ impl<'a> FrameReader<'a> {
         self.take(N)?.try_into().map_err(|_| BackupError::Truncated(self.position))
     }
 
+    /// Reads `bytes_max` bytes, or fewer if the input ends.
     fn take(&mut self, bytes_max: usize) -> Result<Vec<u8>, BackupError> {
         let mut bytes = Vec::new();
         self.from.by_ref().take(bytes_max as u64).read_to_end(&mut bytes).map_err(BackupError::Read)?;
@@ -111,9 +123,11 @@ impl<'a> FrameReader<'a> {
     }
 }
 
+/// Protects or verifies the frames of one file, in order. Without a cipher, it uses checksums.
 struct Seal {
     header: Vec<u8>,
     cipher: Option<ChaCha20Poly1305>,
+    /// The number of frames so far, which is the nonce of the next one.
     frames: u64,
 }
 
@@ -124,8 +138,10 @@ impl Seal {
             return Ok(Self { header, cipher: None, frames: 0 });
         };
         header.extend(salt);
+
         let params = Params::new(ARGON2_MEMORY_KIB, ARGON2_PASSES, ARGON2_LANES, None)?;
-        let (argon2, mut key) = (Argon2::new(Algorithm::Argon2id, Version::V0x13, params), [0; 32]);
+        let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
+        let mut key = [0; 32];
         argon2.hash_password_into(prepared_password(passphrase.reveal()).as_bytes(), &salt, &mut key)?;
         Ok(Self { header, cipher: Some(ChaCha20Poly1305::new(&key.into())), frames: 0 })
     }

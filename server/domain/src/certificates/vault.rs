@@ -25,12 +25,22 @@ pub(super) struct Vault {
     node: String,
     secrets: Vec<(KeyId, [u8; 32])>,
     records: Vec<Summary>,
-    /// A new server can adopt its cluster's identity only while it is empty.
+    /// False while the store is empty, because a new server can adopt its cluster's identity only until its first
+    /// write.
     is_writable: bool,
 }
 
+/// Where this server has a bundle from.
+#[derive(Clone, Copy)]
+pub(super) enum Source {
+    /// Its own certificate files, which it may withdraw later.
+    OwnFiles,
+    /// The self-signed authority, or the files of another server.
+    Cluster,
+}
+
 impl Vault {
-    pub(super) fn of(engine: &ServerEngine) -> Self {
+    pub(super) fn from_engine(engine: &ServerEngine) -> Self {
         Self {
             node: engine.me().record.node.to_string(),
             secrets: engine.derive_secrets("certificate"),
@@ -39,7 +49,7 @@ impl Vault {
         }
     }
 
-    /// Skips records that no current key opens.
+    /// Decrypts the stored bundles. Skips records that no current key opens.
     pub(super) async fn bundles(&self, handle: &Handle) -> Result<Vec<Bundle>, AccountError> {
         let mut bundles = Vec::new();
         for record in &self.records {
@@ -53,13 +63,20 @@ impl Vault {
         Ok(bundles)
     }
 
-    /// Writes the missing copies. `is_own` marks this server's files.
-    pub(super) async fn store(&self, handle: &Handle, bundle: &Bundle, is_own: bool) -> Result<(), AccountError> {
-        let stored = self.records.iter().filter(|record| record.id.key().starts_with(&prefix(bundle)));
-        let publisher = if is_own { Some(self.node.as_str()) } else { stored.filter_map(publisher).next() };
+    /// Writes a copy of the bundle for each cluster key that lacks one.
+    pub(super) async fn store(&self, handle: &Handle, bundle: &Bundle, source: Source) -> Result<(), AccountError> {
+        if !self.is_writable {
+            return Ok(());
+        }
+
+        let publisher = match source {
+            Source::OwnFiles => Some(self.node.as_str()),
+            Source::Cluster => self.records.iter().filter(|record| is_copy_of(record, bundle)).find_map(publisher),
+        };
         let suffix = publisher.map(|node| format!(".{node}")).unwrap_or_default();
-        for (key, secret) in self.secrets.iter().filter(|_| self.is_writable) {
-            let key = format!("{}{key}{suffix}", prefix(bundle));
+
+        for (key_id, secret) in &self.secrets {
+            let key = format!("{}{key_id}{suffix}", prefix(bundle));
             let id = DocumentId::new(Scope::Global, SEALED, &key).expect("a valid name");
             if self.records.iter().all(|record| record.id != id) {
                 let request = EditRequest::new(id, Edit::Put(seal(secret, bundle)));
@@ -70,18 +87,22 @@ impl Vault {
     }
 
     pub(super) async fn delete(&self, handle: &Handle, bundle: &Bundle) -> Result<(), AccountError> {
-        self.delete_where(handle, |record| record.id.key().starts_with(&prefix(bundle))).await
+        self.delete_where(handle, |record| is_copy_of(record, bundle)).await
     }
 
     /// Deletes the files that this server has published, other than `kept`.
     pub(super) async fn withdraw(&self, handle: &Handle, kept: Option<&Bundle>) -> Result<(), AccountError> {
-        let is_kept = |record: &Summary| kept.is_some_and(|kept| record.id.key().starts_with(&prefix(kept)));
-        let is_due = |record: &Summary| publisher(record) == Some(&self.node) && !is_kept(record);
-        // Peers would fall back to the self-signed certificate in between.
-        if let Some(kept) = kept.filter(|_| self.records.iter().any(is_due)) {
-            self.store(handle, kept, true).await?;
+        let is_withdrawn = |record: &Summary| {
+            publisher(record) == Some(&self.node) && !kept.is_some_and(|kept| is_copy_of(record, kept))
+        };
+
+        // Publish the replacement first, or peers would fall back to the self-signed certificate in between.
+        if let Some(kept) = kept
+            && self.records.iter().any(is_withdrawn)
+        {
+            self.store(handle, kept, Source::OwnFiles).await?;
         }
-        self.delete_where(handle, is_due).await
+        self.delete_where(handle, is_withdrawn).await
     }
 
     async fn delete_where(&self, handle: &Handle, is_due: impl Fn(&Summary) -> bool) -> Result<(), AccountError> {
@@ -97,18 +118,26 @@ impl Vault {
     }
 }
 
+/// The start of the keys of all copies of this bundle.
 fn prefix(bundle: &Bundle) -> String {
     format!("{PREFIX}{:.32}.", blake3::hash(bundle.chain.as_bytes()).to_hex().as_str())
 }
 
+fn is_copy_of(record: &Summary, bundle: &Bundle) -> bool {
+    record.id.key().starts_with(&prefix(bundle))
+}
+
+/// The id of the server whose files the record holds. `None` for a self-signed bundle.
 fn publisher(record: &Summary) -> Option<&str> {
     record.id.key().split('.').nth(3)
 }
 
 /// The nonce is a hash of the secret plaintext, so concurrent writers agree.
 fn seal(secret: &[u8; 32], bundle: &Bundle) -> Value {
-    let (plain, mut nonce) = (json!(bundle).to_string(), [0; NONCE_BYTES]);
+    let plain = json!(bundle).to_string();
+    let mut nonce = [0; NONCE_BYTES];
     blake3::Hasher::new().update(plain.as_bytes()).finalize_xof().fill(&mut nonce);
+
     let text = XChaCha20Poly1305::new(&(*secret).into()).encrypt(&nonce.into(), plain.as_bytes());
     json!({"bundle": BASE64.encode(&[&nonce[..], &text.expect("a bundle is short")].concat())})
 }

@@ -11,12 +11,15 @@ use crate::accounts::AccountError;
 use crate::records;
 use crate::records::store::RecordStore;
 
+/// The field of a server's record that holds its offer.
 pub(crate) const FIELD: &str = "coordinator";
 
+/// The tasks that a server has, and whether its configuration allows it to coordinate.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Offer {
-    /// An offer ends with its run, so a server that returns to an earlier release is never chosen.
+    /// The run of the server that made the offer. An offer ends with its run, so a server that returns to an earlier
+    /// release is never chosen.
     boot: String,
     pub(super) allowed: bool,
     pub(super) tasks: Vec<String>,
@@ -26,8 +29,14 @@ pub(crate) struct Offer {
 #[derive(Debug)]
 pub(crate) struct Offers {
     store: Arc<RecordStore>,
-    /// Whether this server may coordinate, and its tasks.
-    own: OnceLock<(bool, Vec<String>)>,
+    own: OnceLock<OwnOffer>,
+}
+
+/// The part of this server's [`Offer`] that comes from its configuration.
+#[derive(Clone, Debug)]
+struct OwnOffer {
+    allowed: bool,
+    tasks: Vec<String>,
 }
 
 impl Offers {
@@ -35,25 +44,26 @@ impl Offers {
         Self { store: store.clone(), own: OnceLock::new() }
     }
 
-    /// Only the first call counts.
+    /// Sets this server's offer. Only the first call counts.
     pub(super) fn set_own(&self, is_allowed: bool, tasks: Vec<String>) {
-        self.own.get_or_init(|| (is_allowed, tasks));
+        self.own.get_or_init(|| OwnOffer { allowed: is_allowed, tasks });
     }
 
     pub(crate) async fn own(&self) -> Result<Option<Offer>, Stopped> {
-        let Some((allowed, tasks)) = self.own.get().cloned() else { return Ok(None) };
+        let Some(OwnOffer { allowed, tasks }) = self.own.get().cloned() else { return Ok(None) };
         let boot = self.store.handle().own_record().await?.boot.to_string();
         Ok(Some(Offer { boot, allowed, tasks }))
     }
 
-    pub(super) async fn of(&self, member: &Record) -> Result<Option<Offer>, AccountError> {
+    /// The offer that the member has published in its current run.
+    pub(super) async fn published_by(&self, member: &Record) -> Result<Option<Offer>, AccountError> {
         let record = self.store.read_intact(SERVERS, &member.node.to_string()).await?;
         let offer = record.as_ref().and_then(|record| record.get(FIELD)).map(records::read::<Offer>);
         Ok(offer.filter(|offer| offer.boot == member.boot.to_string()))
     }
 }
 
-/// Lowest id first. Suspects count, so that a lost probe moves no task.
+/// The members that can coordinate, lowest id first. Suspects count, so that a lost probe moves no task.
 pub(super) fn live_members(engine: &ServerEngine) -> Vec<Arc<Record>> {
     let live = engine.members().filter(|member| matches!(member.status, Status::Alive | Status::Suspect));
     let mut live: Vec<_> = live.map(|member| member.record).collect();
@@ -77,8 +87,8 @@ mod tests {
         assert!(offers.own().await.unwrap().is_none());
         offers.set_own(true, vec!["backup/gb".to_owned()]);
         store.merge(SERVERS, &me.node.to_string(), json!({FIELD: offers.own().await.unwrap()})).await.unwrap();
-        assert_eq!(offers.of(&me).await.unwrap().unwrap().tasks, ["backup/gb"]);
+        assert_eq!(offers.published_by(&me).await.unwrap().unwrap().tasks, ["backup/gb"]);
         store.merge(SERVERS, &me.node.to_string(), json!({FIELD: {"boot": "earlier"}})).await.unwrap();
-        assert!(offers.of(&me).await.unwrap().is_none());
+        assert!(offers.published_by(&me).await.unwrap().is_none());
     }
 }

@@ -6,7 +6,7 @@ use crate::accounts::kind::Kind;
 use crate::accounts::permission::Permission;
 use crate::records::store::TypedRecord;
 
-/// By task, as `name` or `name/zone`.
+/// The collection of the last run of each task, under the key `name` or `name/zone`.
 pub const TASKS: &str = "knot.tasks";
 
 pub(crate) const KINDS: &[Kind] = &[Kind { read: Some(Permission::ClusterInfo), ..Kind::new(TASKS) }];

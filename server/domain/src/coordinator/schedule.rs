@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_engine::InSync;
-use knot_node::handle::ServerEngine;
+use knot_node::handle::{ServerEngine, Stopped};
 use knot_node::net::BoxedFuture;
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -18,8 +18,9 @@ use crate::records::store::RecordStore;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// A missing member must not block tasks for ever.
+/// How long a server without connected peers waits before it runs tasks. A missing member must not block them for ever.
 const ALONE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a server with connected peers waits to catch up with them.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// Periodic work that one server does for the cluster or for a zone. Partitioned servers can each run it, so a second
@@ -48,20 +49,28 @@ pub(crate) fn offer_and_run(
     is_allowed: bool,
     tasks: Vec<Arc<dyn Task>>,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let key = |task: &Arc<dyn Task>| match task.is_zonal() {
-        true => format!("{}/{}", task.name(), store.zone()),
-        false => task.name().to_owned(),
-    };
-    let keys: Vec<String> = tasks.iter().map(key).collect();
+    let keys: Vec<String> = tasks.iter().map(|task| task_key(task.as_ref(), store.zone())).collect();
     offers.set_own(is_allowed, keys.clone());
-    let schedule =
-        |(task, key)| Schedule { store: store.clone(), clock: clock.clone(), offers: offers.clone(), task, key }.run();
-    let schedules: Vec<_> = tasks.into_iter().zip(keys).filter(|_| is_allowed).map(schedule).collect();
+
+    let mut schedules = Vec::new();
+    if is_allowed {
+        for (task, key) in tasks.into_iter().zip(keys) {
+            let schedule = Schedule { store: store.clone(), clock: clock.clone(), offers: offers.clone(), task, key };
+            schedules.push(schedule.run());
+        }
+    }
+
     async move {
         JoinSet::from_iter(schedules).join_all().await;
     }
 }
 
+/// The key that names the task in offers and in [`TASKS`].
+fn task_key(task: &dyn Task, zone: &str) -> String {
+    if task.is_zonal() { format!("{}/{zone}", task.name()) } else { task.name().to_owned() }
+}
+
+/// The loop that runs one task on this server.
 struct Schedule {
     store: Arc<RecordStore>,
     clock: Arc<Clock>,
@@ -72,22 +81,12 @@ struct Schedule {
 
 impl Schedule {
     async fn run(self) {
-        let started = Instant::now();
-        loop {
-            sleep(POLL_INTERVAL).await;
-            let (waited, is_zonal) = (started.elapsed(), self.task.is_zonal());
-            let is_ready = move |engine: &ServerEngine, _| {
-                let timeout = if engine.streams() == 0 { ALONE_TIMEOUT } else { CATCH_UP_TIMEOUT };
-                may_write(engine) && (waited >= timeout || is_current(engine, is_zonal))
-            };
-            match self.store.handle().query(is_ready).await {
-                Ok(true) => break,
-                Ok(false) => {}
-                Err(_) => return,
-            }
+        if self.wait_until_ready().await.is_err() {
+            return;
         }
+
         loop {
-            let pause = match self.advance().await {
+            let pause = match self.run_if_chosen().await {
                 Ok(pause) => pause,
                 Err(AccountError::Stopped) => return,
                 Err(error) => {
@@ -99,30 +98,57 @@ impl Schedule {
         }
     }
 
-    async fn advance(&self) -> Result<Duration, AccountError> {
+    /// Waits until this server may write, and has either caught up with its peers or waited long enough for that.
+    async fn wait_until_ready(&self) -> Result<(), Stopped> {
+        let started = Instant::now();
+        loop {
+            sleep(POLL_INTERVAL).await;
+
+            let waited = started.elapsed();
+            let is_zonal = self.task.is_zonal();
+            let is_ready = move |engine: &ServerEngine, _| {
+                let timeout = if engine.streams() == 0 { ALONE_TIMEOUT } else { CATCH_UP_TIMEOUT };
+                may_write(engine) && (waited >= timeout || is_current(engine, is_zonal))
+            };
+            if self.store.handle().query(is_ready).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Runs the task once if this server is its coordinator, and records the outcome. Returns the pause until the next
+    /// call.
+    async fn run_if_chosen(&self) -> Result<Duration, AccountError> {
         let Some(server) = self.own_name_if_chosen().await? else { return Ok(POLL_INTERVAL) };
         let last: Option<Run> = self.store.load(&self.key).await?;
         let had_failed = last.as_ref().is_some_and(|last| last.failed);
         let last_success = last.as_ref().and_then(Run::last_success);
-        let (at, interval) = (self.clock.now(), self.task.interval());
+
+        let at = self.clock.now();
+        let interval = self.task.interval();
         let (failed, outcome) = match self.task.run(last).await {
+            // A run without work is recorded only to clear an earlier failure.
             Ok(None) if !had_failed => return Ok(interval),
             Ok(outcome) => (false, outcome.unwrap_or_else(|| "nothing to do".to_owned())),
             Err(error) => (true, error),
         };
+
         if failed {
             tracing::error!(task = self.key, "the task failed: {outcome}");
         } else {
             tracing::info!(task = self.key, "{outcome}");
         }
-        let succeeded_at = last_success.filter(|_| failed);
+
+        let succeeded_at = if failed { last_success } else { None };
         self.store.merge(TASKS, &self.key, json!(Run { at, server, failed, outcome, succeeded_at })).await?;
         Ok(if failed { interval.min(RETRY_INTERVAL_MAX) } else { interval })
     }
 
+    /// Returns this server's name, unless a live member with a lower id offers the task.
     async fn own_name_if_chosen(&self) -> Result<Option<String>, AccountError> {
         let query = |engine: &ServerEngine, _| (engine.me().record.clone(), live_members(engine));
         let (me, members) = self.store.handle().query(query).await?;
+
         for member in members {
             if member.node == me.node {
                 return Ok(Some(me.name.clone()));
@@ -130,7 +156,7 @@ impl Schedule {
             if self.task.is_zonal() && member.zone != me.zone {
                 continue;
             }
-            let offer = self.offers.of(&member).await?;
+            let offer = self.offers.published_by(&member).await?;
             if offer.is_some_and(|offer| offer.allowed && offer.tasks.contains(&self.key)) {
                 break;
             }
@@ -139,18 +165,23 @@ impl Schedule {
     }
 }
 
-/// A new member can adopt its cluster's identity only while it is empty.
+/// Whether a task may write yet. A new member of a cluster must not write first, because it can adopt the cluster's
+/// identity only while it is empty.
 fn may_write(engine: &ServerEngine) -> bool {
     engine.key_ids().is_empty() || engine.sequence() > 0
 }
 
-/// A server of another zone proves nothing about this zone's documents, unless this zone has no other live server.
+/// Whether this server has caught up with the documents that a task needs.
 fn is_current(engine: &ServerEngine, is_zonal: bool) -> bool {
     let me = &engine.me().record;
     let mut peers = live_members(engine);
     peers.retain(|peer| peer.node != me.node);
+
+    // A server of another zone proves nothing about this zone's documents. It counts only if this zone has no other
+    // live server.
     if is_zonal && peers.iter().any(|peer| peer.zone == me.zone) {
         peers.retain(|peer| peer.zone == me.zone);
     }
+
     engine.lacks_nothing() || peers.iter().any(|peer| engine.in_sync_with(peer.node) == Some(InSync::Yes))
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use knot_engine::documents::Scope;
 use knot_node::handle::ServerEngine;
 
-use super::offer::{Offers, live_members};
+use super::offer::{Offer, Offers, live_members};
 use super::run::{Run, TASKS};
 use crate::accounts::AccountError;
 use crate::records::store::RecordStore;
@@ -18,7 +18,7 @@ const RECORDED_MAX: usize = 1_024;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Coordination {
-    /// The first choice for the tasks that it offers.
+    /// The name of the server that is the first choice for the tasks that it offers.
     pub server: Option<String>,
     /// By `name`, or `name/zone` for a zonal task. Includes tasks that ran earlier and are no longer configured.
     pub tasks: BTreeMap<String, TaskStatus>,
@@ -38,6 +38,28 @@ pub struct TaskStatus {
     pub last: Option<Run>,
 }
 
+impl Coordination {
+    /// Adds the offer of the named server. The first server that may coordinate a task keeps it, so add the lowest id
+    /// first.
+    fn add_offer(&mut self, server: &str, offer: Offer) {
+        if offer.allowed && self.server.is_none() {
+            self.server = Some(server.to_owned());
+        }
+
+        for key in offer.tasks {
+            let task = self.tasks.entry(key).or_default();
+            task.is_configured = true;
+            if offer.allowed && task.server.is_none() {
+                task.server = Some(server.to_owned());
+            }
+        }
+    }
+
+    fn has_backup(&self, zone: &str) -> bool {
+        self.tasks.contains_key(&format!("{BACKUP_TASK}/{zone}"))
+    }
+}
+
 impl TaskStatus {
     /// Whether a configured task has no coordinator, or failed in its last run.
     #[must_use]
@@ -52,28 +74,27 @@ pub(crate) async fn coordination(store: &RecordStore, offers: &Offers) -> Result
         (engine.me().record.node, live_members(engine), engine.list(&Scope::Global, TASKS, "", None, RECORDED_MAX))
     };
     let (me, members, recorded) = store.handle().query(query).await?;
+
     let mut status = Coordination { server: None, tasks: BTreeMap::new(), zones_without_backup: BTreeSet::new() };
-    let (mut zones, mut undecided) = (BTreeSet::new(), BTreeSet::new());
+    let mut zones: BTreeSet<String> = BTreeSet::new();
+    let mut undecided_zones = BTreeSet::new();
     for member in members {
-        let offer = if member.node == me { offers.own().await? } else { offers.of(&member).await? };
+        let offer = if member.node == me { offers.own().await? } else { offers.published_by(&member).await? };
         zones.insert(member.zone.clone());
-        let Some(offer) = offer else {
+        if let Some(offer) = offer {
+            status.add_offer(&member.name, offer);
+        } else {
             // The server has just started, and its offer may still name a backup.
-            undecided.insert(member.zone.clone());
-            continue;
-        };
-        let candidate = offer.allowed.then(|| member.name.clone());
-        for key in offer.tasks {
-            let task = status.tasks.entry(key).or_default();
-            task.is_configured = true;
-            task.server = task.server.take().or_else(|| candidate.clone());
+            undecided_zones.insert(member.zone.clone());
         }
-        status.server = status.server.or(candidate);
     }
-    let has_backup = |zone: &String| status.tasks.contains_key(&format!("{BACKUP_TASK}/{zone}"));
-    if zones.iter().any(has_backup) {
-        status.zones_without_backup = zones.difference(&undecided).filter(|zone| !has_backup(zone)).cloned().collect();
+
+    // At this point, `status` lists only the tasks that are still configured.
+    if zones.iter().any(|zone| status.has_backup(zone)) {
+        let decided = zones.difference(&undecided_zones);
+        status.zones_without_backup = decided.filter(|zone| !status.has_backup(zone)).cloned().collect();
     }
+
     for summary in recorded {
         let last = store.load(summary.id.key()).await?;
         status.tasks.entry(summary.id.key().to_owned()).or_default().last = last;

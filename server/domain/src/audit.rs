@@ -18,7 +18,7 @@ pub const AUDIT: &str = "knot.audit";
 const SCANNED_MAX: usize = 5_000;
 const PAGE: usize = 200;
 
-/// These entries expire after `login_history`.
+/// The event of a login. Its entries expire after `login_history`.
 pub(crate) const LOGIN: &str = "user.login";
 /// The flag of entries that expire after the retention. All others are kept for ever.
 pub(crate) const EXPIRES: &str = "expires";
@@ -47,9 +47,16 @@ pub struct AuditEntry {
 impl AuditEntry {
     /// An action of the server itself. Entries with the same `when` and `mark` are one entry.
     pub(crate) fn system(mark: &str, event: &str, when: i64, details: String, about: &[(&str, &str)]) -> Self {
-        let (zone, actor, actor_type) = (String::new(), "knot".to_owned(), "system".to_owned());
-        let (id, event, properties) = (key(when, mark), event.to_owned(), properties(about));
-        Self { id, zone, actor, actor_type, event, when, details, properties }
+        Self {
+            id: key(when, mark),
+            zone: String::new(),
+            actor: "knot".to_owned(),
+            actor_type: "system".to_owned(),
+            event: event.to_owned(),
+            when,
+            details,
+            properties: properties(about),
+        }
     }
 
     /// Reads a stored entry. Missing fields are empty.
@@ -75,6 +82,12 @@ impl AuditEntry {
             "details": self.details, "properties": self.properties,
         })
     }
+
+    /// Whether the details, the actor or the event contain `text`, ignoring case.
+    fn mentions(&self, text: &str) -> bool {
+        let text = text.to_lowercase();
+        [&self.details, &self.actor, &self.event].iter().any(|field| field.to_lowercase().contains(&text))
+    }
 }
 
 /// Selects entries for [`Accounts::audit_log`](crate::accounts::Accounts::audit_log). An entry must meet every
@@ -93,11 +106,7 @@ pub struct AuditFilter {
 
 impl AuditFilter {
     fn matches(&self, entry: &AuditEntry) -> bool {
-        let holds = |text: &String| {
-            let text = text.to_lowercase();
-            [&entry.details, &entry.actor, &entry.event].iter().any(|field| field.to_lowercase().contains(&text))
-        };
-        self.text.as_ref().is_none_or(holds)
+        self.text.as_ref().is_none_or(|text| entry.mentions(text))
             && self.actor.as_ref().is_none_or(|actor| folded(actor) == folded(&entry.actor))
             && self.event.as_ref().is_none_or(|event| entry.event.starts_with(event))
     }
@@ -153,10 +162,12 @@ impl AuditLog {
             details,
             properties: properties(about),
         };
+
         let mut document = entry.document();
         if expires {
             document[EXPIRES] = true.into();
         }
+
         if let Err(error) = CausalContext::untracked(self.store.create(AUDIT, &entry.id, document)).await {
             let AuditEntry { actor, details, .. } = entry;
             tracing::error!(%error, actor, event, details, "cannot write to the audit log");
@@ -175,7 +186,9 @@ impl AuditLog {
         limit: usize,
     ) -> Result<(Vec<AuditEntry>, Option<String>), RecordError> {
         let mut after = filter.after.clone();
-        let (mut found, mut scanned) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut scanned = 0;
+
         while scanned < SCANNED_MAX {
             let page = self.store.list(AUDIT, "", after.clone(), PAGE).await?;
             let is_last = page.len() < PAGE;
@@ -183,12 +196,18 @@ impl AuditLog {
                 let key = summary.id.key();
                 after = Some(key.to_owned());
                 scanned += 1;
+
                 let entry = self.store.read_intact(AUDIT, key).await?.map(|value| AuditEntry::read(key, &value));
-                found.extend(entry.filter(|entry| filter.matches(entry)));
+                if let Some(entry) = entry
+                    && filter.matches(&entry)
+                {
+                    found.push(entry);
+                }
                 if found.len() == limit {
                     return Ok((found, after));
                 }
             }
+
             if is_last {
                 return Ok((found, None));
             }

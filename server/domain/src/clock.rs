@@ -11,28 +11,48 @@ use knot_engine::membership::Status;
 use knot_node::handle::{ServerEngine, WallClock};
 use tokio::time::Instant;
 
-/// JavaScript's largest safe integer.
+/// A time after every real one. It is JavaScript's largest safe integer.
 pub(crate) const NEVER_MS: i64 = (1 << 53) - 1;
 /// 2026-01-01. An earlier clock is wrong.
 const FIRST_RELEASE_MS: i64 = 1_767_225_600_000;
+/// Two clocks agree if they differ by no more than this.
 const TOLERANCE_MS: i64 = 60_000;
 /// A larger deviation from the monotonic clock counts as a clock step.
 const STEP_MS: u64 = 1_000;
+/// How long a majority's confirmation counts as recent.
 const AGREED_FOR: Duration = Duration::from_secs(60);
 /// How long the monotonic clock, which drifts by seconds a day, extrapolates the agreed time.
 const KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
 
+/// Shows the local wall clock, unless a majority of servers disagrees with it.
 pub(crate) struct Clock {
     wall: WallClock,
     compared: Mutex<Comparison>,
 }
 
+/// What [`Clock::compare`] has found so far.
 #[derive(Clone, Copy, Debug, Default)]
 struct Comparison {
-    agreed: Option<(i64, Instant)>,
-    own: Option<(i64, Instant)>,
+    /// The last time on which a majority agreed.
+    agreed: Option<Reading>,
+    /// The local clock at the last comparison.
+    own: Option<Reading>,
     /// The last clock step. It invalidates earlier offsets.
-    set: Option<Instant>,
+    stepped_at: Option<Instant>,
+}
+
+/// A wall time, and the monotonic instant at which it was read.
+#[derive(Clone, Copy, Debug)]
+struct Reading {
+    wall_ms: i64,
+    at: Instant,
+}
+
+/// How far a peer's clock was ahead of the local one, and how long ago that was measured.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PeerOffset {
+    ahead_ms: i64,
+    age: Duration,
 }
 
 impl fmt::Debug for Clock {
@@ -47,40 +67,43 @@ impl Clock {
     }
 
     pub(crate) fn now(&self) -> i64 {
-        let own = (self.wall)().0;
-        match self.compared().agreed {
-            Some((agreed, at)) if at.elapsed() < KEPT_FOR => {
-                let agreed = agreed.saturating_add(millis(at.elapsed()));
-                if own.saturating_sub(agreed).saturating_abs() > TOLERANCE_MS { agreed } else { own }
-            }
-            Some(_) | None => own,
+        let own_ms = (self.wall)().0;
+        let Some(agreed) = self.compared().agreed else { return own_ms };
+        if agreed.at.elapsed() >= KEPT_FOR {
+            return own_ms;
         }
+
+        let agreed_ms = agreed.extrapolate(Instant::now());
+        let is_own_wrong = own_ms.saturating_sub(agreed_ms).saturating_abs() > TOLERANCE_MS;
+        if is_own_wrong { agreed_ms } else { own_ms }
     }
 
     /// The timestamp of a name claim. An implausibly early clock would win every conflict, so it claims last.
     pub(crate) fn name_since(&self) -> i64 {
-        Some(self.now()).filter(|now| *now >= FIRST_RELEASE_MS).unwrap_or(NEVER_MS)
+        let now = self.now();
+        if now >= FIRST_RELEASE_MS { now } else { NEVER_MS }
     }
 
     /// Whether a majority recently confirmed the time.
     pub(crate) fn is_agreed(&self) -> bool {
-        self.compared().agreed.is_some_and(|(_, at)| at.elapsed() < AGREED_FOR)
+        self.compared().agreed.is_some_and(|agreed| agreed.at.elapsed() < AGREED_FOR)
     }
 
-    /// Takes the result of [`offsets`].
-    pub(crate) fn compare(&self, others: &[(i64, Duration)]) {
-        let (own, now) = ((self.wall)().0, Instant::now());
+    /// Lets the clocks vote on the time. `peers` is the result of [`offsets`].
+    pub(crate) fn compare(&self, peers: &[PeerOffset]) {
+        let own = Reading { wall_ms: (self.wall)().0, at: Instant::now() };
         let mut compared = self.compared();
-        if let Some((shown, at)) = compared.own.replace((own, now))
-            && own.abs_diff(shown.saturating_add(millis(now - at))) > STEP_MS
+        if let Some(previous) = compared.own.replace(own)
+            && own.wall_ms.abs_diff(previous.extrapolate(own.at)) > STEP_MS
         {
-            compared.set = Some(now);
+            compared.stepped_at = Some(own.at);
         }
-        let set = compared.set;
-        let is_recent = |age: Duration| set.is_none_or(|set| now.checked_sub(age).is_some_and(|seen| seen > set));
-        let known = others.iter().filter(|(_, age)| is_recent(*age)).map(|(ahead, _)| *ahead);
-        if let Some(ahead) = majority_offset(known.chain([0]).collect()) {
-            compared.agreed = Some((own.saturating_add(ahead), now));
+
+        // The local clock votes for the offset 0.
+        let valid = peers.iter().filter(|peer| compared.is_after_last_step(peer, own.at));
+        let votes = valid.map(|peer| peer.ahead_ms).chain([0]).collect();
+        if let Some(ahead_ms) = majority_offset(votes) {
+            compared.agreed = Some(Reading { wall_ms: own.wall_ms.saturating_add(ahead_ms), at: own.at });
         }
     }
 
@@ -89,25 +112,44 @@ impl Clock {
     }
 }
 
-/// The offset shared by a majority of at least two clocks. The local clock takes part in the vote.
-fn majority_offset(mut ahead: Vec<i64>) -> Option<i64> {
-    ahead.sort_unstable();
-    let alike = |from: usize| {
-        let rest = &ahead[from..];
-        &rest[..rest.partition_point(|other| other.saturating_sub(rest[0]) <= TOLERANCE_MS)]
-    };
-    let most = (0..ahead.len()).map(alike).max_by_key(|alike| alike.len())?;
-    (most.len() >= 2 && most.len() * 2 > ahead.len()).then(|| most[most.len() / 2])
+impl Comparison {
+    fn is_after_last_step(&self, offset: &PeerOffset, now: Instant) -> bool {
+        let Some(stepped_at) = self.stepped_at else { return true };
+        now.checked_sub(offset.age).is_some_and(|measured_at| measured_at > stepped_at)
+    }
+}
+
+impl Reading {
+    /// What the same clock shows at `now`, unless it was set in between.
+    fn extrapolate(self, now: Instant) -> i64 {
+        self.wall_ms.saturating_add(millis(now - self.at))
+    }
+}
+
+/// The median offset of the largest group of clocks that agree, if that is a majority of at least two.
+fn majority_offset(mut offsets_ms: Vec<i64>) -> Option<i64> {
+    offsets_ms.sort_unstable();
+    let groups = (0..offsets_ms.len()).map(|start| agreeing_with_first(&offsets_ms[start..]));
+    let largest = groups.max_by_key(|group| group.len())?;
+
+    let is_majority = largest.len() >= 2 && largest.len() * 2 > offsets_ms.len();
+    is_majority.then(|| largest[largest.len() / 2])
+}
+
+fn agreeing_with_first(sorted_ms: &[i64]) -> &[i64] {
+    let count = sorted_ms.partition_point(|other| other.saturating_sub(sorted_ms[0]) <= TOLERANCE_MS);
+    &sorted_ms[..count]
 }
 
 pub(crate) fn millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// For each live server: its clock offset in milliseconds and the age of that measurement.
-pub(crate) fn offsets(engine: &ServerEngine, now: knot_engine::Instant) -> Vec<(i64, Duration)> {
+/// The clock offsets of the live servers.
+pub(crate) fn offsets(engine: &ServerEngine, now: knot_engine::Instant) -> Vec<PeerOffset> {
     let alive = engine.members().filter(|member| member.status == Status::Alive);
-    alive.filter_map(|member| member.clock).map(|clock| (clock.ahead_ms, now.since(clock.at))).collect()
+    let clocks = alive.filter_map(|member| member.clock);
+    clocks.map(|clock| PeerOffset { ahead_ms: clock.ahead_ms, age: now.since(clock.at) }).collect()
 }
 
 #[cfg(test)]
@@ -121,6 +163,10 @@ mod tests {
 
     const DAY: i64 = 24 * 3_600_000;
     const JUST_NOW: Duration = Duration::from_millis(100);
+
+    fn peer(ahead_ms: i64) -> PeerOffset {
+        PeerOffset { ahead_ms, age: JUST_NOW }
+    }
 
     fn clock() -> (Clock, Arc<AtomicI64>) {
         let (offset, began) = (Arc::new(AtomicI64::new(0)), Instant::now());
@@ -150,10 +196,10 @@ mod tests {
         let (clock, offset) = clock();
         let right = clock.now();
         offset.store(15 * DAY, Ordering::Relaxed);
-        clock.compare(&[(-15 * DAY, JUST_NOW)]);
+        clock.compare(&[peer(-15 * DAY)]);
         assert!(!clock.is_agreed(), "one of two is no majority");
         assert_eq!(clock.now(), right + 15 * DAY);
-        clock.compare(&[(-15 * DAY, JUST_NOW), (-15 * DAY, JUST_NOW)]);
+        clock.compare(&[peer(-15 * DAY), peer(-15 * DAY)]);
         assert!(clock.is_agreed());
         assert_eq!(clock.now(), right);
     }
@@ -161,13 +207,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn agreed_time_survives_clock_steps() {
         let (clock, offset) = clock();
-        clock.compare(&[(0, JUST_NOW), (0, JUST_NOW)]);
+        clock.compare(&[peer(0), peer(0)]);
         let right = clock.now();
         for set in [15 * DAY, 0, -30 * 365 * DAY] {
             offset.store(set, Ordering::Relaxed);
             assert_eq!(clock.now(), right);
             // These offsets predate the step.
-            clock.compare(&[(0, JUST_NOW), (0, JUST_NOW)]);
+            clock.compare(&[peer(0), peer(0)]);
             assert_eq!(clock.now(), right);
         }
         tokio::time::advance(KEPT_FOR).await;

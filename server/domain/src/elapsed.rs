@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use knot_engine::documents::Scope;
 use knot_node::handle::ServerEngine;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::Instant;
 
 use crate::clock::{Clock, millis};
@@ -25,22 +25,23 @@ const SERVERS_MAX: usize = 16_384;
 
 /// A server's running time at one moment.
 #[derive(Clone, Debug)]
-pub(crate) struct Count {
+pub(crate) struct RunningTime {
     pub(crate) node: Arc<str>,
     pub(crate) ms: i64,
 }
 
-/// The count that was last loaded or stored.
+/// The running time that was last loaded or stored.
 #[derive(Clone, Debug)]
 struct Checkpoint {
     node: Arc<str>,
     ms: i64,
     at: Instant,
-    /// Wall time at `at`.
-    shown: i64,
-    /// Whether a majority confirmed `shown`.
-    agreed: bool,
-    restarted: bool,
+    /// The wall time at which the running time was `ms`.
+    wall_ms: i64,
+    /// Whether a majority confirmed `wall_ms`.
+    is_agreed: bool,
+    /// Whether an earlier run stored it, so that the server was down since.
+    is_from_earlier_run: bool,
 }
 
 /// Counts this server's running time, and reads that of its peers.
@@ -56,69 +57,51 @@ impl Elapsed {
         Self { store: store.clone(), clock: clock.clone(), checkpoint: Mutex::default() }
     }
 
-    /// `None` until the stored count is loaded.
-    pub(crate) fn now(&self) -> Option<Count> {
+    /// This server's running time, or `None` until the stored one is loaded.
+    pub(crate) fn now(&self) -> Option<RunningTime> {
         let Checkpoint { node, ms, at, .. } = self.checkpoint()?;
-        Some(Count { node, ms: ms.saturating_add(millis(at.elapsed())) })
+        Some(RunningTime { node, ms: ms.saturating_add(millis(at.elapsed())) })
     }
 
-    /// The first call loads the count. Later calls store it with `ages`.
+    /// The first call loads the running time. Later calls store it with `ages`.
     pub(crate) async fn advance(&self, ages: String) -> Result<(), RecordError> {
-        let (shown, agreed) = (self.clock.now(), self.clock.is_agreed());
-        let Some(count) = self.checkpoint() else {
-            let node: Arc<str> = self.store.node_id().await?.into();
-            let stored = self.store.read(ELAPSED, &node).await?;
-            let (ms, shown, agreed) = match &stored {
-                Some(stored) => {
-                    let [ms, then] = ["ms", "shown"].map(|name| time(stored, name).unwrap_or_default());
-                    (ms, then, flag(stored, "agreed"))
-                }
-                None => (0, shown, false),
-            };
-            self.set_checkpoint(Checkpoint {
-                node,
-                ms,
-                at: Instant::now(),
-                shown,
-                agreed,
-                restarted: stored.is_some(),
-            });
-            return Ok(());
-        };
-        let is_alone = |engine: &ServerEngine, _| engine.members().filter(|member| member.is_expected()).count() == 1;
-        let more = if agreed && count.agreed {
+        let wall_ms = self.clock.now();
+        let is_agreed = self.clock.is_agreed();
+        let Some(last) = self.checkpoint() else { return self.load(wall_ms).await };
+
+        let downtime_ms_max = if is_agreed && last.is_agreed {
+            // A majority has confirmed both ends of the interval.
             i64::MAX
-        } else if count.restarted && self.store.handle().query(is_alone).await? {
+        } else if last.is_from_earlier_run && self.store.handle().query(|engine, _| is_alone(engine)).await? {
+            // A standalone server never has a majority.
             RESTART_MS
         } else {
             0
         };
+
         let at = Instant::now();
-        let by_clock = shown.saturating_sub(count.shown);
-        let ms = count.ms.saturating_add(passed(millis(at - count.at), by_clock, more));
-        self.store
-            .merge(ELAPSED, &count.node, json!({"ms": ms, "shown": shown, "agreed": agreed, "ages": ages}))
-            .await?;
-        self.set_checkpoint(Checkpoint { ms, at, shown, agreed, restarted: false, ..count });
+        let by_clock_ms = wall_ms.saturating_sub(last.wall_ms);
+        let ms = last.ms.saturating_add(passed(millis(at - last.at), by_clock_ms, downtime_ms_max));
+
+        let patch = json!({"ms": ms, "shown": wall_ms, "agreed": is_agreed, "ages": ages});
+        self.store.merge(ELAPSED, &last.node, patch).await?;
+        self.set_checkpoint(Checkpoint { node: last.node, ms, at, wall_ms, is_agreed, is_from_earlier_run: false });
         Ok(())
     }
 
-    /// Milliseconds by member. Values of peers are up to six hours old.
+    /// The running time of each member in milliseconds, by id. The values of peers are up to six hours old.
     pub(crate) async fn by_server(&self) -> Result<BTreeMap<String, i64>, RecordError> {
-        let query = |engine: &ServerEngine, _| {
-            let stored = engine.list(&Scope::Global, ELAPSED, "", None, SERVERS_MAX);
-            let members =
-                engine.members().filter(|member| member.is_expected()).map(|member| member.record.node.to_string());
-            let members: BTreeSet<String> = members.collect();
-            let nodes = stored.iter().map(|summary| summary.id.key().to_owned());
-            nodes.filter(|node| members.contains(node)).collect::<Vec<_>>()
-        };
         let mut elapsed = BTreeMap::new();
-        for node in self.store.handle().query(query).await? {
-            let stored = self.store.read_intact(ELAPSED, &node).await?;
-            elapsed.extend(stored.as_ref().and_then(|stored: &Value| time(stored, "ms")).map(|ms| (node, ms)));
+        for node in self.store.handle().query(|engine, _| members_with_record(engine)).await? {
+            let Some(stored) = self.store.read_intact(ELAPSED, &node).await? else { continue };
+            if let Some(ms) = time(&stored, "ms") {
+                elapsed.insert(node, ms);
+            }
         }
-        elapsed.extend(self.now().map(|count| (count.node.to_string(), count.ms)));
+
+        if let Some(own) = self.now() {
+            elapsed.insert(own.node.to_string(), own.ms);
+        }
         Ok(elapsed)
     }
 
@@ -133,6 +116,27 @@ impl Elapsed {
         Ok(text(&stored.unwrap_or_default(), "ages"))
     }
 
+    /// Continues the running time of the previous run, or starts it at zero.
+    async fn load(&self, wall_ms: i64) -> Result<(), RecordError> {
+        let node: Arc<str> = self.store.node_id().await?.into();
+        let stored = self.store.read(ELAPSED, &node).await?;
+
+        let at = Instant::now();
+        let checkpoint = match stored {
+            Some(stored) => Checkpoint {
+                node,
+                ms: time(&stored, "ms").unwrap_or_default(),
+                at,
+                wall_ms: time(&stored, "shown").unwrap_or_default(),
+                is_agreed: flag(&stored, "agreed"),
+                is_from_earlier_run: true,
+            },
+            None => Checkpoint { node, ms: 0, at, wall_ms, is_agreed: false, is_from_earlier_run: false },
+        };
+        self.set_checkpoint(checkpoint);
+        Ok(())
+    }
+
     fn checkpoint(&self) -> Option<Checkpoint> {
         self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -142,9 +146,23 @@ impl Elapsed {
     }
 }
 
-/// Trusts the wall clock for at most `more` beyond the measured time.
-fn passed(measured: i64, by_clock: i64, more: i64) -> i64 {
-    by_clock.clamp(measured, measured.saturating_add(more))
+/// The time that has passed. It trusts the wall clock for at most `downtime_ms_max` beyond the measured time.
+fn passed(measured_ms: i64, by_clock_ms: i64, downtime_ms_max: i64) -> i64 {
+    by_clock_ms.clamp(measured_ms, measured_ms.saturating_add(downtime_ms_max))
+}
+
+fn is_alone(engine: &ServerEngine) -> bool {
+    engine.members().filter(|member| member.is_expected()).count() == 1
+}
+
+/// The ids of the expected members that have stored their running time.
+fn members_with_record(engine: &ServerEngine) -> Vec<String> {
+    let stored = engine.list(&Scope::Global, ELAPSED, "", None, SERVERS_MAX);
+    let expected = engine.members().filter(|member| member.is_expected());
+    let members: BTreeSet<String> = expected.map(|member| member.record.node.to_string()).collect();
+
+    let nodes = stored.iter().map(|summary| summary.id.key().to_owned());
+    nodes.filter(|node| members.contains(node)).collect()
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use crate::records::store::RecordStore;
 
 const ZONE: &str = "gb";
 
-/// Its wall clock stands still.
+/// A running node with its accounts. Its wall clock stands still.
 pub(crate) struct Fixture {
     accounts: Arc<Accounts>,
     _stop: watch::Sender<bool>,
@@ -33,8 +33,10 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) fn start() -> Self {
-        let (folder, seed) = (TempDir::new().unwrap(), [3; 32]);
+        let folder = TempDir::new().unwrap();
+        let seed = [3; 32];
         let wall: WallClock = Arc::new(|| Wall(1_800_000_000_000));
+
         let engine = Config {
             node_key: NodeKey::from_bytes([7; 32]),
             name: "n1".to_owned(),
@@ -47,6 +49,7 @@ impl Fixture {
             membership: membership::Config::default(),
             limits: Limits::default(),
         };
+
         let options = NodeOptions {
             engine,
             retention: Retention::new(Duration::MAX),
@@ -60,10 +63,12 @@ impl Fixture {
             wall: wall.clone(),
             hooks: None,
         };
+
         let mut tasks = JoinSet::new();
         let node = Node::open(options, &mut tasks).unwrap();
         let passwords = Passwords::new(PasswordCost { memory_kib: 8, passes: 1 }, true).unwrap();
         let accounts = Arc::new(Accounts::new(node.handle(), passwords, wall, &seed, ZONE));
+
         let (stop, stopped) = watch::channel(false);
         node.spawn(stopped);
         tasks.spawn(accounts.clone().follow());
@@ -97,8 +102,13 @@ impl Fixture {
     }
 
     pub(crate) fn new_user(name: &str) -> NewUser {
-        let (password, roles) = (Secret::new("correct horse"), [ADMINISTRATOR.to_owned()].into());
-        NewUser { username: name.to_owned(), password, roles, active: true, ..NewUser::default() }
+        NewUser {
+            username: name.to_owned(),
+            password: Secret::new("correct horse"),
+            roles: [ADMINISTRATOR.to_owned()].into(),
+            active: true,
+            ..NewUser::default()
+        }
     }
 
     pub(crate) fn login_from() -> LoginFrom {

@@ -25,10 +25,11 @@ pub fn kinds() -> impl Iterator<Item = &'static Kind> {
     KINDS.iter()
 }
 
-/// `None` for user collections, and for system collections that declare no kind.
+/// Finds the kind of a collection. Returns `None` for user collections, and for system collections that declare no
+/// kind.
 #[must_use]
 pub fn kind(collection: &str) -> Option<&'static Kind> {
-    KINDS.of(collection)
+    KINDS.get(collection)
 }
 
 /// Finds a topic that some kind notifies.
@@ -46,6 +47,8 @@ impl Caller {
         } else {
             Some(Permission::ReadDocuments)
         };
+
+        // A kind without a read permission, such as passwords, is closed to every caller.
         required.is_some_and(|permission| self.may(permission)) && self.is_within_limits(true, Some(collection))
     }
 }

@@ -26,7 +26,7 @@ use crate::accounts::administration::setup::Setup;
 use crate::accounts::administration::shares::Shares;
 use crate::accounts::administration::sign_on::{SignOn, SignOnSettings};
 use crate::accounts::administration::signup::SignUp;
-use crate::accounts::administration::users::Users;
+use crate::accounts::administration::users::{Confirmation, Users};
 use crate::accounts::authentication::codes::Codes;
 use crate::accounts::authentication::credentials::Credentials;
 use crate::accounts::authentication::leaf_logins::LeafLogins;
@@ -88,15 +88,19 @@ pub struct Accounts {
 
 /// Startup and background tasks.
 impl Accounts {
-    /// Spawn [`Accounts::follow`] before use.
+    /// Builds all parts. Spawn [`Accounts::follow`] before use.
     #[must_use]
     pub fn new(handle: Handle, passwords: Passwords, wall: WallClock, seed: &Seed, zone: &str) -> Self {
-        let (defects, clock) = (Defects::default(), Arc::new(Clock::new(wall)));
+        // Records and the directory.
+        let defects = Defects::default();
+        let clock = Arc::new(Clock::new(wall));
         let records = Arc::new(RecordStore::new(handle, zone, seed));
         let indexer = Indexer::new(registry::KINDS, &records, &clock, &defects);
         let store = Arc::new(IndexedStore::new(&records, indexer));
         let audit = AuditLog::new(&records, &clock);
         let elapsed = Arc::new(Elapsed::new(&records, &clock));
+
+        // Authentication.
         let credentials = Arc::new(Credentials::new(&records, passwords));
         let sessions = Arc::new(Sessions::new(&store, &clock, &audit, &credentials));
         let leaf_logins = Arc::new(LeafLogins::new(&store, &clock, &credentials));
@@ -104,9 +108,12 @@ impl Accounts {
         let logins = Arc::new(Logins::new(&store, &clock, &credentials, &sessions, &leaf_logins, codes));
         let uses = Arc::new(TokenUses::new(&store, &clock, &audit, &elapsed));
         let tokens = Arc::new(Tokens::new(&store, &clock, &audit, &uses, &defects));
+
+        // Administration.
         let shares = Arc::new(Shares::new(&store, &clock, &audit));
         let users = Arc::new(Users::new(&store, &clock, &audit, &credentials, &shares, &defects));
         let invitations = Invitations::new(&store, &clock, &audit);
+
         Self {
             sign_up: SignUp::new(&store, &audit, &credentials, &sessions, &logins, &users, invitations),
             sign_on: SignOn::new(&store, &clock, &audit, &sessions, &logins, &users),
@@ -138,13 +145,13 @@ impl Accounts {
     /// Allows revealable tokens, which are off by default.
     #[must_use]
     pub fn revealing_tokens(self, reveals_tokens: bool) -> Self {
-        Self { sealed: self.sealed.enabled(reveals_tokens), ..self }
+        Self { sealed: self.sealed.with_enabled(reveals_tokens), ..self }
     }
 
     /// Lets up to `per_hour` visitors an hour sign up into the role with this name or id. Off by default.
     #[must_use]
     pub fn signing_up(self, role: Option<String>, per_hour: u32) -> Self {
-        Self { sign_up: self.sign_up.opened(role, per_hour), ..self }
+        Self { sign_up: self.sign_up.with_open_role(role, per_hour), ..self }
     }
 
     /// Lets users log in at an identity provider, and with a password only if `takes_passwords`.
@@ -152,7 +159,7 @@ impl Accounts {
     #[must_use]
     pub fn signing_on(self, settings: SignOnSettings, provider: Provider, takes_passwords: bool) -> Self {
         self.logins.credentials().set_enabled(takes_passwords);
-        Self { sign_on: self.sign_on.at(settings, provider), ..self }
+        Self { sign_on: self.sign_on.with_provider(settings, provider), ..self }
     }
 
     /// Sets the limits that the API and the pages apply to each user.
@@ -220,7 +227,7 @@ impl Accounts {
         self.store.handle()
     }
 
-    /// Hold the guard briefly: it blocks updates.
+    /// The in-memory index of records. Hold the guard briefly: it blocks updates.
     pub fn directory(&self) -> RwLockReadGuard<'_, Directory> {
         self.store.directory()
     }
@@ -270,7 +277,7 @@ impl Accounts {
         self.documents.edit_as(by, request).await
     }
 
-    /// Falls back to the id for deleted users.
+    /// The name of the user with the id `editor`, or that id if the user is deleted.
     pub fn editor_name(&self, editor: &str) -> String {
         let directory = self.directory();
         directory.user(editor).map_or_else(|| editor.to_owned(), |user| directory.username(user).into_owned())
@@ -332,6 +339,7 @@ impl Accounts {
         self.leaf_logins.issue_link(by)
     }
 
+    /// On a leaf, starts a session for a code from [`Accounts::issue_login_link`].
     #[doc(hidden)]
     pub async fn redeem_login_link(&self, code: &Secret, from: &LoginFrom) -> Result<SessionKey, AccountError> {
         self.logins.redeem_link(code, from).await
@@ -387,7 +395,7 @@ impl Accounts {
     /// the earliest expiry among the user's tokens.
     pub async fn right_expires_at(&self, caller: &Caller) -> Result<Option<i64>, AccountError> {
         match (caller.user(), caller.session()) {
-            (Some(_), Some(_)) => Ok(self.sessions.of(caller).await?.map(|session| session.expires_at)),
+            (Some(_), Some(_)) => Ok(self.sessions.session_of(caller).await?.map(|session| session.expires_at)),
             (Some(user), None) => Ok(self.tokens.next_expiry(user)),
             (None, _) => Ok(None),
         }
@@ -427,7 +435,7 @@ impl Accounts {
         }
     }
 
-    /// The secret is returned only once; the server stores its digest.
+    /// Creates a token for the caller. The secret is returned only once; the server stores its digest.
     pub async fn create_token(
         &self,
         by: &Caller,
@@ -473,7 +481,7 @@ impl Accounts {
         self.tokens.revoke(by, id).await
     }
 
-    /// Unix milliseconds, rounded down to the hour.
+    /// When the token with this id was last used, in Unix milliseconds rounded down to the hour.
     pub async fn last_use(&self, token: &str) -> Result<Option<i64>, AccountError> {
         self.uses.last(token).await
     }
@@ -484,7 +492,8 @@ impl Accounts {
         self.sealed.is_enabled()
     }
 
-    /// A wrong password counts as a failed login.
+    /// Creates a token whose secret its owner can see again. `token` holds its name, scopes and expiry. A wrong
+    /// password counts as a failed login.
     pub async fn create_revealable_token(
         self: &Arc<Self>,
         by: &Caller,
@@ -496,7 +505,7 @@ impl Accounts {
         self.sealed.create(by, NewToken { name, scopes, grants: None, expires_at }, password, from).await
     }
 
-    /// A wrong password counts as a failed login.
+    /// Returns a revealable token of the caller with its secret. A wrong password counts as a failed login.
     pub async fn reveal_token(
         self: &Arc<Self>,
         by: &Caller,
@@ -519,7 +528,7 @@ impl Accounts {
 
 /// Users, roles and groups.
 impl Accounts {
-    /// Returns the user's id.
+    /// Creates a user, and returns the user's id.
     pub async fn create_user(&self, by: &Caller, new: NewUser) -> Result<String, AccountError> {
         self.users.create(by, new).await
     }
@@ -528,7 +537,7 @@ impl Accounts {
     ///
     /// This does not ask for the caller's password. For a request of a user, call [`Accounts::change_user_confirmed`].
     pub async fn change_user(&self, by: &Caller, id: &str, change: UserChange) -> Result<(), AccountError> {
-        self.users.change(by, id, true, |_, _| Ok(change)).await
+        self.users.change(by, id, Confirmation::Given, |_, _| Ok(change)).await
     }
 
     /// Like [`Accounts::change_user`], but computes the change under the write lock.
@@ -538,7 +547,7 @@ impl Accounts {
         id: &str,
         change: impl FnOnce(&Directory, &User) -> Result<UserChange, Refusal> + Send,
     ) -> Result<(), AccountError> {
-        self.users.change(by, id, true, change).await
+        self.users.change(by, id, Confirmation::Given, change).await
     }
 
     /// Like [`Accounts::change_user_by`], but callers need their `password` to change their own password, names or keys.
@@ -551,14 +560,22 @@ impl Accounts {
         change: impl FnOnce(&Directory, &User) -> Result<UserChange, Refusal> + Send,
     ) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
-        if self.directory().uses_sign_on(id) {
-            return self.users.change(by, id, self.sessions.has_just_signed_on(by).await?, change).await;
-        }
-        let password = password.filter(|_| by.user() == Some(id));
-        if let Some((password, from)) = password {
+
+        let uses_sign_on = self.directory().uses_sign_on(id);
+        let is_confirmed = if uses_sign_on {
+            // Such a user has no password, so a recent login stands in for it.
+            self.sessions.has_just_signed_on(by).await?
+        } else if by.user() == Some(id)
+            && let Some((password, from)) = password
+        {
             self.logins.confirm(id, password, from).await?;
-        }
-        self.users.change(by, id, password.is_some(), change).await
+            true
+        } else {
+            false
+        };
+
+        let confirmation = if is_confirmed { Confirmation::Given } else { Confirmation::Missing };
+        self.users.change(by, id, confirmation, change).await
     }
 
     /// The operations on shares.
@@ -573,7 +590,7 @@ impl Accounts {
         &self.sign_up
     }
 
-    /// Also ends the user's tokens, sessions and shares.
+    /// Deletes the user, and ends the user's tokens, sessions and shares.
     pub async fn delete_user(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.users.delete(by, id).await
     }
@@ -627,7 +644,7 @@ impl Accounts {
         self.setup.open().await
     }
 
-    /// Knows only the latest code of this server. See [`Accounts::accepts_setup_code`].
+    /// Whether `code` is the latest code of this server, and still valid. See also [`Accounts::accepts_setup_code`].
     pub fn is_setup_open(&self, code: &Secret) -> bool {
         self.setup.is_open(code)
     }
@@ -653,7 +670,7 @@ impl Accounts {
         Ok(self.restore_value(by, id, value).await? == Restored::Changed)
     }
 
-    /// `None` deletes. The caller must have every permission.
+    /// Writes a saved value, or deletes the document for `None`. The caller must have every permission.
     pub async fn restore_value(
         &self,
         by: &Caller,
@@ -697,7 +714,7 @@ impl Accounts {
         self.library.preview_template(id, |old, rules| Ok((change(old)?, rules))).await
     }
 
-    /// Existing spaces are kept, and start from its last version.
+    /// Deletes the template. Existing spaces are kept, and start from its last version.
     pub async fn delete_template(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.library.delete_template(by, id).await
     }

@@ -36,6 +36,7 @@ pub struct Access {
     allowances: BTreeSet<Allowance>,
 }
 
+/// The documents that one source of rights, or a combination of sources, allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct DocumentRights {
     readable: Coverage,
@@ -43,25 +44,35 @@ struct DocumentRights {
 }
 
 impl Access {
-    /// `grants` are those of the user's roles and shares.
+    /// Combines the caller's permissions and scopes with `grants`, which are those of the user's roles and shares.
     pub(super) fn new(caller: Caller, grants: &[&Grant], mut shareable: Coverage) -> Self {
         let has_grants = !grants.is_empty() || !shareable.is_empty();
         let mut rights = DocumentRights::new(caller.permissions, grants.iter().copied(), caller.user());
-        if let Some(scopes) = caller.limits.as_deref().map(DocumentRights::of_scopes) {
-            (rights, shareable) = (rights.intersection(&scopes), shareable.intersection(&scopes.readable));
+
+        if let Some(scopes) = &caller.limits {
+            let in_scope = DocumentRights::from_scopes(scopes);
+            rights = rights.intersection(&in_scope);
+            shareable = shareable.intersection(&in_scope.readable);
         }
+
         Self { scopes: caller.limits.clone(), caller, rights, has_grants, shareable, allowances: BTreeSet::new() }
     }
 
+    /// Adds the quotas of the user's grants. They do not bind a caller whose permission covers all documents.
     pub(super) fn limited_by(self, allowances: BTreeSet<Allowance>) -> Self {
         if self.caller.permissions.has(Permission::EditDocuments) { self } else { Self { allowances, ..self } }
     }
 
     /// The quotas of which one must have room for a write of this document. Empty if a right without a quota covers it.
     pub(crate) fn quotas_of(&self, id: &DocumentId) -> Vec<(Area, Quota)> {
-        let covering = self.allowances.iter().filter(|allowance| allowance.writable.contains(id));
-        let quotas = covering.map(|it| it.quota.is_limited().then(|| (it.counted.clone(), it.quota)));
-        quotas.collect::<Option<_>>().unwrap_or_default()
+        let mut quotas = Vec::new();
+        for allowance in self.allowances.iter().filter(|allowance| allowance.writable.contains(id)) {
+            if !allowance.quota.is_limited() {
+                return Vec::new();
+            }
+            quotas.push((allowance.counted.clone(), allowance.quota));
+        }
+        quotas
     }
 
     /// The caller's areas in which this document counts.
@@ -70,12 +81,16 @@ impl Access {
     }
 
     /// Narrows the access to the grants of a token, if it has any.
-    pub(crate) fn within(self, of_token: Option<&Grants>) -> Self {
-        let Some(grants) = of_token else { return self };
-        let granted = DocumentRights::granted(grants.iter(), self.caller.user());
-        let (rights, shareable) = (self.rights.intersection(&granted), self.shareable.intersection(&granted.readable));
+    pub(crate) fn within(self, token_grants: Option<&Grants>) -> Self {
+        let Some(grants) = token_grants else { return self };
+        let granted = DocumentRights::from_grants(grants.iter(), self.caller.user());
+        let rights = self.rights.intersection(&granted);
+        let shareable = self.shareable.intersection(&granted.readable);
         planted!(grants, TokenGrantsIgnored, let rights = self.rights.clone());
-        Self { caller: Caller { limits: Some(Vec::new()), ..self.caller }, rights, has_grants: true, shareable, ..self }
+
+        // An empty list of scopes allows nothing, so code that sees only the `Caller` denies.
+        let caller = Caller { limits: Some(Vec::new()), ..self.caller };
+        Self { caller, rights, has_grants: true, shareable, ..self }
     }
 
     /// The identity, and its rights to everything but the documents of applications.
@@ -154,28 +169,35 @@ impl Access {
         grants: impl IntoIterator<Item = &'a Grant>,
         user: Option<&str>,
     ) -> Result<(), Refusal> {
-        let is_held = |grant: &Grant| {
-            let (collection, prefix) = (grant.collection(), prefix_for(grant, user));
-            self.readable().contains(collection, &prefix)
-                && (!grant.allows_writes() || self.writable().contains(collection, &prefix))
-        };
-        grants.into_iter().find(|grant| !is_held(grant)).map_or(Ok(()), |grant| Err(Refusal::NotHeld(grant.clone())))
+        for grant in grants {
+            // A coverage that has a key also has every key that starts with it, so one test covers the whole prefix.
+            let prefix = prefix_for(grant, user);
+            let is_held = self.readable().contains(grant.collection(), &prefix)
+                && (!grant.allows_writes() || self.writable().contains(grant.collection(), &prefix));
+            if !is_held {
+                return Err(Refusal::NotHeld(grant.clone()));
+            }
+        }
+        Ok(())
     }
 }
 
 impl DocumentRights {
     fn new<'a>(permissions: Permissions, grants: impl Iterator<Item = &'a Grant> + Clone, user: Option<&str>) -> Self {
-        let Self { readable, writable } = Self::granted(grants, user);
-        let or_all = |permission, granted| if permissions.has(permission) { Coverage::all() } else { granted };
+        let granted = Self::from_grants(grants, user);
         Self {
-            readable: or_all(Permission::ReadDocuments, readable),
-            writable: or_all(Permission::EditDocuments, writable),
+            readable: if permissions.has(Permission::ReadDocuments) { Coverage::all() } else { granted.readable },
+            writable: if permissions.has(Permission::EditDocuments) { Coverage::all() } else { granted.writable },
         }
     }
 
-    /// Only users have roles and tokens, so nothing is granted without one.
-    fn granted<'a>(grants: impl Iterator<Item = &'a Grant> + Clone, user: Option<&str>) -> Self {
-        let grants = grants.filter(|_| user.is_some());
+    /// The documents that the grants give to the user with this id.
+    fn from_grants<'a>(grants: impl Iterator<Item = &'a Grant> + Clone, user: Option<&str>) -> Self {
+        // Only users have roles and tokens, so nothing is granted without one.
+        if user.is_none() {
+            return Self { readable: Coverage::default(), writable: Coverage::default() };
+        }
+
         planted!(grants, UserIdIgnored, let user = None);
         let area = |grant: &'a Grant| (grant.collection(), prefix_for(grant, user));
         Self {
@@ -184,13 +206,14 @@ impl DocumentRights {
         }
     }
 
-    fn of_scopes(scopes: &[TokenScope]) -> Self {
+    fn from_scopes(scopes: &[TokenScope]) -> Self {
         let collections = scopes.iter().filter_map(|scope| match scope {
             TokenScope::Collection(name) => Some((name, "")),
             TokenScope::Read | TokenScope::Leaf | TokenScope::Nothing => None,
         });
         let writable = Coverage::of(collections);
-        Self { readable: if scopes.contains(&TokenScope::Read) { Coverage::all() } else { writable.clone() }, writable }
+        let readable = if scopes.contains(&TokenScope::Read) { Coverage::all() } else { writable.clone() };
+        Self { readable, writable }
     }
 
     fn intersection(&self, other: &Self) -> Self {

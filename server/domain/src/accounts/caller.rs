@@ -87,7 +87,8 @@ impl Caller {
         limits.iter().any(|limit| limit.allows(reads, collection))
     }
 
-    /// System collections are writable only through their dedicated routes.
+    /// Whether the caller may write all documents of `collection`. System collections are writable only through their
+    /// dedicated routes.
     #[must_use]
     pub fn may_edit(&self, collection: &str) -> bool {
         !collection.starts_with(OWN_COLLECTIONS)

@@ -1,10 +1,14 @@
 //! Sets of documents that are described by collection patterns and key prefixes.
+//!
+//! A *pattern* is the name of a collection, or the start of names followed by `*`. An *area* is a pattern with a key
+//! prefix: `("app.*", "ann:")` contains the document `app.todos/ann:1`.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::collections::OWN_COLLECTIONS;
+use super::quota::matches_collection;
 
 /// The keys that start with one of some prefixes. The default has no key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,7 +22,7 @@ impl KeySet {
         Self(vec![prefix.to_owned()])
     }
 
-    /// In key order. No prefix starts with another, so their ranges do not overlap.
+    /// The prefixes in key order. No prefix starts with another, so their ranges do not overlap.
     #[must_use]
     pub fn prefixes(&self) -> &[String] {
         &self.0
@@ -27,6 +31,7 @@ impl KeySet {
     /// Whether the set has `key`, and with it every key that starts with `key`.
     #[must_use]
     pub fn contains(&self, key: &str) -> bool {
+        // The ranges do not overlap, so only the last prefix up to `key` can match.
         let following = self.0.partition_point(|prefix| prefix.as_str() <= key);
         self.0[..following].last().is_some_and(|prefix| key.starts_with(prefix))
     }
@@ -46,13 +51,16 @@ impl KeySet {
     /// The keys that both sets have.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
+        // Two ranges are either disjoint or nested. Of nested ones, the longer prefix is in both sets.
         let ours = self.0.iter().filter(|prefix| other.contains(prefix));
-        ours.chain(other.0.iter().filter(|prefix| self.contains(prefix))).cloned().collect::<Vec<_>>().into()
+        let theirs = other.0.iter().filter(|prefix| self.contains(prefix));
+        ours.chain(theirs).cloned().collect::<Vec<_>>().into()
     }
 
     /// The longest prefix that all of its keys have.
     #[must_use]
     pub fn common_prefix(&self) -> &str {
+        // The prefixes are sorted, so all of them share what the first and the last share.
         let (Some(first), Some(last)) = (self.0.first(), self.0.last()) else { return "" };
         let shared = first.chars().zip(last.chars()).take_while(|(one, other)| one == other);
         &first[..shared.map(|(one, _)| one.len_utf8()).sum()]
@@ -86,6 +94,7 @@ impl Coverage {
         for (pattern, prefix) in areas {
             prefixes.entry(pattern.into()).or_default().push(prefix.into());
         }
+
         let mut coverage = Self(prefixes.into_iter().map(|(pattern, prefixes)| (pattern, prefixes.into())).collect());
         if coverage.is_all() {
             coverage.0.retain(|pattern, _| pattern == "*");
@@ -140,11 +149,8 @@ impl Coverage {
 
     /// The entries that match a collection, or every collection of a pattern.
     fn applying_to(&self, name: &str) -> impl Iterator<Item = &KeySet> {
-        let matches = move |pattern: &str| {
-            !name.starts_with(OWN_COLLECTIONS)
-                && pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start))
-        };
-        self.0.iter().filter(move |(pattern, _)| matches(pattern)).map(|(_, keys)| keys)
+        let is_system = name.starts_with(OWN_COLLECTIONS);
+        self.0.iter().filter(move |(pattern, _)| !is_system && matches_collection(pattern, name)).map(|(_, keys)| keys)
     }
 }
 

@@ -11,6 +11,9 @@
 //!
 //! The name of a hidden hash includes its mark. Hiding the old password on one server therefore cannot undo a
 //! concurrent change of the password on another: the new mark selects the new hash.
+//!
+//! A session stores the *login mark*, and is valid only while that is current. The login mark is `{mark}+{factor id}`
+//! for a user with a factor, and `{mark}{removal}` for any other.
 
 use serde_json::{Map, Value, json};
 
@@ -33,32 +36,38 @@ const STEPS_REMEMBERED: u64 = 20;
 pub(crate) struct Credential(pub(super) Value);
 
 impl Credential {
+    /// The hash of the password, whether or not it is hidden.
     pub(super) fn hash(&self) -> Option<&str> {
         Some(self.0[self.hash_field()].as_str()?.trim_start_matches(PORTABLE_PREFIX))
     }
 
+    /// The name of the field that holds the hash. A hidden hash takes precedence.
     pub(super) fn hash_field(&self) -> String {
-        Some(self.hidden_field()).filter(|field| self.0[field].is_string()).unwrap_or_else(|| "hash".to_owned())
+        let hidden = self.hidden_field();
+        if self.0[&hidden].is_string() { hidden } else { "hash".to_owned() }
     }
 
     pub(super) fn factor(&self) -> Option<Factor> {
-        self.0.get("factor").map(|factor| Factor::stored(factor.as_str().unwrap_or_default()))
+        self.0.get("factor").map(|factor| Factor::from_stored(factor.as_str().unwrap_or_default()))
     }
 
     pub(super) fn password_mark(&self) -> String {
         text(&self.0, "mark")
     }
 
-    /// Changes with the password and with the factor. A session is valid only while it carries the current one.
+    /// The current login mark, which changes with the password and with the factor.
     pub(super) fn login_mark(&self) -> String {
         self.login_mark_for(&self.password_mark())
     }
 
     /// The login mark once the password has this mark.
     pub(super) fn login_mark_for(&self, password_mark: &str) -> String {
-        let (factor, removal) = (self.factor(), text(&self.0, REMOVAL));
+        let removal = text(&self.0, REMOVAL);
         planted!(grants, SessionRevived, let removal = String::new());
-        login_mark(password_mark, factor.as_ref()) + if factor.is_some() { "" } else { &removal }
+        match self.factor() {
+            Some(factor) => login_mark_with_factor(password_mark, &factor),
+            None => format!("{password_mark}{removal}"),
+        }
     }
 
     pub(super) fn is_spent(&self, factor: &Factor, proof: &Proof) -> bool {
@@ -67,48 +76,55 @@ impl Credential {
         is_spent
     }
 
-    /// Sets or removes the password. The hash is hidden if the user has a factor or needs one.
-    pub(super) fn with_password(&self, hash: Option<&str>, mark: &str, needs_factor: bool) -> Value {
+    /// The patch that sets or removes the password. The hash is hidden if the user has a factor or needs one.
+    pub(super) fn patch_password(&self, hash: Option<&str>, mark: &str, needs_factor: bool) -> Value {
         let outdated: &[&str] = &["hash"];
         planted!(grants, PasswordDropsFactor, let outdated = &["hash", "factor"][..]);
-        let mut patch = self.without(|name| outdated.contains(&name) || name.starts_with(HIDDEN));
+        let mut patch = self.patch_remove_fields(|name| outdated.contains(&name) || name.starts_with(HIDDEN));
+
         let is_hidden = needs_factor || self.factor().is_some();
-        patch[if is_hidden { format!("{HIDDEN}{mark}") } else { "hash".to_owned() }] = json!(hash);
+        let field = if is_hidden { format!("{HIDDEN}{mark}") } else { "hash".to_owned() };
+        patch[field] = json!(hash);
         patch["mark"] = mark.into();
         patch
     }
 
-    /// For a deleted user, whom only a restore brings back.
-    pub(super) fn erased(&self, mark: &str) -> Value {
-        let mut patch = self.with_password(None, mark, false);
-        (patch["factor"], patch[REMOVAL]) = (Value::Null, Value::Null);
+    /// The patch for a deleted user. It also clears `removal`, so that a restore brings the user back with their
+    /// factor.
+    pub(super) fn patch_erase(&self, mark: &str) -> Value {
+        let mut patch = self.patch_password(None, mark, false);
+        patch["factor"] = Value::Null;
+        patch[REMOVAL] = Value::Null;
         patch
     }
 
-    /// `None` if earlier releases find no hash already.
-    pub(super) fn hidden(&self) -> Option<Value> {
-        self.0.get("hash").map(|_| json!({"hash": null, self.hidden_field(): self.hash()}))
+    /// The patch that hides the hash, or `None` if earlier releases already find none.
+    pub(super) fn patch_hide_hash(&self) -> Option<Value> {
+        let is_visible = self.0.get("hash").is_some();
+        is_visible.then(|| json!({"hash": null, self.hidden_field(): self.hash()}))
     }
 
-    /// `proof` is the code that has confirmed the factor.
-    pub(super) fn with_factor(&self, factor: &Factor, proof: &Proof) -> Value {
-        let mut patch = self.without(|name| name == "hash" || name.starts_with(USED));
+    /// The patch that adds or replaces the factor. It hides the hash, and spends `proof`, the code that has confirmed
+    /// the factor.
+    pub(super) fn patch_set_factor(&self, factor: &Factor, proof: &Proof) -> Value {
+        let mut patch = self.patch_remove_fields(|name| name == "hash" || name.starts_with(USED));
         patch[self.hidden_field()] = json!(self.hash());
         patch["factor"] = factor.text().into();
         patch[used_field(factor, proof)] = true.into();
         patch
     }
 
-    /// Also returns the new login mark. The mark from before the enrolment would revive the sessions that the factor has
-    /// ended, because an enrolment cannot revoke those of a partitioned server.
-    pub(super) fn without_factor(&self, removal: &str) -> (Value, String) {
+    /// Returns the patch that removes the factor, and the new login mark.
+    ///
+    /// The mark from before the enrolment would revive the sessions that the factor has ended, because an enrolment
+    /// cannot revoke those of a partitioned server. `removal` therefore makes it a new one.
+    pub(super) fn patch_remove_factor(&self, removal: &str) -> (Value, String) {
         (json!({"factor": null, REMOVAL: removal}), self.password_mark() + removal)
     }
 
-    pub(super) fn spent(&self, factor: &Factor, proof: &Proof) -> Value {
-        let step_of = |name: &str| name.strip_prefix(USED)?.rsplit(':').next()?.parse::<u64>().ok();
-        let is_old = |used: u64| matches!(proof, Proof::Step(step) if step.abs_diff(used) > STEPS_REMEMBERED);
-        let mut patch = self.without(|name| step_of(name).is_some_and(is_old));
+    /// The patch that spends a code, and forgets those that can no longer be valid.
+    pub(super) fn patch_spend_code(&self, factor: &Factor, proof: &Proof) -> Value {
+        let mut patch = self.patch_remove_fields(|field| is_expired_code(field, proof));
         patch[used_field(factor, proof)] = true.into();
         patch
     }
@@ -116,6 +132,7 @@ impl Credential {
     /// What a state file holds. It lacks the mark, which would revive the sessions that a password change has ended.
     pub(super) fn portable(&self) -> Option<Value> {
         let Some(factor) = self.factor() else { return Some(json!({"hash": self.hash()?})) };
+
         let mut value = json!({"hash": format!("{PORTABLE_PREFIX}{}", self.hash()?), "factor": factor.text()});
         for proof in factor.recovery_proofs().filter(|proof| self.is_spent(&factor, proof)) {
             value[used_field(&factor, &proof)] = true.into();
@@ -123,34 +140,52 @@ impl Credential {
         Some(value)
     }
 
-    /// Takes the password of `saved`, and its factor if the user never had one. `None` if that changes nothing.
-    pub(super) fn restored(&self, saved: &Self, mark: &str) -> Option<Value> {
-        let gains_factor = self.factor().is_none() && self.0.get(REMOVAL).is_none() && saved.factor().is_some();
-        let mut patch = saved.portable().filter(|_| gains_factor).unwrap_or_else(|| json!({}));
+    /// The patch that takes the password of `saved`, and its factor if the user never had one. `None` if that changes
+    /// nothing.
+    pub(super) fn patch_restore(&self, saved: &Self, mark: &str) -> Option<Value> {
+        let never_had_factor = self.factor().is_none() && self.0.get(REMOVAL).is_none();
+        let gains_factor = never_had_factor && saved.factor().is_some();
+        if !gains_factor && self.hash() == saved.hash() {
+            return None;
+        }
+
+        // The portable form brings the factor with its spent recovery codes. Its prefixed hash must not be stored.
+        let factor_fields = if gains_factor { saved.portable() } else { None };
+        let mut patch = factor_fields.unwrap_or_else(|| json!({}));
         patch["hash"] = Value::Null;
-        for (name, value) in self.with_password(saved.hash(), mark, gains_factor).as_object()? {
+
+        for (name, value) in self.patch_password(saved.hash(), mark, gains_factor).as_object()? {
             patch[name] = value.clone();
         }
-        (gains_factor || self.hash() != saved.hash()).then_some(patch)
+        Some(patch)
     }
 
     fn hidden_field(&self) -> String {
         format!("{HIDDEN}{}", self.password_mark())
     }
 
-    fn without(&self, is_removed: impl Fn(&str) -> bool) -> Value {
+    /// The patch that removes the matching fields.
+    fn patch_remove_fields(&self, is_removed: impl Fn(&str) -> bool) -> Value {
         let names = self.0.as_object().into_iter().flat_map(Map::keys).filter(|name| is_removed(name));
         names.map(|name| (name.clone(), Value::Null)).collect::<Map<_, _>>().into()
     }
 }
 
-pub(super) fn login_mark(password_mark: &str, factor: Option<&Factor>) -> String {
-    factor.map_or_else(|| password_mark.to_owned(), |factor| format!("{password_mark}{WITH_FACTOR}{}", factor.id()))
+pub(super) fn login_mark_with_factor(password_mark: &str, factor: &Factor) -> String {
+    format!("{password_mark}{WITH_FACTOR}{}", factor.id())
 }
 
+/// The name of the field that marks this code as spent.
 fn used_field(factor: &Factor, proof: &Proof) -> String {
     match proof {
         Proof::Step(step) => format!("{USED}{:.8}:{step}", factor.id()),
         Proof::Recovery(digest) => format!("{USED}{:.8}:{digest}", factor.id()),
     }
+}
+
+/// Whether `field` marks a spent code of the app whose period is far from that of the `latest` code.
+fn is_expired_code(field: &str, latest: &Proof) -> bool {
+    let Proof::Step(latest_step) = latest else { return false };
+    let Some(code) = field.strip_prefix(USED).and_then(|rest| rest.rsplit(':').next()) else { return false };
+    code.parse::<u64>().is_ok_and(|step| latest_step.abs_diff(step) > STEPS_REMEMBERED)
 }

@@ -6,17 +6,18 @@ use qrcode::render::{svg, unicode};
 
 use super::secret::Secret;
 
-/// As RFC 4226 recommends.
+/// The length of a key, as RFC 4226 recommends.
 const KEY_BYTES: usize = 20;
 pub(super) const RECOVERY_CODES: usize = 10;
-/// Enough to store a code under a fast hash.
+/// A recovery code has enough random bytes to be stored under a fast hash.
 const RECOVERY_BYTES: usize = 10;
 
-/// It is stored as one text, `KEY.DIGEST.DIGEST...`, so a merge of two enrolments keeps one of them whole.
+/// A key, and the digests of its recovery codes. They are stored as one text, `KEY.DIGEST.DIGEST...`, so a merge of two
+/// enrolments keeps one of them whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Factor(Secret);
 
-/// What a valid code was.
+/// Identifies a valid code, so that it can be marked as spent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Proof {
     /// The code of the app for this period of 30 s.
@@ -29,22 +30,24 @@ pub(crate) enum Proof {
 #[derive(Clone, Debug)]
 #[doc(hidden)]
 pub struct FactorOffer {
-    /// In Base32.
+    /// The key in Base32.
     pub key: Secret,
     /// The `otpauth:` URL that the QR code holds.
     pub url: Secret,
 }
 
 impl Factor {
-    /// `None` unless `key` has the form of an offer's.
+    /// Returns `None` unless `key` has the form of the key in a [`FactorOffer`].
     pub(super) fn new(key: &Secret, recovery_codes: &[Secret]) -> Option<Self> {
         decode(key.reveal())?;
-        let digests = recovery_codes.iter().map(|code| normalized(code).digest());
-        Some(Self(Secret::new([key.reveal().to_owned()].into_iter().chain(digests).collect::<Vec<_>>().join("."))))
+
+        let mut parts = vec![key.reveal().to_owned()];
+        parts.extend(recovery_codes.iter().map(|code| normalized(code).digest()));
+        Some(Self(Secret::new(parts.join("."))))
     }
 
-    /// A malformed text is a factor too, and accepts no code.
-    pub(super) fn stored(text: &str) -> Self {
+    /// Wraps the stored text. A malformed text is a factor too, and accepts no code.
+    pub(super) fn from_stored(text: &str) -> Self {
         Self(Secret::new(text))
     }
 
@@ -52,7 +55,7 @@ impl Factor {
         self.0.reveal()
     }
 
-    /// Differs for each enrolment, and reveals nothing.
+    /// An id that differs for each enrolment, and reveals nothing about the key.
     pub(super) fn id(&self) -> String {
         self.0.digest()
     }
@@ -66,8 +69,12 @@ impl Factor {
         let code = normalized(code);
         let key = decode(self.text().split('.').next()?)?;
         let totp = totp_rs::Builder::new().with_secret(key).with_skew(1).build().ok()?;
-        let step = totp.check(code.reveal(), u64::try_from(now_ms / 1_000).ok()?).map(Proof::Step);
-        step.or_else(|| self.recovery_proofs().find(|proof| *proof == Proof::Recovery(code.digest())))
+        let now_s = u64::try_from(now_ms / 1_000).ok()?;
+
+        if let Some(step) = totp.check(code.reveal(), now_s) {
+            return Some(Proof::Step(step));
+        }
+        self.recovery_proofs().find(|proof| *proof == Proof::Recovery(code.digest()))
     }
 }
 
@@ -76,7 +83,7 @@ impl FactorOffer {
         Self::of(Secret::new(BASE32_NOPAD.encode(&random[..KEY_BYTES])), account)
     }
 
-    /// `account` is the label in the app.
+    /// The offer of an existing key. `account` is the label in the app.
     #[must_use]
     pub fn of(key: Secret, account: &str) -> Self {
         let account = knot_api::documents::percent_encode(&format!("{account:.64}"));
@@ -102,7 +109,7 @@ impl FactorOffer {
     }
 }
 
-/// Such as `ABCD-EFGH-IJKL-MNOP`.
+/// Formats random bytes as a recovery code, such as `ABCD-EFGH-IJKL-MNOP`.
 pub(super) fn recovery_code(random: [u8; 16]) -> Secret {
     let text = BASE32_NOPAD.encode(&random[..RECOVERY_BYTES]);
     Secret::new([0, 4, 8, 12].map(|at| &text[at..at + 4]).join("-"))
@@ -112,7 +119,7 @@ fn decode(key: &str) -> Option<Vec<u8>> {
     BASE32_NOPAD.decode(key.as_bytes()).ok().filter(|key| key.len() == KEY_BYTES)
 }
 
-/// Apps show `123 456`, and people type recovery codes in lower case.
+/// Ignores separators and case, because apps show `123 456`, and people type recovery codes in lower case.
 fn normalized(code: &Secret) -> Secret {
     Secret::new(code.reveal().replace(|c: char| c.is_whitespace() || c == '-', "").to_ascii_uppercase())
 }

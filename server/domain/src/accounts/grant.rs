@@ -16,10 +16,11 @@ use super::refusal::Refusal;
 use crate::records::fields::{set, set_patch, set_value};
 use crate::unicode::has_bidi_controls;
 
-/// Per role or token. It limits each edit; concurrent edits can merge into more.
+/// The most grants of one role or token. It limits each edit; concurrent edits can merge into more.
 pub const GRANTS_MAX: usize = 64;
-/// Before `{user_id}` is replaced.
+/// The longest prefix, counted before `{user_id}` is replaced.
 pub const GRANT_PREFIX_BYTES_MAX: usize = 256;
+/// In a prefix, this placeholder stands for the id of the user who has the grant.
 pub(super) const USER_ID: &str = "{user_id}";
 const FIELD: &str = "grants";
 /// Follows the access in the text form. A release without shares cannot parse such a grant, and so denies it.
@@ -51,31 +52,18 @@ impl Grant {
     /// Validates the parts. `collection` may end in `*`, `prefix` may contain `{user_id}`, and `access` is `read` or
     /// `write`.
     pub fn new(collection: &str, prefix: &str, access: &str) -> Result<Self, Refusal> {
-        let invalid = |why: String| Err(Refusal::invalid(FIELD, why));
-        if collection != "*" && !is_label(collection.strip_suffix('*').unwrap_or(collection), COLLECTION_BYTES_MAX) {
-            return invalid("a collection is a name, or the start of a name followed by `*`".to_owned());
-        }
-        if collection.starts_with(OWN_COLLECTIONS) {
-            return invalid(format!("{collection} names system collections, which cannot be granted"));
-        }
-        if prefix.len() > GRANT_PREFIX_BYTES_MAX || prefix.chars().any(char::is_control) || has_bidi_controls(prefix) {
-            return invalid(format!("a prefix has at most {GRANT_PREFIX_BYTES_MAX} bytes and no control characters"));
-        }
-        // A misspelled placeholder would give all users the same prefix.
-        if prefix.split(USER_ID).any(|part| part.contains(['{', '}'])) {
-            return invalid(format!("the prefix {prefix:?} has braces, which are only allowed in {USER_ID}"));
-        }
-        if prefix.ends_with('*') {
-            return invalid(format!("the prefix {prefix:?} ends in `*`; omit it, since a prefix is not a pattern"));
-        }
-        if !matches!(access, "read" | "write") {
-            return invalid("access is `read` or `write`".to_owned());
-        }
-        let (collection, prefix) = (collection.to_owned(), prefix.to_owned());
+        check_collection(collection).map_err(|why| Refusal::invalid(FIELD, why))?;
+        check_prefix(prefix).map_err(|why| Refusal::invalid(FIELD, why))?;
+        let allows_writes = match access {
+            "read" => false,
+            "write" => true,
+            _ => return Err(Refusal::invalid(FIELD, "access is `read` or `write`")),
+        };
+
         Ok(Self {
-            collection,
-            prefix,
-            allows_writes: access == "write",
+            collection: collection.to_owned(),
+            prefix: prefix.to_owned(),
+            allows_writes,
             allows_sharing: false,
             quota: Quota::default(),
         })
@@ -119,7 +107,7 @@ impl Grant {
         &self.collection
     }
 
-    /// As written, with its placeholders. Empty for all keys.
+    /// The key prefix as written, with its placeholders. It is empty for all keys.
     #[must_use]
     pub fn prefix(&self) -> &str {
         &self.prefix
@@ -155,6 +143,7 @@ impl FromStr for Grant {
         let malformed = || Refusal::invalid(FIELD, "write ACCESS:COLLECTION or ACCESS:COLLECTION/PREFIX");
         let (access, rest) = text.split_once(':').ok_or_else(malformed)?;
         let (collection, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+
         let mut words = access.split('+');
         let grant = Self::new(collection, prefix, words.next().unwrap_or_default())?;
         let (share, limits): (Vec<&str>, Vec<&str>) = words.partition(|word| *word == &SHARE[1..]);
@@ -164,8 +153,16 @@ impl FromStr for Grant {
 
 /// The grants of a record. Those of a later release grant nothing here, and survive edits.
 pub(super) fn read(record: &Value) -> Grants {
-    let known = |text: String| text.parse().ok().filter(|grant: &Grant| grant.to_string() == text);
-    set(record, FIELD).into_iter().filter_map(known).collect()
+    let mut grants = Grants::new();
+    for text in set(record, FIELD) {
+        // A patch names a grant by its canonical text, so it could not remove a grant that is spelled otherwise.
+        if let Ok(grant) = text.parse::<Grant>()
+            && grant.to_string() == text
+        {
+            grants.insert(grant);
+        }
+    }
+    grants
 }
 
 /// Adds the grants to a new record.
@@ -184,7 +181,7 @@ pub(super) fn patch(patch: Option<Value>, old: &Grants, new: &Grants) -> Option<
     Some(patch)
 }
 
-/// A record that a merge has taken over the limit can still lose grants.
+/// Enforces [`GRANTS_MAX`]. A record that a merge has taken over the limit can still lose grants.
 pub(super) fn check_count(old: &Grants, new: &Grants) -> Result<(), Refusal> {
     if new.len() > GRANTS_MAX && !new.is_subset(old) {
         return Err(Refusal::invalid(FIELD, format!("at most {GRANTS_MAX}")));
@@ -192,17 +189,43 @@ pub(super) fn check_count(old: &Grants, new: &Grants) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A token with grants can only use documents, so it cannot share them.
+/// Checks the new grants of a token. Such a token can only use documents, so it cannot share them.
 pub(super) fn check_for_token(old: &Grants, new: &Grants) -> Result<(), Refusal> {
     if new.iter().any(Grant::allows_sharing) {
         return Err(Refusal::invalid(FIELD, "only the grant of a role can allow sharing"));
-    } else if new.iter().any(|grant| grant.quota.is_limited()) {
+    }
+    if new.iter().any(|grant| grant.quota.is_limited()) {
         return Err(Refusal::invalid(
             FIELD,
             "only the grant of a role can have a quota; it also binds the user's tokens",
         ));
     }
     check_count(old, new)
+}
+
+fn check_collection(collection: &str) -> Result<(), String> {
+    let name = collection.strip_suffix('*').unwrap_or(collection);
+    if collection != "*" && !is_label(name, COLLECTION_BYTES_MAX) {
+        return Err("a collection is a name, or the start of a name followed by `*`".to_owned());
+    }
+    if collection.starts_with(OWN_COLLECTIONS) {
+        return Err(format!("{collection} names system collections, which cannot be granted"));
+    }
+    Ok(())
+}
+
+fn check_prefix(prefix: &str) -> Result<(), String> {
+    if prefix.len() > GRANT_PREFIX_BYTES_MAX || prefix.chars().any(char::is_control) || has_bidi_controls(prefix) {
+        return Err(format!("a prefix has at most {GRANT_PREFIX_BYTES_MAX} bytes and no control characters"));
+    }
+    // A misspelled placeholder would give all users the same prefix.
+    if prefix.split(USER_ID).any(|part| part.contains(['{', '}'])) {
+        return Err(format!("the prefix {prefix:?} has braces, which are only allowed in {USER_ID}"));
+    }
+    if prefix.ends_with('*') {
+        return Err(format!("the prefix {prefix:?} ends in `*`; omit it, since a prefix is not a pattern"));
+    }
+    Ok(())
 }
 
 fn texts(grants: &Grants) -> BTreeSet<String> {

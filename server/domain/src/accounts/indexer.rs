@@ -15,7 +15,7 @@ use super::share::Receiver;
 use super::token::OWNER;
 use crate::clock::Clock;
 use crate::defects::{Defects, planted};
-use crate::records::follower::RecordIndex;
+use crate::records::follower::{LoadPhase, RecordIndex};
 use crate::records::store::RecordStore;
 
 /// The only writer of the [`Directory`].
@@ -27,31 +27,42 @@ pub(crate) struct Indexer {
     clock: Arc<Clock>,
     defects: Defects,
     directory: RwLock<Directory>,
-    /// User ids, so at most one entry for each user.
+    /// The ids of the users whose credentials have changed since maintenance last looked. The number of users bounds
+    /// it.
     changed_passwords: Mutex<BTreeSet<String>>,
 }
 
 impl RecordIndex for Indexer {
-    fn collections(&self, is_deferred: bool) -> Vec<(Scope, &'static str)> {
+    fn collections(&self, phase: LoadPhase) -> Vec<(Scope, &'static str)> {
+        let is_deferred = phase == LoadPhase::Deferred;
         let kinds = || self.kinds.iter().filter(|kind| kind.is_indexed() && kind.is_deferred == is_deferred);
+
+        let global = kinds().map(|kind| (Scope::Global, kind.collection));
         let zonal = kinds().filter(|kind| kind.is_zonal).map(|kind| (self.own_scope.clone(), kind.collection));
-        kinds().map(|kind| (Scope::Global, kind.collection)).chain(zonal).collect()
+        global.chain(zonal).collect()
     }
 
     fn is_indexed(&self, id: &DocumentId) -> bool {
-        self.kinds.of(id.collection()).is_some_and(|kind| kind.is_indexed_in(id.scope(), &self.own_scope))
+        self.kinds.get(id.collection()).is_some_and(|kind| kind.is_indexed_in(id.scope(), &self.own_scope))
     }
 
     fn apply(&self, id: &DocumentId, value: Option<Value>) {
-        let Some(kind) = self.kinds.of(id.collection()) else { return };
+        let Some(kind) = self.kinds.get(id.collection()) else { return };
         planted!(self.defects, NamesByArrival, let value = self.claimed_on_arrival(id.key(), value));
         planted!(self.defects, DeletedSpaceReturns, let value = undeleted_space(value));
-        let before = self.directory().shared_through(kind.collection, id.key());
+
+        let shared_before = self.directory().shared_through(kind.collection, id.key());
         kind.apply(&mut self.directory_mut(), id.key(), value.as_ref());
         self.note_rights(kind, id.key(), value.as_ref());
-        let after = self.directory().shared_through(kind.collection, id.key());
-        for (receiver, _) in before.symmetric_difference(&after) {
-            self.handle.rights().note(if let Receiver::User(user) = receiver { Some(user) } else { None });
+
+        // A change of a share or of its giver also changes the rights of the receiver.
+        let shared_after = self.directory().shared_through(kind.collection, id.key());
+        for (receiver, _) in shared_before.symmetric_difference(&shared_after) {
+            match receiver {
+                Receiver::User(user) => self.handle.rights().note(Some(user)),
+                // The directory does not list the users of a group, so all streams check their rights.
+                Receiver::Group(_) => self.handle.rights().note(None),
+            }
         }
     }
 
@@ -59,8 +70,9 @@ impl RecordIndex for Indexer {
         if id.collection() == PASSWORDS {
             self.changed_passwords().insert(id.key().to_owned());
         }
+
         // A record of an indexed kind arrives here if it is in a scope that the directory ignores.
-        if let Some(kind) = self.kinds.of(id.collection()).filter(|kind| !kind.is_indexed()) {
+        if let Some(kind) = self.kinds.get(id.collection()).filter(|kind| !kind.is_indexed()) {
             self.note_rights(kind, id.key(), None);
         }
     }
@@ -75,10 +87,9 @@ impl RecordIndex for Indexer {
 
     fn forget(&self, purged: &[DocumentId]) {
         for id in purged {
-            self.kinds
-                .of(id.collection())
-                .into_iter()
-                .for_each(|kind| kind.apply(&mut self.directory_mut(), id.key(), None));
+            if let Some(kind) = self.kinds.get(id.collection()) {
+                kind.apply(&mut self.directory_mut(), id.key(), None);
+            }
         }
         self.handle.rights().note(None);
     }
@@ -105,11 +116,18 @@ impl Indexer {
         self.changed_passwords.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Makes the open streams of the record's owner check their rights, or all streams if the owner is unknown.
     fn note_rights(&self, kind: &Kind, key: &str, value: Option<&Value>) {
-        if kind.affects_rights {
-            let token_owner = || value.filter(|_| kind.collection == TOKENS)?.get(OWNER)?.as_str();
-            self.handle.rights().note(kind.owner.user(key, value).or_else(token_owner));
+        if !kind.affects_rights {
+            return;
         }
+
+        let mut owner = kind.owner.user(key, value);
+        if owner.is_none() && kind.collection == TOKENS {
+            // A token with grants names its user in another field.
+            owner = value.and_then(|token| token[OWNER].as_str());
+        }
+        self.handle.rights().note(owner);
     }
 
     fn directory_mut(&self) -> RwLockWriteGuard<'_, Directory> {

@@ -9,15 +9,15 @@ use super::permission::{Permission, Permissions};
 /// How the server treats one system collection.
 #[derive(Clone, Copy, Debug)]
 pub struct Kind {
-    /// Starts with `knot.`.
+    /// The name of the collection, which starts with `knot.`.
     pub collection: &'static str,
     /// Whether records may live in a zone's scope as well as the global one.
     pub is_zonal: bool,
-    /// Required to read the raw documents. `None` denies even the admin token.
+    /// The permission that is required to read the raw documents. `None` denies even the admin token.
     pub read: Option<Permission>,
     /// Whether and how the [`Directory`] holds the records.
     pub index: Index,
-    /// Load the index after the server is ready. For large collections.
+    /// Whether the index loads only after the server is ready, which suits large collections.
     pub is_deferred: bool,
     /// The pages that refresh when a record changes.
     pub topics: &'static [Topic],
@@ -46,8 +46,15 @@ impl Kind {
     /// Whether a change of `key` refreshes the pages of `topic` for `user`.
     #[must_use]
     pub fn notifies(&self, topic: &Topic, key: &str, user: Option<&str>) -> bool {
-        let is_filtered = topic.is_personal && matches!(self.owner, OwnedBy::Key | OwnedBy::KeyPrefix);
-        self.topics.contains(topic) && (!is_filtered || user.is_some() && self.owner.user(key, None) == user)
+        if !self.topics.contains(topic) {
+            return false;
+        }
+
+        let is_only_for_owner = topic.is_personal && matches!(self.owner, OwnedBy::Key | OwnedBy::KeyPrefix);
+        if !is_only_for_owner {
+            return true;
+        }
+        user.is_some() && self.owner.user(key, None) == user
     }
 
     pub(crate) fn is_indexed(&self) -> bool {
@@ -55,7 +62,7 @@ impl Kind {
     }
 
     pub(crate) fn is_indexed_in(&self, scope: &Scope, own_zone: &Scope) -> bool {
-        self.is_indexed() && (*scope == Scope::Global || self.is_zonal && scope == own_zone)
+        self.is_indexed() && (*scope == Scope::Global || (self.is_zonal && scope == own_zone))
     }
 
     pub(crate) fn apply(&self, directory: &mut Directory, key: &str, value: Option<&Value>) {
@@ -86,9 +93,9 @@ pub enum OwnedBy {
     None,
     /// The key is the user's id.
     Key,
-    /// The key up to its first dot.
+    /// The key up to its first dot is the user's id.
     KeyPrefix,
-    /// Available for indexed kinds only.
+    /// This field holds the user's id. It works only for indexed kinds.
     Field(&'static str),
 }
 
@@ -137,7 +144,7 @@ impl Kinds {
         self.0.iter().copied().flatten()
     }
 
-    pub(crate) fn of(self, collection: &str) -> Option<&'static Kind> {
+    pub(crate) fn get(self, collection: &str) -> Option<&'static Kind> {
         self.iter().find(|kind| kind.collection == collection)
     }
 }

@@ -12,15 +12,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use knot_engine::Retention;
 use knot_engine::documents::Edit;
 use knot_engine::membership::Status;
-use knot_engine::{EtagMatch, Precondition, Retention};
 use knot_node::handle::ServerEngine;
 use serde_json::json;
 
 use self::expiry::{Expiry, Lifetimes};
 use self::hashes::HashSweep;
-use super::authentication::uses::{Due, TokenUses};
+use super::authentication::uses::{NextChecks, TokenUses};
 use super::collections::USERS;
 use super::directory::Directory;
 use super::error::AccountError;
@@ -30,16 +30,18 @@ use crate::audit::{AuditEntry, AuditLog};
 use crate::clock::{Clock, NEVER_MS, offsets};
 use crate::defects::{Defects, planted};
 use crate::elapsed::Elapsed;
+use crate::records::condition::if_unchanged;
 
+/// Maintenance runs in rounds at this interval.
 const ROUND: Duration = Duration::from_secs(5);
-/// One hour.
-const TOKEN_ROUNDS: u64 = 720;
-/// Well after [`COUNT_ROUND`], so that added downtime and recent uses are known.
-const TOKEN_ROUND: u64 = 360;
-/// Infrequent, because each write is replicated.
-const COUNT_ROUNDS: u64 = 6 * TOKEN_ROUNDS;
-/// Early, so that short runs count.
-const COUNT_ROUND: u64 = 60;
+/// Unused tokens are removed once an hour.
+const ROUNDS_PER_TOKEN_SWEEP: u64 = 720;
+/// The first sweep comes well after the first checkpoint, so that added downtime and recent uses are known.
+const FIRST_TOKEN_SWEEP_ROUND: u64 = 360;
+/// A checkpoint stores the running time. It is infrequent, because each write is replicated.
+const ROUNDS_PER_CHECKPOINT: u64 = 6 * ROUNDS_PER_TOKEN_SWEEP;
+/// The first checkpoint comes early, so that short runs count.
+const FIRST_CHECKPOINT_ROUND: u64 = 60;
 
 /// Returns the patterns of the collections that leaves sync. Their documents keep the whole retention even if
 /// they have a deadline.
@@ -91,12 +93,13 @@ impl Maintenance {
     pub(crate) async fn run(&self, mut hashes: HashSweep) {
         let mut rounds = tokio::time::interval(ROUND);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut due = Due::default();
+        let mut token_checks = NextChecks::default();
         let mut expiry =
             Expiry::new(self.store.records(), &self.clock, &self.elapsed, &self.uses, self.lifetimes.clone());
+
         for round in 0_u64.. {
             rounds.tick().await;
-            match self.maintain(round, &mut due, &mut expiry, &mut hashes).await {
+            match self.maintain(round, &mut token_checks, &mut expiry, &mut hashes).await {
                 Ok(()) => {}
                 Err(AccountError::Stopped) => return,
                 Err(error) => tracing::debug!(%error, "account maintenance failed; will retry"),
@@ -104,48 +107,60 @@ impl Maintenance {
         }
     }
 
+    /// Runs one round.
     async fn maintain(
         &self,
         round: u64,
-        due: &mut Due,
+        token_checks: &mut NextChecks,
         expiry: &mut Expiry,
         hashes: &mut HashSweep,
     ) -> Result<(), AccountError> {
         self.store.ready().await?;
-        let query = |engine: &ServerEngine, now| {
-            (has_lowest_id(engine, false), has_lowest_id(engine, true), offsets(engine, now))
-        };
-        let (has_lowest_id, is_first_of_version, offsets) = self.store.handle().query(query).await?;
+        let (rank, offsets) =
+            self.store.handle().query(|engine, now| (Rank::new(engine), offsets(engine, now))).await?;
+
+        // Every server keeps its own state current.
         self.clock.compare(&offsets);
         let synced = (self.synced_collections)(&self.store.directory());
         self.store.handle().look(move |engine, _| engine.keep_history_of(synced)).await?;
         expiry.advance_ages().await?;
         expiry.dismiss_unplaced().await?;
-        if round == 0 || round % COUNT_ROUNDS == COUNT_ROUND {
+        if round == 0 || round % ROUNDS_PER_CHECKPOINT == FIRST_CHECKPOINT_ROUND {
             self.elapsed.advance(expiry.encode_ages().await?).await?;
         }
         planted!(self.defects, NamesByArrival, return Ok(()));
-        if is_first_of_version
+
+        // The server with the lowest id may run an earlier release, which hides no hashes.
+        if rank.is_lowest_of_version
             && !self.store.is_leaf()
             && let Err(error) = hashes.run().await
         {
             tracing::debug!(%error, "cannot hide a password hash; will retry");
         }
-        if !has_lowest_id {
+
+        if !rank.is_lowest {
             return Ok(());
         }
+        if !self.store.is_leaf() {
+            self.resolve_name_conflicts().await?;
+        }
+        if round % ROUNDS_PER_TOKEN_SWEEP == FIRST_TOKEN_SWEEP_ROUND {
+            self.uses.sweep(token_checks).await?;
+        }
+        expiry.expire().await
+    }
+
+    /// Renames each user who has lost a name conflict. Only a shutdown interrupts this.
+    async fn resolve_name_conflicts(&self) -> Result<(), AccountError> {
         let misnamed: Vec<String> = self.store.directory().misnamed().map(|user| user.id.clone()).collect();
-        for id in misnamed.into_iter().filter(|_| !self.store.is_leaf()) {
+        for id in misnamed {
             match self.rename(&id).await {
                 Err(AccountError::Stopped) => return Err(AccountError::Stopped),
                 Err(error) => tracing::warn!(%error, user = id, "cannot rename a user"),
                 Ok(()) => {}
             }
         }
-        if round % TOKEN_ROUNDS == TOKEN_ROUND {
-            self.uses.sweep(due).await?;
-        }
-        expiry.expire().await
+        Ok(())
     }
 
     /// Persists the fallback name, unless the user changed concurrently. Every server writes the same patch and audit
@@ -155,11 +170,12 @@ impl Maintenance {
         self.store.caught_up().await?;
         let Some(view) = self.store.view(USERS, id).await? else { return Ok(()) };
         let Some(user) = self.store.directory().misnamed().find(|user| user.id == id).cloned() else { return Ok(()) };
+
         let name = fallback_name(&user.username, &user.id);
         let patch = json!({"username": name, "renamed_from": user.username});
-        let unchanged =
-            Precondition { if_match: Some(EtagMatch::OneOf(vec![view.summary.etag])), ..Precondition::default() };
-        self.store.edit(USERS, &user.id, Edit::MergePatch(patch), unchanged).await?;
+        self.store.edit(USERS, &user.id, Edit::MergePatch(patch), if_unchanged(view.summary.etag)).await?;
+
+        // The entry takes its time from the record, so that it has the same key on every server.
         let details = format!("renamed {} to {name}: another user claimed the name during a partition", user.username);
         let when = if user.username_at == NEVER_MS { user.updated_at } else { user.username_at };
         let entry = AuditEntry::system(&format!("renamed-{id}"), "user.rename", when, details, &[("user_id", id)]);
@@ -167,9 +183,20 @@ impl Maintenance {
     }
 }
 
-/// Among the live members, or among those of this server's version.
-fn has_lowest_id(engine: &ServerEngine, of_version: bool) -> bool {
-    let me = &engine.me().record;
-    let mut live = engine.members().filter(|member| member.status == Status::Alive);
-    live.all(|member| member.record.node >= me.node || of_version && member.record.version != me.version)
+/// Where this server's id ranks among the live members, which decides what work it does for the cluster.
+struct Rank {
+    is_lowest: bool,
+    /// Whether it is the lowest among the members that run this server's release.
+    is_lowest_of_version: bool,
+}
+
+impl Rank {
+    fn new(engine: &ServerEngine) -> Self {
+        let me = &engine.me().record;
+        let lower = || engine.members().filter(|member| member.status == Status::Alive && member.record.node < me.node);
+        Self {
+            is_lowest: lower().next().is_none(),
+            is_lowest_of_version: lower().all(|member| member.record.version != me.version),
+        }
+    }
 }

@@ -12,15 +12,22 @@ const SUFFIX_DIGITS: usize = 6;
 /// All claims to the names of one kind, such as user names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
-    /// `(timestamp, id)` by [`folded`] name.
-    claims: BTreeMap<String, BTreeSet<(i64, String)>>,
+    /// The claims to each [`folded`] name.
+    claims: BTreeMap<String, BTreeSet<Claim>>,
+}
+
+/// One record's claim to a name. The winner sorts first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Claim {
+    since: i64,
+    id: String,
 }
 
 impl Names {
-    /// Ignores empty names.
+    /// Adds the claim that the record `id` made at the time `since`. Ignores empty names.
     pub fn insert(&mut self, name: &str, since: i64, id: &str) {
         if !name.is_empty() {
-            self.claims.entry(folded(name).into_owned()).or_default().insert((since, id.to_owned()));
+            self.claims.entry(folded(name).into_owned()).or_default().insert(Claim { since, id: id.to_owned() });
         }
     }
 
@@ -28,7 +35,7 @@ impl Names {
     pub fn remove(&mut self, name: &str, since: i64, id: &str) {
         let name = folded(name);
         if let Some(claims) = self.claims.get_mut(&*name) {
-            claims.remove(&(since, id.to_owned()));
+            claims.remove(&Claim { since, id: id.to_owned() });
             if claims.is_empty() {
                 self.claims.remove(&*name);
             }
@@ -39,19 +46,20 @@ impl Names {
     #[must_use]
     pub fn holder(&self, name: &str) -> Option<&str> {
         let claims = self.claims.get(&*folded(name))?;
-        claims.first().map(|(_, id)| id.as_str())
+        claims.first().map(|claim| claim.id.as_str())
     }
 
     /// Ids of the losing claims.
     pub fn losers(&self) -> impl Iterator<Item = &str> {
-        self.claims.values().flat_map(|claims| claims.iter().skip(1).map(|(_, id)| id.as_str()))
+        self.claims.values().flat_map(|claims| claims.iter().skip(1).map(|claim| claim.id.as_str()))
     }
 }
 
+/// The name of a record that has lost its claim to `name`.
 #[must_use]
 pub(super) fn fallback_name(name: &str, id: &str) -> String {
-    let mark: String = id.chars().take(SUFFIX_DIGITS).collect();
-    format!("{name}~{mark}")
+    let id_prefix: String = id.chars().take(SUFFIX_DIGITS).collect();
+    format!("{name}~{id_prefix}")
 }
 
 #[cfg(test)]

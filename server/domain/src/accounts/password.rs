@@ -11,14 +11,14 @@ use super::refusal::Refusal;
 use super::secret::Secret;
 use crate::unicode::{password_forms, prepared_password};
 
-/// Counted in characters after normalization.
+/// The shortest password, counted in characters after normalization.
 pub const PASSWORD_CHARS_MIN: usize = 8;
-/// A hundred emoji take up to 3,500 bytes.
+/// The longest password. It has room for a hundred emoji, which take up to 3,500 bytes.
 pub const PASSWORD_BYTES_MAX: usize = 4_096;
 /// Each hash occupies a core and much memory.
 const CONCURRENT_HASHES_MAX: usize = 2;
 
-/// The defaults follow OWASP's recommendation for one pass.
+/// The cost of one hash. The defaults follow OWASP's recommendation for one pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PasswordCost {
     /// The memory that one hash uses.
@@ -47,7 +47,7 @@ impl PasswordCost {
 pub struct Passwords {
     argon2: Arc<Argon2<'static>>,
     permits: Arc<Semaphore>,
-    /// Verified for unknown users, to equalize timing.
+    /// The hash that is verified for an unknown user, so that the login takes equally long.
     dummy: Arc<str>,
     /// Hash on the calling task, for deterministic simulation.
     inline: bool,
@@ -77,9 +77,9 @@ impl Passwords {
     /// Returns a PHC string. Fails if the password is too short or too long.
     pub async fn hash(&self, password: &Secret, salt: [u8; 16]) -> Result<String, Refusal> {
         let prepared = prepared_password(password.reveal());
-        check(&prepared)?;
+        check_length(&prepared)?;
         let argon2 = self.argon2.clone();
-        let hashed = self.work(move || hash_with(&argon2, prepared.as_bytes(), &salt)).await.flatten();
+        let hashed = self.run_limited(move || hash_with(&argon2, prepared.as_bytes(), &salt)).await.flatten();
         hashed.ok_or_else(|| Refusal::invalid("password", "cannot be hashed; choose another"))
     }
 
@@ -88,9 +88,12 @@ impl Passwords {
     pub async fn verify(&self, password: &Secret, stored: Option<String>) -> Verdict {
         let is_known = stored.is_some();
         let stored = stored.unwrap_or_else(|| self.dummy.to_string());
-        let (argon2, password) = (self.argon2.clone(), password.clone());
-        let verdict = self.work(move || verify_with(&argon2, &password, &stored)).await;
-        verdict.filter(|_| is_known).unwrap_or(Verdict::Wrong)
+        let argon2 = self.argon2.clone();
+        let password = password.clone();
+        let verdict = self.run_limited(move || verify_with(&argon2, &password, &stored)).await;
+
+        // The password of the dummy hash is no secret, so a match with it must not count.
+        if is_known { verdict.unwrap_or(Verdict::Wrong) } else { Verdict::Wrong }
     }
 
     pub(super) fn cost(&self) -> PasswordCost {
@@ -98,18 +101,21 @@ impl Passwords {
         PasswordCost { memory_kib: params.m_cost(), passes: params.t_cost() }
     }
 
-    /// Derives an encryption key. A fresh salt makes it independent of the stored hash.
+    /// Derives an encryption key from one of the [`password_forms`]. A fresh salt makes it independent of the stored
+    /// hash.
     pub(super) async fn key(&self, form: String, salt: [u8; 16], cost: PasswordCost) -> Option<[u8; 32]> {
         let derive = move || {
             let params = Params::new(cost.memory_kib, cost.passes, 1, None).ok()?;
             let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
             let mut key = [0; 32];
-            argon2.hash_password_into(form.as_bytes(), &salt, &mut key).ok().map(|()| key)
+            argon2.hash_password_into(form.as_bytes(), &salt, &mut key).ok()?;
+            Some(key)
         };
-        self.work(derive).await.flatten()
+        self.run_limited(derive).await.flatten()
     }
 
-    async fn work<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    /// Runs `work` once fewer than [`CONCURRENT_HASHES_MAX`] others run.
+    async fn run_limited<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         // The closure owns the permit, because it outlives a cancelled caller.
         let permit = self.permits.clone().acquire_owned().await.ok()?;
         let work = move || {
@@ -120,7 +126,7 @@ impl Passwords {
     }
 }
 
-fn check(text: &str) -> Result<(), Refusal> {
+fn check_length(text: &str) -> Result<(), Refusal> {
     if text.chars().count() < PASSWORD_CHARS_MIN {
         return Err(Refusal::invalid("password", format!("at least {PASSWORD_CHARS_MIN} characters")));
     }
@@ -136,11 +142,15 @@ fn hash_with(argon2: &Argon2<'static>, password: &[u8], salt: &[u8]) -> Option<S
 
 fn verify_with(argon2: &Argon2<'static>, password: &Secret, stored: &str) -> Verdict {
     let Ok(hash) = PasswordHash::new(stored) else { return Verdict::Wrong };
-    let is_right = |form: &String| argon2.verify_password(form.as_bytes(), &hash).is_ok();
-    let Some(form) = password_forms(password.reveal()).iter().position(is_right) else { return Verdict::Wrong };
-    let is_current = Params::try_from(&hash)
+    let forms = password_forms(password.reveal());
+    let Some(matched) = forms.iter().position(|form| argon2.verify_password(form.as_bytes(), &hash).is_ok()) else {
+        return Verdict::Wrong;
+    };
+
+    let is_normalized = matched == 0;
+    let has_current_cost = Params::try_from(&hash)
         .is_ok_and(|params| params.m_cost() == argon2.params().m_cost() && params.t_cost() == argon2.params().t_cost());
-    if is_current && form == 0 { Verdict::Right } else { Verdict::RightButStale }
+    if is_normalized && has_current_cost { Verdict::Right } else { Verdict::RightButStale }
 }
 
 #[cfg(test)]

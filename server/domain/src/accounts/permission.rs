@@ -12,7 +12,7 @@ macro_rules! permissions {
         }
 
         impl Permission {
-            /// In display order.
+            /// All permissions, in display order.
             pub const ALL: &[Self] = &[$(Self::$name),+];
 
             /// The number that roles store and the API uses.
@@ -95,13 +95,13 @@ impl Permissions {
         other.0 & !self.0 == 0
     }
 
-    /// The union.
+    /// Returns the union of both sets.
     #[must_use]
     pub fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// In display order.
+    /// The permissions of the set, in display order.
     pub fn iter(self) -> impl Iterator<Item = Permission> {
         Permission::ALL.iter().copied().filter(move |permission| self.has(*permission))
     }

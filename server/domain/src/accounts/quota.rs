@@ -47,13 +47,23 @@ pub struct Area {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Allowance {
     pub(crate) writable: Area,
-    /// For a share, all of the giver's grant.
+    /// The documents that count against the quota. For a share, these are all documents of the giver's grant.
     pub(crate) counted: Area,
     pub(crate) quota: Quota,
 }
 
+/// The grants behind an [`Allowance`].
+struct WriteRight<'a> {
+    /// What the user may write.
+    given: &'a Grant,
+    /// The user, or the giver of a share.
+    owner: &'a User,
+    /// The grant of the owner's role from which `given` comes. Its quota applies.
+    source: &'a Grant,
+}
+
 impl Quota {
-    /// `None` is unlimited.
+    /// Creates a quota, in which `None` means unlimited.
     #[must_use]
     pub const fn new(documents: Option<u64>, bytes: Option<u64>) -> Self {
         Self { documents, bytes }
@@ -73,30 +83,37 @@ impl Quota {
                 let why = format!("{option:?} is invalid or repeated; write +share, +documents=100 or +bytes=5MB");
                 Refusal::invalid("grants", why)
             };
-            match (option.split_once('='), quota) {
-                (Some(("documents", count)), Self { documents: None, .. }) => {
+
+            match option.split_once('=') {
+                Some(("documents", count)) if quota.documents.is_none() => {
                     quota.documents = Some(count.parse().map_err(|_| invalid())?)
                 }
-                (Some(("bytes", size)), Self { bytes: None, .. }) => {
+                Some(("bytes", size)) if quota.bytes.is_none() => {
                     quota.bytes = Some(parse_bytes(size).ok_or_else(invalid)?)
                 }
-                _ => return Err(invalid()),
+                Some(_) | None => return Err(invalid()),
             }
         }
         Ok(quota)
     }
 
+    /// Whether neither limit exceeds that of `other`.
     fn is_within(self, other: Self) -> bool {
-        let is_within = |ours: Option<u64>, theirs: Option<u64>| ours.unwrap_or(u64::MAX) <= theirs.unwrap_or(u64::MAX);
-        is_within(self.documents, other.documents) && is_within(self.bytes, other.bytes)
+        self.documents.unwrap_or(u64::MAX) <= other.documents.unwrap_or(u64::MAX)
+            && self.bytes.unwrap_or(u64::MAX) <= other.bytes.unwrap_or(u64::MAX)
     }
 }
 
-/// As it follows the access in the text form of a grant.
+/// Writes the options that follow the access in the text form of a grant.
 impl fmt::Display for Quota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.documents.iter().try_for_each(|count| write!(f, "+documents={count}"))?;
-        self.bytes.iter().try_for_each(|bytes| write!(f, "+bytes={bytes}"))
+        if let Some(count) = self.documents {
+            write!(f, "+documents={count}")?;
+        }
+        if let Some(bytes) = self.bytes {
+            write!(f, "+bytes={bytes}")?;
+        }
+        Ok(())
     }
 }
 
@@ -113,24 +130,29 @@ impl Area {
 impl Directory {
     /// All rights of the user to write by grants and shares. Empty if none of them has a quota.
     pub(super) fn allowances(&self, user: &User) -> BTreeSet<Allowance> {
-        // What the user may write, and whose grant that comes from.
-        let rights = || {
-            let own = self.user_grants(user).map(|grant| (grant, user, grant));
-            let shares = self.shares_to(user).filter_map(|share| Some((&share.grant, self.user(&share.giver)?)));
-            let shared = shares.filter(|(_, giver)| giver.active).flat_map(|(shared, giver)| {
-                self.sharing_grants(giver, shared).map(move |grant| (shared, giver, grant))
-            });
-            own.chain(shared).filter(|(given, ..)| given.allows_writes())
-        };
-        if !rights().any(|(.., grant)| grant.quota().is_limited()) {
+        if !self.write_rights(user).any(|right| right.source.quota().is_limited()) {
             return BTreeSet::new();
         }
-        let allowance = |(given, owner, grant): (&Grant, &User, &Grant)| Allowance {
-            writable: Area::of(given, &owner.id),
-            counted: Area::of(grant, &owner.id),
-            quota: grant.quota(),
-        };
-        rights().map(allowance).collect()
+
+        self.write_rights(user)
+            .map(|WriteRight { given, owner, source }| Allowance {
+                writable: Area::of(given, &owner.id),
+                counted: Area::of(source, &owner.id),
+                quota: source.quota(),
+            })
+            .collect()
+    }
+
+    fn write_rights<'a>(&'a self, user: &'a User) -> impl Iterator<Item = WriteRight<'a>> {
+        let own = self.user_grants(user).map(move |grant| WriteRight { given: grant, owner: user, source: grant });
+
+        // A share gives one right for each grant that allows its giver to share it.
+        let shares = self.shares_to(user).filter_map(move |share| Some((&share.grant, self.user(&share.giver)?)));
+        let shared = shares.filter(|(_, giver)| giver.active).flat_map(move |(given, giver)| {
+            self.sharing_grants(giver, given).map(move |source| WriteRight { given, owner: giver, source })
+        });
+
+        own.chain(shared).filter(|right| right.given.allows_writes())
     }
 }
 
@@ -138,18 +160,27 @@ impl Directory {
 ///
 /// The areas must be equal. A part of an area would be counted by itself, so two parts would double the quota.
 pub(super) fn is_within_quota(wanted: &Grant, user: Option<&str>, held: &Grant, holder: &str) -> bool {
-    let user = user.or((!wanted.prefix().contains(USER_ID)).then_some(holder));
-    user.is_some_and(|user| Area::of(wanted, user) == Area::of(held, holder))
+    let receiver = match user {
+        Some(user) => user,
+        // Each receiver would get an area, and so a quota, of their own.
+        None if wanted.prefix().contains(USER_ID) => return false,
+        // The area is the same for all users, so the holder can stand for them.
+        None => holder,
+    };
+
+    Area::of(wanted, receiver) == Area::of(held, holder)
         && held.allows_writes()
         && wanted.quota().is_within(held.quota())
 }
 
+/// Whether `pattern` is this name, or its start followed by `*`.
 pub(crate) fn matches_collection(pattern: &str, name: &str) -> bool {
     pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start))
 }
 
 fn parse_bytes(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()));
+    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, unit) = text.split_at(digits);
     let (_, factor) = BYTE_UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit.trim()))?;
     number.parse::<u64>().ok()?.checked_mul(*factor)
 }

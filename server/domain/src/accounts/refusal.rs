@@ -39,7 +39,7 @@ pub enum Refusal {
     /// The operation targets the immutable administrator role.
     #[error("the Administrator role cannot be changed or deleted")]
     BuiltIn,
-    /// Also returned for unknown and inactive users.
+    /// The password is wrong, or the user is unknown or inactive.
     #[error("wrong name or password")]
     WrongPassword,
     /// Logins are throttled for this account or host.
@@ -117,7 +117,7 @@ pub enum Refusal {
         /// The most that may exist.
         max: usize,
     },
-    /// Names a collection or a document.
+    /// The leaf does not hold the named collection or document.
     #[error("this leaf has not fetched {0:?} from its cluster")]
     NotFetched(String),
     /// The caller lacks some of the documents that this grant gives.
@@ -132,7 +132,7 @@ pub enum Refusal {
     /// The caller is not in the audience of a web port.
     #[error("you may not open this web port")]
     WebPortClosed,
-    /// Holds the reason.
+    /// The stop of a space cannot be postponed, for the given reason.
     #[error("the stop cannot be postponed: {0}")]
     NotPostponable(&'static str),
     /// A user has changed this field of their own account without giving their password.

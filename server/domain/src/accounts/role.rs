@@ -14,10 +14,11 @@ use crate::unicode::has_bidi_controls;
 /// The built-in role with all permissions. It has no document and is immutable.
 pub const ADMINISTRATOR: &str = "00000000000000000000000000000000";
 
-/// Applies to the names of roles and groups.
+/// The longest name of a role or group.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// Stored among the permissions of a role, where the edits of earlier releases preserve it.
+/// Marks a role that requires a second factor. It is stored among the permissions, where the edits of earlier releases
+/// preserve it.
 const SECOND_FACTOR: &str = "second-factor";
 
 /// A named set of permissions.
@@ -41,10 +42,13 @@ impl Role {
         Self { id: ADMINISTRATOR.to_owned(), name: "Administrator".to_owned(), name_at: i64::MIN, permissions }
     }
 
-    /// `None` if deleted.
+    /// Reads a stored role. Returns `None` if it is deleted.
     #[must_use]
     pub fn read(id: &str, value: &Value) -> Option<Self> {
-        (!is_deleted(value)).then(|| Self {
+        if is_deleted(value) {
+            return None;
+        }
+        Some(Self {
             id: id.to_owned(),
             name: text(value, "name"),
             name_at: time(value, "name_at").unwrap_or(i64::MAX),
@@ -66,8 +70,11 @@ impl Role {
 
     /// Sets [`Role::requires_second_factor`].
     pub fn require_second_factor(&mut self, is_required: bool) {
-        self.permissions.remove(SECOND_FACTOR);
-        self.permissions.extend(is_required.then(|| SECOND_FACTOR.to_owned()));
+        if is_required {
+            self.permissions.insert(SECOND_FACTOR.to_owned());
+        } else {
+            self.permissions.remove(SECOND_FACTOR);
+        }
     }
 
     /// The value to store for a new role.
@@ -84,13 +91,14 @@ impl Role {
             patch.insert("name".to_owned(), wanted.name.as_str().into());
             patch.insert("name_at".to_owned(), wanted.name_at.into());
         }
-        let permissions = fields::set_patch(&self.permissions, &wanted.permissions);
-        patch.extend(permissions.map(|permissions| ("permissions".to_owned(), permissions)));
+        if let Some(permissions) = fields::set_patch(&self.permissions, &wanted.permissions) {
+            patch.insert("permissions".to_owned(), permissions);
+        }
         (!patch.is_empty()).then_some(patch.into())
     }
 }
 
-/// A group's quotas are added to each member's.
+/// A named set of users. Its quotas are added to those of each user in it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
     /// The document's key: 32 hexadecimal digits.
@@ -108,10 +116,13 @@ pub struct Group {
 }
 
 impl Group {
-    /// `None` if deleted.
+    /// Reads a stored group. Returns `None` if it is deleted.
     #[must_use]
     pub fn read(id: &str, value: &Value) -> Option<Self> {
-        (!is_deleted(value)).then(|| Self {
+        if is_deleted(value) {
+            return None;
+        }
+        Some(Self {
             id: id.to_owned(),
             name: text(value, "name"),
             name_at: time(value, "name_at").unwrap_or(i64::MAX),
@@ -135,25 +146,31 @@ impl Group {
             patch.insert("name".to_owned(), wanted.name.as_str().into());
             patch.insert("name_at".to_owned(), wanted.name_at.into());
         }
-        let numbers = [
+
+        let quotas = [
             ("max_spaces", self.max_spaces, wanted.max_spaces),
             ("compute_units", self.compute_units, wanted.compute_units),
             ("storage_units", self.storage_units, wanted.storage_units),
         ];
-        let differs = numbers.into_iter().filter(|(_, old, new)| old != new);
-        patch.extend(differs.map(|(name, _, new)| (name.to_owned(), new.into())));
+        for (name, old, new) in quotas {
+            if old != new {
+                patch.insert(name.to_owned(), new.into());
+            }
+        }
         (!patch.is_empty()).then_some(patch.into())
     }
 }
 
+/// Validates the name of a role or group. `~` is reserved for the losers of name conflicts.
 pub(super) fn check_name(name: &str) -> Result<(), Refusal> {
-    let is_good = (1..=NAME_BYTES_MAX).contains(&name.len())
+    let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len())
         && name.trim() == name
         && !name.chars().any(|c| c.is_control() || c == '~')
         && !has_bidi_controls(name);
-    if is_good {
+    if is_valid {
         return Ok(());
     }
+
     let why = format!(
         "use 1 to {NAME_BYTES_MAX} bytes of UTF-8 without ~ and control characters; this name has {}",
         name.len()

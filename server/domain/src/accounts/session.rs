@@ -9,7 +9,7 @@ use crate::records::fields::{text, time};
 pub const SESSION_MS: i64 = 14 * 24 * 3_600 * 1_000;
 const AGENT_BYTES_MAX: usize = 256;
 
-/// Times are Unix milliseconds.
+/// One login of a user. Times are Unix milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Session {
     /// The digest of its secret.
@@ -24,9 +24,9 @@ pub struct Session {
     pub address: String,
     /// The client's `User-Agent` at login, without control characters and cut to 256 bytes.
     pub agent: String,
-    /// Identifies the password used at login.
+    /// The login mark, which identifies the password and the second factor that the user proved.
     pub password: String,
-    /// Never cleared.
+    /// When the session was ended. It is never cleared.
     pub revoked_at: Option<i64>,
 }
 
@@ -36,12 +36,19 @@ impl Session {
     pub fn new(user: &str, secret: &Secret, now: i64, address: String, agent: &str) -> Self {
         let mut agent: String = agent.chars().filter(|c| !c.is_control()).collect();
         agent.truncate(agent.floor_char_boundary(AGENT_BYTES_MAX));
-        let (id, user) = (secret.digest(), user.to_owned());
-        let expires_at = now.saturating_add(SESSION_MS);
-        Self { id, user, created_at: now, expires_at, address, agent, ..Self::default() }
+
+        Self {
+            id: secret.digest(),
+            user: user.to_owned(),
+            created_at: now,
+            expires_at: now.saturating_add(SESSION_MS),
+            address,
+            agent,
+            ..Self::default()
+        }
     }
 
-    /// `None` if the key is malformed.
+    /// Reads a stored session. Returns `None` if the key is malformed.
     #[must_use]
     pub fn read(key: &str, value: &Value) -> Option<Self> {
         let (user, id) = key.split_once('.')?;

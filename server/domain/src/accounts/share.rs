@@ -22,7 +22,7 @@ use crate::records::fields::{text, time};
 #[doc(hidden)]
 pub struct DocumentShare {
     pub id: String,
-    /// A user's id.
+    /// The id of the user who shares the documents.
     pub giver: String,
     pub receiver: Receiver,
     /// It names one collection, has no placeholder, and does not allow sharing.
@@ -30,7 +30,7 @@ pub struct DocumentShare {
     pub created_at: i64,
 }
 
-/// By id.
+/// The user or group that receives a share, by id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[doc(hidden)]
 pub enum Receiver {
@@ -42,31 +42,29 @@ pub enum Receiver {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ShareIndex {
     shares: BTreeMap<String, DocumentShare>,
-    /// Share ids. No set is empty.
+    /// Share ids by giver. No set is empty.
     given: BTreeMap<String, BTreeSet<String>>,
+    /// Share ids by receiver. No set is empty.
     received: BTreeMap<Receiver, BTreeSet<String>>,
     /// Counts the sharing grants of all roles, by collection pattern.
     patterns: BTreeMap<String, usize>,
 }
 
 impl DocumentShare {
-    /// `None` if it is revoked, or has a form that this release does not know.
+    /// Reads a stored share. Returns `None` if it is revoked, or has a form that this release does not know.
     pub(super) fn read(id: &str, value: &Value) -> Option<Self> {
+        if value.get("revoked_at").is_some() {
+            return None;
+        }
+
         let receiver = match (value["user"].as_str(), value["group"].as_str()) {
             (Some(user), None) => Receiver::User(user.to_owned()),
             (None, Some(group)) => Receiver::Group(group.to_owned()),
             (Some(_), Some(_)) | (None, None) => return None,
         };
-        let is_plain = |grant: &Grant| {
-            !grant.allows_sharing()
-                && !grant.quota().is_limited()
-                && !grant.collection().ends_with('*')
-                && !grant.prefix().contains(USER_ID)
-        };
-        let grant = text(value, "grant").parse().ok().filter(is_plain)?;
+        let grant = text(value, "grant").parse().ok().filter(is_valid_in_share)?;
         let created_at = time(value, "created_at").unwrap_or_default();
-        let share = Self { id: id.to_owned(), giver: text(value, "giver"), receiver, grant, created_at };
-        value.get("revoked_at").is_none().then_some(share)
+        Some(Self { id: id.to_owned(), giver: text(value, "giver"), receiver, grant, created_at })
     }
 
     pub(super) fn document(&self) -> Value {
@@ -76,7 +74,7 @@ impl DocumentShare {
 }
 
 impl Receiver {
-    /// The kind is `user` or `group`.
+    /// Returns `user` or `group`, and the id.
     pub fn kind_and_id(&self) -> (&'static str, &str) {
         match self {
             Self::User(id) => ("user", id),
@@ -98,14 +96,18 @@ impl ShareIndex {
         }
     }
 
+    /// Replaces a role's `old` grants by its `new` ones in the counts of patterns.
     pub(super) fn on_role_changed(&mut self, old: Option<&Grants>, new: Option<&Grants>) {
         for grant in new.into_iter().flatten().filter(|grant| grant.allows_sharing()) {
             *self.patterns.entry(grant.collection().to_owned()).or_default() += 1;
         }
+
         for grant in old.into_iter().flatten().filter(|grant| grant.allows_sharing()) {
             match self.patterns.get_mut(grant.collection()) {
                 Some(count) if *count > 1 => *count -= 1,
-                Some(_) | None => drop(self.patterns.remove(grant.collection())),
+                Some(_) | None => {
+                    self.patterns.remove(grant.collection());
+                }
             }
         }
     }
@@ -183,8 +185,19 @@ impl Directory {
     }
 }
 
+/// Whether the grant has the form that [`DocumentShare::grant`] describes, and no quota of its own.
+fn is_valid_in_share(grant: &Grant) -> bool {
+    !grant.allows_sharing()
+        && !grant.quota().is_limited()
+        && !grant.collection().ends_with('*')
+        && !grant.prefix().contains(USER_ID)
+}
+
+/// Removes a share id from the owner's set, and the set once it is empty.
 fn unlist<K: Ord>(lists: &mut BTreeMap<K, BTreeSet<String>>, owner: &K, id: &str) {
-    if lists.get_mut(owner).is_some_and(|ids| ids.remove(id) && ids.is_empty()) {
+    let Some(ids) = lists.get_mut(owner) else { return };
+    ids.remove(id);
+    if ids.is_empty() {
         lists.remove(owner);
     }
 }

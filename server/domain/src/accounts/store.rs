@@ -46,7 +46,7 @@ impl IndexedStore {
         self.records.follower().run(&self.indexer).await;
     }
 
-    /// Hold the guard briefly: it blocks updates.
+    /// Locks the directory for reading. Hold the guard briefly: it blocks updates.
     pub(crate) fn directory(&self) -> RwLockReadGuard<'_, Directory> {
         self.indexer.directory()
     }
@@ -58,12 +58,16 @@ impl IndexedStore {
         kind: &'static str,
         find: impl FnOnce(&Directory, &str) -> Option<T>,
     ) -> Result<Option<T>, Refusal> {
-        id.map(|id| find(&self.directory(), id).ok_or(Refusal::Unknown(kind))).transpose()
+        let Some(id) = id else { return Ok(None) };
+        let record = find(&self.directory(), id).ok_or(Refusal::Unknown(kind))?;
+        Ok(Some(record))
     }
 
     /// Takes the write lock, checks the request's condition, waits for the directory, and refreshes the caller's permissions.
     pub(crate) async fn lock_for(&self, by: &Caller) -> Result<(WriteLock<'_>, Caller), AccountError> {
         let lock = self.lock_as(by.user()).await?;
+
+        // The user may have been blocked, or have lost a role, while the request waited for the lock.
         let permissions = match by.user() {
             None => by.permissions,
             Some(id) => {

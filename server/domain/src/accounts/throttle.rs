@@ -14,7 +14,9 @@ use super::refusal::Refusal;
 pub const TRIES_MAX: u32 = 100;
 /// Failures before backoff starts.
 const FREE_TRIES: u32 = 5;
+/// The backoff doubles with each failure, up to this wait.
 const WAIT_S_MAX: u64 = 60;
+/// A server allows at least this many failures an hour, however large the cluster is.
 const SHARE_MIN: u32 = FREE_TRIES;
 /// Attempts per host and minute, including successful ones.
 pub const HOST_TRIES_MAX: u32 = 120;
@@ -28,17 +30,19 @@ const MINUTE_MS: i64 = 60_000;
 #[derive(Debug, Default)]
 pub struct Tries {
     accounts: Mutex<HashMap<[u8; 16], Window>>,
-    /// Separate, so that invented names cannot evict real accounts.
+    /// The counters of unknown names, whose keys start with `?`. They are separate, so that invented names cannot evict
+    /// real accounts.
     unknown_names: Mutex<HashMap<[u8; 16], Window>>,
     hosts: Mutex<HashMap<[u8; 8], Window>>,
 }
 
+/// Counts the attempts of one account in an hour, or of one host in a minute.
 #[derive(Clone, Copy, Debug, Default)]
 struct Window {
     /// Hours or minutes since the epoch.
     period: i64,
     count: u32,
-    /// Unix milliseconds.
+    /// The time of the last counted attempt, in Unix milliseconds.
     last: i64,
 }
 
@@ -47,7 +51,8 @@ pub(super) fn hour(now: i64) -> i64 {
     now.div_euclid(HOUR_MS)
 }
 
-/// Replicates exponentially spaced counts only, so that guessing cannot fill disks.
+/// Whether to write this count of failures to a record. Only 5, 10, 20 and so on are written, so that guessing cannot
+/// fill disks.
 #[must_use]
 pub(super) fn should_replicate(count: u32) -> bool {
     count >= FREE_TRIES && count.is_multiple_of(FREE_TRIES) && (count / FREE_TRIES).is_power_of_two()
@@ -62,11 +67,13 @@ impl Tries {
         let key = hashed(account);
         let mut accounts = self.counts(account).lock().unwrap_or_else(PoisonError::into_inner);
         let known = accounts.get(&key).filter(|window| window.period == hour(now)).copied().unwrap_or_default();
-        if known.count >= share(servers).min(TRIES_MAX.saturating_sub(elsewhere)) {
-            return Err(until_next_hour(now));
+
+        let allowed = share(servers).min(TRIES_MAX.saturating_sub(elsewhere));
+        if known.count >= allowed {
+            return Err(refuse_until_next_period(HOUR_MS, now));
         }
-        if let Some(over) = known.count.checked_sub(FREE_TRIES) {
-            let wait_s = 1_u64.checked_shl(over).unwrap_or(WAIT_S_MAX).min(WAIT_S_MAX);
+
+        if let Some(wait_s) = backoff_s(known.count) {
             if known.last > now
                 && let Some(window) = accounts.get_mut(&key)
             {
@@ -78,6 +85,7 @@ impl Tries {
                 return Err(Refusal::TooManyTries { wait_s: wait_s - passed_s });
             }
         }
+
         Ok(count_in(&mut accounts, key, hour(now), now))
     }
 
@@ -96,8 +104,7 @@ impl Tries {
         if count_in(&mut hosts, host, now.div_euclid(MINUTE_MS), now) <= HOST_TRIES_MAX {
             return Ok(());
         }
-        let left = MINUTE_MS - now.rem_euclid(MINUTE_MS);
-        Err(Refusal::TooManyTries { wait_s: u64::try_from(left / 1_000).unwrap_or(0) + 1 })
+        Err(refuse_until_next_period(MINUTE_MS, now))
     }
 }
 
@@ -107,17 +114,26 @@ fn hashed(account: &str) -> [u8; 16] {
     key
 }
 
+/// This server's part of [`TRIES_MAX`].
 fn share(servers: usize) -> u32 {
     let servers = u32::try_from(servers.max(1)).unwrap_or(u32::MAX);
     (TRIES_MAX / servers).max(SHARE_MIN)
 }
 
-fn until_next_hour(now: i64) -> Refusal {
-    let left = HOUR_MS - now.rem_euclid(HOUR_MS);
-    Refusal::TooManyTries { wait_s: u64::try_from(left / 1_000).unwrap_or(0) + 1 }
+/// How long the next attempt must wait after this many failures, or `None` if it is still free.
+fn backoff_s(failures: u32) -> Option<u64> {
+    let doublings = failures.checked_sub(FREE_TRIES)?;
+    Some(1_u64.checked_shl(doublings).unwrap_or(WAIT_S_MAX).min(WAIT_S_MAX))
 }
 
+fn refuse_until_next_period(period_ms: i64, now: i64) -> Refusal {
+    let left_ms = period_ms - now.rem_euclid(period_ms);
+    Refusal::TooManyTries { wait_s: u64::try_from(left_ms / 1_000).unwrap_or(0) + 1 }
+}
+
+/// Counts an attempt, and returns the number of attempts of `key` in this period.
 fn count_in<K: Eq + Hash + Clone>(windows: &mut HashMap<K, Window>, key: K, period: i64, now: i64) -> u32 {
+    // To make room, drop the windows of other periods, and if that is not enough, the least recently used one.
     if windows.len() >= COUNTED_MAX && !windows.contains_key(&key) {
         windows.retain(|_, window| window.period == period);
         if windows.len() >= COUNTED_MAX
@@ -126,6 +142,7 @@ fn count_in<K: Eq + Hash + Clone>(windows: &mut HashMap<K, Window>, key: K, peri
             windows.remove(&oldest);
         }
     }
+
     let window = windows.entry(key).or_default();
     if window.period != period {
         *window = Window { period, ..Window::default() };

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
+use knot_engine::documents::{COLLECTION_BYTES_MAX, is_label};
 use serde_json::{Value, json};
 
 use super::grant::{self, Grants};
@@ -16,18 +17,18 @@ use crate::records::fields::{self, flag, set, text, time};
 use crate::records::is_deleted;
 use crate::unicode::tidy;
 
-/// A name also needs at least one visible character.
+/// The longest name of a token. A name also needs at least one visible character.
 pub const TOKEN_NAME_BYTES_MAX: usize = 64;
 /// The field that marks a token as removed for inactivity. Holds its last use, or 0.
 pub(super) const UNUSED: &str = "unused";
 /// Replaces the field `user` in a token with grants.
 pub(super) const OWNER: &str = "owner";
-/// Per token.
+/// The most scopes that one token can have.
 pub const SCOPES_MAX: usize = 32;
-/// Counts unrevoked tokens, and limits local creation only.
+/// The number of a user's valid tokens at which a server creates no more.
 pub const TOKENS_A_USER_MAX: usize = 1_000;
 
-/// Times are Unix milliseconds.
+/// An API token, without its secret. Times are Unix milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Token {
     /// The digest of the secret.
@@ -40,16 +41,16 @@ pub struct Token {
     pub scopes: BTreeSet<String>,
     /// If set, empty `scopes` allow nothing. Concurrent scope removals must not yield an unrestricted token.
     pub limited: bool,
-    /// By the clock of the server that created it.
+    /// When the token was created, by the clock of the server that created it.
     pub created_at: i64,
     /// `None` if the token has no fixed expiry. It can still expire for lack of use.
     pub expires_at: Option<i64>,
-    /// Never cleared. A concurrent use on another server therefore cannot revive the token.
+    /// When the token was revoked. It is never cleared, so a concurrent use on another server cannot revive the token.
     pub revoked_at: Option<i64>,
 }
 
 impl Token {
-    /// The caller sets `user` and `created_at`.
+    /// A new token for `secret`. The caller sets `user` and `created_at`.
     #[must_use]
     pub fn fresh(secret: &Secret, name: String, scopes: BTreeSet<String>, expires_at: Option<i64>) -> Self {
         let limited = !scopes.is_empty();
@@ -59,15 +60,18 @@ impl Token {
     /// Reads a stored token. If it was deleted or has expired for lack of use, it reads as revoked at time 0.
     #[must_use]
     pub fn read(id: &str, value: &Value) -> Self {
+        let user_field = if value.get(OWNER).is_some() { OWNER } else { "user" };
+        let is_removed = is_deleted(value) || time(value, UNUSED).is_some();
+
         Self {
             id: id.to_owned(),
-            user: text(value, if value.get(OWNER).is_some() { OWNER } else { "user" }),
+            user: text(value, user_field),
             name: text(value, "name"),
             scopes: set(value, "scopes"),
             limited: flag(value, "limited"),
             created_at: time(value, "created_at").unwrap_or_default(),
             expires_at: time(value, "expires_at"),
-            revoked_at: time(value, "revoked_at").or((is_deleted(value) || time(value, UNUSED).is_some()).then_some(0)),
+            revoked_at: time(value, "revoked_at").or(is_removed.then_some(0)),
         }
     }
 
@@ -78,23 +82,28 @@ impl Token {
             "user": self.user, "name": self.name, "scopes": fields::set_value(&self.scopes), "created_at": self.created_at,
             "limited": self.limited,
         });
-        if let (Some(object), Some(at)) = (value.as_object_mut(), self.expires_at) {
-            object.insert("expires_at".to_owned(), at.into());
+        if let Some(at) = self.expires_at {
+            value["expires_at"] = at.into();
         }
         value
     }
 
     /// The grants of a stored token. `None` if they do not restrict it; an empty set allows no document.
     pub(crate) fn grants(value: &Value) -> Option<Grants> {
-        value.get(OWNER).map(|_| grant::read(value))
+        let has_grants = value.get(OWNER).is_some();
+        has_grants.then(|| grant::read(value))
     }
 
     /// Like [`Token::document`], for a token that may have grants.
     pub(super) fn document_with(&self, grants: Option<&Grants>) -> Value {
         let mut value = self.document();
-        let (Some(grants), Some(fields)) = (grants, value.as_object_mut()) else { return value };
-        fields.remove("user");
-        fields.insert(OWNER.to_owned(), self.user.as_str().into());
+        let Some(grants) = grants else { return value };
+
+        // Without `user`, a release that would ignore the grants refuses the token.
+        if let Some(fields) = value.as_object_mut() {
+            fields.remove("user");
+        }
+        value[OWNER] = self.user.as_str().into();
         grant::with_grants(value, grants)
     }
 
@@ -110,7 +119,8 @@ impl Token {
         self.revoked_at.is_none() && self.expires_at.is_none_or(|at| now < at)
     }
 
-    /// `None` is unrestricted by scopes; the token may also have grants. An unknown scope grants nothing.
+    /// The parsed scopes, or `None` if scopes do not restrict the token; grants still may. An unknown scope allows
+    /// nothing.
     #[must_use]
     pub fn limits(&self) -> Option<Vec<TokenScope>> {
         let is_limited = self.limited || !self.scopes.is_empty();
@@ -126,6 +136,7 @@ impl Token {
             let why = format!("1 to {TOKEN_NAME_BYTES_MAX} bytes without control characters");
             return Err(Refusal::invalid("name", why));
         }
+
         if self.scopes.len() > SCOPES_MAX {
             return Err(Refusal::invalid("scopes", format!("at most {SCOPES_MAX}")));
         }
@@ -150,7 +161,8 @@ pub enum TokenScope {
 }
 
 impl TokenScope {
-    /// `collection` is `None` outside the document API.
+    /// Whether this scope allows a request. `reads` says that it changes nothing, and `collection` is `None` outside
+    /// the document API.
     pub(super) fn allows(&self, reads: bool, collection: Option<&str>) -> bool {
         match self {
             Self::Read => reads,
@@ -167,9 +179,7 @@ impl FromStr for TokenScope {
         match text.split_once(':') {
             None if text == "read" => Ok(Self::Read),
             None if text == "leaf" => Ok(Self::Leaf),
-            Some(("documents", collection))
-                if knot_engine::documents::is_label(collection, knot_engine::documents::COLLECTION_BYTES_MAX) =>
-            {
+            Some(("documents", collection)) if is_label(collection, COLLECTION_BYTES_MAX) => {
                 Ok(Self::Collection(collection.to_owned()))
             }
             None | Some(_) => Err(()),

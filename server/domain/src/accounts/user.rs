@@ -10,29 +10,30 @@ use crate::records::fields::{self, flag, number, set, text, time};
 use crate::records::is_deleted;
 use crate::unicode::has_bidi_controls;
 
-/// Names are ASCII, so this is also their limit in bytes.
+/// The longest user name. Names are ASCII, so this is also their limit in bytes.
 pub const USERNAME_CHARS_MAX: usize = 64;
-/// From RFC 5321.
+/// The longest e-mail address that RFC 5321 allows.
 pub const EMAIL_BYTES_MAX: usize = 254;
-/// Fits a 16,384-bit SSH key (2.8 kB).
+/// The longest text in a profile. It fits a 16,384-bit SSH key (2.8 kB).
 pub const TEXT_BYTES_MAX: usize = 8 << 10;
 const ID_DIGITS: usize = 32;
 /// A user has at most this many roles, and as many groups.
 pub const MEMBERSHIPS_MAX: usize = 256;
 
-/// The provider's name for a user of single sign-on.
+/// The field with the provider's name for a user of single sign-on.
 ///
 /// Such a user is active while the record lacks `active`. Earlier releases therefore deny the user, and a first login on
 /// a partitioned server writes nothing that could undo a block.
 pub(super) const SUBJECT: &str = "subject";
-/// When the sessions and tokens of such a user stop working, unless the user logs in again.
+/// The field that says when the sessions and tokens of a user of single sign-on stop working, unless the user logs in
+/// again.
 pub(super) const CONFIRMED_UNTIL: &str = "confirmed_until";
 
 /// In the sets `roles` and `groups`, it stands in place of `true` for an entry that a claim has given. No merge can
 /// therefore separate an entry from its source.
 pub(super) const CLAIMED: &str = "claim";
 
-/// Times are Unix milliseconds. A quota of zero is unlimited.
+/// A user's profile, memberships and quotas. Times are Unix milliseconds. A quota of zero is unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     /// 32 hexadecimal digits, never reused.
@@ -67,26 +68,28 @@ pub struct User {
     pub ssh_public_key: String,
     /// Stored for clients; the server does not use it.
     pub github_username: String,
-    /// By the clock of the server that created the user.
+    /// When the user was created, by the clock of the server that did so.
     pub created_at: i64,
     /// The last change of this record. The password is a separate record.
     pub updated_at: i64,
 }
 
 impl User {
-    /// `None` if deleted.
+    /// Reads a stored user. Returns `None` if the user is deleted.
     #[must_use]
     pub fn read(id: &str, value: &Value) -> Option<Self> {
         if is_deleted(value) {
             return None;
         }
+
+        let is_active_by_sign_on = value.get(SUBJECT).is_some() && value.get("active").is_none();
         Some(Self {
             id: id.to_owned(),
             username: text(value, "username"),
             username_at: time(value, "username_at").unwrap_or(i64::MAX),
             email: text(value, "email"),
             email_at: time(value, "email_at").unwrap_or(i64::MAX),
-            active: flag(value, "active") || value.get("active").is_none() && value.get(SUBJECT).is_some(),
+            active: flag(value, "active") || is_active_by_sign_on,
             roles: &set(value, "roles") | &claimed(value, "roles"),
             groups: &set(value, "groups") | &claimed(value, "groups"),
             max_spaces: number(value, "max_spaces"),
@@ -115,46 +118,24 @@ impl User {
             "created_at": self.created_at,
             "updated_at": self.updated_at,
         });
-        if let Some(object) = value.as_object_mut() {
-            for (name, text) in self.texts() {
-                object.insert(name.to_owned(), text.into());
-            }
-            object.insert("username_at".to_owned(), self.username_at.into());
-            object.insert("email_at".to_owned(), self.email_at.into());
+
+        for (name, text) in self.texts() {
+            value[name] = text.into();
         }
+        value["username_at"] = self.username_at.into();
+        value["email_at"] = self.email_at.into();
         value
     }
 
     /// The minimal merge patch, or `None` if nothing differs. Concurrent edits of other fields therefore survive.
     #[must_use]
     pub fn patch(&self, wanted: &Self) -> Option<Value> {
-        let mut patch = Map::new();
-        for ((name, old), (_, new)) in self.texts().into_iter().zip(wanted.texts()) {
-            if old != new {
-                patch.insert(name.to_owned(), new.into());
-            }
-        }
-        let numbers = |user: &Self| {
-            [
-                ("max_spaces", user.max_spaces),
-                ("compute_units", user.compute_units),
-                ("storage_units", user.storage_units),
-            ]
-        };
-        for ((name, old), (_, new)) in numbers(self).into_iter().zip(numbers(wanted)) {
-            if old != new {
-                patch.insert(name.to_owned(), new.into());
-            }
-        }
-        if self.active != wanted.active {
-            patch.insert("active".to_owned(), wanted.active.into());
-        }
-        for (name, old, new) in [("roles", &self.roles, &wanted.roles), ("groups", &self.groups, &wanted.groups)] {
-            patch.extend(fields::set_patch(old, new).map(|patch| (name.to_owned(), patch)));
-        }
+        let mut patch = self.changed_fields(wanted);
         if patch.is_empty() {
             return None;
         }
+
+        // The time of a claim changes only together with its name.
         for (name, at) in [("username", wanted.username_at), ("email", wanted.email_at)] {
             if patch.contains_key(name) {
                 patch.insert(format!("{name}_at"), at.into());
@@ -164,7 +145,7 @@ impl User {
         Some(patch.into())
     }
 
-    /// Erases personal data except the name, which the audit log refers to.
+    /// The merge patch that deletes a user. It erases personal data except the name, which the audit log refers to.
     #[must_use]
     pub fn deletion(at: i64) -> Value {
         json!({
@@ -181,6 +162,7 @@ impl User {
         if memberships > MEMBERSHIPS_MAX {
             return Err(Refusal::invalid("roles", format!("at most {MEMBERSHIPS_MAX} roles and as many groups")));
         }
+
         for (name, text) in self.texts() {
             if text.len() > TEXT_BYTES_MAX {
                 return Err(Refusal::invalid(name, format!("at most {TEXT_BYTES_MAX} bytes")));
@@ -192,6 +174,37 @@ impl User {
         Ok(())
     }
 
+    /// The merge patch to `wanted`, without any timestamps.
+    fn changed_fields(&self, wanted: &Self) -> Map<String, Value> {
+        let mut patch = Map::new();
+        for ((name, old), (_, new)) in self.texts().into_iter().zip(wanted.texts()) {
+            if old != new {
+                patch.insert(name.to_owned(), new.into());
+            }
+        }
+        for ((name, old), (_, new)) in self.quotas().into_iter().zip(wanted.quotas()) {
+            if old != new {
+                patch.insert(name.to_owned(), new.into());
+            }
+        }
+        if self.active != wanted.active {
+            patch.insert("active".to_owned(), wanted.active.into());
+        }
+
+        for (name, old, new) in [("roles", &self.roles, &wanted.roles), ("groups", &self.groups, &wanted.groups)] {
+            if let Some(difference) = fields::set_patch(old, new) {
+                patch.insert(name.to_owned(), difference);
+            }
+        }
+        patch
+    }
+
+    /// The quota fields with their stored names.
+    fn quotas(&self) -> [(&'static str, u32); 3] {
+        [("max_spaces", self.max_spaces), ("compute_units", self.compute_units), ("storage_units", self.storage_units)]
+    }
+
+    /// The text fields with their stored names.
     fn texts(&self) -> [(&'static str, &str); 7] {
         [
             ("username", &self.username),
@@ -215,9 +228,9 @@ pub(super) fn claimed(user: &Value, field: &str) -> BTreeSet<String> {
 const RESERVED_NAMES: [&str; 4] = ["admin.token", "knot", "machine", "system"];
 
 pub(super) fn check_username(name: &str) -> Result<(), Refusal> {
-    let is_fit = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let is_valid = (1..=USERNAME_CHARS_MAX).contains(&name.len())
-        && name.chars().all(is_fit)
+        && name.chars().all(is_allowed)
         && name.starts_with(|c: char| c.is_ascii_alphanumeric());
     if !is_valid {
         let why = format!(
@@ -225,6 +238,7 @@ pub(super) fn check_username(name: &str) -> Result<(), Refusal> {
         );
         return Err(Refusal::invalid("username", why));
     }
+
     if RESERVED_NAMES.iter().any(|reserved| reserved.eq_ignore_ascii_case(name)) {
         let why = format!("{name} is reserved for the audit log; choose another name");
         return Err(Refusal::invalid("username", why));
@@ -239,6 +253,7 @@ pub(super) fn check_email(email: &str) -> Result<(), Refusal> {
     if email.is_empty() {
         return Ok(());
     }
+
     let is_valid = email.len() <= EMAIL_BYTES_MAX
         && !email.chars().any(|c| c.is_whitespace() || c.is_control())
         && !has_bidi_controls(email)

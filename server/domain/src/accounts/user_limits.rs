@@ -4,8 +4,8 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UserLimits {
-    /// Further requests wait. Each millisecond that the server computes for a read counts as another request. Users with
-    /// Read Documents or Edit Documents are exempt.
+    /// The rate beyond which requests wait. Each millisecond that the server computes for a read counts as another
+    /// request. Users with Read Documents or Edit Documents are exempt.
     pub requests_per_second: u32,
     /// The lists with conditions, an order or a count that run at once. Further ones wait.
     pub queries: u32,

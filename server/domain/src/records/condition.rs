@@ -16,7 +16,7 @@ use super::error::RecordError;
 const ABSENT: Etag = Etag([0; 16]);
 
 tokio::task_local! {
-    static CONDITION: (RecordCondition, Cell<Progress>);
+    static CONDITION: ActiveCondition;
 }
 
 /// A record, in the global scope or in this server's zone, and what a request expects of it.
@@ -27,17 +27,25 @@ pub struct RecordCondition {
     pub precondition: Precondition,
 }
 
+/// The condition of the running operation, and how far that operation has come.
+struct ActiveCondition {
+    condition: RecordCondition,
+    stage: Cell<Stage>,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Progress {
+enum Stage {
     Unchecked,
+    /// The condition held while the record had this etag, or did not exist.
     Checked(Option<Etag>),
+    /// The operation has submitted a write, so the condition no longer applies.
     Written,
 }
 
 impl RecordCondition {
     /// Runs an operation under this condition.
     pub async fn scope<T>(self, operation: impl Future<Output = T>) -> T {
-        CONDITION.scope((self, Cell::new(Progress::Unchecked)), operation).await
+        CONDITION.scope(ActiveCondition { condition: self, stage: Cell::new(Stage::Unchecked) }, operation).await
     }
 
     fn check(&self, current: Option<Etag>) -> Result<(), RecordError> {
@@ -45,6 +53,7 @@ impl RecordCondition {
             EtagMatch::Any => current.is_some(),
             EtagMatch::OneOf(tags) => tags.contains(&current.unwrap_or(ABSENT)),
         };
+
         let Precondition { if_match, if_none_match } = &self.precondition;
         if if_match.as_ref().is_none_or(matches) && !if_none_match.as_ref().is_some_and(matches) {
             return Ok(());
@@ -53,41 +62,70 @@ impl RecordCondition {
     }
 }
 
+impl ActiveCondition {
+    /// The condition, unless it no longer applies.
+    fn pending(&self) -> Option<RecordCondition> {
+        match self.stage.get() {
+            Stage::Unchecked | Stage::Checked(_) => Some(self.condition.clone()),
+            Stage::Written => None,
+        }
+    }
+
+    /// Notes a write. If it is the first one after a check, and writes the checked record, returns its precondition.
+    fn on_write(&self, document: &DocumentId) -> Option<Precondition> {
+        let Stage::Checked(etag) = self.stage.get() else { return None };
+        self.stage.set(Stage::Written);
+
+        if document.collection() != self.condition.collection || document.key() != self.condition.key {
+            return None;
+        }
+        Some(etag.map_or_else(if_absent, if_unchanged))
+    }
+}
+
 /// The tag with which a request can name the present state of a record.
 pub async fn record_etag(handle: &Handle, collection: &'static str, key: &str) -> Result<Etag, Stopped> {
     Ok(current(handle, collection, key).await?.unwrap_or(ABSENT))
 }
 
+/// The etag of the record, or `None` if it does not exist. This server's zone takes precedence over the global scope.
 async fn current(handle: &Handle, collection: &'static str, key: &str) -> Result<Option<Etag>, Stopped> {
     let key = key.to_owned();
     let etag = handle.query(move |engine, _| {
-        let scopes = [Scope::Zone(engine.me().record.zone.as_str().into()), Scope::Global];
-        let mut summaries =
-            scopes.into_iter().filter_map(|it| engine.summary(&DocumentId::new(it, collection, &key).ok()?));
-        summaries.find(|summary| !summary.deleted).map(|summary| summary.etag)
+        for scope in [Scope::Zone(engine.me().record.zone.as_str().into()), Scope::Global] {
+            if let Ok(id) = DocumentId::new(scope, collection, &key)
+                && let Some(summary) = engine.summary(&id)
+                && !summary.deleted
+            {
+                return Some(summary.etag);
+            }
+        }
+        None
     });
     etag.await
 }
 
 /// Checks the condition of the running operation, if it has one.
 pub(super) async fn check(handle: &Handle) -> Result<(), RecordError> {
-    let open =
-        CONDITION.try_with(|(condition, progress)| (progress.get() != Progress::Written).then(|| condition.clone()));
-    let Ok(Some(condition)) = open else { return Ok(()) };
+    let Ok(Some(condition)) = CONDITION.try_with(ActiveCondition::pending) else { return Ok(()) };
+
     let current = current(handle, condition.collection, &condition.key).await?;
     condition.check(current)?;
-    CONDITION.with(|(_, progress)| progress.set(Progress::Checked(current)));
+    CONDITION.with(|active| active.stage.set(Stage::Checked(current)));
     Ok(())
 }
 
 /// The precondition for a write of the running operation.
 pub(super) fn for_write(document: &DocumentId) -> Option<Precondition> {
-    let precondition = CONDITION.try_with(|(condition, progress)| {
-        let is_named = (document.collection(), document.key()) == (condition.collection, &condition.key);
-        let Progress::Checked(etag) = progress.get() else { return None };
-        progress.set(Progress::Written);
-        let if_match = etag.map(|etag| EtagMatch::OneOf(vec![etag]));
-        is_named.then(|| Precondition { if_none_match: if_match.is_none().then_some(EtagMatch::Any), if_match })
-    });
-    precondition.ok().flatten()
+    CONDITION.try_with(|active| active.on_write(document)).ok().flatten()
+}
+
+/// The precondition that the record still has this etag.
+pub(crate) fn if_unchanged(etag: Etag) -> Precondition {
+    Precondition { if_match: Some(EtagMatch::OneOf(vec![etag])), if_none_match: None }
+}
+
+/// The precondition that the record does not exist.
+pub(super) fn if_absent() -> Precondition {
+    Precondition { if_match: None, if_none_match: Some(EtagMatch::Any) }
 }

@@ -13,7 +13,7 @@ pub(crate) fn number(value: &Value, name: &str) -> u32 {
     value.get(name).and_then(Value::as_u64).and_then(|number| u32::try_from(number).ok()).unwrap_or_default()
 }
 
-/// Unix milliseconds.
+/// Reads a time in Unix milliseconds.
 pub(crate) fn time(value: &Value, name: &str) -> Option<i64> {
     value.get(name).and_then(Value::as_i64)
 }
@@ -24,19 +24,21 @@ pub(crate) fn flag(value: &Value, name: &str) -> bool {
 
 /// Sets are stored as `{element: true}`, so that concurrent additions merge.
 pub(crate) fn set(value: &Value, name: &str) -> BTreeSet<String> {
-    let members = value.get(name).and_then(Value::as_object).into_iter().flatten();
-    members.filter(|(_, is_in)| **is_in == Value::Bool(true)).map(|(member, _)| member.clone()).collect()
+    let elements = value.get(name).and_then(Value::as_object).into_iter().flatten();
+    elements.filter(|(_, is_in)| **is_in == Value::Bool(true)).map(|(element, _)| element.clone()).collect()
 }
 
+/// The merge patch that turns one [`set`] into another, or `None` if they are equal.
 pub(crate) fn set_patch(old: &BTreeSet<String>, new: &BTreeSet<String>) -> Option<Value> {
-    let gone = old.difference(new).map(|member| (member.clone(), Value::Null));
-    let come = new.difference(old).map(|member| (member.clone(), Value::Bool(true)));
-    let patch: Map<String, Value> = gone.chain(come).collect();
+    let removed = old.difference(new).map(|element| (element.clone(), Value::Null));
+    let added = new.difference(old).map(|element| (element.clone(), Value::Bool(true)));
+    let patch: Map<String, Value> = removed.chain(added).collect();
     (!patch.is_empty()).then_some(Value::Object(patch))
 }
 
-pub(crate) fn set_value<'a>(members: impl IntoIterator<Item = &'a String>) -> Value {
-    Value::Object(members.into_iter().map(|member| (member.clone(), json!(true))).collect())
+/// The stored form of a [`set`].
+pub(crate) fn set_value<'a>(elements: impl IntoIterator<Item = &'a String>) -> Value {
+    Value::Object(elements.into_iter().map(|element| (element.clone(), json!(true))).collect())
 }
 
 /// The merge patch that marks a record as deleted.

@@ -23,10 +23,19 @@ const PAGE: usize = 512;
 const READS_MAX: usize = 16;
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
+/// When the follower loads a collection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LoadPhase {
+    /// Before the server is ready.
+    Startup,
+    /// While the server already answers requests.
+    Deferred,
+}
+
 /// What a higher layer keeps in memory of the records. Only the [`Follower`] updates it.
 pub(crate) trait RecordIndex {
-    /// The collections to load, in order. The deferred ones load after the server is ready.
-    fn collections(&self, is_deferred: bool) -> Vec<(Scope, &'static str)>;
+    /// The collections to load in this phase, in order.
+    fn collections(&self, phase: LoadPhase) -> Vec<(Scope, &'static str)>;
 
     /// Whether the index needs the value of this document.
     fn is_indexed(&self, id: &DocumentId) -> bool;
@@ -54,6 +63,7 @@ pub(crate) struct Follower {
     is_awaited: Notify,
 }
 
+/// How far the index has come. The module doc draws the transitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
     Loading,
@@ -111,30 +121,22 @@ impl Follower {
 
     async fn wait_for_progress(&self, is_enough: impl Fn(&Progress) -> bool) -> Result<(), Stopped> {
         let mut progress = self.progress.subscribe();
-        let known = progress.wait_for(|known| *known == Progress::Stopped || is_enough(known)).await;
-        if known.is_ok() && *progress.borrow() != Progress::Stopped { Ok(()) } else { Err(Stopped) }
+        let waited = progress.wait_for(|known| *known == Progress::Stopped || is_enough(known)).await;
+        if waited.is_ok() && *progress.borrow() != Progress::Stopped { Ok(()) } else { Err(Stopped) }
     }
 
     async fn keep_up(&self, index: &impl RecordIndex) -> Result<(), Stopped> {
+        // Subscribe first, so that no change during the load is missed.
         let mut changes = self.handle.system_changes(self.handle.sequence().await?);
-        for (scope, collection) in index.collections(false) {
-            let mut after = None;
-            while let Some(from) = self.load_page(index, &scope, collection, after.take()).await? {
-                after = Some(from);
-            }
-        }
+        self.load(index, LoadPhase::Startup, &mut changes).await?;
         self.progress.send(Progress::Ready);
-        for (scope, collection) in index.collections(true) {
-            let mut after = None;
-            while let Some(from) = self.load_page(index, &scope, collection, after.take()).await? {
-                after = Some(from);
-                // The server is already serving, so keep the other kinds current.
-                self.catch_up(index, &mut changes).await?;
-            }
-        }
+        self.load(index, LoadPhase::Deferred, &mut changes).await?;
+
         loop {
             self.catch_up(index, &mut changes).await?;
             self.progress.send(Progress::UpTo(changes.cursor()));
+
+            // Follow single changes until the stream lags, or an operation waits for the index.
             loop {
                 let received = tokio::select! {
                     biased;
@@ -153,7 +155,26 @@ impl Follower {
         }
     }
 
-    /// Returns the last key if more pages may follow.
+    async fn load(
+        &self,
+        index: &impl RecordIndex,
+        phase: LoadPhase,
+        changes: &mut ChangeStream,
+    ) -> Result<(), Stopped> {
+        for (scope, collection) in index.collections(phase) {
+            let mut after = None;
+            while let Some(last_key) = self.load_page(index, &scope, collection, after.take()).await? {
+                after = Some(last_key);
+                if phase == LoadPhase::Deferred {
+                    // The server is already serving, so keep the other kinds current.
+                    self.catch_up(index, changes).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Loads the page of records that follows the key `after`. Returns its last key if more pages may follow.
     async fn load_page(
         &self,
         index: &impl RecordIndex,
@@ -165,9 +186,14 @@ impl Follower {
         let list = move |engine: &ServerEngine, _| engine.list(&scope, collection, "", after.as_deref(), PAGE);
         let page = self.handle.query(list).await?;
         self.apply_changes(index, &page).await?;
-        Ok(page.last().filter(|_| page.len() == PAGE).map(|last| last.id.key().to_owned()))
+
+        if page.len() < PAGE {
+            return Ok(None);
+        }
+        Ok(page.last().map(|last| last.id.key().to_owned()))
     }
 
+    /// Applies all changes after the stream's cursor, a page at a time.
     async fn catch_up(&self, index: &impl RecordIndex, changes: &mut ChangeStream) -> Result<(), Stopped> {
         loop {
             let page = changes.next_page(PAGE).await?;
@@ -181,15 +207,29 @@ impl Follower {
         }
     }
 
+    /// Passes changed documents to the index: the indexed ones with their values, and the others by name.
     async fn apply_changes(&self, index: &impl RecordIndex, summaries: &[Summary]) -> Result<(), Stopped> {
-        let ids = || summaries.iter().map(|summary| &summary.id);
-        let mut wanted: VecDeque<DocumentId> = ids().filter(|id| index.is_indexed(id)).cloned().collect();
+        let indexed: VecDeque<DocumentId> =
+            summaries.iter().map(|summary| &summary.id).filter(|id| index.is_indexed(id)).cloned().collect();
+        self.read_into(index, indexed).await?;
+
+        for summary in summaries {
+            if !index.is_indexed(&summary.id) {
+                index.note_unindexed(&summary.id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the documents, several at a time, and applies their values. It retries while the engine is busy.
+    async fn read_into(&self, index: &impl RecordIndex, mut wanted: VecDeque<DocumentId>) -> Result<(), Stopped> {
         while !wanted.is_empty() {
             let mut reads = JoinSet::new();
             for id in wanted.drain(..wanted.len().min(READS_MAX)) {
                 let handle = self.handle.clone();
                 reads.spawn(async move { (id.clone(), handle.read(id, false).await) });
             }
+
             // Order is irrelevant: each read returns the current value.
             for (id, answer) in reads.join_all().await {
                 let value = match answer? {
@@ -208,7 +248,6 @@ impl Follower {
                 index.apply(&id, value);
             }
         }
-        ids().filter(|id| !index.is_indexed(id)).for_each(|id| index.note_unindexed(id));
         Ok(())
     }
 }
@@ -229,8 +268,8 @@ mod tests {
     struct Notes(Mutex<BTreeMap<String, Option<Value>>>);
 
     impl RecordIndex for Notes {
-        fn collections(&self, is_deferred: bool) -> Vec<(Scope, &'static str)> {
-            if is_deferred { Vec::new() } else { vec![(Scope::Global, NOTES)] }
+        fn collections(&self, phase: LoadPhase) -> Vec<(Scope, &'static str)> {
+            if phase == LoadPhase::Deferred { Vec::new() } else { vec![(Scope::Global, NOTES)] }
         }
 
         fn is_indexed(&self, id: &DocumentId) -> bool {

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use data_encoding::HEXLOWER;
 use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_engine::{DocumentView, EditRequest, EtagMatch, Precondition, Random, ReadError, Seed, Summary};
+use knot_engine::{DocumentView, EditRequest, Precondition, Random, ReadError, Seed, Summary};
 use knot_node::handle::{CausalContext, Handle, Stopped, Submission};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -17,7 +17,7 @@ use super::follower::Follower;
 
 const LANES: usize = 64;
 
-/// The way from every kind of record to the replica. It checks no permissions.
+/// Reads and writes records of every kind in the replica. It checks no permissions.
 pub(crate) struct RecordStore {
     handle: Handle,
     zone: String,
@@ -42,7 +42,7 @@ impl fmt::Debug for RecordStore {
     }
 }
 
-/// The server.
+/// The server's identity, and random ids and keys.
 impl RecordStore {
     pub(crate) fn new(handle: Handle, zone: &str, seed: &Seed) -> Self {
         Self {
@@ -110,10 +110,12 @@ impl RecordStore {
 
     /// Takes the lock for a request of `user`, checks its [`condition`], and waits for the index.
     pub(crate) async fn lock_as(&self, user: Option<&str>) -> Result<WriteLock<'_>, RecordError> {
-        let lane = usize::from(blake3::hash(user.unwrap_or_default().as_bytes()).as_bytes()[0]) % LANES;
+        let user_hash = blake3::hash(user.unwrap_or_default().as_bytes());
+        let lane = usize::from(user_hash.as_bytes()[0]) % LANES;
         let turn = self.lanes[lane].lock().await;
         let lock = self.lock().await;
         drop(turn);
+
         condition::check(&self.handle).await?;
         self.caught_up().await?;
         Ok(lock)
@@ -196,18 +198,17 @@ impl RecordStore {
             .await
     }
 
-    /// Fails if the record exists.
+    /// Creates the record. Fails if it exists.
     pub(crate) async fn create(&self, collection: &str, key: &str, value: Value) -> Result<(), RecordError> {
-        let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
-        self.edit(collection, key, Edit::Put(value), precondition).await
+        self.edit(collection, key, Edit::Put(value), condition::if_absent()).await
     }
 
-    /// Creates the document if needed.
+    /// Applies a merge patch, and creates the document if needed.
     pub(crate) async fn merge(&self, collection: &str, key: &str, patch: Value) -> Result<(), RecordError> {
         self.merge_in(Scope::Global, collection, key, patch).await
     }
 
-    /// Does nothing without a patch.
+    /// Like [`RecordStore::merge`], but does nothing without a patch.
     pub(crate) async fn merge_if(&self, collection: &str, key: &str, patch: Option<Value>) -> Result<(), RecordError> {
         match patch {
             Some(patch) => self.merge(collection, key, patch).await,

@@ -12,7 +12,7 @@ use crate::accounts::authentication::logins::{LoginAttempt, Logins};
 use crate::accounts::authentication::sessions::{LoginFrom, Sessions};
 use crate::accounts::caller::Caller;
 use crate::accounts::collections::PASSWORDS;
-use crate::accounts::credential::login_mark;
+use crate::accounts::credential::login_mark_with_factor;
 use crate::accounts::error::AccountError;
 use crate::accounts::factor::{Factor, FactorOffer, RECOVERY_CODES, recovery_code};
 use crate::accounts::permission::Permission;
@@ -23,17 +23,19 @@ use crate::accounts::store::IndexedStore;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
 
+/// What a user enters to set up a second factor.
 #[derive(Clone, Debug)]
 #[doc(hidden)]
 pub struct Enrolment {
-    /// Its code is that of the factor which the new one replaces.
+    /// The user's name and password. If the new factor replaces another, this also has a code of the old one.
     pub login: LoginAttempt,
-    /// From an offer.
+    /// The key of a [`FactorOffer`].
     pub key: Secret,
     /// What the app shows for `key`.
     pub code: Secret,
 }
 
+/// Whether a user has a second factor, and whether a role requires one.
 #[derive(Clone, Copy, Debug, Default)]
 #[doc(hidden)]
 pub struct FactorStatus {
@@ -42,6 +44,7 @@ pub struct FactorStatus {
     pub recovery_codes_left: usize,
 }
 
+/// Enrols and removes second factors.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Factors {
@@ -64,20 +67,21 @@ impl Factors {
         logins: &Arc<Logins>,
         users: &Arc<Users>,
     ) -> Self {
-        let (store, clock, audit, credentials) = (store.clone(), clock.clone(), audit.clone(), credentials.clone());
         Self {
-            store,
-            clock,
-            audit,
-            credentials,
+            store: store.clone(),
+            clock: clock.clone(),
+            audit: audit.clone(),
+            credentials: credentials.clone(),
             sessions: sessions.clone(),
             logins: logins.clone(),
             users: users.clone(),
         }
     }
 
+    /// Creates a key for an authenticator app, without storing it. `account` is its label in the app.
     pub fn offer(&self, account: &str, from: &LoginFrom) -> Result<FactorOffer, Refusal> {
-        self.check_offer(from).map(|()| FactorOffer::fresh(self.store.fresh_key(), account))
+        self.check_offer(from)?;
+        Ok(FactorOffer::fresh(self.store.fresh_key(), account))
     }
 
     /// Showing an offer counts as a login attempt, because it needs no login, and a QR code takes time to draw.
@@ -87,37 +91,49 @@ impl Factors {
         self.logins.count_attempt(from)
     }
 
-    /// Ends the user's sessions. Returns a new one, and the recovery codes.
+    /// Stores the new factor, which ends the user's sessions. Returns a new session, and the recovery codes.
     pub async fn enrol(&self, wanted: &Enrolment, from: &LoginFrom) -> Result<(SessionKey, Vec<Secret>), AccountError> {
         self.store.refuse_on_leaf()?;
         let recovery: Vec<Secret> = (0..RECOVERY_CODES).map(|_| recovery_code(self.store.fresh_bytes())).collect();
         let factor = Factor::new(&wanted.key, &recovery);
         let factor = factor.ok_or_else(|| Refusal::invalid("key", "send the key of an offer"))?;
-        // First, so that a typo here does not spend a code of the present factor.
+
+        // Check the new code first, so that a typo in it does not spend a code of the present factor.
         let proof = factor.check(&wanted.code, self.clock.now()).ok_or(Refusal::WrongCode)?;
         let Claimant { user, credential } = self.logins.prove(&wanted.login, from).await?;
+
+        // The user has proved nothing about a password or factor that has arrived since.
         let lock = self.store.lock().await;
         let present = self.credentials.read(&user.id).await?;
         if present.login_mark() != credential.login_mark() {
             return Err(Refusal::LoginOver.into());
         }
-        self.store.merge(PASSWORDS, &user.id, present.with_factor(&factor, &proof)).await?;
+        self.store.merge(PASSWORDS, &user.id, present.patch_set_factor(&factor, &proof)).await?;
         drop(lock);
+
         self.sessions.revoke_those_without_factor(&user.id).await?;
         let by = self.store.directory().caller(&user, None, None);
         self.audit.record(&by, "factor.enrol", "set up a second factor".to_owned(), &[("user_id", &user.id)]).await;
-        Ok((self.sessions.begin(&user, login_mark(&present.password_mark(), Some(&factor)), from).await?, recovery))
+
+        let mark = login_mark_with_factor(&present.password_mark(), &factor);
+        let session = self.sessions.begin(&user, mark, from).await?;
+        Ok((session, recovery))
     }
 
-    /// It checks no permission.
+    /// Describes the factor of the user with this id. It checks no permission.
     pub async fn status(&self, id: &str) -> Result<FactorStatus, AccountError> {
         self.store.refuse_on_leaf()?;
         self.store.ready().await?;
         self.store.directory().user(id).ok_or(Refusal::Unknown("user"))?;
-        let (credential, is_required) = (self.credentials.read(id).await?, self.store.needs_factor(id));
-        let left =
-            credential.factor().map(|it| it.recovery_proofs().filter(|code| !credential.is_spent(&it, code)).count());
-        Ok(FactorStatus { is_enabled: left.is_some(), is_required, recovery_codes_left: left.unwrap_or_default() })
+
+        let credential = self.credentials.read(id).await?;
+        let is_required = self.store.needs_factor(id);
+        let Some(factor) = credential.factor() else {
+            return Ok(FactorStatus { is_enabled: false, is_required, recovery_codes_left: 0 });
+        };
+
+        let recovery_codes_left = factor.recovery_proofs().filter(|code| !credential.is_spent(&factor, code)).count();
+        Ok(FactorStatus { is_enabled: true, is_required, recovery_codes_left })
     }
 
     /// Removes the caller's own factor.
@@ -132,11 +148,13 @@ impl Factors {
         if self.status(id).await?.is_required {
             return Err(Refusal::FactorRequired.into());
         }
+
         let claimant = self.logins.confirm(id, password, from).await?;
         self.logins.codes().check(&claimant, Some(code)).await?;
+
         let _lock = self.store.lock().await;
         // The caller has proved nothing about a factor that has arrived since.
-        if self.credentials.mark(id).await? != claimant.credential.login_mark() {
+        if self.credentials.login_mark(id).await? != claimant.credential.login_mark() {
             return Err(Refusal::LoginOver.into());
         }
         self.remove(by, id, &claimant.user.username).await
@@ -152,13 +170,16 @@ impl Factors {
         if by.user() == Some(id) {
             return Err(Refusal::OwnFactor.into());
         }
+
         let user = self.store.directory().user(id).cloned().ok_or(Refusal::Unknown("user"))?;
-        self.users.check_change(by, &user, &user, true)?;
+        self.users.check_password_change(by, &user, &user)?;
         self.remove(by, id, &user.username).await
     }
 
     async fn remove(&self, by: &Caller, id: &str, name: &str) -> Result<(), AccountError> {
-        if self.credentials.remove_factor(id, by.session().filter(|_| by.user() == Some(id))).await? {
+        let kept_session = if by.user() == Some(id) { by.session() } else { None };
+        let had_factor = self.credentials.remove_factor(id, kept_session).await?;
+        if had_factor {
             let details = format!("removed the second factor of the user {name}");
             self.audit.record(by, "factor.remove", details, &[("user_id", id)]).await;
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_engine::{EditError, EditRequest, EtagMatch, Precondition, ReadError};
+use knot_engine::{EditError, EditRequest, ReadError};
 use knot_node::handle::Submission;
 use knot_spaces::templates::{TEMPLATE_VARIABLES, TEMPLATES};
 use serde_json::{Value, json};
@@ -16,6 +16,7 @@ use crate::accounts::refusal::Refusal;
 use crate::accounts::token::Token;
 use crate::accounts::user::User;
 use crate::clock::Clock;
+use crate::records::condition::if_unchanged;
 use crate::records::error::RecordError;
 use crate::records::fields::{deletion, revocation};
 use crate::records::is_deleted;
@@ -28,11 +29,13 @@ pub const PORTABLE: [&str; 7] = [GROUPS, PASSWORDS, ROLES, TEMPLATES, TEMPLATE_V
 /// [`PORTABLE`] collection.
 #[must_use]
 pub fn is_portable(id: &DocumentId) -> bool {
-    let is_record = PORTABLE.contains(&id.collection()) || id.collection() == SHARES;
-    !id.collection().starts_with(OWN_COLLECTIONS) || *id.scope() == Scope::Global && is_record
+    if !id.collection().starts_with(OWN_COLLECTIONS) {
+        return true;
+    }
+    *id.scope() == Scope::Global && (PORTABLE.contains(&id.collection()) || id.collection() == SHARES)
 }
 
-/// `None` for a deleted or revoked record.
+/// The form in which a stored value is saved for a restore, or `None` for a deleted or revoked record.
 #[must_use]
 pub fn portable_value(id: &DocumentId, value: Value) -> Option<Value> {
     match id.collection() {
@@ -77,38 +80,50 @@ impl Restorer {
         if !is_portable(&id) {
             return Err(Refusal::invalid("collection", "only a restore of the whole cluster includes it").into());
         }
-        if !id.collection().starts_with(OWN_COLLECTIONS) {
-            return self.write(by, EditRequest::new(id, value.map_or(Edit::Delete, Edit::Put))).await;
+        if id.collection().starts_with(OWN_COLLECTIONS) {
+            self.restore_record(by, id, value).await
+        } else {
+            self.write(by, EditRequest::new(id, value.map_or(Edit::Delete, Edit::Put))).await
         }
+    }
+
+    /// Restores a document of a system collection. Without a `saved` value, it marks the record as deleted or revoked.
+    async fn restore_record(
+        &self,
+        by: &Caller,
+        id: DocumentId,
+        saved: Option<Value>,
+    ) -> Result<Restored, AccountError> {
         let _lock = self.store.lock().await;
         let is_revocable = matches!(id.collection(), TOKENS | SHARES);
         let view = match self.store.view(id.collection(), id.key()).await {
+            // A damaged record counts as absent, unless the damage could hide a revocation.
             Err(RecordError::Read(ReadError::Unreadable)) if !is_revocable => None,
             view => view?,
         };
-        // A revocation may arrive after the read.
-        let if_match = view.as_ref().map(|view| EtagMatch::OneOf(vec![view.summary.etag]));
-        let precondition = Precondition { if_match, ..Precondition::default() };
-        let held = view.as_ref().map(|view| portable_value(&id, view.value.clone()));
-        let is_revoked = is_revocable && held == Some(None);
-        if is_revoked && value.is_some() {
+
+        let current = view.as_ref().and_then(|view| portable_value(&id, view.value.clone()));
+        let is_revoked = is_revocable && view.is_some() && current.is_none();
+        if is_revoked && saved.is_some() {
             return Ok(Restored::StillRevoked);
         }
-        if held.flatten() == value {
+        if current == saved {
             return Ok(Restored::Unchanged);
         }
-        let edit = match (id.collection(), value) {
-            (PASSWORDS, value) => {
-                let [held, saved] = [view.map(|view| view.value), value].map(|it| Credential(it.unwrap_or_default()));
-                let Some(patch) = held.restored(&saved, &self.store.fresh_id()) else { return Ok(Restored::Unchanged) };
-                Edit::MergePatch(patch)
-            }
-            (TOKENS, None) => Edit::MergePatch(Token::revocation(self.clock.now())),
-            (SHARES, None) => Edit::MergePatch(revocation(self.clock.now())),
-            (_, Some(value)) => Edit::Put(value),
-            (USERS, None) => Edit::MergePatch(User::deletion(self.clock.now())),
-            (TEMPLATE_VARIABLES, None) => Edit::MergePatch(json!({"deleted_at": self.clock.now(), "value": null})),
-            (_, None) => Edit::MergePatch(deletion(self.clock.now())),
+
+        // A revocation may arrive after the read.
+        let precondition = view.as_ref().map(|view| if_unchanged(view.summary.etag)).unwrap_or_default();
+        let edit = if id.collection() == PASSWORDS {
+            let stored = Credential(view.map(|view| view.value).unwrap_or_default());
+            let saved = Credential(saved.unwrap_or_default());
+            let Some(patch) = stored.patch_restore(&saved, &self.store.fresh_id()) else {
+                return Ok(Restored::Unchanged);
+            };
+            Edit::MergePatch(patch)
+        } else if let Some(value) = saved {
+            Edit::Put(value)
+        } else {
+            Edit::MergePatch(removal_patch(id.collection(), self.clock.now()))
         };
         self.write(by, EditRequest { precondition, ..EditRequest::new(id, edit) }).await
     }
@@ -118,5 +133,16 @@ impl Restorer {
             Err(EditError::NotFound | EditError::Gone) => Ok(Restored::Unchanged),
             edited => Ok(if edited?.changed { Restored::Changed } else { Restored::Unchanged }),
         }
+    }
+}
+
+/// The merge patch that marks a record of this collection as deleted or revoked.
+fn removal_patch(collection: &str, now: i64) -> Value {
+    match collection {
+        TOKENS => Token::revocation(now),
+        SHARES => revocation(now),
+        USERS => User::deletion(now),
+        TEMPLATE_VARIABLES => json!({"deleted_at": now, "value": null}),
+        _ => deletion(now),
     }
 }

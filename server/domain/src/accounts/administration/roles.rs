@@ -37,27 +37,33 @@ impl Roles {
     ) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_for(by).await?;
+
         let old = self.store.find(id, "role", |directory, id| directory.role(id).map(Cow::into_owned))?;
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
         let old_grants = self.store.directory().role_grants(&id).clone();
         let (role, grants) = change(old.clone().unwrap_or_default(), old_grants.clone())?;
         let role = Role { id, name: tidy(&role.name), name_at: self.clock.name_since(), ..role };
-        let replaced = old.is_none().then(|| starter::role_replaced_by(&self.store.directory(), &role.name)).flatten();
-        // A replacement needs the same rights as an update.
+
+        // A new role may replace the starter role of the same name. That needs the same rights as an update of it.
+        let replaced =
+            if old.is_none() { starter::role_replaced_by(&self.store.directory(), &role.name) } else { None };
         let checked = Role { id: replaced.as_ref().unwrap_or(&role).id.clone(), ..role.clone() };
         self.store.directory().check_role(by.permissions, &checked)?;
         grant::check_count(&old_grants, &grants)?;
         // Removing a grant also requires holding it.
         self.store.directory().check_holds(by, grants.union(&old_grants), None)?;
+
         if let Some(replaced) = &replaced {
             self.mark_deleted(by, replaced).await?;
         }
         match &old {
             None => self.store.create(ROLES, &role.id, grant::with_grants(role.document(), &grants)).await?,
             Some(old) => {
-                self.store.merge_if(ROLES, &role.id, grant::patch(old.patch(&role), &old_grants, &grants)).await?
+                let patch = grant::patch(old.patch(&role), &old_grants, &grants);
+                self.store.merge_if(ROLES, &role.id, patch).await?;
             }
         }
+
         let event = if old.is_none() { "role.create" } else { "role.update" };
         self.audit.record(by, event, format!("saved the role {}", role.name), &[("role_id", &role.id)]).await;
         self.store.caught_up().await?;
@@ -73,6 +79,7 @@ impl Roles {
             directory.check_role_deletion(by.permissions, &role)?;
             directory.check_holds(by, directory.role_grants(id), None)?;
         }
+
         self.mark_deleted(by, &role).await?;
         Ok(self.store.caught_up().await?)
     }
@@ -91,20 +98,24 @@ impl Roles {
     ) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_for(by).await?;
+
         let old = self.store.find(id, "group", |directory, id| directory.group(id).cloned())?;
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
         let group = change(old.clone().unwrap_or_default())?;
         let group = Group { id, name: tidy(&group.name), name_at: self.clock.name_since(), ..group };
+
         self.store.directory().check_group(&group)?;
         if old.as_ref().is_some_and(|old| old.name != group.name) {
             // Single sign-on finds a group by name, so a new name can give it new members.
             let directory = self.store.directory();
             directory.check_holds(by, directory.group_grants(&group.id), None)?;
         }
+
         match &old {
             None => self.store.create(GROUPS, &group.id, group.document()).await?,
             Some(old) => self.store.merge_if(GROUPS, &group.id, old.patch(&group)).await?,
         }
+
         let event = if old.is_none() { "group.create" } else { "group.update" };
         self.audit.record(by, event, format!("saved the group {}", group.name), &[("group_id", &group.id)]).await;
         self.store.caught_up().await?;
@@ -115,6 +126,7 @@ impl Roles {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_for(by).await?;
         let group = self.store.directory().group(id).ok_or(Refusal::Unknown("group"))?.clone();
+
         self.store.merge(GROUPS, id, deletion(self.clock.now())).await?;
         self.audit.record(by, "group.delete", format!("deleted the group {}", group.name), &[("group_id", id)]).await;
         Ok(self.store.caught_up().await?)

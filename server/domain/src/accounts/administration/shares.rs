@@ -26,7 +26,7 @@ use crate::unicode::folded;
 
 /// The shares that a user may give, and that a user or group may receive. Partitioned servers can each accept as many.
 const SHARES_MAX: usize = 1_024;
-/// Between one giver and one receiver, so that one user cannot use up the limit of another.
+/// The most shares from one giver to one receiver, so that one user cannot use up the limit of another.
 const PAIR_SHARES_MAX: usize = 64;
 const HASH_DIGITS: usize = 24;
 /// Concurrent revocations share an fsync.
@@ -50,6 +50,7 @@ pub struct ListedShare {
     pub is_in_effect: bool,
 }
 
+/// The shares of one user, oldest first.
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct ListedShares {
@@ -57,6 +58,7 @@ pub struct ListedShares {
     pub received: Vec<ListedShare>,
 }
 
+/// Creates, lists and revokes shares.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Shares {
@@ -74,15 +76,22 @@ impl Shares {
     pub async fn create(&self, by: &Caller, to: NamedReceiver<'_>, grant: &Grant) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_for(by).await?;
-        let (mut share, earlier) = plan(&self.store.directory(), by, to, grant)?;
-        if let Some(same) = earlier.iter().find(|other| other.grant == share.grant).filter(|_| earlier.len() == 1) {
+        let PlannedShare { mut share, replaced } = plan(&self.store.directory(), by, to, grant)?;
+
+        // A repeated request writes nothing.
+        if let [same] = replaced.as_slice()
+            && same.grant == share.grant
+        {
             RecordStore::depend_on(SHARES, &same.id);
             return Ok(same.id.clone());
         }
-        self.mark_revoked(&earlier).await?;
-        (share.id, share.created_at) = (self.next_id(&share).await?, self.clock.now());
+
+        self.mark_revoked(&replaced).await?;
+        share.id = self.next_id(&share).await?;
+        share.created_at = self.clock.now();
         self.store.create(SHARES, &share.id, share.document()).await?;
-        self.record(by, "share.create", "created", &share).await;
+
+        self.audit_share(by, "share.create", "created", &share).await;
         self.store.caught_up().await?;
         Ok(share.id)
     }
@@ -93,6 +102,7 @@ impl Shares {
         if by.user() != Some(user) && !by.may(Permission::ManageUsers) {
             return Err(Refusal::AboveYou(vec![Permission::ManageUsers]).into());
         }
+
         self.store.caught_up().await?;
         let directory = self.store.directory();
         let user = directory.user(user).ok_or(Refusal::Unknown("user"))?;
@@ -102,21 +112,20 @@ impl Shares {
         })
     }
 
-    /// The caller must be its giver, the user that receives it, or have `ManageUsers`.
+    /// Revokes a share. The caller must be its giver, the user that receives it, or have `ManageUsers`.
     pub async fn revoke(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_for(by).await?;
-        let (share, alike) = {
+        let (share, copies) = {
             let directory = self.store.directory();
-            let is_party = |share: &&DocumentShare| {
-                by.user().is_some_and(|user| user == share.giver || share.receiver.kind_and_id() == ("user", user))
-            };
-            let share = directory.shares().get(id).filter(|it| is_party(it) || by.may(Permission::ManageUsers));
+            let share = directory.shares().get(id).filter(|share| may_revoke(by, share));
             let share = share.ok_or(Refusal::Unknown("share"))?;
-            (share.clone(), alike(&directory, share))
+            (share.clone(), copies_of(&directory, share))
         };
-        self.mark_revoked(&alike).await?;
-        self.record(by, "share.revoke", "revoked", &share).await;
+
+        // Any copy that remained would still give the documents.
+        self.mark_revoked(&copies).await?;
+        self.audit_share(by, "share.revoke", "revoked", &share).await;
         Ok(self.store.caught_up().await?)
     }
 
@@ -142,96 +151,114 @@ impl Shares {
         Ok(self.store.merge(SHARES, &share.id, revocation(self.clock.now())).await?)
     }
 
+    /// The id for a new share: its hash, and a counter above that of the last record with this hash.
     async fn next_id(&self, share: &DocumentShare) -> Result<String, AccountError> {
         let (kind, receiver) = share.receiver.kind_and_id();
         let parts = [&share.giver, kind, receiver, share.grant.collection(), share.grant.prefix()];
         let hash = blake3::hash(parts.join("\0").as_bytes()).to_hex()[..HASH_DIGITS].to_owned();
+
         let prefix = hash.clone();
-        let last =
+        let query =
             self.store.handle().query(move |engine, _| engine.list_backwards(&Scope::Global, SHARES, &prefix, None, 1));
-        let last = last.await?.pop().and_then(|last| u32::from_str_radix(last.id.key().get(HASH_DIGITS..)?, 16).ok());
-        Ok(format!("{hash}{:08x}", last.map_or(0, |last| last.saturating_add(1))))
+        let last = query.await?.pop();
+        let last_counter = last.and_then(|last| u32::from_str_radix(last.id.key().get(HASH_DIGITS..)?, 16).ok());
+        let counter = last_counter.map_or(0, |counter| counter.saturating_add(1));
+        Ok(format!("{hash}{counter:08x}"))
     }
 
-    async fn record(&self, by: &Caller, event: &'static str, did: &str, share: &DocumentShare) {
+    async fn audit_share(&self, by: &Caller, event: &'static str, verb: &str, share: &DocumentShare) {
         let (kind, id) = share.receiver.kind_and_id();
         let name = receiver_name(&self.store.directory(), &share.receiver).unwrap_or_else(|| id.to_owned());
-        let details = format!("{did} the share of {} with the {kind} {name}", share.grant);
+        let details = format!("{verb} the share of {} with the {kind} {name}", share.grant);
         let about = [("share_id", share.id.as_str()), ("giver_id", &share.giver), ("receiver_id", id)];
         self.audit.record(by, event, details, &about).await;
     }
 }
 
-/// The checked share, without id and time, and the shares that it replaces.
-fn plan(
-    directory: &Directory,
-    by: &Caller,
-    to: NamedReceiver<'_>,
-    grant: &Grant,
-) -> Result<(DocumentShare, Vec<DocumentShare>), Refusal> {
+/// A share that has passed all checks.
+struct PlannedShare {
+    /// It still lacks its id and its time.
+    share: DocumentShare,
+    /// The earlier shares of the same documents between the same parties.
+    replaced: Vec<DocumentShare>,
+}
+
+/// Checks that `by` may give this share.
+fn plan(directory: &Directory, by: &Caller, to: NamedReceiver<'_>, grant: &Grant) -> Result<PlannedShare, Refusal> {
     let giver = by.user().and_then(|id| directory.user(id)).ok_or(Refusal::NeedsUser)?;
     if grant.collection().ends_with('*') || grant.allows_sharing() {
         return Err(Refusal::invalid("collection", "a share names one collection, and cannot be passed on"));
     }
     let grant = Grant::new(grant.collection(), &prefix_for(grant, Some(&giver.id)), grant.access())?;
-    // Before the receiver, so that only users who may share can probe for names.
+
+    // Check this before the receiver, so that only users who may share can probe for names.
     if !directory.may_share(giver, &grant) {
         return Err(Refusal::NotShareable(grant));
     }
-    let receiver = find(directory, to)?;
+    let receiver = find_receiver(directory, to)?;
     if receiver.kind_and_id() == ("user", &giver.id) {
         return Err(Refusal::invalid("user", "you cannot share with yourself"));
     }
+
     let share = DocumentShare { id: String::new(), giver: giver.id.clone(), receiver, grant, created_at: 0 };
-    let earlier = alike(directory, &share);
-    if earlier.is_empty() {
+    let replaced = copies_of(directory, &share);
+    if replaced.is_empty() {
         check_room(directory, &share)?;
     }
-    Ok((share, earlier))
+    Ok(PlannedShare { share, replaced })
 }
 
-/// An e-mail address finds nobody: it is not verified, and is not for other users to learn.
-fn find(directory: &Directory, to: NamedReceiver<'_>) -> Result<Receiver, Refusal> {
+/// Finds a user or group by its id or name.
+fn find_receiver(directory: &Directory, to: NamedReceiver<'_>) -> Result<Receiver, Refusal> {
     match to {
         NamedReceiver::User(name) => {
-            let named = || directory.find_user(name).filter(|user| folded(&directory.username(user)) == folded(name));
-            directory
-                .user(name)
-                .or_else(named)
-                .map(|user| Receiver::User(user.id.clone()))
-                .ok_or(Refusal::NoReceiver("user"))
+            // An e-mail address finds nobody: it is not verified, and is not for other users to learn.
+            let by_name = || directory.find_user(name).filter(|user| folded(&directory.username(user)) == folded(name));
+            let user = directory.user(name).or_else(by_name).ok_or(Refusal::NoReceiver("user"))?;
+            Ok(Receiver::User(user.id.clone()))
         }
         NamedReceiver::Group(name) => {
-            directory.find_group(name).map(|it| Receiver::Group(it.id.clone())).ok_or(Refusal::NoReceiver("group"))
+            let group = directory.find_group(name).ok_or(Refusal::NoReceiver("group"))?;
+            Ok(Receiver::Group(group.id.clone()))
         }
     }
+}
+
+fn may_revoke(by: &Caller, share: &DocumentShare) -> bool {
+    let is_party = by.user().is_some_and(|user| user == share.giver || share.receiver.kind_and_id() == ("user", user));
+    is_party || by.may(Permission::ManageUsers)
 }
 
 /// The shares with the same parties and documents. Partitioned servers can create several.
-fn alike(directory: &Directory, share: &DocumentShare) -> Vec<DocumentShare> {
-    let is_alike = |other: &&DocumentShare| {
+fn copies_of(directory: &Directory, share: &DocumentShare) -> Vec<DocumentShare> {
+    let is_copy = |other: &&DocumentShare| {
         other.receiver == share.receiver
-            && (other.grant.collection(), other.grant.prefix()) == (share.grant.collection(), share.grant.prefix())
+            && other.grant.collection() == share.grant.collection()
+            && other.grant.prefix() == share.grant.prefix()
     };
-    directory.shares().given_by(&share.giver).filter(is_alike).cloned().collect()
+    directory.shares().given_by(&share.giver).filter(is_copy).cloned().collect()
 }
 
+/// Fails if one more share would exceed a limit of its giver or its receiver.
 fn check_room(directory: &Directory, share: &DocumentShare) -> Result<(), Refusal> {
     let given = listed(directory, directory.shares().given_by(&share.giver));
     let received = listed(directory, directory.shares().received_by(&share.receiver));
     let to_receiver = given.iter().filter(|other| other.share.receiver == share.receiver).count();
+
     let counts = [
         (to_receiver, PAIR_SHARES_MAX, "shares with one receiver"),
         (given.len(), SHARES_MAX, "given shares"),
         (received.len(), SHARES_MAX, "received shares"),
     ];
-    match counts.into_iter().find(|(count, max, _)| count >= max) {
-        Some((_, max, kind)) => Err(Refusal::TooMany { kind, max }),
-        None => Ok(()),
+    for (count, max, kind) in counts {
+        if count >= max {
+            return Err(Refusal::TooMany { kind, max });
+        }
     }
+    Ok(())
 }
 
-/// Omits the shares of deleted users and groups.
+/// Describes the shares, oldest first. Omits those of deleted users and groups.
 fn listed<'a>(directory: &Directory, shares: impl Iterator<Item = &'a DocumentShare>) -> Vec<ListedShare> {
     let describe = |share: &DocumentShare| {
         Some(ListedShare {
@@ -241,6 +268,7 @@ fn listed<'a>(directory: &Directory, shares: impl Iterator<Item = &'a DocumentSh
             share: share.clone(),
         })
     };
+
     let mut listed: Vec<ListedShare> = shares.filter_map(describe).collect();
     listed.sort_by_key(|listed| listed.share.created_at);
     listed

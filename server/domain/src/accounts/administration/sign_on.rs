@@ -12,6 +12,7 @@
 mod destination;
 mod identity;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use knot_oidc::{Attempt, Claims, Provider, ProviderError, Registration};
 use serde_json::{Value, json};
 
 pub use self::destination::Destination;
-use self::identity::Identity;
+use self::identity::{ClaimedUser, Identity};
 use super::users::Users;
 use crate::accounts::authentication::logins::Logins;
 use crate::accounts::authentication::sessions::{LoginFrom, Sessions};
@@ -31,9 +32,9 @@ use crate::accounts::refusal::Refusal;
 use crate::accounts::secret::Secret;
 use crate::accounts::session::SessionKey;
 use crate::accounts::store::IndexedStore;
-use crate::accounts::user::{CLAIMED, CONFIRMED_UNTIL, SUBJECT, User, claimed};
+use crate::accounts::user::{CLAIMED, CONFIRMED_UNTIL, User, claimed};
 use crate::audit::AuditLog;
-use crate::clock::Clock;
+use crate::clock::{Clock, millis};
 use crate::defects::planted;
 
 /// The table `[server.oidc]`.
@@ -48,8 +49,9 @@ pub struct SignOnSettings {
     pub url: String,
     /// The URLs to which the callback may pass a code.
     pub applications: Vec<String>,
-    /// A value of the claim or `*`, and the name or id of a role.
+    /// Pairs of a value of the claim, or `*`, and the name or id of the role that it gives.
     pub roles: Vec<(String, String)>,
+    /// The same pairs as in `roles`, for groups.
     pub groups: Vec<(String, String)>,
     pub session_lifetime: Duration,
     /// How long a user's API tokens work after their last login. At least `session_lifetime`.
@@ -64,12 +66,13 @@ pub struct SignOnSettings {
 pub struct BegunSignOn {
     /// Where the user logs in.
     pub url: String,
-    /// It comes back with the code.
+    /// The provider passes it to the callback together with the code.
     pub state: String,
     /// The client keeps it for [`SignOn::finish`].
     pub secret: Secret,
 }
 
+/// Logs users in at the provider, and keeps their records in line with its claims.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct SignOn {
@@ -80,6 +83,13 @@ pub struct SignOn {
     logins: Arc<Logins>,
     users: Arc<Users>,
     configured: Option<(SignOnSettings, Provider)>,
+}
+
+/// Whether a login may start a session, and what it means for the user's existing sessions and tokens.
+struct Decision {
+    outcome: Result<(), Refusal>,
+    /// The new value of [`CONFIRMED_UNTIL`], or `None` to keep the present one.
+    confirmed_until: Option<i64>,
 }
 
 impl SignOn {
@@ -93,31 +103,32 @@ impl SignOn {
         logins: &Arc<Logins>,
         users: &Arc<Users>,
     ) -> Self {
-        let (sessions, logins, users) = (sessions.clone(), logins.clone(), users.clone());
         Self {
             store: store.clone(),
             clock: clock.clone(),
             audit: audit.clone(),
-            sessions,
-            logins,
-            users,
+            sessions: sessions.clone(),
+            logins: logins.clone(),
+            users: users.clone(),
             configured: None,
         }
     }
 
-    pub(crate) fn at(self, settings: SignOnSettings, provider: Provider) -> Self {
+    pub(crate) fn with_provider(self, settings: SignOnSettings, provider: Provider) -> Self {
         Self { configured: Some((settings, provider)), ..self }
     }
 
     pub fn settings(&self) -> Result<&SignOnSettings, Refusal> {
-        Ok(&self.configured()?.0)
+        let (settings, _) = self.configured()?;
+        Ok(settings)
     }
 
-    /// `return_to` names a [`Destination`].
+    /// Begins a login. `return_to` names the [`Destination`] of its code.
     pub async fn begin(&self, return_to: &str, from: &LoginFrom) -> Result<BegunSignOn, Refusal> {
         let (settings, provider) = self.configured()?;
         Destination::parse(return_to, &settings.applications)?;
         self.logins.count_attempt(from)?;
+
         // The server that finishes may have another callback, and must name this one to the provider.
         let callback = format!("{}{}", settings.url, Self::CALLBACK);
         let secret = Secret::new(join(&BASE64URL_NOPAD.encode(&self.store.fresh_key()), &callback));
@@ -128,7 +139,8 @@ impl SignOn {
 
     /// The digest of a login's secret, and where its code goes. Anybody can make up a state, so this checks it again.
     pub fn read_state<'a>(&self, state: &'a str) -> Result<(&'a str, Destination), Refusal> {
-        let (applications, (digest, return_to)) = (&self.settings()?.applications, split(state)?);
+        let applications = &self.settings()?.applications;
+        let (digest, return_to) = split(state)?;
         Ok((digest, Destination::parse(&return_to, applications)?))
     }
 
@@ -138,15 +150,18 @@ impl SignOn {
         self.logins.count_attempt(from)?;
         let claims = provider.finish(attempt(secret)?, code.reveal().to_owned(), self.clock.now());
         let claims = claims.await.map_err(refusal)?;
+
         let has_factor = settings.checks_second_factor || claims.has_second_factor();
         let user = Box::pin(self.admit(settings, &claims, has_factor)).await?;
-        self.sessions.begin_signed_on(&user, has_factor, self.after(settings.session_lifetime), from).await
+        self.sessions.begin_signed_on(&user, has_factor, self.end_of(settings.session_lifetime), from).await
     }
 
     /// Brings the user's record in line with the claims. A refused login can only take roles and groups away.
     async fn admit(&self, settings: &SignOnSettings, claims: &Claims, has_factor: bool) -> Result<User, AccountError> {
         let identity = Identity::new(settings, claims).ok_or(Refusal::LoginOver)?;
-        let (id, _lock) = (identity.user_id(), self.store.lock().await);
+        let id = identity.user_id();
+
+        let _lock = self.store.lock().await;
         let knows_cluster = self.store.knows_cluster().await?;
         let stored = self.store.read(USERS, &id).await?;
         planted!(grants, BlockIgnored, let stored = stored.filter(|user| user["active"] != false));
@@ -156,52 +171,60 @@ impl SignOn {
             None if !knows_cluster => return Err(Refusal::NotJoined.into()),
             None => None,
         };
-        let claimed_before = stored.map(|it| &claimed(&it, "roles") | &claimed(&it, "groups")).unwrap_or_default();
+
+        let claimed_before = stored.as_ref().map(claimed_memberships).unwrap_or_default();
         planted!(grants, ClaimsKept, let claimed_before = Default::default());
-        let (mut user, given) = identity.apply(&self.store.directory(), old.as_ref(), &claimed_before, &self.clock)?;
-        let (until, verdict) = if given.is_empty() {
-            (Some(0), Err(Refusal::NotAdmitted(settings.registration.claim.clone())))
-        } else if !has_factor && self.store.directory().needs_factor(&user) {
-            (None, Err(Refusal::NoFactorAtProvider))
-        } else {
-            (Some(self.after(settings.token_lifetime)), Ok(()))
-        };
-        if let Some(old) = old.as_ref().filter(|_| verdict.is_err()) {
-            (user.roles, user.groups) = (&user.roles & &old.roles, &user.groups & &old.groups);
+        let claimed_user = identity.apply(&self.store.directory(), old.as_ref(), &claimed_before, &self.clock)?;
+        let Decision { outcome, confirmed_until } = self.decide(settings, &claimed_user, has_factor);
+        let mut user = claimed_user.user;
+
+        // A refused login creates no user, and adds nothing to an existing one.
+        if let Err(refusal) = &outcome {
+            let Some(old) = &old else { return Err(refusal.clone().into()) };
+            user.roles = &user.roles & &old.roles;
+            user.groups = &user.groups & &old.groups;
         }
-        let (event, changes) = match &old {
-            Some(old) => ("user.update", old.patch(&user)),
+
+        let changes = match &old {
+            Some(old) => old.patch(&user),
             None => {
-                verdict.clone()?;
                 self.users.add_starter_records(&user).await?;
-                let mut document = user.document();
-                // A null would remove a block that arrives between the read and the write.
-                document.as_object_mut().and_then(|fields| fields.remove("active"));
-                document["issuer"] = json!(settings.registration.issuer);
-                document[SUBJECT] = identity.subject().into();
-                ("user.create", Some(document))
+                Some(identity.first_document(&user))
             }
         };
-        let mut patch = changes.clone().unwrap_or_else(|| json!({}));
-        for field in ["roles", "groups"] {
-            let entries = patch.get_mut(field).and_then(Value::as_object_mut).into_iter().flatten();
-            entries.filter(|(_, source)| **source == true).for_each(|(_, source)| *source = CLAIMED.into());
-        }
-        if let Some(until) = until {
-            patch[CONFIRMED_UNTIL] = until.into();
-        }
-        self.store.merge(USERS, &id, patch).await?;
+        let has_changes = changes.is_some();
+        self.store.merge(USERS, &id, login_patch(changes, confirmed_until)).await?;
         self.store.caught_up().await?;
-        if changes.is_some() {
+
+        if has_changes {
             let by = self.store.directory().caller(&user, None, None);
+            let event = if old.is_some() { "user.update" } else { "user.create" };
             let details = format!("saved the user {} from the claims of {}", user.username, settings.name);
             self.audit.record(&by, event, details, &[("user_id", &id), ("username", &user.username)]).await;
         }
-        Ok(verdict.map(|()| user)?)
+
+        outcome?;
+        Ok(user)
     }
 
-    fn after(&self, lifetime: Duration) -> i64 {
-        self.clock.now().saturating_add(i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX))
+    fn decide(&self, settings: &SignOnSettings, claimed_user: &ClaimedUser, has_factor: bool) -> Decision {
+        // The provider gives the user nothing here, so existing sessions and tokens stop working too.
+        if !claimed_user.has_claimed_memberships {
+            let outcome = Err(Refusal::NotAdmitted(settings.registration.claim.clone()));
+            return Decision { outcome, confirmed_until: Some(0) };
+        }
+
+        // Only this login is too weak. It neither extends nor ends the earlier ones.
+        if !has_factor && self.store.directory().needs_factor(&claimed_user.user) {
+            return Decision { outcome: Err(Refusal::NoFactorAtProvider), confirmed_until: None };
+        }
+
+        Decision { outcome: Ok(()), confirmed_until: Some(self.end_of(settings.token_lifetime)) }
+    }
+
+    /// The end of a lifetime that starts now, in Unix milliseconds.
+    fn end_of(&self, lifetime: Duration) -> i64 {
+        self.clock.now().saturating_add(millis(lifetime))
     }
 
     fn configured(&self) -> Result<&(SignOnSettings, Provider), Refusal> {
@@ -209,6 +232,31 @@ impl SignOn {
     }
 }
 
+/// The ids of the roles and groups that earlier claims have given to a stored user.
+fn claimed_memberships(user: &Value) -> BTreeSet<String> {
+    &claimed(user, "roles") | &claimed(user, "groups")
+}
+
+/// The merge patch that a login writes. It marks the added roles and groups as [`CLAIMED`], so that a later login can
+/// remove them.
+fn login_patch(changes: Option<Value>, confirmed_until: Option<i64>) -> Value {
+    let mut patch = changes.unwrap_or_else(|| json!({}));
+    for field in ["roles", "groups"] {
+        let Some(entries) = patch.get_mut(field).and_then(Value::as_object_mut) else { continue };
+        for source in entries.values_mut() {
+            if *source == true {
+                *source = CLAIMED.into();
+            }
+        }
+    }
+
+    if let Some(until) = confirmed_until {
+        patch[CONFIRMED_UNTIL] = until.into();
+    }
+    patch
+}
+
+/// Reads the verifier and the callback from the secret of a login.
 fn attempt(secret: &Secret) -> Result<Attempt, Refusal> {
     let (verifier, callback) = split(secret.reveal())?;
     Attempt::new(verifier, &callback).ok_or(Refusal::LoginOver)
@@ -219,9 +267,12 @@ fn join(word: &str, url: &str) -> String {
     format!("{word}.{}", BASE64URL_NOPAD.encode(url.as_bytes()))
 }
 
+/// Reverses [`join`].
 fn split(text: &str) -> Result<(&str, String), Refusal> {
-    let decode = |url: &str| String::from_utf8(BASE64URL_NOPAD.decode(url.as_bytes()).ok()?).ok();
-    text.split_once('.').and_then(|(word, url)| Some((word, decode(url)?))).ok_or(Refusal::LoginOver)
+    let (word, encoded) = text.split_once('.').ok_or(Refusal::LoginOver)?;
+    let bytes = BASE64URL_NOPAD.decode(encoded.as_bytes()).map_err(|_| Refusal::LoginOver)?;
+    let url = String::from_utf8(bytes).map_err(|_| Refusal::LoginOver)?;
+    Ok((word, url))
 }
 
 fn refusal(error: ProviderError) -> Refusal {

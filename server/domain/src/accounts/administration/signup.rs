@@ -8,7 +8,7 @@ use knot_node::hosts::{self, Host};
 use tokio::time::Instant;
 
 use super::invitations::{Invitation, Invitations};
-use super::users::{NewUser, UserChange, Users};
+use super::users::{NewUser, Users};
 use crate::accounts::authentication::credentials::Credentials;
 use crate::accounts::authentication::logins::Logins;
 use crate::accounts::authentication::sessions::{LoginFrom, Sessions};
@@ -46,6 +46,7 @@ pub struct Visitor {
     pub invitation: Option<Secret>,
 }
 
+/// Checks and creates the accounts of visitors.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct SignUp {
@@ -56,8 +57,10 @@ pub struct SignUp {
     logins: Arc<Logins>,
     users: Arc<Users>,
     invitations: Invitations,
-    /// The name or id of the role for visitors without an invitation, and their number for each hour.
-    open: Option<(String, u32)>,
+    /// The name or id of the role for visitors without an invitation.
+    open_role: Option<String>,
+    /// How many such visitors this server admits in an hour.
+    per_hour: u32,
     recent: Mutex<RecentSignUps>,
 }
 
@@ -93,23 +96,24 @@ impl SignUp {
             logins: logins.clone(),
             users: users.clone(),
             invitations,
-            open: None,
+            open_role: None,
+            per_hour: 0,
             recent: Mutex::default(),
         }
     }
 
-    pub(crate) fn opened(self, role: Option<String>, per_hour: u32) -> Self {
-        Self { open: role.map(|role| (role, per_hour)), ..self }
+    pub(crate) fn with_open_role(self, open_role: Option<String>, per_hour: u32) -> Self {
+        Self { open_role, per_hour, ..self }
     }
 
-    /// Creates, lists and revokes them.
+    /// The operations on invitations.
     pub const fn invitations(&self) -> &Invitations {
         &self.invitations
     }
 
     /// Whether visitors may sign up without an invitation.
     pub fn is_open(&self) -> bool {
-        !self.store.is_leaf() && self.credentials.check_enabled().is_ok() && self.open_role().is_ok()
+        !self.store.is_leaf() && self.credentials.check_enabled().is_ok() && self.open_role_id().is_ok()
     }
 
     /// Fails with the reason why this server would refuse any name and password.
@@ -119,7 +123,7 @@ impl SignUp {
         self.store.ready().await?;
         match code {
             Some(code) => self.invitations.open(code).await.map(drop),
-            None => Ok(self.open_role().map(drop)?),
+            None => Ok(self.open_role_id().map(drop)?),
         }
     }
 
@@ -130,68 +134,93 @@ impl SignUp {
         self.logins.count_attempt(&from)?;
         self.store.caught_up().await?;
         let host = hosts::host(from.address);
+
         // Hashing is slow, so it comes after a first check and outside the lock.
         self.admit(&visitor, host).await?;
         let hash = self.credentials.hash(&visitor.password).await?;
+
+        // Check again: another visitor may have taken the name or the invitation meanwhile.
         let lock = self.store.lock().await;
         self.store.caught_up().await?;
         let Admission { user, invitation } = self.admit(&visitor, host).await?;
         match &invitation {
-            // First, so that a crash cannot leave both an account and a usable link.
+            // End it first, so that a crash cannot leave both an account and a usable link.
             Some(invitation) => self.invitations.end(invitation).await?,
             None => self.recent.lock().unwrap_or_else(PoisonError::into_inner).count(host),
         }
         self.users.insert(&user, hash).await?;
         self.store.caught_up().await?;
         drop(lock);
-        let by = self.store.directory().caller(&user, None, None);
-        let how = invitation.as_ref().map(|it| format!(" with the invitation {:?}", it.note)).unwrap_or_default();
-        let mut about = vec![("user_id", user.id.as_str()), ("username", &user.username)];
-        about.extend(invitation.as_ref().map(|invitation| ("invitation_id", invitation.id.as_str())));
-        self.audit.record(&by, "user.signup", format!("signed up from {}{how}", from.address), &about).await;
-        self.sessions.begin(&user, self.credentials.mark(&user.id).await?, &from).await
+
+        self.audit_sign_up(&user, invitation.as_ref(), &from).await;
+        self.sessions.begin(&user, self.credentials.login_mark(&user.id).await?, &from).await
     }
 
+    /// Checks everything but the password, and writes nothing.
     async fn admit(&self, visitor: &Visitor, host: Host) -> Result<Admission, AccountError> {
         let Visitor { username, email, invitation: code, .. } = visitor.clone();
         let new = NewUser { username, email, active: true, ..NewUser::default() };
-        let Some(code) = code else {
-            let (role, per_hour) = self.open_role()?;
-            self.recent.lock().unwrap_or_else(PoisonError::into_inner).check(host, per_hour, Instant::now())?;
-            let user =
-                self.users.plan(&Caller::machine(), self.store.fresh_id(), NewUser { roles: [role].into(), ..new })?;
-            return Ok(Admission { user, invitation: None });
-        };
-        let (invitation, inviter) = self.invitations.open(&code).await?;
-        let rest = UserChange { groups: Some(invitation.groups.clone()), ..UserChange::default() };
-        let user = self.users.plan(
-            &inviter,
-            self.store.fresh_id(),
-            NewUser { roles: invitation.roles.clone(), rest, ..new },
-        )?;
+        match code {
+            Some(code) => self.admit_invited(new, &code).await,
+            None => Ok(self.admit_uninvited(new, host)?),
+        }
+    }
+
+    /// The account is checked as if its inviter created it now.
+    async fn admit_invited(&self, mut new: NewUser, code: &Secret) -> Result<Admission, AccountError> {
+        let (invitation, inviter) = self.invitations.open(code).await?;
+        new.roles = invitation.roles.clone();
+        new.rest.groups = Some(invitation.groups.clone());
+
+        let user = self.users.plan(&inviter, self.store.fresh_id(), new)?;
         Ok(Admission { user, invitation: Some(invitation) })
     }
 
-    /// The role's id, and the sign-ups for each hour.
-    fn open_role(&self) -> Result<(String, u32), Refusal> {
-        let (name, per_hour) = self.open.as_ref().ok_or(Refusal::SignUpClosed("`signup_role` is not set"))?;
+    fn admit_uninvited(&self, mut new: NewUser, host: Host) -> Result<Admission, Refusal> {
+        new.roles.insert(self.open_role_id()?);
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner).check(host, self.per_hour, Instant::now())?;
+
+        // The operator has configured the role, and it has only permissions for visitors, so no user needs to hold it.
+        let user = self.users.plan(&Caller::machine(), self.store.fresh_id(), new)?;
+        Ok(Admission { user, invitation: None })
+    }
+
+    async fn audit_sign_up(&self, user: &User, invitation: Option<&Invitation>, from: &LoginFrom) {
+        let by = self.store.directory().caller(user, None, None);
+        let mut details = format!("signed up from {}", from.address);
+        let mut about = vec![("user_id", user.id.as_str()), ("username", user.username.as_str())];
+        if let Some(invitation) = invitation {
+            details = format!("{details} with the invitation {:?}", invitation.note);
+            about.push(("invitation_id", invitation.id.as_str()));
+        }
+        self.audit.record(&by, "user.signup", details, &about).await;
+    }
+
+    /// The id of the role for visitors without an invitation. Fails with the reason why this server takes none.
+    fn open_role_id(&self) -> Result<String, Refusal> {
+        let name = self.open_role.as_ref().ok_or(Refusal::SignUpClosed("`signup_role` is not set"))?;
         let directory = self.store.directory();
         let role = directory.find_role(name).ok_or(Refusal::SignUpClosed("`signup_role` names no role"))?;
         if !FOR_VISITORS.into_iter().collect::<Permissions>().covers(role.allows()) {
             return Err(Refusal::SignUpClosed("the role of `signup_role` has permissions for operators"));
         }
-        Ok((role.id.clone(), *per_hour))
+        Ok(role.id.clone())
     }
 }
 
 impl RecentSignUps {
+    /// Fails if this hour has no room for another sign-up from `host`. Starts a new hour if the last one has ended.
     fn check(&mut self, host: Host, per_hour: u32, now: Instant) -> Result<(), Refusal> {
-        let since = self.since.filter(|since| now < *since + HOUR).unwrap_or_else(|| {
-            *self = Self { since: Some(now), ..Self::default() };
-            now
-        });
-        let of_host = self.by_host.get(&host).copied().unwrap_or(0);
-        if self.total < per_hour && of_host < per_hour.div_ceil(HOST_SHARE) {
+        let since = match self.since {
+            Some(since) if now < since + HOUR => since,
+            Some(_) | None => {
+                *self = Self { since: Some(now), ..Self::default() };
+                now
+            }
+        };
+
+        let from_host = self.by_host.get(&host).copied().unwrap_or(0);
+        if self.total < per_hour && from_host < per_hour.div_ceil(HOST_SHARE) {
             return Ok(());
         }
         Err(Refusal::TooManySignUps { wait_s: (since + HOUR - now).as_secs() + 1 })

@@ -44,18 +44,24 @@ pub(super) async fn are_due(store: &IndexedStore, user: &User) -> Result<bool, A
     if !user.roles.contains(ADMINISTRATOR) || store.directory().has_had_users() {
         return Ok(false);
     }
+
+    // Look again, because users may have arrived while the directory caught up.
     Ok(store.knows_cluster().await? && !store.directory().has_had_users())
 }
 
-/// Skips a kind of which the operator has created records already. The caller holds the write lock.
+/// Writes the starter records, except of a kind of which the operator has created records already. The caller holds the
+/// write lock.
 pub(super) async fn write(store: &IndexedStore) -> Result<(), AccountError> {
     let (has_roles, has_templates) = {
         let directory = store.directory();
         (directory.roles().any(|role| role.id != ADMINISTRATOR), directory.templates().next().is_some())
     };
+
     if !has_roles {
         let mut document = role().document();
-        document.as_object_mut().and_then(|fields| fields.remove("name_at"));
+        if let Some(fields) = document.as_object_mut() {
+            fields.remove("name_at");
+        }
         write_once(store, ROLES, ROLE_ID, Some(document)).await?;
     }
     if !has_templates {
@@ -76,6 +82,7 @@ pub(super) fn role_replaced_by(directory: &Directory, name: &str) -> Option<Role
     is_replaced.then_some(starter)
 }
 
+/// Writes the record unless it exists, even if it is marked as deleted.
 async fn write_once(
     store: &IndexedStore,
     collection: &str,

@@ -45,7 +45,7 @@ pub struct NewUser {
     pub rest: UserChange,
 }
 
-/// `None` leaves a field unchanged.
+/// The fields to change in a user. `None` leaves a field unchanged.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct UserChange {
@@ -79,52 +79,75 @@ pub struct UserChange {
     pub github_username: Option<String>,
 }
 
+/// Whether the caller has just proved who they are, which a [`sensitive_field`] of their own account requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Confirmation {
+    /// The caller has given their password, has just logged in at the provider, or needs neither.
+    Given,
+    Missing,
+}
+
+/// A user before and after a change.
+struct PlannedChange {
+    old: User,
+    new: User,
+    password: Option<Secret>,
+}
+
 impl UserChange {
+    /// Whether it sets a field that requires `ManageUsers`.
     fn is_for_managers(&self) -> bool {
-        let numbers = [self.max_spaces, self.compute_units, self.storage_units];
+        let quotas = [self.max_spaces, self.compute_units, self.storage_units];
         self.username.is_some()
             || self.active.is_some()
             || self.roles.is_some()
             || self.groups.is_some()
-            || numbers.iter().any(Option::is_some)
+            || quotas.iter().any(Option::is_some)
     }
 
-    /// Validates the time zone only if it changes, because older versions accepted any text.
+    /// Brings the texts into their stored form, and validates a new time zone and a new SSH key.
     fn normalized(self, user: &User) -> Result<Self, Refusal> {
-        let text = |text: Option<String>| text.map(|text| tidy(&text));
+        // An unchanged time zone is not validated, because older versions accepted any text.
         let timezone = match self.timezone {
             Some(typed) if typed != user.timezone => Some(named_time_zone(&typed)?),
             kept => kept,
         };
-        let is_private = |key: &String| key.contains("PRIVATE KEY") || key.contains("PuTTY-User-Key-File");
-        if self.ssh_public_key.iter().any(|key| *key != user.ssh_public_key && is_private(key)) {
+
+        if let Some(key) = &self.ssh_public_key
+            && *key != user.ssh_public_key
+            && is_private_key(key)
+        {
             return Err(Refusal::invalid(
                 "ssh_public_key",
                 "a public key, from a file that ends in .pub; this one is private",
             ));
         }
+
         Ok(Self {
-            username: text(self.username),
-            email: text(self.email),
-            zone: text(self.zone),
+            username: self.username.as_deref().map(tidy),
+            email: self.email.as_deref().map(tidy),
+            zone: self.zone.as_deref().map(tidy),
             timezone,
-            preferred_shell: text(self.preferred_shell),
+            preferred_shell: self.preferred_shell.as_deref().map(tidy),
             // Browsers send CRLF.
-            ssh_public_key: text(self.ssh_public_key.map(|key| key.replace("\r\n", "\n"))),
-            github_username: text(self.github_username),
+            ssh_public_key: self.ssh_public_key.map(|key| tidy(&key.replace("\r\n", "\n"))),
+            github_username: self.github_username.as_deref().map(tidy),
             ..self
         })
     }
 
-    /// `since` timestamps new name claims.
+    /// Returns the changed user. `since` is the time of its new name claims.
     fn apply(self, user: &User, now: i64, since: i64) -> User {
         let mut new = user.clone();
         if let Some(username) = self.username.filter(|name| *name != user.username) {
-            (new.username, new.username_at) = (username, since);
+            new.username = username;
+            new.username_at = since;
         }
         if let Some(email) = self.email.filter(|email| *email != user.email) {
-            (new.email, new.email_at) = (email, since);
+            new.email = email;
+            new.email_at = since;
         }
+
         User {
             active: self.active.unwrap_or(user.active),
             roles: self.roles.unwrap_or(new.roles),
@@ -181,15 +204,17 @@ impl Users {
 
     pub(crate) async fn create(&self, by: &Caller, new: NewUser) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
+
         // Hashing is slow, so it comes after a first check and outside the lock.
         self.store.caught_up().await?;
         let id = self.plan(by, self.store.fresh_id(), new.clone())?.id;
         let hash = self.credentials.hash(&new.password).await?;
+
         let (_lock, by) = &self.store.lock_for(by).await?;
         self.create_locked(by, id, new, hash).await
     }
 
-    /// The caller holds the write lock.
+    /// Creates the user with a password that is already hashed. The caller holds the write lock.
     pub(crate) async fn create_locked(
         &self,
         by: &Caller,
@@ -200,12 +225,14 @@ impl Users {
         let user = self.plan(by, id, new)?;
         self.add_starter_records(&user).await?;
         self.insert(&user, hash).await?;
+
         self.audit.record(by, "user.create", format!("created the user {}", user.username), &about(&user)).await;
         self.store.caught_up().await?;
         Ok(user.id)
     }
 
-    /// Call it before `user` is stored, so that the next attempt completes the records after a crash.
+    /// Writes the [`starter`] records if `user` is the first administrator. Call it before `user` is stored, so that
+    /// the next attempt completes the records after a crash.
     pub(super) async fn add_starter_records(&self, user: &User) -> Result<(), AccountError> {
         if self.adds_starter_records.load(Ordering::Acquire) && starter::are_due(&self.store, user).await? {
             starter::write(&self.store).await?;
@@ -215,19 +242,29 @@ impl Users {
 
     /// Checks all but the password, and returns the record to store.
     pub(super) fn plan(&self, by: &Caller, id: String, new: NewUser) -> Result<User, Refusal> {
-        let (now, since) = (self.clock.now(), self.clock.name_since());
+        let now = self.clock.now();
+        let since = self.clock.name_since();
+
+        // A new user is a change of a blank one.
         let NewUser { username, email, roles, active, rest, password: _ } = new;
         let blank = User { id, created_at: now, ..User::default() };
-        let change = UserChange { username: Some(username), roles: Some(roles), active: Some(active), ..rest };
-        let change = UserChange { email: Some(email), ..change }.normalized(&blank)?;
+        let change = UserChange {
+            username: Some(username),
+            email: Some(email),
+            roles: Some(roles),
+            active: Some(active),
+            ..rest
+        };
+        let change = change.normalized(&blank)?;
         let user = User { email_at: since, ..change.apply(&blank, now, since) };
+
         let directory = self.store.directory();
         directory.check_new_user(by.permissions, &user)?;
         directory.check_new_member(by, &user)?;
         Ok(user)
     }
 
-    /// The caller holds the write lock.
+    /// Stores a user that [`Users::plan`] has checked. The caller holds the write lock.
     pub(super) async fn insert(&self, user: &User, hash: String) -> Result<(), AccountError> {
         let needs_factor = self.store.directory().needs_factor(user);
         // Write the password first, so that no user exists without one.
@@ -235,87 +272,123 @@ impl Users {
         Ok(self.store.create(USERS, &user.id, user.document()).await?)
     }
 
-    /// `is_confirmed` says that the caller has given their password, or need not.
+    /// Applies the change that `change` computes from the present user, under the write lock.
     pub(crate) async fn change(
         &self,
         by: &Caller,
         id: &str,
-        is_confirmed: bool,
+        confirmation: Confirmation,
         change: impl FnOnce(&Directory, &User) -> Result<UserChange, Refusal> + Send,
     ) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
         let (mut lock, mut by) = self.store.lock_for(by).await?;
-        let own = by.user() == Some(id);
-        let is_manager = by.may(Permission::ManageUsers);
-        let forbidden = || Refusal::AboveYou(vec![Permission::ManageUsers]);
-        if !is_manager && !own {
-            return Err(forbidden().into());
+        let PlannedChange { old, new, password } = self.plan_change(&by, id, change)?;
+        if password.is_some() {
+            self.check_password_change(&by, &old, &new)?;
+        } else {
+            self.check_change(&self.store.directory(), &by, &old, &new)?;
         }
-        let (old, new, password) = {
-            let directory = self.store.directory();
-            let old = directory.user(id).ok_or(Refusal::Unknown("user"))?.clone();
-            let change = change(&directory, &old)?.normalized(&old)?;
-            if !is_manager && change.is_for_managers() {
-                return Err(forbidden().into());
-            }
-            let password = change.password.clone();
-            let mut new = change.apply(&old, self.clock.now(), self.clock.name_since());
-            [&mut new.roles, &mut new.groups].into_iter().for_each(|ids| directory.make_room(ids));
-            (old, new, password)
-        };
-        self.check_change(&by, &old, &new, password.is_some())?;
+
+        let is_own = by.user() == Some(id);
         let uses_sign_on = self.store.directory().uses_sign_on(id);
         if uses_sign_on && password.is_some() {
             return Err(Refusal::invalid("password", "this user logs in through single sign-on, and has none").into());
         }
-        if let Some(field) = lasting_change(&old, &new, password.is_some()).filter(|_| own && !is_confirmed) {
-            return Err(
-                if uses_sign_on { Refusal::NeedsFreshLogin(field) } else { Refusal::NeedsPassword(field) }.into()
-            );
+        if is_own
+            && confirmation == Confirmation::Missing
+            && let Some(field) = sensitive_field(&old, &new, password.is_some())
+        {
+            let refusal = if uses_sign_on { Refusal::NeedsFreshLogin(field) } else { Refusal::NeedsPassword(field) };
+            return Err(refusal.into());
         }
+
         if let Some(password) = &password {
-            // Hashing is slow, so other requests may change records meanwhile.
+            // Hashing is slow, so release the lock. Other requests may change records meanwhile, so check again.
             drop(lock);
             let hash = self.credentials.hash(password).await?;
             (lock, by) = self.store.lock_for(&by).await?;
-            self.check_change(&by, &old, &new, true)?;
+            self.check_password_change(&by, &old, &new)?;
+
             let needs_factor = self.store.directory().needs_factor(&new);
-            self.credentials.set(id, &hash, needs_factor, by.session().filter(|_| own)).await?;
+            let kept_session = if is_own { by.session() } else { None };
+            self.credentials.set(id, &hash, needs_factor, kept_session).await?;
         }
-        let (_lock, by, patch) = (lock, &by, old.patch(&new));
-        let mut changed: Vec<String> =
-            patch.iter().flat_map(Value::as_object).flatten().map(|(name, _)| name.clone()).collect();
-        changed.retain(|name| !name.ends_with("_at"));
+        let _lock = lock;
+
+        let patch = old.patch(&new);
+        let mut changed = patch.as_ref().map(audited_fields).unwrap_or_default();
         if let Some(mut patch) = patch {
-            // See `SUBJECT`.
+            // A user of single sign-on is active while the record lacks `active`. `SUBJECT` explains why.
             if uses_sign_on && patch["active"] == true {
                 patch["active"] = Value::Null;
             }
             self.store.merge(USERS, id, patch).await?;
         }
+
         if password.is_some() {
             changed.push("password".to_owned());
         }
         if !changed.is_empty() {
             let details = format!("changed {} of the user {}", changed.join(", "), new.username);
-            self.audit.record(by, "user.update", details, &about(&new)).await;
+            self.audit.record(&by, "user.update", details, &about(&new)).await;
         }
         Ok(self.store.caught_up().await?)
     }
 
-    pub(super) fn check_change(&self, by: &Caller, old: &User, new: &User, sets_password: bool) -> Result<(), Refusal> {
-        let (directory, own) = (self.store.directory(), by.user() == Some(&old.id));
+    /// Computes the changed user. Without `ManageUsers`, callers may change only their own profile.
+    fn plan_change(
+        &self,
+        by: &Caller,
+        id: &str,
+        change: impl FnOnce(&Directory, &User) -> Result<UserChange, Refusal>,
+    ) -> Result<PlannedChange, Refusal> {
+        let is_manager = by.may(Permission::ManageUsers);
+        if !is_manager && by.user() != Some(id) {
+            return Err(Refusal::AboveYou(vec![Permission::ManageUsers]));
+        }
+
+        let directory = self.store.directory();
+        let old = directory.user(id).ok_or(Refusal::Unknown("user"))?.clone();
+        let change = change(&directory, &old)?.normalized(&old)?;
+        if !is_manager && change.is_for_managers() {
+            return Err(Refusal::AboveYou(vec![Permission::ManageUsers]));
+        }
+
+        let password = change.password.clone();
+        let mut new = change.apply(&old, self.clock.now(), self.clock.name_since());
+        directory.make_room(&mut new.roles);
+        directory.make_room(&mut new.groups);
+        Ok(PlannedChange { old, new, password })
+    }
+
+    /// Fails unless the change is valid, and `by` holds the rights that the user has before and after it.
+    fn check_change(&self, directory: &Directory, by: &Caller, old: &User, new: &User) -> Result<(), Refusal> {
+        let is_own = by.user() == Some(&old.id);
         let present = directory.user(&old.id).ok_or(Refusal::Unknown("user"))?;
-        let checked = directory.check_user_change(by.permissions, own, present, new);
+        let checked = directory.check_user_change(by.permissions, is_own, present, new);
         planted!(self.defects, LastAdministratorGoes if checked == Err(Refusal::LastAdministrator), let checked = Ok(()));
         checked?;
+
         // Callers hold the grants that they have, so for their own account this checks only the new roles.
         directory.check_holds_grants_of(by, present)?;
         directory.check_holds_grants_of(by, new)?;
-        // A group and a password both lead to shares. Other changes ignore them, or a share could prevent a block.
-        let of_groups = new.groups.difference(&old.groups).flat_map(|id| directory.group_grants(id));
-        directory.check_holds(by, of_groups, None)?;
-        directory.check_holds(by, directory.shared_grants(present).filter(|_| sets_password && !own), None)
+
+        // A new group brings its shares. The user's other shares do not count, or a share could prevent a block.
+        let of_new_groups = new.groups.difference(&old.groups).flat_map(|id| directory.group_grants(id));
+        directory.check_holds(by, of_new_groups, None)
+    }
+
+    /// Like [`Users::check_change`], for a change that also sets the password or removes the second factor.
+    pub(super) fn check_password_change(&self, by: &Caller, old: &User, new: &User) -> Result<(), Refusal> {
+        let directory = self.store.directory();
+        self.check_change(&directory, by, old, new)?;
+        if by.user() == Some(&old.id) {
+            return Ok(());
+        }
+
+        // The caller could log in as the user, and so must also hold what others have shared with the user.
+        let present = directory.user(&old.id).ok_or(Refusal::Unknown("user"))?;
+        directory.check_holds(by, directory.shared_grants(present), None)
     }
 
     pub(crate) async fn delete(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
@@ -329,15 +402,19 @@ impl Users {
             let tokens: Vec<String> = directory.tokens_of(id).map(|token| token.id.clone()).collect();
             (user, tokens)
         };
+
+        // The record stays, marked as deleted, so that a concurrent edit cannot revive the user.
         let now = self.clock.now();
         let deletion = Edit::MergePatch(User::deletion(now));
         planted!(self.defects, DeletedUserReturns, let deletion = Edit::Delete);
         self.store.edit(USERS, id, deletion, Precondition::default()).await?;
+
         self.credentials.erase(id).await?;
         for token in tokens {
             self.store.merge(TOKENS, &token, Token::revocation(now)).await?;
         }
         self.shares.revoke_all_of(id).await?;
+
         self.audit.record(by, "user.delete", format!("deleted the user {}", user.username), &about(&user)).await;
         Ok(self.store.caught_up().await?)
     }
@@ -345,7 +422,7 @@ impl Users {
 
 /// The first changed field with which a stolen session could keep the account, or lock its owner out. Templates can give
 /// access to the holder of an SSH key or of a GitHub account.
-fn lasting_change(old: &User, new: &User, sets_password: bool) -> Option<&'static str> {
+fn sensitive_field(old: &User, new: &User, sets_password: bool) -> Option<&'static str> {
     let changes = [
         ("password", sets_password),
         ("username", old.username != new.username),
@@ -356,6 +433,17 @@ fn lasting_change(old: &User, new: &User, sets_password: bool) -> Option<&'stati
     changes.into_iter().find_map(|(field, is_changed)| is_changed.then_some(field))
 }
 
+fn is_private_key(key: &str) -> bool {
+    key.contains("PRIVATE KEY") || key.contains("PuTTY-User-Key-File")
+}
+
+/// The names of the fields that a patch changes, without the timestamps.
+fn audited_fields(patch: &Value) -> Vec<String> {
+    let Some(fields) = patch.as_object() else { return Vec::new() };
+    fields.keys().filter(|name| !name.ends_with("_at")).cloned().collect()
+}
+
+/// The properties of an audit entry about this user.
 fn about(user: &User) -> [(&str, &str); 2] {
     [("user_id", &user.id), ("username", &user.username)]
 }

@@ -1,4 +1,7 @@
 //! Checks and throttles the codes of second factors.
+//!
+//! A login that lacks its code is refused with a *ticket*, `{user}.{expiry}.{signature}`. The ticket proves that the
+//! password was right, so the client can send it to any server together with the code.
 
 use std::sync::Arc;
 
@@ -24,13 +27,14 @@ pub(crate) struct Claimant {
     pub(crate) credential: Credential,
 }
 
+/// Checks the second step of a login.
 #[derive(Debug)]
 pub(crate) struct Codes {
     store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     audit: AuditLog,
     credentials: Arc<Credentials>,
-    /// Apart from those of passwords, which a right password resets.
+    /// Counts wrong codes. The counters of passwords would not do, because a right password resets them.
     tries: Tries,
 }
 
@@ -41,11 +45,16 @@ impl Codes {
         audit: &AuditLog,
         credentials: &Arc<Credentials>,
     ) -> Self {
-        let (store, clock, audit, credentials) = (store.clone(), clock.clone(), audit.clone(), credentials.clone());
-        Self { store, clock, audit, credentials, tries: Tries::default() }
+        Self {
+            store: store.clone(),
+            clock: clock.clone(),
+            audit: audit.clone(),
+            credentials: credentials.clone(),
+            tries: Tries::default(),
+        }
     }
 
-    /// Spends the code. Passes without one only if the user has no factor.
+    /// Checks and spends the code. Passes without one only if the user has no factor.
     pub(crate) async fn check(&self, claimant: &Claimant, code: Option<&Secret>) -> Result<(), AccountError> {
         let Claimant { user, credential } = claimant;
         let Some(factor) = credential.factor() else { return Ok(()) };
@@ -53,6 +62,7 @@ impl Codes {
         let Some(code) = code.filter(|code| !code.is_empty()) else {
             return Err(Refusal::NeedsCode(ticket(claimant, now.saturating_add(TICKET_MS))).into());
         };
+
         let failures = self.tries.begin(&user.id, 0, self.store.expected_servers().await?, now)?;
         let by = self.store.directory().caller(user, None, None);
         let Some(proof) = factor.check(code, now) else {
@@ -62,12 +72,15 @@ impl Codes {
             }
             return Err(Refusal::WrongCode.into());
         };
+
+        // Read again under the lock, so that two logins on this server cannot both spend the code.
         let _lock = self.store.lock().await;
         let present = self.credentials.read(&user.id).await?;
         if present.login_mark() != credential.login_mark() || present.is_spent(&factor, &proof) {
             return Err(Refusal::WrongCode.into());
         }
-        self.store.merge(PASSWORDS, &user.id, present.spent(&factor, &proof)).await?;
+        self.store.merge(PASSWORDS, &user.id, present.patch_spend_code(&factor, &proof)).await?;
+
         self.tries.forget(&user.id);
         if matches!(proof, Proof::Recovery(_)) {
             self.audit.record(&by, "factor.recover", "used a recovery code".to_owned(), &[("user_id", &user.id)]).await;
@@ -78,12 +91,14 @@ impl Codes {
     /// The user to whom [`Codes::check`] has given this ticket, on any server.
     pub(crate) async fn claimant_of(&self, shown: &Secret) -> Result<Claimant, AccountError> {
         self.store.ready().await?;
+
         let mut parts = shown.reveal().split('.');
         let user = parts.next().and_then(|id| self.store.directory().user(id).filter(|user| user.active).cloned());
         let until = parts.next().and_then(|until| until.parse().ok()).filter(|until| self.clock.now() < *until);
         let (user, until) = user.zip(until).ok_or(Refusal::LoginOver)?;
         let claimant = Claimant { credential: self.credentials.read(&user.id).await?, user };
-        // Without both, the ticket's key would be no secret.
+
+        // Without both a factor and a hash, the ticket's key would be no secret.
         let is_keyed = claimant.credential.factor().is_some() && claimant.credential.hash().is_some();
         if is_keyed && ticket(&claimant, until).digest() == shown.digest() {
             return Ok(claimant);
@@ -92,9 +107,13 @@ impl Codes {
     }
 }
 
-/// Proves the password, so that the page which asks for the code need not hold it. Only servers know its key.
-fn ticket(Claimant { user, credential }: &Claimant, until: i64) -> Secret {
-    let key = format!("{} {}", credential.hash().unwrap_or_default(), credential.login_mark());
-    let (key, text) = (blake3::derive_key("knot 2026 login ticket", key.as_bytes()), format!("{}.{until}", user.id));
+/// Signs a ticket. Its key derives from the credential, which only servers know, so a new password or factor
+/// invalidates it.
+fn ticket(claimant: &Claimant, until: i64) -> Secret {
+    let Claimant { user, credential } = claimant;
+    let material = format!("{} {}", credential.hash().unwrap_or_default(), credential.login_mark());
+    let key = blake3::derive_key("knot 2026 login ticket", material.as_bytes());
+
+    let text = format!("{}.{until}", user.id);
     Secret::new(format!("{text}.{}", blake3::keyed_hash(&key, text.as_bytes())))
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use knot_engine::Etag;
 use knot_engine::documents::Edit;
-use knot_engine::{Etag, EtagMatch, Precondition};
 use serde_json::json;
 
 use crate::accounts::collections::{PASSWORDS, SESSIONS};
@@ -13,6 +13,7 @@ use crate::accounts::error::AccountError;
 use crate::accounts::password::{Passwords, Verdict};
 use crate::accounts::refusal::Refusal;
 use crate::accounts::secret::Secret;
+use crate::records::condition::if_unchanged;
 use crate::records::error::RecordError;
 use crate::records::store::RecordStore;
 
@@ -60,34 +61,39 @@ impl Credentials {
     }
 
     /// See [`Credential::login_mark`].
-    pub(crate) async fn mark(&self, user: &str) -> Result<String, AccountError> {
+    pub(crate) async fn login_mark(&self, user: &str) -> Result<String, AccountError> {
         Ok(self.read(user).await?.login_mark())
     }
 
-    /// Ends all of the user's sessions except `but`.
+    /// Stores a new password hash, which ends all of the user's sessions except `kept_session`.
     pub(crate) async fn set(
         &self,
         user: &str,
         hash: &str,
         needs_factor: bool,
-        but: Option<&str>,
+        kept_session: Option<&str>,
     ) -> Result<(), AccountError> {
-        let (old, mark) = (self.read(user).await?, self.store.fresh_id());
-        self.store.merge(PASSWORDS, user, old.with_password(Some(hash), &mark, needs_factor)).await?;
-        self.keep_session(user, but, old.login_mark_for(&mark)).await
-    }
-
-    /// Ends all of the user's sessions except `but`. Returns whether the user had a factor.
-    pub(crate) async fn remove_factor(&self, user: &str, but: Option<&str>) -> Result<bool, AccountError> {
         let old = self.read(user).await?;
-        if old.factor().is_some() {
-            let (patch, mark) = old.without_factor(&self.store.fresh_id());
-            self.store.merge(PASSWORDS, user, patch).await?;
-            self.keep_session(user, but, mark).await?;
-        }
-        Ok(old.factor().is_some())
+        let mark = self.store.fresh_id();
+        self.store.merge(PASSWORDS, user, old.patch_password(Some(hash), &mark, needs_factor)).await?;
+        self.keep_session(user, kept_session, old.login_mark_for(&mark)).await
     }
 
+    /// Removes the factor, which ends all of the user's sessions except `kept_session`. Returns whether the user had a
+    /// factor.
+    pub(crate) async fn remove_factor(&self, user: &str, kept_session: Option<&str>) -> Result<bool, AccountError> {
+        let old = self.read(user).await?;
+        if old.factor().is_none() {
+            return Ok(false);
+        }
+
+        let (patch, mark) = old.patch_remove_factor(&self.store.fresh_id());
+        self.store.merge(PASSWORDS, user, patch).await?;
+        self.keep_session(user, kept_session, mark).await?;
+        Ok(true)
+    }
+
+    /// Gives the session the new login mark, so that it stays valid.
     async fn keep_session(&self, user: &str, session: Option<&str>, mark: String) -> Result<(), AccountError> {
         let Some(session) = session else { return Ok(()) };
         Ok(self.store.merge(SESSIONS, &format!("{user}.{session}"), json!({"password": mark})).await?)
@@ -95,11 +101,12 @@ impl Credentials {
 
     /// Removes the hash and the factor, and ends all of the user's sessions.
     pub(crate) async fn erase(&self, user: &str) -> Result<(), AccountError> {
-        let patch = self.read(user).await?.erased(&self.store.fresh_id());
+        let patch = self.read(user).await?.patch_erase(&self.store.fresh_id());
         Ok(self.store.merge(PASSWORDS, user, patch).await?)
     }
 
-    /// Does the same work for an unknown user, to hide its absence.
+    /// Verifies a password. It does the same work for an unknown user, so that timing does not reveal which users
+    /// exist.
     pub(crate) async fn check(&self, user: Option<&str>, password: &Secret) -> Result<Checked, AccountError> {
         let view = self.store.view(PASSWORDS, user.unwrap_or("nobody")).await?;
         let etag = view.as_ref().map(|view| view.summary.etag);
@@ -116,9 +123,10 @@ impl Credentials {
         checked: Checked,
     ) -> Result<Credential, AccountError> {
         let Checked { mut credential, etag, .. } = checked;
-        let (field, hash) = (credential.hash_field(), self.hash(password).await?);
-        let if_match = etag.map(|etag| EtagMatch::OneOf(vec![etag]));
-        let unchanged = Precondition { if_match, ..Precondition::default() };
+        let field = credential.hash_field();
+        let hash = self.hash(password).await?;
+
+        let unchanged = etag.map(if_unchanged).unwrap_or_default();
         match self.store.edit(PASSWORDS, user, Edit::MergePatch(json!({&field: hash})), unchanged).await {
             Ok(()) => credential.0[field] = hash.into(),
             // The old hash still works.

@@ -25,12 +25,15 @@ use crate::accounts::store::IndexedStore;
 use crate::clock::Clock;
 use crate::records::fields::{text, time};
 
-/// A leaf has one, or two while it changes owner.
+/// The most verifiers that are looked at. A leaf has one, or two while it changes owner.
 const VERIFIERS_MAX: usize = 16;
 const LINK_LIFETIME: Duration = Duration::from_secs(300);
+/// The field of a verifier that says when the cluster last accepted the password.
 const VERIFIED_AT: &str = "verified_at";
+/// The field of a verifier with the cluster's password mark at that time.
 const CLUSTER_MARK: &str = "cluster_mark";
 
+/// What logins need from a leaf's uplink, which belongs to a higher layer.
 pub(crate) trait ClusterLogin: fmt::Debug + Send + Sync {
     /// Returns the user's id and password mark, or `None` while offline.
     fn verify<'a>(
@@ -46,21 +49,29 @@ pub(crate) trait ClusterLogin: fmt::Debug + Send + Sync {
     fn last_contact(&self) -> Option<i64>;
 }
 
+/// How a leaf checks passwords.
 #[derive(Debug)]
 pub(crate) struct OnLeaf {
     pub(crate) cluster: Box<dyn ClusterLogin>,
+    /// How long a verifier works without contact with the cluster. With zero, the leaf stores no hash.
     pub(crate) offline_login: Duration,
 }
 
-/// Does nothing on a cluster server.
+/// A login link that has not been used.
+#[derive(Debug)]
+struct LoginLink {
+    code_digest: String,
+    until: Instant,
+}
+
+/// Checks passwords and login links on a leaf. It does nothing on a cluster server.
 #[derive(Debug)]
 pub(crate) struct LeafLogins {
     store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     credentials: Arc<Credentials>,
     leaf: OnceLock<OnLeaf>,
-    /// The digest of the code of the open login link, and its end.
-    link: Mutex<Option<(String, Instant)>>,
+    link: Mutex<Option<LoginLink>>,
 }
 
 impl LeafLogins {
@@ -80,17 +91,17 @@ impl LeafLogins {
         self.store.become_leaf();
     }
 
-    /// `None` means that the local hash decides.
+    /// Asks the cluster to check the password. Returns `None` if the local hash decides instead: on a cluster server,
+    /// and on an offline leaf with a recent verifier.
     pub(crate) async fn verify(&self, name: &str, password: &Secret) -> Result<Option<Claimant>, AccountError> {
         let Some(leaf) = self.leaf.get() else { return Ok(None) };
         let Some((id, cluster_mark)) = leaf.cluster.verify(name, password).await? else {
-            return if self.has_verifier(leaf).await? { Ok(None) } else { Err(Refusal::NeedsCluster.into()) };
+            return if self.allows_offline_login(leaf).await? { Ok(None) } else { Err(Refusal::NeedsCluster.into()) };
         };
-        let hash = match leaf.offline_login {
-            Duration::ZERO => None,
-            _ => Some(self.credentials.hash(password).await?),
-        };
-        self.store_verifier(&id, &cluster_mark, json!({"hash": hash, VERIFIED_AT: self.clock.now()})).await.map(Some)
+
+        let hash = if leaf.offline_login.is_zero() { None } else { Some(self.credentials.hash(password).await?) };
+        let verifier = json!({"hash": hash, VERIFIED_AT: self.clock.now()});
+        self.store_verifier(&id, &cluster_mark, verifier).await.map(Some)
     }
 
     /// Issues the code of a login link, in place of the last one.
@@ -99,14 +110,16 @@ impl LeafLogins {
         if by.user().is_some() {
             return Err(Refusal::NeedsAdminToken);
         }
+
         let code = self.store.fresh_secret();
-        *self.link() = Some((code.digest(), Instant::now() + LINK_LIFETIME));
+        *self.link() = Some(LoginLink { code_digest: code.digest(), until: Instant::now() + LINK_LIFETIME });
         Ok(code)
     }
 
+    /// Consumes the login link, if `code` is its code and it has not expired.
     pub(crate) async fn redeem_link(&self, code: &Secret) -> Result<Claimant, AccountError> {
         let (id, cluster_mark) = self.owner()?;
-        let is_valid = |(digest, until): &mut (String, Instant)| *digest == code.digest() && Instant::now() < *until;
+        let is_valid = |link: &mut LoginLink| link.code_digest == code.digest() && Instant::now() < link.until;
         self.link().take_if(is_valid).ok_or(Refusal::LoginOver)?;
         self.store_verifier(&id, &cluster_mark, json!({})).await
     }
@@ -115,10 +128,11 @@ impl LeafLogins {
         self.leaf.get().ok_or(Refusal::NotALeaf)?.cluster.owner()
     }
 
-    fn link(&self) -> MutexGuard<'_, Option<(String, Instant)>> {
+    fn link(&self) -> MutexGuard<'_, Option<LoginLink>> {
         self.link.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Adds the marks to the fields in `verifier`, and merges them into the user's record.
     async fn store_verifier(
         &self,
         id: &str,
@@ -128,9 +142,12 @@ impl LeafLogins {
         let user = self.store.directory().user(id).cloned().ok_or(Refusal::WrongPassword)?;
         let _lock = self.store.lock().await;
         let known = self.store.read_intact(PASSWORDS, id).await?.filter(|known| known[CLUSTER_MARK] == cluster_mark);
+
+        // A login link brings no hash. A stored hash with another cluster mark must not survive under this one.
         if known.is_none() && verifier.get("hash").is_none() {
             verifier["hash"] = Value::Null;
         }
+
         // Sessions carry a local mark, so that a sign-out ends them permanently.
         verifier["mark"] = known.map_or_else(|| self.store.fresh_id(), |known| text(&known, "mark")).into();
         verifier[CLUSTER_MARK] = cluster_mark.into();
@@ -138,16 +155,18 @@ impl LeafLogins {
         Ok(Claimant { user, credential: Credential(verifier) })
     }
 
-    /// Erases them with their history, and ends their sessions.
+    /// Erases the verifiers whose cluster mark is not `mark`, with their history, and ends their sessions.
     pub(crate) async fn revoke_verifiers_except(&self, mark: Option<&str>) -> Result<(), AccountError> {
         let _lock = self.store.lock().await;
         let all = self.store.list(PASSWORDS, "", None, VERIFIERS_MAX).await?;
         for summary in all {
             let user = summary.id.key();
             let verifier = self.store.read_intact(PASSWORDS, user).await?.unwrap_or_default();
-            if verifier[CLUSTER_MARK].as_str().is_none_or(|known| Some(known) == mark) {
+            let is_outdated = verifier[CLUSTER_MARK].as_str().is_some_and(|known| Some(known) != mark);
+            if !is_outdated {
                 continue;
             }
+
             if !self.store.handle().transfer(summary.id.clone(), Transfer::Forget(Some(summary.etag))).await? {
                 return Err(EditError::Busy.into());
             }
@@ -159,11 +178,14 @@ impl LeafLogins {
         Ok(())
     }
 
-    async fn has_verifier(&self, leaf: &OnLeaf) -> Result<bool, AccountError> {
+    /// Whether the leaf has a hash of its user's password, and the cluster has confirmed it recently enough.
+    async fn allows_offline_login(&self, leaf: &OnLeaf) -> Result<bool, AccountError> {
         let Some(owner) = self.store.directory().users().next().map(|user| user.id.clone()) else { return Ok(false) };
         let verifier = self.store.read(PASSWORDS, &owner).await?.filter(|verifier| verifier["hash"].is_string());
-        let verified_at = verifier.and_then(|verifier| time(&verifier, VERIFIED_AT));
+        let Some(verified_at) = verifier.and_then(|verifier| time(&verifier, VERIFIED_AT)) else { return Ok(false) };
+
+        // A contact counts like a login, because it would have revealed a changed password.
         let is_recent = |at: i64| Duration::from_millis(self.clock.now().abs_diff(at)) < leaf.offline_login;
-        Ok(verified_at.is_some_and(|at| is_recent(at) || leaf.cluster.last_contact().is_some_and(is_recent)))
+        Ok(is_recent(verified_at) || leaf.cluster.last_contact().is_some_and(is_recent))
     }
 }

@@ -17,24 +17,31 @@ use crate::accounts::token::{Token, TokenScope, UNUSED};
 use crate::clock::Clock;
 use crate::records::fields::time;
 
+/// What a leaf with a valid token may do.
 #[derive(Clone, Debug)]
 pub(crate) struct LeafAccess {
     pub(crate) documents: Access,
     pub(crate) token: Token,
     pub(crate) token_grants: Option<Grants>,
     pub(crate) password_mark: String,
-    /// Unix milliseconds.
+    /// When the token expires or the provider's confirmation of its user lapses, in Unix milliseconds.
     pub(crate) expires_at: Option<i64>,
 }
 
+/// Why the token of a leaf is refused.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum NoAccess {
+    /// This server has no record of the token or of its user. It may still arrive.
     Unknown,
+    /// The token's document has been deleted.
     Deleted,
     Revoked,
     Expired,
+    /// The token was removed for lack of use.
     Unused,
+    /// The token is restricted, and lacks the scope `leaf`.
     Scope,
+    /// The user is blocked or deleted.
     Inactive,
     /// The user's provider has not confirmed the user for too long.
     Lapsed,
@@ -59,23 +66,20 @@ impl LeafTokens {
         Self { store: store.clone(), clock: clock.clone(), credentials: credentials.clone(), uses: uses.clone() }
     }
 
-    /// Counts as a use of the token.
+    /// Checks the token with this id. A success counts as a use of the token.
     pub(crate) async fn access(&self, token_id: &str) -> Result<Result<LeafAccess, NoAccess>, AccountError> {
         self.store.ready().await?;
         let Some(stored) = self.uses.stored_token(token_id).await? else {
-            let id = DocumentId::new(Scope::Global, TOKENS, token_id).ok();
-            let summary = self.store.handle().query(move |engine, _| engine.summary(&id?)).await?;
-            return Ok(Err(if summary.is_some_and(|summary| summary.deleted) {
-                NoAccess::Deleted
-            } else {
-                NoAccess::Unknown
-            }));
+            return Ok(Err(self.why_missing(token_id).await?));
         };
+
+        // A token that was removed as unused also reads as revoked, but that removal need not be permanent.
         let token = &stored.token;
         let is_unused = time(&stored.value, UNUSED).is_some() && time(&stored.value, "revoked_at").is_none();
         if token.revoked_at.is_some() && !is_unused {
             return Ok(Err(NoAccess::Revoked));
         }
+
         if self.active_caller(&token.user).is_none() {
             // The token may have replicated before its user.
             if self.store.read(USERS, &token.user).await?.is_none() {
@@ -84,23 +88,26 @@ impl LeafTokens {
             self.store.caught_up().await?;
         }
         let Some(caller) = self.active_caller(&token.user) else { return Ok(Err(NoAccess::Inactive)) };
+
         if !token.is_good(self.clock.now()) {
             return Ok(Err(if is_unused { NoAccess::Unused } else { NoAccess::Expired }));
         }
-        // A leaf also receives templates and variables, which grants alone do not allow.
         let token_grants = Token::grants(&stored.value);
-        if !token.limits().map_or(token_grants.is_none(), |scopes| scopes.contains(&TokenScope::Leaf)) {
+        if !allows_leaf(token, token_grants.as_ref()) {
             return Ok(Err(NoAccess::Scope));
         }
         let confirmed_until = self.store.directory().confirmed_until(&token.user);
         if confirmed_until.is_some_and(|until| until <= self.clock.now()) {
             return Ok(Err(NoAccess::Lapsed));
         }
-        let expires_at = token.expires_at.into_iter().chain(confirmed_until).min();
+
+        // A leaf must be able to read even when writes fail.
         match self.uses.record(&stored).await {
             Ok(()) | Err(AccountError::Edit(_)) => {}
             Err(error) => return Err(error),
         }
+
+        let expires_at = token.expires_at.into_iter().chain(confirmed_until).min();
         let password_mark = self.password_mark(&token.user).await?;
         let documents = self.store.directory().access(caller).within(token_grants.as_ref());
         Ok(Ok(LeafAccess { documents, token: stored.token, token_grants, password_mark, expires_at }))
@@ -108,8 +115,8 @@ impl LeafTokens {
 
     /// A digest that changes with the user's password, and when that stops being enough for a login.
     pub(crate) async fn password_mark(&self, user: &str) -> Result<String, AccountError> {
-        let demand = if self.store.needs_factor(user) { " needs a factor" } else { "" };
-        Ok(Secret::new(self.credentials.mark(user).await? + demand).digest())
+        let suffix = if self.store.needs_factor(user) { " needs a factor" } else { "" };
+        Ok(Secret::new(self.credentials.login_mark(user).await? + suffix).digest())
     }
 
     /// What a leaf may sync now. `None` unless its user is active.
@@ -118,7 +125,24 @@ impl LeafTokens {
         Some(directory.access(directory.active_caller(user, None, None)?).within(token_grants))
     }
 
+    /// Tells a deleted token from one that this server does not know.
+    async fn why_missing(&self, token_id: &str) -> Result<NoAccess, AccountError> {
+        let id = DocumentId::new(Scope::Global, TOKENS, token_id).ok();
+        let summary = self.store.handle().query(move |engine, _| engine.summary(&id?)).await?;
+        let is_deleted = summary.is_some_and(|summary| summary.deleted);
+        Ok(if is_deleted { NoAccess::Deleted } else { NoAccess::Unknown })
+    }
+
     fn active_caller(&self, user: &str) -> Option<Caller> {
         self.store.directory().active_caller(user, None, None)
+    }
+}
+
+/// Whether the token is unrestricted, or has the scope `leaf`.
+fn allows_leaf(token: &Token, grants: Option<&Grants>) -> bool {
+    match token.limits() {
+        Some(scopes) => scopes.contains(&TokenScope::Leaf),
+        // A leaf also receives templates and variables, which grants alone do not allow.
+        None => grants.is_none(),
     }
 }

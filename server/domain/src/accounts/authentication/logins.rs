@@ -1,5 +1,5 @@
 //! Checks passwords, and [throttles](crate::accounts::throttle) the attempts. Servers share their counts of failures in
-//! `knot.failures/{user}`.
+//! `knot.failures/{user}`, as `{hour: {server id: count}}`.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub struct LoginAttempt {
     /// A user name or an email address.
     pub name: String,
     pub password: Secret,
-    /// From an authenticator app, or a recovery code.
+    /// The code from an authenticator app, or a recovery code.
     pub code: Option<Secret>,
 }
 
@@ -144,11 +144,15 @@ impl Logins {
             let directory = self.store.directory();
             directory.username(directory.user(user).ok_or(Refusal::WrongPassword)?).into_owned()
         };
-        let stand_in = blake3::hash(user.as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default();
-        let claimant = self.verify_from(stand_in, &name, password, from).await?;
+
+        let user_as_host = blake3::hash(user.as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default();
+        let claimant = self.verify_from(user_as_host, &name, password, from).await?;
+
+        // The name may have passed to another user meanwhile.
         if claimant.user.id == user { Ok(claimant) } else { Err(Refusal::WrongPassword.into()) }
     }
 
+    /// Checks a name and a password, and counts the attempt against `host` and against the account.
     async fn verify_from(
         self: &Arc<Self>,
         host: Host,
@@ -163,9 +167,12 @@ impl Logins {
             return Err(Refusal::WrongPassword.into());
         }
         self.tries.count_host(host, now)?;
+
         if let Some(verified) = self.leaf_logins.verify(name, password).await? {
             return Ok(verified);
         }
+
+        // The attempt counts as a failure until the password has proved right.
         let user = self.store.directory().find_user(name).cloned();
         let account = self.throttle_key(user.as_ref(), name, from.session.as_ref()).await?;
         let elsewhere = match &user {
@@ -173,23 +180,32 @@ impl Logins {
             None => 0,
         };
         let failures = self.tries.begin(&account, elsewhere, self.store.expected_servers().await?, now)?;
-        let known = user.as_ref().map(|user| user.id.clone());
-        let checked = self.credentials.check(known.as_deref(), password).await?;
-        let is_local = |user: &User| !self.store.directory().uses_sign_on(&user.id);
-        let Some(user) = user.filter(|user| user.active && checked.verdict != Verdict::Wrong && is_local(user)) else {
-            if let Some(user) = known.filter(|_| throttle::should_replicate(failures)) {
+
+        // Verify even for an unknown user. Every refusal below looks the same to the client.
+        let user_id = user.as_ref().map(|user| user.id.clone());
+        let checked = self.credentials.check(user_id.as_deref(), password).await?;
+        let Some(user) = user.filter(|user| self.may_log_in(user, checked.verdict)) else {
+            if let Some(user) = user_id
+                && throttle::should_replicate(failures)
+            {
                 // In the background, so that timing does not reveal that the user exists.
                 let logins = self.clone();
                 tokio::spawn(async move { logins.replicate_failures(&user, failures, now).await });
             }
             return Err(Refusal::WrongPassword.into());
         };
+
         self.tries.forget(&account);
         let credential = match checked.verdict {
             Verdict::RightButStale => self.credentials.rehash(&user.id, password, checked).await?,
             Verdict::Right | Verdict::Wrong => checked.credential,
         };
         Ok(Claimant { user, credential })
+    }
+
+    /// A user of single sign-on never logs in with a password, even if a hash is stored.
+    fn may_log_in(&self, user: &User, verdict: Verdict) -> bool {
+        user.active && verdict != Verdict::Wrong && !self.store.directory().uses_sign_on(&user.id)
     }
 
     /// Counts an attempt without a password, such as a setup code, against the limit of its host.
@@ -213,15 +229,18 @@ impl Logins {
         Ok(user.id.clone())
     }
 
+    /// The user's failed logins that other servers have reported for this hour.
     async fn failures_elsewhere(&self, user: &str, now: i64) -> Result<u32, AccountError> {
         let Some(value) = self.store.read_intact(FAILURES, user).await? else { return Ok(0) };
         let me = self.store.node_id().await?;
+
         let counts = value.get(throttle::hour(now).to_string()).and_then(Value::as_object).into_iter().flatten();
         let others = counts.filter(|(node, _)| **node != me).filter_map(|(_, count)| count.as_u64());
         Ok(u32::try_from(others.sum::<u64>()).unwrap_or(u32::MAX))
     }
 
-    /// Only for existing users: unknown names are unbounded.
+    /// Tells the other servers about failed logins. Call it only for existing users, because unknown names are
+    /// unbounded.
     async fn replicate_failures(&self, user: &str, count: u32, now: i64) {
         if let Err(error) = self.write_failures(user, count, now).await {
             tracing::debug!(%error, "cannot replicate failed logins");
@@ -229,16 +248,19 @@ impl Logins {
     }
 
     async fn write_failures(&self, user: &str, count: u32, now: i64) -> Result<(), AccountError> {
-        let hour = throttle::hour(now);
-        let known = self.store.read(FAILURES, user).await?.unwrap_or_default();
-        let (node, this_hour) = (self.store.node_id().await?, known.get(hour.to_string()));
+        let this_hour = throttle::hour(now).to_string();
+        let stored = self.store.read(FAILURES, user).await?.unwrap_or_default();
+        let node = self.store.node_id().await?;
+
         // Several local counters share this field; keep the highest.
-        if this_hour.and_then(|counts| counts.get(&node)).and_then(Value::as_u64) >= Some(count.into()) {
+        if stored[&this_hour][&node].as_u64().is_some_and(|stored_count| stored_count >= u64::from(count)) {
             return Ok(());
         }
-        let past = known.as_object().into_iter().flatten().map(|(hour, _)| hour.clone());
-        let mut patch: Map<String, Value> = past.map(|hour| (hour, Value::Null)).collect();
-        patch.insert(hour.to_string(), json!({node: count}));
+
+        // Only the current hour is ever read, so drop all others.
+        let stored_hours = stored.as_object().into_iter().flatten().map(|(hour, _)| hour.clone());
+        let mut patch: Map<String, Value> = stored_hours.map(|hour| (hour, Value::Null)).collect();
+        patch.insert(this_hour, json!({node: count}));
         Ok(self.store.merge(FAILURES, user, patch.into()).await?)
     }
 }

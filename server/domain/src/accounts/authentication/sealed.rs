@@ -32,17 +32,18 @@ use crate::unicode::{password_forms, prepared_password};
 
 const SALT_BYTES: usize = 16;
 
+/// The encrypted secret of a token, with what is needed to derive its key from the password again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Sealed {
     salt: [u8; SALT_BYTES],
     cost: PasswordCost,
-    text: Vec<u8>,
+    ciphertext: Vec<u8>,
     /// The password mark at sealing time.
     mark: String,
 }
 
 impl Sealed {
-    /// `salt` must be fresh.
+    /// Encrypts the token's `secret` under the password. `salt` must be fresh.
     async fn seal(
         passwords: &Passwords,
         password: &Secret,
@@ -54,14 +55,15 @@ impl Sealed {
         let cost = passwords.cost();
         let key = passwords.key(prepared_password(password.reveal()), salt, cost).await?;
         let payload = Payload { msg: secret.reveal().as_bytes(), aad: token.id.as_bytes() };
-        let text = ChaCha20Poly1305::new(&key.into()).encrypt(&NONCE.into(), payload).ok()?;
-        Some(Self { salt, cost, text, mark })
+        let ciphertext = ChaCha20Poly1305::new(&key.into()).encrypt(&NONCE.into(), payload).ok()?;
+        Some(Self { salt, cost, ciphertext, mark })
     }
 
+    /// Decrypts the secret. Returns `None` if it was sealed under another password or for another token.
     async fn open(&self, passwords: &Passwords, password: &Secret, token: &Token) -> Option<Secret> {
         for form in password_forms(password.reveal()) {
             let key = passwords.key(form, self.salt, self.cost).await?;
-            let payload = Payload { msg: &self.text, aad: token.id.as_bytes() };
+            let payload = Payload { msg: &self.ciphertext, aad: token.id.as_bytes() };
             if let Ok(text) = ChaCha20Poly1305::new(&key.into()).decrypt(&NONCE.into(), payload) {
                 let secret = Secret::new(String::from_utf8(text).ok()?);
                 return (secret.digest() == token.id).then_some(secret);
@@ -72,21 +74,26 @@ impl Sealed {
 
     /// `None` if the document is malformed or its cost is excessive.
     fn read(value: &Value) -> Option<Self> {
+        // The cost comes from a replicated record, which must not be able to exhaust this server.
         let cost = PasswordCost { memory_kib: number(value, "memory_kib"), passes: number(value, "passes") };
-        let is_bounded = cost.memory_kib <= PasswordCost::MEMORY_KIB_MAX && cost.passes <= PasswordCost::PASSES_MAX;
-        let bytes = |name: &str| HEXLOWER.decode(text(value, name).as_bytes()).ok();
-        Some(Self { salt: bytes("salt")?.try_into().ok()?, cost, text: bytes("text")?, mark: text(value, "mark") })
-            .filter(|_| is_bounded)
+        if cost.memory_kib > PasswordCost::MEMORY_KIB_MAX || cost.passes > PasswordCost::PASSES_MAX {
+            return None;
+        }
+
+        let salt = HEXLOWER.decode(text(value, "salt").as_bytes()).ok()?;
+        let ciphertext = HEXLOWER.decode(text(value, "text").as_bytes()).ok()?;
+        Some(Self { salt: salt.try_into().ok()?, cost, ciphertext, mark: text(value, "mark") })
     }
 
     fn document(&self) -> Value {
         let PasswordCost { memory_kib, passes } = self.cost;
-        let (salt, text) = (HEXLOWER.encode(&self.salt), HEXLOWER.encode(&self.text));
+        let salt = HEXLOWER.encode(&self.salt);
+        let text = HEXLOWER.encode(&self.ciphertext);
         json!({"salt": salt, "memory_kib": memory_kib, "passes": passes, "text": text, "mark": self.mark})
     }
 }
 
-/// Safe because each key is used once.
+/// A fixed nonce is safe, because each key has a fresh salt and encrypts only once.
 const NONCE: [u8; 12] = [0; 12];
 
 /// Creates and reveals revealable tokens. It is disabled at first.
@@ -124,7 +131,7 @@ impl SealedTokens {
         }
     }
 
-    pub(crate) fn enabled(self, is_enabled: bool) -> Self {
+    pub(crate) fn with_enabled(self, is_enabled: bool) -> Self {
         Self { is_enabled, ..self }
     }
 
@@ -141,13 +148,16 @@ impl SealedTokens {
     ) -> Result<(Token, Secret), AccountError> {
         self.check_enabled()?;
         self.store.ready().await?;
+
         let secret = self.store.fresh_secret();
         let token = Token::fresh(&secret, name, scopes, expires_at);
         self.tokens.check_new(by, &token)?;
+
         let mark = self.verify_own_password(by, password, from).await?;
         let sealed =
             Sealed::seal(self.credentials.passwords(), password, mark, self.store.fresh_bytes(), &token, &secret).await;
         let sealed = sealed.ok_or_else(|| Refusal::invalid("password", "cannot be hashed"))?;
+
         let token = self.tokens.insert(by, token, grants, Some(sealed.document())).await?;
         Ok((token, secret))
     }
@@ -162,13 +172,16 @@ impl SealedTokens {
         self.check_enabled()?;
         self.store.ready().await?;
         let now = self.clock.now();
+
         // Bypass the directory, which may still be loading tokens.
         let token = self.uses.stored_token(id).await?.map(|stored| stored.token);
         let token = token.filter(|token| by.user() == Some(&token.user) && token.is_good(now));
         let token = token.ok_or(Refusal::Unknown("token"))?;
+
         self.verify_own_password(by, password, from).await?;
         let sealed = self.store.read(SEALED, id).await?.as_ref().and_then(Sealed::read).ok_or(Refusal::NotSealed)?;
         let secret = sealed.open(self.credentials.passwords(), password, &token).await.ok_or(Refusal::NotSealed)?;
+
         let details = format!("revealed the token {:?}", token.name);
         self.audit.record(by, "token.reveal", details, &[("token_id", id)]).await;
         Ok((token, secret))
@@ -183,6 +196,7 @@ impl SealedTokens {
         if !self.is_enabled {
             return Ok(revealable);
         }
+
         let mark = self.credentials.read(user).await?.password_mark();
         for token in tokens {
             let sealed = self.store.read_intact(SEALED, &token.id).await?;
@@ -197,7 +211,7 @@ impl SealedTokens {
         if self.is_enabled { Ok(()) } else { Err(Refusal::RevealsNone) }
     }
 
-    /// Returns the password mark.
+    /// Checks the caller's password, and returns its mark.
     async fn verify_own_password(
         &self,
         by: &Caller,

@@ -1,4 +1,7 @@
 //! Login sessions: documents `knot.sessions/{user}.{digest}`.
+//!
+//! A session stores the [login mark](crate::accounts::credential) that its user proved. Each request compares it with
+//! the current one, so a new password or factor ends the user's sessions without a write to any of them.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -21,6 +24,7 @@ use crate::records::store::RecordStore;
 
 /// The login mark of a session that the provider has confirmed.
 const SIGNED_ON: &str = "sso";
+/// How long a login at the provider stands in for the password.
 const FRESH_MS: i64 = 300_000;
 const SESSIONS_PAGE: usize = 500;
 /// Up to this count, sessions are read regardless of their modification time.
@@ -76,6 +80,7 @@ impl Sessions {
         self.insert(user, mark, until, from).await
     }
 
+    /// Stores and audits a new session, which ends at `until` at the latest.
     async fn insert(
         &self,
         user: &User,
@@ -84,19 +89,22 @@ impl Sessions {
         from: &LoginFrom,
     ) -> Result<SessionKey, AccountError> {
         let secret = self.store.fresh_secret();
-        let began = Session::new(&user.id, &secret, self.clock.now(), from.address.to_string(), &from.agent);
-        let session = Session { password: mark, expires_at: began.expires_at.min(until), ..began };
+        let mut session = Session::new(&user.id, &secret, self.clock.now(), from.address.to_string(), &from.agent);
+        session.password = mark;
+        session.expires_at = session.expires_at.min(until);
+
         let by = self.store.directory().caller(user, None, None);
         let about = [("session_id", session.id.as_str()), ("address", &session.address)];
         let key = session.key();
+
         // Another server accepts the session only if it also has the user and this password.
         RecordStore::depend_on(USERS, &user.id);
         RecordStore::depend_on(PASSWORDS, &user.id);
-        let (made, ()) = tokio::join!(
+        let (created, ()) = tokio::join!(
             self.store.create(SESSIONS, &key, session.document()),
             self.audit.record(&by, LOGIN, format!("logged in from {}", session.address), &about)
         );
-        made?;
+        created?;
         Ok(SessionKey { user: user.id.clone(), secret })
     }
 
@@ -111,7 +119,8 @@ impl Sessions {
         let Some(value) = self.store.read(SESSIONS, &document_key).await? else { return Ok(None) };
         let session = Session::read(&document_key, &value).filter(|session| session.is_good(self.clock.now()));
         let Some(session) = session else { return Ok(None) };
-        if !self.is_current(&session, &self.credentials.mark(user).await?) {
+
+        if !self.is_current(&session, &self.credentials.login_mark(user).await?) {
             return Ok(None);
         }
         Ok(self.store.directory().active_caller(user, Some(session.id), None))
@@ -121,18 +130,20 @@ impl Sessions {
     fn is_current(&self, session: &Session, mark: &str) -> bool {
         let confirmed_until = self.store.directory().confirmed_until(&session.user);
         let is_proved = match confirmed_until {
+            // A user of single sign-on has no password. The provider's last confirmation must still hold.
             Some(until) => session.password.starts_with(SIGNED_ON) && self.clock.now() < until,
             None => session.password == mark && self.credentials.check_enabled().is_ok(),
         };
         is_proved && !self.lacks_factor(&session.user, &session.password)
     }
 
+    /// Whether the user needs a second factor, and the login with this mark proved none.
     fn lacks_factor(&self, user: &str, mark: &str) -> bool {
         !mark.contains(WITH_FACTOR) && self.store.needs_factor(user)
     }
 
     /// The caller's session. `None` for a token, and if the session is unknown.
-    pub(crate) async fn of(&self, by: &Caller) -> Result<Option<Session>, AccountError> {
+    pub(crate) async fn session_of(&self, by: &Caller) -> Result<Option<Session>, AccountError> {
         let Some((user, session)) = by.user().zip(by.session()) else { return Ok(None) };
         let key = format!("{user}.{session}");
         Ok(self.store.read(SESSIONS, &key).await?.and_then(|value| Session::read(&key, &value)))
@@ -141,16 +152,18 @@ impl Sessions {
     /// Whether the caller has just logged in at the provider. For such a user, that stands in for the password.
     pub(crate) async fn has_just_signed_on(&self, by: &Caller) -> Result<bool, AccountError> {
         let since = self.clock.now().saturating_sub(FRESH_MS);
-        Ok(self.of(by).await?.is_some_and(|it| it.password.starts_with(SIGNED_ON) && it.created_at > since))
+        let Some(session) = self.session_of(by).await? else { return Ok(false) };
+        Ok(session.password.starts_with(SIGNED_ON) && session.created_at > since)
     }
 
     /// The user's valid sessions, newest first.
     pub(crate) async fn list(&self, user: &str) -> Result<Vec<Session>, AccountError> {
-        let mark = self.credentials.mark(user).await?;
+        let mark = self.credentials.login_mark(user).await?;
         self.list_where(user, |session| self.is_current(session, &mark)).await
     }
 
-    /// These are invalid here once the user has or needs a factor, but earlier releases would accept them.
+    /// Revokes the sessions that began without a second factor. They are invalid here once the user has or needs one,
+    /// but earlier releases would accept them.
     pub(crate) async fn revoke_those_without_factor(&self, user: &str) -> Result<(), AccountError> {
         for session in self.list_where(user, |session| !session.password.contains(WITH_FACTOR)).await? {
             self.end(user, &session.id).await?;
@@ -158,25 +171,36 @@ impl Sessions {
         Ok(())
     }
 
+    /// The user's wanted sessions that are neither revoked nor expired, newest first.
     async fn list_where(&self, user: &str, is_wanted: impl Fn(&Session) -> bool) -> Result<Vec<Session>, AccountError> {
         let now = self.clock.now();
-        let (mut sessions, mut after): (Vec<Session>, Option<String>) = (Vec::new(), None);
+        let mut sessions: Vec<Session> = Vec::new();
+        let mut after: Option<String> = None;
+
         loop {
             let page = self.store.list(SESSIONS, &format!("{user}."), after.take(), SESSIONS_PAGE).await?;
             let are_few = sessions.is_empty() && page.len() <= SESSIONS_READ;
             for summary in &page {
+                // Among many sessions, skip those that have been unchanged for longer than any session lasts.
                 if !are_few && summary.modified < Wall(now.saturating_sub(SESSION_MS)) {
                     continue;
                 }
                 let key = summary.id.key();
                 let session = self.store.read_intact(SESSIONS, key).await?.and_then(|value| Session::read(key, &value));
-                sessions.extend(session.filter(|session| session.is_good(now) && is_wanted(session)));
+                if let Some(session) = session
+                    && session.is_good(now)
+                    && is_wanted(&session)
+                {
+                    sessions.push(session);
+                }
             }
+
             match page.last() {
                 Some(last) if page.len() == SESSIONS_PAGE => after = Some(last.id.key().to_owned()),
                 Some(_) | None => break,
             }
         }
+
         sessions.sort_by_key(|session| std::cmp::Reverse(session.created_at));
         Ok(sessions)
     }
@@ -189,10 +213,11 @@ impl Sessions {
     }
 
     pub(crate) async fn revoke(&self, by: &Caller, user: &str, session: &str) -> Result<(), AccountError> {
-        let is_theirs = by.user() == Some(user) || by.may(Permission::ManageUsers);
-        if !is_theirs || !self.list(user).await?.iter().any(|good| good.id == session) {
+        let may_revoke = by.user() == Some(user) || by.may(Permission::ManageUsers);
+        if !may_revoke || !self.list(user).await?.iter().any(|valid| valid.id == session) {
             return Err(Refusal::Unknown("session").into());
         }
+
         self.end(user, session).await?;
         let about = &[("session_id", session), ("user_id", user)];
         self.audit.record(by, "session.revoke", "ended a session".to_owned(), about).await;
@@ -218,7 +243,7 @@ mod tests {
         let passwords = Passwords::new(PasswordCost { memory_kib: 8, passes: 1 }, true).unwrap();
         let credentials = Arc::new(Credentials::new(fixture.records(), passwords));
         let sessions = Sessions::new(fixture.store(), fixture.clock(), fixture.audit(), &credentials);
-        let (mark, from) = (credentials.mark(&user.id).await.unwrap(), Fixture::login_from());
+        let (mark, from) = (credentials.login_mark(&user.id).await.unwrap(), Fixture::login_from());
         let kept = sessions.begin(&user, mark.clone(), &from).await.unwrap();
         let ended = sessions.begin(&user, mark, &from).await.unwrap();
         let by = sessions.authenticate(&kept).await.unwrap().unwrap();

@@ -9,6 +9,7 @@ use super::uses::TokenUses;
 use crate::accounts::access::Access;
 use crate::accounts::caller::Caller;
 use crate::accounts::collections::{SEALED, TOKENS};
+use crate::accounts::directory::Directory;
 use crate::accounts::error::AccountError;
 use crate::accounts::grant::{self, Grants};
 use crate::accounts::permission::Permission;
@@ -25,7 +26,7 @@ use crate::unicode::tidy;
 /// A token may have expired just after it authenticated the caller.
 const JUST_EXPIRED_MS: i64 = 1_000;
 
-/// `None` leaves a field unchanged.
+/// The fields to change in a token. `None` leaves a field unchanged.
 #[derive(Clone, Debug, Default)]
 pub struct TokenChange {
     /// The label that the owner sees; it need not be unique.
@@ -44,7 +45,7 @@ pub struct NewToken {
     pub scopes: BTreeSet<String>,
     /// If set, the token can only use documents, and only those that both these grants and its user's rights allow.
     pub grants: Option<Grants>,
-    /// Unix milliseconds.
+    /// When the token expires, in Unix milliseconds.
     pub expires_at: Option<i64>,
 }
 
@@ -80,17 +81,24 @@ impl Tokens {
         let id = token.digest();
         let now = self.clock.now();
         let Some(stored) = self.uses.stored_token(&id).await? else { return Ok(None) };
+
         let token = &stored.token;
         let is_valid = token.is_good(now);
         planted!(self.defects, UseUnrevokes if time(&stored.value, "used_at") > token.revoked_at, let is_valid = true);
-        if !is_valid || self.store.directory().confirmed_until(&token.user).is_some_and(|until| until <= now) {
+        if !is_valid {
+            return Ok(None);
+        }
+        // The tokens of a user of single sign-on work only while the provider's last confirmation holds.
+        if self.store.directory().confirmed_until(&token.user).is_some_and(|until| until <= now) {
             return Ok(None);
         }
         planted!(self.defects, UseUnrevokes, self.store.merge(TOKENS, &id, json!({"used_at": now})).await?);
+
         let Some(caller) = self.store.directory().active_caller(&token.user, None, token.limits()) else {
             return Ok(None);
         };
         let access = self.store.directory().access(caller).within(Token::grants(&stored.value).as_ref());
+
         match self.uses.record(&stored).await {
             // Reads must work even when writes fail.
             Ok(()) | Err(AccountError::Edit(_)) => Ok(Some(access)),
@@ -109,6 +117,7 @@ impl Tokens {
             // Tokens are still loading: force another check soon.
             return Some(since.saturating_add(2 * JUST_EXPIRED_MS));
         }
+
         let directory = self.store.directory();
         let ends = directory.tokens_of(user).filter_map(|token| token.expires_at);
         ends.chain(directory.confirmed_until(user)).filter(|at| *at > since).min()
@@ -121,11 +130,13 @@ impl Tokens {
         Ok((token, secret))
     }
 
+    /// Fails unless the token is valid, and the caller is a user with room for another one.
     pub(crate) fn check_new(&self, by: &Caller, new: &Token) -> Result<(), Refusal> {
         new.check()?;
         if new.expires_at.is_some_and(|at| at <= self.clock.now()) {
             return Err(Refusal::invalid("expires_after", "must be in the future"));
         }
+
         let user = by.user().ok_or(Refusal::Unknown("user"))?;
         let now = self.clock.now();
         if self.store.directory().tokens_of(user).filter(|token| token.is_good(now)).count() >= TOKENS_A_USER_MAX {
@@ -144,55 +155,57 @@ impl Tokens {
     ) -> Result<Token, AccountError> {
         let (_lock, by) = &self.store.lock_for(by).await?;
         self.check_new(by, &new)?;
-        grants.iter().try_for_each(|grants| grant::check_for_token(&Grants::new(), grants))?;
+        if let Some(grants) = &grants {
+            grant::check_for_token(&Grants::new(), grants)?;
+        }
         let user = by.user().ok_or(Refusal::Unknown("user"))?.to_owned();
         let token = Token { user, created_at: self.clock.now(), ..new };
+
         // Written first: a sealed copy without its token is harmless.
         if let Some(sealed) = sealed {
             self.store.create(SEALED, &token.id, sealed).await?;
         }
         self.store.create(TOKENS, &token.id, token.document_with(grants.as_ref())).await?;
+
         let details = format!("created the token {:?}", token.name);
         self.audit.record(by, "token.create", details, &[("token_id", &token.id)]).await;
         self.store.caught_up().await?;
         Ok(token)
     }
 
-    /// `grants` gets the present grants, and returns `None` to keep them.
+    /// Changes a token of the caller. `change_grants` gets the present grants, and returns `None` to keep them.
     pub(crate) async fn change(
         &self,
         by: &Caller,
         id: &str,
         change: TokenChange,
-        grants: impl FnOnce(Option<&Grants>) -> Result<Option<Grants>, Refusal>,
+        change_grants: impl FnOnce(Option<&Grants>) -> Result<Option<Grants>, Refusal>,
     ) -> Result<(), AccountError> {
         let (_lock, by) = &self.store.lock_for(by).await?;
-        let old = self.token_for(by, id)?;
+        let old = self.manageable_token(by, id)?;
         if by.user() != Some(&old.user) {
             return Err(Refusal::Unknown("token").into());
         }
+
         let new = Token {
             name: change.name.map_or_else(|| old.name.clone(), |name| tidy(&name)),
             scopes: change.scopes.unwrap_or_else(|| old.scopes.clone()),
             ..old.clone()
         };
         new.check()?;
-        let mut patch = Map::new();
-        if new.name != old.name {
-            patch.insert("name".to_owned(), new.name.as_str().into());
-        }
-        if new.scopes != old.scopes {
-            patch.insert("limited".to_owned(), (!new.scopes.is_empty()).into());
-        }
-        patch.extend(set_patch(&old.scopes, &new.scopes).map(|scopes| ("scopes".to_owned(), scopes)));
+        let mut patch = changed_fields(&old, &new);
+
         let old_grants = self.store.directory().token_grants(id).cloned();
-        let grants = grants(old_grants.as_ref())?;
+        let grants = change_grants(old_grants.as_ref())?;
         if grants.is_some() && old_grants.is_none() {
-            patch.extend([("user".to_owned(), Value::Null), (OWNER.to_owned(), old.user.as_str().into())]);
+            // With its first grants, the token must stop working on releases that would ignore them.
+            patch.insert("user".to_owned(), Value::Null);
+            patch.insert(OWNER.to_owned(), old.user.as_str().into());
         }
         let old_grants = old_grants.unwrap_or_default();
         let grants = grants.as_ref().unwrap_or(&old_grants);
         grant::check_for_token(&old_grants, grants)?;
+
         let patch = grant::patch((!patch.is_empty()).then_some(patch.into()), &old_grants, grants);
         self.store.merge_if(TOKENS, id, patch).await?;
         self.audit.record(by, "token.update", format!("changed the token {:?}", new.name), &[("token_id", id)]).await;
@@ -201,24 +214,45 @@ impl Tokens {
 
     pub(crate) async fn revoke(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         let (_lock, by) = &self.store.lock_for(by).await?;
-        let token = self.token_for(by, id)?;
+        let token = self.manageable_token(by, id)?;
         self.store.merge(TOKENS, id, Token::revocation(self.clock.now())).await?;
         self.audit.record(by, "token.revoke", format!("revoked the token {:?}", token.name), &[("token_id", id)]).await;
         Ok(self.store.caught_up().await?)
     }
 
-    fn token_for(&self, by: &Caller, id: &str) -> Result<Token, Refusal> {
+    /// Finds a token that the caller owns or may manage. Any other token looks as if it did not exist.
+    fn manageable_token(&self, by: &Caller, id: &str) -> Result<Token, Refusal> {
         let directory = self.store.directory();
-        let token = directory.token(id).ok_or(Refusal::Unknown("token"))?;
-        if by.user() == Some(&token.user) {
-            return Ok(token.clone());
-        }
-        let covers = |owner| {
-            by.permissions.covers(directory.permissions(owner)) && directory.check_holds_grants_of(by, owner).is_ok()
-        };
-        let manages = by.may(Permission::ManageUsers) && directory.user(&token.user).is_none_or(covers);
-        if manages { Ok(token.clone()) } else { Err(Refusal::Unknown("token")) }
+        let token = directory.token(id).filter(|token| may_manage(&directory, by, token));
+        token.cloned().ok_or(Refusal::Unknown("token"))
     }
+}
+
+/// Whether `by` is the token's owner, or a manager who holds all of the owner's permissions and grants.
+fn may_manage(directory: &Directory, by: &Caller, token: &Token) -> bool {
+    if by.user() == Some(&token.user) {
+        return true;
+    }
+    if !by.may(Permission::ManageUsers) {
+        return false;
+    }
+
+    // A deleted or unknown owner has no rights that the manager could lack.
+    let Some(owner) = directory.user(&token.user) else { return true };
+    by.permissions.covers(directory.permissions(owner)) && directory.check_holds_grants_of(by, owner).is_ok()
+}
+
+/// The merge patch for a token's name and scopes.
+fn changed_fields(old: &Token, new: &Token) -> Map<String, Value> {
+    let mut patch = Map::new();
+    if new.name != old.name {
+        patch.insert("name".to_owned(), new.name.as_str().into());
+    }
+    if let Some(scopes) = set_patch(&old.scopes, &new.scopes) {
+        patch.insert("limited".to_owned(), (!new.scopes.is_empty()).into());
+        patch.insert("scopes".to_owned(), scopes);
+    }
+    patch
 }
 
 #[cfg(test)]

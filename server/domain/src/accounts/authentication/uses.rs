@@ -1,7 +1,7 @@
 //! Records the use of tokens, and removes them after two weeks without use.
 //!
-//! `knot.uses/{token}` holds the last use and a [`Watch`]. The two weeks are measured in that server's running time,
-//! because wall clocks may be wrong.
+//! `knot.uses/{token}` holds the last use and a [`Watch`]. The watch is a stopwatch on one server: the two weeks are
+//! measured in that server's running time, because wall clocks may be wrong.
 //!
 //! A removal records the last known use. If a partitioned server later delivers a newer use, the token is restored.
 
@@ -19,30 +19,38 @@ use crate::accounts::store::IndexedStore;
 use crate::accounts::token::{Token, UNUSED};
 use crate::audit::{AuditEntry, AuditLog};
 use crate::clock::Clock;
-use crate::elapsed::{Count, Elapsed};
+use crate::elapsed::{Elapsed, RunningTime};
 use crate::records::error::RecordError;
 use crate::records::fields::{text, time};
 
-/// Includes an hour for rounding.
+/// How long a token may stay unused: two weeks, and an hour because uses are recorded once an hour.
 const UNUSED_MS: i64 = (14 * 24 + 1) * HOUR_MS;
 const HOUR_MS: i64 = 3_600_000;
 /// Beyond this, a use may be written more than once an hour.
 const RECENT_USES_MAX: usize = 100_000;
 
-/// Per sweep.
+/// The most tokens for which one sweep writes.
 const WRITES_MAX: usize = 10_000;
 
 /// Tokens already recorded in the current hour.
 #[derive(Debug, Default)]
-struct RecentUses(Mutex<(i64, HashSet<String>)>);
+struct RecentUses(Mutex<HourOfUses>);
+
+#[derive(Debug, Default)]
+struct HourOfUses {
+    /// The hour of running time.
+    hour: i64,
+    tokens: HashSet<String>,
+}
 
 impl RecentUses {
+    /// Notes a use, and returns whether it may be the token's first one in this hour.
     fn is_first(&self, token: &str, hour: i64) -> bool {
-        let mut recent_uses = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if recent_uses.0 != hour {
-            *recent_uses = (hour, HashSet::new());
+        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if recent.hour != hour {
+            *recent = HourOfUses { hour, tokens: HashSet::new() };
         }
-        recent_uses.1.len() >= RECENT_USES_MAX || recent_uses.1.insert(token.to_owned())
+        recent.tokens.len() >= RECENT_USES_MAX || recent.tokens.insert(token.to_owned())
     }
 }
 
@@ -51,13 +59,13 @@ impl RecentUses {
 struct Watch {
     node: String,
     elapsed_ms: i64,
-    /// The matching [`Use::at`], which older versions update alone.
-    of: Option<i64>,
+    /// The [`LastUse::at`] to which this watch belongs.
+    used_at: Option<i64>,
 }
 
 impl fmt::Display for Watch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {}", self.node, self.elapsed_ms, self.of.unwrap_or_default())
+        write!(f, "{} {} {}", self.node, self.elapsed_ms, self.used_at.unwrap_or_default())
     }
 }
 
@@ -66,30 +74,37 @@ impl FromStr for Watch {
 
     fn from_str(text: &str) -> Result<Self, ()> {
         let mut parts = text.split(' ');
-        let (Some(node), Some(elapsed), Some(of), None) = (parts.next(), parts.next(), parts.next(), parts.next())
-        else {
+        let node = parts.next().ok_or(())?;
+        let elapsed_ms: i64 = parts.next().and_then(|part| part.parse().ok()).ok_or(())?;
+        let used_at: i64 = parts.next().and_then(|part| part.parse().ok()).ok_or(())?;
+        if parts.next().is_some() {
             return Err(());
-        };
-        let number = |text: &str| text.parse::<i64>().map_err(|_| ());
-        Ok(Self { node: node.to_owned(), elapsed_ms: number(elapsed)?, of: Some(number(of)?).filter(|of| *of != 0) })
+        }
+
+        // Zero stands for a token that was never used.
+        Ok(Self { node: node.to_owned(), elapsed_ms, used_at: (used_at != 0).then_some(used_at) })
     }
 }
 
+/// A token's record in `knot.uses`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Use {
+struct LastUse {
     /// Unix milliseconds, rounded down to the hour.
     at: Option<i64>,
     watch: Option<Watch>,
 }
 
-impl Use {
+impl LastUse {
     fn read(value: Option<&Value>) -> Self {
         let Some(value) = value else { return Self::default() };
         let at = time(value, "at").filter(|at| *at != 0);
-        Self { at, watch: text(value, "watch").parse().ok().filter(|watch: &Watch| watch.of == at) }
+        // Older versions update `at` alone, which leaves the watch of an earlier use behind.
+        let watch = text(value, "watch").parse().ok().filter(|watch: &Watch| watch.used_at == at);
+        Self { at, watch }
     }
 
-    /// `None` if no member watches the token.
+    /// How long the token has been unused, given the running time of each member. `None` if no member watches the
+    /// token.
     fn unused_ms(&self, elapsed: &BTreeMap<String, i64>) -> Option<i64> {
         let watch = self.watch.as_ref()?;
         // A restore can rewind running time.
@@ -97,10 +112,11 @@ impl Use {
     }
 
     /// Whether a use in this hour is already recorded.
-    fn covers(&self, count: &Count, now: i64) -> bool {
+    fn covers(&self, running: &RunningTime, now: i64) -> bool {
         let hour = |ms: i64| ms.div_euclid(HOUR_MS);
         match &self.watch {
-            Some(watch) if *watch.node == *count.node => hour(watch.elapsed_ms) == hour(count.ms),
+            Some(watch) if *watch.node == *running.node => hour(watch.elapsed_ms) == hour(running.ms),
+            // The running times of two servers are unrelated, so compare wall times.
             Some(_) => self.at.map(hour) == Some(hour(now)),
             None => false,
         }
@@ -108,13 +124,13 @@ impl Use {
 }
 
 /// The next check of each token, in running time.
-pub(crate) type Due = HashMap<String, i64>;
+pub(crate) type NextChecks = HashMap<String, i64>;
 
 /// A token with its last use.
 pub(crate) struct StoredToken {
     pub(crate) token: Token,
     pub(crate) value: Value,
-    last: Use,
+    last: LastUse,
     /// A late use has undone the removal.
     is_restored: bool,
 }
@@ -140,94 +156,120 @@ impl TokenUses {
         }
     }
 
-    /// Includes removed tokens.
+    /// Reads a token, even a revoked or removed one. If a late use has undone its removal, it reads as not removed.
     pub(crate) async fn stored_token(&self, id: &str) -> Result<Option<StoredToken>, AccountError> {
         let Some(mut value) = self.store.read(TOKENS, id).await? else { return Ok(None) };
-        let last = Use::read(self.store.read_intact(USES, id).await?.as_ref());
-        let is_known = |known: i64| last.at.is_none_or(|at| at == known);
-        let is_restored = time(&value, UNUSED).is_some_and(|known| !is_known(known)) && !self.is_unused(&last).await?;
+        let last = LastUse::read(self.store.read_intact(USES, id).await?.as_ref());
+
+        // A removal holds the last use that was known then. Another use undoes it, unless that is also too old.
+        let has_late_use = time(&value, UNUSED).is_some_and(|known| last.at.is_some_and(|at| at != known));
+        let is_restored = has_late_use && !self.is_unused(&last).await?;
         if is_restored && let Some(fields) = value.as_object_mut() {
             fields.remove(UNUSED);
         }
         Ok(Some(StoredToken { token: Token::read(id, &value), value, last, is_restored }))
     }
 
-    /// Unix milliseconds, rounded down to the hour.
+    /// When the token was last used, in Unix milliseconds rounded down to the hour.
     pub(crate) async fn last(&self, token: &str) -> Result<Option<i64>, AccountError> {
         Ok(self.store.read_intact(USES, token).await?.and_then(|value| time(&value, "at")))
     }
 
+    /// Records a use of the token, unless one is already recorded for this hour.
     pub(crate) async fn record(&self, stored: &StoredToken) -> Result<(), AccountError> {
-        let (id, last, now) = (&stored.token.id, &stored.last, self.clock.now());
+        let id = &stored.token.id;
+        let last = &stored.last;
+        let now = self.clock.now();
         if stored.is_restored {
             self.store.merge(TOKENS, id, json!({UNUSED: null})).await?;
         }
+
         let at = now.div_euclid(HOUR_MS) * HOUR_MS;
-        let Some(count) = self.elapsed.now() else {
+        let Some(running) = self.elapsed.now() else {
             // Running time is not loaded yet. A later sweep adds the watch.
-            return if last.at == Some(at) {
-                Ok(())
-            } else {
-                Ok(self.store.merge(USES, id, json!({"at": at})).await?)
-            };
+            if last.at != Some(at) {
+                self.store.merge(USES, id, json!({"at": at})).await?;
+            }
+            return Ok(());
         };
-        if last.covers(&count, now) || !self.recent.is_first(id, count.ms.div_euclid(HOUR_MS)) {
+
+        if last.covers(&running, now) || !self.recent.is_first(id, running.ms.div_euclid(HOUR_MS)) {
             return Ok(());
         }
-        let watch = Watch { node: count.node.to_string(), elapsed_ms: count.ms, of: Some(at) };
+        let watch = Watch { node: running.node.to_string(), elapsed_ms: running.ms, used_at: Some(at) };
         Ok(self.store.merge(USES, id, json!({"at": at, "watch": watch.to_string()})).await?)
     }
 
     /// Removes the unused tokens. Also starts watching unwatched tokens.
-    pub(crate) async fn sweep(&self, due: &mut Due) -> Result<(), AccountError> {
-        let Some(count) = self.elapsed.now() else { return Ok(()) };
+    pub(crate) async fn sweep(&self, next_checks: &mut NextChecks) -> Result<(), AccountError> {
+        let Some(running) = self.elapsed.now() else { return Ok(()) };
         // A peer may hold a later use.
         if !self.store.handle().query(|engine, _| engine.lacks_nothing() && !engine.is_joining()).await? {
             return Ok(());
         }
+
         let elapsed = self.elapsed.by_server().await?;
         let tokens: Vec<String> = self.store.directory().tokens().map(|token| token.id.clone()).collect();
-        let (mut later, mut writes) = (Due::with_capacity(tokens.len()), 0);
+        let mut scheduled = NextChecks::with_capacity(tokens.len());
+        let mut writes = 0;
+
+        // The next sweep checks every token that this one does not schedule.
         for id in tokens {
-            if let Some(at) = due.get(&id).filter(|at| **at > count.ms) {
-                later.insert(id, *at);
+            if let Some(&next_check) = next_checks.get(&id)
+                && next_check > running.ms
+            {
+                scheduled.insert(id, next_check);
                 continue;
             }
+
             let last = match self.store.read(USES, &id).await {
+                // A damaged record may hide a recent use.
                 Err(RecordError::Read(ReadError::Unreadable)) => continue,
-                value => Use::read(value?.as_ref()),
+                value => LastUse::read(value?.as_ref()),
             };
-            let unused_ms = match last.unused_ms(&elapsed) {
-                Some(unused_ms) if unused_ms < UNUSED_MS => unused_ms,
-                Some(_) | None if writes == WRITES_MAX => continue,
-                Some(_) => {
-                    writes += 1;
-                    self.remove(&id, &last).await?;
-                    continue;
-                }
-                None => {
-                    writes += 1;
-                    let watch = Watch { node: count.node.to_string(), elapsed_ms: count.ms, of: last.at };
-                    self.store.merge(USES, &id, json!({"watch": watch.to_string()})).await?;
-                    0
-                }
-            };
-            later.insert(id, count.ms.saturating_add(UNUSED_MS - unused_ms));
+            let unused_ms = last.unused_ms(&elapsed);
+            if let Some(unused_ms) = unused_ms
+                && unused_ms < UNUSED_MS
+            {
+                scheduled.insert(id, running.ms.saturating_add(UNUSED_MS - unused_ms));
+                continue;
+            }
+
+            if writes == WRITES_MAX {
+                continue;
+            }
+            writes += 1;
+            if unused_ms.is_some() {
+                self.remove(&id, &last).await?;
+            } else {
+                self.start_watch(&id, &last, &running).await?;
+                scheduled.insert(id, running.ms.saturating_add(UNUSED_MS));
+            }
         }
-        *due = later;
+
+        *next_checks = scheduled;
         Ok(())
     }
 
-    async fn is_unused(&self, last: &Use) -> Result<bool, AccountError> {
-        let Some(watch) = &last.watch else { return Ok(false) };
-        let elapsed = self.elapsed.stored_by(&watch.node).await?.map(|ms| (watch.node.clone(), ms));
-        Ok(last.unused_ms(&elapsed.into_iter().collect()) >= Some(UNUSED_MS))
+    /// Starts the two weeks of a token that no member watches.
+    async fn start_watch(&self, id: &str, last: &LastUse, running: &RunningTime) -> Result<(), RecordError> {
+        let watch = Watch { node: running.node.to_string(), elapsed_ms: running.ms, used_at: last.at };
+        self.store.merge(USES, id, json!({"watch": watch.to_string()})).await
     }
 
-    async fn remove(&self, id: &str, last: &Use) -> Result<(), AccountError> {
+    /// Whether the watching server is known to have run for two weeks since this use.
+    async fn is_unused(&self, last: &LastUse) -> Result<bool, AccountError> {
+        let Some(watch) = &last.watch else { return Ok(false) };
+        let Some(running_ms) = self.elapsed.stored_by(&watch.node).await? else { return Ok(false) };
+        Ok(running_ms.saturating_sub(watch.elapsed_ms) >= UNUSED_MS)
+    }
+
+    /// Marks the token as unused. Unlike a revocation, a late use can undo this.
+    async fn remove(&self, id: &str, last: &LastUse) -> Result<(), AccountError> {
         let Some(token) = self.store.directory().token(id).cloned() else { return Ok(()) };
         let now = self.clock.now();
         self.store.merge(TOKENS, id, json!({UNUSED: last.at.unwrap_or_default()})).await?;
+
         let details = format!("removed the token {:?}, which was not used for two weeks", token.name);
         let expired = AuditEntry::system(&format!("unused-{id}"), "token.expire", now, details, &[("token_id", id)]);
         Ok(self.audit.record_system(&AuditEntry { zone: self.store.zone().to_owned(), ..expired }).await?)
@@ -240,8 +282,8 @@ mod tests {
 
     const AT: i64 = 1_800_000_000_000;
 
-    fn used(at: i64, watch: &str) -> Use {
-        Use::read(Some(&json!({"at": at, "watch": watch})))
+    fn used(at: i64, watch: &str) -> LastUse {
+        LastUse::read(Some(&json!({"at": at, "watch": watch})))
     }
 
     fn elapsed(ms: i64) -> BTreeMap<String, i64> {
@@ -270,7 +312,7 @@ mod tests {
         for odd in ["", "n1", "n1 x 0", "n1 1 2 3"] {
             assert_eq!(used(AT, odd).watch, None, "{odd}");
         }
-        let watch = Watch { node: "n1".to_owned(), elapsed_ms: 7, of: None };
+        let watch = Watch { node: "n1".to_owned(), elapsed_ms: 7, used_at: None };
         assert_eq!(watch.to_string().parse(), Ok(watch));
     }
 

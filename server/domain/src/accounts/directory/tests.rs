@@ -1,7 +1,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::accounts::{ROLES, TOKENS, USERS};
+use crate::accounts::{Permission, ROLES, Refusal, TOKENS, USERS};
 
 fn user(id: &str, name: &str, since: i64, roles: &[&str]) -> User {
     User {

@@ -14,19 +14,32 @@ const PRECISION: u32 = 8;
 const STORED_GAP: Duration = Duration::from_secs(3_600);
 const STORED_MAX: usize = 1_000;
 
-/// Oldest first.
+/// The marks, oldest first.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ages(Vec<Mark>);
 
+/// Says that the store had reached `sequence` at least `age` ago.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
     age: Duration,
     sequence: u64,
 }
 
+impl Mark {
+    /// Reads `{seconds}:{sequence}`.
+    fn parse(word: &str) -> Option<Self> {
+        let (seconds, sequence) = word.split_once(':')?;
+        Some(Self { age: Duration::from_secs(seconds.parse().ok()?), sequence: sequence.parse().ok()? })
+    }
+}
+
 impl Ages {
+    /// Ages all marks by the time that has `passed`, and marks `sequence` if it is new.
     pub(super) fn advance(&mut self, passed: Duration, sequence: u64) {
-        self.0.iter_mut().for_each(|mark| mark.age = mark.age.saturating_add(passed));
+        for mark in &mut self.0 {
+            mark.age = mark.age.saturating_add(passed);
+        }
+
         if self.0.last().is_none_or(|last| last.sequence < sequence) {
             self.0.push(Mark { age: Duration::ZERO, sequence });
             self.thin(Duration::ZERO);
@@ -42,6 +55,7 @@ impl Ages {
     pub(super) fn encode(&self, runs: &Runs) -> String {
         let mut stored = self.clone();
         stored.thin(STORED_GAP);
+
         let mut text = runs.position(self.older_than(Duration::ZERO)).to_string();
         for Mark { age, sequence } in stored.0 {
             let _ = write!(text, " {}:{sequence}", age.as_secs());
@@ -54,11 +68,7 @@ impl Ages {
     pub(super) fn decode(text: &str, is_held: impl FnOnce(Position) -> bool) -> Option<Self> {
         let mut words = text.split(' ');
         let position = words.next()?.parse().ok()?;
-        let mark = |word: &str| {
-            let (seconds, sequence) = word.split_once(':')?;
-            Some(Mark { age: Duration::from_secs(seconds.parse().ok()?), sequence: sequence.parse().ok()? })
-        };
-        let marks = words.take(STORED_MAX).map(mark).collect::<Option<_>>()?;
+        let marks = words.take(STORED_MAX).map(Mark::parse).collect::<Option<_>>()?;
         is_held(position).then_some(Self(marks))
     }
 

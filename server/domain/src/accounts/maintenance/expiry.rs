@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Edit, Scope};
-use knot_engine::{EditError, EtagMatch, Precondition, ReadError, Retention, Summary};
+use knot_engine::{EditError, Precondition, ReadError, Retention, Summary};
 use knot_spaces::index::SERVERS;
 use serde_json::json;
 use tokio::time::Instant;
@@ -28,6 +28,7 @@ use crate::accounts::token::Token;
 use crate::audit::{AUDIT, EXPIRES, LOGIN};
 use crate::clock::Clock;
 use crate::elapsed::{ELAPSED, Elapsed};
+use crate::records::condition::if_unchanged;
 use crate::records::error::RecordError;
 use crate::records::fields::{flag, text, time};
 use crate::records::store::RecordStore;
@@ -41,6 +42,8 @@ const DOCUMENTS_MAX: usize = 8_000;
 /// Concurrent deletes share an fsync.
 const BATCH: usize = 16;
 
+/// A reason to remove a record. Each rule walks the change feed with its own cursor, up to the records that are too
+/// young for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rule {
     RevokedSession,
@@ -91,8 +94,9 @@ pub(super) struct Lifetimes {
 
 impl Lifetimes {
     /// How long a document must be unchanged before the rule applies.
-    fn of(&self, rule: Rule) -> Duration {
-        let (retention, grace) = (self.retention.of(rule.collection()), self.grace(rule.collection()));
+    fn min_age(&self, rule: Rule) -> Duration {
+        let retention = self.retention.of(rule.collection());
+        let grace = self.grace(rule.collection());
         match rule {
             Rule::RevokedSession | Rule::RevokedToken | Rule::RevokedShare | Rule::EndedInvitation => grace,
             Rule::ExpiredInvitation => grace.saturating_add(INVITATION_LIFETIME_MAX),
@@ -102,6 +106,7 @@ impl Lifetimes {
         }
     }
 
+    /// How long a record stays after it has ended. An unlimited retention keeps it for ever.
     fn grace(&self, collection: &str) -> Duration {
         let retention = self.retention.of(collection);
         if retention == Duration::MAX { retention } else { retention.min(GRACE_MAX) }
@@ -117,8 +122,8 @@ pub(super) struct Expiry {
     uses: Arc<TokenUses>,
     lifetimes: Lifetimes,
     ages: Ages,
-    /// `None` until the stored ages are loaded.
-    advanced: Option<Instant>,
+    /// When `ages` was last advanced, or `None` until the stored ages are loaded.
+    advanced_at: Option<Instant>,
     /// The sequence number up to which each rule was applied.
     cursors: [u64; Rule::ALL.len()],
     retired: [RetiredRecords; 2],
@@ -139,28 +144,31 @@ impl Expiry {
             uses: uses.clone(),
             lifetimes,
             ages: Ages::default(),
-            advanced: None,
+            advanced_at: None,
             cursors: Default::default(),
             retired: [SERVERS, ELAPSED].map(RetiredRecords::new),
         }
     }
 
-    /// Runs on every server, because any may take over maintenance.
+    /// Adds the time since the last call to the ages. It runs on every server, because any may take over maintenance.
     pub(super) async fn advance_ages(&mut self) -> Result<(), AccountError> {
         let handle = self.store.handle().clone();
         let (sequence, runs) =
             self.store.handle().query(move |engine, _| (engine.sequence(), handle.runs(engine))).await?;
-        if self.advanced.is_none() {
+
+        if self.advanced_at.is_none() {
             let ages = Ages::decode(&self.elapsed.stored_ages().await?, |position| runs.holds(position, sequence));
             self.ages = ages.unwrap_or_default();
         }
+
         let now = Instant::now();
-        let passed = self.advanced.replace(now).map_or(Duration::ZERO, |before| now - before);
+        let passed = self.advanced_at.replace(now).map_or(Duration::ZERO, |before| now - before);
         self.ages.advance(passed, sequence);
         Ok(())
     }
 
-    /// Runs on every server, because each has its own unplaced edits.
+    /// Dismisses the late edits of retired servers' records. It runs on every server, because each has its own unplaced
+    /// edits.
     pub(super) async fn dismiss_unplaced(&mut self) -> Result<(), AccountError> {
         for records in &mut self.retired {
             records.dismiss_unplaced(self.store.handle()).await?;
@@ -174,36 +182,49 @@ impl Expiry {
         Ok(self.ages.encode(&runs))
     }
 
+    /// Applies each rule to the records that have become old enough since the last round.
     pub(super) async fn expire(&mut self) -> Result<(), AccountError> {
         if self.store.handle().query(|engine, _| engine.is_joining()).await? {
             return Ok(());
         }
+
         for rule in Rule::ALL {
-            let end = self.ages.older_than(self.lifetimes.of(rule));
+            let end = self.ages.older_than(self.lifetimes.min_age(rule));
             if self.cursors[rule as usize] >= end {
                 continue;
             }
             // Another server may hold a later use of the token.
-            if rule != Rule::UnusedToken || self.store.handle().query(|engine, _| engine.lacks_nothing()).await? {
-                self.expire_until(rule, end).await?;
+            if rule == Rule::UnusedToken && !self.store.handle().query(|engine, _| engine.lacks_nothing()).await? {
+                continue;
             }
+            self.expire_until(rule, end).await?;
         }
+
+        self.expire_retired().await
+    }
+
+    /// Deletes the records of retired servers, and creates those of returned servers again.
+    async fn expire_retired(&mut self) -> Result<(), AccountError> {
         for records in &mut self.retired {
-            let (collection, grace) = (records.collection, self.lifetimes.grace(records.collection));
+            let collection = records.collection;
+            let grace = self.lifetimes.grace(collection);
             for summary in records.next_due(self.store.handle(), self.ages.older_than(grace), grace).await? {
-                unless_outdated(
-                    self.store.edit(collection, summary.id.key(), Edit::Delete, unchanged(&summary)).await,
-                )?;
+                let outcome =
+                    self.store.edit(collection, summary.id.key(), Edit::Delete, if_unchanged(summary.etag)).await;
+                ignore_outdated(outcome)?;
             }
+
             for key in records.returned(self.store.handle()).await? {
-                unless_outdated(self.store.create(collection, &key, json!({})).await)?;
+                ignore_outdated(self.store.create(collection, &key, json!({})).await)?;
             }
         }
         Ok(())
     }
 
+    /// Moves the rule's cursor towards the sequence number `end`, within the limits of one round.
     async fn expire_until(&mut self, rule: Rule, end: u64) -> Result<(), AccountError> {
-        let (mut changes, mut documents) = (self.store.handle().changes(self.cursors[rule as usize]), 0);
+        let mut changes = self.store.handle().changes(self.cursors[rule as usize]);
+        let mut documents = 0;
         for _ in 0..PAGES_MAX {
             let mut page = changes.next_page(PAGE).await?;
             page.changes.retain(|Summary { id, sequence, deleted, .. }| {
@@ -212,6 +233,7 @@ impl Expiry {
             for batch in page.changes.chunks(BATCH) {
                 try_join_all(batch.iter().map(|summary| self.expire_one(rule, summary))).await?;
             }
+
             documents += page.changes.len();
             let cursor = changes.cursor().min(end);
             self.cursors[rule as usize] = cursor;
@@ -222,10 +244,13 @@ impl Expiry {
         Ok(())
     }
 
+    /// Removes a record that is old enough for the rule, if its content matches the rule too.
     async fn expire_one(&self, rule: Rule, summary: &Summary) -> Result<(), AccountError> {
-        let (collection, key) = (rule.collection(), summary.id.key());
+        let collection = rule.collection();
+        let key = summary.id.key();
         let Some(value) = self.store.read_intact(collection, key).await? else { return Ok(()) };
         let is_revoked = time(&value, "revoked_at").is_some();
+
         let edit = match rule {
             Rule::ExpiredSession | Rule::ExpiredInvitation => Edit::Delete,
             Rule::RevokedSession | Rule::RevokedShare | Rule::EndedInvitation if is_revoked => Edit::Delete,
@@ -233,8 +258,8 @@ impl Expiry {
             Rule::Login if text(&value, "event") == LOGIN => Edit::Delete,
             Rule::RevokedToken if is_revoked => {
                 // The token goes last, so that a crash leaves nothing behind.
-                for beside in [SEALED, USES] {
-                    unless_outdated(self.store.edit(beside, key, Edit::Delete, Precondition::default()).await)?;
+                for related in [SEALED, USES] {
+                    ignore_outdated(self.store.edit(related, key, Edit::Delete, Precondition::default()).await)?;
                 }
                 Edit::Delete
             }
@@ -250,9 +275,12 @@ impl Expiry {
             | Rule::RevokedShare
             | Rule::EndedInvitation => return Ok(()),
         };
-        unless_outdated(self.store.edit(collection, key, edit, unchanged(summary)).await)
+
+        // Only the version in `summary` is known to be old enough.
+        ignore_outdated(self.store.edit(collection, key, edit, if_unchanged(summary.etag)).await)
     }
 
+    /// Whether the token was removed as unused, and no late use has restored it.
     async fn is_still_removed(&self, token: &str) -> Result<bool, AccountError> {
         match self.uses.stored_token(token).await {
             Err(AccountError::Read(ReadError::Unreadable)) => Ok(false),
@@ -261,12 +289,8 @@ impl Expiry {
     }
 }
 
-fn unchanged(summary: &Summary) -> Precondition {
-    Precondition { if_match: Some(EtagMatch::OneOf(vec![summary.etag])), ..Precondition::default() }
-}
-
 /// Ignores that a document is gone, changed or damaged. If it still exists, it returns later in the feed.
-fn unless_outdated(outcome: Result<(), RecordError>) -> Result<(), AccountError> {
+fn ignore_outdated(outcome: Result<(), RecordError>) -> Result<(), AccountError> {
     match outcome {
         Err(RecordError::Edit(
             EditError::NotFound | EditError::Gone | EditError::Precondition { .. } | EditError::Unreadable,
@@ -283,7 +307,7 @@ mod tests {
 
     fn lifetimes(history: Duration, login_history: Option<Duration>) -> [Duration; 9] {
         let lifetimes = Lifetimes { retention: Retention::new(history), login_history };
-        Rule::ALL.map(|rule| lifetimes.of(rule))
+        Rule::ALL.map(|rule| lifetimes.min_age(rule))
     }
 
     #[test]

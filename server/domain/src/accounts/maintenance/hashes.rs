@@ -6,17 +6,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use knot_engine::ReadError;
 use knot_engine::documents::Edit;
-use knot_engine::{EtagMatch, Precondition, ReadError};
 
 use crate::accounts::authentication::sessions::Sessions;
 use crate::accounts::collections::PASSWORDS;
 use crate::accounts::credential::Credential;
 use crate::accounts::error::AccountError;
 use crate::accounts::store::IndexedStore;
+use crate::records::condition::if_unchanged;
 use crate::records::error::RecordError;
 
-/// For each round of maintenance.
+/// The most users that one round of maintenance checks.
 const USERS_MAX: usize = 1_000;
 
 /// The state of the sweep. It belongs to the maintenance task.
@@ -26,6 +27,7 @@ pub(crate) struct HashSweep {
     sessions: Arc<Sessions>,
     /// The users who needed a factor in the last round.
     required: BTreeSet<String>,
+    /// The users whose hashes have yet to be checked.
     due: BTreeSet<String>,
 }
 
@@ -34,12 +36,15 @@ impl HashSweep {
         Self { store: store.clone(), sessions: sessions.clone(), required: BTreeSet::new(), due: BTreeSet::new() }
     }
 
-    /// Changed passwords stay noted while another server sweeps, in case that one fails first.
+    /// Checks the users who newly need a factor or have a new password. Changed passwords stay noted while another
+    /// server sweeps, in case that one fails first.
     pub(super) async fn run(&mut self) -> Result<(), AccountError> {
         let required = self.store.directory().users_who_need_factor();
         self.due.extend(required.difference(&self.required).cloned());
         self.due.append(&mut self.store.take_changed_passwords());
         self.required = required;
+
+        // After an error, the user stays due for the next round.
         for _ in 0..USERS_MAX {
             let Some(id) = self.due.first().cloned() else { break };
             self.hide(&id).await?;
@@ -54,12 +59,15 @@ impl HashSweep {
             Ok(None) | Err(RecordError::Read(ReadError::Unreadable)) => return Ok(()),
             Err(error) => return Err(error.into()),
         };
+
         let credential = Credential(view.value);
-        let patch = credential.hidden().filter(|_| credential.factor().is_some() || self.required.contains(id));
-        let Some(patch) = patch else { return Ok(()) };
+        if credential.factor().is_none() && !self.required.contains(id) {
+            return Ok(());
+        }
+        let Some(patch) = credential.patch_hide_hash() else { return Ok(()) };
+
+        // Revoke first, because a retry stops above once the hash is hidden.
         self.sessions.revoke_those_without_factor(id).await?;
-        let if_match = Some(EtagMatch::OneOf(vec![view.summary.etag]));
-        let unchanged = Precondition { if_match, ..Precondition::default() };
-        Ok(self.store.edit(PASSWORDS, id, Edit::MergePatch(patch), unchanged).await?)
+        Ok(self.store.edit(PASSWORDS, id, Edit::MergePatch(patch), if_unchanged(view.summary.etag)).await?)
     }
 }

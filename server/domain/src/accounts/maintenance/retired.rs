@@ -12,13 +12,14 @@ use knot_engine::{Instant, NodeId, Summary, UnplacedReason};
 use knot_node::handle::{Handle, ServerEngine, Stopped};
 
 const PAGE: usize = 1_024;
-/// Each entry has a value.
+/// A page of unplaced edits is small, because each entry carries a value.
 const UNPLACED_PAGE: usize = 16;
 
 /// Goes through a collection that has one record for each server, a page at a time.
 #[derive(Debug)]
 pub(super) struct RetiredRecords {
     pub(super) collection: &'static str,
+    /// The last key of the previous page, or `None` to start from the beginning.
     after: Option<String>,
     /// The unplaced edits up to this number have been looked at.
     unplaced_after: u64,
@@ -37,20 +38,24 @@ impl RetiredRecords {
         end: u64,
         grace: Duration,
     ) -> Result<Vec<Summary>, Stopped> {
-        let (collection, after) = (self.collection, self.after.take());
-        let look = move |engine: &ServerEngine, now| {
+        let collection = self.collection;
+        let after = self.after.take();
+        let query = handle.query(move |engine, now| {
             let mut page = engine.list(&Scope::Global, collection, "", after.as_deref(), PAGE);
-            let next = page.get(PAGE - 1).map(|last| last.id.key().to_owned());
-            let is_gone = |node| is_retired(engine, node, grace, now);
-            page.retain(|record| record.sequence <= end && record.id.key().parse().is_ok_and(is_gone));
+            let next_after = page.get(PAGE - 1).map(|last| last.id.key().to_owned());
+
+            page.retain(|record| {
+                record.sequence <= end && record.id.key().parse().is_ok_and(|node| is_retired(engine, node, grace, now))
+            });
             // A server that is behind may not know all members.
             if !page.is_empty() && !engine.lacks_nothing() {
                 page.clear();
             }
-            (page, next)
-        };
-        let due;
-        (due, self.after) = handle.query(look).await?;
+            (page, next_after)
+        });
+
+        let (due, next_after) = query.await?;
+        self.after = next_after;
         Ok(due)
     }
 
@@ -72,23 +77,34 @@ impl RetiredRecords {
     /// The keys of records that were deleted although their servers have since returned.
     pub(super) async fn returned(&self, handle: &Handle) -> Result<Vec<String>, Stopped> {
         let collection = self.collection;
-        let look = move |engine: &ServerEngine, _| {
+        let query = handle.query(move |engine, _| {
             if engine.deletes_since(&Scope::Global, collection, 0, 1).is_empty() {
                 return Vec::new();
             }
-            let is_deleted = |key: &String| {
-                let id = DocumentId::new(Scope::Global, collection, key).ok();
-                id.and_then(|id| engine.summary(&id)).is_some_and(|record| record.deleted)
-            };
+
             let alive = engine.members().filter(|member| member.status == Status::Alive);
-            alive.map(|member| member.record.node.to_string()).filter(is_deleted).collect()
-        };
-        handle.query(look).await
+            alive
+                .map(|member| member.record.node.to_string())
+                .filter(|key| is_deleted(engine, collection, key))
+                .collect()
+        });
+        query.await
     }
 }
 
-/// The member table drops a retired server after a day.
+/// Whether the server has been retired for at least `grace`.
 fn is_retired(engine: &ServerEngine, node: NodeId, grace: Duration, now: Instant) -> bool {
-    engine.departures().get(&node).is_none()
-        && engine.member(&node).is_none_or(|member| !member.is_expected() && now.since(member.since) >= grace)
+    // A missing member is still expected to return.
+    if engine.departures().get(&node).is_some() {
+        return false;
+    }
+
+    // The member table drops a retired server after a day.
+    let Some(member) = engine.member(&node) else { return true };
+    !member.is_expected() && now.since(member.since) >= grace
+}
+
+fn is_deleted(engine: &ServerEngine, collection: &str, key: &str) -> bool {
+    let Ok(id) = DocumentId::new(Scope::Global, collection, key) else { return false };
+    engine.summary(&id).is_some_and(|record| record.deleted)
 }

@@ -2,6 +2,7 @@
 
 use crate::accounts::refusal::Refusal;
 
+/// The client that finishes a login.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum Destination {
@@ -14,14 +15,13 @@ pub enum Destination {
 }
 
 impl Destination {
-    /// Providers limit the length of a state.
+    /// The longest path of a page. The path travels in the state, whose length providers limit.
     pub const BYTES_MAX: usize = 512;
 
     pub(super) fn parse(text: &str, applications: &[String]) -> Result<Self, Refusal> {
-        let port = text.strip_prefix("http://127.0.0.1:").and_then(|rest| rest.strip_suffix('/'));
         if applications.iter().any(|listed| listed == text) {
             Ok(Self::Application(text.to_owned()))
-        } else if port.is_some_and(|port| port.parse().is_ok_and(|number: u16| number.to_string() == port)) {
+        } else if is_loopback_url(text) {
             Ok(Self::Command(text.to_owned()))
         } else if text.starts_with('/') && text.len() <= Self::BYTES_MAX {
             Ok(Self::Page(text.to_owned()))
@@ -29,4 +29,10 @@ impl Destination {
             Err(Refusal::invalid("return_to", "`applications` in [server.oidc] must list exactly this URL"))
         }
     }
+}
+
+/// Whether the text is exactly `http://127.0.0.1:PORT/`, with no sign or leading zero in the port.
+fn is_loopback_url(text: &str) -> bool {
+    let port = text.strip_prefix("http://127.0.0.1:").and_then(|rest| rest.strip_suffix('/'));
+    port.is_some_and(|port| port.parse::<u16>().is_ok_and(|number| number.to_string() == port))
 }

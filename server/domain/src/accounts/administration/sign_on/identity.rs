@@ -4,85 +4,140 @@ use std::collections::BTreeSet;
 
 use data_encoding::HEXLOWER;
 use knot_oidc::Claims;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::SignOnSettings;
 use crate::accounts::directory::Directory;
 use crate::accounts::permission::Permissions;
 use crate::accounts::refusal::Refusal;
-use crate::accounts::user::{User, check_email, check_username};
+use crate::accounts::user::{SUBJECT, User, check_email, check_username};
 use crate::clock::Clock;
 use crate::unicode::decomposed;
 
-/// Leaves room for a suffix.
+/// The longest name that is taken from a claim. It leaves room for a dash and the user's id.
 const NAME_CHARS_MAX: usize = 31;
 
+/// The person whom the provider has confirmed. The *subject* is the provider's permanent name for them.
 pub(super) struct Identity<'a> {
     settings: &'a SignOnSettings,
     claims: &'a Claims,
     subject: &'a str,
 }
 
+/// A user to whom the claims of a login have been applied.
+pub(super) struct ClaimedUser {
+    pub(super) user: User,
+    /// Whether the claims give at least one role or group. Those that a manager has given do not count.
+    pub(super) has_claimed_memberships: bool,
+}
+
 impl<'a> Identity<'a> {
+    /// Returns `None` if the claims name no subject.
     pub(super) fn new(settings: &'a SignOnSettings, claims: &'a Claims) -> Option<Self> {
-        Some(Self { settings, claims, subject: claims.text("sub").filter(|subject| !subject.is_empty())? })
+        let subject = claims.text("sub").filter(|subject| !subject.is_empty())?;
+        Some(Self { settings, claims, subject })
     }
 
-    pub(super) const fn subject(&self) -> &str {
-        self.subject
-    }
-
-    /// Two servers that each see a first login therefore create the same user.
+    /// Derives the id from the issuer and the subject, so two servers that each see a first login create the same user.
     pub(super) fn user_id(&self) -> String {
         let names = json!([self.settings.registration.issuer, self.subject]).to_string();
         HEXLOWER.encode(&blake3::derive_key("knot 2026 user of a provider", names.as_bytes())[..16])
     }
 
-    /// Returns the user, and the ids of the roles and groups that the claims give. These replace `claimed_before`.
+    /// Updates `old` from the claims, or creates a user. The roles and groups that the claims give replace
+    /// `claimed_before`.
     pub(super) fn apply(
         &self,
         directory: &Directory,
         old: Option<&User>,
         claimed_before: &BTreeSet<String>,
         clock: &Clock,
-    ) -> Result<(User, BTreeSet<String>), Refusal> {
-        let mut user = old.cloned().map_or_else(|| self.new_user(directory, clock), Ok)?;
-        let is_free = |email: &str| directory.find_user(email).is_none_or(|holder| holder.id == user.id);
-        let email = self.claims.text("email").filter(|email| check_email(email).is_ok() && is_free(email));
-        if let Some(email) = email.filter(|email| *email != user.email) {
-            (user.email, user.email_at) = (email.to_owned(), clock.name_since());
+    ) -> Result<ClaimedUser, Refusal> {
+        let mut user = match old {
+            Some(old) => old.clone(),
+            None => self.new_user(directory, clock)?,
+        };
+
+        // An address that is invalid or taken is ignored, and does not fail the login.
+        if let Some(email) = self.claims.text("email")
+            && check_email(email).is_ok()
+            && directory.find_user(email).is_none_or(|holder| holder.id == user.id)
+            && email != user.email
+        {
+            user.email = email.to_owned();
+            user.email_at = clock.name_since();
         }
+
         let roles = self.mapped(&self.settings.roles, |name| Some(directory.find_role(name)?.id.clone()));
         let groups = self.mapped(&self.settings.groups, |name| Some(directory.find_group(name)?.id.clone()));
-        user.roles = &(&user.roles - claimed_before) | &roles;
-        user.groups = &(&user.groups - claimed_before) | &groups;
-        Ok((User { updated_at: clock.now(), ..user }, &roles | &groups))
+        let has_claimed_memberships = !roles.is_empty() || !groups.is_empty();
+
+        user.roles.retain(|id| !claimed_before.contains(id));
+        user.roles.extend(roles);
+        user.groups.retain(|id| !claimed_before.contains(id));
+        user.groups.extend(groups);
+        user.updated_at = clock.now();
+        Ok(ClaimedUser { user, has_claimed_memberships })
     }
 
+    /// The merge patch that creates the record of `user` at their first login.
+    pub(super) fn first_document(&self, user: &User) -> Value {
+        let mut document = user.document();
+        // Omit `active`: even a null would remove a block that arrives between the read and the write.
+        if let Some(fields) = document.as_object_mut() {
+            fields.remove("active");
+        }
+        document["issuer"] = json!(self.settings.registration.issuer);
+        document[SUBJECT] = self.subject.into();
+        document
+    }
+
+    /// The ids of the roles or groups that `table` gives for the values of the claim. `find` turns a name into an id.
     fn mapped(&self, table: &[(String, String)], find: impl Fn(&str) -> Option<String>) -> BTreeSet<String> {
         let values = self.claims.texts(&self.settings.registration.claim);
         let mut ids = BTreeSet::new();
         for (_, name) in table.iter().filter(|(value, _)| value == "*" || values.contains(&value.as_str())) {
             match find(name) {
-                Some(id) => drop(ids.insert(id)),
+                Some(id) => {
+                    ids.insert(id);
+                }
                 None => tracing::warn!(name, "[server.oidc] names a role or group that does not exist"),
             }
         }
         ids
     }
 
-    /// A name that is taken gets a suffix. It never links the login to the account that has the name.
+    /// The user of a first login, still without an address, roles and groups.
     fn new_user(&self, directory: &Directory, clock: &Clock) -> Result<User, Refusal> {
-        let offered = ["preferred_username", "email", "name"].into_iter().filter_map(|claim| self.claims.text(claim));
-        let name = offered.map(plain_name).find(|name| !name.is_empty()).unwrap_or_else(|| "user".to_owned());
         let id = self.user_id();
-        let is_free = |name: &String| check_username(name).is_ok() && directory.find_user(name).is_none();
-        let username = [name.clone(), format!("{name}-{id:.6}")].into_iter().find(is_free);
-        let (username, since) = (username.unwrap_or_else(|| format!("{name}-{id}")), clock.name_since());
-        let blank = User { active: true, created_at: clock.now(), ..User::default() };
-        let user = User { id, username, username_at: since, email_at: since, ..blank };
+        let username = self.free_name(directory, &id);
+        let since = clock.name_since();
+        let user = User {
+            id,
+            username,
+            username_at: since,
+            email_at: since,
+            active: true,
+            created_at: clock.now(),
+            ..User::default()
+        };
+
         directory.check_new_user(Permissions::all(), &user)?;
         Ok(user)
+    }
+
+    /// Chooses a name from the claims. A name that is taken gets a suffix; it never links the login to the account that
+    /// has the name.
+    fn free_name(&self, directory: &Directory, id: &str) -> String {
+        let offered = ["preferred_username", "email", "name"].into_iter().filter_map(|claim| self.claims.text(claim));
+        let name = offered.map(plain_name).find(|name| !name.is_empty()).unwrap_or_else(|| "user".to_owned());
+
+        for candidate in [name.clone(), format!("{name}-{id:.6}")] {
+            if check_username(&candidate).is_ok() && directory.find_user(&candidate).is_none() {
+                return candidate;
+            }
+        }
+        format!("{name}-{id}")
     }
 }
 

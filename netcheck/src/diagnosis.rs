@@ -1,4 +1,4 @@
-//! From observations to findings. These laws hold:
+//! Turns the observations of a pair of servers into findings and a verdict. Two rules hold:
 //!
 //! - "Healthy" needs a stream that carried a sustained transfer to the right server and back, and no finding. One
 //!   working direction is only degraded, since two servers share one session.
@@ -83,52 +83,43 @@ pub fn diagnose(pair: &Pair) -> Diagnosis {
     diagnose_in(pair, &Context::default())
 }
 
+/// Like [`diagnose`], but also uses the clues and the cluster's knowledge in `context`.
 #[doc(hidden)]
 #[must_use]
 pub fn diagnose_in(pair: &Pair, context: &Context) -> Diagnosis {
     let mut findings = Vec::new();
     let mut usable = Vec::new();
-    for way in Direction::all(pair, context) {
-        if let Some(finding) = peer::wrong_server(&way) {
+    for direction in Direction::all(pair, context) {
+        if let Some(finding) = peer::wrong_server(&direction) {
             findings.push(finding);
             continue;
         }
-        let mut found = [Vec::from_iter(reach::failure(&way)), peer::findings(&way), quality::findings(&way)].concat();
-        if found.is_empty() && (way.seen.is_incomplete || !way.seen.works()) && !way.is_congested() {
-            found.push(way.unchecked(Side::Neither, "the probe ended early"));
+
+        findings.extend(findings_for(&direction));
+        if direction.seen.works() && !direction.is_too_slow_to_connect() {
+            usable.push(direction.seen);
         }
-        if has_explained_replies(&way) {
-            found.retain(|finding| finding.cause != Cause::OneWay);
-            // TCP works here, so a firewall may drop the UDP as well.
-            for finding in found.iter_mut().filter(|finding| finding.cause == Cause::UdpBlocked) {
-                finding.summary += "; correct the route or address first";
-            }
-        }
-        findings.append(&mut found);
-        usable.extend((way.seen.works() && !way.is_too_slow_to_connect()).then_some(way.seen));
     }
+
     if findings.is_empty() && usable.is_empty() {
         findings.push(Finding::new(Cause::NotChecked, None, "no probe succeeded"));
     }
     findings.sort_by_key(|finding| finding.cause);
 
-    let all = || pair.forward.iter().chain(&pair.backward);
-    let is_fatal =
-        |finding: &Finding| matches!(finding.cause, Cause::OtherCluster | Cause::Evicted | Cause::IncompatibleVersion);
-    let is_busy = all().any(|seen| seen.greeting == Some(Greeting::Busy));
-    // Servers acknowledge to the advertised address, so UDP must pass both ways.
-    let has_udp = [&pair.forward, &pair.backward]
-        .iter()
-        .all(|way| way.is_empty() || way.iter().any(|seen| seen.echoes().is_some()));
-    let path = usable.iter().map(|seen| Path::of(seen, has_udp)).min().or(pair.relayed.then_some(Path::Relayed));
-    let path = path.filter(|_| !findings.iter().any(is_fatal));
-    let verdict = match path {
-        None if !is_busy || findings.iter().any(is_fatal) => Verdict::Unreachable,
-        Some(_) if findings.is_empty() => Verdict::HEALTHY,
-        _ => Verdict::Degraded,
+    let has_fatal_finding = findings.iter().any(prevents_replication);
+    let path = if has_fatal_finding { None } else { best_path(pair, &usable) };
+
+    // A busy server turns the probe away, but its authenticated answer shows that it is reachable.
+    let is_busy = observations(pair).any(|seen| seen.greeting == Some(Greeting::Busy));
+    let verdict = if has_fatal_finding || (path.is_none() && !is_busy) {
+        Verdict::Unreachable
+    } else if path.is_some() && findings.is_empty() {
+        Verdict::HEALTHY
+    } else {
+        Verdict::Degraded
     };
-    let millis = |micros: u32| f64::from(micros) / 1_000.0;
-    let lossiest = all().filter_map(Observation::echoes).max_by_key(|udp| (udp.loss_percent(), udp.sent));
+
+    let lossiest = observations(pair).filter_map(Observation::echoes).max_by_key(|udp| (udp.loss_percent(), udp.sent));
     Diagnosis {
         verdict,
         path,
@@ -136,23 +127,83 @@ pub fn diagnose_in(pair: &Pair, context: &Context) -> Diagnosis {
         round_trip_ms: usable.iter().find_map(|seen| seen.round_trip_us()).map(millis),
         loss_percent: lossiest.map(Udp::loss_percent),
         pings: lossiest.map(|udp| udp.sent),
-        jitter_ms: all().filter_map(Observation::echoes).map(|udp| udp.jitter_us).max().map(millis),
-        bytes_per_s: all().filter_map(|seen| seen.bytes_per_s).min(),
+        jitter_ms: observations(pair).filter_map(Observation::echoes).map(|udp| udp.jitter_us).max().map(millis),
+        bytes_per_s: observations(pair).filter_map(|seen| seen.bytes_per_s).min(),
         findings,
         ..Diagnosis::new(&pair.from, &pair.to)
     }
 }
 
+/// Collects the findings of one probe, given that no wrong server has answered it.
+fn findings_for(direction: &Direction<'_>) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(reach::failure(direction));
+    findings.extend(peer::findings(direction));
+    findings.extend(quality::findings(direction));
+
+    // An unfinished probe must not pass as healthy. Congestion has a finding of its own, which explains it.
+    let is_unfinished = direction.seen.is_incomplete || !direction.seen.works();
+    if findings.is_empty() && is_unfinished && !direction.is_congested() {
+        findings.push(direction.unchecked(Side::Neither, "the probe ended early"));
+    }
+
+    if are_replies_misrouted(direction) {
+        // The opposite direction reports the broken route, and one-way traffic is only its effect.
+        findings.retain(|finding| finding.cause != Cause::OneWay);
+
+        // TCP works here, so a firewall may drop the UDP as well.
+        for finding in findings.iter_mut().filter(|finding| finding.cause == Cause::UdpBlocked) {
+            finding.summary += "; correct the route or address first";
+        }
+    }
+    findings
+}
+
 /// Whether the pings arrive, and their replies need a route that the opposite probes have found broken.
-fn has_explained_replies(way: &Direction<'_>) -> bool {
-    let is_misrouted = |back: Direction<'_>| {
-        reach::failure(&back).is_some_and(|it| matches!(it.cause, Cause::NoRoute | Cause::AdvertisedUnreachable))
-    };
-    way.loses_replies() && !way.opposite.is_empty() && way.reversed().all(is_misrouted)
+fn are_replies_misrouted(direction: &Direction<'_>) -> bool {
+    if !direction.loses_replies() || direction.opposite.is_empty() {
+        return false;
+    }
+
+    direction.reversed().all(|back| {
+        let cause = reach::failure(&back).map(|finding| finding.cause);
+        matches!(cause, Some(Cause::NoRoute | Cause::AdvertisedUnreachable))
+    })
+}
+
+/// Whether the two servers refuse each other, however well the network works.
+fn prevents_replication(finding: &Finding) -> bool {
+    matches!(finding.cause, Cause::OtherCluster | Cause::Evicted | Cause::IncompatibleVersion)
+}
+
+/// Picks the best transport of the `usable` probes, or else the relay if the pair has one.
+fn best_path(pair: &Pair, usable: &[&Observation]) -> Option<Path> {
+    // Servers acknowledge to the advertised address, so UDP must pass both ways.
+    let has_udp = passes_udp(&pair.forward) && passes_udp(&pair.backward);
+    let plain_path = if has_udp { Path::Udp } else { Path::Tcp };
+
+    let direct = usable.iter().map(|seen| if seen.is_web { Path::Wss } else { plain_path }).min();
+    if direct.is_none() && pair.relayed {
+        return Some(Path::Relayed);
+    }
+    direct
+}
+
+/// Whether any ping of one direction was answered. A direction that was not probed counts as passing.
+fn passes_udp(probes: &[Observation]) -> bool {
+    probes.is_empty() || probes.iter().any(|seen| seen.echoes().is_some())
+}
+
+/// Iterates over the observations of both directions.
+fn observations(pair: &Pair) -> impl Iterator<Item = &Observation> {
+    pair.forward.iter().chain(&pair.backward)
+}
+
+fn millis(micros: u32) -> f64 {
+    f64::from(micros) / 1_000.0
 }
 
 impl Diagnosis {
-    /// Healthy, without a path or measurements. [`Diagnosis::add`] makes it worse.
+    /// Creates a healthy diagnosis without a path or measurements. [`Diagnosis::add`] makes it worse.
     #[must_use]
     pub fn new(from: &Party, to: &Party) -> Self {
         Self {
@@ -172,8 +223,8 @@ impl Diagnosis {
         }
     }
 
-    /// Names the sample, since a few pings can miss moderate loss. `None` for an unreachable pair, where answered
-    /// pings would suggest a working path.
+    /// Describes the loss together with the number of pings, since a few pings can miss moderate loss. Returns `None`
+    /// for an unreachable pair, where answered pings would suggest a working path.
     #[must_use]
     pub fn loss(&self) -> Option<String> {
         if self.verdict == Verdict::Unreachable {
@@ -193,23 +244,13 @@ impl Verdict {
     /// The preferred name of [`Verdict::Well`]. JSON keeps the word `well`.
     pub const HEALTHY: Self = Self::Well;
 
-    /// 0, 1 or 3. The commands keep 2 for invalid usage.
+    /// The exit code of the commands: 0, 1 or 3. They keep 2 for invalid usage.
     #[must_use]
     pub fn exit_code(self) -> u8 {
         match self {
             Self::Well => 0,
             Self::Degraded => 1,
             Self::Unreachable => 3,
-        }
-    }
-}
-
-impl Path {
-    fn of(seen: &Observation, has_udp: bool) -> Self {
-        match (seen.is_web, has_udp) {
-            (true, _) => Self::Wss,
-            (false, true) => Self::Udp,
-            (false, false) => Self::Tcp,
         }
     }
 }

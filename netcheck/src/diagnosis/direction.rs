@@ -1,4 +1,7 @@
-//! One observation in the context of its pair, and the only ways to make a finding of it.
+//! One observation in the context of its pair, and the methods that build findings from it.
+//!
+//! The *prober* is the server that ran the probe, and the *target* is the server that it meant to reach. Each end of a
+//! pair can have both roles.
 
 use std::fmt::Display;
 use std::net::IpAddr;
@@ -11,21 +14,30 @@ use crate::clues::{Background, Clues, Context};
 use crate::observation::Observation;
 use crate::pair::{Limits, Pair, Party};
 
+/// A path whose round trip is longer than this does not count as usable.
 pub(crate) const CONNECT_TIMEOUT_US: u32 = 2_000_000;
 const CONGESTED_LOSS_PERCENT: u32 = 20;
 
 static NO_CLUES: LazyLock<Clues> = LazyLock::new(Clues::default);
 
+/// One probe of one address, with everything else that is known about the two servers.
 #[derive(Clone, Copy)]
 pub(super) struct Direction<'a> {
+    /// The prober.
     pub(super) from: &'a Party,
+    /// The target.
     pub(super) to: &'a Party,
+    /// What the cluster knows about the prober.
     pub(super) prober: &'a Background,
+    /// What the cluster knows about the target.
     pub(super) target: &'a Background,
     pub(super) seen: &'a Observation,
     pub(super) clues: &'a Clues,
+    /// All of the prober's probes of the target, including `seen`.
     pub(super) parallel: &'a [Observation],
+    /// The target's probes of the prober.
     pub(super) opposite: &'a [Observation],
+    /// Whether the target runs, if that is known.
     pub(super) alive: Option<bool>,
     pub(super) limits: Limits,
     pair: &'a Pair,
@@ -40,17 +52,59 @@ pub(super) enum Side {
     Neither,
 }
 
+/// One server of a pair, with its probes of the other.
+#[derive(Clone, Copy)]
+struct End<'a> {
+    party: &'a Party,
+    background: &'a Background,
+    probes: &'a [Observation],
+}
+
+/// The source address of the target's connections to the prober. The two fields differ if a NAT or proxy is in between.
+#[derive(Clone, Copy)]
+pub(super) struct SourceAddress {
+    /// The address that the target's kernel chose.
+    pub(super) own: IpAddr,
+    /// The address from which the prober saw the connection come.
+    pub(super) seen_as: IpAddr,
+}
+
+impl SourceAddress {
+    pub(super) fn is_translated(self) -> bool {
+        self.own != self.seen_as
+    }
+}
+
 impl<'a> Direction<'a> {
+    /// Iterates over the forward probes of `pair`, and then over its backward probes.
     pub(super) fn all(pair: &'a Pair, context: &'a Context) -> impl Iterator<Item = Self> + use<'a> {
-        let near = (&pair.from, &context.from, &pair.forward);
-        let far = (&pair.to, &context.to, &pair.backward);
-        [(near, far), (far, near)].into_iter().flat_map(move |((from, prober, parallel), (to, target, opposite))| {
-            let alive = if opposite.is_empty() && !pair.relayed { pair.alive } else { Some(true) };
-            parallel.iter().map(move |seen| {
-                let (clues, limits) = (context.clues(seen).unwrap_or(&NO_CLUES), pair.limits);
-                Self { from, to, prober, target, seen, clues, parallel, opposite, alive, limits, pair, context }
-            })
-        })
+        let near = End { party: &pair.from, background: &context.from, probes: &pair.forward };
+        let far = End { party: &pair.to, background: &context.to, probes: &pair.backward };
+
+        let forward = pair.forward.iter().map(move |seen| Self::new(seen, near, far, pair, context));
+        let backward = pair.backward.iter().map(move |seen| Self::new(seen, far, near, pair, context));
+        forward.chain(backward)
+    }
+
+    fn new(seen: &'a Observation, prober: End<'a>, target: End<'a>, pair: &'a Pair, context: &'a Context) -> Self {
+        // A target that has probed back, or that talks through a relay, evidently runs.
+        let alive = if !target.probes.is_empty() || pair.relayed { Some(true) } else { pair.alive };
+        let clues = context.clues(seen).unwrap_or(&NO_CLUES);
+
+        Self {
+            from: prober.party,
+            to: target.party,
+            prober: prober.background,
+            target: target.background,
+            seen,
+            clues,
+            parallel: prober.probes,
+            opposite: target.probes,
+            alive,
+            limits: pair.limits,
+            pair,
+            context,
+        }
     }
 
     /// The target's probes of the prober.
@@ -58,12 +112,13 @@ impl<'a> Direction<'a> {
         Self::all(self.pair, self.context).filter(|back| std::ptr::eq(back.from, self.to))
     }
 
-    /// Names a single cause.
+    /// Builds a finding that names a single cause.
     pub(super) fn proven(&self, proof: Proof, cause: Cause, side: Side, seen: impl Display) -> Finding {
         self.finding(cause, side, format_args!("[{}] {seen}; proven by {proof}", proof.stage()))
     }
 
-    /// Lists the faults that fit. `code` only files the finding, and its summary states what was seen.
+    /// Builds a finding that lists the faults that fit `symptom`. `code` only classifies it, and the summary of that
+    /// code states what was seen.
     pub(super) fn suspected(&self, symptom: Symptom, code: Cause, side: Side, seen: impl Display) -> Finding {
         let mut clauses = vec![format!("[{}] {seen}", symptom.stage())];
         if symptom.stage() <= Stage::Greeting {
@@ -74,30 +129,37 @@ impl<'a> Direction<'a> {
 
     /// Like [`Self::suspected`], for packets that do not arrive at `receiver`.
     pub(super) fn dropped(&self, symptom: Symptom, code: Cause, receiver: Side, seen: impl Display) -> Finding {
-        // Replies take the way of the target's own probes. If those vanish too, their evidence is better.
-        let vanishes = |back: &Self| {
-            let is_silent = symptom == Symptom::NoPongs || back.seen.has_timed_out();
-            is_silent && back.seen.udp.is_some() && !back.has_pongs() && !back.loses_replies()
-        };
-        let (sender, way) = match receiver {
-            Side::Prober => (Side::Target, self.reversed().find(vanishes)),
+        // Replies take the path of the target's own probes. If those vanish too, their evidence is better.
+        let (sender, senders_probe) = match receiver {
+            Side::Prober => (Side::Target, self.reversed().find(|back| back.has_vanished(symptom))),
             Side::Target | Side::Neither => (Side::Prober, Some(*self)),
         };
-        let finding = if way.is_some_and(|way| way.are_pings_denied()) {
+
+        let finding = if senders_probe.is_some_and(|probe| probe.are_pings_denied()) {
             self.suspected(symptom, Cause::LocalFirewall, sender, format!("{seen}; the kernel refused to send"))
         } else {
             self.suspected(symptom, code, receiver, seen)
         };
-        Finding { remedy: suspects::remedy(&way.unwrap_or(*self), symptom), ..finding }
+        Finding { remedy: suspects::remedy(&senders_probe.unwrap_or(*self), symptom), ..finding }
     }
 
-    /// Names no cause.
+    /// Whether no ping of this probe is known to have arrived. Unless `symptom` concerns only UDP, TCP must have timed
+    /// out as well.
+    fn has_vanished(&self, symptom: Symptom) -> bool {
+        if symptom != Symptom::NoPongs && !self.seen.has_timed_out() {
+            return false;
+        }
+        self.seen.udp.is_some() && !self.has_pongs() && !self.loses_replies()
+    }
+
+    /// Builds a finding that says that the check did not finish.
     pub(super) fn unchecked(&self, side: Side, why: &str) -> Finding {
         self.finding(Cause::NotChecked, side, why)
     }
 
     fn finding(&self, cause: Cause, side: Side, evidence: impl Display) -> Finding {
-        let (from, to) = (self.from.name.as_str(), self.to.name.as_str());
+        let from = self.from.name.as_str();
+        let to = self.to.name.as_str();
         let (at, peer) = match side {
             Side::Prober => (Some(from), to),
             Side::Target => (Some(to), from),
@@ -106,10 +168,10 @@ impl<'a> Direction<'a> {
         Finding::between(cause, at, peer, format!("{from} -> {}: {evidence}", self.seen.target))
     }
 
-    /// The target's own source address, and the address from which the prober saw its connection come.
-    pub(super) fn source_of_target(&self) -> Option<(IpAddr, IpAddr)> {
+    /// The target's source address, if it has greeted the prober over plain TCP.
+    pub(super) fn source_of_target(&self) -> Option<SourceAddress> {
         let mut direct = self.opposite.iter().filter(|seen| !seen.is_web);
-        direct.find_map(|seen| Some((seen.route?.source, seen.welcome()?.seen_as)))
+        direct.find_map(|seen| Some(SourceAddress { own: seen.route?.source, seen_as: seen.welcome()?.seen_as }))
     }
 
     /// The two servers have just talked without a relay, perhaps at other addresses.
@@ -121,6 +183,7 @@ impl<'a> Direction<'a> {
         self.context.has_session
     }
 
+    /// Names the protocols that did not pass, for the text of a suspect.
     pub(super) fn failed_protocols(&self) -> &'static str {
         if self.seen.udp.is_none() || self.has_pongs() {
             "TCP"
@@ -135,6 +198,7 @@ impl<'a> Direction<'a> {
         self.seen.round_trip_us() > Some(CONNECT_TIMEOUT_US)
     }
 
+    /// Whether loss or delay, in either direction, is heavy enough to explain a timeout.
     pub(super) fn is_congested(&self) -> bool {
         let loss_percent = CONGESTED_LOSS_PERCENT.max(self.limits.loss_percent);
         let mut echoes = self.parallel.iter().chain(self.opposite).filter_map(Observation::echoes);

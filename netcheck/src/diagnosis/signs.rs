@@ -1,4 +1,7 @@
 //! Signs: facts beside the symptom that make a suspect more or less likely. A sign that is unknown does not hold.
+//!
+//! Each sign is a method of [`Direction`], which the tables of [suspects](super::suspects) refer to by name. The
+//! *dialed* address is the IP address that the probe tried to connect to.
 
 use std::net::IpAddr;
 
@@ -6,18 +9,21 @@ use ipnet::IpNet;
 
 use super::direction::Direction;
 use crate::clues::{Break, DnsAnswer, ExactError, LocalRoute, Neighbour, Surroundings};
-use crate::observation::{ConnectError, Greeting, Observation, WebFailure};
+use crate::observation::{ConnectError, Greeting, WebFailure};
 
+/// How the interface names of container and VM bridges begin.
 const BRIDGES: [&str; 7] = ["docker", "br-", "podman", "cni", "virbr", "lxc", "lxd"];
+/// How the interface names of VPNs and overlay networks begin.
 const TUNNELS: [&str; 10] = ["tun", "tap", "wg", "tailscale", "zt", "ppp", "vpn", "vx", "flannel", "gre"];
+/// Products for TLS inspection, as their names appear in a certificate's issuer.
 const INTERCEPTORS: [&str; 6] = ["zscaler", "fortinet", "netskope", "cisco umbrella", "sophos", "mitmproxy"];
 
 /// What the target and the other members saw.
 impl Direction<'_> {
     /// The target has answered with the key at the dialed IP address, perhaps on another port or protocol.
-    pub(super) fn answers_there(&self) -> bool {
-        let is_there = |seen: &&Observation| seen.dialed() == self.seen.dialed();
-        self.parallel.iter().filter(is_there).any(|seen| seen.echoes().is_some() || seen.welcome().is_some())
+    pub(super) fn answers_at_address(&self) -> bool {
+        let mut to_same_address = self.parallel.iter().filter(|seen| seen.dialed() == self.seen.dialed());
+        to_same_address.any(|seen| seen.echoes().is_some() || seen.welcome().is_some())
     }
 
     pub(super) fn has_pongs(&self) -> bool {
@@ -31,9 +37,11 @@ impl Direction<'_> {
     /// The target itself, and no other server, has used the dialed address.
     pub(super) fn is_right_address(&self) -> bool {
         !self.is_wrong_server()
-            && (self.answers_there() || self.owns_address() || self.is_behind_nat() || self.loses_replies())
+            && (self.answers_at_address() || self.owns_address() || self.is_behind_nat() || self.loses_replies())
     }
 
+    /// Another server than the expected one has answered. If the target's id is unknown, only the prober's own id is
+    /// wrong.
     pub(super) fn is_wrong_server(&self) -> bool {
         self.seen.peer().is_some_and(|peer| match &self.to.id {
             Some(expected) => *expected != peer.id,
@@ -41,59 +49,74 @@ impl Direction<'_> {
         })
     }
 
-    pub(super) fn runs(&self) -> bool {
-        self.alive == Some(true) || self.answers_there()
+    pub(super) fn is_target_running(&self) -> bool {
+        self.alive == Some(true) || self.answers_at_address()
     }
 
+    /// No other server reaches the target.
     pub(super) fn nobody_reaches(&self) -> bool {
         self.alive == Some(false)
     }
 
+    /// The prober has a session with a third member.
     pub(super) fn reaches_others(&self) -> bool {
         self.prober.reaches_others == Some(true)
     }
 
+    /// The cluster has further members, and the prober has a session with none of them.
     pub(super) fn reaches_nobody(&self) -> bool {
         self.prober.reaches_others == Some(false)
     }
 
+    /// The target has greeted the prober successfully.
     pub(super) fn connects_back(&self) -> bool {
         self.opposite.iter().any(|seen| seen.welcome().is_some())
     }
 
+    /// Pings arrive at the target, but no pong returns.
     pub(super) fn loses_replies(&self) -> bool {
         self.seen.udp.as_ref().is_some_and(|udp| udp.answered == 0 && udp.delivered > Some(0))
     }
 
     /// The target connects from the dialed address, which is not its own.
     pub(super) fn is_behind_nat(&self) -> bool {
-        self.source_of_target().is_some_and(|(own, seen_as)| own != seen_as && Some(seen_as) == self.seen.dialed())
+        let Some(source) = self.source_of_target() else { return false };
+        source.is_translated() && Some(source.seen_as) == self.seen.dialed()
     }
 
     /// The target connects from the dialed address, and nothing translates it.
     pub(super) fn owns_address(&self) -> bool {
-        self.source_of_target().is_some_and(|(own, seen_as)| own == seen_as && Some(own) == self.seen.dialed())
+        let Some(source) = self.source_of_target() else { return false };
+        !source.is_translated() && Some(source.own) == self.seen.dialed()
     }
 
+    /// The target's connections come from another address than the dialed one.
     pub(super) fn comes_from_elsewhere(&self) -> bool {
-        let differs = |(_, seen_as): (_, IpAddr)| !seen_as.is_loopback() && Some(seen_as) != self.seen.dialed();
-        !self.seen.is_web && self.source_of_target().is_some_and(differs)
+        let Some(source) = self.source_of_target() else { return false };
+        !self.seen.is_web && !source.seen_as.is_loopback() && Some(source.seen_as) != self.seen.dialed()
     }
 
+    /// The dialed address is the target's own address behind its NAT.
     pub(super) fn advertises_inner_address(&self) -> bool {
-        self.source_of_target().is_some_and(|(own, seen_as)| own != seen_as && Some(own) == self.seen.dialed())
+        let Some(source) = self.source_of_target() else { return false };
+        source.is_translated() && Some(source.own) == self.seen.dialed()
     }
 
     /// Both servers advertise one address that is not the prober's own, as containers on one host do.
     pub(super) fn shares_nat(&self) -> bool {
-        let Some((dialed, route)) = self.seen.dialed().zip(self.seen.route) else { return false };
-        let is_shared = |host: &String| *host == self.seen.host || host.parse() == Ok(dialed);
-        !dialed.is_loopback() && route.source != dialed && self.prober.hosts.iter().any(is_shared)
+        let Some(dialed) = self.seen.dialed() else { return false };
+        let Some(route) = self.seen.route else { return false };
+        if dialed.is_loopback() || route.source == dialed {
+            return false;
+        }
+
+        self.prober.hosts.iter().any(|host| *host == self.seen.host || host.parse() == Ok(dialed))
     }
 
     /// The TCP source address differs from the prober's bind or advertised address.
     pub(super) fn has_two_sources(&self) -> bool {
-        let Some((bound, route)) = self.prober.bound.zip(self.seen.route) else { return false };
+        let Some(bound) = self.prober.bound else { return false };
+        let Some(route) = self.seen.route else { return false };
         !bound.is_loopback() && bound.is_ipv4() == route.source.is_ipv4() && bound != route.source
     }
 
@@ -104,15 +127,18 @@ impl Direction<'_> {
             && self.prober.hosts.iter().any(|host| host.parse::<IpAddr>().is_ok())
     }
 
+    /// The prober has refused a handshake from the dialed address.
     pub(super) fn is_refused_here(&self) -> bool {
         self.prober.refused_hosts.iter().any(|host| Some(host.to_canonical()) == self.seen.dialed())
     }
 
-    /// A member that dials in and is refused may have changed its key.
+    /// The target has held the cluster's key, and nothing suggests a change. A member that dials in and is refused may
+    /// have changed its key.
     pub(super) fn had_key(&self) -> bool {
         self.target.is_absent_member && !self.is_refused_here()
     }
 
+    /// The connection tracking table of either machine is nearly full.
     pub(super) fn is_tracking_full(&self) -> bool {
         let mut tables =
             self.opposite.iter().chain([self.seen]).filter_map(|seen| seen.observer.resources.tracked_connections);
@@ -122,6 +148,7 @@ impl Direction<'_> {
 
 /// What the kernels know.
 impl Direction<'_> {
+    /// The route to the target has no gateway.
     pub(super) fn is_on_link(&self) -> bool {
         self.route_is(|route| route.gateway.is_none())
     }
@@ -130,10 +157,12 @@ impl Direction<'_> {
         self.route_is(|route| route.gateway.is_some())
     }
 
+    /// The dialed address belongs to the prober's machine.
     pub(super) fn is_own_address(&self) -> bool {
         self.clues.around.route.as_ref().is_some_and(|route| route.is_local)
     }
 
+    /// The route differs from the default route, follows an `ip rule`, or enters a bridge or tunnel.
     pub(super) fn takes_detour(&self) -> bool {
         self.route_is(|route| route.is_detour || route.is_by_policy) || self.enters_bridge() || self.enters_tunnel()
     }
@@ -152,11 +181,15 @@ impl Direction<'_> {
 
     /// The target counts as a neighbour, although it is outside a subnet of the usual size.
     pub(super) fn has_wide_subnet(&self) -> bool {
-        let usual =
-            self.seen.route.and_then(|it| IpNet::new(it.source, if it.source.is_ipv4() { 24 } else { 64 }).ok());
-        self.is_on_link() && usual.zip(self.seen.dialed()).is_some_and(|(usual, dialed)| !usual.contains(&dialed))
+        let Some(route) = self.seen.route else { return false };
+        let Some(dialed) = self.seen.dialed() else { return false };
+
+        let usual_prefix_bits = if route.source.is_ipv4() { 24 } else { 64 };
+        let usual_subnet = IpNet::new(route.source, usual_prefix_bits);
+        self.is_on_link() && usual_subnet.is_ok_and(|subnet| !subnet.contains(&dialed))
     }
 
+    /// The route's interface is down. If there is no route, any interface that is down counts.
     pub(super) fn has_dead_link(&self) -> bool {
         self.clues.around.route.as_ref().map_or(self.clues.around.has_dead_interface, |route| route.is_down)
     }
@@ -168,9 +201,10 @@ impl Direction<'_> {
     /// The next hop does not answer ARP or neighbour discovery.
     pub(super) fn lacks_neighbour(&self) -> bool {
         self.route_is(|route| route.neighbour == Some(Neighbour::Missing))
-            || matches!(self.error(), Some(ConnectError::HostUnreachable(_))) && self.is_own_error()
+            || (matches!(self.error(), Some(ConnectError::HostUnreachable(_))) && self.is_own_error())
     }
 
+    /// The route has a gateway, which does not answer ARP or neighbour discovery.
     pub(super) fn lacks_gateway(&self) -> bool {
         self.is_routed() && self.lacks_neighbour()
     }
@@ -200,14 +234,15 @@ impl Direction<'_> {
         !self.is_loopback() && routes.any(|route| route.mtu > Some(1_500))
     }
 
-    /// An overlay network leaves room for its own headers.
+    /// The route's MTU is below that of Ethernet, as when an overlay network leaves room for its own headers.
     pub(super) fn has_reduced_mtu(&self) -> bool {
         self.seen.route.and_then(|route| route.mtu).is_some_and(|mtu| mtu < 1_500)
     }
 
+    /// The prober's own firewall stopped the connect or the pings.
     pub(super) fn is_denied_locally(&self) -> bool {
         self.error() == Some(&ConnectError::Denied)
-            || matches!(self.error(), Some(ConnectError::Rejected(_))) && self.is_own_error()
+            || (matches!(self.error(), Some(ConnectError::Rejected(_))) && self.is_own_error())
             || self.are_pings_denied()
     }
 
@@ -215,6 +250,7 @@ impl Direction<'_> {
         self.parallel.iter().any(|seen| seen.udp.as_ref().is_some_and(|udp| udp.denied_locally))
     }
 
+    /// The prober's kernel found no source address or port for the connect.
     pub(super) fn lacks_source(&self) -> bool {
         self.clues.error == Some(ExactError::NoSourceAddress)
     }
@@ -223,10 +259,12 @@ impl Direction<'_> {
         self.seen.route.is_some()
     }
 
+    /// Tests the prober's route, if it is known and leaves the machine.
     fn route_is(&self, holds: impl Fn(&LocalRoute) -> bool) -> bool {
         self.clues.around.route.as_ref().is_some_and(|route| !route.is_local && holds(route))
     }
 
+    /// Tests the surroundings of the prober, and those that the target found when it probed back.
     fn either_end(&self, holds: impl Fn(&Surroundings) -> bool) -> bool {
         holds(&self.clues.around) || self.reversed().any(|back| holds(&back.clues.around))
     }
@@ -236,7 +274,7 @@ impl Direction<'_> {
 impl Direction<'_> {
     /// Packets reach the dialed address, and its answers return.
     pub(super) fn host_answers(&self) -> bool {
-        self.clues.around.answers_ping == Some(true) || self.answers_there() || self.is_error_of_target()
+        self.clues.around.answers_ping == Some(true) || self.answers_at_address() || self.is_error_of_target()
     }
 
     pub(super) fn ignores_ping(&self) -> bool {
@@ -245,7 +283,7 @@ impl Direction<'_> {
 
     /// A router has seen the connection attempt.
     pub(super) fn leaves_machine(&self) -> bool {
-        self.clues.around.last_router.is_some() || self.error_sender().is_some() && !self.is_own_error()
+        self.clues.around.last_router.is_some() || (self.error_sender().is_some() && !self.is_own_error())
     }
 
     /// The gateway answers ARP, but sends no ICMP Time Exceeded, which a router would.
@@ -257,10 +295,12 @@ impl Direction<'_> {
         self.seen.web_failure.is_some()
     }
 
+    /// The ICMP error came from the dialed address.
     pub(super) fn is_error_of_target(&self) -> bool {
         self.error_sender().is_some() && self.error_sender() == self.seen.dialed() && !self.is_own_error()
     }
 
+    /// The ICMP error came from neither end.
     pub(super) fn is_error_of_router(&self) -> bool {
         self.error_sender().is_some() && !self.is_own_error() && !self.is_error_of_target()
     }
@@ -279,6 +319,7 @@ impl Direction<'_> {
         self.clues.around.connects_sometimes || was_retried || self.clues.lossy_port.is_some_and(|port| port.is_alone)
     }
 
+    /// One source port got no pong at all, while the first port kept working.
     pub(super) fn has_silent_port(&self) -> bool {
         self.clues.lossy_port.is_some_and(|port| port.is_alone && port.answered == 0)
     }
@@ -299,6 +340,7 @@ impl Direction<'_> {
         self.clues.stop.is_some()
     }
 
+    /// The greeting was answered with HTTP, HTML or a TLS alert.
     pub(super) fn speaks_web(&self) -> bool {
         let is_web = |text: &str| ["HTTP/", "<", "\\x15\\x03"].iter().any(|start| text.starts_with(start));
         matches!(&self.seen.greeting, Some(Greeting::Foreign(text)) if is_web(text))
@@ -322,18 +364,20 @@ impl Direction<'_> {
         *signs_any_name || INTERCEPTORS.iter().any(|product| certificate.issuer.to_lowercase().contains(product))
     }
 
+    /// The sender of the ICMP error that ended the connect, if one did.
     pub(super) fn error_sender(&self) -> Option<IpAddr> {
         use ConnectError::{HostUnreachable, NetworkUnreachable, Rejected};
         let (HostUnreachable(by) | NetworkUnreachable(by) | Rejected(by)) = self.error()? else { return None };
         Some(*by)
     }
 
+    /// The ICMP error came from the prober's own machine.
     pub(super) fn is_own_error(&self) -> bool {
         self.seen.route.is_some_and(|route| Some(route.source) == self.error_sender())
     }
 
     fn error(&self) -> Option<&ConnectError> {
-        self.seen.telling_attempt()?.error.as_ref()
+        self.seen.decisive_attempt()?.error.as_ref()
     }
 }
 

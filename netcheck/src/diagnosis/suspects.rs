@@ -6,7 +6,13 @@
 //!
 //! The numbers are estimates of how common a fault is. They only order the list, and never make a cause certain.
 
-/// `"claim" check "command" fix "remedy" causes [Symptom weight, ..] when [sign factor, ..] unless [sign factor, ..];`
+/// Defines a module's table of suspects. Each row has this form, where `when` and `unless` are optional:
+///
+/// ```text
+/// "claim" check "command" fix "remedy" causes [Symptom weight, ..] when [sign factor, ..] unless [sign factor, ..];
+/// ```
+///
+/// A factor under `when` applies if its sign holds, and a factor under `unless` applies if its sign does not.
 macro_rules! suspects {
     ($($claim:literal check $check:literal fix $fix:literal causes [$($symptom:ident $weight:literal),+]
         $(when [$($sign:ident $factor:literal),+])? $(unless [$($absent:ident $otherwise:literal),+])?;)*) => {
@@ -15,10 +21,10 @@ macro_rules! suspects {
             check: $check,
             fix: $fix,
             causes: &[$((super::Symptom::$symptom, $weight)),+],
-            factor: |_way| {
+            factor: |_direction| {
                 let factors: &[f64] = &[
-                    $($(if _way.$sign() { f64::from($factor) } else { 1.0 },)+)?
-                    $($(if _way.$absent() { 1.0 } else { f64::from($otherwise) },)+)?
+                    $($(if _direction.$sign() { f64::from($factor) } else { 1.0 },)+)?
+                    $($(if _direction.$absent() { 1.0 } else { f64::from($otherwise) },)+)?
                 ];
                 factors.iter().product()
             },
@@ -38,11 +44,11 @@ use super::symptom::Symptom;
 use crate::candidates;
 
 const LISTED_MAX: usize = 5;
-/// From the fourth on, a suspect needs this share of the first one's weight.
+/// Beyond the first [`ALWAYS_LISTED`], a suspect is listed only with this share of the likeliest one's weight.
 const SHARE_MIN: f64 = 0.05;
 const ALWAYS_LISTED: usize = 3;
 
-/// Keeps a single suspect from looking certain.
+/// This entry follows a single suspect, which would look certain on its own.
 const UNKNOWN: Suspect = Suspect {
     claim: "a fault that netcheck does not know",
     check: "`tcpdump -ni any port {port}` on both",
@@ -51,71 +57,119 @@ const UNKNOWN: Suspect = Suspect {
     factor: |_| 0.0,
 };
 
-/// One possible fault. Its texts have placeholders, which [`value`] fills.
+/// One possible fault. Its texts have placeholders such as `{port}`, which [`fill_placeholders`] replaces.
 struct Suspect {
     claim: &'static str,
     /// The command that confirms it, and where to run it.
     check: &'static str,
     fix: &'static str,
+    /// The symptoms that it causes, each with its weight.
     causes: &'static [(Symptom, u32)],
+    /// Multiplies the factors of its signs.
     factor: fn(&Direction<'_>) -> f64,
 }
 
-/// The remedy of a finding without proof: at least two suspects, likeliest first.
-pub(super) fn remedy(way: &Direction<'_>, symptom: Symptom) -> String {
-    let all =
-        [filters::SUSPECTS, servers::SUSPECTS, addresses::SUSPECTS, routes::SUSPECTS, links::SUSPECTS, web::SUSPECTS];
-    let weighed = all.into_iter().flatten().filter_map(|suspect| {
-        let (_, weight) = suspect.causes.iter().find(|(known, _)| *known == symptom)?;
-        Some((f64::from(*weight) * (suspect.factor)(way), suspect))
-    });
-    let mut ranked: Vec<_> = weighed.filter(|(weight, _)| *weight > 0.0).collect();
-    ranked.sort_by(|one, other| other.0.total_cmp(&one.0));
-    let likely = ranked.iter().filter(|(weight, _)| *weight >= ranked[0].0 * SHARE_MIN).count();
-    ranked.truncate(likely.clamp(ALWAYS_LISTED, LISTED_MAX));
-    if ranked.len() < 2 {
-        ranked.push((0.0, &UNKNOWN));
-    }
-    candidates::join(ranked.iter().map(|(_, it)| fill(&format!("{} ({}): {}", it.claim, it.check, it.fix), way)))
+/// A suspect with its weight for one symptom of one probe.
+struct RankedSuspect {
+    suspect: &'static Suspect,
+    weight: f64,
 }
 
-fn fill(template: &str, way: &Direction<'_>) -> String {
+/// The remedy of a finding without proof: at least two suspects, likeliest first.
+pub(super) fn remedy(direction: &Direction<'_>, symptom: Symptom) -> String {
+    let mut ranked = rank(direction, symptom);
+
+    let likely = ranked.iter().filter(|entry| entry.weight >= ranked[0].weight * SHARE_MIN).count();
+    ranked.truncate(likely.clamp(ALWAYS_LISTED, LISTED_MAX));
+    if ranked.len() < 2 {
+        ranked.push(RankedSuspect { suspect: &UNKNOWN, weight: 0.0 });
+    }
+
+    candidates::join(ranked.iter().map(|entry| {
+        let Suspect { claim, check, fix, .. } = entry.suspect;
+        fill_placeholders(&format!("{claim} ({check}): {fix}"), direction)
+    }))
+}
+
+/// Lists the suspects that cause `symptom` and that no sign rules out, heaviest first.
+fn rank(direction: &Direction<'_>, symptom: Symptom) -> Vec<RankedSuspect> {
+    let tables =
+        [filters::SUSPECTS, servers::SUSPECTS, addresses::SUSPECTS, routes::SUSPECTS, links::SUSPECTS, web::SUSPECTS];
+
+    let mut ranked = Vec::new();
+    for suspect in tables.into_iter().flatten() {
+        let Some((_, base_weight)) = suspect.causes.iter().find(|(known, _)| *known == symptom) else { continue };
+        let weight = f64::from(*base_weight) * (suspect.factor)(direction);
+        if weight > 0.0 {
+            ranked.push(RankedSuspect { suspect, weight });
+        }
+    }
+
+    ranked.sort_by(|one, other| other.weight.total_cmp(&one.weight));
+    ranked
+}
+
+/// Replaces each `{name}` in `template`.
+fn fill_placeholders(template: &str, direction: &Direction<'_>) -> String {
     let parts = template.split('{').map(|part| match part.split_once('}') {
-        Some((name, rest)) => value(name, way) + rest,
+        Some((name, rest)) => placeholder_text(name, direction) + rest,
         None => part.to_owned(),
     });
     parts.collect()
 }
 
-/// An unknown value becomes its name in capitals, as in a usage line.
-fn value(name: &str, way: &Direction<'_>) -> String {
-    let (seen, route) = (way.seen, way.clues.around.route.as_ref());
-    let text = |ip: Option<std::net::IpAddr>| ip.map(|ip| ip.to_string());
-    let known = match name {
-        "from" => return way.from.name.clone(),
-        "to" if [&seen.target, &seen.host].contains(&&way.to.name) => return "the peer".to_owned(),
-        "to" => return way.to.name.clone(),
-        "router" => {
-            return text(way.error_sender().filter(|_| way.is_error_of_router())).unwrap_or("the routers".to_owned());
+/// Returns the text for `{name}`. An unknown or unsafe argument becomes its name in capitals, as in a usage line.
+fn placeholder_text(name: &str, direction: &Direction<'_>) -> String {
+    match name {
+        "from" => direction.from.name.clone(),
+        "to" => {
+            let is_named_by_address =
+                direction.to.name == direction.seen.target || direction.to.name == direction.seen.host;
+            if is_named_by_address { "the peer".to_owned() } else { direction.to.name.clone() }
         }
-        "protocols" => return way.failed_protocols().to_owned(),
+        "router" => match direction.error_sender() {
+            Some(router) if direction.is_error_of_router() => router.to_string(),
+            _ => "the routers".to_owned(),
+        },
+        "protocols" => direction.failed_protocols().to_owned(),
+        _ => match command_argument(name, direction) {
+            Some(argument) if is_safe_argument(&argument) => argument,
+            _ => name.to_uppercase(),
+        },
+    }
+}
+
+/// Looks up a placeholder that can appear within a command.
+fn command_argument(name: &str, direction: &Direction<'_>) -> Option<String> {
+    let seen = direction.seen;
+    let route = direction.clues.around.route.as_ref();
+
+    match name {
         "host" => Some(seen.host.clone()),
-        "url" => Some(seen.target.replacen("ws", "http", usize::from(seen.target.starts_with("ws")))),
-        "address" => text(seen.dialed()),
-        "port" => seen.port().filter(|_| !way.is_proxied()).map(|port| port.to_string()),
-        "source" => text(seen.route.map(|route| route.source)),
+        "url" if seen.target.starts_with("ws") => Some(seen.target.replacen("ws", "http", 1)),
+        "url" => Some(seen.target.clone()),
+        "address" => Some(seen.dialed()?.to_string()),
+        // The dialed port is the proxy's, not the target's.
+        "port" if direction.is_proxied() => None,
+        "port" => Some(seen.port()?.to_string()),
+        "source" => Some(seen.route?.source.to_string()),
         "payload" => {
-            let headers = if way.is_ipv6() { 48 } else { 28 };
-            Some(seen.route.and_then(|route| route.mtu).unwrap_or(1_500).saturating_sub(headers).to_string())
+            // This is the size for `ping -s` that fills the MTU, together with the IP and ICMP headers.
+            let header_bytes = if direction.is_ipv6() { 48 } else { 28 };
+            let mtu = seen.route.and_then(|route| route.mtu).unwrap_or(1_500);
+            Some(mtu.saturating_sub(header_bytes).to_string())
         }
-        "bound" => text(way.prober.bound),
-        "gateway" => text(route.and_then(|route| route.gateway)),
-        "interface" => route.map(|route| route.interface.clone()),
-        "network" => route.map(|route| route.network.clone()),
-        "nameserver" => text(way.clues.around.name_servers.first().map(|(server, _)| *server)),
+        "bound" => Some(direction.prober.bound?.to_string()),
+        "gateway" => Some(route?.gateway?.to_string()),
+        "interface" => Some(route?.interface.clone()),
+        "network" => Some(route?.network.clone()),
+        "nameserver" => direction.clues.around.name_servers.first().map(|(server, _)| server.to_string()),
         _ => None,
-    };
-    // These go into commands, and a peer may have sent them.
-    let is_plain = |text: &String| text.chars().all(|it| it.is_ascii_alphanumeric() || "._-:/[]".contains(it));
-    known.filter(|text| !text.starts_with('-') && is_plain(text)).unwrap_or_else(|| name.to_uppercase())
+    }
+}
+
+/// Whether an operator can paste `text` into a command. A peer may have sent it, so it must not add an option or a
+/// further command.
+fn is_safe_argument(text: &str) -> bool {
+    !text.starts_with('-') && text.chars().all(|c| c.is_ascii_alphanumeric() || "._-:/[]".contains(c))
 }

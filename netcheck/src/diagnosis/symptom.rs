@@ -29,7 +29,7 @@ pub(super) enum Symptom {
     Silence,
     /// A TCP reset answered a connect.
     Refused,
-    /// ICMP: prohibited, or port unreachable.
+    /// An ICMP error said "prohibited" or "port unreachable".
     Rejected,
     HostUnreachable,
     NetworkUnreachable,
@@ -37,14 +37,17 @@ pub(super) enum Symptom {
     NotSent,
     /// One IP family connects, and the other does not.
     OneFamily,
+    /// The outbound proxy could not be resolved or reached.
     NoProxy,
+    /// The outbound proxy did not grant `CONNECT`.
     NoTunnel,
     TlsBroken,
     Expired,
     NotYetValid,
+    /// The certificate does not cover the dialed name.
     OtherName,
     UnknownIssuer,
-    /// To another host, or HTTP 511.
+    /// The response redirects to another host, or has the status 511.
     Redirected,
     NoUpgrade,
     Forbidden,
@@ -57,6 +60,7 @@ pub(super) enum Symptom {
     Closed,
     /// An open connection stayed without a byte.
     Mute,
+    /// Another server than the target answered the greeting.
     OtherServer,
     NoPongs,
     LargePingsVanish,
@@ -78,6 +82,7 @@ pub(super) enum Symptom {
 #[derive(Clone, Copy)]
 pub(super) struct Proof {
     stage: Stage,
+    /// Completes the phrase "proven by".
     source: &'static str,
 }
 
@@ -97,7 +102,7 @@ impl Symptom {
         }
     }
 
-    pub(super) fn of_connect(error: &ConnectError) -> Self {
+    pub(super) fn from_connect_error(error: &ConnectError) -> Self {
         use ConnectError::*;
         match error {
             Refused => Self::Refused,
@@ -113,25 +118,25 @@ impl Symptom {
 impl Proof {
     const REPLY: Self = Self { stage: Stage::Greeting, source: "an authenticated reply" };
 
-    /// For what the peer says about itself.
-    pub(super) fn of_reply(_: &Welcome) -> Self {
+    /// Proves what the peer says about itself. The parameter shows that the caller has an authenticated reply.
+    pub(super) fn from_reply(_: &Welcome) -> Self {
         Self::REPLY
     }
 
-    pub(super) fn of_proxy_header(clues: &Clues) -> Option<Self> {
+    pub(super) fn from_proxy_header(clues: &Clues) -> Option<Self> {
         clues.has_proxy_header.then_some(Self::REPLY)
     }
 
-    /// Every other error of a connect has several causes.
-    pub(super) fn of_no_descriptors(error: &ConnectError) -> Option<Self> {
+    /// Proves that the prober is out of file descriptors. Every other error of a connect has several causes.
+    pub(super) fn from_no_descriptors(error: &ConnectError) -> Option<Self> {
         (*error == ConnectError::NoDescriptors).then_some(Self { stage: Stage::Connect, source: "the kernel's error" })
     }
 
-    pub(super) fn of_low_mtu(route: Route) -> Option<Self> {
+    pub(super) fn from_low_mtu(route: Route) -> Option<Self> {
         (route.mtu? < MTU_MIN.into()).then_some(Self { stage: Stage::Transfer, source: "the kernel's route" })
     }
 
-    pub(super) fn of_exhaustion(usage: Usage) -> Option<Self> {
+    pub(super) fn from_exhaustion(usage: Usage) -> Option<Self> {
         usage.is_nearly_full().then_some(Self { stage: Stage::Greeting, source: "the server's own count" })
     }
 

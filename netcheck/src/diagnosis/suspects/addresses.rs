@@ -1,4 +1,6 @@
 //! Names, addresses and their translation.
+//!
+//! The [parent module](super) explains the rows, their weights and their factors.
 
 suspects! {
     "the name is misspelled, or has no DNS record yet"

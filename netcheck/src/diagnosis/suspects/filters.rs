@@ -1,12 +1,14 @@
 //! Firewalls, and other devices that drop or alter traffic on purpose.
+//!
+//! The [parent module](super) explains the rows, their weights and their factors.
 
 suspects! {
     "a firewall, security group or network policy at {to} or on the path blocks {protocols} to port {port}"
         check "`nft list ruleset` on {to} and {router}, and the cloud's rules"
         fix "allow it out of {from} and into {to}"
         causes [Silence 30, Rejected 60, Refused 4, HostUnreachable 2, NetworkUnreachable 2, NoPongs 30]
-        when [host_answers 3, answers_there 5, lacks_neighbour 0, exceeds_hops 0, loses_replies 0.05, is_loopback 0.2,
-            is_own_error 0];
+        when [host_answers 3, answers_at_address 5, lacks_neighbour 0, exceeds_hops 0, loses_replies 0.05,
+            is_loopback 0.2, is_own_error 0];
 
     "the firewall or security policy of {from} blocks outgoing {protocols} to port {port}"
         check "`nft list ruleset` on {from}"
@@ -44,13 +46,13 @@ suspects! {
         check "`traceroute -n {address}` on {from}, `traceroute -n {source}` on {to}"
         fix "route both directions through the same firewall"
         causes [Mute 10, Silence 3, Closed 1, Frozen 6, Cut 4, SegmentsVanish 2]
-        when [lacks_acks 20, acknowledges 0, answers_there 3, is_on_link 0.3, is_loopback 0, lacks_neighbour 0];
+        when [lacks_acks 20, acknowledges 0, answers_at_address 3, is_on_link 0.3, is_loopback 0, lacks_neighbour 0];
 
     "a middlebox that inspects traffic lets connections open, then stalls or resets them by content, name or volume"
         check "`tcpdump -ni any tcp port {port}` on both shows packets that only one side has"
         fix "exempt the servers from deep packet inspection and quotas"
         causes [Frozen 30, Cut 8, Mute 6, Closed 6, TlsBroken 12, SegmentsVanish 4]
-        when [lacks_acks 20, acknowledges 0.3, answers_there 3, stops_in_transfer 2, is_loopback 0.1];
+        when [lacks_acks 20, acknowledges 0.3, answers_at_address 3, stops_in_transfer 2, is_loopback 0.1];
 
     "a connection tracking or NAT table is full, or takes valid packets for invalid"
         check "`conntrack -S` and `dmesg` on both and on {router}"
@@ -63,13 +65,13 @@ suspects! {
         fix "exempt cluster traffic from the limit"
         causes [LateLoss 60, TooManyRequests 60, Loss 8, Silence 2, Rejected 3, Refused 1, Closed 3, Cut 3, Frozen 4,
             LowRate 5]
-        when [works_sometimes 15, answers_there 2, has_session 2, lacks_neighbour 0];
+        when [works_sometimes 15, answers_at_address 2, has_session 2, lacks_neighbour 0];
 
     "a transparent proxy, a service mesh or a leftover NAT rule diverts connections to port {port}"
         check "`nft list ruleset` and `iptables-save -t nat` on both and on {router}"
         fix "exempt the port, or remove the rule"
         causes [Foreign 12, Closed 7, Mute 5, Refused 3, OtherServer 4, HostUnreachable 1, Silence 1, OtherName 2]
-        when [is_answered_nearby 10, answers_there 6, is_error_of_target 10, lacks_acks 0, is_loopback 0.1];
+        when [is_answered_nearby 10, answers_at_address 6, is_error_of_target 10, lacks_acks 0, is_loopback 0.1];
 
     "a proxy or load balancer has a short idle timeout, or limits the life of connections"
         check "`nginx -T | grep timeout`, or the like, on the proxy"

@@ -1,4 +1,6 @@
 //! Interfaces, switches, tunnels and their capacity.
+//!
+//! The [parent module](super) explains the rows, their weights and their factors.
 
 suspects! {
     "an interface of {from} is down, or has no carrier"
@@ -11,7 +13,7 @@ suspects! {
         check "`tcpdump -eni any arp or icmp6` and `ip link` on both"
         fix "put them in one segment with different MAC addresses, and pass neighbour discovery"
         causes [HostUnreachable 8, Silence 2]
-        when [is_on_link 3, is_ipv6 2, runs 2, host_answers 0, lacks_gateway 3, is_loopback 0];
+        when [is_on_link 3, is_ipv6 2, is_target_running 2, host_answers 0, lacks_gateway 3, is_loopback 0];
 
     "the tunnel behind {interface} does not carry the traffic: its own port is blocked, or its peer, key or allowed addresses are wrong"
         check "`ip -s -d link show {interface}` or `wg show` on both"

@@ -1,11 +1,13 @@
 //! Routes, in both directions.
+//!
+//! The [parent module](super) explains the rows, their weights and their factors.
 
 suspects! {
     "the route {network} on {from} sends the traffic into {interface}, which does not lead to {to}: a bridge, VPN or old route overlaps its network"
         check "`ip route get {address}` and `ip rule` on {from}"
         fix "move that network to another range, or correct the route"
         causes [HostUnreachable 50, Silence 25, NetworkUnreachable 25, Refused 5, OtherServer 10]
-        when [enters_bridge 10, follows_policy 4, has_dead_link 3, answers_there 0, owns_address 0.1]
+        when [enters_bridge 10, follows_policy 4, has_dead_link 3, answers_at_address 0, owns_address 0.1]
         unless [takes_detour 0];
 
     "the netmask of {from} is too wide, so it looks for {address} on its own link"
@@ -50,7 +52,7 @@ suspects! {
         check "`ip route get {source}` on {to} and its gateway"
         fix "correct the return route or the netmask, or masquerade"
         causes [Silence 14]
-        when [host_answers 0.3, answers_there 0, owns_address 0, loses_replies 20, leaves_machine 1.5,
+        when [host_answers 0.3, answers_at_address 0, owns_address 0, loses_replies 20, leaves_machine 1.5,
             lacks_neighbour 0, is_loopback 0];
 
     "packets arrive on another interface than the replies leave by, and reverse path filtering or a cloud's source check drops them"

@@ -1,17 +1,19 @@
 //! The target's machine and process, and the balancers in front of it.
+//!
+//! The [parent module](super) explains the rows, their weights and their factors.
 
 suspects! {
     "the machine of {to} is down or off the network"
         check "`ip -brief address` on {to}"
         fix "start it, or connect it"
         causes [HostUnreachable 40, Silence 15]
-        when [runs 0, host_answers 0, nobody_reaches 4, had_key 1.5, lacks_gateway 0];
+        when [is_target_running 0, host_answers 0, nobody_reaches 4, had_key 1.5, lacks_gateway 0];
 
     "knot does not run on {to}"
         check "`knot status` on {to}"
         fix "start it"
         causes [Refused 40, BadGateway 30]
-        when [runs 0];
+        when [is_target_running 0];
 
     "{to} listens on another address, IP family or port than {address} port {port}, such as loopback only"
         check "`ss -lntup` on {to}"
@@ -29,13 +31,13 @@ suspects! {
         check "`knot cluster status` on both shows the key ids"
         fix "use the same key"
         causes [Closed 30]
-        when [answers_there 0, connects_back 0.1, is_refused_here 5, fails_before_greeting 0];
+        when [answers_at_address 0, connects_back 0.1, is_refused_here 5, fails_before_greeting 0];
 
     "the process of {to} is suspended, overloaded or out of file descriptors"
         check "`knot status`, `top` and `ss -lnt` on {to}"
         fix "resume or restart it, or give it more resources"
         causes [Mute 25, Delay 10, Silence 1, Loss 3, LowRate 3, Frozen 2, Cut 2]
-        when [lacks_acks 0.1, runs 0.3, host_answers 2];
+        when [lacks_acks 0.1, is_target_running 0.3, host_answers 2];
 
     "another program has port {port} at {address}"
         check "`ss -lntup` on {to}"

@@ -1,4 +1,6 @@
 //! Proxies, TLS and HTTP.
+//!
+//! The [parent module](super) explains the rows, their weights and their factors.
 
 suspects! {
     "the outbound proxy of {from} should not be used for {host}, or its address is wrong"
@@ -29,7 +31,7 @@ suspects! {
         check "`env | grep -i _proxy` in a shell where `curl {url}` works"
         fix "set HTTPS_PROXY for the server on {from}"
         causes [Silence 8, Rejected 8, NotSent 8]
-        when [is_proxied 0, is_on_link 0, answers_there 0]
+        when [is_proxied 0, is_on_link 0, answers_at_address 0]
         unless [is_web 0];
 
     "the port does not serve TLS"

@@ -1,4 +1,7 @@
-//! The stable codes. A summary claims no more than what gives a finding its code, and a remedy assumes proof.
+//! Findings, and the stable codes that classify them.
+//!
+//! Each code has two standard sentences. Its summary claims only what was observed, so it also fits an unproven
+//! finding. Its remedy assumes that the cause is proven.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -41,20 +44,27 @@ impl Finding {
 }
 
 impl Cause {
+    /// Returns the standard summary and remedy, with the names of the two servers filled in.
     pub(crate) fn describe(self, at: Option<&str>, peer: &str) -> [String; 2] {
         self.templates().map(|template| {
+            // Splitting first keeps a placeholder within a server's name from being replaced too.
             let parts: Vec<_> = template.split("{at}").map(|part| part.replace("{peer}", peer)).collect();
             parts.join(at.unwrap_or("the server"))
         })
     }
 
-    /// Whether the sentences name the peer only as an end of the traffic, where a plural fits too.
+    /// Whether the sentences stay grammatical with a plural for `{peer}`, because it always follows a preposition.
     pub(crate) fn takes_plural_peer(self) -> bool {
-        let is_end = |before: &str| [" from ", " to ", " out of "].iter().any(|word| before.ends_with(word));
-        self.templates().iter().all(|template| template.match_indices("{peer}").all(|(at, _)| is_end(&template[..at])))
+        const PREPOSITIONS: [&str; 3] = [" from ", " to ", " out of "];
+
+        self.templates().iter().all(|template| {
+            let mut preceding_texts = template.match_indices("{peer}").map(|(offset, _)| &template[..offset]);
+            preceding_texts.all(|text| PREPOSITIONS.iter().any(|preposition| text.ends_with(preposition)))
+        })
     }
 }
 
+/// Defines [`Cause`] from rows of the form `Variant "code": "summary" => "remedy"`.
 macro_rules! causes {
     ($($name:ident $code:literal: $summary:literal => $remedy:literal,)*) => {
         /// Sorted so that a cause precedes its possible effects. docs/operate/netcheck.md lists the evidence for each.
@@ -66,7 +76,7 @@ macro_rules! causes {
         }
 
         impl Cause {
-            /// In sort order.
+            /// All causes, in sort order.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
             /// The name in JSON and in reports. It stays the same across releases.

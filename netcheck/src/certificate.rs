@@ -22,7 +22,7 @@ pub struct Certificate {
     pub names: Vec<String>,
     /// The name or IP address that the prober asked for.
     pub host: String,
-    /// Judged by all of its names, including those that `names` omits.
+    /// Whether any of its names covers `host`, including those that `names` omits.
     pub covers_host: bool,
     /// The start of its validity, in Unix seconds.
     pub not_before_s: u64,
@@ -31,19 +31,22 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// `None` if `der` is no X.509 certificate, or `host` is no valid server name.
+    /// Parses `der`. Returns `None` if it is not an X.509 certificate, or if `host` is not a valid server name.
     #[must_use]
     pub fn inspect(der: &[u8], host: &str) -> Option<Self> {
         let parsed = x509_cert::Certificate::from_der(der).ok()?;
         let content = parsed.tbs_certificate();
         let names = content.get_extension::<SubjectAltName>().ok().flatten().map(|(_, names)| names.0);
-        let dns_name = |name| if let GeneralName::DnsName(name) = name { Some(excerpt(name.as_bytes())) } else { None };
-        let (der, name) = (CertificateDer::from(der), ServerName::try_from(host).ok()?);
+
+        let der = CertificateDer::from(der);
+        let name = ServerName::try_from(host).ok()?;
+        let covers_host = ParsedCertificate::try_from(&der).is_ok_and(|leaf| verify_server_name(&leaf, &name).is_ok());
+
         Some(Self {
             issuer: excerpt(content.issuer().to_string().as_bytes()),
             names: names.into_iter().flatten().filter_map(dns_name).take(NAMES_MAX).collect(),
             host: host.to_owned(),
-            covers_host: ParsedCertificate::try_from(&der).is_ok_and(|leaf| verify_server_name(&leaf, &name).is_ok()),
+            covers_host,
             not_before_s: content.validity().not_before.to_unix_duration().as_secs(),
             not_after_s: content.validity().not_after.to_unix_duration().as_secs(),
         })
@@ -63,6 +66,12 @@ impl Certificate {
             Some((Cause::TlsWrongName, format!("issued for {names}, not {}", self.host)))
         }
     }
+}
+
+/// Returns an alternative name in printable form, if it is a DNS name.
+fn dns_name(name: GeneralName) -> Option<String> {
+    let GeneralName::DnsName(name) = name else { return None };
+    Some(excerpt(name.as_bytes()))
 }
 
 fn date(unix_s: u64) -> String {

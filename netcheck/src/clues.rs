@@ -23,10 +23,11 @@ pub struct Probed {
 #[derive(Clone, Debug, Default)]
 #[doc(hidden)]
 pub struct Context {
-    /// By [`Observation::run`].
+    /// The clues of each probe, by its [`Observation::run`].
     clues: BTreeMap<u64, Clues>,
     /// What the server that began the check knows about itself.
     pub from: Background,
+    /// What that server knows about the other end.
     pub to: Background,
     /// Whether the two could exchange requests, although the probes may have failed.
     pub has_session: bool,
@@ -50,11 +51,13 @@ pub struct Background {
     pub refused_hosts: BTreeSet<IpAddr>,
 }
 
+/// What a probe found beyond its [`Observation`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Clues {
+    /// How long the name lookup took.
     pub(crate) lookup_ms: u32,
-    /// Of the [telling attempt](Observation::telling_attempt).
+    /// The detail of the error that ended the [decisive attempt](Observation::decisive_attempt).
     pub(crate) error: Option<ExactError>,
     /// The responder said, with the key, that the stream began with a PROXY protocol header.
     pub(crate) has_proxy_header: bool,
@@ -85,14 +88,17 @@ pub(crate) struct LossyPort {
 /// The end of a sustained transfer that had begun well.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Stop {
-    /// In both directions together.
+    /// The bytes carried until then, in both directions together.
     pub(crate) after_bytes: u64,
     pub(crate) how: Break,
 }
 
+/// How an exchange on an open stream failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Break {
+    /// The exchange timed out.
     Stalled,
+    /// The stream ended.
     Closed,
     /// Bytes arrived that the peer has not sent.
     Corrupt,
@@ -111,7 +117,7 @@ pub struct Surroundings {
     pub(crate) has_several_interfaces: bool,
     /// Whether `rp_filter` dropped packets during the inspection.
     pub(crate) has_filtered_paths: bool,
-    /// The same for an IPsec policy.
+    /// Whether IPsec dropped packets during the inspection.
     pub(crate) has_ipsec_drops: bool,
     /// Whether TCP or UDP packets with a wrong checksum have arrived since the boot.
     pub(crate) has_checksum_errors: bool,
@@ -130,6 +136,7 @@ pub struct Surroundings {
     pub(crate) name_servers: Vec<(IpAddr, DnsAnswer)>,
 }
 
+/// The route that the prober's kernel chooses for the target.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct LocalRoute {
@@ -148,22 +155,25 @@ pub(crate) struct LocalRoute {
     pub(crate) neighbour: Option<Neighbour>,
 }
 
+/// The state of an ARP entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Neighbour {
+    /// The address has not answered the ARP request.
     Missing,
     Learned,
     Static,
 }
 
+/// The outcome of a query to one name server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum DnsAnswer {
     Silent,
     /// The query could not be sent, or an ICMP error came back.
     Unreachable,
-    /// Holds the response code.
+    /// The query failed with this response code.
     Failed(String),
     Truncated,
-    /// Empty if the name has no address.
+    /// The addresses of the name, of which there may be none.
     Addresses(Vec<IpAddr>),
 }
 
@@ -196,7 +206,15 @@ impl Probed {
 impl Surroundings {
     /// One clause for each thing that is known.
     pub(crate) fn remarks(&self) -> Vec<String> {
-        let fixed = [
+        let mut remarks = Vec::new();
+        if let Some(route) = &self.route {
+            remarks.push(route.to_string());
+        }
+        if let Some(router) = self.last_router {
+            remarks.push(format!("the last router to answer is {router}"));
+        }
+
+        let facts = [
             (self.is_route_blocking, "a local route discards it"),
             (self.answers_ping == Some(true), "the address answers ICMP ping"),
             (self.answers_ping == Some(false), "ICMP ping gets no answer"),
@@ -209,14 +227,18 @@ impl Surroundings {
             (self.has_checksum_errors, "this machine has received wrong checksums since its boot"),
             (self.is_in_hosts_file, "the name is in /etc/hosts"),
         ];
-        let mut remarks = Vec::from_iter(self.route.as_ref().map(LocalRoute::to_string));
-        remarks.extend(self.last_router.map(|router| format!("the last router to answer is {router}")));
-        remarks.extend(fixed.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text.to_owned()));
-        let matters =
-            |(_, answer): &&(_, DnsAnswer)| !self.is_in_hosts_file || matches!(answer, DnsAnswer::Addresses(_));
-        remarks.extend(
-            self.name_servers.iter().filter(matters).map(|(server, answer)| format!("name server {server} {answer}")),
-        );
+        for (holds, text) in facts {
+            if holds {
+                remarks.push(text.to_owned());
+            }
+        }
+
+        for (server, answer) in &self.name_servers {
+            // A name in /etc/hosts resolves without DNS, so a failing name server explains nothing.
+            if !self.is_in_hosts_file || matches!(answer, DnsAnswer::Addresses(_)) {
+                remarks.push(format!("name server {server} {answer}"));
+            }
+        }
         remarks
     }
 }
@@ -226,15 +248,24 @@ impl fmt::Display for LocalRoute {
         if self.is_local {
             return f.write_str("the address belongs to this machine");
         }
+
         write!(f, "route {} dev {}", self.network, self.interface)?;
-        self.gateway.iter().try_for_each(|gateway| write!(f, " via {gateway}"))?;
+        if let Some(gateway) = self.gateway {
+            write!(f, " via {gateway}")?;
+        }
+
         let notes = [
             (self.is_by_policy, "chosen by an `ip rule`"),
             (self.is_down, "no carrier"),
             (self.neighbour == Some(Neighbour::Missing), "no ARP reply"),
             (self.neighbour == Some(Neighbour::Static), "static ARP entry"),
         ];
-        notes.iter().filter(|(holds, _)| *holds).try_for_each(|(_, note)| write!(f, ", {note}"))
+        for (holds, note) in notes {
+            if holds {
+                write!(f, ", {note}")?;
+            }
+        }
+        Ok(())
     }
 }
 

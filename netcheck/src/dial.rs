@@ -67,7 +67,7 @@ pub enum StageError {
 }
 
 impl<'a> WebRoute<'a> {
-    /// `host` has no brackets. Without `tls`, the route carries plain HTTP.
+    /// Creates the route to `host`, which has no brackets. Without `tls`, the route carries plain HTTP.
     #[must_use]
     pub fn new(host: &'a str, port: u16, proxy: Option<&'a Proxy>, tls: Option<Arc<ClientConfig>>) -> Self {
         Self { host, port, proxy, tls }
@@ -94,18 +94,22 @@ impl<'a> WebRoute<'a> {
         Ok(socket)
     }
 
+    /// Asks the proxy for a tunnel to the server with `CONNECT`. Without a proxy, it returns `stream` as it is.
     pub(crate) async fn tunnel(&self, stream: Box<dyn Pipe>) -> Result<Box<dyn Pipe>, StageError> {
         let Some(proxy) = self.proxy else { return Ok(stream) };
+
         let to = host_and_port(self.host, self.port);
         let mut request = Request::connect(&to).header(HOST, &to);
         if let Some(authorization) = &proxy.authorization {
             request = request.header(PROXY_AUTHORIZATION, authorization);
         }
+
         let broken = |source| StageError::ProxyBroken { proxy: proxy.to_string(), source };
         let response = send(stream, request).await.map_err(broken)?;
         if !response.status().is_success() {
             return Err(StageError::ProxyRefused { proxy: proxy.to_string(), response: Box::new(response.map(drop)) });
         }
+
         let upgraded = hyper::upgrade::on(response).await.map_err(io::Error::other).map_err(broken)?;
         Ok(Box::new(TokioIo::new(upgraded)))
     }
@@ -127,6 +131,7 @@ pub fn rustls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
+/// Runs the TLS handshake with the server `name`.
 pub(crate) async fn secure(
     tls: Arc<ClientConfig>,
     name: &str,
@@ -141,6 +146,8 @@ pub(crate) async fn send(stream: Box<dyn Pipe>, request: Builder) -> io::Result<
     let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
     let opened = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
     let (mut sender, connection) = opened.map_err(io::Error::other)?;
+
+    // hyper reads and writes the stream only while its connection future is polled.
     tokio::spawn(connection.with_upgrades());
     sender.send_request(request).await.map_err(io::Error::other)
 }

@@ -11,10 +11,11 @@ use crate::network::udp_socket;
 use crate::wire::random;
 
 const PORT: u16 = 53;
-/// The limit of glibc and musl.
+/// glibc and musl ask at most this many name servers.
 const NAME_SERVERS_MAX: usize = 3;
 const DATAGRAM_BYTES_MAX: usize = 4_096;
 
+/// Reads /etc/resolv.conf, and skips the lines that it cannot parse.
 #[must_use]
 pub fn config() -> Config {
     Config::parse_with_errors(&std::fs::read("/etc/resolv.conf").unwrap_or_default()).0
@@ -29,10 +30,12 @@ pub fn name_servers(config: &Config) -> Vec<SocketAddr> {
 #[must_use]
 pub fn is_in_hosts_file(name: &str) -> bool {
     let file = std::fs::read("/etc/hosts").unwrap_or_default();
-    String::from_utf8_lossy(&file)
-        .lines()
-        .filter_map(|line| line.split('#').next())
-        .any(|entry| entry.split_whitespace().skip(1).any(|known| known.eq_ignore_ascii_case(name)))
+    String::from_utf8_lossy(&file).lines().any(|line| {
+        // A line has the form `ADDRESS NAME... # COMMENT`.
+        let entry = line.split('#').next().unwrap_or_default();
+        let mut names = entry.split_whitespace().skip(1);
+        names.any(|known| known.eq_ignore_ascii_case(name))
+    })
 }
 
 /// A recursive query for the absolute `name`. Its first two bytes are a random id.
@@ -50,15 +53,20 @@ pub async fn over_udp(server: SocketAddr, query: &[u8]) -> io::Result<Option<Vec
     socket.set_nonblocking(true)?;
     socket.connect(server)?;
     let socket = UdpSocket::from_std(socket)?;
+
     socket.send(query).await?;
     let mut reply = vec![0; DATAGRAM_BYTES_MAX];
     let length = socket.recv(&mut reply).await?;
+
     // A truncated reply may end within a record, so only its header is read.
-    let is_truncated = header_buffer::has_flags(&reply, PacketFlag::TRUNCATION).map_err(invalid)?;
+    if header_buffer::has_flags(&reply, PacketFlag::TRUNCATION).map_err(invalid)? {
+        return Ok(None);
+    }
     reply.truncate(length);
-    Ok((!is_truncated).then_some(reply))
+    Ok(Some(reply))
 }
 
+/// Wraps the error of a malformed name or packet.
 pub fn invalid(error: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }

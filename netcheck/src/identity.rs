@@ -11,13 +11,13 @@ use crate::os::{descriptors, tracked_connections};
 pub struct Identity {
     /// Tells servers apart. A knot server sends its node id in hex.
     pub id: String,
-    /// Random per process. Tells a server from a copy of its data. 0 if unknown.
+    /// A random number for each process, which tells a server from a copy of its data. It is 0 if unknown.
     pub boot: u64,
     /// What reports call the server. It need not be unique.
     pub name: String,
-    /// Servers with different names never join, even with one key.
+    /// The name of its cluster. Servers with different cluster names never join, even with the same key.
     pub cluster_name: String,
-    /// `None` while the server is empty and can join any cluster.
+    /// The id of its cluster, or `None` while the server is empty and can join any cluster.
     pub cluster_id: Option<String>,
     /// The release, for people. Compatibility depends only on the wire versions.
     pub version: String,
@@ -25,7 +25,7 @@ pub struct Identity {
     pub wire_min: u16,
     /// The newest version of the cluster protocol that it speaks.
     pub wire_max: u16,
-    /// Sampled when the identity was created.
+    /// The usage at the time when the identity was created.
     pub resources: Resources,
 }
 
@@ -43,9 +43,9 @@ pub struct Resources {
 /// How much of a resource is taken. From 90%, the diagnosis reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
-    /// In the unit of `limit`.
+    /// The amount in use, in the unit of `limit`.
     pub used: u64,
-    /// 0 turns the check off.
+    /// The most that can be used. A limit of 0 turns the check off.
     pub limit: u64,
 }
 

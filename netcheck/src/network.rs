@@ -15,10 +15,11 @@ use crate::identity::system_unix_ms;
 use crate::observation::{ConnectError, Observation, Route};
 use crate::{inspect, os};
 
-/// Matches the server.
+/// The idle time before TCP keepalives begin. It is the same as on the server's streams.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 const SMALL_SEGMENT_BYTES: u32 = 536;
 
+/// Why a connect failed, with a further detail if the system reveals one.
 #[doc(hidden)]
 pub type ConnectFailure = (ConnectError, Option<ExactError>);
 
@@ -53,6 +54,7 @@ pub trait Network: Send + Sync {
     /// The wall clock, for certificate dates and clock skew.
     fn unix_ms(&self) -> i64;
 
+    /// Like [`Self::connect`], but keeps the detail of an error.
     #[doc(hidden)]
     fn connect_exactly(
         &self,
@@ -63,12 +65,13 @@ pub trait Network: Send + Sync {
         Box::pin(async { connecting.await.map_err(|error| (error, None)) })
     }
 
-    /// `None` if this network has no source ports.
+    /// Opens a socket with another source port. Returns `None` if this network has no source ports.
     #[doc(hidden)]
     fn datagrams_from_new_port(&self, _to: SocketAddr) -> Option<io::Result<Box<dyn Datagrams>>> {
         None
     }
 
+    /// Gathers what the machine knows about the way to the target, after a probe has ended.
     #[doc(hidden)]
     fn surroundings<'a>(&'a self, _seen: &'a Observation, _is_faulty: bool) -> BoxFuture<'a, Surroundings> {
         Box::pin(async { Surroundings::default() })
@@ -77,10 +80,10 @@ pub trait Network: Send + Sync {
 
 /// A UDP socket that sends to one address. It may also receive datagrams that are meant for other probes.
 pub trait Datagrams: Send {
-    /// Must not block. Success does not mean that the datagram arrives.
+    /// Sends a datagram without blocking. Success does not mean that it arrives.
     fn send(&mut self, bytes: &[u8]) -> io::Result<()>;
 
-    /// Must be cancel safe.
+    /// Waits for a datagram, and returns its length. The future must be cancel safe.
     fn receive<'a>(&'a mut self, buffer: &'a mut [u8]) -> BoxFuture<'a, io::Result<usize>>;
 }
 
@@ -108,7 +111,10 @@ impl Network for OsNetwork {
         to: SocketAddr,
         segments: Segments,
     ) -> BoxFuture<'_, Result<Box<dyn Pipe>, ConnectFailure>> {
-        Box::pin(async move { Ok(Box::new(connect(tcp_socket(to, segments), to).await?) as Box<dyn Pipe>) })
+        Box::pin(async move {
+            let stream = connect(tcp_socket(to, segments), to).await?;
+            Ok(Box::new(stream) as Box<dyn Pipe>)
+        })
     }
 
     fn surroundings<'a>(&'a self, seen: &'a Observation, is_faulty: bool) -> BoxFuture<'a, Surroundings> {
@@ -130,7 +136,8 @@ impl Network for OsNetwork {
     }
 }
 
-/// Unconnected, since a host may reply from another address. Linux sets "do not fragment" by default.
+/// A real UDP socket. It is unconnected, since a host may reply from another address. Linux sets "do not fragment" by
+/// default.
 struct OsDatagrams {
     socket: UdpSocket,
     to: SocketAddr,
@@ -147,20 +154,26 @@ impl Datagrams for OsDatagrams {
     }
 }
 
+/// Connects a newly created socket. A failure names the ICMP error that caused it, if the kernel has recorded one.
 pub(crate) async fn connect(socket: io::Result<Socket>, to: SocketAddr) -> Result<TcpStream, ConnectFailure> {
-    let failure = |error: io::Error| {
-        let exact = (error.kind() == io::ErrorKind::AddrNotAvailable).then_some(ExactError::NoSourceAddress);
-        (ConnectError::from(error), exact)
-    };
-    let socket = socket.map_err(failure)?;
+    let socket = socket.map_err(connect_failure)?;
     os::record_icmp(&socket, to, true);
+
     // A failed connect consumes its descriptor, so the original keeps the error queue.
-    let connected = TcpSocket::from_std_stream(socket.try_clone().map_err(failure)?.into()).connect(to).await;
-    let stream = connected.map_err(|error| os::recorded_icmp(&socket).unwrap_or_else(|| failure(error)))?;
+    let duplicate = socket.try_clone().map_err(connect_failure)?;
+    let connected = TcpSocket::from_std_stream(duplicate.into()).connect(to).await;
+    let stream = connected.map_err(|error| os::recorded_icmp(&socket).unwrap_or_else(|| connect_failure(error)))?;
+
     os::record_icmp(&socket, to, false);
     Ok(stream)
 }
 
+fn connect_failure(error: io::Error) -> ConnectFailure {
+    let exact = (error.kind() == io::ErrorKind::AddrNotAvailable).then_some(ExactError::NoSourceAddress);
+    (ConnectError::from(error), exact)
+}
+
+/// Binds an ephemeral port in the IP family of `to`.
 pub(crate) fn udp_socket(to: SocketAddr) -> io::Result<std::net::UdpSocket> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     std::net::UdpSocket::bind((any, 0))

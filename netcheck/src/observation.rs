@@ -12,7 +12,7 @@ use crate::identity::Identity;
 pub(crate) const MTU_MIN: u16 = 1_280;
 const EXCERPT_BYTES: usize = 80;
 
-/// One direction to one address. A step that did not run leaves its default.
+/// What one server saw when it probed one address. A step that did not run leaves its default.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Observation {
@@ -34,15 +34,15 @@ pub struct Observation {
     pub proxy: Option<String>,
     /// Why there was no address to connect to.
     pub resolve_error: Option<String>,
-    /// One for each resolved address, at most four, up to the first that connected.
+    /// The TCP connects: one for each resolved address, at most four, up to the first that connected.
     pub attempts: Vec<Attempt>,
     /// The local route of the last attempt.
     pub route: Option<Route>,
     /// Why an open TCP connection did not become a WebSocket.
     pub web_failure: Option<WebFailure>,
-    /// `None` if no stream opened.
+    /// The answer to the greeting, or `None` if no stream opened.
     pub greeting: Option<Greeting>,
-    /// `None` if no ping was sent.
+    /// The results of the pings, or `None` if none was sent.
     pub udp: Option<Udp>,
     /// How an exchange of full-size TCP segments went.
     pub transfer: Option<Transfer>,
@@ -58,11 +58,11 @@ pub struct Observation {
 /// One TCP connect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
-    /// Of the outbound proxy, if there is one.
+    /// The dialed address. It is that of the outbound proxy, if there is one.
     pub address: SocketAddr,
-    /// Until the connect succeeded, failed or was given up.
+    /// The time until the connect succeeded, failed or was given up.
     pub elapsed_us: u32,
-    /// `None` if it connected.
+    /// Why the connect failed, or `None` if it succeeded.
     pub error: Option<ConnectError>,
 }
 
@@ -93,7 +93,7 @@ pub enum ConnectError {
     /// The prober could not create a socket, which says nothing about the path.
     #[error("found no free file descriptor")]
     NoDescriptors,
-    /// Holds the system's message.
+    /// Any other error, with the system's message.
     #[error("failed: {0}")]
     Other(String),
 }
@@ -116,14 +116,14 @@ pub enum WebFailure {
     Tls(String),
     /// The prober rejected the server's certificate.
     Untrusted {
-        /// Fetched again without verification.
+        /// The certificate, which the prober has fetched again without verification.
         certificate: Certificate,
         /// Whether the server also presented a certificate for an impossible name, as TLS inspection does.
         signs_any_name: bool,
     },
     /// An HTTP response other than the expected one.
     Status {
-        /// Can be 200, as from a login page.
+        /// The status code. It can be 200, as from a login page.
         code: u16,
         /// Set if the response redirects to another host.
         redirect_host: Option<String>,
@@ -162,7 +162,7 @@ pub struct Welcome {
     pub seen_as: IpAddr,
     /// The responder's clock minus the prober's, accurate to half the round trip.
     pub clock_ahead_ms: i64,
-    /// Of the greeting, so it includes the responder's processing.
+    /// The round trip of the greeting, which includes the responder's processing.
     pub round_trip_us: u32,
 }
 
@@ -170,7 +170,7 @@ pub struct Welcome {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Udp {
-    /// Counts small pings only.
+    /// The number of small pings sent. The large pings that test the MTU do not count.
     pub sent: u32,
     /// The number of small pings that received a pong.
     pub answered: u32,
@@ -180,11 +180,11 @@ pub struct Udp {
     pub delivered: Option<u32>,
     /// Whether the prober's own firewall refused to send a ping.
     pub denied_locally: bool,
-    /// The median.
+    /// The median round trip of the small pings.
     pub round_trip_us: u32,
-    /// The 90th percentile minus the 10th.
+    /// The 90th percentile of their round trips minus the 10th.
     pub jitter_us: u32,
-    /// Includes IP and UDP headers.
+    /// The size of the largest answered ping, including its IP and UDP headers.
     pub largest_packet_bytes: u16,
 }
 
@@ -202,7 +202,7 @@ pub enum Transfer {
 /// The end of a stream that had worked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cut {
-    /// From the start of the hold. 0 if the stream ended before it.
+    /// The time since the start of the hold. It is 0 if the stream ended before the hold.
     pub after_s: u64,
     /// Two connections in a row ended in their first idle period.
     pub when_idle: bool,
@@ -225,7 +225,8 @@ impl Observation {
     /// Whether another process answered with the observer's id. A boot of 0 is unknown, and proves nothing.
     #[must_use]
     pub fn has_reached_copy(&self) -> bool {
-        self.peer().is_some_and(|peer| peer.id == self.observer.id && ![0, self.observer.boot].contains(&peer.boot))
+        let Some(peer) = self.peer() else { return false };
+        peer.id == self.observer.id && peer.boot != 0 && peer.boot != self.observer.boot
     }
 
     /// Records how many pings the responder heard, which tells lost pings from lost pongs. Needs `udp` to be set.
@@ -239,30 +240,38 @@ impl Observation {
         if let Some(Greeting::Welcome(welcome)) = &self.greeting { Some(welcome) } else { None }
     }
 
+    /// The attempt that connected, if one did.
     pub(crate) fn connection(&self) -> Option<&Attempt> {
         self.attempts.last().filter(|attempt| attempt.error.is_none())
     }
 
-    /// The attempt that connected, or else the first that the kernel could route.
-    pub(crate) fn telling_attempt(&self) -> Option<&Attempt> {
-        self.connection().or_else(|| self.attempts.iter().min_by_key(|it| it.error == Some(ConnectError::NoRoute)))
+    /// The attempt on which the diagnosis rests: the one that connected, or else the first that the kernel could route,
+    /// or else the first of all.
+    pub(crate) fn decisive_attempt(&self) -> Option<&Attempt> {
+        let routable = self.attempts.iter().find(|attempt| attempt.error != Some(ConnectError::NoRoute));
+        self.connection().or(routable).or(self.attempts.first())
     }
 
+    /// The IP address of the decisive attempt.
     pub(crate) fn dialed(&self) -> Option<IpAddr> {
-        self.telling_attempt().map(|attempt| attempt.address.ip())
+        self.decisive_attempt().map(|attempt| attempt.address.ip())
     }
 
     pub(crate) fn port(&self) -> Option<u16> {
         self.attempts.last().map(|attempt| attempt.address.port())
     }
 
+    /// The results of the pings, if at least one was answered.
     pub(crate) fn echoes(&self) -> Option<&Udp> {
         self.udp.as_ref().filter(|udp| udp.answered > 0)
     }
 
+    /// The best available measurement of the round trip.
     pub(crate) fn round_trip_us(&self) -> Option<u32> {
         let by_udp = self.echoes().map(|udp| udp.round_trip_us);
-        by_udp.or(self.welcome().map(|welcome| welcome.round_trip_us)).or(self.connection().map(|tcp| tcp.elapsed_us))
+        let by_greeting = self.welcome().map(|welcome| welcome.round_trip_us);
+        let by_connect = self.connection().map(|attempt| attempt.elapsed_us);
+        by_udp.or(by_greeting).or(by_connect)
     }
 
     pub(crate) fn has_timed_out(&self) -> bool {
@@ -281,6 +290,7 @@ pub(crate) fn micros(duration: Duration) -> u32 {
     duration.as_micros().try_into().unwrap_or(u32::MAX)
 }
 
+/// Makes foreign bytes fit for a report: it keeps the start of their first line, and escapes it.
 pub(crate) fn excerpt(bytes: &[u8]) -> String {
     let line = bytes.iter().take(EXCERPT_BYTES).take_while(|byte| !b"\r\n".contains(byte));
     line.flat_map(|byte| byte.escape_ascii()).map(char::from).collect()

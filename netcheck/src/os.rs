@@ -14,7 +14,7 @@ pub(crate) use self::system::{
 
 #[cfg(target_os = "linux")]
 mod linux {
-    use std::net::{SocketAddr, UdpSocket};
+    use std::net::{IpAddr, SocketAddr, UdpSocket};
     use std::os::fd::AsRawFd;
     use std::time::Duration;
     use std::{fs, io};
@@ -38,6 +38,7 @@ mod linux {
         getsockopt(socket, sockopt::IpMtu).ok()?.try_into().ok()
     }
 
+    /// Turns the socket's queue of ICMP errors on or off.
     pub(crate) fn record_icmp(socket: &Socket, to: SocketAddr, on: bool) {
         let _ = match to {
             SocketAddr::V4(_) => setsockopt(socket, sockopt::Ipv4RecvErr, &on),
@@ -45,31 +46,52 @@ mod linux {
         };
     }
 
+    /// Takes the oldest ICMP error from the socket's queue.
     pub(crate) fn recorded_icmp(socket: &Socket) -> Option<ConnectFailure> {
         let mut control = nix::cmsg_space!(nix::libc::sock_extended_err, nix::libc::sockaddr_in6);
         let mut data = [];
         let received = recvmsg::<()>(socket.as_raw_fd(), &mut data, Some(&mut control), MsgFlags::MSG_ERRQUEUE).ok()?;
         let message = received.cmsgs().ok()?.next()?;
+
         if let ControlMessageOwned::Ipv4RecvErr(error, Some(sender)) = message {
             let sender = sender.sin_addr.s_addr.to_ne_bytes().into();
-            return Some(match (error.ee_type, error.ee_code) {
-                (3, 1 | 7) => (ConnectError::HostUnreachable(sender), None),
-                (3, 2) => (ConnectError::Rejected(sender), None),
-                (3, 3) => (ConnectError::Rejected(sender), Some(ExactError::PortUnreachable)),
-                (3, 9 | 10 | 13) => (ConnectError::Rejected(sender), Some(ExactError::Prohibited)),
-                (kind, _) => {
-                    (ConnectError::NetworkUnreachable(sender), (kind == 11).then_some(ExactError::TimeExceeded))
-                }
-            });
+            return Some(icmp_failure(error.ee_type, error.ee_code, sender));
         }
+
         let ControlMessageOwned::Ipv6RecvErr(error, Some(sender)) = message else { return None };
         let sender = sender.sin6_addr.s6_addr.into();
-        Some(match (error.ee_type, error.ee_code) {
-            (1, 3) => (ConnectError::HostUnreachable(sender), None),
-            (1, 4) => (ConnectError::Rejected(sender), Some(ExactError::PortUnreachable)),
-            (1, 1 | 5 | 6) => (ConnectError::Rejected(sender), Some(ExactError::Prohibited)),
-            (kind, _) => (ConnectError::NetworkUnreachable(sender), (kind == 3).then_some(ExactError::TimeExceeded)),
-        })
+        Some(icmpv6_failure(error.ee_type, error.ee_code, sender))
+    }
+
+    /// Translates the type and code of an ICMP error.
+    fn icmp_failure(kind: u8, code: u8, sender: IpAddr) -> ConnectFailure {
+        const UNREACHABLE: u8 = 3;
+        const TIME_EXCEEDED: u8 = 11;
+
+        match (kind, code) {
+            // The host is unreachable or unknown.
+            (UNREACHABLE, 1 | 7) => (ConnectError::HostUnreachable(sender), None),
+            // The protocol is unreachable.
+            (UNREACHABLE, 2) => (ConnectError::Rejected(sender), None),
+            (UNREACHABLE, 3) => (ConnectError::Rejected(sender), Some(ExactError::PortUnreachable)),
+            (UNREACHABLE, 9 | 10 | 13) => (ConnectError::Rejected(sender), Some(ExactError::Prohibited)),
+            (TIME_EXCEEDED, _) => (ConnectError::NetworkUnreachable(sender), Some(ExactError::TimeExceeded)),
+            _ => (ConnectError::NetworkUnreachable(sender), None),
+        }
+    }
+
+    /// Translates the type and code of an ICMPv6 error.
+    fn icmpv6_failure(kind: u8, code: u8, sender: IpAddr) -> ConnectFailure {
+        const UNREACHABLE: u8 = 1;
+        const TIME_EXCEEDED: u8 = 3;
+
+        match (kind, code) {
+            (UNREACHABLE, 3) => (ConnectError::HostUnreachable(sender), None),
+            (UNREACHABLE, 4) => (ConnectError::Rejected(sender), Some(ExactError::PortUnreachable)),
+            (UNREACHABLE, 1 | 5 | 6) => (ConnectError::Rejected(sender), Some(ExactError::Prohibited)),
+            (TIME_EXCEEDED, _) => (ConnectError::NetworkUnreachable(sender), Some(ExactError::TimeExceeded)),
+            _ => (ConnectError::NetworkUnreachable(sender), None),
+        }
     }
 
     pub(crate) fn delay_acks(socket: &Socket) -> io::Result<()> {
@@ -87,9 +109,12 @@ mod linux {
     }
 
     pub(crate) fn tracked_connections() -> Option<Usage> {
-        let read =
-            |name| fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}")).ok()?.trim().parse().ok();
-        Some(Usage { used: read("count")?, limit: read("max")? })
+        Some(Usage { used: conntrack_value("count")?, limit: conntrack_value("max")? })
+    }
+
+    fn conntrack_value(name: &str) -> Option<u64> {
+        let text = fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}")).ok()?;
+        text.trim().parse().ok()
     }
 }
 

@@ -29,7 +29,7 @@ pub struct Pair {
 pub struct Party {
     /// What reports call it: the server's name, or its address if the name is unknown.
     pub name: String,
-    /// Empty if unknown. A report groups findings by zone.
+    /// Its zone, which is empty if unknown. A report groups findings by zone.
     pub zone: String,
     /// The [`Identity::id`](crate::Identity::id) that must answer. `None` accepts any server.
     pub id: Option<String>,
@@ -42,7 +42,7 @@ pub struct Limits {
     pub round_trip_ms: u32,
     /// The share of lost pings from which loss is reported.
     pub loss_percent: u32,
-    /// One repair window per pull timeout.
+    /// The lowest acceptable bandwidth, which carries one repair window per pull timeout.
     pub bytes_per_s: u64,
     /// How far the two clocks may differ.
     pub clock_ms: u64,

@@ -10,7 +10,10 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs `check`, and passes a line to `tell` after 2 s and then every 10 s.
 pub async fn with_progress<T>(check: impl Future<Output = T>, mut tell: impl FnMut(&str)) -> T {
-    let (mut check, started, mut elapsed) = (pin!(check), Instant::now(), FIRST_AFTER);
+    let mut check = pin!(check);
+    let started = Instant::now();
+    let mut elapsed = FIRST_AFTER;
+
     loop {
         if let Ok(result) = timeout_at(started + elapsed, &mut check).await {
             return result;

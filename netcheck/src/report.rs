@@ -1,4 +1,7 @@
-//! The output: verdict, evidence, remedy.
+//! Groups the findings of many pairs into problems, and prints the report.
+//!
+//! One fault, such as a firewall in front of a zone, causes a finding in every pair that it affects. A *problem* states
+//! those findings once, and names all of their servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,7 +14,9 @@ use crate::cause::{Cause, Finding};
 use crate::diagnosis::{Diagnosis, Verdict};
 
 const FORMAT: u32 = 1;
+/// How many names or lines of evidence are printed before "and N more".
 const LISTED_MAX: usize = 4;
+/// How many words of a candidate identify its kind.
 const KIND_WORDS: usize = 6;
 const LIKEWISE: &str = "likewise for the other addresses and ports that were seen";
 
@@ -51,11 +56,26 @@ struct Server<'a> {
     name: &'a str,
 }
 
+/// What the findings of one problem have in common. The order of the fields is the order of the problems.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct GroupKey<'a> {
+    cause: Cause,
+    /// The zone of the server to look at, if the finding names one.
+    zone: Option<&'a str>,
+    /// The summary, if it is not the standard sentence of the cause.
+    own_summary: Option<&'a str>,
+    /// The [kind](candidate_kind) of the likeliest candidate, or else the remedy if it is not the standard one.
+    remedy_kind: Vec<&'a str>,
+}
+
+/// The findings that become one problem.
 #[derive(Default)]
 struct Group<'a> {
+    /// The servers to look at.
     servers: BTreeSet<Server<'a>>,
+    /// The other ends of their pairs.
     peers: BTreeSet<Server<'a>>,
-    /// Those that are not the standard sentence of their cause, in order of appearance.
+    /// The remedies that are not the standard sentence of their cause, in order of appearance.
     remedies: Vec<&'a str>,
     evidence: BTreeSet<&'a str>,
 }
@@ -72,30 +92,42 @@ impl Report {
 fn problems(pairs: &[Diagnosis]) -> Vec<Problem> {
     let everyone: BTreeSet<_> = pairs.iter().flat_map(Server::ends).collect();
     let names: BTreeSet<_> = everyone.iter().flat_map(|server| words(server.name)).collect();
-    let is_general =
-        |word: &&str| !names.contains(word) && !word.contains(|it: char| it.is_ascii_digit() || it.is_uppercase());
-    let mut groups: BTreeMap<_, Group<'_>> = BTreeMap::new();
+
+    let mut groups: BTreeMap<GroupKey<'_>, Group<'_>> = BTreeMap::new();
     for pair in pairs {
         let [from, to] = Server::ends(pair);
         for finding @ Finding { cause, at, summary, evidence, remedy } in &pair.findings {
             let (near, peer) = if at.as_ref() == Some(&pair.to) { (to, from) } else { (from, to) };
             let server = at.as_deref().map(|name| Server { name, ..near });
+
             let [standard_summary, standard_remedy] = cause.describe(at.as_deref(), peer.name);
             let own_summary = (*summary != standard_summary).then_some(summary.as_str());
             let own_remedy = (*remedy != standard_remedy).then_some(remedy.as_str());
-            // The first words of a candidate identify it, whatever servers, addresses and protocols it names.
-            let kind: Vec<&str> = match finding.candidates().first() {
-                Some(likeliest) => words(likeliest).filter(is_general).take(KIND_WORDS).collect(),
+            let remedy_kind = match finding.candidates().first() {
+                Some(&likeliest) => candidate_kind(likeliest, &names),
                 None => Vec::from_iter(own_remedy),
             };
-            let group = groups.entry((*cause, server.map(|server| server.zone), own_summary, kind)).or_default();
+
+            let key = GroupKey { cause: *cause, zone: server.map(|server| server.zone), own_summary, remedy_kind };
+            let group = groups.entry(key).or_default();
             group.remedies.extend(own_remedy);
             group.servers.extend(server);
             group.peers.insert(peer);
             group.evidence.insert(evidence);
         }
     }
-    groups.into_iter().map(|((cause, _, summary, _), group)| group.problem(cause, summary, &everyone)).collect()
+
+    groups.into_iter().map(|(key, group)| group.into_problem(key.cause, key.own_summary, &everyone)).collect()
+}
+
+/// Returns the first words of a candidate, without the servers, addresses and protocols that it names. They identify
+/// the same fault in different pairs.
+fn candidate_kind<'a>(candidate: &'a str, server_names: &BTreeSet<&'a str>) -> Vec<&'a str> {
+    words(candidate)
+        .filter(|word| !server_names.contains(word))
+        .filter(|word| !word.contains(|c: char| c.is_ascii_digit() || c.is_uppercase()))
+        .take(KIND_WORDS)
+        .collect()
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
@@ -109,21 +141,16 @@ impl<'a> Server<'a> {
 }
 
 impl<'a> Group<'a> {
-    fn problem(self, cause: Cause, own_summary: Option<&str>, everyone: &BTreeSet<Server<'a>>) -> Problem {
-        let zone = self.servers.first().map(|server| server.zone);
-        let outside = everyone.iter().filter(|server| Some(server.zone) != zone);
-        let peers = match zone.is_some() && self.peers.len() > 1 && outside.eq(&self.peers) {
-            true if cause.takes_plural_peer() => "other zones".to_owned(),
-            true => "each server in other zones".to_owned(),
-            false if self.peers.len() > 1 && self.servers.len() > 1 => "at least one peer".to_owned(),
-            false => label(&self.peers, everyone),
-        };
-        let [summary, remedy] = cause.describe(zone.map(|_| label(&self.servers, everyone)).as_deref(), &peers);
+    fn into_problem(self, cause: Cause, own_summary: Option<&str>, everyone: &BTreeSet<Server<'a>>) -> Problem {
+        let at = if self.servers.is_empty() { None } else { Some(label(&self.servers, everyone)) };
+        let [summary, remedy] = cause.describe(at.as_deref(), &self.label_peers(cause, everyone));
+
         let remedy = match self.remedies.split_first() {
             Some((first, others)) if others.iter().any(|other| other != first) => format!("{first}; {LIKEWISE}"),
             Some((only, _)) => (*only).to_owned(),
             None => remedy,
         };
+
         Problem {
             cause,
             servers: self.servers.iter().map(|server| server.name.to_owned()).collect(),
@@ -132,27 +159,52 @@ impl<'a> Group<'a> {
             remedy,
         }
     }
-}
 
-impl Problem {
-    /// Like [`Finding::candidates`].
-    #[must_use]
-    pub fn candidates(&self) -> Vec<&str> {
-        candidates::split(self.remedy.strip_suffix(LIKEWISE).map_or(&self.remedy, |list| list.trim_end_matches("; ")))
+    /// Names the peers in a form that fits the sentences of `cause`.
+    fn label_peers(&self, cause: Cause, everyone: &BTreeSet<Server<'a>>) -> String {
+        if self.peers.len() > 1 && self.affects_all_other_zones(everyone) {
+            let peers = if cause.takes_plural_peer() { "other zones" } else { "each server in other zones" };
+            return peers.to_owned();
+        }
+
+        // Two lists would claim that each of the servers has the problem with each of the peers.
+        if self.peers.len() > 1 && self.servers.len() > 1 {
+            return "at least one peer".to_owned();
+        }
+        label(&self.peers, everyone)
+    }
+
+    /// Whether the peers are exactly the servers outside the group's zone.
+    fn affects_all_other_zones(&self, everyone: &BTreeSet<Server<'a>>) -> bool {
+        let Some(first) = self.servers.first() else { return false };
+        everyone.iter().filter(|server| server.zone != first.zone).eq(&self.peers)
     }
 }
 
-/// A question mark says that the cause is not proven.
+impl Problem {
+    /// The faults that fit the evidence, as in [`Finding::candidates`].
+    #[must_use]
+    pub fn candidates(&self) -> Vec<&str> {
+        match self.remedy.strip_suffix(LIKEWISE) {
+            Some(list) => candidates::split(list.trim_end_matches("; ")),
+            None => candidates::split(&self.remedy),
+        }
+    }
+}
+
+/// Returns the code of `cause`, with a question mark if the cause is not proven.
 fn marked(cause: Cause, candidates: &[&str]) -> String {
     [cause.code(), if candidates.is_empty() { "" } else { "?" }].concat()
 }
 
+/// Names a set of servers in the singular: "a", "each of a and b", or "every server of zone z".
 fn label<'a>(servers: &BTreeSet<Server<'a>>, everyone: &BTreeSet<Server<'a>>) -> String {
     let zone = servers.first().map_or("", |server| server.zone);
     // A check within one zone may cover only some of its servers.
     let has_other_zones = everyone.iter().any(|server| server.zone != zone);
     let is_whole_zone =
         !zone.is_empty() && has_other_zones && everyone.iter().filter(|server| server.zone == zone).eq(servers);
+
     let names = listed(&servers.iter().map(|server| server.name).collect::<Vec<_>>());
     match servers.len() {
         0 | 1 => names,
@@ -161,6 +213,7 @@ fn label<'a>(servers: &BTreeSet<Server<'a>>, everyone: &BTreeSet<Server<'a>>) ->
     }
 }
 
+/// Joins names into "a, b and c", or into "a, b, c, d and 3 more".
 fn listed(items: &[&str]) -> String {
     match items {
         [] | [_] => items.concat(),
@@ -178,10 +231,16 @@ impl fmt::Display for Report {
             pairs => {
                 let verb = if healthy == 1 { "is" } else { "are" };
                 writeln!(f, "{}: {healthy} of {} checks {verb} healthy", self.verdict, pairs.len())?;
-                pairs.iter().try_for_each(|pair| write!(f, "\n{pair}"))?;
+                for pair in pairs {
+                    write!(f, "\n{pair}")?;
+                }
             }
         }
-        self.problems.iter().try_for_each(|problem| write!(f, "\n\n{problem}"))
+
+        for problem in &self.problems {
+            write!(f, "\n\n{problem}")?;
+        }
+        Ok(())
     }
 }
 
@@ -192,6 +251,7 @@ impl fmt::Display for Diagnosis {
         if self.from != self.to || self.both_directions {
             write!(f, " {arrow} {}", printable(&self.to))?;
         }
+
         let details = [
             self.path.map(|path| path.to_string()),
             self.round_trip_ms.map(|millis| format!("{millis:.1} ms")),
@@ -199,7 +259,10 @@ impl fmt::Display for Diagnosis {
             self.bytes_per_s.map(|rate| format!("{} kB/s", rate.div_ceil(1_000))),
             self.findings.first().map(|finding| marked(finding.cause, &finding.candidates())),
         ];
-        details.iter().flatten().try_for_each(|detail| write!(f, "  {detail}"))
+        for detail in details.iter().flatten() {
+            write!(f, "  {detail}")?;
+        }
+        Ok(())
     }
 }
 
@@ -207,17 +270,21 @@ impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let candidates = self.candidates();
         writeln!(f, "{}: {}", marked(self.cause, &candidates), printable(&self.summary))?;
+
         for evidence in self.evidence.iter().take(LISTED_MAX) {
             writeln!(f, "  seen: {}", printable(evidence))?;
         }
         if self.evidence.len() > LISTED_MAX {
             writeln!(f, "        and {} more", self.evidence.len() - LISTED_MAX)?;
         }
+
         if candidates.is_empty() {
             return write!(f, "  fix:  {}", printable(&self.remedy));
         }
         write!(f, "  fix:  the cause is not proven; {}", candidates::INTRODUCTION)?;
-        (1..).zip(candidates).try_for_each(|(number, text)| write!(f, "\n    ({number}) {}", printable(text)))?;
+        for (number, text) in (1..).zip(candidates) {
+            write!(f, "\n    ({number}) {}", printable(text))?;
+        }
         if self.remedy.ends_with(LIKEWISE) {
             write!(f, "\n    {LIKEWISE}")?;
         }
@@ -225,6 +292,7 @@ impl fmt::Display for Problem {
     }
 }
 
+/// Replaces control characters, so that a peer's text cannot send commands to the terminal.
 fn printable(text: &str) -> String {
     text.replace(char::is_control, "\u{fffd}")
 }

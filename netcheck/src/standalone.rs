@@ -1,4 +1,7 @@
 //! The `netcheck` program, for machines without knot.
+//!
+//! One machine runs `netcheck listen`, which prints a one-time code. The other runs `netcheck HOST` with that code.
+//! Both derive their key from it, probe each other and print the report.
 
 mod check;
 mod code;
@@ -99,10 +102,13 @@ enum CliError {
 /// Parses the arguments of the process, runs the check and prints its report.
 #[must_use]
 pub fn main() -> ExitCode {
-    let exit_code = run(&Cli::parse()).map(Verdict::exit_code).unwrap_or_else(|error| {
-        tell(format_args!("error: {error}\n"));
-        if matches!(error, CliError::Expired) { Verdict::Unreachable.exit_code() } else { EXIT_USAGE }
-    });
+    let exit_code = match run(&Cli::parse()) {
+        Ok(verdict) => verdict.exit_code(),
+        Err(error) => {
+            tell(format_args!("error: {error}\n"));
+            if matches!(error, CliError::Expired) { Verdict::Unreachable.exit_code() } else { EXIT_USAGE }
+        }
+    };
     exit_code.into()
 }
 
@@ -115,6 +121,7 @@ fn run(cli: &Cli) -> Result<Verdict, CliError> {
     };
     // A name lookup may still be blocked.
     runtime.shutdown_background();
+
     let report = Report::new(vec![diagnosis?]);
     let text =
         if cli.json { serde_json::to_string_pretty(&report).map_err(io::Error::from)? } else { report.to_string() };
@@ -124,23 +131,35 @@ fn run(cli: &Cli) -> Result<Verdict, CliError> {
     }
 }
 
+/// Binds the ports, prints the command for the other machine, and waits for its check.
 async fn listen(cli: &Cli, port: u16) -> Result<Diagnosis, CliError> {
     let code = Code::generate();
     let listener = Listener::bind(check::prober(code.key()), Ports { cluster: port, web: cli.web_port }, cli.bind)?;
+
+    // The printed command names only the ports that are not the defaults.
     let Ports { cluster, web } = listener.ports;
     let port = if cluster == CLUSTER_PORT { String::new() } else { format!(":{cluster}") };
     let web_port = if web == WEB_PORT { String::new() } else { format!(" --web-port {web}") };
     let minutes = CODE_LIFETIME.as_secs() / 60;
     tell(format_args!("Listening on {cluster} (TCP, UDP) and {web} (WebSocket) for {minutes} minutes.\n"));
     tell(format_args!("On the other machine, run: netcheck THIS_HOST{port}{web_port} --code {code}\n"));
+
     listener.result().await.ok_or(CliError::Expired)
 }
 
+/// Checks the connection to a listening machine.
 async fn call(cli: &Cli, arguments: &CallArgs) -> Result<Diagnosis, CliError> {
-    let tls = arguments.ca_file.as_deref().map(certificates).transpose()?.map(trust::verifying);
-    let code = arguments.code.clone().map_or_else(read_code, Ok)?;
+    let tls = match &arguments.ca_file {
+        Some(path) => Some(trust::verifying(certificates(path)?)),
+        None => None,
+    };
+    let code = match &arguments.code {
+        Some(code) => code.clone(),
+        None => read_code()?,
+    };
     let hold = Duration::from_secs(arguments.hold);
     let prober = Prober { tls, thorough: arguments.thorough, hold, ..check::prober(code.key()) };
+
     let ports = Ports { cluster: arguments.host.port, web: cli.web_port };
     let checking = Box::pin(check::call(&prober, &arguments.host, ports, cli.bind));
     Ok(crate::with_progress(checking, |line| tell(format_args!("{line}\n"))).await)
@@ -156,14 +175,17 @@ fn read_code() -> Result<Code, CliError> {
     Ok(line.parse()?)
 }
 
-/// Unlike `eprint!`, does not panic if stderr is closed.
+/// Writes to stderr. Unlike `eprint!`, it does not panic if stderr is closed.
 fn tell(text: std::fmt::Arguments<'_>) {
     let _ = io::stderr().write_fmt(text);
 }
 
+/// Reads a PEM file, which must hold at least one certificate.
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CliError> {
-    CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .and_then(|found| if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) })
-        .map_err(|source| CliError::Certificates { path: path.to_owned(), source })
+    let source = match CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
+        Ok(found) if found.is_empty() => pem::Error::NoItemsFound,
+        Ok(found) => return Ok(found),
+        Err(error) => error,
+    };
+    Err(CliError::Certificates { path: path.to_owned(), source })
 }

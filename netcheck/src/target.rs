@@ -13,9 +13,9 @@ const TEXT_BYTES_MAX: usize = 512;
 pub struct Target {
     /// A name or an IP address, without brackets.
     pub host: String,
-    /// Never 0 after [`Target::parse`].
+    /// The port, which is never 0 after [`Target::parse`].
     pub port: u16,
-    /// `None` for TCP and UDP.
+    /// The request for a URL. It is `None` for plain TCP and UDP.
     pub web: Option<Web>,
 }
 
@@ -28,7 +28,7 @@ pub struct Web {
     pub path: String,
     /// The token for `Authorization`. `Debug` omits it.
     pub bearer: Option<String>,
-    /// `false` sends a plain GET.
+    /// Whether to open a WebSocket. Otherwise, the probe sends a plain GET.
     pub upgrade: bool,
 }
 
@@ -46,28 +46,29 @@ impl Target {
         if text.len() > TEXT_BYTES_MAX {
             return Err(TargetError("length"));
         }
-        let Some((scheme, rest)) = text.split_once("://") else { return Self::of_authority(text, CLUSTER_PORT) };
+
+        let Some((scheme, rest)) = text.split_once("://") else { return Self::from_authority(text, CLUSTER_PORT) };
         let (tls, port) = match scheme.to_ascii_lowercase().as_str() {
             "wss" | "https" => (true, 443),
             "ws" | "http" => (false, 80),
             _ => return Err(TargetError("scheme")),
         };
+
         let (authority, prefix) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         if !prefix.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#<>`".contains(&byte)) {
             return Err(TargetError("path"));
         }
         let prefix = prefix.trim_end_matches('/').trim_end_matches(STREAM_PATH);
-        Ok(Self { web: Some(Web::stream(tls, prefix)), ..Self::of_authority(authority, port)? })
+        Ok(Self { web: Some(Web::stream(tls, prefix)), ..Self::from_authority(authority, port)? })
     }
 
-    pub(crate) fn of_authority(text: &str, default_port: u16) -> Result<Self, TargetError> {
-        let is_ipv6 = |host: &str| host.parse::<Ipv6Addr>().is_ok();
+    /// Parses `HOST` or `HOST:PORT`. An IPv6 address needs brackets only before a port.
+    pub(crate) fn from_authority(text: &str, default_port: u16) -> Result<Self, TargetError> {
         let (host, port) = match text.rsplit_once(':') {
-            Some((host, port)) if !is_ipv6(text) && !text.ends_with(']') => {
-                (host, port.parse().ok().filter(|port| *port > 0).ok_or(TargetError("port"))?)
-            }
+            Some((host, port)) if !is_ipv6(text) && !text.ends_with(']') => (host, parse_port(port)?),
             _ => (text, default_port),
         };
+
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         let is_name = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
         if host.is_empty() || !(is_name || is_ipv6(host)) {
@@ -84,11 +85,23 @@ impl Target {
     }
 }
 
+fn is_ipv6(host: &str) -> bool {
+    host.parse::<Ipv6Addr>().is_ok()
+}
+
+fn parse_port(text: &str) -> Result<u16, TargetError> {
+    match text.parse::<u16>() {
+        Ok(0) | Err(_) => Err(TargetError("port")),
+        Ok(port) => Ok(port),
+    }
+}
+
+/// Formats `HOST:PORT`, with brackets around an IPv6 address.
 pub(crate) fn host_and_port(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Omits the scheme's default port.
+/// Formats the host and port of a URL, without the scheme's default port.
 pub(crate) fn authority(host: &str, port: u16, is_tls: bool) -> String {
     let full = host_and_port(host, port);
     full.strip_suffix(if is_tls { ":443" } else { ":80" }).unwrap_or(&full).to_owned()
@@ -104,6 +117,7 @@ impl fmt::Display for Target {
 }
 
 impl Web {
+    /// Creates the request for the cluster's WebSocket endpoint under `prefix`.
     pub(crate) fn stream(tls: bool, prefix: &str) -> Self {
         Self { tls, path: format!("{prefix}{STREAM_PATH}"), bearer: None, upgrade: true }
     }

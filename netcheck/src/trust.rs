@@ -18,6 +18,7 @@ pub fn system_authorities() -> impl Iterator<Item = CertificateDer<'static>> {
     LOADED.certs.iter().map(|certificate| CertificateDer::from(certificate.as_ref()))
 }
 
+/// Trusts the system's authorities and the `listed` certificates, each as an authority or as the server's own.
 pub(crate) fn verifying(listed: Vec<CertificateDer<'static>>) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(system_authorities().chain(listed.clone()));
@@ -29,6 +30,7 @@ pub(crate) fn inspecting() -> Arc<ClientConfig> {
     config(Policy::Inspect)
 }
 
+/// Which server certificates a client accepts. See [`verifying`] and [`inspecting`].
 #[derive(Debug)]
 enum Policy {
     Verify { roots: RootCertStore, listed: Vec<CertificateDer<'static>> },
@@ -39,7 +41,7 @@ fn config(policy: Policy) -> Arc<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
     let builder = builder.with_safe_default_protocol_versions().expect("the provider supports the default versions");
     let mut config = builder.dangerous().with_custom_certificate_verifier(Arc::new(policy)).with_no_client_auth();
-    // As a server offers, since a proxy may route by it.
+    // A knot server offers the same protocol when it dials, and a proxy may route by it.
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Arc::new(config)
 }
@@ -57,15 +59,19 @@ impl ServerCertVerifier for Policy {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Self::Verify { roots, listed } = self {
-            let certificate = Certificate::inspect(leaf, &name.to_str()).ok_or(CertificateError::BadEncoding)?;
-            if certificate.defect(now.as_secs()).is_some() {
-                return Err(CertificateError::ApplicationVerificationFailure.into());
-            }
-            if !listed.contains(leaf) {
-                let leaf = ParsedCertificate::try_from(leaf)?;
-                verify_server_cert_signed_by_trust_anchor(&leaf, roots, chain, now, algorithms().all)?;
-            }
+        // An inspection only reads the certificate, and sends no secret over the connection.
+        let Self::Verify { roots, listed } = self else { return Ok(ServerCertVerified::assertion()) };
+
+        // The dates and the name must be right even on a listed certificate.
+        let certificate = Certificate::inspect(leaf, &name.to_str()).ok_or(CertificateError::BadEncoding)?;
+        if certificate.defect(now.as_secs()).is_some() {
+            return Err(CertificateError::ApplicationVerificationFailure.into());
+        }
+
+        // The operator trusts a listed certificate directly, so it needs no authority.
+        if !listed.contains(leaf) {
+            let leaf = ParsedCertificate::try_from(leaf)?;
+            verify_server_cert_signed_by_trust_anchor(&leaf, roots, chain, now, algorithms().all)?;
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -15,8 +15,10 @@ use crate::network::Pipe;
 
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
+/// Writes bytes as binary messages, and reads the payloads of messages as bytes.
 pub(crate) struct BinaryStream {
     socket: WebSocketStream<Box<dyn Pipe>>,
+    /// The rest of the last message.
     unread: Bytes,
 }
 
@@ -35,10 +37,12 @@ impl AsyncRead for BinaryStream {
         while self.unread.is_empty() {
             match ready!(self.socket.poll_next_unpin(context)) {
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
+                // A read of no bytes tells the caller that the stream has ended.
                 Some(Ok(Message::Close(_)) | Err(_)) | None => break,
                 Some(Ok(message)) => self.unread = message.into_data(),
             }
         }
+
         let count = self.unread.len().min(into.remaining());
         into.put_slice(&self.unread.split_to(count));
         Poll::Ready(Ok(()))

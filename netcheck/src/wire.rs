@@ -31,7 +31,7 @@ pub const MARK: u8 = b'N';
 pub const DATAGRAM_BYTES_MAX: usize = 1_252;
 /// Limits a [`Channel::request`] and its reply.
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// The line breaks provoke an answer from text protocols.
+/// The start of every stream. Its line breaks provoke an answer from text protocols.
 const PREFACE: [u8; 5] = [MARK, b'\r', b'\n', b'\r', b'\n'];
 const GREETING_BYTES_MAX: usize = 2_048;
 const FRAME_BYTES_MAX: usize = REQUEST_BYTES_MAX + 64;
@@ -41,12 +41,15 @@ const TAG_BYTES: usize = 16;
 #[derive(Clone, Debug)]
 pub struct Key(Arc<LessSafeKey>);
 
+/// A UDP message. `run` identifies the probe, and `number` the ping within it. `got_pong` tells the responder that an
+/// earlier pong has arrived.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Datagram {
     Ping { run: [u8; 8], number: u8, got_pong: bool },
     Pong { run: [u8; 8], number: u8 },
 }
 
+/// The prober's first message on a stream.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) run: [u8; 8],
@@ -62,6 +65,7 @@ pub(crate) enum Answer {
     AfterProxyHeader,
 }
 
+/// What the responder tells a prober that it has admitted.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Admission {
     pub(crate) identity: Identity,
@@ -70,10 +74,14 @@ pub(crate) struct Admission {
     pub(crate) unix_ms: i64,
 }
 
+/// What a prober can ask after the greeting.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
+    /// Asks for an empty reply that is padded to this size.
     Echo { reply_bytes: u16 },
+    /// Asks how many pings of a run have arrived.
     Heard { run: [u8; 8] },
+    /// Carries a request for the responder's [`Service`](crate::Service).
     Service(Bytes),
 }
 
@@ -81,8 +89,17 @@ pub(crate) enum Request {
 pub struct Channel {
     stream: BufReader<Box<dyn Pipe>>,
     key: Key,
+    /// The tag of the last frame in either direction, which is the associated data of the next.
     last_tag: Vec<u8>,
     carried_bytes: u64,
+}
+
+/// An incoming stream whose hello was authentic.
+pub(crate) struct Accepted {
+    pub(crate) channel: Channel,
+    pub(crate) hello: Hello,
+    /// Whether the stream began with a PROXY protocol header.
+    pub(crate) has_proxy_header: bool,
 }
 
 impl Key {
@@ -93,9 +110,11 @@ impl Key {
         Self(Arc::new(LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, &bytes).expect("the key has 32 bytes"))))
     }
 
+    /// Encrypts `message` into at least `padded_bytes`. `context` is the associated data.
     fn seal(&self, context: &[u8], message: &impl Serialize, padded_bytes: usize) -> Vec<u8> {
         let mut body = postcard::to_stdvec(message).expect("messages are plain data");
         body.append(&mut vec![0; padded_bytes.saturating_sub(NONCE_LEN + body.len() + TAG_BYTES)]);
+
         let nonce = random();
         let sealed =
             self.0.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(context), &mut body);
@@ -103,6 +122,7 @@ impl Key {
         [&nonce[..], &body].concat()
     }
 
+    /// Reverses [`Self::seal`]. Returns `None` unless the bytes are authentic and hold a `T`.
     fn open<T: DeserializeOwned>(&self, context: &[u8], sealed: &[u8]) -> Option<T> {
         let (nonce, body) = sealed.split_first_chunk()?;
         let mut body = body.to_vec();
@@ -117,7 +137,10 @@ impl Datagram {
     }
 
     pub(crate) fn open(key: &Key, bytes: &[u8]) -> Option<Self> {
-        key.open(&[MARK], bytes.strip_prefix(&[MARK]).filter(|_| bytes.len() <= DATAGRAM_BYTES_MAX)?)
+        if bytes.len() > DATAGRAM_BYTES_MAX {
+            return None;
+        }
+        key.open(&[MARK], bytes.strip_prefix(&[MARK])?)
     }
 }
 
@@ -130,9 +153,12 @@ impl Channel {
         self.call::<Bytes>(&Request::Service(request.into()), 0, within).await.map(Vec::from)
     }
 
+    /// Sends `hello` on a new stream, and reads the answer.
     pub(crate) async fn greet(stream: Box<dyn Pipe>, key: Key, hello: &Hello) -> Result<(Self, Answer), Greeting> {
         let mut channel = Self { stream: BufReader::new(stream), key, last_tag: PREFACE.to_vec(), carried_bytes: 0 };
         channel.write(&PREFACE, hello, 0).await.map_err(|_| Greeting::Closed)?;
+
+        // The first bytes are the evidence if another protocol answers.
         let first = match channel.stream.fill_buf().await {
             Ok([]) | Err(_) => return Err(Greeting::Closed),
             Ok(bytes) => excerpt(bytes),
@@ -141,17 +167,24 @@ impl Channel {
         Ok((channel, answer))
     }
 
-    /// Also returns whether the stream began with a PROXY protocol header.
-    pub(crate) async fn accept(stream: Box<dyn Pipe>, keys: Vec<Key>) -> Option<(Self, Hello, bool)> {
+    /// Reads the hello of an incoming stream. Returns `None`, and sends nothing, unless one of `keys` opens it.
+    pub(crate) async fn accept(stream: Box<dyn Pipe>, keys: Vec<Key>) -> Option<Accepted> {
         let mut stream = BufReader::new(stream);
-        let has_header = crate::proxy_header::skip(&mut stream).await.ok()?;
+        let has_proxy_header = crate::proxy_header::skip(&mut stream).await.ok()?;
+
         let mut preface = [0; PREFACE.len()];
-        stream.read_exact(&mut preface).await.ok().filter(|_| preface == PREFACE)?;
+        stream.read_exact(&mut preface).await.ok()?;
+        if preface != PREFACE {
+            return None;
+        }
+
         let sealed = read_frame(&mut stream, GREETING_BYTES_MAX).await.ok()?;
         let (hello, key) = keys.into_iter().find_map(|key| Some((key.open(&PREFACE, &sealed)?, key)))?;
-        Some((Self { stream, key, last_tag: tag(&sealed), carried_bytes: 0 }, hello, has_header))
+        let channel = Self { stream, key, last_tag: tag(&sealed), carried_bytes: 0 };
+        Some(Accepted { channel, hello, has_proxy_header })
     }
 
+    /// Sends `request`, padded to `padded_bytes`, and waits for the reply.
     pub(crate) async fn call<T: DeserializeOwned>(
         &mut self,
         request: &Request,
@@ -173,19 +206,23 @@ impl Channel {
         self.read(FRAME_BYTES_MAX).await
     }
 
-    /// In both directions together.
+    /// The bytes that the channel has carried, in both directions together.
     pub(crate) fn carried_bytes(&self) -> u64 {
         self.carried_bytes
     }
 
+    /// Waits until the stream ends or has something to read. A responder never sends unasked.
     pub(crate) async fn ended(&mut self) {
         let _ = self.stream.fill_buf().await;
     }
 
     async fn write(&mut self, prefix: &[u8], message: &impl Serialize, padded_bytes: usize) -> io::Result<()> {
         let sealed = self.key.seal(&self.last_tag, message, padded_bytes);
-        let length = u32::try_from(sealed.len()).ok().filter(|_| sealed.len() <= FRAME_BYTES_MAX);
-        let length = length.ok_or_else(|| io::Error::other("the message is too large"))?;
+        let length = match u32::try_from(sealed.len()) {
+            Ok(length) if sealed.len() <= FRAME_BYTES_MAX => length,
+            _ => return Err(io::Error::other("the message is too large")),
+        };
+
         self.last_tag = tag(&sealed);
         self.carried_bytes += sealed.len() as u64;
         self.stream.write_all(&[prefix, &length.to_le_bytes(), &sealed].concat()).await?;
@@ -217,6 +254,7 @@ async fn read_frame(stream: &mut impl Pipe, bytes_max: usize) -> io::Result<Vec<
     Ok(sealed)
 }
 
+/// Returns the authentication tag of a frame that has been sealed or successfully opened.
 fn tag(sealed: &[u8]) -> Vec<u8> {
     sealed[sealed.len() - TAG_BYTES..].to_vec()
 }

@@ -20,7 +20,9 @@ const ANYWHERE_V6: Ipv6Addr = Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1);
 const HEADER_BYTES: usize = 16;
 const MESSAGE_BYTES: usize = 12;
 const NLM_F_REQUEST: u16 = 1;
+/// Asks the kernel to name the table in which it found the route.
 const RTM_F_LOOKUP_TABLE: u32 = 0x1000;
+/// Asks the kernel for the matching table entry, with its own prefix length.
 const RTM_F_FIB_MATCH: u32 = 0x2000;
 
 /// The kernel's answer to `ip route get`.
@@ -28,25 +30,27 @@ struct Entry {
     prefix_bits: u8,
     table: u8,
     kind: u8,
+    /// The values of the `RTA_*` attributes, by their type.
     attributes: BTreeMap<u16, Vec<u8>>,
 }
 
+/// Gathers what the kernel knows about the way to `to`.
 pub(crate) fn surroundings(to: IpAddr) -> Surroundings {
-    let has_ip = |it: &InterfaceAddress| {
-        let is_global = |ip: Ipv6Addr| !ip.is_unicast_link_local();
-        it.address.is_some_and(|at| {
-            at.as_sockaddr_in().is_some() || at.as_sockaddr_in6().is_some_and(|at| is_global(at.ip()))
-        })
-    };
-    let all = getifaddrs().into_iter().flatten().filter(|it| !it.flags.contains(InterfaceFlags::IFF_LOOPBACK));
+    let interfaces = getifaddrs().into_iter().flatten().filter(has_external_ip);
     let (running, dead): (Vec<_>, Vec<_>) =
-        all.filter(has_ip).partition(|it| it.flags.contains(InterfaceFlags::IFF_RUNNING));
-    let found = look_up(to, RTM_F_LOOKUP_TABLE).ok();
+        interfaces.partition(|interface| interface.flags.contains(InterfaceFlags::IFF_RUNNING));
+    let running_names: BTreeSet<_> = running.iter().map(|interface| &interface.interface_name).collect();
+
+    let found = look_up(to, RTM_F_LOOKUP_TABLE);
+    // These are the errors of the route types `blackhole`, `unreachable` and `prohibit`.
+    let is_route_blocking = matches!(found, Ok(Err(libc::EINVAL | libc::EHOSTUNREACH | libc::EACCES)));
+    let route = if let Ok(Ok(entry)) = &found { describe(to, entry, &dead) } else { None };
+
     Surroundings {
-        is_route_blocking: matches!(found, Some(Err(libc::EINVAL | libc::EHOSTUNREACH | libc::EACCES))),
-        route: found.and_then(|found| describe(to, &found.ok()?, &dead)),
+        is_route_blocking,
+        route,
         has_dead_interface: !dead.is_empty(),
-        has_several_interfaces: running.iter().map(|it| &it.interface_name).collect::<BTreeSet<_>>().len() > 1,
+        has_several_interfaces: running_names.len() > 1,
         has_checksum_errors: ["Tcp:", "Udp:"].iter().any(|group| counter("snmp", group, "InCsumErrors") > Some(0)),
         ..Surroundings::default()
     }
@@ -62,26 +66,54 @@ pub(crate) fn ipsec_drops() -> Option<u64> {
     Some(table("xfrm_stat")?.split_whitespace().filter_map(|word| word.parse::<u64>().ok()).sum())
 }
 
+/// Whether the entry is an IP address that is neither on the loopback interface nor link-local IPv6.
+fn has_external_ip(interface: &InterfaceAddress) -> bool {
+    if interface.flags.contains(InterfaceFlags::IFF_LOOPBACK) {
+        return false;
+    }
+
+    let Some(address) = interface.address else { return false };
+    address.as_sockaddr_in().is_some() || address.as_sockaddr_in6().is_some_and(|v6| !v6.ip().is_unicast_link_local())
+}
+
+/// Describes the route to `to`. `dead` lists the interfaces that are down.
 fn describe(to: IpAddr, entry: &Entry, dead: &[InterfaceAddress]) -> Option<LocalRoute> {
-    let (interface, gateway) = (entry.interface()?, entry.gateway());
+    let interface = entry.interface()?;
+    let gateway = entry.gateway();
     let matched = look_up(to, RTM_F_FIB_MATCH).ok()?.ok()?;
-    let default = look_up(if to.is_ipv4() { ANYWHERE_V4.into() } else { ANYWHERE_V6.into() }, 0).ok()?.ok();
+
+    let anywhere: IpAddr = if to.is_ipv4() { ANYWHERE_V4.into() } else { ANYWHERE_V6.into() };
+    let is_detour = look_up(anywhere, 0).ok()?.is_ok_and(|default| {
+        let has_other_gateway = gateway.is_some() && gateway != default.gateway();
+        default.interface().as_ref() != Some(&interface) || has_other_gateway
+    });
+
     Some(LocalRoute {
         network: IpNet::new(to, matched.prefix_bits).ok()?.trunc().to_string(),
         gateway,
         is_local: entry.kind == libc::RTN_LOCAL,
         is_by_policy: ![libc::RT_TABLE_MAIN, libc::RT_TABLE_LOCAL].contains(&entry.table),
-        is_detour: default.is_some_and(|default| {
-            default.interface().as_ref() != Some(&interface) || gateway.is_some() && gateway != default.gateway()
-        }),
-        is_down: dead.iter().any(|it| it.interface_name == interface),
+        is_detour,
+        is_down: dead.iter().any(|down| down.interface_name == interface),
         neighbour: neighbour(gateway.unwrap_or(to), &interface),
         interface,
     })
 }
 
-/// The inner error is the number with which the kernel refuses to route to the address.
+/// Asks the kernel for its route to `to`. The inner error is the `errno` with which it refuses to route there.
 fn look_up(to: IpAddr, flags: u32) -> io::Result<Result<Entry, i32>> {
+    let request = route_request(to, flags)?;
+    let mut socket = Socket::new(Domain::from(libc::AF_NETLINK), Type::DGRAM.nonblocking(), None)?;
+    socket.send(&request)?;
+
+    // The kernel has queued its answer when `send` returns.
+    let mut reply = [0; 2_048];
+    let length = socket.read(&mut reply)?;
+    Entry::parse(&reply[..length]).ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
+
+/// Encodes an `RTM_GETROUTE` request.
+fn route_request(to: IpAddr, flags: u32) -> io::Result<Vec<u8>> {
     let (family, bits, address) = match to {
         IpAddr::V4(ip) => (libc::AF_INET, 32_u8, ip.octets().to_vec()),
         IpAddr::V6(ip) => (libc::AF_INET6, 128, ip.octets().to_vec()),
@@ -89,28 +121,33 @@ fn look_up(to: IpAddr, flags: u32) -> io::Result<Result<Entry, i32>> {
     let attribute_bytes = 4 + u16::from(bits / 8);
     let length =
         u32::try_from(HEADER_BYTES + MESSAGE_BYTES + usize::from(attribute_bytes)).map_err(io::Error::other)?;
+
+    // `nlmsghdr` has the length, the type and the flags. Its sequence number and port id stay 0.
     let header = [&length.to_ne_bytes()[..], &libc::RTM_GETROUTE.to_ne_bytes(), &NLM_F_REQUEST.to_ne_bytes(), &[0; 8]];
+    // `rtmsg` has the family, the destination's prefix length, six fields that stay 0, and the flags.
     let message = [&[u8::try_from(family).map_err(io::Error::other)?, bits][..], &[0; 6], &flags.to_ne_bytes()];
+    // One `rtattr` carries the destination.
     let attribute = [&attribute_bytes.to_ne_bytes()[..], &libc::RTA_DST.to_ne_bytes(), &address];
-    let mut socket = Socket::new(Domain::from(libc::AF_NETLINK), Type::DGRAM.nonblocking(), None)?;
-    socket.send(&[header.concat(), message.concat(), attribute.concat()].concat())?;
-    // The kernel has queued its answer when `send` returns.
-    let mut reply = [0; 2_048];
-    let length = socket.read(&mut reply)?;
-    Entry::parse(&reply[..length]).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    Ok([header.concat(), message.concat(), attribute.concat()].concat())
 }
 
 impl Entry {
+    /// Decodes a route, or the `errno` of an error message. Returns `None` for a malformed reply.
     fn parse(reply: &[u8]) -> Option<Result<Self, i32>> {
         let (header, body) = reply.split_first_chunk::<HEADER_BYTES>()?;
-        if u16::from_ne_bytes([header[4], header[5]]) != libc::RTM_NEWROUTE {
+        let message_type = u16::from_ne_bytes([header[4], header[5]]);
+        if message_type != libc::RTM_NEWROUTE {
             return Some(Err(-i32::from_ne_bytes(*body.first_chunk()?)));
         }
+
         let (&[_, prefix_bits, _, _, table, _, _, kind, ..], mut rest) = body.split_first_chunk::<MESSAGE_BYTES>()?;
+
+        // An attribute has a length, a type and a value, and is padded to a multiple of four bytes.
         let mut attributes = BTreeMap::new();
-        while let Some(&[a, b, c, d]) = rest.first_chunk() {
-            let length = usize::from(u16::from_ne_bytes([a, b]));
-            attributes.insert(u16::from_ne_bytes([c, d]), rest.get(4..length)?.to_vec());
+        while let Some(head) = rest.first_chunk::<4>() {
+            let length = usize::from(u16::from_ne_bytes([head[0], head[1]]));
+            let attribute_type = u16::from_ne_bytes([head[2], head[3]]);
+            attributes.insert(attribute_type, rest.get(4..length)?.to_vec());
             rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
         }
         Some(Ok(Self { prefix_bits, table, kind, attributes }))
@@ -123,28 +160,42 @@ impl Entry {
 
     fn gateway(&self) -> Option<IpAddr> {
         let bytes = &self.attributes.get(&libc::RTA_GATEWAY)?[..];
-        <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+        if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
+            return Some(IpAddr::from(v4));
+        }
+        <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from)
     }
 }
 
+/// Looks up the ARP entry of `ip` on `interface`.
 fn neighbour(ip: IpAddr, interface: &str) -> Option<Neighbour> {
-    table("arp")?.lines().find_map(|line| {
-        let [address, _, flags, .., device] = line.split_whitespace().collect::<Vec<_>>()[..] else { return None };
-        (address.parse() == Ok(ip) && device == interface).then_some(match flags {
-            "0x0" => Neighbour::Missing,
-            "0x6" => Neighbour::Static,
-            _ => Neighbour::Learned,
-        })
-    })
+    for line in table("arp")?.lines() {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let [address, _, flags, .., device] = columns[..] else { continue };
+        if address.parse() == Ok(ip) && device == interface {
+            // The flag 0x2 marks a complete entry, and 0x4 a permanent one.
+            return Some(match flags {
+                "0x0" => Neighbour::Missing,
+                "0x6" => Neighbour::Static,
+                _ => Neighbour::Learned,
+            });
+        }
+    }
+    None
 }
 
-/// Each group has a line of names, and a line of values.
+/// Reads a counter from a file in which each group has a line of names, and then a line of values.
 fn counter(file: &str, group: &str, name: &str) -> Option<u64> {
     let text = table(file)?;
     let mut lines = text.lines().filter(|line| line.starts_with(group)).map(str::split_whitespace);
-    lines.next()?.zip(lines.next()?).find(|(known, _)| *known == name)?.1.parse().ok()
+    let names = lines.next()?;
+    let values = lines.next()?;
+
+    let (_, value) = names.zip(values).find(|(known, _)| *known == name)?;
+    value.parse().ok()
 }
 
+/// Reads one of the kernel's tables for this thread's network namespace.
 fn table(name: &str) -> Option<String> {
     fs::read_to_string(format!("/proc/thread-self/net/{name}")).ok()
 }

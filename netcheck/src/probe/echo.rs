@@ -1,4 +1,7 @@
 //! UDP pings: loss, round trip, jitter and path MTU.
+//!
+//! Small pings measure loss and delay, and large ones the MTU. Each ping carries the id of its probe, the *run*, and a
+//! number within that run. The responder's *pong* repeats both.
 
 mod ports;
 
@@ -14,26 +17,33 @@ use crate::wire::{DATAGRAM_BYTES_MAX, Datagram, Key};
 
 const PING_INTERVAL: Duration = Duration::from_millis(10);
 const SMALL_PACKET_BYTES: u16 = 88;
-/// Sent during the connect. More would use up the few ICMP errors that a router sends in a second.
+/// How many small pings are sent during the connect. More would use up the few ICMP errors that a router sends in a
+/// second.
 const FIRST_PINGS: usize = 3;
-/// With both directions, a loss of 5 % goes unnoticed in fewer than 2 % of the checks.
+/// How many small pings every probe sends. With both directions, a loss of 5 % goes unnoticed in fewer than 2 % of the
+/// checks.
 const USUAL_PINGS: usize = 40;
+/// How many more are sent to measure loss and jitter precisely.
 const LOSS_PINGS: usize = 100;
-/// Enough that heavy loss does not look like a low MTU.
+/// How often a lost large ping is repeated, so that heavy loss does not look like a low MTU.
 const LARGE_PINGS: usize = 24;
+/// The packet sizes that narrow down a low MTU.
 const MTU_STEPS: [u16; 8] = [256, 400, 576, 800, 900, 1_000, 1_100, 1_200];
 const REPLY_MARGIN: Duration = Duration::from_millis(500);
 
+/// The pings of one socket.
 pub(super) struct Echo {
     address: SocketAddr,
     socket: Box<dyn Datagrams>,
     key: Key,
     run: [u8; 8],
-    /// Lower numbers of the run belong to other sockets.
+    /// The number of this socket's first ping. Lower numbers of the run belong to other sockets.
     first_number: usize,
+    /// The packet size of each ping, including those that have been sent.
     planned: Vec<u16>,
     sent: Vec<Ping>,
     answered: usize,
+    /// When the next ping is due.
     next_at: Instant,
     denied_locally: bool,
 }
@@ -41,6 +51,7 @@ pub(super) struct Echo {
 struct Ping {
     packet_bytes: u16,
     sent_at: Instant,
+    /// This is `None` until the pong arrives.
     round_trip_us: Option<u32>,
 }
 
@@ -63,6 +74,7 @@ impl Echo {
         }
     }
 
+    /// Sends pings and receives pongs until `work` completes.
     pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = Box::pin(work);
         loop {
@@ -74,26 +86,36 @@ impl Echo {
         }
     }
 
-    pub(super) async fn finish(&mut self, round_trip: Duration, thorough: bool) -> Udp {
+    /// Sends the remaining pings and returns the results. `wants_more_pings` asks for the larger sample even if the
+    /// usual one shows no fault.
+    pub(super) async fn finish(&mut self, round_trip: Duration, wants_more_pings: bool) -> Udp {
         self.planned.extend([SMALL_PACKET_BYTES; USUAL_PINGS - FIRST_PINGS]);
-        let mut udp = self.settle(round_trip).await;
-        if thorough || self.answered < self.sent.len() || udp.jitter_us > micros(REPLY_MARGIN / 4) {
+        let mut udp = self.run_plan(round_trip).await;
+
+        let has_loss = self.answered < self.sent.len();
+        let has_jitter = udp.jitter_us > micros(REPLY_MARGIN / 4);
+        if wants_more_pings || has_loss || has_jitter {
             self.planned.extend([SMALL_PACKET_BYTES; LOSS_PINGS]);
-            udp = self.settle(round_trip).await;
+            udp = self.run_plan(round_trip).await;
         }
+
+        // Small pings pass, but the large one was lost. Repeat it, and try each smaller size twice.
         if udp.answered > 0 && udp.largest_packet_bytes < MTU_MIN {
             self.planned.extend([MTU_MIN; LARGE_PINGS].iter().chain(&MTU_STEPS).chain(&MTU_STEPS));
-            udp = self.settle(round_trip).await;
+            udp = self.run_plan(round_trip).await;
         }
         udp
     }
 
-    async fn settle(&mut self, round_trip: Duration) -> Udp {
+    /// Sends all planned pings, waits for their pongs, and summarizes all pings so far.
+    async fn run_plan(&mut self, round_trip: Duration) -> Udp {
         while self.sent.len() < self.planned.len() {
             self.step().await;
         }
+
         let slowest_us = self.sent.iter().filter_map(|ping| ping.round_trip_us).max().unwrap_or(0);
-        let deadline = self.next_at + round_trip.max(Duration::from_micros(slowest_us.into())) * 3 / 2 + REPLY_MARGIN;
+        let expected = round_trip.max(Duration::from_micros(slowest_us.into()));
+        let deadline = self.next_at + expected * 3 / 2 + REPLY_MARGIN;
         let replies = async {
             while self.answered < self.sent.len() {
                 self.receive().await;
@@ -103,6 +125,7 @@ impl Echo {
         self.summary()
     }
 
+    /// Sends the next ping if it is due. Otherwise, it waits for a datagram until then.
     async fn step(&mut self) {
         match self.planned.get(self.sent.len()) {
             Some(&packet_bytes) if Instant::now() >= self.next_at => self.send(packet_bytes),
@@ -116,6 +139,7 @@ impl Echo {
         let header_bytes = if self.address.is_ipv4() { 28 } else { 48 };
         let ping = Datagram::Ping { run: self.run, number, got_pong: self.answered > 0 };
         let sealed = ping.seal(&self.key, usize::from(packet_bytes - header_bytes));
+
         let sent_at = Instant::now();
         self.denied_locally |=
             self.socket.send(&sealed).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
@@ -123,11 +147,14 @@ impl Echo {
         self.next_at = sent_at + PING_INTERVAL;
     }
 
+    /// Waits for one datagram, and records it if it is the first pong for one of this socket's pings.
     async fn receive(&mut self) {
         let mut buffer = [0; DATAGRAM_BYTES_MAX];
         let Ok(length) = self.socket.receive(&mut buffer).await else {
+            // The pause keeps a failing socket from causing a busy loop.
             return sleep(PING_INTERVAL).await;
         };
+
         if let Some(Datagram::Pong { run, number }) = Datagram::open(&self.key, &buffer[..length])
             && run == self.run
             && let Some(index) = usize::from(number).checked_sub(self.first_number)
@@ -153,6 +180,7 @@ impl Echo {
                 times_us.extend(ping.round_trip_us);
             }
         }
+
         times_us.sort_unstable();
         let percentile = |rank: usize| times_us.get(times_us.len() * rank / 100).copied().unwrap_or(0);
         Udp { round_trip_us: percentile(50), jitter_us: percentile(90) - percentile(10), ..udp }

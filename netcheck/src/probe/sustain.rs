@@ -8,34 +8,42 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Probe;
-use crate::clues::{Break, Stop};
+use crate::clues::Stop;
 use crate::observation::{Cut, micros};
 use crate::wire::Channel;
 
-/// In each direction.
+/// How much a healthy path must carry in each direction.
 #[doc(hidden)]
 pub const SUSTAINED_BYTES: u64 = 128 << 10;
-/// With the longest hold, its messages must stay within the 256 requests that a responder answers on one stream.
+/// How much a thorough check carries. With the longest hold, its messages must stay within the 256 requests that a
+/// responder answers on one stream.
 const THOROUGH_BYTES: u64 = 1 << 20;
 const MESSAGE_BYTES_MIN: u16 = 2 << 10;
 const MESSAGE_BYTES_MAX: u16 = 16 << 10;
+/// The message size doubles after an exchange that took less than this.
 const FAST: Duration = Duration::from_millis(500);
-/// Without the round trips. A link that needs longer is far below the limit for bandwidth.
+/// The time limit of the transfer, without the round trips. A link that needs longer is far below the limit for
+/// bandwidth.
 const SENDING_MAX: Duration = Duration::from_secs(8);
 /// After this time, a thorough check is content with [`SUSTAINED_BYTES`].
 const THOROUGH_MAX: Duration = Duration::from_secs(5);
 const BANDWIDTH_BYTES: u16 = 32 << 10;
 
 impl Probe<'_> {
-    /// Returns `None` if the channel broke.
+    /// Runs the sustained transfer, and then the bandwidth test if it is needed. Returns `None` if the channel broke.
     pub(super) async fn sustain(&mut self, channel: &mut Channel) -> Option<()> {
-        let (started, mut sending) = (Instant::now(), Duration::ZERO);
-        let (mut carried, mut bytes) = (0, MESSAGE_BYTES_MIN);
-        let is_thorough = self.prober.thorough;
-        while carried < SUSTAINED_BYTES || is_thorough && carried < THOROUGH_BYTES && started.elapsed() < THOROUGH_MAX {
+        let started = Instant::now();
+        let mut sending = Duration::ZERO;
+        let mut carried = 0;
+        let mut bytes = MESSAGE_BYTES_MIN;
+
+        while self.needs_more_bytes(carried, started) {
             let took = self.carry(channel, bytes, bytes).await?;
-            (carried, sending) = (carried + u64::from(bytes), sending + took);
+            carried += u64::from(bytes);
+            sending += took;
+
             if sending > SENDING_MAX && carried < SUSTAINED_BYTES {
+                // The link is too slow to finish. The time covers both directions, so the bytes count twice.
                 self.seen.bytes_per_s = Some(rate(2 * carried, sending));
                 self.seen.is_incomplete = true;
                 return Some(());
@@ -44,29 +52,47 @@ impl Probe<'_> {
                 bytes = MESSAGE_BYTES_MAX.min(bytes * 2);
             }
         }
-        if is_thorough || rate(carried, sending) < self.prober.limits.bytes_per_s {
-            let mut times = [Duration::ZERO; 3];
-            for time in &mut times {
-                *time = self.carry(channel, BANDWIDTH_BYTES, 0).await?;
-            }
-            // The median, since a busy CPU delays any one round.
-            times.sort_unstable();
-            self.seen.bytes_per_s = Some(rate(BANDWIDTH_BYTES.into(), times[1]));
+
+        if self.prober.thorough || rate(carried, sending) < self.prober.limits.bytes_per_s {
+            self.seen.bytes_per_s = Some(self.measure_upload_rate(channel).await?);
         }
         Some(())
     }
 
+    fn needs_more_bytes(&self, carried: u64, started: Instant) -> bool {
+        if carried < SUSTAINED_BYTES {
+            return true;
+        }
+        self.prober.thorough && carried < THOROUGH_BYTES && started.elapsed() < THOROUGH_MAX
+    }
+
+    /// Times three uploads, and returns bytes per second.
+    async fn measure_upload_rate(&mut self, channel: &mut Channel) -> Option<u64> {
+        let mut times = [Duration::ZERO; 3];
+        for time in &mut times {
+            *time = self.carry(channel, BANDWIDTH_BYTES, 0).await?;
+        }
+
+        // The median counts, since a busy CPU can delay any one round.
+        times.sort_unstable();
+        Some(rate(BANDWIDTH_BYTES.into(), times[1]))
+    }
+
+    /// Like [`Self::exchange`], but records where and how the transfer has stopped if it fails.
     async fn carry(&mut self, channel: &mut Channel, bytes: u16, reply_bytes: u16) -> Option<Duration> {
         let after_bytes = channel.carried_bytes();
-        let outcome = self.exchange(channel, bytes, reply_bytes).await;
-        let note = |how: Break| {
-            self.clues.stop = Some(Stop { after_bytes, how });
-            self.seen.cut = Some(Cut { after_s: 0, when_idle: false });
-        };
-        outcome.map_err(note).ok()
+        match self.exchange(channel, bytes, reply_bytes).await {
+            Ok(took) => Some(took),
+            Err(how) => {
+                self.clues.stop = Some(Stop { after_bytes, how });
+                self.seen.cut = Some(Cut { after_s: 0, when_idle: false });
+                None
+            }
+        }
     }
 }
 
+/// Computes bytes per second. A time below one millisecond counts as one.
 fn rate(bytes: u64, time: Duration) -> u64 {
     bytes * 1_000_000 / u64::from(micros(time).max(1_000))
 }

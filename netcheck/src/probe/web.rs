@@ -18,8 +18,10 @@ use crate::websocket::BinaryStream;
 /// Only an interceptor has a certificate for this name.
 const IMPOSSIBLE_NAME: &str = "netcheck.invalid";
 
+/// The steps of a probe between the TCP connect and the greeting.
 pub(super) struct WebProbe<'a> {
     pub(super) network: &'a dyn Network,
+    /// The address that has connected. The further connections that explain a failure go there too.
     pub(super) address: SocketAddr,
     pub(super) route: WebRoute<'a>,
     pub(super) target: &'a Target,
@@ -27,6 +29,7 @@ pub(super) struct WebProbe<'a> {
 }
 
 impl WebProbe<'_> {
+    /// Turns a TCP connection into a WebSocket, or sends a plain GET if the target asks for no upgrade.
     pub(super) async fn open(&self, stream: Box<dyn Pipe>) -> Result<Box<dyn Pipe>, WebFailure> {
         let bearer = self.web.bearer.as_deref();
         let error = if self.web.upgrade {
@@ -43,10 +46,12 @@ impl WebProbe<'_> {
         Err(Box::pin(self.explain(error)).await)
     }
 
-    /// A plain GET leaves no stream to use. An HTML page is not the API, but a login or a portal.
+    /// Sends a plain GET. That leaves no stream to use, so success returns an empty one.
     async fn fetch(&self, stream: Box<dyn Pipe>) -> Result<Box<dyn Pipe>, WebFailure> {
         let response = self.get(stream, self.web.bearer.as_deref()).await;
         let response = response.map_err(|error| WebFailure::NotHttp(error.to_string()))?;
+
+        // An HTML page is not the API, but a login or a portal.
         let content_type = response.headers().get(header::CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
         if response.status().is_success() && !content_type.starts_with(b"text/html") {
             return Ok(Box::new(tokio::io::empty()));
@@ -54,9 +59,11 @@ impl WebProbe<'_> {
         Err(self.refusal(&response))
     }
 
+    /// Finds out more about a failed stage, with further connections where they help.
     async fn explain(&self, error: StageError) -> WebFailure {
         match error {
             StageError::ProxyRefused { response, .. } => match response.status().as_u16() {
+                // A captive portal may have answered in place of the proxy.
                 300..400 | 511 => self.refusal(&response),
                 code => WebFailure::Tunnel(format!("HTTP {code}")),
             },
@@ -70,6 +77,7 @@ impl WebProbe<'_> {
                 explained.unwrap_or_else(|| WebFailure::Tls(error.to_string()))
             }
             StageError::Upgrade(Error::Http(response)) => self.refusal(&response),
+            // The status was 101, but the headers of the upgrade were missing or wrong.
             StageError::Upgrade(Error::Protocol(
                 ProtocolError::MissingUpgradeWebSocketHeader
                 | ProtocolError::MissingConnectionUpgradeHeader
@@ -86,21 +94,28 @@ impl WebProbe<'_> {
         }
     }
 
-    /// The WebSocket handshake discards a response in HTTP/1.0, which many captive portals send.
+    /// Repeats the request with an HTTP client. The WebSocket handshake discards a response in HTTP/1.0, which many
+    /// captive portals send.
     async fn ask_again(&self) -> Option<WebFailure> {
         let stream = self.route.open(self.reconnect().await?).await.ok()?;
-        Some(self.refusal(&self.get(stream, self.web.bearer.as_deref()).await.ok()?))
+        let response = self.get(stream, self.web.bearer.as_deref()).await.ok()?;
+        Some(self.refusal(&response))
     }
 
     /// Sends the target's request only to read the response.
     async fn get(&self, stream: Box<dyn Pipe>, bearer: Option<&str>) -> io::Result<Response<()>> {
         let upgrade = self.route.upgrade_request(&self.web.path, bearer).map_err(io::Error::other)?;
-        let is_sent = |name| self.web.upgrade || name == header::HOST || name == header::AUTHORIZATION;
-        let headers = upgrade.headers().iter().filter(|(name, _)| is_sent(*name));
-        let request = headers.fold(Request::get(&self.web.path), |request, (name, value)| request.header(name, value));
+
+        let mut request = Request::get(&self.web.path);
+        for (name, value) in upgrade.headers() {
+            if self.web.upgrade || name == header::HOST || name == header::AUTHORIZATION {
+                request = request.header(name, value);
+            }
+        }
         Ok(send(stream, request).await?.map(drop))
     }
 
+    /// Describes an unexpected response by its status, and by its redirect if that leads to another host.
     fn refusal<B>(&self, response: &Response<B>) -> WebFailure {
         let location = response.headers().get(header::LOCATION).and_then(|value| Uri::try_from(value.as_bytes()).ok());
         let host = location.as_ref().and_then(host_of).filter(|host| !host.eq_ignore_ascii_case(&self.target.host));
@@ -110,7 +125,7 @@ impl WebProbe<'_> {
         }
     }
 
-    /// Reconnects without verification, and therefore without the token.
+    /// Fetches a rejected certificate. It reconnects without verification, and therefore never sends the token.
     async fn inspect(&self) -> Option<WebFailure> {
         let (stream, certificate) = self.certificate_for(&self.target.host).await?;
         if let Some(portal) = self.portal(stream).await {
@@ -120,20 +135,26 @@ impl WebProbe<'_> {
         Some(WebFailure::Untrusted { certificate, signs_any_name })
     }
 
+    /// Tries plain HTTP on a port whose answer was not TLS.
     async fn without_tls(&self) -> Option<WebFailure> {
         let portal = self.portal(self.tunnel_again().await?).await;
         portal.or_else(|| Some(WebFailure::Tls("the port does not speak TLS".to_owned())))
     }
 
+    /// Sends the request without the token, and returns a failure if the response looks like a captive portal's.
     async fn portal(&self, stream: Box<dyn Pipe>) -> Option<WebFailure> {
-        Some(self.refusal(&self.get(stream, None).await.ok()?)).filter(|failure| {
-            matches!(failure, WebFailure::Status { code: 511, .. } | WebFailure::Status { redirect_host: Some(_), .. })
-        })
+        let response = self.get(stream, None).await.ok()?;
+        let failure = self.refusal(&response);
+        let is_portal =
+            matches!(failure, WebFailure::Status { code: 511, .. } | WebFailure::Status { redirect_host: Some(_), .. });
+        is_portal.then_some(failure)
     }
 
+    /// Opens an unverified TLS stream with the server name `name`, and returns it with the presented certificate.
     async fn certificate_for(&self, name: &str) -> Option<(Box<dyn Pipe>, Certificate)> {
         let stream = secure(trust::inspecting(), name, self.tunnel_again().await?).await.ok()?;
-        let certificate = Certificate::inspect(stream.get_ref().1.peer_certificates()?.first()?, name)?;
+        let (_, session) = stream.get_ref();
+        let certificate = Certificate::inspect(session.peer_certificates()?.first()?, name)?;
         Some((Box::new(stream), certificate))
     }
 

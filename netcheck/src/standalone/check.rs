@@ -1,4 +1,7 @@
-//! The caller probes, asks the listener to probe back, and sends it the diagnosis.
+//! The two roles of a standalone check.
+//!
+//! The *listener* waits on knot's ports. The *caller* probes them, asks the listener to probe back, and sends it the
+//! diagnosis.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -20,61 +23,79 @@ use crate::network::{Network, OsNetwork};
 use crate::observation::{Attempt, ConnectError, Observation, Route, Udp};
 use crate::pair::{Pair, Party};
 use crate::probe::{HOLD_MAX, PROBE_TIMEOUT, Prober};
-use crate::responder::{HELLO_TIMEOUT, Responder, Service};
+use crate::responder::{HELLO_TIMEOUT, Responder, Run, Service};
 use crate::target::Target;
 use crate::wire::{Channel, Key, random};
 
 pub(super) const CODE_LIFETIME: Duration = Duration::from_secs(15 * 60);
-/// From the first ping until the caller has stopped trying TCP.
+/// The time from the first ping until the caller has stopped trying TCP.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// A request from the caller to the listener.
 #[derive(Serialize, Deserialize)]
 enum Step {
-    /// Names no host: the listener probes only the caller's address.
-    ProbeBack {
-        ports: Ports,
-        thorough: bool,
-    },
+    /// Asks for probes of the caller's ports. It names no host, so the listener probes only the caller's address.
+    ProbeBack { ports: Ports, thorough: bool },
+    /// Delivers the result, which ends the listener.
     Finish(Box<Diagnosis>),
 }
 
-struct Machine {
+/// Supplies the responder of either role with its key, and handles the listener's [`Step`]s.
+struct CheckService {
     prober: Prober,
+    /// Where the listener passes the diagnosis on. The caller has `None`, and ignores all steps.
     results: Option<mpsc::Sender<Diagnosis>>,
 }
 
+/// Why the listener could not probe the caller.
+struct ProbeBackError {
+    cause: Cause,
+    evidence: String,
+}
+
+/// The waiting side of a check, with its ports bound.
 pub(super) struct Listener {
     pub(super) ports: Ports,
     responder: Responder,
     results: mpsc::Receiver<Diagnosis>,
 }
 
+/// Creates this machine's prober, with a random id.
 pub(super) fn prober(key: Key) -> Prober {
     let id = HEXLOWER.encode(&random::<8>());
     let name = "this machine".to_owned();
     Prober::new(Some(key), Identity { id, name, resources: Resources::of_process(), ..Identity::default() })
 }
 
+/// Runs the caller's side of a check.
 pub(super) async fn call(prober: &Prober, target: &Target, ports: Ports, bind: Option<IpAddr>) -> Diagnosis {
     let targets = if target.web.is_some() { vec![target.clone()] } else { ports.targets(&target.host) };
     let (forward, mut channel) = probe_all(prober, &targets).await;
     let mut context = Context::default();
     let forward: Vec<_> = forward.into_iter().map(|probed| context.add(probed)).collect();
+
     let source = forward.iter().find_map(|seen| seen.route).map(|route| route.source);
     let from = Party::named(&source.map_or_else(|| prober.identity.name.clone(), |ip| ip.to_string()));
     let mut pair = Pair { from, to: Party::named(&target.host), forward, ..Pair::default() };
+
     let mut obstacle = None;
     // Behind a proxy, the listener does not see this machine's address.
-    if let Some(channel) = channel.as_mut().filter(|_| target.web.is_none()) {
-        let mut reached = pair.forward.iter().filter_map(Observation::connection).map(|tcp| tcp.address.ip());
-        let is_same_machine = reached.any(|ip| ip.is_loopback() || Some(ip) == source);
-        let (ports, bind) = if is_same_machine { (Ports { cluster: 0, web: 0 }, source) } else { (ports, bind) };
+    if target.web.is_none()
+        && let Some(channel) = &mut channel
+    {
+        // On the same machine, the listener has taken the ports, so the system must choose others.
+        let (ports, bind) = if has_reached_own_machine(&pair.forward, source) {
+            (Ports { cluster: 0, web: 0 }, source)
+        } else {
+            (ports, bind)
+        };
         match probe_back(prober, channel, ports, bind).await {
             Ok(backward) => pair.backward = backward.into_iter().map(|probed| context.add(probed)).collect(),
-            Err((cause, evidence)) => obstacle = Some(Finding::new(cause, Some(&pair.from.name), evidence)),
+            Err(error) => obstacle = Some(Finding::new(error.cause, Some(&pair.from.name), error.evidence)),
         }
     }
+
     let mut diagnosis = diagnose_in(&pair, &context);
     if let Some(finding) = obstacle {
         diagnosis.add(finding, Verdict::Degraded);
@@ -85,32 +106,49 @@ pub(super) async fn call(prober: &Prober, target: &Target, ports: Ports, bind: O
     diagnosis
 }
 
+/// Whether a probe has connected to loopback or to its own `source` address.
+fn has_reached_own_machine(probes: &[Observation], source: Option<IpAddr>) -> bool {
+    let mut reached = probes.iter().filter_map(Observation::connection).map(|attempt| attempt.address.ip());
+    reached.any(|ip| ip.is_loopback() || Some(ip) == source)
+}
+
+/// Probes all targets at once, and keeps one of their channels.
 async fn probe_all(prober: &Prober, targets: &[Target]) -> (Vec<Probed>, Option<Channel>) {
     let probes = join_all(targets.iter().map(|target| prober.investigate(target))).await;
     let (observations, channels): (Vec<_>, Vec<_>) = probes.into_iter().unzip();
-    // A probe that was cut ends early, so its channel may have expired.
-    let channels =
-        channels.into_iter().zip(&observations).filter_map(|(channel, it)| Some((channel?, it.seen.cut.is_some())));
+
+    // Prefer a probe that was not cut. One that was cut ended early, so its channel may have expired since.
+    let channels = channels
+        .into_iter()
+        .zip(&observations)
+        .filter_map(|(channel, probed)| Some((channel?, probed.seen.cut.is_some())));
     let channel = channels.min_by_key(|(_, was_cut)| *was_cut).map(|(channel, _)| channel);
     (observations, channel)
 }
 
+/// Answers probes on this machine's `ports`, and asks the listener to probe them.
 async fn probe_back(
     prober: &Prober,
     channel: &mut Channel,
     ports: Ports,
     bind: Option<IpAddr>,
-) -> Result<Vec<Probed>, (Cause, String)> {
-    let responder = Responder::new(Arc::new(Machine { prober: prober.clone(), results: None }));
+) -> Result<Vec<Probed>, ProbeBackError> {
+    let responder = Responder::new(Arc::new(CheckService { prober: prober.clone(), results: None }));
     let ports = ports.serve(bind, &responder).map_err(|error| {
         let is_taken = error.source.kind() == io::ErrorKind::AddrInUse;
-        (if is_taken { Cause::PortTaken } else { Cause::Misconfigured }, error.to_string())
+        let cause = if is_taken { Cause::PortTaken } else { Cause::Misconfigured };
+        ProbeBackError { cause, evidence: error.to_string() }
     })?;
-    let reply =
-        send(channel, &Step::ProbeBack { ports, thorough: prober.thorough }, PROBE_TIMEOUT + HELLO_TIMEOUT).await;
-    let mut backward: Vec<Probed> = reply
-        .and_then(|reply| Ok(serde_json::from_slice(&reply)?))
-        .map_err(|error| (Cause::NotChecked, format!("the listener did not probe back: {error}")))?;
+
+    let step = Step::ProbeBack { ports, thorough: prober.thorough };
+    let reply = send(channel, &step, PROBE_TIMEOUT + HELLO_TIMEOUT).await;
+    let parsed: io::Result<Vec<Probed>> = reply.and_then(|reply| Ok(serde_json::from_slice(&reply)?));
+    let mut backward = parsed.map_err(|error| ProbeBackError {
+        cause: Cause::NotChecked,
+        evidence: format!("the listener did not probe back: {error}"),
+    })?;
+
+    // Only this side knows how many of the listener's pings have arrived.
     for Probed { seen, .. } in &mut backward {
         seen.set_delivered(responder.heard(seen.run));
     }
@@ -124,10 +162,11 @@ async fn send(channel: &mut Channel, step: &Step, within: Duration) -> io::Resul
 impl Listener {
     pub(super) fn bind(prober: Prober, ports: Ports, ip: Option<IpAddr>) -> Result<Self, BindError> {
         let (sender, results) = mpsc::channel(1);
-        let responder = Responder::new(Arc::new(Machine { prober, results: Some(sender) }));
+        let responder = Responder::new(Arc::new(CheckService { prober, results: Some(sender) }));
         Ok(Self { ports: ports.serve(ip, &responder)?, responder, results })
     }
 
+    /// Waits for the diagnosis. Returns `None` if the code expires first.
     pub(super) async fn result(mut self) -> Option<Diagnosis> {
         tokio::select! {
             diagnosis = self.results.recv() => diagnosis,
@@ -136,7 +175,8 @@ impl Listener {
     }
 }
 
-/// If only pings arrive, the listener can tell what the caller has seen.
+/// Diagnoses a caller whose pings arrive, but that opens no stream and so cannot send its result. Returns `None` when
+/// the code has expired.
 async fn without_stream(responder: &Responder, port: u16) -> Option<Diagnosis> {
     let first_contact = async {
         while responder.known_runs().is_empty() {
@@ -144,15 +184,22 @@ async fn without_stream(responder: &Responder, port: u16) -> Option<Diagnosis> {
         }
     };
     timeout(CODE_LIFETIME, first_contact).await.ok()?;
+
     sleep(STREAM_TIMEOUT).await;
     let runs = responder.known_runs();
     if runs.iter().any(|run| run.has_stream) {
+        // The caller will send the diagnosis, unless it has gone away.
         sleep(HOLD_MAX + CODE_LIFETIME).await;
         return None;
     }
-    let run = runs.first()?;
+    diagnose_pings(runs.first()?, port)
+}
+
+/// Reconstructs what the caller of `run` must have seen, and diagnoses that.
+fn diagnose_pings(run: &Run, port: u16) -> Option<Diagnosis> {
     let own = OsNetwork.route((run.from, port).into()).map_or(Ipv4Addr::UNSPECIFIED.into(), |route| route.source);
-    let (address, pings) = (SocketAddr::new(own, port), run.pings());
+    let address = SocketAddr::new(own, port);
+    let pings = run.pings();
     let answered = if run.got_pong { pings } else { 0 };
     let seen = Observation {
         target: address.to_string(),
@@ -162,16 +209,21 @@ async fn without_stream(responder: &Responder, port: u16) -> Option<Diagnosis> {
         udp: Some(Udp { sent: pings, answered, delivered: Some(pings), ..Udp::default() }),
         ..Observation::default()
     };
-    let (from, to) = (Party::named(&run.from.to_string()), Party::named("this machine"));
+
+    let from = Party::named(&run.from.to_string());
+    let to = Party::named("this machine");
     let mut diagnosis = Diagnosis::new(&from, &to);
     let pair = Pair { from, to, forward: vec![seen], alive: Some(true), ..Pair::default() };
+    let finding = diagnose(&pair).findings.into_iter().next()?;
+
+    // The evidence states only what this side has really seen.
     let missing = if run.got_pong { "no greeting over TCP did" } else { "their replies did not" };
     let evidence = format!("[connect] {pings} pings arrived, but {missing}");
-    diagnosis.add(Finding { evidence, ..diagnose(&pair).findings.into_iter().next()? }, Verdict::Unreachable);
+    diagnosis.add(Finding { evidence, ..finding }, Verdict::Unreachable);
     Some(diagnosis)
 }
 
-impl Service for Machine {
+impl Service for CheckService {
     fn keys(&self) -> Vec<Key> {
         Vec::from_iter(self.prober.key.clone())
     }
@@ -182,9 +234,9 @@ impl Service for Machine {
 
     fn answer<'a>(&'a self, _: &'a Identity, from: SocketAddr, request: Vec<u8>) -> BoxFuture<'a, Vec<u8>> {
         Box::pin(async move {
-            let (Some(results), Ok(step)) = (&self.results, serde_json::from_slice(&request)) else {
-                return Vec::new();
-            };
+            let Some(results) = &self.results else { return Vec::new() };
+            let Ok(step) = serde_json::from_slice(&request) else { return Vec::new() };
+
             match step {
                 Step::ProbeBack { ports, thorough } => {
                     let prober = Prober { thorough, ..self.prober.clone() };

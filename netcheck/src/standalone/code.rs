@@ -7,6 +7,7 @@ use data_encoding::BASE32_NOPAD;
 
 use crate::wire::{Key, random};
 
+/// The secret of one check. People see it as four groups of four Base32 characters.
 #[derive(Clone)]
 pub(super) struct Code([u8; 10]);
 

@@ -23,9 +23,12 @@ const BACKLOG: i32 = 128;
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 const UPGRADE_REQUIRED: &[u8] = b"HTTP/1.1 426 Upgrade Required\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 
+/// The two ports of a knot server.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Ports {
+    /// The port for TCP and UDP between servers.
     pub(super) cluster: u16,
+    /// The HTTP port, which a probe tests with a WebSocket.
     pub(super) web: u16,
 }
 
@@ -36,28 +39,41 @@ pub(super) struct BindError {
     pub(super) source: io::Error,
 }
 
+/// How a listener's connections carry the probe protocol.
+#[derive(Clone, Copy)]
+enum Transport {
+    Tcp,
+    WebSocket,
+}
+
 impl Ports {
     pub(super) fn targets(self, host: &str) -> Vec<Target> {
         let target = |port, web| Target { host: host.to_owned(), port, web };
         vec![target(self.cluster, None), target(self.web, Some(Web::stream(false, "")))]
     }
 
+    /// Binds the ports and starts the tasks that answer on them. Returns the bound ports, since the system chooses one
+    /// for a 0.
     pub(super) fn serve(self, ip: Option<IpAddr>, responder: &Responder) -> Result<Self, BindError> {
-        let failed = |port| move |source| BindError { port, source };
-        let (streams, cluster) = listen(ip, self.cluster).map_err(failed(self.cluster))?;
-        let (websockets, web) = listen(ip, self.web).map_err(failed(self.web))?;
-        let datagrams = bind(ip, cluster, Type::DGRAM).and_then(|socket| UdpSocket::from_std(socket.into()));
-        tokio::spawn(echo(datagrams.map_err(failed(cluster))?, responder.clone()));
-        tokio::spawn(accept(streams, responder.clone(), false));
-        tokio::spawn(accept(websockets, responder.clone(), true));
+        let (streams, cluster) = listen(ip, self.cluster).map_err(|source| BindError { port: self.cluster, source })?;
+        let (websockets, web) = listen(ip, self.web).map_err(|source| BindError { port: self.web, source })?;
+        let datagrams = bind(ip, cluster, Type::DGRAM)
+            .and_then(|socket| UdpSocket::from_std(socket.into()))
+            .map_err(|source| BindError { port: cluster, source })?;
+
+        tokio::spawn(echo(datagrams, responder.clone()));
+        tokio::spawn(accept(streams, responder.clone(), Transport::Tcp));
+        tokio::spawn(accept(websockets, responder.clone(), Transport::WebSocket));
         Ok(Self { cluster, web })
     }
 }
 
+/// Binds a socket. Without `ip`, it listens on all addresses, of both IP families if the machine has IPv6.
 fn bind(ip: Option<IpAddr>, port: u16, kind: Type) -> io::Result<Socket> {
     let has_ipv6 = Socket::new(Domain::IPV6, kind, None).is_ok();
     let any = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     let address = SocketAddr::new(ip.unwrap_or(any), port);
+
     let socket = Socket::new(Domain::for_address(address), kind, None)?;
     if address.is_ipv6() {
         socket.set_only_v6(false)?;
@@ -77,6 +93,7 @@ fn listen(ip: Option<IpAddr>, port: u16) -> io::Result<(TcpListener, u16)> {
     Ok((listener, port))
 }
 
+/// Answers pings until the process ends.
 async fn echo(socket: UdpSocket, responder: Responder) {
     let mut buffer = [0; DATAGRAM_BYTES_MAX];
     loop {
@@ -90,19 +107,24 @@ async fn echo(socket: UdpSocket, responder: Responder) {
     }
 }
 
-async fn accept(listener: TcpListener, responder: Responder, is_web: bool) {
+/// Serves each connection on a task of its own. At most [`HANDSHAKES_MAX`] of them are unauthenticated at a time.
+async fn accept(listener: TcpListener, responder: Responder, transport: Transport) {
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     while let Ok(permit) = handshakes.clone().acquire_owned().await {
         let Ok((stream, from)) = listener.accept().await else {
             sleep(ERROR_PAUSE).await;
             continue;
         };
+
         let responder = responder.clone();
         tokio::spawn(async move {
-            if !is_web {
-                responder.serve(stream, from, permit).await;
-            } else if let Ok(Ok(stream)) = timeout(HELLO_TIMEOUT, upgrade(stream)).await {
-                responder.serve(stream, from, permit).await;
+            match transport {
+                Transport::Tcp => responder.serve(stream, from, permit).await,
+                Transport::WebSocket => {
+                    if let Ok(Ok(stream)) = timeout(HELLO_TIMEOUT, upgrade(stream)).await {
+                        responder.serve(stream, from, permit).await;
+                    }
+                }
             }
         });
     }

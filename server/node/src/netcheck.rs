@@ -1,6 +1,10 @@
 //! Network checks between servers, on the probes and diagnosis of `knot-netcheck`.
 //!
 //! Probes share the cluster's ports but never reach the engine, so they cannot change sessions or membership.
+//!
+//! A *pair* is two servers that probe each other. A *row* is the pairs of one server with its peers, and the *matrix*
+//! is the rows of all servers. `survey` selects the pairs, `checker` checks each of them, and `view` and `knowledge`
+//! add what the cluster knows.
 
 mod checker;
 mod handshake;
@@ -37,20 +41,23 @@ use crate::net::BoxedFuture;
 
 const RUNS_MAX: usize = 4;
 const REFRESH_MIN: Duration = Duration::from_secs(10);
-/// Caps the traffic of an open page at about 300 kB/s for the whole cluster.
+/// How long a report stays fresh for each of its pairs. This caps the traffic of an open page at about 300 kB/s for the
+/// whole cluster.
 const REFRESH_PER_PAIR: Duration = Duration::from_secs(2);
 
-/// Takes how long to hold the connection.
+/// Checks a leaf's connection to its origin. The argument says how long to hold the connection.
 pub type OriginCheck = Box<dyn Fn(Duration) -> BoxedFuture<'static, Diagnosis> + Send + Sync>;
 
 /// Runs a server's checks. Cheap to clone.
 #[derive(Clone)]
-pub struct Netcheck(Arc<State>);
+pub struct Netcheck(Arc<NetcheckState>);
 
-struct State {
+struct NetcheckState {
+    /// This stays unset on a server that is neither a member nor a leaf.
     role: OnceLock<Role>,
+    /// Limits the checks that run at once.
     runs: Semaphore,
-    matrix: Mutex<Matrix>,
+    matrix: Mutex<MatrixCache>,
 }
 
 enum Role {
@@ -58,8 +65,10 @@ enum Role {
     Leaf(OriginCheck),
 }
 
+/// The cache behind [`Netcheck::latest`].
 #[derive(Default)]
-struct Matrix {
+struct MatrixCache {
+    /// The last report, and when it was completed.
     latest: Option<(Arc<Report>, Instant)>,
     is_refreshing: bool,
 }
@@ -84,10 +93,10 @@ impl Netcheck {
     pub fn latest(&self) -> Option<(Arc<Report>, Duration)> {
         let mut matrix = self.matrix();
         let latest = matrix.latest.as_ref().map(|(report, at)| (report.clone(), at.elapsed()));
-        let is_fresh = latest.as_ref().is_some_and(|(report, age)| {
-            *age < REFRESH_MIN.max(REFRESH_PER_PAIR * report.pairs.len().try_into().unwrap_or(u32::MAX))
-        });
-        if !is_fresh && !std::mem::replace(&mut matrix.is_refreshing, true) {
+
+        let is_fresh = latest.as_ref().is_some_and(|(report, age)| *age < refresh_interval(report));
+        if !is_fresh && !matrix.is_refreshing {
+            matrix.is_refreshing = true;
             tokio::spawn(self.clone().refresh());
         }
         latest
@@ -105,6 +114,7 @@ impl Netcheck {
     async fn refresh(self) {
         // After a panic, the next request must still start a refresh.
         let report = AssertUnwindSafe(self.run(&Selection::All, Depth::default())).catch_unwind().await;
+
         let mut matrix = self.matrix();
         matrix.is_refreshing = false;
         if let Ok(Ok(report)) = report {
@@ -112,14 +122,24 @@ impl Netcheck {
         }
     }
 
-    fn matrix(&self) -> MutexGuard<'_, Matrix> {
+    fn matrix(&self) -> MutexGuard<'_, MatrixCache> {
         self.0.matrix.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
+/// How long `report` stays fresh. A larger matrix costs more traffic, so it is refreshed less often.
+fn refresh_interval(report: &Report) -> Duration {
+    let pairs = u32::try_from(report.pairs.len()).unwrap_or(u32::MAX);
+    REFRESH_MIN.max(REFRESH_PER_PAIR * pairs)
+}
+
 impl Default for Netcheck {
     fn default() -> Self {
-        Self(Arc::new(State { role: OnceLock::new(), runs: Semaphore::new(RUNS_MAX), matrix: Mutex::default() }))
+        Self(Arc::new(NetcheckState {
+            role: OnceLock::new(),
+            runs: Semaphore::new(RUNS_MAX),
+            matrix: Mutex::default(),
+        }))
     }
 }
 

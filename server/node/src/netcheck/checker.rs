@@ -1,96 +1,73 @@
-//! Checks one pair in both directions, and answers the checks of other servers.
+//! Checks one pair of servers in both directions.
+//!
+//! This server probes each address of its peer, asks the peer to probe back, and diagnoses both results together. The
+//! request can also travel over a session or a relay, so the peer may probe back although the first probes have failed.
+//! [`answering`] is the peer's side of this exchange.
 
-use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::Duration;
+mod answering;
 
-use bytes::Bytes;
+use std::net::IpAddr;
+use std::sync::Arc;
+
 use futures_util::future::join_all;
 use knot_engine::membership::ADDRESSES_MAX;
 use knot_engine::{Address, NodeId};
-use knot_netcheck::internal::{Context, Probed, diagnose_in};
+use knot_netcheck::internal::{Context, diagnose_in};
 use knot_netcheck::{
-    BoxFuture, Cause, Channel, Diagnosis, Finding, Greeting, Identity, Key, Limits, MARK, Observation, Pair, Responder,
-    Service, Verdict,
+    BoxFuture, Cause, Channel, Diagnosis, Finding, Identity, Limits, Observation, Pair, Responder, Verdict,
 };
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout};
+use tokio::sync::Semaphore;
 
+use self::answering::{ProbeService, RequestLimit};
 use super::local::{Depth, Local, is_earlier_release};
-use super::requests::{Call, Envelope, Incoming, ProbedBack, Reply, Request, Requests, Route, encode};
+use super::requests::{Call, Envelope, ProbedBack, Reply, Request, Requests, Route};
 use super::view::{Server, View};
+use crate::discovery::is_own_name;
 
+/// The most servers that check each other for the matrix. A larger cluster is sampled.
 pub(super) const MATRIX_SERVERS_MAX: usize = 32;
 const PAIRS_AT_ONCE: usize = 32;
-const ANSWERS_AT_ONCE: usize = 64;
-const ANSWER_INTERVAL: Duration = Duration::from_millis(50);
-const ANSWER_BURST: u32 = 200;
-const REQUEST_BYTES_MAX: usize = 16 << 10;
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The failure detector's longest timeout within a zone.
 const ZONE_ROUND_TRIP_MS: u32 = 500;
 
+/// Runs this server's checks, and answers those of other servers.
 pub(crate) struct Checker {
     pub(crate) local: Arc<Local>,
     pub(crate) responder: Responder,
     pub(super) requests: Requests,
-    answers: Arc<Semaphore>,
-    /// When the rate limit allows a full burst again.
-    refilled_at: Mutex<Instant>,
+    request_limit: RequestLimit,
 }
 
+/// The result of checking one server.
 pub(super) struct Outcome {
     pub(super) diagnosis: Diagnosis,
+    /// The server that answered the probes, unless it was a wrong one.
     pub(super) answered_by: Option<NodeId>,
 }
 
-struct Answering {
-    local: Arc<Local>,
-    checker: Weak<Checker>,
+/// The results of probing all addresses of one server.
+#[derive(Default)]
+struct ForwardProbes {
+    observations: Vec<Observation>,
+    /// What the expected server said about itself, if it answered.
+    peer: Option<Identity>,
+    /// A stream to that server, if one still works.
+    channel: Option<Channel>,
 }
 
 impl Checker {
+    /// Creates a checker that passes its work for the driver to `driver`.
     pub(crate) fn new(local: Local, driver: impl Fn(Call) + Send + Sync + 'static) -> Arc<Self> {
         let local = Arc::new(local);
         Arc::new_cyclic(|checker| Self {
-            responder: Responder::new(Arc::new(Answering { local: local.clone(), checker: checker.clone() })),
+            responder: Responder::new(Arc::new(ProbeService { local: local.clone(), checker: checker.clone() })),
             local,
             requests: Requests::new(Box::new(driver)),
-            answers: Arc::new(Semaphore::new(ANSWERS_AT_ONCE)),
-            refilled_at: Mutex::new(Instant::now()),
+            request_limit: RequestLimit::new(),
         })
     }
 
-    /// Returns false for other frame kinds.
-    pub(crate) fn handle_frame(self: &Arc<Self>, peer: NodeId, frame: &Bytes) -> bool {
-        let Some(incoming) = self.requests.handle_frame(peer, frame) else { return false };
-        let Incoming::Request(number, request) = incoming else { return true };
-        if let Some(permit) = self.admit(&request) {
-            let checker = self.clone();
-            tokio::spawn(async move {
-                let reply = checker.answer(peer, None, &request).await;
-                checker.requests.reply(peer, number, &reply.unwrap_or(Reply::Refused));
-                drop(permit);
-            });
-        } else {
-            self.requests.reply(peer, number, &Reply::Refused);
-        }
-        true
-    }
-
-    /// Takes a datagram from the cluster socket. Returns false unless it is a ping that was answered, or a pong.
-    pub(crate) fn handle_datagram(&self, bytes: &[u8], from: SocketAddr) -> bool {
-        if bytes.first() != Some(&MARK) {
-            return false;
-        }
-        match self.responder.handle_datagram(bytes, from) {
-            Some(pong) => self.local.network.reply(&pong, from),
-            None if self.responder.is_pong(bytes) => self.local.network.handle_pong(bytes),
-            None => return false,
-        }
-        true
-    }
-
+    /// Checks `servers` concurrently, and returns their outcomes in the same order.
     pub(super) fn check_all<'a>(
         &'a self,
         view: &'a View,
@@ -110,13 +87,17 @@ impl Checker {
     /// Checks `servers` and the configured peers.
     pub(super) async fn check_row(&self, view: &View, mut servers: Vec<Server>, depth: Depth) -> Vec<Diagnosis> {
         let count = servers.len();
-        servers.extend(view.seeds.iter().map(Server::at));
+        servers.extend(view.seeds.iter().map(Server::from_address));
         let mut members = self.check_all(view, servers, depth).await;
         let mut seeds = members.split_off(count);
-        // A seed may be another name of a member.
-        let is_member = |node: NodeId| node == self.local.node || view.members.contains_key(&node);
-        seeds.retain(|seed| !seed.answered_by.is_some_and(is_member));
+
+        // A seed may be another name of this server or of a member, and then needs no pair of its own.
+        seeds.retain(|seed| match seed.answered_by {
+            Some(node) => node != self.local.node && !view.members.contains_key(&node),
+            None => true,
+        });
         let mut row: Vec<_> = members.into_iter().chain(seeds).map(|outcome| outcome.diagnosis).collect();
+
         // A silent seed may be the only member under another name.
         if count != 1 {
             note_isolation(&view.me.party.name, &mut row);
@@ -124,80 +105,110 @@ impl Checker {
         row
     }
 
+    /// Checks the pair of this server and `server`.
     async fn check(&self, view: &View, mut server: Server, depth: Depth) -> Outcome {
-        let (mut forward, mut peer, mut channel) = (Vec::new(), None, None);
         let mut context = Context::default();
-        for (probed, stream) in self.local.probe(&server.addresses, depth).await {
-            let seen = context.add(probed);
-            let is_expected = |found: &&Identity| match &server.party.id {
-                Some(id) => *id == found.id,
-                None => found.id != seen.observer.id || !is_foreign_name_on_loopback(&seen),
-            };
-            if let Some(found) = seen.peer().filter(is_expected).filter(|_| !seen.has_reached_copy()) {
-                (peer, channel) = (Some(found.clone()), channel.or(stream));
-            }
-            forward.push(seen);
-        }
-        let answered_by = peer.as_ref().and_then(|peer| peer.id.parse().ok());
+        let ForwardProbes { observations, peer, mut channel } = self.probe_forward(&server, depth, &mut context).await;
+
+        // The answer tells which server is behind a bare address.
+        let answered_by: Option<NodeId> = peer.as_ref().and_then(|peer| peer.id.parse().ok());
         if let Some(member) = answered_by.and_then(|node| view.members.get(&node)) {
             server = member.clone();
         } else if let Some(peer) = &peer {
-            (server.party.name, server.party.id) = (peer.name.clone(), Some(peer.id.clone()));
+            server.party.name.clone_from(&peer.name);
+            server.party.id = Some(peer.id.clone());
         }
+
         // The probe's stream may lose even small segments, while the relay is known to work.
-        let channel = channel.filter(|_| !server.is_relayed || forward.iter().any(Observation::works));
-        let mut pair = new_pair(view, &server, forward);
+        if server.is_relayed && !observations.iter().any(Observation::works) {
+            channel = None;
+        }
+
+        // Ask the peer to probe back, which a release without netcheck cannot do.
+        let mut pair = new_pair(view, &server, observations);
         let is_earlier = peer.as_ref().is_some_and(is_earlier_release);
-        let (mut gaps, mut has_session) = (Vec::new(), false);
-        if let Some(to) = answered_by.or(server.node).filter(|to| !is_earlier && *to != self.local.node)
+        let mut gaps = Vec::new();
+        let mut has_session = false;
+        if !is_earlier
+            && let Some(to) = answered_by.or(server.node)
+            && to != self.local.node
             && let Some(route) = self.route(view, &server, channel).await
         {
             has_session = matches!(route, Route::Session(_));
             pair.relayed = server.is_relayed || matches!(route, Route::Session(via) if via != to);
-            let back = self.request_probe_back(view, route, to, &pair, depth).await;
-            let skipped = back.map(|back| self.add_way_back(back, &mut pair, &mut context));
-            gaps = unchecked(&pair, skipped);
+            gaps = match self.request_probe_back(view, route, to, &pair, depth).await {
+                Some(back) => self.add_way_back(back, &mut pair, &mut context),
+                None => vec![not_probed_back(&pair)],
+            };
         }
-        if server.party.id == view.me.party.id {
-            pair.alive = Some(true);
-        } else if server.node.is_some() && !server.is_alive && self.has_witness(view, &server).await {
-            pair.alive = Some(false);
-        }
-        (context.from, context.to) = view.backgrounds(&server);
+
+        pair.alive = self.liveness(view, &server).await;
+        context.from = view.own_background(&server);
+        context.to = server.background();
         context.has_session = !pair.backward.is_empty();
         let mut diagnosis = diagnose_in(&pair, &context);
+
+        // Correct the diagnosis by what the cluster knows.
         if has_session && peer.is_none() {
             // New connections fail, but an established session still replicates.
             diagnosis.verdict = diagnosis.verdict.min(Verdict::Degraded);
         }
         if peer.is_some_and(|peer| self.local.is_evicted(&peer.id)) {
-            let evidence = format!("{} holds an eviction record", pair.from.name);
-            diagnosis.add(Finding::new(Cause::Evicted, Some(&pair.to.name), evidence), Verdict::Unreachable);
-            diagnosis.path = None;
+            note_eviction(&pair, &mut diagnosis);
         }
         view.apply_knowledge(&server, &pair, &mut diagnosis);
         view.cross_check(&server, &mut diagnosis);
         if is_earlier {
             view.note_earlier_release(&server, &mut diagnosis);
         }
+
+        // What was left unchecked matters only for a pair that otherwise works.
         if diagnosis.verdict != Verdict::Unreachable {
-            gaps.into_iter().for_each(|(finding, verdict)| diagnosis.add(finding, verdict));
+            for gap in gaps {
+                diagnosis.add(gap, Verdict::Degraded);
+            }
         }
         Outcome { diagnosis, answered_by }
     }
 
-    /// A partition looks like a failure, unless a majority is alive and a witness has a different path to `server`.
+    /// Probes each address of `server`, and adds the clues to `context`.
+    async fn probe_forward(&self, server: &Server, depth: Depth, context: &mut Context) -> ForwardProbes {
+        let probes = self.local.probe(&server.addresses, depth).await;
+
+        let mut forward = ForwardProbes::default();
+        for (probed, channel) in probes {
+            let seen = context.add(probed);
+            if let Some(peer) = seen.peer()
+                && is_expected_peer(peer, server, &seen)
+            {
+                forward.peer = Some(peer.clone());
+                forward.channel = forward.channel.or(channel);
+            }
+            forward.observations.push(seen);
+        }
+        forward
+    }
+
+    /// Whether `server` runs, as far as that is known without the probes.
+    async fn liveness(&self, view: &View, server: &Server) -> Option<bool> {
+        if server.party.id == view.me.party.id {
+            return Some(true);
+        }
+
+        let is_listed_as_down = server.node.is_some() && !server.is_alive;
+        if is_listed_as_down && self.has_witness(view, server).await {
+            return Some(false);
+        }
+        None
+    }
+
+    /// Whether the failure of `server` has a [witness](find_witness) whose session still answers.
     async fn has_witness(&self, view: &View, server: &Server) -> bool {
-        let alive = || view.members.values().filter(|other| other.is_alive);
-        let has_majority = (alive().count() + 1) * 2 > view.members.len() + 1;
-        let has_other_path =
-            |other: &Server| other.party.zone == server.party.zone || other.party.zone != view.me.party.zone;
-        let Some(witness) = alive().find(|other| has_majority && other.has_session && has_other_path(other)) else {
-            return false;
-        };
+        let Some(witness) = find_witness(view, server) else { return false };
         self.requests.session(witness).await.is_some()
     }
 
+    /// Finds a way to send a request to `server`: the probe's stream, or else a session, or else a relay.
     async fn route(&self, view: &View, server: &Server, channel: Option<Channel>) -> Option<Route> {
         if let Some(channel) = channel {
             return Some(Route::Stream(channel));
@@ -222,159 +233,116 @@ impl Checker {
         Some(back)
     }
 
-    /// Completes `pair`, and returns the addresses that the peer skipped.
-    fn add_way_back(&self, back: ProbedBack, pair: &mut Pair, context: &mut Context) -> Vec<Address> {
-        pair.forward.iter_mut().zip(back.heard).for_each(|(seen, pings)| seen.set_delivered(pings));
-        pair.backward = back.seen.into_iter().take(ADDRESSES_MAX).map(|probed| context.add(probed)).collect();
-        pair.backward.iter_mut().for_each(|seen| seen.set_delivered(self.responder.heard(seen.run)));
-        back.skipped
-    }
-
-    fn admit(&self, request: &[u8]) -> Option<OwnedSemaphorePermit> {
-        let (now, mut refilled_at) = (Instant::now(), self.refilled_at.lock().unwrap_or_else(PoisonError::into_inner));
-        if request.len() > REQUEST_BYTES_MAX || *refilled_at >= now + ANSWER_INTERVAL * ANSWER_BURST {
-            return None;
+    /// Completes `pair` with the peer's probes. Returns a finding for each address that the peer has skipped.
+    fn add_way_back(&self, back: ProbedBack, pair: &mut Pair, context: &mut Context) -> Vec<Finding> {
+        // Only the receiver of pings knows how many have arrived.
+        for (seen, pings) in pair.forward.iter_mut().zip(back.heard) {
+            seen.set_delivered(pings);
         }
-        *refilled_at = now.max(*refilled_at) + ANSWER_INTERVAL;
-        self.answers.clone().try_acquire_owned().ok()
-    }
-
-    async fn answer(&self, caller: NodeId, source: Option<SocketAddr>, request: &[u8]) -> Option<Reply> {
-        let Envelope { to, relayed_for, request } = serde_json::from_slice(request).ok()?;
-        let view = self.requests.view().await?;
-        let member = view.members.get(&relayed_for.unwrap_or(caller));
-        if to != self.local.node {
-            let recipient = view.members.get(&to).filter(|_| member.is_some() && relayed_for.is_none())?;
-            let route = self.requests.direct(&self.local, recipient).await?;
-            return self.requests.send(route, Envelope { to, relayed_for: Some(caller), request }).await;
+        for probed in back.seen.into_iter().take(ADDRESSES_MAX) {
+            let mut seen = context.add(probed);
+            seen.set_delivered(self.responder.heard(seen.run));
+            pair.backward.push(seen);
         }
-        Some(match request {
-            Request::Ping => Reply::Pong,
-            Request::ProbeBack { addresses, runs, thorough } => {
-                let (proven, skipped) =
-                    callers_addresses(addresses, member, source.filter(|_| relayed_for.is_none())).await;
-                let probes = self.local.probe(&proven, Depth { thorough, ..Depth::default() }).await;
-                let heard = runs.into_iter().map(|run| self.responder.heard(run)).collect();
-                Reply::ProbedBack(ProbedBack {
-                    seen: probes.into_iter().map(|(seen, _)| without_banner(seen)).collect(),
-                    heard,
-                    skipped,
-                })
-            }
-            Request::Check { members, thorough } if member.is_some() && members.len() <= MATRIX_SERVERS_MAX => {
-                let servers = members.iter().filter_map(|node| view.members.get(node).cloned()).collect();
-                Reply::Checked(self.check_row(&view, servers, Depth { thorough, ..Depth::default() }).await)
-            }
-            Request::Check { .. } => Reply::Refused,
-        })
+
+        back.skipped.iter().take(ADDRESSES_MAX).map(|address| unverified_address(pair, address)).collect()
     }
 }
 
-impl Service for Answering {
-    fn keys(&self) -> Vec<Key> {
-        self.local.accepted_keys()
+/// Whether `peer`, which has answered the probe `seen`, is the `server` that the check is about.
+fn is_expected_peer(peer: &Identity, server: &Server, seen: &Observation) -> bool {
+    if seen.has_reached_copy() {
+        return false;
     }
 
-    fn identity(&self) -> Identity {
-        self.local.identity()
+    match &server.party.id {
+        Some(id) => *id == peer.id,
+        // Any server may answer at a bare address. The prober itself may too, unless a peer's name led to loopback.
+        None => peer.id != seen.observer.id || !is_foreign_name_on_loopback(seen),
+    }
+}
+
+/// Picks a live member that would have reached `server` if it ran.
+///
+/// A partition looks like a failure, unless a majority is alive and the witness has a different path to `server`.
+fn find_witness<'a>(view: &'a View, server: &Server) -> Option<&'a Server> {
+    // Both counts add this server, which is not among the members.
+    let alive = view.members.values().filter(|other| other.is_alive).count() + 1;
+    let total = view.members.len() + 1;
+    if alive * 2 <= total {
+        return None;
     }
 
-    fn is_evicted(&self, id: &str) -> bool {
-        self.local.is_evicted(id)
-    }
+    view.members.values().find(|other| {
+        let has_other_path = other.party.zone == server.party.zone || other.party.zone != view.me.party.zone;
+        other.is_alive && other.has_session && has_other_path
+    })
+}
 
-    fn answer<'a>(&'a self, caller: &'a Identity, from: SocketAddr, request: Vec<u8>) -> BoxFuture<'a, Vec<u8>> {
-        let reply = async move {
-            let checker = self.checker.upgrade()?;
-            let _permit = checker.admit(&request)?;
-            checker.answer(caller.id.parse().ok()?, Some(from).filter(|from| from.port() != 0), &request).await
-        };
-        Box::pin(async move { encode(&reply.await.unwrap_or(Reply::Refused)) })
-    }
+/// Records that this server has evicted the peer. A greeting reveals only an eviction of the prober.
+fn note_eviction(pair: &Pair, diagnosis: &mut Diagnosis) {
+    let evidence = format!("{} holds an eviction record", pair.from.name);
+    diagnosis.add(Finding::new(Cause::Evicted, Some(&pair.to.name), evidence), Verdict::Unreachable);
+    diagnosis.path = None;
 }
 
 /// If several peers are all silent, this server is the place to look at first.
 fn note_isolation(me: &str, row: &mut [Diagnosis]) {
-    // A replaced member is down too, but its successor has answered.
-    let is_silence = |finding: &Finding| {
-        matches!(finding.cause, Cause::HostDown | Cause::NoAnswer) && finding.evidence.contains("[connect]")
-    };
-    let is_silent = |pair: &Diagnosis| pair.verdict == Verdict::Unreachable && pair.findings.iter().all(is_silence);
     if row.len() < 2 || !row.iter().all(is_silent) {
         return;
     }
+
     for finding in row.iter_mut().flat_map(|pair| &mut pair.findings) {
-        (finding.cause, finding.at) = (Cause::NoAnswer, Some(me.to_owned()));
+        finding.cause = Cause::NoAnswer;
+        finding.at = Some(me.to_owned());
         finding.summary = format!("{me} reaches no other server");
     }
 }
 
+/// Whether the peer is unreachable, and nothing at all has answered at its address.
+fn is_silent(pair: &Diagnosis) -> bool {
+    // A replaced member is down too, but its successor has answered, so its evidence names a later stage.
+    let has_only_silence = pair.findings.iter().all(|finding| {
+        matches!(finding.cause, Cause::HostDown | Cause::NoAnswer) && finding.evidence.contains("[connect]")
+    });
+    pair.verdict == Verdict::Unreachable && has_only_silence
+}
+
 fn new_pair(view: &View, server: &Server, forward: Vec<Observation>) -> Pair {
-    let (from, to, mut limits) = (view.me.party.clone(), server.party.clone(), Limits::default());
+    let from = view.me.party.clone();
+    let to = server.party.clone();
+
+    let mut limits = Limits::default();
     if from.zone == to.zone {
         limits.round_trip_ms = ZONE_ROUND_TRIP_MS;
     }
     Pair { from, to, forward, limits, ..Pair::default() }
 }
 
-/// A machine's own name may resolve to loopback, but a peer's name must not.
+/// Whether a name of another machine has resolved to loopback, which only this machine's own names may do.
 fn is_foreign_name_on_loopback(seen: &Observation) -> bool {
-    let system = rustix::system::uname();
-    let own = ["localhost", &seen.observer.name, system.nodename().to_str().unwrap_or_default()];
-    seen.host.parse::<IpAddr>().is_err()
-        && seen.proxy.is_none()
-        && seen.attempts.iter().all(|attempt| attempt.address.ip().is_loopback())
-        && own.iter().all(|name| name.split('.').next() != seen.host.split('.').next())
-}
-
-/// The caller must not read other programs through this server.
-fn without_banner(mut probed: Probed) -> Probed {
-    if let Some(Greeting::Foreign(banner)) = &mut probed.seen.greeting {
-        "...".clone_into(banner);
+    if seen.host.parse::<IpAddr>().is_ok() || seen.proxy.is_some() {
+        return false;
     }
-    probed
+
+    let is_localhost = seen.host.split('.').next() == Some("localhost");
+    let is_foreign = !is_localhost && !is_own_name(&seen.host, &seen.observer.name);
+    is_foreign && seen.attempts.iter().all(|attempt| attempt.address.ip().is_loopback())
 }
 
-/// Splits off addresses that are neither in the caller's member record nor on the host that it connected from.
-async fn callers_addresses(
-    claimed: Vec<Address>,
-    member: Option<&Server>,
-    source: Option<SocketAddr>,
-) -> (Vec<Address>, Vec<Address>) {
-    let (mut proven, mut skipped) = (Vec::new(), Vec::new());
-    for address in claimed.into_iter().take(ADDRESSES_MAX) {
-        if member.is_some_and(|member| member.addresses.contains(&address)) {
-            proven.push(address);
-        } else if let Some(numeric) = on_host(&address, source).await {
-            // A second lookup could lead elsewhere.
-            proven.push(numeric.to_string().as_str().into());
-        } else {
-            skipped.push(address);
-        }
-    }
-    (proven, skipped)
+fn not_probed_back(pair: &Pair) -> Finding {
+    let peer = &pair.to.name;
+    let evidence = format!("{peer} did not probe back: it is busy, or the connection broke");
+    Finding::new(Cause::NotChecked, Some(peer), evidence)
 }
 
-async fn on_host(address: &Address, source: Option<SocketAddr>) -> Option<SocketAddr> {
-    let host = source.filter(|_| address.takes_datagrams())?.ip().to_canonical();
-    let mut resolved = timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(&*address.0)).await.ok()?.ok()?;
-    resolved.find(|found| found.ip() == host)
-}
-
-fn unchecked(pair: &Pair, skipped: Option<Vec<Address>>) -> Vec<(Finding, Verdict)> {
-    let (me, peer) = (&pair.from.name, &pair.to.name);
-    let Some(skipped) = skipped else {
-        let evidence = format!("{peer} did not probe back: it is busy, or the connection broke");
-        return vec![(Finding::new(Cause::NotChecked, Some(peer), evidence), Verdict::Degraded)];
-    };
-    let finding = |address: Address| Finding {
+fn unverified_address(pair: &Pair, address: &Address) -> Finding {
+    let me = &pair.from.name;
+    let peer = &pair.to.name;
+    let evidence = format!("{peer} skipped {address}: the request did not come from there");
+    Finding {
         summary: format!("the advertised address of {me} is unverified"),
         remedy: "check `advertise_addr`, and repeat the check once the server has joined".to_owned(),
-        ..Finding::new(
-            Cause::NotChecked,
-            Some(me),
-            format!("{peer} skipped {address}: the request did not come from there"),
-        )
-    };
-    skipped.into_iter().take(ADDRESSES_MAX).map(|address| (finding(address), Verdict::Degraded)).collect()
+        ..Finding::new(Cause::NotChecked, Some(me), evidence)
+    }
 }

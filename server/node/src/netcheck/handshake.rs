@@ -15,8 +15,9 @@ use tokio::time::timeout;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
 const READ_BYTES: usize = 512;
 
+/// Begins a handshake on `stream`, and returns the identity in the server's reply.
 pub(super) async fn identify(mut stream: impl Pipe, keys: KeyRing, cluster: &str) -> Option<PeerIdentity> {
-    // Only the third message would carry this identity.
+    // A throwaway identity is enough, since only the third message would carry it.
     let node_key = NodeKey::from_bytes(random()?);
     let identity = PeerIdentity {
         public: node_key.public(),
@@ -27,12 +28,17 @@ pub(super) async fn identify(mut stream: impl Pipe, keys: KeyRing, cluster: &str
     };
     let config = Config { keys, cluster: cluster.to_owned(), identity, node_key, compression: false };
     let mut session = Session::new(Role::Initiator, config, random()?);
+
     let exchange = async {
         stream.write_all(&session.poll_transmit()?).await.ok()?;
         stream.flush().await.ok()?;
+
         let mut buffer = [0; READ_BYTES];
         while !session.is_established() {
-            let length = stream.read(&mut buffer).await.ok().filter(|length| *length > 0)?;
+            let length = stream.read(&mut buffer).await.ok()?;
+            if length == 0 {
+                return None;
+            }
             session.handle_bytes(&buffer[..length]).ok()?;
         }
         session.peer().cloned()
@@ -42,5 +48,6 @@ pub(super) async fn identify(mut stream: impl Pipe, keys: KeyRing, cluster: &str
 
 fn random() -> Option<[u8; 32]> {
     let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes).ok().map(|()| bytes)
+    getrandom::fill(&mut bytes).ok()?;
+    Some(bytes)
 }

@@ -26,6 +26,7 @@ const RETRIES_MAX: usize = 2;
 /// Stands for the version, which a handshake does not reveal.
 const EARLIER_RELEASE: &str = "an earlier release";
 
+/// The [`Identity::boot`] of this process. It is never 0, which means unknown.
 static BOOT: LazyLock<u64> = LazyLock::new(|| getrandom::u64().unwrap_or(1).max(1));
 
 /// Optional measurements, as in [`Prober`].
@@ -37,9 +38,11 @@ pub struct Depth {
     pub hold: Duration,
 }
 
+/// What this server needs in order to send probes and to answer greetings.
 pub(crate) struct Local {
     pub(crate) node: NodeId,
     pub(crate) name: String,
+    /// The cluster's name.
     pub(crate) cluster: String,
     pub(crate) keys: watch::Receiver<KeyRing>,
     pub(crate) standing: watch::Sender<Standing>,
@@ -47,9 +50,10 @@ pub(crate) struct Local {
     pub(crate) network: Arc<ClusterNetwork>,
 }
 
-/// Copied from the engine, so that a greeting never waits for it.
+/// The part of the engine's state that a greeting reports. It is a copy, so that a greeting never waits for the engine.
 #[derive(Default)]
 pub(crate) struct Standing {
+    /// This is `None` while the server is empty.
     cluster: Option<ClusterId>,
     evicted: BTreeSet<NodeId>,
     sessions: Option<Usage>,
@@ -92,6 +96,7 @@ impl Local {
         id.parse::<NodeId>().is_ok_and(|node| self.standing.borrow().evicted.contains(&node))
     }
 
+    /// Probes all addresses at once. Each result has a channel for requests if its stream still works.
     pub(super) async fn probe(&self, addresses: &[Address], depth: Depth) -> Vec<(Probed, Option<Channel>)> {
         let probes = self.targets(addresses).into_iter().map(|(prober, target)| async move {
             self.probe_target(&Prober { thorough: depth.thorough, hold: depth.hold, ..prober }, target).await
@@ -99,6 +104,7 @@ impl Local {
         join_all(probes).await
     }
 
+    /// Opens a channel to the first of the addresses that answers, without measuring.
     pub(super) async fn connect(&self, addresses: &[Address]) -> Option<Channel> {
         for (prober, target) in self.targets(addresses) {
             if let Some(channel) = prober.connect(&target).await {
@@ -108,40 +114,49 @@ impl Local {
         None
     }
 
+    /// Pairs each valid address with the prober for it.
     fn targets(&self, addresses: &[Address]) -> Vec<(Prober, Target)> {
         let prober = self.dialer.prober(Some(probe_key(self.keys.borrow().first())), self.identity());
-        let target = |address| {
+
+        let mut targets = Vec::new();
+        for address in addresses.iter().take(ADDRESSES_MAX) {
             let (address, ip) = discovery::unpin(address);
+            let Ok(target) = Target::parse(address) else { continue };
             let prober = match ip {
                 Some(ip) => Prober { network: Arc::new(Pinned(ip)), ..prober.clone() },
                 None => Prober { network: self.network.clone(), ..prober.clone() },
             };
-            Some((prober, Target::parse(address).ok()?))
-        };
-        addresses.iter().take(ADDRESSES_MAX).filter_map(target).collect()
+            targets.push((prober, target));
+        }
+        targets
     }
 
+    /// Probes one address. If it closes the stream, two other explanations are tried before a wrong key.
     async fn probe_target(&self, prober: &Prober, target: Target) -> (Probed, Option<Channel>) {
         let (mut probed, channel) = prober.investigate(&target).await;
-        let (is_explained, seen) = (probed.explains_closing(), &mut probed.seen);
-        let is_unexplained = !is_explained
-            && seen.greeting == Some(Greeting::Closed)
-            && seen.udp.as_ref().is_none_or(|udp| udp.answered == 0);
-        if is_unexplained && let Some(probed) = Box::pin(probe_again(prober, &target)).await {
-            return probed;
+        if !is_closed_without_reason(&probed) {
+            return (probed, channel);
         }
+
+        // A load balancer may have one dead backend.
+        if let Some(retried) = Box::pin(probe_again(prober, &target)).await {
+            return retried;
+        }
+
+        // A release without netcheck closes every probe, but answers a session handshake.
         let keys = self.keys.borrow().clone();
-        if is_unexplained
-            && let (_, Some(stream)) = prober.open(&target).await
+        if let (_, Some(stream)) = prober.open(&target).await
             && let Some(peer) = Box::pin(handshake::identify(stream, keys, &self.cluster)).await
-            && let Some(welcome) = self.welcome(&peer, seen)
+            && let Some(welcome) = self.welcome(&peer, &probed.seen)
         {
-            (seen.greeting, seen.udp) = (Some(Greeting::Welcome(Box::new(welcome))), None);
+            probed.seen.greeting = Some(Greeting::Welcome(Box::new(welcome)));
+            // That release answers no pings either, so their loss means nothing.
+            probed.seen.udp = None;
         }
         (probed, channel)
     }
 
-    /// Leaves neutral what a handshake does not reveal.
+    /// Presents the result of a handshake as a greeting. What a handshake does not reveal gets a neutral value.
     fn welcome(&self, peer: &PeerIdentity, seen: &Observation) -> Option<Welcome> {
         let identity = Identity {
             id: peer.node().to_string(),
@@ -159,13 +174,20 @@ impl Local {
     }
 }
 
-/// `None` if no connection gets an answer. Otherwise the key is right, and only some connections fail.
+/// Whether the stream was closed unanswered, and neither a reply nor a pong has shown that the key is right.
+fn is_closed_without_reason(probed: &Probed) -> bool {
+    let has_pongs = probed.seen.udp.as_ref().is_some_and(|udp| udp.answered > 0);
+    probed.seen.greeting == Some(Greeting::Closed) && !probed.explains_closing() && !has_pongs
+}
+
+/// Repeats a probe whose stream was closed. Returns `None` if no repeat gets an answer. Otherwise the key is right and
+/// only some connections fail, which the result records as a cut.
 async fn probe_again(prober: &Prober, target: &Target) -> Option<(Probed, Option<Channel>)> {
-    let mut answers = false;
-    for _ in 0..RETRIES_MAX {
-        answers = answers || prober.connect(target).await.is_some();
+    if !answers_any_greeting(prober, target).await {
+        return None;
     }
-    for _ in (0..=RETRIES_MAX).filter(|_| answers) {
+
+    for _ in 0..=RETRIES_MAX {
         let (mut probed, channel) = prober.investigate(target).await;
         if probed.seen.peer().is_some() {
             probed.seen.cut = Some(Cut { after_s: 0, when_idle: false });
@@ -175,6 +197,17 @@ async fn probe_again(prober: &Prober, target: &Target) -> Option<(Probed, Option
     None
 }
 
+/// Tries a few greetings, which cost less than whole probes.
+async fn answers_any_greeting(prober: &Prober, target: &Target) -> bool {
+    for _ in 0..RETRIES_MAX {
+        if prober.connect(target).await.is_some() {
+            return true;
+        }
+    }
+    false
+}
+
+/// Whether `peer` was identified by a session handshake, because its release has no netcheck.
 pub(super) fn is_earlier_release(peer: &Identity) -> bool {
     peer.version == EARLIER_RELEASE
 }

@@ -14,17 +14,25 @@ use crate::net::{self, reaches};
 /// Every running probe sees every pong, and picks its own. A probe that falls this far behind loses some.
 const PONGS_MAX: usize = 4_096;
 
+/// Sends a datagram from the cluster socket.
 type Sender = Arc<dyn Fn(&[u8], SocketAddr) -> io::Result<()> + Send + Sync>;
 
+/// The operating system's network, except that pings use the cluster socket.
 pub(crate) struct ClusterNetwork {
-    /// The socket and its address. Unset if the server has none.
-    socket: OnceLock<(Sender, SocketAddr)>,
+    /// This stays unset if the server has no UDP socket.
+    socket: OnceLock<ClusterSocket>,
     pongs: broadcast::Sender<Bytes>,
+}
+
+struct ClusterSocket {
+    send: Sender,
+    bound: SocketAddr,
 }
 
 /// Resolves every name to one IP, for a [pinned](crate::discovery::unpin) seed.
 pub(super) struct Pinned(pub(super) IpAddr);
 
+/// One probe's use of the cluster socket.
 struct Pings {
     send: Sender,
     to: SocketAddr,
@@ -36,19 +44,21 @@ impl ClusterNetwork {
         Arc::new(Self { socket: OnceLock::new(), pongs: broadcast::Sender::new(PONGS_MAX) })
     }
 
+    /// Lets probes send from `socket`. Its owner keeps reading it, and passes probe datagrams to the checker.
     pub(crate) fn share(&self, socket: Arc<impl net::Datagrams>, bound: SocketAddr) {
-        // The driver alone decides when the port closes.
+        // The reference is weak, so that the driver alone decides when the port closes.
         let socket = Arc::downgrade(&socket);
         let send = move |bytes: &[u8], to| socket.upgrade().ok_or(io::ErrorKind::NotConnected)?.send_checked(bytes, to);
-        let _ = self.socket.set((Arc::new(send), bound));
+        let _ = self.socket.set(ClusterSocket { send: Arc::new(send), bound });
     }
 
     pub(super) fn reply(&self, pong: &[u8], to: SocketAddr) {
-        if let Some((send, _)) = self.socket.get() {
-            let _ = send(pong, to);
+        if let Some(socket) = self.socket.get() {
+            let _ = (socket.send)(pong, to);
         }
     }
 
+    /// Passes a pong to all running probes.
     pub(super) fn handle_pong(&self, pong: &[u8]) {
         let _ = self.pongs.send(Bytes::copy_from_slice(pong));
     }
@@ -68,8 +78,8 @@ impl Network for ClusterNetwork {
     }
 
     fn datagrams(&self, to: SocketAddr) -> io::Result<Box<dyn Datagrams>> {
-        match self.socket.get().filter(|(_, bound)| reaches(*bound, to)) {
-            Some((send, _)) => Ok(Box::new(Pings { send: send.clone(), to, pongs: self.pongs.subscribe() })),
+        match self.socket.get().filter(|socket| reaches(socket.bound, to)) {
+            Some(socket) => Ok(Box::new(Pings { send: socket.send.clone(), to, pongs: self.pongs.subscribe() })),
             None => OsNetwork.datagrams(to),
         }
     }

@@ -48,7 +48,7 @@ pub struct Preflight {
 }
 
 impl Preflight {
-    /// Adds findings about the server's own addresses to `own`.
+    /// Checks the selected peers and returns their diagnoses. Adds findings about the server's own addresses to `own`.
     pub async fn run(
         self,
         selection: &Selection,
@@ -60,53 +60,48 @@ impl Preflight {
         let home = Home { advertised: advertised.clone(), bound, dialer: Some(dialer.clone()), ..Home::default() };
         let peers = other_seeds(&home, &peers).await;
         let symptoms = Symptoms { mismatch: home.mismatch(&OsNetwork).await, bound, ..Symptoms::default() };
+
+        // This check can answer only on the cluster port, so peers must not probe any other address.
         for address in advertised.iter().filter(|address| !address.takes_datagrams()) {
-            let finding = Finding {
-                summary: format!("the advertised address of {} is unverified", party.name),
-                remedy: "run `knot netcheck` after the server has started".to_owned(),
-                ..Finding::new(
-                    Cause::NotChecked,
-                    Some(&party.name),
-                    format!("only a running server answers at {address}"),
-                )
-            };
-            own.add(finding, Verdict::HEALTHY);
+            own.add(unverified_url(&party.name, address), Verdict::HEALTHY);
         }
         advertised.retain(|address| sockets.is_some() && address.takes_datagrams());
-        let (keys, standing) = (watch::channel(keys).1, watch::Sender::default());
+
+        let (_, keys) = watch::channel(keys);
+        let standing = watch::Sender::default();
         let local =
             Local { node, name: party.name.clone(), cluster, keys, standing, dialer, network: ClusterNetwork::new() };
         let me = Server::new(Party { id: Some(node.to_string()), ..party }, advertised);
         let view = View { me, seeds: peers, symptoms, ..View::default() };
-        let fixed = view.clone();
-        let checker = Checker::new(local, move |call| {
-            if let Call::View(sender) = call {
-                let _ = sender.send(fixed.clone());
-            }
-        });
+        let checker = checker_without_driver(local, view.clone());
+
         let mut tasks = JoinSet::new();
-        if let Some(((datagrams, listener), bound)) = sockets.zip(bound) {
+        if let Some((datagrams, listener)) = sockets
+            && let Some(bound) = bound
+        {
             let datagrams = Arc::new(datagrams);
             checker.local.network.share(datagrams.clone(), bound);
             tasks.spawn(answer_datagrams(datagrams, checker.clone()));
             tasks.spawn(answer_streams(listener, checker.responder.clone()));
         }
+
         let mut pairs = survey::run(&checker, selection, depth).await?;
-        // A peer's probe is better evidence: behind a NAT, a server may not reach its own address.
+
+        // The server probes itself only if no peer has probed it. A peer's probe is better evidence: behind a NAT, a
+        // server may not reach its own address.
         if !view.me.addresses.is_empty() && !pairs.iter().any(|pair| pair.both_directions) {
             let outcomes = checker.check_all(&view, vec![view.me.clone()], Depth::default()).await;
-            let findings = outcomes.into_iter().flat_map(|outcome| outcome.diagnosis.findings);
-            findings.for_each(|finding| own.add(finding, Verdict::Degraded));
-        }
-        let me = &view.me.party.name;
-        for finding in pairs.iter_mut().flat_map(|pair| &mut pair.findings).chain(&mut own.findings) {
-            // Without the ports, this check cannot rule out that the server itself has answered.
-            if bound.is_none() && finding.remedy.contains(NODE_KEY_FILE) {
-                finding.summary = format!("a running server has the identity of {me}");
-                finding.remedy =
-                    "if that is this server, run `knot netcheck` against it; otherwise stop one of the two".to_owned();
+            for finding in outcomes.into_iter().flat_map(|outcome| outcome.diagnosis.findings) {
+                own.add(finding, Verdict::Degraded);
             }
         }
+
+        if bound.is_none() {
+            for finding in pairs.iter_mut().flat_map(|pair| &mut pair.findings).chain(&mut own.findings) {
+                soften_claim_of_copy(finding, &view.me.party.name);
+            }
+        }
+
         tasks.shutdown().await;
         Ok(pairs)
     }
@@ -118,11 +113,47 @@ pub async fn address_mismatch(bound: SocketAddr, advertised: Vec<Address>) -> Op
     Home { advertised, bound: Some(bound), ..Home::default() }.mismatch(&OsNetwork).await
 }
 
-/// A peer that does not resolve stays, so that its check says so.
+/// Creates a checker that always gets `view`. No engine runs, so there are no sessions to send frames on.
+fn checker_without_driver(local: Local, view: View) -> Arc<Checker> {
+    Checker::new(local, move |call| {
+        if let Call::View(sender) = call {
+            let _ = sender.send(view.clone());
+        }
+    })
+}
+
+fn unverified_url(me: &str, address: &Address) -> Finding {
+    Finding {
+        summary: format!("the advertised address of {me} is unverified"),
+        remedy: "run `knot netcheck` after the server has started".to_owned(),
+        ..Finding::new(Cause::NotChecked, Some(me), format!("only a running server answers at {address}"))
+    }
+}
+
+/// Rewords a finding that blames a copied data folder. A check that does not hold the server's ports cannot rule out
+/// that the server itself runs and has answered.
+fn soften_claim_of_copy(finding: &mut Finding, me: &str) {
+    if finding.remedy.contains(NODE_KEY_FILE) {
+        finding.summary = format!("a running server has the identity of {me}");
+        finding.remedy =
+            "if that is this server, run `knot netcheck` against it; otherwise stop one of the two".to_owned();
+    }
+}
+
+/// Resolves `peers` to seeds, without this server's own addresses.
 async fn other_seeds(home: &Home, peers: &[Address]) -> Vec<Address> {
     let found = join_all(peers.iter().map(|peer| home.seeds(&OsNetwork, peer))).await;
-    let seeds = found.into_iter().zip(peers).flat_map(|(found, peer)| found.unwrap_or_else(|_| [peer.clone()].into()));
-    let seeds: BTreeSet<Address> = seeds.collect();
+
+    let mut seeds: BTreeSet<Address> = BTreeSet::new();
+    for (found, peer) in found.into_iter().zip(peers) {
+        match found {
+            Ok(found) => seeds.extend(found),
+            // A peer that does not resolve stays, so that its check says so.
+            Err(_) => {
+                seeds.insert(peer.clone());
+            }
+        }
+    }
     seeds.into_iter().filter(|seed| !home.advertised.contains(seed)).collect()
 }
 

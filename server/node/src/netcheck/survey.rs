@@ -1,4 +1,6 @@
 //! Selects the pairs to check, and collects the matrix from other servers.
+//!
+//! A *row* is the pairs of one server with its peers, and the *matrix* is the rows of all servers.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +18,7 @@ use crate::discovery;
 use crate::endpoint::Endpoint;
 
 const ROWS_AT_ONCE: usize = 8;
-/// The sampled members, and as many configured peers.
+/// The most pairs in another server's row: the sampled members, and as many configured peers.
 const ROW_PAIRS_MAX: usize = 2 * MATRIX_SERVERS_MAX;
 
 /// The servers that a network check probes.
@@ -52,6 +54,7 @@ pub enum CheckError {
     BadTarget(String),
 }
 
+/// Checks the selected pairs, and returns them sorted by their names.
 pub(super) async fn run(checker: &Checker, selection: &Selection, depth: Depth) -> Result<Vec<Diagnosis>, CheckError> {
     let view = checker.requests.view().await.ok_or(CheckError::Busy)?;
     let mut pairs = match selection {
@@ -61,62 +64,98 @@ pub(super) async fn run(checker: &Checker, selection: &Selection, depth: Depth) 
             [own, others].concat()
         }
         Selection::Known(target) | Selection::Any(target) => {
-            let servers = find(&view, target, matches!(selection, Selection::Any(_)))?;
-            let is_stranger = servers.iter().all(|server| server.node.is_none());
-            let outcomes = checker.check_all(&view, servers, depth).await;
-            let mut pairs: Vec<_> = outcomes.into_iter().map(|outcome| outcome.diagnosis).collect();
-            for finding in pairs.iter_mut().flat_map(|pair| &mut pair.findings) {
-                if finding.cause == Cause::NameUnresolved && is_stranger && !target.contains(['.', ':']) {
-                    finding.summary = "no member has this name, and it does not resolve".to_owned();
-                    finding.remedy = with_first_candidate(
-                        finding,
-                        "the name of a member is mistyped (`knot cluster members`): correct it",
-                    );
+            let servers = match find(&view, target)? {
+                Found::Known(servers) => servers,
+                Found::Unknown(address) if matches!(selection, Selection::Any(_)) => {
+                    vec![Server::from_address(&address)]
                 }
-            }
-            pairs
+                Found::Unknown(_) => return Err(CheckError::Unknown),
+            };
+            check_target(checker, &view, target, servers, depth).await
         }
     };
+
     pairs.sort_by(|one, other| (&one.from, &one.to).cmp(&(&other.from, &other.to)));
     Ok(pairs)
 }
 
-fn find(view: &View, target: &str, allows_any: bool) -> Result<Vec<Server>, CheckError> {
-    let everyone = || view.members.values().chain([&view.me]);
-    let is_named = |server: &&Server| server.party.name == target || server.party.id.as_deref() == Some(target);
-    let mut found: Vec<Server> = everyone().filter(is_named).cloned().collect();
-    if !found.is_empty() {
-        return Ok(found);
-    }
-    let address = Address::from(&target.parse::<Endpoint>().map_err(CheckError::BadTarget)?);
-    found.extend(everyone().filter(|server| server.addresses.contains(&address)).cloned());
-    found.iter_mut().for_each(|server| server.addresses = vec![address.clone()]);
-    if found.is_empty() {
-        found.extend(view.seeds.iter().filter(|seed| discovery::unpin(seed).0 == &*address.0).map(Server::at));
-    }
-    if found.is_empty() && allows_any {
-        found.push(Server::at(&address));
-    }
-    if found.is_empty() { Err(CheckError::Unknown) } else { Ok(found) }
+/// What the target of a check stands for.
+enum Found {
+    /// At least one member or configured peer.
+    Known(Vec<Server>),
+    /// A valid address that belongs to neither.
+    Unknown(Address),
 }
 
+/// Looks `target` up as a member's name or id, then as a member's address, and then as a configured peer.
+fn find(view: &View, target: &str) -> Result<Found, CheckError> {
+    let named =
+        view.everyone().filter(|server| server.party.name == target || server.party.id.as_deref() == Some(target));
+    let mut found: Vec<Server> = named.cloned().collect();
+    if !found.is_empty() {
+        return Ok(Found::Known(found));
+    }
+
+    // A member that is named by one of its addresses is probed only there.
+    let address = Address::from(&target.parse::<Endpoint>().map_err(CheckError::BadTarget)?);
+    found.extend(view.everyone().filter(|server| server.addresses.contains(&address)).cloned());
+    for server in &mut found {
+        server.addresses = vec![address.clone()];
+    }
+
+    if found.is_empty() {
+        let seeds = view.seeds.iter().filter(|seed| discovery::unpin(seed).0 == &*address.0);
+        found.extend(seeds.map(Server::from_address));
+    }
+    Ok(if found.is_empty() { Found::Unknown(address) } else { Found::Known(found) })
+}
+
+/// Checks the `servers` that `target` stands for.
+async fn check_target(
+    checker: &Checker,
+    view: &View,
+    target: &str,
+    servers: Vec<Server>,
+    depth: Depth,
+) -> Vec<Diagnosis> {
+    let is_stranger = servers.iter().all(|server| server.node.is_none());
+    let outcomes = checker.check_all(view, servers, depth).await;
+    let mut pairs: Vec<_> = outcomes.into_iter().map(|outcome| outcome.diagnosis).collect();
+
+    // A single word that does not resolve was probably meant as the name of a member.
+    let may_be_mistyped = is_stranger && !target.contains(['.', ':']);
+    for finding in pairs.iter_mut().flat_map(|pair| &mut pair.findings) {
+        if may_be_mistyped && finding.cause == Cause::NameUnresolved {
+            finding.summary = "no member has this name, and it does not resolve".to_owned();
+            finding.remedy =
+                with_first_candidate(finding, "the name of a member is mistyped (`knot cluster members`): correct it");
+        }
+    }
+    pairs
+}
+
+/// Checks all members and configured peers from this server, and then its own settings.
 async fn own_row(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnosis> {
     let mut row = checker.check_row(view, view.members.values().cloned().collect(), depth).await;
     let own = view.own_findings(&row);
-    row.extend(own.into_iter().map(|finding| note(&view.me, finding, Verdict::Degraded)));
+    row.extend(own.into_iter().map(|finding| self_pair(&view.me, finding, Verdict::Degraded)));
     row
 }
 
+/// Asks each live member of a sample to check the rest of the sample and this server.
 async fn other_rows(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnosis> {
-    let (sample, slots) = (&sample(view), &Semaphore::new(ROWS_AT_ONCE));
+    let sample = &sample(view);
+    let slots = &Semaphore::new(ROWS_AT_ONCE);
     let live: Vec<NodeId> = sample.iter().copied().filter(|node| view.members[node].is_alive).collect();
+
     let rows = live.into_iter().map(|node| async move {
         let _slot = slots.acquire().await;
         let members = [&sample[..], &[checker.local.node]].concat();
         let request = Envelope::new(node, Request::Check { members, thorough: depth.thorough });
-        row(checker, view, request).await.unwrap_or_else(|| vec![missing_row(&view.members[&node])])
+        request_row(checker, view, request).await.unwrap_or_else(|| vec![missing_row(&view.members[&node])])
     });
     let mut pairs = join_all(rows).await.concat();
+
     if sample.len() < view.members.len() {
         let evidence = format!("{MATRIX_SERVERS_MAX} of {} servers checked each other", view.members.len() + 1);
         let finding = Finding {
@@ -124,12 +163,12 @@ async fn other_rows(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnos
             remedy: "run `knot netcheck` on a server to check all of its paths".to_owned(),
             ..Finding::new(Cause::NotChecked, None, evidence)
         };
-        pairs.push(note(&view.me, finding, Verdict::HEALTHY));
+        pairs.push(self_pair(&view.me, finding, Verdict::HEALTHY));
     }
     pairs
 }
 
-/// Takes members from each zone in turn.
+/// Picks the members of the matrix from each zone in turn, and leaves one place for this server.
 fn sample(view: &View) -> Vec<NodeId> {
     let mut taken: BTreeMap<&str, usize> = BTreeMap::new();
     let mut ranked = Vec::new();
@@ -138,21 +177,26 @@ fn sample(view: &View) -> Vec<NodeId> {
         *rank += 1;
         ranked.push((!server.is_alive, *rank, *node));
     }
+
+    // Live members come first. Sorting them by their rank within their zone makes the zones alternate.
     ranked.sort_unstable();
     ranked.into_iter().take(MATRIX_SERVERS_MAX - 1).map(|(.., node)| node).collect()
 }
 
-async fn row(checker: &Checker, view: &View, request: Envelope) -> Option<Vec<Diagnosis>> {
+/// Sends a [`Request::Check`], directly or through a relay, and returns the recipient's row.
+async fn request_row(checker: &Checker, view: &View, request: Envelope) -> Option<Vec<Diagnosis>> {
     let server = view.members.get(&request.to)?;
     let route = match checker.requests.direct(&checker.local, server).await {
         Some(route) => route,
         None => checker.requests.relay(view, server).await?,
     };
+
     let Reply::Checked(mut pairs) = checker.requests.send(route, request).await? else { return None };
     pairs.truncate(ROW_PAIRS_MAX);
     Some(pairs)
 }
 
+/// Stands in for the row of a server that has sent none.
 fn missing_row(server: &Server) -> Diagnosis {
     let name = &server.party.name;
     let finding = Finding {
@@ -160,10 +204,11 @@ fn missing_row(server: &Server) -> Diagnosis {
         remedy: format!("run `knot netcheck` on {name}; release 4524b05 lacks the command"),
         ..Finding::new(Cause::NotChecked, Some(name), format!("{name} sent no results"))
     };
-    note(server, finding, Verdict::Degraded)
+    self_pair(server, finding, Verdict::Degraded)
 }
 
-fn note(server: &Server, finding: Finding, verdict: Verdict) -> Diagnosis {
+/// Presents a finding about one server as that server's pair with itself.
+fn self_pair(server: &Server, finding: Finding, verdict: Verdict) -> Diagnosis {
     let mut diagnosis = Diagnosis::new(&server.party, &server.party);
     diagnosis.add(finding, verdict);
     diagnosis

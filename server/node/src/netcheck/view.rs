@@ -12,31 +12,37 @@ use super::knowledge::Symptoms;
 
 /// Up to this size, every member regularly pings every other.
 pub(super) const FULL_MESH_MAX: usize = 32;
+/// How long a member must have had its status before missing datagrams count as a fault.
 const DATAGRAMS_VERIFIED_AFTER: Duration = Duration::from_secs(60);
 
+/// The cluster as this server saw it when a check began.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct View {
     pub(super) me: Server,
-    /// Excludes this server and retired members.
+    /// The members, without this server and those that have retired.
     pub(super) members: BTreeMap<NodeId, Server>,
     /// Configured peers that no member advertises.
     pub(super) seeds: Vec<Address>,
+    /// Whether this server has yielded to another process with its id.
     pub(super) is_fenced: bool,
     pub(super) symptoms: Symptoms,
 }
 
+/// A server that can be checked: a member, or whatever answers at an address.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Server {
     pub(super) party: Party,
     pub(super) addresses: Vec<Address>,
-    /// `None` for a server outside the cluster.
+    /// The member's id, or `None` for a server outside the cluster.
     pub(super) node: Option<NodeId>,
+    /// A suspected member still counts as alive.
     pub(super) is_alive: bool,
     pub(super) has_session: bool,
     pub(super) is_relayed: bool,
-    /// Missing for longer than `failed_retention`, so the engine no longer dials it.
+    /// The member has been missing for longer than `failed_retention`, so the engine no longer dials it.
     is_forgotten: bool,
     has_datagrams: bool,
+    /// How long the member has had its present status.
     status_age: Duration,
 }
 
@@ -45,16 +51,17 @@ impl Server {
         Self { party, addresses, ..Self::default() }
     }
 
-    pub(super) fn at(address: &Address) -> Self {
+    /// Describes a server of which only the address is known.
+    pub(super) fn from_address(address: &Address) -> Self {
         Self::new(Party::named(&address.0), vec![address.clone()])
     }
 
-    fn of_record(record: &Record) -> Self {
+    fn from_record(record: &Record) -> Self {
         let party = Party { name: record.name.clone(), zone: record.zone.clone(), id: Some(record.node.to_string()) };
         Self { node: Some(record.node), ..Self::new(party, record.addresses.clone()) }
     }
 
-    fn of(engine: &Engine<AutomergeDocument>, member: &Member, now: Instant) -> Self {
+    fn from_member(engine: &Engine<AutomergeDocument>, member: &Member, now: Instant) -> Self {
         let node = member.record.node;
         let has_session = engine.stream_to(node).is_some();
         Self {
@@ -63,56 +70,82 @@ impl Server {
             is_relayed: has_session && !engine.is_direct_to(node),
             has_datagrams: member.datagrams,
             status_age: now.since(member.since),
-            ..Self::of_record(&member.record)
+            ..Self::from_record(&member.record)
         }
     }
 }
 
 impl View {
+    /// Takes the snapshot.
     pub(crate) fn of(engine: &Engine<AutomergeDocument>, seeds: &[Address], symptoms: Symptoms, now: Instant) -> Self {
         let me = engine.me();
         let mut known: BTreeSet<Address> = BTreeSet::new();
         let mut members = BTreeMap::new();
         for member in engine.members() {
             known.extend(member.record.addresses.iter().cloned());
-            if member.record.node != me.record.node && (member.is_expected() || member.status != Status::Left) {
-                members.insert(member.record.node, Server::of(engine, &member, now));
+            let is_retired = member.status == Status::Left && !member.is_expected();
+            if member.record.node != me.record.node && !is_retired {
+                members.insert(member.record.node, Server::from_member(engine, &member, now));
             }
         }
+
         // The engine stops listing a member after `failed_retention`, but `knot status` still reports it.
         for Missing { record, .. } in engine.departures().missing() {
             known.extend(record.addresses.iter().cloned());
-            members.entry(record.node).or_insert_with(|| Server { is_forgotten: true, ..Server::of_record(record) });
+            members.entry(record.node).or_insert_with(|| Server { is_forgotten: true, ..Server::from_record(record) });
         }
-        // A server without members has only its seeds, and a copy's former address belongs to the original.
+
+        // A seed at a member's former address needs no check. A server without members keeps it, since it has only its
+        // seeds, and a copy's former address belongs to the original.
         if !members.is_empty() {
             known.extend(engine.departures().vacated().cloned());
         }
+
         let seeds = seeds.iter().filter(|seed| !known.contains(seed)).cloned().collect();
-        Self { me: Server::of(engine, me, now), members, seeds, is_fenced: engine.is_fenced(), symptoms }
+        Self { me: Server::from_member(engine, me, now), members, seeds, is_fenced: engine.is_fenced(), symptoms }
+    }
+
+    /// Iterates over the members, and then this server.
+    pub(super) fn everyone(&self) -> impl Iterator<Item = &Server> {
+        self.members.values().chain([&self.me])
     }
 
     /// Withdraws "healthy" if the cluster's own traffic fails where the probes pass.
     pub(super) fn cross_check(&self, server: &Server, diagnosis: &mut Diagnosis) {
-        let (me, name) = (self.me.party.name.as_str(), server.party.name.as_str());
+        let me = self.me.party.name.as_str();
+        let name = server.party.name.as_str();
+
         if self.is_fenced {
             let finding = Finding::new(Cause::Misconfigured, Some(me), "another server runs on a copy of its data");
             let remedy = "remove node.key from one copy, and restart both".to_owned();
             diagnosis.add(Finding { remedy, ..finding }, Verdict::Unreachable);
         }
-        let is_seed = server.node.is_none() && server.addresses.iter().any(|address| self.seeds.contains(address));
-        let is_unjoined = is_seed && self.me.node.is_some() && server.party.id != self.me.party.id;
-        if diagnosis.verdict == Verdict::HEALTHY && is_unjoined {
+        if diagnosis.verdict != Verdict::HEALTHY {
+            return;
+        }
+
+        if self.is_unjoined_seed(server) {
             let finding = Finding {
                 summary: format!("{name} has not joined the cluster"),
                 remedy: "retry in a minute, then read `knot status` and the logs on both".to_owned(),
                 ..Finding::new(Cause::NotChecked, None, format!("probes to {name} pass, but it is no member"))
             };
             diagnosis.add(finding, Verdict::Degraded);
+        } else if server.node.is_some() && server.node != self.me.node {
+            self.cross_check_member(server, diagnosis);
         }
-        if diagnosis.verdict != Verdict::HEALTHY || server.node.is_none() || server.node == self.me.node {
-            return;
-        }
+    }
+
+    /// Whether `server` is a configured peer that should be a member by now, and is not.
+    fn is_unjoined_seed(&self, server: &Server) -> bool {
+        let is_seed = server.node.is_none() && server.addresses.iter().any(|address| self.seeds.contains(address));
+        // In a preflight check, this server is no member itself.
+        let is_running = self.me.node.is_some();
+        is_seed && is_running && server.party.id != self.me.party.id
+    }
+
+    /// Degrades a healthy pair if the member is listed as down, is relayed, or is reached without UDP.
+    fn cross_check_member(&self, server: &Server, diagnosis: &mut Diagnosis) {
         let (summary, evidence) = if !server.is_alive {
             ("has not rejoined the cluster", "lists it as down")
         } else if server.is_relayed {
@@ -124,11 +157,14 @@ impl View {
         } else {
             return;
         };
-        let remedy = match server.addresses.first().filter(|_| server.is_forgotten) {
-            Some(address) => format!(
+
+        let me = self.me.party.name.as_str();
+        let name = server.party.name.as_str();
+        let remedy = match server.addresses.first() {
+            Some(address) if server.is_forgotten => format!(
                 "{me} no longer dials it after `failed_retention`: add {address} to `peers` on {me}, and restart {me}"
             ),
-            None => "retry in a minute, then check `knot status` and the firewalls on both".to_owned(),
+            _ => "retry in a minute, then check `knot status` and the firewalls on both".to_owned(),
         };
         let finding = Finding {
             summary: format!("{name} {summary}"),
@@ -138,12 +174,13 @@ impl View {
         diagnosis.add(finding, Verdict::Degraded);
     }
 
-    /// An earlier release answers no probes, so only its live traffic proves that it is healthy.
+    /// Notes that `server` runs a release that answers no probes. Only its live traffic can prove that it is healthy.
     pub(super) fn note_earlier_release(&self, server: &Server, diagnosis: &mut Diagnosis) {
         let name = &server.party.name;
         if server.has_datagrams && diagnosis.path.is_some() {
             diagnosis.path = Some(Path::Udp);
         }
+
         let is_proven = server.is_alive && !self.lacks_datagrams(server);
         let traffic = if is_proven { "cluster traffic flows" } else { "UDP and eviction are unknown" };
         let finding = Finding {
@@ -154,11 +191,11 @@ impl View {
         diagnosis.add(finding, if is_proven { Verdict::HEALTHY } else { Verdict::Degraded });
     }
 
+    /// Whether datagrams should pass between this server and `server`, and do not.
     fn lacks_datagrams(&self, server: &Server) -> bool {
-        let takes_datagrams = |server: &Server| server.addresses.iter().any(Address::takes_datagrams);
-        !server.has_datagrams
-            && self.members.len() < FULL_MESH_MAX
-            && takes_datagrams(server)
-            && takes_datagrams(&self.me)
+        let both_take_datagrams =
+            [server, &self.me].iter().all(|end| end.addresses.iter().any(Address::takes_datagrams));
+        let is_full_mesh = self.members.len() < FULL_MESH_MAX;
+        both_take_datagrams && is_full_mesh && !server.has_datagrams
     }
 }

@@ -17,14 +17,26 @@ const FRAME_BYTES_MIN: usize = 256;
 /// A delay that lasts this long at the smallest budget is not caused by tunnels.
 const RELEARN_AFTER: Duration = Duration::from_secs(5);
 
+/// The congestion control that all tunnels of one session share.
 #[derive(Debug)]
 pub(super) struct Budget {
+    /// How much may be in flight.
     bytes: usize,
-    /// The cost of each unconfirmed frame, and when it was sent.
-    frames: VecDeque<(usize, Instant)>,
+    /// The unconfirmed frames, oldest first.
+    frames: VecDeque<SentFrame>,
+    /// The sum of their costs.
     in_flight_bytes: usize,
+    /// The shortest round trip, which stands for the path without queueing.
     shortest: Duration,
-    smallest_since: Option<Instant>,
+    /// Since when the delay has been too high although the budget is at its minimum.
+    stuck_since: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct SentFrame {
+    /// The bytes that the frame counts for.
+    cost: usize,
+    sent_at: Instant,
 }
 
 impl Default for Budget {
@@ -34,7 +46,7 @@ impl Default for Budget {
             frames: VecDeque::new(),
             in_flight_bytes: 0,
             shortest: Duration::MAX,
-            smallest_since: None,
+            stuck_since: None,
         }
     }
 }
@@ -47,35 +59,51 @@ impl Budget {
     pub(super) fn handle_sent(&mut self, bytes: usize, now: Instant) {
         let cost = bytes.max(FRAME_BYTES_MIN);
         self.in_flight_bytes += cost;
-        self.frames.push_back((cost, now));
+        self.frames.push_back(SentFrame { cost, sent_at: now });
     }
 
-    /// Returns false if fewer frames are in flight.
+    /// Takes the peer's confirmation of the oldest `frames`. Returns false if fewer are in flight.
     pub(super) fn handle_received(&mut self, frames: u32, now: Instant) -> bool {
+        // A mostly idle budget must not grow, since a low delay then says nothing about a larger one.
         let is_used = self.in_flight_bytes >= self.bytes / 2;
+
         for _ in 0..frames {
-            let Some((cost, sent_at)) = self.frames.pop_front() else { return false };
+            let Some(SentFrame { cost, sent_at }) = self.frames.pop_front() else { return false };
             self.in_flight_bytes -= cost;
             self.adapt(cost, now - sent_at, is_used, now);
         }
         true
     }
 
+    /// Adjusts the budget for one confirmed frame. It grows only if it `is_used`.
     fn adapt(&mut self, cost: usize, round_trip: Duration, is_used: bool, now: Instant) {
         self.shortest = self.shortest.min(round_trip);
         let delay = round_trip - self.shortest;
+
+        // The step is 0 at the target, and grows with the distance from it up to the frame's whole cost.
         let distance = delay.abs_diff(DELAY_TARGET).min(DELAY_TARGET);
         let step = usize::try_from(cost as u128 * distance.as_micros() / DELAY_TARGET.as_micros()).unwrap_or(cost);
+
         // Within one round trip, the budget at most doubles or halves.
         if delay > DELAY_TARGET {
             self.bytes = self.bytes.saturating_sub(step / 2).max(BYTES_MIN);
         } else if is_used {
             self.bytes = (self.bytes + step).min(BYTES_MAX);
         }
-        let is_stuck = self.bytes == BYTES_MIN && delay > DELAY_TARGET;
-        self.smallest_since = is_stuck.then(|| self.smallest_since.unwrap_or(now));
-        if self.smallest_since.is_some_and(|since| now - since >= RELEARN_AFTER) {
-            (self.shortest, self.smallest_since) = (round_trip, None);
+
+        if self.bytes == BYTES_MIN && delay > DELAY_TARGET {
+            self.on_stuck(round_trip, now);
+        } else {
+            self.stuck_since = None;
+        }
+    }
+
+    /// Handles a high delay at the smallest budget. If that lasts, `round_trip` is taken for the path's own.
+    fn on_stuck(&mut self, round_trip: Duration, now: Instant) {
+        let since = *self.stuck_since.get_or_insert(now);
+        if now - since >= RELEARN_AFTER {
+            self.shortest = round_trip;
+            self.stuck_since = None;
         }
     }
 }

@@ -1,9 +1,16 @@
 //! The frames of tunnels.
+//!
+//! ```text
+//! kind u8 | tag u8 | tunnel id u64 | body
+//! ```
+//!
+//! The kind marks a session's frame as a tunnel's, and the tag selects the [`Message`].
 
 use bytes::{BufMut, Bytes, BytesMut};
 use knot_engine::NodeId;
 
 const KIND: u8 = 69;
+const HEADER_BYTES: usize = 10;
 const REASON_BYTES_MAX: usize = 256;
 
 /// Names a tunnel within a session. It is odd at the end that opened the tunnel, and even at the other.
@@ -16,9 +23,12 @@ impl TunnelId {
     }
 }
 
+/// What one frame says about a tunnel.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step<'a> {
+pub(super) enum Message<'a> {
+    /// Asks for a tunnel to this server, which is the peer or a server to which the peer should relay.
     Open(NodeId),
+    /// Grants an `Open`. A `Reset` refuses it.
     Accept,
     Data(&'a [u8]),
     /// The reader has taken this many bytes.
@@ -35,36 +45,40 @@ pub(super) fn is_tunnel_frame(frame: &[u8]) -> bool {
     frame.first() == Some(&KIND)
 }
 
-pub(super) fn encode(id: TunnelId, step: &Step<'_>) -> Bytes {
-    let (tag, body): (u8, &[u8]) = match step {
-        Step::Open(target) => (0, &target.0),
-        Step::Accept => (1, &[]),
-        Step::Data(bytes) => (2, bytes),
-        Step::Room(bytes) => (3, &bytes.to_le_bytes()),
-        Step::Finish => (4, &[]),
-        Step::Reset(reason) => (5, reason),
-        Step::Received(frames) => (6, &frames.to_le_bytes()),
+pub(super) fn encode(id: TunnelId, message: &Message<'_>) -> Bytes {
+    let (tag, body): (u8, &[u8]) = match message {
+        Message::Open(target) => (0, &target.0),
+        Message::Accept => (1, &[]),
+        Message::Data(bytes) => (2, bytes),
+        Message::Room(bytes) => (3, &bytes.to_le_bytes()),
+        Message::Finish => (4, &[]),
+        Message::Reset(reason) => (5, reason),
+        Message::Received(frames) => (6, &frames.to_le_bytes()),
     };
-    let mut frame = BytesMut::with_capacity(10 + body.len());
+
+    let mut frame = BytesMut::with_capacity(HEADER_BYTES + body.len());
     frame.put_slice(&[KIND, tag]);
     frame.put_u64_le(id.0);
     frame.put_slice(body);
     frame.freeze()
 }
 
-/// Returns the id as the receiver knows it. `None` if the frame is too short, or of a later release.
-pub(super) fn decode(frame: &[u8]) -> Option<(TunnelId, Step<'_>)> {
+/// Decodes a frame, and returns the id as the receiver knows it. Returns `None` if the frame is too short, or of a
+/// later release.
+pub(super) fn decode(frame: &[u8]) -> Option<(TunnelId, Message<'_>)> {
     let (&[_, tag], rest) = frame.split_first_chunk()?;
     let (id, body) = rest.split_first_chunk()?;
-    let step = match tag {
-        0 => Step::Open(NodeId(*body.first_chunk()?)),
-        1 => Step::Accept,
-        2 => Step::Data(body),
-        3 => Step::Room(u32::from_le_bytes(*body.first_chunk()?)),
-        4 => Step::Finish,
-        5 => Step::Reset(body.get(..REASON_BYTES_MAX).unwrap_or(body)),
-        6 => Step::Received(u32::from_le_bytes(*body.first_chunk()?)),
+    let message = match tag {
+        0 => Message::Open(NodeId(*body.first_chunk()?)),
+        1 => Message::Accept,
+        2 => Message::Data(body),
+        3 => Message::Room(u32::from_le_bytes(*body.first_chunk()?)),
+        4 => Message::Finish,
+        5 => Message::Reset(body.get(..REASON_BYTES_MAX).unwrap_or(body)),
+        6 => Message::Received(u32::from_le_bytes(*body.first_chunk()?)),
         _ => return None,
     };
-    Some((TunnelId(u64::from_le_bytes(*id) ^ 1), step))
+
+    // The two ends' ids of a tunnel differ in the lowest bit.
+    Some((TunnelId(u64::from_le_bytes(*id) ^ 1), message))
 }

@@ -1,4 +1,7 @@
 //! Shares a session's [`Multiplexer`] between its task and its tunnels.
+//!
+//! The session's task holds the [`LineEnd`], through which it passes frames in and out. Any task can open a [`Tunnel`]
+//! through a clone of the [`Line`].
 
 use std::io;
 use std::pin::Pin;
@@ -65,6 +68,7 @@ impl Tunnel {
         }
     }
 
+    /// Drops the tunnel, which tells `reason` to the other end.
     pub(super) fn reset(mut self, reason: String) {
         self.reason = Some(reason);
     }
@@ -104,10 +108,12 @@ impl Line {
         (line.clone(), LineEnd(line))
     }
 
-    /// `target` is the peer, or a server to which the peer should relay.
+    /// Asks the peer for a tunnel, and waits for its answer. `target` is the peer, or a server to which the peer should
+    /// relay.
     pub(super) async fn open(&self, target: NodeId) -> Result<Tunnel, TunnelError> {
         let id = self.lock().open(target).map_err(|reason| TunnelError::Refused(reason.to_owned()))?;
         let tunnel = self.tunnel(id);
+
         let mut phase = tunnel.phase.clone();
         let answer = timeout(ANSWER_TIMEOUT, phase.wait_for(|phase| *phase != Phase::Asked)).await;
         match answer.map_err(|_| TunnelError::Silent)?.as_deref() {
@@ -130,10 +136,12 @@ impl Line {
 }
 
 impl LineEnd {
+    /// Whether a frame of the session belongs to its tunnels.
     pub(crate) fn takes(frame: &[u8]) -> bool {
         frame::is_tunnel_frame(frame)
     }
 
+    /// Takes a frame from the peer. Returns an offer if the peer asks for a new tunnel.
     pub(crate) fn handle_frame(&self, frame: &[u8]) -> Result<Option<Offer>, Violation> {
         let asked = self.0.lock().handle_frame(frame, Instant::now())?;
         Ok(asked.map(|(id, target)| Offer { target, tunnel: self.0.tunnel(id) }))

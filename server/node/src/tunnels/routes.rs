@@ -1,4 +1,4 @@
-//! Chooses the way for a new tunnel, and relays those of other servers.
+//! Chooses the route for a new tunnel, and accepts or relays the tunnels of other servers.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -19,18 +19,20 @@ const ARRIVALS_MAX: usize = 256;
 const RELAYED_MAX: usize = 256;
 /// How many relays are asked for one tunnel, the nearest first.
 const RELAYS_MAX: usize = 8;
-/// The head start of each relay over the next. One of an earlier release never answers.
+/// The head start of each relay over the next. A relay of an earlier release never answers.
 const RELAY_STAGGER: Duration = Duration::from_millis(100);
 const RELAY_BUFFER_BYTES: usize = 64 << 10;
-/// A live member may be between two sessions.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// How long a failed attempt is retried, since a live member may be between two sessions.
+const RETRY_FOR: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const BUSY: &str = "it has too many streams";
 
 /// Decides on the tunnels that peers ask for.
 #[derive(Clone, Debug)]
 pub(crate) struct Switchboard {
+    /// Where the tunnels to this server go, once a task has asked for them.
     arrivals: Arc<OnceLock<mpsc::Sender<Tunnel>>>,
+    /// Limits the tunnels that this server relays.
     relayed: Arc<Semaphore>,
 }
 
@@ -41,23 +43,25 @@ impl Default for Switchboard {
 }
 
 impl Switchboard {
+    /// Returns the queue of tunnels that peers open to this server. Only the first call gets it.
     pub(crate) fn take_arrivals(&self) -> Option<mpsc::Receiver<Tunnel>> {
         let (sender, receiver) = mpsc::channel(ARRIVALS_MAX);
-        self.arrivals.set(sender).ok().map(|()| receiver)
+        self.arrivals.set(sender).ok()?;
+        Some(receiver)
     }
 
-    /// `from` is the peer of the offer's session. An evicted server, or one of another cluster, has no active session.
+    /// Accepts, relays or refuses a tunnel. `from` is the peer and the session on which the offer has arrived.
     pub(crate) fn handle_offer(&self, offer: Offer, from: (NodeId, SessionId), engine: &ServerEngine, links: &Links) {
-        if engine.stream_to(from.0) != Some(from.1) {
+        // Only a peer's active session may open tunnels. An evicted server, or one of another cluster, has none.
+        let (peer, session) = from;
+        if engine.stream_to(peer) != Some(session) {
             return offer.refuse("the connection between two servers is being replaced");
         }
+
         if offer.target == engine.me().record.node {
-            return match self.arrivals.get().map(mpsc::Sender::try_reserve) {
-                Some(Ok(place)) => place.send(offer.accept()),
-                Some(Err(mpsc::error::TrySendError::Full(()))) => offer.refuse(BUSY),
-                Some(Err(mpsc::error::TrySendError::Closed(()))) | None => offer.refuse("it takes no streams"),
-            };
+            return self.deliver(offer);
         }
+
         let Some(line) = direct_line(offer.target, engine, links) else { return offer.refuse("it cannot be reached") };
         let Ok(permit) = self.relayed.clone().try_acquire_owned() else { return offer.refuse(BUSY) };
         tokio::spawn(async move {
@@ -66,23 +70,35 @@ impl Switchboard {
         });
     }
 
+    /// Accepts a tunnel to this server, if the queue of arrivals has room for it.
+    fn deliver(&self, offer: Offer) {
+        match self.arrivals.get().map(mpsc::Sender::try_reserve) {
+            Some(Ok(slot)) => slot.send(offer.accept()),
+            Some(Err(mpsc::error::TrySendError::Full(()))) => offer.refuse(BUSY),
+            Some(Err(mpsc::error::TrySendError::Closed(()))) | None => offer.refuse("it takes no streams"),
+        }
+    }
+
     /// See [`Handle::open_tunnel`].
     pub(crate) async fn open(handle: &Handle, to: NodeId, zone: Option<&str>) -> Result<Tunnel, TunnelError> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + RETRY_FOR;
         loop {
-            let (links, wanted) = (handle.links().clone(), zone.map(str::to_owned));
-            let ways = handle.look(move |engine, now| {
+            let links = handle.links().clone();
+            let wanted = zone.map(str::to_owned);
+            let route = handle.look(move |engine, now| {
                 engine.keep_session(to, now);
-                Ways::to(to, wanted.as_deref(), engine, &links)
+                Route::find(to, wanted.as_deref(), engine, &links)
             });
-            let outcome = match ways.await? {
-                Ways::None => return Err(TunnelError::Unreachable),
-                Ways::Direct(line) => line.open(to).await,
-                Ways::Relays(lines) => open_through(&lines, to).await.ok_or_else(|| match zone {
+
+            let outcome = match route.await? {
+                Route::Unreachable => return Err(TunnelError::Unreachable),
+                Route::Direct(line) => line.open(to).await,
+                Route::Relays(lines) => open_through(&lines, to).await.ok_or_else(|| match zone {
                     Some(zone) => TunnelError::UnreachableWithin(zone.to_owned()),
                     None => TunnelError::Unreachable,
                 }),
             };
+
             if outcome.is_ok() || Instant::now() >= until {
                 return outcome;
             }
@@ -91,40 +107,54 @@ impl Switchboard {
     }
 }
 
-enum Ways {
-    None,
+/// How a tunnel can reach its target at this moment.
+enum Route {
+    /// The target is this server, or is not a live member.
+    Unreachable,
     Direct(Line),
+    /// The lines to the members that may relay, nearest first. There may be none.
     Relays(Vec<Line>),
 }
 
-impl Ways {
-    fn to(target: NodeId, zone: Option<&str>, engine: &ServerEngine, links: &Links) -> Self {
+impl Route {
+    /// Prefers a direct session. If `zone` is set, only its members may relay.
+    fn find(target: NodeId, zone: Option<&str>, engine: &ServerEngine, links: &Links) -> Self {
         let is_live = engine.member(&target).is_some_and(|member| member.status <= Status::Suspect);
         if !is_live || target == engine.me().record.node {
-            return Self::None;
+            return Self::Unreachable;
         }
         if let Some(line) = direct_line(target, engine, links) {
             return Self::Direct(line);
         }
-        let may_relay = |zone_of_member: &str| zone.is_none_or(|zone| zone == zone_of_member);
-        let mut relays: Vec<(Duration, Line)> = engine
-            .members()
-            .filter(|member| member.status == Status::Alive && may_relay(&member.record.zone))
-            .filter_map(|it| Some((it.rtt.unwrap_or(Duration::MAX), direct_line(it.record.node, engine, links)?)))
-            .collect();
+
+        let mut relays = Vec::new();
+        for member in engine.members() {
+            let may_relay = member.status == Status::Alive && zone.is_none_or(|zone| zone == member.record.zone);
+            if may_relay && let Some(line) = direct_line(member.record.node, engine, links) {
+                relays.push((member.rtt.unwrap_or(Duration::MAX), line));
+            }
+        }
+
         relays.sort_by_key(|(round_trip, _)| *round_trip);
         Self::Relays(relays.into_iter().take(RELAYS_MAX).map(|(_, line)| line).collect())
     }
 }
 
+/// Returns the line of the session with `peer`, unless that session runs over a circuit.
 fn direct_line(peer: NodeId, engine: &ServerEngine, links: &Links) -> Option<Line> {
-    links.line(engine.stream_to(peer).filter(|_| engine.is_direct_to(peer))?)
+    let session = engine.stream_to(peer)?;
+    if !engine.is_direct_to(peer) {
+        return None;
+    }
+    links.line(session)
 }
 
+/// Asks the relays with staggered starts, and keeps the first tunnel that opens. The other attempts are dropped.
 async fn open_through(relays: &[Line], to: NodeId) -> Option<Tunnel> {
     if relays.is_empty() {
         return None;
     }
+
     let attempts = relays.iter().zip(0..).map(|(line, rank)| {
         Box::pin(async move {
             sleep(RELAY_STAGGER * rank).await;
@@ -141,20 +171,27 @@ pub(super) async fn relay(offer: Offer, line: &Line) {
         Err(error) => return offer.refuse(&error.to_string()),
     };
     let near = offer.accept();
-    let (near_ending, far_ending) = (near.ending(), far.ending());
-    let ((mut from_near, mut to_near), (mut from_far, mut to_far)) = (split(near), split(far));
+
+    let near_ending = near.ending();
+    let far_ending = far.ending();
+    let (mut from_near, mut to_near) = split(near);
+    let (mut from_far, mut to_far) = split(far);
+
     let reason = tokio::select! {
         biased;
         reason = forward(&mut from_near, near_ending, &mut to_far) => reason,
         reason = forward(&mut from_far, far_ending, &mut to_near) => reason,
     };
+
+    // The end that is still there learns why the other was reset.
     if let Some(reason) = reason {
         from_near.unsplit(to_near).reset(reason.clone());
         from_far.unsplit(to_far).reset(reason);
     }
 }
 
-/// Copies one direction. Ends when `from` is reset, or is closed and all its data has been passed on.
+/// Copies one direction. Returns the reason when `from` is reset, and `None` when it is closed and all its data has
+/// been passed on.
 async fn forward(
     from: &mut ReadHalf<Tunnel>,
     ending: impl Future<Output = Option<String>>,
@@ -167,6 +204,8 @@ async fn forward(
         }
         Ok(())
     };
+
+    // A reset becomes an error, so that `try_join!` abandons the copy at once.
     let ended = async { ending.await.map_or(Ok(()), Err) };
     tokio::try_join!(biased; copying, ended).err()
 }

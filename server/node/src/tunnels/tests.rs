@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::frame::{self, Step, TunnelId};
+use super::frame::{self, Message, TunnelId};
 use super::multiplexer::{TUNNELS_MAX, WINDOW_BYTES};
 use super::routes::relay;
 use super::{Line, LineEnd, Offer, Tunnel, TunnelError};
@@ -209,18 +209,18 @@ async fn a_refusal_has_its_reason_and_silence_has_a_limit() {
 
 #[test]
 fn a_peer_that_breaks_a_rule_ends_the_session() {
-    let send = |end: &LineEnd, id: u64, step: Step<'_>| end.handle_frame(&frame::encode(TunnelId(id), &step));
+    let send = |end: &LineEnd, id: u64, message: Message<'_>| end.handle_frame(&frame::encode(TunnelId(id), &message));
     let (_line, end) = Line::new();
-    let _offer = send(&end, 1, Step::Open(TARGET)).unwrap();
-    assert!(send(&end, 1, Step::Open(TARGET)).is_err(), "an id in use");
-    assert!(send(&end, 2, Step::Open(TARGET)).is_err(), "an id of this end");
-    assert!(send(&end, 0, Step::Received(1)).is_err());
-    assert!(send(&end, 1, Step::Data(&pattern(WINDOW_BYTES))).is_ok());
-    assert!(send(&end, 1, Step::Data(&[1])).is_err());
+    let _offer = send(&end, 1, Message::Open(TARGET)).unwrap();
+    assert!(send(&end, 1, Message::Open(TARGET)).is_err(), "an id in use");
+    assert!(send(&end, 2, Message::Open(TARGET)).is_err(), "an id of this end");
+    assert!(send(&end, 0, Message::Received(1)).is_err());
+    assert!(send(&end, 1, Message::Data(&pattern(WINDOW_BYTES))).is_ok());
+    assert!(send(&end, 1, Message::Data(&[1])).is_err());
     for frame in [&[69][..], &[69, 3, 1, 0, 0, 0, 0, 0, 0, 0], &[69, 200, 1, 0, 0, 0, 0, 0, 0, 0]] {
         assert!(end.handle_frame(frame).unwrap().is_none(), "short and unknown frames are skipped");
     }
-    let asked = (1..100_000).map_while(|number| send(&end, 2 * number + 1, Step::Open(TARGET)).ok());
+    let asked = (1..100_000).map_while(|number| send(&end, 2 * number + 1, Message::Open(TARGET)).ok());
     let asked: Vec<Option<Offer>> = asked.collect();
     assert_eq!(asked.iter().flatten().count(), TUNNELS_MAX - 1);
     assert!(asked.len() < 10_000, "the refusals that it does not read are bounded");

@@ -13,6 +13,8 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{self, PemObject};
@@ -20,7 +22,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 pub use self::bundle::{Authority, Bundle};
 pub use self::certificate::{Certificate, Identity, WARNED_BEFORE};
-use self::exact::Exact;
+use self::exact::ExactVerifier;
 #[doc(hidden)]
 pub use self::peers::peer_tls;
 pub use self::settings::{TlsConfig, Trust};
@@ -73,7 +75,7 @@ pub enum TlsError {
 /// The TLS setup of the HTTP API.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
-    /// For accepting connections. It presents `certificate`.
+    /// The configuration for accepting connections. It presents `certificate`.
     pub config: Arc<ServerConfig>,
     /// The certificate in use, which can be reloaded without a new `config`.
     pub certificate: Arc<Certificate>,
@@ -84,13 +86,15 @@ pub fn server_tls(tls: &TlsConfig, data_dir: &Path, names: &[String]) -> Result<
     let (cert_file, key_file) = match tls {
         TlsConfig::Files { cert, key } => (cert.clone(), key.clone()),
         TlsConfig::SelfSigned => {
-            let (cert, key) = (data_dir.join(CERT_FILE), data_dir.join(KEY_FILE));
+            let cert = data_dir.join(CERT_FILE);
+            let key = data_dir.join(KEY_FILE);
             if !cert.exists() || !key.exists() {
-                make_self_signed(&cert, &key, names)?;
+                generate_self_signed(&cert, &key, names)?;
             }
             (cert, key)
         }
     };
+
     let certificate = Certificate::read(cert_file, key_file)?;
     Ok(ServerTls { config: certificate.server_config()?, certificate })
 }
@@ -100,20 +104,40 @@ pub fn client_tls(extra: &[PathBuf]) -> Result<Arc<ClientConfig>, TlsError> {
     local_client_tls(extra, None)
 }
 
-/// Also accepts the first certificate in `own`, if readable, regardless of name and expiry.
+/// Like [`client_tls`], but also accepts the first certificate in `own`, whatever its names and dates. An unreadable
+/// `own` is ignored.
 pub fn local_client_tls(extra: &[PathBuf], own: Option<&Path>) -> Result<Arc<ClientConfig>, TlsError> {
-    let listed = extra.iter().map(|path| certificates(path)).collect::<Result<Vec<_>, _>>()?.concat();
+    let listed = certificates_in_all(extra)?;
     let own = own.and_then(|path| certificates(path).ok()?.into_iter().next());
-    let verifier = Exact::new(trusted_roots(extra)?, listed, own.into_iter().collect(), provider())?;
+    let verifier = ExactVerifier::new(trusted_roots(extra)?, listed, own.into_iter().collect(), provider())?;
+    client_config(Arc::new(verifier))
+}
+
+/// Configures an HTTP/1.1 client that leaves the server's certificate to `verifier`.
+fn client_config(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<ClientConfig>, TlsError> {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
 
+/// Creates the usual verifier of certificate chains. Returns `None` if there are no `roots`, which rustls rejects.
+fn chain_verifier(
+    roots: RootCertStore,
+    provider: Arc<CryptoProvider>,
+) -> Result<Option<Arc<WebPkiServerVerifier>>, rustls::Error> {
+    if roots.is_empty() {
+        return Ok(None);
+    }
+
+    let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
+    builder.build().map(Some).map_err(|error| rustls::Error::General(error.to_string()))
+}
+
+/// Collects the authorities in the files `extra`, and those of the system.
 fn trusted_roots(extra: &[PathBuf]) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for path in extra {
@@ -129,7 +153,22 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
 
-fn make_self_signed(cert_file: &Path, key_file: &Path, names: &[String]) -> Result<(), TlsError> {
+fn generate_self_signed(cert_file: &Path, key_file: &Path, names: &[String]) -> Result<(), TlsError> {
+    let mut params = rcgen::CertificateParams::new(names_to_cover(names))?;
+    let key = rcgen::KeyPair::generate()?;
+    // OpenSSL finds a trusted certificate by its subject, and tries only the first match.
+    let subject = format!("knot self-signed {:.16}", blake3::hash(key.public_key_raw()).to_hex().as_str());
+    params.distinguished_name.push(rcgen::DnType::CommonName, subject);
+    let cert = params.self_signed(&key)?;
+
+    // Write the certificate last, so that a crash regenerates both.
+    let _ = fs::remove_file(cert_file);
+    write_pem(key_file, &key.serialize_pem())?;
+    write_pem(cert_file, &cert.pem())
+}
+
+/// Lists the names of a self-signed certificate: loopback and `names`, without repeats.
+fn names_to_cover(names: &[String]) -> Vec<String> {
     let mut all: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
     for name in names {
         // A wildcard stands for the detected address.
@@ -139,26 +178,28 @@ fn make_self_signed(cert_file: &Path, key_file: &Path, names: &[String]) -> Resu
             all.push(name);
         }
     }
-    let mut params = rcgen::CertificateParams::new(all)?;
-    let key = rcgen::KeyPair::generate()?;
-    // OpenSSL finds a trusted certificate by its subject, and tries only the first match.
-    let subject = format!("knot self-signed {:.16}", blake3::hash(key.public_key_raw()).to_hex().as_str());
-    params.distinguished_name.push(rcgen::DnType::CommonName, subject);
-    let cert = params.self_signed(&key)?;
-    let write = |path: &Path, text: String| {
-        write_private(path, text.as_bytes()).map_err(|source| TlsError::File { path: path.to_owned(), source })
-    };
-    // Write the certificate last, so that a crash regenerates both.
-    let _ = fs::remove_file(cert_file);
-    write(key_file, key.serialize_pem())?;
-    write(cert_file, cert.pem())
+    all
 }
 
+fn write_pem(path: &Path, text: &str) -> Result<(), TlsError> {
+    write_private(path, text.as_bytes()).map_err(|source| TlsError::File { path: path.to_owned(), source })
+}
+
+fn certificates_in_all(paths: &[PathBuf]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let mut all = Vec::new();
+    for path in paths {
+        all.extend(certificates(path)?);
+    }
+    Ok(all)
+}
+
+/// Reads a PEM file, which must hold at least one certificate.
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let read = |error| pem_error(error, path, "certificate");
-    let certs: Vec<_> = CertificateDer::pem_file_iter(path).map_err(read)?.collect::<Result<_, _>>().map_err(read)?;
+    let to_error = |error| pem_error(error, path, "certificate");
+    let sections = CertificateDer::pem_file_iter(path).map_err(to_error)?;
+    let certs: Vec<_> = sections.collect::<Result<_, _>>().map_err(to_error)?;
     if certs.is_empty() {
-        return Err(read(pem::Error::NoItemsFound));
+        return Err(to_error(pem::Error::NoItemsFound));
     }
     Ok(certs)
 }
@@ -171,10 +212,13 @@ fn pem_error(error: pem::Error, path: &Path, expected: &'static str) -> TlsError
     TlsError::Malformed { path, expected }
 }
 
+/// The SHA-256 of a certificate, in hexadecimal with colons.
 fn fingerprint(cert: &CertificateDer<'_>) -> String {
+    // The cipher suite serves only as a source of the hash function.
     let Some(suite) = aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256.tls13() else {
         return String::new();
     };
+
     let mut text = String::new();
     for (at, byte) in suite.common.hash_provider.hash(cert).as_ref().iter().enumerate() {
         let colon = if at == 0 { "" } else { ":" };

@@ -16,7 +16,7 @@ pub use self::dial::connect;
 pub use self::dial::origin::{OriginError, OriginUrl};
 pub use self::frames::WebSocket;
 
-/// Follows the prefix of the advertised address.
+/// The path at which peers open their WebSocket, after the prefix of the advertised address.
 pub const PATH: &str = "/api/cluster/stream";
 /// The path at which leaves open their WebSocket, after the prefix of the server's URL.
 pub const LEAF_PATH: &str = "/api/leaves/stream";

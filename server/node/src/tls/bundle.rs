@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::time::Duration;
-use std::{fmt, fs};
+use std::{fmt, fs, io};
 
 use data_encoding::BASE64;
 use rcgen::{
@@ -19,20 +19,21 @@ use x509_cert::der::Decode;
 use super::{CERT_FILE, KEY_FILE, TlsError, certificates, provider};
 use crate::storage::write_private;
 
-/// 64 characters of Base64.
+/// The bytes in one line of PEM, which become 64 characters of Base64.
 const PEM_LINE_BYTES: usize = 48;
 
-/// All texts are PEM.
+/// A certificate chain with its private key, both in PEM.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bundle {
     /// The certificate chain, the server's own certificate first.
     pub chain: String,
     key: String,
-    /// `None` for an operator's files.
+    /// The cluster's authority that has issued the certificate, or `None` for an operator's files.
     pub authority: Option<Authority>,
 }
 
-/// Outlives renewals, so that clients need to trust it only once. Ordered by age.
+/// The cluster's own certificate authority. It outlives renewals, so that clients need to trust it only once. Older
+/// authorities sort first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Authority {
     created_s: u64,
@@ -43,13 +44,11 @@ pub struct Authority {
 impl Bundle {
     /// Reads a chain and its private key from PEM files. It does not check that they match.
     pub fn read(cert: &Path, key: &Path) -> Result<Self, TlsError> {
-        // Encoded again, because the file may also hold the private key.
-        let encode = |der: &CertificateDer<'_>| {
-            let lines: Vec<String> = der.chunks(PEM_LINE_BYTES).map(|line| BASE64.encode(line)).collect();
-            format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
-        };
         let key = fs::read_to_string(key).map_err(|source| TlsError::File { path: key.to_owned(), source })?;
-        Ok(Self { chain: certificates(cert)?.iter().map(encode).collect(), key, authority: None })
+
+        // The certificates are encoded again, because their file may also hold the private key.
+        let chain = certificates(cert)?.iter().map(encode_pem).collect();
+        Ok(Self { chain, key, authority: None })
     }
 
     /// The first and last valid second, in Unix time. `None` if the key does not match.
@@ -57,8 +56,11 @@ impl Bundle {
     pub fn validity_s(&self) -> Option<(u64, u64)> {
         let leaf = CertificateDer::from_pem_slice(self.chain.as_bytes()).ok()?;
         let parsed = x509_cert::Certificate::from_der(&leaf).ok()?;
-        CertifiedKey::from_der(vec![leaf], PrivateKeyDer::from_pem_slice(self.key.as_bytes()).ok()?, &provider())
-            .ok()?;
+
+        // This step fails unless the key belongs to the certificate.
+        let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).ok()?;
+        CertifiedKey::from_der(vec![leaf], key, &provider()).ok()?;
+
         let validity = parsed.tbs_certificate().validity();
         Some((validity.not_before.to_unix_duration().as_secs(), validity.not_after.to_unix_duration().as_secs()))
     }
@@ -68,30 +70,40 @@ impl Bundle {
     pub fn uncovered<'a>(&self, names: &'a [String]) -> Vec<&'a str> {
         let leaf = CertificateDer::from_pem_slice(self.chain.as_bytes()).ok();
         let parsed = leaf.as_ref().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
-        let is_covered = |name| parsed.as_ref().is_some_and(|parsed| verify_server_name(parsed, &name).is_ok());
-        names
-            .iter()
-            .map(String::as_str)
-            .filter(|name| ServerName::try_from(*name).is_ok_and(|name| !is_covered(name)))
-            .collect()
+
+        let mut uncovered = Vec::new();
+        for name in names {
+            let Ok(server_name) = ServerName::try_from(name.as_str()) else { continue };
+            let is_covered = parsed.as_ref().is_some_and(|parsed| verify_server_name(parsed, &server_name).is_ok());
+            if !is_covered {
+                uncovered.push(name.as_str());
+            }
+        }
+        uncovered
     }
 
     /// Replaces the data folder's certificate. Returns whether it differed.
     pub fn install(&self, data_dir: &Path) -> Result<bool, TlsError> {
-        let (cert, key) = (data_dir.join(CERT_FILE), data_dir.join(KEY_FILE));
+        let cert = data_dir.join(CERT_FILE);
+        let key = data_dir.join(KEY_FILE);
         if fs::read(&cert).is_ok_and(|installed| installed == self.chain.as_bytes()) {
             return Ok(false);
         }
-        let (next_cert, next_key) = (cert.with_extension("next"), key.with_extension("next"));
-        let replace = || {
-            write_private(&next_cert, self.chain.as_bytes())?;
-            write_private(&next_key, self.key.as_bytes())?;
-            // After a crash, the server starts without a key, but not with a mismatched one.
-            let _ = fs::remove_file(&key);
-            fs::rename(&next_cert, &cert)?;
-            fs::rename(&next_key, &key)
-        };
-        replace().map(|()| true).map_err(|source| TlsError::File { path: cert, source })
+
+        self.replace_files(&cert, &key).map_err(|source| TlsError::File { path: cert, source })?;
+        Ok(true)
+    }
+
+    fn replace_files(&self, cert: &Path, key: &Path) -> io::Result<()> {
+        let next_cert = cert.with_extension("next");
+        let next_key = key.with_extension("next");
+        write_private(&next_cert, self.chain.as_bytes())?;
+        write_private(&next_key, self.key.as_bytes())?;
+
+        // The old key goes first. After a crash, the server then starts without a key, but not with a mismatched one.
+        let _ = fs::remove_file(key);
+        fs::rename(&next_cert, cert)?;
+        fs::rename(&next_key, key)
     }
 }
 
@@ -103,7 +115,7 @@ impl Authority {
         Ok(Self { created_s, certificate, key: key.serialize_pem() })
     }
 
-    /// Skips invalid names.
+    /// Issues a certificate for `names` that is valid from the Unix time `from_s`. It skips invalid names.
     pub fn issue(self, names: &[String], from_s: u64, lifetime: Duration) -> Result<Bundle, TlsError> {
         let names = names.iter().filter(|name| ServerName::try_from(name.as_str()).is_ok());
         let mut params = CertificateParams::new(names.cloned().collect::<Vec<_>>())?;
@@ -112,6 +124,7 @@ impl Authority {
         params.not_after = params.not_before + lifetime;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
+
         let issuer = Issuer::new(authority_params(self.created_s), KeyPair::from_pem(&self.key)?);
         let key = KeyPair::generate()?;
         let chain = params.signed_by(&key, &issuer)?.pem() + &self.certificate;
@@ -119,6 +132,12 @@ impl Authority {
     }
 }
 
+fn encode_pem(der: &CertificateDer<'_>) -> String {
+    let lines: Vec<String> = der.chunks(PEM_LINE_BYTES).map(|line| BASE64.encode(line)).collect();
+    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+}
+
+/// Describes the authority's certificate. It depends only on `created_s`, so that `issue` can rebuild the issuer.
 fn authority_params(created_s: u64) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, format!("knot cluster authority {created_s}"));

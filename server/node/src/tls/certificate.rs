@@ -14,7 +14,7 @@ use x509_cert::der::Decode;
 
 use super::{TlsError, certificates, fingerprint, pem_error, provider};
 
-/// Warning period before expiry.
+/// How long before a certificate expires the warnings begin.
 pub const WARNED_BEFORE: Duration = Duration::from_secs(14 * 24 * 3_600);
 
 /// The chain and private key that the API presents, with the files that they come from.
@@ -24,6 +24,7 @@ pub struct Certificate {
     current: RwLock<Loaded>,
 }
 
+/// The certificate in use, with the state of the files at the last attempt to read them.
 #[derive(Clone)]
 struct Loaded {
     certified: Arc<CertifiedKey>,
@@ -36,11 +37,11 @@ struct Loaded {
 pub struct Identity {
     /// SHA-256 of the server's own certificate, in hexadecimal with colons.
     pub fingerprint: String,
-    /// Unix time, if parseable.
+    /// The end of its validity in Unix time, if the certificate can be parsed.
     pub expires_s: Option<u64>,
 }
 
-/// Modification time and length of both files.
+/// The modification time and length of both files, which reveal a change.
 type Stamps = [Option<(SystemTime, u64)>; 2];
 
 impl fmt::Debug for Certificate {
@@ -70,22 +71,27 @@ impl Certificate {
         self.current().identity
     }
 
-    /// Returns the new identity if the files changed. Invalid files fail once and keep the old certificate.
+    /// Reloads the files if they have changed, and returns the identity if it is a new one. Invalid files fail once,
+    /// and the old certificate stays in use.
     pub fn renew(&self) -> Result<Option<Identity>, TlsError> {
         let before = self.current();
         let stamps = stamps(&self.cert, &self.key);
         if stamps == before.stamps {
             return Ok(None);
         }
-        let (current, outcome) = match read(&self.cert, &self.key) {
-            Ok(current) => {
-                let identity = Some(&current.identity).filter(|identity| **identity != before.identity).cloned();
-                (current, Ok(identity))
+
+        match read(&self.cert, &self.key) {
+            Ok(loaded) => {
+                let renewed = if loaded.identity == before.identity { None } else { Some(loaded.identity.clone()) };
+                self.set_current(loaded);
+                Ok(renewed)
             }
-            Err(error) => (Loaded { stamps, ..before }, Err(error)),
-        };
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = current;
-        outcome
+            Err(error) => {
+                // With the new stamps, the same files are not reported again.
+                self.set_current(Loaded { stamps, ..before });
+                Err(error)
+            }
+        }
     }
 
     pub(super) fn server_config(self: &Arc<Self>) -> Result<Arc<ServerConfig>, TlsError> {
@@ -100,16 +106,21 @@ impl Certificate {
     fn current(&self) -> Loaded {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
+
+    fn set_current(&self, loaded: Loaded) {
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = loaded;
+    }
 }
 
 impl Identity {
-    /// Remaining validity at Unix time `now_s`.
+    /// How long the certificate remains valid at the Unix time `now_s`.
     #[must_use]
     pub fn left(&self, now_s: u64) -> Option<Duration> {
         self.expires_s.map(|expires| Duration::from_secs(expires.saturating_sub(now_s)))
     }
 }
 
+/// Gives each TLS handshake the certificate that is in use at that moment.
 #[derive(Debug)]
 struct Resolver(Arc<Certificate>);
 
@@ -124,6 +135,7 @@ fn read(cert: &Path, key: &Path) -> Result<Loaded, TlsError> {
     let stamps = stamps(cert, key);
     let chain = certificates(cert)?;
     let private = PrivateKeyDer::from_pem_file(key).map_err(|error| pem_error(error, key, "private key"))?;
+
     let own = chain.first();
     let identity = Identity {
         fingerprint: own.map(fingerprint).unwrap_or_default(),
@@ -132,6 +144,7 @@ fn read(cert: &Path, key: &Path) -> Result<Loaded, TlsError> {
             Some(parsed.tbs_certificate().validity().not_after.to_unix_duration().as_secs())
         }),
     };
+
     let certified = CertifiedKey::from_der(chain, private, &provider()).map_err(|source| TlsError::Pair {
         cert: cert.to_owned(),
         key: key.to_owned(),

@@ -13,35 +13,35 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use x509_cert::der::Decode;
 
+use super::chain_verifier;
+
+/// Accepts a server's certificate if it equals a known one, and otherwise if an authority has signed it.
 #[derive(Debug)]
-pub(super) struct Exact {
+pub(super) struct ExactVerifier {
     authorities: Option<Arc<WebPkiServerVerifier>>,
-    /// Name and validity are checked, except on loopback.
+    /// The certificates that the user has listed. Their names and dates are checked, except on loopback.
     listed: Vec<CertificateDer<'static>>,
-    /// The local server's certificate, always accepted.
+    /// The local server's certificate, which is always accepted.
     own: Vec<CertificateDer<'static>>,
     provider: Arc<CryptoProvider>,
 }
 
-impl Exact {
+impl ExactVerifier {
     pub(super) fn new(
         roots: RootCertStore,
         listed: Vec<CertificateDer<'static>>,
         own: Vec<CertificateDer<'static>>,
         provider: Arc<CryptoProvider>,
     ) -> Result<Self, Error> {
-        let authorities = if roots.is_empty() {
-            None
-        } else {
-            let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
-            Some(builder.build().map_err(|error| Error::General(error.to_string()))?)
-        };
+        let authorities = chain_verifier(roots, provider.clone())?;
         Ok(Self { authorities, listed, own, provider })
     }
 }
 
+/// Checks the name and the dates of a certificate that is trusted by exact match, and so needs no chain.
 pub(super) fn verify_listed(cert: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<(), Error> {
     verify_server_name(&ParsedCertificate::try_from(cert)?, name)?;
+
     let parsed = x509_cert::Certificate::from_der(cert).map_err(|_| CertificateError::BadEncoding)?;
     let validity = parsed.tbs_certificate().validity();
     if now.as_secs() < validity.not_before.to_unix_duration().as_secs() {
@@ -61,7 +61,7 @@ fn is_loopback(name: &ServerName<'_>) -> bool {
     }
 }
 
-impl ServerCertVerifier for Exact {
+impl ServerCertVerifier for ExactVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -70,13 +70,18 @@ impl ServerCertVerifier for Exact {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // No other host can answer on loopback.
-        if self.own.contains(end_entity) || self.listed.contains(end_entity) && is_loopback(server_name) {
+        if self.own.contains(end_entity) {
             return Ok(ServerCertVerified::assertion());
         }
+
         if self.listed.contains(end_entity) {
-            return verify_listed(end_entity, server_name, now).map(|()| ServerCertVerified::assertion());
+            // No other host can answer on loopback, so the certificate need not cover it.
+            if !is_loopback(server_name) {
+                verify_listed(end_entity, server_name, now)?;
+            }
+            return Ok(ServerCertVerified::assertion());
         }
+
         let Some(authorities) = &self.authorities else { return Err(CertificateError::UnknownIssuer.into()) };
         authorities.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
     }

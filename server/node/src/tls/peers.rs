@@ -7,14 +7,13 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme,
-};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, SignatureScheme};
 
 use super::exact::verify_listed;
 use super::settings::Trust;
-use super::{TlsError, certificates, fingerprint, provider, trusted_roots};
+use super::{TlsError, certificates_in_all, chain_verifier, client_config, fingerprint, provider, trusted_roots};
 
+/// Why a peer's certificate was refused, and what the operator can do about it.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 enum Refused {
     #[error("its certificate has expired: renew it there (SHA-256 {fingerprint})")]
@@ -35,31 +34,27 @@ enum Refused {
 
 /// A client that accepts the certificates which `trust` describes.
 pub fn peer_tls(trust: &Trust) -> Result<Arc<ClientConfig>, TlsError> {
-    let provider = provider();
-    let is_by_authority = !trust.skip_verify && trust.pins.is_empty();
-    let roots = if is_by_authority { trusted_roots(trust.ca_file.as_slice())? } else { RootCertStore::empty() };
-    let authorities = if roots.is_empty() {
-        None
-    } else {
-        let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
-        Some(builder.build().map_err(|error| Error::General(error.to_string()))?)
+    let mut verifier = Verifier {
+        authorities: None,
+        listed: Vec::new(),
+        pins: trust.pins.clone(),
+        skip: trust.skip_verify,
+        provider: provider(),
     };
-    let files = trust.ca_file.iter().filter(|_| is_by_authority);
-    let listed = files.map(|path| certificates(path)).collect::<Result<Vec<_>, _>>()?.concat();
-    let (pins, skip) = (trust.pins.clone(), trust.skip_verify);
-    let verifier = Verifier { authorities, listed, pins, skip, provider: provider.clone() };
-    let mut config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_no_client_auth();
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
+
+    // Both `skip_verify` and pins replace the authorities, so `ca_file` is then not even read.
+    if !trust.skip_verify && trust.pins.is_empty() {
+        let files = trust.ca_file.as_slice();
+        verifier.authorities = chain_verifier(trusted_roots(files)?, verifier.provider.clone())?;
+        verifier.listed = certificates_in_all(files)?;
+    }
+    client_config(Arc::new(verifier))
 }
 
+/// Judges a certificate by the first of these that applies: `skip`, `pins`, `listed` and `authorities`.
 struct Verifier {
     authorities: Option<Arc<WebPkiServerVerifier>>,
-    /// Trusted by exact match.
+    /// The certificates of `ca_file`, which are also trusted by exact match.
     listed: Vec<CertificateDer<'static>>,
     pins: Vec<String>,
     skip: bool,
@@ -84,6 +79,8 @@ impl ServerCertVerifier for Verifier {
         if self.skip {
             return Ok(ServerCertVerified::assertion());
         }
+
+        // A pin names one certificate, so its issuer, names and dates do not matter.
         let fingerprint = fingerprint(end_entity);
         if !self.pins.is_empty() {
             return if self.pins.contains(&fingerprint) {
@@ -92,15 +89,15 @@ impl ServerCertVerifier for Verifier {
                 Err(refuse(Refused::NotPinned { fingerprint }))
             };
         }
-        let verified = match &self.authorities {
-            _ if self.listed.contains(end_entity) => {
-                verify_listed(end_entity, server_name, now).map(|()| ServerCertVerified::assertion())
-            }
-            Some(authorities) => {
-                authorities.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-            }
-            None => return Err(refuse(Refused::Unknown { fingerprint })),
+
+        let verified = if self.listed.contains(end_entity) {
+            verify_listed(end_entity, server_name, now).map(|()| ServerCertVerified::assertion())
+        } else if let Some(authorities) = &self.authorities {
+            authorities.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        } else {
+            return Err(refuse(Refused::Unknown { fingerprint }));
         };
+
         verified.map_err(|error| {
             if let Error::InvalidCertificate(why) = error {
                 refuse(explained(why, server_name, fingerprint))
@@ -135,6 +132,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
+/// Translates an error of rustls into one with a remedy.
 #[expect(clippy::wildcard_enum_match_arm, reason = "other errors keep the text of rustls")]
 fn explained(why: CertificateError, asked: &ServerName<'_>, fingerprint: String) -> Refused {
     let asked = asked.to_str().into_owned();
@@ -154,6 +152,7 @@ fn explained(why: CertificateError, asked: &ServerName<'_>, fingerprint: String)
     }
 }
 
+/// Wraps `why` so that it passes through rustls. The dialer takes it out again.
 fn refuse(why: Refused) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(why))))
 }
@@ -161,6 +160,7 @@ fn refuse(why: Refused) -> Error {
 #[cfg(test)]
 mod tests {
     use rcgen::{CertificateParams, Issuer, KeyPair};
+    use rustls::RootCertStore;
 
     use super::*;
 

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 /// Where the HTTP API's certificate comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TlsConfig {
-    /// Generated in the data folder.
+    /// The server generates it in the data folder.
     SelfSigned,
-    /// Supplied by the operator.
+    /// The operator supplies it.
     Files {
-        /// PEM chain, leaf first.
+        /// The PEM file of the chain, with the server's own certificate first.
         cert: PathBuf,
-        /// PEM private key of the first certificate.
+        /// The PEM file of the first certificate's private key.
         key: PathBuf,
     },
 }
@@ -19,10 +19,10 @@ pub enum TlsConfig {
 /// Certificate checks for `wss://` peers. Sessions are encrypted end to end regardless.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trust {
-    /// Additional CA, in PEM.
+    /// A PEM file with further authorities to trust.
     pub ca_file: Option<PathBuf>,
     /// If not empty, only these SHA-256 fingerprints are trusted.
     pub pins: Vec<String>,
-    /// Accept any certificate.
+    /// Whether to accept any certificate.
     pub skip_verify: bool,
 }

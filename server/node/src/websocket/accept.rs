@@ -21,9 +21,9 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Pipe for T {}
 
 /// An incoming, unauthenticated WebSocket.
 pub struct Arrival {
-    /// Ready for the session handshake.
+    /// The stream, which is ready for the session handshake.
     pub stream: WebSocket<Box<dyn Pipe>>,
-    /// The peer or its proxy.
+    /// The address of the peer or of its proxy.
     pub from: SocketAddr,
 }
 
@@ -34,7 +34,7 @@ impl fmt::Debug for Arrival {
 }
 
 impl Arrival {
-    /// `early` holds bytes read past the HTTP request.
+    /// Wraps a connection that has just been upgraded. `early` holds the bytes that were read past the HTTP request.
     pub async fn over(stream: impl Pipe + 'static, early: Bytes, from: SocketAddr) -> Self {
         let stream: Box<dyn Pipe> = Box::new(stream);
         Self { stream: WebSocket::accepted(stream, early).await, from }
@@ -48,10 +48,12 @@ pub struct Switched;
 /// Builds the `101 Switching Protocols` response, marked with [`Switched`]. Fails if the request is not a valid
 /// WebSocket upgrade.
 pub fn switch(request: &Request<Body>) -> Result<Response, String> {
+    // tungstenite takes only a request without a body.
     let mut asked = Request::new(());
     *asked.method_mut() = request.method().clone();
     *asked.version_mut() = request.version();
     *asked.headers_mut() = request.headers().clone();
+
     let (mut head, ()) = create_response(&asked).map_err(|error| error.to_string())?.into_parts();
     head.extensions.insert(Switched);
     Ok(Response::from_parts(head, Body::empty()))

@@ -24,7 +24,7 @@ use crate::tls::Trust;
 use crate::tls::{self, TlsError};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Covers everything after the TCP connect, including the session handshake.
+/// The time limit for everything after the TCP connect, including the session handshake.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens WebSockets to other servers.
@@ -41,6 +41,14 @@ impl fmt::Debug for Dialer {
     }
 }
 
+/// Whether a connection uses TLS. Peers always do, while a leaf's origin need not.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scheme {
+    Http,
+    Https,
+}
+
+/// Why a WebSocket to a peer did not open.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
     #[error("cannot connect: {0}")]
@@ -64,12 +72,14 @@ pub(crate) enum DialError {
 impl From<StageError> for DialError {
     /// Singles out the failures that have a remedy.
     fn from(error: StageError) -> Self {
+        // The verifier of peers has put its own explanation into the error of rustls.
         if let StageError::Tls(error) = &error
             && let Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(why)))) =
                 rustls_error(error)
         {
             return Self::Untrusted(why.clone());
         }
+
         match &error {
             StageError::Tls(error) | StageError::Upgrade(Error::Io(error))
                 if error.kind() == io::ErrorKind::UnexpectedEof =>
@@ -86,7 +96,7 @@ impl From<StageError> for DialError {
 }
 
 impl Dialer {
-    /// Uses no proxy.
+    /// Creates a dialer that checks certificates as `trust` says, and that uses no proxy.
     pub fn new(trust: &Trust) -> Result<Self, TlsError> {
         Ok(Self { tls: tls::peer_tls(trust)?, proxies: None })
     }
@@ -103,32 +113,40 @@ impl Dialer {
         Self { proxies: Some(Arc::new(Proxies::of_environment())), ..self }
     }
 
-    /// An unusable proxy variable counts too, since it rules out a direct connection.
+    /// Whether connections to `url` go through a proxy. An unusable proxy variable counts too, since it rules out a
+    /// direct connection.
     pub(crate) fn is_proxied(&self, url: &WebSocketUrl) -> bool {
-        !matches!(self.proxy(&url.host, true), Ok(None))
+        !matches!(self.proxy(&url.host, Scheme::Https), Ok(None))
     }
 
-    /// Without a proxy, `ip` replaces the lookup of the URL's name. Also returns the handshake deadline.
+    /// Opens a WebSocket to a peer, and returns it with the deadline for the session handshake. Without a proxy, `ip`
+    /// replaces the lookup of the URL's name.
     pub(crate) async fn dial<N: Network>(
         &self,
         network: &N,
         url: &WebSocketUrl,
         ip: Option<IpAddr>,
     ) -> Result<(WebSocket<Box<dyn Pipe>>, Instant), DialError> {
-        let proxy = self.proxy(&url.host, true)?;
+        let proxy = self.proxy(&url.host, Scheme::Https)?;
         let stream = connect_first_hop(network, proxy.as_ref(), &url.host, ip).await?;
+
         let deadline = Instant::now() + OPEN_TIMEOUT;
-        let (route, path) = (self.route(&url.host, proxy.as_ref(), true), format!("{}{PATH}", url.prefix));
+        let route = self.route(&url.host, proxy.as_ref(), Scheme::Https);
+        let path = format!("{}{PATH}", url.prefix);
         let opened = timeout_at(deadline, route.open_websocket(stream, &path, None, limits())).await;
-        Ok((WebSocket::new(opened.map_err(|_| DialError::Timeout)??), deadline))
+        let socket = opened.map_err(|_| DialError::Timeout)??;
+        Ok((WebSocket::new(socket), deadline))
     }
 
-    fn proxy(&self, to: &HostPort, is_tls: bool) -> Result<Option<Proxy>, ProxyError> {
-        self.proxies.as_ref().map_or(Ok(None), |proxies| proxies.select(to.host(), is_tls))
+    /// The proxy for `to`, or `None` for a direct connection.
+    fn proxy(&self, to: &HostPort, scheme: Scheme) -> Result<Option<Proxy>, ProxyError> {
+        let Some(proxies) = &self.proxies else { return Ok(None) };
+        proxies.select(to.host(), scheme == Scheme::Https)
     }
 
-    fn route<'a>(&self, to: &'a HostPort, proxy: Option<&'a Proxy>, is_tls: bool) -> WebRoute<'a> {
-        WebRoute::new(to.host(), to.port(), proxy, is_tls.then(|| self.tls.clone()))
+    fn route<'a>(&self, to: &'a HostPort, proxy: Option<&'a Proxy>, scheme: Scheme) -> WebRoute<'a> {
+        let tls = (scheme == Scheme::Https).then(|| self.tls.clone());
+        WebRoute::new(to.host(), to.port(), proxy, tls)
     }
 }
 
@@ -144,6 +162,7 @@ async fn connect_first_hop<N: Network>(
         (None, Some(ip)) => SocketAddr::new(ip, host.port()).to_string(),
         (None, None) => host.to_string(),
     };
+
     let (stream, _) = connect(network, &address).await.map_err(|source| match proxy {
         Some(proxy) => DialError::ProxyUnreachable { proxy: proxy.to_string(), source },
         None => DialError::Connect(source),
@@ -151,7 +170,7 @@ async fn connect_first_hop<N: Network>(
     Ok(Box::new(stream))
 }
 
-/// Tries each resolved address in order.
+/// Resolves `to`, and tries each address in order. If none connects, it returns the last error.
 #[doc(hidden)]
 pub async fn connect<N: Network>(network: &N, to: &str) -> io::Result<(N::Stream, SocketAddr)> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
@@ -159,6 +178,7 @@ pub async fn connect<N: Network>(network: &N, to: &str) -> io::Result<(N::Stream
         Ok(numeric) => vec![numeric],
         Err(_) => network.resolve(to).await?,
     };
+
     for address in addresses {
         match timeout(CONNECT_TIMEOUT, network.connect(address)).await {
             Ok(Ok(stream)) => return Ok((stream, address)),

@@ -14,32 +14,38 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message, error::ProtocolError};
 
-/// One session segment.
+/// The largest message that is sent to a peer. It holds one session segment.
 const MESSAGE_BYTES: usize = 64 << 10;
+/// The largest message that is accepted from a peer.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 const WRITE_BYTES: usize = 128 << 10;
 const WRITE_BYTES_MAX: usize = 1 << 20;
-/// Buffers never shrink, so small messages keep an idle leaf cheap.
+/// The largest message that is sent on a leaf's stream. Buffers never shrink, so small messages keep an idle leaf
+/// cheap.
 const LEAF_MESSAGE_BYTES: usize = 8 << 10;
 const LEAF_MESSAGE_BYTES_MAX: usize = 32 << 10;
 const LEAF_READ_BYTES: usize = 4 << 10;
-/// Keeps proxies from closing idle streams (nginx: 60 s).
+/// Pings at this interval keep proxies from closing idle streams, as nginx does after 60 s.
 const PING_INTERVAL: Duration = Duration::from_secs(25);
 
 /// Reads and writes a stream of bytes as WebSocket messages. Message boundaries have no meaning.
 pub struct WebSocket<S> {
     inner: WebSocketStream<S>,
+    /// The largest message to send.
     message_bytes: usize,
-    /// Unread rest of the last message.
+    /// The unread rest of the last message.
     arrived: Bytes,
     pings: Interval,
     ping: Ping,
 }
 
+/// How far the current ping has got.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ping {
     Idle,
+    /// The timer has fired, and the ping waits for room in the write buffer.
     Due,
+    /// The ping is in the write buffer, and waits for a flush.
     Queued,
 }
 
@@ -49,6 +55,7 @@ impl<S> fmt::Debug for WebSocket<S> {
     }
 }
 
+/// The limits of a stream between two peers.
 pub(super) fn limits() -> WebSocketConfig {
     WebSocketConfig::default()
         .max_message_size(Some(MESSAGE_BYTES_MAX))
@@ -57,6 +64,7 @@ pub(super) fn limits() -> WebSocketConfig {
         .max_write_buffer_size(WRITE_BYTES_MAX)
 }
 
+/// The limits of a stream between a leaf and its origin.
 pub(super) fn leaf_limits() -> WebSocketConfig {
     WebSocketConfig::default()
         .max_message_size(Some(LEAF_MESSAGE_BYTES_MAX))
@@ -67,26 +75,31 @@ pub(super) fn leaf_limits() -> WebSocketConfig {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
+    /// Wraps a peer's upgraded connection. `early` holds the bytes that were read past the HTTP request.
     pub(super) async fn accepted(stream: S, early: Bytes) -> Self {
         Self::new(WebSocketStream::from_partially_read(stream, early.into(), Role::Server, Some(limits())).await)
     }
 
+    /// Like [`Self::accepted`], with the limits for a leaf.
     pub(super) async fn accepted_leaf(stream: S, early: &[u8]) -> Self {
         let limits = Some(leaf_limits());
-        Self::of_leaf(WebSocketStream::from_partially_read(stream, early.to_vec(), Role::Server, limits).await)
+        let inner = WebSocketStream::from_partially_read(stream, early.to_vec(), Role::Server, limits).await;
+        Self::with_leaf_messages(inner)
     }
 
-    pub(super) fn of_leaf(inner: WebSocketStream<S>) -> Self {
+    pub(super) fn with_leaf_messages(inner: WebSocketStream<S>) -> Self {
         Self { message_bytes: LEAF_MESSAGE_BYTES, ..Self::new(inner) }
     }
 
     pub(super) fn new(inner: WebSocketStream<S>) -> Self {
         let mut pings = interval(PING_INTERVAL);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Without this, the first tick would come at once.
         pings.reset();
         Self { inner, message_bytes: MESSAGE_BYTES, arrived: Bytes::new(), pings, ping: Ping::Idle }
     }
 
+    /// Sends a ping whenever one is due. Reads drive this, since an idle stream has no writes.
     fn poll_ping(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         if self.pings.poll_tick(context).is_ready() {
             self.ping = Ping::Due;
@@ -107,8 +120,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocket<S> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if let Poll::Ready(Err(error)) = self.poll_ping(context) {
-            return Poll::Ready(io_error(error));
+            return Poll::Ready(ignore_close(error));
         }
+
         while self.arrived.is_empty() {
             match ready!(Pin::new(&mut self.inner).poll_next(context)) {
                 Some(Ok(Message::Binary(bytes))) => self.arrived = bytes,
@@ -121,9 +135,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocket<S> {
                     )));
                 }
                 Some(Ok(Message::Close(_))) | None => return Poll::Ready(Ok(())),
-                Some(Err(error)) => return Poll::Ready(io_error(error)),
+                Some(Err(error)) => return Poll::Ready(ignore_close(error)),
             }
         }
+
         let taken = self.arrived.len().min(into.remaining());
         into.put_slice(&self.arrived[..taken]);
         self.arrived.advance(taken);
@@ -135,27 +150,36 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocket<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let taken = bytes.len().min(self.message_bytes);
         if let Err(error) = ready!(Pin::new(&mut self.inner).poll_ready(context)) {
-            return Poll::Ready(io_error(error).and(Err(io::ErrorKind::BrokenPipe.into())));
+            return Poll::Ready(Err(write_error(error)));
         }
+
         let message = Message::Binary(Bytes::copy_from_slice(&bytes[..taken]));
         match Pin::new(&mut self.inner).start_send(message) {
             Ok(()) => Poll::Ready(Ok(taken)),
-            Err(error) => Poll::Ready(io_error(error).and(Err(io::ErrorKind::BrokenPipe.into()))),
+            Err(error) => Poll::Ready(Err(write_error(error))),
         }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_flush(context).map(|done| done.or_else(io_error))
+        Pin::new(&mut self.inner).poll_flush(context).map(|done| done.or_else(ignore_close))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_close(context).map(|done| done.or_else(io_error))
+        Pin::new(&mut self.inner).poll_close(context).map(|done| done.or_else(ignore_close))
     }
 }
 
-/// Maps any close, clean or not, to end of stream.
+/// Converts the error of a write, for which a closed connection is a broken pipe.
+fn write_error(error: Error) -> io::Error {
+    match ignore_close(error) {
+        Ok(()) => io::ErrorKind::BrokenPipe.into(),
+        Err(error) => error,
+    }
+}
+
+/// Converts `error`, except that any close, clean or not, is `Ok` and stands for the end of the stream.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are invalid data")]
-fn io_error(error: Error) -> io::Result<()> {
+fn ignore_close(error: Error) -> io::Result<()> {
     match error {
         Error::ConnectionClosed
         | Error::AlreadyClosed

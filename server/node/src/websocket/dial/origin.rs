@@ -11,14 +11,14 @@ use knot_netcheck::proxy::Proxy;
 use rustls::pki_types::InvalidDnsNameError;
 use tokio_tungstenite::tungstenite::error::{Error, ProtocolError};
 
-use super::{DialError, Dialer, connect_first_hop};
+use super::{DialError, Dialer, Scheme, connect_first_hop};
 use crate::address::HostPort;
 use crate::endpoint::{Endpoint, WebSocketUrl};
 use crate::net::{BoxedStream, Network};
 use crate::websocket::LEAF_PATH;
 use crate::websocket::frames::{WebSocket, leaf_limits};
 
-/// Of the HTTP API.
+/// The default port of the HTTP API.
 const DEFAULT_PORT: u16 = 3_000;
 
 /// The base URL of a server's HTTP API.
@@ -31,26 +31,34 @@ pub struct OriginUrl {
 }
 
 impl OriginUrl {
-    /// Omits the scheme's default port.
+    /// The host and port as a URL spells them, which omits the scheme's default port.
     #[must_use]
     pub fn authority(&self) -> String {
         let text = self.at.host.to_string();
         text.strip_suffix(if self.is_tls { ":443" } else { ":80" }).unwrap_or(&text).to_owned()
     }
 
-    /// A URL without a port means 443 or 80, where knot does not listen by default.
+    fn scheme(&self) -> Scheme {
+        if self.is_tls { Scheme::Https } else { Scheme::Http }
+    }
+
+    /// Explains a failed connect. A URL without a port means 443 or 80, where knot does not listen by default, so it
+    /// gets a hint.
     fn explain_unreachable(&self, error: &io::Error) -> OriginError {
-        if self.at.host.port() != if self.is_tls { 443 } else { 80 } {
+        let implied_port = if self.is_tls { 443 } else { 80 };
+        if self.at.host.port() != implied_port {
             return OriginError::Unreachable(error.to_string());
         }
+
         let at = WebSocketUrl { host: HostPort::new(self.at.host.host(), DEFAULT_PORT), ..self.at.clone() };
         let usual = Self { is_tls: self.is_tls, at };
         OriginError::Unreachable(format!("{error}; knot's default port is {DEFAULT_PORT}, try {usual}"))
     }
 
+    /// Suggests the other scheme, after the server has answered in an unexpected protocol.
     fn explain_scheme(&self) -> OriginError {
-        let (spoken, other) =
-            (if self.is_tls { "TLS" } else { "plain HTTP" }, Self { is_tls: !self.is_tls, ..self.clone() });
+        let spoken = if self.is_tls { "TLS" } else { "plain HTTP" };
+        let other = Self { is_tls: !self.is_tls, ..self.clone() };
         OriginError::NotKnot(format!("it does not speak {spoken}, try {other}"))
     }
 }
@@ -65,8 +73,12 @@ impl FromStr for OriginUrl {
             Some(("http", rest)) => (false, 80, rest),
             _ => return Err(invalid()),
         };
+
+        // The parser of peer addresses validates the path. It knows only TLS, so the host is parsed again with this
+        // scheme's default port.
         let Ok(Endpoint::WebSocket(at)) = format!("https://{rest}").parse() else { return Err(invalid()) };
-        let host = HostPort::parse(rest.split('/').next().unwrap_or(rest), port).map_err(|_| invalid())?;
+        let authority = rest.split('/').next().unwrap_or(rest);
+        let host = HostPort::parse(authority, port).map_err(|_| invalid())?;
         Ok(Self { is_tls, at: WebSocketUrl { host, ..at } })
     }
 }
@@ -98,26 +110,28 @@ impl Dialer {
     /// Opens a leaf's WebSocket. The caller sets the deadline.
     pub async fn dial_origin<N: Network>(&self, network: &N, url: &OriginUrl) -> Result<BoxedStream, OriginError> {
         let (proxy, stream) = self.connect_towards(network, url).await?;
-        let (route, path) =
-            (self.route(&url.at.host, proxy.as_ref(), url.is_tls), format!("{}{LEAF_PATH}", url.at.prefix));
+
+        let route = self.route(&url.at.host, proxy.as_ref(), url.scheme());
+        let path = format!("{}{LEAF_PATH}", url.at.prefix);
         let opened = route.open_websocket(stream, &path, None, leaf_limits()).await;
-        Ok(Box::new(WebSocket::of_leaf(opened.map_err(|error| explain_stage(error, url))?)))
+        let socket = opened.map_err(|error| explain_stage(error, url))?;
+        Ok(Box::new(WebSocket::with_leaf_messages(socket)))
     }
 
     /// Opens a connection for HTTP.
     pub async fn connect_origin<N: Network>(&self, network: &N, url: &OriginUrl) -> Result<BoxedStream, OriginError> {
         let (proxy, stream) = self.connect_towards(network, url).await?;
-        let opened = self.route(&url.at.host, proxy.as_ref(), url.is_tls).open(stream).await;
+        let opened = self.route(&url.at.host, proxy.as_ref(), url.scheme()).open(stream).await;
         Ok(Box::new(opened.map_err(|error| explain_stage(error, url))?))
     }
 
-    /// Opens TCP to the origin, or to the proxy that it returns.
+    /// Opens a TCP connection to the origin or to its proxy. Also returns that proxy.
     async fn connect_towards<N: Network>(
         &self,
         network: &N,
         url: &OriginUrl,
     ) -> Result<(Option<Proxy>, Box<dyn Pipe>), OriginError> {
-        let proxy = self.proxy(&url.at.host, url.is_tls).map_err(|error| OriginError::Proxy(error.to_string()))?;
+        let proxy = self.proxy(&url.at.host, url.scheme()).map_err(|error| OriginError::Proxy(error.to_string()))?;
         match connect_first_hop(network, proxy.as_ref(), &url.at.host, None).await {
             Ok(stream) => Ok((proxy, stream)),
             Err(DialError::Connect(error)) => Err(url.explain_unreachable(&error)),
@@ -135,6 +149,7 @@ fn explain_stage(error: StageError, url: &OriginUrl) -> OriginError {
         StageError::Upgrade(Error::Protocol(ProtocolError::HandshakeIncomplete)) => {
             OriginError::Unreachable("the connection was closed".to_owned())
         }
+        // An answer that is not HTTP suggests that the port expects TLS.
         StageError::Upgrade(_) if !url.is_tls => url.explain_scheme(),
         StageError::Upgrade(error) => OriginError::NotKnot(error.to_string()),
     }
@@ -143,6 +158,7 @@ fn explain_stage(error: StageError, url: &OriginUrl) -> OriginError {
 fn explain_tls(error: io::Error, url: &OriginUrl) -> OriginError {
     match rustls_error(&error) {
         Some(rustls::Error::InvalidCertificate(_)) => {
+            // The verifier words its refusals for peers, while a leaf has its own section in the configuration.
             let why = DialError::from(StageError::Tls(error)).to_string().replacen("its certificate", "it", 1);
             OriginError::Certificate(why.replace("[server.cluster.tls]", "[server.origin.tls]"))
         }
@@ -154,21 +170,26 @@ fn explain_tls(error: io::Error, url: &OriginUrl) -> OriginError {
     }
 }
 
+/// Explains a response other than `101 Switching Protocols`.
 fn explain_response<B>(response: &Response<B>) -> OriginError {
     let status = response.status();
-    let target = response.headers().get(LOCATION).and_then(|target| target.to_str().ok()?.parse::<Uri>().ok());
+    if status.is_server_error() && status != StatusCode::NETWORK_AUTHENTICATION_REQUIRED {
+        return OriginError::Unreachable(format!("HTTP {status}"));
+    }
+
+    if status.is_redirection() {
+        let target = response.headers().get(LOCATION).and_then(|target| target.to_str().ok()?.parse::<Uri>().ok());
+        let host = target.as_ref().and_then(Uri::host).unwrap_or("another page");
+        return OriginError::NotKnot(format!("it redirects to {host:.253}, as a captive portal does"));
+    }
+
     OriginError::NotKnot(match status {
-        _ if status.is_redirection() => {
-            let host = target.as_ref().and_then(Uri::host).unwrap_or("another page");
-            format!("it redirects to {host:.253}, as a captive portal does")
-        }
         StatusCode::OK | StatusCode::NETWORK_AUTHENTICATION_REQUIRED => {
             "it sends a web page, as a captive portal does".to_owned()
         }
         StatusCode::UPGRADE_REQUIRED => "a reverse proxy does not forward WebSockets".to_owned(),
         StatusCode::UNAUTHORIZED => format!("HTTP {status}, as from a knot version without leaves"),
         StatusCode::CONFLICT => "it is a leaf itself".to_owned(),
-        _ if status.is_server_error() => return OriginError::Unreachable(format!("HTTP {status}")),
         _ => format!("HTTP {status}"),
     })
 }

@@ -20,7 +20,7 @@ pub struct HostPort {
 }
 
 impl HostPort {
-    /// Takes IPv6 without brackets.
+    /// Creates an address without validating it. An IPv6 host has no brackets.
     #[must_use]
     pub fn new(host: &str, port: u16) -> Self {
         Self { host: host.to_owned(), port }
@@ -31,43 +31,44 @@ impl HostPort {
         if let Ok(v6) = text.parse::<Ipv6Addr>() {
             return Ok(Self::new(&v6.to_string(), default_port));
         }
+
         let (host, port) = match text.strip_prefix('[') {
-            Some(rest) => bracketed(rest).ok_or_else(|| wrong(text, default_port))?,
+            Some(rest) => split_bracketed(rest).ok_or_else(|| invalid_address(text, default_port))?,
             None => match text.rsplit_once(':') {
                 Some((host, port)) => (host, Some(port)),
                 None => (text, None),
             },
         };
         let port = match port {
-            Some(port) => port
-                .parse()
-                .ok()
-                .filter(|port| *port != 0)
-                .ok_or_else(|| format!("`{port}` is not a port from 1 to 65535"))?,
+            Some(port) => parse_port(port)?,
             None => default_port,
         };
+
+        // `split_bracketed` has validated an IPv6 host already.
         if text.starts_with('[') {
             return Ok(Self::new(host, port));
         }
         if !is_host(host) {
-            return Err(wrong(text, default_port));
+            return Err(invalid_address(text, default_port));
         }
         if host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
-            // No top-level domain is numeric.
-            let ip = ipv4(host).ok_or_else(|| format!("`{host}` is not an IPv4 address such as `10.0.0.1`"))?;
+            // No top-level domain is numeric, so this cannot be a name.
+            let ip = parse_ipv4(host).ok_or_else(|| format!("`{host}` is not an IPv4 address such as `10.0.0.1`"))?;
             return Ok(Self::new(&ip.to_string(), port));
         }
         Ok(Self::new(host, port))
     }
 
-    /// Also accepts `:3000` for all interfaces, and port 0.
+    /// Parses an address to bind. Unlike [`Self::parse`], it also accepts `:3000` for all interfaces, and port 0.
     pub fn parse_local(text: &str, default_port: u16) -> Result<Self, String> {
         if let Some(host) = text.strip_suffix(":0")
             && text.parse::<Ipv6Addr>().is_err()
         {
+            // `parse` rejects port 0, so the host is validated with another port.
             let any = Self::parse_local(&format!("{host}:1"), default_port)?;
             return Ok(Self { port: 0, ..any });
         }
+
         match text.strip_prefix(':') {
             Some(port) if !port.contains(':') => Self::parse(&format!("0.0.0.0:{port}"), default_port),
             _ => Self::parse(text, default_port),
@@ -86,7 +87,7 @@ impl HostPort {
         self.port
     }
 
-    /// `None` if the host is a name. Does not resolve it.
+    /// The host as an IP address, or `None` if it is a name. It does not resolve the name.
     #[must_use]
     pub fn ip(&self) -> Option<IpAddr> {
         self.host.parse().ok()
@@ -128,54 +129,89 @@ impl From<SocketAddr> for HostPort {
 #[must_use]
 pub fn first_address() -> IpAddr {
     // Documentation addresses (RFC 5737, RFC 3849) follow the default route.
-    let v4 = source_towards((Ipv4Addr::UNSPECIFIED, 0).into(), (Ipv4Addr::new(192, 0, 2, 1), 9).into());
-    let v6 = || {
-        source_towards((Ipv6Addr::UNSPECIFIED, 0).into(), (Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9).into())
-    };
-    v4.or_else(v6).or_else(address_on_a_network).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+    source_towards(Ipv4Addr::new(192, 0, 2, 1).into())
+        .or_else(|| source_towards(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()))
+        .or_else(address_on_a_network)
+        .unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
+/// Finds an address of a machine that has no default route.
 fn address_on_a_network() -> Option<IpAddr> {
-    let found = os::routed_networks().into_iter().find_map(|network| {
+    for network in os::routed_networks() {
         let first_host = Ipv4Addr::from(network.to_bits().wrapping_add(1));
-        source_towards((Ipv4Addr::UNSPECIFIED, 0).into(), (first_host, 9).into())
-    });
-    let is_routable = |ip: &Ipv6Addr| !ip.is_loopback() && !ip.is_unicast_link_local();
-    found.or_else(|| os::interface_addresses().into_iter().find(is_routable).map(IpAddr::V6))
+        if let Some(source) = source_towards(first_host.into()) {
+            return Some(source);
+        }
+    }
+
+    let routable = os::interface_addresses().into_iter().find(|ip| !ip.is_loopback() && !ip.is_unicast_link_local());
+    routable.map(IpAddr::V6)
 }
 
-fn source_towards(from: SocketAddr, to: SocketAddr) -> Option<IpAddr> {
-    let socket = UdpSocket::bind(from).ok()?;
-    socket.connect(to).ok()?;
+/// Returns the source address that the kernel would use for `to`, unless that is loopback.
+fn source_towards(to: IpAddr) -> Option<IpAddr> {
+    const DISCARD_PORT: u16 = 9;
+
+    // Connecting a UDP socket chooses the route, and sends nothing.
+    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind(SocketAddr::new(any, 0)).ok()?;
+    socket.connect(SocketAddr::new(to, DISCARD_PORT)).ok()?;
+
     let ip = socket.local_addr().ok()?.ip();
-    (!ip.is_loopback() && !ip.is_unspecified()).then_some(ip)
+    if ip.is_loopback() || ip.is_unspecified() { None } else { Some(ip) }
 }
 
-fn wrong(text: &str, default_port: u16) -> String {
+fn invalid_address(text: &str, default_port: u16) -> String {
     format!("`{text}` is not an address such as `knot1.internal:{default_port}` or `[::1]:{default_port}`")
 }
 
-fn bracketed(rest: &str) -> Option<(&str, Option<&str>)> {
-    let (host, tail) = rest.split_once(']')?;
-    host.parse::<Ipv6Addr>().ok()?;
-    match tail.strip_prefix(':') {
-        Some(port) => Some((host, Some(port))),
-        None => tail.is_empty().then_some((host, None)),
+fn parse_port(text: &str) -> Result<u16, String> {
+    match text.parse::<u16>() {
+        Ok(0) | Err(_) => Err(format!("`{text}` is not a port from 1 to 65535")),
+        Ok(port) => Ok(port),
     }
 }
 
-/// Accepts BSD short forms such as `127.1`.
-fn ipv4(text: &str) -> Option<Ipv4Addr> {
-    let is_decimal = |part: &&str| *part == "0" || !part.starts_with('0');
-    let numbers =
-        text.split('.').map(|part| Some(part).filter(is_decimal)?.parse().ok()).collect::<Option<Vec<u32>>>()?;
+/// Splits what follows a `[` into a valid IPv6 host and an optional port.
+fn split_bracketed(rest: &str) -> Option<(&str, Option<&str>)> {
+    let (host, tail) = rest.split_once(']')?;
+    host.parse::<Ipv6Addr>().ok()?;
+
+    if tail.is_empty() {
+        return Some((host, None));
+    }
+    let port = tail.strip_prefix(':')?;
+    Some((host, Some(port)))
+}
+
+/// Parses an IPv4 address, including the short forms of BSD.
+///
+/// Each number is one byte, except that the last fills all remaining bytes. `127.1` is therefore `127.0.0.1`, and
+/// `10.1.258` is `10.1.1.2`.
+fn parse_ipv4(text: &str) -> Option<Ipv4Addr> {
+    let numbers = text.split('.').map(parse_decimal).collect::<Option<Vec<u32>>>()?;
     let (last, leading) = numbers.split_last()?;
-    let left_bits = 32_u32.checked_sub(8 * u32::try_from(leading.len()).ok()?).filter(|bits| *bits > 0)?;
-    let fits = left_bits == 32 || last >> left_bits == 0;
-    let high = leading
-        .iter()
-        .try_fold(0_u32, |high, byte| u8::try_from(*byte).ok().map(|byte| high << 8 | u32::from(byte)))?;
-    fits.then(|| Ipv4Addr::from(high.checked_shl(left_bits).unwrap_or(0) | last))
+    if leading.len() > 3 {
+        return None;
+    }
+
+    let mut octets = last.to_be_bytes();
+    for (octet, number) in octets.iter_mut().zip(leading) {
+        // The last number is too large if it reaches into the byte of a leading one.
+        if *octet != 0 {
+            return None;
+        }
+        *octet = u8::try_from(*number).ok()?;
+    }
+    Some(Ipv4Addr::from(octets))
+}
+
+/// Parses a number without a leading zero, which other programs would read as octal.
+fn parse_decimal(text: &str) -> Option<u32> {
+    if text != "0" && text.starts_with('0') {
+        return None;
+    }
+    text.parse().ok()
 }
 
 fn is_host(text: &str) -> bool {

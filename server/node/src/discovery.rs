@@ -27,13 +27,14 @@ use crate::endpoint::{Endpoint, WebSocketUrl};
 use crate::net::{Network, reaches};
 use crate::websocket::Dialer;
 
-/// No valid address contains a space.
+/// Separates a URL from the IP that it is pinned to. No valid address contains a space.
 const PIN: &str = " at ";
 
 /// What this server knows before it looks up a peer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Home {
     pub(crate) advertised: Vec<Address>,
+    /// The address of the cluster socket, if the server has one.
     pub(crate) bound: Option<SocketAddr>,
     /// The `wss://` peers that members advertise. Each stands for one server, however many gateways lead to it.
     pub(crate) member_urls: BTreeSet<Address>,
@@ -41,25 +42,32 @@ pub(crate) struct Home {
     pub(crate) dialer: Option<Dialer>,
 }
 
-/// The advertised TCP addresses, each with what it resolves to.
-type Resolved<'a> = Vec<(&'a Address, Vec<SocketAddr>)>;
+/// A TCP address that this server advertises, with the result of its lookup.
+struct OwnAddress<'a> {
+    advertised: &'a Address,
+    resolved: Vec<SocketAddr>,
+}
 
 impl Home {
-    /// Fails if `peer` does not resolve.
+    /// Returns one seed for each server that `peer` names. Fails if `peer` does not resolve.
     pub(crate) async fn seeds(&self, network: &impl Network, peer: &Address) -> io::Result<BTreeSet<Address>> {
         let host = match peer.0.parse() {
             Ok(Endpoint::Direct(host)) => host,
             Ok(Endpoint::WebSocket(url)) => return self.seeds_of_url(network, peer, &url).await,
             Err(_) => return Ok([peer.clone()].into()),
         };
-        let own = self.resolve(network).await;
+
+        let own = self.resolve_advertised(network).await;
         if !is_service(peer) {
             return Ok(self.seeds_of(peer, &resolve(network, &host).await?, &own));
         }
+
         let targets: BTreeSet<HostPort> = srv::targets(host.host()).await?.into_iter().collect();
         let lookups = targets.iter().take(SEEDS_MAX).map(|target| async {
+            let absolute = srv::absolute(target);
+            let plain = Address::from(target.to_string().as_str());
+
             // A target that does not resolve stays a seed, and so stays unmet.
-            let (absolute, plain) = (srv::absolute(target), Address::from(target.to_string().as_str()));
             let found = resolve(network, &absolute).await.unwrap_or_default();
             let name = if self.advertised.contains(&plain) { plain } else { absolute.to_string().as_str().into() };
             self.seeds_of(&name, &found, &own)
@@ -70,19 +78,23 @@ impl Home {
     /// Says why connections to an advertised address miss the cluster socket, unless something forwards them.
     pub(crate) async fn mismatch(&self, network: &impl Network) -> Option<String> {
         let bound = self.bound?;
-        self.resolve(network).await.iter().find_map(|(address, found)| mismatch(bound, address, found, is_local))
+        let addresses = self.resolve_advertised(network).await;
+        addresses.iter().find_map(|own| mismatch(bound, own.advertised, &own.resolved, is_local))
     }
 
-    async fn resolve(&self, network: &impl Network) -> Resolved<'_> {
-        let mut resolved = Vec::new();
-        for address in &self.advertised {
-            if let Some(host) = direct(address) {
-                resolved.push((address, resolve(network, &host).await.unwrap_or_default()));
+    async fn resolve_advertised(&self, network: &impl Network) -> Vec<OwnAddress<'_>> {
+        let mut addresses = Vec::new();
+        for advertised in &self.advertised {
+            if let Some(host) = direct(advertised) {
+                let resolved = resolve(network, &host).await.unwrap_or_default();
+                addresses.push(OwnAddress { advertised, resolved });
             }
         }
-        resolved
+        addresses
     }
 
+    /// Returns the seeds of a `wss://` peer, without comparing them with this server's addresses.
+    ///
     /// A gateway routes by name and path, so only a handshake can tell that an address leads to this server.
     async fn seeds_of_url(
         &self,
@@ -94,6 +106,7 @@ impl Home {
         if is_one_server || self.dialer.as_ref().is_some_and(|dialer| dialer.is_proxied(url)) {
             return Ok([peer.clone()].into());
         }
+
         let servers = self.servers(&resolve(network, &url.host).await?);
         if servers.len() <= 1 {
             return Ok([peer.clone()].into());
@@ -101,34 +114,46 @@ impl Home {
         Ok(servers.iter().take(SEEDS_MAX).map(|server| pin(peer, server.ip())).collect())
     }
 
-    fn seeds_of(&self, name: &Address, found: &[SocketAddr], own: &Resolved<'_>) -> BTreeSet<Address> {
-        // Behind a NAT without hairpinning, no connection can tell a server that an address is its own.
-        let as_advertised = |server: &SocketAddr| {
-            let is_it = |at: &[SocketAddr]| at.contains(server) && self.servers(at).len() == 1;
-            let own = own.iter().find(|(_, at)| !server.ip().is_loopback() && is_it(at));
-            own.map(|(address, _)| (*address).clone())
-        };
+    /// Returns the seeds of a TCP peer, whose `name` has resolved to `found`.
+    fn seeds_of(&self, name: &Address, found: &[SocketAddr], own: &[OwnAddress<'_>]) -> BTreeSet<Address> {
         let servers = self.servers(found);
-        let spelled = |server: &SocketAddr| match servers.len() {
-            1 => name.clone(),
-            _ => server.to_string().as_str().into(),
-        };
-        if servers.is_empty() || servers.len() == 1 && self.advertised.contains(name) {
+        let is_one_server = servers.len() == 1;
+        if servers.is_empty() || (is_one_server && self.advertised.contains(name)) {
             return [name.clone()].into();
         }
-        servers.iter().take(SEEDS_MAX).map(|server| as_advertised(server).unwrap_or_else(|| spelled(server))).collect()
+
+        let seeds = servers.iter().take(SEEDS_MAX).map(|server| match self.advertised_as(*server, own) {
+            Some(advertised) => advertised,
+            None if is_one_server => name.clone(),
+            None => Address::from(server.to_string().as_str()),
+        });
+        seeds.collect()
     }
 
-    /// One address for each server. A dual-stack server has one in each family, so only the larger family counts.
+    /// Returns this server's advertised address that resolves to `server` and to no other server.
+    ///
+    /// Behind a NAT without hairpinning, no connection can tell a server that an address is its own.
+    fn advertised_as(&self, server: SocketAddr, own: &[OwnAddress<'_>]) -> Option<Address> {
+        if server.ip().is_loopback() {
+            return None;
+        }
+
+        let found = own.iter().find(|own| own.resolved.contains(&server) && self.servers(&own.resolved).len() == 1)?;
+        Some(found.advertised.clone())
+    }
+
+    /// Keeps one address for each server. A dual-stack server has one in each family, so only the larger family counts.
     fn servers(&self, found: &[SocketAddr]) -> BTreeSet<SocketAddr> {
         // /etc/hosts often adds a loopback address to the machine's own name.
         let has_remote = found.iter().any(|address| !address.ip().is_loopback());
         let usable = found.iter().filter(|address| !has_remote || !address.ip().is_loopback());
         let (v4, v6): (BTreeSet<SocketAddr>, BTreeSet<_>) = usable.partition(|address| address.is_ipv4());
+
         // The resolver lists the family first that this machine can route.
         let prefers_v4 =
             self.bound.is_some_and(|bound| bound.is_ipv4()) || found.first().is_some_and(SocketAddr::is_ipv4);
-        if (v4.len(), prefers_v4) > (v6.len(), !prefers_v4) { v4 } else { v6 }
+        let takes_v4 = if v4.len() == v6.len() { prefers_v4 } else { v4.len() > v6.len() };
+        if takes_v4 { v4 } else { v6 }
     }
 }
 
@@ -139,22 +164,28 @@ fn pin(url: &Address, ip: IpAddr) -> Address {
 
 /// Splits a seed into its address and the IP that it is [pinned](pin) to.
 pub(crate) fn unpin(seed: &Address) -> (&str, Option<IpAddr>) {
-    let pinned = seed.0.split_once(PIN).and_then(|(url, ip)| Some((url, Some(ip.parse().ok()?))));
-    pinned.unwrap_or((&seed.0, None))
+    if let Some((url, ip)) = seed.0.split_once(PIN)
+        && let Ok(ip) = ip.parse::<IpAddr>()
+    {
+        return (url, Some(ip));
+    }
+    (&seed.0, None)
 }
 
 /// Whether `seed` is a numeric or pinned spelling of `endpoint`, whose name resolves to `at`.
 pub(crate) fn is_alias(seed: &Address, endpoint: &Endpoint, at: SocketAddr) -> bool {
-    match (unpin(seed), endpoint) {
-        ((seed, None), Endpoint::Direct(_)) => seed.parse() == Ok(at),
-        ((url, Some(ip)), Endpoint::WebSocket(own)) => {
-            let is_same = |url: &WebSocketUrl| SocketAddr::new(ip, url.host.port()) == at && url.prefix == own.prefix;
-            url.parse::<Endpoint>().is_ok_and(|url| url.websocket().is_some_and(is_same))
+    let (address, pinned_ip) = unpin(seed);
+    match endpoint {
+        Endpoint::Direct(_) => pinned_ip.is_none() && address.parse() == Ok(at),
+        Endpoint::WebSocket(own) => {
+            let Some(ip) = pinned_ip else { return false };
+            let Ok(Endpoint::WebSocket(url)) = address.parse::<Endpoint>() else { return false };
+            SocketAddr::new(ip, url.host.port()) == at && url.prefix == own.prefix
         }
-        ((_, None), Endpoint::WebSocket(_)) | ((_, Some(_)), Endpoint::Direct(_)) => false,
     }
 }
 
+/// Whether `peer` names an SRV record.
 pub(crate) fn is_service(peer: &Address) -> bool {
     direct(peer).is_some_and(|host| srv::is_service(host.host()))
 }
@@ -162,40 +193,51 @@ pub(crate) fn is_service(peer: &Address) -> bool {
 /// Whether `peer` is spelled so that it can only mean this machine.
 pub(crate) fn names_this_machine(peer: &Address, server_name: &str) -> bool {
     let Ok(endpoint) = peer.0.parse::<Endpoint>() else { return false };
-    let (host, system) = (endpoint.host(), rustix::system::uname());
-    let own = [server_name, system.nodename().to_str().unwrap_or_default()];
+    let host = endpoint.host();
     match host.ip() {
         Some(ip) => is_local(SocketAddr::new(ip, 0)),
-        None => host.is_loopback() || own.iter().any(|name| name.split('.').next() == host.host().split('.').next()),
+        None => host.is_loopback() || is_own_name(host.host(), server_name),
     }
 }
 
+/// Whether the first label of `host` is that of the server's name or of the machine's host name.
+pub(crate) fn is_own_name(host: &str, server_name: &str) -> bool {
+    let system = rustix::system::uname();
+    let own = [server_name, system.nodename().to_str().unwrap_or_default()];
+    own.iter().any(|name| name.split('.').next() == host.split('.').next())
+}
+
+/// Says why connections to `advertised`, which resolves to `found`, miss a socket at `bound`.
 fn mismatch(
     bound: SocketAddr,
     advertised: &Address,
     found: &[SocketAddr],
     is_local: impl Fn(SocketAddr) -> bool,
 ) -> Option<String> {
-    let all = |holds: &dyn Fn(SocketAddr) -> bool| !found.is_empty() && found.iter().copied().all(holds);
     let (why, instead) = if bound.ip().is_loopback() && !direct(advertised)?.is_loopback() {
         ("which only this machine can reach", "0.0.0.0")
-    } else if all(&|address| !reaches(bound, address)) {
+    } else if found.is_empty() {
+        return None;
+    } else if found.iter().all(|address| !reaches(bound, *address)) {
         ("which has the other IP family", "[::]")
-    } else if !bound.ip().is_unspecified() && all(&|address| address.ip() != bound.ip() && is_local(address)) {
+    } else if !bound.ip().is_unspecified() && found.iter().all(|at| at.ip() != bound.ip() && is_local(*at)) {
         ("which is another address of this machine", if bound.is_ipv4() { "0.0.0.0" } else { "[::]" })
     } else {
         return None;
     };
+
     let port = bound.port();
     Some(format!(
         "this server advertises {advertised} but listens on {bound}, {why}; set `bind_addr` to {instead}:{port}"
     ))
 }
 
+/// Whether the IP of `address` belongs to this machine, as a successful bind shows.
 pub(crate) fn is_local(address: SocketAddr) -> bool {
     UdpSocket::bind((address.ip(), 0)).is_ok()
 }
 
+/// Returns the host and port of a TCP address, or `None` for a URL or an invalid address.
 fn direct(address: &Address) -> Option<HostPort> {
     match address.0.parse().ok()? {
         Endpoint::Direct(host) => Some(host),
@@ -235,7 +277,8 @@ mod tests {
             // An advertised name of several servers does not make them all this server.
             ("10.0.0.9:1 10.0.0.1:1", "10.0.0.9:1 10.0.0.1:1", "10.0.0.1:1 10.0.0.9:1"),
         ] {
-            let made = home.seeds_of(&"all:1".into(), &addresses(found), &vec![(&me, addresses(own))]);
+            let own = [OwnAddress { advertised: &me, resolved: addresses(own) }];
+            let made = home.seeds_of(&"all:1".into(), &addresses(found), &own);
             assert_eq!(made, seeds.split(' ').map(Address::from).collect(), "{found}");
         }
     }

@@ -1,4 +1,4 @@
-//! Peer addresses.
+//! The addresses at which servers accept their peers: `host:port`, or a `wss://` URL.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use knot_engine::Address;
 use crate::address::{CLUSTER_PORT, HostPort};
 
 const TLS_PORT: u16 = 443;
-/// Bounded because addresses are gossiped.
+/// A path prefix has a limit because addresses are gossiped.
 const PREFIX_BYTES_MAX: usize = 128;
 
 /// A parsed address at which a server accepts its peers.
@@ -23,9 +23,9 @@ pub enum Endpoint {
 /// Where to open a WebSocket, without the scheme and the fixed part of the path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WebSocketUrl {
-    /// The certificate must cover this host.
+    /// The host and port to dial. The certificate must cover this host.
     pub host: HostPort,
-    /// Proxy path prefix: empty, or with a leading and no trailing slash.
+    /// The path prefix of a reverse proxy. It is empty, or has a leading and no trailing slash.
     pub prefix: String,
 }
 
@@ -39,7 +39,7 @@ impl Endpoint {
         }
     }
 
-    /// `None` for a direct endpoint.
+    /// The URL, or `None` for a direct endpoint.
     #[must_use]
     pub fn websocket(&self) -> Option<&WebSocketUrl> {
         match self {
@@ -57,15 +57,17 @@ impl FromStr for Endpoint {
         let Some((scheme, rest)) = text.split_once("://") else {
             return HostPort::parse(text, CLUSTER_PORT).map(Self::Direct);
         };
+
         match scheme {
             "wss" | "https" => {
                 let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
                 let prefix = path.trim_end_matches('/');
-                if prefix.len() > PREFIX_BYTES_MAX || !prefix.bytes().all(is_path) {
+                if prefix.len() > PREFIX_BYTES_MAX || !prefix.bytes().all(is_path_byte) {
                     return Err(format!(
                         "`{text}` needs a plain path of at most {PREFIX_BYTES_MAX} bytes, such as `/knot`"
                     ));
                 }
+
                 let host = HostPort::parse(authority, TLS_PORT)
                     .map_err(|_| format!("`{text}` is not an address such as `wss://knot1.internal`"))?;
                 Ok(Self::WebSocket(WebSocketUrl { host, prefix: prefix.to_owned() }))
@@ -78,7 +80,7 @@ impl FromStr for Endpoint {
     }
 }
 
-/// The canonical form.
+/// Prints the canonical form.
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -95,7 +97,7 @@ impl From<&Endpoint> for Address {
 }
 
 impl WebSocketUrl {
-    /// Omits port 443.
+    /// The host and port as a URL spells them, which omits port 443.
     #[must_use]
     pub fn authority(&self) -> String {
         let text = self.host.to_string();
@@ -106,7 +108,7 @@ impl WebSocketUrl {
     }
 }
 
-fn is_path(byte: u8) -> bool {
+fn is_path_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'/' | b'-' | b'_' | b'.' | b'~' | b'%')
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use knot_engine::Faults;
 
-/// A simulated server spawns no threads.
+/// What the simulator controls in a node. A node with hooks spawns no threads.
 #[derive(Clone)]
 pub struct Hooks {
     /// How long the next commit takes.
@@ -23,9 +23,9 @@ pub struct Hooks {
 /// Extra messages for the same peer.
 #[derive(Clone, Debug, Default)]
 pub struct Later {
-    /// Sent on the stream.
+    /// A frame to send on the stream.
     pub frame: Option<Bytes>,
-    /// Sent as a datagram.
+    /// A message to send as a datagram.
     pub datagram: Option<Bytes>,
 }
 

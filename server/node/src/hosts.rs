@@ -14,7 +14,7 @@ pub struct Hosts {
     counts: Arc<Mutex<HashMap<Host, usize>>>,
 }
 
-/// Releases its slot on drop.
+/// One entry of a host, which counts until it is dropped.
 #[derive(Debug)]
 pub struct Counted {
     host: Host,
@@ -22,12 +22,12 @@ pub struct Counted {
 }
 
 impl Hosts {
-    /// Each host may hold up to `per_host_max` entries at once.
+    /// Creates counts that allow each host up to `per_host_max` entries at once.
     pub fn new(per_host_max: usize) -> Self {
         Self { per_host_max, counts: Arc::default() }
     }
 
-    /// `None` at the limit.
+    /// Counts one more entry for the host of `from`. Returns `None` if that host is at its limit.
     pub fn enter(&self, from: IpAddr) -> Option<Counted> {
         let host = host(from);
         let mut counts = self.lock();
@@ -35,6 +35,7 @@ impl Hosts {
         if *count >= self.per_host_max {
             return None;
         }
+
         *count += 1;
         drop(counts);
         Some(Counted { host, hosts: self.clone() })

@@ -1,4 +1,6 @@
-//! Peer streams and connection problems, for display.
+//! The open streams to peers, and recent connection problems.
+//!
+//! The driver records them here, so that the API can show them and tunnels can find their session.
 
 mod addresses;
 
@@ -49,7 +51,7 @@ impl Pipe {
 pub struct Link {
     /// The transport under the session.
     pub pipe: Pipe,
-    /// Set by the handshake.
+    /// The cluster key of the session, once the handshake has agreed on one.
     pub key: Option<KeyId>,
 }
 
@@ -81,7 +83,7 @@ pub struct Stall {
     pub name: String,
     /// When this server noticed.
     pub since: Wall,
-    /// The most specific one, if several apply.
+    /// The reason. If several apply, it is the most specific one.
     pub reason: StallReason,
     /// Since when the data has differed, across reconnects.
     pub differs_since: Option<Instant>,
@@ -111,37 +113,64 @@ impl StallReason {
     }
 }
 
-/// Written by the driver, read by the API.
+/// A shared table of streams and problems. The driver writes it, and the API reads it.
 #[derive(Clone, Debug, Default)]
-pub struct Links(Arc<Mutex<State>>);
+pub struct Links(Arc<Mutex<LinkTable>>);
 
 #[derive(Debug, Default)]
-struct State {
-    streams: HashMap<SessionId, (Link, String, Line)>,
+struct LinkTable {
+    streams: HashMap<SessionId, OpenStream>,
+    /// The latest problem of each address.
     problems: BTreeMap<String, LinkProblem>,
     stalls: Vec<Stall>,
     unmet_peers: usize,
 }
 
+#[derive(Debug)]
+struct OpenStream {
+    link: Link,
+    /// The dialed address, or the remote host.
+    address: String,
+    line: Line,
+}
+
+impl LinkProblem {
+    /// Whether the problem has neither been resolved nor expired.
+    fn is_current(&self, now: Wall) -> bool {
+        self.resolved_at.is_none() && now.0.saturating_sub(self.last.0) < EXPIRY_MS
+    }
+
+    /// Records another failure. It begins a new problem if its error differs, or if a stream has lasted in between.
+    fn on_failure(&mut self, error: String, now: Wall) {
+        let was_stable =
+            self.resolved_at.is_some_and(|resolved_at| now.0.saturating_sub(resolved_at.0) >= STABLE_AFTER_MS);
+        if self.error != error || was_stable {
+            self.error = error;
+            self.since = now;
+        }
+
+        self.resolved_at = None;
+        self.last = now;
+    }
+}
+
 impl Links {
-    /// `None` if the session has no open stream.
+    /// Describes the stream of `session`. Returns `None` if it has no open stream.
     #[must_use]
     pub fn get(&self, session: SessionId) -> Option<Link> {
-        self.state().streams.get(&session).map(|(link, ..)| *link)
+        self.state().streams.get(&session).map(|stream| stream.link)
     }
 
     /// The dialed address, or the remote host.
     #[must_use]
     pub fn address(&self, session: SessionId) -> Option<String> {
-        self.state().streams.get(&session).map(|(_, address, _)| address.clone())
+        self.state().streams.get(&session).map(|stream| stream.address.clone())
     }
 
     /// The problems that occurred recently, and that no successful handshake has followed.
     #[must_use]
     pub fn problems(&self, now: Wall) -> Vec<LinkProblem> {
-        let is_present =
-            |problem: &&LinkProblem| problem.resolved_at.is_none() && now.0.saturating_sub(problem.last.0) < EXPIRY_MS;
-        self.state().problems.values().filter(is_present).cloned().collect()
+        self.state().problems.values().filter(|problem| problem.is_current(now)).cloned().collect()
     }
 
     /// The live members with which replication makes no progress.
@@ -169,17 +198,20 @@ impl Links {
         self.state().problems.remove(address);
     }
 
+    /// Records a new stream, whose handshake is still to come.
     pub(crate) fn opened(&self, session: SessionId, pipe: Pipe, address: String, line: Line) {
-        self.state().streams.insert(session, (Link { pipe, key: None }, address, line));
+        self.state().streams.insert(session, OpenStream { link: Link { pipe, key: None }, address, line });
     }
 
+    /// The handle through which tunnels are opened on `session`.
     pub(crate) fn line(&self, session: SessionId) -> Option<Line> {
-        self.state().streams.get(&session).map(|(.., line)| line.clone())
+        self.state().streams.get(&session).map(|stream| stream.line.clone())
     }
 
+    /// Records the key on which the handshake has agreed.
     pub(crate) fn agreed(&self, session: SessionId, agreed: KeyId) {
-        if let Some((link, ..)) = self.state().streams.get_mut(&session) {
-            link.key = Some(agreed);
+        if let Some(stream) = self.state().streams.get_mut(&session) {
+            stream.link.key = Some(agreed);
         }
     }
 
@@ -194,30 +226,26 @@ impl Links {
         }
     }
 
+    /// Records a failure at `address`. In a full table, a new address replaces the one that failed least recently.
     pub(crate) fn report(&self, address: &str, error: String, now: Wall) {
         let mut state = self.state();
         if let Some(known) = state.problems.get_mut(address) {
-            let is_over = known
-                .resolved_at
-                .take()
-                .is_some_and(|resolved_at| now.0.saturating_sub(resolved_at.0) >= STABLE_AFTER_MS);
-            if known.error != error || is_over {
-                (known.error, known.since) = (error, now);
-            }
-            known.last = now;
+            known.on_failure(error, now);
             return;
         }
+
         if state.problems.len() >= PROBLEMS_MAX {
             let oldest = state.problems.values().min_by_key(|problem| problem.last.0);
             if let Some(oldest) = oldest.map(|problem| problem.address.clone()) {
                 state.problems.remove(&oldest);
             }
         }
+
         let problem = LinkProblem { address: address.to_owned(), error, since: now, last: now, resolved_at: None };
         state.problems.insert(address.to_owned(), problem);
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, LinkTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -15,18 +15,19 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 pub use self::boxed::{BoxedDatagrams, BoxedFuture, BoxedListener, BoxedNetwork, BoxedStream, Duplex};
 use crate::os;
 
-/// About two seconds of gossip at 1,000 servers.
+/// The size of the UDP socket's buffers, which holds about two seconds of gossip at 1,000 servers.
 const DATAGRAM_BUFFER_BYTES: usize = 1 << 20;
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long data to a peer may stay unacknowledged before the kernel closes the connection.
 const USER_TIMEOUT: Duration = Duration::from_secs(20);
-/// Every IP path carries this (RFC 9293, section 3.7.1).
+/// Every IP path carries TCP segments of this size (RFC 9293, section 3.7.1).
 const SMALL_SEGMENT_BYTES: u32 = 536;
 const BACKLOG: i32 = 1_024;
 
 /// A bound UDP socket, real or simulated.
 pub trait Datagrams: Send + Sync + 'static {
-    /// Drops the datagram if the buffer is full.
+    /// Sends a datagram without waiting, and drops it if the buffer is full.
     fn send(&self, bytes: &[u8], to: SocketAddr);
 
     /// Like `send`, but reports why the system refused the datagram.
@@ -95,9 +96,11 @@ impl Network for OsNetwork {
     async fn bind(&self, to: SocketAddr) -> io::Result<Arc<UdpSocket>> {
         let socket = Socket::new(Domain::for_address(to), Type::DGRAM, Some(Protocol::UDP))?;
         dual_stack(&socket, to)?;
-        // Best effort.
+
+        // The socket also works with the system's default sizes, so a failure is ignored.
         let _ = socket.set_recv_buffer_size(DATAGRAM_BUFFER_BYTES);
         let _ = socket.set_send_buffer_size(DATAGRAM_BUFFER_BYTES);
+
         socket.set_nonblocking(true)?;
         socket.bind(&to.into())?;
         UdpSocket::from_std(socket.into()).map(Arc::new)
@@ -163,15 +166,17 @@ impl Listener for OsListener {
 
 /// Whether a socket bound to `bound` has the IP family of `to`. One bound to `[::]` has both.
 pub(crate) fn reaches(bound: SocketAddr, to: SocketAddr) -> bool {
-    bound.is_ipv4() == to.is_ipv4() || bound.is_ipv6() && bound.ip().is_unspecified()
+    let is_dual_stack = bound.is_ipv6() && bound.ip().is_unspecified();
+    is_dual_stack || bound.is_ipv4() == to.is_ipv4()
 }
 
 async fn connect(to: SocketAddr, segment_bytes: Option<u32>) -> io::Result<TcpStream> {
     let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     if let Some(bytes) = segment_bytes {
-        // Best effort. The SYN announces the size, so it also binds the other end.
+        // The SYN announces the size, so it also binds the other end. A failure leaves the usual size.
         let _ = SockRef::from(&socket).set_tcp_mss(bytes);
     }
+
     let stream = socket.connect(to).await?;
     tune_for_servers(&stream)?;
     Ok(stream)
@@ -187,7 +192,7 @@ fn listener(on: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Only `[::]` also accepts IPv4.
+/// Lets a socket on `[::]` accept IPv4 too, and keeps any other IPv6 socket to IPv6.
 fn dual_stack(socket: &Socket, to: SocketAddr) -> io::Result<()> {
     if to.is_ipv6() {
         socket.set_only_v6(!to.ip().is_unspecified())?;
@@ -195,12 +200,14 @@ fn dual_stack(socket: &Socket, to: SocketAddr) -> io::Result<()> {
     Ok(())
 }
 
+/// Sets the options of every connection: no delay, and keepalive.
 fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL).with_retries(3);
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
+/// Like [`tune`], and also lets a stalled connection time out.
 fn tune_for_servers(stream: &TcpStream) -> io::Result<()> {
     tune(stream)?;
     // Keepalive is inactive while data is unacknowledged. This timeout also fires on a zero window, so it is unsuitable

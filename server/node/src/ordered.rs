@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 #[derive(Debug, Default)]
 pub struct Sender<T> {
     value: watch::Sender<T>,
-    /// Dropped after `value`, so that the receivers wake to a closed channel.
+    /// This field is dropped after `value`, so that the receivers wake to a closed channel.
     wake: WakeOnDrop,
 }
 
@@ -22,6 +22,7 @@ pub struct Receiver<T> {
     wake: Arc<Notify>,
 }
 
+/// Wakes the waiting receivers one last time when the sender is dropped.
 #[derive(Debug, Default)]
 struct WakeOnDrop(Arc<Notify>);
 
@@ -71,14 +72,18 @@ impl<T> Receiver<T> {
         self.value.borrow_and_update()
     }
 
-    /// Cancel safe. Fails once the sender is dropped.
+    /// Waits for a value that has not been seen yet. It is cancel safe, and fails once the sender is dropped.
     pub async fn changed(&mut self) -> Result<(), watch::error::RecvError> {
         loop {
+            // The future exists before the value is checked, so a change in between still wakes it.
             let woken = self.wake.notified();
+
             // Unlike `has_changed`, this reports the last value of a closed channel.
             if self.value.borrow_and_update().has_changed() {
                 return Ok(());
             }
+
+            // This call only serves to fail if the channel is closed.
             self.value.has_changed()?;
             woken.await;
         }

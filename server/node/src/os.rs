@@ -35,7 +35,8 @@ mod linux {
     pub fn resident_bytes() -> Option<u64> {
         let status = fs::read_to_string("/proc/self/status").ok()?;
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-        line.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok().map(|kilobytes| kilobytes * 1_024)
+        let kilobytes: u64 = line.trim().strip_suffix(" kB")?.trim().parse().ok()?;
+        Some(kilobytes * 1_024)
     }
 
     /// Closes the connection if sent data stays unacknowledged for `timeout`.
@@ -43,26 +44,28 @@ mod linux {
         SockRef::from(stream).set_tcp_user_timeout(Some(timeout))
     }
 
-    /// Drops the file's clean pages from the page cache. Best effort.
+    /// Asks the kernel to drop the file's clean pages from the page cache. A failure is ignored.
     pub(crate) fn uncache(file: &File) {
         let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
     }
 
-    /// Fills `out` if the page cache has all of it.
+    /// Fills `out` without waiting for the disk. Returns whether the page cache had all of it.
     pub(crate) fn read_cached(file: &File, offset: u64, out: &mut [u8]) -> bool {
         let wanted = out.len();
-        rustix::io::preadv2(file, &mut [io::IoSliceMut::new(out)], offset, rustix::io::ReadWriteFlags::NOWAIT)
-            == Ok(wanted)
+        let read =
+            rustix::io::preadv2(file, &mut [io::IoSliceMut::new(out)], offset, rustix::io::ReadWriteFlags::NOWAIT);
+        read == Ok(wanted)
     }
 
     /// The destinations of the IPv4 routing table.
     pub(crate) fn routed_networks() -> Vec<Ipv4Addr> {
         let table = fs::read_to_string("/proc/net/route").unwrap_or_default();
         let destination = |line: &str| u32::from_str_radix(line.split_whitespace().nth(1)?, 16).ok();
-        // Stored in network byte order.
+        // The first line is a heading, and the addresses are in network byte order.
         table.lines().skip(1).filter_map(destination).map(|network| u32::from_be(network).into()).collect()
     }
 
+    /// The IPv6 addresses of all interfaces.
     pub(crate) fn interface_addresses() -> Vec<Ipv6Addr> {
         let table = fs::read_to_string("/proc/net/if_inet6").unwrap_or_default();
         let address = |line: &str| u128::from_str_radix(line.split_whitespace().next()?, 16).ok();
@@ -88,7 +91,7 @@ mod fallback {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Unknown, so the metric is left out.
+    /// The resident memory is unknown here, so its metric is left out.
     #[must_use]
     pub fn resident_bytes() -> Option<u64> {
         None
@@ -101,12 +104,12 @@ mod fallback {
 
     pub(crate) fn uncache(_: &File) {}
 
-    /// Unknown, so every read goes to a thread that may block.
+    /// The page cache cannot be queried here, so every read goes to a thread that may block.
     pub(crate) fn read_cached(_: &File, _: u64, _: &mut [u8]) -> bool {
         false
     }
 
-    /// Unknown, so a machine without a default route must configure its address.
+    /// The routes are unknown here, so a machine without a default route must configure its address.
     pub(crate) fn routed_networks() -> Vec<Ipv4Addr> {
         Vec::new()
     }

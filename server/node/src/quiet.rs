@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
 
 thread_local! {
+    /// Whether this thread is within [`catch`].
     static IS_EXPECTED: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -17,6 +18,7 @@ pub fn install() {
     }));
 }
 
+/// Runs `work`. If it panics, the hook prints nothing and the result is `None`.
 pub(crate) fn catch<T>(work: impl FnOnce() -> T) -> Option<T> {
     let before = IS_EXPECTED.replace(true);
     let done = catch_unwind(AssertUnwindSafe(work)).ok();

@@ -10,28 +10,33 @@ use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
     "line {line} has the byte 0x{byte:02X}, which is not UTF-8: the text is in a code page such as Windows-1252; save it as UTF-8"
 )]
 pub struct NotText {
-    /// Lines are separated by line feeds.
+    /// The number of the line. Line feeds separate the lines.
     pub line: usize,
-    /// In characters, not bytes.
+    /// The position within the line, in characters rather than bytes.
     pub column: usize,
     /// The first byte of the sequence that is not UTF-8.
     pub byte: u8,
 }
 
-/// Strips a byte order mark. Detects unmarked UTF-16 by assuming an ASCII first character.
+/// Decodes `bytes`, and strips a byte order mark. It detects unmarked UTF-16 by assuming an ASCII first character.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     let (encoding, mark_bytes) = detect(bytes);
     if let Some(text) = encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark_bytes..]) {
         return Ok(text);
     }
+
     // Invalid UTF-16 is read again as UTF-8, from the first byte.
     let bytes = if encoding == UTF_8 { &bytes[mark_bytes..] } else { bytes };
-    std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
-        let (text, rest) = bytes.split_at(error.valid_up_to());
-        let line = 1 + text.iter().filter(|byte| **byte == b'\n').count();
-        let before = text.rsplit(|byte| *byte == b'\n').next().map(String::from_utf8_lossy).unwrap_or_default();
-        NotText { line, column: before.chars().count() + 1, byte: rest.first().copied().unwrap_or_default() }
-    })
+    std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| locate_invalid_byte(bytes, error.valid_up_to()))
+}
+
+fn locate_invalid_byte(bytes: &[u8], offset: usize) -> NotText {
+    let (valid, rest) = bytes.split_at(offset);
+    let line = 1 + valid.iter().filter(|byte| **byte == b'\n').count();
+
+    let start_of_line = valid.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
+    let column = 1 + String::from_utf8_lossy(start_of_line).chars().count();
+    NotText { line, column, byte: rest.first().copied().unwrap_or_default() }
 }
 
 /// The encoding that the first three bytes indicate, and the length of its byte order mark.

@@ -20,7 +20,7 @@ pub struct Transition {
     pub name: String,
     /// Its zone at that time.
     pub zone: String,
-    /// `None` for a new member.
+    /// The previous status, or `None` for a new member.
     pub from: Option<Status>,
     /// The new status.
     pub to: Status,
@@ -28,6 +28,7 @@ pub struct Transition {
     pub at: Wall,
     /// The reason for the change.
     pub evidence: Evidence,
+    /// The names that the witnesses in `evidence` had at that time.
     names: BTreeMap<NodeId, String>,
 }
 
@@ -59,10 +60,12 @@ impl Transition {
             Evidence::TakenOut { by } => format!("removed by {}", self.name_of(by)),
             Evidence::ShutOut => "evicted".to_owned(),
         };
+
         let is_old_news = self.from.is_none() && self.to != Status::Alive;
         if is_old_news { format!("first seen in this state: {why}") } else { why }
     }
 
+    /// Words an accusation, such as "did not answer n2 and n3; last heard here 3.2 s before".
     fn describe(&self, accusation: &Accusation) -> String {
         let Accusation { by, refused, unanswered, unheard_for } = accusation;
         let mut clauses = Vec::new();
@@ -72,12 +75,17 @@ impl Transition {
         if !unanswered.is_empty() {
             clauses.push(format!("did not answer {}", self.names_of(unanswered)));
         }
+
         match by {
+            // An earlier clause has named the reporter already.
             Some(by) if refused.contains(by) || unanswered.contains(by) => {}
             Some(by) => clauses.push(format!("reported by {}", self.name_of(by))),
             None => clauses.push("reporter unknown".to_owned()),
         }
-        clauses.extend(unheard_for.map(|duration| format!("last heard here {} before", format_duration(duration))));
+
+        if let Some(duration) = unheard_for {
+            clauses.push(format!("last heard here {} before", format_duration(*duration)));
+        }
         clauses.join("; ")
     }
 
@@ -102,36 +110,38 @@ fn format_duration(duration: Duration) -> String {
 /// Outcome of the last retirement request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Retirement {
-    /// Not requested, or in progress.
+    /// No retirement was requested, or one is in progress.
     #[default]
     Open,
     /// No peer had all the data in time.
     Refused,
     /// The server has retired from the cluster, and stops.
     Done,
-    /// Interrupted by a shutdown.
+    /// A shutdown has interrupted the retirement.
     Stopped,
 }
 
-/// Written by the driver, read by the API and pages.
+/// The recent status changes of all members. The driver writes them, and the API and the pages read them.
 #[derive(Clone, Debug, Default)]
-pub struct Transitions(Arc<State>);
+pub struct Transitions(Arc<History>);
 
 #[derive(Debug, Default)]
-struct State {
+struct History {
+    /// The transitions, oldest first.
     kept: Mutex<VecDeque<Transition>>,
+    /// How many transitions there have been, including those that are no longer kept.
     count: watch::Sender<u64>,
     retirement: watch::Sender<Retirement>,
 }
 
 impl Transitions {
-    /// Newest first.
+    /// Returns the transitions that satisfy `wanted`, newest first.
     #[must_use]
     pub fn pick(&self, wanted: impl Fn(&Transition) -> bool) -> Vec<Transition> {
         self.kept().iter().rev().filter(|transition| wanted(transition)).cloned().collect()
     }
 
-    /// Newest first.
+    /// Returns the transitions of one member, newest first.
     #[must_use]
     pub fn of(&self, node: NodeId) -> Vec<Transition> {
         self.pick(|transition| transition.node == node)
@@ -159,19 +169,25 @@ impl Transitions {
     pub(crate) fn note(&self, change: MemberChange, at: Wall, name_of: impl Fn(NodeId) -> Option<String>) -> String {
         let transition = Transition::new(change, at, name_of);
         let why = transition.why();
-        {
-            let mut kept = self.kept();
-            let of_it = |other: &Transition| other.node == transition.node;
-            if kept.iter().filter(|other| of_it(other)).count() >= PER_MEMBER_MAX {
-                let oldest = kept.iter().position(of_it);
-                oldest.and_then(|oldest| kept.remove(oldest));
-            } else if kept.len() >= TOTAL_MAX {
-                kept.pop_front();
-            }
-            kept.push_back(transition);
-        }
+
+        self.keep(transition);
         self.0.count.send_modify(|count| *count += 1);
         why
+    }
+
+    /// Appends a transition. A member that flaps displaces its own oldest transition rather than those of others.
+    fn keep(&self, transition: Transition) {
+        let mut kept = self.kept();
+        let of_member = kept.iter().filter(|other| other.node == transition.node).count();
+
+        if of_member >= PER_MEMBER_MAX
+            && let Some(oldest) = kept.iter().position(|other| other.node == transition.node)
+        {
+            kept.remove(oldest);
+        } else if kept.len() >= TOTAL_MAX {
+            kept.pop_front();
+        }
+        kept.push_back(transition);
     }
 
     fn kept(&self) -> MutexGuard<'_, VecDeque<Transition>> {

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::address::HostPort;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The limit of Kubernetes.
+/// Kubernetes allows this many search domains.
 const SEARCH_DOMAINS_MAX: usize = 32;
 
 /// Whether `host` has the form `_service._tcp.domain`.
@@ -24,14 +24,16 @@ pub(super) fn is_service(host: &str) -> bool {
     labels.next().is_some_and(|service| service.starts_with('_')) && matches!(labels.next(), Some("_tcp" | "_udp"))
 }
 
-/// The targets of all priorities, since a server must meet every peer.
+/// Looks up the targets of `service`. It returns those of all priorities, since a server must meet every peer.
 pub(super) async fn targets(service: &str) -> io::Result<Vec<HostPort>> {
     let config = dns::config();
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no SRV record");
+
     for name in candidates(service, &config) {
         for server in dns::name_servers(&config) {
             let asking = timeout(QUERY_TIMEOUT, ask(server, &name));
             match asking.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                // This name has no record, so the next candidate is tried. Only an error moves on to the next server.
                 Ok(targets) if targets.is_empty() => break,
                 Ok(targets) => return Ok(targets),
                 Err(error) => failure = io::Error::new(error.kind(), format!("the SRV lookup failed: {error}")),
@@ -41,37 +43,46 @@ pub(super) async fn targets(service: &str) -> io::Result<Vec<HostPort>> {
     Err(failure)
 }
 
-/// A target is an absolute name (RFC 2782), so a final dot keeps the search domains off it. The resolver would not find
-/// that spelling in /etc/hosts, which it reads first and without search domains.
+/// Adds a final dot to a target. A target is an absolute name (RFC 2782), and the dot keeps the search domains off it.
 pub(super) fn absolute(target: &HostPort) -> HostPort {
+    // The resolver would not find the dotted spelling in /etc/hosts, which it reads first and without search domains.
     if target.ip().is_some() || dns::is_in_hosts_file(target.host()) {
         return target.clone();
     }
     HostPort::new(&format!("{}.", target.host()), target.port())
 }
 
-/// Applies `search` and `ndots` as the system's resolver does.
+/// Lists the names to query, in order. It applies `search` and `ndots` as the system's resolver does.
 fn candidates(service: &str, config: &Config) -> Vec<String> {
     if let Some(absolute) = service.strip_suffix('.') {
         return vec![absolute.to_owned()];
     }
+
     let domains = config.get_last_search_or_domain().take(SEARCH_DOMAINS_MAX);
     let mut names: Vec<String> = domains.map(|domain| format!("{service}.{}", domain.trim_matches('.'))).collect();
     let is_qualified = service.matches('.').count() >= config.ndots as usize;
-    names.insert(if is_qualified { 0 } else { names.len() }, service.to_owned());
+    if is_qualified {
+        names.insert(0, service.to_owned());
+    } else {
+        names.push(service.to_owned());
+    }
     names
 }
 
+/// Asks one name server, over TCP if the reply does not fit a datagram.
 async fn ask(server: SocketAddr, name: &str) -> io::Result<Vec<HostPort>> {
     let query = dns::query(name, TYPE::SRV)?;
     let reply = match dns::over_udp(server, &query).await? {
         Some(reply) => reply,
         None => over_tcp(server, &query).await?,
     };
+
     let reply = Packet::parse(&reply).map_err(invalid)?;
-    if !query.starts_with(&reply.id().to_be_bytes()) || !matches!(reply.rcode(), RCODE::NoError | RCODE::NameError) {
+    let matches_query = query.starts_with(&reply.id().to_be_bytes());
+    if !matches_query || !matches!(reply.rcode(), RCODE::NoError | RCODE::NameError) {
         return Err(io::Error::other(format!("{server} answered {:?}", reply.rcode())));
     }
+
     let targets = reply.answers.iter().filter_map(|record| {
         let RData::SRV(srv) = &record.rdata else { return None };
         HostPort::parse(&format!("{}:{}", srv.target, srv.port), srv.port).ok()
@@ -79,6 +90,7 @@ async fn ask(server: SocketAddr, name: &str) -> io::Result<Vec<HostPort>> {
     Ok(targets.collect())
 }
 
+/// Sends a query over TCP, where each message follows its length in two bytes.
 async fn over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let length = u16::try_from(query.len()).map_err(invalid)?;
     let mut stream = TcpStream::connect(server).await?;

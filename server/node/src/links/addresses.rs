@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use knot_engine::documents::AutomergeDocument;
-use knot_engine::membership::{Member, Status};
+use knot_engine::membership::Status;
 use knot_engine::{Address, Instant, NodeId};
 
-/// A replacement briefly shares the address of its predecessor.
+/// How long a member must have been alive to count. A replacement briefly shares the address of its predecessor.
 const SETTLED_AFTER: Duration = Duration::from_secs(5);
 
 /// An address that several live servers advertise.
@@ -20,37 +20,43 @@ pub struct SharedAddress {
 }
 
 impl SharedAddress {
-    /// Adds ids if names collide.
+    /// The servers' names for display, with their ids if any names are equal.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         let names: BTreeSet<&str> = self.servers.iter().map(|(_, name)| name.as_str()).collect();
-        let is_clear = names.len() == self.servers.len();
-        let show = |(node, name): &(NodeId, String)| if is_clear { name.clone() } else { format!("{name} ({node})") };
-        self.servers.iter().map(show).collect()
+        let are_distinct = names.len() == self.servers.len();
+        self.servers
+            .iter()
+            .map(|(node, name)| if are_distinct { name.clone() } else { format!("{name} ({node})") })
+            .collect()
     }
 }
 
 /// Finds addresses that several members advertise. Ignores members that are evicted, not alive, or only recently alive.
 pub fn shared_addresses(engine: &knot_engine::Engine<AutomergeDocument>, now: Instant) -> Vec<SharedAddress> {
-    let is_settled = |member: &Member| {
-        member.status == Status::Alive
-            && now.since(member.since) >= SETTLED_AFTER
-            && !engine.evicted().contains(&member.record.node)
-    };
     let mut by_address: BTreeMap<Address, BTreeMap<NodeId, String>> = BTreeMap::new();
-    for member in engine.members().filter(is_settled) {
+    for member in engine.members() {
+        let is_settled = member.status == Status::Alive && now.since(member.since) >= SETTLED_AFTER;
+        if !is_settled || engine.evicted().contains(&member.record.node) {
+            continue;
+        }
+
         for address in &member.record.addresses {
             let servers = by_address.entry(address.clone()).or_default();
             servers.insert(member.record.node, member.record.name.clone());
         }
     }
+
     let shared = by_address.into_iter().filter(|(_, servers)| servers.len() > 1);
     shared.map(|(address, servers)| SharedAddress { address, servers: servers.into_iter().collect() }).collect()
 }
 
-/// Addresses where failures are harmless: the server left, moved or is connected otherwise.
+/// Lists the addresses at which a failed connection is harmless: their server has left, has moved, or is connected in
+/// another way.
 pub fn settled_addresses(engine: &knot_engine::Engine<AutomergeDocument>) -> BTreeSet<String> {
-    let (mut connected, mut expected, mut left) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut connected = BTreeSet::new();
+    let mut expected = BTreeSet::new();
+    let mut left = BTreeSet::new();
     for member in engine.members() {
         let addresses = member.record.addresses.iter().cloned();
         if engine.is_direct_to(member.record.node) {
@@ -61,14 +67,13 @@ pub fn settled_addresses(engine: &knot_engine::Engine<AutomergeDocument>) -> BTr
             expected.extend(addresses);
         }
     }
+
     left.extend(engine.departures().vacated().cloned());
-    left.extend(
-        engine
-            .departures()
-            .missing()
-            .filter(|missing| missing.stopped)
-            .flat_map(|missing| missing.record.addresses.iter().cloned()),
-    );
+    for missing in engine.departures().missing().filter(|missing| missing.stopped) {
+        left.extend(missing.record.addresses.iter().cloned());
+    }
+
+    // An address that one server has left still matters if another is expected there.
     let settled = left.difference(&expected).chain(&connected);
     settled.map(ToString::to_string).collect()
 }

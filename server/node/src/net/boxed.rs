@@ -110,6 +110,7 @@ impl Datagrams for BoxedDatagrams {
 
 type Pending<'a, T> = BoxedFuture<'a, io::Result<T>>;
 
+/// [`Network`] with boxed futures and sockets, so that it can be a trait object.
 trait DynNetwork: Send + Sync {
     fn bind(&self, to: SocketAddr) -> Pending<'_, BoxedDatagrams>;
     fn listen(&self, on: SocketAddr) -> Pending<'_, BoxedListener>;
@@ -133,9 +134,10 @@ impl<N: Network> DynNetwork for N {
 
     fn connect(&self, to: SocketAddr, has_small_segments: bool) -> Pending<'_, BoxedStream> {
         Box::pin(async move {
-            let stream = match has_small_segments {
-                true => Network::connect_with_small_segments(self, to).await?,
-                false => Network::connect(self, to).await?,
+            let stream = if has_small_segments {
+                Network::connect_with_small_segments(self, to).await?
+            } else {
+                Network::connect(self, to).await?
             };
             Ok(Box::new(stream) as BoxedStream)
         })
@@ -146,6 +148,7 @@ impl<N: Network> DynNetwork for N {
     }
 }
 
+/// [`Listener`] in a form that can be a trait object.
 trait DynListener: Send {
     fn accept(&mut self) -> Pending<'_, (BoxedStream, SocketAddr)>;
     fn local_addr(&self) -> io::Result<SocketAddr>;
@@ -164,6 +167,7 @@ impl<L: Listener> DynListener for L {
     }
 }
 
+/// [`Datagrams`] in a form that can be a trait object.
 trait DynDatagrams: Send + Sync {
     fn send(&self, bytes: &[u8], to: SocketAddr);
     fn send_checked(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()>;

@@ -43,7 +43,7 @@ number!(
 /// A command for the driver. Execute these in order.
 #[derive(Debug)]
 pub enum Output<D> {
-    /// Best effort.
+    /// Send a datagram. The engine copes with its loss.
     SendDatagram {
         /// The driver resolves it.
         to: Address,
@@ -76,16 +76,16 @@ pub enum Output<D> {
     },
     /// Send a frame, in order.
     SendFrame {
-        /// If closed, discard the frame.
+        /// The session to send on. If it is closed, discard the frame.
         session: SessionId,
         /// At most 1 MiB.
         frame: Bytes,
     },
-    /// Report nothing further, except the end of an underlying circuit.
+    /// Close a session. Report nothing further about it, except the end of an underlying circuit.
     CloseSession {
         /// The session to close.
         session: SessionId,
-        /// For the log.
+        /// The reason, for the log.
         why: &'static str,
     },
     /// Persist `writes` atomically, after all earlier batches.
@@ -124,7 +124,7 @@ pub enum SessionEvent {
         /// The bytes that still wait to be sent on this session.
         queued: usize,
     },
-    /// Closed, or failed to open.
+    /// The session has closed, or has failed to open.
     Closed(crate::membership::Closed),
     /// A session on a circuit wrote (within its credit), read or ended.
     Circuit(Step),
@@ -139,7 +139,7 @@ pub enum StorageEvent {
     Full(BatchId),
     /// An I/O error. The engine acknowledges nothing until restart.
     Failed(BatchId),
-    /// Entries in key order.
+    /// A load has read these entries, in key order.
     Loaded {
         /// The id from [`Output::Load`].
         load: LoadId,
@@ -227,11 +227,11 @@ pub struct ExpiryStatus {
 pub struct CatchUpStatus {
     /// The peer that it fetches from.
     pub from: NodeId,
-    /// A document with a long history can count several times.
+    /// The documents fetched so far. One with a long history can count several times.
     pub documents_fetched: u64,
     /// The documents that this node is known to lack. The repair may find more.
     pub documents_left: u64,
-    /// At the rate so far. `None` until a document has arrived.
+    /// An estimate from the rate so far. `None` until a document has arrived.
     pub time_left: Option<Duration>,
 }
 
@@ -241,9 +241,9 @@ pub struct CatchUpStatus {
 pub struct ZoneBytes {
     /// The zone of the peers.
     pub zone: String,
-    /// Since this node's start.
+    /// The bytes sent since this node's start.
     pub sent: u64,
-    /// Since this node's start.
+    /// The bytes received since this node's start.
     pub received: u64,
 }
 
@@ -304,7 +304,7 @@ pub struct Edited {
     pub replicated: bool,
 }
 
-/// A failed edit has no effect.
+/// Why an edit failed. A failed edit has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EditError {
@@ -329,7 +329,7 @@ pub enum EditError {
     /// Reads continue. Writes resume once space is free.
     #[error("no room on this server's disk")]
     DiskFull,
-    /// Lasts until restart.
+    /// A write to storage has failed. The error lasts until the node restarts.
     #[error("this server's storage has failed")]
     StorageFailed,
     /// A queue is at its limit. Retry later.
@@ -338,7 +338,7 @@ pub enum EditError {
     /// The document is damaged, or its load failed.
     #[error("the stored document cannot be read")]
     Unreadable,
-    /// Also returned when fenced.
+    /// The node has left the cluster, or a duplicate process has fenced it.
     #[error("this server has left the cluster")]
     Left,
 }
@@ -351,14 +351,14 @@ pub struct ReadOptions {
     pub conflicts: bool,
 }
 
-/// A tree of values costs several times as much as their text.
+/// The form in which a read returns the content. A tree of values costs several times as much as their text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum ValueForm {
     Tree,
     /// A string that holds the compact JSON.
     Text,
-    /// Null.
+    /// The read returns null instead of the content.
     Omitted,
 }
 
@@ -369,7 +369,7 @@ pub struct DocumentView {
     pub summary: Summary,
     /// The content, with the winner of each conflict.
     pub value: Value,
-    /// Empty unless requested.
+    /// The fields that have concurrent values. Empty unless the read asked for them.
     pub conflicts: Vec<Conflict>,
 }
 
@@ -386,7 +386,7 @@ pub struct Summary {
     pub revived: bool,
     /// Position in the local change feed.
     pub sequence: u64,
-    /// By the last author's clock.
+    /// The time of the last change, by its author's clock.
     pub modified: Wall,
     /// The length of the document's log.
     pub changes: u32,
@@ -414,7 +414,7 @@ pub enum ReadError {
     /// The document is damaged, or its load failed.
     #[error("the stored document cannot be read")]
     Unreadable,
-    /// The change may still arrive.
+    /// This node lacks the requested change, which may still arrive.
     #[error("the document's history has no such change here")]
     NoVersion,
     /// The requested version needs a change that is quarantined for this reason.
@@ -448,9 +448,9 @@ pub struct HistoryEntry {
     pub node: String,
     /// As passed in [`EditOptions::editor`].
     pub editor: Option<String>,
-    /// In hexadecimal.
+    /// The change's actor, in hexadecimal.
     pub actor: String,
-    /// Counts per actor.
+    /// The change's number among those of its actor.
     pub seq: u64,
     /// Unix milliseconds, by the author's clock.
     pub time: i64,
@@ -486,7 +486,7 @@ pub enum Review {
 pub struct Reviewed {
     /// The change that was reviewed.
     pub change: ChangeHash,
-    /// None if released.
+    /// Why the change is still quarantined. `None` if it was released.
     pub quarantine: Option<Quarantine>,
 }
 
@@ -512,7 +512,7 @@ pub enum ReviewError {
     /// The result could not be stored. Retry once space is free.
     #[error("no room on this server's disk")]
     DiskFull,
-    /// Lasts until restart.
+    /// A write to storage has failed. The error lasts until the node restarts.
     #[error("this server's storage has failed")]
     StorageFailed,
 }
@@ -524,11 +524,11 @@ pub enum Event {
     Edited(EditId, Result<Edited, EditError>),
     /// Answers [`Engine::read`](crate::Engine::read).
     Read(ReadId, Result<DocumentView, ReadError>),
-    /// Oldest first.
+    /// Answers [`Engine::history`](crate::Engine::history), with the oldest change first.
     History(ReadId, Result<Vec<HistoryEntry>, ReadError>),
     /// Answers a read of an earlier version.
     Version(ReadId, Result<VersionView, ReadError>),
-    /// In log order.
+    /// Answers [`Engine::review`](crate::Engine::review), in the order of the log.
     Reviewed(ReadId, Result<Vec<Reviewed>, ReviewError>),
     /// A document's durable state changed.
     Changed(Summary),
@@ -589,7 +589,7 @@ pub enum Event {
         /// The scope whose roots differ.
         scope: Scope,
     },
-    /// The driver should stop.
+    /// Storage has failed, so the driver should stop.
     StorageFailed,
 }
 
@@ -602,7 +602,7 @@ pub struct MemberChange {
     pub name: String,
     /// The zone in the member's record.
     pub zone: String,
-    /// None for a new member.
+    /// The previous status. `None` for a new member.
     pub from: Option<Status>,
     /// The new status.
     pub to: Status,

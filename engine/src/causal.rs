@@ -29,9 +29,11 @@ pub(crate) const DOTS_MAX: usize = 32;
 pub(crate) const NAME_BYTES: usize = 6;
 
 const VERSION: u8 = 1;
+/// The length of the version, the issuer and the key id.
+const HEADER_BYTES: usize = 1 + 2 * size_of::<Tag>();
 const SIGNATURE_BYTES: usize = 12;
 /// What Base64 leaves after the version, issuer, key id, entry count and signature.
-const ENTRIES_BYTES_MAX: usize = TOKEN_BYTES_MAX / 4 * 3 - (1 + 4 + 4 + 1 + SIGNATURE_BYTES);
+const ENTRIES_BYTES_MAX: usize = TOKEN_BYTES_MAX / 4 * 3 - (HEADER_BYTES + 1 + SIGNATURE_BYTES);
 
 /// The document states that a client has written or relied on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,6 +68,7 @@ pub(crate) struct CoveredState {
     pub(crate) dots: Vec<Dot>,
 }
 
+/// Names one change by its actor and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Dot {
     /// The actor's number in the set of purged actors, big-endian.
@@ -109,6 +112,7 @@ impl CausalToken {
                 None => aged.push((age, entry)),
             }
         }
+
         aged.sort_by_key(|(age, _)| Reverse(*age));
         Self { entries: aged.into_iter().map(|(_, entry)| entry).collect() }
     }
@@ -125,7 +129,8 @@ impl CausalToken {
         BASE64URL_NOPAD.encode(&bytes)
     }
 
-    /// Beyond the latest documents, system documents go last: every request depends on the client's session.
+    /// The entries that fit into a token's text. Of those older than the latest [`DOCUMENTS_COVERED`], system documents
+    /// are dropped last, because every request depends on the client's session.
     fn fitting(&self) -> Vec<&CoveredState> {
         let mut kept: Vec<&CoveredState> = self.entries.iter().collect();
         let mut bytes: usize = kept.iter().map(|entry| encode(entry).len()).sum();
@@ -140,25 +145,34 @@ impl CausalToken {
 
 impl Envelope {
     pub(crate) fn decode(text: &str) -> Option<Self> {
-        (text.len() <= TOKEN_BYTES_MAX).then_some(())?;
+        if text.len() > TOKEN_BYTES_MAX {
+            return None;
+        }
+
         let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).ok()?;
-        let (issuer, rest) = bytes.strip_prefix(&[VERSION])?.split_first_chunk()?;
-        let (key, rest) = rest.split_first_chunk()?;
-        let (issuer, key, is_whole) = (*issuer, *key, rest.len() > SIGNATURE_BYTES);
-        is_whole.then_some(Self { issuer, key, bytes })
+        let (&issuer, rest) = bytes.strip_prefix(&[VERSION])?.split_first_chunk()?;
+        let (&key, rest) = rest.split_first_chunk()?;
+        if rest.len() <= SIGNATURE_BYTES {
+            return None;
+        }
+
+        Some(Self { issuer, key, bytes })
     }
 
     /// `None` unless `secret` signed the token.
     pub(crate) fn open(&self, secret: &[u8; 32]) -> Option<CausalToken> {
         let (signed, found) = self.bytes.split_last_chunk::<SIGNATURE_BYTES>()?;
         // Hashes compare in constant time.
-        (blake3::hash(found) == blake3::hash(&signature(secret, signed))).then_some(())?;
-        let (entries, rest) = postcard::take_from_bytes(signed.get(1 + 2 * size_of::<Tag>()..)?).ok()?;
+        if blake3::hash(found) != blake3::hash(&signature(secret, signed)) {
+            return None;
+        }
+
+        let (entries, rest) = postcard::take_from_bytes(signed.get(HEADER_BYTES..)?).ok()?;
         rest.is_empty().then_some(CausalToken { entries })
     }
 }
 
-/// Pads with zeros.
+/// The first `N` bytes, padded with zeros.
 pub(crate) fn prefix<const N: usize>(bytes: &[u8]) -> [u8; N] {
     std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0))
 }

@@ -23,9 +23,9 @@ pub const CIRCUIT_PIECE_BYTES: usize = 16 << 10;
 pub const CIRCUIT_STEP_BYTES_MIN: usize = 1 << 10;
 /// The receiver returns credit after reading this much.
 pub const CIRCUIT_ROOM_BYTES: usize = CIRCUIT_WINDOW_BYTES / 4;
-/// Per node, for carried circuits and for its own.
+/// A node carries at most this many circuits, and has at most as many of its own.
 pub const CIRCUITS_MAX: usize = 256;
-/// Carried circuits per opener, and inbound circuits per carrier.
+/// A node carries at most this many circuits for one opener, and accepts at most as many from one carrier.
 pub const CIRCUITS_OF_ONE_MAX: usize = 32;
 
 /// Identifies a circuit at its opener, its carrier and its target.
@@ -44,7 +44,7 @@ pub struct CircuitId {
 pub enum Step {
     /// Requests or accepts a circuit.
     Open,
-    /// At most [`CIRCUIT_PIECE_BYTES`].
+    /// Carries up to [`CIRCUIT_PIECE_BYTES`] of the session.
     Bytes(Bytes),
     /// Credit: [`CIRCUIT_ROOM_BYTES`] to [`CIRCUIT_WINDOW_BYTES`] on the wire.
     Room(u32),

@@ -11,11 +11,11 @@ use crate::seal::KeyRing;
 pub struct Config {
     /// The node's identity. Keep it across restarts, and never give it to two nodes.
     pub node_key: NodeKey,
-    /// For display. It should be unique, but the id identifies the node.
+    /// The name that people see. It should be unique, but the id identifies the node.
     pub name: String,
     /// The node holds this zone's documents besides the global ones.
     pub zone: String,
-    /// Best first.
+    /// The addresses at which peers can reach the node, best first.
     pub addresses: Vec<Address>,
     /// The software version.
     pub version: String,
@@ -34,7 +34,7 @@ pub struct Config {
 /// Per-node limits on queues and caches.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Pending writes. Beyond it, edits fail as busy and peers' changes are dropped.
+    /// The size of the pending writes. Beyond it, edits fail as busy and peers' changes are dropped.
     pub persist_bytes: usize,
     /// Requests waiting for a load.
     pub waiters: usize,
@@ -46,15 +46,16 @@ pub struct Limits {
     pub orphans: usize,
     /// The total size of the changes with missing dependencies.
     pub orphan_bytes: usize,
-    /// Approximate heap size. Documents of 3 MiB or more do not count; together they may take eight times as much.
+    /// The approximate heap size of the cached documents. Those of 3 MiB or more do not count; together they may take
+    /// eight times as much.
     pub document_cache_bytes: usize,
-    /// Approximate heap size.
+    /// The approximate heap size of the cached logs.
     pub log_cache_bytes: usize,
-    /// Per peer. Beyond it, pushes are dropped.
+    /// The unsent bytes for one peer. Beyond it, pushes are dropped.
     pub peer_queue_bytes: usize,
     /// Edits that wait for replicas.
     pub replica_waits: usize,
-    /// Per repair response; at most half a frame.
+    /// The size of one repair response; at most half a frame.
     pub window_bytes: usize,
     /// Concurrent repair responses.
     pub serves_per_peer: usize,
@@ -86,15 +87,15 @@ impl Default for Limits {
 pub(crate) const ROOT_TICK: Duration = Duration::from_millis(500);
 /// Consecutive mismatches before a repair, which lets pushes arrive first.
 pub(crate) const ROOT_MISMATCHES: u32 = 3;
-/// Repair leaves newer changes to push.
+/// Repair leaves changes that are younger than this to push.
 pub(crate) const RECENT: Duration = Duration::from_secs(1);
-/// A silent pull is abandoned.
+/// A pull that gets no answer for this long is abandoned.
 pub(crate) const PULL_TIMEOUT: Duration = Duration::from_secs(4);
-/// A silent pull stops blocking other pulls.
+/// A pull that gets no answer for this long stops blocking other pulls.
 pub(crate) const PULL_STALLED: Duration = Duration::from_secs(1);
-/// Even an active pull stops blocking other pulls.
+/// A pull that brings no new document for this long stops blocking other pulls, even if it gets answers.
 pub(crate) const PULL_MAX: Duration = Duration::from_secs(120);
-/// Edits fail fast after a full disk.
+/// For this long after the disk was full, edits fail without an attempt to store them.
 pub(crate) const FULL_BACKOFF: Duration = Duration::from_millis(250);
 /// The save interval per [`MEMBERS_SAVED_AT_ONCE`] members, since the table is written whole.
 pub(crate) const MEMBERS_SAVE: Duration = Duration::from_secs(1);

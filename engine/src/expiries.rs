@@ -11,7 +11,7 @@ const EXPIRIES_MAX: usize = 16_384;
 pub struct RecentExpiries(VecDeque<u64>);
 
 impl RecentExpiries {
-    /// Sequence numbers never fall.
+    /// Records an expiry. `sequence` must not be lower than an earlier one, because lookups use a binary search.
     pub fn push(&mut self, sequence: u64) {
         if self.0.len() == EXPIRIES_MAX {
             self.0.pop_front();

@@ -528,8 +528,11 @@ impl PromiseFault {
 }
 
 /// The enabled bugs; none by default.
+///
+/// The simulator also keeps here the thresholds that it lowers. Like the bugs, they need the feature `planted`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
+    /// One bit for each bug: first those of [`Fault`], then those of the other enums.
     bugs: [u64; WORDS],
     nodes_max: Option<u16>,
     slice_increments: Option<u8>,
@@ -550,35 +553,35 @@ impl Faults {
         mixes_versions: false,
     };
 
-    /// Lowers [`JSON_NODES_MAX`] for edits, so that small documents reach it. It needs the feature `planted` too.
+    /// Lowers [`JSON_NODES_MAX`] for edits, so that small documents reach it.
     #[doc(hidden)]
     #[must_use]
     pub const fn with_nodes_max(self, nodes_max: Option<u16>) -> Self {
         Self { nodes_max, ..self }
     }
 
-    /// Likewise lowers the number of increments after which a replay pauses.
+    /// Lowers the number of increments after which a replay pauses.
     #[doc(hidden)]
     #[must_use]
     pub const fn with_slice_increments(self, slice_increments: Option<u8>) -> Self {
         Self { slice_increments, ..self }
     }
 
-    /// Likewise makes about half of the nodes keep their open documents in a full state, and never in the flat form.
+    /// Makes about half of the nodes keep their open documents in a full state, and never in the flat form.
     #[doc(hidden)]
     #[must_use]
     pub const fn with_mixed_forms(self, mixes_forms: bool) -> Self {
         Self { mixes_forms, ..self }
     }
 
-    /// Likewise makes a job prepare every edit and read, as it does for large documents.
+    /// Makes a job prepare every edit and read, as it does for large documents.
     #[doc(hidden)]
     #[must_use]
     pub const fn with_all_prepared(self, prepares_all: bool) -> Self {
         Self { prepares_all, ..self }
     }
 
-    /// Likewise makes about a third of the nodes speak the first version of the wire format, which has no hints.
+    /// Makes about a third of the nodes speak the first version of the wire format, which has no hints.
     #[doc(hidden)]
     #[must_use]
     pub const fn with_mixed_versions(self, mixes_versions: bool) -> Self {
@@ -593,11 +596,14 @@ impl Faults {
     }
 
     pub(crate) fn nodes_max(self) -> usize {
-        self.nodes_max.filter(|_| cfg!(feature = "planted")).map_or(JSON_NODES_MAX, usize::from)
+        match self.nodes_max {
+            Some(nodes_max) if cfg!(feature = "planted") => usize::from(nodes_max),
+            Some(_) | None => JSON_NODES_MAX,
+        }
     }
 
     pub(crate) fn slice_increments(self) -> Option<usize> {
-        self.slice_increments.filter(|_| cfg!(feature = "planted")).map(usize::from)
+        if cfg!(feature = "planted") { self.slice_increments.map(usize::from) } else { None }
     }
 
     pub(crate) const fn forbids_flat_form(self, node: NodeId) -> bool {
@@ -606,9 +612,16 @@ impl Faults {
 
     /// A node with a planted bug in repair uses no hints either, because they would work around most such bugs.
     pub(crate) fn wire_version(self, node: NodeId) -> u16 {
-        let has_bug = || Fault::ALL.iter().any(|fault| fault.area() == Area::Repair && self.has(*fault));
-        let is_earlier = cfg!(feature = "planted") && (self.mixes_versions && node.0[1].is_multiple_of(3) || has_bug());
-        if is_earlier { 1 } else { WIRE_VERSION }
+        if !cfg!(feature = "planted") {
+            return WIRE_VERSION;
+        }
+
+        let plays_earlier_release = self.mixes_versions && node.0[1].is_multiple_of(3);
+        if plays_earlier_release || self.has_bug_in(Area::Repair) { 1 } else { WIRE_VERSION }
+    }
+
+    fn has_bug_in(self, area: Area) -> bool {
+        Fault::ALL.iter().any(|fault| fault.area() == area && self.has(*fault))
     }
 
     pub(crate) const fn prepares_all(self) -> bool {

@@ -50,6 +50,7 @@ macro_rules! hex_id {
     };
 }
 
+/// Splits an id into big-endian words, which compare as its bytes do.
 pub(crate) fn words<const BYTES: usize>(id: &[u8; BYTES]) -> impl Iterator<Item = u64> {
     const { assert!(BYTES.is_multiple_of(size_of::<u64>()), "the last bytes would not count") };
     id.as_chunks().0.iter().map(|word| u64::from_be_bytes(*word))
@@ -138,9 +139,9 @@ impl NodeId {
 /// A range on the ring of node ids. Equal bounds cover the whole ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
-    /// Inclusive.
+    /// The first id in the range.
     pub from: NodeId,
-    /// Exclusive.
+    /// The first id after the range.
     pub to: NodeId,
 }
 
@@ -193,7 +194,7 @@ impl From<&str> for Address {
     }
 }
 
-/// Even if the engine opened the session, odd if the driver accepted it.
+/// Identifies a session. It is even if the engine opened the session, and odd if the driver accepted it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub u64);
 

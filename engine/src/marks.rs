@@ -211,12 +211,14 @@ pub const fn place(name: &str) -> u32 {
     panic!("no such mark is listed in marks.rs")
 }
 
+/// Compares two slices at compile time, where `==` is not available.
 const fn equal(mut one: &[u8], mut other: &[u8]) -> bool {
     while let (Some((a, rest)), Some((b, others))) = (one.split_first(), other.split_first()) {
         if *a != *b {
             return false;
         }
-        (one, other) = (rest, others);
+        one = rest;
+        other = others;
     }
     one.is_empty() && other.is_empty()
 }

@@ -1,7 +1,7 @@
 //! Deterministic randomness. Each component has its own stream, so an extra draw in one does not shift the others, and
 //! failures survive shrinking.
 
-/// Production drivers draw it from the operating system.
+/// The source of all randomness in one run. Production drivers draw it from the operating system.
 pub type Seed = [u8; 32];
 
 /// A reproducible stream of random values: keyed BLAKE3 over a counter.
@@ -42,18 +42,18 @@ impl Random {
         u64::from_le_bytes([a, b, c, d, e, f, g, h])
     }
 
-    /// Zero if `bound` is zero.
+    /// A number below `bound`, or zero if `bound` is zero.
     pub fn below(&mut self, bound: u64) -> u64 {
         let wide = u128::from(self.next_u64()) * u128::from(bound);
         u64::try_from(wide >> 64).unwrap_or(0)
     }
 
-    /// Zero if `len` is zero.
+    /// An index into a slice of length `len`, or zero if `len` is zero.
     pub fn index(&mut self, len: usize) -> usize {
         usize::try_from(self.below(len as u64)).unwrap_or(0)
     }
 
-    /// Fisher-Yates.
+    /// Puts the items into a random order, with the Fisher-Yates shuffle.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             let other = self.index(last + 1);

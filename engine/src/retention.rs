@@ -21,7 +21,7 @@ const ROUNDS_PER_RETENTION: u32 = 16;
 pub struct Retention {
     /// The default for all collections.
     pub history: Duration,
-    /// By collection name, in all scopes.
+    /// The collections that have a retention of their own. A name applies in all scopes.
     pub collections: BTreeMap<String, Duration>,
     /// Latest changes per document to keep at any age.
     pub versions: u32,
@@ -54,7 +54,7 @@ impl Retention {
     }
 }
 
-/// Counters reset on restart.
+/// The progress of trimming, purging and healing on one node. Its counters reset on restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HistoryStatus {
@@ -64,7 +64,7 @@ pub struct HistoryStatus {
     pub held_back_by: Vec<NodeId>,
     /// Present while the node [is joining](crate::Engine::is_joining). Empty for a replacement without seeds.
     pub unmet_seeds: Option<Vec<Address>>,
-    /// Excludes purged documents.
+    /// The changes that this node has trimmed, without those of purged documents.
     pub trimmed_changes: u64,
     /// Tombstones that this node has removed.
     pub purged_documents: u64,
@@ -88,11 +88,11 @@ pub struct Unplaced {
     pub reason: UnplacedReason,
     /// The local value; none for a delete.
     pub value: Option<Value>,
-    /// JSON pointers; empty for the whole document.
+    /// The edited fields, as JSON pointers. Empty for the whole document.
     pub fields: Vec<String>,
     /// Some of the fields are another node's edits, which that node replays if it returns.
     pub awaits_author: bool,
-    /// By the last author's clock.
+    /// The time of the last edit, by its author's clock.
     pub modified: Wall,
     /// The time to live that the last edit gave the document.
     pub ttl: Option<Duration>,
@@ -104,7 +104,7 @@ pub struct Unplaced {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum UnplacedReason {
-    /// Retried once the current document arrives.
+    /// The replay is retried once the current document arrives.
     Pending,
     /// The cluster deleted the document.
     Deleted,
@@ -118,11 +118,11 @@ pub enum UnplacedReason {
 pub struct Damaged {
     /// A node-local id.
     pub number: u64,
-    /// None if its name is lost too.
+    /// The damaged document. `None` if its name is lost too.
     pub document: Option<DocumentId>,
     /// No peer has the damaged changes. False while fetching.
     pub lost: bool,
-    /// Includes dependent changes.
+    /// The number of damaged changes, including those that depend on them.
     pub changes: u32,
     /// What is known of the damage.
     pub kind: DamageKind,
@@ -146,7 +146,7 @@ pub enum DamageKind {
 pub enum Notice {
     /// A stored record failed verification. The document is not served until it is healed.
     Damaged {
-        /// None if its name is lost too.
+        /// The damaged document. `None` if its name is lost too.
         document: Option<DocumentId>,
     },
     /// A damaged document is intact again.
@@ -156,7 +156,7 @@ pub enum Notice {
     },
     /// No peer has the damaged changes.
     Lost {
-        /// None if its name is lost too.
+        /// The damaged document. `None` if its name is lost too.
         document: Option<DocumentId>,
         /// How many changes are gone.
         changes: u32,
@@ -195,12 +195,20 @@ impl Notice {
     }
 }
 
+/// Names a document in a notice. The name is quoted and escaped, since users choose the keys.
+fn name(document: &DocumentId) -> String {
+    format!("document {:?}", document.to_string())
+}
+
+fn name_if_known(document: &Option<DocumentId>) -> String {
+    match document {
+        Some(document) => name(document),
+        None => "a document whose name is lost".to_owned(),
+    }
+}
+
 impl std::fmt::Display for Notice {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Quoted and escaped, since users choose the keys.
-        let name = |document: &DocumentId| format!("document {:?}", document.to_string());
-        let name_if_known =
-            |document: &Option<DocumentId>| document.as_ref().map_or("a document whose name is lost".to_owned(), name);
         match self {
             Self::Damaged { document } => {
                 write!(f, "{} is damaged and is not served until it is restored", name_if_known(document))

@@ -9,28 +9,28 @@ use serde::Serialize;
 pub struct Traffic {
     /// The number of datagrams or frames.
     pub messages: u64,
-    /// Before encryption and compression.
+    /// Their size before encryption and compression.
     pub bytes: u64,
 }
 
 /// Totals since startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Stats {
-    /// By message kind.
+    /// The traffic sent, by kind of message.
     pub sent: BTreeMap<&'static str, Traffic>,
-    /// By message kind.
+    /// The traffic received, by kind of message.
     pub received: BTreeMap<&'static str, Traffic>,
-    /// By reason. Repair or a retry recovers valid data.
+    /// How often something was dropped, by reason. Repair or a retry recovers valid data.
     pub drops: BTreeMap<&'static str, u64>,
     /// Edit requests.
     pub edits: u64,
     /// Requests for a document, its history or an earlier version.
     pub reads: u64,
-    /// Counted once durable.
+    /// This node's own changes that have become durable.
     pub changes_authored: u64,
-    /// Counted once durable.
+    /// The changes of peers that have become durable here.
     pub changes_received: u64,
-    /// Counted once durable.
+    /// The batches that have become durable.
     pub batches: u64,
     /// Repairs that this node started.
     pub repairs: u64,
@@ -55,6 +55,7 @@ impl Stats {
         *self.drops.entry(reason).or_default() += 1;
     }
 
+    /// Copies a total of drops that another part keeps.
     pub(crate) fn dropped_so_far(&mut self, reason: &'static str, count: u64) {
         if count > 0 {
             self.drops.insert(reason, count);

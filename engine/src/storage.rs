@@ -22,7 +22,7 @@ pub enum Table {
 }
 
 impl Table {
-    /// In recovery order.
+    /// All tables, in the order in which a start reads them.
     pub const ALL: [Self; 3] = [Self::Meta, Self::Documents, Self::Changes];
 }
 
@@ -42,9 +42,9 @@ pub struct Write {
 pub struct Query {
     /// The key space to read.
     pub table: Table,
-    /// Inclusive.
+    /// The first key of the range.
     pub start: Bytes,
-    /// Exclusive; empty for unbounded.
+    /// The first key after the range. If it is empty, the range reaches to the end of the table.
     pub end: Bytes,
     /// Stop once keys and values reach this size, after at least one entry.
     pub bytes_max: usize,

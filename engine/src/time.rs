@@ -26,7 +26,7 @@ impl Instant {
         self.0
     }
 
-    /// Saturates at zero.
+    /// The time since `earlier`, or zero if that is later.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
@@ -45,6 +45,16 @@ impl fmt::Display for Instant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{:06}s", self.0 / 1_000_000, self.0 % 1_000_000)
     }
+}
+
+/// Clears a timer that is due, and returns whether it was.
+pub(crate) fn take_due(timer: &mut Option<Instant>, now: Instant) -> bool {
+    timer.take_if(|at| *at <= now).is_some()
+}
+
+/// Sets a timer to `at`, unless it is already set to an earlier time.
+pub(crate) fn schedule_by(timer: &mut Option<Instant>, at: Instant) {
+    *timer = Some(timer.map_or(at, |scheduled| scheduled.min(at)));
 }
 
 /// Unix milliseconds. They are shown to people, and never decide which of two conflicting writes wins. They do order

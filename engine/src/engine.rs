@@ -53,7 +53,7 @@ use crate::seal::{DatagramDrop, Datagrams, KeyRing};
 use crate::sometimes;
 use crate::stats::Stats;
 use crate::storage::Table;
-use crate::time::{Instant, Wall};
+use crate::time::{Instant, Wall, take_due};
 use crate::wire::Frame;
 
 use self::absences::Absences;
@@ -119,18 +119,20 @@ pub struct Engine<D> {
     faults: Faults,
     node: NodeId,
     boot: Boot,
-    /// Global, then the local zone.
+    /// The scopes that this node replicates: the global one, then that of its zone.
     scopes: [Scope; 2],
     record: NodeRecord,
-    /// The new start count is durable.
+    /// Whether the new start count is durable. Until then the node sends nothing.
     started: bool,
+    /// Whether the next batch is the first after a crash. See [`Output::Persist`].
     rewrite_tail: bool,
+    /// The seeds to join through once the node has started.
     seeds: Vec<Address>,
     membership: Membership,
     datagrams: Datagrams,
     replica: Replica<D>,
     sessions: Sessions,
-    /// Of the sessions that have ended.
+    /// The traffic of the sessions that have ended.
     zone_traffic: ZoneTraffic,
     repair: Repair,
     retainer: Retainer,
@@ -144,11 +146,15 @@ pub struct Engine<D> {
     ids: Ids,
     transfers: leaves::Transfers,
     outputs: VecDeque<Output<D>>,
+    /// When to write the member table to storage.
     save_members: Option<Instant>,
+    /// When to look for idle sessions.
     sweep_at: Option<Instant>,
     /// Save `record` with the next member table.
     save_node: bool,
+    /// Whether the node has left the cluster or is fenced.
     left: bool,
+    /// The number of the last [`EditId`] or [`ReadId`].
     last_request: u64,
     stats: Stats,
 }
@@ -161,14 +167,19 @@ impl<D: Document> Engine<D> {
         let mut random = Random::new(&seed, "boot");
         let boot = Boot(random.bytes16());
         let node = config.node_key.node_id();
+
         sometimes!("start after a crash", recovered.unclean);
-        let has_no_list = recovered.members.is_none() && recovered.rows.is_some();
+        let is_salvaged = recovered.rows.is_some();
+        let has_lost_members = is_salvaged && recovered.members.is_none();
         let members = recovered.members.take().unwrap_or_default();
         sometimes!("start with members", !members.is_empty());
+
+        // A higher start count makes this run's member record outrank those of all earlier runs.
         let mut record = recovered.node.take().unwrap_or_else(|| first_record(&config));
         let starts = record.starts.saturating_add(1);
         planted!(faults, IncarnationNotRaised, let starts = record.starts.max(1));
         record.starts = starts.min(STARTS_MAX);
+
         let me = Record {
             node,
             boot,
@@ -182,11 +193,13 @@ impl<D: Document> Engine<D> {
         let mut membership =
             Membership::new(config.membership.clone(), me, Random::new(&seed, "membership"), faults, now);
         membership.restore(members, now);
+
         let author = Author::new(node, boot, config.zone.clone());
         let rewrite_tail = recovered.unclean;
         planted!(faults, DirtyTailTrusted, let rewrite_tail = false);
         let mut replica = Replica::new(author, record.secret, recovered, config.limits.clone(), faults);
         replica.save_node(&record);
+
         let mut engine = Self {
             datagrams: Datagrams::new(config.cluster_keys.clone(), node, boot),
             node,
@@ -203,7 +216,7 @@ impl<D: Document> Engine<D> {
             repair: Repair::new(node, Random::new(&seed, "repairs")),
             retainer: Retainer::default(),
             expirer: Expirer::default(),
-            joining: Joining::new(has_no_list),
+            joining: Joining::new(has_lost_members),
             returning: Returning::new(now),
             absences: None,
             push: Push::new(faults),
@@ -222,6 +235,7 @@ impl<D: Document> Engine<D> {
             config,
         };
         planted!(faults, SpeaksEarly, engine.started = true);
+
         engine.load_evictions(now);
         // A node without peers lacks nothing, even before its start count is durable.
         engine.returning.settle(&context!(engine), &engine.repair, now);
@@ -235,12 +249,13 @@ impl<D: Document> Engine<D> {
         self.membership.set_wall(wall, now);
     }
 
-    /// Invalid datagrams are counted and dropped.
+    /// Takes a datagram from the network. The engine counts and drops an invalid one.
     #[inline(never)]
     pub fn handle_datagram(&mut self, bytes: Bytes, now: Instant) {
         if !self.started {
             return;
         }
+
         let membership = &self.membership;
         let boot_of = |node: NodeId| membership.admitted(&node).map(|record| record.boot);
         match self.datagrams.open(&bytes, boot_of) {
@@ -255,7 +270,7 @@ impl<D: Document> Engine<D> {
         self.settle(now);
     }
 
-    /// The driver gives accepted sessions odd ids.
+    /// Takes the driver's report on a session. The driver gives odd ids to the sessions that it accepts.
     #[inline(never)]
     pub fn handle_session(&mut self, session: SessionId, event: SessionEvent, now: Instant) {
         match event {
@@ -308,34 +323,56 @@ impl<D: Document> Engine<D> {
     #[inline(never)]
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.started {
-            if self.membership.poll_timeout().is_some_and(|(at, _)| at <= now) {
-                self.membership.handle_timeout(now);
-            }
-            self.run_repair(repair::InEvent::Timeout, now);
-            let is_joining = self.is_joining();
-            planted!(self.faults, JoinerTrims, let is_joining = false);
-            self.run_retention(retention::InEvent::Timeout { is_joining }, now);
-            let is_settled = !self.is_joining() && !self.is_catching_up(now);
-            self.run_expiry(expiry::InEvent::Timeout { is_settled }, now);
-            let absences = self.absences.as_mut().filter(|_| !self.left);
-            for node in absences.map_or(Vec::new(), |it| it.handle_timeout(&context!(self), is_joining, now)) {
-                // It fails only for a member that is no longer down.
-                let _ = self.force_leave(&node, false, now);
-            }
-            self.replica.end_holds(now, &mut self.stats);
-            self.close_idle_sessions(now);
-            self.run_broadcast(broadcast::InEvent::Timeout, now);
-            self.run_circuits(circuits::InEvent::Timeout, now);
-            self.run_push(push::InEvent::Timeout, now);
-            if self.save_members.is_some_and(|at| at <= now) {
-                self.save_members = None;
-                if std::mem::take(&mut self.save_node) {
-                    self.replica.save_node(&self.record);
-                }
-                self.replica.save_members(&self.membership.persistent());
-            }
+            self.run_timers(now);
         }
         self.settle(now);
+    }
+
+    /// Lets each part do the work that is due.
+    fn run_timers(&mut self, now: Instant) {
+        if self.membership.poll_timeout().is_some_and(|(at, _)| at <= now) {
+            self.membership.handle_timeout(now);
+        }
+        self.run_repair(repair::InEvent::Timeout, now);
+
+        // These parts drop history, documents and members, so they must know whether the node has met its cluster.
+        let is_joining = self.is_joining();
+        planted!(self.faults, JoinerTrims, let is_joining = false);
+        self.run_retention(retention::InEvent::Timeout { is_joining }, now);
+        let is_settled = !self.is_joining() && !self.is_catching_up(now);
+        self.run_expiry(expiry::InEvent::Timeout { is_settled }, now);
+        self.retire_absent_members(is_joining, now);
+
+        self.replica.end_holds(now, &mut self.stats);
+        self.close_idle_sessions(now);
+        self.run_broadcast(broadcast::InEvent::Timeout, now);
+        self.run_circuits(circuits::InEvent::Timeout, now);
+        self.run_push(push::InEvent::Timeout, now);
+        self.save_members_if_due(now);
+    }
+
+    fn retire_absent_members(&mut self, is_joining: bool, now: Instant) {
+        if self.left {
+            return;
+        }
+        let Some(absences) = &mut self.absences else { return };
+
+        let overdue = absences.handle_timeout(&context!(self), is_joining, now);
+        for node in overdue {
+            // It fails only for a member that is no longer down.
+            let _ = self.force_leave(&node, false, now);
+        }
+    }
+
+    fn save_members_if_due(&mut self, now: Instant) {
+        if !take_due(&mut self.save_members, now) {
+            return;
+        }
+
+        if std::mem::take(&mut self.save_node) {
+            self.replica.save_node(&self.record);
+        }
+        self.replica.save_members(&self.membership.persistent());
     }
 
     /// When to call [`Engine::handle_timeout`], and why.
@@ -345,22 +382,22 @@ impl<D: Document> Engine<D> {
         if !self.started {
             return None;
         }
-        [
+
+        let absences = if self.left { None } else { self.absences.as_ref() };
+        let deadlines = [
             self.membership.poll_timeout().map(|(at, kind)| (at, TimeoutReason::Membership(kind))),
             self.repair.poll_timeout(),
             self.retainer.poll_timeout().map(|at| (at, TimeoutReason::Retention)),
             self.expirer.poll_timeout().map(|at| (at, TimeoutReason::Expiry)),
-            self.absences.as_ref().filter(|_| !self.left).map(|it| (it.poll_timeout(), TimeoutReason::Absences)),
+            absences.map(|absences| (absences.poll_timeout(), TimeoutReason::Absences)),
             self.replica.poll_hold_timeout().map(|at| (at, TimeoutReason::ReplayHold)),
             self.push.poll_timeout().map(|at| (at, TimeoutReason::Replicas)),
             self.save_members.map(|at| (at, TimeoutReason::SaveMembers)),
             self.sweep_at.map(|at| (at, TimeoutReason::IdleSessions)),
             self.broadcast_tree.poll_timeout().map(|at| (at, TimeoutReason::Broadcast)),
             self.circuits.poll_timeout().map(|at| (at, TimeoutReason::CircuitRequest)),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Joins through `seeds`, and retries them whenever the node is isolated. See also [`Engine::is_joining`].
@@ -416,6 +453,7 @@ impl<D: Document> Engine<D> {
         self.left = true;
         self.replica.close();
         self.run_push(push::InEvent::Leave, now);
+
         if self.started {
             if self.save_members.take().is_some() || self.membership.take_dirty() {
                 self.replica.save_members(&self.membership.persistent());
@@ -439,6 +477,8 @@ impl<D: Document> Engine<D> {
             result => result,
         };
         self.settle(now);
+
+        // Store the removal at once, so that a restart does not bring the member back.
         if result.is_ok() && self.save_members.is_some() {
             self.save_members = Some(now);
         }
@@ -448,24 +488,26 @@ impl<D: Document> Engine<D> {
     /// Writes a document. Answered by [`Event::Edited`]. `wall` only labels the change.
     #[inline(never)]
     pub fn edit_with(&mut self, request: EditRequest, options: EditOptions, wall: Wall, now: Instant) -> EditId {
-        self.last_request += 1;
-        let id = EditId(self.last_request);
+        let id = EditId(self.next_request());
         self.stats.edits += 1;
+
+        // Finding the agreed time visits every member, so an edit that cannot involve a deadline skips it.
         let may_expire = match options.ttl {
             Ttl::For(_) | Ttl::IfNew(_) => true,
             Ttl::Keep => self.replica.expiring() > 0,
             Ttl::Never | Ttl::Forever => false,
         };
-        let clock = may_expire.then(|| self.membership.agreed_wall(now)).flatten();
+        let agreed_wall = if may_expire { self.membership.agreed_wall(now) } else { None };
+
         let keeps_deadline = matches!(options.ttl, Ttl::Keep | Ttl::IfNew(_)) && !matches!(request.edit, Edit::Delete);
         if keeps_deadline {
             self.run_expiry(expiry::InEvent::DeadlineKept, now);
         }
         if keeps_deadline && self.replica.is_overdue(&request.document, now) {
-            let edit = expiry::OverdueEdit { id, request, options, times: (wall, clock) };
+            let edit = expiry::OverdueEdit { id, request, options, wall, agreed_wall };
             self.run_expiry(expiry::InEvent::OverdueEdit(Box::new(edit)), now);
         } else {
-            self.replica.edit(id, (request, options), (wall, clock), now, &mut self.stats);
+            self.replica.edit(id, (request, options), (wall, agreed_wall), now, &mut self.stats);
         }
         self.settle(now);
         id
@@ -491,7 +533,7 @@ impl<D: Document> Engine<D> {
         self.replica.keep_history_of(patterns);
     }
 
-    /// Answered by [`Event::Read`] with durable state.
+    /// Reads a document's durable state, and its `conflicts` if asked. Answered by [`Event::Read`].
     pub fn read(&mut self, document: &DocumentId, conflicts: bool, now: Instant) -> ReadId {
         self.read_with(document, ReadOptions { value: ValueForm::Tree, conflicts }, now)
     }
@@ -500,15 +542,14 @@ impl<D: Document> Engine<D> {
     #[doc(hidden)]
     #[inline(never)]
     pub fn read_with(&mut self, document: &DocumentId, options: ReadOptions, now: Instant) -> ReadId {
-        self.last_request += 1;
-        let id = ReadId(self.last_request);
+        let id = ReadId(self.next_request());
         self.stats.reads += 1;
         self.replica.read(id, document, options, now, &mut self.stats);
         self.settle(now);
         id
     }
 
-    /// Answered by [`Event::History`].
+    /// Lists a document's changes. Answered by [`Event::History`].
     pub fn history(&mut self, document: &DocumentId, now: Instant) -> ReadId {
         self.history_part(document, 0..u32::MAX, now)
     }
@@ -516,15 +557,14 @@ impl<D: Document> Engine<D> {
     /// Like [`Engine::history`]. Changes are numbered from 0 in local arrival order.
     #[inline(never)]
     pub fn history_part(&mut self, document: &DocumentId, changes: Range<u32>, now: Instant) -> ReadId {
-        self.last_request += 1;
-        let id = ReadId(self.last_request);
+        let id = ReadId(self.next_request());
         self.stats.reads += 1;
         self.replica.history(id, document, changes);
         self.settle(now);
         id
     }
 
-    /// Includes quarantined changes.
+    /// The document's latest changes, including quarantined ones. `None` for an unknown document.
     #[must_use]
     pub fn heads(&self, document: &DocumentId) -> Option<&[ChangeHash]> {
         let index = self.replica.index();
@@ -548,19 +588,17 @@ impl<D: Document> Engine<D> {
     /// Reads a document as of `heads`. Answered by [`Event::Version`].
     #[inline(never)]
     pub fn version(&mut self, document: &DocumentId, heads: Vec<ChangeHash>, now: Instant) -> ReadId {
-        self.last_request += 1;
-        let id = ReadId(self.last_request);
+        let id = ReadId(self.next_request());
         self.stats.reads += 1;
         self.replica.version(id, document, heads);
         self.settle(now);
         id
     }
 
-    /// Answered by [`Event::Reviewed`] once the result is durable.
+    /// Releases or drops quarantined changes. Answered by [`Event::Reviewed`] once the result is durable.
     #[inline(never)]
     pub fn review(&mut self, document: &DocumentId, review: Review, now: Instant) -> ReadId {
-        self.last_request += 1;
-        let id = ReadId(self.last_request);
+        let id = ReadId(self.next_request());
         self.replica.review(id, document, review, now, &mut self.stats);
         self.settle(now);
         id
@@ -572,9 +610,11 @@ impl<D: Document> Engine<D> {
         self.run_expiry(expiry::InEvent::TrustClocks(retention.expire_by_clock), now);
         self.absences = retention.retire_after.map(|retire_after| Absences::new(retire_after, now));
         self.run_retention(retention::InEvent::Enable(retention), now);
+
         let knows_members = !self.is_last_member();
         let has_lost_members = self.joining.suspect_loss(knows_members, &self.replica);
-        if self.replica.begin_first_sync(has_lost_members || !knows_members && !self.replica.is_established()) {
+        let is_new = !knows_members && !self.replica.is_established();
+        if self.replica.begin_first_sync(has_lost_members || is_new) {
             self.joining.begin_first_sync(self.replica.is_fetching(), now);
         }
     }
@@ -624,7 +664,9 @@ impl<D: Document> Engine<D> {
     #[inline(never)]
     pub fn handle_damage(&mut self, table: Table, key: &[u8], now: Instant) {
         if table == Table::Meta {
-            (self.save_node, self.save_members) = (true, Some(now));
+            // The node record and the member table are whole in memory, so writing them again restores them.
+            self.save_node = true;
+            self.save_members = Some(now);
         }
         self.run_retention(retention::InEvent::RefreshMembers, now);
         self.replica.on_damage(table, key, now, &mut self.stats);
@@ -639,21 +681,23 @@ impl<D: Document> Engine<D> {
         self.settle(now);
     }
 
-    /// Drain it after every call.
+    /// Takes the next message for operators. Drain it after every call.
     pub fn poll_notice(&mut self) -> Option<Notice> {
         self.replica.poll_notice()
     }
 
-    /// Drain it after every call.
+    /// Takes the next I/O request or event. Drain it after every call.
     #[inline(never)]
     pub fn poll_output(&mut self) -> Option<Output<D>> {
         if let Some(output) = drain::next(&mut self.outputs) {
             return Some(output);
         }
+
         self.retainer.send_announcements(&mut context!(self));
         if let Some(output) = drain::next(&mut self.outputs) {
             return Some(output);
         }
+
         // Flushing last gathers all writes into one batch.
         let Flush { batch, epoch, writes } = self.replica.flush()?;
         planted!(self.faults, EpochKept, let epoch = 0);
@@ -664,14 +708,17 @@ impl<D: Document> Engine<D> {
     /// For simulators: sends an arbitrary datagram, as a newer version might.
     #[doc(hidden)]
     pub fn send_sealed(&mut self, to: NodeId, body: &[u8]) {
-        let mine = &self.config.addresses;
-        if !mine.is_empty() && !mine.iter().any(Address::takes_datagrams) {
+        let own_addresses = &self.config.addresses;
+        let has_only_urls = !own_addresses.is_empty() && !own_addresses.iter().any(Address::takes_datagrams);
+        if has_only_urls {
             return;
         }
+
         let Some(record) = self.membership.admitted(&to) else { return };
         let turn = self.membership.datagram_turn(&to);
         let Some(address) = datagram_address(record, turn).cloned() else { return };
         let boot = record.boot;
+
         match self.datagrams.seal(to, boot, body) {
             Some(bytes) => {
                 self.stats.sent("datagram", bytes.len());
@@ -685,8 +732,9 @@ impl<D: Document> Engine<D> {
     /// after every call.
     pub fn poll_unanswered(&mut self) -> Option<Address> {
         let node = self.membership.poll_unanswered()?;
-        let before = self.membership.datagram_turn(&node).checked_sub(1).unwrap_or(usize::from(u8::MAX));
-        datagram_address(self.membership.record(&node)?, before).cloned()
+        // The prober has already moved on to the next address. Its count of turns is one byte, and wraps.
+        let failed_turn = self.membership.datagram_turn(&node).checked_sub(1).unwrap_or(usize::from(u8::MAX));
+        datagram_address(self.membership.record(&node)?, failed_turn).cloned()
     }
 
     fn send(&mut self, session: SessionId, frame: &Frame) {
@@ -699,12 +747,17 @@ impl<D: Document> Engine<D> {
         self.config.cluster_keys = Some(keys);
     }
 
+    fn next_request(&mut self) -> u64 {
+        self.last_request += 1;
+        self.last_request
+    }
+
     fn emit(&mut self, event: Event) {
         self.outputs.push_back(Output::Event(event));
     }
 }
 
-/// Servers with the same key and cluster name derive the same identity.
+/// The node record of a first start. Servers with the same key and cluster name derive the same identity.
 fn first_record(config: &Config) -> NodeRecord {
     let (cluster, secret) = match config.cluster_keys.as_ref().map(KeyRing::first) {
         Some(key) => (key.cluster_id(&config.cluster_name), key.replication_secret(&config.cluster_name)),
@@ -719,8 +772,9 @@ fn first_record(config: &Config) -> NodeRecord {
 
 /// Rotates through a member's datagram addresses.
 fn datagram_address(record: &Record, turn: usize) -> Option<&Address> {
-    let fit = || record.addresses.iter().filter(|address| address.takes_datagrams());
-    fit().nth(turn.checked_rem(fit().count())?)
+    let mut usable = record.addresses.iter().filter(|address| address.takes_datagrams());
+    let position = turn.checked_rem(usable.clone().count())?;
+    usable.nth(position)
 }
 
 fn drop_reason(drop: DatagramDrop) -> &'static str {

@@ -17,28 +17,29 @@ use super::witnesses::unfetched;
 use crate::documents::{Document, Scope};
 use crate::faults::Faults;
 use crate::identity::{Incarnation, NodeId};
-use crate::membership::Status;
+use crate::membership::{Membership, Status};
 use crate::time::Instant;
 
-/// The interval between two looks is this part of the set time, within bounds.
-const LOOKS: u32 = 8;
-const LOOK_INTERVAL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
+/// The members are checked this often within the set time, as far as the bounds below allow.
+const CHECKS: u32 = 8;
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Absences {
     retire_after: Duration,
-    look_at: Instant,
+    check_at: Instant,
     /// How long each member has been down. A member that returns has a new incarnation.
     down_for: BTreeMap<(NodeId, Incarnation), Duration>,
 }
 
 impl Absences {
     pub(super) fn new(retire_after: Duration, now: Instant) -> Self {
-        Self { retire_after, look_at: now, down_for: BTreeMap::new() }
+        Self { retire_after, check_at: now, down_for: BTreeMap::new() }
     }
 
     pub(super) const fn poll_timeout(&self) -> Instant {
-        self.look_at
+        self.check_at
     }
 
     /// Returns the members to retire. A node that is still joining does not know the members.
@@ -48,27 +49,40 @@ impl Absences {
         is_joining: bool,
         now: Instant,
     ) -> Vec<NodeId> {
-        let membership = cx.membership;
-        if now < self.look_at {
+        if now < self.check_at {
             return Vec::new();
         }
-        // A look that comes late counts as one interval, because this process may have been suspended.
-        let interval = (self.retire_after / LOOKS).clamp(LOOK_INTERVAL.0, LOOK_INTERVAL.1);
-        self.look_at = now + interval;
-        let before = std::mem::take(&mut self.down_for);
-        if is_joining || membership.departures().missing().next().is_none() {
+
+        // A check that comes late counts as one interval, because this process may have been suspended.
+        let interval = (self.retire_after / CHECKS).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX);
+        self.check_at = now + interval;
+
+        // Every count that this check does not carry over starts again.
+        let previous = std::mem::take(&mut self.down_for);
+        let departures = cx.membership.departures();
+        if is_joining || departures.missing().next().is_none() || !is_majority_alive(cx.membership) {
             return Vec::new();
         }
-        let alive = membership.members().filter(|member| member.status == Status::Alive).count();
-        if 2 * alive <= 1 + expected_members(membership, Faults::NONE, &Scope::Global).len() {
-            return Vec::new();
+
+        let unfetched: BTreeSet<NodeId> = unfetched(cx.membership, cx.replica, &cx.scopes[1]).collect();
+        for missing in departures.missing() {
+            let record = &missing.record;
+            let holds_its_documents = record.zone == cx.config.zone && !unfetched.contains(&record.node);
+            if holds_its_documents {
+                let key = (record.node, record.incarnation);
+                let down_for = previous.get(&key).map_or(Duration::ZERO, |down_for| *down_for + interval);
+                self.down_for.insert(key, down_for);
+            }
         }
-        let unfetched: BTreeSet<NodeId> = unfetched(membership, cx.replica, &cx.scopes[1]).collect();
-        let of_zone = membership.departures().missing().filter(|missing| missing.record.zone == cx.config.zone);
-        for missing in of_zone.filter(|missing| !unfetched.contains(&missing.record.node)) {
-            let key = (missing.record.node, missing.record.incarnation);
-            self.down_for.insert(key, before.get(&key).map_or(Duration::ZERO, |down_for| *down_for + interval));
-        }
-        self.down_for.iter().filter(|(_, down_for)| **down_for >= self.retire_after).map(|(key, _)| key.0).collect()
+
+        let overdue = self.down_for.iter().filter(|(_, down_for)| **down_for >= self.retire_after);
+        overdue.map(|((node, _), _)| *node).collect()
     }
+}
+
+/// Whether more than half of the expected members are alive. Both counts include this node.
+fn is_majority_alive(membership: &Membership) -> bool {
+    let alive = membership.members().filter(|member| member.status == Status::Alive).count();
+    let expected = 1 + expected_members(membership, Faults::NONE, &Scope::Global).len();
+    2 * alive > expected
 }

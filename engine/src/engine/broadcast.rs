@@ -21,7 +21,7 @@ use std::time::Duration;
 use self::heads::Heads;
 use self::spans::Subspan;
 use super::context::Context;
-use crate::documents::{Document, Scope};
+use crate::documents::{Document, DocumentId, Scope};
 use crate::drain;
 use crate::faults::planted;
 use crate::identity::{NodeId, SessionId, Span};
@@ -34,10 +34,12 @@ use crate::wire::{DocumentChanges, Frame, changes_bytes};
 const FANOUT: usize = 6;
 /// Caps the spans of such an edit.
 const FANOUT_MAX: usize = 64;
+/// Such an edit goes to this many more members than must acknowledge it, in case some are slow.
 const SPARE_RECIPIENTS: usize = 2;
 const QUEUED_MAX: usize = 1_024;
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a send may wait for a session before it is left to repair.
 const TRIES_MAX: usize = 3;
 
 pub(super) enum InEvent<'a> {
@@ -69,12 +71,13 @@ pub(super) enum OutEvent {
     },
 }
 
+/// A push of this node's own changes.
 #[derive(Debug)]
 pub(super) struct Broadcast {
     pub(super) scope: Scope,
     pub(super) seq: u64,
     pub(super) acks_needed: usize,
-    /// `None` for all zones.
+    /// The zones to reach. `None` stands for all of them.
     pub(super) zones: Option<Vec<String>>,
     pub(super) changes: Vec<DocumentChanges>,
 }
@@ -82,12 +85,13 @@ pub(super) struct Broadcast {
 #[derive(Debug, Default)]
 pub(super) struct BroadcastTree {
     heads: Heads,
-    /// Waiting for a session to the head.
+    /// The sends that wait for a session, by head.
     queued: BTreeMap<NodeId, Vec<SpanSend>>,
     queued_count: usize,
     events: VecDeque<OutEvent>,
 }
 
+/// The content that the sends to all spans share.
 #[derive(Debug)]
 struct Push {
     seq: u64,
@@ -96,14 +100,22 @@ struct Push {
     bytes: usize,
 }
 
+/// A push on its way to one span.
 #[derive(Debug)]
 struct SpanSend {
     push: Arc<Push>,
     zone: String,
     to: Subspan,
-    /// `deadline` applies to the last head tried.
+    /// The heads that were dialed. `deadline` applies to the last one.
     tried: Vec<NodeId>,
     deadline: Instant,
+}
+
+impl SpanSend {
+    /// Whether `node` is another node than `me`, and has not been dialed for this send.
+    fn may_try(&self, node: NodeId, me: NodeId) -> bool {
+        node != me && !self.tried.contains(&node)
+    }
 }
 
 impl BroadcastTree {
@@ -114,7 +126,7 @@ impl BroadcastTree {
             InEvent::Held { peer, seq } => self.heads.on_held(peer, seq, now),
             InEvent::SessionOpened { peer, session } => {
                 for send in self.take_queued(peer) {
-                    self.send_relay(cx, (peer, session), &send, now);
+                    self.send_relay(cx, peer, session, &send, now);
                 }
             }
             InEvent::Timeout => self.on_timeout(cx, now),
@@ -138,15 +150,20 @@ impl BroadcastTree {
 
     fn broadcast(&mut self, cx: &mut Context<'_, impl Document>, broadcast: Broadcast, now: Instant) {
         let Broadcast { scope, seq, acks_needed, zones: only, changes } = broadcast;
-        let me = cx.node;
-        let whole = Span { from: me, to: me };
+        let whole = Span { from: cx.node, to: cx.node };
         let ack = acks_needed > 0;
-        let is_meant = |(zone, _): &(&str, usize)| only.as_ref().is_none_or(|only| only.iter().any(|it| it == zone));
-        let zones: Vec<(String, usize)> =
-            cx.membership.zones().filter(is_meant).map(|(zone, n)| (zone.to_owned(), n)).collect();
+
+        let mut zones = Vec::new();
+        for (zone, members) in cx.membership.zones() {
+            if only.as_ref().is_none_or(|only| only.iter().any(|wanted| wanted == zone)) {
+                zones.push((zone.to_owned(), members));
+            }
+        }
+
         // Acknowledgements travel one hop, so the author needs enough direct recipients, plus spares for slow ones.
         let recipients = (acks_needed + SPARE_RECIPIENTS).min(FANOUT_MAX);
         let remote_fanout = if ack { recipients.div_ceil(zones.len().max(1)) } else { 1 };
+
         let push = Arc::new(Push { seq, ack, bytes: bytes_of(&changes), changes });
         for (zone, members) in zones {
             let is_held = scope.is_held_in(&zone);
@@ -175,16 +192,13 @@ impl BroadcastTree {
         now: Instant,
     ) {
         planted!(cx.faults, RelayNotTaken, return);
-        // While the sender knows purges that this node lacks, a name can stand for another document there.
-        let is_passed_on = |DocumentChanges { document, .. }: &&DocumentChanges| {
-            let scope = document.scope();
-            let has_same_purges = cx.replica.scope_state(scope).is_none_or(|state| !state.is_comparing(from));
-            scope.is_held_in(&cx.config.zone) && document.check().is_ok() && has_same_purges
-        };
-        let changes: Vec<DocumentChanges> = changes.iter().filter(is_passed_on).cloned().collect();
+
+        let changes: Vec<DocumentChanges> =
+            changes.iter().filter(|changes| may_forward(cx, from, &changes.document)).cloned().collect();
         if changes.is_empty() || cx.has_left {
             return;
         }
+
         let zone = &cx.config.zone;
         let spans = spans::along_tree(cx, span);
         let push = Push { seq: cx.ids.next_seq(), ack: false, bytes: bytes_of(&changes), changes };
@@ -200,22 +214,25 @@ impl BroadcastTree {
         now: Instant,
     ) {
         for to in spans {
-            let (push, zone) = (Arc::clone(push), zone.to_owned());
-            self.send_to_span(cx, SpanSend { push, zone, to, tried: Vec::new(), deadline: now }, now);
+            let send = SpanSend { push: Arc::clone(push), zone: zone.to_owned(), to, tried: Vec::new(), deadline: now };
+            self.send_to_span(cx, send, now);
         }
     }
 
+    /// Sends the push to a head of its span, or queues it until that head is connected.
     fn send_to_span(&mut self, cx: &mut Context<'_, impl Document>, mut send: SpanSend, now: Instant) {
         // Without another candidate, retry the last head.
-        let Some(head) = self.head(cx, &send, now).or(send.tried.last().copied()) else { return };
+        let Some(head) = self.choose_head(cx, &send, now).or(send.tried.last().copied()) else { return };
         if let Some(session) = cx.sessions.of(head) {
-            self.send_relay(cx, (head, session), &send, now);
+            self.send_relay(cx, head, session, &send, now);
             return;
         }
+
         if !self.has_room_for(&send) {
             cx.stats.dropped("push without room");
             return;
         }
+
         send.tried.push(head);
         send.deadline = now + CONNECT_TIMEOUT;
         self.queued_count += 1;
@@ -225,39 +242,55 @@ impl BroadcastTree {
 
     /// Prefers a member that has not failed as a head, then a relative in the tree, a connected member, an unsuspected
     /// one and a direct session.
-    fn head(&self, cx: &Context<'_, impl Document>, send: &SpanSend, now: Instant) -> Option<NodeId> {
-        let untried = |node: &NodeId| *node != cx.node && !send.tried.contains(node);
-        let is_member = |node: &NodeId| {
-            let member = cx.membership.record_and_status(node);
-            member.is_some_and(|(record, status)| record.zone == send.zone && status <= Status::Suspect)
-        };
-        let failed_at = |node: NodeId| self.heads.failed_at(node, now);
-        let is_usable = |node: &NodeId| {
-            // In a full mesh, a member without a session is unreachable.
-            let has_way = cx.sessions.of(*node).map_or(!cx.membership.is_full_mesh(), |it| !cx.is_congested(it));
-            has_way && untried(node) && cx.membership.is_alive(node) && failed_at(*node).is_none()
-        };
-        if let Some(relative) = send.to.relative.filter(is_usable) {
+    fn choose_head(&self, cx: &Context<'_, impl Document>, send: &SpanSend, now: Instant) -> Option<NodeId> {
+        if let Some(relative) = send.to.relative
+            && is_reachable(cx, relative)
+            && send.may_try(relative, cx.node)
+            && self.is_healthy(cx, relative, now)
+        {
             return Some(relative);
         }
-        let open = cx.sessions.peers().filter(|(peer, _)| send.to.span.holds(peer) && is_member(peer) && untried(peer));
-        let open = open.filter(|(_, session)| !cx.is_congested(*session)).min_by_key(|(peer, session)| {
-            (failed_at(*peer), !cx.membership.is_alive(peer), !cx.sessions.is_direct(*session))
-        });
-        let open = open.map(|(peer, _)| peer);
-        open.filter(|peer| failed_at(*peer).is_none() || cx.membership.is_full_mesh()).or_else(|| {
-            let members = || cx.membership.live_in_span(&send.to.span, &send.zone).filter(untried);
-            members()
-                .find(|node| cx.membership.is_alive(node) && failed_at(*node).is_none())
-                .or(open)
-                .or(members().next())
-        })
+
+        let connected = self.best_connected_head(cx, send, now);
+        if let Some(peer) = connected
+            && (self.heads.failed_at(peer, now).is_none() || cx.membership.is_full_mesh())
+        {
+            return Some(peer);
+        }
+
+        // Dialing a healthy member is better than using a connected one that has failed as a head.
+        let untried =
+            || cx.membership.live_in_span(&send.to.span, &send.zone).filter(|node| send.may_try(*node, cx.node));
+        let healthy = untried().find(|node| self.is_healthy(cx, *node, now));
+        healthy.or(connected).or(untried().next())
     }
 
+    /// The best head among the members of the span whose sessions have room.
+    fn best_connected_head(&self, cx: &Context<'_, impl Document>, send: &SpanSend, now: Instant) -> Option<NodeId> {
+        let candidates = cx.sessions.peers().filter(|&(peer, session)| {
+            let is_in_span = send.to.span.holds(&peer) && is_live_in_zone(cx, peer, &send.zone);
+            is_in_span && send.may_try(peer, cx.node) && !cx.is_congested(session)
+        });
+
+        let (best, _) = candidates.min_by_key(|&(peer, session)| {
+            let is_suspected = !cx.membership.is_alive(&peer);
+            let is_on_circuit = !cx.sessions.is_direct(session);
+            (self.heads.failed_at(peer, now), is_suspected, is_on_circuit)
+        })?;
+        Some(best)
+    }
+
+    /// Whether the member is alive, and has not failed as a head lately.
+    fn is_healthy(&self, cx: &Context<'_, impl Document>, node: NodeId, now: Instant) -> bool {
+        cx.membership.is_alive(&node) && self.heads.failed_at(node, now).is_none()
+    }
+
+    /// Sends a `Relay` if the head has other members to forward to, and otherwise a plain `Push`.
     fn send_relay(
         &mut self,
         cx: &mut Context<'_, impl Document>,
-        (head, session): (NodeId, SessionId),
+        head: NodeId,
+        session: SessionId,
         send: &SpanSend,
         now: Instant,
     ) {
@@ -265,14 +298,17 @@ impl BroadcastTree {
             cx.stats.dropped("push without room");
             return;
         }
+
         let Push { seq, ack, .. } = *send.push;
-        let (span, changes) = (send.to.span, send.push.changes.clone());
+        let changes = send.push.changes.clone();
         let frame = if send.to.is_shared {
             let round_trip = || cx.membership.member(&head).and_then(|member| member.rtt);
-            Frame::Relay { seq, ack: self.heads.probe(head, seq, round_trip, now) || ack, span, changes }
+            let is_probe = self.heads.probe(head, seq, round_trip, now);
+            Frame::Relay { seq, ack: is_probe || ack, span: send.to.span, changes }
         } else {
             Frame::Push { seq, ack, changes }
         };
+
         cx.send(session, &frame);
         if ack {
             self.events.push_back(OutEvent::Sent { seq, session });
@@ -283,8 +319,11 @@ impl BroadcastTree {
         if self.poll_timeout().is_none_or(|at| at > now) {
             return;
         }
+
         for send in self.take_expired_sends(now) {
-            if let Some(relative) = send.to.relative.filter(|relative| send.tried.last() == Some(relative)) {
+            if let Some(relative) = send.to.relative
+                && send.tried.last() == Some(&relative)
+            {
                 self.heads.on_unreachable(relative, send.push.seq, now);
             }
             if send.tried.len() >= TRIES_MAX {
@@ -313,6 +352,28 @@ impl BroadcastTree {
         });
         self.queued_count -= late.len();
         late
+    }
+}
+
+/// Whether this node passes on to its zone what `from` has sent of a document.
+fn may_forward(cx: &Context<'_, impl Document>, from: NodeId, document: &DocumentId) -> bool {
+    let scope = document.scope();
+    // While the sender knows purges that this node lacks, a name can stand for another document there.
+    let has_same_purges = cx.replica.scope_state(scope).is_none_or(|state| !state.is_comparing(from));
+    scope.is_held_in(&cx.config.zone) && document.check().is_ok() && has_same_purges
+}
+
+fn is_live_in_zone(cx: &Context<'_, impl Document>, node: NodeId, zone: &str) -> bool {
+    let member = cx.membership.record_and_status(&node);
+    member.is_some_and(|(record, status)| record.zone == zone && status <= Status::Suspect)
+}
+
+/// Whether a frame can go to `node` now, or after a dial.
+fn is_reachable(cx: &Context<'_, impl Document>, node: NodeId) -> bool {
+    match cx.sessions.of(node) {
+        Some(session) => !cx.is_congested(session),
+        // A full mesh already has a session to every member that it can reach.
+        None => !cx.membership.is_full_mesh(),
     }
 }
 

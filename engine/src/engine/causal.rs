@@ -8,8 +8,10 @@ use crate::causal::{CausalToken, Envelope, InvalidToken, Tag, prefix};
 use crate::documents::{Document, DocumentId};
 use crate::time::Instant;
 
-/// Stands in for the key id and secret of a node without a cluster key. Its tokens are empty, so they need no secret.
-const NO_KEY: (Tag, [u8; 32]) = ([0; 4], [0; 32]);
+/// Stands in for the key id of a node without a cluster key.
+const NO_KEY: Tag = [0; 4];
+/// Such a node signs with this public value. That is safe because only an empty token is accepted with it.
+const NO_SECRET: [u8; 32] = [0; 32];
 
 impl<D: Document> Engine<D> {
     /// Verifies and decodes a token.
@@ -21,15 +23,17 @@ impl<D: Document> Engine<D> {
     /// If neither this node nor its cluster issued the token.
     pub fn open_token(&self, text: &str) -> Result<CausalToken, InvalidToken> {
         let envelope = Envelope::decode(text).ok_or(InvalidToken::Malformed)?;
-        if envelope.key == NO_KEY.0 {
+        if envelope.key == NO_KEY {
             let is_ours = envelope.issuer == prefix(&self.node.0);
-            let token = envelope.open(&NO_KEY.1).filter(CausalToken::is_empty).ok_or(InvalidToken::Malformed)?;
+            let token = envelope.open(&NO_SECRET).filter(CausalToken::is_empty).ok_or(InvalidToken::Malformed)?;
             return if is_ours { Ok(token) } else { Err(InvalidToken::Foreign) };
         }
+
         let is_ours = self.config.cluster_keys.is_some() && envelope.issuer == prefix(&self.record.cluster.0);
         let Some((_, secret)) = self.token_keys().find(|(key, _)| *key == envelope.key) else {
             return if is_ours { Ok(CausalToken::default()) } else { Err(InvalidToken::Foreign) };
         };
+
         match envelope.open(&secret) {
             // An empty node may not have adopted the cluster's id yet.
             Some(token) if is_ours || self.replica.is_empty() => Ok(token),
@@ -43,7 +47,7 @@ impl<D: Document> Engine<D> {
     pub fn seal_token(&self, token: &CausalToken) -> String {
         match self.token_keys().next() {
             Some((key, secret)) => token.seal(prefix(&self.record.cluster.0), key, &secret),
-            None => CausalToken::default().seal(prefix(&self.node.0), NO_KEY.0, &NO_KEY.1),
+            None => CausalToken::default().seal(prefix(&self.node.0), NO_KEY, &NO_SECRET),
         }
     }
 
@@ -71,7 +75,7 @@ impl<D: Document> Engine<D> {
         self.settle(now);
     }
 
-    /// Primary first.
+    /// The id and the signing secret of each cluster key, the primary key first.
     fn token_keys(&self) -> impl Iterator<Item = (Tag, [u8; 32])> {
         let secrets = self.derive_secrets(&format!("causal token/{}", self.config.cluster_name));
         secrets.into_iter().map(|(key, secret)| (key.0, secret))

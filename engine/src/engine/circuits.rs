@@ -25,7 +25,7 @@ use crate::sometimes;
 use crate::time::Instant;
 use crate::wire::Frame;
 
-/// For a request's round trip, and again for the handshake.
+/// The time allowed for a request's round trip, and again for the handshake.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Carried traffic may fill a quarter of a peer's queue.
 const QUEUE_SHARE: usize = 4;
@@ -53,15 +53,18 @@ pub(super) enum InEvent {
 
 #[derive(Debug, Default)]
 pub(super) struct Circuits {
+    /// The circuits that end at this node, by the session that runs on them.
     ends: BTreeMap<SessionId, End>,
-    /// Keyed by the carrier's session, so carriers cannot affect each other's circuits.
+    /// Finds the key in `ends` for a frame. It includes the carrier's session, so that carriers cannot affect each
+    /// other's circuits.
     sessions: BTreeMap<(SessionId, CircuitId), SessionId>,
     carried: BTreeMap<CircuitId, Carried>,
-    /// By target.
+    /// The searches for a carrier, by target.
     searches: BTreeMap<NodeId, Search>,
     next_number: u64,
 }
 
+/// This node's end of a circuit, as its opener or its target.
 #[derive(Debug)]
 struct End {
     id: CircuitId,
@@ -75,16 +78,17 @@ struct End {
     consumed: usize,
 }
 
+/// A circuit that this node carries between two peers.
 #[derive(Debug)]
 struct Carried {
-    /// Opener, then target.
+    /// The sessions to the opener and to the target.
     sides: [SessionId; 2],
     accepted: bool,
-    /// Bytes from each side.
+    /// The bytes that each of the `sides` has sent, and the other has not yet credited.
     in_flight: [usize; 2],
 }
 
-/// Lasts until the target is connected or every peer was tried.
+/// The search for a carrier. It lasts until the target is connected or every peer was tried.
 #[derive(Debug)]
 struct Search {
     /// The outstanding request.
@@ -134,35 +138,31 @@ impl Circuits {
     }
 
     fn try_next_carrier(&mut self, cx: &mut Context<'_, impl Document>, target: NodeId, now: Instant) {
-        let Some(search) = self.searches.get(&target) else { return };
-        let is_possible = |(peer, _): &(NodeId, SessionId)| {
-            *peer != target && !search.tried.contains(peer) && cx.sessions.can_carry(*peer)
-        };
-        let distance = |(peer, _): &(NodeId, SessionId)| {
-            let rtt = cx.membership.member(peer).and_then(|member| member.rtt);
-            (rtt.unwrap_or(Duration::MAX), *peer)
-        };
-        let is_needed = cx.sessions.needs_circuit(target) && self.has_room_for_circuit(cx);
-        let nearest = cx.sessions.peers().filter(is_possible).min_by_key(distance);
-        let Some((peer, session)) = nearest.filter(|_| is_needed) else {
+        let is_needed = self.should_open_circuit(cx, target);
+        let Some(search) = self.searches.get_mut(&target) else { return };
+        let carrier = if is_needed { search.nearest_untried(cx, target) } else { None };
+        let Some((peer, session)) = carrier else {
             self.searches.remove(&target);
             return;
         };
-        let number = self.next_number;
-        self.next_number = number.wrapping_add(1);
-        let id = CircuitId { opener: cx.node, target, number };
-        if let Some(search) = self.searches.get_mut(&target) {
-            search.request = Some((id, session));
-            search.tried.insert(peer);
-            search.deadline = now + OPEN_TIMEOUT;
-        }
+
+        let id = CircuitId { opener: cx.node, target, number: self.next_number };
+        self.next_number = self.next_number.wrapping_add(1);
+
+        search.request = Some((id, session));
+        search.tried.insert(peer);
+        search.deadline = now + OPEN_TIMEOUT;
         send_step(cx, session, id, Step::Open);
     }
 
+    fn should_open_circuit(&self, cx: &Context<'_, impl Document>, target: NodeId) -> bool {
+        cx.sessions.needs_circuit(target) && self.has_room_for_circuit(cx)
+    }
+
     fn on_timeout(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
-        let late = |search: &Search| search.deadline <= now;
-        let targets: Vec<NodeId> =
-            self.searches.iter().filter(|(_, search)| late(search)).map(|(target, _)| *target).collect();
+        let overdue = self.searches.iter().filter(|(_, search)| search.deadline <= now);
+        let targets: Vec<NodeId> = overdue.map(|(target, _)| *target).collect();
+
         for target in targets {
             let request = self.searches.get_mut(&target).and_then(|search| search.request.take());
             if let Some((id, session)) = request {
@@ -177,6 +177,7 @@ impl Circuits {
         self.ends.len() < CIRCUITS_MAX && cx.sessions.len() < cx.config.limits.sessions && !cx.has_left
     }
 
+    /// Passes a step to the role that this node has in its circuit.
     fn on_frame(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -187,14 +188,16 @@ impl Circuits {
         now: Instant,
     ) {
         if !cx.sessions.is_direct(via) {
+            // Circuits never nest.
             refuse(cx, via, id, &step);
         } else if let Some(session) = self.sessions.get(&(via, id)).copied() {
             self.on_remote_step(cx, session, step);
-        } else if self.search_for(&id, via).is_some() {
+        } else if self.awaits_reply(id, via) {
             self.on_reply(cx, via, peer, id, &step, now);
         } else if self.carried.contains_key(&id) {
             self.carry(cx, via, id, step);
         } else if step != Step::Open || id.opener == id.target || id.opener == cx.node {
+            // The circuit is unknown, and this is no valid request for a new one.
             refuse(cx, via, id, &step);
         } else if id.target == cx.node && id.opener != peer {
             self.accept(cx, via, peer, id);
@@ -205,21 +208,28 @@ impl Circuits {
         }
     }
 
-    /// The handshake verifies the claimed opener. Replaces its earlier circuit through the same carrier.
+    /// Accepts a circuit as its target. It replaces the opener's earlier circuit through the same carrier.
+    ///
+    /// The carrier could name a false opener, but the handshake on the circuit verifies the claim.
     fn accept(&mut self, cx: &mut Context<'_, impl Document>, via: SessionId, carrier: NodeId, id: CircuitId) {
         let of_carrier = self.ends.iter().filter(|(_, end)| end.via == via && end.id.target == cx.node);
         let ends = of_carrier.map(|(session, end)| (*session, end.id.opener));
         let (former, others): (Vec<_>, Vec<_>) = ends.partition(|(_, opener)| *opener == id.opener);
-        former.into_iter().for_each(|(session, _)| self.abort(cx, session));
+        for (session, _) in former {
+            self.abort(cx, session);
+        }
+
         let is_known = cx.membership.admitted(&id.opener).is_some();
         if !is_known || others.len() >= CIRCUITS_OF_ONE_MAX || !self.has_room_for_circuit(cx) {
             refuse(cx, via, id, &Step::Open);
             return;
         }
+
         send_step(cx, via, id, Step::Open);
         self.open_end(cx, via, carrier, id);
     }
 
+    /// Handles a carrier's answer to this node's request. Any step but `Open` is a refusal.
     fn on_reply(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -234,12 +244,14 @@ impl Circuits {
             self.try_next_carrier(cx, id.target, now);
             return;
         }
-        if !cx.sessions.needs_circuit(id.target) || !self.has_room_for_circuit(cx) {
+
+        if !self.should_open_circuit(cx, id.target) {
             sometimes!("circuit no longer needed");
             self.searches.remove(&id.target);
             send_step(cx, via, id, Step::End);
             return;
         }
+
         if let Some(search) = self.searches.get_mut(&id.target) {
             search.request = None;
             // Outlasts the handshake timeout.
@@ -265,17 +277,14 @@ impl Circuits {
                 end.unread += weight;
                 end.unread + end.consumed <= CIRCUIT_WINDOW_BYTES
             }
-            Step::Room(_) => {
-                let rest = end.in_flight.checked_sub(weight);
-                end.in_flight = rest.unwrap_or_default();
-                rest.is_some()
-            }
+            Step::Room(_) => return_credit(&mut end.in_flight, weight),
             Step::End => {
                 self.remove_end(session);
                 true
             }
             Step::Open => false,
         };
+
         if is_valid {
             cx.outputs.push_back(Output::Circuit { session, step });
         } else {
@@ -293,14 +302,13 @@ impl Circuits {
 
     fn on_local_step(&mut self, cx: &mut Context<'_, impl Document>, session: SessionId, step: Step) {
         let Some(end) = self.ends.get_mut(&session) else { return };
-        let (via, id) = (end.via, end.id);
+        let End { via, id, .. } = *end;
+
         match step {
             Step::Bytes(mut bytes) => {
                 while !bytes.is_empty() {
                     let piece = Step::Bytes(bytes.split_to(bytes.len().min(CIRCUIT_PIECE_BYTES)));
-                    if let Some(end) = self.ends.get_mut(&session) {
-                        end.in_flight += piece.weight();
-                    }
+                    end.in_flight += piece.weight();
                     send_step(cx, via, id, piece);
                 }
             }
@@ -321,56 +329,59 @@ impl Circuits {
         }
     }
 
-    /// Replaces an earlier circuit between the same pair.
+    /// Forwards a request to its target, or refuses it. It replaces an earlier circuit between the same pair.
     fn start_carrying(&mut self, cx: &mut Context<'_, impl Document>, opener: SessionId, id: CircuitId) {
         let of_opener = self.carried.iter().filter(|(known, _)| known.opener == id.opener);
         let of_opener = of_opener.map(|(known, carried)| (*known, carried.sides));
         let (former, others): (Vec<_>, Vec<_>) = of_opener.partition(|(known, _)| known.target == id.target);
         for (former, sides) in former {
             self.carried.remove(&former);
-            sides.into_iter().for_each(|side| send_step(cx, side, former, Step::End));
+            for side in sides {
+                send_step(cx, side, former, Step::End);
+            }
         }
-        let target = cx.sessions.of(id.target).filter(|_| cx.sessions.can_carry(id.target));
+
         let has_room = self.carried.len() < CIRCUITS_MAX && others.len() < CIRCUITS_OF_ONE_MAX;
-        let Some(target) = target.filter(|_| has_room && !cx.has_left) else {
+        let may_carry = has_room && !cx.has_left && cx.sessions.can_carry(id.target);
+        if may_carry && let Some(target) = cx.sessions.of(id.target) {
+            self.carried.insert(id, Carried { sides: [opener, target], accepted: false, in_flight: [0, 0] });
+            send_step(cx, target, id, Step::Open);
+        } else {
             refuse(cx, opener, id, &Step::Open);
-            return;
-        };
-        let carried = Carried { sides: [opener, target], accepted: false, in_flight: [0, 0] };
-        self.carried.insert(id, carried);
-        send_step(cx, target, id, Step::Open);
+        }
     }
 
+    /// Forwards a step to the other side. A stream cannot skip bytes, so a step that cannot go on ends the circuit.
     fn carry(&mut self, cx: &mut Context<'_, impl Document>, from: SessionId, id: CircuitId, step: Step) {
         let Some(Carried { sides, accepted, in_flight }) = self.carried.get_mut(&id) else { return };
         let [from_opener, from_target] = in_flight;
-        let (to, mine, theirs) = match *sides {
+        let (to, sent, received) = match *sides {
             [opener, target] if from == opener => (target, from_opener, from_target),
             [opener, target] if from == target => (opener, from_target, from_opener),
             _ => return,
         };
+
         let weight = step.weight();
         let is_valid = match &step {
             Step::Bytes(_) => {
-                *mine += weight;
-                *mine <= CIRCUIT_WINDOW_BYTES
+                *sent += weight;
+                *sent <= CIRCUIT_WINDOW_BYTES
             }
-            Step::Room(_) => {
-                let rest = theirs.checked_sub(weight);
-                *theirs = rest.unwrap_or_default();
-                rest.is_some()
-            }
+            Step::Room(_) => return_credit(received, weight),
             // Only the target accepts, and only once.
             Step::Open => from != sides[0] && !std::mem::replace(accepted, true),
             Step::End => true,
         };
+
         let has_room = cx.sessions.queued(to) <= cx.config.limits.peer_queue_bytes / QUEUE_SHARE;
         if !is_valid || !has_room {
             cx.stats.dropped(if is_valid { "circuit without room" } else { "circuit beyond its window" });
             self.carried.remove(&id);
-            [from, to].into_iter().for_each(|side| send_step(cx, side, id, Step::End));
+            send_step(cx, from, id, Step::End);
+            send_step(cx, to, id, Step::End);
             return;
         }
+
         if step == Step::End {
             self.carried.remove(&id);
         }
@@ -379,19 +390,27 @@ impl Circuits {
 
     fn on_session_closed(&mut self, cx: &mut Context<'_, impl Document>, lost: SessionId) {
         planted!(cx.faults, CircuitKept, return);
+
         let gone = self.carried.iter().filter(|(_, carried)| carried.sides.contains(&lost));
         let gone: Vec<(CircuitId, [SessionId; 2])> = gone.map(|(id, carried)| (*id, carried.sides)).collect();
         for (id, sides) in gone {
             sometimes!("circuit lost its carrier's stream");
             self.carried.remove(&id);
-            sides.into_iter().filter(|side| *side != lost).for_each(|side| send_step(cx, side, id, Step::End));
+            for side in sides {
+                if side != lost {
+                    send_step(cx, side, id, Step::End);
+                }
+            }
         }
+
         let ends = self.ends.iter().filter(|(_, end)| end.via == lost);
         let ends: Vec<SessionId> = ends.map(|(session, _)| *session).collect();
         for session in ends {
             self.remove_end(session);
             cx.outputs.push_back(Output::Circuit { session, step: Step::End });
         }
+
+        // A request on that session gets no answer, so the next timeout tries another carrier.
         for search in self.searches.values_mut() {
             if search.request.take_if(|(_, session)| *session == lost).is_some() {
                 search.deadline = Instant::ZERO;
@@ -405,12 +424,31 @@ impl Circuits {
         Some(end)
     }
 
-    fn search_for(&mut self, id: &CircuitId, via: SessionId) -> Option<&mut Search> {
-        self.searches.get_mut(&id.target).filter(|search| search.request == Some((*id, via)))
+    fn awaits_reply(&self, id: CircuitId, via: SessionId) -> bool {
+        self.searches.get(&id.target).is_some_and(|search| search.request == Some((id, via)))
     }
 }
 
-/// Never answers `End`, which would loop.
+impl Search {
+    /// The possible carrier with the lowest round-trip time that has not been asked yet.
+    fn nearest_untried(&self, cx: &Context<'_, impl Document>, target: NodeId) -> Option<(NodeId, SessionId)> {
+        let untried = cx.sessions.peers().filter(|(peer, _)| *peer != target && !self.tried.contains(peer));
+        let carriers = untried.filter(|(peer, _)| cx.sessions.can_carry(*peer));
+        carriers.min_by_key(|(peer, _)| {
+            let rtt = cx.membership.member(peer).and_then(|member| member.rtt);
+            (rtt.unwrap_or(Duration::MAX), *peer)
+        })
+    }
+}
+
+/// Takes `credit` off the bytes in flight. Returns false if the peer has credited more than it was sent.
+fn return_credit(in_flight: &mut usize, credit: usize) -> bool {
+    let is_valid = credit <= *in_flight;
+    *in_flight = in_flight.saturating_sub(credit);
+    is_valid
+}
+
+/// Answers a step with `End`. It does not answer an `End`, because two nodes would then do so forever.
 fn refuse(cx: &mut Context<'_, impl Document>, via: SessionId, id: CircuitId, step: &Step) {
     if *step != Step::End {
         sometimes!("circuit refused", *step == Step::Open);

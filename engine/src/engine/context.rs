@@ -16,11 +16,14 @@ use crate::stats::Stats;
 use crate::wire::hint::Hint;
 use crate::wire::{Frame, Root};
 
+/// What the engine lends to a protocol for one event.
+///
 /// Frames go straight to the output queue, so each backpressure check counts the frames sent before it.
 pub(super) struct Context<'a, D> {
     pub(super) config: &'a Config,
     pub(super) faults: Faults,
     pub(super) node: NodeId,
+    /// The global scope, then that of this node's zone. See [`scope_index`].
     pub(super) scopes: &'a [Scope; 2],
     pub(super) has_left: bool,
     pub(super) membership: &'a Membership,
@@ -70,6 +73,7 @@ impl<D: Document> Context<'_, D> {
         self.outputs.push_back(Output::Event(event));
     }
 
+    /// Whether the session's queue in the driver is over its limit.
     pub(super) fn is_congested(&self, session: SessionId) -> bool {
         self.sessions.queued(session) > self.config.limits.peer_queue_bytes
     }
@@ -91,6 +95,7 @@ impl<D: Document> Context<'_, D> {
         entitled
     }
 
+    /// Whether both this node and `peer` replicate `scope`.
     pub(super) fn shares(&self, peer: NodeId, scope: &Scope) -> bool {
         shared_scopes(self.scopes, self.membership, peer).any(|shared| shared == scope)
     }
@@ -102,19 +107,30 @@ impl<D: Document> Context<'_, D> {
     }
 }
 
+/// The position of a local scope in [`Context::scopes`], and in the arrays that have an item for each scope.
+pub(super) fn scope_index(scope: &Scope) -> usize {
+    usize::from(*scope != Scope::Global)
+}
+
+/// Those of `scopes` that `peer` replicates. A peer whose zone is not known yet shares only the global scope.
 pub(super) fn shared_scopes<'a>(
     scopes: &'a [Scope],
     membership: &'a Membership,
     peer: NodeId,
 ) -> impl Iterator<Item = &'a Scope> {
     let record = membership.record(&peer);
-    scopes.iter().filter(move |scope| record.map_or(**scope == Scope::Global, |record| scope.is_held_in(&record.zone)))
+    scopes.iter().filter(move |scope| match record {
+        Some(record) => scope.is_held_in(&record.zone),
+        None => **scope == Scope::Global,
+    })
 }
 
 /// Numbers that must be unique across protocols.
 #[derive(Debug, Default)]
 pub(super) struct Ids {
+    /// The number of the last push.
     seq: u64,
+    /// The number of the last delivery or search that the replica was given.
     ticket: u64,
 }
 

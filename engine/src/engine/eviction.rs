@@ -24,8 +24,8 @@ pub fn eviction_of(node: &NodeId) -> DocumentId {
     DocumentId::from_parts(Scope::Global, EVICTED.into(), node.to_string().into())
 }
 
-/// Accepts only the canonical spelling.
-fn evicted_by(document: &DocumentId) -> Option<NodeId> {
+/// The node that an eviction record names. Only the canonical spelling counts, so that a node has one record.
+fn evicted_node(document: &DocumentId) -> Option<NodeId> {
     let node = document.key().parse().ok()?;
     (*document == eviction_of(&node)).then_some(node)
 }
@@ -45,6 +45,7 @@ impl<D: Document> Engine<D> {
                 self.apply_eviction(&crate::replication::summary(&record), now);
             }
         }
+
         let mut after: Option<String> = None;
         loop {
             let page = self.replica.index().list(&Scope::Global, EVICTED, "", after.as_deref(), PAGE_DOCUMENTS);
@@ -58,20 +59,26 @@ impl<D: Document> Engine<D> {
         }
     }
 
+    /// Evicts or readmits a node, as the current state of its eviction record says.
     pub(super) fn apply_eviction(&mut self, summary: &Summary, now: Instant) {
-        let Some(node) = evicted_by(&summary.id) else { return };
-        let evicted = self.membership.evicted();
-        if evicted.contains(&node) != summary.deleted || !summary.deleted && evicted.len() >= MEMBERS_MAX {
-            return;
-        }
+        let Some(node) = evicted_node(&summary.id) else { return };
+        let is_evicted = self.membership.evicted().contains(&node);
+
         if summary.deleted {
-            sometimes!("readmitted");
-            self.membership.readmit(&node);
-            return;
+            if is_evicted {
+                sometimes!("readmitted");
+                self.membership.readmit(&node);
+            }
+        } else if !is_evicted && self.membership.evicted().len() < MEMBERS_MAX {
+            self.evict_node(node, now);
         }
+    }
+
+    fn evict_node(&mut self, node: NodeId, now: Instant) {
         if node == self.node {
             self.emit(Event::Evicted { by: None });
         }
+
         let open = self.sessions.all_of(node);
         self.membership.evict(node, now);
         for session in open {
@@ -80,6 +87,7 @@ impl<D: Document> Engine<D> {
         }
     }
 
+    /// Tells the peer that it is evicted, and closes its session.
     pub(super) fn reject_evicted(&mut self, session: SessionId, node: NodeId, now: Instant) {
         self.stats.dropped("stream of an evicted node");
         let in_use = self.sessions.of(node) == Some(session);

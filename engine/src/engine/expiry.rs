@@ -19,7 +19,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::context::Context;
+use super::context::{Context, scope_index};
 use super::repair::{self, Repair};
 use super::retention::expected_members;
 use crate::api::{EditError, EditId, EditOptions, EditRequest, Edited, Etag, EtagMatch, ExpiryStatus, Precondition};
@@ -28,7 +28,7 @@ use crate::faults::{Faults, planted};
 use crate::identity::NodeId;
 use crate::membership::{Membership, Status};
 use crate::replication::Replica;
-use crate::time::{Instant, Wall};
+use crate::time::{Instant, Wall, schedule_by, take_due};
 
 /// Lets a renewal arrive that was sent just in time.
 const GRACE: Duration = Duration::from_millis(200);
@@ -46,18 +46,20 @@ const CLOCK_MARGIN_MS: i64 = 60_000;
 const CLOCK_SETTLES: Duration = Duration::from_secs(60);
 /// A crash loses the uptime since it was last saved: this part of the time to the first deadline, within bounds.
 const SAVES_PER_WAIT: u32 = 8;
-const SAVE_INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
+const SAVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const SAVE_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// How often a deadline by the clock is looked at, because the clock can jump or gain a majority.
 const CLOCK_POLL: Duration = Duration::from_secs(1);
 /// Sessions that checks open at once, and how often.
 const CALLS_MAX: usize = 128;
 const CALL_INTERVAL: Duration = Duration::from_millis(500);
+/// The most documents that one check covers.
 const CHECKED_MAX: usize = 2_048;
 /// Deletes in flight for each scope. Other requests share their commits.
 const DELETING_MAX: usize = 256;
-/// Between two checks, and between two looks at a check that waits for a pull or for a peer to fail.
+/// The pause between two checks, and between two polls of a check that waits for a pull or for a peer to fail.
 const PAUSE: Duration = Duration::from_millis(50);
-/// After a failed pull, or a check that has deleted nothing.
+/// The pause after a failed pull, or after a check that has deleted nothing.
 const RETRY: Duration = Duration::from_millis(250);
 /// An edit is held no longer, and no more edits are held. Otherwise a stalled expiry would block writes.
 const HOLD_MAX: Duration = Duration::from_secs(2);
@@ -95,13 +97,15 @@ pub(super) struct OverdueEdit {
     pub(super) id: EditId,
     pub(super) request: EditRequest,
     pub(super) options: EditOptions,
-    /// The time of the request, and the time that most members agree on.
-    pub(super) times: (Wall, Option<Wall>),
+    /// The time of the request.
+    pub(super) wall: Wall,
+    /// The time that most members agree on.
+    pub(super) agreed_wall: Option<Wall>,
 }
 
 impl OverdueEdit {
     fn apply(self, cx: &mut Context<'_, impl Document>, now: Instant) {
-        cx.replica.edit(self.id, (self.request, self.options), self.times, now, cx.stats);
+        cx.replica.edit(self.id, (self.request, self.options), (self.wall, self.agreed_wall), now, cx.stats);
     }
 }
 
@@ -113,11 +117,11 @@ pub(super) struct Expirer {
     versions_at: Option<Instant>,
     /// When to save the uptime.
     save_at: Option<Instant>,
-    /// In the order of [`Context::scopes`].
+    /// The state of each scope, in the order of [`Context::scopes`].
     scopes: [ScopeExpiry; 2],
     /// The members that this run has had a session with.
     met: BTreeSet<NodeId>,
-    /// In the order of arrival, each with the end of its hold.
+    /// The held edits in the order of their arrival, each with the end of its hold.
     held: Vec<(Instant, OverdueEdit)>,
     /// When to look at the held edits.
     release_at: Option<Instant>,
@@ -125,6 +129,7 @@ pub(super) struct Expirer {
     calls: Vec<NodeId>,
     /// No further calls are due earlier.
     call_at: Instant,
+    /// The last number given to a check or a delete.
     last_number: u64,
     expired: u64,
 }
@@ -149,11 +154,19 @@ enum Phase {
     },
 }
 
+/// The search for renewals of the documents that are due.
 #[derive(Debug)]
 struct Check {
     number: u64,
+    /// The due documents, with their etags from before the check.
     documents: BTreeMap<DocumentId, Etag>,
     answered: BTreeSet<NodeId>,
+}
+
+/// The next phase of a scope, and the pause before its next step.
+struct Transition {
+    phase: Phase,
+    pause: Duration,
 }
 
 /// The other replicas of a scope.
@@ -161,10 +174,12 @@ struct Replicas {
     expected: usize,
     /// Those that have not failed or left.
     live: BTreeSet<NodeId>,
+    /// Whether this run has had a session with one of them.
     has_met_one: bool,
 }
 
 impl Expirer {
+    /// Whether the edit is one of the deletes that this module has requested.
     pub(super) const fn owns(edit: EditId) -> bool {
         edit.0 & OWN_EDIT != 0
     }
@@ -181,61 +196,20 @@ impl Expirer {
                 self.enabled_at = Some(now);
                 self.review_versions(cx, now);
             }
-            InEvent::DeadlineKept if self.versions_at.is_some_and(|at| now.since(at) >= VERSIONS_POLL) => {
-                self.review_versions(cx, now);
+            InEvent::DeadlineKept => {
+                let is_stale = self.versions_at.is_some_and(|at| now.since(at) >= VERSIONS_POLL);
+                if is_stale {
+                    self.review_versions(cx, now);
+                }
             }
             InEvent::TrustClocks(trusts) => self.trusts_clocks = trusts,
-            InEvent::SessionOpened(peer) if self.enabled_at.is_some() => {
-                self.met.retain(|node| cx.membership.record(node).is_some());
-                self.met.insert(peer);
-                if cx.membership.record(&peer).is_some_and(|record| is_earlier(&record.version)) {
-                    cx.replica.mark_kept_deadlines(false);
-                }
-            }
-            InEvent::SessionOpened(_) | InEvent::DeadlineKept => {}
-            InEvent::OverdueEdit(edit) => {
-                let may_expire = self.enabled_at.is_some() && !cx.replica.is_leaf() && !cx.has_left;
-                if may_expire
-                    && self.held.len() < HELD_MAX
-                    && self.replicas(cx.membership, cx.faults, edit.request.document.scope()).has_quorum()
-                {
-                    self.held.push((now + HOLD_MAX, *edit));
-                    self.release_at.get_or_insert(now + PAUSE);
-                } else {
-                    edit.apply(cx, now);
-                }
-            }
+            InEvent::SessionOpened(peer) => self.on_session_opened(cx, peer),
+            InEvent::OverdueEdit(edit) => self.hold_or_apply(cx, *edit, now),
             InEvent::Checked { peer, scope, check, is_complete } => {
-                let state = &mut self.scopes[usize::from(scope != Scope::Global)];
-                match &mut state.phase {
-                    Phase::Checking(own) if own.number == check => {
-                        own.answered.extend(is_complete.then_some(peer));
-                        // The next look asks a peer again whose pull has failed.
-                        state.wake_at = Some(if is_complete { now } else { now + RETRY });
-                    }
-                    Phase::Checking(_) | Phase::Idle | Phase::Deleting { .. } => {}
-                }
+                self.scopes[scope_index(&scope)].on_checked(peer, check, is_complete, now);
             }
-            InEvent::Deleted(edit, outcome) => {
-                let state = &mut self.scopes[usize::from(edit.0 & ZONE_EDIT != 0)];
-                let Phase::Deleting { in_flight, has_deleted, .. } = &mut state.phase else { return };
-                (*in_flight, *has_deleted) = (*in_flight - 1, *has_deleted || outcome.is_ok());
-                self.expired += u64::from(outcome.is_ok());
-                state.wake_at = (*in_flight == 0).then_some(now);
-            }
-            InEvent::Timeout { is_settled } => {
-                if self.save_at.take_if(|at| *at <= now).is_some() && !cx.has_left {
-                    cx.replica.save_history(now);
-                }
-                if self.release_at.take_if(|at| *at <= now).is_some() {
-                    self.release(cx, now);
-                }
-                for at in 0..self.scopes.len() {
-                    if self.scopes[at].wake_at.take_if(|wake_at| *wake_at <= now).is_some() {
-                        self.advance(cx, repair, (at, is_settled), now);
-                    }
-                }
-            }
+            InEvent::Deleted(edit, outcome) => self.on_deleted(edit, &outcome, now),
+            InEvent::Timeout { is_settled } => self.on_timeout(cx, repair, is_settled, now),
         }
     }
 
@@ -250,32 +224,26 @@ impl Expirer {
 
     /// Sets the timers of idle scopes. Call it after every event, because any change can move the first deadline.
     pub(super) fn settle(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
-        if self.enabled_at.is_none() || cx.replica.expiring() == 0 || cx.replica.is_leaf() || cx.has_left {
+        if cx.replica.expiring() == 0 || !self.may_delete(cx) {
             return;
         }
-        let (has_jumped, trusts_clocks) = (cx.membership.has_clock_jumped(), self.trusts_clocks);
+
+        let has_jumped = cx.membership.has_clock_jumped();
         planted!(cx.faults, OwnClockTrusted, let has_jumped = false);
-        planted!(cx.faults, OwnClockTrusted, let trusts_clocks = true);
         if has_jumped {
             cx.replica.on_clock_jumped(now);
         }
-        for (state, scope) in self.scopes.iter_mut().zip(cx.scopes).filter(|(state, _)| state.is_idle()) {
-            let Some(first_ms) = cx.replica.first_deadline_ms(scope, now) else { continue };
-            let mut wait = Duration::from_millis(first_ms.try_into().unwrap_or(0)) + GRACE * u32::from(first_ms > 0);
-            let save_at = now + (wait / SAVES_PER_WAIT).clamp(SAVE_INTERVAL.0, SAVE_INTERVAL.1);
-            self.save_at = Some(self.save_at.map_or(save_at, |known| known.min(save_at)));
-            if trusts_clocks && let Some((ends, wall)) = cx.replica.first_end(scope).zip(cx.membership.wall(now)) {
-                let left_ms = ends.0.saturating_add(CLOCK_MARGIN_MS).saturating_sub(wall.0);
-                wait = wait.min(Duration::from_millis(left_ms.try_into().unwrap_or(0)).max(CLOCK_POLL));
+
+        for scope in cx.scopes {
+            if self.scopes[scope_index(scope)].is_idle() {
+                self.schedule(cx, scope, now);
             }
-            let at = (now + wait).max(state.paused_until);
-            state.wake_at = Some(state.wake_at.map_or(at, |known| known.min(at)));
         }
     }
 
     /// The wall clock by which documents expire, if there is one.
     pub(super) fn clock(&self, membership: &Membership, now: Instant) -> Option<Wall> {
-        self.trusts_clocks.then(|| membership.agreed_wall(now))?
+        if self.trusts_clocks { membership.agreed_wall(now) } else { None }
     }
 
     pub(super) fn status(
@@ -287,6 +255,7 @@ impl Expirer {
     ) -> ExpiryStatus {
         let first_ms = scopes.iter().filter_map(|scope| replica.first_deadline_ms(scope, now)).min().unwrap_or(0);
         let overdue = Duration::from_millis(first_ms.min(0).unsigned_abs());
+
         let lacks_replicas = |scope: &Scope| {
             replica.first_deadline_ms(scope, now).is_some()
                 && !self.replicas(membership, Faults::NONE, scope).has_quorum()
@@ -295,11 +264,95 @@ impl Expirer {
         ExpiryStatus { expiring: replica.expiring(), expired: self.expired, overdue, lacks_replicas }
     }
 
+    fn may_delete(&self, cx: &Context<'_, impl Document>) -> bool {
+        self.enabled_at.is_some() && !cx.replica.is_leaf() && !cx.has_left
+    }
+
+    /// Sets the timers for the first deadline of an idle scope.
+    fn schedule(&mut self, cx: &Context<'_, impl Document>, scope: &Scope, now: Instant) {
+        let Some(first_ms) = cx.replica.first_deadline_ms(scope, now) else { return };
+        let mut wait =
+            if first_ms > 0 { Duration::from_millis(first_ms.unsigned_abs()) + GRACE } else { Duration::ZERO };
+
+        let save_after = (wait / SAVES_PER_WAIT).clamp(SAVE_INTERVAL_MIN, SAVE_INTERVAL_MAX);
+        schedule_by(&mut self.save_at, now + save_after);
+
+        // After downtime, the wall clock reaches a deadline before the uptime does.
+        let trusts_clocks = self.trusts_clocks;
+        planted!(cx.faults, OwnClockTrusted, let trusts_clocks = true);
+        if trusts_clocks
+            && let Some(deadline) = cx.replica.first_end(scope)
+            && let Some(wall) = cx.membership.wall(now)
+        {
+            let left_ms = deadline.0.saturating_add(CLOCK_MARGIN_MS).saturating_sub(wall.0);
+            let left = Duration::from_millis(left_ms.try_into().unwrap_or(0));
+            wait = wait.min(left.max(CLOCK_POLL));
+        }
+
+        let state = &mut self.scopes[scope_index(scope)];
+        schedule_by(&mut state.wake_at, (now + wait).max(state.paused_until));
+    }
+
+    fn on_session_opened(&mut self, cx: &mut Context<'_, impl Document>, peer: NodeId) {
+        if self.enabled_at.is_none() {
+            return;
+        }
+
+        self.met.retain(|node| cx.membership.record(node).is_some());
+        self.met.insert(peer);
+
+        if cx.membership.record(&peer).is_some_and(|record| is_earlier_release(&record.version)) {
+            cx.replica.mark_kept_deadlines(false);
+        }
+    }
+
+    /// Holds an edit only if its document can be deleted meanwhile.
+    fn hold_or_apply(&mut self, cx: &mut Context<'_, impl Document>, edit: OverdueEdit, now: Instant) {
+        let scope = edit.request.document.scope();
+        let has_room = self.held.len() < HELD_MAX;
+        if self.may_delete(cx) && has_room && self.replicas(cx.membership, cx.faults, scope).has_quorum() {
+            self.held.push((now + HOLD_MAX, edit));
+            self.release_at.get_or_insert(now + PAUSE);
+        } else {
+            edit.apply(cx, now);
+        }
+    }
+
+    fn on_deleted(&mut self, edit: EditId, outcome: &Result<Edited, EditError>, now: Instant) {
+        let is_in_zone = edit.0 & ZONE_EDIT != 0;
+        let state = &mut self.scopes[usize::from(is_in_zone)];
+        let Phase::Deleting { in_flight, has_deleted, .. } = &mut state.phase else { return };
+
+        *in_flight -= 1;
+        if outcome.is_ok() {
+            *has_deleted = true;
+            self.expired += 1;
+        }
+        state.wake_at = (*in_flight == 0).then_some(now);
+    }
+
+    fn on_timeout(&mut self, cx: &mut Context<'_, impl Document>, repair: &mut Repair, is_settled: bool, now: Instant) {
+        if take_due(&mut self.save_at, now) && !cx.has_left {
+            cx.replica.save_history(now);
+        }
+        if take_due(&mut self.release_at, now) {
+            self.release(cx, now);
+        }
+
+        for scope in cx.scopes {
+            if take_due(&mut self.scopes[scope_index(scope)].wake_at, now) {
+                self.advance(cx, repair, scope, is_settled, now);
+            }
+        }
+    }
+
+    /// Lets changes say that they keep a deadline, unless a member runs one of the [`EARLIER_VERSIONS`].
     fn review_versions(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         cx.replica.mark_kept_deadlines(!has_earlier_member(cx.membership));
         self.versions_at = Some(now);
     }
 
+    /// Applies the held edits whose document is no longer overdue, or whose hold has ended.
     fn release(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         for (until, edit) in std::mem::take(&mut self.held) {
             if now < until && cx.replica.is_overdue(&edit.request.document, now) {
@@ -311,126 +364,182 @@ impl Expirer {
         self.release_at = (!self.held.is_empty()).then_some(now + PAUSE);
     }
 
+    /// Takes one step of the state machine in the module doc.
     fn advance(
         &mut self,
         cx: &mut Context<'_, impl Document>,
         repair: &mut Repair,
-        (at, is_settled): (usize, bool),
+        scope: &Scope,
+        is_settled: bool,
         now: Instant,
     ) {
-        let (scope, phase) = (cx.scopes[at].clone(), std::mem::take(&mut self.scopes[at].phase));
-        let (phase, pause) = match phase {
+        let index = scope_index(scope);
+        let Transition { phase, pause } = match std::mem::take(&mut self.scopes[index].phase) {
             Phase::Deleting { left, has_deleted, .. } if left.is_empty() || cx.has_left => {
-                (Phase::Idle, if has_deleted { PAUSE } else { RETRY })
+                Transition::idle_for(if has_deleted { PAUSE } else { RETRY })
             }
-            Phase::Deleting { left, has_deleted, .. } => (self.delete(cx, at, left, has_deleted, now), PAUSE),
-            Phase::Idle | Phase::Checking(_) if !is_settled || cx.has_left => (Phase::Idle, RETRY),
-            Phase::Idle => match self.begin_check(cx, &scope, now) {
-                Some(check) => self.continue_check(cx, repair, at, check, now),
-                None => (Phase::Idle, 2 * PAUSE),
+            Phase::Deleting { left, has_deleted, .. } => self.delete(cx, scope, left, has_deleted, now),
+            Phase::Idle | Phase::Checking(_) if !is_settled || cx.has_left => Transition::idle_for(RETRY),
+            Phase::Idle => match self.begin_check(cx, scope, now) {
+                Some(check) => self.continue_check(cx, repair, scope, check, now),
+                None => Transition::idle_for(2 * PAUSE),
             },
-            Phase::Checking(check) => self.continue_check(cx, repair, at, check, now),
+            Phase::Checking(check) => self.continue_check(cx, repair, scope, check, now),
         };
+
+        // `settle` wakes an idle scope, and the last answer wakes one that is deleting.
         let wake_at = matches!(phase, Phase::Checking(_)).then_some(now + pause);
-        self.scopes[at] = ScopeExpiry { phase, wake_at, paused_until: now + pause };
+        self.scopes[index] = ScopeExpiry { phase, wake_at, paused_until: now + pause };
     }
 
+    /// How long this node leaves a due document to the live replicas with lower ids.
+    fn stagger(&self, cx: &Context<'_, impl Document>, scope: &Scope) -> Duration {
+        let replicas = self.replicas(cx.membership, cx.faults, scope);
+        let rank = u32::try_from(replicas.live.range(..cx.node).count()).unwrap_or(u32::MAX);
+        if cx.membership.is_full_mesh() {
+            STAGGER * rank.min(STAGGERED_MAX)
+        } else {
+            STAGGER_WIDE * rank.saturating_pow(2)
+        }
+    }
+
+    /// Collects the documents for which it is this node's turn. `None` if there are none.
     fn begin_check(&mut self, cx: &Context<'_, impl Document>, scope: &Scope, now: Instant) -> Option<Check> {
-        let rank = u32::try_from(self.replicas(cx.membership, cx.faults, scope).live.range(..cx.node).count())
-            .unwrap_or(u32::MAX);
-        let is_wide = !cx.membership.is_full_mesh();
-        let delay =
-            GRACE + if is_wide { STAGGER_WIDE * rank.saturating_pow(2) } else { STAGGER * rank.min(STAGGERED_MAX) };
+        let delay = GRACE + self.stagger(cx, scope);
         planted!(cx.faults, ExpiresLate, let delay = delay + HOLD_MAX * 2);
+
         let margin_ms = CLOCK_MARGIN_MS + i64::try_from(delay.as_millis()).unwrap_or(0);
         let has_settled = self.enabled_at.is_some_and(|at| now.since(at) >= CLOCK_SETTLES);
-        let clock = self.clock(cx.membership, now).filter(|_| has_settled);
+        let clock = if has_settled { self.clock(cx.membership, now) } else { None };
         planted!(cx.faults, OwnClockTrusted, let clock = cx.membership.wall(now));
         let clock = clock.map(|clock| Wall(clock.0.saturating_sub(margin_ms)));
+
         let documents = cx.replica.expired(scope, (delay, clock), CHECKED_MAX, now);
         self.last_number += 1;
         (!documents.is_empty()).then(|| Check { number: self.last_number, documents, answered: BTreeSet::new() })
     }
 
+    /// Asks the live replicas that have not answered yet. Once all have, it begins to delete.
     fn continue_check(
         &mut self,
         cx: &mut Context<'_, impl Document>,
         repair: &mut Repair,
-        at: usize,
+        scope: &Scope,
         mut check: Check,
         now: Instant,
-    ) -> (Phase, Duration) {
-        let scope = cx.scopes[at].clone();
-        let replicas = self.replicas(cx.membership, cx.faults, &scope);
+    ) -> Transition {
+        let replicas = self.replicas(cx.membership, cx.faults, scope);
         let has_quorum = replicas.has_quorum();
         planted!(cx.faults, MinorityExpires, let has_quorum = true);
+
+        // A document that has changed since the check began may have been renewed.
         check.documents.retain(|id, etag| cx.replica.has_etag(id, *etag));
         if !has_quorum || check.documents.is_empty() {
-            return (Phase::Idle, RETRY);
+            return Transition::idle_for(RETRY);
         }
+
         let mut awaited: Vec<NodeId> = replicas.live.difference(&check.answered).copied().collect();
         planted!(cx.faults, NeighboursAsked, awaited.retain(|peer| cx.sessions.of(*peer).is_some()));
         let is_done = awaited.is_empty();
         planted!(cx.faults, ExpiryUnchecked, let is_done = true);
         if is_done {
-            return (self.delete(cx, at, check.documents, false, now), PAUSE);
+            // Every live replica has answered after the deadlines, and none had a renewal.
+            return self.delete(cx, scope, check.documents, false, now);
         }
-        if self.call_at <= now {
-            let is_unconnected = |peer: &&NodeId| cx.sessions.of(**peer).is_none() && !cx.membership.is_neighbour(peer);
-            self.calls = awaited.iter().filter(is_unconnected).take(CALLS_MAX).copied().collect();
-            self.call_at = if self.calls.is_empty() { now } else { now + CALL_INTERVAL };
-        }
+
+        self.call_unconnected(cx, &awaited, now);
         for peer in awaited {
             let documents = &mut check.documents.keys();
-            repair.handle(cx, repair::InEvent::Check { peer, scope: &scope, check: check.number, documents }, now);
+            repair.handle(cx, repair::InEvent::Check { peer, scope, check: check.number, documents }, now);
         }
-        (Phase::Checking(check), PAUSE)
+        Transition { phase: Phase::Checking(check), pause: PAUSE }
     }
 
-    /// `left` is not empty.
+    /// Asks for sessions to the awaited replicas. Membership dials this node's neighbours by itself.
+    fn call_unconnected(&mut self, cx: &Context<'_, impl Document>, awaited: &[NodeId], now: Instant) {
+        if now < self.call_at {
+            return;
+        }
+
+        let needs_call = |peer: &&NodeId| cx.sessions.of(**peer).is_none() && !cx.membership.is_neighbour(peer);
+        self.calls = awaited.iter().filter(needs_call).take(CALLS_MAX).copied().collect();
+        self.call_at = if self.calls.is_empty() { now } else { now + CALL_INTERVAL };
+    }
+
+    /// Deletes the next documents of `left`. A delete fails if its document has changed since the check began.
     fn delete(
         &mut self,
         cx: &mut Context<'_, impl Document>,
-        at: usize,
+        scope: &Scope,
         mut left: BTreeMap<DocumentId, Etag>,
         has_deleted: bool,
         now: Instant,
-    ) -> Phase {
-        let (wall, mut in_flight) = (cx.membership.wall(now).unwrap_or_default(), 0);
+    ) -> Transition {
+        assert!(!left.is_empty(), "without a delete in flight, nothing would wake the scope");
+        let wall = cx.membership.wall(now).unwrap_or_default();
+        let id_flags = if *scope == Scope::Global { OWN_EDIT } else { OWN_EDIT | ZONE_EDIT };
+
+        let mut in_flight = 0;
         while in_flight < DELETING_MAX
             && let Some((document, etag)) = left.pop_first()
         {
             let precondition = Precondition { if_match: Some(EtagMatch::OneOf(vec![etag])), if_none_match: None };
             let request = EditRequest { precondition, ..EditRequest::new(document, Edit::Delete) };
             self.last_number += 1;
-            let id = EditId(OWN_EDIT | if at == 0 { 0 } else { ZONE_EDIT } | self.last_number);
+            let id = EditId(id_flags | self.last_number);
             let editor = Some(Editor::expiry());
             planted!(cx.faults, ExpiryUnmarked, let editor = None);
             cx.replica.edit(id, (request, EditOptions::by(editor)), (wall, None), now, cx.stats);
             in_flight += 1;
         }
-        Phase::Deleting { left, in_flight, has_deleted }
+
+        Transition { phase: Phase::Deleting { left, in_flight, has_deleted }, pause: PAUSE }
     }
 
     fn replicas(&self, membership: &Membership, faults: Faults, scope: &Scope) -> Replicas {
         let mut live = expected_members(membership, faults, scope);
-        let (expected, has_met_one) = (live.len(), !live.is_disjoint(&self.met));
+        let expected = live.len();
+        let has_met_one = !live.is_disjoint(&self.met);
+
         let status = |node: &NodeId| membership.record_and_status(node).map(|(_, status)| status);
         live.retain(|node| matches!(status(node), Some(Status::Alive | Status::Suspect)));
         Replicas { expected, live, has_met_one }
     }
 }
 
+/// Whether an expected member runs one of the [`EARLIER_VERSIONS`].
 pub(super) fn has_earlier_member(membership: &Membership) -> bool {
     let members = expected_members(membership, Faults::default(), &Scope::Global);
-    members.iter().filter_map(|node| membership.record(node)).any(|record| is_earlier(&record.version))
+    members.iter().filter_map(|node| membership.record(node)).any(|record| is_earlier_release(&record.version))
 }
 
-fn is_earlier(version: &str) -> bool {
+fn is_earlier_release(version: &str) -> bool {
     EARLIER_VERSIONS.contains(&version)
 }
 
+impl Transition {
+    fn idle_for(pause: Duration) -> Self {
+        Self { phase: Phase::Idle, pause }
+    }
+}
+
 impl ScopeExpiry {
+    /// The pull from `peer` for the check with this number has ended.
+    fn on_checked(&mut self, peer: NodeId, number: u64, is_complete: bool, now: Instant) {
+        let Phase::Checking(check) = &mut self.phase else { return };
+        if check.number != number {
+            return;
+        }
+
+        if is_complete {
+            check.answered.insert(peer);
+            self.wake_at = Some(now);
+        } else {
+            // The next step asks the peer again.
+            self.wake_at = Some(now + RETRY);
+        }
+    }
+
     const fn is_idle(&self) -> bool {
         matches!(self.phase, Phase::Idle)
     }

@@ -24,13 +24,15 @@ impl Handover {
     /// Begins an attempt unless one is running, and returns its number.
     pub(super) fn begin(&mut self) -> u64 {
         if self.agreed.is_none() {
-            (self.attempt, self.agreed) = (self.attempt + 1, Some(BTreeSet::new()));
+            self.attempt += 1;
+            self.agreed = Some(BTreeSet::new());
         }
         self.attempt
     }
 
     pub(super) fn cancel(&mut self) {
-        (self.agreed, self.gives_up_zone) = (None, false);
+        self.agreed = None;
+        self.gives_up_zone = false;
     }
 
     pub(super) const fn give_up_zone(&mut self, gives_up: bool) {
@@ -46,7 +48,9 @@ impl Handover {
     }
 
     pub(super) fn on_agreed(&mut self, peer: NodeId, attempt: u64) {
-        if let Some(agreed) = self.agreed.as_mut().filter(|_| attempt == self.attempt) {
+        if attempt == self.attempt
+            && let Some(agreed) = &mut self.agreed
+        {
             agreed.insert(peer);
         }
     }

@@ -41,7 +41,7 @@ const DIALING_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Joining {
     /// `None` on a standalone server.
-    seeds: Option<BTreeMap<Address, Seed>>,
+    seeds: Option<BTreeMap<Address, SeedStatus>>,
     phase: Phase,
     /// The index position at the end of [`Phase::Fetching`].
     fetched: u64,
@@ -49,13 +49,15 @@ pub(super) struct Joining {
     has_lost_members: bool,
 }
 
+/// What this node has found at a seed's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Seed {
+enum SeedStatus {
     Untried,
     Unreached,
     Reached(NodeId),
 }
 
+/// The progress of the first sync. The module doc draws the transitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
     Dialing {
@@ -68,15 +70,15 @@ enum Phase {
 }
 
 impl Joining {
-    pub(super) fn new(has_no_members: bool) -> Self {
-        Self { has_lost_members: has_no_members, ..Self::default() }
+    pub(super) fn new(has_lost_members: bool) -> Self {
+        Self { has_lost_members, ..Self::default() }
     }
 
     /// Call once, at the start. Returns whether damage may be the reason why the node knows no members.
     pub(super) fn suspect_loss(&mut self, knows_members: bool, replica: &Replica<impl Document>) -> bool {
         // Lost commits can uncover the empty list of the node's first start.
-        self.has_lost_members = (self.has_lost_members || replica.has_lost_commits(&Scope::Global)) && !knows_members;
-        self.has_lost_members &= replica.is_established();
+        let is_damaged = self.has_lost_members || replica.has_lost_commits(&Scope::Global);
+        self.has_lost_members = is_damaged && !knows_members && replica.is_established();
         self.has_lost_members
     }
 
@@ -86,52 +88,75 @@ impl Joining {
 
     pub(super) fn set_seeds(&mut self, seeds: &[Address]) {
         let known = self.seeds.take().unwrap_or_default();
-        let seed = |address: &Address| (address.clone(), known.get(address).copied().unwrap_or(Seed::Untried));
+        let seed = |address: &Address| (address.clone(), known.get(address).copied().unwrap_or(SeedStatus::Untried));
         self.seeds = Some(seeds.iter().take(SEEDS_MAX).map(seed).collect());
     }
 
-    /// Reports who answered at an address that this node has dialed.
+    /// Records which node, if any, answered at an address that this node has dialed.
     pub(super) fn on_dialed(&mut self, address: &Address, node: Option<NodeId>) {
-        match (self.seeds.as_mut().and_then(|seeds| seeds.get_mut(address)), node) {
-            (Some(seed), Some(node)) => *seed = Seed::Reached(node),
-            (Some(seed @ Seed::Untried), None) => *seed = Seed::Unreached,
-            (Some(Seed::Unreached | Seed::Reached(_)) | None, _) => {}
+        let Some(seeds) = &mut self.seeds else { return };
+        let Some(status) = seeds.get_mut(address) else { return };
+
+        if let Some(node) = node {
+            *status = SeedStatus::Reached(node);
+        } else if *status == SeedStatus::Untried {
+            *status = SeedStatus::Unreached;
         }
     }
 
     pub(super) fn is_joining(&self, membership: &Membership, replica: &Replica<impl Document>) -> bool {
-        let Some(seeds) = self.seeds.as_ref().filter(|_| !self.is_established(replica)) else { return false };
+        let Some(seeds) = &self.seeds else { return false };
+        if self.is_established(replica) {
+            return false;
+        }
+
         // The first server of a cluster often has no seeds, and its replacement waits to be dialed.
         let awaits_call = seeds.is_empty() && replica.newcomer() == Some(Newcomer::Replacement);
         awaits_call || !self.has_met_seeds(membership, replica.newcomer())
     }
 
+    /// Whether the node has left round 0, and can trust its list of members.
     fn is_established(&self, replica: &Replica<impl Document>) -> bool {
         replica.is_established() && (!self.has_lost_members || self.phase == Phase::Done)
     }
 
     pub(super) fn unmet_seeds(&self, membership: &Membership) -> Vec<Address> {
-        self.met(membership).filter(|(_, node)| node.is_none()).map(|(address, _)| address.clone()).collect()
+        self.members_at_seeds(membership)
+            .filter(|(_, node)| node.is_none())
+            .map(|(address, _)| address.clone())
+            .collect()
     }
 
+    /// Whether the node has met most of the servers that its seeds name, or as a replacement all of them.
     fn has_met_seeds(&self, membership: &Membership, newcomer: Option<Newcomer>) -> bool {
-        let (mut met, mut unmet) = (BTreeSet::from([membership.me().record.node]), 0);
-        for (_, node) in self.met(membership) {
-            met.extend(node);
-            unmet += usize::from(node.is_none());
+        // Several seeds may lead to one server, which counts once.
+        let mut met = BTreeSet::from([membership.me().record.node]);
+        let mut unmet = 0;
+        for (_, node) in self.members_at_seeds(membership) {
+            if let Some(node) = node {
+                met.insert(node);
+            } else {
+                unmet += 1;
+            }
         }
+
         if newcomer == Some(Newcomer::Replacement) { unmet == 0 } else { unmet < met.len() }
     }
 
     /// Each seed with the member that answers there or advertises it. That can be this node.
-    fn met<'a>(&'a self, membership: &'a Membership) -> impl Iterator<Item = (&'a Address, Option<NodeId>)> {
+    fn members_at_seeds<'a>(
+        &'a self,
+        membership: &'a Membership,
+    ) -> impl Iterator<Item = (&'a Address, Option<NodeId>)> {
         self.seeds.iter().flatten().map(|(address, seed)| {
             let is_there =
-                |record: &Arc<Record>| *seed == Seed::Reached(record.node) || record.addresses.contains(address);
-            (address, membership.members().map(|member| member.record).find(is_there).map(|record| record.node))
+                |record: &Arc<Record>| *seed == SeedStatus::Reached(record.node) || record.addresses.contains(address);
+            let record = membership.members().map(|member| member.record).find(is_there);
+            (address, record.map(|record| record.node))
         })
     }
 
+    /// The index position at which the first sync ended. `None` while it is pending.
     pub(super) fn first_sync(&self, now: Instant) -> Option<u64> {
         let is_pending = match self.phase {
             Phase::Dialing { until } => now < until && self.seeds.as_ref().is_some_and(|seeds| !seeds.is_empty()),
@@ -141,48 +166,115 @@ impl Joining {
         (!is_pending).then_some(self.fetched)
     }
 
-    /// Call after every event.
+    /// Advances the [`Phase`]. Call it after every event.
     pub(super) fn settle(&mut self, cx: &mut Context<'_, impl Document>, repair: &Repair, now: Instant) {
         if self.phase == Phase::Done {
             return;
         }
-        let states = |scope: &Scope| -> Vec<CatchUp> {
-            cx.holders(scope).into_iter().map(|(peer, _)| repair.catch_up(peer, scope)).collect()
-        };
-        let states = cx.scopes.each_ref().map(states);
-        let has = |state: CatchUp| states.iter().any(|states| states.contains(&state));
-        // A peer without a member record may share the zone.
-        let is_unclear = has(CatchUp::Unreported) || cx.sessions.peers().count() > states[0].len();
-        let has_source = |(scope, states): (&Scope, &Vec<CatchUp>)| {
-            let is_alive = |node: &NodeId| cx.membership.member(node).is_some_and(|at| at.status == Status::Alive);
-            let members = || expected_members(cx.membership, cx.faults, scope);
-            // Only the global scope waits for members that are down. A zone may stay without a live server for long.
-            !states.is_empty() || !members().iter().any(|node| *scope == Scope::Global || is_alive(node))
-        };
-        let is_complete = || !is_unclear && cx.scopes.iter().zip(&states).all(has_source);
-        let is_dialing = || is_unclear || self.seeds.iter().flatten().any(|(_, seed)| *seed == Seed::Untried);
-        let was_fetching = self.phase == Phase::Fetching;
-        self.phase = match self.phase {
-            _ if has(CatchUp::Behind) => Phase::Fetching,
-            Phase::Dialing { until } if now < until && is_dialing() => return,
-            Phase::Fetching if !is_complete() => return,
-            Phase::Dialing { .. } | Phase::Waiting | Phase::Fetching | Phase::Done => Phase::Waiting,
-        };
-        if was_fetching {
-            self.fetched = cx.replica.index().sequence();
+
+        let peers = PeerSurvey::new(cx, repair);
+        if peers.has(CatchUp::Behind) {
+            self.enter(cx, Phase::Fetching);
+            return;
         }
-        if was_fetching != (self.phase == Phase::Fetching) {
-            // After a restart, the stored members tell this node whom it still waits for.
-            cx.replica.save_members(&cx.membership.persistent());
-            cx.replica.set_fetching(!was_fetching);
+        if self.must_stay_in_phase(cx, &peers, now) {
+            return;
         }
-        let has_synced = || has(CatchUp::Done) && is_complete();
-        let has_joined = || has_synced() && self.has_met_seeds(cx.membership, cx.replica.newcomer());
-        if self.phase == Phase::Waiting && (self.is_established(cx.replica) && !is_unclear || has_joined()) {
+        self.enter(cx, Phase::Waiting);
+
+        if self.has_joined(cx, &peers) {
             self.phase = Phase::Done;
             // A node that restarts without members takes itself for a new one.
             cx.replica.save_members(&cx.membership.persistent());
             cx.replica.end_first_sync();
         }
     }
+
+    /// Whether the node still expects a peer with more data, although no connected peer has reported any.
+    fn must_stay_in_phase(&self, cx: &Context<'_, impl Document>, peers: &PeerSurvey, now: Instant) -> bool {
+        match self.phase {
+            Phase::Dialing { until } => now < until && (peers.is_unclear() || self.has_untried_seed()),
+            Phase::Fetching => !peers.is_complete(cx),
+            Phase::Waiting | Phase::Done => false,
+        }
+    }
+
+    fn has_untried_seed(&self) -> bool {
+        self.seeds.iter().flatten().any(|(_, status)| *status == SeedStatus::Untried)
+    }
+
+    /// Sets the phase, and stores the beginning and the end of [`Phase::Fetching`].
+    fn enter(&mut self, cx: &mut Context<'_, impl Document>, phase: Phase) {
+        let was_fetching = self.phase == Phase::Fetching;
+        let is_fetching = phase == Phase::Fetching;
+        self.phase = phase;
+
+        if was_fetching {
+            self.fetched = cx.replica.index().sequence();
+        }
+        if was_fetching != is_fetching {
+            // After a restart, the stored members tell this node which servers it still waits for.
+            cx.replica.save_members(&cx.membership.persistent());
+            cx.replica.set_fetching(is_fetching);
+        }
+    }
+
+    /// Whether a node in [`Phase::Waiting`] is done with its first sync.
+    fn has_joined(&self, cx: &Context<'_, impl Document>, peers: &PeerSurvey) -> bool {
+        if self.is_established(cx.replica) && !peers.is_unclear() {
+            return true;
+        }
+
+        let has_synced = peers.has(CatchUp::Done) && peers.is_complete(cx);
+        has_synced && self.has_met_seeds(cx.membership, cx.replica.newcomer())
+    }
+}
+
+/// How far this node has caught up with each connected peer.
+struct PeerSurvey {
+    /// For each of [`Context::scopes`], the states of the peers that replicate it.
+    by_scope: [Vec<CatchUp>; 2],
+    /// A connected peer has no member record yet, so it may share the zone.
+    has_unknown_peer: bool,
+}
+
+impl PeerSurvey {
+    fn new(cx: &Context<'_, impl Document>, repair: &Repair) -> Self {
+        let by_scope: [Vec<CatchUp>; 2] = cx.scopes.each_ref().map(|scope| {
+            let holders = cx.holders(scope);
+            holders.into_iter().map(|(peer, _)| repair.catch_up(peer, scope)).collect()
+        });
+
+        let [global, _] = &by_scope;
+        let has_unknown_peer = cx.sessions.peers().count() > global.len();
+        Self { by_scope, has_unknown_peer }
+    }
+
+    fn has(&self, state: CatchUp) -> bool {
+        self.by_scope.iter().any(|states| states.contains(&state))
+    }
+
+    /// Whether a connected peer may hold data that it has not reported yet.
+    fn is_unclear(&self) -> bool {
+        self.has(CatchUp::Unreported) || self.has_unknown_peer
+    }
+
+    /// Whether all connected peers have reported, and each scope that needs a peer to fetch from has one.
+    fn is_complete(&self, cx: &Context<'_, impl Document>) -> bool {
+        if self.is_unclear() {
+            return false;
+        }
+        cx.scopes.iter().zip(&self.by_scope).all(|(scope, states)| !states.is_empty() || !needs_source(cx, scope))
+    }
+}
+
+/// Whether the first sync must wait for a peer that replicates `scope`.
+fn needs_source(cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
+    let members = expected_members(cx.membership, cx.faults, scope);
+    if *scope == Scope::Global {
+        return !members.is_empty();
+    }
+
+    // A zone may stay without a live server for long, so it does not wait for members that are down.
+    members.iter().any(|node| cx.membership.member(node).is_some_and(|member| member.status == Status::Alive))
 }

@@ -8,9 +8,11 @@ use crate::replication::Ticket;
 use crate::time::Instant;
 use crate::transfer::{StoredDocument, Transfer, Unsent};
 
+/// The transfers that the driver has started with [`Engine::transfer`].
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
     pub(super) pending: BTreeSet<Ticket>,
+    /// The number of each finished transfer, and whether all of it is durable.
     pub(super) done: VecDeque<(u64, bool)>,
 }
 
@@ -51,7 +53,8 @@ impl<D: Document> Engine<D> {
         self.replica.is_replaying(document)
     }
 
-    /// Answered by [`Engine::poll_transfer`].
+    /// Applies a transfer between a leaf and its server. Returns the number under which [`Engine::poll_transfer`]
+    /// reports its end.
     #[inline(never)]
     pub fn transfer(&mut self, document: DocumentId, transfer: Transfer, now: Instant) -> u64 {
         let ticket = self.ids.next_ticket();
@@ -81,7 +84,9 @@ impl<D: Document> Engine<D> {
     /// Repeats a leaf's pending [unplaced](Engine::unplaced) edits on current documents, and ends their healing.
     #[inline(never)]
     pub fn place(&mut self, documents: &BTreeSet<DocumentId>, now: Instant) {
-        documents.iter().for_each(|id| self.replica.on_pulled(id, now, &mut self.stats));
+        for id in documents {
+            self.replica.on_pulled(id, now, &mut self.stats);
+        }
         self.replica.place_where(&Scope::Global, |id| documents.contains(id), now, &mut self.stats);
         self.settle(now);
     }

@@ -30,12 +30,13 @@ use crate::time::Instant;
 use crate::wire::{DocumentChanges, Frame, Root, name_bytes};
 use crate::{drain, sometimes};
 
-/// Per frame; a larger change travels alone.
+/// The bytes of changes in one frame. A larger change travels alone.
 const PUSH_BYTES: usize = 256 << 10;
-/// Further pushes go unacknowledged.
+/// With this many acknowledgements owed, further pushes go unacknowledged.
 const OWED_ACKS_MAX: usize = 65_536;
 
 pub(super) enum InEvent<'a> {
+    /// This node's own changes, and the edits that made them, have become durable.
     Durable {
         authored: Vec<(DocumentId, Bytes)>,
         edits: Vec<DurableEdit>,
@@ -55,11 +56,13 @@ pub(super) enum InEvent<'a> {
         peer: NodeId,
         roots: &'a [Root],
     },
+    /// A peer wants an acknowledgement of its push `seq`, which the replica stores under `ticket`.
     AckRequested {
         ticket: Ticket,
         session: SessionId,
         seq: u64,
     },
+    /// The replica has finished with a peer's push. It is `complete` if all of it is durable.
     Delivered {
         ticket: Ticket,
         complete: bool,
@@ -106,14 +109,7 @@ impl Push {
                     self.owed_acks.insert(ticket, (session, seq));
                 }
             }
-            InEvent::Delivered { ticket, complete } => {
-                planted!(cx.faults, HeldUnsaid, let complete = false);
-                if let Some((session, seq)) = self.owed_acks.remove(&ticket)
-                    && complete
-                {
-                    cx.send(session, &Frame::Held { seq });
-                }
-            }
+            InEvent::Delivered { ticket, complete } => self.acknowledge(cx, ticket, complete),
             InEvent::Listed(document) => self.pending.handle_listed(document),
             InEvent::Timeout => {
                 for (id, edited) in self.pending.expire(now) {
@@ -146,6 +142,15 @@ impl Push {
         self.owed_acks.contains_key(&ticket)
     }
 
+    fn acknowledge(&mut self, cx: &mut Context<'_, impl Document>, ticket: Ticket, complete: bool) {
+        planted!(cx.faults, HeldUnsaid, let complete = false);
+        let Some((session, seq)) = self.owed_acks.remove(&ticket) else { return };
+        if complete {
+            cx.send(session, &Frame::Held { seq });
+        }
+    }
+
+    /// Pushes the changes, and answers the edits that wait for no replicas.
     fn on_durable(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -158,6 +163,7 @@ impl Push {
         for (id, chunk) in authored {
             by_scope.entry(id.scope().clone()).or_default().push((id, chunk));
         }
+
         let mut waiting: BTreeMap<Scope, Vec<DurableEdit>> = BTreeMap::new();
         for edit in edits {
             let waits = edit.replicas > 0 && self.pending.len() < cx.config.limits.replica_waits && !cx.has_left;
@@ -169,12 +175,20 @@ impl Push {
                 answer(cx, edit);
             }
         }
+
         for (scope, changes) in by_scope {
             let edits = waiting.remove(&scope).unwrap_or_default();
-            self.push(cx, &scope, changes, edits, now);
+            if cx.membership.is_full_mesh() {
+                self.push_in_full_mesh(cx, &scope, changes, edits, now);
+            } else {
+                self.push_along_tree(cx, &scope, changes, edits, now);
+            }
         }
+
         // Only a planted bug separates edits from their changes.
-        waiting.into_values().flatten().for_each(|edit| answer(cx, edit));
+        for edit in waiting.into_values().flatten() {
+            answer(cx, edit);
+        }
     }
 
     /// A no-op edit has nothing to push, so it counts peers with an equal root.
@@ -191,6 +205,8 @@ impl Push {
             let holders: Vec<NodeId> = repair.in_sync(&scope, cx.replica.index().root(&scope)).collect();
             edit.edited.held_by = holders.len();
             edit.edited.replicated = holders.len() >= edit.replicas;
+
+            // A frame that is never sent gives the edit a group, in which later equal roots count.
             if waits && !edit.edited.replicated {
                 let seq = cx.ids.next_seq();
                 self.pending.add(&scope, BTreeMap::from([(seq, BTreeSet::new())]), vec![edit], now);
@@ -201,7 +217,7 @@ impl Push {
         answer(cx, edit);
     }
 
-    fn push(
+    fn push_along_tree(
         &mut self,
         cx: &mut Context<'_, impl Document>,
         scope: &Scope,
@@ -209,50 +225,51 @@ impl Push {
         edits: Vec<DurableEdit>,
         now: Instant,
     ) {
-        let ack = !edits.is_empty();
+        let acks_needed = edits.iter().map(|edit| edit.replicas).max().unwrap_or(0);
+
         let mut frames = BTreeMap::new();
-        if !cx.membership.is_full_mesh() {
-            let acks_needed = edits.iter().map(|edit| edit.replicas).max().unwrap_or(0);
-            for changes in split(changes) {
-                let seq = cx.ids.next_seq();
-                frames.insert(seq, BTreeSet::new());
-                self.events.push_back(OutEvent::Broadcast(Broadcast {
-                    scope: scope.clone(),
-                    seq,
-                    acks_needed,
-                    zones: None,
-                    changes,
-                }));
-            }
-            if ack {
-                self.pending.add(scope, frames, edits, now);
-            }
-            return;
+        for changes in split(changes) {
+            let seq = cx.ids.next_seq();
+            // The tree reports the sessions later, with `InEvent::Sent`.
+            frames.insert(seq, BTreeSet::new());
+            let broadcast = Broadcast { scope: scope.clone(), seq, acks_needed, zones: None, changes };
+            self.events.push_back(OutEvent::Broadcast(broadcast));
         }
+
+        if !edits.is_empty() {
+            self.pending.add(scope, frames, edits, now);
+        }
+    }
+
+    fn push_in_full_mesh(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        scope: &Scope,
+        changes: Vec<(DocumentId, Bytes)>,
+        edits: Vec<DurableEdit>,
+        now: Instant,
+    ) {
         let mut peers = cx.holders(scope);
         sometimes!("pushed to some", peers.len() < cx.sessions.len());
         sometimes!("pushed to nobody", peers.is_empty());
-        let zones = if ack { Vec::new() } else { take_distant_zones(cx, &mut peers) };
+
+        // Acknowledgements travel one hop, so a push that needs them goes to every peer directly.
+        let ack = !edits.is_empty();
+        let relayed_zones = if ack { Vec::new() } else { take_distant_zones(cx, &mut peers) };
+
+        let mut frames = BTreeMap::new();
         for changes in split(changes) {
             let seq = cx.ids.next_seq();
-            if !zones.is_empty() {
-                let (scope, zones, changes) = (scope.clone(), Some(zones.clone()), changes.clone());
-                self.events.push_back(OutEvent::Broadcast(Broadcast { scope, seq, acks_needed: 0, zones, changes }));
+            if !relayed_zones.is_empty() {
+                let zones = Some(relayed_zones.clone());
+                let broadcast =
+                    Broadcast { scope: scope.clone(), seq, acks_needed: 0, zones, changes: changes.clone() };
+                self.events.push_back(OutEvent::Broadcast(broadcast));
             }
-            let mut sent = BTreeSet::new();
-            let frame = Frame::Push { seq, ack, changes };
-            let bytes = frame.encode();
-            for (_, session) in &peers {
-                if cx.is_congested(*session) {
-                    sometimes!("push without room");
-                    cx.stats.dropped("push without room");
-                } else {
-                    cx.send_encoded(*session, frame.kind(), bytes.clone());
-                    sent.insert(*session);
-                }
-            }
+            let sent = send_to_all(cx, &peers, &Frame::Push { seq, ack, changes });
             frames.insert(seq, sent);
         }
+
         if ack {
             planted!(cx.faults, HeldOnSend, return self.assume_acks(cx, scope, frames, edits, now));
             self.pending.add(scope, frames, edits, now);
@@ -270,7 +287,9 @@ impl Push {
     ) {
         self.pending.add(scope, frames.clone(), edits, now);
         for (peer, session) in cx.holders(scope) {
-            frames.keys().for_each(|seq| answer_all(cx, self.pending.handle_ack(*seq, session, peer)));
+            for seq in frames.keys() {
+                answer_all(cx, self.pending.handle_ack(*seq, session, peer));
+            }
         }
     }
 
@@ -278,6 +297,7 @@ impl Push {
         if self.pending.len() == 0 {
             return;
         }
+
         for Root { scope, sum } in roots {
             let is_equal = *sum == cx.replica.index().root(scope);
             planted!(cx.faults, InStepUnseen, let is_equal = true);
@@ -289,16 +309,40 @@ impl Push {
     }
 }
 
+/// Returns the sessions that took the frame. A congested peer is skipped, and gets the changes by repair.
+fn send_to_all(
+    cx: &mut Context<'_, impl Document>,
+    peers: &[(NodeId, SessionId)],
+    frame: &Frame,
+) -> BTreeSet<SessionId> {
+    let bytes = frame.encode();
+    let mut sent = BTreeSet::new();
+    for &(_, session) in peers {
+        if cx.is_congested(session) {
+            sometimes!("push without room");
+            cx.stats.dropped("push without room");
+        } else {
+            cx.send_encoded(session, frame.kind(), bytes.clone());
+            sent.insert(session);
+        }
+    }
+    sent
+}
+
 /// Removes the peers of each other zone that has several live ones among them, and returns those zones.
 fn take_distant_zones(cx: &Context<'_, impl Document>, peers: &mut Vec<(NodeId, SessionId)>) -> Vec<String> {
-    let zone_of = |peer: &NodeId| {
+    let distant_zone_of = |peer: &NodeId| {
         let (record, status) = cx.membership.record_and_status(peer)?;
         (record.zone != cx.config.zone && status <= Status::Suspect).then_some(record.zone.as_str())
     };
+
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    peers.iter().filter_map(|(peer, _)| zone_of(peer)).for_each(|zone| *counts.entry(zone).or_default() += 1);
+    for zone in peers.iter().filter_map(|(peer, _)| distant_zone_of(peer)) {
+        *counts.entry(zone).or_default() += 1;
+    }
     counts.retain(|_, count| *count > 1);
-    peers.retain(|(peer, _)| counts.is_empty() || zone_of(peer).is_none_or(|zone| !counts.contains_key(zone)));
+
+    peers.retain(|(peer, _)| counts.is_empty() || distant_zone_of(peer).is_none_or(|zone| !counts.contains_key(zone)));
     counts.into_keys().map(str::to_owned).collect()
 }
 
@@ -312,7 +356,7 @@ fn answer_all(cx: &mut Context<'_, impl Document>, answers: Vec<(EditId, Edited)
     }
 }
 
-/// Preserves each document's order.
+/// Splits changes into the contents of frames. The changes of each document keep their order.
 fn split(changes: Vec<(DocumentId, Bytes)>) -> Vec<Vec<DocumentChanges>> {
     let mut pushes: Vec<Vec<DocumentChanges>> = Vec::new();
     let mut room = 0;
@@ -323,6 +367,7 @@ fn split(changes: Vec<(DocumentId, Bytes)>) -> Vec<Vec<DocumentChanges>> {
             room = PUSH_BYTES;
         }
         room = room.saturating_sub(bytes);
+
         let Some(push) = pushes.last_mut() else { continue };
         match push.last_mut() {
             Some(last) if last.document == document => last.changes.push(chunk),

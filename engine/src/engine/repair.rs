@@ -36,11 +36,11 @@ use bytes::Bytes;
 
 use self::head::HeadProgress;
 use self::peer::{PeerScope, Peers, ROOT_STABLE_AFTER};
-use self::pull::{Hinted, Pull, Purpose, Task};
+use self::pull::{Hinted, Pull, PullProgress, Purpose, Task};
 use self::pulls::{PULLS_MAX, Pulls};
 use self::respond::respond;
 use self::roots::RootHistory;
-use self::sources::Offers;
+use self::sources::{Offers, Source};
 use super::TimeoutReason;
 use super::context::Context;
 use crate::api::{CatchUpStatus, InSync};
@@ -52,13 +52,14 @@ use crate::membership::Via;
 use crate::random::Random;
 use crate::replication::{Sum, Ticket};
 use crate::sometimes;
-use crate::time::Instant;
+use crate::stats::Queue;
+use crate::time::{Instant, schedule_by, take_due};
 use crate::wire::hint::{Answer, Hint};
 use crate::wire::{Differences, DocumentChanges, Frame, Root};
 
-/// Caps the backoff.
+/// The backoff after fruitless pulls waits for at most this many mismatches.
 const MISMATCHES_MAX: u32 = 8;
-/// Per message: the global scope and one zone.
+/// A message has at most this many roots: of the global scope and of one zone.
 const ROOTS_MAX: usize = 2;
 /// Peers per tick that receive a changing root, which avoids quadratic traffic.
 const ANNOUNCE_FANOUT: usize = 3;
@@ -112,6 +113,7 @@ pub(super) enum InEvent<'a> {
         changes: Vec<DocumentChanges>,
         next: Option<Bytes>,
     },
+    /// The replica has finished with a window. It is `complete` if all of it is durable.
     Delivered {
         ticket: Ticket,
         complete: bool,
@@ -122,6 +124,7 @@ pub(super) enum InEvent<'a> {
         scope: Scope,
         hint: Hint,
     },
+    /// The replica has searched a local log for a peer's heads.
     Searched {
         ticket: Ticket,
         document: DocumentId,
@@ -173,6 +176,7 @@ pub(super) struct Repair {
     history: RootHistory,
     pulls: Pulls,
     confirm_after: Instant,
+    /// When to compare and announce roots next. `None` while there is nothing to do.
     tick: Option<Instant>,
     compared_at: Instant,
     /// Announcements start after this peer.
@@ -180,6 +184,28 @@ pub(super) struct Repair {
     announce_repeats: u32,
     random: Random,
     events: VecDeque<OutEvent>,
+}
+
+/// What one tick has found and sent while it visits the peers.
+struct Tick {
+    /// The time of the tick before this one.
+    previous_at: Instant,
+    /// How many more peers may be told a root that is still changing.
+    fanout_left: usize,
+    /// The last peer that has counted against the fanout.
+    last_told: Option<NodeId>,
+    /// Whether a peer may hold changes that this node lacks.
+    has_mismatch: bool,
+    /// When the first root that was held back becomes stable, and so goes to all peers.
+    deferred_until: Option<Instant>,
+}
+
+/// The occasion for starting pulls.
+#[derive(Clone, Copy)]
+enum Trigger {
+    Tick,
+    /// This peer has just reported its roots.
+    Report(NodeId),
 }
 
 impl Repair {
@@ -203,35 +229,39 @@ impl Repair {
         match event {
             InEvent::Started => {
                 let index = cx.replica.index();
-                cx.scopes.iter().for_each(|scope| self.history.start(scope, index.root(scope), index.sequence(), now));
+                for scope in cx.scopes {
+                    self.history.start(scope, index.root(scope), index.sequence(), now);
+                }
             }
             InEvent::Cap(rate) => self.pulls.cap(rate, cx.config.limits.window_bytes),
             InEvent::ScopeChanged(scope) => {
                 self.note_root(cx, scope, now);
-                self.arm(now);
+                self.schedule_tick(now);
             }
             InEvent::ScopeShrunk(scope) => {
                 self.history.clear(scope);
                 self.note_root(cx, scope, now);
-                self.arm(now);
+                self.schedule_tick(now);
             }
-            InEvent::PeersChanged => self.arm(now),
+
+            InEvent::PeersChanged => self.schedule_tick(now),
             InEvent::SessionOpened { peer, session } => {
                 self.peers.on_session_opened(peer);
                 cx.send(session, &Frame::Roots(cx.roots_for(peer)));
-                self.arm(now);
+                self.schedule_tick(now);
             }
             InEvent::SessionClosed { peer } => {
                 self.peers.on_session_closed(peer);
                 self.pulls.on_session_closed(peer);
             }
+
             InEvent::Roots { peer, roots } => self.on_roots(cx, peer, roots, Via::Stream, now),
             InEvent::UnorderedRoots { peer, roots } => self.on_roots(cx, peer, roots, Via::Datagram, now),
             InEvent::Request { peer, session, request, body } => respond(cx, peer, session, request, body, now),
             InEvent::Differences { peer, request, differences } => {
                 let lacks = requests::differing(cx, &differences.documents);
                 if let Some(pull) = self.pulls.awaiting(peer, request) {
-                    pull.differences(request, differences, lacks, now);
+                    pull.on_differences(request, differences, lacks, now);
                 }
                 self.drive_pulls(cx, now);
             }
@@ -243,12 +273,13 @@ impl Repair {
                 self.pulls.on_delivered(cx, ticket, complete, now);
                 self.drive_pulls(cx, now);
             }
-            InEvent::Hint { peer, session, scope, hint } => self.on_hint(cx, (peer, session), &scope, hint, now),
+            InEvent::Hint { peer, session, scope, hint } => self.on_hint(cx, peer, session, &scope, hint, now),
             InEvent::Searched { ticket, document, landmarks } => {
                 self.pulls.on_searched(ticket, document, landmarks, now);
                 self.drive_pulls(cx, now);
             }
             InEvent::Arriving(session) => self.pulls.on_arriving(session, now),
+
             InEvent::Confirm => self.ask_for_roots(cx, now),
             InEvent::Fetch { document, from } => {
                 self.pulls.fetch(cx, document, from, now);
@@ -256,18 +287,10 @@ impl Repair {
             }
             InEvent::FullSync { peer, scope, sync } => self.start_full_sync(cx, peer, scope, sync, now),
             InEvent::Check { peer, scope, check, documents } => {
-                self.pulls.start_check(cx, (peer, scope), check, documents, now);
+                self.pulls.start_check(cx, peer, scope, check, documents, now);
                 self.drive_pulls(cx, now);
             }
-            InEvent::Timeout => {
-                self.compare_roots(cx, now);
-                for pull in self.pulls.expire(cx, now) {
-                    self.finish_pull(pull, now);
-                }
-                if self.pulls.may_resume(now) {
-                    self.drive_pulls(cx, now);
-                }
-            }
+            InEvent::Timeout => self.on_timeout(cx, now),
         }
     }
 
@@ -284,6 +307,7 @@ impl Repair {
         self.history.held_until(scope, root, now).is_some()
     }
 
+    /// The peers whose last reported root of the scope is `ours`.
     pub(super) fn in_sync(&self, scope: &Scope, ours: Sum) -> impl Iterator<Item = NodeId> {
         self.peers
             .range(..)
@@ -326,32 +350,58 @@ impl Repair {
     pub(super) fn confirmed_at(&self, peer: NodeId, scope: &Scope, ours: Sum, now: Instant) -> Option<Instant> {
         let state = self.peers.get(peer, scope)?;
         let (theirs, asked_at) = state.answered?;
-        let earlier = || self.history.held_until(scope, &theirs, now).filter(|_| theirs.count > 0);
-        let held = if theirs == ours { Some(now) } else { earlier() };
-        held.min(Some(asked_at)).max(state.confirmed_at)
+        let held_until = if theirs == ours {
+            Some(now)
+        } else if theirs.count == 0 {
+            // The root history matches an empty root at any time.
+            None
+        } else {
+            self.history.held_until(scope, &theirs, now)
+        };
+
+        held_until.map(|until| until.min(asked_at)).max(state.confirmed_at)
     }
 
     /// The repair with the most documents left. `held` counts the local documents of a scope.
     pub(super) fn catch_up_status(&self, held: impl Fn(&Scope) -> u64, now: Instant) -> Option<CatchUpStatus> {
-        let status = |pull: &Pull| {
-            let (elapsed, documents_fetched, named) = pull.progress(now);
-            let theirs = self.peers.get(pull.peer, &pull.scope)?.theirs?;
-            let documents_left = named.max(theirs.count.saturating_sub(held(&pull.scope)));
-            let left_ms = (elapsed.as_millis() * u128::from(documents_left)).checked_div(documents_fetched.into());
-            let time_left = left_ms.and_then(|ms| ms.try_into().ok()).map(Duration::from_millis);
-            let status = CatchUpStatus { from: pull.peer, documents_fetched, documents_left, time_left };
-            (elapsed >= CATCH_UP_AFTER && documents_left > 0).then_some(status)
-        };
         let repairs = self.pulls.iter().filter(|pull| pull.compares() && pull.is_fetching());
-        repairs.filter_map(status).max_by_key(|status| status.documents_left)
+        let statuses = repairs.filter_map(|pull| self.status_of(pull, held(&pull.scope), now));
+        statuses.max_by_key(|status| status.documents_left)
+    }
+
+    /// `None` for a pull that has only just begun, or has nothing left to fetch.
+    fn status_of(&self, pull: &Pull, documents_held: u64, now: Instant) -> Option<CatchUpStatus> {
+        let PullProgress { elapsed, documents_fetched, documents_queued } = pull.progress(now);
+        let theirs = self.peers.get(pull.peer, &pull.scope)?.theirs?;
+        let documents_left = documents_queued.max(theirs.count.saturating_sub(documents_held));
+        if elapsed < CATCH_UP_AFTER || documents_left == 0 {
+            return None;
+        }
+
+        let left_ms = (elapsed.as_millis() * u128::from(documents_left)).checked_div(documents_fetched.into());
+        let time_left = left_ms.and_then(|ms| ms.try_into().ok()).map(Duration::from_millis);
+        Some(CatchUpStatus { from: pull.peer, documents_fetched, documents_left, time_left })
     }
 
     pub(super) const fn waits_for_cap(&self) -> bool {
         self.pulls.waits_for_cap()
     }
 
-    pub(super) fn active_pulls(&self) -> (usize, usize) {
-        (self.pulls.repairs(), PULLS_MAX)
+    pub(super) fn queue(&self) -> Queue {
+        Queue { name: "repairs", depth: self.pulls.repairs(), limit: PULLS_MAX }
+    }
+
+    fn on_timeout(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
+        if take_due(&mut self.tick, now) {
+            self.on_tick(cx, now);
+        }
+
+        for pull in self.pulls.expire(cx, now) {
+            self.finish_pull(pull, now);
+        }
+        if self.pulls.may_resume(now) {
+            self.drive_pulls(cx, now);
+        }
     }
 
     fn note_root(&mut self, cx: &Context<'_, impl Document>, scope: &Scope, now: Instant) {
@@ -371,12 +421,15 @@ impl Repair {
         if !self.peers.is_connected(peer) {
             return;
         }
+
         let mut differs = false;
         for Root { scope, sum } in roots {
             let Some(state) = self.peers.entry(peer, &scope) else { continue };
             if via == Via::Stream {
                 state.streamed = Some(sum);
             }
+
+            // A datagram may be older than the last root on the stream.
             let sum = self.history.later(&scope, sum, state.streamed, now);
             let ours = cx.replica.index().root(&scope);
             differs |= ours != sum;
@@ -384,136 +437,237 @@ impl Repair {
             let held = self.history.note_report(&scope, peer, sum, now);
             state.on_report(sum, held, now);
         }
+
         planted!(cx.faults, RootWakeLost, let differs = false);
         if differs {
-            self.arm(now);
+            self.schedule_tick(now);
         }
         // Without a pending tick, no root differs.
         if self.tick.is_some() {
-            self.start_pulls(cx, now, Some(peer));
+            self.start_pulls(cx, Trigger::Report(peer), now);
         }
     }
 
-    fn compare_roots(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
-        if self.tick.is_none_or(|at| at > now) {
-            return;
-        }
-        self.tick = None;
+    /// Compares roots with every peer, announces those that have changed, and starts the pulls that are due.
+    fn on_tick(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         cx.replica.forget_recent(now);
+
+        // The first peers use up the fanout, so they take turns at being first.
         let mut peers: Vec<_> = cx.sessions.peers().collect();
         let next = peers.partition_point(|(peer, _)| *peer <= self.announce_cursor);
         peers.rotate_left(next);
-        let compared_at = std::mem::replace(&mut self.compared_at, now);
-        let (mut room, mut last) = (ANNOUNCE_FANOUT, None);
-        let (mut settled, mut deferred) = (true, None);
+
+        let previous_at = std::mem::replace(&mut self.compared_at, now);
+        let mut tick = Tick {
+            previous_at,
+            fanout_left: ANNOUNCE_FANOUT,
+            last_told: None,
+            has_mismatch: false,
+            deferred_until: None,
+        };
         for (peer, session) in peers {
-            let mut roots = Vec::new();
-            for Root { scope, sum } in cx.roots_for(peer) {
-                let changed = self.history.changed_at(&scope);
-                let Some(state) = self.peers.entry(peer, &scope) else { continue };
-                // Only now may the local history show that a datagram was overtaken.
-                let latest = state.theirs.map(|theirs| self.history.later(&scope, theirs, state.streamed, now));
-                if let Some(latest) = latest.filter(|latest| state.theirs != Some(*latest)) {
-                    state.on_report(latest, self.history.held_until(&scope, &latest, now), now);
-                }
-                // While the scope changes, an old report may differ only by newer writes, so it does not count.
-                let is_quiet = now.since(changed) >= ROOT_STABLE_AFTER * 2;
-                let since = if is_quiet { state.reported_at } else { changed.min(compared_at) };
-                planted!(cx.faults, RepairWaitsForCalm if !is_quiet, let since = now);
-                state.compare(|theirs| self.history.note_report(&scope, peer, theirs, now).is_some(), since);
-                settled &= !state.may_have_more();
-                if state.announced == Some(sum) {
-                    continue;
-                }
-                if room > 0 || state.announced.is_none() || now.since(changed) >= ROOT_STABLE_AFTER {
-                    state.announced = Some(sum);
-                    roots.push(Root { scope: scope.clone(), sum });
-                } else {
-                    let stable_at = changed + ROOT_STABLE_AFTER;
-                    deferred = Some(deferred.map_or(stable_at, |deferred: Instant| deferred.min(stable_at)));
-                }
-            }
-            if !roots.is_empty() {
-                if room > 0 {
-                    (room, last) = (room - 1, Some(peer));
-                }
-                cx.send(session, &Frame::Roots(roots));
-            }
+            self.visit_peer(cx, &mut tick, peer, session, now);
         }
-        sometimes!("root told to some", deferred.is_some());
-        self.rotate_announcements(last);
-        self.start_pulls(cx, now, None);
-        if !settled {
-            self.arm(now);
+        sometimes!("root told to some", tick.deferred_until.is_some());
+        self.rotate_announcements(tick.last_told);
+
+        self.start_pulls(cx, Trigger::Tick, now);
+
+        if tick.has_mismatch {
+            self.schedule_tick(now);
         }
         planted!(cx.faults, UntoldForgotten, return);
-        if let Some(at) = deferred {
-            self.arm_at(at);
+        if let Some(at) = tick.deferred_until {
+            schedule_by(&mut self.tick, at);
         }
     }
 
-    /// Compares each scope with one peer at a time, to avoid duplicate transfers. With `only`, considers just that
-    /// peer's report, if it is the first of its session or comes from a head that this node waits for.
-    fn start_pulls(&mut self, cx: &mut Context<'_, impl Document>, now: Instant, only: Option<NodeId>) {
-        let mut due = Vec::new();
-        let (from, to) = only.map_or((NodeId([0; 16]), NodeId([0xff; 16])), |peer| (peer, peer));
-        let awaits_head =
-            || self.peers.range(..).any(|(.., state)| state.deferred_since.is_some() && !state.is_fetched);
-        for (peer, scope, state) in self.peers.range(from..=to) {
-            let differs = state.theirs.is_some_and(|theirs| theirs != cx.replica.index().root(scope));
-            let is_due = state.mismatches >= state.threshold && (only.is_none() || state.announced.is_none());
-            let is_awaited =
-                || state.may_have_more() && *scope == Scope::Global && head::is_head(cx, peer) && awaits_head();
-            if differs && (is_due || only.is_some() && is_awaited()) {
-                let may_be_overtaken = state.mismatches.saturating_sub(state.threshold) < OVERTAKEN_MAX;
-                due.push((may_be_overtaken.then(|| distance(cx, peer)), peer, scope.clone()));
+    /// Compares the scopes that this node shares with one peer, and sends it the roots that are due.
+    fn visit_peer(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        tick: &mut Tick,
+        peer: NodeId,
+        session: SessionId,
+        now: Instant,
+    ) {
+        let mut announced = Vec::new();
+        for root in cx.roots_for(peer) {
+            self.compare_root(cx, tick, peer, &root.scope, now);
+            if self.take_announcement(tick, peer, &root, now) {
+                announced.push(root);
             }
         }
+        if announced.is_empty() {
+            return;
+        }
+
+        if tick.fanout_left > 0 {
+            tick.fanout_left -= 1;
+            tick.last_told = Some(peer);
+        }
+        cx.send(session, &Frame::Roots(announced));
+    }
+
+    /// Counts a mismatch if the peer's last root is none that the local scope has had.
+    fn compare_root(
+        &mut self,
+        cx: &Context<'_, impl Document>,
+        tick: &mut Tick,
+        peer: NodeId,
+        scope: &Scope,
+        now: Instant,
+    ) {
+        let Some(state) = self.peers.entry(peer, scope) else { return };
+
+        // Only now may the local history show that a datagram was overtaken.
+        if let Some(theirs) = state.theirs {
+            let latest = self.history.later(scope, theirs, state.streamed, now);
+            if latest != theirs {
+                state.on_report(latest, self.history.held_until(scope, &latest, now), now);
+            }
+        }
+
+        // While the scope changes, an old report may differ only by newer writes, so it does not count.
+        let changed_at = self.history.changed_at(scope);
+        let is_quiet = now.since(changed_at) >= ROOT_STABLE_AFTER * 2;
+        let since = if is_quiet { state.reported_at } else { changed_at.min(tick.previous_at) };
+        planted!(cx.faults, RepairWaitsForCalm if !is_quiet, let since = now);
+
+        state.compare(|theirs| self.history.note_report(scope, peer, theirs, now).is_some(), since);
+        tick.has_mismatch |= state.may_have_more();
+    }
+
+    /// Returns whether this tick tells the peer a local root, and if so records the root as announced.
+    fn take_announcement(&mut self, tick: &mut Tick, peer: NodeId, root: &Root, now: Instant) -> bool {
+        let Some(state) = self.peers.get_mut(peer, &root.scope) else { return false };
+        if state.announced == Some(root.sum) {
+            return false;
+        }
+
+        let changed_at = self.history.changed_at(&root.scope);
+        let is_stable = now.since(changed_at) >= ROOT_STABLE_AFTER;
+        let is_due = tick.fanout_left > 0 || state.announced.is_none() || is_stable;
+        if is_due {
+            state.announced = Some(root.sum);
+        } else {
+            schedule_by(&mut tick.deferred_until, changed_at + ROOT_STABLE_AFTER);
+        }
+        is_due
+    }
+
+    /// Starts the pulls that are due, from the nearest peer first.
+    fn start_pulls(&mut self, cx: &mut Context<'_, impl Document>, trigger: Trigger, now: Instant) {
+        let peers = match trigger {
+            Trigger::Tick => NodeId([0; 16])..=NodeId([0xff; 16]),
+            Trigger::Report(peer) => peer..=peer,
+        };
+
+        let mut due = Vec::new();
+        for (peer, scope, state) in self.peers.range(peers) {
+            if self.is_pull_due(cx, trigger, peer, scope, state) {
+                // `None` sorts first, so nearer peers cannot overtake this one forever.
+                let has_waited_long = state.mismatches.saturating_sub(state.threshold) >= OVERTAKEN_MAX;
+                let rank = if has_waited_long { None } else { Some(distance(cx, peer)) };
+                due.push((rank, peer, scope.clone()));
+            }
+        }
+
+        // The sort is stable, so the shuffle spreads the load over equally near peers.
         self.random.shuffle(&mut due);
-        due.sort_by_key(|(distance, ..)| *distance);
+        due.sort_by_key(|(rank, ..)| *rank);
+
         for (_, peer, scope) in due {
-            let busy = self.pulls.blocks(cx, (peer, &scope), Pull::blocks_others, now);
-            let Some(session) = cx.sessions.of(peer) else { continue };
-            sometimes!("repair waits", busy);
-            if busy || self.pulls.repairs() >= PULLS_MAX || self.awaits_nearer(cx, (peer, session), &scope, now) {
-                continue;
-            }
-            let Some(state) = self.peers.get_mut(peer, &scope) else { continue };
-            if self.head.defers(cx, peer, state, now) {
-                continue;
-            }
-            (state.mismatches, state.deferred_since) = (0, None);
-            state.announced.get_or_insert_default();
-            // An empty node fetches whole ranges, which need no names.
-            let may_ask = cx.sessions.takes_hints(session) && cx.replica.index().root(&scope).count > 0;
-            let first = if may_ask {
-                hints::question(cx, &self.history, &scope, state, now)
-            } else {
-                Task::Compare(Vec::new())
-            };
-            self.pulls.begin(cx, Pull::new(peer, session, scope, Purpose::Repair, first, now));
+            self.try_start_pull(cx, peer, scope, now);
         }
         self.drive_pulls(cx, now);
+    }
+
+    fn is_pull_due(
+        &self,
+        cx: &Context<'_, impl Document>,
+        trigger: Trigger,
+        peer: NodeId,
+        scope: &Scope,
+        state: &PeerScope,
+    ) -> bool {
+        let differs = state.theirs.is_some_and(|theirs| theirs != cx.replica.index().root(scope));
+        if !differs {
+            return false;
+        }
+
+        let has_enough_mismatches = state.mismatches >= state.threshold;
+        match trigger {
+            Trigger::Tick => has_enough_mismatches,
+            // The first report of a session does not wait for a tick.
+            Trigger::Report(_) if has_enough_mismatches && state.announced.is_none() => true,
+            // Neither does the report of a head to which this node has deferred a pull.
+            Trigger::Report(_) => {
+                state.may_have_more() && *scope == Scope::Global && head::is_head(cx, peer) && self.awaits_head()
+            }
+        }
+    }
+
+    /// Whether the first pull from some peer is deferred to the head of this zone.
+    fn awaits_head(&self) -> bool {
+        self.peers.range(..).any(|(.., state)| state.deferred_since.is_some() && !state.is_fetched)
+    }
+
+    /// Starts a pull unless it must wait. A scope is compared with one peer at a time, to avoid duplicate transfers.
+    fn try_start_pull(&mut self, cx: &mut Context<'_, impl Document>, peer: NodeId, scope: Scope, now: Instant) {
+        let Some(session) = cx.sessions.of(peer) else { return };
+        let is_blocked = self.pulls.blocks(cx, peer, &scope, Pull::blocks_others, now);
+        sometimes!("repair waits", is_blocked);
+        if is_blocked || self.pulls.repairs() >= PULLS_MAX || self.awaits_nearer(cx, peer, session, &scope, now) {
+            return;
+        }
+
+        let Some(state) = self.peers.get_mut(peer, &scope) else { return };
+        if self.head.defers(cx, peer, state, now) {
+            return;
+        }
+
+        state.mismatches = 0;
+        state.deferred_since = None;
+        // The peer's next report no longer counts as the first of its session.
+        state.announced.get_or_insert_default();
+
+        // An empty node fetches whole ranges, which need no names.
+        let may_ask = cx.sessions.takes_hints(session) && cx.replica.index().root(&scope).count > 0;
+        let first =
+            if may_ask { hints::question(cx, &self.history, &scope, state, now) } else { Task::Compare(Vec::new()) };
+        self.pulls.begin(cx, Pull::new(peer, session, scope, Purpose::Repair, first, now));
     }
 
     /// Whether a pull from another zone should wait, because a member of this zone may have the same documents.
     fn awaits_nearer(
         &mut self,
         cx: &Context<'_, impl Document>,
-        (peer, session): (NodeId, SessionId),
+        peer: NodeId,
+        session: SessionId,
         scope: &Scope,
         now: Instant,
     ) -> bool {
-        let count = |peer| Some(self.peers.get(peer, scope)?.theirs?.count);
-        let Some(far) = count(peer).filter(|_| sources::is_far(cx, peer)) else { return false };
-        let near = cx.sessions.peers().filter_map(|(peer, _)| count(peer).filter(|_| !sources::is_far(cx, peer))).max();
+        if !sources::is_far(cx, peer) {
+            return false;
+        }
+
+        let documents_of = |peer| Some(self.peers.get(peer, scope)?.theirs?.count);
+        let Some(far) = documents_of(peer) else { return false };
+        let near_peers = cx.sessions.peers().filter(|(peer, _)| !sources::is_far(cx, *peer));
+        let near = near_peers.filter_map(|(peer, _)| documents_of(peer)).max();
         let offers = Offers { ours: cx.replica.index().root(scope).count, far, near };
-        let Some(nearer) = sources::await_nearer(cx, &offers, cx.sessions.age(session, now)) else { return false };
-        self.events.extend(nearer.into_iter().map(OutEvent::Connect));
-        true
+
+        match sources::choose_source(cx, &offers, cx.sessions.age(session, now)) {
+            Source::Far => false,
+            Source::Near { dial } => {
+                self.events.extend(dial.into_iter().map(OutEvent::Connect));
+                true
+            }
+        }
     }
 
-    /// Does nothing while another pull compares the scope.
+    /// Starts a full sync unless it must wait, as it does while another pull compares the scope. The caller retries.
     fn start_full_sync(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -522,16 +676,22 @@ impl Repair {
         sync: FullSync,
         now: Instant,
     ) {
-        let is_free = self.pulls.repairs() < PULLS_MAX && !self.pulls.blocks(cx, (peer, scope), Pull::compares, now);
-        let Some(session) = cx.sessions.of(peer).filter(|_| is_free) else { return };
-        if self.awaits_nearer(cx, (peer, session), scope, now) {
+        if self.pulls.repairs() >= PULLS_MAX || self.pulls.blocks(cx, peer, scope, Pull::compares, now) {
             return;
         }
+        let Some(session) = cx.sessions.of(peer) else { return };
+        if self.awaits_nearer(cx, peer, session, scope, now) {
+            return;
+        }
+
         // Under steady writes a full sync fetches little, and rounds should not wait for it.
-        let may_be_bulk = |state: &&mut PeerScope| !state.is_fetched || self.head.is_fetching(now);
-        if self.peers.get_mut(peer, scope).filter(may_be_bulk).is_some_and(|it| self.head.defers(cx, peer, it, now)) {
-            return;
+        if let Some(state) = self.peers.get_mut(peer, scope) {
+            let may_be_bulk = !state.is_fetched || self.head.is_fetching(now);
+            if may_be_bulk && self.head.defers(cx, peer, state, now) {
+                return;
+            }
         }
+
         let pull = Pull::new(peer, session, scope.clone(), Purpose::FullSync(sync), Task::Compare(Vec::new()), now);
         self.pulls.begin(cx, pull);
         self.drive_pulls(cx, now);
@@ -541,8 +701,9 @@ impl Repair {
     fn drive_pulls(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         let needs_comparison = |pull: &Pull, hinted| {
             let state = self.peers.get_mut(pull.peer, &pull.scope);
-            state.is_some_and(|state| hints::needs_comparison(&mut self.history, state, (pull, hinted), now))
+            state.is_some_and(|state| hints::needs_comparison(&mut self.history, state, pull, hinted, now))
         };
+
         for pull in self.pulls.drive(cx, needs_comparison, now) {
             if pull.compares() && pull.has_fetched() && sources::is_far(cx, pull.peer) {
                 head::tell_zone(cx);
@@ -551,11 +712,13 @@ impl Repair {
         }
     }
 
+    /// Records the outcome of a pull that is done or has expired, and reports it to the protocol that asked for it.
     fn finish_pull(&mut self, pull: Pull, now: Instant) {
         let is_complete = pull.is_complete && pull.is_done();
         if let Some(state) = self.peers.get_mut(pull.peer, &pull.scope) {
             state.is_fetched |= is_complete && pull.is_exact;
         }
+
         // Hints alone cost too little for a backoff.
         let is_fruitless = !pull.is_done() || pull.is_counted && !pull.has_fetched();
         let Pull { peer, scope, purpose, .. } = pull;
@@ -568,9 +731,10 @@ impl Repair {
             Purpose::Repair => {
                 let Some(state) = self.peers.get_mut(peer, &scope) else { return };
                 sometimes!("fruitless repair", is_fruitless);
-                let backoff = state.threshold.saturating_mul(2).min(MISMATCHES_MAX);
-                (state.mismatches, state.threshold) = (0, if is_fruitless { backoff } else { ROOT_MISMATCHES });
-                self.arm(now);
+                state.mismatches = 0;
+                state.threshold =
+                    if is_fruitless { state.threshold.saturating_mul(2).min(MISMATCHES_MAX) } else { ROOT_MISMATCHES };
+                self.schedule_tick(now);
             }
         }
     }
@@ -578,7 +742,8 @@ impl Repair {
     fn on_hint(
         &mut self,
         cx: &mut Context<'_, impl Document>,
-        (peer, session): (NodeId, SessionId),
+        peer: NodeId,
+        session: SessionId,
         scope: &Scope,
         hint: Hint,
         now: Instant,
@@ -586,58 +751,76 @@ impl Repair {
         if !cx.is_entitled(peer, scope) {
             return;
         }
-        let ours = cx.replica.index().root(scope);
-        let is_fetching =
-            |pull: &Pull| pull.scope == *scope && pull.compares() && pull.is_fetching() && !pull.is_stalled(now);
+
         let reply = match hint {
-            Hint::Answer { request, answer } => return self.on_answer(cx, (peer, scope), request, answer, now),
+            Hint::Answer { request, answer } => return self.on_answer(cx, peer, scope, request, answer, now),
             Hint::LimitWindows { bytes } => return cx.replica.limit_windows(session, bytes as usize),
-            Hint::Root { number, root } => {
-                let confirmed_at = self.confirmed_at(peer, scope, ours, now);
-                self.on_roots(cx, peer, vec![Root { scope: scope.clone(), sum: root }], Via::Stream, now);
-                if let Some(state) = self.peers.get_mut(peer, scope) {
-                    let asked_at = Instant::from_micros(number).min(now);
-                    (state.answered, state.confirmed_at) = (Some((root, asked_at)), confirmed_at);
-                }
-                return;
-            }
+            Hint::Root { number, root } => return self.on_root_answer(cx, peer, scope, number, root, now),
+
+            // The other hints are questions, and need room for a reply.
             _ if cx.is_congested(session) => return cx.stats.dropped("request of a peer that does not read"),
-            Hint::AskRoot { number } => Hint::Root { number, root: ours },
+            Hint::AskRoot { number } => Hint::Root { number, root: cx.replica.index().root(scope) },
             Hint::AskMore { request, rest } => Hint::Answer { request, answer: hints::news(cx, scope, rest) },
-            Hint::Ask { request, may_wait: true, .. } if self.pulls.iter().any(is_fetching) => {
+            Hint::Ask { request, may_wait: true, .. } if self.pulls.is_catching_up(scope, now) => {
                 Hint::Answer { request, answer: Answer::Busy }
             }
             Hint::Ask { request, settled, .. } => {
-                Hint::Answer { request, answer: hints::answer(cx, &mut self.history, (peer, scope), settled) }
+                Hint::Answer { request, answer: hints::answer(cx, &mut self.history, peer, scope, settled) }
             }
         };
         cx.send_hint(session, scope, &reply);
     }
 
+    /// Handles the answer to [`Repair::ask_for_roots`]. The peer echoes the time of the question.
+    fn on_root_answer(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        peer: NodeId,
+        scope: &Scope,
+        asked_at_micros: u64,
+        root: Sum,
+        now: Instant,
+    ) {
+        // This answer replaces the previous one, so keep what that has shown.
+        let confirmed_at = self.confirmed_at(peer, scope, cx.replica.index().root(scope), now);
+        self.on_roots(cx, peer, vec![Root { scope: scope.clone(), sum: root }], Via::Stream, now);
+
+        if let Some(state) = self.peers.get_mut(peer, scope) {
+            let asked_at = Instant::from_micros(asked_at_micros).min(now);
+            state.answered = Some((root, asked_at));
+            state.confirmed_at = confirmed_at;
+        }
+    }
+
     fn on_answer(
         &mut self,
         cx: &mut Context<'_, impl Document>,
-        (peer, scope): (NodeId, &Scope),
+        peer: NodeId,
+        scope: &Scope,
         request: u32,
         answer: Answer,
         now: Instant,
     ) {
-        let (hinted, news) = match answer {
+        let (hinted, missing, rest) = match answer {
             Answer::Busy => {
                 let theirs = self.peers.get(peer, scope).and_then(|state| state.theirs);
-                if let Some(root) = theirs.filter(|_| *scope == Scope::Global && head::is_head(cx, peer)) {
+                if let Some(root) = theirs
+                    && *scope == Scope::Global
+                    && head::is_head(cx, peer)
+                {
                     self.head.on_busy(root, now);
                 }
-                (Hinted::Busy, (Vec::new(), None))
+                (Hinted::Busy, Vec::new(), None)
             }
-            Answer::Same => (Hinted::Same, (Vec::new(), None)),
+            Answer::Same => (Hinted::Same, Vec::new(), None),
             Answer::News { root, documents, rest } => {
                 self.on_roots(cx, peer, vec![Root { scope: scope.clone(), sum: root }], Via::Stream, now);
-                (Hinted::News, (requests::differing(cx, &documents), rest))
+                (Hinted::News, requests::differing(cx, &documents), rest)
             }
         };
+
         if let Some(pull) = self.pulls.awaiting(peer, request) {
-            pull.hints(request, hinted, news, now);
+            pull.on_hints(request, hinted, missing, rest, now);
         }
         self.drive_pulls(cx, now);
     }
@@ -647,6 +830,7 @@ impl Repair {
             return;
         }
         self.confirm_after = now + CONFIRM_INTERVAL;
+
         for scope in cx.scopes {
             for (_, session) in cx.holders(scope) {
                 if cx.sessions.takes_hints(session) && !cx.is_congested(session) {
@@ -656,20 +840,18 @@ impl Repair {
         }
     }
 
+    /// Moves the cursor past the peers that were told, once they have had [`ANNOUNCE_REPEATS`] announcements.
     fn rotate_announcements(&mut self, last: Option<NodeId>) {
         let Some(last) = last else { return };
         self.announce_repeats += 1;
         if self.announce_repeats >= ANNOUNCE_REPEATS {
-            (self.announce_cursor, self.announce_repeats) = (last, 0);
+            self.announce_cursor = last;
+            self.announce_repeats = 0;
         }
     }
 
-    fn arm(&mut self, now: Instant) {
-        self.arm_at(now + ROOT_TICK);
-    }
-
-    fn arm_at(&mut self, at: Instant) {
-        self.tick = Some(self.tick.map_or(at, |tick| tick.min(at)));
+    fn schedule_tick(&mut self, now: Instant) {
+        schedule_by(&mut self.tick, now + ROOT_TICK);
     }
 }
 

@@ -3,6 +3,8 @@
 //! A node may count a peer's report only once it holds everything that the peer held. Equal roots prove that. In a busy cluster
 //! roots are seldom equal, so the node runs a *full sync*: a repair that leaves no document out and counts only if it is complete.
 //!
+//! A report is *news* if counting it is worth such a sync. A peer whose data this node has fetched is a *source*.
+//!
 //! In a cluster that is too large for a full mesh, reports travel along a [`tree`].
 
 mod tree;
@@ -11,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::tree::{LISTS_AFTER, Tree};
-use super::context::Context;
+use super::context::{Context, scope_index};
 use super::handover::Handover;
 use super::repair::{self, CatchUp, FullSync, Repair};
 use super::witnesses::{Claims, Witnesses, has_unfetched};
@@ -19,17 +21,17 @@ use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
 use crate::membership::{Membership, Status};
-use crate::replication::{ActorRange, DocKey, RANGES_MAX, Replica, Report, RoundList, Sum, Synced};
+use crate::replication::{ActorRange, DocKey, RANGES_MAX, Rank, Replica, Report, RoundList, Sum, Synced};
 use crate::retention::Retention;
-use crate::time::Instant;
+use crate::time::{Instant, take_due};
 use crate::wire::history::{Branch, HistoryMessage};
 use crate::wire::{Frame, Root};
 
 const SWEEP_STEP: Duration = Duration::from_millis(5);
-/// Doubles after each failed full sync.
+/// The pause before another attempt at a full sync. It doubles after each failed one.
 const SYNC_RETRY: Duration = Duration::from_millis(125);
 const SYNC_DOUBLINGS_MAX: u32 = 5;
-/// Between attempts to place edits or conclude healing.
+/// The pause between two attempts to place edits or conclude healing.
 const PLACE_INTERVAL: Duration = Duration::from_secs(1);
 const ORPHAN_LIFETIME: Duration = Duration::from_secs(10);
 /// Lets reports cross a partial mesh within one round.
@@ -56,7 +58,7 @@ pub(super) enum InEvent {
         session: SessionId,
     },
     SessionClosed,
-    /// From the peer's stream, so they are no older than its last report.
+    /// Roots from the peer's stream, which are therefore no older than its last report.
     Roots {
         peer: NodeId,
         roots: Vec<Root>,
@@ -91,15 +93,16 @@ pub(super) enum InEvent {
 
 #[derive(Debug, Default)]
 pub(super) struct Retainer {
-    /// The interval and the next deadline; none while disabled.
-    round: Option<(Duration, Instant)>,
+    /// `None` while retention is disabled.
+    round: Option<RoundTimer>,
     report_at: Option<Instant>,
-    /// In the order of [`Context::scopes`]. `None` in a small cluster.
+    /// The tree of each scope, in the order of [`Context::scopes`]. `None` in a small cluster.
     trees: Option<[Tree; 2]>,
     tree_at: Option<Instant>,
+    /// From then on, the next report goes to all neighbours even if a tree carries the rounds.
     refresh_after: Instant,
     /// Identifies the membership from which the replica has its members.
-    members_version: Option<(u64, u64, usize, usize)>,
+    members_version: Option<MembersVersion>,
     sweep_at: Option<Instant>,
     sync_at: Option<Instant>,
     place_after: Instant,
@@ -108,10 +111,34 @@ pub(super) struct Retainer {
     peers: BTreeMap<(Scope, NodeId), Peer>,
     /// Connected peers without a member record yet.
     unknown_zone: BTreeSet<NodeId>,
-    /// A key without a peer addresses all peers.
+    /// The purges to announce, by recipient and scope. A key without a peer addresses all peers.
     announcements: BTreeMap<(Option<NodeId>, Scope), Announcement>,
     handover: Handover,
     witnesses: Witnesses,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct RoundTimer {
+    interval: Duration,
+    due_at: Instant,
+}
+
+/// A cheap fingerprint of what the expected members depend on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct MembersVersion {
+    view_hash: u64,
+    departure_changes: u64,
+    known: usize,
+    evicted: usize,
+}
+
+/// The peers that agree in these properties get the same list of rounds.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Audience {
+    /// The peer's reports carry [`KEEPS_NOTES`].
+    keeps_notes: bool,
+    /// This node has never fetched the peer's data.
+    is_stranger: bool,
 }
 
 /// A peer's report, as it has arrived.
@@ -122,12 +149,14 @@ struct Progress {
     branch: Branch,
 }
 
+/// Purged actors and documents that peers have yet to hear of.
 #[derive(Debug, Default)]
 struct Announcement {
     ranges: Vec<ActorRange>,
     documents: Vec<DocKey>,
 }
 
+/// What a peer has reported about one scope, and how the full syncs with it have gone.
 #[derive(Debug, Default)]
 struct Peer {
     /// The latest report, possibly not counted yet.
@@ -156,22 +185,26 @@ impl Retainer {
     ) {
         match event {
             InEvent::Enable(retention) => {
-                self.round = Some((retention.round(), now + retention.round()));
+                let interval = retention.round();
+                self.round = Some(RoundTimer { interval, due_at: now + interval });
                 cx.replica.retain(retention, now);
             }
             InEvent::RefreshMembers => {
                 self.members_version = None;
                 self.update_members(cx);
             }
+
             InEvent::BeginHandover => self.ask_who_stays(cx),
             InEvent::GiveUpZone(gives_up) => self.handover.give_up_zone(gives_up),
             InEvent::CancelHandover => self.handover.cancel(),
+
             InEvent::SessionOpened { peer, session } => self.on_session_opened(cx, peer, session, now),
-            InEvent::SessionClosed => self.touch_trees(now),
+            InEvent::SessionClosed => self.schedule_tree_update(now),
             InEvent::Roots { peer, roots } => self.on_roots(peer, roots, now),
             InEvent::Message { peer, session, scope, message } => {
                 self.on_message(cx, repair, (peer, session), scope, message, now)
             }
+
             InEvent::Diverged { document, peer } => send_diverged(cx, document, peer),
             InEvent::Purged { to, scope, ranges, documents } => self.announce(to, scope, ranges, documents),
             InEvent::FullSyncEnded { peer, scope, sync, is_complete } => {
@@ -182,28 +215,29 @@ impl Retainer {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        let round_at = self.round.map(|(_, at)| at);
+        let round_at = self.round.map(|round| round.due_at);
         [round_at, self.report_at, self.tree_at, self.sweep_at, self.sync_at].into_iter().flatten().min()
     }
 
+    /// Sets the timers for the work that the replica has come to need. Call it after every event.
     pub(super) fn settle(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         if self.round.is_none() || cx.has_left {
             return;
         }
-        if let Some(((_, at), interval)) = self.round.zip(cx.replica.round(now)) {
-            self.round = Some((interval, at.min(now + interval)));
+
+        if let Some(round) = &mut self.round
+            && let Some(interval) = cx.replica.round(now)
+        {
+            round.interval = interval;
+            round.due_at = round.due_at.min(now + interval);
         }
-        for peer in std::mem::take(&mut self.unknown_zone) {
-            let Some(session) = cx.sessions.of(peer) else { continue };
-            match cx.membership.record(&peer).map(|record| record.zone == cx.config.zone) {
-                None => drop(self.unknown_zone.insert(peer)),
-                Some(true) => self.send_progress(cx, &cx.scopes[1], &[(peer, session)], now),
-                Some(false) => {}
-            }
-        }
+
+        self.send_first_zone_reports(cx, now);
         if self.witnesses.take_changed_claims(cx) {
-            (self.report_at, self.refresh_after) = (Some(now), now);
+            self.report_at = Some(now);
+            self.refresh_after = now;
         }
+
         if self.sweep_at.is_none() && cx.replica.is_sweeping() {
             self.sweep_at = Some(now + SWEEP_STEP);
         }
@@ -212,7 +246,7 @@ impl Retainer {
         }
     }
 
-    /// Purges must precede changes of a new document with a purged name.
+    /// Sends the queued purges. They must precede the changes of a new document with a purged name.
     pub(super) fn send_announcements(&mut self, cx: &mut Context<'_, impl Document>) {
         while let Some(((to, scope), Announcement { mut ranges, mut documents })) = self.announcements.pop_first() {
             let mut peers = cx.holders(&scope);
@@ -256,11 +290,15 @@ impl Retainer {
         repair: &Repair,
     ) -> bool {
         let zone = Scope::Zone(membership.me().record.zone.as_str().into());
-        let Some(state) = replica.scope_state(&zone).filter(|state| !state.rounds().has_begun()) else { return false };
+        let Some(state) = replica.scope_state(&zone) else { return false };
+        if self.round.is_none() || state.rounds().has_begun() {
+            return false;
+        }
+
         let members = expected_members(membership, Faults::NONE, &zone);
         // An earlier release reports no rounds, so it never becomes a source.
         let vouches = |node: &NodeId| !self.is_current_release(*node) && repair.catch_up(*node, &zone) == CatchUp::Done;
-        self.round.is_some() && !members.is_subset(state.sources()) && !members.iter().any(vouches)
+        !members.is_subset(state.sources()) && !members.iter().any(vouches)
     }
 
     /// Earlier releases take no part in a handover.
@@ -268,34 +306,65 @@ impl Retainer {
         self.peers.get(&(Scope::Global, peer)).is_some_and(|peer| peer.keeps_notes)
     }
 
+    /// Reports the zone's scope to each new peer, once its member record shows that it shares the zone.
+    fn send_first_zone_reports(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
+        for peer in std::mem::take(&mut self.unknown_zone) {
+            let Some(session) = cx.sessions.of(peer) else { continue };
+            let Some(record) = cx.membership.record(&peer) else {
+                self.unknown_zone.insert(peer);
+                continue;
+            };
+            if record.zone == cx.config.zone {
+                self.send_progress(cx, &cx.scopes[1], &[(peer, session)], now);
+            }
+        }
+    }
+
     fn ask_who_stays(&mut self, cx: &mut Context<'_, impl Document>) {
-        let (attempt, mut peers) = (self.handover.begin(), cx.holders(&Scope::Global));
+        let attempt = self.handover.begin();
+        let mut peers = cx.holders(&Scope::Global);
         peers.retain(|(peer, _)| !self.relies_on(*peer));
         send_history(cx, &peers, &Scope::Global, &HistoryMessage::Retiring { attempt });
     }
 
+    /// Tells the replica which members its rounds wait for, and decides whether the cluster needs trees.
     fn update_members(&mut self, cx: &mut Context<'_, impl Document>) {
-        let members = cx.membership;
-        let version = (members.view_hash(), members.departures().changes(), members.known(), members.evicted().len());
-        if self.round.is_none() || self.members_version.replace(version) == Some(version) && self.trees.is_some() {
+        if self.round.is_none() {
             return;
         }
+
+        // Listing the members of a large cluster is costly, so it happens only after a change.
+        let version = MembersVersion {
+            view_hash: cx.membership.view_hash(),
+            departure_changes: cx.membership.departures().changes(),
+            known: cx.membership.known(),
+            evicted: cx.membership.evicted().len(),
+        };
+        let is_unchanged = self.members_version.replace(version) == Some(version);
+        if is_unchanged && self.trees.is_some() {
+            return;
+        }
+
         for scope in cx.scopes {
             let members = expected_members(cx.membership, cx.faults, scope);
             if *scope == Scope::Global {
                 let is_large = members.len() >= cx.config.membership.full_mesh;
-                self.trees = is_large.then(|| self.trees.take().unwrap_or_default());
+                if is_large {
+                    self.trees.get_or_insert_default();
+                } else {
+                    self.trees = None;
+                }
             }
             cx.replica.set_members(scope, members);
         }
     }
 
     fn tree(&self, scope: &Scope) -> Option<&Tree> {
-        Some(&self.trees.as_ref()?[usize::from(*scope != Scope::Global)])
+        Some(&self.trees.as_ref()?[scope_index(scope)])
     }
 
     fn tree_mut(&mut self, scope: &Scope) -> Option<&mut Tree> {
-        Some(&mut self.trees.as_mut()?[usize::from(*scope != Scope::Global)])
+        Some(&mut self.trees.as_mut()?[scope_index(scope)])
     }
 
     /// Whether reports must list all members, because no tree carries the rounds of the scope.
@@ -306,13 +375,21 @@ impl Retainer {
         scope: &Scope,
         now: Instant,
     ) -> bool {
-        let (Some(tree), Some((interval, _))) = (self.tree(scope), self.round) else { return true };
+        let Some(tree) = self.tree(scope) else { return true };
+        let Some(round) = self.round else { return true };
+        if tree.has_earlier() {
+            return true;
+        }
+
         let entered_ms = replica.scope_state(scope).map_or(0, |state| state.rounds().entered_ms());
         let waited = replica.uptime(now).saturating_sub(Duration::from_millis(entered_ms));
-        let is_stuck = waited > 2 * interval + if tree.has_way() { LISTS_AFTER } else { Duration::ZERO };
-        // Lists would not get a round past a member that is down.
-        let is_blocked = || membership.departures().missing().any(|down| scope.is_held_in(&down.record.zone));
-        tree.has_earlier() || is_stuck && !is_blocked()
+        let grace = if tree.has_way() { LISTS_AFTER } else { Duration::ZERO };
+        if waited <= 2 * round.interval + grace {
+            return false;
+        }
+
+        // The round is overdue, but lists would not get it past a member that is down.
+        !membership.departures().missing().any(|down| scope.is_held_in(&down.record.zone))
     }
 
     fn is_news(&self, cx: &Context<'_, impl Document>, scope: &Scope, report: (NodeId, &Report), now: Instant) -> bool {
@@ -321,7 +398,7 @@ impl Retainer {
     }
 
     /// Call when a tree or a tally may have changed.
-    fn touch_trees(&mut self, now: Instant) {
+    fn schedule_tree_update(&mut self, now: Instant) {
         if self.trees.is_some() {
             self.tree_at.get_or_insert(now + TREE_DELAY);
         }
@@ -330,52 +407,85 @@ impl Retainer {
     /// Finds this node's place in the tree, and reports to the neighbours for which something has changed.
     fn update_tree(&mut self, cx: &mut Context<'_, impl Document>, scope: &Scope, now: Instant) {
         let mut peers = cx.holders(scope);
-        let (Some(tree), Some(state)) = (self.tree_mut(scope), cx.replica.scope_state(scope)) else { return };
+        let Some(tree) = self.tree_mut(scope) else { return };
+        let Some(state) = cx.replica.scope_state(scope) else { return };
+
         tree.retain(|peer| cx.sessions.of(peer).is_some());
         let borders_on_earlier = peers.iter().any(|(_, session)| !cx.sessions.takes_hints(*session));
         tree.choose_parent(cx.node, state.rounds(), borders_on_earlier);
+
         // Only at the top is this the tally of all members. Elsewhere the replica ignores it.
         let own = Report { all: Some(tree.subtree(cx.node, state.rounds())), ..Report::default() };
         cx.replica.collect(scope, (cx.node, &own), now);
-        let is_outdated = |peer: &(NodeId, SessionId)| {
-            self.branch(cx, scope, *peer).zip(self.tree(scope)).is_some_and(|(it, tree)| !tree.has_told(peer.0, &it))
-        };
-        peers.retain(is_outdated);
+
+        peers.retain(|&(peer, session)| self.has_new_branch_for(cx, scope, peer, session));
         self.send_progress(cx, scope, &peers, now);
     }
 
-    /// `None` unless the peer takes part in a tree.
-    fn branch(&self, cx: &Context<'_, impl Document>, scope: &Scope, peer: (NodeId, SessionId)) -> Option<Branch> {
-        let tree = self.tree(scope).filter(|_| cx.sessions.takes_hints(peer.1))?;
-        let rounds = cx.replica.scope_state(scope).filter(|_| !has_losses(cx, scope)).map(|state| state.rounds());
-        Some(tree.branch(cx.node, peer.0, rounds))
+    /// What to tell the peer about the tree. `None` unless the peer takes part in one.
+    fn branch(
+        &self,
+        cx: &Context<'_, impl Document>,
+        scope: &Scope,
+        peer: NodeId,
+        session: SessionId,
+    ) -> Option<Branch> {
+        let tree = self.tree(scope)?;
+        if !cx.sessions.takes_hints(session) {
+            return None;
+        }
+
+        let state = if has_losses(cx, scope) { None } else { cx.replica.scope_state(scope) };
+        Some(tree.branch(cx.node, peer, state.map(|state| state.rounds())))
+    }
+
+    fn has_new_branch_for(
+        &self,
+        cx: &Context<'_, impl Document>,
+        scope: &Scope,
+        peer: NodeId,
+        session: SessionId,
+    ) -> bool {
+        let Some(branch) = self.branch(cx, scope, peer, session) else { return false };
+        self.tree(scope).is_some_and(|tree| !tree.has_told(peer, &branch))
     }
 
     fn on_timeout(&mut self, cx: &mut Context<'_, impl Document>, repair: &mut Repair, is_joining: bool, now: Instant) {
-        let Some((interval, round_at)) = self.round else { return };
-        let is_due = |at: &mut Option<Instant>| at.take_if(|at| *at <= now).is_some();
-        if round_at <= now {
-            self.round = Some((interval, now + interval));
+        let Some(round) = &mut self.round else { return };
+        if round.due_at <= now {
+            round.due_at = now + round.interval;
             self.on_round(cx, is_joining, now);
         }
-        if is_due(&mut self.report_at) {
-            let is_refresh = self.refresh_after <= now;
+
+        if take_due(&mut self.report_at, now) {
+            self.send_reports(cx, now);
+        }
+        if take_due(&mut self.tree_at, now) && !cx.has_left {
             for scope in cx.scopes {
-                if is_refresh || self.needs_lists(cx.membership, cx.replica, scope, now) {
-                    let peers = cx.holders(scope);
-                    self.send_progress(cx, scope, &peers, now);
-                }
+                self.update_tree(cx, scope, now);
             }
-            self.refresh_after = if is_refresh { now + REFRESH_INTERVAL } else { self.refresh_after };
         }
-        if is_due(&mut self.tree_at) && !cx.has_left {
-            cx.scopes.iter().for_each(|scope| self.update_tree(cx, scope, now));
-        }
-        if is_due(&mut self.sweep_at) {
+
+        if take_due(&mut self.sweep_at, now) {
             cx.replica.sweep(now, cx.stats);
         }
-        if is_due(&mut self.sync_at) && !cx.has_left {
+        if take_due(&mut self.sync_at, now) && !cx.has_left {
             self.sync(cx, repair, is_joining, now);
+        }
+    }
+
+    /// Reports to all peers. Where a tree carries the rounds, it does so only once in [`REFRESH_INTERVAL`].
+    fn send_reports(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
+        let is_refresh = self.refresh_after <= now;
+        for scope in cx.scopes {
+            if is_refresh || self.needs_lists(cx.membership, cx.replica, scope, now) {
+                let peers = cx.holders(scope);
+                self.send_progress(cx, scope, &peers, now);
+            }
+        }
+
+        if is_refresh {
+            self.refresh_after = now + REFRESH_INTERVAL;
         }
     }
 
@@ -383,20 +493,23 @@ impl Retainer {
         if cx.has_left {
             return;
         }
+
         self.update_members(cx);
         self.peers.retain(|(_, peer), _| cx.sessions.of(*peer).is_some());
         self.witnesses.retain(|peer| cx.sessions.of(peer).is_some());
+
         cx.replica.advance_rounds(is_joining, now);
         cx.replica.review_listed(now, cx.stats);
         self.report_at = Some(now);
-        self.touch_trees(now);
+        self.schedule_tree_update(now);
+
         if self.expire_orphans_after <= now {
             self.expire_orphans_after = now + ORPHAN_LIFETIME;
             cx.replica.expire_orphans();
         }
     }
 
-    /// The first report precedes all changes on a session.
+    /// Forgets what the peer has said in earlier sessions, and sends the first report, which precedes all changes.
     fn on_session_opened(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -407,13 +520,17 @@ impl Retainer {
         if self.round.is_none() {
             return;
         }
+
         for scope in cx.scopes.clone() {
             cx.replica.end_comparing_purged(&scope, peer);
             self.witnesses.forget(peer, &scope);
             self.peers.remove(&(scope, peer));
         }
-        self.trees.iter_mut().flatten().for_each(|tree| tree.retain(|other| other != peer));
-        self.touch_trees(now);
+        for tree in self.trees.iter_mut().flatten() {
+            tree.retain(|other| other != peer);
+        }
+        self.schedule_tree_update(now);
+
         self.send_progress(cx, &Scope::Global, &[(peer, session)], now);
         self.unknown_zone.insert(peer);
     }
@@ -428,9 +545,14 @@ impl Retainer {
         now: Instant,
     ) {
         let (peer, session) = from;
-        if self.round.is_none() || scope != Scope::Global && !cx.is_entitled(peer, &scope) {
+        if self.round.is_none() {
             return;
         }
+        // Every member replicates the global scope, and its first report can precede its member record.
+        if scope != Scope::Global && !cx.is_entitled(peer, &scope) {
+            return;
+        }
+
         match message {
             HistoryMessage::Progress { root, list, purged } => {
                 let progress = Progress { root: Root { scope, sum: root }, list, purged, branch: Branch::default() };
@@ -446,6 +568,7 @@ impl Retainer {
                     cx.send(session, &Frame::Differences { request, differences });
                 }
             }
+
             HistoryMessage::Purged { ranges, documents } => self.on_purged(cx, scope, &ranges, documents),
             HistoryMessage::WantPurged { sums, after } => {
                 let Some(state) = cx.replica.scope_state(&scope) else { return };
@@ -459,23 +582,19 @@ impl Retainer {
                     want_purged(cx, from, &scope, next);
                 }
             }
+
             HistoryMessage::Retiring { attempt } => {
                 if !self.handover.is_retiring() && !cx.has_left {
                     send_history(cx, &[from], &scope, &HistoryMessage::Staying { attempt });
                 }
             }
             HistoryMessage::Staying { attempt } => self.handover.on_agreed(peer, attempt),
-            HistoryMessage::Diverged { document, rank } => {
-                if cx.replica.rank(&document) < rank {
-                    cx.replica.note_outranked(&document);
-                    repair.handle(cx, repair::InEvent::Fetch { document, from: peer }, now);
-                } else if cx.replica.rank(&document) > rank {
-                    send_diverged(cx, document, peer);
-                }
-            }
+
+            HistoryMessage::Diverged { document, rank } => on_diverged(cx, repair, peer, document, rank, now),
         }
     }
 
+    /// Learns of a peer's purges, and passes on those that are new here.
     fn on_purged(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -496,31 +615,29 @@ impl Retainer {
         cx: &mut Context<'_, impl Document>,
         repair: &Repair,
         from: (NodeId, SessionId),
-        Progress { root: Root { scope, sum }, mut list, purged, branch }: Progress,
+        progress: Progress,
         now: Instant,
     ) {
-        let (peer, keeps_notes) = (from.0, list.pop_if(|last| *last == KEEPS_NOTES).is_some());
+        let (peer, _) = from;
+        let Progress { root: Root { scope, sum }, mut list, purged, branch } = progress;
+
+        // The list ends with entries that describe its sender.
+        let keeps_notes = list.pop_if(|last| *last == KEEPS_NOTES).is_some();
         self.witnesses.handle_report(peer, &scope, &mut list);
-        let known = self.peers.entry((scope.clone(), peer)).or_default();
-        if !std::mem::replace(&mut known.keeps_notes, keeps_notes) && keeps_notes {
-            // A first sync makes the peer a source, which backups and healing wait for.
-            let is_source = cx.replica.scope_state(&scope).is_some_and(|state| state.sources().contains(&peer));
-            if is_source && self.round.is_some_and(|(interval, _)| interval > ROOTS_AWAITED_FOR) {
-                known.awaits_roots_until = now + ROOTS_AWAITED_FOR;
-            }
-            self.send_progress(cx, &scope, &[from], now);
-        }
+        self.note_release(cx, from, &scope, keeps_notes, now);
         if self.witnesses.is_witness(peer, &scope) {
             cx.replica.on_witness(&scope);
         }
-        if cx.replica.scope_state(&scope).is_some_and(|state| ![0, state.purged().digest()].contains(&purged)) {
-            want_purged(cx, from, &scope, None);
-        } else {
-            cx.replica.end_comparing_purged(&scope, peer);
-        }
+
+        compare_purged(cx, from, &scope, purged);
+
         self.update_members(cx);
-        self.tree_mut(&scope).into_iter().for_each(|tree| tree.handle_branch(peer, branch));
-        self.touch_trees(now);
+        if let Some(tree) = self.tree_mut(&scope) {
+            tree.handle_branch(peer, branch);
+        }
+        self.schedule_tree_update(now);
+
+        // The report counts at once if this node holds all that the peer held. Otherwise news needs a full sync.
         let report = Report { list, subtree: branch.subtree, all: branch.all };
         if repair.has_held(&scope, &sum, now) {
             self.collect(cx, &scope, (peer, &report), now);
@@ -528,69 +645,135 @@ impl Retainer {
         if self.is_news(cx, &scope, (peer, &report), now) {
             self.sync_at = Some(now);
         }
+
         let known = self.peers.entry((scope, peer)).or_default();
-        (known.report, known.root, known.later_root) = (report, sum, None);
+        known.report = report;
+        known.root = sum;
+        known.later_root = None;
+    }
+
+    /// Records whether the peer's release keeps notes. When that first shows, the peer gets the rounds, which the
+    /// earlier reports have left out.
+    fn note_release(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        from: (NodeId, SessionId),
+        scope: &Scope,
+        keeps_notes: bool,
+        now: Instant,
+    ) {
+        let (peer, _) = from;
+        let known = self.peers.entry((scope.clone(), peer)).or_default();
+        let was_known = std::mem::replace(&mut known.keeps_notes, keeps_notes);
+        if was_known || !keeps_notes {
+            return;
+        }
+
+        // A first sync makes the peer a source, which backups and healing wait for. Only later syncs may be delayed.
+        let is_source = cx.replica.scope_state(scope).is_some_and(|state| state.sources().contains(&peer));
+        if is_source && self.round.is_some_and(|round| round.interval > ROOTS_AWAITED_FOR) {
+            known.awaits_roots_until = now + ROOTS_AWAITED_FOR;
+        }
+        self.send_progress(cx, scope, &[from], now);
     }
 
     fn on_roots(&mut self, peer: NodeId, roots: Vec<Root>, now: Instant) {
         for Root { scope, sum } in roots {
-            if let Some(known) = self.peers.get_mut(&(scope, peer)).filter(|known| now < known.awaits_roots_until) {
+            if let Some(known) = self.peers.get_mut(&(scope, peer))
+                && now < known.awaits_roots_until
+            {
                 known.later_root = Some(sum);
             }
         }
     }
 
+    /// Counts a report towards the round. This node must hold everything that the peer held when it sent the report.
     fn collect(&mut self, cx: &mut Context<'_, impl Document>, scope: &Scope, report: (NodeId, &Report), now: Instant) {
-        if let Some((interval, _)) = self.round
+        // In a partial mesh, some members hear the news only if this node passes it on.
+        if let Some(RoundTimer { interval, .. }) = self.round
             && !cx.membership.is_full_mesh()
             && self.needs_lists(cx.membership, cx.replica, scope, now)
             && self.is_news(cx, scope, report, now)
         {
             self.report_at.get_or_insert(now + interval / REPORTS_PER_ROUND);
         }
+
         cx.replica.collect(scope, report, now);
-        self.touch_trees(now);
+        self.schedule_tree_update(now);
     }
 
     /// Starts due full syncs and reports completed ones to the replica.
     fn sync(&mut self, cx: &mut Context<'_, impl Document>, repair: &mut Repair, is_joining: bool, now: Instant) {
-        let may_place = !cx.replica.salvage_all(now, cx.stats) && self.place_after <= now;
-        for scope in cx.scopes.clone() {
-            let wanted = syncs_wanted(cx, &scope).unwrap_or(0);
-            let mut holders = cx.holders(&scope);
+        let has_queued_rebuilds = cx.replica.salvage_all(now, cx.stats);
+        let may_place = !has_queued_rebuilds && self.place_after <= now;
+
+        for scope in cx.scopes {
+            let wanted = syncs_wanted(cx, scope).unwrap_or(0);
+            let mut holders = cx.holders(scope);
             holders.sort_by_cached_key(|(node, _)| repair::distance(cx, *node));
             for (node, _) in holders {
-                // An ordinary repair may have reached the peer's root since its report.
-                let is_reached = |peer: &&Peer| {
-                    let mut roots = peer.later_root.iter().chain([&peer.root]);
-                    self.is_news(cx, &scope, (node, &peer.report), now)
-                        && roots.any(|root| repair.has_held(&scope, root, now))
-                };
-                if let Some(report) =
-                    self.peers.get(&(scope.clone(), node)).filter(is_reached).map(|it| it.report.clone())
-                {
-                    self.collect(cx, &scope, (node, &report), now);
-                }
-                let Some(peer) = self.peers.get(&(scope.clone(), node)) else { continue };
-                if peer.synced < wanted || self.is_news(cx, &scope, (node, &peer.report), now) {
-                    if peer.retry_after <= now && (peer.synced < wanted || peer.awaits_roots_until <= now) {
-                        let sync = FullSync { report: peer.report.clone(), wanted };
-                        repair.handle(cx, repair::InEvent::FullSync { peer: node, scope: &scope, sync }, now);
-                    }
-                    self.sync_at = Some(now + SYNC_RETRY);
-                }
+                self.collect_if_reached(cx, repair, scope, node, now);
+                self.start_sync_if_needed(cx, repair, scope, node, wanted, now);
             }
+
             // A node that has not met its cluster cannot tell that no peer has its damaged documents.
-            let is_unsure = is_joining && cx.holders(&scope).is_empty() && cx.replica.is_healing();
-            if wanted > 0 && may_place && !is_unsure && self.is_synced(cx, repair, &scope, wanted) {
+            let is_unsure = is_joining && cx.holders(scope).is_empty() && cx.replica.is_healing();
+            if wanted > 0 && may_place && !is_unsure && self.is_synced(cx, repair, scope, wanted) {
                 self.place_after = now + PLACE_INTERVAL;
-                let has_witness = self.witnesses.has_witness(cx, &scope);
-                cx.replica.on_synced(&scope, Synced { wanted, has_witness }, now, cx.stats);
+                let has_witness = self.witnesses.has_witness(cx, scope);
+                cx.replica.on_synced(scope, Synced { wanted, has_witness }, now, cx.stats);
             }
         }
     }
 
-    /// Requires every connected peer, and at least one if there are members.
+    /// Counts the peer's report without a full sync, if an ordinary repair has reached the peer's root since.
+    fn collect_if_reached(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        repair: &Repair,
+        scope: &Scope,
+        node: NodeId,
+        now: Instant,
+    ) {
+        let Some(peer) = self.peers.get(&(scope.clone(), node)) else { return };
+        if !self.is_news(cx, scope, (node, &peer.report), now) {
+            return;
+        }
+
+        let has_later_root = peer.later_root.is_some_and(|root| repair.has_held(scope, &root, now));
+        if has_later_root || repair.has_held(scope, &peer.root, now) {
+            let report = peer.report.clone();
+            self.collect(cx, scope, (node, &report), now);
+        }
+    }
+
+    /// Starts a full sync with a peer if the replica waits for the sync numbered `wanted`, or the peer has news.
+    fn start_sync_if_needed(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        repair: &mut Repair,
+        scope: &Scope,
+        node: NodeId,
+        wanted: u64,
+        now: Instant,
+    ) {
+        let Some(peer) = self.peers.get(&(scope.clone(), node)) else { return };
+        let is_awaited = peer.synced < wanted;
+        if !is_awaited && !self.is_news(cx, scope, (node, &peer.report), now) {
+            return;
+        }
+
+        if peer.retry_after <= now && (is_awaited || peer.awaits_roots_until <= now) {
+            let sync = FullSync { report: peer.report.clone(), wanted };
+            repair.handle(cx, repair::InEvent::FullSync { peer: node, scope, sync }, now);
+        }
+
+        // Repair ignores the request while it is busy, so ask again until a sync has ended.
+        self.sync_at = Some(now + SYNC_RETRY);
+    }
+
+    /// Whether the sync numbered `wanted` is complete with every connected peer, and with at least one if the scope has
+    /// other members.
     fn is_synced(&self, cx: &Context<'_, impl Document>, repair: &Repair, scope: &Scope, wanted: u64) -> bool {
         let Some(state) = cx.replica.scope_state(scope) else { return false };
         let root = cx.replica.index().root(scope);
@@ -599,9 +782,12 @@ impl Retainer {
             // An earlier version runs no full sync.
             None => repair.in_sync(scope, root).any(|peer| peer == *node),
         };
+
         let holders = cx.holders(scope);
+        if holders.is_empty() {
+            return expected_members(cx.membership, cx.faults, scope).is_empty();
+        }
         holders.iter().all(is_synced)
-            && (!holders.is_empty() || expected_members(cx.membership, cx.faults, scope).is_empty())
     }
 
     fn on_full_sync(
@@ -616,7 +802,8 @@ impl Retainer {
         self.sync_at = Some(now);
         let Some(peer) = self.peers.get_mut(&(scope.clone(), node)) else { return };
         if is_complete {
-            (peer.synced, peer.failures) = (peer.synced.max(sync.wanted), 0);
+            peer.synced = peer.synced.max(sync.wanted);
+            peer.failures = 0;
             self.collect(cx, scope, (node, &sync.report), now);
         } else {
             peer.retry_after = now + SYNC_RETRY * (1 << peer.failures);
@@ -624,6 +811,7 @@ impl Retainer {
         }
     }
 
+    /// Sends this node's report on the scope to `peers`.
     fn send_progress(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -631,7 +819,11 @@ impl Retainer {
         peers: &[(NodeId, SessionId)],
         now: Instant,
     ) {
-        let Some(state) = cx.replica.scope_state(scope).filter(|_| !peers.is_empty()) else { return };
+        if peers.is_empty() {
+            return;
+        }
+        let Some(state) = cx.replica.scope_state(scope) else { return };
+
         let rounds = if has_losses(cx, scope) {
             RoundList::new()
         } else if self.needs_lists(cx.membership, cx.replica, scope, now) {
@@ -639,29 +831,52 @@ impl Retainer {
         } else {
             vec![(cx.node, state.rounds().round())]
         };
-        let (root, purged) = (cx.replica.index().root(scope), state.purged().digest());
+        let root = cx.replica.index().root(scope);
+        let purged = state.purged().digest();
         let lacks_zone = *scope == Scope::Global && has_unfetched(cx.membership, cx.replica, &cx.scopes[1]);
-        let mut groups: BTreeMap<[bool; 2], Vec<_>> = BTreeMap::new();
+
+        let mut groups: BTreeMap<Audience, Vec<_>> = BTreeMap::new();
         for (node, session) in peers.iter().copied() {
             let keeps_notes = self.peers.get(&(scope.clone(), node)).is_some_and(|peer| peer.keeps_notes);
-            groups.entry([keeps_notes, !state.sources().contains(&node)]).or_default().push((node, session));
+            let is_stranger = !state.sources().contains(&node);
+            groups.entry(Audience { keeps_notes, is_stranger }).or_default().push((node, session));
         }
-        for ([keeps_notes, is_stranger], peers) in groups.into_iter().rev() {
+
+        for (Audience { keeps_notes, is_stranger }, peers) in groups.into_iter().rev() {
             let mut list = if keeps_notes { rounds.clone() } else { RoundList::new() };
             Claims { is_stranger, has_doubts: cx.replica.has_doubts(scope), lacks_zone }.append_to(&mut list);
             list.push(KEEPS_NOTES);
-            let mut plain = Vec::new();
-            for peer in peers {
-                let Some(branch) = self.branch(cx, scope, peer).filter(|_| !cx.is_congested(peer.1)) else {
-                    plain.push(peer);
-                    continue;
-                };
-                self.tree_mut(scope).into_iter().for_each(|tree| tree.on_told(peer.0, branch));
-                let progress = HistoryMessage::TreeProgress { root, list: list.clone(), purged, branch };
-                send_history(cx, &[peer], scope, &progress);
-            }
-            send_history(cx, &plain, scope, &HistoryMessage::Progress { root, list, purged });
+            self.send_list(cx, scope, peers, root, list, purged);
         }
+    }
+
+    /// Sends one list to `peers`. Each peer that takes part in the tree also gets its branch.
+    fn send_list(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        scope: &Scope,
+        peers: Vec<(NodeId, SessionId)>,
+        root: Sum,
+        list: RoundList,
+        purged: u64,
+    ) {
+        let mut without_branch = Vec::new();
+        for (peer, session) in peers {
+            // A congested session drops the message, so its branch must not count as told.
+            if let Some(branch) = self.branch(cx, scope, peer, session)
+                && !cx.is_congested(session)
+            {
+                if let Some(tree) = self.tree_mut(scope) {
+                    tree.on_told(peer, branch);
+                }
+                let progress = HistoryMessage::TreeProgress { root, list: list.clone(), purged, branch };
+                send_history(cx, &[(peer, session)], scope, &progress);
+            } else {
+                without_branch.push((peer, session));
+            }
+        }
+
+        send_history(cx, &without_branch, scope, &HistoryMessage::Progress { root, list, purged });
     }
 
     fn announce(&mut self, to: Option<NodeId>, scope: Scope, ranges: Vec<ActorRange>, documents: Vec<DocKey>) {
@@ -687,10 +902,41 @@ fn send_history(
     }
 }
 
+/// Two nodes have different bases of a document. The one with the lower rank fetches the other's.
+fn on_diverged(
+    cx: &mut Context<'_, impl Document>,
+    repair: &mut Repair,
+    peer: NodeId,
+    document: DocumentId,
+    theirs: Rank,
+    now: Instant,
+) {
+    let ours = cx.replica.rank(&document);
+    if ours < theirs {
+        cx.replica.note_outranked(&document);
+        repair.handle(cx, repair::InEvent::Fetch { document, from: peer }, now);
+    } else if ours > theirs {
+        send_diverged(cx, document, peer);
+    }
+}
+
 fn send_diverged(cx: &mut Context<'_, impl Document>, document: DocumentId, peer: NodeId) {
     let Some(session) = cx.sessions.of(peer) else { return };
-    let (scope, rank) = (document.scope().clone(), cx.replica.rank(&document));
+    let scope = document.scope().clone();
+    let rank = cx.replica.rank(&document);
     send_history(cx, &[(peer, session)], &scope, &HistoryMessage::Diverged { document, rank });
+}
+
+/// Asks for the peer's purged actors if its digest differs from the local one. Zero means that it has none.
+fn compare_purged(cx: &mut Context<'_, impl Document>, from: (NodeId, SessionId), scope: &Scope, digest: u64) {
+    let (peer, _) = from;
+    let may_lack_some =
+        digest != 0 && cx.replica.scope_state(scope).is_some_and(|state| state.purged().digest() != digest);
+    if may_lack_some {
+        want_purged(cx, from, scope, None);
+    } else {
+        cx.replica.end_comparing_purged(scope, peer);
+    }
 }
 
 fn want_purged(cx: &mut Context<'_, impl Document>, from: (NodeId, SessionId), scope: &Scope, after: Option<u128>) {
@@ -699,7 +945,7 @@ fn want_purged(cx: &mut Context<'_, impl Document>, from: (NodeId, SessionId), s
     send_history(cx, &[from], scope, &HistoryMessage::WantPurged { sums, after });
 }
 
-/// Such a node reports no rounds, so that no peer counts it as a source.
+/// Whether this node may have lost data of the scope. It then reports no rounds, so that no peer counts it as a source.
 fn has_losses(cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
     cx.replica.is_healing() || cx.replica.has_doubts(scope) || cx.replica.has_lost_commits(scope)
 }
@@ -720,6 +966,7 @@ pub(super) fn expected_members(membership: &Membership, faults: Faults, scope: &
         planted!(faults, DownMemberForgotten, continue);
         records.push(missing.record.clone());
     }
+
     let holders = records.iter().filter(|record| scope.is_held_in(&record.zone)).map(|record| record.node);
     holders.filter(|node| *node != membership.me().record.node && !membership.evicted().contains(node)).collect()
 }

@@ -9,6 +9,7 @@ use super::context::Context;
 use super::repair::{CatchUp, Repair};
 use super::retention::expected_members;
 use crate::documents::{Document, Scope};
+use crate::identity::NodeId;
 use crate::time::Instant;
 
 /// After this time, unreachable members count as a partition, in which a node serves what it has.
@@ -35,25 +36,35 @@ impl Returning {
         if self.caught_up_at.is_some() {
             return;
         }
-        let is_fetched = |peer, scope: &Scope| repair.catch_up(peer, scope) == CatchUp::Done;
-        let is_synced = |peer| {
-            cx.membership.record(&peer).is_some()
-                && cx.scopes.iter().all(|scope| !cx.shares(peer, scope) || is_fetched(peer, scope))
-        };
-        if !cx.sessions.peers().all(|(peer, _)| is_synced(peer)) {
+        if !cx.sessions.peers().all(|(peer, _)| has_synced_with(cx, repair, peer)) {
             return;
         }
-        let has_enough = |scope: &Scope| {
-            let synced = cx.holders(scope).len();
-            // Beyond a full mesh, a node has sessions only to some members.
-            if cx.membership.is_full_mesh() {
-                2 * (synced + 1) > expected_members(cx.membership, cx.faults, scope).len() + 1
-            } else {
-                synced > 0 || *scope != Scope::Global
-            }
-        };
-        if self.awaits_until <= now || cx.scopes.iter().all(has_enough) {
+
+        if self.awaits_until <= now || cx.scopes.iter().all(|scope| has_enough_peers(cx, scope)) {
             self.caught_up_at = Some(cx.replica.index().sequence());
         }
     }
+}
+
+/// Whether this node has fetched every scope that it shares with `peer`. Only the peer's record tells which those are.
+fn has_synced_with(cx: &Context<'_, impl Document>, repair: &Repair, peer: NodeId) -> bool {
+    if cx.membership.record(&peer).is_none() {
+        return false;
+    }
+
+    let mut shared = cx.scopes.iter().filter(|scope| cx.shares(peer, scope));
+    shared.all(|scope| repair.catch_up(peer, scope) == CatchUp::Done)
+}
+
+/// Whether the connected peers can stand for all replicas of the scope.
+fn has_enough_peers(cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
+    let connected = cx.holders(scope).len();
+
+    // Beyond a full mesh, a node has sessions only to some members.
+    if !cx.membership.is_full_mesh() {
+        return connected > 0 || *scope != Scope::Global;
+    }
+
+    let replicas = expected_members(cx.membership, cx.faults, scope).len() + 1;
+    2 * (connected + 1) > replicas
 }

@@ -7,16 +7,16 @@
 use super::context::context;
 use super::expiry::Expirer;
 use super::{EVICTED, Engine, broadcast, circuits, expiry, push, repair, retention};
-use crate::api::{Event, MemberChange, Output};
+use crate::api::{Event, MemberChange, Output, Summary};
 use crate::config::{MEMBERS_SAVE, MEMBERS_SAVED_AT_ONCE};
 use crate::documents::Document;
 use crate::faults::planted;
 use crate::identity::{NodeId, SessionId};
-use crate::membership::{Action, Closed, Via};
+use crate::membership::{Action, Closed, Message, Via};
 use crate::replication::{Effect, Origin, Outgoing, Ticket};
 use crate::sometimes;
 use crate::time::Instant;
-use crate::wire::{Frame, Packet, Root};
+use crate::wire::{DocumentChanges, Frame, Packet, Root};
 
 impl<D: Document> Engine<D> {
     pub(super) fn run_push(&mut self, event: push::InEvent<'_>, now: Instant) {
@@ -75,8 +75,23 @@ impl<D: Document> Engine<D> {
         }
     }
 
-    /// Routes the events of the replica and membership until both are idle.
+    /// Ends each call into the engine: routes what the call has caused, and lets the protocols react to the new state.
     pub(super) fn settle(&mut self, now: Instant) {
+        self.route_until_idle(now);
+
+        self.retainer.settle(&mut context!(self), now);
+        if self.started {
+            self.expirer.settle(&mut context!(self), now);
+            self.joining.settle(&mut context!(self), &self.repair, now);
+            self.returning.settle(&context!(self), &self.repair, now);
+        }
+
+        self.copy_membership_stats();
+        self.schedule_members_save(now);
+    }
+
+    /// Routes the events of the replica and of membership until both are idle. The replica's go first.
+    fn route_until_idle(&mut self, now: Instant) {
         loop {
             if let Some(outgoing) = self.replica.poll_outgoing() {
                 match outgoing {
@@ -91,18 +106,20 @@ impl<D: Document> Engine<D> {
                 break;
             }
         }
-        self.retainer.settle(&mut context!(self), now);
-        if self.started {
-            self.expirer.settle(&mut context!(self), now);
-            self.joining.settle(&mut context!(self), &self.repair, now);
-            self.returning.settle(&context!(self), &self.repair, now);
-        }
+    }
+
+    fn copy_membership_stats(&mut self) {
         let membership = self.membership.stats();
-        (self.stats.suspicions, self.stats.refutations) = (membership.suspicions, membership.refutations);
+        self.stats.suspicions = membership.suspicions;
+        self.stats.refutations = membership.refutations;
         self.stats.dropped_so_far("membership message beyond a limit", membership.invalid);
         self.stats.dropped_so_far("claim that its subject disowns", membership.disowned);
         self.stats.dropped_so_far("member without room", membership.table_full);
         self.stats.dropped_so_far("membership action without room", membership.actions_dropped);
+    }
+
+    /// The member table is written whole, so a larger one is saved less often.
+    fn schedule_members_save(&mut self, now: Instant) {
         planted!(self.faults, MembersUnsaved, return);
         if self.started && self.save_members.is_none() && self.membership.take_dirty() {
             let intervals = u32::try_from(self.membership.known() / MEMBERS_SAVED_AT_ONCE).unwrap_or(u32::MAX);
@@ -133,21 +150,20 @@ impl<D: Document> Engine<D> {
                 self.membership.handle_message(peer, Via::Stream, message, now);
             }
             Frame::Push { seq, ack, changes } => {
-                let ticket = ack.then(|| self.ticket_with_ack(session, seq, now));
-                self.replica.receive(peer, Origin::Push, changes, ticket, now, &mut self.stats);
+                self.receive_push(session, peer, ack.then_some(seq), changes, now);
             }
             Frame::Relay { seq, ack, span, changes } => {
                 // A purge must reach each peer before a new document with the purged name does.
                 self.retainer.send_announcements(&mut context!(self));
                 self.run_broadcast(broadcast::InEvent::Forward { from: peer, span, changes: &changes }, now);
                 planted!(self.faults, RelayBeforePersist if ack, self.send(session, &Frame::Held { seq }));
-                let ticket = ack.then(|| self.ticket_with_ack(session, seq, now));
-                self.replica.receive(peer, Origin::Push, changes, ticket, now, &mut self.stats);
+                self.receive_push(session, peer, ack.then_some(seq), changes, now);
             }
             Frame::Held { seq } => {
                 self.run_broadcast(broadcast::InEvent::Held { peer, seq }, now);
                 self.run_push(push::InEvent::Ack { seq, session, peer }, now);
             }
+
             Frame::Roots(roots) => self.on_session_roots(peer, roots, now),
             Frame::Compare { request, scope, prefix, sums } => {
                 let body = repair::Request::Compare { scope, prefix, sums };
@@ -166,17 +182,31 @@ impl<D: Document> Engine<D> {
             Frame::Window { request, changes, next } => {
                 self.run_repair(repair::InEvent::Window { peer, request, changes, next }, now);
             }
+
             Frame::Circuit { circuit, step } => {
                 self.run_circuits(circuits::InEvent::Frame { via: session, peer, id: circuit, step }, now);
             }
+            // These concern the session itself, so `on_plain_frame` has handled them.
             Frame::Adopt { .. } | Frame::Evicted => {}
         }
     }
 
-    fn ticket_with_ack(&mut self, session: SessionId, seq: u64, now: Instant) -> Ticket {
-        let ticket = self.ids.next_ticket();
-        self.run_push(push::InEvent::AckRequested { ticket, session, seq }, now);
-        ticket
+    /// Stores a peer's push. With `ack_seq`, the peer gets an acknowledgement of that number once it is durable.
+    fn receive_push(
+        &mut self,
+        session: SessionId,
+        peer: NodeId,
+        ack_seq: Option<u64>,
+        changes: Vec<DocumentChanges>,
+        now: Instant,
+    ) {
+        let mut delivery = None;
+        if let Some(seq) = ack_seq {
+            let ticket = self.ids.next_ticket();
+            self.run_push(push::InEvent::AckRequested { ticket, session, seq }, now);
+            delivery = Some(ticket);
+        }
+        self.replica.receive(peer, Origin::Push, changes, delivery, now, &mut self.stats);
     }
 
     fn on_session_roots(&mut self, peer: NodeId, roots: Vec<Root>, now: Instant) {
@@ -185,6 +215,7 @@ impl<D: Document> Engine<D> {
         self.run_repair(repair::InEvent::Roots { peer, roots }, now);
     }
 
+    /// Reports the end of a delivery to the part that holds its ticket.
     fn on_delivered(&mut self, ticket: Ticket, complete: bool, now: Instant) {
         if self.transfers.pending.remove(&ticket) {
             self.transfers.done.push_back((ticket.0, complete));
@@ -201,32 +232,14 @@ impl<D: Document> Engine<D> {
             Effect::Event(Event::Edited(id, outcome)) if Expirer::owns(id) => {
                 self.run_expiry(expiry::InEvent::Deleted(id, outcome), now);
             }
-            Effect::Event(event) => {
-                let mut eviction = None;
-                if let Event::Changed(summary) = &event {
-                    self.run_repair(repair::InEvent::ScopeChanged(summary.id.scope()), now);
-                    // One batch can hold an eviction and its reversal, so use the current state.
-                    eviction = Some(&summary.id)
-                        .filter(|id| id.collection() == EVICTED)
-                        .map(|id| self.summary(id).unwrap_or_else(|| summary.clone()));
-                }
-                self.emit(event);
-                if let Some(summary) = eviction {
-                    self.apply_eviction(&summary, now);
-                }
-            }
-            Effect::Started => {
-                if !self.started {
-                    self.started = true;
-                    self.run_retention(retention::InEvent::RefreshMembers, now);
-                    self.run_repair(repair::InEvent::Started, now);
-                    let seeds = std::mem::take(&mut self.seeds);
-                    self.membership.join(seeds, now);
-                }
-            }
+            Effect::Event(Event::Changed(summary)) => self.on_document_changed(summary, now),
+            Effect::Event(event) => self.emit(event),
+
+            Effect::Started => self.on_started(now),
             // Fatal during startup. Later, the next save retries it.
             Effect::NodeRefused if !self.started => self.emit(Event::StorageFailed),
             Effect::NodeRefused => self.save_node = true,
+
             Effect::Durable { authored, mut edits } => {
                 for own in edits.extract_if(.., |edit| Expirer::owns(edit.id)) {
                     self.run_expiry(expiry::InEvent::Deleted(own.id, Ok(own.edited)), now);
@@ -250,16 +263,35 @@ impl<D: Document> Engine<D> {
         }
     }
 
+    fn on_document_changed(&mut self, summary: Summary, now: Instant) {
+        self.run_repair(repair::InEvent::ScopeChanged(summary.id.scope()), now);
+        if summary.id.collection() != EVICTED {
+            self.emit(Event::Changed(summary));
+            return;
+        }
+
+        // One batch can hold an eviction and its reversal, so use the current state.
+        let current = self.summary(&summary.id).unwrap_or_else(|| summary.clone());
+        self.emit(Event::Changed(summary));
+        self.apply_eviction(&current, now);
+    }
+
+    /// The start count is durable, so the node may now talk to its peers.
+    fn on_started(&mut self, now: Instant) {
+        if self.started {
+            return;
+        }
+
+        self.started = true;
+        self.run_retention(retention::InEvent::RefreshMembers, now);
+        self.run_repair(repair::InEvent::Started, now);
+        let seeds = std::mem::take(&mut self.seeds);
+        self.membership.join(seeds, now);
+    }
+
     fn on_action(&mut self, action: Action, now: Instant) {
         match action {
-            Action::Send { to, via: Via::Datagram, message } => self.send_datagram(to, message),
-            Action::Send { to, via: Via::Stream, message } => {
-                let roots = if message.carries_roots() { context!(self).roots_for(to) } else { Vec::new() };
-                match self.sessions.of(to) {
-                    Some(session) => self.send(session, &Frame::Membership(message, roots)),
-                    None => self.stats.dropped("membership message without session"),
-                }
-            }
+            Action::Send { to, via, message } => self.send_membership(to, via, message),
             Action::Connect { address, peer } => self.connect(address, peer, now),
             Action::Detour { peer } => self.run_circuits(circuits::InEvent::Unreachable(peer), now),
             Action::Disconnect { peer } => {
@@ -268,20 +300,17 @@ impl<D: Document> Engine<D> {
                 }
                 self.membership.on_session_closed(peer, Closed::Local, now);
             }
+
             Action::Changed { node, from, to, evidence, .. } => {
                 let Some(record) = self.membership.record(&node) else { return };
-                let (name, zone) = (record.name.clone(), record.zone.clone());
-                self.run_repair(repair::InEvent::PeersChanged, now);
-                self.schedule_sweep(now);
-                self.emit(Event::Member(MemberChange { node, name, zone, from, to, evidence, at: now }));
-                // The next round would do so too, but healing should not wait for it.
-                if self.started && self.replica.hides_documents() {
-                    self.run_retention(retention::InEvent::RefreshMembers, now);
-                }
+                let name = record.name.clone();
+                let zone = record.zone.clone();
+                self.on_member_changed(MemberChange { node, name, zone, from, to, evidence, at: now }, now);
             }
             Action::AddressMoved { node, to, .. } => self.emit(Event::AddressMoved { node, addresses: to }),
-            Action::NameTaken { name, nodes } => self.name_taken(name, &nodes),
+            Action::NameTaken { name, nodes } => self.on_name_taken(name, &nodes),
             Action::Reaped { record, .. } => self.datagrams.forget(record.node),
+
             Action::Refuted { incarnation } => {
                 if incarnation.starts > self.record.starts {
                     self.record.starts = incarnation.starts;
@@ -298,14 +327,32 @@ impl<D: Document> Engine<D> {
         }
     }
 
-    fn name_taken(&mut self, name: String, nodes: &[NodeId]) {
+    fn on_member_changed(&mut self, change: MemberChange, now: Instant) {
+        self.run_repair(repair::InEvent::PeersChanged, now);
+        self.schedule_sweep(now);
+        self.emit(Event::Member(change));
+
+        // The next round would refresh the members too, but healing should not wait for it.
+        if self.started && self.replica.hides_documents() {
+            self.run_retention(retention::InEvent::RefreshMembers, now);
+        }
+    }
+
+    fn on_name_taken(&mut self, name: String, nodes: &[NodeId]) {
         let address = |node: &NodeId| self.membership.record(node)?.addresses.first().cloned();
         let addresses = nodes.iter().filter_map(address).collect();
         self.emit(Event::NameTaken { name, addresses });
     }
 
-    fn send_datagram(&mut self, to: NodeId, message: crate::membership::Message) {
+    /// Sends a membership message. Some kinds also carry the local roots, for repair.
+    fn send_membership(&mut self, to: NodeId, via: Via, message: Message) {
         let roots = if message.carries_roots() { context!(self).roots_for(to) } else { Vec::new() };
-        self.send_sealed(to, &Packet { message, roots }.encode());
+        match via {
+            Via::Datagram => self.send_sealed(to, &Packet { message, roots }.encode()),
+            Via::Stream => match self.sessions.of(to) {
+                Some(session) => self.send(session, &Frame::Membership(message, roots)),
+                None => self.stats.dropped("membership message without session"),
+            },
+        }
     }
 }

@@ -1,5 +1,8 @@
 //! The session lifecycle: one active session per peer.
 //!
+//! The protocols send only on the *active* session. A second one to the same run of the peer may *stand by*, and takes
+//! over when the peer sends on it or the active one ends. The [`table`] holds the state of all sessions.
+//!
 //! A direct stream can connect and still carry no data. The driver notices that, and moves the pair to a circuit
 //! without giving up the direct session first:
 //!
@@ -10,18 +13,21 @@
 //!
 //! If no member can carry the circuit, the direct session stays.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod table;
+
+pub(super) use self::table::Sessions;
+
 use std::time::Duration;
 
-use super::zone_traffic::Bytes;
+use self::table::Session;
 use super::{Engine, broadcast, circuits, repair, retention};
 use crate::api::{Event, Output};
 use crate::documents::Document;
 use crate::faults::planted;
-use crate::identity::{Address, Boot, ClusterId, NodeId, PeerIdentity, SessionId};
-use crate::membership::{Closed, Route};
+use crate::identity::{Address, ClusterId, NodeId, PeerIdentity, SessionId};
+use crate::membership::Closed;
 use crate::sometimes;
-use crate::time::Instant;
+use crate::time::{Instant, take_due};
 use crate::wire::hint::{self, Hint};
 use crate::wire::history::HistoryMessage;
 use crate::wire::{BadFrame, Frame};
@@ -36,171 +42,11 @@ const IDLE_TIMEOUT_CROWDED: Duration = Duration::from_secs(5);
 /// Above this count, the shorter idle timeout applies.
 const CROWDED_SESSIONS: usize = 128;
 
-#[derive(Debug, Default)]
-struct Session {
-    route: Route,
-    outbound: bool,
-    /// The peer that a circuit must lead to.
-    expected_peer: Option<NodeId>,
-    /// Set by the handshake.
-    peer: Option<(NodeId, Boot)>,
-    /// The peer has another cluster id, and adoption is pending.
-    foreign: bool,
-    /// Both ends know [`Hint`]s.
-    takes_hints: bool,
-    bytes: Bytes,
-    /// Unsent bytes in the driver.
-    queued: usize,
-    /// When the session became active.
-    since: Option<Instant>,
-    /// Root announcements do not count.
-    used: Option<Instant>,
-}
-
-impl Session {
-    /// `None` for a circuit, whose bytes count on the sessions that carry it.
-    fn traffic(&self) -> Option<(NodeId, Bytes)> {
-        self.peer.filter(|_| self.route != Route::Circuit).map(|(peer, _)| (peer, self.bytes))
-    }
-
-    fn address(&self) -> Option<&Address> {
-        match &self.route {
-            Route::To(address) => Some(address),
-            Route::Accepted | Route::Circuit => None,
-        }
-    }
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Sessions {
-    sessions: BTreeMap<SessionId, Session>,
-    by_peer: BTreeMap<NodeId, SessionId>,
-    /// Members whose direct streams carry no data.
-    avoided: BTreeSet<NodeId>,
-    opened: u64,
-}
-
-impl Sessions {
-    pub(super) fn of(&self, peer: NodeId) -> Option<SessionId> {
-        self.by_peer.get(&peer).copied()
-    }
-
-    pub(super) fn peers(&self) -> impl Iterator<Item = (NodeId, SessionId)> {
-        self.by_peer.iter().map(|(peer, session)| (*peer, *session))
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.sessions.len()
-    }
-
-    pub(super) fn queued_max(&self) -> usize {
-        self.sessions.values().map(|session| session.queued).max().unwrap_or(0)
-    }
-
-    pub(super) fn queued(&self, session: SessionId) -> usize {
-        self.sessions.get(&session).map_or(0, |session| session.queued)
-    }
-
-    pub(super) fn queue(&mut self, session: SessionId, bytes: usize) {
-        if let Some(session) = self.sessions.get_mut(&session) {
-            session.queued += bytes;
-            session.bytes.sent += bytes as u64;
-        }
-    }
-
-    pub(super) fn drained(&mut self, session: SessionId, queued: usize) {
-        if let Some(session) = self.sessions.get_mut(&session) {
-            session.queued = queued;
-        }
-    }
-
-    pub(super) fn used(&self, session: SessionId) -> Option<Instant> {
-        self.sessions.get(&session).and_then(|session| session.used)
-    }
-
-    pub(super) fn age(&self, session: SessionId, now: Instant) -> Duration {
-        self.sessions.get(&session).and_then(|session| session.since).map_or(Duration::ZERO, |since| now.since(since))
-    }
-
-    pub(super) fn takes_hints(&self, session: SessionId) -> bool {
-        self.sessions.get(&session).is_some_and(|session| session.takes_hints)
-    }
-
-    /// The bytes of the open sessions.
-    pub(super) fn traffic(&self) -> impl Iterator<Item = (NodeId, Bytes)> {
-        self.sessions.values().filter_map(Session::traffic)
-    }
-
-    pub(super) fn is_outbound(&self, session: SessionId) -> bool {
-        self.sessions.get(&session).is_some_and(|session| session.outbound)
-    }
-
-    pub(super) fn is_direct(&self, session: SessionId) -> bool {
-        self.sessions.get(&session).is_some_and(|session| session.route != Route::Circuit)
-    }
-
-    /// Whether `peer` has a direct session that is not known to stall.
-    pub(super) fn can_carry(&self, peer: NodeId) -> bool {
-        self.of(peer).is_some_and(|session| self.is_direct(session)) && !self.avoided.contains(&peer)
-    }
-
-    pub(super) fn needs_circuit(&self, peer: NodeId) -> bool {
-        let has_circuit = || self.all_of(peer).into_iter().any(|session| !self.is_direct(session));
-        self.of(peer).is_none() || self.avoided.contains(&peer) && !has_circuit()
-    }
-
-    fn stays_on_circuit(&self, peer: NodeId) -> bool {
-        self.avoided.contains(&peer) && self.of(peer).is_some_and(|session| !self.is_direct(session))
-    }
-
-    pub(super) fn add_circuit(&mut self, expected_peer: NodeId, outbound: bool) -> SessionId {
-        self.add(Session { route: Route::Circuit, outbound, expected_peer: Some(expected_peer), ..Session::default() })
-    }
-
-    fn add(&mut self, session: Session) -> SessionId {
-        self.opened += 1;
-        let id = SessionId(self.opened * 2);
-        self.sessions.insert(id, session);
-        id
-    }
-
-    fn address(&self, session: SessionId) -> Option<Address> {
-        self.sessions.get(&session)?.address().cloned()
-    }
-
-    fn note_use(&mut self, session: SessionId, now: Instant) {
-        if let Some(session) = self.sessions.get_mut(&session) {
-            session.used = Some(now);
-        }
-    }
-
-    pub(super) fn all_of(&self, node: NodeId) -> Vec<SessionId> {
-        let is_peers = |session: &Session| session.peer.is_some_and(|(peer, _)| peer == node);
-        self.sessions.iter().filter(|(_, session)| is_peers(session)).map(|(id, _)| *id).collect()
-    }
-
-    /// None until the session may carry data.
-    fn peer(&self, session: SessionId) -> Option<NodeId> {
-        let session = self.sessions.get(&session).filter(|session| !session.foreign)?;
-        session.peer.map(|(peer, _)| peer)
-    }
-
-    /// An inactive session of `peer`, other than `id`.
-    fn standby(&self, peer: NodeId, id: SessionId) -> Option<SessionId> {
-        let open = self.of(peer);
-        let is_peers = |session: &Session| !session.foreign && session.peer.is_some_and(|(node, _)| node == peer);
-        let waits = |of: SessionId, session: &Session| of != id && Some(of) != open && is_peers(session);
-        self.sessions.iter().find(|(of, session)| waits(**of, session)).map(|(of, _)| *of)
-    }
-
-    fn is_fresh(&self, session: SessionId, now: Instant) -> bool {
-        let since = self.sessions.get(&session).and_then(|session| session.since);
-        since.is_some_and(|since| now.since(since) < COLLISION_WINDOW)
-    }
-
-    fn is_opened_by(&self, session: SessionId, node: NodeId, me: NodeId) -> bool {
-        self.is_outbound(session) == (node == me)
-    }
+/// Of two simultaneous sessions, the one with the greater rank stays. Both ends compute the same rank.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CollisionRank {
+    is_direct: bool,
+    is_opened_by_lower_id: bool,
 }
 
 impl<D: Document> Engine<D> {
@@ -214,6 +60,7 @@ impl<D: Document> Engine<D> {
             return;
         }
         self.sessions.avoided.insert(peer);
+
         // A younger direct session would win against the circuit as a simultaneous one.
         let age_min = COLLISION_WINDOW + if self.node < peer { Duration::ZERO } else { CIRCUIT_COURTESY };
         if self.sessions.of(peer).is_some_and(|session| self.sessions.age(session, now) > age_min) {
@@ -226,7 +73,11 @@ impl<D: Document> Engine<D> {
     /// nothing for any other session.
     #[inline(never)]
     pub fn switch_to_circuit(&mut self, session: SessionId, now: Instant) {
-        let Some(peer) = self.sessions.peer(session).filter(|_| !self.sessions.is_direct(session)) else { return };
+        let Some(peer) = self.sessions.peer(session) else { return };
+        if self.sessions.is_direct(session) {
+            return;
+        }
+
         self.sessions.avoided.insert(peer);
         if self.sessions.of(peer) != Some(session) {
             self.activate(session, peer, now);
@@ -241,6 +92,7 @@ impl<D: Document> Engine<D> {
         if !self.sessions.avoided.remove(&peer) {
             return;
         }
+
         for session in self.sessions.all_of(peer) {
             let stands_by = self.sessions.of(peer) != Some(session);
             if stands_by && !self.sessions.is_direct(session) && self.sessions.is_outbound(session) {
@@ -265,61 +117,81 @@ impl<D: Document> Engine<D> {
         }
     }
 
+    /// Dials `address` for membership, which expects to find `peer` there.
     pub(super) fn connect(&mut self, address: Address, peer: Option<NodeId>, now: Instant) {
-        let connecting = |session: &Session| session.peer.is_none() && session.address() == Some(&address);
-        if self.sessions.len() >= self.config.limits.sessions || self.sessions.sessions.values().any(connecting) {
+        if self.sessions.len() >= self.config.limits.sessions || self.sessions.is_dialing(&address) {
             return;
         }
-        let open = peer.and_then(|peer| Some((peer, self.sessions.of(peer)?)));
-        if open.is_some_and(|(peer, open)| self.better_addresses(open, peer) == 0) {
-            return;
+
+        if let Some(peer) = peer {
+            let has_best_route = self.sessions.of(peer).is_some_and(|active| self.better_addresses(active, peer) == 0);
+            if has_best_route {
+                return;
+            }
+            if self.sessions.stays_on_circuit(peer) {
+                self.membership.on_connect_failed(&address, Closed::Local, now);
+                return;
+            }
         }
-        if peer.is_some_and(|peer| self.sessions.stays_on_circuit(peer)) {
-            self.membership.on_connect_failed(&address, Closed::Local, now);
-            return;
-        }
-        let session =
-            self.sessions.add(Session { route: Route::To(address.clone()), outbound: true, ..Session::default() });
+
+        let session = self.sessions.add_dialed(address.clone());
         self.outputs.push_back(Output::OpenSession { session, address });
         self.run_repair(repair::InEvent::PeersChanged, now);
     }
 
+    /// Handles the end of a handshake, in which the peer has proved that it holds the cluster key.
     pub(super) fn on_opened(&mut self, id: SessionId, identity: PeerIdentity, now: Instant) {
         if !self.started {
             self.close_session(id, "not started", now);
             return;
         }
-        if !self.sessions.sessions.contains_key(&id) {
+
+        // The engine first hears of an accepted session here.
+        if self.sessions.get(id).is_none() {
             if self.sessions.len() >= self.config.limits.sessions {
                 self.close_session(id, "too many sessions", now);
                 return;
             }
-            self.sessions.sessions.insert(id, Session::default());
+            self.sessions.insert(id, Session::default());
         }
+
         let peer = identity.node();
         if let Some(address) = self.sessions.address(id) {
             self.joining.on_dialed(&address, Some(peer));
         }
-        if self
-            .sessions
-            .sessions
-            .get(&id)
-            .and_then(|session| session.expected_peer)
-            .is_some_and(|expected_peer| expected_peer != peer)
-        {
+        if !self.admit_or_close(id, peer, now) {
+            return;
+        }
+
+        let foreign = identity.cluster != self.record.cluster;
+        if let Some(session) = self.sessions.get_mut(id) {
+            session.peer = Some((peer, identity.boot));
+            session.foreign = foreign;
+            session.takes_hints = identity.wire.min(self.faults.wire_version(self.node)) >= hint::FIRST_VERSION;
+        }
+
+        if foreign {
+            self.on_foreign_peer(id, peer, &identity, now);
+        } else {
+            self.establish(id, peer, now);
+        }
+    }
+
+    /// Returns whether this node may talk to `peer` on the session. If not, it closes the session.
+    fn admit_or_close(&mut self, id: SessionId, peer: NodeId, now: Instant) -> bool {
+        let expected_peer = self.sessions.get(id).and_then(|session| session.expected_peer);
+        if expected_peer.is_some_and(|expected| expected != peer) {
             self.stats.dropped("circuit to another than was asked for");
             self.close_session(id, "unexpected peer on the circuit", now);
-            return;
+            return false;
         }
+
         if peer == self.node {
             sometimes!("connected to itself");
-            let address = self.sessions.address(id);
-            self.close_session(id, "connected to itself", now);
-            if let Some(address) = address {
-                self.membership.on_connect_failed(&address, Closed::Local, now);
-            }
-            return;
+            self.close_as_failed_dial(id, "connected to itself", now);
+            return false;
         }
+
         let is_evicted = self.membership.evicted().contains(&peer);
         planted!(self.faults, EvictedLetIn, let is_evicted = false);
         if is_evicted {
@@ -330,24 +202,33 @@ impl<D: Document> Engine<D> {
             if let Some(address) = address {
                 self.membership.on_connect_failed(&address, Closed::Local, now);
             }
-            return;
+            return false;
         }
-        let foreign = identity.cluster != self.record.cluster;
-        let (theirs, they_are_empty) = (identity.cluster, identity.empty);
-        if let Some(session) = self.sessions.sessions.get_mut(&id) {
-            session.peer = Some((peer, identity.boot));
-            session.foreign = foreign;
-            session.takes_hints = identity.wire.min(self.faults.wire_version(self.node)) >= hint::FIRST_VERSION;
+
+        true
+    }
+
+    /// Closes a session. If this node has dialed it, membership hears that the dial has failed.
+    fn close_as_failed_dial(&mut self, id: SessionId, why: &'static str, now: Instant) {
+        let address = self.sessions.address(id);
+        self.close_session(id, why, now);
+        if let Some(address) = address {
+            self.membership.on_connect_failed(&address, Closed::Local, now);
         }
-        if !foreign {
-            self.establish(id, peer, now);
-            return;
-        }
+    }
+
+    /// Handles a peer with another cluster id. Only an empty server may change its id, so data never mixes.
+    ///
+    /// If this node is the one to change, it leaves the session open and waits for the peer's [`Frame::Adopt`].
+    fn on_foreign_peer(&mut self, id: SessionId, peer: NodeId, identity: &PeerIdentity, now: Instant) {
+        let theirs = identity.cluster;
+        let they_are_empty = identity.empty;
+
         // Between two empty servers, the lower cluster id wins.
         let we_are_empty = self.replica.is_empty();
         if they_are_empty && (!we_are_empty || self.record.cluster < theirs) {
             self.send(id, &Frame::Adopt { cluster: self.record.cluster, secret: self.record.secret });
-            if let Some(session) = self.sessions.sessions.get_mut(&id) {
+            if let Some(session) = self.sessions.get_mut(id) {
                 session.foreign = false;
             }
             self.establish(id, peer, now);
@@ -357,8 +238,9 @@ impl<D: Document> Engine<D> {
         }
     }
 
+    /// Takes over the cluster identity that a peer has offered.
     fn adopt(&mut self, id: SessionId, cluster: ClusterId, secret: [u8; 32], now: Instant) {
-        let Some(session) = self.sessions.sessions.get_mut(&id) else { return };
+        let Some(session) = self.sessions.get_mut(id) else { return };
         if !session.foreign {
             // Each side considered the other empty. Reconnecting resolves it.
             self.close_session(id, "both sides offered their cluster", now);
@@ -366,15 +248,19 @@ impl<D: Document> Engine<D> {
         }
         let Some((peer, _)) = session.peer else { return };
         session.foreign = false;
-        // These sessions belong to the old cluster.
-        let others: Vec<(NodeId, SessionId)> = self.sessions.peers().filter(|(_, other)| *other != id).collect();
+
+        // A write may have arrived since the handshake.
         if !self.replica.is_empty() {
             self.close_session(id, "another cluster's data", now);
             return;
         }
+
         self.set_cluster(cluster, secret);
         sometimes!("cluster adopted");
         self.emit(Event::Adopted(cluster));
+
+        // The other sessions belong to the old cluster.
+        let others: Vec<(NodeId, SessionId)> = self.sessions.peers().filter(|(_, other)| *other != id).collect();
         for (other, session) in others {
             self.close_session(session, "this node has joined another cluster", now);
             self.membership.on_session_closed(other, Closed::Local, now);
@@ -401,44 +287,52 @@ impl<D: Document> Engine<D> {
             self.activate(id, peer, now);
             return;
         };
-        let rank = |id| (self.sessions.is_direct(id), self.sessions.is_opened_by(id, self.node.min(peer), self.node));
-        let collided = self.sessions.is_fresh(old, now) && rank(old) != rank(id);
+
+        let old_rank = self.collision_rank(old, peer);
+        let new_rank = self.collision_rank(id, peer);
+        let collided = self.sessions.is_fresh(old, now) && old_rank != new_rank;
         sometimes!("sessions collided", collided);
+        if collided && old_rank > new_rank {
+            self.close_session(id, "duplicate session", now);
+            return;
+        }
+
         let is_outbound = self.sessions.is_outbound(id);
         let is_better =
             self.better_addresses(id, peer) < self.better_addresses(old, peer) && !self.sessions.stays_on_circuit(peer);
         let is_standby_circuit =
             self.sessions.avoided.contains(&peer) && self.sessions.is_direct(old) && !self.sessions.is_direct(id);
-        if collided && rank(old) > rank(id) {
-            self.close_session(id, "duplicate session", now);
-        } else if is_outbound && (collided || is_better) {
+
+        if is_outbound && (collided || is_better) {
             sometimes!("better way found", is_better && !collided);
             self.activate(id, peer, now);
         } else if is_outbound && !is_standby_circuit {
             sometimes!("peer by another name");
-            let address = self.sessions.address(id);
-            self.close_session(id, "already connected at another address", now);
-            if let Some(address) = address {
-                self.membership.on_connect_failed(&address, Closed::Local, now);
-            }
+            self.close_as_failed_dial(id, "already connected at another address", now);
         } else if let Some(other) = self.sessions.standby(peer, id) {
+            // The new session stands by, and a peer has only one that does.
             sometimes!("session may not wait");
             self.close_session(other, "replaced by a newer standby session", now);
         }
     }
 
+    fn collision_rank(&self, id: SessionId, peer: NodeId) -> CollisionRank {
+        CollisionRank {
+            is_direct: self.sessions.is_direct(id),
+            is_opened_by_lower_id: self.sessions.is_opened_by(id, self.node.min(peer), self.node),
+        }
+    }
+
+    /// Makes a session the active one of its peer, and tells the protocols.
     fn activate(&mut self, id: SessionId, peer: NodeId, now: Instant) {
         if let Some(old) = self.sessions.of(peer) {
             sometimes!("session replaced");
             self.close_session(old, "replaced by a newer session", now);
         }
-        self.sessions.by_peer.insert(peer, id);
-        if let Some(session) = self.sessions.sessions.get_mut(&id) {
-            session.since = Some(now);
-            session.used = Some(now);
-        }
+        self.sessions.set_active(peer, id, now);
         self.schedule_sweep(now);
-        let route = self.sessions.sessions.get(&id).map(|session| session.route.clone()).unwrap_or_default();
+
+        let route = self.sessions.get(id).map(|session| session.route.clone()).unwrap_or_default();
         self.membership.on_session_opened(peer, route, now);
         self.run_repair(repair::InEvent::SessionOpened { peer, session: id }, now);
         self.run_retention(retention::InEvent::SessionOpened { peer, session: id }, now);
@@ -447,7 +341,7 @@ impl<D: Document> Engine<D> {
     }
 
     fn deactivate(&mut self, peer: NodeId, now: Instant) {
-        self.sessions.by_peer.remove(&peer);
+        self.sessions.clear_active(peer);
         self.run_repair(repair::InEvent::SessionClosed { peer }, now);
         self.run_retention(retention::InEvent::SessionClosed, now);
     }
@@ -455,17 +349,18 @@ impl<D: Document> Engine<D> {
     /// Counts the peer's addresses that rank above the session's route.
     fn better_addresses(&self, id: SessionId, peer: NodeId) -> usize {
         let addresses = self.membership.record(&peer).map_or(&[][..], |record| &record.addresses);
-        self.sessions.sessions.get(&id).map_or(0, |session| session.route.better(addresses))
+        self.sessions.get(id).map_or(0, |session| session.route.better(addresses))
     }
 
     fn same_boot(&self, one: SessionId, other: SessionId) -> bool {
-        let boot = |id: &SessionId| self.sessions.sessions.get(id)?.peer.map(|(_, boot)| boot);
+        let boot = |id: SessionId| self.sessions.get(id)?.peer.map(|(_, boot)| boot);
         planted!(self.faults, RestartUnnoticed, return true);
-        boot(&one) == boot(&other)
+        boot(one) == boot(other)
     }
 
+    /// Handles the driver's report that a session has ended, or has failed to open.
     pub(super) fn on_closed(&mut self, id: SessionId, why: Closed, now: Instant) {
-        let Some(session) = self.sessions.sessions.remove(&id) else {
+        let Some(session) = self.sessions.remove(id) else {
             // An inbound handshake failed.
             self.stats.dropped("stream that did not verify");
             return;
@@ -473,36 +368,47 @@ impl<D: Document> Engine<D> {
         self.zone_traffic.add(&self.membership, session.traffic());
         self.run_circuits(circuits::InEvent::SessionClosed(id), now);
         self.replica.forget_session(id);
+
         let Some((peer, _)) = session.peer else {
-            let (to, expected_peer) = (session.address().cloned(), session.expected_peer.filter(|_| session.outbound));
-            planted!(self.faults, AttemptsLeak, self.sessions.sessions.insert(id, session));
-            if let Some(address) = to {
-                self.joining.on_dialed(&address, None);
-                self.membership.on_connect_failed(&address, why, now);
-            }
-            if let Some(expected_peer) = expected_peer {
-                self.run_circuits(circuits::InEvent::HandshakeFailed { target: expected_peer }, now);
-            }
+            self.on_open_failed(id, session, why, now);
             return;
         };
-        if self.sessions.of(peer) == Some(id) {
-            self.deactivate(peer, now);
-            match self.sessions.standby(peer, id) {
-                Some(next) => {
-                    sometimes!("waiting session used");
-                    self.activate(next, peer, now);
-                }
-                None => self.membership.on_session_closed(peer, why, now),
+        if self.sessions.of(peer) != Some(id) {
+            return;
+        }
+
+        self.deactivate(peer, now);
+        match self.sessions.standby(peer, id) {
+            Some(next) => {
+                sometimes!("waiting session used");
+                self.activate(next, peer, now);
             }
+            None => self.membership.on_session_closed(peer, why, now),
         }
     }
 
-    /// The driver reports no further events for the session.
+    /// Tells the part that asked for a session that it has ended before its handshake did.
+    fn on_open_failed(&mut self, id: SessionId, session: Session, why: Closed, now: Instant) {
+        let dialed = session.address().cloned();
+        let circuit_target = if session.outbound { session.expected_peer } else { None };
+        planted!(self.faults, AttemptsLeak, self.sessions.insert(id, session));
+
+        if let Some(address) = dialed {
+            self.joining.on_dialed(&address, None);
+            self.membership.on_connect_failed(&address, why, now);
+        }
+        if let Some(target) = circuit_target {
+            self.run_circuits(circuits::InEvent::HandshakeFailed { target }, now);
+        }
+    }
+
+    /// Closes a session and forgets it. The driver reports no further events for it.
     pub(super) fn close_session(&mut self, id: SessionId, why: &'static str, now: Instant) {
         self.outputs.push_back(Output::CloseSession { session: id, why });
         self.run_circuits(circuits::InEvent::SessionClosed(id), now);
         self.replica.forget_session(id);
-        let Some(session) = self.sessions.sessions.remove(&id) else { return };
+
+        let Some(session) = self.sessions.remove(id) else { return };
         self.zone_traffic.add(&self.membership, session.traffic());
         if let Some((peer, _)) = session.peer
             && self.sessions.of(peer) == Some(id)
@@ -512,20 +418,22 @@ impl<D: Document> Engine<D> {
     }
 
     pub(super) fn on_frame(&mut self, id: SessionId, bytes: &[u8], now: Instant) {
-        if let Some(session) = self.sessions.sessions.get_mut(&id) {
+        if let Some(session) = self.sessions.get_mut(id) {
             session.bytes.received += bytes.len() as u64;
         }
+
+        // History messages and hints are no variants of `Frame`. Each decoder returns `None` for other kinds.
         match (HistoryMessage::decode(bytes), Hint::decode(bytes)) {
             (None, None) => self.on_plain_frame(id, bytes, now),
             (Some(Ok((scope, message))), _) => {
                 self.stats.received(HistoryMessage::NAME, bytes.len());
-                if let Some(peer) = self.sender(id, now) {
+                if let Some(peer) = self.accept_sender(id, now) {
                     self.run_retention(retention::InEvent::Message { peer, session: id, scope, message }, now);
                 }
             }
             (_, Some(Ok((scope, hint)))) => {
                 self.stats.received(Hint::NAME, bytes.len());
-                if let Some(peer) = self.sender(id, now) {
+                if let Some(peer) = self.accept_sender(id, now) {
                     self.run_repair(repair::InEvent::Hint { peer, session: id, scope, hint }, now);
                 }
             }
@@ -553,12 +461,14 @@ impl<D: Document> Engine<D> {
             }
         };
         self.stats.received(frame.kind(), bytes.len());
+
+        // These two frames are valid before the session is established.
         if let Frame::Adopt { cluster, secret } = frame {
             self.adopt(id, cluster, secret, now);
             return;
         }
         if let Frame::Evicted = frame {
-            if let Some(session @ Session { peer: Some((peer, _)), .. }) = self.sessions.sessions.get(&id) {
+            if let Some(session @ Session { peer: Some((peer, _)), .. }) = self.sessions.get(id) {
                 let by = Some((*peer, session.address().cloned()));
                 self.emit(Event::Evicted { by });
             }
@@ -566,15 +476,16 @@ impl<D: Document> Engine<D> {
             self.on_protocol_violation(id, now);
             return;
         }
-        let Some(peer) = self.sender(id, now) else { return };
+
+        let Some(peer) = self.accept_sender(id, now) else { return };
         if !matches!(frame, Frame::Roots(_)) {
             self.sessions.note_use(id, now);
         }
         self.on_peer_frame(id, peer, frame, now);
     }
 
-    /// Activates a standby session.
-    fn sender(&mut self, id: SessionId, now: Instant) -> Option<NodeId> {
+    /// The peer that has sent a frame, if the session may carry data. A frame on a standby session activates it.
+    fn accept_sender(&mut self, id: SessionId, now: Instant) -> Option<NodeId> {
         let Some(peer) = self.sessions.peer(id) else {
             self.stats.dropped("frame before the session was established");
             return None;
@@ -602,28 +513,27 @@ impl<D: Document> Engine<D> {
     }
 
     pub(super) fn close_idle_sessions(&mut self, now: Instant) {
-        if self.sweep_at.is_none_or(|at| at > now) {
+        if !take_due(&mut self.sweep_at, now) || self.membership.is_full_mesh() {
             return;
         }
-        self.sweep_at = None;
-        if self.membership.is_full_mesh() {
-            return;
-        }
-        let idle = if self.sessions.len() > CROWDED_SESSIONS { IDLE_TIMEOUT_CROWDED } else { IDLE_TIMEOUT };
-        let kept = |(peer, session): &(NodeId, SessionId)| {
-            let used = self.sessions.used(*session).is_none_or(|used| now.since(used) < idle);
-            used || self.membership.is_neighbour(peer) || !self.sessions.is_outbound(*session)
-        };
-        let (kept, unused): (Vec<_>, Vec<_>) = self.sessions.peers().partition(kept);
-        for (peer, session) in unused {
+
+        let timeout = if self.sessions.len() > CROWDED_SESSIONS { IDLE_TIMEOUT_CROWDED } else { IDLE_TIMEOUT };
+        let (idle, kept): (Vec<_>, Vec<_>) = self.sessions.peers().partition(|&(peer, session)| {
+            let is_idle = self.sessions.used(session).is_some_and(|used| now.since(used) >= timeout);
+            is_idle && self.is_temporary(peer, session)
+        });
+        for (peer, session) in idle {
             self.close_session(session, "idle", now);
             self.membership.on_session_closed(peer, Closed::Local, now);
         }
-        let more = kept
-            .iter()
-            .any(|(peer, session)| self.sessions.is_outbound(*session) && !self.membership.is_neighbour(peer));
-        if more {
+
+        if kept.into_iter().any(|(peer, session)| self.is_temporary(peer, session)) {
             self.schedule_sweep(now);
         }
+    }
+
+    /// Whether this node has opened the session to a member that is not its neighbour.
+    fn is_temporary(&self, peer: NodeId, session: SessionId) -> bool {
+        self.sessions.is_outbound(session) && !self.membership.is_neighbour(&peer)
     }
 }

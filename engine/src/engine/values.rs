@@ -29,7 +29,8 @@ impl<D: Document> Engine<D> {
         self.replica.value_sequence()
     }
 
-    /// It changes if an empty node joins a cluster, and is final once [`Engine::sequence`] is above zero.
+    /// Finds the rows of a document in the store. The locator changes if an empty node joins a cluster, and is final
+    /// once [`Engine::sequence`] is above zero.
     #[must_use]
     pub fn value_locator(&self) -> ValueLocator {
         ValueLocator::new(self.record.secret, &self.config.zone)

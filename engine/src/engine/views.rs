@@ -1,4 +1,4 @@
-//! Read-only views.
+//! The engine's queries: what a driver can ask about members, documents, replication and queues without any I/O.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ impl<D: Document> Engine<D> {
         self.membership.me()
     }
 
-    /// Includes this node.
+    /// All members in the local view, including this node.
     pub fn members(&self) -> impl Iterator<Item = Member> {
         self.membership.members()
     }
@@ -54,7 +54,7 @@ impl<D: Document> Engine<D> {
         self.membership.recall_departures(known);
     }
 
-    /// Equal on nodes with the same membership view, ignoring suspicion.
+    /// A hash of the member table. It is equal on nodes with the same view, ignoring suspicion.
     #[must_use]
     pub fn view_hash(&self) -> u64 {
         self.membership.view_hash()
@@ -108,7 +108,7 @@ impl<D: Document> Engine<D> {
         &self.config.cluster_name
     }
 
-    /// Primary key first.
+    /// The ids of the cluster keys, the primary key first.
     #[must_use]
     pub fn key_ids(&self) -> Vec<KeyId> {
         self.config.cluster_keys.iter().flat_map(KeyRing::iter).map(ClusterKey::id).collect()
@@ -121,7 +121,7 @@ impl<D: Document> Engine<D> {
         keys.map(|key| (key.id(), key.derive("knot 2026-12-25 application secret v1", &[purpose.as_bytes()]))).collect()
     }
 
-    /// Includes deleted documents.
+    /// The index entry of a document, which may be a deleted one.
     #[must_use]
     #[inline(never)]
     pub fn summary(&self, id: &DocumentId) -> Option<Summary> {
@@ -132,8 +132,10 @@ impl<D: Document> Engine<D> {
     /// The time until a document's deadline, which is zero once that has passed. `None` unless the document expires.
     #[must_use]
     pub fn expires_in(&self, id: &DocumentId, now: Instant) -> Option<Duration> {
-        let has_deadlines = self.replica.expiring() > 0;
-        has_deadlines.then(|| self.replica.expires_in(id, self.expirer.clock(&self.membership, now), now))?
+        if self.replica.expiring() == 0 {
+            return None;
+        }
+        self.replica.expires_in(id, self.expirer.clock(&self.membership, now), now)
     }
 
     /// Counts the documents that expire, and tells whether their deletion is late.
@@ -183,7 +185,7 @@ impl<D: Document> Engine<D> {
         self.replica.index().collections(scope)
     }
 
-    /// Compares all shared scopes; none until the peer has reported them.
+    /// Whether the roots of all scopes shared with `peer` are equal. `None` until the peer has reported them.
     #[must_use]
     pub fn in_sync_with(&self, peer: NodeId) -> Option<InSync> {
         let scopes = shared_scopes(&self.scopes, &self.membership, peer);
@@ -240,7 +242,7 @@ impl<D: Document> Engine<D> {
     #[inline(never)]
     pub fn changes_since(&self, sequence: u64, limit: usize) -> Vec<Summary> {
         let changes = self.replica.index().changes_since(sequence, limit);
-        planted!(self.faults, DeletesUnfed, return changes.into_iter().filter(|it| !it.deleted).collect());
+        planted!(self.faults, DeletesUnfed, return changes.into_iter().filter(|change| !change.deleted).collect());
         changes
     }
 
@@ -254,6 +256,7 @@ impl<D: Document> Engine<D> {
             summary.sequence > sequence && summary.id.scope() == scope && summary.id.collection() == collection
         });
         let dropped = dropped.map(|summary| summary.sequence).take(limit);
+
         let mut deletes: Vec<u64> = tombstones.into_iter().map(|(sequence, _)| sequence).chain(dropped).collect();
         deletes.sort_unstable();
         deletes.truncate(limit);
@@ -277,14 +280,23 @@ impl<D: Document> Engine<D> {
     /// zone's tombstones, nor its documents after [`Engine::give_up_zone`].
     #[must_use]
     pub fn is_held_elsewhere(&self) -> bool {
-        let index = self.replica.index();
-        let held = |scope: &Scope| {
-            let root = index.root(scope);
-            root.count == 0 || self.repair.in_sync(scope, root).any(|peer| self.retainer.relies_on(peer))
-        };
-        let may_close = |documents| documents == 0 || self.retainer.gives_up_zone();
+        if self.is_last_member() {
+            return true;
+        }
+
         let [global, zone] = &self.scopes;
-        self.is_last_member() || held(global) && (held(zone) || self.documents_only_here().is_some_and(may_close))
+        self.is_handed_over(global) && (self.is_handed_over(zone) || self.may_close_zone())
+    }
+
+    /// Whether the scope is empty, or a peer that stays has reported an equal root.
+    fn is_handed_over(&self, scope: &Scope) -> bool {
+        let root = self.replica.index().root(scope);
+        root.count == 0 || self.repair.in_sync(scope, root).any(|peer| self.retainer.relies_on(peer))
+    }
+
+    /// Whether this is the last server of its zone, and the zone has no documents that are still wanted.
+    fn may_close_zone(&self) -> bool {
+        self.documents_only_here().is_some_and(|documents| documents == 0 || self.retainer.gives_up_zone())
     }
 
     /// The live documents of this node's zone, if it is the zone's last server.
@@ -292,9 +304,14 @@ impl<D: Document> Engine<D> {
     #[must_use]
     pub fn documents_only_here(&self) -> Option<u64> {
         let zone = &self.config.zone;
-        let is_last =
-            !self.has_live_in(zone, |_| true) && self.departures().missing().all(|it| it.record.zone != *zone);
-        is_last.then(|| self.scopes().iter().filter(|it| it.scope != Scope::Global).map(|it| it.documents).sum())
+        let has_other_server =
+            self.has_live_in(zone, |_| true) || self.departures().missing().any(|missing| missing.record.zone == *zone);
+        if has_other_server {
+            return None;
+        }
+
+        let zones = self.scopes().into_iter().filter(|status| status.scope != Scope::Global);
+        Some(zones.map(|status| status.documents).sum())
     }
 
     /// Whether no other live member is known to hold the documents of that server's zone. A member does not hold them if
@@ -302,15 +319,23 @@ impl<D: Document> Engine<D> {
     #[doc(hidden)]
     #[must_use]
     pub fn is_last_of_zone(&self, server: &Record) -> bool {
-        let is_here = server.zone == self.config.zone && server.node != self.node;
-        let is_held_here = is_here && !has_unfetched(&self.membership, &self.replica, &self.scopes[1]);
+        let is_peer_in_zone = server.zone == self.config.zone && server.node != self.node;
+        if is_peer_in_zone && !has_unfetched(&self.membership, &self.replica, &self.scopes[1]) {
+            return false;
+        }
+
         // A report covers only the members that its sender knows, and nobody tells a newcomer of an unlisted one.
-        let is_listed = self.record_and_status(&server.node).is_some();
+        if self.record_and_status(&server.node).is_none() {
+            return true;
+        }
+
+        !self.has_live_in(&server.zone, |node| node != server.node && self.is_known_to_hold_zone(node))
+    }
+
+    fn is_known_to_hold_zone(&self, peer: NodeId) -> bool {
         // Earlier releases never report a lack.
-        let reports = |node: NodeId| self.sessions.of(node).is_some_and(|session| self.sessions.takes_hints(session));
-        let holds =
-            |node| is_listed && node != server.node && reports(node) && self.retainer.witnesses().holds_zone(node);
-        !is_held_here && !self.has_live_in(&server.zone, holds)
+        let would_report_lack = self.sessions.of(peer).is_some_and(|session| self.sessions.takes_hints(session));
+        would_report_lack && self.retainer.witnesses().holds_zone(peer)
     }
 
     /// Whether another live member of the zone passes the test.
@@ -318,7 +343,7 @@ impl<D: Document> Engine<D> {
         self.membership.live_in_span(&Span { from: self.node, to: self.node }, zone).any(test)
     }
 
-    /// Counts members that are expected to return.
+    /// Whether the cluster has no other member. A member that is expected to return counts.
     #[must_use]
     pub fn is_last_member(&self) -> bool {
         self.expected_peers() == 0
@@ -339,8 +364,12 @@ impl<D: Document> Engine<D> {
     /// then miss documents. Never `None` without [`Engine::retain`].
     #[must_use]
     pub fn first_sync(&self, now: Instant) -> Option<u64> {
+        let sequence = self.joining.first_sync(now)?;
         let is_connected = |peer| self.sessions.of(peer).is_some();
-        self.joining.first_sync(now).filter(|_| !self.retainer.witnesses().is_kept_waiting(&self.replica, is_connected))
+        if self.retainer.witnesses().is_kept_waiting(&self.replica, is_connected) {
+            return None;
+        }
+        Some(sequence)
     }
 
     /// Whether this node knows that its cluster may hold data which it lacks: its [first sync](Engine::first_sync) is
@@ -369,7 +398,12 @@ impl<D: Document> Engine<D> {
     /// [is returning](Engine::is_returning).
     #[must_use]
     pub fn complete_from(&self, now: Instant) -> Option<u64> {
-        Some(self.first_sync(now)?.max(self.returning.caught_up_at()?)).filter(|_| !self.is_joining())
+        let first_sync = self.first_sync(now)?;
+        let caught_up_at = self.returning.caught_up_at()?;
+        if self.is_joining() {
+            return None;
+        }
+        Some(first_sync.max(caught_up_at))
     }
 
     /// Whether every expected member has reported an equal global root.
@@ -413,15 +447,15 @@ impl<D: Document> Engine<D> {
     #[inline(never)]
     pub fn queues(&self) -> Vec<Queue> {
         let limits = &self.config.limits;
-        let (repairs, repairs_max) = self.repair.active_pulls();
         let [relays, relay_bytes] = self.broadcast_tree.queues();
+
         let mut queues = self.replica.queues();
         queues.extend([
             Queue { name: "peer_queue_bytes", depth: self.sessions.queued_max(), limit: limits.peer_queue_bytes },
             Queue { name: "replica_waits", depth: self.push.pending_edits(), limit: limits.replica_waits },
             Queue { name: "sessions", depth: self.sessions.len(), limit: limits.sessions },
             Queue { name: "strangers", depth: self.membership.strangers(), limit: STRANGERS_MAX },
-            Queue { name: "repairs", depth: repairs, limit: repairs_max },
+            self.repair.queue(),
             relays,
             relay_bytes,
             Queue { name: "circuits_carried", depth: self.circuits.carried(), limit: CIRCUITS_MAX },
@@ -441,7 +475,7 @@ impl<D: Document> Engine<D> {
         self.replica.caches()
     }
 
-    /// The most recently used document stays cached even if oversized.
+    /// The number of cached documents. The most recently used one stays cached even if it is oversized.
     #[must_use]
     pub fn cached_documents(&self) -> usize {
         self.replica.cached_documents()
@@ -488,7 +522,7 @@ impl<D: Document> Engine<D> {
         self.membership.is_fenced()
     }
 
-    /// Also true when fenced.
+    /// Whether this node has left the cluster or is fenced.
     #[must_use]
     pub fn has_left(&self) -> bool {
         self.left
@@ -505,11 +539,14 @@ impl<D: Document> Engine<D> {
             let knows_awaited = self.retainer.knows_awaited(&self.membership, &self.replica, now);
             let is_down = |node: &NodeId| self.departures().get(node).is_some();
             status.held_back_by.retain(|node| members.contains(node) && (knows_awaited || is_down(node)));
-            status.held_back *= u32::from(!status.held_back_by.is_empty());
+            if status.held_back_by.is_empty() {
+                status.held_back = Duration::ZERO;
+            }
         }
+
         if self.is_joining() {
-            let unmet = self.joining.unmet_seeds(&self.membership);
-            (status.held_back, status.unmet_seeds) = (self.replica.uptime(now), Some(unmet));
+            status.held_back = self.replica.uptime(now);
+            status.unmet_seeds = Some(self.joining.unmet_seeds(&self.membership));
         }
         status
     }
@@ -533,13 +570,13 @@ impl<D: Document> Engine<D> {
         self.replica.index().feed_start()
     }
 
-    /// Lists entries numbered above `after`.
+    /// Lists the unplaced edits whose numbers are above `after`.
     #[must_use]
     pub fn unplaced(&self, after: u64, limit: usize) -> Vec<Unplaced> {
         self.replica.unplaced(after, limit)
     }
 
-    /// Lists entries numbered above `after`.
+    /// Lists the damaged documents whose numbers are above `after`.
     #[must_use]
     pub fn damaged(&self, after: u64, limit: usize) -> Vec<Damaged> {
         self.replica.damaged(after, limit)

@@ -18,18 +18,25 @@ use crate::wire::Wanted;
 
 /// A report entry: the sender has never fetched the receiver's data of this scope. Earlier releases ignore it.
 const IS_STRANGER: (NodeId, u64) = (NodeId([0xff; 16]), 0);
-/// Likewise: the sender has doubtful documents in this scope.
+/// A report entry: the sender has doubtful documents in this scope.
 const HAS_DOUBTS: (NodeId, u64) = (NodeId([0xfe; 16]), 0);
-/// Likewise, in the global scope: the sender's zone has [unfetched] members.
+/// A report entry of the global scope: the sender's zone has [unfetched] members.
 const LACKS_ZONE: (NodeId, u64) = (NodeId([0xfd; 16]), 0);
 
 #[derive(Debug, Default)]
 pub(super) struct Witnesses {
     /// Peers that have reported in their current session.
     peers: BTreeMap<(Scope, NodeId), Claims>,
-    /// For each scope, whether this node had doubtful documents and a report of lost commits after the last event.
-    had_doubts: [(bool, bool); 2],
-    lacked_zone: bool,
+    /// What this node lacked after the last event.
+    own_gaps: Gaps,
+}
+
+/// What this node may lack. The arrays are in the order of [`Context::scopes`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Gaps {
+    has_doubts: [bool; 2],
+    has_lost_commits: [bool; 2],
+    lacks_zone: bool,
 }
 
 /// What a report says about its sender.
@@ -41,9 +48,17 @@ pub(super) struct Claims {
 }
 
 impl Claims {
+    /// Adds the claims to a report. [`Witnesses::handle_report`] takes them off in the reverse order.
     pub(super) fn append_to(self, report: &mut RoundList) {
-        report.extend(self.lacks_zone.then_some(LACKS_ZONE));
-        report.extend(self.has_doubts.then_some(HAS_DOUBTS).into_iter().chain(self.is_stranger.then_some(IS_STRANGER)));
+        if self.lacks_zone {
+            report.push(LACKS_ZONE);
+        }
+        if self.has_doubts {
+            report.push(HAS_DOUBTS);
+        }
+        if self.is_stranger {
+            report.push(IS_STRANGER);
+        }
     }
 }
 
@@ -56,7 +71,7 @@ impl Witnesses {
         self.peers.insert((scope.clone(), peer), Claims { is_stranger, has_doubts, lacks_zone });
     }
 
-    /// False for a peer that has not reported.
+    /// Whether the peer has reported, and has not said that it may lack documents of its zone.
     pub(super) fn holds_zone(&self, peer: NodeId) -> bool {
         self.peers.get(&(Scope::Global, peer)).is_some_and(|peer| !peer.lacks_zone)
     }
@@ -71,12 +86,12 @@ impl Witnesses {
 
     /// Whether what this node claims about itself has changed since the last call.
     pub(super) fn take_changed_claims(&mut self, cx: &Context<'_, impl Document>) -> bool {
-        let has_doubts =
-            cx.scopes.each_ref().map(|scope| (cx.replica.has_doubts(scope), cx.replica.has_lost_commits(scope)));
-        let lacks_zone = has_unfetched(cx.membership, cx.replica, &cx.scopes[1]);
-        let before =
-            (std::mem::replace(&mut self.had_doubts, has_doubts), std::mem::replace(&mut self.lacked_zone, lacks_zone));
-        before != (has_doubts, lacks_zone)
+        let gaps = Gaps {
+            has_doubts: cx.scopes.each_ref().map(|scope| cx.replica.has_doubts(scope)),
+            has_lost_commits: cx.scopes.each_ref().map(|scope| cx.replica.has_lost_commits(scope)),
+            lacks_zone: has_unfetched(cx.membership, cx.replica, &cx.scopes[1]),
+        };
+        std::mem::replace(&mut self.own_gaps, gaps) != gaps
     }
 
     /// Whether to ignore a request. A doubt does not replicate, so a stranger would serve doubtful documents.
@@ -100,10 +115,13 @@ impl Witnesses {
         self.peers.iter().any(|((scope, node), peer)| peer.has_doubts && is_connected(*node) && has_no_source(scope))
     }
 
-    /// The report of a zone follows the global one. Release 4524b05 sends neither.
+    /// Whether the peer may never have fetched this node's data of the scope.
     fn is_stranger(&self, peer: NodeId, scope: &Scope) -> bool {
-        let reports = || self.peers.contains_key(&(Scope::Global, peer));
-        self.peers.get(&(scope.clone(), peer)).map_or_else(reports, |peer| peer.is_stranger)
+        match self.peers.get(&(scope.clone(), peer)) {
+            Some(claims) => claims.is_stranger,
+            // The report of a zone follows the global one, so it is still to come. Release 4524b05 sends neither.
+            None => self.peers.contains_key(&(Scope::Global, peer)),
+        }
     }
 
     /// Whether the peer can confirm this node's doubtful documents.

@@ -19,12 +19,14 @@ const AVOIDED_FOR: Duration = Duration::from_secs(300);
 /// The entry with the earliest time is dropped first.
 const HEADS_MAX: usize = 1_024;
 
+/// The latest probe of each head.
 #[derive(Debug, Default)]
 pub(super) struct Heads(BTreeMap<NodeId, Probe>);
 
+/// A relay for which the sender has asked an acknowledgement.
 #[derive(Clone, Copy, Debug)]
 struct Probe {
-    /// `None` once the head has acknowledged it in time.
+    /// The number of the relay. `None` once the head has acknowledged it in time.
     awaited: Option<u64>,
     /// The deadline of that acknowledgement, and afterwards the time for the next probe.
     until: Instant,
@@ -52,21 +54,28 @@ impl Heads {
     }
 
     pub(super) fn on_held(&mut self, head: NodeId, seq: u64, now: Instant) {
-        if let Some(probe) = self.0.get_mut(&head).filter(|probe| probe.awaited == Some(seq) && now <= probe.until) {
+        if let Some(probe) = self.0.get_mut(&head)
+            && probe.awaited == Some(seq)
+            && now <= probe.until
+        {
             *probe = Probe { awaited: None, until: now + TRUSTED_FOR };
         }
     }
 
     /// When the member last missed an acknowledgement, if that still counts against it.
     pub(super) fn failed_at(&self, head: NodeId, now: Instant) -> Option<Instant> {
-        let probe = self.0.get(&head).filter(|probe| probe.awaited.is_some())?;
-        (probe.until < now && now < probe.until + AVOIDED_FOR).then_some(probe.until)
+        let probe = self.0.get(&head)?;
+        let is_missed = probe.awaited.is_some() && probe.until < now;
+        let is_recent = now < probe.until + AVOIDED_FOR;
+        (is_missed && is_recent).then_some(probe.until)
     }
 
     fn await_until(&mut self, head: NodeId, seq: u64, until: Instant) {
         if self.0.len() >= HEADS_MAX && !self.0.contains_key(&head) {
             let earliest = self.0.iter().min_by_key(|(_, probe)| probe.until).map(|(head, _)| *head);
-            earliest.and_then(|earliest| self.0.remove(&earliest));
+            if let Some(earliest) = earliest {
+                self.0.remove(&earliest);
+            }
         }
         self.0.insert(head, Probe { awaited: Some(seq), until });
     }

@@ -30,8 +30,8 @@ pub(super) struct Subspan {
     pub(super) relative: Option<NodeId>,
 }
 
-/// This node's place in the tree of its zone.
-struct Place {
+/// This node's position in the tree of its zone.
+struct TreePosition {
     parent: Option<NodeId>,
     /// In ascending order.
     children: Vec<NodeId>,
@@ -42,10 +42,14 @@ struct Place {
 /// Splits a span of this node's own zone.
 pub(super) fn along_tree(cx: &Context<'_, impl Document>, span: Span) -> Vec<Subspan> {
     let zone = &cx.config.zone;
-    if cx.membership.zones().all(|(other, members)| other != zone || members <= direct_max(cx)) {
+    let is_large = cx.membership.zones().any(|(other, members)| other == zone && members > direct_max(cx));
+    if !is_large {
         return evenly(cx, span, zone, usize::MAX);
     }
-    let Place { parent, children, end } = place(cx.node, |span| cx.membership.live_in_span(&span, zone).next());
+
+    // Cut the span where the subtree of each child begins, and where this node's subtree ends.
+    let TreePosition { parent, children, end } =
+        tree_position(cx.node, |span| cx.membership.live_in_span(&span, zone).next());
     let mut subspans = Vec::new();
     for part in around(cx.node, span) {
         let cuts = children.iter().copied().chain([end]).filter(|cut| part.holds(cut) && *cut != part.from);
@@ -69,12 +73,14 @@ pub(super) fn evenly(cx: &Context<'_, impl Document>, span: Span, zone: &str, fa
     let parts: Vec<_> = around(cx.node, span).into_iter().map(members_of).collect();
     let count: usize = parts.iter().map(|(_, members)| members.len()).sum();
     let size = if count <= direct_max(cx) { 1 } else { count.div_ceil(fanout.max(1)) };
+
     let mut subspans = Vec::new();
     for (part, members) in parts {
         let mut chunks = members.chunks(size).peekable();
         while let Some(chunk) = chunks.next() {
-            let next = chunks.peek().and_then(|next| next.first());
-            let span = Span { from: chunk.first().copied().unwrap_or(part.from), to: next.copied().unwrap_or(part.to) };
+            let from = chunk[0];
+            let to = chunks.peek().map_or(part.to, |next| next[0]);
+            let span = Span { from, to };
             subspans.push(Subspan { span, is_shared: chunk.len() > 1, relative: None });
         }
     }
@@ -97,25 +103,37 @@ fn around(me: NodeId, span: Span) -> Vec<Span> {
     }
 }
 
-/// `first_in` finds the first other member of a span.
-fn place(me: NodeId, first_in: impl Fn(Span) -> Option<NodeId>) -> Place {
-    let first_between = |from, to| (from != to).then(|| first_in(Span { from, to })).flatten();
+/// Finds the parent and the children of `me`. `first_in` finds the first other member of a span.
+fn tree_position(me: NodeId, first_in: impl Fn(Span) -> Option<NodeId>) -> TreePosition {
+    // A span with equal bounds would be the whole ring, but here it is empty.
+    let first_between = |from: NodeId, to: NodeId| if from == to { None } else { first_in(Span { from, to }) };
+
+    // Begin with all ids, and narrow the cell until no lower member leads it.
     let lowest = NodeId([0; 16]);
-    let (mut parent, mut subtree) = (None, Span { from: lowest, to: lowest });
+    let mut subtree = Span { from: lowest, to: lowest };
+    let mut parent = None;
     while let Some(leader) = first_between(subtree.from, me) {
-        (parent, subtree) = (Some(leader), cell_without(me, leader));
+        parent = Some(leader);
+        subtree = cell_without(me, leader);
     }
+
+    // Each child leads a cell, and the next child is the first member after that cell.
     let next_child = |child: &NodeId| first_between(cell_without(*child, me).to, subtree.to);
     let children = std::iter::successors(first_in(Span { from: me, ..subtree }), next_child).collect();
-    Place { parent, children, end: subtree.to }
+    TreePosition { parent, children, end: subtree.to }
 }
 
 /// The largest cell that holds `node` but not `other`.
 fn cell_without(node: NodeId, other: NodeId) -> Span {
     let id = u128::from_be_bytes(node.0);
     let common_bits = (id ^ u128::from_be_bytes(other.0)).leading_zeros();
-    let rest = u128::MAX.checked_shr((common_bits / DIGIT_BITS + 1) * DIGIT_BITS).unwrap_or(0);
-    Span { from: NodeId((id & !rest).to_be_bytes()), to: NodeId((id | rest).wrapping_add(1).to_be_bytes()) }
+
+    // The cell's prefix ends with the first digit in which the two ids differ.
+    let prefix_bits = (common_bits / DIGIT_BITS + 1) * DIGIT_BITS;
+    let suffix_mask = u128::MAX.checked_shr(prefix_bits).unwrap_or(0);
+    let first = id & !suffix_mask;
+    let last = id | suffix_mask;
+    Span { from: NodeId(first.to_be_bytes()), to: NodeId(last.wrapping_add(1).to_be_bytes()) }
 }
 
 #[cfg(test)]
@@ -127,12 +145,13 @@ mod tests {
         let hashed = (0..500u16).map(|n| NodeId(blake3::hash(&n.to_le_bytes()).as_bytes()[..16].try_into().unwrap()));
         let mut ids: Vec<NodeId> = hashed.chain([NodeId([0; 16]), NodeId([0xff; 16])]).collect();
         ids.sort();
-        let place_of = |me: NodeId| place(me, |span| ids.iter().copied().find(|id| *id != me && span.holds(id)));
+        let position_of =
+            |me: NodeId| tree_position(me, |span| ids.iter().copied().find(|id| *id != me && span.holds(id)));
         let mut edges = 0;
         for id in ids.iter().copied() {
-            let children = place_of(id).children;
-            assert!(children.len() < 20 && children.iter().all(|child| place_of(*child).parent == Some(id)));
-            assert!(std::iter::successors(Some(id), |id| place_of(*id).parent).take(9).count() < 9);
+            let children = position_of(id).children;
+            assert!(children.len() < 20 && children.iter().all(|child| position_of(*child).parent == Some(id)));
+            assert!(std::iter::successors(Some(id), |id| position_of(*id).parent).take(9).count() < 9);
             edges += children.len();
         }
         assert_eq!(edges, ids.len() - 1);

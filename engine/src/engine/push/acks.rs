@@ -32,10 +32,12 @@ struct PendingEdit {
     id: EditId,
     document: DocumentId,
     edited: Edited,
+    /// The number of peers that must hold the edit.
     needed: usize,
     deadline: Instant,
     /// The peers that have reported an equal root while this node held the edit or its replay.
     equal: BTreeSet<NodeId>,
+    /// Edits of the document were listed as unplaced, so an equal root no longer proves anything.
     may_be_listed: bool,
 }
 
@@ -46,34 +48,26 @@ type Sent = BTreeSet<SessionId>;
 pub(super) struct PendingAcks {
     /// Maps each frame to its group.
     frames: BTreeMap<u64, u64>,
+    /// A group has the number of its first frame.
     groups: BTreeMap<u64, Group>,
+    /// The deadlines of the waiting edits, each with its group.
     deadlines: BTreeSet<(Instant, u64)>,
+    /// The number of waiting edits in all groups.
     count: usize,
     faults: Faults,
 }
 
 impl PendingAcks {
     pub(super) fn new(faults: Faults) -> Self {
-        let (frames, groups, deadlines) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        Self { frames, groups, deadlines, count: 0, faults }
+        Self { frames: BTreeMap::new(), groups: BTreeMap::new(), deadlines: BTreeSet::new(), count: 0, faults }
     }
 
     pub(super) fn add(&mut self, scope: &Scope, frames: BTreeMap<u64, Sent>, edits: Vec<DurableEdit>, now: Instant) {
         let Some((&group, _)) = frames.first_key_value() else { return };
         self.frames.extend(frames.keys().map(|seq| (*seq, group)));
         self.count += edits.len();
-        let waiting: Vec<PendingEdit> = edits
-            .into_iter()
-            .map(|edit| PendingEdit {
-                id: edit.id,
-                document: edit.document,
-                edited: edit.edited,
-                needed: edit.replicas,
-                deadline: now + edit.timeout,
-                equal: BTreeSet::new(),
-                may_be_listed: false,
-            })
-            .collect();
+
+        let waiting: Vec<PendingEdit> = edits.into_iter().map(|edit| PendingEdit::new(edit, now)).collect();
         self.deadlines.extend(waiting.iter().map(|wait| (wait.deadline, group)));
         self.groups.insert(group, Group { scope: scope.clone(), frames, held: BTreeMap::new(), waiting });
     }
@@ -111,16 +105,19 @@ impl PendingAcks {
         by: NodeId,
         awaiting_replay: &BTreeSet<&DocumentId>,
     ) -> Vec<(EditId, Edited)> {
-        let mut met = Vec::new();
-        for (number, group) in self.groups.iter_mut().filter(|(_, group)| group.scope == *scope) {
-            let (is_known, mut is_news) = (group.acknowledged().contains(&by), false);
-            for wait in group.waiting.iter_mut().filter(|_| !is_known) {
-                is_news |= !wait.may_be_listed && !awaiting_replay.contains(&wait.document) && wait.equal.insert(by);
+        let mut advanced = Vec::new();
+        for (number, group) in &mut self.groups {
+            if group.scope == *scope && group.count_equal_root(by, awaiting_replay) {
+                advanced.push(*number);
             }
-            met.extend(is_news.then_some(*number));
         }
-        sometimes!("held by who is in step", !met.is_empty());
-        met.into_iter().flat_map(|number| self.complete_acknowledged(number)).collect()
+        sometimes!("held by who is in step", !advanced.is_empty());
+
+        let mut answers = Vec::new();
+        for number in advanced {
+            answers.extend(self.complete_acknowledged(number));
+        }
+        answers
     }
 
     pub(super) fn handle_listed(&mut self, document: &DocumentId) {
@@ -129,12 +126,14 @@ impl PendingAcks {
         }
     }
 
+    /// Completes the edits of a group that enough peers hold.
     fn complete_acknowledged(&mut self, number: u64) -> Vec<(EditId, Edited)> {
         let Some(group) = self.groups.get_mut(&number) else { return Vec::new() };
         let acknowledged = group.acknowledged();
         let itself = 0;
         planted!(self.faults, CountsItself, let itself = 1);
         let held_by = |wait: &PendingEdit| wait.held_by(&acknowledged) + itself;
+
         let (met, waiting): (Vec<PendingEdit>, Vec<PendingEdit>) =
             group.waiting.drain(..).partition(|wait| wait.needed <= held_by(wait));
         sometimes!("wait met", !met.is_empty());
@@ -143,6 +142,7 @@ impl PendingAcks {
         self.answer(number, met, held_by)
     }
 
+    /// Completes the edits whose deadline has passed, with the holders that they have so far.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<(EditId, Edited)> {
         let mut answers = Vec::new();
         while let Some((deadline, number)) = self.deadlines.first().copied()
@@ -151,6 +151,7 @@ impl PendingAcks {
             self.deadlines.pop_first();
             let Some(group) = self.groups.get_mut(&number) else { continue };
             let acknowledged = group.acknowledged();
+
             let (late, waiting): (Vec<PendingEdit>, Vec<PendingEdit>) =
                 group.waiting.drain(..).partition(|wait| wait.deadline <= now);
             sometimes!("wait timed out", !late.is_empty());
@@ -160,6 +161,7 @@ impl PendingAcks {
         answers
     }
 
+    /// Builds the answers to edits that were taken out of a group, and removes the group once it is empty.
     fn answer(
         &mut self,
         number: u64,
@@ -170,6 +172,7 @@ impl PendingAcks {
         for wait in &waits {
             self.deadlines.remove(&(wait.deadline, number));
         }
+
         let Some(group) = self.groups.get(&number) else { return Vec::new() };
         if group.waiting.is_empty() {
             for frame in group.frames.keys() {
@@ -182,6 +185,7 @@ impl PendingAcks {
             // A remaining edit may share a deadline that was just removed.
             self.deadlines.extend(remaining.iter().map(|wait| (wait.deadline, number)));
         }
+
         let answer = |wait: PendingEdit| {
             let held_by = count(&wait);
             (wait.id, Edited { held_by, replicated: held_by >= wait.needed, ..wait.edited })
@@ -199,6 +203,22 @@ impl PendingAcks {
 }
 
 impl Group {
+    /// Counts `peer` for each edit that its equal root covers. Returns whether an edit has gained a holder.
+    fn count_equal_root(&mut self, peer: NodeId, awaiting_replay: &BTreeSet<&DocumentId>) -> bool {
+        if self.acknowledged().contains(&peer) {
+            return false;
+        }
+
+        let mut has_gained = false;
+        for wait in &mut self.waiting {
+            let is_covered = !wait.may_be_listed && !awaiting_replay.contains(&wait.document);
+            if is_covered {
+                has_gained |= wait.equal.insert(peer);
+            }
+        }
+        has_gained
+    }
+
     /// The peers that have acknowledged every frame.
     fn acknowledged(&self) -> BTreeSet<NodeId> {
         self.held.iter().filter(|(_, frames)| frames.len() >= self.frames.len()).map(|(peer, _)| *peer).collect()
@@ -206,6 +226,19 @@ impl Group {
 }
 
 impl PendingEdit {
+    fn new(edit: DurableEdit, now: Instant) -> Self {
+        Self {
+            id: edit.id,
+            document: edit.document,
+            edited: edit.edited,
+            needed: edit.replicas,
+            deadline: now + edit.timeout,
+            equal: BTreeSet::new(),
+            may_be_listed: false,
+        }
+    }
+
+    /// Counts the peers that have acknowledged the edit or reported an equal root.
     fn held_by(&self, acknowledged: &BTreeSet<NodeId>) -> usize {
         acknowledged.len() + self.equal.difference(acknowledged).count()
     }

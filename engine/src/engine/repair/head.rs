@@ -35,7 +35,7 @@ impl HeadProgress {
         self.0.is_some_and(|(at, _)| now.since(at) < DEFERRED_FOR)
     }
 
-    /// Whether a pull from `peer` that is due must wait.
+    /// Whether a pull from `peer` that is due must wait. The first call that says so starts the wait.
     pub(super) fn defers(
         &self,
         cx: &Context<'_, impl Document>,
@@ -43,9 +43,12 @@ impl HeadProgress {
         state: &mut PeerScope,
         now: Instant,
     ) -> bool {
-        is_far(cx, peer)
-            && cx.sessions.peers().any(|(other, _)| is_head(cx, other))
-            && (now.since(*state.deferred_since.get_or_insert(now)) < DEFERRED_FOR || self.is_fetching(now))
+        if !is_far(cx, peer) || !cx.sessions.peers().any(|(other, _)| is_head(cx, other)) {
+            return false;
+        }
+
+        let deferred_since = *state.deferred_since.get_or_insert(now);
+        now.since(deferred_since) < DEFERRED_FOR || self.is_fetching(now)
     }
 }
 
@@ -63,7 +66,7 @@ pub(super) fn tell_zone(cx: &mut Context<'_, impl Document>) {
     }
 }
 
-/// Earlier releases neither defer nor say that they are busy.
+/// Whether the peer is in this zone and knows about heads. Earlier releases neither defer nor say that they are busy.
 fn takes_part(cx: &Context<'_, impl Document>, peer: NodeId, session: SessionId) -> bool {
     !is_far(cx, peer) && cx.sessions.takes_hints(session)
 }

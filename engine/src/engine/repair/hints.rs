@@ -27,15 +27,17 @@ use crate::time::{Instant, Wall};
 use crate::wire::heads_bytes;
 use crate::wire::hint::{Answer, Positions};
 
-/// About half a minute.
+/// How many `Busy` answers in a row a pull accepts. They take about half a minute.
 const WAITS_MAX: u32 = 20;
 /// A scope that has not changed for this long has nothing on its way.
 const STEADY_FOR: Duration = Duration::from_secs(2);
 /// The updates that one page looks at. Some belong to the other scope.
 const PAGE_UPDATES: usize = 8_192;
-/// For a peer that receives steady writes. It holds most of what it would be told, so sums are cheaper beyond this.
+/// The most updates to list for a peer that receives steady writes. It holds most of what it would be told, so sums are
+/// cheaper beyond this.
 const STEADY_UPDATES_MAX: u64 = 256;
 
+/// The task with which a pull asks its peer for hints.
 pub(super) fn question(
     cx: &Context<'_, impl Document>,
     history: &RootHistory,
@@ -45,36 +47,55 @@ pub(super) fn question(
 ) -> Task {
     // Equal settled roots do not show that this node has all that the peer held, so they do not end a first pull.
     let is_steady = state.is_fetched && now.since(history.changed_at(scope)) < STEADY_FOR;
-    let settled = cx.membership.wall(now).filter(|_| is_steady).and_then(|Wall(ms)| {
-        let slot = Settled::slot_of(Wall(ms.saturating_sub(RECENT.as_millis().try_into().ok()?)));
-        Some(cx.replica.index().settled(scope, slot)?.0)
-    });
+    let settled = if is_steady { settled_root(cx, scope, now) } else { None };
+
     let may_wait = (state.is_fetched || state.shortcuts > 0) && state.shortcuts < WAITS_MAX;
     Task::Ask { settled, may_wait }
+}
+
+/// The scope's root without the recent changes, which push may still be delivering.
+fn settled_root(cx: &Context<'_, impl Document>, scope: &Scope, now: Instant) -> Option<Settled> {
+    let Wall(now_ms) = cx.membership.wall(now)?;
+    let recent_ms = i64::try_from(RECENT.as_millis()).ok()?;
+    let slot = Settled::slot_of(Wall(now_ms.saturating_sub(recent_ms)));
+    let (root, _) = cx.replica.index().settled(scope, slot)?;
+    Some(root)
 }
 
 /// The answer of a node that is not busy.
 pub(super) fn answer(
     cx: &Context<'_, impl Document>,
     history: &mut RootHistory,
-    (peer, scope): (NodeId, &Scope),
+    peer: NodeId,
+    scope: &Scope,
     settled: Option<Settled>,
 ) -> Answer {
-    let (index, until) = (cx.replica.index(), cx.replica.index().sequence());
-    if let Some((ours, sequence)) = settled.and_then(|theirs| index.settled(scope, theirs.slot))
-        && Some(ours) == settled
+    let index = cx.replica.index();
+    if let Some(theirs) = settled
+        && let Some((ours, sequence)) = index.settled(scope, theirs.slot)
+        && ours == theirs
     {
         history.note_position(scope, peer, sequence);
         return Answer::Same;
     }
-    let is_worth = |after: &u64| settled.is_none() || until.saturating_sub(*after) <= STEADY_UPDATES_MAX;
-    news(cx, scope, Positions { after: history.position(scope, peer).filter(is_worth).unwrap_or(until), until })
+
+    let until = index.sequence();
+    let after = match history.position(scope, peer) {
+        Some(after) if settled.is_none() || until.saturating_sub(after) <= STEADY_UPDATES_MAX => after,
+        // The news is then empty, which leaves the peer to compare sums.
+        Some(_) | None => until,
+    };
+    news(cx, scope, Positions { after, until })
 }
 
+/// Lists one page of the scope's documents that were updated between two positions of the feed.
 pub(super) fn news(cx: &Context<'_, impl Document>, scope: &Scope, Positions { after, until }: Positions) -> Answer {
     let index = cx.replica.index();
-    let (mut documents, mut bytes, mut rest) = (Vec::new(), 0, None);
     let updates = index.updated_after(after.min(index.sequence())).take_while(|(_, record)| record.sequence <= until);
+
+    let mut documents = Vec::new();
+    let mut bytes = 0;
+    let mut rest = None;
     for (seen, (_, record)) in updates.enumerate() {
         if seen >= PAGE_UPDATES || bytes >= LISTED_BYTES {
             rest = Some(Positions { after: record.sequence - 1, until });
@@ -86,6 +107,7 @@ pub(super) fn news(cx: &Context<'_, impl Document>, scope: &Scope, Positions { a
             documents.push(document);
         }
     }
+
     Answer::News { root: index.root(scope), documents, rest }
 }
 
@@ -93,20 +115,26 @@ pub(super) fn news(cx: &Context<'_, impl Document>, scope: &Scope, Positions { a
 pub(super) fn needs_comparison(
     history: &mut RootHistory,
     state: &mut PeerScope,
-    (pull, hinted): (&Pull, Hinted),
+    pull: &Pull,
+    hinted: Hinted,
     now: Instant,
 ) -> bool {
     state.compare(|theirs| history.note_report(&pull.scope, pull.peer, theirs, now).is_some(), now);
+    let has_caught_up = state.is_behind || (hinted == Hinted::Same && state.is_fetched);
+    if has_caught_up {
+        state.shortcuts = 0;
+        return false;
+    }
+
     // After news, the next pull can still find equal roots: of steady writes, or of a peer that fetches from this node.
     let may_agree_soon =
         if state.is_fetched { pull.has_fetched() } else { history.has_news_for(&pull.scope, pull.peer) };
-    let (shortcuts, needs_comparison) = match hinted {
-        _ if state.is_behind => (0, false),
-        Hinted::Same if state.is_fetched => (0, false),
-        Hinted::Busy if state.shortcuts < WAITS_MAX => (state.shortcuts + 1, false),
-        Hinted::News if state.shortcuts == 0 && may_agree_soon => (1, false),
-        Hinted::Same | Hinted::Busy | Hinted::News => (0, true),
+    let may_postpone = match hinted {
+        Hinted::Busy => state.shortcuts < WAITS_MAX,
+        Hinted::News => state.shortcuts == 0 && may_agree_soon,
+        Hinted::Same => false,
     };
-    state.shortcuts = shortcuts;
-    needs_comparison
+
+    state.shortcuts = if may_postpone { state.shortcuts + 1 } else { 0 };
+    !may_postpone
 }

@@ -16,8 +16,10 @@ pub(super) const ROOT_STABLE_AFTER: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Peers(BTreeMap<NodeId, BTreeMap<Scope, PeerScope>>);
 
+/// What this node has learnt about one scope of a peer during their current session.
 #[derive(Debug)]
 pub(super) struct PeerScope {
+    /// The peer's latest root.
     pub(super) theirs: Option<Sum>,
     /// The last root that came on the stream, which keeps the order and reports every lasting change.
     pub(super) streamed: Option<Sum>,
@@ -26,14 +28,17 @@ pub(super) struct PeerScope {
     pub(super) is_behind: bool,
     /// The peer has been behind, or a complete comparison has ended.
     pub(super) is_fetched: bool,
+    /// When the local scope last had a root that the peer has reported, other than the empty one.
     pub(super) agreed_at: Option<Instant>,
     /// The root with which the peer last answered a question, and when that question was sent.
     pub(super) answered: Option<(Sum, Instant)>,
     /// What the answers before that one have shown.
     pub(super) confirmed_at: Option<Instant>,
+    /// The last root that a tick has sent to the peer. `None` until the first tick or pull.
     pub(super) announced: Option<Sum>,
-    /// Ignores the brief lag of pushes in flight.
+    /// Since when the roots differ. The brief lag of pushes in flight does not count.
     pub(super) differs_since: Option<Instant>,
+    /// The consecutive ticks at which `theirs` was unknown here.
     pub(super) mismatches: u32,
     /// Consecutive mismatches that start a pull.
     pub(super) threshold: u32,
@@ -97,18 +102,33 @@ impl Default for PeerScope {
 }
 
 impl PeerScope {
-    /// `held` is when the local scope last had this root.
+    /// Records a root of the peer. `held` is when the local scope last had this root.
     pub(super) fn on_report(&mut self, theirs: Sum, held: Option<Instant>, now: Instant) {
-        (self.theirs, self.reported_at) = (Some(theirs), now);
-        self.differs_since = held
-            .map_or(self.differs_since.or(Some(now)), |held| (now.since(held) >= ROOT_STABLE_AFTER).then_some(held));
-        self.agreed_at = self.agreed_at.max(held.filter(|_| theirs.count > 0));
+        self.theirs = Some(theirs);
+        self.reported_at = now;
+
+        self.differs_since = match held {
+            // The peer has changes that this node lacks.
+            None => self.differs_since.or(Some(now)),
+            // The peer lags by more than pushes in flight explain.
+            Some(held) if now.since(held) >= ROOT_STABLE_AFTER => Some(held),
+            Some(_) => None,
+        };
+
+        if theirs.count > 0 {
+            self.agreed_at = self.agreed_at.max(held);
+        }
         self.set_behind(held.is_some());
     }
 
-    /// Reports older than `since` do not count as mismatches.
+    /// Looks the peer's root up again, and counts a mismatch if it is still unknown. A report from before `since` does
+    /// not count.
     pub(super) fn compare(&mut self, has_held: impl FnOnce(Sum) -> bool, since: Instant) {
-        let Some(theirs) = self.theirs.filter(|_| !self.is_behind) else { return };
+        let Some(theirs) = self.theirs else { return };
+        if self.is_behind {
+            return;
+        }
+
         if has_held(theirs) {
             self.differs_since = None;
             self.set_behind(true);
@@ -123,9 +143,11 @@ impl PeerScope {
 
     fn set_behind(&mut self, is_behind: bool) {
         self.is_behind = is_behind;
-        self.is_fetched |= is_behind;
         if is_behind {
-            (self.mismatches, self.threshold, self.shortcuts) = (0, ROOT_MISMATCHES, 0);
+            self.is_fetched = true;
+            self.mismatches = 0;
+            self.threshold = ROOT_MISMATCHES;
+            self.shortcuts = 0;
             self.deferred_since = None;
         }
     }

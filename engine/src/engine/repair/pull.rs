@@ -1,4 +1,13 @@
 //! The requesting side of repair: ask for hints, compare sums, descend, fetch. Each side pulls independently.
+//!
+//! A [`Pull`] is a set of [`Task`]s, and is done when none is left. An answer can add further tasks. A *window* is one
+//! answer with changes; the task that asked for it continues only once the window is stored.
+//!
+//! ```text
+//!   searching <--> queued --> asked --a window--> persisting
+//!                    ^                                |
+//!                    '------- the peer has more ------'
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -24,15 +33,15 @@ const ARRIVING_MAX: Duration = Duration::from_secs(60);
 /// Comparisons are small, so many go out at once: at least this many, and more while they fit [`COMPARING_BYTES_MAX`].
 const COMPARISONS_MIN: usize = 3;
 const COMPARING_BYTES_MAX: usize = 1 << 20;
-/// A request with its 256 sums. At this size, all children of a range are compared in one round trip.
+/// The size of a request with its 256 sums. At this size, all children of a range are compared in one round trip.
 const COMPARISON_BYTES_MIN: usize = 4 << 10;
 /// Bytes of ids and heads per request.
 const DOCUMENTS_BYTES: usize = 32 << 10;
-/// The next pull rediscovers dropped tasks.
+/// A queue drops the tasks beyond this number. The next pull finds them again.
 const TASKS_MAX: usize = 65_536;
 
 /// Earlier changes of documents, which the peer may know even if it knows no local head.
-type Landmarks = BTreeMap<DocumentId, Vec<ChangeHash>>;
+pub(super) type Landmarks = BTreeMap<DocumentId, Vec<ChangeHash>>;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Task {
@@ -62,9 +71,39 @@ impl Task {
         matches!(self, Self::Ask { .. } | Self::Compare(_))
     }
 
+    /// Whether the task fetches the rest of one document that did not fit into a window.
+    fn continues_one_document(&self) -> bool {
+        matches!(self, Self::Documents { documents, after: Some(_), .. } if documents.len() == 1)
+    }
+
+    /// Whether the task is a fetch that has not begun, and can name more documents.
+    fn has_room_for_documents(&self) -> bool {
+        matches!(self, Self::Documents { after: None, searched: None, .. })
+            && listed_bytes(self.named()) < DOCUMENTS_BYTES
+    }
+
+    /// The task that fetches what follows a window with these changes.
+    fn continue_after(self, changes: &[DocumentChanges], cursor: Bytes) -> Option<Self> {
+        match self {
+            Self::Ask { .. } | Self::News(_) | Self::Compare(_) => None,
+            Self::Range { prefix, .. } => Some(Self::Range { prefix, after: Some(cursor) }),
+            Self::Documents { mut documents, searched, .. } => {
+                // Only the last document of a window can have more.
+                let whole: BTreeSet<&DocumentId> = changes.iter().rev().skip(1).map(|sent| &sent.document).collect();
+                documents.retain(|(id, _)| !whole.contains(id));
+                Some(Self::Documents { documents, after: Some(cursor), searched })
+            }
+        }
+    }
+
+    /// The documents that the task fetches by name.
     fn named(&self) -> &[DocumentHeads] {
         if let Self::Documents { documents, .. } = self { documents } else { &[] }
     }
+}
+
+fn listed_bytes(documents: &[DocumentHeads]) -> usize {
+    documents.iter().map(heads_bytes).sum()
 }
 
 /// What the peer has answered to [`Task::Ask`].
@@ -95,6 +134,14 @@ pub(super) enum Purpose {
     Check(u64),
 }
 
+/// How far a pull has come.
+pub(super) struct PullProgress {
+    pub(super) elapsed: Duration,
+    pub(super) documents_fetched: u64,
+    /// The documents that its remaining tasks name.
+    pub(super) documents_queued: u64,
+}
+
 /// One repair of one scope from one peer.
 #[derive(Debug)]
 pub(super) struct Pull {
@@ -106,15 +153,17 @@ pub(super) struct Pull {
     fetches: VecDeque<Task>,
     /// The largest answer below the root. Keys are hashes, so it predicts the others.
     answer_bytes: Option<usize>,
-    /// With the time of each request.
+    /// The tasks that await an answer, by request number, each with the time of its request.
     asked: BTreeMap<u32, (Task, Instant)>,
     /// Tasks that wait for this many searches of local logs.
     searching: BTreeMap<Ticket, (Task, usize)>,
     /// Windows awaiting storage, with their continuations.
     persisting: BTreeMap<Ticket, Option<Task>>,
+    /// How many fetches may be in progress. It adapts to the link; see [`WINDOW_WAIT_MAX`].
     fetches_max: usize,
     began: Instant,
     progress_at: Instant,
+    /// When the pull expires unless it makes progress.
     pub(super) deadline: Instant,
     /// Counts a document once for each window that has some of its changes.
     fetched: u64,
@@ -128,8 +177,8 @@ pub(super) struct Pull {
     /// False once a task was dropped or a change was not stored.
     pub(super) is_complete: bool,
     /// From then on it blocks no other pull. Only new documents move that time.
-    ends: Instant,
-    /// The local documents of the scope when `ends` last moved.
+    blocks_until: Instant,
+    /// The local documents of the scope when `blocks_until` last moved.
     documents_held: u64,
 }
 
@@ -160,7 +209,7 @@ impl Pull {
             began: now,
             progress_at: now,
             deadline: now + PULL_TIMEOUT,
-            ends: now + PULL_MAX,
+            blocks_until: now + PULL_MAX,
             documents_held: 0,
             fetched: 0,
             is_complete: true,
@@ -205,33 +254,44 @@ impl Pull {
 
     /// Whether another pull of the scope would fetch the same. That one skips the rest of a single long document.
     pub(super) fn blocks_others(&self) -> bool {
-        let is_rest =
-            |task: &Task| matches!(task, Task::Documents { documents, after: Some(_), .. } if documents.len() == 1);
-        self.compares() && (!self.tasks().all(is_rest) || self.persisting.values().any(Option::is_none))
+        if !self.compares() {
+            return false;
+        }
+        !self.tasks().all(Task::continues_one_document) || self.persisting.values().any(Option::is_none)
     }
 
     /// Whether other pulls should stop waiting for this one. A half-dead stream looks open.
     pub(super) fn is_stalled(&self, now: Instant) -> bool {
-        self.ends <= now || !self.asked.is_empty() && self.deadline <= now + (PULL_TIMEOUT - PULL_STALLED)
+        // Progress sets the deadline `PULL_TIMEOUT` ahead, so this means none for `PULL_STALLED`.
+        let is_silent = !self.asked.is_empty() && self.deadline <= now + (PULL_TIMEOUT - PULL_STALLED);
+        self.blocks_until <= now || is_silent
     }
 
-    /// How long it has run, the documents that it has fetched, and those that it has yet to ask for by name.
-    pub(super) fn progress(&self, now: Instant) -> (Duration, u64, u64) {
-        (now.since(self.began), self.fetched, self.tasks().map(|task| task.named().len() as u64).sum())
+    pub(super) fn progress(&self, now: Instant) -> PullProgress {
+        PullProgress {
+            elapsed: now.since(self.began),
+            documents_fetched: self.fetched,
+            documents_queued: self.tasks().map(|task| task.named().len() as u64).sum(),
+        }
     }
 
-    /// No more than `fetches_max` fetches may be in progress.
-    pub(super) fn next(&mut self, fetches_max: usize) -> Option<Task> {
+    /// Takes the next task for which there is room, comparisons first. No more than `fetches_max` fetches may be in
+    /// progress.
+    pub(super) fn next_task(&mut self, fetches_max: usize) -> Option<Task> {
         let comparing = self.asked.values().filter(|(task, _)| task.is_comparison()).count();
         let fitting = self.answer_bytes.map_or(0, |bytes| COMPARING_BYTES_MAX / bytes.max(COMPARISON_BYTES_MIN));
         if comparing < fitting.max(COMPARISONS_MIN) && !self.comparisons.is_empty() {
             return self.comparisons.pop_front();
         }
+
         let fetching = self.asked.len() - comparing + self.searching.len() + self.persisting.len();
-        self.fetches.pop_front_if(|_| fetching < fetches_max.min(self.fetches_max))
+        if fetching >= fetches_max.min(self.fetches_max) {
+            return None;
+        }
+        self.fetches.pop_front()
     }
 
-    pub(super) fn sent(&mut self, request: u32, task: Task, now: Instant) {
+    pub(super) fn on_sent(&mut self, request: u32, task: Task, now: Instant) {
         if self.asked.is_empty() {
             self.note_progress(now);
         }
@@ -254,18 +314,20 @@ impl Pull {
         self.asked.contains_key(&request)
     }
 
+    /// Whether a queued or sent request names the document.
     pub(super) fn covers(&self, document: &DocumentId) -> bool {
         let tasks = self.fetches.iter().chain(self.asked.values().map(|(task, _)| task));
         tasks.flat_map(Task::named).any(|(id, _)| id == document)
     }
 
+    /// The documents of the fetches that have needed more than one window.
     pub(super) fn long_transfers(&self) -> impl Iterator<Item = &DocumentId> {
         let asked = self.asked.values().map(|(task, _)| task);
         let tasks = asked.chain(self.persisting.values().flatten()).chain(self.fetches.front());
         tasks
             .filter(|task| matches!(task, Task::Documents { after: Some(_), .. }))
             .flat_map(Task::named)
-            .map(|it| &it.0)
+            .map(|(id, _)| id)
     }
 
     pub(super) fn add(&mut self, task: Task) {
@@ -279,11 +341,12 @@ impl Pull {
     }
 
     /// Takes an answer to [`Task::Ask`] or [`Task::News`]. The next page is asked for after the documents of this one.
-    pub(super) fn hints(
+    pub(super) fn on_hints(
         &mut self,
         request: u32,
         hinted: Hinted,
-        (missing, rest): (Vec<DocumentHeads>, Option<Positions>),
+        missing: Vec<DocumentHeads>,
+        rest: Option<Positions>,
         now: Instant,
     ) {
         let Some((task @ (Task::Ask { .. } | Task::News(_)), _)) = self.asked.remove(&request) else {
@@ -293,14 +356,20 @@ impl Pull {
         self.note_progress(now);
         self.hinted = Some(hinted);
         self.add_documents(missing);
-        let advances = |rest: &Positions| match task {
+
+        // A peer that repeats a page must not keep the pull running.
+        let Some(rest) = rest else { return };
+        let advances = match task {
             Task::News(asked) => rest.after > asked.after && rest.until == asked.until,
             Task::Ask { .. } | Task::Compare(_) | Task::Range { .. } | Task::Documents { .. } => true,
         };
-        rest.filter(advances).into_iter().for_each(|rest| self.add(Task::News(rest)));
+        if advances {
+            self.add(Task::News(rest));
+        }
     }
 
-    pub(super) fn differences(
+    /// Takes the answer to a [`Task::Compare`]. `missing` are the listed documents whose heads this node lacks.
+    pub(super) fn on_differences(
         &mut self,
         request: u32,
         differences: Differences,
@@ -310,13 +379,14 @@ impl Pull {
         let Some((Task::Compare(prefix), _)) = self.asked.remove(&request) else { return };
         self.note_progress(now);
         if !prefix.is_empty() {
-            self.answer_bytes = self.answer_bytes.max(Some(differences.documents.iter().map(heads_bytes).sum()));
+            self.answer_bytes = self.answer_bytes.max(Some(listed_bytes(&differences.documents)));
         }
-        let child = |byte: u8| [&prefix[..], &[byte]].concat();
         if prefix.len() + 1 >= PREFIX_BYTES_MAX {
             return;
         }
+
         // The peer may list a child twice.
+        let child = |byte: u8| [&prefix[..], &[byte]].concat();
         for byte in differences.whole.into_iter().collect::<BTreeSet<u8>>() {
             self.add(Task::Range { prefix: child(byte), after: None });
         }
@@ -326,17 +396,15 @@ impl Pull {
         self.add_documents(missing);
     }
 
-    /// Filling up the last request saves a round trip for each range or push that lacks a few documents.
+    /// Queues fetches of these documents.
     pub(super) fn add_documents(&mut self, missing: Vec<DocumentHeads>) {
-        let size = |documents: &[DocumentHeads]| documents.iter().map(heads_bytes).sum::<usize>();
-        let has_room = |task: &mut Task| {
-            matches!(task, Task::Documents { after: None, searched: None, .. }) && size(task.named()) < DOCUMENTS_BYTES
-        };
-        let mut documents = match self.fetches.pop_back_if(has_room) {
+        // Filling up the last request saves a round trip for each range or push that lacks a few documents.
+        let mut documents = match self.fetches.pop_back_if(|task| task.has_room_for_documents()) {
             Some(Task::Documents { documents, .. }) => documents,
             _ => Vec::new(),
         };
-        let mut bytes = size(&documents);
+
+        let mut bytes = listed_bytes(&documents);
         for document in missing {
             bytes += heads_bytes(&document);
             documents.push(document);
@@ -345,19 +413,20 @@ impl Pull {
                 self.add(Task::documents(std::mem::take(&mut documents)));
             }
         }
+
         if !documents.is_empty() {
             self.add(Task::documents(documents));
         }
     }
 
-    /// The documents wait for this many results with the ticket.
+    /// Sets the documents aside until the replica has reported this many searches under `ticket`.
     pub(super) fn search(&mut self, ticket: Ticket, documents: Vec<DocumentHeads>, searches: usize) {
         let task = Task::Documents { documents, after: None, searched: Some(Landmarks::new()) };
         self.searching.insert(ticket, (task, searches));
     }
 
-    /// Without landmarks, this node holds all that the peer has of the document.
-    pub(super) fn searched(
+    /// Takes the result of one search. Without landmarks, this node holds all that the peer has of the document.
+    pub(super) fn on_searched(
         &mut self,
         ticket: Ticket,
         id: DocumentId,
@@ -368,11 +437,15 @@ impl Pull {
         else {
             return;
         };
+
         match landmarks {
-            Some(landmarks) => drop(found.insert(id, landmarks)),
+            Some(landmarks) => {
+                found.insert(id, landmarks);
+            }
             // A push may have named the document again, without heads.
             None => documents.retain(|(other, theirs)| *other != id || theirs.is_empty()),
         }
+
         *left -= 1;
         if *left == 0
             && let Some((task, _)) = self.searching.remove(&ticket)
@@ -386,9 +459,11 @@ impl Pull {
         self.searching.contains_key(&ticket)
     }
 
-    pub(super) fn window(
+    /// Takes a window, which the replica stores under `ticket`. `next` is the peer's cursor, if it has more.
+    pub(super) fn on_window(
         &mut self,
-        (request, ticket): (u32, Ticket),
+        request: u32,
+        ticket: Ticket,
         changes: &[DocumentChanges],
         next: Option<Bytes>,
         now: Instant,
@@ -396,34 +471,30 @@ impl Pull {
         let Some((task, asked_at)) = self.asked.remove(&request) else { return };
         self.note_progress(now);
         self.fetched += changes.len() as u64;
+
         let is_slow = now.since(asked_at) > WINDOW_WAIT_MAX;
-        self.fetches_max = if is_slow { self.fetches_max - 1 } else { self.fetches_max + 1 }.clamp(1, FETCHES_MAX);
-        let then = match (task, next) {
-            (_, None) | (Task::Ask { .. } | Task::News(_) | Task::Compare(_), Some(_)) => None,
-            (Task::Range { prefix, .. }, after) => Some(Task::Range { prefix, after }),
-            (Task::Documents { mut documents, searched, .. }, after) => {
-                // Only the last document of a window can have more.
-                let whole: BTreeSet<&DocumentId> = changes.iter().rev().skip(1).map(|it| &it.document).collect();
-                documents.retain(|(id, _)| !whole.contains(id));
-                Some(Task::Documents { documents, after, searched })
-            }
-        };
-        self.persisting.insert(ticket, then);
+        let fetches_max = if is_slow { self.fetches_max - 1 } else { self.fetches_max + 1 };
+        self.fetches_max = fetches_max.clamp(1, FETCHES_MAX);
+
+        let continuation = next.and_then(|cursor| task.continue_after(changes, cursor));
+        self.persisting.insert(ticket, continuation);
     }
 
     pub(super) fn is_persisting(&self, ticket: Ticket) -> bool {
         self.persisting.contains_key(&ticket)
     }
 
-    /// The scope now has `documents_held` documents.
-    pub(super) fn delivered(&mut self, ticket: Ticket, complete: bool, documents_held: u64, now: Instant) {
-        let Some(then) = self.persisting.remove(&ticket) else { return };
+    /// The replica has finished with a window, and the scope now has `documents_held` documents.
+    pub(super) fn on_delivered(&mut self, ticket: Ticket, complete: bool, documents_held: u64, now: Instant) {
+        let Some(continuation) = self.persisting.remove(&ticket) else { return };
         self.is_complete &= complete;
         self.note_progress(now);
         if documents_held > self.documents_held {
-            (self.documents_held, self.ends) = (documents_held, now + PULL_MAX);
+            self.documents_held = documents_held;
+            self.blocks_until = now + PULL_MAX;
         }
-        match then {
+
+        match continuation {
             // A range continues past rejected changes; a document request would only repeat them.
             Some(task @ Task::Range { .. }) => {
                 sometimes!("range past a refusal", !complete);
@@ -438,7 +509,8 @@ impl Pull {
     }
 
     fn note_progress(&mut self, now: Instant) {
-        (self.progress_at, self.deadline) = (now, now + PULL_TIMEOUT);
+        self.progress_at = now;
+        self.deadline = now + PULL_TIMEOUT;
     }
 
     fn tasks(&self) -> impl Iterator<Item = &Task> {

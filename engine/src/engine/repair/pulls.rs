@@ -1,4 +1,6 @@
 //! The running pulls, and the limits that they share.
+//!
+//! A pull is *paced* if the node has a [`Budget`] for catch-up traffic and the pull must keep to it.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -21,7 +23,7 @@ use crate::wire::hint::Hint;
 use crate::wire::{DocumentChanges, changes_bytes};
 
 pub(super) const PULLS_MAX: usize = 3;
-/// Beside the other pulls. A check asks every live replica, and most answers are empty.
+/// The expiry checks that may run beside the other pulls. A check asks every live replica, and most answers are empty.
 const CHECKS_MAX: usize = 32;
 
 /// Call [`Pulls::drive`] after each method that changes a pull.
@@ -53,12 +55,23 @@ impl Pulls {
     pub(super) fn blocks(
         &self,
         cx: &Context<'_, impl Document>,
-        (peer, scope): (NodeId, &Scope),
+        peer: NodeId,
+        scope: &Scope,
         is_rival: fn(&Pull) -> bool,
         now: Instant,
     ) -> bool {
-        let is_passed = |pull: &Pull| pull.is_stalled(now) || self.is_paced(cx, pull) && !sources::is_far(cx, peer);
-        self.pulls.iter().any(|pull| pull.scope == *scope && is_rival(pull) && (pull.peer == peer || !is_passed(pull)))
+        let mut rivals = self.pulls.iter().filter(|pull| pull.scope == *scope && is_rival(pull));
+        rivals.any(|rival| rival.peer == peer || !self.may_overtake(cx, peer, rival, now))
+    }
+
+    /// Whether a repair from `peer` may run beside a pull from another peer.
+    fn may_overtake(&self, cx: &Context<'_, impl Document>, peer: NodeId, rival: &Pull, now: Instant) -> bool {
+        rival.is_stalled(now) || (self.is_paced(cx, rival) && !sources::is_far(cx, peer))
+    }
+
+    /// Whether a repair of the scope has found something to fetch, and is making progress.
+    pub(super) fn is_catching_up(&self, scope: &Scope, now: Instant) -> bool {
+        self.iter().any(|pull| pull.scope == *scope && pull.compares() && pull.is_fetching() && !pull.is_stalled(now))
     }
 
     pub(super) fn awaiting(&mut self, peer: NodeId, request: u32) -> Option<&mut Pull> {
@@ -80,7 +93,8 @@ impl Pulls {
 
     /// Adds a pull that looks for all differences.
     pub(super) fn begin(&mut self, cx: &mut Context<'_, impl Document>, pull: Pull) {
-        if let Some(budget) = self.budget.as_ref().filter(|_| is_capped(cx, &pull))
+        if let Some(budget) = &self.budget
+            && is_capped(cx, &pull)
             && cx.sessions.takes_hints(pull.session)
         {
             cx.send_hint(pull.session, &pull.scope, &Hint::LimitWindows { bytes: budget.window_bytes() });
@@ -91,14 +105,19 @@ impl Pulls {
     pub(super) fn start_check<'a>(
         &mut self,
         cx: &mut Context<'_, impl Document>,
-        (peer, scope): (NodeId, &Scope),
+        peer: NodeId,
+        scope: &Scope,
         check: u64,
         documents: impl Iterator<Item = &'a DocumentId>,
         now: Instant,
     ) {
         let is_rival = |pull: &Pull| pull.peer == peer && pull.scope == *scope && pull.is_check();
-        let is_free = self.pulls.len() - self.repairs() < CHECKS_MAX && !self.pulls.iter().any(is_rival);
-        let Some(session) = cx.sessions.of(peer).filter(|_| is_free) else { return };
+        let checks = self.pulls.len() - self.repairs();
+        if checks >= CHECKS_MAX || self.pulls.iter().any(is_rival) {
+            return;
+        }
+        let Some(session) = cx.sessions.of(peer) else { return };
+
         // Empty heads mean unknown.
         let mut documents = documents.map(|id| (id.clone(), Vec::new()));
         let first = Task::documents(documents.next().into_iter().collect());
@@ -107,6 +126,7 @@ impl Pulls {
         self.pulls.push(pull);
     }
 
+    /// Fetches one document, as part of a running pull from that peer if there is one.
     pub(super) fn fetch(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -120,22 +140,25 @@ impl Pulls {
         if self.pulls.iter().any(|pull| pull.peer == from && !self.is_paced(cx, pull) && pull.covers(&document)) {
             return;
         }
+
         // Empty heads mean unknown.
         let documents = vec![(document, Vec::new())];
-        let room = self.repairs() < PULLS_MAX;
-        planted!(cx.faults, FetchesUnbounded, let room = true);
+        let has_room = self.repairs() < PULLS_MAX;
+        planted!(cx.faults, FetchesUnbounded, let has_room = true);
+
         let may_join =
             |pull: &Pull| pull.peer == from && pull.scope == scope && !pull.is_check() && !self.is_paced(cx, pull);
-        match self.pulls.iter().position(may_join).map(|at| &mut self.pulls[at]) {
+        match self.pulls.iter().position(may_join).map(|index| &mut self.pulls[index]) {
             Some(pull) => {
                 sometimes!("fetch joined");
                 pull.add_documents(documents);
             }
-            None if room => {
+            None if has_room => {
                 sometimes!("fetched alone");
                 self.pulls.push(Pull::new(from, session, scope, Purpose::Fetch, Task::documents(documents), now));
             }
             None => {
+                // The roots still differ, so a later repair fetches the document.
                 sometimes!("fetch without room");
                 cx.stats.dropped("fetch without room");
             }
@@ -152,18 +175,22 @@ impl Pulls {
         now: Instant,
     ) {
         let Some(pull) = self.pulls.iter_mut().find(|pull| pull.peer == peer && pull.awaits(request)) else {
-            // Probably late. The changes pass the same gate as a push.
+            // The pull has probably expired. Taking the changes is safe, because they pass the same gate as a push.
             sometimes!("late window");
             cx.stats.dropped("window of a repair that is over");
             cx.replica.receive(peer, Origin::Repair, changes, None, now, cx.stats);
             return;
         };
+
         planted!(cx.faults, WindowTruncated, let next = None);
-        if let Some(budget) = self.budget.as_mut().filter(|_| is_capped(cx, pull)) {
+        if let Some(budget) = &mut self.budget
+            && is_capped(cx, pull)
+        {
             budget.on_window(changes.iter().map(changes_bytes).sum());
         }
+
         let ticket = cx.ids.next_ticket();
-        pull.window((request, ticket), &changes, next, now);
+        pull.on_window(request, ticket, &changes, next, now);
         cx.replica.receive(peer, Origin::Repair, changes, Some(ticket), now, cx.stats);
     }
 
@@ -175,7 +202,7 @@ impl Pulls {
         now: Instant,
     ) {
         if let Some(pull) = self.pulls.iter_mut().find(|pull| pull.is_persisting(ticket)) {
-            pull.delivered(ticket, complete, cx.replica.index().root(&pull.scope).count, now);
+            pull.on_delivered(ticket, complete, cx.replica.index().root(&pull.scope).count, now);
         }
     }
 
@@ -187,12 +214,16 @@ impl Pulls {
         now: Instant,
     ) {
         if let Some(pull) = self.pulls.iter_mut().find(|pull| pull.is_searching(ticket)) {
-            pull.searched(ticket, id, landmarks, now);
+            pull.on_searched(ticket, id, landmarks, now);
         }
     }
 
     pub(super) fn on_arriving(&mut self, session: SessionId, now: Instant) {
-        self.pulls.iter_mut().filter(|pull| pull.session == session).for_each(|pull| pull.on_arriving(now));
+        for pull in &mut self.pulls {
+            if pull.session == session {
+                pull.on_arriving(now);
+            }
+        }
     }
 
     pub(super) fn on_session_closed(&mut self, peer: NodeId) {
@@ -204,7 +235,9 @@ impl Pulls {
         planted!(cx.faults, ExpiredPullKept, return Vec::new());
         let expired: Vec<Pull> = self.pulls.extract_if(.., |pull| pull.deadline <= now).collect();
         sometimes!("repair expired", !expired.is_empty());
-        expired.iter().for_each(|_| cx.stats.dropped("repair without progress"));
+        for _ in &expired {
+            cx.stats.dropped("repair without progress");
+        }
         expired
     }
 
@@ -217,67 +250,89 @@ impl Pulls {
         now: Instant,
     ) -> Vec<Pull> {
         self.resume_at = None;
-        for at in 0..self.pulls.len() {
-            self.send_requests(cx, at, now);
-            let pull = &mut self.pulls[at];
-            if pull.is_done() && pull.hinted.take().is_some_and(|hinted| needs_comparison(pull, hinted)) {
+        for index in 0..self.pulls.len() {
+            self.send_requests(cx, index, now);
+            let pull = &mut self.pulls[index];
+            if pull.is_done()
+                && let Some(hinted) = pull.hinted.take()
+                && needs_comparison(pull, hinted)
+            {
                 pull.add(Task::Compare(Vec::new()));
-                self.send_requests(cx, at, now);
+                self.send_requests(cx, index, now);
             }
         }
         self.pulls.extract_if(.., |pull| pull.is_done()).collect()
     }
 
     /// Sends the requests for which a pull has room.
-    fn send_requests(&mut self, cx: &mut Context<'_, impl Document>, at: usize, now: Instant) {
-        let is_capped = self.is_paced(cx, &self.pulls[at]);
-        loop {
-            let paid_at = self.budget.as_ref().map(Budget::free_at).filter(|free_at| is_capped && *free_at > now);
-            let fetches_max = if paid_at.is_some() { 0 } else { self.fetches_max(cx, at) };
-            let pull = &mut self.pulls[at];
-            let Some(task) = pull.next(fetches_max) else {
-                if let Some(paid_at) = paid_at.filter(|_| pull.has_queued_fetches()) {
-                    pull.rest_until(paid_at);
-                    self.resume_at = Some(paid_at);
-                }
-                return;
-            };
-            let Some(mut task) = requests::search_first(cx, pull, task) else { continue };
-            let is_rival = |pull: &Pull| !pull.is_stalled(now) && (is_capped || !self.is_paced(cx, pull));
-            let (has_skipped, request) = (self.skip_long_transfers(&mut task, is_rival), self.next_request());
-            self.pulls[at].is_complete &= !has_skipped;
-            if !requests::send(cx, &self.pulls[at], request, &task) {
+    fn send_requests(&mut self, cx: &mut Context<'_, impl Document>, index: usize, now: Instant) {
+        let is_paced = self.is_paced(cx, &self.pulls[index]);
+        while let Some(task) = self.next_task(cx, index, is_paced, now) {
+            let Some(mut task) = requests::search_first(cx, &mut self.pulls[index], task) else { continue };
+
+            // A paced pull can take hours, so only another paced pull leaves documents to it.
+            let is_rival = |pull: &Pull| !pull.is_stalled(now) && (is_paced || !self.is_paced(cx, pull));
+            if self.skip_long_transfers(&mut task, is_rival) {
+                self.pulls[index].is_complete = false;
+            }
+
+            let request = self.next_request();
+            let pull = &mut self.pulls[index];
+            if !requests::send(cx, pull, request, &task) {
                 continue;
             }
-            let pull = &mut self.pulls[at];
-            let is_repair =
-                matches!(pull.purpose, Purpose::Repair) && !matches!(task, Task::Ask { .. } | Task::News(_));
-            if is_repair && !std::mem::replace(&mut pull.is_counted, true) {
-                sometimes!("repair started");
-                cx.stats.repairs += 1;
-                cx.emit(Event::RepairStarted { peer: pull.peer, scope: pull.scope.clone() });
-            }
-            if let Some(budget) = self.budget.as_mut().filter(|_| is_capped && task.brings_window()) {
+
+            count_repair_once(cx, pull, &task);
+            if is_paced
+                && task.brings_window()
+                && let Some(budget) = &mut self.budget
+            {
                 budget.on_request(now);
             }
-            pull.sent(request, task, now);
+            pull.on_sent(request, task, now);
         }
     }
 
+    /// Takes a pull's next task. While the budget is spent, a paced pull only compares, and its fetches wait.
+    fn next_task(
+        &mut self,
+        cx: &Context<'_, impl Document>,
+        index: usize,
+        is_paced: bool,
+        now: Instant,
+    ) -> Option<Task> {
+        let free_at = self.budget.as_ref().map_or(now, Budget::free_at);
+        let must_wait = is_paced && free_at > now;
+        let fetches_max = if must_wait { 0 } else { self.fetches_max(cx, index) };
+
+        let pull = &mut self.pulls[index];
+        let task = pull.next_task(fetches_max);
+        if must_wait && task.is_none() && pull.has_queued_fetches() {
+            pull.rest_until(free_at);
+            self.resume_at = Some(free_at);
+        }
+        task
+    }
+
     /// The fetches that the peer can serve and this node can take at once. It assumes equal limits on both.
-    fn fetches_max(&self, cx: &Context<'_, impl Document>, at: usize) -> usize {
-        let (limits, pull) = (&cx.config.limits, &self.pulls[at]);
-        let awaited: usize = self.pulls.iter().filter(|it| it.session == pull.session).map(Pull::windows_awaited).sum();
+    fn fetches_max(&self, cx: &Context<'_, impl Document>, index: usize) -> usize {
+        let limits = &cx.config.limits;
         let fitting = limits.incoming_bytes.min(limits.persist_bytes) / limits.window_bytes.max(1) / 4;
-        limits.serves_per_peer.min(fitting).saturating_sub(awaited - pull.windows_awaited()).max(FETCHES_FIRST)
+        let per_session = limits.serves_per_peer.min(fitting);
+
+        let pull = &self.pulls[index];
+        let on_session = self.pulls.iter().filter(|other| other.session == pull.session);
+        let taken_by_others = on_session.map(Pull::windows_awaited).sum::<usize>() - pull.windows_awaited();
+        per_session.saturating_sub(taken_by_others).max(FETCHES_FIRST)
     }
 
     /// Removes the documents that a rival pull is transferring, and returns whether there were any.
     fn skip_long_transfers(&self, task: &mut Task, is_rival: impl Fn(&Pull) -> bool) -> bool {
         let Task::Documents { documents, .. } = task else { return false };
         let active = self.pulls.iter().filter(|pull| is_rival(pull));
-        let (transferred, before): (BTreeSet<_>, _) =
-            (active.flat_map(Pull::long_transfers).collect(), documents.len());
+        let transferred: BTreeSet<&DocumentId> = active.flat_map(Pull::long_transfers).collect();
+
+        let before = documents.len();
         documents.retain(|(id, _)| !transferred.contains(id));
         documents.len() < before
     }
@@ -290,6 +345,19 @@ impl Pulls {
         self.last_request = self.last_request.wrapping_add(1);
         self.last_request
     }
+}
+
+/// Counts and reports a repair with its first request that is not for hints.
+fn count_repair_once(cx: &mut Context<'_, impl Document>, pull: &mut Pull, sent: &Task) {
+    let asks_for_hints = matches!(sent, Task::Ask { .. } | Task::News(_));
+    if pull.is_counted || asks_for_hints || !matches!(pull.purpose, Purpose::Repair) {
+        return;
+    }
+
+    pull.is_counted = true;
+    sometimes!("repair started");
+    cx.stats.repairs += 1;
+    cx.emit(Event::RepairStarted { peer: pull.peer, scope: pull.scope.clone() });
 }
 
 /// Whether the cap, if there is one, applies to the pull. The dependencies of a push are not catch-up traffic.

@@ -1,6 +1,6 @@
 //! Turns the tasks of a pull into frames.
 
-use super::pull::{Pull, Task};
+use super::pull::{Landmarks, Pull, Task};
 use crate::documents::{Document, DocumentId};
 use crate::engine::context::Context;
 use crate::faults::planted;
@@ -16,6 +16,7 @@ pub(super) fn differing(cx: &mut Context<'_, impl Document>, listed: &[DocumentH
         if id.check().is_err() || !id.scope().is_held_in(&cx.config.zone) {
             continue;
         }
+
         let index = cx.replica.index();
         let key = index.key(id);
         let ours = index.heads(&key).unwrap_or_default();
@@ -33,27 +34,34 @@ pub(super) fn differing(cx: &mut Context<'_, impl Document>, listed: &[DocumentH
 /// Returns the task, unless it has to wait for searches of local logs.
 pub(super) fn search_first(cx: &mut Context<'_, impl Document>, pull: &mut Pull, task: Task) -> Option<Task> {
     let Task::Documents { documents, after: None, searched: None } = task else { return Some(task) };
-    let is_open = |listed: &&DocumentHeads| {
-        !listed.1.is_empty() && cx.replica.needs_search(&listed.0) && is_lacking(cx, pull, listed)
+    let needs_search = |listed: &&DocumentHeads| {
+        let (id, theirs) = listed;
+        !theirs.is_empty() && cx.replica.needs_search(id) && is_lacking(cx, pull, listed)
     };
-    let open: Vec<DocumentHeads> = documents.iter().filter(is_open).cloned().collect();
-    if open.is_empty() {
+    let to_search: Vec<DocumentHeads> = documents.iter().filter(needs_search).cloned().collect();
+    if to_search.is_empty() {
         return Some(Task::documents(documents));
     }
+
     let ticket = cx.ids.next_ticket();
-    pull.search(ticket, documents, open.len());
-    open.into_iter().for_each(|theirs| cx.replica.search(ticket, theirs));
+    pull.search(ticket, documents, to_search.len());
+    for theirs in to_search {
+        cx.replica.search(ticket, theirs);
+    }
     None
 }
 
-/// Returns false, and sends nothing, if the task has nothing left to fetch.
+/// Sends the request for a task. Returns false, and sends nothing, if the task has nothing left to fetch.
 pub(super) fn send(cx: &mut Context<'_, impl Document>, pull: &Pull, request: u32, task: &Task) -> bool {
-    let (session, scope) = (pull.session, pull.scope.clone());
+    let session = pull.session;
+    let scope = pull.scope.clone();
+
     match task {
         &Task::Ask { settled, may_wait } => cx.send_hint(session, &scope, &Hint::Ask { request, settled, may_wait }),
         &Task::News(rest) => cx.send_hint(session, &scope, &Hint::AskMore { request, rest }),
         Task::Compare(prefix) => {
-            let (sums, prefix) = (cx.replica.index().split(&scope, prefix), prefix.clone());
+            let sums = cx.replica.index().split(&scope, prefix);
+            let prefix = prefix.clone();
             if pull.is_full_sync() {
                 let bytes = HistoryMessage::CompareAll { request, prefix, sums }.encode(&scope);
                 cx.send_encoded(session, HistoryMessage::NAME, bytes);
@@ -66,12 +74,9 @@ pub(super) fn send(cx: &mut Context<'_, impl Document>, pull: &Pull, request: u3
             cx.send(session, &Frame::Want { request, wanted });
         }
         Task::Documents { documents, after, searched } => {
-            let known = |(id, _): &DocumentHeads| {
-                let found = searched.as_ref().and_then(|found| found.get(id)).map_or(&[][..], Vec::as_slice);
-                let known = [heads(cx, id), &cx.replica.landmarks(id), found].concat();
-                (id.clone(), if cx.replica.is_outranked(id) { Vec::new() } else { known })
-            };
-            let documents: Vec<_> = documents.iter().filter(|it| is_lacking(cx, pull, it)).map(known).collect();
+            let lacking = documents.iter().filter(|listed| is_lacking(cx, pull, listed));
+            let documents: Vec<DocumentHeads> =
+                lacking.map(|(id, _)| (id.clone(), known_changes(cx, id, searched.as_ref()))).collect();
             if documents.is_empty() {
                 return false;
             }
@@ -81,12 +86,29 @@ pub(super) fn send(cx: &mut Context<'_, impl Document>, pull: &Pull, request: u3
     true
 }
 
+/// The changes that a request names as present here, so that the peer sends only what follows them.
+fn known_changes(cx: &Context<'_, impl Document>, id: &DocumentId, searched: Option<&Landmarks>) -> Vec<ChangeHash> {
+    // Only a request for the whole document brings the peer's base.
+    if cx.replica.is_outranked(id) {
+        return Vec::new();
+    }
+
+    let found = searched.and_then(|found| found.get(id)).map_or(&[][..], Vec::as_slice);
+    [heads(cx, id), &cx.replica.landmarks(id), found].concat()
+}
+
 /// True unless the index or a log in memory has all of the peer's heads. Empty heads mean unknown.
 fn is_lacking(cx: &Context<'_, impl Document>, pull: &Pull, (id, theirs): &DocumentHeads) -> bool {
+    if theirs.is_empty() {
+        return true;
+    }
+
     let ours = heads(cx, id);
-    let known = theirs.iter().all(|head| ours.contains(head))
-        || if pull.is_full_sync() { cx.replica.stores_all(id, theirs) } else { cx.replica.knows_all(id, theirs) };
-    theirs.is_empty() || !known
+    if theirs.iter().all(|head| ours.contains(head)) {
+        return false;
+    }
+
+    if pull.is_full_sync() { !cx.replica.stores_all(id, theirs) } else { !cx.replica.knows_all(id, theirs) }
 }
 
 fn heads<'a>(cx: &'a Context<'_, impl Document>, id: &DocumentId) -> &'a [ChangeHash] {

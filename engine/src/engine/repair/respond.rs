@@ -15,9 +15,9 @@ use crate::wire::{Differences, DocumentHeads, Frame, PREFIX_BYTES_MAX, Wanted, h
 
 /// Above this many documents, a missing range is cheaper to send whole than to list.
 const WHOLE_CHILD_MIN: u64 = 8;
-/// Larger ranges are split again.
+/// A range with more documents is split again instead of listed.
 const LISTED_CHILD_MAX: u64 = 64;
-/// Per response; further ranges are split again.
+/// The bytes of ids and heads in one response. Further ranges are split again.
 pub(super) const LISTED_BYTES: usize = 256 << 10;
 
 pub(in crate::engine) enum Request {
@@ -37,11 +37,13 @@ pub(super) fn respond(
         cx.stats.dropped("request of a peer that does not read");
         return;
     }
+
     match body {
         Request::Compare { scope, prefix, sums } => {
             if !cx.is_entitled(peer, &scope) {
                 return;
             }
+
             // Equal sums mean that a reordered datagram left the peer with a stale root.
             let is_stale = sums == cx.replica.index().split(&scope, &prefix);
             sometimes!("overtaken root", is_stale);
@@ -49,6 +51,7 @@ pub(super) fn respond(
             if is_stale {
                 cx.send(session, &Frame::Roots(cx.roots_for(peer)));
             }
+
             // Changes older than the session were never pushed on it.
             let recent = RECENT.min(cx.sessions.age(session, now));
             let differences = differences(cx, &scope, &prefix, &sums, recent, now);
@@ -62,7 +65,9 @@ pub(super) fn respond(
     }
 }
 
-/// Omits documents changed within `recent`, which push is still delivering.
+/// Compares the sums of the children of a range, and says for each differing child how the peer should go on.
+///
+/// It omits the documents that have changed within `recent`, which push is still delivering.
 pub(in crate::engine) fn differences(
     cx: &Context<'_, impl Document>,
     scope: &Scope,
@@ -75,18 +80,21 @@ pub(in crate::engine) fn differences(
     let ours = index.split(scope, prefix);
     let mut differences = Differences::default();
     planted!(cx.faults, SplitOffByOne, let theirs = theirs.split_last().map_or(theirs, |(_, rest)| rest));
+
     let mut listed_bytes = 0;
     for (at, (ours, theirs)) in ours.iter().zip(theirs).enumerate() {
         if ours == theirs || ours.count == 0 {
             continue;
         }
+
         let byte = u8::try_from(at).unwrap_or(u8::MAX);
         let child = [prefix, &[byte]].concat();
+        let can_split = child.len() < PREFIX_BYTES_MAX - 1;
+        let is_too_long_to_list = ours.count > LISTED_CHILD_MAX || listed_bytes >= LISTED_BYTES;
         if theirs.count == 0 && ours.count > WHOLE_CHILD_MIN {
             sometimes!("child asked for whole");
             differences.whole.push(byte);
-        } else if child.len() < PREFIX_BYTES_MAX - 1 && (ours.count > LISTED_CHILD_MAX || listed_bytes >= LISTED_BYTES)
-        {
+        } else if can_split && is_too_long_to_list {
             sometimes!("child split again");
             differences.deeper.push(byte);
         } else {
@@ -108,9 +116,8 @@ fn entitled(cx: &mut Context<'_, impl Document>, peer: NodeId, wanted: Wanted) -
     match wanted {
         Wanted::Range { ref scope, .. } => cx.is_entitled(peer, scope).then_some(wanted),
         Wanted::Documents { documents, after } => {
-            // Removes duplicates.
-            let mut documents: Vec<DocumentHeads> =
-                documents.into_iter().collect::<BTreeMap<_, _>>().into_iter().collect();
+            let unique: BTreeMap<_, _> = documents.into_iter().collect();
+            let mut documents: Vec<DocumentHeads> = unique.into_iter().collect();
             documents.retain(|(id, _)| id.check().is_ok() && cx.is_entitled(peer, id.scope()));
             Some(Wanted::Documents { documents, after })
         }

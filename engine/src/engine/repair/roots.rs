@@ -9,7 +9,7 @@ use crate::time::Instant;
 
 /// A peer may lag this many writes without causing a pull.
 const ROOTS_KEPT: usize = 64;
-/// For each scope. The oldest agreement is dropped first.
+/// The agreements that a scope remembers. The oldest is dropped first.
 const AGREEMENTS_MAX: usize = 256;
 /// After this many updates since its start, a node no longer guesses a position: the peer may have them all already.
 const UPDATES_SINCE_START_MAX: u64 = 256;
@@ -17,15 +17,18 @@ const UPDATES_SINCE_START_MAX: u64 = 256;
 #[derive(Debug, Default)]
 pub(super) struct RootHistory(BTreeMap<Scope, Roots>);
 
+/// The history of one scope.
 #[derive(Debug, Default)]
 struct Roots {
+    /// The latest roots, oldest first.
     recent: VecDeque<Recent>,
-    /// They outlast sessions.
+    /// The last agreement with each peer. It outlasts their session.
     agreements: BTreeMap<NodeId, Agreement>,
     /// The sequence number at the start of this run, if the scope had documents then.
     started_at: Option<u64>,
 }
 
+/// A root, with the time and the sequence number at which the scope reached it.
 #[derive(Debug)]
 struct Recent {
     root: Sum,
@@ -36,7 +39,7 @@ struct Recent {
 /// The latest local state that a peer is known to have had.
 #[derive(Debug, Default)]
 struct Agreement {
-    /// With a time at which the scope still had it.
+    /// The root of that state, with a time at which the scope still had it.
     root: Option<(Sum, Instant)>,
     sequence: u64,
 }
@@ -47,18 +50,26 @@ impl RootHistory {
         self.0.entry(scope.clone()).or_default().started_at = (root.count > 0).then_some(sequence);
     }
 
-    /// The root includes the updates up to `sequence`.
+    /// Records the current root, which includes the updates up to `sequence`.
     pub(super) fn add(&mut self, scope: &Scope, root: Sum, sequence: u64, now: Instant) {
         let Roots { recent, agreements, .. } = self.0.entry(scope.clone()).or_default();
         if recent.back().is_some_and(|last| last.root == root) {
             return;
         }
         recent.push_back(Recent { root, since: now, sequence });
+
+        // An agreement outlives its entry in `recent`, so it takes over the time until which the root was current.
         if recent.len() > ROOTS_KEPT
-            && let Some((oldest, next)) = recent.pop_front().zip(recent.front())
+            && let Some(oldest) = recent.pop_front()
+            && let Some(next) = recent.front()
         {
-            let agreed = agreements.values_mut().filter_map(|agreement| agreement.root.as_mut());
-            agreed.filter(|(root, _)| *root == oldest.root).for_each(|(_, until)| *until = next.since);
+            for agreement in agreements.values_mut() {
+                if let Some((root, until)) = &mut agreement.root
+                    && *root == oldest.root
+                {
+                    *until = next.since;
+                }
+            }
         }
     }
 
@@ -66,7 +77,9 @@ impl RootHistory {
     pub(super) fn clear(&mut self, scope: &Scope) {
         if let Some(Roots { recent, agreements, .. }) = self.0.get_mut(scope) {
             recent.clear();
-            agreements.values_mut().for_each(|agreement| agreement.root = None);
+            for agreement in agreements.values_mut() {
+                agreement.root = None;
+            }
         }
     }
 
@@ -76,14 +89,22 @@ impl RootHistory {
 
     /// Returns `other` if the scope had both roots, and `other` later. Otherwise returns `root`.
     pub(super) fn later(&self, scope: &Scope, root: Sum, other: Option<Sum>, now: Instant) -> Sum {
-        let until = |root: &Sum| self.held_until(scope, root, now);
-        let is_later = |other: &Sum| *other != root && until(&root).is_some_and(|held| Some(held) < until(other));
-        other.filter(is_later).unwrap_or(root)
+        if let Some(other) = other
+            && other != root
+            && let Some(root_until) = self.held_until(scope, &root, now)
+            && let Some(other_until) = self.held_until(scope, &other, now)
+            && root_until < other_until
+        {
+            return other;
+        }
+        root
     }
 
     /// When the scope last had `root`. The empty root always matches.
     pub(super) fn held_until(&self, scope: &Scope, root: &Sum, now: Instant) -> Option<Instant> {
         let Roots { recent, agreements, .. } = self.0.get(scope)?;
+
+        // Each root was current until the next one began.
         let mut until = now;
         for earlier in recent.iter().rev() {
             if earlier.root == *root {
@@ -91,16 +112,20 @@ impl RootHistory {
             }
             until = earlier.since;
         }
+
         let agreed = agreements.values().filter_map(|agreement| agreement.root).filter(|(agreed, _)| agreed == root);
         agreed.map(|(_, until)| until).max().or((root.count == 0).then_some(until))
     }
 
     /// Like [`RootHistory::held_until`] for a root that `peer` has reported. Remembers a recent one for that peer.
     pub(super) fn note_report(&mut self, scope: &Scope, peer: NodeId, root: Sum, now: Instant) -> Option<Instant> {
-        let (until, roots) = (self.held_until(scope, &root, now)?, self.0.get_mut(scope)?);
+        let until = self.held_until(scope, &root, now)?;
+        let roots = self.0.get_mut(scope)?;
+
         if root.count == 0 {
             roots.agreements.remove(&peer);
-        } else if let Some(sequence) = roots.recent.iter().rev().find(|it| it.root == root).map(|it| it.sequence) {
+        } else if let Some(recent) = roots.recent.iter().rev().find(|recent| recent.root == root) {
+            let sequence = recent.sequence;
             *roots.agreement(peer) = Agreement { root: Some((root, until)), sequence };
         }
         Some(until)
@@ -116,8 +141,13 @@ impl RootHistory {
     /// Just after a restart, this guesses that the peer has all of the last run.
     pub(super) fn position(&self, scope: &Scope, peer: NodeId) -> Option<u64> {
         let Roots { recent, agreements, started_at } = self.0.get(scope)?;
-        let is_near = |start: &u64| recent.back().is_some_and(|it| it.sequence <= start + UPDATES_SINCE_START_MAX);
-        agreements.get(&peer).map(|agreement| agreement.sequence).or(started_at.filter(is_near))
+        if let Some(agreement) = agreements.get(&peer) {
+            return Some(agreement.sequence);
+        }
+
+        let start = (*started_at)?;
+        let has_just_started = recent.back()?.sequence <= start + UPDATES_SINCE_START_MAX;
+        has_just_started.then_some(start)
     }
 
     /// Whether the scope has changed since the peer's [position](RootHistory::position).
@@ -130,8 +160,10 @@ impl RootHistory {
 impl Roots {
     fn agreement(&mut self, peer: NodeId) -> &mut Agreement {
         if self.agreements.len() >= AGREEMENTS_MAX && !self.agreements.contains_key(&peer) {
-            let oldest = self.agreements.iter().min_by_key(|(_, it)| it.sequence).map(|(peer, _)| *peer);
-            oldest.and_then(|oldest| self.agreements.remove(&oldest));
+            let oldest = self.agreements.iter().min_by_key(|(_, agreement)| agreement.sequence);
+            if let Some((&oldest, _)) = oldest {
+                self.agreements.remove(&oldest);
+            }
         }
         self.agreements.entry(peer).or_default()
     }

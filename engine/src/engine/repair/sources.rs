@@ -22,12 +22,18 @@ const WINDOWS_PER_SECOND: u64 = 4;
 const WINDOW_BYTES_MIN: u64 = 64 << 10;
 
 /// Orders peers: those of this zone first, then by round trip.
-pub(in crate::engine) fn distance(cx: &Context<'_, impl Document>, peer: NodeId) -> (bool, u128) {
-    let round_trip = cx.membership.member(&peer).and_then(|member| member.rtt).unwrap_or(Duration::MAX);
-    (is_far(cx, peer), round_trip.as_millis() / ROUND_TRIP_STEP.as_millis())
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::engine) struct Distance {
+    is_far: bool,
+    round_trip_steps: u128,
 }
 
-/// Also true for a peer whose record has not arrived.
+pub(in crate::engine) fn distance(cx: &Context<'_, impl Document>, peer: NodeId) -> Distance {
+    let round_trip = cx.membership.member(&peer).and_then(|member| member.rtt).unwrap_or(Duration::MAX);
+    Distance { is_far: is_far(cx, peer), round_trip_steps: round_trip.as_millis() / ROUND_TRIP_STEP.as_millis() }
+}
+
+/// Whether the peer is in another zone. That is assumed of a peer whose record has not arrived.
 pub(super) fn is_far(cx: &Context<'_, impl Document>, peer: NodeId) -> bool {
     cx.membership.record(&peer).is_none_or(|record| record.zone != cx.config.zone)
 }
@@ -40,16 +46,29 @@ pub(super) struct Offers {
     pub(super) near: Option<u64>,
 }
 
-/// `Some` if a pull on a session of this age to another zone should wait. It has the members to call meanwhile.
-pub(super) fn await_nearer(cx: &Context<'_, impl Document>, offers: &Offers, age: Duration) -> Option<Vec<NodeId>> {
+/// Where to fetch what a peer of another zone offers.
+pub(super) enum Source {
+    /// Pull from that peer now.
+    Far,
+    /// Wait for a member of this zone, and dial these meanwhile.
+    Near { dial: Vec<NodeId> },
+}
+
+/// Decides whether a pull from another zone should wait. `age` is that of its session.
+pub(super) fn choose_source(cx: &Context<'_, impl Document>, offers: &Offers, age: Duration) -> Source {
     let is_bulk = |theirs: u64| theirs > offers.ours.saturating_add(BULK_DOCUMENTS);
-    (is_bulk(offers.far) && age < NEARER_AWAITED_FOR).then_some(())?;
-    if let Some(near) = offers.near {
-        return is_bulk(near).then(Vec::new);
+    if !is_bulk(offers.far) || age >= NEARER_AWAITED_FOR {
+        return Source::Far;
     }
+
+    if let Some(near) = offers.near {
+        return if is_bulk(near) { Source::Near { dial: Vec::new() } } else { Source::Far };
+    }
+
+    // No member of this zone has reported. Early in the session, this node may not even know them.
     let members = cx.membership.live_in_span(&Span { from: cx.node, to: cx.node }, &cx.config.zone);
-    let nearer: Vec<NodeId> = members.take(NEARER_CALLED).collect();
-    (!nearer.is_empty() || age < MEMBERS_KNOWN_AFTER).then_some(nearer)
+    let dial: Vec<NodeId> = members.take(NEARER_CALLED).collect();
+    if dial.is_empty() && age >= MEMBERS_KNOWN_AFTER { Source::Far } else { Source::Near { dial } }
 }
 
 /// The cap on what repairs fetch from other zones. A request is paid for when it is sent, as a full window.
@@ -85,6 +104,7 @@ impl Budget {
         self.free_at = Instant::from_micros(paid.saturating_sub(self.micros(self.window_bytes)));
     }
 
+    /// The time that this many bytes take at the capped rate.
     fn micros(&self, bytes: u64) -> u64 {
         bytes * 1_000_000 / self.bytes_per_second
     }

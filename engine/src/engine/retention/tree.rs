@@ -29,17 +29,20 @@ use crate::wire::history::Branch;
 
 /// A cluster of 10,000 needs about 7. Without a top, the nodes count their hops up to here.
 const HOPS_MAX: u8 = 32;
-/// Beyond the two intervals that a round may take.
+/// The nodes go back to lists once a round has taken this much longer than its two intervals.
 pub(super) const LISTS_AFTER: Duration = Duration::from_secs(30);
 
 /// This node's place in the tree of one scope.
 #[derive(Debug, Default)]
 pub(super) struct Tree {
-    /// The last word of each neighbour, and to it, in its current session.
+    /// The last branch that each neighbour has reported in its current session.
     heard: BTreeMap<NodeId, Branch>,
+    /// The last branch that this node has reported to each neighbour in that session.
     told: BTreeMap<NodeId, Branch>,
+    /// The top, and this node's hops to it. `None` while no neighbour leads there.
     way: Option<(NodeId, u8)>,
     parent: Option<NodeId>,
+    /// Whether a neighbour runs an earlier release, which takes no part in the tree.
     borders_on_earlier: bool,
 }
 
@@ -55,16 +58,25 @@ impl Tree {
 
     /// Keeps the parent unless another neighbour is nearer to the top.
     pub(super) fn choose_parent(&mut self, me: NodeId, rounds: &Rounds, borders_on_earlier: bool) {
+        self.borders_on_earlier = borders_on_earlier;
+
         let top = rounds.first(me);
-        let rank = |(peer, branch): (&NodeId, &Branch)| {
-            let (_, hops) = branch.way.filter(|(theirs, hops)| *theirs == top && *hops < HOPS_MAX)?;
-            Some((hops, self.parent != Some(*peer), *peer))
-        };
-        let nearest = self.heard.iter().filter_map(rank).min().filter(|_| top != me);
-        self.way = if top == me { Some((top, 0)) } else { nearest.map(|(hops, ..)| (top, hops + 1)) };
-        (self.parent, self.borders_on_earlier) = (nearest.map(|(.., peer)| peer), borders_on_earlier);
+        if top == me {
+            self.way = Some((top, 0));
+            self.parent = None;
+            return;
+        }
+
+        let candidates = self.heard.iter().filter_map(|(peer, branch)| {
+            let (their_top, hops) = branch.way?;
+            (their_top == top && hops < HOPS_MAX).then_some((*peer, hops))
+        });
+        let nearest = candidates.min_by_key(|&(peer, hops)| (hops, self.parent != Some(peer), peer));
+        self.way = nearest.map(|(_, hops)| (top, hops + 1));
+        self.parent = nearest.map(|(peer, _)| peer);
     }
 
+    /// The tally of this node and all nodes below it.
     pub(super) fn subtree(&self, me: NodeId, rounds: &Rounds) -> Tally {
         rounds.subtree(me, self.children().map(|(child, _)| *child))
     }
@@ -100,6 +112,7 @@ impl Tree {
         self.told.insert(peer, branch);
     }
 
+    /// The neighbours that have taken this node as their parent. A node sends its subtree only to its parent.
     fn children(&self) -> impl Iterator<Item = (&NodeId, &Branch)> {
         self.heard.iter().filter(|(peer, branch)| branch.subtree.is_some() && self.parent != Some(**peer))
     }

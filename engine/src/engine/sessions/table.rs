@@ -1,0 +1,231 @@
+//! The table of sessions: their peers, routes and queues, and which one is active for each peer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::COLLISION_WINDOW;
+use crate::engine::zone_traffic::ByteCounts;
+use crate::identity::{Address, Boot, NodeId, SessionId};
+use crate::membership::Route;
+use crate::time::Instant;
+
+/// A session, from the dial or the accepted handshake until it closes.
+#[derive(Debug, Default)]
+pub(super) struct Session {
+    pub(super) route: Route,
+    pub(super) outbound: bool,
+    /// The peer that a circuit must lead to.
+    pub(super) expected_peer: Option<NodeId>,
+    /// The peer and its run. `None` until the handshake has ended.
+    pub(super) peer: Option<(NodeId, Boot)>,
+    /// The peer has another cluster id, and adoption is pending.
+    pub(super) foreign: bool,
+    /// Both ends know [hints](crate::wire::hint::Hint).
+    pub(super) takes_hints: bool,
+    pub(super) bytes: ByteCounts,
+    /// Unsent bytes in the driver.
+    queued: usize,
+    /// When the session became active.
+    since: Option<Instant>,
+    /// When a frame last arrived, or the driver last needed the session. Root announcements do not count.
+    used: Option<Instant>,
+}
+
+impl Session {
+    /// `None` for a circuit, whose bytes count on the sessions that carry it.
+    pub(super) fn traffic(&self) -> Option<(NodeId, ByteCounts)> {
+        if self.route == Route::Circuit {
+            return None;
+        }
+        self.peer.map(|(peer, _)| (peer, self.bytes))
+    }
+
+    fn leads_to(&self, node: NodeId) -> bool {
+        self.peer.is_some_and(|(peer, _)| peer == node)
+    }
+
+    pub(super) fn address(&self) -> Option<&Address> {
+        match &self.route {
+            Route::To(address) => Some(address),
+            Route::Accepted | Route::Circuit => None,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(in crate::engine) struct Sessions {
+    sessions: BTreeMap<SessionId, Session>,
+    /// The active session of each peer.
+    by_peer: BTreeMap<NodeId, SessionId>,
+    /// Members whose direct streams carry no data.
+    pub(super) avoided: BTreeSet<NodeId>,
+    /// The number of sessions to which the engine has given an id.
+    opened: u64,
+}
+
+impl Sessions {
+    /// The active session of `peer`.
+    pub(in crate::engine) fn of(&self, peer: NodeId) -> Option<SessionId> {
+        self.by_peer.get(&peer).copied()
+    }
+
+    /// The connected peers with their active sessions, in the order of their ids.
+    pub(in crate::engine) fn peers(&self) -> impl Iterator<Item = (NodeId, SessionId)> {
+        self.by_peer.iter().map(|(peer, session)| (*peer, *session))
+    }
+
+    pub(in crate::engine) fn len(&self) -> usize {
+        self.sessions.len()
+    }
+
+    pub(in crate::engine) fn queued_max(&self) -> usize {
+        self.sessions.values().map(|session| session.queued).max().unwrap_or(0)
+    }
+
+    pub(in crate::engine) fn queued(&self, session: SessionId) -> usize {
+        self.sessions.get(&session).map_or(0, |session| session.queued)
+    }
+
+    /// Counts a frame that the driver is about to queue.
+    pub(in crate::engine) fn queue(&mut self, session: SessionId, bytes: usize) {
+        if let Some(session) = self.sessions.get_mut(&session) {
+            session.queued += bytes;
+            session.bytes.sent += bytes as u64;
+        }
+    }
+
+    pub(in crate::engine) fn drained(&mut self, session: SessionId, queued: usize) {
+        if let Some(session) = self.sessions.get_mut(&session) {
+            session.queued = queued;
+        }
+    }
+
+    pub(in crate::engine) fn used(&self, session: SessionId) -> Option<Instant> {
+        self.sessions.get(&session).and_then(|session| session.used)
+    }
+
+    pub(in crate::engine) fn age(&self, session: SessionId, now: Instant) -> Duration {
+        self.sessions.get(&session).and_then(|session| session.since).map_or(Duration::ZERO, |since| now.since(since))
+    }
+
+    pub(in crate::engine) fn takes_hints(&self, session: SessionId) -> bool {
+        self.sessions.get(&session).is_some_and(|session| session.takes_hints)
+    }
+
+    /// The bytes of the open sessions.
+    pub(in crate::engine) fn traffic(&self) -> impl Iterator<Item = (NodeId, ByteCounts)> {
+        self.sessions.values().filter_map(Session::traffic)
+    }
+
+    pub(in crate::engine) fn is_outbound(&self, session: SessionId) -> bool {
+        self.sessions.get(&session).is_some_and(|session| session.outbound)
+    }
+
+    pub(in crate::engine) fn is_direct(&self, session: SessionId) -> bool {
+        self.sessions.get(&session).is_some_and(|session| session.route != Route::Circuit)
+    }
+
+    /// Whether `peer` has a direct session that is not known to stall.
+    pub(in crate::engine) fn can_carry(&self, peer: NodeId) -> bool {
+        self.of(peer).is_some_and(|session| self.is_direct(session)) && !self.avoided.contains(&peer)
+    }
+
+    /// Whether `peer` has no session, or only direct ones that are known to stall.
+    pub(in crate::engine) fn needs_circuit(&self, peer: NodeId) -> bool {
+        if self.of(peer).is_none() {
+            return true;
+        }
+        self.avoided.contains(&peer) && self.all_of(peer).into_iter().all(|session| self.is_direct(session))
+    }
+
+    pub(super) fn stays_on_circuit(&self, peer: NodeId) -> bool {
+        self.avoided.contains(&peer) && self.of(peer).is_some_and(|session| !self.is_direct(session))
+    }
+
+    pub(in crate::engine) fn add_circuit(&mut self, expected_peer: NodeId, outbound: bool) -> SessionId {
+        self.add(Session { route: Route::Circuit, outbound, expected_peer: Some(expected_peer), ..Session::default() })
+    }
+
+    pub(super) fn add_dialed(&mut self, address: Address) -> SessionId {
+        self.add(Session { route: Route::To(address), outbound: true, ..Session::default() })
+    }
+
+    /// Adds a session under the next even id.
+    fn add(&mut self, session: Session) -> SessionId {
+        self.opened += 1;
+        let id = SessionId(self.opened * 2);
+        self.sessions.insert(id, session);
+        id
+    }
+
+    /// Adds a session that already has an id.
+    pub(super) fn insert(&mut self, id: SessionId, session: Session) {
+        self.sessions.insert(id, session);
+    }
+
+    pub(super) fn remove(&mut self, id: SessionId) -> Option<Session> {
+        self.sessions.remove(&id)
+    }
+
+    pub(super) fn get(&self, id: SessionId) -> Option<&Session> {
+        self.sessions.get(&id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: SessionId) -> Option<&mut Session> {
+        self.sessions.get_mut(&id)
+    }
+
+    pub(super) fn set_active(&mut self, peer: NodeId, id: SessionId, now: Instant) {
+        self.by_peer.insert(peer, id);
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.since = Some(now);
+            session.used = Some(now);
+        }
+    }
+
+    pub(super) fn clear_active(&mut self, peer: NodeId) {
+        self.by_peer.remove(&peer);
+    }
+
+    /// Whether a dial of `address` has yet to finish its handshake.
+    pub(super) fn is_dialing(&self, address: &Address) -> bool {
+        self.sessions.values().any(|session| session.peer.is_none() && session.address() == Some(address))
+    }
+
+    pub(super) fn address(&self, session: SessionId) -> Option<Address> {
+        self.sessions.get(&session)?.address().cloned()
+    }
+
+    pub(super) fn note_use(&mut self, session: SessionId, now: Instant) {
+        if let Some(session) = self.sessions.get_mut(&session) {
+            session.used = Some(now);
+        }
+    }
+
+    pub(in crate::engine) fn all_of(&self, node: NodeId) -> Vec<SessionId> {
+        self.sessions.iter().filter(|(_, session)| session.leads_to(node)).map(|(id, _)| *id).collect()
+    }
+
+    /// The session's peer. `None` until the session may carry data.
+    pub(super) fn peer(&self, session: SessionId) -> Option<NodeId> {
+        let session = self.sessions.get(&session).filter(|session| !session.foreign)?;
+        session.peer.map(|(peer, _)| peer)
+    }
+
+    /// An inactive session of `peer`, other than `id`.
+    pub(super) fn standby(&self, peer: NodeId, id: SessionId) -> Option<SessionId> {
+        let active = self.of(peer);
+        let established = self.sessions.iter().filter(|(_, session)| !session.foreign && session.leads_to(peer));
+        established.map(|(other, _)| *other).find(|other| *other != id && Some(*other) != active)
+    }
+
+    /// Whether the session is so young that a new one counts as simultaneous with it.
+    pub(super) fn is_fresh(&self, session: SessionId, now: Instant) -> bool {
+        let since = self.sessions.get(&session).and_then(|session| session.since);
+        since.is_some_and(|since| now.since(since) < COLLISION_WINDOW)
+    }
+
+    pub(super) fn is_opened_by(&self, session: SessionId, node: NodeId, me: NodeId) -> bool {
+        self.is_outbound(session) == (node == me)
+    }
+}

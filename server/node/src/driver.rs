@@ -58,13 +58,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use knot_engine::DocumentView;
 use knot_engine::documents::AutomergeDocument;
 use knot_engine::seal::{KeyId, KeyRing};
 use knot_engine::session::{self, Role};
 use knot_engine::{
-    Address, ClusterId, Event, HistoryEntry, Instant, LoadId, NodeId, Output, PeerIdentity, Query, ReadError, ReadId,
-    ReviewError, Reviewed, Seed, SessionEvent, SessionId, Step, StorageEvent, VersionView,
+    Address, BatchId, ClusterId, DocumentView, Event, HistoryEntry, Instant, LoadId, MemberChange, NodeId, Output,
+    PeerIdentity, Query, ReadError, ReadId, ReviewError, Reviewed, Seed, SessionEvent, SessionId, Step, StorageEvent,
+    VersionView, Write,
 };
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
@@ -81,7 +81,7 @@ use self::pacing::Pacing;
 use self::persistent::PersistentState;
 use self::rate_limited::{Cause, RateLimited};
 use self::resolver::Resolver;
-use self::stream::StreamError;
+use self::stream::{StreamError, StreamHandle};
 use self::streams::PeerStreams;
 pub(crate) use self::supervisor::Supervisor;
 use self::upkeep::Upkeep;
@@ -95,7 +95,7 @@ use crate::tunnels::Switchboard;
 use crate::websocket::{Arrival, Dialer};
 
 const INPUTS_MAX: usize = 8_192;
-/// Excess datagrams are dropped.
+/// The datagrams that may wait for the driver. Further ones are dropped.
 const DATAGRAMS_MAX: usize = 4_096;
 /// Inputs handled before outputs are polled, so that they share a write batch and a push.
 const INPUTS_AT_ONCE: usize = 256;
@@ -112,6 +112,7 @@ pub enum Stop {
     StorageFailed,
 }
 
+/// What the node gives its driver: the network, the storage, and the state that it shares with the handle.
 pub(crate) struct Resources {
     pub(crate) network: BoxedNetwork,
     pub(crate) storage: Arc<dyn Storage>,
@@ -129,6 +130,7 @@ pub(crate) struct Resources {
     pub(crate) values: ValueGate,
 }
 
+/// The settings of all sessions with peers.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionConfig {
     pub(crate) keys: watch::Sender<KeyRing>,
@@ -142,7 +144,9 @@ pub(crate) struct SessionConfig {
 pub(crate) struct Driver {
     engine: ServerEngine,
     resources: Resources,
+    /// The moment that the engine knows as [`Instant::ZERO`].
     origin: tokio::time::Instant,
+    /// Tasks and threads get a clone of it. What they send arrives in `reports`.
     inputs: mpsc::Sender<Input>,
     reports: mpsc::Receiver<Input>,
     commands: mpsc::Receiver<Command>,
@@ -154,6 +158,7 @@ pub(crate) struct Driver {
     tap: Option<Box<dyn FrameTap>>,
     resolver: Resolver<BoxedNetwork>,
     datagrams: Option<Arc<BoxedDatagrams>>,
+    /// The received datagrams. `None` without cluster sockets.
     arrived: Option<mpsc::Receiver<Bytes>>,
     streams: PeerStreams,
     /// `None` without a cluster.
@@ -189,6 +194,7 @@ impl Driver {
         let persistent = PersistentState::restore(&*resources.storage, &mut engine);
         let startup = Startup { engine: &engine, resources: &resources, inputs: &inputs };
         let (committer, commits) = Committer::new(resources.storage.clone(), inputs.clone(), environment.defect());
+
         Ok(Self {
             committer,
             workers: environment.start_workers(commits, &startup)?,
@@ -241,46 +247,48 @@ impl Driver {
         tasks: &mut tokio::task::JoinSet<()>,
     ) {
         let Some(acceptor) = self.opener.as_ref().map(|opener| opener.acceptor(&self.observers)) else { return };
+
         if let Some((datagrams, listener)) = sockets {
-            let (datagrams, bound) = (Arc::new(datagrams), listener.local_addr().ok());
+            let datagrams = Arc::new(datagrams);
+            let bound = listener.local_addr().ok();
             self.resolver.bound_to(bound);
             self.observers.seeds.home.bound = bound;
             if let (Some(checker), Some(bound)) = (&self.observers.checker, bound) {
                 checker.local.network.share(datagrams.clone(), bound);
             }
+
             let (arrivals, arrived) = mpsc::channel(DATAGRAMS_MAX);
             self.arrived = Some(arrived);
             self.datagrams = Some(datagrams.clone());
-            tasks.spawn(receive(datagrams, arrivals, self.observers.checker.clone()));
+            tasks.spawn(receive_datagrams(datagrams, arrivals, self.observers.checker.clone()));
             tasks.spawn(acceptor.clone().listen(listener));
         }
+
         tasks.spawn(acceptor.take_arrivals(arrivals));
     }
 
+    /// Runs the node until it stops. Each turn performs the engine's outputs, waits for one input, and then takes the
+    /// inputs that have queued up meanwhile.
     pub(crate) async fn run(mut self, mut shutdown: watch::Receiver<bool>) -> Stop {
         // One timer for all turns. Registering a timer takes the runtime's lock, and can wake another thread.
         let mut timer = pin!(tokio::time::sleep_until(self.origin));
-        loop {
+
+        let stop = loop {
             self.engine.set_wall((self.resources.wall)(), self.now());
             self.perform();
             if let Some(stop) = self.stop {
-                self.persist_state();
-                self.damage.end_salvage(&self.committer);
-                let Self { committer, workers, reports, .. } = self;
-                // Unblocks the workers that wait for channel capacity.
-                drop(reports);
-                drop(committer);
-                workers.finish().await;
-                return stop;
+                break stop;
             }
-            let wake = self.engine.poll_deadline().map(|(at, _)| at).into_iter();
-            let wake = wake.chain(self.leaving.poll_timeout()).chain(self.pacing.poll_timeout());
-            let wake = wake.chain(self.observers.poll_timeout()).min();
-            let wake = wake.map(|at| self.origin + Duration::from_micros(at.as_micros()));
-            if let Some(at) = wake.filter(|at| *at != timer.deadline()) {
+
+            let wake = self.next_wake();
+            if let Some(at) = wake
+                && at != timer.deadline()
+            {
                 timer.as_mut().reset(at);
             }
-            let (mut group, mut expects_edits) = (None, false);
+
+            let mut group = None;
+            let mut expects_edits = false;
             // Biased for determinism. No branch starves, since each turn also drains the later ones.
             tokio::select! {
                 biased;
@@ -299,9 +307,10 @@ impl Driver {
                     self.on_single_edit(edit);
                     expects_edits = self.edits.is_concurrent();
                 }
-                Some(bytes) = next(&mut self.arrived) => self.on_datagram(bytes),
+                Some(bytes) = next_datagram(&mut self.arrived) => self.on_datagram(bytes),
                 Some(first) = self.queues.groups.recv() => group = Some(first),
             }
+
             let group = group.or_else(|| self.queues.groups.try_recv().ok());
             if expects_edits || group.is_some() {
                 // The runtime runs a woken task next. Without this, each edit would get a turn and a batch to itself.
@@ -311,7 +320,29 @@ impl Driver {
             if let Some(group) = group {
                 self.on_group(group);
             }
-        }
+        };
+
+        self.persist_state();
+        self.damage.end_salvage(&self.committer);
+
+        let Self { committer, workers, reports, .. } = self;
+        // Unblocks the workers that wait for channel capacity.
+        drop(reports);
+        drop(committer);
+        workers.finish().await;
+        stop
+    }
+
+    /// The earliest deadline of the engine and the driver's parts.
+    fn next_wake(&self) -> Option<tokio::time::Instant> {
+        let deadlines = [
+            self.engine.poll_deadline().map(|(at, _)| at),
+            self.leaving.poll_timeout(),
+            self.pacing.poll_timeout(),
+            self.observers.poll_timeout(),
+        ];
+        let earliest = deadlines.into_iter().flatten().min()?;
+        Some(self.origin + Duration::from_micros(earliest.as_micros()))
     }
 
     fn now(&self) -> Instant {
@@ -327,16 +358,11 @@ impl Driver {
             self.persist_state();
         }
         self.observers.handle_timeout(&mut self.engine, &mut self.streams, &mut self.resolver, now);
+
         if self.upkeep.shares.take_due(now) {
             self.streams.share_answered(&self.persistent.answered, &mut self.engine, now);
             self.streams.keep_tunnels(&mut self.engine, now);
-            self.engine.scrub(now);
-            self.report_damage(now);
-            self.engine.set_short_of_space(self.resources.storage.is_short_of_space());
-            // An idle server has no commit that would report it.
-            if self.resources.storage.has_failed() {
-                self.stop = Some(Stop::StorageFailed);
-            }
+            self.check_storage(now);
         }
         if self.upkeep.checks.take_due(now) {
             self.observers.reserve.refill();
@@ -344,6 +370,18 @@ impl Driver {
         }
     }
 
+    fn check_storage(&mut self, now: Instant) {
+        self.engine.scrub(now);
+        self.report_damage(now);
+        self.engine.set_short_of_space(self.resources.storage.is_short_of_space());
+
+        // An idle server has no commit that would report it.
+        if self.resources.storage.has_failed() {
+            self.stop = Some(Stop::StorageFailed);
+        }
+    }
+
+    /// Handles what waits in each queue, within [`INPUTS_AT_ONCE`].
     fn take_inputs(&mut self) {
         self.take(|driver| driver.reports.try_recv().ok(), Self::on_input);
         self.take(|driver| driver.commands.try_recv().ok(), Self::on_command);
@@ -366,19 +404,8 @@ impl Driver {
     fn on_input(&mut self, input: Input) {
         let now = self.now();
         match input {
-            // Late event of a closed stream.
-            Input::Session(session, ..) if self.streams.get(session).is_none() => {}
-            Input::Session(_, SessionEvent::Frame(frame), _) if self.persistent.answered.handle_frame(&frame) => {}
-            Input::Session(session, SessionEvent::Frame(frame), _)
-                if self.observers.handle_frame(session, &frame, &mut self.engine, &mut self.streams, now) => {}
-            Input::Session(session, event, _room) => {
-                let has_opened = matches!(event, SessionEvent::Opened(_));
-                self.note_session_event(session, &event, now);
-                self.engine.handle_session(session, event, now);
-                if has_opened {
-                    self.observers.stalls.offer_detour(session, &mut self.engine, &mut self.streams, now);
-                }
-            }
+            // The permit lasts until the event is handled.
+            Input::Session(session, event, _permit) => self.on_session_event(session, event, now),
             Input::Partial(session) => {
                 self.observers.stalls.handle_partial_frame(session, &self.streams);
                 self.engine.handle_partial_frame(session, now);
@@ -397,17 +424,10 @@ impl Driver {
             Input::Accepted(handle, session) => self.streams.add(session, handle),
             Input::Agreed(session, key) => self.on_agreed(session, key),
             Input::Ended(session, peer, role, error) => self.on_ended(session, &peer, role, &error, now),
-            Input::Storage(event) => {
-                if matches!(event, StorageEvent::Full(_)) {
-                    self.persistent.was_refused();
-                    // The engine's list of damaged documents may not be stored.
-                    self.damage.keep_mark();
-                }
-                self.report_damage(now);
-                self.engine.set_short_of_space(self.resources.storage.is_short_of_space());
-                self.engine.handle_storage(event, now);
-            }
+
+            Input::Storage(event) => self.on_storage(event, now),
             Input::Verdict(verdict) => self.engine.handle_verdict(*verdict, now),
+
             Input::Check(call) => self.on_check_call(call, now),
             Input::Resolved(address, found) => self.resolver.resolved(&address, found),
             Input::Seeds(peer, seeds) => self.observers.seeds.handle_resolved(&peer, seeds, &mut self.engine, now),
@@ -415,12 +435,51 @@ impl Driver {
         }
     }
 
+    fn on_session_event(&mut self, session: SessionId, event: SessionEvent, now: Instant) {
+        // An event can still be queued when its stream is closed.
+        if self.streams.get(session).is_none() {
+            return;
+        }
+        if let SessionEvent::Frame(frame) = &event
+            && self.take_own_frame(session, frame, now)
+        {
+            return;
+        }
+
+        let has_opened = matches!(event, SessionEvent::Opened(_));
+        self.note_session_event(session, &event, now);
+        self.engine.handle_session(session, event, now);
+        if has_opened {
+            self.observers.stalls.offer_detour(session, &mut self.engine, &mut self.streams, now);
+        }
+    }
+
+    /// Handles a frame of one of the driver's own protocols. Returns false if the frame is for the engine.
+    fn take_own_frame(&mut self, session: SessionId, frame: &Bytes, now: Instant) -> bool {
+        self.persistent.answered.handle_frame(frame)
+            || self.observers.handle_frame(session, frame, &mut self.engine, &mut self.streams, now)
+    }
+
+    fn on_storage(&mut self, event: StorageEvent, now: Instant) {
+        if matches!(event, StorageEvent::Full(_)) {
+            self.persistent.handle_disk_full();
+            // The engine's list of damaged documents may not be stored.
+            self.damage.keep_mark();
+        }
+
+        self.report_damage(now);
+        self.engine.set_short_of_space(self.resources.storage.is_short_of_space());
+        self.engine.handle_storage(event, now);
+    }
+
+    /// Records what the observers need to know of an event.
     fn note_session_event(&mut self, session: SessionId, event: &SessionEvent, now: Instant) {
         let Some(stream) = self.streams.get_mut(session) else { return };
         if let SessionEvent::Frame(frame) = event {
             stream.received_bytes += frame.len() as u64;
         } else if let SessionEvent::Opened(peer) = event {
-            (stream.peer, stream.opened) = (Some(peer.node()), Some((peer.boot, now)));
+            stream.peer = Some(peer.node());
+            stream.opened = Some((peer.boot, now));
             let address = stream.address.as_str().into();
             self.observers.seeds.handle_answered(address, peer.node(), &self.engine);
         }
@@ -440,47 +499,67 @@ impl Driver {
         }
     }
 
+    /// Handles the end of a stream's task. `peer` is the remote address.
     fn on_ended(&mut self, session: SessionId, peer: &str, role: Role, error: &StreamError, now: Instant) {
         let stream = self.streams.remove(session);
-        if let Some(peer) = stream.as_ref().and_then(|stream| stream.peer) {
-            self.observers.stalls.handle_stream_end(session, peer, error, &self.engine, now);
-            let is_cut = !matches!(error, StreamError::Local) && self.engine.stream_to(peer) == Some(session);
-            if let Some((boot, since)) = stream.as_ref().and_then(|stream| stream.opened).filter(|_| is_cut) {
-                self.observers.cuts.handle_end(peer, boot, now.since(since), now);
-            }
+        if let Some(stream) = &stream {
+            self.observe_end(session, stream, error, now);
         }
+
         let dialed = stream.as_ref().map(|stream| Address::from(stream.address.as_str()));
-        if let Some(address) = dialed.filter(|address| self.observers.seeds.is_harmless(address, error, &self.engine)) {
+        if let Some(address) = dialed
+            && self.observers.seeds.is_harmless(&address, error, &self.engine)
+        {
             self.observers.seeds.handle_unanswered(address);
-            return self.engine.handle_session(session, SessionEvent::Closed(error.closed()), now);
+        } else {
+            self.report_end(stream, peer, role, error);
         }
+
+        self.engine.handle_session(session, SessionEvent::Closed(error.closed()), now);
+    }
+
+    /// Tells the observers of stalls and cuts that an authenticated stream has ended.
+    fn observe_end(&mut self, session: SessionId, stream: &StreamHandle, error: &StreamError, now: Instant) {
+        let Some(peer) = stream.peer else { return };
+        self.observers.stalls.handle_stream_end(session, peer, error, &self.engine, now);
+
+        let is_cut = !matches!(error, StreamError::Local) && self.engine.stream_to(peer) == Some(session);
+        if is_cut && let Some((boot, since)) = stream.opened {
+            self.observers.cuts.handle_end(peer, boot, now.since(since), now);
+        }
+    }
+
+    /// Logs the end of a stream, and lists a failed handshake as a problem if an operator must act.
+    fn report_end(&mut self, stream: Option<StreamHandle>, peer: &str, role: Role, error: &StreamError) {
         // The relay reports why a circuit ended. Log only session errors.
         let is_circuit = stream.as_ref().is_some_and(|stream| matches!(stream.pipe, Pipe::Circuit { .. }));
         if !is_circuit || matches!(error, StreamError::Session(_)) {
             let host = stream.as_ref().map_or(peer, |stream| &stream.address);
             self.log.stream_ended(peer, host, role, error);
         }
-        if let Some(stream) = stream.filter(|stream| stream.key.is_none() && !is_circuit)
-            && error.needs_operator(role)
-        {
+
+        let Some(stream) = stream else { return };
+        let has_failed_handshake = stream.key.is_none();
+        if has_failed_handshake && !is_circuit && error.needs_operator(role) {
             self.resources.links.report(&stream.address, error.to_string(), (self.resources.wall)());
         }
-        self.engine.handle_session(session, SessionEvent::Closed(error.closed()), now);
     }
 
     fn on_command(&mut self, command: Command) {
         let now = self.now();
         self.queues.count_request();
+
         match command {
             Command::Edit(request, answer) => {
-                self.edits.handle_command((request, None), answer, &mut self.engine, (self.resources.wall)(), now);
+                self.edits.handle_command(request, None, answer, &mut self.engine, (self.resources.wall)(), now);
                 self.pacing.handle_edit(now);
             }
             Command::EditBy(editor, request, answer) => {
-                let edit = (request, Some(editor));
-                self.edits.handle_command(edit, answer, &mut self.engine, (self.resources.wall)(), now);
+                let wall = (self.resources.wall)();
+                self.edits.handle_command(request, Some(editor), answer, &mut self.engine, wall, now);
                 self.pacing.handle_edit(now);
             }
+
             Command::Read(document, options, answer) => {
                 let id = self.engine.read_with(&document, options, now);
                 self.reads.insert(id, answer);
@@ -497,6 +576,7 @@ impl Driver {
                 let id = self.engine.review(&document, review, now);
                 self.reviews.insert(id, answer);
             }
+
             Command::Look(look) => look(&mut self.engine, now),
             Command::Transfer(document, transfer, answer) => {
                 self.transfers.insert(self.engine.transfer(document, transfer, now), answer);
@@ -523,55 +603,24 @@ impl Driver {
         // tokio reserves the task that was woken last for this thread. A new task takes that place, so that another
         // thread can send the response or parse the next group meanwhile.
         tokio::spawn(async {});
+
         let now = self.now();
         self.queues.count_request();
-        group.requests.iter().for_each(|_| self.pacing.handle_edit(now));
+        for _ in &group.requests {
+            self.pacing.handle_edit(now);
+        }
         self.edits.handle_group(group, &mut self.engine, (self.resources.wall)(), now);
     }
 
+    /// Performs everything that the engine has queued.
     fn perform(&mut self) {
         self.resources.values.publish(&mut self.engine);
         if self.pacing.poll_timeout().is_some_and(|due| due <= self.now()) {
             self.send_held();
         }
+
         while let Some(output) = self.engine.poll_output() {
-            match output {
-                Output::SendDatagram { to, bytes } => self.send_datagram(&to, &bytes),
-                Output::OpenSession { session, address } => {
-                    let now = self.now();
-                    if let Some(opener) = &mut self.opener {
-                        self.streams.add(session, opener.open(session, address, &self.observers, &self.engine, now));
-                    }
-                }
-                Output::OpenCircuit { session, carrier, opens } => {
-                    if let Some(opener) = &mut self.opener {
-                        self.streams.add(session, opener.open_circuit(session, carrier, opens, &self.engine));
-                    }
-                }
-                Output::Circuit { session, step } => {
-                    if let Some(opener) = &mut self.opener {
-                        opener.feed_circuit(session, step);
-                    }
-                }
-                Output::SendFrame { session, frame } => self.send_paced(session, frame),
-                Output::CloseSession { session, why } => {
-                    tracing::debug!(session = session.0, why, "closing a stream");
-                    self.send_held();
-                    if let Some(stream) = self.streams.remove(session) {
-                        stream.finish();
-                    }
-                }
-                Output::Persist { batch, epoch, mut writes, .. } => {
-                    writes.extend(self.persistent.take_writes(&self.engine));
-                    if !self.committer.commit(Batch { id: Some(batch), epoch, writes }) {
-                        let now = self.now();
-                        self.engine.handle_storage(StorageEvent::Failed(batch), now);
-                    }
-                }
-                Output::Load { load, query } => self.load(load, query),
-                Output::Verify(job) => self.verify(job),
-                Output::Event(event) => self.on_event(event),
-            }
+            self.on_output(output);
         }
         while let Some((transfer, is_durable)) = self.engine.poll_transfer() {
             reply(self.transfers.remove(&transfer), is_durable);
@@ -579,9 +628,56 @@ impl Driver {
         while let Some(address) = self.engine.poll_unanswered() {
             self.resolver.try_another(&address);
         }
-        self.log.notices(&mut self.engine);
+        while let Some(notice) = self.engine.poll_notice() {
+            self.log.notice(&notice);
+        }
+
         if let Some(opener) = &self.opener {
             opener.set_identity(self.engine.identity());
+        }
+    }
+
+    fn on_output(&mut self, output: Output<AutomergeDocument>) {
+        match output {
+            Output::SendDatagram { to, bytes } => self.send_datagram(&to, &bytes),
+            Output::OpenSession { session, address } => {
+                let now = self.now();
+                if let Some(opener) = &mut self.opener {
+                    self.streams.add(session, opener.open(session, address, &self.observers, &self.engine, now));
+                }
+            }
+            Output::OpenCircuit { session, carrier, opens } => {
+                if let Some(opener) = &mut self.opener {
+                    self.streams.add(session, opener.open_circuit(session, carrier, opens, &self.engine));
+                }
+            }
+            Output::Circuit { session, step } => {
+                if let Some(opener) = &mut self.opener {
+                    opener.feed_circuit(session, step);
+                }
+            }
+
+            Output::SendFrame { session, frame } => self.send_paced(session, frame),
+            Output::CloseSession { session, why } => {
+                tracing::debug!(session = session.0, why, "closing a stream");
+                self.send_held();
+                if let Some(stream) = self.streams.remove(session) {
+                    stream.finish();
+                }
+            }
+
+            Output::Persist { batch, epoch, writes, .. } => self.persist(batch, epoch, writes),
+            Output::Load { load, query } => self.load(load, query),
+            Output::Verify(job) => self.verify(job),
+            Output::Event(event) => self.on_event(event),
+        }
+    }
+
+    fn persist(&mut self, batch: BatchId, epoch: u32, mut writes: Vec<Write>) {
+        writes.extend(self.persistent.take_writes(&self.engine));
+        if !self.committer.commit(Batch { id: Some(batch), epoch, writes }) {
+            let now = self.now();
+            self.engine.handle_storage(StorageEvent::Failed(batch), now);
         }
     }
 
@@ -597,6 +693,8 @@ impl Driver {
         if self.pacing.hold(session, &frame, now) {
             return;
         }
+
+        // The held frames go first, to keep each session's order.
         self.send_held();
         self.send_frame(session, frame);
         if let Some(tap) = &self.tap {
@@ -655,7 +753,7 @@ impl Driver {
         }
     }
 
-    /// The key may have been removed during the handshake.
+    /// Records which cluster key a handshake has used, or closes the stream if that key was removed meanwhile.
     fn on_agreed(&mut self, session: SessionId, key: KeyId) {
         let held = self.resources.session.as_ref().is_some_and(|config| config.keys.borrow().by_id(key).is_some());
         if !held {
@@ -679,6 +777,28 @@ impl Driver {
         });
     }
 
+    fn on_member_changed(&mut self, change: MemberChange) {
+        let from = change.from.map(|status| format!("{status:?}").to_lowercase());
+        let to = format!("{:?}", change.to).to_lowercase();
+        let name = change.name.clone();
+        let zone = change.zone.clone();
+        let node = change.node;
+
+        let name_of = |node| self.engine.member(&node).map(|member| member.record.name.clone());
+        let why = self.resources.transitions.note(change, (self.resources.wall)(), name_of);
+        tracing::info!(name, zone, %node, from, to, why, "member");
+    }
+
+    fn on_refused_as_evicted(&mut self, by: NodeId, dialed: Option<Address>) {
+        let advertised = self.engine.member(&by).and_then(|member| member.record.addresses.first().cloned());
+        let address = dialed.or(advertised).map_or_else(|| by.to_string(), |address| address.to_string());
+
+        let error =
+            "it refuses this server, which was evicted from the cluster; `knot cluster readmit` there undoes that";
+        self.resources.links.report(&address, error.to_owned(), (self.resources.wall)());
+        self.log.report(Cause::EvictedHere, &address, |suppressed| tracing::error!(%by, suppressed, "{error}"));
+    }
+
     fn on_event(&mut self, event: Event) {
         match event {
             Event::Edited(id, answer) => {
@@ -692,6 +812,7 @@ impl Driver {
             Event::History(id, answer) => reply(self.histories.remove(&id), answer),
             Event::Version(id, answer) => reply(self.versions.remove(&id), answer),
             Event::Reviewed(id, answer) => reply(self.reviews.remove(&id), answer),
+
             Event::Changed(summary) => {
                 if self.engine.has_expired(&summary) {
                     self.queues.handle_expiry(&summary);
@@ -699,14 +820,8 @@ impl Driver {
                 self.queues.handle_update(&summary);
                 let _ = self.feed.send(summary);
             }
-            Event::Member(change) => {
-                let from = change.from.map(|status| format!("{status:?}").to_lowercase());
-                let to = format!("{:?}", change.to).to_lowercase();
-                let (name, zone, node) = (change.name.clone(), change.zone.clone(), change.node);
-                let name_of = |node| self.engine.member(&node).map(|member| member.record.name.clone());
-                let why = self.resources.transitions.note(change, (self.resources.wall)(), name_of);
-                tracing::info!(name, zone, %node, from, to, why, "member");
-            }
+
+            Event::Member(change) => self.on_member_changed(change),
             Event::AddressMoved { node, addresses } => {
                 tracing::info!(%node, addresses = listed(&addresses), "member moved")
             }
@@ -714,6 +829,7 @@ impl Driver {
                 let addresses = listed(&addresses);
                 tracing::warn!(name, addresses, "several servers have one name; give each its own `name` in [server]");
             }
+
             Event::Quarantined { document, change, why } => {
                 self.log.report(Cause::Quarantine, "", |suppressed| {
                     tracing::warn!(%document, %change, %why, suppressed, "a change is in quarantine: it is stored but not applied");
@@ -723,13 +839,7 @@ impl Driver {
             Event::Evicted { by: None } => tracing::error!(
                 "this server was evicted from the cluster and its writes are not replicated; run `knot cluster readmit` on another server to rejoin and replicate them"
             ),
-            Event::Evicted { by: Some((by, address)) } => {
-                let known = self.engine.member(&by).and_then(|member| member.record.addresses.first().cloned());
-                let address = address.or(known).map_or_else(|| by.to_string(), |address| address.to_string());
-                let error = "it refuses this server, which was evicted from the cluster; `knot cluster readmit` there undoes that";
-                self.resources.links.report(&address, error.to_owned(), (self.resources.wall)());
-                self.log.report(Cause::EvictedHere, &address, |suppressed| tracing::error!(%by, suppressed, "{error}"));
-            }
+            Event::Evicted { by: Some((by, address)) } => self.on_refused_as_evicted(by, address),
             Event::EvictedCame { node } => self.log.report(Cause::EvictedThere, &node.to_string(), |suppressed| {
                 tracing::warn!(%node, suppressed, "refused a server that was evicted; stop it, or readmit it with `knot cluster readmit`");
             }),
@@ -739,6 +849,7 @@ impl Driver {
                     "another live server runs on a copy of this data: this server now rejects writes; remove node.key from one of the copies"
                 );
             }
+
             Event::LeaveDone => self.stop = self.leaving.finish(&self.resources).or(self.stop),
             Event::RepairStarted { peer, scope } => tracing::debug!(%peer, %scope, "repair"),
             Event::StorageFailed => self.stop = Some(Stop::StorageFailed),
@@ -747,7 +858,7 @@ impl Driver {
 }
 
 impl SessionConfig {
-    fn with(self, identity: PeerIdentity) -> session::Config {
+    fn for_handshake(self, identity: PeerIdentity) -> session::Config {
         let Self { keys, cluster, node_key, compression, peer_queue_bytes: _ } = self;
         session::Config { keys: keys.borrow().clone(), cluster, identity, node_key, compression }
     }
@@ -763,14 +874,20 @@ fn listed(addresses: &[Address]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-async fn next(arrived: &mut Option<mpsc::Receiver<Bytes>>) -> Option<Bytes> {
+/// The next received datagram. Without cluster sockets, it never completes.
+async fn next_datagram(arrived: &mut Option<mpsc::Receiver<Bytes>>) -> Option<Bytes> {
     match arrived {
         Some(arrived) => arrived.recv().await,
         None => std::future::pending().await,
     }
 }
 
-async fn receive<T: Datagrams>(datagrams: Arc<T>, arrivals: mpsc::Sender<Bytes>, checker: Option<Arc<Checker>>) {
+/// Reads the UDP socket until the driver has stopped. The probes of network checks bypass the driver.
+async fn receive_datagrams<T: Datagrams>(
+    datagrams: Arc<T>,
+    arrivals: mpsc::Sender<Bytes>,
+    checker: Option<Arc<Checker>>,
+) {
     let mut buffer = [0; DATAGRAM_BYTES_MAX];
     loop {
         match datagrams.receive(&mut buffer).await {

@@ -17,7 +17,7 @@ use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork};
 use crate::storage::{SALVAGED_KEY, Storage, StorageError, for_each_row, read_meta};
 use crate::websocket::{Arrival, Dialer};
 
-/// Excess WebSockets are closed.
+/// The WebSockets that may wait for the acceptor. Further ones are closed.
 const ARRIVALS_MAX: usize = 64;
 
 /// A node's settings and environment.
@@ -26,19 +26,19 @@ pub struct NodeOptions {
     pub engine: knot_engine::Config,
     /// How long history and deleted documents are kept.
     pub retention: Retention,
-    /// Dialed at startup and while the node is alone.
+    /// The addresses that the node dials at startup and while it is alone.
     pub peers: Vec<Address>,
     /// Whether to compress sessions with peers.
     pub compression: bool,
     /// Resolves and dials peers.
     pub network: BoxedNetwork,
-    /// Bound to one port. `None` if peers connect only by WebSocket.
+    /// The UDP and TCP sockets, bound to one port. `None` if peers connect only by WebSocket.
     pub sockets: Option<(BoxedDatagrams, BoxedListener)>,
     /// Opens streams to `wss://` peers.
     pub dialer: Dialer,
-    /// Close it after the node has stopped.
+    /// The node's store. Close it after the node has stopped.
     pub storage: Arc<dyn Storage>,
-    /// Must be unique per start.
+    /// The source of the node's randomness. It must be unique to each start.
     pub seed: Seed,
     /// The source of timestamps.
     pub wall: WallClock,
@@ -175,6 +175,7 @@ impl Node {
         let (mut handle, commands, feed) = Handle::new();
         let queues = handle.open_queues();
         let origin = tokio::time::Instant::now();
+
         let session = config.cluster_keys.clone().map(|keys| SessionConfig {
             keys: watch::Sender::new(keys),
             cluster: config.cluster_name.clone(),
@@ -182,6 +183,7 @@ impl Node {
             compression: options.compression,
             peer_queue_bytes: config.limits.peer_queue_bytes,
         });
+
         let mut engine = Engine::new(config, recover(&*storage)?, seed, environment.faults(), Instant::ZERO);
         engine.retain(options.retention, Instant::ZERO);
         engine.expire_documents(Instant::ZERO);
@@ -189,6 +191,7 @@ impl Node {
         if session.is_some() {
             engine.join(options.peers.clone(), Instant::ZERO);
         }
+
         let supervisor = Supervisor::default();
         let resources = Resources {
             network: options.network,
@@ -207,6 +210,7 @@ impl Node {
         };
         let driver = Driver::new(engine, resources, environment, origin, commands, queues, feed);
         let mut driver = Box::new(driver.map_err(OpenError::Thread)?);
+
         let (arrivals, arrived) = mpsc::channel(ARRIVALS_MAX);
         driver.listen(options.sockets, arrived, tasks);
         Ok(Self { driver, handle, arrivals, supervisor })
@@ -251,19 +255,25 @@ fn recover(storage: &dyn Storage) -> Result<Recovered, OpenError> {
         recovered.salvaged();
         ranges.push((Table::Changes, Bytes::new(), Bytes::new()));
     }
+
     for range @ (table, ..) in ranges {
         if table == Table::Documents {
-            let mut pushed = Ok(());
-            storage.for_each_document(&mut |key, value| {
-                pushed = recovered.push(table, key, value);
-                if pushed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            })?;
-            pushed?;
+            recover_documents(storage, &mut recovered)?;
         } else {
             for_each_row(storage, range, |key, value| recovered.push(table, &key, &value).map_err(OpenError::from))?;
         }
     }
     Ok(recovered)
+}
+
+/// Reads all document records, and stops at the first that does not decode.
+fn recover_documents(storage: &dyn Storage, recovered: &mut Recovered) -> Result<(), OpenError> {
+    let mut pushed = Ok(());
+    storage.for_each_document(&mut |key, value| {
+        pushed = recovered.push(Table::Documents, key, value);
+        if pushed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    pushed.map_err(OpenError::Corrupt)
 }
 
 impl fmt::Debug for NodeOptions {

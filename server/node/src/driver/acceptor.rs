@@ -25,7 +25,7 @@ use crate::net::Listener;
 use crate::websocket::Arrival;
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Larger reads bypass this buffer.
+/// The buffer in which a stream's first bytes are inspected. Larger reads bypass it.
 const PEEK_BYTES: usize = 2_048;
 
 #[derive(Clone)]
@@ -39,7 +39,7 @@ pub(super) struct Acceptor {
     answered: Answered,
     reserve: Reserve,
     probes: Option<Responder>,
-    /// Incoming streams have odd ids.
+    /// The id of the next session. Incoming streams have odd ids.
     next: Arc<AtomicU64>,
 }
 
@@ -89,6 +89,8 @@ impl Acceptor {
         }
     }
 
+    /// Starts the task of an incoming stream. Without a permit, too many handshakes are running, and the stream is
+    /// closed.
     fn accept<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         &mut self,
         stream: S,
@@ -97,14 +99,19 @@ impl Acceptor {
         permit: Option<HandshakePermit>,
     ) {
         let Some(permit) = permit else { return };
+
         let session = SessionId(self.next.fetch_add(2, Ordering::Relaxed));
         let (handle, outbox) = StreamHandle::new(self.config.peer_queue_bytes, pipe, from.ip().to_string());
-        let config = self.config.clone().with(self.identity.borrow().clone());
-        let machine = responder(config, self.random.bytes(), &self.answered);
-        let (inputs, probes) = (self.inputs.clone(), self.probes.clone());
+        let config = self.config.clone().for_handshake(self.identity.borrow().clone());
+        let protocol = responder(config, self.random.bytes(), &self.answered);
+        let inputs = self.inputs.clone();
+        let probes = self.probes.clone();
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+
         tokio::spawn(async move {
             let mut stream = BufReader::with_capacity(PEEK_BYTES, stream);
+
+            // The probes of network checks share the port, and differ from a handshake in their first byte.
             if let Some(probes) = &probes
                 && let Ok(Ok([MARK, ..])) = timeout_at(deadline, stream.fill_buf()).await
             {
@@ -112,19 +119,23 @@ impl Acceptor {
                 let from = if pipe == Pipe::Tcp { from } else { SocketAddr::new(from.ip(), 0) };
                 return probes.serve(stream, from, permit).await;
             }
-            // A probe behind the header is told so. The responder closes any other stream.
-            if let Some(probes) = probes.filter(|_| is_proxy_header(stream.buffer())) {
+
+            // A load balancer has put a PROXY header first. The responder tells a probe so, and closes any other
+            // stream.
+            if let Some(probes) = probes
+                && is_proxy_header(stream.buffer())
+            {
                 probes.serve(stream, from, permit).await;
                 let _ = inputs.send(Input::Accepted(handle, session)).await;
-                let _ = inputs
-                    .send(Input::Ended(session, from.to_string(), Role::Responder, StreamError::ProxyHeader))
-                    .await;
+                let ended = Input::Ended(session, from.to_string(), Role::Responder, StreamError::ProxyHeader);
+                let _ = inputs.send(ended).await;
                 return;
             }
+
             if inputs.send(Input::Accepted(handle, session)).await.is_err() {
                 return;
             }
-            let error = stream::run(stream, session, machine, outbox, inputs.clone(), deadline, Some(permit)).await;
+            let error = stream::run(stream, session, protocol, outbox, inputs.clone(), deadline, Some(permit)).await;
             let _ = inputs.send(Input::Ended(session, from.to_string(), Role::Responder, error)).await;
         });
     }

@@ -11,21 +11,25 @@ use knot_engine::session;
 
 /// Digests per page, the unit of disk writes.
 const PAGE_MAX: usize = 1_024;
-/// Lasts a month at one handshake per minute.
+/// The pages that are kept. They last a month at one handshake per minute.
 const PAGES_MAX: u64 = 64;
 /// A digest is a prefix of the ephemeral public key.
 const DIGEST_BYTES: usize = 8;
 const FRAME_KIND: u8 = 64;
 const FRAME_DIGESTS_MAX: usize = 1_024;
 
+/// The first handshake messages that this server or its peers have answered.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Answered(Arc<Mutex<State>>);
+pub(super) struct Answered(Arc<Mutex<Digests>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct Digests {
     known: HashSet<u64>,
+    /// The digests of `known` in the order of their arrival, by page number.
     pages: BTreeMap<u64, Vec<u64>>,
+    /// The pages that have changed since they were last written.
     unwritten: BTreeSet<u64>,
+    /// The digests of this server's own answers that its peers have not been sent.
     unshared: Vec<u64>,
 }
 
@@ -50,11 +54,16 @@ impl Answered {
     pub(super) fn take_unwritten(&self) -> Vec<(u64, Bytes)> {
         let mut state = self.state();
         let unwritten = std::mem::take(&mut state.unwritten);
-        let page = |number: u64| {
-            let numbers = std::iter::once(&number).chain(state.pages.get(&number)?);
-            Some((number % PAGES_MAX, numbers.flat_map(|number| number.to_le_bytes()).collect()))
-        };
-        unwritten.into_iter().filter_map(page).collect()
+
+        let mut pages = Vec::new();
+        for number in unwritten {
+            let Some(digests) = state.pages.get(&number) else { continue };
+            // Slots are reused, so a stored page begins with its number.
+            let words = std::iter::once(&number).chain(digests);
+            let page: Bytes = words.flat_map(|word| word.to_le_bytes()).collect();
+            pages.push((number % PAGES_MAX, page));
+        }
+        pages
     }
 
     pub(super) fn take_unshared(&self) -> Option<Bytes> {
@@ -71,7 +80,7 @@ impl Answered {
         (!latest.is_empty()).then(|| frame(&latest))
     }
 
-    /// Returns false for other frame kinds.
+    /// Adds the digests that a peer has shared. Returns false for other kinds of frame.
     pub(super) fn handle_frame(&self, frame: &[u8]) -> bool {
         let Some((&FRAME_KIND, digests)) = frame.split_first() else { return false };
         let (digests, _) = digests.as_chunks::<DIGEST_BYTES>();
@@ -82,18 +91,20 @@ impl Answered {
         true
     }
 
+    /// Adds a page that [`Answered::take_unwritten`] has returned in an earlier run.
     pub(super) fn restore(&self, page: &[u8]) {
         let (numbers, _) = page.as_chunks::<DIGEST_BYTES>();
         let mut numbers = numbers.iter().map(|number| u64::from_le_bytes(*number)).take(1 + PAGE_MAX);
         let Some(number) = numbers.next() else { return };
         let digests: Vec<u64> = numbers.collect();
+
         let mut state = self.state();
         state.known.extend(&digests);
         state.pages.insert(number, digests);
         state.forget_oldest();
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Digests> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -102,14 +113,18 @@ fn frame(digests: &[u64]) -> Bytes {
     std::iter::once(FRAME_KIND).chain(digests.iter().flat_map(|digest| digest.to_le_bytes())).collect()
 }
 
-impl State {
+impl Digests {
     /// Returns false for a duplicate.
     fn add(&mut self, digest: u64) -> bool {
         if !self.known.insert(digest) {
             return false;
         }
-        let last = self.pages.last_key_value().map(|(number, page)| (*number, page.len() >= PAGE_MAX));
-        let number = last.map_or(0, |(number, is_full)| number + u64::from(is_full));
+
+        let number = match self.pages.last_key_value() {
+            Some((&last, page)) if page.len() >= PAGE_MAX => last + 1,
+            Some((&last, _)) => last,
+            None => 0,
+        };
         self.pages.entry(number).or_default().push(digest);
         self.unwritten.insert(number);
         self.forget_oldest();

@@ -20,12 +20,15 @@ const CREDIT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct CircuitHandle(mpsc::Sender<Step>);
 
 impl CircuitHandle {
+    /// Returns the pipe's end for the session, and the handle that takes the steps which arrive for it.
     pub(super) fn open(session: SessionId, inputs: mpsc::Sender<Input>) -> (DuplexStream, Self) {
         let (near, far) = duplex(PIPE_BYTES);
         let (steps, arriving) = mpsc::channel(STEPS_MAX);
         let (read, write) = split(far);
-        let ends = Ends { session, inputs, credit: Semaphore::new(CIRCUIT_WINDOW_BYTES) };
-        tokio::spawn(async move { tokio::join!(ends.forward_outgoing(read), ends.forward_incoming(write, arriving)) });
+        let forwarder = Forwarder { session, inputs, credit: Semaphore::new(CIRCUIT_WINDOW_BYTES) };
+        tokio::spawn(async move {
+            tokio::join!(forwarder.forward_outgoing(read), forwarder.forward_incoming(write, arriving))
+        });
         (near, Self(steps))
     }
 
@@ -35,14 +38,15 @@ impl CircuitHandle {
     }
 }
 
-struct Ends {
+/// Moves bytes between the far end of the pipe and the engine.
+struct Forwarder {
     session: SessionId,
     inputs: mpsc::Sender<Input>,
     /// Send credit in bytes.
     credit: Semaphore,
 }
 
-impl Ends {
+impl Forwarder {
     async fn forward_outgoing(&self, mut session: ReadHalf<DuplexStream>) {
         let mut buffer = BytesMut::new();
         loop {
@@ -67,7 +71,8 @@ impl Ends {
         }
     }
 
-    /// Continues after the session ends, since its last writes still need credit.
+    /// Passes arriving bytes to the session, and arriving credit to the sender. It continues after the session ends,
+    /// since the last writes still need credit.
     async fn forward_incoming(&self, mut session: WriteHalf<DuplexStream>, mut arriving: mpsc::Receiver<Step>) {
         while let Some(step) = arriving.recv().await {
             match &step {

@@ -9,7 +9,7 @@ use super::input::Input;
 use crate::hooks::{Defect, planted};
 use crate::storage::{Storage, StorageError};
 
-/// The engine bounds the bytes.
+/// The batches that may wait. The engine bounds their bytes.
 const QUEUE_MAX: usize = 65_536;
 const GROUP_MAX: usize = 1_024;
 
@@ -73,12 +73,11 @@ impl CommitLoop {
     }
 
     fn write(&mut self, group: impl Iterator<Item = Batch>) -> Option<StorageEvent> {
-        let is_refused =
-            |batch: &Batch| batch.id.is_some() && self.refused.is_some_and(|refused| batch.epoch <= refused);
-        let group: Vec<Batch> = group.filter(|batch| !self.failed && !is_refused(batch)).collect();
+        let group: Vec<Batch> = group.filter(|batch| self.may_write(batch)).collect();
         if group.is_empty() {
             return None;
         }
+
         let writes: Vec<&[Write]> = group.iter().map(|batch| batch.writes.as_slice()).collect();
         match self.storage.commit(&writes) {
             Ok(()) => persisted(&group),
@@ -94,6 +93,12 @@ impl CommitLoop {
                 Some(StorageEvent::Failed(last_of_engine(&group).map_or(BatchId(0), |(id, _)| id)))
             }
         }
+    }
+
+    /// Skipping a batch is safe, because the engine is told of the failure or refusal, and acknowledges none of it.
+    fn may_write(&self, batch: &Batch) -> bool {
+        let follows_refusal = batch.id.is_some() && self.refused.is_some_and(|refused| batch.epoch <= refused);
+        !self.failed && !follows_refusal
     }
 
     async fn report(&self, outcome: Option<StorageEvent>) {

@@ -18,11 +18,12 @@ struct LastCut {
     boot: Boot,
     at: Instant,
     age: Duration,
+    /// The stream before it was cut too, in the same run of the peer, and had lasted less than twice as long.
     is_repeated: bool,
 }
 
 impl Cuts {
-    /// `boot` tells a cut from a restart of the peer.
+    /// Records that a stream has ended at this `age`. `boot` tells a cut from a restart of the peer.
     pub(super) fn handle_end(&mut self, peer: NodeId, boot: Boot, age: Duration, now: Instant) {
         self.0.retain(|_, last| last.is_recent(now));
         if (AGE_MIN..AGE_MAX).contains(&age) {

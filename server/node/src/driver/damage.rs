@@ -1,4 +1,7 @@
 //! Reports storage damage to the engine, and removes the salvage mark once the engine has recorded the loss.
+//!
+//! The *salvage mark* is a row which says that records may be lost. A start that finds it searches for incomplete
+//! documents.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +18,12 @@ const SALVAGE_RECORDED_AFTER: Duration = Duration::from_secs(10);
 pub(super) struct DamageWatch {
     storage: Arc<dyn Storage>,
     /// The salvage mark is still to be removed.
-    is_salvaged: bool,
+    should_remove_mark: bool,
 }
 
 impl DamageWatch {
     pub(super) fn new(storage: Arc<dyn Storage>) -> Self {
-        Self { is_salvaged: matches!(read_meta(&*storage, SALVAGED_KEY), Ok(Some(_))), storage }
+        Self { should_remove_mark: matches!(read_meta(&*storage, SALVAGED_KEY), Ok(Some(_))), storage }
     }
 
     /// Passes newly damaged rows to the engine. Returns true if the damage needs a restart.
@@ -38,12 +41,12 @@ impl DamageWatch {
 
     /// Leaves the salvage mark for the next start.
     pub(super) fn keep_mark(&mut self) {
-        self.is_salvaged = false;
+        self.should_remove_mark = false;
     }
 
     /// Spares the next start the search for incomplete documents.
     pub(super) fn end_salvage(&mut self, committer: &Committer) {
-        if std::mem::take(&mut self.is_salvaged) {
+        if std::mem::take(&mut self.should_remove_mark) {
             committer.commit_own(vec![salvaged_mark(false)]);
         }
     }

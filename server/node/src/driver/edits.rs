@@ -11,7 +11,7 @@ use crate::handle::{EditAnswer, EditGroup, IssuedToken, ServerEngine, SingleEdit
 
 type Outcome = Result<Edited, EditError>;
 
-/// The engine's limits bound it.
+/// Remembers where the outcome of each edit goes. The engine's limits bound its size.
 #[derive(Debug, Default)]
 pub(super) struct PendingEdits {
     waiters: HashMap<EditId, Waiter>,
@@ -19,17 +19,22 @@ pub(super) struct PendingEdits {
     last_group: u64,
     /// The number of waiters after the latest edit began.
     depth: usize,
-    /// The same for the edit before.
+    /// The number of waiters after the edit before that one began.
     previous_depth: usize,
 }
 
 #[derive(Debug)]
 enum Waiter {
     Command(oneshot::Sender<Outcome>),
+    /// An application's edit, with the causal token to extend if the client has one.
     Single(oneshot::Sender<EditAnswer>, Option<(DocumentId, CausalToken)>),
-    InGroup { group: u64, position: usize },
+    InGroup {
+        group: u64,
+        position: usize,
+    },
 }
 
+/// A group of bulk edits, which is answered once all of them have an outcome.
 #[derive(Debug)]
 struct OpenGroup {
     outcomes: Vec<Option<Outcome>>,
@@ -50,7 +55,8 @@ impl PendingEdits {
 
     pub(super) fn handle_command(
         &mut self,
-        (request, editor): (EditRequest, Option<Editor>),
+        request: EditRequest,
+        editor: Option<Editor>,
         answer: oneshot::Sender<Outcome>,
         engine: &mut ServerEngine,
         wall: Wall,
@@ -71,9 +77,12 @@ impl PendingEdits {
             let _ = answer.send(Vec::new());
             return;
         }
+
         self.last_group += 1;
-        let (group, unanswered) = (self.last_group, requests.len());
+        let group = self.last_group;
+        let unanswered = requests.len();
         self.groups.insert(group, OpenGroup { outcomes: vec![None; unanswered], unanswered, _room: room, answer });
+
         for (position, request) in requests.into_iter().enumerate() {
             self.add(engine.edit_with(request, options.clone(), wall, now), Waiter::InGroup { group, position });
         }
@@ -81,26 +90,32 @@ impl PendingEdits {
 
     pub(super) fn handle_outcome(&mut self, id: EditId, outcome: Outcome, engine: &mut ServerEngine, now: Instant) {
         let total = engine.take_total(id);
-        match self.waiters.remove(&id) {
-            None => {}
-            Some(Waiter::Command(answer)) => drop(answer.send(outcome)),
-            Some(Waiter::Single(answer, token)) => {
-                let token = token.zip(outcome.as_ref().ok()).and_then(|((document, mut token), edited)| {
-                    let is_covered = engine.cover(&mut token, &document, Some(edited.etag), now);
-                    is_covered.then(|| IssuedToken { text: engine.seal_token(&token), is_empty: token.is_empty() })
-                });
+        let Some(waiter) = self.waiters.remove(&id) else { return };
+
+        match waiter {
+            Waiter::Command(answer) => {
+                let _ = answer.send(outcome);
+            }
+            Waiter::Single(answer, token) => {
+                let token = match (token, &outcome) {
+                    (Some((document, token)), Ok(edited)) => issue_token(token, &document, edited, engine, now),
+                    (None, _) | (_, Err(_)) => None,
+                };
                 let _ = answer.send(EditAnswer { outcome, token, total });
             }
-            Some(Waiter::InGroup { group, position }) => {
-                let open = self.groups.get_mut(&group).expect("a group stays open until its last outcome");
-                open.outcomes[position] = Some(outcome);
-                open.unanswered -= 1;
-                if open.unanswered == 0
-                    && let Some(OpenGroup { outcomes, answer, .. }) = self.groups.remove(&group)
-                {
-                    let _ = answer.send(outcomes.into_iter().flatten().collect());
-                }
-            }
+            Waiter::InGroup { group, position } => self.on_group_outcome(group, position, outcome),
+        }
+    }
+
+    fn on_group_outcome(&mut self, group: u64, position: usize, outcome: Outcome) {
+        let open = self.groups.get_mut(&group).expect("a group stays open until its last outcome");
+        open.outcomes[position] = Some(outcome);
+        open.unanswered -= 1;
+
+        if open.unanswered == 0
+            && let Some(OpenGroup { outcomes, answer, .. }) = self.groups.remove(&group)
+        {
+            let _ = answer.send(outcomes.into_iter().flatten().collect());
         }
     }
 
@@ -108,4 +123,18 @@ impl PendingEdits {
         self.waiters.insert(id, waiter);
         self.previous_depth = std::mem::replace(&mut self.depth, self.waiters.len());
     }
+}
+
+/// Adds an edit to the client's token and signs it. `None` if the engine must first load the document's log.
+fn issue_token(
+    mut token: CausalToken,
+    document: &DocumentId,
+    edited: &Edited,
+    engine: &mut ServerEngine,
+    now: Instant,
+) -> Option<IssuedToken> {
+    if !engine.cover(&mut token, document, Some(edited.etag), now) {
+        return None;
+    }
+    Some(IssuedToken { text: engine.seal_token(&token), is_empty: token.is_empty() })
 }

@@ -32,6 +32,7 @@ impl HalfOpen {
         Self { hosts: Hosts::new(HANDSHAKES_MAX), ..Self::new() }
     }
 
+    /// Takes a permit for one handshake. `None` if either limit is reached.
     pub(super) fn enter(&self, from: IpAddr) -> Option<HandshakePermit> {
         let total = self.all.clone().try_acquire_owned().ok()?;
         Some(HandshakePermit { _total: total, _per_host: self.hosts.enter(from)? })

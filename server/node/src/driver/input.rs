@@ -15,21 +15,25 @@ use crate::tunnels::Offer;
 
 #[derive(Debug)]
 pub(super) enum Input {
-    /// The permit bounds the stream's unhandled bytes.
+    /// An event for the engine. The permit bounds the stream's unhandled bytes.
     Session(SessionId, SessionEvent, Option<OwnedSemaphorePermit>),
     /// Part of a frame has arrived.
     Partial(SessionId),
-    /// The string is the peer's address.
+    /// A stream's task has ended. The string is the peer's address.
     Ended(SessionId, String, Role, StreamError),
+    /// An incoming stream begins its handshake.
     Accepted(StreamHandle, SessionId),
     /// Output of a relayed session.
     Circuit(SessionId, Step),
     /// The peer asks for a tunnel.
     Tunnel(SessionId, Offer),
+    /// A handshake has succeeded with this cluster key.
     Agreed(SessionId, KeyId),
     Storage(StorageEvent),
     Verdict(Box<Verdict<AutomergeDocument>>),
+    /// A network check needs something from the driver.
     Check(Call),
+    /// What the name in a datagram address resolves to.
     Resolved(Address, Vec<SocketAddr>),
     /// What a configured peer resolves to.
     Seeds(Address, BTreeSet<Address>),

@@ -15,15 +15,24 @@ const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(super) struct Leaving {
-    /// Whether the server retires, and the deadline of the goodbye.
-    goodbye: Option<(bool, Instant)>,
+    goodbye: Option<Goodbye>,
     draining: Option<Drain>,
 }
 
+/// The engine is announcing the leave to its peers.
+#[derive(Clone, Copy, Debug)]
+struct Goodbye {
+    retires: bool,
+    /// The server stops then even if the engine has not finished.
+    deadline: Instant,
+}
+
+/// A retiring server is waiting until a peer has all its data.
 #[derive(Clone, Copy, Debug)]
 struct Drain {
-    until: Instant,
-    next: Instant,
+    /// The server gives up then, and stays in the cluster.
+    deadline: Instant,
+    check_at: Instant,
 }
 
 impl Leaving {
@@ -32,21 +41,25 @@ impl Leaving {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.goodbye.map(|(_, at)| at).into_iter().chain(self.draining.map(|drain| drain.next)).min()
+        let goodbye_at = self.goodbye.map(|goodbye| goodbye.deadline);
+        let check_at = self.draining.map(|drain| drain.check_at);
+        [goodbye_at, check_at].into_iter().flatten().min()
     }
 
     pub(super) fn begin(&mut self, retire: bool, engine: &mut ServerEngine, resources: &Resources, now: Instant) {
         if self.has_begun() {
             return;
         }
+
         if retire {
             engine.begin_handover(now);
+            if self.holds_last_copy(engine, now) {
+                let deadline = self.draining.map_or(now + DRAIN_TIMEOUT, |drain| drain.deadline);
+                self.draining = Some(Drain { deadline, check_at: now + DRAIN_INTERVAL });
+                return;
+            }
         }
-        if retire && self.holds_last_copy(engine, now) {
-            let until = self.draining.map_or(now + DRAIN_TIMEOUT, |drain| drain.until);
-            self.draining = Some(Drain { until, next: now + DRAIN_INTERVAL });
-            return;
-        }
+
         // The last member hands nothing over, so its data must stay usable. The driver waits for this one sync, because
         // the mark must be durable before a peer hears the goodbye.
         if retire
@@ -55,12 +68,15 @@ impl Leaving {
         {
             tracing::warn!(%error, "cannot record the retirement: this server joins again if it is restarted");
         }
-        *self = Self { goodbye: Some((retire, now + LEAVE_TIMEOUT)), draining: None };
+
+        self.goodbye = Some(Goodbye { retires: retire, deadline: now + LEAVE_TIMEOUT });
+        self.draining = None;
         engine.leave(retire, now);
     }
 
-    /// Unplaced edits are not replicated, so equal roots do not cover them.
+    /// Whether data would be lost if this server retired now.
     fn holds_last_copy(&self, engine: &ServerEngine, now: Instant) -> bool {
+        // Unplaced edits are not replicated, so equal roots do not cover them.
         let has_unplaced = !engine.is_last_member() && engine.history_status(now).unplaced > 0;
         // The other members have left meanwhile.
         let is_left_over = self.draining.is_some() && engine.is_last_member();
@@ -74,8 +90,10 @@ impl Leaving {
         resources: &Resources,
         now: Instant,
     ) -> Option<Stop> {
-        if let Some(drain) = self.draining.filter(|drain| drain.next <= now) {
-            if drain.until <= now {
+        if let Some(drain) = self.draining
+            && drain.check_at <= now
+        {
+            if drain.deadline <= now {
                 self.draining = None;
                 engine.cancel_handover(now);
                 resources.transitions.set_retirement(Retirement::Refused);
@@ -86,12 +104,14 @@ impl Leaving {
                 self.begin(true, engine, resources, now);
             }
         }
-        self.goodbye.filter(|(_, until)| *until <= now).and_then(|_| self.finish(resources))
+
+        let goodbye = self.goodbye?;
+        if goodbye.deadline <= now { self.finish(resources) } else { None }
     }
 
     /// Returns why to stop, unless no goodbye has begun.
     pub(super) fn finish(&self, resources: &Resources) -> Option<Stop> {
-        let (retired, _) = self.goodbye?;
+        let retired = self.goodbye?.retires;
         resources.transitions.set_retirement(if retired { Retirement::Done } else { Retirement::Stopped });
         Some(if retired { Stop::Retired } else { Stop::Asked })
     }

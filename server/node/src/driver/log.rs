@@ -5,31 +5,29 @@ use knot_engine::session::{Role, SESSION_VERSION, SessionError};
 
 use super::rate_limited::{Cause, RateLimited};
 use super::stream::StreamError;
-use crate::handle::ServerEngine;
 
 /// Higher first bytes belong to other protocols, such as HTTP or TLS.
 const VERSIONS_END: u8 = 16;
 const HINT: &str = "run `knot netcheck`";
 
+/// Whether the first byte of a stream can be a version of knot's protocol.
 pub(super) fn is_knot(version: u8) -> bool {
     (1..VERSIONS_END).contains(&version)
 }
 
 impl RateLimited {
-    /// Lines beyond the rate limit are only counted. The API has the complete lists.
-    pub(super) fn notices(&mut self, engine: &mut ServerEngine) {
-        while let Some(notice) = engine.poll_notice() {
-            let text = notice.to_string();
-            if notice.is_warning() {
-                let cause = if matches!(notice, Notice::Damaged { .. }) { Cause::Damaged } else { Cause::Lost };
-                self.report(cause, &text, |suppressed| tracing::warn!(suppressed, "{text}"));
-            } else {
-                self.report(Cause::Recovered, &text, |suppressed| tracing::info!(suppressed, "{text}"));
-            }
+    /// Logs a notice of the engine. Lines beyond the rate limit are only counted; the API has the complete lists.
+    pub(super) fn notice(&mut self, notice: &Notice) {
+        let text = notice.to_string();
+        if notice.is_warning() {
+            let cause = if matches!(notice, Notice::Damaged { .. }) { Cause::Damaged } else { Cause::Lost };
+            self.report(cause, &text, |suppressed| tracing::warn!(suppressed, "{text}"));
+        } else {
+            self.report(Cause::Recovered, &text, |suppressed| tracing::info!(suppressed, "{text}"));
         }
     }
 
-    /// Warns if an operator must act. Rate limited per `host`.
+    /// Logs why a stream has ended, as a warning if an operator must act. The rate limit applies per `host`.
     pub(super) fn stream_ended(&mut self, peer: &str, host: &str, role: Role, error: &StreamError) {
         match error {
             StreamError::Session(SessionError::WrongKey { theirs, ours }) => {
@@ -53,6 +51,7 @@ impl RateLimited {
                     );
                 });
             }
+
             StreamError::HandshakeEof | StreamError::HandshakeTimeout if role == Role::Initiator => {
                 self.report(Cause::Handshake, host, |suppressed| {
                     tracing::warn!(peer, suppressed, hint = HINT, "{error}")
@@ -61,6 +60,7 @@ impl RateLimited {
             StreamError::Dial(error) => {
                 self.report(Cause::Dial, host, |suppressed| tracing::warn!(peer, suppressed, hint = HINT, "{error}"));
             }
+
             // Unauthenticated peers can cause these.
             StreamError::Session(_)
             | StreamError::ProxyHeader

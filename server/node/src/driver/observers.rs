@@ -83,7 +83,7 @@ impl Observers {
         }
     }
 
-    /// Returns false for the engine's frames.
+    /// Handles a frame of a network check or of stall detection. Returns false for the engine's frames.
     pub(super) fn handle_frame(
         &mut self,
         session: SessionId,
@@ -92,9 +92,13 @@ impl Observers {
         streams: &mut PeerStreams,
         now: Instant,
     ) -> bool {
-        let is_check =
-            |checker: &Arc<Checker>| streams.peer(session).is_some_and(|peer| checker.handle_frame(peer, frame));
-        self.checker.as_ref().is_some_and(is_check) || self.stalls.handle_frame(session, frame, engine, streams, now)
+        if let Some(checker) = &self.checker
+            && let Some(peer) = streams.peer(session)
+            && checker.handle_frame(peer, frame)
+        {
+            return true;
+        }
+        self.stalls.handle_frame(session, frame, engine, streams, now)
     }
 
     /// What a network check needs to know about the cluster.
@@ -131,6 +135,7 @@ fn start_checker(config: &SessionConfig, Startup { engine, resources, inputs }: 
         dialer: resources.dialer.clone(),
         network: ClusterNetwork::new(),
     };
+
     let inputs = (*inputs).clone();
     let checker = Checker::new(local, move |call| drop(inputs.try_send(Input::Check(call))));
     resources.netcheck.set_checker(checker.clone());

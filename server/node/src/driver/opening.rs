@@ -52,7 +52,7 @@ impl StreamOpener {
         })
     }
 
-    /// Its counterpart for incoming streams.
+    /// Creates the counterpart for incoming streams.
     pub(super) fn acceptor(&self, observers: &Observers) -> Acceptor {
         Acceptor::new(
             self.config.clone(),
@@ -82,38 +82,44 @@ impl StreamOpener {
         engine: &ServerEngine,
         now: Instant,
     ) -> StreamHandle {
-        let config = self.config.clone();
         let (unpinned, ip) = discovery::unpin(&address);
         let endpoint: Result<Endpoint, String> = unpinned.parse();
         let is_websocket = endpoint.as_ref().is_ok_and(|endpoint| endpoint.websocket().is_some());
         let pipe = if is_websocket { Pipe::WebSocket } else { Pipe::Tcp };
-        let (handle, outbox) = StreamHandle::new(config.peer_queue_bytes, pipe, address.to_string());
-        let config = config.with(self.identity.borrow().clone());
-        let machine = Session::new(Role::Initiator, config, self.random.bytes());
-        let (network, dialer, inputs) = (self.network.clone(), self.dialer.clone(), self.inputs.clone());
-        let network = if observers.stalls.needs_small_segments(&address, engine, now) {
-            network.with_small_segments()
-        } else {
-            network
-        };
-        let (reserve, lookup) = (observers.reserve.clone(), observers.seeds.look_up_first(&address));
+        let (handle, outbox) = StreamHandle::new(self.config.peer_queue_bytes, pipe, address.to_string());
+        let config = self.handshake_config();
+        let protocol = Session::new(Role::Initiator, config, self.random.bytes());
+
+        let mut network = self.network.clone();
+        if observers.stalls.needs_small_segments(&address, engine, now) {
+            network = network.with_small_segments();
+        }
+        let dialer = self.dialer.clone();
+        let inputs = self.inputs.clone();
+        let reserve = observers.reserve.clone();
+        let lookup = observers.seeds.look_up_first(&address);
+
         tokio::spawn(async move {
             if let Err(error) = lookup.await {
                 let _ = inputs.send(Input::Ended(session, address.to_string(), Role::Initiator, error)).await;
                 return;
             }
+
+            // Every path ends with an error, because `stream::run` returns only when the stream is over.
             let (peer, error) = match endpoint {
                 Ok(Endpoint::Direct(host)) => match connect(&network, &host.to_string(), &reserve).await {
                     Ok((stream, at)) => {
                         let deadline = tokio::time::Instant::now() + HANDSHAKE_TIMEOUT;
-                        let ended = stream::run(stream, session, machine, outbox, inputs.clone(), deadline, None).await;
+                        let ended =
+                            stream::run(stream, session, protocol, outbox, inputs.clone(), deadline, None).await;
                         (at.to_string(), ended)
                     }
                     Err(error) => (address.to_string(), StreamError::Connect(error)),
                 },
                 Ok(Endpoint::WebSocket(url)) => match dialer.dial(&network, &url, ip).await {
                     Ok((stream, deadline)) => {
-                        let ended = stream::run(stream, session, machine, outbox, inputs.clone(), deadline, None).await;
+                        let ended =
+                            stream::run(stream, session, protocol, outbox, inputs.clone(), deadline, None).await;
                         (address.to_string(), ended)
                     }
                     Err(error) => (address.to_string(), StreamError::Dial(error)),
@@ -123,6 +129,7 @@ impl StreamOpener {
                     (address.to_string(), StreamError::Connect(error))
                 }
             };
+
             let _ = inputs.send(Input::Ended(session, peer, Role::Initiator, error)).await;
         });
         handle
@@ -136,24 +143,29 @@ impl StreamOpener {
         opens: bool,
         engine: &ServerEngine,
     ) -> StreamHandle {
-        let config = self.config.clone();
         let name = engine.member(&carrier).map_or_else(|| carrier.to_string(), |member| member.record.name.clone());
         let peer = format!("through {name}");
-        let (handle, outbox) = StreamHandle::new(config.peer_queue_bytes, Pipe::Circuit { carrier }, peer.clone());
+        let (handle, outbox) = StreamHandle::new(self.config.peer_queue_bytes, Pipe::Circuit { carrier }, peer.clone());
+
         let role = if opens { Role::Initiator } else { Role::Responder };
-        let config = config.with(self.identity.borrow().clone());
+        let config = self.handshake_config();
         let random = self.random.bytes();
-        let machine =
+        let protocol =
             if opens { Session::new(role, config, random) } else { responder(config, random, &self.answered) };
+
         let inputs = self.inputs.clone();
         let (stream, circuit) = CircuitHandle::open(session, inputs.clone());
         self.circuits.insert(session, circuit);
         let deadline = tokio::time::Instant::now() + HANDSHAKE_TIMEOUT;
         tokio::spawn(async move {
-            let ended = stream::run(stream, session, machine, outbox, inputs.clone(), deadline, None).await;
+            let ended = stream::run(stream, session, protocol, outbox, inputs.clone(), deadline, None).await;
             let _ = inputs.send(Input::Ended(session, peer, role, ended)).await;
         });
         handle
+    }
+
+    fn handshake_config(&self) -> session::Config {
+        self.config.clone().for_handshake(self.identity.borrow().clone())
     }
 
     /// Passes a step that has arrived from the carrier to its session.
@@ -168,6 +180,7 @@ impl StreamOpener {
     }
 }
 
+/// Opens a TCP stream. If the process is out of file descriptors, it retries with one from the reserve.
 async fn connect<N: Network>(network: &N, to: &str, reserve: &Reserve) -> std::io::Result<(N::Stream, SocketAddr)> {
     loop {
         match websocket::connect(network, to).await {
@@ -177,6 +190,7 @@ async fn connect<N: Network>(network: &N, to: &str, reserve: &Reserve) -> std::i
     }
 }
 
+/// The responding end of a session, which refuses a first message that was answered before.
 pub(super) fn responder(config: session::Config, random: [u8; 32], answered: &Answered) -> Session {
     let compression = config.compression;
     let handshake = NoiseHandshake::new(Role::Responder, config, random).answering_once(Arc::new(answered.clone()));

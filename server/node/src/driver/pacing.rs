@@ -45,7 +45,8 @@ impl Pacing {
 
     /// The last edit in progress was answered.
     pub(super) fn handle_idle(&mut self, now: Instant) {
-        self.pause_at = Some(now + now.since(self.busy_since.take().unwrap_or(now)).clamp(PAUSE_MIN, HOLD));
+        let busy_for = now.since(self.busy_since.take().unwrap_or(now));
+        self.pause_at = Some(now + busy_for.clamp(PAUSE_MIN, HOLD));
     }
 
     /// Holds a frame if it can wait. Otherwise the caller sends the held frames first, and then this one.
@@ -66,7 +67,8 @@ impl Pacing {
     }
 
     pub(super) fn take_held(&mut self) -> Vec<(SessionId, Bytes)> {
-        (self.held_bytes, self.due) = (0, None);
+        self.held_bytes = 0;
+        self.due = None;
         std::mem::take(&mut self.held)
     }
 }

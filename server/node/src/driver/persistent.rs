@@ -12,9 +12,11 @@ use crate::handle::ServerEngine;
 use crate::storage::Storage;
 
 const DEPARTURES_KEY: &[u8] = b"driver/departures";
-/// Followed by the page's slot.
+/// The prefix of the keys of answered handshakes. The page's slot follows it.
 const ANSWERED_KEY: &[u8] = b"driver/answered/";
+/// The format version with which a stored page begins.
 const LAYOUT: u8 = 1;
+/// The first key after all that begin with `driver/`.
 const END_KEY: &[u8] = b"driver0";
 /// How long a change waits to share a batch with the engine.
 const WRITE_AFTER: Duration = Duration::from_secs(5);
@@ -28,7 +30,7 @@ pub(super) struct PersistentState {
 }
 
 impl PersistentState {
-    /// Skips unreadable records, since no data depends on them.
+    /// Reads the state of the previous run. It skips unreadable records, since no data depends on them.
     pub(super) fn restore(storage: &dyn Storage, engine: &mut ServerEngine) -> Self {
         let answered = Answered::default();
         let query = Query {
@@ -38,46 +40,55 @@ impl PersistentState {
             bytes_max: usize::MAX,
         };
         let entries = storage.scan(&query).map(|scan| scan.entries).unwrap_or_default();
+
         for (key, value) in entries {
             if key == DEPARTURES_KEY {
-                Departures::decode(&value).into_iter().for_each(|known| engine.recall_departures(known));
-            } else if key.starts_with(ANSWERED_KEY) {
-                value
-                    .split_first()
-                    .filter(|(layout, _)| **layout == LAYOUT)
-                    .into_iter()
-                    .for_each(|(_, page)| answered.restore(page));
+                if let Some(known) = Departures::decode(&value) {
+                    engine.recall_departures(known);
+                }
+            } else if key.starts_with(ANSWERED_KEY)
+                && let Some((&LAYOUT, page)) = value.split_first()
+            {
+                answered.restore(page);
             }
         }
+
         // Forces one write per start, to record the current addresses.
         Self { answered, departures: u64::MAX, dirty_since: None }
     }
 
     pub(super) fn take_writes(&mut self, engine: &ServerEngine) -> Vec<Write> {
-        let write = |key: Bytes, value: Bytes| Write { table: Table::Meta, key, value: Some(value) };
-        let page = |(slot, page): (u64, Bytes)| {
+        let mut writes = Vec::new();
+        for (slot, page) in self.answered.take_unwritten() {
             let key = [ANSWERED_KEY, slot.to_string().as_bytes()].concat();
-            write(key.into(), [&[LAYOUT][..], &page[..]].concat().into())
-        };
-        let mut writes: Vec<Write> = self.answered.take_unwritten().into_iter().map(page).collect();
+            let value = [&[LAYOUT][..], &page[..]].concat();
+            writes.push(put_meta(key.into(), value.into()));
+        }
+
         let departures = engine.departures();
         if departures.changes() != self.departures {
             self.departures = departures.changes();
-            writes.push(write(Bytes::from_static(DEPARTURES_KEY), departures.encode()));
+            writes.push(put_meta(Bytes::from_static(DEPARTURES_KEY), departures.encode()));
         }
+
         self.dirty_since = None;
         writes
     }
 
     /// The disk was full, so the last write may be missing.
-    pub(super) fn was_refused(&mut self) {
+    pub(super) fn handle_disk_full(&mut self) {
         self.departures = u64::MAX;
     }
 
+    /// Whether a change has waited long enough to be written alone. The first call that sees it starts the wait.
     pub(super) fn is_due(&mut self, engine: &ServerEngine, now: Instant) -> bool {
         if engine.departures().changes() == self.departures && !self.answered.is_unwritten() {
             return false;
         }
         now.since(*self.dirty_since.get_or_insert(now)) >= WRITE_AFTER
     }
+}
+
+fn put_meta(key: Bytes, value: Bytes) -> Write {
+    Write { table: Table::Meta, key, value: Some(value) }
 }

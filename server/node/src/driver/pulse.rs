@@ -40,7 +40,7 @@ pub(super) struct Pulse {
     in_sync_for: Duration,
     /// The age of the open question.
     waiting_for: Option<Duration>,
-    /// Of the latest answer.
+    /// How long the latest answer took.
     delay: Duration,
     /// What is left of [`DISK_FULL_FOR`].
     disk_full_for: Duration,
@@ -66,7 +66,8 @@ pub(super) fn answer(is_disk_full: bool, waits_for_cap: bool) -> Bytes {
 impl Pulse {
     /// A question on the previous stream gets no answer.
     pub(super) fn handle_new_stream(&mut self) {
-        (self.is_stream_new, self.waiting_for) = (true, None);
+        self.is_stream_new = true;
+        self.waiting_for = None;
     }
 
     /// Returns whether to send a [`QUESTION`].
@@ -74,12 +75,16 @@ impl Pulse {
         self.in_sync_for = if is_in_sync { self.in_sync_for + elapsed } else { Duration::ZERO };
         let has_recovered = self.in_sync_for >= IN_SYNC_MIN;
         if has_recovered {
-            (self.delay, self.disk_full_for) = (Duration::ZERO, Duration::ZERO);
+            self.delay = Duration::ZERO;
+            self.disk_full_for = Duration::ZERO;
         }
+
+        // Only one question is open at a time.
         if let Some(waited) = &mut self.waiting_for {
             *waited = if has_recovered { Duration::ZERO } else { *waited + elapsed };
             return false;
         }
+
         self.disk_full_for = self.disk_full_for.saturating_sub(elapsed);
         let is_due = std::mem::take(&mut self.is_stream_new) || !is_in_sync;
         self.waiting_for = is_due.then_some(Duration::ZERO);
@@ -88,13 +93,14 @@ impl Pulse {
 
     pub(super) fn handle_answer(&mut self, is_disk_full: bool) {
         let Some(waited) = self.waiting_for.take() else { return };
-        (self.has_answered, self.delay) = (true, waited);
+        self.has_answered = true;
+        self.delay = waited;
         if is_disk_full {
             self.disk_full_for = DISK_FULL_FOR;
         }
     }
 
-    /// False for an earlier release.
+    /// Whether the member has ever answered, which an earlier release does not.
     pub(super) fn has_answered(&self) -> bool {
         self.has_answered
     }

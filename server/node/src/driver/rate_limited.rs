@@ -29,6 +29,7 @@ pub(super) enum Cause {
 #[derive(Debug, Default)]
 pub(super) struct RateLimited(BTreeMap<Cause, Lines>);
 
+/// The recent log lines of one cause.
 #[derive(Debug, Default)]
 struct Lines {
     peers: BTreeMap<String, Line>,
@@ -42,11 +43,25 @@ struct Line {
     suppressed: u64,
 }
 
+impl Lines {
+    /// Forgets the peers whose interval has ended. Their suppressed lines count towards the overflow.
+    fn forget_old(&mut self, now: Instant) {
+        self.peers.retain(|_, line| {
+            let is_recent = now.duration_since(line.last) < INTERVAL;
+            if !is_recent {
+                self.overflow += line.suppressed;
+            }
+            is_recent
+        });
+    }
+}
+
 impl RateLimited {
     /// Unless rate limited, calls `report` with the number of suppressed lines.
     pub(super) fn report(&mut self, cause: Cause, peer: &str, report: impl FnOnce(u64)) {
         let now = Instant::now();
         let lines = self.0.entry(cause).or_default();
+
         if let Some(line) = lines.peers.get_mut(peer) {
             if now.duration_since(line.last) < INTERVAL {
                 line.suppressed += 1;
@@ -55,18 +70,15 @@ impl RateLimited {
             line.last = now;
             return report(std::mem::take(&mut line.suppressed));
         }
+
         if lines.peers.len() >= PEERS_MAX {
-            let Lines { peers, overflow } = lines;
-            peers.retain(|_, line| {
-                let is_recent = now.duration_since(line.last) < INTERVAL;
-                *overflow += if is_recent { 0 } else { line.suppressed };
-                is_recent
-            });
+            lines.forget_old(now);
         }
         if lines.peers.len() >= PEERS_MAX {
             lines.overflow += 1;
             return;
         }
+
         lines.peers.insert(peer.to_owned(), Line { last: now, suppressed: 0 });
         report(std::mem::take(&mut lines.overflow));
     }

@@ -8,13 +8,14 @@ use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 
 const RESERVED_MAX: u64 = 64;
+/// The reserve takes at most this part of the process's limit.
 const LIMIT_DIVISOR: u64 = 8;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Reserve(Arc<Mutex<State>>);
+pub(super) struct Reserve(Arc<Mutex<Descriptors>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct Descriptors {
     held: Vec<File>,
     wanted: usize,
     has_logged: bool,
@@ -24,10 +25,9 @@ impl Reserve {
     pub(super) fn take() -> Self {
         let limit = getrlimit(Resource::Nofile).current;
         let wanted = limit.map_or(RESERVED_MAX, |limit| (limit / LIMIT_DIVISOR).min(RESERVED_MAX));
-        let reserve = Self(Arc::new(Mutex::new(State {
-            wanted: usize::try_from(wanted).unwrap_or_default(),
-            ..State::default()
-        })));
+        let wanted = usize::try_from(wanted).unwrap_or_default();
+
+        let reserve = Self(Arc::new(Mutex::new(Descriptors { wanted, ..Descriptors::default() })));
         reserve.refill();
         reserve
     }
@@ -39,6 +39,7 @@ impl Reserve {
         if !is_exhausted {
             return false;
         }
+
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !std::mem::replace(&mut state.has_logged, true) {
             let limit = getrlimit(Resource::Nofile).current;

@@ -25,7 +25,7 @@ pub(super) struct Resolver<N> {
 
 #[derive(Debug)]
 struct Entry {
-    /// The first is in use.
+    /// What the name resolves to. The first address is in use.
     addresses: Vec<SocketAddr>,
     queried_at: Instant,
 }
@@ -39,21 +39,22 @@ impl<N: Network> Resolver<N> {
         self.bound = bound;
     }
 
-    /// `None` until the first lookup completes.
+    /// Where to send a datagram for `address`. `None` until the first lookup completes.
     pub(super) fn datagram_address(&mut self, address: &Address) -> Option<SocketAddr> {
         if let Ok(numeric) = address.0.parse() {
             return Some(numeric);
         }
+
         let now = Instant::now();
-        let is_stale = |entry: &Entry| now.duration_since(entry.queried_at) > TTL;
         if let Some(entry) = self.names.get_mut(address) {
             let found = entry.addresses.first().copied();
-            if is_stale(entry) {
+            if now.duration_since(entry.queried_at) > TTL {
                 entry.queried_at = now;
                 self.look_up(address.clone());
             }
             return found;
         }
+
         if self.names.len() < NAMES_MAX {
             self.names.insert(address.clone(), Entry { addresses: Vec::new(), queried_at: now });
             self.look_up(address.clone());
@@ -62,18 +63,22 @@ impl<N: Network> Resolver<N> {
     }
 
     fn look_up(&self, address: Address) {
-        let (network, inputs) = (self.network.clone(), self.inputs.clone());
+        let network = self.network.clone();
+        let inputs = self.inputs.clone();
         tokio::spawn(async move {
             let found = network.resolve(&address.0).await.unwrap_or_default();
             let _ = inputs.send(Input::Resolved(address, found)).await;
         });
     }
 
+    /// Takes the result of a lookup. The address in use stays first, and a lookup without a usable address changes
+    /// nothing.
     pub(super) fn resolved(&mut self, address: &Address, found: Vec<SocketAddr>) {
         let Some(entry) = self.names.get_mut(address) else { return };
         let in_use = entry.addresses.first().copied();
         let is_reached = |to: &SocketAddr| self.bound.is_none_or(|bound| reaches(bound, *to));
         let mut reached: Vec<SocketAddr> = found.into_iter().filter(is_reached).take(ADDRESSES_MAX).collect();
+
         if let Some(at) = reached.iter().position(|address| Some(*address) == in_use) {
             reached.rotate_left(at);
         }

@@ -1,4 +1,7 @@
 //! Keeps the engine's seeds equal to what the configured peers [resolve to](crate::discovery).
+//!
+//! A *peer* here is an entry of the setting `peers`, which may name several servers. A *seed* is the address of one
+//! server. An address *leads home* if that server is this one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,7 +22,7 @@ use crate::links::Links;
 use crate::net::BoxedNetwork;
 use crate::websocket::{DialError, Dialer};
 
-/// While this server is alone or joining.
+/// The time between two lookups while this server is alone or joining.
 const LOOKUP_INTERVAL_SHORT: Duration = Duration::from_secs(3);
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
 const LEADS_HOME: &str =
@@ -34,7 +37,7 @@ pub(super) struct Seeds {
     links: Links,
     wall: WallClock,
     pub(super) home: Home,
-    /// Empty without [`Seeds::discover`].
+    /// The configured peers with their seeds. Empty without [`Seeds::discover`].
     peers: BTreeMap<Address, Peer>,
     /// Seeds that the engine knows by a member's advertised address instead.
     aliases: BTreeMap<Address, Address>,
@@ -47,7 +50,7 @@ pub(super) struct Seeds {
     pub(super) leading_home: Vec<Address>,
     /// See [`Home::mismatch`].
     pub(super) mismatch: Option<String>,
-    /// `None` while a lookup runs.
+    /// When to look up the peers next. `None` while a lookup runs.
     look_up_at: Option<Instant>,
 }
 
@@ -55,7 +58,7 @@ pub(super) struct Seeds {
 struct Peer {
     seeds: BTreeSet<Address>,
     /// The size of the largest answer.
-    most: usize,
+    largest_answer: usize,
 }
 
 impl Seeds {
@@ -77,10 +80,12 @@ impl Seeds {
         }
     }
 
-    /// At most [`SEEDS_MAX`]. The peers take turns, so that a large one leaves room for the others.
+    /// The seeds for the engine, at most [`SEEDS_MAX`]. The peers take turns, so that a large one leaves room for the
+    /// others.
     pub(super) fn all(&self) -> Vec<Address> {
         let mut ranked: Vec<_> = self.peers.values().flat_map(|peer| peer.seeds.iter().enumerate()).collect();
         ranked.sort_unstable();
+
         let mut seen = BTreeSet::new();
         ranked
             .into_iter()
@@ -97,27 +102,35 @@ impl Seeds {
 
     /// Begins to look up `peers` regularly.
     pub(super) fn discover(&mut self, peers: &[Address], dialer: Dialer, engine: &ServerEngine) {
-        let unresolved = |peer: &Address| (peer.clone(), Peer { seeds: [peer.clone()].into(), most: 0 });
+        let unresolved = |peer: &Address| (peer.clone(), Peer { seeds: [peer.clone()].into(), largest_answer: 0 });
         self.peers = peers.iter().take(SEEDS_MAX).map(unresolved).collect();
         self.home.advertised.clone_from(&engine.me().record.addresses);
         self.home.dialer = Some(dialer);
         self.look_up_at = Some(Instant::ZERO);
     }
 
-    /// Call every second.
+    /// Updates the reported problems, and starts a lookup if one is due. Call it every second.
     pub(super) fn refresh(&mut self, engine: &mut ServerEngine, resolver: &mut Resolver<BoxedNetwork>, now: Instant) {
-        self.report_solitude(engine);
+        self.report_leading_home(engine);
         self.report_unmet(engine, now);
         self.settle_problems(engine);
-        if self.look_up_at.take_if(|at| *at <= now).is_none() {
-            return;
+
+        if self.look_up_at.take_if(|at| *at <= now).is_some() {
+            self.settle_aliases(engine, resolver, now);
+            self.start_lookup(engine);
         }
-        self.settle_aliases(engine, resolver, now);
+    }
+
+    /// Looks up all peers on a task, which ends with [`Input::LookedUp`].
+    fn start_lookup(&mut self, engine: &ServerEngine) {
         let advertised = engine.members().flat_map(|member| member.record.addresses.clone());
         self.home.member_urls =
             advertised.filter(|address| !address.takes_datagrams() && self.peers.contains_key(address)).collect();
-        let (home, peers) = (self.home.clone(), self.peers.keys().cloned().collect::<Vec<_>>());
-        let (network, inputs) = (self.network.clone(), self.inputs.clone());
+
+        let home = self.home.clone();
+        let peers: Vec<Address> = self.peers.keys().cloned().collect();
+        let network = self.network.clone();
+        let inputs = self.inputs.clone();
         tokio::spawn(async move {
             // A failed lookup changes nothing.
             join_all(peers.iter().map(|peer| look_up(&home, &network, peer, &inputs))).await;
@@ -130,7 +143,10 @@ impl Seeds {
     pub(super) fn look_up_first(&self, address: &Address) -> impl Future<Output = Result<(), StreamError>> + use<> {
         let is_name = self.peers.contains_key(address) && address.0.parse::<std::net::SocketAddr>().is_err();
         let home = is_name.then(|| self.home.clone());
-        let (network, inputs, address) = (self.network.clone(), self.inputs.clone(), address.clone());
+        let network = self.network.clone();
+        let inputs = self.inputs.clone();
+        let address = address.clone();
+
         async move {
             let Some(home) = home else { return Ok(()) };
             Box::pin(look_up(&home, &network, &address, &inputs)).await.map_err(StreamError::Connect)?;
@@ -145,14 +161,17 @@ impl Seeds {
         engine: &mut ServerEngine,
         now: Instant,
     ) {
-        let (before, is_joining) = (self.all(), engine.is_joining());
+        let before = self.all();
+        let is_joining = engine.is_joining();
         let Some(known) = self.peers.get_mut(peer) else { return };
         // A member's own URL names one server, so no other can hide behind an address that the answer omits.
         known.handle_answer(seeds, is_joining && !self.home.member_urls.contains(peer));
+
         let after = self.all();
         if after == before {
             return;
         }
+
         tracing::info!(%peer, seeds = super::listed(&after), "a peer resolves to other addresses");
         for gone in before.iter().filter(|seed| !after.contains(seed)) {
             self.reached_self.remove(gone);
@@ -162,9 +181,12 @@ impl Seeds {
     }
 
     pub(super) fn handle_looked_up(&mut self, mismatch: Option<String>, engine: &ServerEngine, now: Instant) {
-        if let Some(mismatch) = mismatch.as_ref().filter(|_| mismatch != self.mismatch) {
+        if mismatch != self.mismatch
+            && let Some(mismatch) = &mismatch
+        {
             tracing::warn!("{mismatch}, unless something forwards the connections");
         }
+
         let is_urgent = engine.streams() == 0 || engine.is_joining();
         self.look_up_at = Some(now + if is_urgent { LOOKUP_INTERVAL_SHORT } else { LOOKUP_INTERVAL });
         self.mismatch = mismatch;
@@ -178,7 +200,7 @@ impl Seeds {
         } else {
             self.reached_self.remove(&address);
         }
-        self.report_solitude(engine);
+        self.report_leading_home(engine);
     }
 
     /// Reports a [harmless](Self::is_harmless) failure.
@@ -193,31 +215,27 @@ impl Seeds {
         if !matches!(error, StreamError::Connect(_) | StreamError::Dial(DialError::Connect(_))) {
             return false;
         }
+
         // A NAT without hairpinning keeps a server from reaching itself.
         let is_own = self.home.advertised.contains(address);
         let is_replaced = self.peers.contains_key(address) && !self.contains(address);
-        let is_advertised_by_another = || {
-            let mut others = engine.members().filter(|member| member.record.node != engine.me().record.node);
-            others.any(|member| member.record.addresses.contains(address))
-        };
-        (is_own || is_replaced) && !is_advertised_by_another()
+        if !is_own && !is_replaced {
+            return false;
+        }
+
+        let mut others = engine.members().filter(|member| member.record.node != engine.me().record.node);
+        !others.any(|member| member.record.addresses.contains(address))
     }
 
     /// A server whose peers all lead back to it has no failing connection, but no cluster either.
-    fn report_solitude(&mut self, engine: &ServerEngine) {
-        let Seeds { home, peers, reached_self, unanswered, .. } = &*self;
-        let is_home = |seed: &Address| home.advertised.contains(seed) || reached_self.contains(seed);
-        let is_alone = peers.values().flat_map(|peer| &peer.seeds).all(is_home) && engine.members().nth(1).is_none();
-        let name = &engine.me().record.name;
-        // An `advertise_addr` that does not answer may have been copied from another server's file.
-        let is_unproven = |peer: &Address| !home.advertised.contains(peer) || unanswered.contains(peer);
-        let may_name_others = |peer: &&Address| is_unproven(peer) && !discovery::names_this_machine(peer, name);
-        let found: Vec<Address> = peers.keys().filter(|_| is_alone).filter(may_name_others).cloned().collect();
+    fn report_leading_home(&mut self, engine: &ServerEngine) {
+        let found = self.peers_leading_home(engine);
         for peer in self.leading_home.iter().filter(|peer| !found.contains(peer)) {
             self.links.forget(&peer.0);
         }
+
         for peer in &found {
-            let why = if unanswered.contains(peer) { OWN_UNANSWERED } else { LEADS_HOME };
+            let why = if self.unanswered.contains(peer) { OWN_UNANSWERED } else { LEADS_HOME };
             if !self.leading_home.contains(peer) {
                 tracing::warn!(%peer, "no configured peer was met: {why}");
             }
@@ -226,25 +244,46 @@ impl Seeds {
         self.leading_home = found;
     }
 
+    /// The peers that were probably meant to name other servers, if this server is alone and all seeds lead home.
+    fn peers_leading_home(&self, engine: &ServerEngine) -> Vec<Address> {
+        let mut seeds = self.peers.values().flat_map(|peer| &peer.seeds);
+        let all_lead_home = seeds.all(|seed| self.home.advertised.contains(seed) || self.reached_self.contains(seed));
+        if !all_lead_home || engine.members().nth(1).is_some() {
+            return Vec::new();
+        }
+
+        let name = &engine.me().record.name;
+        self.peers.keys().filter(|peer| !self.clearly_names_this_server(peer, name)).cloned().collect()
+    }
+
+    fn clearly_names_this_server(&self, peer: &Address, name: &str) -> bool {
+        // An `advertise_addr` that does not answer may have been copied from another server's file.
+        let is_own_address = self.home.advertised.contains(peer) && !self.unanswered.contains(peer);
+        is_own_address || discovery::names_this_machine(peer, name)
+    }
+
     /// A server that has met no member misses none, so the other metrics look healthy.
     fn report_unmet(&mut self, engine: &ServerEngine, now: Instant) {
         let unmet = unmet_seeds(engine, now);
         self.links.set_unmet_peers(unmet.len() + self.leading_home.len());
+
         let is_overdue = !unmet.is_empty() && now.since(Instant::ZERO) >= UNMET_WARNING_AFTER;
         if is_overdue && !std::mem::replace(&mut self.has_warned_of_unmet, true) {
-            let (unmet, hint) = (super::listed(&unmet), "run `knot netcheck`");
+            let unmet = super::listed(&unmet);
+            let hint = "run `knot netcheck`";
             tracing::warn!(unmet, hint, "this server has not met most of its configured peers");
         }
     }
 
-    /// A member may connect from its side. An earlier error must not come back when that stream ends.
+    /// Resolves the problems of addresses whose member has connected from its side. Otherwise the earlier error would
+    /// come back when that stream ends.
     fn settle_problems(&self, engine: &ServerEngine) {
-        let (links, wall) = (&self.links, (self.wall)());
-        for problem in links.problems(wall) {
+        let wall = (self.wall)();
+        for problem in self.links.problems(wall) {
             let address = Address::from(problem.address.as_str());
-            let mut members = engine.members();
-            if members.any(|it| it.record.addresses.contains(&address) && engine.is_direct_to(it.record.node)) {
-                links.resolve(&problem.address, wall);
+            let mut owners = engine.members().filter(|member| member.record.addresses.contains(&address));
+            if owners.any(|member| engine.is_direct_to(member.record.node)) {
+                self.links.resolve(&problem.address, wall);
             }
         }
     }
@@ -252,18 +291,16 @@ impl Seeds {
     /// Finds the numeric and pinned seeds whose server has since connected under its advertised name. Their errors
     /// are over, and they count as met, although this server has never reached them itself.
     fn settle_aliases(&mut self, engine: &mut ServerEngine, resolver: &mut Resolver<BoxedNetwork>, now: Instant) {
-        let (before, unmet, old) = (self.all(), unmet_seeds(engine, now), std::mem::take(&mut self.aliases));
-        let mut addresses = Vec::new();
-        for member in engine.members() {
-            let is_connected = engine.is_direct_to(member.record.node);
-            let is_wanted = |address: &&Address| is_connected || old.values().any(|known| known == *address);
-            addresses.extend(member.record.addresses.iter().filter(is_wanted).cloned());
-        }
-        for address in addresses {
+        let before = self.all();
+        let unmet = unmet_seeds(engine, now);
+        let old = std::mem::take(&mut self.aliases);
+
+        for address in alias_targets(engine, &old) {
             let Ok(endpoint) = address.0.parse::<Endpoint>() else { continue };
             let Some(at) = resolver.datagram_address(&endpoint.host().to_string().as_str().into()) else {
                 continue;
             };
+
             let seeds = self.peers.values().flat_map(|peer| &peer.seeds);
             for seed in seeds.filter(|seed| **seed != address && discovery::is_alias(seed, &endpoint, at)) {
                 self.links.forget(&seed.0);
@@ -272,6 +309,7 @@ impl Seeds {
                 }
             }
         }
+
         let after = self.all();
         if after != before {
             engine.join(after, now);
@@ -280,14 +318,31 @@ impl Seeds {
 }
 
 fn unmet_seeds(engine: &ServerEngine, now: Instant) -> Vec<Address> {
-    engine.is_joining().then(|| engine.history_status(now).unmet_seeds).flatten().unwrap_or_default()
+    if !engine.is_joining() {
+        return Vec::new();
+    }
+    engine.history_status(now).unmet_seeds.unwrap_or_default()
+}
+
+/// The advertised addresses that a seed may stand for: those of connected members, and those that have an alias.
+fn alias_targets(engine: &ServerEngine, aliases: &BTreeMap<Address, Address>) -> Vec<Address> {
+    let mut targets = Vec::new();
+    for member in engine.members() {
+        let is_connected = engine.is_direct_to(member.record.node);
+        for address in &member.record.addresses {
+            if is_connected || aliases.values().any(|known| known == address) {
+                targets.push(address.clone());
+            }
+        }
+    }
+    targets
 }
 
 impl Peer {
     /// DNS often omits servers that are down. A joining server keeps waiting for them, since they may hold the data.
     fn handle_answer(&mut self, mut seeds: BTreeSet<Address>, is_joining: bool) {
-        self.most = self.most.max(seeds.len());
-        if is_joining && seeds.len() < self.most {
+        self.largest_answer = self.largest_answer.max(seeds.len());
+        if is_joining && seeds.len() < self.largest_answer {
             let room = SEEDS_MAX.saturating_sub(seeds.len());
             let omitted: Vec<Address> = self.seeds.difference(&seeds).take(room).cloned().collect();
             seeds.extend(omitted);
@@ -317,7 +372,7 @@ mod tests {
 
     #[test]
     fn a_joining_server_keeps_the_addresses_that_a_shorter_answer_omits() {
-        let mut peer = Peer { seeds: set("name"), most: 0 };
+        let mut peer = Peer { seeds: set("name"), largest_answer: 0 };
         for (answer, is_joining, seeds) in
             [("a b c", true, "a b c"), ("a", true, "a b c"), ("a b d", true, "a b d"), ("a", false, "a")]
         {
@@ -329,7 +384,8 @@ mod tests {
     #[test]
     fn a_large_name_leaves_room_for_other_peers() {
         let many = (0..SEEDS_MAX).map(|number| Address::from(format!("a{number}").as_str())).collect();
-        let peers = [("a", many), ("z", set("z"))].map(|(name, seeds)| (name.into(), Peer { seeds, most: 0 }));
+        let peers =
+            [("a", many), ("z", set("z"))].map(|(name, seeds)| (name.into(), Peer { seeds, largest_answer: 0 }));
         let wall = Arc::new(|| Wall(0));
         let seeds = Seeds::new(BoxedNetwork::new(OsNetwork), mpsc::channel(1).0, Links::default(), wall);
         let all = Seeds { peers: peers.into(), ..seeds }.all();

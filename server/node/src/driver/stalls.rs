@@ -55,14 +55,14 @@ const YOUNG_FOR: Duration = Duration::from_secs(60);
 const REDIAL_AGE: Duration = Duration::from_secs(8);
 /// A server behind a NAT may be unable to dial, and each attempt costs it the stream.
 const REDIAL_INTERVAL: Duration = Duration::from_secs(60);
-/// Enough to connect and shake hands.
+/// How long a replaced stream stays open. That is enough to connect and shake hands.
 const ABANDONED_FOR: Duration = Duration::from_secs(5);
-/// More than comparisons and pings send within a second.
+/// This many bytes in a sample count as data. Comparisons and pings send fewer.
 const DATA_BYTES_MIN: u64 = 4 << 10;
 /// Up to this size, every member has a stream to every other.
 const FULL_MESH_MAX: usize = 32;
 
-/// Has at most one entry for each member that is live or has just had a stream.
+/// Watches the members. It has at most one entry for each that is live or has just had a stream.
 pub(super) struct Stalls {
     links: Links,
     wall: WallClock,
@@ -72,15 +72,18 @@ pub(super) struct Stalls {
     sampled_at: Instant,
 }
 
+/// The progress of replication with one member, and the remedies in use.
 #[derive(Debug)]
 struct Progress {
-    /// Since the data was last equal or moving.
+    /// The time since the data was last equal or moving.
     still_for: Duration,
     /// The latest stream, which may have ended.
     stream: Option<Stream>,
     is_stalled: bool,
     small_segments_until: Instant,
+    /// Until when the pair avoids its direct route.
     detour_until: Option<Instant>,
+    /// The earliest time for the next search for a circuit.
     search_at: Instant,
     redial_at: Instant,
     /// A stream that stays open until then, so that the member does not dial again before this server has.
@@ -106,12 +109,33 @@ struct Stream {
     is_retry: bool,
 }
 
+/// What one second has shown about a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sample {
     InSync,
     Moving,
+    /// The roots differ or are unknown, and no data has moved.
     Still,
     Suspected,
+}
+
+/// A member's active session.
+#[derive(Clone, Copy)]
+struct ActiveSession {
+    session: SessionId,
+    is_direct: bool,
+}
+
+/// One pass over the members. Its actions wait until the end, because they can close sessions.
+struct Pass {
+    /// The time since the previous pass.
+    elapsed: Duration,
+    /// Whether this server has stored an update in that time.
+    has_stored: bool,
+    /// Whether the cluster is so large that a member may have no stream to this server.
+    is_partial_mesh: bool,
+    pulses: Vec<(SessionId, Bytes)>,
+    redials: Vec<(NodeId, SessionId)>,
 }
 
 impl Progress {
@@ -132,41 +156,70 @@ impl Progress {
         }
     }
 
-    /// `open` is the member's session, and whether that is direct.
-    fn handle_sample(&mut self, sample: Sample, open: Option<(SessionId, bool)>, elapsed: Duration, now: Instant) {
+    fn handle_sample(&mut self, sample: Sample, active: Option<ActiveSession>, elapsed: Duration, now: Instant) {
         self.detour_until.take_if(|until| *until <= now);
-        if let Some((session, is_direct)) = open.filter(|open| self.stream.is_none_or(|known| known.session != open.0))
-        {
-            let (follows_stall, is_retry) = (now < self.small_segments_until, self.stream.is_some());
-            self.stream = Some(Stream { session, is_direct, since: now, follows_stall, is_retry });
-            self.pulse.handle_new_stream();
-        }
         self.abandoned.take_if(|(_, until)| *until <= now);
-        self.differs_since = self.differs_since.or(Some(now)).filter(|_| sample != Sample::InSync);
-        let age = self.stream.filter(|_| open.is_some()).map(|stream| now.since(stream.since));
-        let is_proven = age >= Some(if self.is_stalled { PROVEN_AFTER } else { SETTLED_AFTER });
-        if sample == Sample::InSync || sample == Sample::Moving && is_proven {
-            (self.still_for, self.is_stalled) = (Duration::ZERO, false);
-            if let Some(stream) = self.stream.as_mut().filter(|_| is_proven) {
+        self.differs_since = if sample == Sample::InSync { None } else { self.differs_since.or(Some(now)) };
+
+        // A young stream can seem to move data, so only one that has lasted proves progress.
+        let age = match active {
+            Some(active) => self.track_stream(active, now),
+            None => Duration::ZERO,
+        };
+        let proven_after = if self.is_stalled { PROVEN_AFTER } else { SETTLED_AFTER };
+        let is_proven = age >= proven_after;
+        if sample == Sample::InSync || (sample == Sample::Moving && is_proven) {
+            self.still_for = Duration::ZERO;
+            self.is_stalled = false;
+            if is_proven && let Some(stream) = &mut self.stream {
                 stream.is_retry = false;
             }
             return;
         }
-        if sample == Sample::Suspected && !self.is_reconnecting(now) || self.pulse.is_disk_full() {
+
+        // The remedies help with neither a partition nor a full disk.
+        let may_be_partitioned = sample == Sample::Suspected && !self.is_reconnecting(now);
+        if may_be_partitioned || self.pulse.is_disk_full() {
             return;
         }
+
         self.still_for += elapsed;
         if self.still_for >= STALLED_AFTER {
             self.stall(now);
         }
-        if sample == Sample::Moving {
-            return;
+        if sample != Sample::Moving
+            && let Some(active) = active
+        {
+            self.review_route(active, age, now);
         }
-        match open {
-            Some((_, true)) if self.still_for >= 2 * STALLED_AFTER => self.begin_detour(now),
+    }
+
+    /// Records the session if it is new, and returns its age.
+    fn track_stream(&mut self, active: ActiveSession, now: Instant) -> Duration {
+        if let Some(known) = self.stream
+            && known.session == active.session
+        {
+            return now.since(known.since);
+        }
+
+        self.stream = Some(Stream {
+            session: active.session,
+            is_direct: active.is_direct,
+            since: now,
+            follows_stall: now < self.small_segments_until,
+            is_retry: self.stream.is_some(),
+        });
+        self.pulse.handle_new_stream();
+        Duration::ZERO
+    }
+
+    /// Begins or ends a detour while no data moves on a session of this `age`.
+    fn review_route(&mut self, active: ActiveSession, age: Duration, now: Instant) {
+        if active.is_direct && self.still_for >= 2 * STALLED_AFTER {
+            self.begin_detour(now);
+        } else if !active.is_direct && self.is_stalled && age >= PROVEN_AFTER {
             // The circuit is no better.
-            Some((_, false)) if self.is_stalled && age >= Some(PROVEN_AFTER) => self.detour_until = None,
-            Some(_) | None => {}
+            self.detour_until = None;
         }
     }
 
@@ -182,23 +235,29 @@ impl Progress {
     }
 
     fn reason(&self) -> Option<StallReason> {
-        let reasons = [
-            (self.pulse.is_disk_full(), StallReason::DiskFull),
-            (self.is_stalled, StallReason::NoProgress),
-            (self.pulse.has_backlog(), StallReason::Backlog),
-        ];
-        reasons.into_iter().find_map(|(holds, reason)| holds.then_some(reason))
+        if self.pulse.is_disk_full() {
+            Some(StallReason::DiskFull)
+        } else if self.is_stalled {
+            Some(StallReason::NoProgress)
+        } else if self.pulse.has_backlog() {
+            Some(StallReason::Backlog)
+        } else {
+            None
+        }
     }
 
     /// The stream to replace with one of this server's own. Only the end that dials chooses the segment size, and an
     /// earlier release never chooses small ones.
     fn take_redial(&mut self, now: Instant) -> Option<SessionId> {
+        let stream = self.stream?;
         // Incoming streams have odd ids.
-        let is_replaceable = |stream: &Stream| {
-            stream.is_direct && !stream.session.0.is_multiple_of(2) && now.since(stream.since) >= REDIAL_AGE
-        };
+        let is_incoming = !stream.session.0.is_multiple_of(2);
+        let is_replaceable = stream.is_direct && is_incoming && now.since(stream.since) >= REDIAL_AGE;
         let is_due = self.is_stalled && !self.pulse.has_answered() && self.redial_at <= now;
-        let stream = self.stream.filter(is_replaceable).filter(|_| is_due)?;
+        if !is_replaceable || !is_due {
+            return None;
+        }
+
         self.redial_at = now + REDIAL_INTERVAL;
         Some(stream.session)
     }
@@ -208,7 +267,8 @@ impl Progress {
     }
 
     fn stall(&mut self, now: Instant) {
-        (self.is_stalled, self.small_segments_until) = (true, now + SMALL_SEGMENTS_FOR);
+        self.is_stalled = true;
+        self.small_segments_until = now + SMALL_SEGMENTS_FOR;
     }
 
     fn begin_detour(&mut self, now: Instant) {
@@ -221,54 +281,106 @@ impl Stalls {
         Self { links, wall, members: BTreeMap::new(), sequence: 0, sampled_at: Instant::ZERO }
     }
 
-    /// Call every second.
+    /// Samples every member, applies the remedies and publishes the stalls. Call it every second.
     pub(super) fn sample(&mut self, engine: &mut ServerEngine, streams: &mut PeerStreams, now: Instant) {
-        let elapsed = now.since(std::mem::replace(&mut self.sampled_at, now)).min(SAMPLE_GAP_MAX);
-        let me = engine.me().record.node;
-        let has_stored = std::mem::replace(&mut self.sequence, engine.sequence()) != engine.sequence();
-        let is_watched = |node: NodeId| node != me && !engine.evicted().contains(&node) && !engine.has_left();
-        let is_reconnecting = |node: NodeId| {
-            let progress = self.members.get(&node);
-            progress.is_some_and(|progress| progress.is_reconnecting(now) || engine.stream_to(node).is_some())
+        let watched = self.watched_members(engine, now);
+        let mut pass = Pass {
+            elapsed: now.since(self.sampled_at).min(SAMPLE_GAP_MAX),
+            has_stored: self.sequence != engine.sequence(),
+            is_partial_mesh: watched.len() >= FULL_MESH_MAX,
+            pulses: Vec::new(),
+            redials: Vec::new(),
         };
-        let live = engine.members().filter(|member| {
-            member.status <= Status::Suspect || member.status == Status::Failed && is_reconnecting(member.record.node)
-        });
-        let live: BTreeSet<NodeId> = live.map(|member| member.record.node).filter(|node| is_watched(*node)).collect();
-        let gone: Vec<NodeId> = self.members.keys().filter(|node| !live.contains(node)).copied().collect();
-        let (mut pulses, mut redials) = (Vec::new(), Vec::new());
-        for &node in &live {
-            let session = engine.stream_to(node);
-            let traffic = session.and_then(|session| streams.get_mut(session)).map(StreamHandle::take_traffic);
-            let (sent, received) = traffic.unwrap_or_default();
-            let progress = self.members.entry(node).or_insert_with(|| Progress::new(now));
-            let is_receiving = std::mem::take(&mut progress.is_receiving);
-            let has_sign_of_progress = std::mem::take(&mut progress.has_sign_of_progress);
-            pulses.extend(session.filter(|_| is_receiving).map(|session| (session, pulse::ARRIVING)));
-            let sample = match engine.in_sync_with(node) {
-                _ if !is_alive(engine, node) => Sample::Suspected,
-                Some(InSync::Yes) => Sample::InSync,
-                None if live.len() >= FULL_MESH_MAX => Sample::InSync,
-                _ if is_receiving || has_sign_of_progress => Sample::Moving,
-                _ if received > 0 && (has_stored || sent.max(received) >= DATA_BYTES_MIN) => Sample::Moving,
-                Some(InSync::No { .. }) | None => Sample::Still,
-            };
-            let open = session.map(|session| (session, engine.is_direct_to(node)));
-            progress.handle_sample(sample, open, elapsed, now);
-            let Some(session) = session.filter(|_| sample != Sample::Suspected) else { continue };
-            if progress.pulse.handle_tick(sample == Sample::InSync, elapsed) {
-                pulses.push((session, pulse::QUESTION));
-            }
-            if sample == Sample::Still && progress.take_redial(now) == Some(session) {
-                redials.push((node, session));
-            }
+        self.sampled_at = now;
+        self.sequence = engine.sequence();
+
+        for &node in &watched {
+            self.sample_member(node, &mut pass, engine, streams, now);
         }
-        pulses.into_iter().for_each(|(session, frame)| streams.send(session, frame, engine, now));
-        redials.into_iter().for_each(|(node, session)| self.redial(node, session, engine, streams, now));
+        for (session, frame) in pass.pulses {
+            streams.send(session, frame, engine, now);
+        }
+        for (node, session) in pass.redials {
+            self.redial(node, session, engine, streams, now);
+        }
+
+        let gone: Vec<NodeId> = self.members.keys().filter(|node| !watched.contains(node)).copied().collect();
         for node in gone {
             self.members.remove(&node);
             engine.allow_direct_route(node, now);
         }
+
+        self.apply_detours(engine, now);
+        self.publish(engine);
+    }
+
+    /// The other members that are live, or that count as failed although they keep accepting streams.
+    fn watched_members(&self, engine: &ServerEngine, now: Instant) -> BTreeSet<NodeId> {
+        let mut watched = BTreeSet::new();
+        if engine.has_left() {
+            return watched;
+        }
+
+        for member in engine.members() {
+            let node = member.record.node;
+            if node == engine.me().record.node || engine.evicted().contains(&node) {
+                continue;
+            }
+            let is_live = member.status <= Status::Suspect;
+            if is_live || (member.status == Status::Failed && self.accepts_streams(node, engine, now)) {
+                watched.insert(node);
+            }
+        }
+        watched
+    }
+
+    fn accepts_streams(&self, node: NodeId, engine: &ServerEngine, now: Instant) -> bool {
+        let Some(progress) = self.members.get(&node) else { return false };
+        progress.is_reconnecting(now) || engine.stream_to(node).is_some()
+    }
+
+    fn sample_member(
+        &mut self,
+        node: NodeId,
+        pass: &mut Pass,
+        engine: &ServerEngine,
+        streams: &mut PeerStreams,
+        now: Instant,
+    ) {
+        let session = engine.stream_to(node);
+        let traffic = session.and_then(|session| streams.get_mut(session)).map(StreamHandle::take_traffic);
+        let (sent, received) = traffic.unwrap_or_default();
+        let has_carried_data = received > 0 && (pass.has_stored || sent.max(received) >= DATA_BYTES_MIN);
+
+        let progress = self.members.entry(node).or_insert_with(|| Progress::new(now));
+        let is_receiving = std::mem::take(&mut progress.is_receiving);
+        let has_sign_of_progress = std::mem::take(&mut progress.has_sign_of_progress);
+        let sample = match engine.in_sync_with(node) {
+            _ if !is_alive(engine, node) => Sample::Suspected,
+            Some(InSync::Yes) => Sample::InSync,
+            // In a partial mesh, most members never report their roots to this server.
+            None if pass.is_partial_mesh => Sample::InSync,
+            _ if is_receiving || has_sign_of_progress || has_carried_data => Sample::Moving,
+            Some(InSync::No { .. }) | None => Sample::Still,
+        };
+
+        let active = session.map(|session| ActiveSession { session, is_direct: engine.is_direct_to(node) });
+        progress.handle_sample(sample, active, pass.elapsed, now);
+
+        let Some(session) = session else { return };
+        if is_receiving {
+            pass.pulses.push((session, pulse::ARRIVING));
+        }
+        if sample != Sample::Suspected && progress.pulse.handle_tick(sample == Sample::InSync, pass.elapsed) {
+            pass.pulses.push((session, pulse::QUESTION));
+        }
+        if sample == Sample::Still && progress.take_redial(now) == Some(session) {
+            pass.redials.push((node, session));
+        }
+    }
+
+    /// Tells the engine which direct routes to avoid.
+    fn apply_detours(&mut self, engine: &mut ServerEngine, now: Instant) {
         for (node, progress) in &mut self.members {
             if progress.detour_until.is_none() {
                 engine.allow_direct_route(*node, now);
@@ -277,7 +389,6 @@ impl Stalls {
                 engine.avoid_direct_route(*node, now);
             }
         }
-        self.publish(engine);
     }
 
     /// Call when an established stream ends.
@@ -291,14 +402,15 @@ impl Stalls {
     ) {
         let has_timed_out = matches!(error, StreamError::Stalled | StreamError::WriteStalled)
             || matches!(error, StreamError::Io(error) if error.kind() == ErrorKind::TimedOut);
-        let is_news = has_timed_out && is_alive(engine, peer) && engine.stream_to(peer) == Some(session);
-        if let Some(progress) = self.members.get_mut(&peer).filter(|_| is_news) {
+        let shows_stall = has_timed_out && is_alive(engine, peer) && engine.stream_to(peer) == Some(session);
+        if shows_stall && let Some(progress) = self.members.get_mut(&peer) {
             progress.handle_stream_timeout(now);
             self.publish(engine);
         }
     }
 
-    /// Call after the engine has learnt of a handshake.
+    /// If the session is the circuit of a detour, asks the peer to switch to it. Call it after the engine has learnt of
+    /// a handshake.
     pub(super) fn offer_detour(
         &self,
         session: SessionId,
@@ -352,7 +464,7 @@ impl Stalls {
         self.members.get_mut(&streams.peer(session)?)
     }
 
-    /// The engine dials at once when it loses a stream.
+    /// Reports a stream to the engine as lost, upon which the engine dials at once.
     fn redial(
         &mut self,
         node: NodeId,
@@ -396,24 +508,30 @@ impl Stalls {
         })
     }
 
+    /// Replaces the stalls that the API shows, and logs those that have begun or ended.
     fn publish(&self, engine: &ServerEngine) {
-        let (before, wall) = (self.published(), (self.wall)());
-        let stall = |(node, progress): (&NodeId, &Progress)| {
-            let reason = progress.reason()?;
-            let (record, _) = engine.record_and_status(node).filter(|(_, status)| *status <= Status::Suspect)?;
-            let known = before.iter().find(|known| known.node == *node);
+        let before = self.published();
+        let wall = (self.wall)();
+
+        let mut after = Vec::new();
+        for (&node, progress) in &self.members {
+            let Some(reason) = progress.reason() else { continue };
+            let Some((record, Status::Alive | Status::Suspect)) = engine.record_and_status(&node) else { continue };
+
+            let known = before.iter().find(|known| known.node == node);
             let name = record.name.clone();
             if known.is_none_or(|known| known.reason != reason) {
                 let hint = format!("run `knot netcheck {name}`");
                 tracing::warn!(name, hint, "replication with a live member is stalled: {}", explanation(reason));
             }
             let since = known.map_or(wall, |known| known.since);
-            Some(Stall { node: *node, name, since, reason, differs_since: progress.differs_since })
-        };
-        let after: Vec<Stall> = self.members.iter().filter_map(stall).collect();
-        let has_resumed = |known: &&Stall| self.members.get(&known.node).is_some_and(|it| it.reason().is_none());
-        for over in before.iter().filter(has_resumed) {
-            tracing::info!(name = over.name, "replication has resumed");
+            after.push(Stall { node, name, since, reason, differs_since: progress.differs_since });
+        }
+
+        for stall in &before {
+            if self.members.get(&stall.node).is_some_and(|progress| progress.reason().is_none()) {
+                tracing::info!(name = stall.name, "replication has resumed");
+            }
         }
         self.links.set_stalls(after);
     }
@@ -459,7 +577,7 @@ mod tests {
                 now = now + Duration::from_secs(1);
                 progress.handle_sample(
                     sample,
-                    Some((SessionId(session), session < CIRCUIT)),
+                    Some(ActiveSession { session: SessionId(session), is_direct: session < CIRCUIT }),
                     Duration::from_secs(1),
                     now,
                 );

@@ -1,4 +1,8 @@
 //! A peer stream: the handshake, then frames in both directions.
+//!
+//! Each stream has a task, which calls [`run`]. The driver queues frames through the [`StreamHandle`], and the task
+//! takes them from the [`Outbox`] and *seals* them: its [`Session`] encrypts them into *segments*. What the task
+//! receives goes to the driver as an [`Input`].
 
 #[cfg(test)]
 mod tests;
@@ -32,7 +36,7 @@ use crate::websocket::DialError;
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A longer send queue closes the stream. The engine bounds most of the bytes.
 pub(super) const FRAMES_MAX: usize = 16_384;
-/// Enough for the largest segment at 20 kbit/s.
+/// The time in which a segment must arrive once it has begun. It is enough for the largest one at 20 kbit/s.
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// While a frame takes longer than this to arrive, the engine hears that the stream is alive.
 const PARTIAL_REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -53,17 +57,17 @@ pub(super) const QUEUED_MAX: usize = 64 << 20;
 /// Reading pauses while this many bytes wait for the driver.
 const UNHANDLED_MAX: u32 = 4 << 20;
 
-/// Dropping the handle closes the stream.
+/// The driver's end of a stream. Dropping it closes the stream.
 #[derive(Debug)]
 pub(super) struct StreamHandle {
     frames: mpsc::Sender<Bytes>,
     queued: Arc<AtomicUsize>,
-    /// Set by the handshake.
+    /// The cluster key that the handshake has used.
     pub(super) key: Option<KeyId>,
     pub(super) pipe: Pipe,
     /// The dialed address, or the remote host.
     pub(super) address: String,
-    /// Set once authenticated.
+    /// The peer, once it is authenticated.
     pub(super) peer: Option<NodeId>,
     /// The run of the peer, and when it was authenticated.
     pub(super) opened: Option<(Boot, knot_engine::Instant)>,
@@ -73,6 +77,7 @@ pub(super) struct StreamHandle {
     pub(super) sent_bytes: u64,
     pub(super) received_bytes: u64,
     pub(super) line: Line,
+    /// A message on it asks the task to flush and close. Dropping it closes at once.
     open: oneshot::Sender<()>,
 }
 
@@ -83,25 +88,23 @@ impl StreamHandle {
         let queued = Arc::new(AtomicUsize::new(0));
         let drained_from = DRAINED_FROM.min(peer_queue_bytes);
         let (line, tunnels) = Line::new();
-        let outbox = Outbox { frames: waiting, queued: queued.clone(), high: 0, drained_from, closed, tunnels };
-        let (key, peer, has_digests, sent_bytes, received_bytes) = (None, None, false, 0, 0);
-        (
-            Self {
-                frames,
-                queued,
-                key,
-                pipe,
-                address,
-                peer,
-                opened: None,
-                has_digests,
-                sent_bytes,
-                received_bytes,
-                line,
-                open,
-            },
-            outbox,
-        )
+        let outbox = Outbox { frames: waiting, queued: queued.clone(), peak_bytes: 0, drained_from, closed, tunnels };
+
+        let handle = Self {
+            frames,
+            queued,
+            key: None,
+            pipe,
+            address,
+            peer: None,
+            opened: None,
+            has_digests: false,
+            sent_bytes: 0,
+            received_bytes: 0,
+            line,
+            open,
+        };
+        (handle, outbox)
     }
 
     /// The bytes sent and received since the last call.
@@ -113,7 +116,12 @@ impl StreamHandle {
     pub(super) fn send(&self, frame: Bytes) -> Option<usize> {
         let len = frame.len();
         let queued = self.queued.fetch_add(len, Ordering::Relaxed) + len;
-        (queued <= QUEUED_MAX && self.frames.try_send(frame).is_ok()).then_some(queued)
+        if queued > QUEUED_MAX {
+            return None;
+        }
+
+        self.frames.try_send(frame).ok()?;
+        Some(queued)
     }
 
     /// Flushes for up to [`FINISH_TIMEOUT`], then closes.
@@ -122,11 +130,14 @@ impl StreamHandle {
     }
 }
 
+/// The task's end of a [`StreamHandle`].
 #[derive(Debug)]
 pub(super) struct Outbox {
     frames: mpsc::Receiver<Bytes>,
     queued: Arc<AtomicUsize>,
-    high: usize,
+    /// The most bytes that were queued since the engine last heard that the queue is empty.
+    peak_bytes: usize,
+    /// The engine hears of an empty queue only after a peak of this size.
     drained_from: usize,
     closed: oneshot::Receiver<()>,
     tunnels: LineEnd,
@@ -168,6 +179,7 @@ pub(super) enum StreamError {
 }
 
 impl StreamError {
+    /// The reason to report to the engine, whose failure detection depends on it.
     pub(super) fn closed(&self) -> Closed {
         match self {
             Self::Connect(error) if error.kind() == io::ErrorKind::ConnectionRefused => Closed::Refused,
@@ -223,9 +235,10 @@ where
         unflushed: false,
         unfinished: None,
         partial_since: None,
-        blocked: None,
+        write_deadline: None,
         key_since: Instant::now(),
     };
+
     let running = async {
         match timeout_at(deadline, connection.handshake()).await {
             Ok(Ok(())) => {}
@@ -238,6 +251,7 @@ where
     AssertUnwindSafe(running).catch_unwind().await.unwrap_or(StreamError::Panicked)
 }
 
+/// What a stream's task can wait for.
 #[derive(Clone, Copy, Debug)]
 enum Operation {
     Read,
@@ -249,6 +263,7 @@ impl Operation {
     const ALL: [Self; 3] = [Self::Read, Self::Write, Self::Dequeue];
 }
 
+/// What has ended a wait.
 #[derive(Debug)]
 enum Step {
     Read(io::Result<usize>),
@@ -257,7 +272,9 @@ enum Step {
     WriteStalled,
     Dequeued(Bytes),
     Tunnelled(Bytes),
+    /// The driver has dropped the handle.
     Closed,
+    /// The driver has called [`StreamHandle::finish`].
     Finish,
 }
 
@@ -274,7 +291,7 @@ struct Connection<S> {
     /// Since when bytes arrive without completing a frame, or when that was last reported.
     partial_since: Option<Instant>,
     /// Deadline for write progress.
-    blocked: Option<Instant>,
+    write_deadline: Option<Instant>,
     key_since: Instant,
 }
 
@@ -286,12 +303,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.stream.write_all(&bytes).await?;
             }
             self.stream.flush().await?;
+
             if let Some(key) = self.session.key() {
                 if self.inputs.send(Input::Agreed(self.id, key)).await.is_err() {
                     return Err(StreamError::Local);
                 }
                 return self.report().await;
             }
+
             buffer.clear();
             if self.stream.read_buf(&mut buffer).await? == 0 {
                 return Err(StreamError::HandshakeEof);
@@ -300,6 +319,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
+    /// Carries frames in both directions until the stream ends.
     async fn carry(mut self) -> StreamError {
         let mut incoming = vec![0; READ_BYTES];
         let mut outgoing = Bytes::new();
@@ -308,28 +328,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if outgoing.is_empty() {
                 outgoing = self.session.poll_transmit().unwrap_or_default();
             }
-            self.blocked = if outgoing.is_empty() && !self.unflushed {
-                None
-            } else {
-                self.blocked.or_else(|| Some(Instant::now() + WRITE_STALL_TIMEOUT))
-            };
-            let blocked = self.blocked;
-            let until = self.unfinished.map(|(_, until)| until).into_iter().chain(blocked).min();
+
+            let write_deadline = self.update_write_deadline(&outgoing);
+            let read_deadline = self.unfinished.map(|(_, until)| until);
+            let until = [read_deadline, write_deadline].into_iter().flatten().min();
             let step = poll_fn(|context| self.poll_step(&mut incoming, &outgoing, first, context));
             let step = match until {
                 None => step.await,
                 Some(until) => match timeout_at(until, step).await {
                     Ok(step) => step,
-                    Err(_) if Some(until) == blocked => return StreamError::WriteStalled,
+                    Err(_) if Some(until) == write_deadline => return StreamError::WriteStalled,
                     Err(_) => return StreamError::Stalled,
                 },
             };
             first = (first + 1) % Operation::ALL.len();
+
             let result = match step {
                 Step::Read(Ok(0)) => Err(StreamError::Eof),
                 Step::Read(Ok(read)) => self.on_bytes(incoming.get(..read).unwrap_or_default()).await,
                 Step::Wrote(Ok(written)) => {
-                    self.blocked = None;
+                    self.write_deadline = None;
                     self.unflushed = true;
                     self.on_written(&mut outgoing, written).await;
                     Ok(())
@@ -354,7 +372,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// `first` rotates, for deterministic fairness.
+    /// Starts the deadline for write progress once there is something to write, and clears it when there is nothing.
+    fn update_write_deadline(&mut self, outgoing: &[u8]) -> Option<Instant> {
+        if outgoing.is_empty() && !self.unflushed {
+            self.write_deadline = None;
+        } else if self.write_deadline.is_none() {
+            self.write_deadline = Some(Instant::now() + WRITE_STALL_TIMEOUT);
+        }
+        self.write_deadline
+    }
+
+    /// Polls the operations, beginning with number `first`. The caller rotates that, which is fair and deterministic.
     fn poll_step(
         &mut self,
         incoming: &mut [u8],
@@ -365,7 +393,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if let Poll::Ready(signal) = Pin::new(&mut self.outbox.closed).poll(context) {
             return Poll::Ready(signal.map_or(Step::Closed, |()| Step::Finish));
         }
-        let has_room = self.session.pending_transmit_bytes() < WRITE_BYTES;
+
         for operation in Operation::ALL.iter().cycle().skip(first).take(Operation::ALL.len()) {
             let step = match operation {
                 Operation::Read => {
@@ -373,22 +401,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     let done = Pin::new(&mut self.stream).poll_read(context, &mut read);
                     done.map(|done| Step::Read(done.map(|()| read.filled().len())))
                 }
-                Operation::Write if !outgoing.is_empty() => {
-                    let wrote = Pin::new(&mut self.stream).poll_write(context, outgoing).map(Step::Wrote);
-                    self.check_write_deadline(wrote)
-                }
-                Operation::Write if self.unflushed => {
-                    let flushed = Pin::new(&mut self.stream).poll_flush(context).map(Step::Flushed);
-                    self.check_write_deadline(flushed)
-                }
-                Operation::Write => Poll::Pending,
-                Operation::Dequeue if has_room => match self.outbox.tunnels.poll_frame(context) {
-                    Poll::Ready(frame) => Poll::Ready(Step::Tunnelled(frame)),
-                    Poll::Pending => {
-                        self.outbox.frames.poll_recv(context).map(|frame| frame.map_or(Step::Closed, Step::Dequeued))
-                    }
-                },
-                Operation::Dequeue => Poll::Pending,
+                Operation::Write => self.poll_outgoing(outgoing, context),
+                Operation::Dequeue => self.poll_queues(context),
             };
             if step.is_ready() {
                 return step;
@@ -397,10 +411,31 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Poll::Pending
     }
 
-    /// Checked here because the timeout never fires while the peer keeps sending.
-    fn check_write_deadline(&self, step: Poll<Step>) -> Poll<Step> {
-        let is_late = step.is_pending() && self.blocked.is_some_and(|until| Instant::now() >= until);
+    /// Writes `outgoing`, or flushes once it is empty.
+    fn poll_outgoing(&mut self, outgoing: &[u8], context: &mut Context<'_>) -> Poll<Step> {
+        let step = if !outgoing.is_empty() {
+            Pin::new(&mut self.stream).poll_write(context, outgoing).map(Step::Wrote)
+        } else if self.unflushed {
+            Pin::new(&mut self.stream).poll_flush(context).map(Step::Flushed)
+        } else {
+            return Poll::Pending;
+        };
+
+        // The timeout in `carry` never fires while the peer keeps sending.
+        let is_late = step.is_pending() && self.write_deadline.is_some_and(|until| Instant::now() >= until);
         if is_late { Poll::Ready(Step::WriteStalled) } else { step }
+    }
+
+    /// Takes a frame of a tunnel or of the driver, unless enough sealed bytes wait to be written.
+    fn poll_queues(&mut self, context: &mut Context<'_>) -> Poll<Step> {
+        if self.session.pending_transmit_bytes() >= WRITE_BYTES {
+            return Poll::Pending;
+        }
+
+        if let Poll::Ready(frame) = self.outbox.tunnels.poll_frame(context) {
+            return Poll::Ready(Step::Tunnelled(frame));
+        }
+        self.outbox.frames.poll_recv(context).map(|frame| frame.map_or(Step::Closed, Step::Dequeued))
     }
 
     async fn finish(&mut self, mut outgoing: Bytes) -> io::Result<()> {
@@ -418,6 +453,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     async fn on_bytes(&mut self, incoming: &[u8]) -> Result<(), StreamError> {
+        // The frames before an invalid segment are still reported, so the error waits until the end.
         let verified = self.session.handle_bytes(incoming);
         self.partial_since.get_or_insert_with(Instant::now);
         self.report().await?;
@@ -425,6 +461,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.partial_since = Some(Instant::now());
             self.inputs.send(Input::Partial(self.id)).await.map_err(|_| StreamError::Local)?;
         }
+
         let waited_for = self.unfinished.map(|(segment, _)| segment);
         let unfinished = self.session.unfinished_segment();
         if unfinished != waited_for {
@@ -436,11 +473,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     async fn on_written(&mut self, outgoing: &mut Bytes, written: usize) {
         outgoing.advance(written);
         if outgoing.is_empty() {
-            self.drained().await;
+            self.report_if_drained().await;
         }
     }
 
-    /// Waiting for the driver here applies backpressure to the peer.
+    /// Passes the session's events to the driver. Waiting for the driver here applies backpressure to the peer.
     async fn report(&mut self) -> Result<(), StreamError> {
         while let Some(event) = self.session.poll_event() {
             self.partial_since = None;
@@ -457,6 +494,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     (SessionEvent::Frame(frame), bytes)
                 }
             };
+
             let Ok(room) = self.unhandled.clone().acquire_many_owned(bytes.min(UNHANDLED_MAX)).await else {
                 return Err(StreamError::Local);
             };
@@ -475,32 +513,40 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn queue_tunnelled(&mut self, first: &[u8]) -> bool {
         // `poll_step` registers the real waker again before this task waits.
         let context = Context::from_waker(Waker::noop());
-        let (mut sealed, mut taken) = (first.len(), self.seal(first));
-        while taken
+        let mut sealed = first.len();
+        let mut is_open = self.seal(first);
+        while is_open
             && sealed < TUNNEL_TURN_BYTES
             && let Poll::Ready(frame) = self.outbox.tunnels.poll_frame(&context)
         {
             sealed += frame.len();
-            taken = self.seal(&frame);
+            is_open = self.seal(&frame);
         }
-        taken && self.outbox.frames.try_recv().ok().is_none_or(|frame| self.queue(&frame))
+
+        if is_open && let Ok(frame) = self.outbox.frames.try_recv() {
+            return self.queue(&frame);
+        }
+        is_open
     }
 
+    /// Seals a frame of the driver, and those behind it while there is room. Returns false if the stream must close.
     fn queue(&mut self, frame: &[u8]) -> bool {
         let mut sealed = frame.len();
-        let mut taken = self.seal(frame);
-        while taken
+        let mut is_open = self.seal(frame);
+        while is_open
             && self.session.pending_transmit_bytes() < WRITE_BYTES
             && let Ok(frame) = self.outbox.frames.try_recv()
         {
             sealed += frame.len();
-            taken = self.seal(&frame);
+            is_open = self.seal(&frame);
         }
+
         let before = self.outbox.queued.fetch_sub(sealed, Ordering::Relaxed);
-        self.outbox.high = self.outbox.high.max(before);
-        taken
+        self.outbox.peak_bytes = self.outbox.peak_bytes.max(before);
+        is_open
     }
 
+    /// Hands a frame to the session, under a new key if the old one is due. Returns false if the stream must close.
     fn seal(&mut self, frame: &[u8]) -> bool {
         if self.key_since.elapsed() >= KEY_AGE_MAX {
             self.key_since = Instant::now();
@@ -508,6 +554,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 return false;
             }
         }
+
         match self.session.send_frame(frame) {
             Ok(()) => true,
             Err(SendError::FrameTooLong { bytes }) => {
@@ -522,9 +569,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    async fn drained(&mut self) {
-        if self.outbox.high >= self.outbox.drained_from && self.outbox.queued.load(Ordering::Relaxed) == 0 {
-            self.outbox.high = 0;
+    /// Tells the engine that a long queue is empty again.
+    async fn report_if_drained(&mut self) {
+        if self.outbox.peak_bytes >= self.outbox.drained_from && self.outbox.queued.load(Ordering::Relaxed) == 0 {
+            self.outbox.peak_bytes = 0;
             let event = SessionEvent::Writable { queued: 0 };
             let _ = self.inputs.send(Input::Session(self.id, event, None)).await;
         }

@@ -85,10 +85,12 @@ impl PeerStreams {
             (news.is_some() || !stream.has_digests)
                 && stream.peer.is_some_and(|peer| engine.stream_to(peer) == Some(session))
         });
+
         for session in sessions {
-            let had_digests =
-                self.get_mut(session).is_some_and(|stream| std::mem::replace(&mut stream.has_digests, true));
-            if let Some(frame) = if had_digests { news.clone() } else { answered.latest() } {
+            let Some(stream) = self.get_mut(session) else { continue };
+            let frame = if stream.has_digests { news.clone() } else { answered.latest() };
+            stream.has_digests = true;
+            if let Some(frame) = frame {
                 self.send(session, frame, engine, now);
             }
         }
@@ -103,7 +105,7 @@ impl PeerStreams {
         }
     }
 
-    /// Sorted, so that the hash order has no effect.
+    /// The sessions that pass a test. They are sorted, so that the hash order has no effect.
     fn select(&self, is_wanted: impl Fn(SessionId, &StreamHandle) -> bool) -> Vec<SessionId> {
         let wanted = self.open.iter().filter(|(session, stream)| is_wanted(**session, stream));
         let mut sessions: Vec<SessionId> = wanted.map(|(session, _)| *session).collect();

@@ -40,7 +40,8 @@ impl Threads {
 
 impl Workers for Threads {
     fn load(&self, load: LoadId, query: Query) -> Option<StorageEvent> {
-        (!self.loader.load(load, query)).then_some(StorageEvent::LoadFailed(load))
+        let is_queued = self.loader.load(load, query);
+        if is_queued { None } else { Some(StorageEvent::LoadFailed(load)) }
     }
 
     fn verify(&self, verification: BoxedFuture<'static, ()>) {
@@ -80,7 +81,9 @@ impl Verifications {
         let mut queue = self.lock();
         queue.waiting.push_back(verification);
         let has_room = queue.verifiers < VERIFIERS_MAX;
-        queue.verifiers += usize::from(has_room);
+        if has_room {
+            queue.verifiers += 1;
+        }
         has_room
     }
 
@@ -90,10 +93,14 @@ impl Verifications {
         }
     }
 
+    /// Takes the next verification, or else counts this thread as gone. One lock covers both, so that no verification
+    /// is left without a thread.
     fn next_or_leave(&self) -> Option<BoxedFuture<'static, ()>> {
         let mut queue = self.lock();
         let next = queue.waiting.pop_front();
-        queue.verifiers -= usize::from(next.is_none());
+        if next.is_none() {
+            queue.verifiers -= 1;
+        }
         next
     }
 
@@ -108,7 +115,8 @@ impl Verifications {
 /// of tokio's blocking calls would then panic.
 fn block_on(work: impl Future<Output = ()>) {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let (mut work, mut context) = (pin!(work), Context::from_waker(&waker));
+    let mut work = pin!(work);
+    let mut context = Context::from_waker(&waker);
     while work.as_mut().poll(&mut context).is_pending() {
         thread::park();
     }

@@ -12,9 +12,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Upkeep {
-    /// For sharing the answered handshakes, and for the scrub.
+    /// Schedules the sharing of answered handshakes, the upkeep of tunnels and the checks of storage.
     pub(super) shares: Ticker,
-    /// For the reserve of descriptors, and for shared addresses.
+    /// Schedules the refill of the reserve of descriptors, and the search for shared addresses.
     pub(super) checks: Ticker,
     /// Addresses that several servers advertise, as last logged.
     shared: Vec<SharedAddress>,

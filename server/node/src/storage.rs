@@ -7,6 +7,7 @@
 //! The start and a background scrub verify their checksums. Data of earlier releases, which is a redb file behind a
 //! journal, is served as it is until a copy in segments is complete.
 
+mod background;
 mod check;
 mod deferred;
 mod downgrade;

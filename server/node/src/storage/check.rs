@@ -10,7 +10,7 @@ use super::error::StorageError;
 use super::folder::{
     CLEAN, LOCK_BYTES_MAX, LOCK_NAME, folder_unavailable, refuse_unfinished_restore, unavailable, was_used,
 };
-use super::layout::{Found, lost_commits, lost_data, replay};
+use super::layout::{DataLocation, lost_commits, lost_data, replay};
 use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, SEGMENTS_NAME};
 use super::segments::{SegmentStore, Tuning};
 use super::store::Storage;
@@ -47,18 +47,28 @@ pub fn inspect_folder(
     mut inspect: impl FnMut(&dyn Storage) -> Result<(), StorageError>,
 ) -> Result<FolderState, StorageError> {
     check_permissions(data_dir)?;
+
     let lock_path = data_dir.join(LOCK_NAME);
-    let (lock, mut mark) = (File::open(&lock_path).ok(), String::new());
+    let lock = File::open(&lock_path).ok();
+    let mut mark = String::new();
     if let Some(lock) = &lock {
         match lock.try_lock_shared() {
-            Ok(()) => drop(lock.take(LOCK_BYTES_MAX).read_to_string(&mut mark)),
+            Ok(()) => {
+                // An unreadable file counts as an unclean shutdown.
+                let _ = lock.take(LOCK_BYTES_MAX).read_to_string(&mut mark);
+            }
             Err(TryLockError::WouldBlock) => return Ok(FolderState::InUse),
             Err(TryLockError::Error(error)) => return Err(unavailable(&lock_path, error)),
         }
     }
-    let checked = check_data(data_dir, mark.lines().last() != Some(CLEAN), &mut inspect);
-    // A child process that is just starting would keep a lock that is only closed.
-    let _ = lock.map(|lock| lock.unlock());
+
+    let unclean = mark.lines().last() != Some(CLEAN);
+    let checked = check_data(data_dir, unclean, &mut inspect);
+    if let Some(lock) = lock {
+        // A child process that is just starting would keep a lock that is only closed.
+        let _ = lock.unlock();
+    }
+
     match checked {
         Err(StorageError::Corrupt(_) | StorageError::Salvageable(_) | StorageError::Incomplete { .. })
             if data_dir.join(ACCEPT_LOSS_NAME).exists() =>
@@ -72,7 +82,7 @@ pub fn inspect_folder(
 /// Checks that this user can write to `dir` or create it, and writes nothing.
 ///
 /// # Errors
-/// With the nearest existing path.
+/// If it cannot. The error comes with the nearest existing path.
 pub fn check_writable(dir: &Path) -> Result<(), (&Path, io::Error)> {
     let existing = dir.ancestors().find(|path| path.exists() || path.is_symlink()).unwrap_or(Path::new("."));
     if !existing.exists() {
@@ -92,37 +102,41 @@ fn check_permissions(data_dir: &Path) -> Result<(), StorageError> {
         let is_file = error.kind() == io::ErrorKind::NotADirectory;
         unavailable(path, if is_file { io::Error::other("it is a file; name a folder as data_dir") } else { error })
     })?;
+
     let segments = data_dir.join(SEGMENTS_NAME);
     check_writable(&segments).map_err(|(path, error)| unavailable(path, error))?;
-    let files = [LOCK_NAME, FILE_NAME, JOURNAL_NAME].map(|name| data_dir.join(name));
-    files.iter().filter(|file| file.exists()).try_for_each(|file| {
-        if file.is_dir() {
-            return Err(unavailable(file, io::ErrorKind::IsADirectory.into()));
+
+    for name in [LOCK_NAME, FILE_NAME, JOURNAL_NAME] {
+        let file = data_dir.join(name);
+        if !file.exists() {
+            continue;
         }
-        rustix::fs::access(file, Access::READ_OK | Access::WRITE_OK).map_err(|error| unavailable(file, error.into()))
-    })
+        if file.is_dir() {
+            return Err(unavailable(&file, io::ErrorKind::IsADirectory.into()));
+        }
+        rustix::fs::access(&file, Access::READ_OK | Access::WRITE_OK)
+            .map_err(|error| unavailable(&file, error.into()))?;
+    }
+    Ok(())
 }
 
+/// Verifies the data in whichever format it has, and passes it to `inspect` if it is intact.
 fn check_data(
     data_dir: &Path,
     unclean: bool,
     inspect: &mut dyn FnMut(&dyn Storage) -> Result<(), StorageError>,
 ) -> Result<FolderState, StorageError> {
-    match Found::in_folder(data_dir)? {
-        Found::Tree => inspect(&tree::open_in_memory(data_dir, unclean)?)?,
-        Found::Segments { name, .. } => {
+    match DataLocation::in_folder(data_dir)? {
+        DataLocation::Tree => inspect(&tree::open_in_memory(data_dir, unclean)?)?,
+        DataLocation::Segments { name, .. } => {
             let replayed = replay(data_dir, name, false)?;
-            if let Some(damage) = replayed.damage() {
-                let is_open_ended = replayed.losses.is_open_ended();
-                return Err(if is_open_ended {
-                    lost_commits(&replayed, &damage)
-                } else {
-                    StorageError::Salvageable(damage)
-                });
+            match replayed.damage() {
+                Some(damage) if replayed.losses.is_open_ended() => return Err(lost_commits(&replayed, &damage)),
+                Some(damage) => return Err(StorageError::Salvageable(damage)),
+                None => inspect(&SegmentStore::new(replayed, Tuning::REAL))?,
             }
-            inspect(&SegmentStore::new(replayed, Tuning::REAL))?;
         }
-        Found::Nothing { has_marker } => {
+        DataLocation::Nothing { has_marker } => {
             refuse_unfinished_restore(data_dir)?;
             return if has_marker || was_used(data_dir) { Err(lost_data(data_dir)) } else { Ok(FolderState::Unused) };
         }

@@ -16,7 +16,7 @@ use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup}
 #[derive(Debug)]
 pub struct DeferredStart<S> {
     inner: Arc<S>,
-    /// `None` after the first successful commit.
+    /// The writes that wait for room. It is `None` after the first successful commit.
     deferred: Mutex<Option<Vec<Write>>>,
 }
 
@@ -34,6 +34,7 @@ impl<S: Storage> Storage for DeferredStart<S> {
             drop(deferred);
             return self.inner.commit(batches);
         };
+
         let all: Vec<&[Write]> = std::iter::once(writes.as_slice()).chain(batches.iter().copied()).collect();
         match self.inner.commit(&all) {
             Ok(()) => {
@@ -42,8 +43,7 @@ impl<S: Storage> Storage for DeferredStart<S> {
             }
             Err(StorageError::Full) => {
                 let asked = batches.concat();
-                let is_known = |write: &Write| writes.iter().any(|known| known.key == write.key);
-                if asked.iter().any(|write| write.table != Table::Meta || is_known(write)) {
+                if !asked.iter().all(|write| may_defer(write, writes)) {
                     return Err(StorageError::Full);
                 }
                 writes.extend(asked);
@@ -120,6 +120,11 @@ impl<S: Storage> Storage for DeferredStart<S> {
     fn look_up_value(&self, place: &Place, may_block: bool) -> ValueLookup {
         self.inner.look_up_value(place, may_block)
     }
+}
+
+/// Only the first write to each meta row may wait in memory. A document is never acknowledged before it is durable.
+fn may_defer(write: &Write, deferred: &[Write]) -> bool {
+    write.table == Table::Meta && !deferred.iter().any(|known| known.key == write.key)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use knot_engine::storage::{Table, VALUE_PREFIX};
 
 use super::error::StorageError;
 use super::folder::Folder;
-use super::layout::{Found, install_tree, open_segments};
+use super::layout::{DataLocation, install_tree, open_segments};
 use super::names::{DAMAGED_PREFIX, FILE_NAME, SALVAGED_KEY, SEGMENTS_NAME, TRIMMED_KEY};
 use super::store::{Storage, for_each_row};
 use super::tree::{self, FORMAT_CHECKED, FORMAT_PLAIN, TreeFiles, TreeStore};
@@ -52,38 +52,66 @@ pub fn downgrade_to(data_dir: &Path, format: u32) -> Result<(), DowngradeError> 
     if ![FILE_NAME, SEGMENTS_NAME].iter().any(|name| data_dir.join(name).exists()) {
         return Err(DowngradeError::NoData(data_dir.join(FILE_NAME)));
     }
+
     let folder = Arc::new(Folder::claim(data_dir)?);
-    let (found, files) = (Found::in_folder(data_dir)?, TreeFiles::of(folder.clone()));
-    let store: Box<dyn Storage> = if found == Found::Tree {
+    let location = DataLocation::in_folder(data_dir)?;
+    let files = TreeFiles::new(folder.clone());
+    let store: Box<dyn Storage> = if location == DataLocation::Tree {
         Box::new(TreeStore::open_for(&files, false)?)
     } else {
-        Box::new(open_segments(&folder, found, false)?)
+        Box::new(open_segments(&folder, location, false)?)
     };
-    let copied = tree::write_data(&files, format, |insert| copy(&*store, format, insert));
+
+    let copied = tree::write_data(&files, format, |insert| copy_rows(&*store, format, insert));
     let closed = store.close();
     drop(store);
-    let installed = copied.and_then(|()| Ok(closed.and_then(|()| install_tree(&folder, found))?));
+
+    let installed = copied.and_then(|()| {
+        closed?;
+        Ok(install_tree(&folder, location)?)
+    });
+    // The new file still has its temporary name only if a step has failed.
     files.remove_new_file();
     installed
 }
 
-fn copy(
+/// Passes `insert` all rows that belong into `format`.
+fn copy_rows(
     store: &dyn Storage,
     format: u32,
     insert: &mut dyn FnMut(Table, Bytes, Bytes) -> Result<(), StorageError>,
 ) -> Result<(), DowngradeError> {
-    let is_plain = format == FORMAT_PLAIN;
     for table in Table::ALL {
-        for_each_row(store, (table, Bytes::new(), Bytes::new()), |key, value| match table {
-            Table::Meta if key.starts_with(VALUE_PREFIX) || (is_plain && key.starts_with(SNAPSHOT_PREFIX)) => Ok(()),
-            Table::Meta if is_plain && key == TRIMMED_KEY => Err(DowngradeError::Trimmed),
-            Table::Meta if is_plain && (key == SALVAGED_KEY || key.starts_with(DAMAGED_PREFIX)) => {
-                Err(DowngradeError::Damaged)
+        for_each_row(store, (table, Bytes::new(), Bytes::new()), |key, value| {
+            if table != Table::Meta || keeps_meta_row(format, &key, &value)? {
+                insert(table, key, value)?;
             }
-            // Earlier releases cannot read what stands for a lost report.
-            Table::Meta if key.starts_with(DAMAGED_PREFIX) && value.is_empty() => Err(DowngradeError::Damaged),
-            Table::Meta | Table::Documents | Table::Changes => Ok(insert(table, key, value)?),
+            Ok::<_, DowngradeError>(())
         })?;
     }
+
+    // A scan skips damaged rows, so the copy would lack them.
     if store.take_damaged().is_empty() { Ok(()) } else { Err(DowngradeError::Damaged) }
+}
+
+/// Whether the copy gets this row of [`Table::Meta`]. Fails if `format` cannot express what the row says.
+fn keeps_meta_row(format: u32, key: &[u8], value: &[u8]) -> Result<bool, DowngradeError> {
+    let is_plain = format == FORMAT_PLAIN;
+    let is_cache = key.starts_with(VALUE_PREFIX) || (is_plain && key.starts_with(SNAPSHOT_PREFIX));
+    if is_cache {
+        return Ok(false);
+    }
+    if is_plain && key == TRIMMED_KEY {
+        return Err(DowngradeError::Trimmed);
+    }
+
+    let is_damage_report = key.starts_with(DAMAGED_PREFIX);
+    if is_plain && (key == SALVAGED_KEY || is_damage_report) {
+        return Err(DowngradeError::Damaged);
+    }
+    // Earlier releases cannot read the empty row that stands for a lost report.
+    if is_damage_report && value.is_empty() {
+        return Err(DowngradeError::Damaged);
+    }
+    Ok(true)
 }

@@ -89,7 +89,7 @@ pub enum LostFile {
     Segment {
         /// The first number in the file's name.
         generation: u32,
-        /// The second one.
+        /// The second number in the file's name.
         part: u32,
         /// What a start without it would cost.
         count: LossCount,
@@ -133,8 +133,9 @@ impl std::fmt::Display for LossCount {
     }
 }
 
+/// The message of [`StorageError::Incomplete`].
 fn incomplete(data_dir: &Path, lost: LostFile) -> String {
-    let (name, state, without) = match lost {
+    let (name, state, alternative) = match lost {
         LostFile::Data { empty: true } => (FILE_NAME.to_owned(), "is empty", NO_DATA),
         LostFile::Data { empty: false } => (FILE_NAME.to_owned(), "is missing", NO_DATA),
         LostFile::Journal => (JOURNAL_NAME.to_owned(), "is missing or empty", "start without the latest writes"),
@@ -146,13 +147,15 @@ fn incomplete(data_dir: &Path, lost: LostFile) -> String {
             "start without what it held (a cluster member recovers that from its peers)",
         ),
     };
+
     let cost = match lost {
         LostFile::Segment { count, .. } | LostFile::Manifest { count } => format!("{count}; "),
         LostFile::Data { .. } | LostFile::Journal | LostFile::Segments => String::new(),
     };
+
     format!(
         "{} {state}, although a server has run in this folder; {cost}restore the data folder from one backup, or \
-         {without}: run `touch {}` and start again",
+         {alternative}: run `touch {}` and start again",
         data_dir.join(name).display(),
         data_dir.join(ACCEPT_LOSS_NAME).display(),
     )
@@ -168,6 +171,7 @@ impl StorageError {
     }
 }
 
+/// Displays as ` (pid N)`, or as nothing if the process is unknown.
 struct Pid(Option<u32>);
 
 impl std::fmt::Display for Pid {
@@ -184,17 +188,19 @@ pub(super) fn is_no_space(error: &io::Error) -> bool {
     code == Some(Errno::NOSPC.raw_os_error()) || code == Some(Errno::DQUOT.raw_os_error())
 }
 
+/// Classifies the error of a write. Do not use it for a sync, whose failure is always fatal.
 pub(super) fn full_or_failed(error: io::Error) -> StorageError {
     if is_no_space(&error) { StorageError::Full } else { StorageError::Failed(error) }
 }
 
-/// For the calls that need a descriptor: opening or creating a file, and listing a folder.
-pub(super) fn unopened(error: io::Error) -> StorageError {
+/// Classifies the error of a call that needs a descriptor: opening or creating a file, or listing a folder.
+pub(super) fn open_error(error: io::Error) -> StorageError {
     let is_exhausted = matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM));
     if is_exhausted { StorageError::Exhausted(error) } else { full_or_failed(error) }
 }
 
-pub(super) fn copy(error: &io::Error) -> io::Error {
+/// Duplicates an [`io::Error`], which is not `Clone`.
+pub(super) fn clone_error(error: &io::Error) -> io::Error {
     match error.raw_os_error() {
         Some(code) => io::Error::from_raw_os_error(code),
         None => io::Error::new(error.kind(), error.to_string()),

@@ -48,11 +48,13 @@ impl Folder {
             return Err(unavailable(path, io::Error::other("it is a file; name a folder as data_dir")));
         }
         DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|error| folder_unavailable(path, error))?;
+
         let lock_path = path.join(LOCK_NAME);
         let mut options = OpenOptions::new();
         let opened = options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&lock_path);
         let lock = opened.map_err(|error| no_space_or(error, |error| unavailable(&lock_path, error)))?;
         let folder = Self { path: path.to_owned(), lock, was_clean: false.into() };
+
         let text = folder.read_lock_file();
         match folder.lock.try_lock() {
             Ok(()) => {}
@@ -62,10 +64,14 @@ impl Folder {
             }
             Err(TryLockError::Error(error)) => return Err(unavailable(&lock_path, error)),
         }
+
+        // Read the file again: another server may have changed it before this one got the lock.
         let was_clean = folder.read_lock_file().is_some_and(|text| text.lines().last() == Some(CLEAN));
         folder.was_clean.store(was_clean, Ordering::Relaxed);
         let clean = if was_clean { format!("{CLEAN}\n") } else { String::new() };
-        folder.mark(&format!("{}\n{clean}", std::process::id())).map_err(|error| unavailable(&lock_path, error))?;
+        folder
+            .write_lock_file(&format!("{}\n{clean}", std::process::id()))
+            .map_err(|error| unavailable(&lock_path, error))?;
         Ok(folder)
     }
 
@@ -81,21 +87,23 @@ impl Folder {
         self.path.join(NODE_KEY_FILE).exists()
     }
 
+    /// Whether the last run has left the clean-shutdown mark.
     pub(super) fn was_clean(&self) -> bool {
         self.was_clean.load(Ordering::Relaxed)
     }
 
     /// Clears the clean-shutdown mark.
-    pub(super) fn begin(&self) -> io::Result<()> {
+    pub(super) fn mark_unclean(&self) -> io::Result<()> {
         self.was_clean.store(false, Ordering::Relaxed);
-        self.mark(&format!("{}\n", std::process::id()))
+        self.write_lock_file(&format!("{}\n", std::process::id()))
     }
 
-    pub(super) fn end(&self) -> io::Result<()> {
-        self.mark(&format!("{CLEAN}\n"))
+    /// Sets the clean-shutdown mark.
+    pub(super) fn mark_clean(&self) -> io::Result<()> {
+        self.write_lock_file(&format!("{CLEAN}\n"))
     }
 
-    /// The file is empty, so that a full disk is unlikely to refuse it.
+    /// Creates the file [`RETIRED_NAME`]. It is empty, so that a full disk is unlikely to refuse it.
     pub(super) fn mark_retired(&self) -> Result<(), StorageError> {
         let path = self.path.join(RETIRED_NAME);
         let created = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
@@ -110,8 +118,8 @@ impl Folder {
         Some(text)
     }
 
-    /// A full disk may leave the file empty, which reads as unclean.
-    fn mark(&self, text: &str) -> io::Result<()> {
+    /// Replaces the text of the lock file. A full disk may leave it empty, which reads as unclean.
+    fn write_lock_file(&self, text: &str) -> io::Result<()> {
         let mut lock = &self.lock;
         lock.rewind()?;
         match lock.write_all(text.as_bytes()) {
@@ -127,11 +135,12 @@ impl Folder {
         StorageError::Incomplete { data_dir: self.path.clone(), lost }
     }
 
+    /// Whether an operator has consented to a start that loses data.
     pub(super) fn accepts_loss(&self) -> bool {
         self.path.join(ACCEPT_LOSS_NAME).exists()
     }
 
-    /// Consent covers one start.
+    /// Removes the operator's consent, which covers only one start.
     pub(super) fn forget_consent(&self) {
         if self.accepts_loss()
             && let Err(error) = fs::remove_file(self.path.join(ACCEPT_LOSS_NAME)).and_then(|()| self.sync())
@@ -140,13 +149,15 @@ impl Folder {
         }
     }
 
+    /// Renames damaged files or folders to `NAME.damaged-N`. It skips missing and empty files.
     pub(super) fn set_aside(&self, names: &[&str]) -> Result<(), StorageError> {
         for name in names {
             let path = self.path.join(name);
             if length(&path).is_none_or(|bytes| bytes == 0) {
                 continue;
             }
-            let renamed = self.aside(name).and_then(|aside| fs::rename(&path, &aside).map(|()| aside));
+
+            let renamed = self.next_damaged_path(name).and_then(|aside| fs::rename(&path, &aside).map(|()| aside));
             let aside = renamed.map_err(|error| unavailable(&path, error))?;
             tracing::warn!(from = %path.display(), to = %aside.display(), "kept the damaged file under another name");
         }
@@ -156,14 +167,14 @@ impl Folder {
     /// Keeps a file that stays in use under a second name, by a hard link.
     pub(super) fn keep_damaged(&self, path: &Path) {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        match self.aside(&name).and_then(|aside| fs::hard_link(path, &aside).map(|()| aside)) {
+        match self.next_damaged_path(&name).and_then(|aside| fs::hard_link(path, &aside).map(|()| aside)) {
             Ok(aside) => tracing::warn!(to = %aside.display(), "kept the damaged file under another name"),
             Err(error) => tracing::warn!(%error, "cannot keep the damaged file"),
         }
     }
 
     /// An unused name for a damaged file or folder.
-    pub(super) fn aside(&self, name: &str) -> io::Result<PathBuf> {
+    pub(super) fn next_damaged_path(&self, name: &str) -> io::Result<PathBuf> {
         let mut names = (1..=DAMAGED_COPIES_MAX).map(|number| self.path.join(format!("{name}.damaged-{number}")));
         let full = || io::Error::other(format!("{DAMAGED_COPIES_MAX} damaged copies already exist; remove some"));
         names.find(|aside| !aside.exists()).ok_or_else(full)
@@ -172,14 +183,11 @@ impl Folder {
     /// A wrong or unmounted folder looks like a first start, so log it.
     pub(super) fn report_first_start(&self) {
         let files = fs::read_dir(&self.path).into_iter().flatten().filter_map(Result::ok);
-        let is_foreign = |name: &String| {
-            let unfinished = [NEW_FILE_NAME, NEW_SEGMENTS_NAME, JOURNAL_NAME];
-            let ours = [&["admin.token", "cert.pem", "key.pem", "lost+found", LOCK_NAME][..], &unfinished].concat();
-            let is_configuration = Path::new(name).extension().is_some_and(|extension| extension == "toml");
-            !name.starts_with('.') && !is_configuration && !ours.contains(&name.as_str())
-        };
-        let names = files.map(|file| file.file_name().to_string_lossy().into_owned()).filter(is_foreign);
+        let names = files
+            .map(|file| file.file_name().to_string_lossy().into_owned())
+            .filter(|name| !is_expected_at_first_start(name));
         let foreign: Vec<String> = names.take(FOREIGN_FILES_SHOWN).collect();
+
         let data_dir = self.path.display();
         if foreign.is_empty() {
             tracing::info!(%data_dir, "first start in this folder: starting with no data");
@@ -189,17 +197,17 @@ impl Folder {
         }
     }
 
-    /// True if unknown.
+    /// Whether the file system reports this much free space, plus a margin. True if unknown.
     pub(super) fn has_free(&self, bytes: u64) -> bool {
-        !rustix::fs::statvfs(&self.path)
-            .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < bytes + PROBE_BYTES)
+        let Ok(disk) = rustix::fs::statvfs(&self.path) else { return true };
+        disk.f_bavail.saturating_mul(disk.f_frsize) >= bytes + PROBE_BYTES
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
         File::open(&self.path)?.sync_all()
     }
 
-    /// Probes by allocating. True if unknown.
+    /// Whether a file of [`PROBE_BYTES`] can be allocated. True if the attempt fails for another reason than space.
     pub(super) fn has_space(&self) -> bool {
         let path = self.path.join(PROBE_NAME);
         let probed = File::create(&path).and_then(|probe| {
@@ -222,7 +230,15 @@ pub(super) fn was_used(data_dir: &Path) -> bool {
     [NODE_KEY_FILE, SERVER_FILE].iter().any(|name| data_dir.join(name).exists())
 }
 
-/// If root restores or downgrades, the server's user must still own the data.
+/// Whether an operator, the system or an interrupted first start may have put this file into a new data folder.
+fn is_expected_at_first_start(name: &str) -> bool {
+    let is_configuration = Path::new(name).extension().is_some_and(|extension| extension == "toml");
+    let is_prepared = ["admin.token", "cert.pem", "key.pem", "lost+found"].contains(&name);
+    let is_left_by_start = [LOCK_NAME, NEW_FILE_NAME, NEW_SEGMENTS_NAME, JOURNAL_NAME].contains(&name);
+    name.starts_with('.') || is_configuration || is_prepared || is_left_by_start
+}
+
+/// Gives a file to the folder's owner. If root restores or downgrades, the server's user must still own the data.
 pub(super) fn inherit_owner(data_dir: &Path, name: &str) -> Result<(), StorageError> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
@@ -241,6 +257,7 @@ pub(super) fn refuse_unfinished_restore(data_dir: &Path) -> Result<(), StorageEr
     Err(unavailable(data_dir, io::Error::other(why)))
 }
 
+/// The size of a file, or `None` if it is missing or inaccessible.
 pub(super) fn length(path: &Path) -> Option<u64> {
     fs::metadata(path).ok().map(|file| file.len())
 }
@@ -249,6 +266,7 @@ pub(super) fn no_space_or(error: io::Error, otherwise: impl FnOnce(io::Error) ->
     if is_no_space(&error) { StorageError::Full } else { otherwise(error) }
 }
 
+/// The error for a file of the data folder that cannot be opened.
 pub(super) fn unavailable(path: &Path, error: io::Error) -> StorageError {
     StorageError::Unavailable { path: path.to_owned(), source: with_remedy(path, error) }
 }
@@ -258,41 +276,56 @@ pub(super) fn folder_unavailable(folder: &Path, error: io::Error) -> StorageErro
     StorageError::Unavailable { path: folder.to_owned(), source: remedy_in(folder, folder, error) }
 }
 
-/// `path` is a file of the data folder.
+/// Adds advice for the operator to an error, if there is any. `path` is a file of the data folder.
 pub(super) fn with_remedy(path: &Path, error: io::Error) -> io::Error {
-    remedy_in(path.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new(".")), path, error)
+    let folder = path.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."));
+    remedy_in(folder, path, error)
 }
 
 fn remedy_in(folder: &Path, path: &Path, error: io::Error) -> io::Error {
     if error.raw_os_error() == Some(Errno::ROFS.raw_os_error()) {
         return io::Error::new(error.kind(), "the file system is mounted read-only; mount it for writing");
     }
-    let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
-    match is_denied.then(|| denial(folder, path, rustix::process::geteuid().as_raw())).flatten() {
-        Some(why) => io::Error::new(error.kind(), format!("permission denied: {why}")),
-        None => error,
+    if error.kind() == io::ErrorKind::PermissionDenied
+        && let Some(why) = explain_denial(folder, path, rustix::process::geteuid().as_raw())
+    {
+        return io::Error::new(error.kind(), format!("permission denied: {why}"));
     }
+    error
 }
 
 /// Explains why `user` cannot use `path`. Never advises a new owner for anything outside `folder`, nor for a folder
 /// that holds only the files of others.
-fn denial(folder: &Path, path: &Path, user: u32) -> Option<String> {
+fn explain_denial(folder: &Path, path: &Path, user: u32) -> Option<String> {
     // The file itself may not exist.
-    let (place, found) = path.ancestors().find_map(|path| Some((path, fs::metadata(path).ok()?)))?;
-    let is_foreign = || {
-        let names: Vec<_> = fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.file_name()).collect();
-        names.iter().any(|name| name != "lost+found")
-            && ![LOCK_NAME, FILE_NAME, NODE_KEY_FILE].iter().any(|own| names.iter().any(|name| name == own))
-    };
+    let (existing, metadata) = path.ancestors().find_map(|path| Some((path, fs::metadata(path).ok()?)))?;
+    let owner = metadata.uid();
+    if owner == user {
+        return None;
+    }
+
     let shown = folder.display();
     let remedy = match fs::metadata(folder).map_err(|error| error.kind()) {
         Err(io::ErrorKind::NotFound) => format!("create the data folder with `install -d -m 700 -o {user} {shown}`"),
         Err(_) => format!("set `data_dir` to a folder that user {user} can reach"),
-        Ok(_) if is_foreign() => format!("{shown} holds other files, so set `data_dir` to a folder of its own"),
+        Ok(_) if holds_only_foreign_files(folder) => {
+            format!("{shown} holds other files, so set `data_dir` to a folder of its own")
+        }
         Ok(_) => format!("run it as that user, or change the owner with `chown -R {user} {shown}`"),
     };
-    let (place, owner) = (place.display(), found.uid());
-    (owner != user).then(|| format!("{place} belongs to user {owner} and this server runs as user {user}; {remedy}"))
+
+    let existing = existing.display();
+    Some(format!("{existing} belongs to user {owner} and this server runs as user {user}; {remedy}"))
+}
+
+/// Whether a folder has files, and none of them shows that it is a data folder.
+fn holds_only_foreign_files(folder: &Path) -> bool {
+    let Ok(files) = fs::read_dir(folder) else { return false };
+    let names: Vec<_> = files.flatten().map(|file| file.file_name()).collect();
+
+    let has_files = names.iter().any(|name| name != "lost+found");
+    let is_data_folder = [LOCK_NAME, FILE_NAME, NODE_KEY_FILE].iter().any(|own| names.iter().any(|name| name == own));
+    has_files && !is_data_folder
 }
 
 #[cfg(test)]
@@ -313,7 +346,7 @@ mod tests {
     fn only_a_data_folder_is_advised_to_change_its_owner() {
         let dir = tempfile::tempdir().unwrap();
         let (parent, folder) = (dir.path(), dir.path().join("knot"));
-        let advice = |folder: &Path| denial(folder, folder, rustix::process::geteuid().as_raw() + 1).unwrap();
+        let advice = |folder: &Path| explain_denial(folder, folder, rustix::process::geteuid().as_raw() + 1).unwrap();
         assert!(advice(&folder).contains("install -d") && !advice(&folder).contains("chown"));
         fs::create_dir(&folder).unwrap();
         assert!(advice(parent).contains("holds other files") && !advice(parent).contains("chown"));

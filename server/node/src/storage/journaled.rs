@@ -4,7 +4,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
@@ -12,9 +11,10 @@ use bytes::Bytes;
 use knot_engine::storage::{Query, Table, Write};
 use redb::StorageBackend;
 
+use super::background::BackgroundThread;
 use super::error::StorageError;
 use super::folder::Folder;
-use super::layout::{Found, open_segments};
+use super::layout::{DataLocation, open_segments};
 use super::migration::{Migration, Switch, lock};
 use super::names::FORMAT_VERSION;
 use super::segments::{SegmentFolder, SegmentStore};
@@ -32,7 +32,7 @@ pub struct JournaledStorage {
     switch: Arc<Switch>,
     /// `None` once the data has the current format.
     migration: Arc<Mutex<Option<Migration>>>,
-    migrator: Mutex<Option<(mpsc::Sender<()>, JoinHandle<()>)>>,
+    migrator: Mutex<Option<BackgroundThread>>,
     /// Last, so that the folder stays locked until the store has stopped.
     folder: Option<Arc<Folder>>,
 }
@@ -55,19 +55,17 @@ impl JournaledStorage {
     /// # Errors
     /// See [`JournaledStorage::open`].
     pub fn open_for(folder: &Arc<Folder>, is_clustered: bool) -> Result<Self, StorageError> {
-        let found = Found::in_folder(folder.path())?;
-        if found != Found::Tree {
-            let store = open_segments(folder, found, is_clustered)?;
+        let location = DataLocation::in_folder(folder.path())?;
+        if location != DataLocation::Tree {
+            let store = open_segments(folder, location, is_clustered)?;
             store.start_maintenance()?;
-            return Ok(Self::on(Arc::new(store), Some(folder.clone())));
+            return Ok(Self::new(Arc::new(store), Some(folder.clone())));
         }
-        let tree = Arc::new(TreeStore::open_for(&TreeFiles::of(folder.clone()), is_clustered)?);
-        let storage = Self::on(tree.clone(), Some(folder.clone()));
+
+        let tree = Arc::new(TreeStore::open_for(&TreeFiles::new(folder.clone()), is_clustered)?);
+        let storage = Self::new(tree.clone(), Some(folder.clone()));
         *lock(&storage.migration) = Some(Migration::new(storage.switch.clone(), folder.clone(), tree));
-        let (migration, (stop, stopped)) = (storage.migration.clone(), mpsc::channel());
-        let thread =
-            std::thread::Builder::new().name("migration".to_owned()).spawn(move || migrate(&migration, &stopped));
-        *lock(&storage.migrator) = Some((stop, thread.map_err(StorageError::Failed)?));
+        storage.start_migration()?;
         Ok(storage)
     }
 
@@ -83,7 +81,7 @@ impl JournaledStorage {
         accepts_damage: bool,
         defect: Option<Defect>,
     ) -> Result<Self, StorageError> {
-        Ok(Self::on(Arc::new(SegmentStore::simulated(folder, accepts_damage, defect)?), None))
+        Ok(Self::new(Arc::new(SegmentStore::simulated(folder, accepts_damage, defect)?), None))
     }
 
     /// Opens a store of format 3 on custom backends. It keeps that format.
@@ -95,7 +93,7 @@ impl JournaledStorage {
         journal: Arc<dyn StorageBackend>,
         unclean: bool,
     ) -> Result<Self, StorageError> {
-        Ok(Self::on(Arc::new(TreeStore::on_backends(tree, journal, unclean)?), None))
+        Ok(Self::new(Arc::new(TreeStore::on_backends(tree, journal, unclean)?), None))
     }
 
     /// Like [`JournaledStorage::on_backends`], but checkpoints inline for determinism.
@@ -108,19 +106,27 @@ impl JournaledStorage {
         unclean: bool,
         defect: Option<Defect>,
     ) -> Result<Self, StorageError> {
-        Ok(Self::on(Arc::new(TreeStore::on_backends_simulated(tree, journal, unclean, defect)?), None))
+        Ok(Self::new(Arc::new(TreeStore::on_backends_simulated(tree, journal, unclean, defect)?), None))
     }
 
-    fn on(store: Arc<dyn Storage>, folder: Option<Arc<Folder>>) -> Self {
+    fn new(store: Arc<dyn Storage>, folder: Option<Arc<Folder>>) -> Self {
         Self { switch: Switch::new(store), migration: Arc::default(), migrator: Mutex::default(), folder }
+    }
+
+    fn start_migration(&self) -> Result<(), StorageError> {
+        let migration = self.migration.clone();
+        let (stop, stopped) = mpsc::channel();
+        let builder = std::thread::Builder::new().name("migration".to_owned());
+        let thread = builder.spawn(move || migrate(&migration, &stopped)).map_err(StorageError::Failed)?;
+
+        *lock(&self.migrator) = Some(BackgroundThread::new(stop, thread));
+        Ok(())
     }
 
     fn stop_migration(&self) {
         let migrator = lock(&self.migrator).take();
-        if let Some((stop, thread)) = migrator {
-            drop(stop);
-            // The thread catches its own panics.
-            let _ = thread.join();
+        if let Some(migrator) = migrator {
+            migrator.stop();
         }
         *lock(&self.migration) = None;
     }
@@ -149,7 +155,7 @@ impl Storage for JournaledStorage {
     }
 
     fn erase_removed(&self) -> Result<(), StorageError> {
-        // Only the switch deletes the files of an earlier format.
+        // Finish the migration first, because only its last step deletes the files of an earlier format.
         while advance(&mut lock(&self.migration))? {}
         self.switch.current().erase_removed()
     }
@@ -189,6 +195,7 @@ impl Storage for JournaledStorage {
     }
 
     fn stats(&self) -> Option<StoreStats> {
+        // Only a store of an earlier format has no figures.
         let stats =
             self.switch.current().stats().unwrap_or(StoreStats { is_converting: true, ..StoreStats::default() });
         Some(StoreStats { failed_conversions: self.switch.failures(), ..stats })
@@ -219,7 +226,7 @@ impl fmt::Debug for JournaledStorage {
     }
 }
 
-/// Returns whether the migration has further steps.
+/// Runs one step of the migration, and drops it after the last. Returns whether it has further steps.
 fn advance(slot: &mut Option<Migration>) -> Result<bool, StorageError> {
     if let Some(migration) = slot
         && !migration.step()?
@@ -229,10 +236,12 @@ fn advance(slot: &mut Option<Migration>) -> Result<bool, StorageError> {
     Ok(slot.is_some())
 }
 
+/// Runs the migration until it is done or the channel closes.
 fn migrate(migration: &Mutex<Option<Migration>>, stopped: &mpsc::Receiver<()>) {
     let mut pause = Duration::ZERO;
     while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-        let (mut slot, begun) = (lock(migration), Instant::now());
+        let mut slot = lock(migration);
+        let begun = Instant::now();
         pause = match catch_unwind(AssertUnwindSafe(|| advance(&mut slot))) {
             // Commits get the other half of the time.
             Ok(Ok(true)) => begun.elapsed(),

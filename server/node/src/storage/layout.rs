@@ -12,7 +12,7 @@
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use knot_engine::storage::Write;
@@ -26,28 +26,44 @@ use super::tree::{self, TreeFiles};
 
 /// Where a folder has its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum DataLocation {
+    /// The data is in `knot.redb`, in an earlier format.
     Tree,
+    /// The data is in the folder `name`.
     Segments { name: &'static str, has_marker: bool },
+    /// The folder is new, or has lost its data.
     Nothing { has_marker: bool },
 }
 
-impl Found {
+impl DataLocation {
+    /// Finds the data. Fails if its format is too new, or if the folder has data of two formats.
     pub(super) fn in_folder(data_dir: &Path) -> Result<Self, StorageError> {
-        let (format, has) = (tree::stored_format(data_dir)?, |name| data_dir.join(name).exists());
+        let format = tree::stored_format(data_dir)?;
+        if let Some(found) = format
+            && found > FORMAT_VERSION
+        {
+            return Err(StorageError::Version { found, known: FORMAT_VERSION });
+        }
         let has_marker = format == Some(FORMAT_VERSION);
-        match format {
-            Some(found) if found > FORMAT_VERSION => Err(StorageError::Version { found, known: FORMAT_VERSION }),
-            Some(format) if !has_marker && has(SEGMENTS_NAME) => {
+
+        if data_dir.join(SEGMENTS_NAME).exists() {
+            if let Some(format) = format
+                && !has_marker
+            {
                 let why = format!(
                     "it has data of format {format} in {FILE_NAME}, and data of format {FORMAT_VERSION} in {SEGMENTS_NAME}; move away what you do not want"
                 );
-                Err(unavailable(data_dir, io::Error::other(why)))
+                return Err(unavailable(data_dir, io::Error::other(why)));
             }
-            _ if has(SEGMENTS_NAME) => Ok(Self::Segments { name: SEGMENTS_NAME, has_marker }),
-            _ if has_marker && has(NEW_SEGMENTS_NAME) => Ok(Self::Segments { name: NEW_SEGMENTS_NAME, has_marker }),
-            _ if !has_marker && length(&data_dir.join(FILE_NAME)).is_some_and(|bytes| bytes > 0) => Ok(Self::Tree),
-            _ => Ok(Self::Nothing { has_marker }),
+            return Ok(Self::Segments { name: SEGMENTS_NAME, has_marker });
+        }
+
+        if has_marker && data_dir.join(NEW_SEGMENTS_NAME).exists() {
+            Ok(Self::Segments { name: NEW_SEGMENTS_NAME, has_marker })
+        } else if !has_marker && length(&data_dir.join(FILE_NAME)).is_some_and(|bytes| bytes > 0) {
+            Ok(Self::Tree)
+        } else {
+            Ok(Self::Nothing { has_marker })
         }
     }
 }
@@ -62,10 +78,12 @@ pub(super) fn lost_data(data_dir: &Path) -> StorageError {
 
 /// Reads the segments in the folder `name`. Unless the operator `accepts_loss`, a missing file is an error.
 pub(super) fn replay(data_dir: &Path, name: &str, accepts_loss: bool) -> Result<Replayed, StorageError> {
-    let (path, incomplete) =
-        (data_dir.join(name), |lost| StorageError::Incomplete { data_dir: data_dir.to_owned(), lost });
+    let incomplete = |lost| StorageError::Incomplete { data_dir: data_dir.to_owned(), lost };
+    let path = data_dir.join(name);
     let has_manifest = COPY_NAMES.iter().any(|copy| length(&path.join(copy)).is_some_and(|bytes| bytes > 0));
-    let replayed = match Replayed::read(Directory::open(&path).map_err(|error| unavailable(&path, error))?) {
+
+    let directory = Directory::open(&path).map_err(|error| unavailable(&path, error))?;
+    let replayed = match Replayed::read(directory) {
         Err(StorageError::Failed(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
             return Err(unavailable(&path, error));
         }
@@ -73,34 +91,41 @@ pub(super) fn replay(data_dir: &Path, name: &str, accepts_loss: bool) -> Result<
         replayed => replayed?,
     };
     replayed.ensure_identity()?;
-    match replayed.losses.file {
-        _ if accepts_loss => Ok(replayed),
-        _ if !has_manifest => Err(incomplete(LostFile::Manifest { count: replayed.count()? })),
-        Some(SegmentId { generation, part }) => {
-            Err(incomplete(LostFile::Segment { generation, part, count: replayed.count()? }))
-        }
-        None => Ok(replayed),
+    if accepts_loss {
+        return Ok(replayed);
     }
+
+    if !has_manifest {
+        return Err(incomplete(LostFile::Manifest { count: replayed.count()? }));
+    }
+    if let Some(SegmentId { generation, part }) = replayed.losses.file {
+        return Err(incomplete(LostFile::Segment { generation, part, count: replayed.count()? }));
+    }
+    Ok(replayed)
 }
 
 /// The error for a store that has lost commits. It says what an operator's consent would cost.
 pub(super) fn lost_commits(replayed: &Replayed, damage: &str) -> StorageError {
-    replayed.count().map_or_else(|error| error, |count| StorageError::Corrupt(format!("{damage}; {count}")))
+    match replayed.count() {
+        Ok(count) => StorageError::Corrupt(format!("{damage}; {count}")),
+        Err(error) => error,
+    }
 }
 
 /// Opens or creates a store of format 4. If damage has cost more than single rows, only a cluster member goes on without
 /// the operator's consent. Only that consent gives up a whole store.
 pub(super) fn open_segments(
     folder: &Arc<Folder>,
-    found: Found,
+    location: DataLocation,
     is_clustered: bool,
 ) -> Result<SegmentStore, StorageError> {
-    folder.begin().map_err(StorageError::Failed)?;
-    let opened = match found {
-        Found::Segments { name, has_marker } => open_existing(folder, name, has_marker, is_clustered),
-        Found::Nothing { has_marker } => create(folder, has_marker),
-        Found::Tree => unreachable!("the caller opens that itself"),
+    folder.mark_unclean().map_err(StorageError::Failed)?;
+    let opened = match location {
+        DataLocation::Segments { name, has_marker } => open_existing(folder, name, has_marker, is_clustered),
+        DataLocation::Nothing { has_marker } => create(folder, has_marker),
+        DataLocation::Tree => unreachable!("the caller opens that itself"),
     };
+
     let store = match opened {
         Err(StorageError::Corrupt(why)) if folder.accepts_loss() => {
             tracing::warn!(
@@ -115,11 +140,13 @@ pub(super) fn open_segments(
         }
         opened => opened?,
     };
+
     store.finish_recovery()?;
     folder.forget_consent();
     Ok(store)
 }
 
+/// Creates an empty store. In a folder that has held data, that needs the operator's consent.
 fn create(folder: &Arc<Folder>, has_marker: bool) -> Result<SegmentStore, StorageError> {
     refuse_unfinished_restore(folder.path())?;
     if !has_marker && !was_used(folder.path()) {
@@ -132,6 +159,7 @@ fn create(folder: &Arc<Folder>, has_marker: bool) -> Result<SegmentStore, Storag
     } else {
         return Err(lost_data(folder.path()));
     }
+
     NewSegments::create(folder)?.install()
 }
 
@@ -141,78 +169,105 @@ fn open_existing(
     has_marker: bool,
     is_clustered: bool,
 ) -> Result<SegmentStore, StorageError> {
+    // A change of format was interrupted between its two renames.
     if name == NEW_SEGMENTS_NAME {
         rename(folder, NEW_SEGMENTS_NAME, SEGMENTS_NAME)?;
     }
+
     let mut replayed = replay(folder.path(), SEGMENTS_NAME, folder.accepts_loss())?;
-    match replayed.damage() {
-        None => {}
-        Some(damage) if !replayed.losses.is_open_ended() => {
-            tracing::warn!(records = replayed.lost_rows(), "the stored data is damaged ({damage}): salvaging the rest");
-        }
-        Some(damage) if is_clustered || folder.accepts_loss() => {
-            tracing::warn!("the stored data is damaged ({damage}): {}", replayed.count()?);
-            keep_damaged_segments(folder, &replayed);
-            // Without peers, the consent has accepted the doubtful documents.
-            if is_clustered {
-                replayed.mark_doubtful()?;
-            }
-        }
-        Some(damage) => return Err(lost_commits(&replayed, &damage)),
-    }
-    let files = TreeFiles::of(folder.clone());
+    accept_or_refuse_damage(folder, &mut replayed, is_clustered)?;
+
+    let files = TreeFiles::new(folder.clone());
     if has_marker {
         remove_tree_leftovers(folder, &files);
-    } else {
-        // A damaged file could be an earlier release's data.
-        let restored = folder.set_aside(&[FILE_NAME, JOURNAL_NAME]).and_then(|()| tree::write_marker(&files));
-        if let Err(error) = restored.and_then(|()| files.install_new_file()) {
-            tracing::warn!(%error, "cannot restore {FILE_NAME}, which keeps earlier releases out of this folder");
-        }
+    } else if let Err(error) = restore_marker(folder, &files) {
+        tracing::warn!(%error, "cannot restore {FILE_NAME}, which keeps earlier releases out of this folder");
     }
     Ok(SegmentStore::new(replayed, Tuning::REAL))
 }
 
-/// Keeps the manifests and the segments with gaps as they are now. Without a manifest, that can be any segment.
-fn keep_damaged_segments(folder: &Folder, replayed: &Replayed) {
-    let is_kept = |name: &str| {
-        let has_gap = |id| replayed.losses.manifest.is_some() || replayed.losses.gaps.contains(&id);
-        COPY_NAMES.contains(&name) || SegmentId::of_file(name).is_some_and(has_gap)
-    };
-    let keep = || {
-        let aside = folder.aside(SEGMENTS_NAME)?;
-        DirBuilder::new().mode(0o700).create(&aside)?;
-        for file in fs::read_dir(folder.path().join(SEGMENTS_NAME))? {
-            let (from, name) = file.map(|file| (file.path(), file.file_name()))?;
-            // The store writes its other files in place.
-            match name.to_str().filter(|name| is_kept(name)) {
-                Some(name) if from.extension().is_some_and(|it| it == "data") => fs::hard_link(from, aside.join(name))?,
-                Some(name) => drop(fs::copy(from, aside.join(name))?),
-                None => {}
-            }
-        }
-        io::Result::Ok(aside)
-    };
-    match keep() {
+/// Decides whether the server may start with the damage that the replay has found.
+fn accept_or_refuse_damage(folder: &Folder, replayed: &mut Replayed, is_clustered: bool) -> Result<(), StorageError> {
+    let Some(damage) = replayed.damage() else { return Ok(()) };
+
+    // The lost rows are known, so no older version returns, and the engine reports their documents.
+    if !replayed.losses.is_open_ended() {
+        tracing::warn!(records = replayed.lost_rows(), "the stored data is damaged ({damage}): salvaging the rest");
+        return Ok(());
+    }
+
+    // A lost commit may have replaced the remaining rows. Only peers or the operator can confirm them.
+    if !is_clustered && !folder.accepts_loss() {
+        return Err(lost_commits(replayed, &damage));
+    }
+
+    tracing::warn!("the stored data is damaged ({damage}): {}", replayed.count()?);
+    match keep_damaged_segments(folder, replayed) {
         Ok(aside) => tracing::warn!(to = %aside.display(), "kept the damaged files under another name"),
         Err(error) => tracing::warn!(%error, "cannot keep the damaged files"),
     }
+
+    // Without peers, the consent has accepted the doubtful documents.
+    if is_clustered {
+        replayed.mark_doubtful()?;
+    }
+    Ok(())
+}
+
+fn restore_marker(folder: &Folder, files: &TreeFiles) -> Result<(), StorageError> {
+    // A damaged file could be an earlier release's data, so it is kept.
+    folder.set_aside(&[FILE_NAME, JOURNAL_NAME])?;
+    tree::write_marker(files)?;
+    files.install_new_file()
+}
+
+/// Keeps the manifests and the segments with gaps as they are now, in a new folder whose path it returns.
+fn keep_damaged_segments(folder: &Folder, replayed: &Replayed) -> io::Result<PathBuf> {
+    let aside = folder.next_damaged_path(SEGMENTS_NAME)?;
+    DirBuilder::new().mode(0o700).create(&aside)?;
+
+    for file in fs::read_dir(folder.path().join(SEGMENTS_NAME))? {
+        let file = file?;
+        let file_name = file.file_name();
+        let Some(name) = file_name.to_str() else { continue };
+        if !COPY_NAMES.contains(&name) && !may_have_gap(name, replayed) {
+            continue;
+        }
+
+        // A link is enough for a data file. The store overwrites its other files in place.
+        let from = file.path();
+        if from.extension().is_some_and(|extension| extension == "data") {
+            fs::hard_link(from, aside.join(name))?;
+        } else {
+            fs::copy(from, aside.join(name))?;
+        }
+    }
+    Ok(aside)
+}
+
+/// Whether a file belongs to a segment with a gap. Without a manifest, that can be any segment.
+fn may_have_gap(name: &str, replayed: &Replayed) -> bool {
+    let Some(id) = SegmentId::from_file_name(name) else { return false };
+    replayed.losses.manifest.is_some() || replayed.losses.gaps.contains(&id)
 }
 
 /// Makes the complete `knot.redb.new` the folder's data. The store must be closed.
-pub(super) fn install_tree(folder: &Arc<Folder>, found: Found) -> Result<(), StorageError> {
+pub(super) fn install_tree(folder: &Arc<Folder>, location: DataLocation) -> Result<(), StorageError> {
     // The new file needs no journal.
-    folder.end().map_err(StorageError::Failed)?;
-    if found != Found::Tree {
+    folder.mark_clean().map_err(StorageError::Failed)?;
+
+    if location != DataLocation::Tree {
         // Without the marker, `segments.new` would count as unfinished.
-        if !matches!(Found::in_folder(folder.path())?, Found::Segments { has_marker: true, .. }) {
+        if !matches!(DataLocation::in_folder(folder.path())?, DataLocation::Segments { has_marker: true, .. }) {
             return Err(StorageError::Full);
         }
         remove_new_segments(folder)?;
         rename(folder, SEGMENTS_NAME, NEW_SEGMENTS_NAME)?;
     }
-    let files = TreeFiles::of(folder.clone());
+
+    let files = TreeFiles::new(folder.clone());
     files.install_new_file()?;
+
     // The new file has another key, so none of the journal's records would verify.
     remove_tree_leftovers(folder, &files);
     remove_new_segments(folder)
@@ -227,29 +282,35 @@ pub(super) struct NewSegments {
 }
 
 impl NewSegments {
+    /// Replaces any earlier unfinished store by an empty one.
     pub(super) fn create(folder: &Arc<Folder>) -> Result<Self, StorageError> {
-        let path = folder.path().join(NEW_SEGMENTS_NAME);
         remove_new_segments(folder)?;
-        let create = || -> Result<SegmentStore, StorageError> {
-            let created = DirBuilder::new().mode(0o700).create(&path).and_then(|()| Directory::open(&path));
-            let directory = created.map_err(|error| no_space_or(error, |error| unavailable(&path, error)))?;
-            inherit_owner(folder.path(), NEW_SEGMENTS_NAME)?;
-            SegmentStore::create(directory.clone())?;
-            folder.sync().map_err(StorageError::Failed)?;
-            tree::write_marker(&TreeFiles::of(folder.clone()))?;
-            Ok(SegmentStore::new(Replayed::read(directory)?, Tuning::REAL))
-        };
-        let store = create().inspect_err(|_| Self::discard(folder))?;
+        let store = Self::create_files(folder).inspect_err(|_| Self::discard(folder))?;
         Ok(Self { folder: folder.clone(), store: Some(store) })
     }
 
+    /// Creates `segments.new` with its manifest, and the marker under its temporary name.
+    fn create_files(folder: &Arc<Folder>) -> Result<SegmentStore, StorageError> {
+        let path = folder.path().join(NEW_SEGMENTS_NAME);
+        let created = DirBuilder::new().mode(0o700).create(&path).and_then(|()| Directory::open(&path));
+        let directory = created.map_err(|error| no_space_or(error, |error| unavailable(&path, error)))?;
+        inherit_owner(folder.path(), NEW_SEGMENTS_NAME)?;
+        SegmentStore::create(directory.clone())?;
+        folder.sync().map_err(StorageError::Failed)?;
+
+        tree::write_marker(&TreeFiles::new(folder.clone()))?;
+        Ok(SegmentStore::new(Replayed::read(directory)?, Tuning::REAL))
+    }
+
     pub(super) fn fill(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
-        self.store.as_ref().map_or(Err(StorageError::Closed), |store| store.fill(batches))
+        self.store.as_ref().ok_or(StorageError::Closed)?.fill(batches)
     }
 
     /// Makes it the folder's data. After an error the folder has either format, so nothing may be written any more.
     pub(super) fn install(mut self) -> Result<SegmentStore, StorageError> {
-        let (store, files) = (self.store.take().ok_or(StorageError::Closed)?, TreeFiles::of(self.folder.clone()));
+        let store = self.store.take().ok_or(StorageError::Closed)?;
+        let files = TreeFiles::new(self.folder.clone());
+
         files.install_new_file()?;
         rename(&self.folder, NEW_SEGMENTS_NAME, SEGMENTS_NAME)?;
         remove_tree_leftovers(&self.folder, &files);
@@ -257,13 +318,15 @@ impl NewSegments {
     }
 
     pub(super) fn install_closed(self) -> Result<(), StorageError> {
-        self.store.as_ref().map_or(Ok(()), Storage::close)?;
+        if let Some(store) = &self.store {
+            store.close()?;
+        }
         self.install().map(drop)
     }
 
     /// Removes an unfinished copy.
     pub(super) fn discard(folder: &Arc<Folder>) {
-        TreeFiles::of(folder.clone()).remove_new_file();
+        TreeFiles::new(folder.clone()).remove_new_file();
         if let Err(error) = remove_new_segments(folder) {
             tracing::warn!(%error, "cannot remove an unfinished copy of the data");
         }
@@ -279,7 +342,8 @@ impl Drop for NewSegments {
 }
 
 fn rename(folder: &Folder, from: &str, to: &str) -> Result<(), StorageError> {
-    let (from, to) = (folder.path().join(from), folder.path().join(to));
+    let from = folder.path().join(from);
+    let to = folder.path().join(to);
     fs::rename(&from, to).map_err(|error| no_space_or(error, |error| unavailable(&from, error)))?;
     folder.sync().map_err(StorageError::Failed)
 }
@@ -294,6 +358,6 @@ fn remove_new_segments(folder: &Folder) -> Result<(), StorageError> {
 
 fn remove_tree_leftovers(folder: &Folder, files: &TreeFiles) {
     files.remove_new_file();
-    // The next start tries again.
+    // If this fails, the next start tries again.
     let _ = fs::remove_file(folder.path().join(JOURNAL_NAME));
 }

@@ -2,6 +2,13 @@
 //!
 //! A block is 256 consecutive changes with a common 27-byte key prefix. It is stored as single records or as one pack,
 //! which sorts right after them. Packs omit recomputable hashes: chunk checksums and dependencies within the pack.
+//!
+//! ```text
+//! order (1) | DEFLATE(number of rows (4) | length of each row (4) | body)
+//! ```
+//!
+//! The body has the rows one after the other, or in *column order*: all first bytes, then all second bytes, and so on,
+//! each as its difference from the byte before. The encoder keeps whichever is smaller.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -33,12 +40,15 @@ const HASH_BYTES: usize = 32;
 
 type Hash = [u8; HASH_BYTES];
 
+/// The keys and values of a block's rows.
 pub(super) type Block = BTreeMap<Bytes, Bytes>;
 
+/// The prefix that a key shares with the other keys of its block.
 pub(super) fn block_of(key: &[u8]) -> Option<&[u8]> {
     key.get(..BLOCK_KEY_BYTES)
 }
 
+/// The key of the pack for the block with this prefix.
 pub(super) fn key_of(block: &[u8]) -> Vec<u8> {
     let mut key = block.to_vec();
     key.resize(PACK_KEY_BYTES, u8::MAX);
@@ -68,45 +78,69 @@ pub(super) fn encode(block: &Block) -> Option<Vec<u8>> {
     if block.is_empty() || bytes > PACK_BYTES_MAX {
         return None;
     }
+
     let mut hashes = Vec::new();
     let rows: Vec<Vec<u8>> = block.iter().map(|(key, value)| strip(key, value, &mut hashes)).collect::<Option<_>>()?;
     let lengths: Vec<usize> = rows.iter().map(Vec::len).collect();
+
     let by_rows = deflate(BY_ROWS, &lengths, &rows.concat())?;
     if lengths.iter().any(|length| *length > COLUMNS_MAX) {
         return Some(by_rows);
     }
-    // Counters and times differ from the previous row by a constant, which compresses to almost nothing.
-    let mut previous = 0;
-    let difference = |(row, column): (usize, usize)| {
-        let byte = rows[row][column];
-        byte.wrapping_sub(std::mem::replace(&mut previous, byte))
-    };
-    let columns: Vec<u8> = column_order(&lengths).map(difference).collect();
-    [by_rows, deflate(BY_COLUMNS, &lengths, &columns)?].into_iter().min_by_key(Vec::len)
+    let by_columns = deflate(BY_COLUMNS, &lengths, &column_differences(&rows, &lengths))?;
+    Some(if by_columns.len() < by_rows.len() { by_columns } else { by_rows })
 }
 
+/// Reverses [`encode`]. `key` is any key of the block. Returns `None` if the pack is malformed.
 pub(super) fn decode(key: &[u8], pack: &[u8]) -> Option<Block> {
     let (order, compressed) = pack.split_first()?;
     let mut plain = Vec::new();
     DeflateDecoder::new(compressed).take(2 * PACK_BYTES_MAX as u64).read_to_end(&mut plain).ok()?;
+
     let (count, rest) = plain.split_first_chunk()?;
-    let (lengths, mut body) = rest.split_at_checked(4 * u32::from_le_bytes(*count) as usize)?;
+    let (lengths, body) = rest.split_at_checked(4 * u32::from_le_bytes(*count) as usize)?;
     let lengths: Vec<usize> = lengths.as_chunks().0.iter().map(|length| u32::from_le_bytes(*length) as usize).collect();
-    (lengths.iter().sum::<usize>() == body.len()).then_some(())?;
+    if lengths.iter().sum::<usize>() != body.len() {
+        return None;
+    }
+    let rows = split_body(*order, &lengths, body)?;
+
+    let mut hashes = Vec::new();
+    rows.iter().map(|row| restore(block_of(key)?, row, &mut hashes)).collect()
+}
+
+/// The body in column order. Counters and times differ from the previous row by a constant, which compresses to almost
+/// nothing.
+fn column_differences(rows: &[Vec<u8>], lengths: &[usize]) -> Vec<u8> {
+    let mut differences = Vec::new();
+    let mut previous = 0;
+    for (row, column) in column_order(lengths) {
+        let byte = rows[row][column];
+        differences.push(byte.wrapping_sub(previous));
+        previous = byte;
+    }
+    differences
+}
+
+/// Splits a body of either order into rows of these lengths.
+fn split_body(order: u8, lengths: &[usize], mut body: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut rows: Vec<Vec<u8>> = lengths.iter().map(|length| vec![0; *length]).collect();
-    match *order {
-        BY_ROWS => rows.iter_mut().try_for_each(|row| body.read_exact(row)).ok()?,
+    match order {
+        BY_ROWS => {
+            for row in &mut rows {
+                body.read_exact(row).ok()?;
+            }
+        }
         BY_COLUMNS => {
             let mut byte = 0_u8;
-            for ((row, column), difference) in column_order(&lengths).zip(body) {
+            for ((row, column), difference) in column_order(lengths).zip(body) {
                 byte = byte.wrapping_add(*difference);
                 rows[row][column] = byte;
             }
         }
         _ => return None,
     }
-    let mut hashes = Vec::new();
-    rows.iter().map(|row| restore(block_of(key)?, row, &mut hashes)).collect()
+    Some(rows)
 }
 
 /// Row and column of every byte: all first bytes, then all second bytes, and so on.
@@ -121,8 +155,11 @@ fn deflate(order: u8, lengths: &[usize], body: &[u8]) -> Option<Vec<u8>> {
     for number in std::iter::once(&lengths.len()).chain(lengths) {
         head.extend(u32::try_from(*number).ok()?.to_le_bytes());
     }
+
     let mut encoder = DeflateEncoder::new(vec![order], Compression::default());
-    encoder.write_all(&head).and_then(|()| encoder.write_all(body)).and_then(|()| encoder.finish()).ok()
+    encoder.write_all(&head).ok()?;
+    encoder.write_all(body).ok()?;
+    encoder.finish().ok()
 }
 
 /// A row without its hashes: `length (1) | rest of the key | length (1) | distances | value`. A distance says how many rows
@@ -130,33 +167,42 @@ fn deflate(order: u8, lengths: &[usize], body: &[u8]) -> Option<Vec<u8>> {
 fn strip(key: &[u8], value: &[u8], hashes: &mut Vec<Hash>) -> Option<Vec<u8>> {
     let mut value = value.to_vec();
     let hash = toggle_checksum(&mut value);
+
     let mut distances = Vec::new();
     for dependency in dependencies(&mut value).unwrap_or_default() {
         let found = (1..=u8::MAX).zip(hashes.iter().rev()).find(|(_, earlier)| *earlier == dependency);
-        distances.push(found.map_or(0, |(distance, _)| distance));
-        if found.is_some() {
+        if let Some((distance, _)) = found {
+            distances.push(distance);
             dependency.fill(0);
+        } else {
+            distances.push(0);
         }
     }
     hashes.push(hash);
+
     let rest = key.get(BLOCK_KEY_BYTES..)?;
-    Some([&[u8::try_from(rest.len()).ok()?], rest, &[u8::try_from(distances.len()).ok()?], &distances, &value].concat())
+    let rest_length = u8::try_from(rest.len()).ok()?;
+    let distances_length = u8::try_from(distances.len()).ok()?;
+    Some([&[rest_length], rest, &[distances_length], &distances, &value].concat())
 }
 
 /// Reverses [`strip`].
 fn restore(block: &[u8], row: &[u8], hashes: &mut Vec<Hash>) -> Option<(Bytes, Bytes)> {
     let (rest, row) = split_prefixed(row)?;
     let (distances, value) = split_prefixed(row)?;
+
     let mut value = value.to_vec();
     for (dependency, distance) in dependencies(&mut value).unwrap_or_default().iter_mut().zip(distances) {
         if let Some(back) = distance.checked_sub(1) {
             *dependency = *hashes.iter().nth_back(back.into())?;
         }
     }
+
     hashes.push(toggle_checksum(&mut value));
     Some(([block, rest].concat().into(), value.into()))
 }
 
+/// Splits `length (1) | part | rest` into the part and the rest.
 fn split_prefixed(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first()?;
     rest.split_at_checked((*length).into())
@@ -166,7 +212,9 @@ fn split_prefixed(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 /// any value.
 fn toggle_checksum(value: &mut [u8]) -> Hash {
     let hash: Hash = Sha256::digest(value.get(CHUNK_CHECKSUM.end..).unwrap_or_default()).into();
-    value.get_mut(CHUNK_CHECKSUM).unwrap_or_default().iter_mut().zip(hash).for_each(|(byte, mask)| *byte ^= mask);
+    for (byte, mask) in value.get_mut(CHUNK_CHECKSUM).unwrap_or_default().iter_mut().zip(hash) {
+        *byte ^= mask;
+    }
     hash
 }
 

@@ -51,6 +51,7 @@ pub enum SecretError {
 pub fn node_key(data_dir: &Path) -> Result<NodeKey, SecretError> {
     let path = data_dir.join(NODE_KEY_FILE);
     let text = load_or_create(&path, || Ok(HEXLOWER.encode(&random()?)))?;
+
     let bytes = HEXLOWER_PERMISSIVE.decode(text.trim().as_bytes()).ok().and_then(|bytes| bytes.try_into().ok());
     let expected = "a node key of 64 hexadecimal digits; restore it from a backup, or remove it, and the server starts as a new member of its cluster";
     bytes.map(NodeKey::from_bytes).ok_or(SecretError::Malformed { path, expected })
@@ -105,6 +106,7 @@ pub fn write_whole(path: &Path, contents: &[u8], prepare: impl FnOnce(&File) -> 
     let mut name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_owned();
     name.push(".new");
     let new = path.with_file_name(name);
+
     // Never reuse a leftover or planted file.
     let _ = fs::remove_file(&new);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
@@ -116,17 +118,20 @@ pub fn write_whole(path: &Path, contents: &[u8], prepare: impl FnOnce(&File) -> 
         let _ = fs::remove_file(&new);
     }
     written?;
+
+    // The rename is durable only once the folder is synced.
     match path.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => File::open(folder)?.sync_all(),
         _ => File::open(".")?.sync_all(),
     }
 }
 
-fn load_or_create(path: &Path, make: impl FnOnce() -> Result<String, SecretError>) -> Result<String, SecretError> {
+/// Reads a secret. It generates one only if the file does not exist, so a damaged secret is never replaced.
+fn load_or_create(path: &Path, generate: impl FnOnce() -> Result<String, SecretError>) -> Result<String, SecretError> {
     let unusable = |source| SecretError::File { path: path.to_owned(), source: with_remedy(path, source) };
     match read_text(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let text = make()?;
+            let text = generate()?;
             write_private(path, format!("{text}\n").as_bytes()).map_err(unusable)?;
             Ok(text)
         }
@@ -134,7 +139,7 @@ fn load_or_create(path: &Path, make: impl FnOnce() -> Result<String, SecretError
     }
 }
 
-/// Accepts byte order marks and UTF-16.
+/// Reads a text file, also with a byte order mark or in UTF-16.
 fn read_text(path: &Path) -> io::Result<String> {
     let bytes = fs::read(path)?;
     let text = text::decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;

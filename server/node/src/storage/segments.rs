@@ -7,13 +7,14 @@
 //! | Module | Job |
 //! |---|---|
 //! | [`files`] | the interface to the file system |
-//! | [`frame`], [`rows`], [`entry`] | the encoding of a commit |
+//! | [`frame`], [`rows`], [`entry`], [`commit`] | the encoding of a commit |
 //! | [`segment`], [`manifest`], [`salt`] | the files, and the copies that let the store tell what damage has cost |
 //! | [`sorted`], [`index`], [`read`] | finding and reading rows |
-//! | [`recovery`], [`loss`] | the start, and what replaces damaged rows |
+//! | [`recovery`], [`replay`], [`loss`] | the start, and what replaces damaged rows |
 //! | [`log`], [`health`], [`space`] | the open store: commits, checkpoints and the reserve |
 //! | [`compaction`], [`scrub`], [`maintenance`] | the background work |
 
+mod commit;
 mod compaction;
 mod entry;
 mod files;
@@ -28,6 +29,7 @@ mod manifest;
 mod memory;
 mod read;
 mod recovery;
+mod replay;
 mod rows;
 mod salt;
 mod scrub;
@@ -42,28 +44,30 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use knot_engine::storage::{Query, Table, Write};
 
+use self::commit::Packing;
 pub(super) use self::files::Directory;
 pub use self::files::{SegmentFile, SegmentFolder};
 use self::index::{Index, Run};
-use self::log::{Log, Packing};
-use self::maintenance::{Compactions, NextStep, Schedule};
+use self::log::Log;
+use self::maintenance::{CompactionProgress, Compactions, NextStep, Schedule};
 pub(super) use self::manifest::COPY_NAMES;
 use self::manifest::Manifest;
 pub(super) use self::recovery::Replayed;
 use self::rows::{FIRST_CHANGE, Group, RECORD, VALUE};
 pub(super) use self::segment::SegmentId;
+use super::background::BackgroundThread;
 use super::error::StorageError;
 use super::stats::StoreStats;
 use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup};
 use crate::hooks::Defect;
 
 const SNAPSHOTS_MAX: usize = 4;
+/// How long a commit waits before it tries again to get a file descriptor.
 const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(20);
 /// A larger entry takes too long for a caller that must not block, even from the page cache.
 const UNBLOCKING_BYTES_MAX: u32 = 64 << 10;
@@ -76,14 +80,14 @@ pub(super) struct Tuning {
     segment_bytes_min: u32,
     /// How far the writer fills a file with zeros ahead of small commits.
     zeros_bytes: u32,
-    /// One step of a compaction or a scrub.
+    /// How much one step of a compaction or a scrub reads.
     step_bytes: usize,
     /// The garbage that even the smallest store tolerates under load.
     garbage_bytes: u64,
     /// How often a commit pauses for a descriptor before it is refused.
     descriptor_pauses: u32,
     /// If set, each commit advances the clock of the maintenance by this much, and runs one of its steps.
-    commit_takes: Option<Duration>,
+    time_per_commit: Option<Duration>,
     defect: Option<Defect>,
 }
 
@@ -95,11 +99,12 @@ impl Tuning {
         step_bytes: 256 << 10,
         garbage_bytes: 4 << 20,
         descriptor_pauses: 250,
-        commit_takes: None,
+        time_per_commit: None,
         defect: None,
     };
 
-    /// No thread and no clock. A few dozen commits are enough for several segments and a compaction.
+    /// Sizes for a store without a thread or a clock. A few dozen commits are enough for several segments and a
+    /// compaction.
     const fn simulated(defect: Option<Defect>) -> Self {
         Self {
             segment_bytes: 16 << 10,
@@ -108,12 +113,13 @@ impl Tuning {
             step_bytes: 8 << 10,
             garbage_bytes: 8 << 10,
             descriptor_pauses: 0,
-            commit_takes: Some(Duration::from_millis(250)),
+            time_per_commit: Some(Duration::from_millis(250)),
             defect,
         }
     }
 }
 
+/// An open store: a [`Log`], and the maintenance that runs on it.
 #[derive(Debug)]
 pub(super) struct SegmentStore {
     log: Arc<Log>,
@@ -121,10 +127,10 @@ pub(super) struct SegmentStore {
     schedule: Arc<Mutex<Schedule>>,
     compactions: Arc<Mutex<Compactions>>,
     opened: Instant,
-    maintainer: Mutex<Option<(mpsc::Sender<()>, JoinHandle<()>)>>,
-    /// Counts only if commits drive the maintenance.
+    maintainer: Mutex<Option<BackgroundThread>>,
+    /// The number of commits. They are counted only if they drive the maintenance.
     commits: AtomicU32,
-    /// Each snapshot holds a clone.
+    /// Each snapshot holds a clone, so the reference count limits their number.
     snapshots: Mutex<Arc<()>>,
 }
 
@@ -140,15 +146,15 @@ impl SegmentStore {
         accepts_damage: bool,
         defect: Option<Defect>,
     ) -> Result<Self, StorageError> {
-        let is_unused = || Ok(folder.list()?.iter().all(|name| SegmentId::of_file(name).is_none()));
         let mut replayed = match Replayed::read(folder.clone()) {
             // A real folder gets its name only once it has a manifest.
-            Err(StorageError::Corrupt(_)) if is_unused().map_err(StorageError::Failed)? => {
+            Err(StorageError::Corrupt(_)) if !has_segments(&*folder)? => {
                 Self::create(folder.clone())?;
                 Replayed::read(folder)?
             }
             replayed => replayed?,
         };
+
         if let Some(damage) = replayed.damage() {
             if !accepts_damage {
                 return Err(StorageError::Corrupt(damage));
@@ -156,13 +162,16 @@ impl SegmentStore {
             replayed.ensure_identity()?;
             replayed.mark_doubtful()?;
         }
+
         let store = Self::new(replayed, Tuning::simulated(defect));
-        store.finish_recovery().map(|()| store)
+        store.finish_recovery()?;
+        Ok(store)
     }
 
-    /// Accepts whatever is lost. It writes nothing yet.
+    /// Opens the store without the rows that recovery has found lost. It writes nothing yet.
     pub(super) fn new(replayed: Replayed, tuning: Tuning) -> Self {
-        let schedule = Schedule::new(!replayed.lost.is_empty() || !replayed.losses.gaps.is_empty());
+        let has_damaged_files = !replayed.lost.is_empty() || !replayed.losses.gaps.is_empty();
+        let schedule = Schedule::new(has_damaged_files);
         Self {
             log: Arc::new(Log::new(replayed, tuning)),
             compactions: schedule.compactions.clone(),
@@ -181,6 +190,7 @@ impl SegmentStore {
         if let Some(free_bytes) = self.log.folder.free_bytes() {
             self.log.reserve.begin(&self.log.space(), free_bytes);
         }
+
         match recovered {
             Err(StorageError::Full) => {
                 tracing::warn!(
@@ -192,9 +202,13 @@ impl SegmentStore {
         }
     }
 
+    /// Starts the thread for checkpoints, compactions and scrubs. A panic in it fails the store.
     pub(super) fn start_maintenance(&self) -> Result<(), StorageError> {
-        let (log, schedule, (stop, stopped)) = (self.log.clone(), self.schedule.clone(), mpsc::channel());
+        let log = self.log.clone();
+        let schedule = self.schedule.clone();
         let opened = self.opened;
+        let (stop, stopped) = mpsc::channel();
+
         let thread = std::thread::Builder::new().name("maintenance".to_owned()).spawn(move || {
             if catch_unwind(AssertUnwindSafe(|| maintain(&log, &schedule, opened, &stopped))).is_err() {
                 let error = io::Error::other("the maintenance thread panicked, which is a bug in knot");
@@ -202,16 +216,16 @@ impl SegmentStore {
                 let _: Result<(), _> = log.health.guard(|| Err(StorageError::Failed(error)));
             }
         });
-        *lock(&self.maintainer) = Some((stop, thread.map_err(StorageError::Failed)?));
+        let thread = thread.map_err(StorageError::Failed)?;
+
+        *lock(&self.maintainer) = Some(BackgroundThread::new(stop, thread));
         Ok(())
     }
 
     fn stop_maintenance(&self) {
         let maintainer = lock(&self.maintainer).take();
-        if let Some((stop, thread)) = maintainer {
-            drop(stop);
-            // The thread catches its own panics.
-            let _ = thread.join();
+        if let Some(maintainer) = maintainer {
+            maintainer.stop();
         }
     }
 
@@ -222,11 +236,14 @@ impl SegmentStore {
     }
 
     /// A commit that starts a segment needs descriptors. Without them it waits, and is then refused as on a full disk.
-    fn commit_patiently(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
-        let mut pauses = 0..self.log.tuning.descriptor_pauses;
+    fn commit_with_retries(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
+        let mut pauses_left = self.log.tuning.descriptor_pauses;
         loop {
             match self.log.commit(batches, Packing::Later) {
-                Err(StorageError::Exhausted(_)) if pauses.next().is_some() => std::thread::sleep(DESCRIPTOR_PAUSE),
+                Err(StorageError::Exhausted(_)) if pauses_left > 0 => {
+                    pauses_left -= 1;
+                    std::thread::sleep(DESCRIPTOR_PAUSE);
+                }
                 Err(error @ StorageError::Exhausted(_)) => {
                     tracing::warn!(%error, "writes are refused until connections close or the limit is raised");
                     return Err(StorageError::Full);
@@ -238,8 +255,10 @@ impl SegmentStore {
 
     /// The clock of the maintenance.
     fn now(&self) -> Duration {
-        let commits = self.commits.load(Ordering::Relaxed);
-        self.log.tuning.commit_takes.map_or_else(|| self.opened.elapsed(), |commit_takes| commit_takes * commits)
+        match self.log.tuning.time_per_commit {
+            Some(time_per_commit) => time_per_commit * self.commits.load(Ordering::Relaxed),
+            None => self.opened.elapsed(),
+        }
     }
 
     /// Keeps the files near twice the live data, however fast commits arrive. While there is much garbage, a compaction
@@ -248,23 +267,26 @@ impl SegmentStore {
         if !self.log.space().has_much_garbage(&self.log.tuning) {
             return;
         }
+
         let mut compactions = lock(&self.compactions);
         compactions.debt_bytes += 2 * written_bytes;
         let is_behind = compactions.debt_bytes > self.log.tuning.garbage_bytes;
         drop(compactions);
+
         if is_behind {
             let mut schedule = lock(&self.schedule);
             schedule.repay_debt(&self.log, self.now());
         }
     }
 
-    /// `None` if the read would block.
-    fn read_entry(&self, (segment, run): &(Arc<segment::Segment>, Run), may_block: bool) -> Option<Vec<(u32, Bytes)>> {
+    /// Reads the intact rows of a run. Returns `None` if that would block and the caller does not allow it.
+    fn read_entry(&self, segment: &segment::Segment, run: &Run, may_block: bool) -> Option<Vec<(u32, Bytes)>> {
         let bytes = if may_block {
             self.log.health.guard(|| segment.read(run.extent)).unwrap_or_default()
+        } else if run.extent.bytes <= UNBLOCKING_BYTES_MAX {
+            segment.read_cached(run.extent)?
         } else {
-            let mut bytes = vec![0; (run.extent.bytes <= UNBLOCKING_BYTES_MAX).then_some(run.extent.bytes)? as usize];
-            segment.data.read_cached(run.extent.offset.into(), &mut bytes).then_some(bytes)?
+            return None;
         };
         Some(read::decode(segment, run, &bytes))
     }
@@ -273,9 +295,10 @@ impl SegmentStore {
 impl Storage for SegmentStore {
     fn commit(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
         let before = self.log.committed_bytes();
-        self.commit_patiently(batches)?;
+        self.commit_with_retries(batches)?;
         self.keep_pace(self.log.committed_bytes() - before);
-        if self.log.tuning.commit_takes.is_some() {
+
+        if self.log.tuning.time_per_commit.is_some() {
             let mut schedule = lock(&self.schedule);
             self.commits.fetch_add(1, Ordering::Relaxed);
             schedule.step(&self.log, self.now());
@@ -312,9 +335,12 @@ impl Storage for SegmentStore {
     }
 
     fn stats(&self) -> Option<StoreStats> {
-        let (space, compactions) = (self.log.space(), *lock(&self.compactions));
-        let (remaining_bytes, total_bytes) = compactions.progress.unwrap_or_default();
+        let space = self.log.space();
+        let compactions = *lock(&self.compactions);
         let segments = self.log.index().usage().count();
+
+        let is_compacting = compactions.is_requested || compactions.progress.is_some();
+        let CompactionProgress { remaining_bytes, total_bytes } = compactions.progress.unwrap_or_default();
         Some(StoreStats {
             live_bytes: space.live_bytes,
             garbage_bytes: space.garbage_bytes,
@@ -323,8 +349,7 @@ impl Storage for SegmentStore {
             reserve_bytes: space.reserve_bytes(),
             compactions: compactions.finished,
             failed_compactions: compactions.failed,
-            compacting: (compactions.is_requested || compactions.progress.is_some())
-                .then_some((total_bytes - remaining_bytes, total_bytes)),
+            compacting: is_compacting.then_some((total_bytes - remaining_bytes, total_bytes)),
             syncs: *lock(&self.log.syncs),
             ..StoreStats::default()
         })
@@ -365,19 +390,22 @@ impl Storage for SegmentStore {
         self.log.index().runs(&Group::Document(*place), &(VALUE..RECORD)).next().is_some()
     }
 
-    /// The engine's own read or the scrub reports damage.
+    /// A damaged row counts as missing here. The engine's own read or the scrub reports it.
     fn look_up_value(&self, place: &Place, may_block: bool) -> ValueLookup {
-        let (index, group) = (self.log.index(), Group::Document(*place));
-        let with_segment = |run: Run| (index.segment(run.extent.segment).clone(), run);
-        let runs: Vec<_> = index.runs(&group, &(VALUE..FIRST_CHANGE)).map(with_segment).collect();
-        drop(index);
-        if runs.iter().map(|(_, run)| run.rows.len()).sum::<usize>() < 2 || self.log.health.check().is_err() {
+        let runs: Vec<_> = {
+            let index = self.log.index();
+            index.runs(&Group::Document(*place), &(VALUE..FIRST_CHANGE)).map(|run| index.with_segment(run)).collect()
+        };
+        let has_value_and_record = runs.iter().map(|(_, run)| run.rows.len()).sum::<usize>() >= 2;
+        if !has_value_and_record || self.log.health.check().is_err() {
             return ValueLookup::Missing;
         }
-        let Some(rows) = runs.iter().map(|run| self.read_entry(run, may_block)).collect::<Option<Vec<_>>>() else {
-            return ValueLookup::WouldBlock;
-        };
-        let mut rows = rows.into_iter().flatten();
+
+        let entries: Option<Vec<_>> =
+            runs.iter().map(|(segment, run)| self.read_entry(segment, run, may_block)).collect();
+        let Some(entries) = entries else { return ValueLookup::WouldBlock };
+
+        let mut rows = entries.into_iter().flatten();
         match (rows.next(), rows.next()) {
             (Some((VALUE, value)), Some((RECORD, record))) => ValueLookup::Found { record, value },
             _ => ValueLookup::Missing,
@@ -391,10 +419,12 @@ impl Drop for SegmentStore {
     }
 }
 
+/// A snapshot of the store. A copy of the index is enough, because an entry never changes once it is written.
 #[derive(Debug)]
 struct IndexSnapshot {
     log: Arc<Log>,
     index: Index,
+    /// Counts towards [`SNAPSHOTS_MAX`].
     _slot: Arc<()>,
 }
 
@@ -407,6 +437,7 @@ impl StoreSnapshot for IndexSnapshot {
     }
 }
 
+/// Runs the steps of the schedule until the channel closes or the store ends.
 fn maintain(log: &Log, schedule: &Mutex<Schedule>, opened: Instant, stopped: &mpsc::Receiver<()>) {
     let mut pause = Duration::ZERO;
     while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) && log.health.check().is_ok() {
@@ -417,6 +448,11 @@ fn maintain(log: &Log, schedule: &Mutex<Schedule>, opened: Instant, stopped: &mp
             NextStep::InTurn => begun.elapsed(),
         };
     }
+}
+
+fn has_segments(folder: &dyn SegmentFolder) -> Result<bool, StorageError> {
+    let names = folder.list().map_err(StorageError::Failed)?;
+    Ok(names.iter().any(|name| SegmentId::from_file_name(name).is_some()))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

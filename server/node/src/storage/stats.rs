@@ -10,13 +10,13 @@ pub struct StoreStats {
     pub live_bytes: u64,
     pub garbage_bytes: u64,
     pub segments: usize,
-    /// On the disk, if it tells.
+    /// The disk's free space, if the file system reports it.
     pub free_bytes: Option<u64>,
     /// The part of the free space that is kept for compaction and deletes.
     pub reserve_bytes: u64,
     pub compactions: u64,
     pub failed_compactions: u64,
-    /// While one runs or is requested: the size of the segments that it has finished, and of all.
+    /// While a compaction runs or is requested: the size of the segments that it has finished, and of all its segments.
     pub compacting: Option<(u64, u64)>,
     /// The data has an earlier format, and the other figures are zero.
     pub is_converting: bool,
@@ -28,7 +28,8 @@ pub struct StoreStats {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SyncTimes {
-    /// The syncs up to each of [`SyncTimes::BOUNDS_US`] and above the bound before it, and then the slower ones.
+    /// A histogram with one bucket for each of [`SyncTimes::BOUNDS_US`], and a last one for slower syncs. It is not
+    /// cumulative.
     pub counts: [u64; Self::BOUNDS_US.len() + 1],
     pub total: Duration,
     pub longest: Duration,
@@ -43,7 +44,9 @@ impl SyncTimes {
     }
 
     pub(super) fn add(&mut self, took: Duration) {
-        self.counts[Self::BOUNDS_US.partition_point(|bound| u128::from(*bound) < took.as_micros())] += 1;
-        (self.total, self.longest) = (self.total + took, self.longest.max(took));
+        let bucket = Self::BOUNDS_US.partition_point(|bound| u128::from(*bound) < took.as_micros());
+        self.counts[bucket] += 1;
+        self.total += took;
+        self.longest = self.longest.max(took);
     }
 }

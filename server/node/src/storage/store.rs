@@ -34,10 +34,15 @@ pub trait Storage: Send + Sync + 'static {
         let mut query =
             Query { table: Table::Documents, start: Bytes::new(), end: Bytes::new(), bytes_max: SCAN_BYTES };
         loop {
-            let Scan { entries, complete } = self.scan(&query)?;
-            let is_ended = entries.iter().any(|(key, value)| visit(key, value).is_break());
-            let Some((last, _)) = entries.last().filter(|_| !complete && !is_ended) else { return Ok(()) };
-            query.start = after(last);
+            let scan = self.scan(&query)?;
+            for (key, value) in &scan.entries {
+                if visit(key, value).is_break() {
+                    return Ok(());
+                }
+            }
+
+            let Some(next) = scan.resume_key() else { return Ok(()) };
+            query.start = next;
         }
     }
 
@@ -99,7 +104,7 @@ pub trait Storage: Send + Sync + 'static {
         false
     }
 
-    /// Never blocks on the disk.
+    /// The store's figures for operators, if it has any. Never blocks on the disk.
     #[doc(hidden)]
     fn stats(&self) -> Option<StoreStats> {
         None
@@ -167,16 +172,25 @@ pub fn for_each_row<E: From<StorageError>>(
 ) -> Result<(), E> {
     let mut query = Query { table, start, end, bytes_max: SCAN_BYTES };
     loop {
-        let Scan { entries, complete } = storage.scan(&query)?;
-        let next = entries.last().filter(|_| !complete).map(|(last, _)| after(last));
-        entries.into_iter().try_for_each(|(key, value)| visit(key, value))?;
+        let scan = storage.scan(&query)?;
+        let next = scan.resume_key();
+        for (key, value) in scan.entries {
+            visit(key, value)?;
+        }
+
         let Some(next) = next else { return Ok(()) };
         query.start = next;
     }
 }
 
+/// The write that sets or removes the row [`SALVAGED_KEY`].
 pub(crate) fn salvaged_mark(is_set: bool) -> Write {
     Write { table: Table::Meta, key: SALVAGED_KEY.into(), value: is_set.then(|| Bytes::from_static(&[1])) }
+}
+
+/// The size of a write's key and value.
+pub(super) fn size_of_write(write: &Write) -> usize {
+    write.key.len() + write.value.as_ref().map_or(0, Bytes::len)
 }
 
 /// The least key above `key`.
@@ -191,4 +205,15 @@ pub struct Scan {
     pub entries: Vec<(Bytes, Bytes)>,
     /// If false, `bytes_max` was reached: resume after the last key.
     pub complete: bool,
+}
+
+impl Scan {
+    /// The key at which the next scan starts, or `None` at the end of the range.
+    pub(super) fn resume_key(&self) -> Option<Bytes> {
+        if self.complete {
+            return None;
+        }
+        let (last, _) = self.entries.last()?;
+        Some(after(last))
+    }
 }

@@ -69,7 +69,7 @@ fn a_migration_keeps_concurrent_commits_and_can_be_killed_at_every_step() {
     let (dir, mut model) = (tempfile::tempdir().unwrap(), Model::new());
     let (mut random, folder) =
         (Random::new(&Seed::from([1; 32]), "migration"), Arc::new(Folder::claim(dir.path()).unwrap()));
-    let tree = Arc::new(TreeStore::open_for(&TreeFiles::of(folder.clone()), false).unwrap());
+    let tree = Arc::new(TreeStore::open_for(&TreeFiles::new(folder.clone()), false).unwrap());
     commit(&*tree, &mut model, some_writes(&mut random, 9_000));
     let switch = Switch::new(tree.clone());
     let (mut migration, mut steps) = (Migration::new(switch.clone(), folder, tree), 0);

@@ -11,6 +11,7 @@ mod maintenance;
 mod merge;
 mod new_file;
 mod overlaid;
+mod overlay;
 mod pages;
 mod redb;
 mod salvage;
@@ -29,7 +30,7 @@ use bytes::Bytes;
 use knot_engine::storage::Table;
 
 pub use self::backend::CACHE_BYTES;
-use self::backend::{DataFile, SyncSteps, Watched};
+use self::backend::{DataFile, SyncSteps, WatchedFile};
 pub(super) use self::files::TreeFiles;
 use self::journal::Journal;
 use self::new_file::NewFile;
@@ -47,24 +48,27 @@ use super::store::Storage;
 
 /// The format that the data file claims. `None` if the file is missing, empty or damaged there.
 pub(super) fn stored_format(data_dir: &Path) -> Result<Option<u32>, StorageError> {
-    scratch(&data_dir.join(FILE_NAME))?.map_or(Ok(None), |file| salvage::stored_format(&*file))
+    let Some(file) = scratch(&data_dir.join(FILE_NAME))? else { return Ok(None) };
+    salvage::stored_format(&*file)
 }
 
 /// Writes a new data file that holds only [`FORMAT_VERSION`]. Earlier releases refuse it, whereas they would start
 /// without data if there were none.
 pub(super) fn write_marker(files: &TreeFiles) -> Result<(), StorageError> {
-    let file = Watched::new(files.new_file()?);
+    let file = WatchedFile::new(files.new_file()?);
     file.run(|| {
         let mut database = ::redb::Builder::new().create_with_backend(file.clone())?;
         let transaction = database.begin_write()?;
         transaction.open_table(FORMAT)?.insert(FORMAT_KEY, FORMAT_VERSION)?;
         transaction.commit()?;
+
         database.compact()?;
         drop(database);
         Ok(file.sync_data()?)
     })?;
+
     // redb reports no failure while it closes.
-    file.take_fault().map_or(Ok(()), |fault| Err(fault.into()))
+    file.check_fault()
 }
 
 /// Writes a new data file of format 2 or 3. `fill` passes it the rows, fastest in key order.
@@ -74,8 +78,8 @@ pub(super) fn write_data<E: From<StorageError>>(
     fill: impl FnOnce(&mut dyn FnMut(Table, Bytes, Bytes) -> Result<(), StorageError>) -> Result<(), E>,
 ) -> Result<(), E> {
     let _pause = files.steps.pause();
-    let mut file =
-        NewFile::create(files.new_file()?, if format == FORMAT_PLAIN { Layout::Plain } else { Layout::Checked })?;
+    let layout = if format == FORMAT_PLAIN { Layout::Plain } else { Layout::Checked };
+    let mut file = NewFile::create(files.new_file()?, layout)?;
     fill(&mut |table, key, value| file.insert(table, vec![(key, value)]))?;
     file.finish(None)?;
     Ok(())
@@ -87,18 +91,23 @@ pub(super) fn open_in_memory(data_dir: &Path, unclean: bool) -> Result<RedbStora
     let data = scratch(&data_dir.join(FILE_NAME))?.ok_or_else(|| incomplete(LostFile::Data { empty: false }))?;
     // Opened as unclean, the whole file would be rewritten into memory.
     let tree = RedbStorage::on_backend(data, false)?;
+
     let FileState { journal_key, applied, .. } = tree.state()?;
     match scratch(&data_dir.join(JOURNAL_NAME))? {
-        Some(journal) => tree.commit(&[&Journal::open(Watched::new(journal), journal_key, applied, unclean)?.1])?,
+        Some(journal) => {
+            let (_, unapplied) = Journal::open(WatchedFile::new(journal), journal_key, applied, unclean)?;
+            tree.commit(&[&unapplied])?;
+        }
         None if unclean && data_dir.join(NODE_KEY_FILE).exists() => return Err(incomplete(LostFile::Journal)),
         None => {}
     }
     Ok(tree)
 }
 
-/// `None` if the file is missing or empty.
+/// Opens a file so that writes to it stay in memory. Returns `None` if it is missing or empty.
 fn scratch(path: &Path) -> Result<Option<Arc<Scratch>>, StorageError> {
     let Some(bytes @ 1..) = length(path) else { return Ok(None) };
     let file = File::open(path).map_err(|error| unavailable(path, error))?;
-    Ok(Some(Arc::new(Scratch::over(&Watched::new(Arc::new(DataFile::new(file, SyncSteps::default()))), bytes))))
+    let backend = WatchedFile::new(Arc::new(DataFile::new(file, SyncSteps::default())));
+    Ok(Some(Arc::new(Scratch::over(&backend, bytes))))
 }

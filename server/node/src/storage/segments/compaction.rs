@@ -21,8 +21,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::entry::{ENTRY_BYTES, Entry, pack_changes, put_entries};
-use super::frame::{NewFrame, narrow};
-use super::index::{Index, Run, Usage};
+use super::frame::{NewFrame, to_u32};
+use super::index::{Extent, Index, Run, Usage};
 use super::log::Log;
 use super::read::gaps;
 use super::rows::{Group, block_of};
@@ -33,6 +33,7 @@ use crate::storage::error::{StorageError, full_or_failed};
 /// How many entries move in the index before readers and commits get a turn.
 const MOVES_AT_ONCE: usize = 256;
 
+/// One compaction of the whole store.
 #[derive(Debug)]
 pub(super) struct Pass {
     /// The old segments that are not begun.
@@ -41,9 +42,9 @@ pub(super) struct Pass {
     inputs: BTreeSet<u32>,
     /// The old segments that are being emptied.
     batch: Vec<Arc<Segment>>,
-    /// What is left to copy for `batch`, last first. Each is a block of a group's rows.
-    blocks: Vec<(Group, Range<u32>)>,
-    /// Neither in the index nor in the manifest until it is complete.
+    /// What is left to copy for `batch`, last first.
+    blocks: Vec<RowBlock>,
+    /// The new segment that takes the copies. It is neither in the index nor in the manifest until it is complete.
     output: Option<Arc<Segment>>,
     next_id: SegmentId,
     /// The most that copying `batch` can write, without what it gathers.
@@ -51,17 +52,32 @@ pub(super) struct Pass {
     read_bytes: u64,
 }
 
+/// The rows of one group that are copied together. See [`block_of`].
+#[derive(Debug)]
+struct RowBlock {
+    group: Group,
+    rows: Range<u32>,
+}
+
 /// How many segments fewer a pass would leave, if it only merged small ones.
 pub(super) fn mergeable_segments(index: &Index, space: &Space) -> usize {
     let mut segments: Vec<&Usage> = index.usage().collect();
     segments.sort_by_key(|usage| usage.segment.id);
-    let mut filled = None;
-    let joins_batch = |usage: &&&Usage| {
-        let joined = filled.map(|bytes: u64| bytes + weight(usage)).filter(|bytes| *bytes <= space.segment_bytes);
-        filled = Some(joined.unwrap_or_else(|| weight(usage)));
-        joined.is_some()
-    };
-    segments.iter().filter(joins_batch).count()
+
+    let mut mergeable = 0;
+    let mut batch_bytes: Option<u64> = None;
+    for usage in segments {
+        let bytes = weight(usage);
+        if let Some(filled_bytes) = batch_bytes
+            && filled_bytes + bytes <= space.segment_bytes
+        {
+            batch_bytes = Some(filled_bytes + bytes);
+            mergeable += 1;
+        } else {
+            batch_bytes = Some(bytes);
+        }
+    }
+    mergeable
 }
 
 /// What a segment adds to an output. Garbage counts a little, so that a batch frees its space soon.
@@ -73,7 +89,9 @@ impl Pass {
     pub(super) fn begin(log: &Log) -> Result<Self, StorageError> {
         log.remove_leftovers()?;
         let (segments, generation) = log.seal();
-        let parts = segments.iter().filter(|segment| segment.id.generation == generation).map(|it| it.id.part);
+
+        let parts =
+            segments.iter().filter(|segment| segment.id.generation == generation).map(|segment| segment.id.part);
         Ok(Self {
             inputs: segments.iter().map(|segment| segment.number).collect(),
             next_id: SegmentId { generation, part: parts.max().unwrap_or(0) + 1 },
@@ -117,104 +135,148 @@ impl Pass {
     /// Takes as many segments as fill one output, and as the disk has room to copy.
     fn take_batch(&mut self, log: &Log) {
         let index = log.index().clone();
-        let (space, free_bytes) = (Space::of(&index, &log.tuning), log.folder.free_bytes().unwrap_or(u64::MAX));
-        let (mut live_bytes, mut data_bytes) = (0, 0);
-        while let Some(next) = self.waiting.pop_front_if(|next| {
+        let space = Space::from_index(&index, &log.tuning);
+        let free_bytes = log.folder.free_bytes().unwrap_or(u64::MAX);
+        let room_bytes = space.compaction_bytes().max(free_bytes / 2);
+
+        let mut live_bytes = 0;
+        let mut data_bytes = 0;
+        while let Some(next) = self.waiting.front() {
             live_bytes += weight(index.usage_of(next.number));
             data_bytes += u64::from(next.end());
-            let fits = space.copy_bytes(data_bytes) <= space.compaction_bytes().max(free_bytes / 2);
-            self.batch.is_empty() || live_bytes <= space.segment_bytes && fits
-        }) {
+            let fits = live_bytes <= space.segment_bytes && space.copy_bytes(data_bytes) <= room_bytes;
+            if !fits && !self.batch.is_empty() {
+                break;
+            }
+
             self.batch_bytes = space.copy_bytes(data_bytes);
-            self.batch.push(next);
+            self.batch.extend(self.waiting.pop_front());
         }
+
+        self.blocks = self.blocks_of_batch(&index);
+    }
+
+    /// The blocks that have current rows in the batch, last first.
+    fn blocks_of_batch(&self, index: &Index) -> Vec<RowBlock> {
         let numbers: BTreeSet<u32> = self.batch.iter().map(|segment| segment.number).collect();
-        let mut blocks: Vec<(_, Group, Range<u32>)> = Vec::new();
+        let mut blocks: Vec<(Extent, RowBlock)> = Vec::new();
         for run in index.runs_where(|extent| numbers.contains(&extent.segment)) {
             let mut row = run.rows.start;
             while row < run.rows.end {
-                let block = block_of(row);
-                row = block.end;
-                if blocks.last().is_none_or(|(_, group, rows)| (group, rows) != (&run.group, &block)) {
-                    blocks.push((run.extent, run.group.clone(), block));
+                let rows = block_of(row);
+                row = rows.end;
+
+                // Runs arrive in the order of their rows, so those of one block are adjacent.
+                let is_known = blocks.last().is_some_and(|(_, last)| last.group == run.group && last.rows == rows);
+                if !is_known {
+                    blocks.push((run.extent, RowBlock { group: run.group.clone(), rows }));
                 }
             }
         }
+
         // In the order of the files, so that the reads are mostly sequential.
-        blocks.sort_by_key(|(extent, ..)| *extent);
-        self.blocks = blocks.into_iter().rev().map(|(_, group, rows)| (group, rows)).collect();
+        blocks.sort_by_key(|(extent, _)| *extent);
+        blocks.into_iter().rev().map(|(_, block)| block).collect()
     }
 
-    /// Writes one frame.
+    /// Copies the next blocks into one frame of the output.
     fn copy(&mut self, log: &Log) -> Result<(), StorageError> {
-        let output = match &self.output {
-            Some(output) => output.clone(),
-            None => {
-                let salt = log.manifest().contents.salt;
-                let output = log.create_segment(self.next_id, salt)?;
-                self.next_id.part += 1;
-                self.output.insert(output).clone()
-            }
-        };
-        let (mut frame, mut damaged, mut read_bytes) = (output.next_frame(log.tuning.step_bytes), Vec::new(), 0);
+        let output = self.current_output(log)?;
+        let mut frame = output.next_frame(log.tuning.step_bytes);
         let needed_bytes = 2 * (self.batch_bytes + log.space().reserve_bytes());
-        let gathers = log.folder.free_bytes().is_none_or(|free_bytes| free_bytes > needed_bytes);
+        let may_gather = log.folder.free_bytes().is_none_or(|free_bytes| free_bytes > needed_bytes);
+
+        let mut damaged = Vec::new();
+        let mut read_bytes = 0;
         while read_bytes < log.tuning.step_bytes
-            && let Some((group, rows)) = self.blocks.pop()
+            && let Some(block) = self.blocks.pop()
         {
-            read_bytes += self.copy_block(log, (&group, &rows), gathers, &mut frame, &mut damaged)?;
+            read_bytes += self.copy_block(log, &block, may_gather, &mut frame, &mut damaged)?;
         }
         self.read_bytes += read_bytes as u64;
+
+        // Damaged rows have no copy, so their loss must be recorded before their segment is deleted.
         log.discard(&damaged)?;
+
         if frame.payload_bytes() > 0 {
             let frame = frame.finish();
             log.reserve.borrow(frame.len() as u64);
             output.data.write(output.end().into(), &frame).map_err(full_or_failed)?;
             // One large sync at the end would hold up the sync of a commit.
             output.data.sync().map_err(StorageError::Failed)?;
-            output.set_end(output.end() + narrow(frame.len()));
+            output.set_end(output.end() + to_u32(frame.len()));
         }
         Ok(())
     }
 
-    /// Returns how many bytes it has read.
+    /// The segment that takes the copies. It is created on first use.
+    fn current_output(&mut self, log: &Log) -> Result<Arc<Segment>, StorageError> {
+        if let Some(output) = &self.output {
+            return Ok(output.clone());
+        }
+
+        let salt = log.manifest().contents.salt;
+        let output = log.create_segment(self.next_id, salt)?;
+        self.next_id.part += 1;
+        Ok(self.output.insert(output).clone())
+    }
+
+    /// Appends the intact rows of a block to `frame`, and the others to `damaged`. Returns how many bytes it has read.
     fn copy_block(
         &self,
         log: &Log,
-        (group, rows): (&Group, &Range<u32>),
-        gathers: bool,
+        block: &RowBlock,
+        may_gather: bool,
         frame: &mut NewFrame,
         damaged: &mut Vec<Run>,
     ) -> Result<usize, StorageError> {
-        let is_due = |run: &Run| {
-            let number = run.extent.segment;
-            // A large row has an entry to itself anyway, so it waits for its own segment's turn.
-            let is_gathered = gathers && run.extent.bytes as usize <= 2 * ENTRY_BYTES;
-            self.inputs.contains(&number) && (is_gathered || self.batch.iter().any(|segment| segment.number == number))
-        };
         let index = log.index();
-        let with_segment = |run: Run| (index.segment(run.extent.segment).clone(), run);
-        let runs: Vec<(Arc<Segment>, Run)> = index.runs(group, rows).filter(is_due).map(with_segment).collect();
+        let runs: Vec<(Arc<Segment>, Run)> = index
+            .runs(&block.group, &block.rows)
+            .filter(|run| self.is_due(run, may_gather))
+            .map(|run| index.with_segment(run))
+            .collect();
         drop(index);
-        let (mut cells, mut read_bytes) = (Vec::new(), 0);
+
+        let mut cells = Vec::new();
+        let mut read_bytes = 0;
         for (segment, run) in runs {
-            let (bytes, known) = (segment.read(run.extent)?, cells.len());
+            let bytes = segment.read(run.extent)?;
+            let first_cell = cells.len();
             if let Some(entry) = Entry::parse(&bytes, segment.entry_seed(run.extent.offset)) {
                 entry.read_cells(&run.rows, &mut cells);
             }
-            damaged.extend(gaps(&run, cells[known..].iter().map(|cell| cell.rows())));
+            damaged.extend(gaps(&run, cells[first_cell..].iter().map(|cell| cell.rows())));
             read_bytes += bytes.len();
         }
-        put_entries(frame, group, &pack_changes(group, cells));
+
+        put_entries(frame, &block.group, &pack_changes(&block.group, cells));
         Ok(read_bytes)
+    }
+
+    /// Whether a run is copied now: it is in the batch, or is gathered from another old segment.
+    fn is_due(&self, run: &Run, may_gather: bool) -> bool {
+        let number = run.extent.segment;
+        if !self.inputs.contains(&number) {
+            return false;
+        }
+
+        // A large row has an entry to itself anyway, so it waits for its own segment's turn.
+        let is_gathered = may_gather && run.extent.bytes as usize <= 2 * ENTRY_BYTES;
+        is_gathered || self.batch.iter().any(|segment| segment.number == number)
     }
 
     /// Makes the output a part of the store.
     fn publish(&mut self, log: &Log) -> Result<(), StorageError> {
-        let Some(output) = self.output.take().filter(|output| output.end() > 0) else { return Ok(()) };
+        let Some(output) = self.output.take() else { return Ok(()) };
+        if output.end() == 0 {
+            return Ok(());
+        }
+
         output.list(&*log.folder, output.end())?;
         log.manifest().contents.segments.insert(output.id, Some(output.end()));
         log.index_mut().add_segment(output.clone());
+
         let listed = output.read_keys(&*log.folder, output.end(), |heads| {
             for heads in heads.chunks(MOVES_AT_ONCE) {
                 let mut index = log.index_mut();
@@ -224,6 +286,7 @@ impl Pass {
             }
             Ok(())
         })?;
+
         if listed.data_end == output.end() {
             Ok(())
         } else {
@@ -231,6 +294,7 @@ impl Pass {
         }
     }
 
+    /// Deletes the batch's segments. Each of their current rows now has a durable copy, or was discarded as damaged.
     fn remove_batch(&mut self, log: &Log) -> Result<(), StorageError> {
         let mut manifest = log.manifest();
         for segment in &self.batch {
@@ -238,6 +302,7 @@ impl Pass {
             manifest.contents.segments.remove(&segment.id);
         }
         drop(manifest);
+
         log.remove_leftovers()?;
         // Closing a deleted file takes long, so it happens here, outside all locks.
         self.batch.clear();

@@ -15,7 +15,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use knot_engine::storage::Table;
 
-use super::frame::{NewFrame, hash, narrow, put_bytes, put_number, take_bytes, take_number};
+use super::frame::{NewFrame, hash, put_bytes, put_number, take_bytes, take_number, to_u32};
 use super::rows::{FIRST_CHANGE, Group, RECORD, VALUE, block_of, overlap};
 use crate::storage::pack::{self, Block};
 use crate::storage::store::Place;
@@ -28,8 +28,10 @@ const ITEM_OVERHEAD_BYTES: usize = CHECKSUM_BYTES + 4;
 /// Fewer changes gain too little from a pack.
 const PACK_ROWS_MIN: usize = 32;
 
+/// What the first byte of a head means: a document (`None`), or a single row of this table.
 const KINDS: [Option<Table>; 4] = [None, Some(Table::Meta), Some(Table::Documents), Some(Table::Changes)];
 
+/// How an item stores its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Codec {
     /// The item has no bytes and no checksum.
@@ -41,55 +43,77 @@ enum Codec {
     Packed,
 }
 
+/// The codecs by their number on disk.
 const CODECS: [Codec; 4] = [Codec::Removed, Codec::Plain, Codec::Compressed, Codec::Packed];
 
+/// What a head says about one item.
 #[derive(Clone, Debug)]
 struct Item {
     rows: Range<u32>,
     codec: Codec,
-    /// With the checksum, counted from the end of the head.
+    /// Where the item's checksum and bytes are, counted from the end of the head.
     bytes: Range<usize>,
 }
 
+impl Item {
+    /// Whether the item sets its rows. Otherwise it removes them.
+    fn is_set(&self) -> bool {
+        self.codec != Codec::Removed
+    }
+}
+
+/// The parsed head of an entry.
 #[derive(Clone, Debug)]
 pub(super) struct Head {
     pub(super) group: Group,
     items: Vec<Item>,
     pub(super) head_bytes: usize,
     pub(super) entry_bytes: usize,
-    /// The rows that the entry sets.
+    /// The number of rows that the entry sets.
     pub(super) rows: u16,
+}
+
+/// Consecutive rows of an entry that are all set or all removed.
+#[derive(Debug)]
+pub(super) struct RowSpan {
+    pub(super) rows: Range<u32>,
+    pub(super) is_set: bool,
 }
 
 impl Head {
     /// Parses the head at the start of `bytes`, which need not be intact.
     pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut rest = bytes;
-        let group = match KINDS.get(usize::from(*rest.split_off_first()?))? {
-            None => Group::Document(rest.split_off(..24)?.try_into().ok()?),
-            Some(table) => Group::Single(*table, Bytes::copy_from_slice(take_bytes(&mut rest)?)),
-        };
-        let (mut items, mut end, mut rows) = (Vec::new(), 0_usize, 0_u16);
+        let group = take_group(&mut rest)?;
+
+        let mut items = Vec::new();
+        let mut body_bytes = 0_usize;
+        let mut rows = 0_u16;
         for _ in 0..take_number::<u16>(&mut rest)? {
-            let (first, coded): (u32, u64) = (take_number(&mut rest)?, take_number(&mut rest)?);
-            let (count, codec) = (u32::try_from(coded / 4).ok()?, CODECS[(coded % 4) as usize]);
-            let start = end;
+            let first_row: u32 = take_number(&mut rest)?;
+            let count_and_codec: u64 = take_number(&mut rest)?;
+            let count = u32::try_from(count_and_codec / 4).ok()?;
+            let codec = CODECS[(count_and_codec % 4) as usize];
+
+            let start = body_bytes;
             if codec != Codec::Removed {
-                end = end.checked_add(take_number::<u32>(&mut rest)? as usize + CHECKSUM_BYTES)?;
+                body_bytes = body_bytes.checked_add(take_number::<u32>(&mut rest)? as usize + CHECKSUM_BYTES)?;
                 rows = rows.checked_add(count.try_into().ok()?)?;
             }
-            items.push(Item { rows: first..first.checked_add(count)?, codec, bytes: start..end });
+            items.push(Item { rows: first_row..first_row.checked_add(count)?, codec, bytes: start..body_bytes });
         }
+
         let head_bytes = bytes.len() - rest.len();
-        Some(Self { group, items, head_bytes, entry_bytes: head_bytes + end, rows })
+        Some(Self { group, items, head_bytes, entry_bytes: head_bytes + body_bytes, rows })
     }
 
-    /// The longest ranges of rows that are all set (true) or all removed.
-    pub(super) fn spans(&self) -> impl Iterator<Item = (Range<u32>, bool)> {
-        let is_set = |item: &Item| item.codec != Codec::Removed;
-        let spans =
-            self.items.chunk_by(move |one, next| one.rows.end == next.rows.start && is_set(one) == is_set(next));
-        spans.map(move |items| (items[0].rows.start..items[items.len() - 1].rows.end, is_set(&items[0])))
+    /// Joins the items into the longest possible spans.
+    pub(super) fn spans(&self) -> impl Iterator<Item = RowSpan> {
+        let spans = self.items.chunk_by(|one, next| one.rows.end == next.rows.start && one.is_set() == next.is_set());
+        spans.map(|items| RowSpan {
+            rows: items[0].rows.start..items[items.len() - 1].rows.end,
+            is_set: items[0].is_set(),
+        })
     }
 }
 
@@ -97,11 +121,25 @@ impl Head {
 #[derive(Clone, Debug)]
 pub(super) enum Cell {
     Removed(Range<u32>),
+    /// The number of one row, and its value.
     Plain(u32, Bytes),
+    /// Consecutive changes, and the [`mod@pack`] that holds them.
     Packed(Range<u32>, Bytes),
 }
 
 impl Cell {
+    /// Sets one row to `value`, or removes it for `None`.
+    pub(super) fn new(row: u32, value: Option<Bytes>) -> Self {
+        match value {
+            Some(value) => Self::Plain(row, value),
+            None => Self::Removed(row..row + 1),
+        }
+    }
+
+    fn sets_changes(&self) -> bool {
+        !matches!(self, Self::Removed(_)) && self.rows().start >= FIRST_CHANGE
+    }
+
     pub(super) fn rows(&self) -> Range<u32> {
         match self {
             Self::Plain(row, _) => *row..row + 1,
@@ -135,14 +173,14 @@ impl<'a> Entry<'a> {
 
     /// Whether the entry sets rows, and all of them verify.
     pub(super) fn is_intact(&self) -> bool {
-        let mut set = self.head.items.iter().filter(|item| item.codec != Codec::Removed);
-        self.head.rows > 0 && set.all(|item| self.stored(item).is_some())
+        let mut set = self.head.items.iter().filter(|item| item.is_set());
+        self.head.rows > 0 && set.all(|item| self.verified(item).is_some())
     }
 
     /// Appends the intact rows among `wanted`, in order.
     pub(super) fn read(&self, wanted: &Range<u32>, rows: &mut Vec<(u32, Bytes)>) {
         for item in self.head.items.iter().filter(|item| !overlap(&item.rows, wanted).is_empty()) {
-            let Some(stored) = self.stored(item) else { continue };
+            let Some(stored) = self.verified(item) else { continue };
             match item.codec {
                 Codec::Removed => {}
                 Codec::Plain => rows.push((item.rows.start, Bytes::copy_from_slice(stored))),
@@ -160,7 +198,7 @@ impl<'a> Entry<'a> {
         for item in &self.head.items {
             let rows = overlap(&item.rows, wanted);
             if item.codec == Codec::Packed && rows == item.rows {
-                cells.extend(self.stored(item).map(|stored| Cell::Packed(rows, Bytes::copy_from_slice(stored))));
+                cells.extend(self.verified(item).map(|stored| Cell::Packed(rows, Bytes::copy_from_slice(stored))));
             } else if !rows.is_empty() {
                 let mut found = Vec::new();
                 self.read(&rows, &mut found);
@@ -172,17 +210,23 @@ impl<'a> Entry<'a> {
     /// A document's place and record, if the entry has it intact.
     pub(super) fn record(&self) -> Option<(&Place, &'a [u8])> {
         let Group::Document(place) = &self.head.group else { return None };
-        Some((place, self.stored(self.head.items.iter().find(|item| item.rows.start == RECORD)?)?))
+        let record = self.head.items.iter().find(|item| item.rows.start == RECORD)?;
+        Some((place, self.verified(record)?))
     }
 
-    fn stored(&self, item: &Item) -> Option<&'a [u8]> {
+    /// The bytes of an item, if they match its checksum.
+    fn verified(&self, item: &Item) -> Option<&'a [u8]> {
         let (sum, bytes) = self.body[item.bytes.clone()].split_first_chunk::<CHECKSUM_BYTES>()?;
         (*sum == checksum(self.head_hash, item.rows.start, bytes)).then_some(bytes)
     }
 
     fn decompress(&self, mut stored: &[u8]) -> Option<Bytes> {
         let change = self.head.items.iter().find(|item| item.codec == Codec::Plain && item.rows.start >= FIRST_CHANGE);
-        let dictionary = change.map_or(Some(&[][..]), |change| self.stored(change))?;
+        let dictionary: &[u8] = match change {
+            Some(change) => self.verified(change)?,
+            None => &[],
+        };
+
         let size = take_number(&mut stored)?;
         lz4_flex::block::decompress_with_dict(stored, size, dictionary).ok().map(Bytes::from)
     }
@@ -195,16 +239,26 @@ fn checksum(head_hash: u64, row: u32, bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
 /// Appends the entries for `cells`, which are in the order of their rows.
 pub(super) fn put_entries(frame: &mut NewFrame, group: &Group, mut cells: &[Cell]) {
     while !cells.is_empty() {
-        let (mut bytes, mut rows) = (0, 0);
-        let fits = |cell: &&Cell| {
-            bytes += cell.bytes().len() + ITEM_OVERHEAD_BYTES;
-            rows += if matches!(cell, Cell::Removed(_)) { 0 } else { cell.rows().len() };
-            bytes <= ENTRY_BYTES && rows <= usize::from(u16::MAX)
-        };
-        let (entry, rest) = cells.split_at(cells.iter().take_while(fits).count().max(1));
+        let (entry, rest) = cells.split_at(cells_in_next_entry(cells));
         put_entry(frame, group, entry);
         cells = rest;
     }
+}
+
+/// How many of the first `cells` fit into one entry. A cell that is too large gets an entry to itself.
+fn cells_in_next_entry(cells: &[Cell]) -> usize {
+    let mut bytes = 0;
+    let mut rows = 0;
+    for (count, cell) in cells.iter().enumerate() {
+        bytes += cell.bytes().len() + ITEM_OVERHEAD_BYTES;
+        if !matches!(cell, Cell::Removed(_)) {
+            rows += cell.rows().len();
+        }
+        if bytes > ENTRY_BYTES || rows > usize::from(u16::MAX) {
+            return count.max(1);
+        }
+    }
+    cells.len()
 }
 
 fn put_entry(frame: &mut NewFrame, group: &Group, cells: &[Cell]) {
@@ -215,18 +269,11 @@ fn put_entry(frame: &mut NewFrame, group: &Group, cells: &[Cell]) {
         (Cell::Plain(..), _) => (cell.rows(), Codec::Plain, cell.bytes()),
         (Cell::Packed(..), _) => (cell.rows(), Codec::Packed, cell.bytes()),
     });
+
+    // The head comes first, because the checksums of the items cover it.
     let (seed, out) = frame.tail();
     let start = out.len();
-    match group {
-        Group::Document(place) => {
-            out.push(0);
-            out.extend_from_slice(place);
-        }
-        Group::Single(table, key) => {
-            out.extend((0..).zip(KINDS).find(|(_, kind)| *kind == Some(*table)).map(|(kind, _): (u8, _)| kind));
-            put_bytes(out, key);
-        }
-    }
+    put_group(out, group);
     put_number(out, cells.len() as u64);
     for (rows, codec, bytes) in items.clone() {
         put_number(out, rows.start.into());
@@ -235,6 +282,7 @@ fn put_entry(frame: &mut NewFrame, group: &Group, cells: &[Cell]) {
             put_number(out, bytes.len() as u64);
         }
     }
+
     let head_hash = hash(seed, &out[start..]);
     for (rows, _, bytes) in items.filter(|(_, codec, _)| *codec != Codec::Removed) {
         out.extend_from_slice(&checksum(head_hash, rows.start, bytes));
@@ -242,61 +290,112 @@ fn put_entry(frame: &mut NewFrame, group: &Group, cells: &[Cell]) {
     }
 }
 
-/// `None` without a value, or if it does not shrink.
+/// Appends the start of a head: its kind, and the place or the key.
+fn put_group(out: &mut Vec<u8>, group: &Group) {
+    match group {
+        Group::Document(place) => {
+            out.push(0);
+            out.extend_from_slice(place);
+        }
+        Group::Single(table, key) => {
+            out.push(match table {
+                Table::Meta => 1,
+                Table::Documents => 2,
+                Table::Changes => 3,
+            });
+            put_bytes(out, key);
+        }
+    }
+}
+
+/// Reverses [`put_group`].
+fn take_group(rest: &mut &[u8]) -> Option<Group> {
+    let kind = *rest.split_off_first()?;
+    match KINDS.get(usize::from(kind))? {
+        None => Some(Group::Document(rest.split_off(..size_of::<Place>())?.try_into().ok()?)),
+        Some(table) => Some(Group::Single(*table, Bytes::copy_from_slice(take_bytes(rest)?))),
+    }
+}
+
+/// Encodes a document's value as [`Codec::Compressed`]. Returns `None` if `cells` have no value, or if it does not
+/// shrink.
 fn compress_value(cells: &[Cell]) -> Option<Vec<u8>> {
     let Some(Cell::Plain(VALUE, value)) = cells.first() else { return None };
     let change = cells.iter().find(|cell| matches!(cell, Cell::Plain(FIRST_CHANGE.., _)));
+    let dictionary: &[u8] = change.map_or(&[], Cell::bytes);
+
     let mut out = Vec::with_capacity(10 + lz4_flex::block::get_maximum_output_size(value.len()));
     put_number(&mut out, value.len() as u64);
     let start = out.len();
     out.resize(out.capacity(), 0);
-    let size =
-        lz4_flex::block::compress_into_with_dict(value, &mut out[start..], change.map_or(&[], Cell::bytes)).ok()?;
+    let size = lz4_flex::block::compress_into_with_dict(value, &mut out[start..], dictionary).ok()?;
     out.truncate(start + size);
+
     (out.len() < value.len()).then_some(out)
 }
 
-/// Replaces stretches of changes by packs. A pack is rebuilt only once the changes behind it have doubled it or have
-/// completed its block, so each change is compressed a few times at most.
+/// Replaces long stretches of changes by packs.
 pub(super) fn pack_changes(group: &Group, cells: Vec<Cell>) -> Vec<Cell> {
     if cells.len() < PACK_ROWS_MIN && !cells.iter().any(|cell| matches!(cell, Cell::Packed(..))) {
         return cells;
     }
-    let is_change = |cell: &Cell| !matches!(cell, Cell::Removed(_)) && cell.rows().start >= FIRST_CHANGE;
-    let continues = |one: &Cell, next: &Cell| {
-        let (before, after) = (one.rows(), next.rows());
-        is_change(one) && is_change(next) && before.end == after.start && block_of(before.start).end > after.start
-    };
+
     let mut packed = Vec::new();
-    for stretch in cells.chunk_by(continues) {
+    for stretch in cells.chunk_by(can_share_pack) {
         let rows = stretch[0].rows().start..stretch[stretch.len() - 1].rows().end;
-        let longest = stretch.iter().map(|cell| cell.rows().len()).max().unwrap_or(0);
-        let has_grown = rows.len() >= 2 * longest || rows.end == block_of(rows.start).end;
-        let is_due = stretch.len() > 1 && rows.len() >= PACK_ROWS_MIN && has_grown;
-        match is_due.then(|| pack(group, stretch, rows.len())).flatten() {
-            Some(bytes) => packed.push(Cell::Packed(rows, bytes.into())),
-            None => packed.extend_from_slice(stretch),
+        if is_worth_packing(stretch, &rows)
+            && let Some(bytes) = pack(group, stretch, rows.len())
+        {
+            packed.push(Cell::Packed(rows, bytes.into()));
+        } else {
+            packed.extend_from_slice(stretch);
         }
     }
     packed
 }
 
-/// `None` if the changes are too large for a pack.
+/// Whether two cells set consecutive changes of one block.
+fn can_share_pack(one: &Cell, next: &Cell) -> bool {
+    let before = one.rows();
+    let after = next.rows();
+    one.sets_changes() && next.sets_changes() && before.end == after.start && block_of(before.start).end > after.start
+}
+
+/// A pack is rebuilt only once the changes behind it have doubled it or have completed its block, so each change is
+/// compressed a few times at most.
+fn is_worth_packing(stretch: &[Cell], rows: &Range<u32>) -> bool {
+    if stretch.len() < 2 || rows.len() < PACK_ROWS_MIN {
+        return false;
+    }
+
+    let longest_cell_rows = stretch.iter().map(|cell| cell.rows().len()).max().unwrap_or(0);
+    let has_doubled = rows.len() >= 2 * longest_cell_rows;
+    let completes_block = rows.end == block_of(rows.start).end;
+    has_doubled || completes_block
+}
+
+/// Builds one pack of `rows` changes. Returns `None` if they are too large, or if a pack among them does not decode.
 fn pack(group: &Group, stretch: &[Cell], rows: usize) -> Option<Vec<u8>> {
     let mut block = Block::new();
     for cell in stretch {
         match cell {
             Cell::Removed(_) => {}
-            Cell::Plain(row, value) => drop(block.insert(group.key(*row).1, value.clone())),
+            Cell::Plain(row, value) => {
+                block.insert(group.key(*row).1, value.clone());
+            }
             Cell::Packed(rows, bytes) => {
                 block.extend(unpack(group, rows, bytes).map(|(row, value)| (group.key(row).1, value)));
             }
         }
     }
-    pack::encode(&block).filter(|_| block.len() == rows)
+
+    if block.len() != rows {
+        return None;
+    }
+    pack::encode(&block)
 }
 
-/// Yields nothing if the pack does not decode.
+/// The rows of a pack, by number. Yields nothing if the pack does not decode.
 fn unpack(group: &Group, rows: &Range<u32>, bytes: &[u8]) -> impl Iterator<Item = (u32, Bytes)> + use<> {
     let block = pack::decode(&group.key(rows.start).1, bytes).filter(|block| block.len() == rows.len());
     rows.clone().zip(block.unwrap_or_default().into_values())
@@ -307,11 +406,13 @@ fn unpack(group: &Group, rows: &Range<u32>, bytes: &[u8]) -> impl Iterator<Item 
 pub(super) fn for_each_head(payload: &[u8], mut visit: impl FnMut(u32, Head, &[u8])) -> bool {
     let mut at = 0;
     while at < payload.len() {
-        let Some(head) = Head::parse(&payload[at..]).filter(|head| head.entry_bytes <= payload.len() - at) else {
+        let Some(head) = Head::parse(&payload[at..]) else { return false };
+        let Head { head_bytes, entry_bytes, .. } = head;
+        if entry_bytes > payload.len() - at {
             return false;
-        };
-        let (head_bytes, entry_bytes) = (head.head_bytes, head.entry_bytes);
-        visit(narrow(at), head, &payload[at..at + head_bytes]);
+        }
+
+        visit(to_u32(at), head, &payload[at..at + head_bytes]);
         at += entry_bytes;
     }
     true

@@ -20,7 +20,7 @@ pub trait SegmentFolder: Debug + Send + Sync {
     /// The names of all files, in any order.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// `None` if the file does not exist.
+    /// Opens a file. Returns `None` if it does not exist.
     fn open(&self, name: &str) -> io::Result<Option<Arc<dyn SegmentFile>>>;
 
     /// Creates a file, or empties it if it exists.
@@ -73,7 +73,7 @@ impl Directory {
         Ok(Arc::new(Self { descriptor: File::open(path)?, access: OFlags::RDWR }))
     }
 
-    /// Its files refuse writes.
+    /// Opens the folder so that its files refuse writes.
     pub(in crate::storage) fn open_to_read(path: &Path) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self { descriptor: File::open(path)?, access: OFlags::RDONLY }))
     }
@@ -119,13 +119,18 @@ impl SegmentFolder for Directory {
     }
 
     fn free_bytes(&self) -> Option<u64> {
+        let disk = rustix::fs::fstatvfs(&self.descriptor).ok()?;
         // Some file systems report no size at all.
-        let disk = rustix::fs::fstatvfs(&self.descriptor).ok().filter(|disk| disk.f_blocks > 0)?;
+        if disk.f_blocks == 0 {
+            return None;
+        }
+
         let blocks = if rustix::process::geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
         Some(blocks.saturating_mul(disk.f_frsize))
     }
 }
 
+/// A file of a [`Directory`].
 #[derive(Debug)]
 struct RealFile(File);
 

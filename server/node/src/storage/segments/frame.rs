@@ -25,11 +25,12 @@ pub(super) const fn seed_at(seed: u64, offset: u32) -> u64 {
     seed ^ (offset as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// Offsets and lengths within a file. Writers keep files far below 4 GiB.
-pub(super) fn narrow(bytes: usize) -> u32 {
+/// Converts an offset or a length within a file. Writers keep files far below 4 GiB.
+pub(super) fn to_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("files and commits have a limit")
 }
 
+/// The length has its own checksum, so that a reader rejects a wrong length without reading that many bytes.
 fn length_sum(seed: u64, length: [u8; 4]) -> [u8; 4] {
     let [sum @ .., _, _, _, _] = hash(seed, &length).to_le_bytes();
     sum
@@ -44,7 +45,8 @@ pub(super) struct NewFrame {
 }
 
 impl NewFrame {
-    pub(super) fn at(file_seed: u64, offset: u32, capacity_bytes: usize) -> Self {
+    /// Begins a frame that will be written at `offset`.
+    pub(super) fn new(file_seed: u64, offset: u32, capacity_bytes: usize) -> Self {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + capacity_bytes + 1);
         bytes.resize(HEADER_BYTES, 0);
         Self { file_seed, offset, bytes }
@@ -56,12 +58,15 @@ impl NewFrame {
 
     /// The seed for what is appended next, and the buffer to append it to.
     pub(super) fn tail(&mut self) -> (u64, &mut Vec<u8>) {
-        (seed_at(self.file_seed, self.offset + narrow(self.bytes.len())), &mut self.bytes)
+        (seed_at(self.file_seed, self.offset + to_u32(self.bytes.len())), &mut self.bytes)
     }
 
+    /// Fills in the header, and returns the bytes to write.
     pub(super) fn finish(mut self) -> Vec<u8> {
-        let (seed, length) = (seed_at(self.file_seed, self.offset), narrow(self.payload_bytes()).to_le_bytes());
+        let seed = seed_at(self.file_seed, self.offset);
+        let length = to_u32(self.payload_bytes()).to_le_bytes();
         let sum = hash(seed, &self.bytes[HEADER_BYTES..]).to_le_bytes();
+
         self.bytes[..4].copy_from_slice(&length);
         self.bytes[4..8].copy_from_slice(&length_sum(seed, length));
         self.bytes[8..HEADER_BYTES].copy_from_slice(&sum);
@@ -70,9 +75,9 @@ impl NewFrame {
     }
 }
 
-pub(super) fn frame_of(file_seed: u64, offset: u32, payload: &[u8]) -> Vec<u8> {
-    let mut frame = NewFrame::at(file_seed, offset, payload.len());
-    frame.tail().1.extend_from_slice(payload);
+pub(super) fn encode_frame(file_seed: u64, offset: u32, payload: &[u8]) -> Vec<u8> {
+    let mut frame = NewFrame::new(file_seed, offset, payload.len());
+    frame.bytes.extend_from_slice(payload);
     frame.finish()
 }
 
@@ -88,6 +93,7 @@ pub(super) struct Window<'a> {
     seed: u64,
     /// Nothing behind this offset is read.
     limit: u32,
+    /// The offset in the file of the buffered `bytes`.
     start: u32,
     bytes: Vec<u8>,
 }
@@ -102,12 +108,16 @@ impl<'a> Window<'a> {
         self.limit
     }
 
-    /// `None` if the range reaches past the limit or the file.
+    /// Reads `length` bytes at `offset`. Returns `None` if they reach past the limit or the file.
     pub(super) fn get(&mut self, offset: u32, length: usize) -> Result<Option<&[u8]>, StorageError> {
-        let Some(left) = self.limit.checked_sub(offset).map(|left| left as usize).filter(|left| *left >= length) else {
+        let Some(left) = self.limit.checked_sub(offset) else { return Ok(None) };
+        let left = left as usize;
+        if left < length {
             return Ok(None);
-        };
-        if offset < self.start || (offset - self.start) as usize + length > self.bytes.len() {
+        }
+
+        let is_buffered = offset >= self.start && (offset - self.start) as usize + length <= self.bytes.len();
+        if !is_buffered {
             self.start = offset;
             self.bytes.resize(length.max(WINDOW_BYTES).min(left), 0);
             if let Err(error) = self.file.read(offset.into(), &mut self.bytes) {
@@ -119,6 +129,7 @@ impl<'a> Window<'a> {
                 };
             }
         }
+
         Ok(Some(&self.bytes[(offset - self.start) as usize..][..length]))
     }
 
@@ -130,10 +141,11 @@ impl<'a> Window<'a> {
         if length == 0 || sum != length_sum(seed, [a, b, c, d]) {
             return Ok(None);
         }
+
         let Some(frame) = self.get(offset, HEADER_BYTES + length + 1)? else { return Ok(None) };
         let payload = payload_of(frame);
         let is_whole = frame[8..HEADER_BYTES] == hash(seed, payload).to_le_bytes() && frame.last() == Some(&LAST_BYTE);
-        Ok(is_whole.then(|| (payload, offset + narrow(frame.len()))))
+        Ok(is_whole.then(|| (payload, offset + to_u32(frame.len()))))
     }
 
     /// The offset of the first frame that begins behind `offset`.
@@ -143,7 +155,7 @@ impl<'a> Window<'a> {
             offset += 1;
             // A length is never zero, so no frame begins in zeros, except in their last three bytes.
             while self.get(offset, ZEROS.len())? == Some(&ZEROS) {
-                offset += narrow(ZEROS.len() - 3);
+                offset += to_u32(ZEROS.len() - 3);
             }
             if self.frame(offset)?.is_some() {
                 return Ok(Some(offset));
@@ -165,6 +177,7 @@ pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     }
 }
 
+/// Takes a number in LEB128 from the front of `bytes`. Returns `None` if it is cut short or does not fit into `T`.
 pub(super) fn take_number<T: TryFrom<u64>>(bytes: &mut &[u8]) -> Option<T> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
@@ -183,6 +196,7 @@ pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
+/// Reverses [`put_bytes`].
 pub(super) fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length: usize = take_number(bytes)?;
     bytes.split_off(..length)

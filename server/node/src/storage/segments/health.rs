@@ -10,28 +10,35 @@ use knot_engine::storage::Table;
 use super::index::Run;
 use super::lock;
 use super::rows::{FIRST_CHANGE, RECORD};
-use crate::storage::error::{StorageError, copy};
+use crate::storage::error::{StorageError, clone_error};
 
 /// More unreported damaged rows are fatal. The next start finds them all, and has the engine search for what is incomplete.
 const DAMAGED_ROWS_MAX: usize = 4_096;
 
+/// A store *ends* with its first I/O failure, with fatal damage, or when it is closed. Later reads and commits fail.
 #[derive(Debug, Default)]
 pub(super) struct Health {
     failure: OnceLock<io::Error>,
+    /// Describes fatal damage.
     damage: OnceLock<String>,
     closed: OnceLock<()>,
+    /// Single damaged rows that the engine has not heard of yet.
     damaged_rows: Mutex<BTreeSet<(Table, Bytes)>>,
 }
 
 impl Health {
+    /// Fails if the store has ended.
     pub(super) fn check(&self) -> Result<(), StorageError> {
         if let Some(damage) = self.damage() {
             return Err(damage);
         }
         if let Some(error) = self.failure.get() {
-            return Err(StorageError::Failed(copy(error)));
+            return Err(StorageError::Failed(clone_error(error)));
         }
-        self.closed.get().map_or(Ok(()), |()| Err(StorageError::Closed))
+        if self.closed.get().is_some() {
+            return Err(StorageError::Closed);
+        }
+        Ok(())
     }
 
     /// Runs `work` unless the store has ended. A failure or damage in it ends the store.
@@ -39,7 +46,7 @@ impl Health {
         self.check()?;
         work().inspect_err(|error| {
             if let StorageError::Failed(error) = error {
-                self.failure.get_or_init(|| copy(error));
+                self.failure.get_or_init(|| clone_error(error));
             } else if let StorageError::Corrupt(why) = error {
                 self.damage.get_or_init(|| why.clone());
             }
@@ -58,15 +65,22 @@ impl Health {
         self.failure.get().is_some()
     }
 
-    /// One change stands for all of its document. A value is only a cache, so nobody needs to hear of it.
+    /// Queues damaged rows for the engine: the record and the first change of each run. One change is enough to name
+    /// its document, and a value is only a cache.
     pub(super) fn report(&self, runs: &[Run]) {
         if runs.is_empty() {
             return;
         }
+
         let mut damaged = lock(&self.damaged_rows);
         for run in runs {
-            let rows = [RECORD, run.rows.start.max(FIRST_CHANGE)].into_iter().filter(|row| run.rows.contains(row));
-            damaged.extend(rows.map(|row| run.group.key(row)));
+            let first_change = run.rows.start.max(FIRST_CHANGE);
+            for row in [RECORD, first_change] {
+                if run.rows.contains(&row) {
+                    damaged.insert(run.group.key(row));
+                }
+            }
+
             if damaged.len() > DAMAGED_ROWS_MAX {
                 self.damage.get_or_init(|| format!("more than {DAMAGED_ROWS_MAX} records do not verify"));
                 return;

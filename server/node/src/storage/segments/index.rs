@@ -1,7 +1,7 @@
 //! The index in memory: where the current version of each row is.
 //!
 //! It holds *runs*, which are consecutive rows of a group in one entry. A document that was written once, or compacted
-//! since its last edit, is one run of 44 bytes. A run is filed under its last row, so a search for any row finds it first.
+//! since its last edit, is one run of 44 bytes. A run is keyed by its last row, so a search for any row finds it first.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use knot_engine::storage::{Query, Table};
 
-use super::entry::Head;
-use super::frame::narrow;
+use super::entry::{Head, RowSpan};
+use super::frame::to_u32;
 use super::rows::{FIRST_CHANGE, Group, RECORD, block_of, overlap, position_of};
 use super::segment::Segment;
 use super::sorted::SortedMap;
@@ -26,12 +26,13 @@ pub(super) struct Extent {
     pub(super) bytes: u32,
 }
 
+/// Consecutive rows of one group whose current versions are in one entry.
 #[derive(Clone, Debug)]
 pub(super) struct Run {
     pub(super) group: Group,
     pub(super) rows: Range<u32>,
     pub(super) extent: Extent,
-    /// All rows that the entry sets, current or not.
+    /// The number of rows that the entry sets, current or not.
     entry_rows: u16,
 }
 
@@ -41,6 +42,7 @@ impl Run {
         u64::from(self.extent.bytes) * self.rows.len() as u64 / u64::from(self.entry_rows)
     }
 
+    /// Cuts the run to `rows`. The result may be empty.
     pub(super) fn part(&self, rows: &Range<u32>) -> Self {
         Self { rows: overlap(&self.rows, rows), ..self.clone() }
     }
@@ -48,29 +50,32 @@ impl Run {
 
 /// A document's row. The place is in big-endian words, which compare like its bytes but without a call to `memcmp`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct RowKey([u32; 6], u32);
+struct RowKey {
+    place: [u32; 6],
+    row: u32,
+}
 
 impl RowKey {
     fn new(place: &Place, row: u32) -> Self {
-        Self(std::array::from_fn(|word| u32::from_be_bytes(place.as_chunks().0[word])), row)
+        Self { place: std::array::from_fn(|word| u32::from_be_bytes(place.as_chunks().0[word])), row }
     }
 
     /// The run that ends with this row.
-    fn run(&self, filed: &Filed) -> Run {
-        let place = self.0.map(u32::to_be_bytes).as_flattened().try_into().expect("six words are a place");
-        filed.run(Group::Document(place), self.1)
+    fn run(&self, stored: &StoredRun) -> Run {
+        let place = self.place.map(u32::to_be_bytes).as_flattened().try_into().expect("six words are a place");
+        stored.run(Group::Document(place), self.row)
     }
 }
 
 /// A [`Run`] without what its key in the map says.
 #[derive(Clone, Copy, Debug)]
-struct Filed {
+struct StoredRun {
     rows: u16,
     entry_rows: u16,
     extent: Extent,
 }
 
-impl Filed {
+impl StoredRun {
     fn run(&self, group: Group, last: u32) -> Run {
         Run { group, rows: last + 1 - u32::from(self.rows)..last + 1, extent: self.extent, entry_rows: self.entry_rows }
     }
@@ -85,11 +90,21 @@ pub(super) struct Usage {
     pub(super) live_bytes: u64,
 }
 
-/// A clone is a snapshot, and keeps its segments readable even after compaction has removed them.
+impl Usage {
+    /// Estimates what a compaction would keep of a run in this segment.
+    fn live_bytes_of(&self, run: &Run) -> u64 {
+        // A long history shrinks to almost nothing once compaction has packed it.
+        let awaits_packing = self.segment.id.is_written_by_commits() && run.rows.start >= block_of(FIRST_CHANGE).end;
+        if awaits_packing { 0 } else { run.weight() }
+    }
+}
+
+/// Maps each row to its entry. A clone is a snapshot, and keeps its segments readable even after compaction has removed
+/// them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Index {
-    documents: SortedMap<RowKey, Filed>,
-    singles: SortedMap<(Table, Bytes), Filed>,
+    documents: SortedMap<RowKey, StoredRun>,
+    singles: SortedMap<(Table, Bytes), StoredRun>,
     segments: BTreeMap<u32, Usage>,
     /// Rows that recovery has set and a full disk has not taken yet. A clone shares them.
     pub(super) unwritten: Option<Arc<BTreeMap<(Table, Bytes), Bytes>>>,
@@ -105,9 +120,14 @@ impl Index {
         assert!(removed.is_none_or(|usage| usage.runs == 0), "a segment with current rows is never removed");
     }
 
-    /// The segment must have a run in this index.
+    /// Looks up a segment by its number. It must be in this index, as the segment of every run is.
     pub(super) fn segment(&self, number: u32) -> &Arc<Segment> {
         &self.segments[&number].segment
+    }
+
+    /// Pairs a run with its segment, so that it can be read after the index is unlocked.
+    pub(super) fn with_segment(&self, run: Run) -> (Arc<Segment>, Run) {
+        (self.segment(run.extent.segment).clone(), run)
     }
 
     pub(super) fn usage_of(&self, number: u32) -> &Usage {
@@ -120,11 +140,11 @@ impl Index {
 
     /// Enters the entry at `offset` of a segment, which must be newer than all others with these rows.
     pub(super) fn apply(&mut self, head: &Head, segment: u32, offset: u32) {
-        let extent = Extent { segment, offset, bytes: narrow(head.entry_bytes) };
-        for (rows, is_set) in head.spans() {
+        let extent = Extent { segment, offset, bytes: to_u32(head.entry_bytes) };
+        for RowSpan { rows, is_set } in head.spans() {
             self.remove(&head.group, &rows);
             if is_set {
-                self.file(Run { group: head.group.clone(), rows, extent, entry_rows: head.rows });
+                self.insert_run(Run { group: head.group.clone(), rows, extent, entry_rows: head.rows });
             }
         }
     }
@@ -132,31 +152,38 @@ impl Index {
     /// Enters a copy that compaction has made. Rows that were written or removed since then are no longer in a segment
     /// that `is_input`, and stay as they are.
     pub(super) fn relocate(&mut self, head: &Head, segment: u32, offset: u32, is_input: impl Fn(u32) -> bool) {
-        let extent = Extent { segment, offset, bytes: narrow(head.entry_bytes) };
-        for (span, _) in head.spans() {
+        let extent = Extent { segment, offset, bytes: to_u32(head.entry_bytes) };
+        for span in head.spans() {
+            // Neighbouring runs of different entries become one run of the copy.
             let mut moved: Vec<Range<u32>> = Vec::new();
-            for run in self.runs(&head.group, &span).filter(|run| is_input(run.extent.segment)) {
+            for run in self.runs(&head.group, &span.rows).filter(|run| is_input(run.extent.segment)) {
                 match moved.last_mut() {
                     Some(last) if last.end == run.rows.start => last.end = run.rows.end,
                     _ => moved.push(run.rows),
                 }
             }
+
             for rows in moved {
                 self.remove(&head.group, &rows);
-                self.file(Run { group: head.group.clone(), rows, extent, entry_rows: head.rows });
+                self.insert_run(Run { group: head.group.clone(), rows, extent, entry_rows: head.rows });
             }
         }
     }
 
+    /// Removes rows. A run that extends beyond them keeps its other rows.
     pub(super) fn remove(&mut self, group: &Group, rows: &Range<u32>) {
         let mut next = rows.start;
         while next < rows.end {
-            let Some(run) = self.whole_runs(group, next).next().filter(|run| run.rows.start < rows.end) else { return };
+            let Some(run) = self.whole_runs(group, next).next() else { return };
+            if run.rows.start >= rows.end {
+                return;
+            }
             next = run.rows.end;
-            self.unfile(&run);
+
+            self.remove_run(&run);
             for rest in [run.part(&(0..rows.start)), run.part(&(rows.end..u32::MAX))] {
                 if !rest.rows.is_empty() {
-                    self.file(rest);
+                    self.insert_run(rest);
                 }
             }
         }
@@ -171,37 +198,36 @@ impl Index {
     fn whole_runs(&self, group: &Group, row: u32) -> impl Iterator<Item = Run> {
         let (document, single) = match group {
             Group::Document(place) => (Some(self.documents_from(*place, row)), None),
-            Group::Single(table, key) => (None, self.singles_from(*table, key).next().filter(|_| row <= RECORD)),
+            Group::Single(table, key) if row <= RECORD => (None, self.singles_from(*table, key).next()),
+            Group::Single(..) => (None, None),
         };
         document.into_iter().flatten().chain(single).take_while(move |run| run.group == *group)
     }
 
     /// The runs of all documents from this row on.
     pub(super) fn documents_from(&self, place: Place, row: u32) -> impl Iterator<Item = Run> + use<'_> {
-        self.documents.from(RowKey::new(&place, row)).map(|(key, filed)| key.run(filed))
+        self.documents.iter_from(RowKey::new(&place, row)).map(|(key, stored)| key.run(stored))
     }
 
     /// The runs of all other keys from this one on.
     pub(super) fn singles_from(&self, table: Table, key: &Bytes) -> impl Iterator<Item = Run> + use<'_> {
-        let run =
-            |((table, key), filed): &((Table, Bytes), Filed)| filed.run(Group::Single(*table, key.clone()), RECORD);
-        self.singles.from((table, key.clone())).map(run)
+        self.singles.iter_from((table, key.clone())).map(single_run)
     }
 
     /// All runs whose extent `is_wanted`, in the order of their groups and rows. It walks the whole index.
     pub(super) fn runs_where(&self, is_wanted: impl Fn(&Extent) -> bool + Copy) -> impl Iterator<Item = Run> {
-        let documents = self.documents.iter().filter(move |(_, filed)| is_wanted(&filed.extent));
-        let singles = self.singles.iter().filter(move |(_, filed)| is_wanted(&filed.extent));
-        (documents.map(|(key, filed)| key.run(filed)))
-            .chain(singles.map(|((table, key), filed)| filed.run(Group::Single(*table, key.clone()), RECORD)))
+        let documents = self.documents.iter().filter(move |(_, stored)| is_wanted(&stored.extent));
+        let singles = self.singles.iter().filter(move |(_, stored)| is_wanted(&stored.extent));
+        documents.map(|(key, stored)| key.run(stored)).chain(singles.map(single_run))
     }
 
     /// A snapshot that can answer `query`. It costs little for a short range.
     pub(super) fn part(&self, query: &Query) -> Self {
-        let end = Some(&query.end).filter(|end| !end.is_empty());
-        let last_document = end.map(|end| RowKey::new(&position_of(query.table, end).0, u32::MAX));
         let (place, row) = position_of(query.table, &query.start);
+        let end = if query.end.is_empty() { None } else { Some(&query.end) };
+        let last_document = end.map(|end| RowKey::new(&position_of(query.table, end).0, u32::MAX));
         let last_single = end.map(|end| (query.table, end.clone()));
+
         Self {
             documents: self.documents.part(&RowKey::new(&place, row), last_document.as_ref()),
             singles: self.singles.part(&(query.table, query.start.clone()), last_single.as_ref()),
@@ -210,29 +236,36 @@ impl Index {
         }
     }
 
-    fn file(&mut self, run: Run) {
-        self.count(&run, |total, part| *total += part);
+    fn insert_run(&mut self, run: Run) {
+        let usage = self.usage_mut(&run);
+        usage.runs += 1;
+        usage.live_bytes += usage.live_bytes_of(&run);
+
         let rows = u16::try_from(run.rows.len()).expect("a run is part of one entry");
-        let filed = Filed { rows, entry_rows: run.entry_rows, extent: run.extent };
+        let stored = StoredRun { rows, entry_rows: run.entry_rows, extent: run.extent };
         match run.group {
-            Group::Document(place) => self.documents.insert(RowKey::new(&place, run.rows.end - 1), filed),
-            Group::Single(table, key) => self.singles.insert((table, key), filed),
+            Group::Document(place) => self.documents.insert(RowKey::new(&place, run.rows.end - 1), stored),
+            Group::Single(table, key) => self.singles.insert((table, key), stored),
         }
     }
 
-    fn unfile(&mut self, run: &Run) {
-        self.count(run, |total, part| *total -= part);
+    fn remove_run(&mut self, run: &Run) {
+        let usage = self.usage_mut(run);
+        usage.runs -= 1;
+        usage.live_bytes -= usage.live_bytes_of(run);
+
         match &run.group {
             Group::Document(place) => self.documents.remove(&RowKey::new(place, run.rows.end - 1)),
             Group::Single(table, key) => self.singles.remove(&(*table, key.clone())),
         }
     }
 
-    fn count(&mut self, run: &Run, change: impl Fn(&mut u64, u64)) {
-        let usage = self.segments.get_mut(&run.extent.segment).expect("a segment is added before its entries");
-        change(&mut usage.runs, 1);
-        // A long history shrinks to almost nothing once compaction has packed it.
-        let awaits_packing = usage.segment.id.is_written_by_commits() && run.rows.start >= block_of(FIRST_CHANGE).end;
-        change(&mut usage.live_bytes, if awaits_packing { 0 } else { run.weight() });
+    fn usage_mut(&mut self, run: &Run) -> &mut Usage {
+        self.segments.get_mut(&run.extent.segment).expect("a segment is added before its entries")
     }
+}
+
+/// The run for an item of the map of single rows.
+fn single_run(((table, key), stored): &((Table, Bytes), StoredRun)) -> Run {
+    stored.run(Group::Single(*table, key.clone()), RECORD)
 }

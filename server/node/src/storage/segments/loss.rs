@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use knot_engine::storage::{LOST_COMMITS_KEY, Table};
 
+use super::commit::cell_of;
 use super::entry::Cell;
 use super::index::{Index, Run};
-use super::log::cell_of;
 use super::manifest::Contents;
 use super::read::RowReader;
 use super::rows::{FIRST_CHANGE, Group, RECORD, VALUE, rows_in};
@@ -35,50 +35,87 @@ pub(super) fn damaged_records(damaged: &[Run], index: &Index) -> Result<Vec<Run>
 /// One cell for each row to write. Unless a spare restores a row or only values are lost, they include the mark that has
 /// the next start search for incomplete documents. `index` still has the `lost` rows.
 pub(super) fn replacements(lost: &[Run], index: &Index, spares: &BTreeMap<Bytes, Bytes>) -> Vec<(Group, Cell)> {
-    let (mut rows, mut is_salvaged) = (BTreeMap::new(), false);
-    let (lost_records, mut last_changes) = (with_lost_record(lost), BTreeMap::new());
+    let lost_records = with_lost_record(lost);
+    // `None` removes the row.
+    let mut rows: BTreeMap<(&Group, u32), Option<Bytes>> = BTreeMap::new();
+    // The last lost change of each document that has no record.
+    let mut last_changes: BTreeMap<&Group, u32> = BTreeMap::new();
+    let mut needs_mark = false;
+
     for Run { group, rows: lost_rows, .. } in lost {
-        if let Group::Single(Table::Meta, key) = group
-            && let Some(spare) = spares.get(key)
-        {
+        if let Some(spare) = meta_key(group).and_then(|key| spares.get(key)) {
             rows.insert((group, RECORD), Some(spare.clone()));
             continue;
         }
-        is_salvaged |= *lost_rows != (VALUE..RECORD);
-        if matches!(group, Group::Single(Table::Meta, key) if key.starts_with(DAMAGED_PREFIX)) {
+        needs_mark |= *lost_rows != (VALUE..RECORD);
+
+        let is_damage_report = meta_key(group).is_some_and(|key| key.starts_with(DAMAGED_PREFIX));
+        if is_damage_report {
             rows.insert((group, RECORD), Some(Bytes::new()));
             continue;
         }
-        // Otherwise the value of a document that has lost all else would stay for ever.
-        let value = matches!(group, Group::Document(_)).then_some(VALUE);
-        rows.extend(lost_rows.clone().chain(value).map(|row| ((group, row), None)));
+
+        for row in lost_rows.clone() {
+            rows.insert((group, row), None);
+        }
+        if matches!(group, Group::Document(_)) {
+            // Otherwise the value of a document that has lost all else would stay for ever.
+            rows.insert((group, VALUE), None);
+        }
+
         let has_record =
             !lost_records.contains(group) && index.runs(group, &rows_in(Table::Documents)).next().is_some();
         if lost_rows.end > FIRST_CHANGE && !has_record {
-            let last: &mut u32 = last_changes.entry(group).or_default();
+            let last = last_changes.entry(group).or_default();
             *last = (lost_rows.end - 1).max(*last);
         }
     }
-    rows.extend(last_changes.into_iter().map(|row| (row, Some(Bytes::new()))));
+
+    for (group, row) in last_changes {
+        rows.insert((group, row), Some(Bytes::new()));
+    }
+
+    // If the mark itself is lost, it is set again instead of being removed.
     rows.retain(|(group, _), _| !matches!(group, Group::Single(Table::Meta, key) if key == SALVAGED_KEY));
-    let cell = |row: u32, value: Option<Bytes>| value.map_or(Cell::Removed(row..row + 1), |it| Cell::Plain(row, it));
-    let cells = rows.into_iter().map(|((group, row), value)| (group.clone(), cell(row, value)));
-    cells.chain(is_salvaged.then(|| cell_of(&salvaged_mark(true)))).collect()
+    let mut cells: Vec<_> =
+        rows.into_iter().map(|((group, row), value)| (group.clone(), Cell::new(row, value))).collect();
+    if needs_mark {
+        cells.push(cell_of(&salvaged_mark(true)));
+    }
+    cells
 }
 
 /// The rows that record lost commits, and the spares of rows that those commits may have replaced.
 pub(super) fn after_lost_commits(contents: &Contents, index: &Index) -> Vec<(Group, Cell)> {
-    let meta = |key: &Bytes| Group::Single(Table::Meta, key.clone());
-    let is_outdated = |key: &Bytes| {
-        let position = |run: Run| (index.segment(run.extent.segment).id, run.extent.offset);
-        index.runs(&meta(key), &(RECORD..RECORD + 1)).next().is_none_or(|run| Some(position(run)) < contents.reached)
-    };
-    let spares = contents.spares.iter().filter(|(key, _)| is_outdated(key)).map(|(key, it)| (meta(key), it.clone()));
-    let doubt = contents.doubted_until.map(|until| Bytes::copy_from_slice(&until.to_be_bytes()));
-    let rows = spares.chain(doubt.map(|value| (meta(&Bytes::from_static(LOST_COMMITS_KEY)), value)));
-    rows.map(|(group, value)| (group, Cell::Plain(RECORD, value))).chain([cell_of(&salvaged_mark(true))]).collect()
+    let mut cells = Vec::new();
+    for (key, spare) in &contents.spares {
+        let group = Group::Single(Table::Meta, key.clone());
+        if is_spare_current(&group, contents, index) {
+            cells.push((group, Cell::Plain(RECORD, spare.clone())));
+        }
+    }
+
+    if let Some(until) = contents.doubted_until {
+        let group = Group::Single(Table::Meta, Bytes::from_static(LOST_COMMITS_KEY));
+        cells.push((group, Cell::Plain(RECORD, Bytes::copy_from_slice(&until.to_be_bytes()))));
+    }
+    cells.push(cell_of(&salvaged_mark(true)));
+    cells
 }
 
+/// Whether a spare should replace its row: the row is missing, or precedes the checkpoint that copied the spare.
+fn is_spare_current(group: &Group, contents: &Contents, index: &Index) -> bool {
+    let Some(run) = index.runs(group, &(RECORD..RECORD + 1)).next() else { return true };
+    let position = (index.segment(run.extent.segment).id, run.extent.offset);
+    contents.reached.is_some_and(|reached| position < reached)
+}
+
+/// The key of a single row of [`Table::Meta`].
+fn meta_key(group: &Group) -> Option<&Bytes> {
+    if let Group::Single(Table::Meta, key) = group { Some(key) } else { None }
+}
+
+/// The groups whose record is among `lost`.
 fn with_lost_record(lost: &[Run]) -> BTreeSet<&Group> {
     lost.iter().filter(|run| run.rows.contains(&RECORD)).map(|run| &run.group).collect()
 }

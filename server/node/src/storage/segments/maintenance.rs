@@ -26,16 +26,19 @@ const GARBAGE_BYTES_MIN: u64 = 32 << 10;
 /// because a server that keeps restarting is never quiet.
 const MERGEABLE_SEGMENTS_MAX: usize = 32;
 
-/// All times count from when the store was opened.
+/// Decides which background work runs next. All times count from when the store was opened.
 #[derive(Debug)]
 pub(super) struct Schedule {
-    task: Option<(Task, Duration)>,
+    /// The running compaction or scrub.
+    task: Option<Task>,
+    task_begun_at: Duration,
     checkpoint_at: Duration,
     scrub_at: Duration,
     /// No compaction begins before this time.
     retry_at: Duration,
-    /// Before this time, only an urgent one does.
+    /// Only an urgent compaction begins before this time.
     rested_at: Duration,
+    /// [`Log::committed_bytes`] at the last checkpoint.
     committed_bytes: u64,
     quiet_since: Duration,
     /// The most that was live since the last compaction.
@@ -49,14 +52,21 @@ pub(super) struct Schedule {
 pub(super) struct Compactions {
     pub(super) finished: u64,
     pub(super) failed: u64,
-    /// An operator wants one to begin.
+    /// An operator has asked for a compaction, which has not begun yet.
     pub(super) is_requested: bool,
-    /// Of the running one: the size of the old segments that are left, and of all of them.
-    pub(super) progress: Option<(u64, u64)>,
-    /// What commits have written while there was much garbage, twice, less what compactions have read since.
+    /// Set while a compaction runs.
+    pub(super) progress: Option<CompactionProgress>,
+    /// How much compactions must read to catch up. While there is much garbage, each commit adds twice its size.
     pub(super) debt_bytes: u64,
-    /// As of the last checkpoint.
+    /// The disk's free space at the last checkpoint.
     pub(super) free_bytes: Option<u64>,
+}
+
+/// How far a compaction has got, measured by the size of the old segments.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CompactionProgress {
+    pub(super) remaining_bytes: u64,
+    pub(super) total_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -77,6 +87,7 @@ impl Schedule {
     pub(super) fn new(has_damaged_files: bool) -> Self {
         Self {
             task: None,
+            task_begun_at: Duration::ZERO,
             checkpoint_at: Duration::ZERO,
             // The start has just verified everything.
             scrub_at: REST_MIN,
@@ -90,6 +101,7 @@ impl Schedule {
         }
     }
 
+    /// Checkpoints if that is due, and runs one step of the current task. An error ends the task.
     pub(super) fn step(&mut self, log: &Log, now: Duration) -> NextStep {
         self.advance(log, now).unwrap_or_else(|error| {
             self.on_error(log, &error, now);
@@ -102,6 +114,7 @@ impl Schedule {
         if let Err(error) = self.choose_task(log, now) {
             self.on_error(log, &error, now);
         }
+
         while self.is_compacting() && lock(&self.compactions).debt_bytes > log.tuning.garbage_bytes {
             self.step(log, now);
         }
@@ -112,106 +125,124 @@ impl Schedule {
 
     fn on_error(&mut self, log: &Log, error: &StorageError, now: Duration) {
         self.task = None;
+
         let mut compactions = lock(&self.compactions);
         if compactions.progress.take().is_some() {
             tracing::warn!(%error, "compaction failed, and is retried in a minute");
-            (self.retry_at, compactions.failed) = (now + RETRY_INTERVAL, compactions.failed + 1);
+            self.retry_at = now + RETRY_INTERVAL;
+            compactions.failed += 1;
         } else if error.is_fatal() {
             tracing::error!(%error, "maintenance of the data failed");
         }
         drop(compactions);
+
         // Returns the space of an unfinished copy, also of an earlier run, if the disk allows it.
         let _ = log.remove_leftovers();
     }
 
     const fn is_compacting(&self) -> bool {
-        matches!(self.task, Some((Task::Compaction(_), _)))
+        matches!(self.task, Some(Task::Compaction(_)))
     }
 
     /// Runs a whole compaction. Afterwards no file holds a row that was removed before it.
     pub(super) fn compact_now(&mut self, log: &Log) -> Result<(), StorageError> {
-        if let Some((Task::Compaction(_), _)) = self.task.take() {
+        if let Some(Task::Compaction(_)) = self.task.take() {
             lock(&self.compactions).progress = None;
         }
+
         let mut pass = Pass::begin(log)?;
-        let mut run = || {
-            while pass.step(log)? {
-                // The thread that checkpoints is waiting for this one.
-                log.checkpoint()?;
-            }
-            Ok(())
-        };
-        let outcome = run();
-        outcome.and(log.remove_leftovers())
+        let compacted = run_to_end(&mut pass, log);
+        let cleaned_up = log.remove_leftovers();
+        compacted.and(cleaned_up)
     }
 
     /// Ends the running task.
     pub(super) fn cancel(&mut self, log: &Log) {
-        if let Some((Task::Compaction(_), _)) = self.task.take() {
-            // Otherwise the next start removes them.
+        if let Some(Task::Compaction(_)) = self.task.take() {
+            // If this fails, the next start removes the unfinished copy.
             let _ = log.remove_leftovers();
         }
     }
 
     fn advance(&mut self, log: &Log, now: Duration) -> Result<NextStep, StorageError> {
         if now >= self.checkpoint_at {
-            self.checkpoint_at = now + CHECKPOINT_INTERVAL;
-            let committed_bytes = std::mem::replace(&mut self.committed_bytes, log.committed_bytes());
-            if self.committed_bytes - committed_bytes >= QUIET_BYTES {
-                self.quiet_since = now;
-            }
-            let free_bytes = log.folder.free_bytes();
-            lock(&self.compactions).free_bytes = free_bytes;
-            if free_bytes.is_some_and(|free_bytes| log.reserve.recover(&log.space(), free_bytes)) {
-                tracing::info!("the disk has room again");
-            }
-            // A compaction that an operator waits for fails with the checkpoint.
-            log.checkpoint().inspect_err(|_| lock(&self.compactions).begin_if_requested())?;
+            self.checkpoint(log, now)?;
             self.choose_task(log, now)?;
         }
+
         let is_running = match &mut self.task {
             None => return Ok(NextStep::After(self.checkpoint_at - now)),
-            Some((Task::Compaction(pass), _)) => {
-                let (read_before, is_running) = (pass.read_bytes(), pass.step(log)?);
-                let mut compactions = lock(&self.compactions);
-                compactions.debt_bytes = compactions.debt_bytes.saturating_sub(pass.read_bytes() - read_before);
-                let (left_bytes, total_bytes) = (pass.remaining_bytes(), compactions.progress.map_or(0, |it| it.1));
-                compactions.progress = is_running.then_some((left_bytes, total_bytes.max(left_bytes)));
-                compactions.finished += u64::from(!is_running);
-                is_running
-            }
-            Some((Task::Scrub(scrub), _)) => {
+            Some(Task::Compaction(pass)) => step_compaction(pass, log, &self.compactions)?,
+            Some(Task::Scrub(scrub)) => {
                 let is_running = scrub.step(log)?;
                 self.has_damaged_files |= scrub.has_found_damage;
                 is_running
             }
         };
-        if let Some((task, begun)) = self.task.take_if(|_| !is_running) {
-            // A compaction verifies what it copies.
-            self.scrub_at = now + REST_MIN.max((now - begun) * REST_FACTOR);
-            if matches!(task, Task::Compaction(_)) {
-                tracing::debug!(took = ?(now - begun), "compacted the data");
-                (self.rested_at, self.peak_bytes, self.has_damaged_files) = (self.scrub_at, 0, false);
-            }
+        if !is_running {
+            self.finish_task(now);
         }
+
         Ok(if self.is_compacting() { NextStep::InTurn } else { NextStep::After(SCRUB_PAUSE) })
     }
 
+    /// Samples the load and the free space, and checkpoints the log.
+    fn checkpoint(&mut self, log: &Log, now: Duration) -> Result<(), StorageError> {
+        self.checkpoint_at = now + CHECKPOINT_INTERVAL;
+
+        let committed_bytes = log.committed_bytes();
+        if committed_bytes - self.committed_bytes >= QUIET_BYTES {
+            self.quiet_since = now;
+        }
+        self.committed_bytes = committed_bytes;
+
+        let free_bytes = log.folder.free_bytes();
+        lock(&self.compactions).free_bytes = free_bytes;
+        if let Some(free_bytes) = free_bytes
+            && log.reserve.recover(&log.space(), free_bytes)
+        {
+            tracing::info!("the disk has room again");
+        }
+
+        // A compaction that an operator waits for fails with the checkpoint. Only a begun one counts as failed.
+        log.checkpoint().inspect_err(|_| lock(&self.compactions).begin_if_requested())
+    }
+
+    /// Drops the completed task, and schedules the rest after it.
+    fn finish_task(&mut self, now: Duration) {
+        let took = now - self.task_begun_at;
+        // A compaction verifies what it copies, so it also counts as a scrub.
+        self.scrub_at = now + REST_MIN.max(took * REST_FACTOR);
+
+        if let Some(Task::Compaction(_)) = self.task.take() {
+            tracing::debug!(took = ?took, "compacted the data");
+            self.rested_at = self.scrub_at;
+            self.peak_bytes = 0;
+            self.has_damaged_files = false;
+        }
+    }
+
+    /// Begins a compaction or a scrub, if one is due. A compaction replaces a running scrub.
     fn choose_task(&mut self, log: &Log, now: Duration) -> Result<(), StorageError> {
         if self.is_compacting() {
             return Ok(());
         }
+
         if now >= self.retry_at
             && let Some(name) = log.missing_file()
         {
             tracing::warn!("{name} was deleted: copying what is left of it into a new file");
-            (self.has_damaged_files, self.rested_at) = (true, now);
+            self.has_damaged_files = true;
+            self.rested_at = now;
         }
+
         if self.needs_compaction(log, now) || lock(&self.compactions).is_requested {
             lock(&self.compactions).begin();
-            self.task = Some((Task::Compaction(Pass::begin(log)?), now));
+            self.task = Some(Task::Compaction(Pass::begin(log)?));
+            self.task_begun_at = now;
         } else if self.task.is_none() && now >= self.scrub_at {
-            self.task = Some((Task::Scrub(Scrub::begin(log)?), now));
+            self.task = Some(Task::Scrub(Scrub::begin(log)?));
+            self.task_begun_at = now;
         }
         Ok(())
     }
@@ -219,27 +250,51 @@ impl Schedule {
     /// A compaction copies all that is live, so it waits until enough is garbage. That is half as much under load, and a
     /// tenth after purges and in quiet times. A disk that is running out of space is worth far more copying.
     fn needs_compaction(&mut self, log: &Log, now: Duration) -> bool {
-        let space @ Space { live_bytes, garbage_bytes, .. } = log.space();
+        let space = log.space();
         let mergeable = mergeable_segments(&log.index(), &space);
-        self.peak_bytes = self.peak_bytes.max(live_bytes);
-        let share = |divisor: u64| live_bytes / divisor + GARBAGE_BYTES_MIN;
+        self.peak_bytes = self.peak_bytes.max(space.live_bytes);
+
+        if now < self.retry_at {
+            return false;
+        }
+        self.is_compaction_urgent(log, &space, mergeable)
+            || (now >= self.rested_at && self.is_compaction_worthwhile(&space, mergeable, now))
+    }
+
+    /// Whether a compaction must begin even under load, and without a rest after the last one.
+    fn is_compaction_urgent(&self, log: &Log, space: &Space, mergeable: usize) -> bool {
+        if space.has_much_garbage(&log.tuning) || mergeable > 2 * MERGEABLE_SEGMENTS_MAX {
+            return true;
+        }
+
+        // Commits have less room left than the garbage takes.
         let free_bytes = lock(&self.compactions).free_bytes;
-        let is_tight = free_bytes.is_some_and(|free_bytes| log.reserve.spare_bytes(&space, free_bytes) < garbage_bytes);
-        let is_urgent = space.has_much_garbage(&log.tuning)
-            || mergeable > 2 * MERGEABLE_SEGMENTS_MAX
-            || is_tight && garbage_bytes > share(50)
-            || log.reserve.is_short() && garbage_bytes > share(5_000);
+        let is_tight = free_bytes.is_some_and(|free| log.reserve.spare_bytes(space, free) < space.garbage_bytes);
+        if is_tight && space.garbage_bytes > threshold_bytes(space, 50) {
+            return true;
+        }
+
+        // The store already refuses writes, so almost any garbage is worth freeing.
+        log.reserve.is_short() && space.garbage_bytes > threshold_bytes(space, 5_000)
+    }
+
+    /// Whether a compaction would replace damaged files, merge many small segments, or free a tenth of the store.
+    fn is_compaction_worthwhile(&self, space: &Space, mergeable: usize, now: Duration) -> bool {
         let is_quiet = now >= self.quiet_since + REST_MIN;
-        let is_worthwhile = (garbage_bytes > share(10) && (is_quiet || self.peak_bytes > live_bytes + share(10)))
-            || (is_quiet && mergeable > MERGEABLE_SEGMENTS_MAX)
-            || self.has_damaged_files;
-        now >= self.retry_at && (is_urgent || (is_worthwhile && now >= self.rested_at))
+        if self.has_damaged_files || (is_quiet && mergeable > MERGEABLE_SEGMENTS_MAX) {
+            return true;
+        }
+
+        let tenth_bytes = threshold_bytes(space, 10);
+        let has_shrunk = self.peak_bytes > space.live_bytes + tenth_bytes;
+        space.garbage_bytes > tenth_bytes && (is_quiet || has_shrunk)
     }
 }
 
 impl Compactions {
     const fn begin(&mut self) {
-        (self.is_requested, self.progress) = (false, Some((0, 0)));
+        self.is_requested = false;
+        self.progress = Some(CompactionProgress { remaining_bytes: 0, total_bytes: 0 });
     }
 
     const fn begin_if_requested(&mut self) {
@@ -247,4 +302,35 @@ impl Compactions {
             self.begin();
         }
     }
+}
+
+/// A fraction of the live data, plus [`GARBAGE_BYTES_MIN`].
+const fn threshold_bytes(space: &Space, divisor: u64) -> u64 {
+    space.live_bytes / divisor + GARBAGE_BYTES_MIN
+}
+
+/// Runs one step of a compaction and publishes its progress. Returns whether more steps follow.
+fn step_compaction(pass: &mut Pass, log: &Log, compactions: &Mutex<Compactions>) -> Result<bool, StorageError> {
+    let read_before = pass.read_bytes();
+    let is_running = pass.step(log)?;
+
+    let mut compactions = lock(compactions);
+    compactions.debt_bytes = compactions.debt_bytes.saturating_sub(pass.read_bytes() - read_before);
+    if is_running {
+        let remaining_bytes = pass.remaining_bytes();
+        let total_bytes = compactions.progress.unwrap_or_default().total_bytes.max(remaining_bytes);
+        compactions.progress = Some(CompactionProgress { remaining_bytes, total_bytes });
+    } else {
+        compactions.progress = None;
+        compactions.finished += 1;
+    }
+    Ok(is_running)
+}
+
+fn run_to_end(pass: &mut Pass, log: &Log) -> Result<(), StorageError> {
+    while pass.step(log)? {
+        // The maintenance thread cannot checkpoint, because it is waiting for the schedule's lock.
+        log.checkpoint()?;
+    }
+    Ok(())
 }

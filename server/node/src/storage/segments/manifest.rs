@@ -10,24 +10,26 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::files::SegmentFolder;
-use super::frame::{Window, frame_of, put_bytes, put_number, take_bytes, take_number};
+use super::frame::{Window, encode_frame, put_bytes, put_number, take_bytes, take_number};
 use super::segment::SegmentId;
-use crate::storage::error::{StorageError, full_or_failed, unopened};
+use crate::storage::error::{StorageError, full_or_failed, open_error};
 use crate::storage::names::FORMAT_VERSION;
 
 pub(in crate::storage) const COPY_NAMES: [&str; 2] = ["manifest-a", "manifest-b"];
 
-/// Stored among the spares, where release 51b150e7 keeps them without using them.
+/// The keys of two newer fields. They are stored among the spares, where release 51b150e7 keeps them without using
+/// them.
 const REACHED_KEY: &[u8] = b"manifest/reached";
 const DOUBTED_KEY: &[u8] = b"manifest/doubted";
 
+/// What a manifest records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Contents {
     /// Seeds every checksum outside the manifest.
     pub(super) salt: u64,
-    /// The highest that any segment has had.
+    /// The highest generation that any segment has had.
     pub(super) generation: u32,
-    /// Each with its end, or `None` while it takes commits.
+    /// The store's segments, each with its end, or with `None` while it takes commits.
     pub(super) segments: BTreeMap<SegmentId, Option<u32>>,
     /// Copies of the rows that no peer can supply.
     pub(super) spares: BTreeMap<Bytes, Bytes>,
@@ -40,6 +42,7 @@ pub(super) struct Contents {
     pub(super) reached: Option<(SegmentId, u32)>,
 }
 
+/// The manifest of an open store, and what is known about its two files.
 #[derive(Debug)]
 pub(super) struct Manifest {
     folder: Arc<dyn SegmentFolder>,
@@ -47,9 +50,16 @@ pub(super) struct Manifest {
     pub(super) contents: Contents,
     /// What both copies are known to hold durably.
     saved: Option<Contents>,
+    /// Counts the saves. Of two intact copies, the one with the higher count is current.
     saves: u64,
     /// The copy that may be outdated or torn, and is therefore overwritten first.
     next_copy: usize,
+}
+
+/// One intact copy, as it was read from its file.
+struct ManifestCopy {
+    saves: u64,
+    contents: Contents,
 }
 
 impl Manifest {
@@ -62,45 +72,34 @@ impl Manifest {
         Self { folder, contents, saved: None, saves: 0, next_copy: 0 }
     }
 
-    /// `None` if neither copy verifies.
+    /// Reads the newer intact copy. Returns `None` if neither copy verifies.
     pub(super) fn read(folder: Arc<dyn SegmentFolder>) -> Result<Option<Self>, StorageError> {
         let copies = [read_copy(&*folder, COPY_NAMES[0])?, read_copy(&*folder, COPY_NAMES[1])?];
         let damaged = COPY_NAMES.into_iter().zip(&copies).find(|(_, copy)| copy.is_none()).map(|(name, _)| name);
         let intact = copies.into_iter().enumerate().filter_map(|(number, copy)| Some((number, copy?)));
-        let Some((number, (saves, contents))) = intact.max_by_key(|(_, (saves, _))| *saves) else {
-            return Ok(None);
-        };
+        let Some((number, newest)) = intact.max_by_key(|(_, copy)| copy.saves) else { return Ok(None) };
         if let Some(name) = damaged {
             tracing::warn!("{name} is missing or does not verify: using the other copy");
         }
+
         // After a failed sync, what was just read may exist only in the page cache.
-        Ok(Some(Self { folder, contents, saved: None, saves, next_copy: 1 - number }))
+        Ok(Some(Self { folder, contents: newest.contents, saved: None, saves: newest.saves, next_copy: 1 - number }))
     }
 
-    /// Does nothing if both copies are current.
+    /// Writes both copies durably, unless they are current.
     pub(super) fn save(&mut self) -> Result<(), StorageError> {
         if self.saved.as_ref() == Some(&self.contents) {
             return Ok(());
         }
-        (self.saved, self.saves) = (None, self.saves + 1);
-        let frame = frame_of(0, 0, &encode(self.saves, &self.contents));
+
+        self.saved = None;
+        self.saves += 1;
+        let frame = encode_frame(0, 0, &encode(self.saves, &self.contents));
         for _ in COPY_NAMES {
-            let name = COPY_NAMES[self.next_copy];
-            let file = match self.folder.open(name).map_err(unopened)? {
-                Some(file) => file,
-                None => {
-                    let file = self.folder.create(name).map_err(unopened)?;
-                    self.folder.sync().map(|()| file).map_err(StorageError::Failed)?
-                }
-            };
-            file.write(0, &frame).map_err(full_or_failed)?;
-            // An earlier copy of a leaf's state can name documents that the leaf must erase.
-            if file.size_bytes().map_err(StorageError::Failed)? > frame.len() as u64 {
-                file.truncate(frame.len() as u64).map_err(full_or_failed)?;
-            }
-            file.sync().map_err(StorageError::Failed)?;
+            write_copy(&*self.folder, COPY_NAMES[self.next_copy], &frame)?;
             self.next_copy = 1 - self.next_copy;
         }
+
         self.saved = Some(self.contents.clone());
         Ok(())
     }
@@ -108,17 +107,19 @@ impl Manifest {
     /// Reads both copies back, and saves them again if one is damaged.
     pub(super) fn scrub(&mut self) -> Result<(), StorageError> {
         for (number, name) in COPY_NAMES.into_iter().enumerate() {
-            if self.saved.is_some() && read_copy(&*self.folder, name)?.map(|(_, contents)| contents) != self.saved {
+            if self.saved.is_some() && read_copy(&*self.folder, name)?.map(|copy| copy.contents) != self.saved {
                 tracing::warn!("the scrub found damage in {name}, and restores it");
-                (self.saved, self.next_copy) = (None, number);
+                self.saved = None;
+                self.next_copy = number;
             }
         }
         self.save()
     }
 }
 
-fn read_copy(folder: &dyn SegmentFolder, name: &str) -> Result<Option<(u64, Contents)>, StorageError> {
-    let Some(file) = folder.open(name).map_err(unopened)? else { return Ok(None) };
+/// Returns `None` if the copy is missing or damaged.
+fn read_copy(folder: &dyn SegmentFolder, name: &str) -> Result<Option<ManifestCopy>, StorageError> {
+    let Some(file) = folder.open(name).map_err(open_error)? else { return Ok(None) };
     let mut window = Window::new(&*file, 0, u32::MAX)?;
     let Some((mut payload, _)) = window.frame(0)? else { return Ok(None) };
     match take_number(&mut payload) {
@@ -127,6 +128,25 @@ fn read_copy(folder: &dyn SegmentFolder, name: &str) -> Result<Option<(u64, Cont
     }
 }
 
+fn write_copy(folder: &dyn SegmentFolder, name: &str, frame: &[u8]) -> Result<(), StorageError> {
+    let file = match folder.open(name).map_err(open_error)? {
+        Some(file) => file,
+        None => {
+            let file = folder.create(name).map_err(open_error)?;
+            folder.sync().map_err(StorageError::Failed)?;
+            file
+        }
+    };
+
+    file.write(0, frame).map_err(full_or_failed)?;
+    // An earlier copy of a leaf's state can name documents that the leaf must erase.
+    if file.size_bytes().map_err(StorageError::Failed)? > frame.len() as u64 {
+        file.truncate(frame.len() as u64).map_err(full_or_failed)?;
+    }
+    file.sync().map_err(StorageError::Failed)
+}
+
+/// Encodes the payload of a manifest. `docs/protocol.md` has the layout.
 fn encode(saves: u64, contents: &Contents) -> Vec<u8> {
     let Contents { salt, generation, segments, spares, has_lost_commits, doubted_until, reached } = contents;
     let mut out = Vec::new();
@@ -135,40 +155,55 @@ fn encode(saves: u64, contents: &Contents) -> Vec<u8> {
     for number in [saves, (*generation).into(), (*has_lost_commits).into(), segments.len() as u64] {
         put_number(&mut out, number);
     }
+
     for (id, end) in segments {
         for number in [id.generation, id.part, end.map_or(0, |end| end + 1)] {
             put_number(&mut out, number.into());
         }
     }
-    let reached = reached.map(|(id, end)| [id.generation, end].map(u32::to_le_bytes).concat());
-    let own = [(REACHED_KEY, reached), (DOUBTED_KEY, doubted_until.map(|sequence| sequence.to_le_bytes().to_vec()))];
-    let own = own.iter().filter_map(|(key, value)| Some((*key, value.as_deref()?)));
-    for (key, value) in spares.iter().map(|(key, value)| (&key[..], &value[..])).chain(own) {
+
+    for (key, value) in spares {
         put_bytes(&mut out, key);
         put_bytes(&mut out, value);
+    }
+    if let Some((id, end)) = *reached {
+        put_bytes(&mut out, REACHED_KEY);
+        put_bytes(&mut out, [id.generation, end].map(u32::to_le_bytes).as_flattened());
+    }
+    if let Some(sequence) = *doubted_until {
+        put_bytes(&mut out, DOUBTED_KEY);
+        put_bytes(&mut out, &sequence.to_le_bytes());
     }
     out
 }
 
-fn decode(mut rest: &[u8]) -> Option<(u64, Contents)> {
+/// Decodes what follows the format's number.
+fn decode(mut rest: &[u8]) -> Option<ManifestCopy> {
     let salt = u64::from_le_bytes(rest.split_off(..8)?.try_into().ok()?);
-    let (saves, generation) = (take_number(&mut rest)?, take_number(&mut rest)?);
+    let saves = take_number(&mut rest)?;
+    let generation = take_number(&mut rest)?;
     let has_lost_commits = take_number::<u8>(&mut rest)? != 0;
     let mut contents = Contents { salt, generation, has_lost_commits, ..Contents::default() };
+
     for _ in 0..take_number::<u32>(&mut rest)? {
         let id = SegmentId { generation: take_number(&mut rest)?, part: take_number(&mut rest)? };
         contents.segments.insert(id, take_number::<u32>(&mut rest)?.checked_sub(1));
     }
+
     while !rest.is_empty() {
-        let (key, value) = (take_bytes(&mut rest)?, take_bytes(&mut rest)?);
+        let key = take_bytes(&mut rest)?;
+        let value = take_bytes(&mut rest)?;
         if key == REACHED_KEY {
             let [generation, end] = <[[u8; 4]; 2]>::try_from(value.as_chunks::<4>().0).ok()?.map(u32::from_le_bytes);
             contents.reached = Some((SegmentId { generation, part: 0 }, end));
         } else if key == DOUBTED_KEY {
-            contents.doubted_until = Some(u64::from_le_bytes(value.try_into().ok()?)).filter(|_| has_lost_commits);
+            let sequence = u64::from_le_bytes(value.try_into().ok()?);
+            if has_lost_commits {
+                contents.doubted_until = Some(sequence);
+            }
         } else {
             contents.spares.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
         }
     }
-    Some((saves, contents))
+    Some(ManifestCopy { saves, contents })
 }

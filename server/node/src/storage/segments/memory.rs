@@ -15,6 +15,7 @@ const SECTOR_BYTES: usize = 512;
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemoryFolder(Arc<Mutex<Volume>>);
 
+/// The files of a [`MemoryFolder`], the faults that a test has armed, and counters of its I/O.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Volume {
     files: Vec<Content>,
@@ -35,10 +36,12 @@ pub(super) struct Volume {
     pub(super) written_bytes: usize,
 }
 
+/// One file, as the page cache and the disk hold it.
 #[derive(Clone, Debug, Default)]
 struct Content {
     cached: Vec<u8>,
     durable: Vec<u8>,
+    /// The writes since the last sync, each with its offset.
     dirty: Vec<(usize, Vec<u8>)>,
 }
 
@@ -66,34 +69,44 @@ impl MemoryFolder {
         lock(&self.0)
     }
 
-    /// The page cache survives.
+    /// A copy of the folder after the process has died. The page cache survives.
     pub(super) fn after_kill(&self) -> Self {
         let Volume { files, names, durable_names, .. } = self.volume().clone();
         Self(Arc::new(Mutex::new(Volume { files, names, durable_names, ..Volume::default() })))
     }
 
-    /// Any of the unsynced sectors, lengths and names survive.
+    /// A copy of the folder after a power cut. Each unsynced sector, length and name survives at random.
     pub(super) fn after_power_cut(&self, random: &mut Random) -> Self {
-        let (folder, mut survives) = (self.after_kill(), || random.below(2) == 0);
+        let mut survives = || random.below(2) == 0;
+        let folder = self.after_kill();
         let mut volume = folder.volume();
+
         let names: Vec<String> = volume.names.keys().chain(volume.durable_names.keys()).cloned().collect();
-        for name in names.into_iter().filter(|_| survives()) {
+        for name in names {
+            if !survives() {
+                continue;
+            }
             match volume.names.get(&name).copied() {
                 Some(file) => volume.durable_names.insert(name, file),
                 None => volume.durable_names.remove(&name),
             };
         }
         volume.names = volume.durable_names.clone();
+
         for Content { cached, durable, dirty } in &mut volume.files {
             let length = if survives() { cached.len() } else { durable.len() };
             for (offset, data) in std::mem::take(dirty) {
-                for (number, sector) in data.chunks(SECTOR_BYTES).enumerate().filter(|_| survives()) {
+                for (number, sector) in data.chunks(SECTOR_BYTES).enumerate() {
+                    if !survives() {
+                        continue;
+                    }
                     put(durable, offset + number * SECTOR_BYTES, sector);
                 }
             }
             durable.resize(length, 0);
             cached.clone_from(durable);
         }
+
         drop(volume);
         folder
     }
@@ -116,6 +129,7 @@ impl MemoryFolder {
         durable.clone_from(cached);
     }
 
+    /// Locks the volume for a change, or fails if the process has died.
     fn change(&self) -> io::Result<MutexGuard<'_, Volume>> {
         let mut volume = self.volume();
         if is_used_up(&mut volume.fuse) { Err(Errno::IO.into()) } else { Ok(volume) }
@@ -181,7 +195,8 @@ impl SegmentFile for MemoryFile {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let (mut volume, offset) = (self.folder.volume(), usize::try_from(offset).unwrap());
+        let mut volume = self.folder.volume();
+        let offset = usize::try_from(offset).unwrap();
         volume.reads += 1;
         let found = volume.files[self.number].cached.get(offset..offset + out.len());
         out.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
@@ -189,14 +204,17 @@ impl SegmentFile for MemoryFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let (mut volume, offset) = (self.folder.change()?, usize::try_from(offset).unwrap());
+        let mut volume = self.folder.change()?;
+        let offset = usize::try_from(offset).unwrap();
         let growth = (offset + data.len()).saturating_sub(volume.files[self.number].cached.len());
         if volume.free_bytes().is_some_and(|free_bytes| free_bytes < growth) {
             return Err(Errno::NOSPC.into());
         }
+
         let is_full = is_used_up(&mut volume.room);
         // Space can end anywhere, even within an overwrite.
         let data = if is_full { &data[..data.len() - 1 - offset % data.len()] } else { data };
+
         volume.written_bytes += data.len();
         let file = &mut volume.files[self.number];
         put(&mut file.cached, offset, data);
@@ -213,9 +231,13 @@ impl SegmentFile for MemoryFile {
         let mut volume = self.folder.change()?;
         volume.syncs += 1;
         let has_failed = is_used_up(&mut volume.sync_fuse);
+
         let Content { cached, durable, dirty } = &mut volume.files[self.number];
-        for (offset, data) in std::mem::take(dirty).into_iter().filter(|_| !has_failed) {
-            put(durable, offset, &data);
+        let unsynced = std::mem::take(dirty);
+        if !has_failed {
+            for (offset, data) in unsynced {
+                put(durable, offset, &data);
+            }
         }
         durable.resize(cached.len(), 0);
         if has_failed { Err(Errno::IO.into()) } else { Ok(()) }

@@ -12,6 +12,7 @@ use super::segment::Segment;
 use crate::storage::error::StorageError;
 use crate::storage::store::{RowVisitor, Scan};
 
+/// A key and its value.
 type Row = (Bytes, Bytes);
 
 /// Reads from one snapshot. It skips damaged rows.
@@ -29,38 +30,41 @@ impl<'a> RowReader<'a> {
         Self { index, shows_damaged_records: false, damaged: Vec::new() }
     }
 
+    /// Answers a query. It merges the rows of documents, the single rows, and the rows that recovery has yet to write.
     pub(super) fn scan(&mut self, query: &Query) -> Result<Scan, StorageError> {
-        let (index, table) = (self.index, query.table);
+        let index = self.index;
+        let table = query.table;
+
         let (place, row) = position_of(table, &query.start);
         let documents = index.documents_from(place, row).map(|run| run.part(&rows_in(table)));
         let mut entries = self.collect(documents, query)?;
-        let in_table = |run: &Run| matches!(run.group, Group::Single(found, _) if found == table);
-        let mut others = self.collect(index.singles_from(table, &query.start).take_while(in_table), query)?;
-        let unwritten = index.unwritten.iter().flat_map(|rows| rows.range((table, query.start.clone())..));
-        let unwritten = unwritten.take_while(|((found, key), _)| *found == table && !is_past(key, query));
-        others.extend(unwritten.map(|((_, key), value)| (key.clone(), value.clone())));
+
+        let singles = index.singles_from(table, &query.start).take_while(|run| is_single_in(run, table));
+        let mut others = self.collect(singles, query)?;
+        if let Some(unwritten) = &index.unwritten {
+            for ((row_table, key), value) in unwritten.range((table, query.start.clone())..) {
+                if *row_table != table || is_past(key, query) {
+                    break;
+                }
+                others.push((key.clone(), value.clone()));
+            }
+        }
+
         if !others.is_empty() {
-            // An unwritten row comes last, and replaces a stored one.
+            // After the reversal, an unwritten row precedes a stored one with the same key, and so replaces it.
             entries.extend(others.into_iter().rev());
             entries.sort_by(|(one, _), (other, _)| one.cmp(other));
             entries.dedup_by(|(later, _), (earlier, _)| later == earlier);
         }
-        let mut bytes = 0;
-        let is_wanted = |(key, value): &&Row| {
-            let before = bytes;
-            bytes += key.len() + value.len();
-            before < query.bytes_max.max(1)
-        };
-        let wanted = entries.iter().take_while(is_wanted).count();
-        let complete = wanted == entries.len();
-        entries.truncate(wanted);
-        Ok(Scan { entries, complete })
+        Ok(cut_to_size(entries, query.bytes_max))
     }
 
     /// Reads the rows of `runs` that are in the query's range, until it has some beyond the query's size.
     fn collect(&mut self, runs: impl Iterator<Item = Run>, query: &Query) -> Result<Vec<Row>, StorageError> {
         let last_document = (!query.end.is_empty()).then(|| position_of(query.table, &query.end).0);
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+
         for run in runs {
             if matches!(run.group, Group::Document(place) if last_document.is_some_and(|last| place > last)) {
                 break;
@@ -69,19 +73,21 @@ impl<'a> RowReader<'a> {
             if keys.first().is_some_and(|first| is_past(first, query)) {
                 break;
             }
-            let mut wanted = run.rows.clone().zip(&keys).filter(|(_, key)| is_within(key, query)).map(|(row, _)| row);
-            let Some(first) = wanted.next() else { continue };
-            let (was_full, known) = (bytes >= query.bytes_max.max(1), entries.len());
-            let mut rows = self.read(&run.part(&(first..wanted.last().unwrap_or(first) + 1)))?;
+            let Some(wanted) = rows_within(&run, &keys, query) else { continue };
+
+            let mut rows = self.read(&run.part(&wanted))?;
             if rows.is_empty() && self.shows_damaged_records && query.table == Table::Documents {
-                rows.push((first, Bytes::new()));
+                rows.push((wanted.start, Bytes::new()));
             }
+
+            // One row beyond the size tells the scan that it is incomplete.
+            let is_beyond_size = bytes >= query.bytes_max.max(1) && !rows.is_empty();
             for (row, value) in rows {
                 let key = keys[(row - run.rows.start) as usize].clone();
                 bytes += key.len() + value.len();
                 entries.push((key, value));
             }
-            if was_full && entries.len() > known {
+            if is_beyond_size {
                 break;
             }
         }
@@ -103,9 +109,9 @@ impl<'a> RowReader<'a> {
         visit: RowVisitor<'_>,
     ) -> Result<(), StorageError> {
         let index = self.index;
-        let has_record = |run: &Run| matches!(run.group, Group::Document(_)) && run.rows.contains(&RECORD);
         let mut extents: Vec<Extent> = index.runs_where(is_wanted).filter(has_record).map(|run| run.extent).collect();
         extents.sort_unstable();
+
         let mut unreadable = Vec::new();
         for extents in extents.chunk_by(|one, next| one.segment == next.segment) {
             let segment = index.segment(extents[0].segment);
@@ -120,16 +126,16 @@ impl<'a> RowReader<'a> {
                 }
             }
         }
+
         if !unreadable.is_empty() {
             let runs = index.runs_where(|extent| unreadable.binary_search(extent).is_ok());
             self.damaged.extend(runs.filter(has_record).map(|run| run.part(&rows_in(Table::Documents))));
         }
-        let is_document = |run: &Run| matches!(run.group, Group::Single(Table::Documents, _));
-        for run in index
-            .singles_from(Table::Documents, &Bytes::new())
-            .take_while(is_document)
-            .filter(|run| is_wanted(&run.extent))
-        {
+
+        // Keys that are not places are single rows.
+        let singles =
+            index.singles_from(Table::Documents, &Bytes::new()).take_while(|run| is_single_in(run, Table::Documents));
+        for run in singles.filter(|run| is_wanted(&run.extent)) {
             if self.read(&run)?.iter().any(|(row, record)| visit(&run.group.key(*row).1, record).is_break()) {
                 break;
             }
@@ -149,14 +155,51 @@ pub(super) fn decode(segment: &Segment, run: &Run, bytes: &[u8]) -> Vec<(u32, By
 
 /// The parts of `run` that are not among `found`, which is in order.
 pub(super) fn gaps(run: &Run, found: impl Iterator<Item = Range<u32>>) -> Vec<Run> {
-    let (mut gaps, mut next) = (Vec::new(), run.rows.start);
-    for rows in found.chain(std::iter::once(run.rows.end..run.rows.end)) {
+    let mut gaps = Vec::new();
+    let mut next = run.rows.start;
+    for rows in found {
         if next < rows.start {
             gaps.push(run.part(&(next..rows.start)));
         }
         next = rows.end;
     }
+
+    if next < run.rows.end {
+        gaps.push(run.part(&(next..run.rows.end)));
+    }
     gaps
+}
+
+/// Keeps the first entries until they reach `bytes_max`, and at least one.
+fn cut_to_size(mut entries: Vec<Row>, bytes_max: usize) -> Scan {
+    let mut bytes = 0;
+    let mut kept: usize = 0;
+    while bytes < bytes_max.max(1)
+        && let Some((key, value)) = entries.get(kept)
+    {
+        bytes += key.len() + value.len();
+        kept += 1;
+    }
+
+    let complete = kept == entries.len();
+    entries.truncate(kept);
+    Scan { entries, complete }
+}
+
+/// The rows of `run` that are in the query's range, if any. `keys` has the key of each row.
+fn rows_within(run: &Run, keys: &[Bytes], query: &Query) -> Option<Range<u32>> {
+    let mut rows = run.rows.clone().zip(keys).filter(|(_, key)| is_within(key, query)).map(|(row, _)| row);
+    let first = rows.next()?;
+    let last = rows.last().unwrap_or(first);
+    Some(first..last + 1)
+}
+
+fn has_record(run: &Run) -> bool {
+    matches!(run.group, Group::Document(_)) && run.rows.contains(&RECORD)
+}
+
+fn is_single_in(run: &Run, table: Table) -> bool {
+    matches!(run.group, Group::Single(found, _) if found == table)
 }
 
 fn is_past(key: &Bytes, query: &Query) -> bool {

@@ -23,19 +23,17 @@ use bytes::Bytes;
 use knot_engine::Recovered;
 use knot_engine::storage::{LOST_COMMITS_KEY, Table};
 
-use super::entry::{Entry, for_each_head};
 use super::files::{AbsentFile, SegmentFolder};
-use super::frame::{HEADER_BYTES, Window, narrow};
+use super::frame::to_u32;
 use super::index::{Extent, Index, Run};
 use super::manifest::{Contents, Manifest};
 use super::read::RowReader;
+use super::replay::{GIVES_UP_ALL, SegmentReplay};
 use super::rows::{Group, RECORD, VALUE, rows_in};
 use super::salt;
-use super::segment::{Heads, Listing, Listings, Segment, SegmentId};
-use crate::storage::error::{LossCount, StorageError, unopened};
+use super::segment::{Segment, SegmentId};
+use crate::storage::error::{LossCount, StorageError, open_error};
 use crate::storage::names::NODE_KEY;
-
-const GIVES_UP_ALL: &str = "nothing can be read, so a start gives up all documents";
 
 /// A store as its files hold it.
 #[derive(Debug)]
@@ -43,7 +41,7 @@ pub(in crate::storage) struct Replayed {
     pub(super) folder: Arc<dyn SegmentFolder>,
     pub(super) manifest: Manifest,
     pub(super) index: Index,
-    /// Still in the index.
+    /// The current rows that do not verify. They are still in the index.
     pub(super) lost: Vec<Run>,
     /// Segments that were taking commits when the last run ended. Their last frames may exist only in the page cache.
     pub(super) unsynced: Vec<Arc<Segment>>,
@@ -61,8 +59,20 @@ pub(in crate::storage) struct Losses {
     pub(in crate::storage) manifest: Option<String>,
     /// The segments that have a gap.
     pub(in crate::storage) gaps: Vec<SegmentId>,
-    /// The rows before this offset of the segment with this number are doubtful.
-    doubted_before: Option<(u32, u32)>,
+    /// The rows before this position are doubtful.
+    doubted_before: Option<ReplayPosition>,
+}
+
+/// A point in the order in which the entries are replayed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ReplayPosition {
+    /// The [number](Segment::number) of a segment.
+    segment: u32,
+    offset: u32,
+}
+
+impl ReplayPosition {
+    const AFTER_ALL: Self = Self { segment: u32::MAX, offset: 0 };
 }
 
 impl Losses {
@@ -71,12 +81,15 @@ impl Losses {
         self.manifest.is_some() || !self.gaps.is_empty()
     }
 
+    /// Whether a lost commit may have replaced or removed the rows of this entry.
     pub(super) fn is_doubtful(&self, extent: &Extent) -> bool {
-        Some((extent.segment, extent.offset)) < self.doubted_before
+        let position = ReplayPosition { segment: extent.segment, offset: extent.offset };
+        self.doubted_before.is_some_and(|limit| position < limit)
     }
 }
 
 impl Replayed {
+    /// Replays all segments, oldest first.
     pub(in crate::storage) fn read(folder: Arc<dyn SegmentFolder>) -> Result<Self, StorageError> {
         let (manifest, losses) = read_manifest(&folder)?;
         let mut replayed =
@@ -85,23 +98,12 @@ impl Replayed {
         if segments.values().any(Option::is_none) && replayed.losses.manifest.is_none() {
             tracing::info!("the last run did not end cleanly: recovering its latest commits");
         }
+
         let mut suspects = BTreeSet::new();
         for (number, (id, end)) in (0..).zip(segments) {
-            let data = replayed.folder.open(&id.data_name()).map_err(unopened)?;
-            let is_missing = data.is_none();
-            let salt = replayed.manifest.contents.salt;
-            let segment = Segment::new(id, number, salt, data.unwrap_or_else(|| Arc::new(AbsentFile)));
-            let gap = replayed.replay(&segment, end, &mut suspects)?;
-            let gap = Some(segment.end()).filter(|_| is_missing && end.is_none()).or(gap);
-            if segment.window(u32::MAX)?.limit() == 0 {
-                replayed.losses.empty_files.insert(id);
-                replayed.losses.file = replayed.losses.file.or(gap.map(|_| id));
-            }
-            if let Some(offset) = gap {
-                replayed.note_gap(&segment, offset);
-            }
-            replayed.manifest.contents.segments.insert(id, Some(segment.end()));
+            replayed.read_segment(id, number, end, &mut suspects)?;
         }
+
         replayed.manifest.contents.has_lost_commits |= replayed.losses.is_open_ended();
         replayed.find_lost_rows(&suspects)?;
         Ok(replayed)
@@ -114,13 +116,19 @@ impl Replayed {
 
     /// One message for each file whose damage has cost something, the most serious first.
     pub(in crate::storage) fn problems(&self) -> Vec<String> {
-        let commits = self.losses.gaps.iter().map(|id| match self.losses.empty_files.contains(id) {
-            true => format!("{} is missing or empty", id.data_name()),
-            false => format!("commits in {} do not verify", id.data_name()),
-        });
+        let mut problems = Vec::from_iter(self.losses.manifest.clone());
+
+        for id in &self.losses.gaps {
+            if self.losses.empty_files.contains(id) {
+                problems.push(format!("{} is missing or empty", id.data_name()));
+            } else {
+                problems.push(format!("commits in {} do not verify", id.data_name()));
+            }
+        }
+
         let with_rows: BTreeSet<_> = self.lost.iter().map(|run| self.index.segment(run.extent.segment).id).collect();
-        let rows = with_rows.iter().map(|id| format!("records in {} do not verify", id.data_name()));
-        self.losses.manifest.clone().into_iter().chain(commits).chain(rows).collect()
+        problems.extend(with_rows.iter().map(|id| format!("records in {} do not verify", id.data_name())));
+        problems
     }
 
     pub(in crate::storage) fn lost_rows(&self) -> usize {
@@ -131,9 +139,11 @@ impl Replayed {
     pub(in crate::storage) fn ensure_identity(&self) -> Result<(), StorageError> {
         let key = Bytes::from_static(NODE_KEY);
         let has_identity = self.manifest.contents.spares.contains_key(&key) || self.read_meta(key)?.is_some();
-        if has_identity || self.losses.manifest.is_none() || self.index.documents_from([0; 24], 0).next().is_none() {
+        let has_documents = self.index.documents_from([0; 24], 0).next().is_some();
+        if has_identity || self.losses.manifest.is_none() || !has_documents {
             return Ok(());
         }
+
         let why = "the manifest and the server's own record are lost, so a start gives up all documents";
         Err(StorageError::Corrupt(why.to_owned()))
     }
@@ -147,9 +157,16 @@ impl Replayed {
     /// The greatest sequence number among the doubtful records. `None` unless commits are lost, now or in an earlier
     /// run whose engine has not taken note of that.
     pub(in crate::storage) fn doubted_until(&self) -> Result<Option<u64>, StorageError> {
+        // An earlier run has left its doubt in a row, or only in the manifest.
         let marked = self.read_meta(Bytes::from_static(LOST_COMMITS_KEY))?;
         let marked = marked.and_then(|value| value.first_chunk().copied().map(u64::from_be_bytes));
-        let mut until = marked.max(self.manifest.contents.doubted_until).max(self.losses.is_open_ended().then_some(0));
+        let mut until = marked.max(self.manifest.contents.doubted_until);
+
+        // The engine must hear of lost commits even if they make no record doubtful.
+        if self.losses.is_open_ended() {
+            until = until.max(Some(0));
+        }
+
         if self.losses.doubted_before.is_some() {
             RowReader::new(&self.index).for_each_record(
                 |extent| self.losses.is_doubtful(extent),
@@ -164,34 +181,85 @@ impl Replayed {
 
     /// What a start would keep and give up. It reads every record.
     pub(in crate::storage) fn count(&self) -> Result<LossCount, StorageError> {
-        let (index, doubted_until) = (&self.index, self.doubted_until()?);
+        let index = &self.index;
+        let doubted_until = self.doubted_until()?;
+        // A lost value is only a cache, and leaves its document intact.
         let damaged: BTreeSet<&Group> =
             self.lost.iter().filter(|run| run.rows != (VALUE..RECORD)).map(|run| &run.group).collect();
-        let (mut count, mut whole) =
-            (LossCount { is_open_ended: self.losses.is_open_ended(), ..LossCount::default() }, 0);
+
+        let mut count = LossCount { is_open_ended: self.losses.is_open_ended(), ..LossCount::default() };
+        let mut intact = 0;
         RowReader::new(index).for_each_record(|_| true, &mut |key, value| {
-            let (group, _) = Group::of(Table::Documents, &Bytes::copy_from_slice(key));
-            let stored: usize = index.runs(&group, &rows_in(Table::Changes)).map(|run| run.rows.len()).sum();
-            if let Some((sequence, is_deleted, rows)) = Recovered::document_state(key, value)
-                && rows as usize == stored
+            let (group, _) = Group::from_key(Table::Documents, &Bytes::copy_from_slice(key));
+            let stored_changes: usize = index.runs(&group, &rows_in(Table::Changes)).map(|run| run.rows.len()).sum();
+            if let Some((sequence, is_deleted, changes)) = Recovered::document_state(key, value)
+                && changes as usize == stored_changes
                 && !damaged.contains(&group)
             {
-                whole += 1;
-                count.kept += u64::from(!is_deleted);
-                count.doubtful += u64::from(!is_deleted && Some(sequence) <= doubted_until);
+                intact += 1;
+                if !is_deleted {
+                    count.kept += 1;
+                    count.doubtful += u64::from(doubted_until.is_some_and(|until| sequence <= until));
+                }
             }
             ControlFlow::Continue(())
         })?;
-        let mut last = None;
-        let is_next = |run: &Run| run.rows.end > RECORD && last.replace(run.group.clone()).as_ref() != Some(&run.group);
-        count.damaged = (index.documents_from([0; 24], 0).filter(is_next).count() as u64).saturating_sub(whole);
+
+        count.damaged = self.indexed_documents().saturating_sub(intact);
         Ok(count)
+    }
+
+    /// Counts the documents that have a record or a change in the index, intact or not.
+    fn indexed_documents(&self) -> u64 {
+        let mut count = 0;
+        let mut previous: Option<Group> = None;
+        for run in self.index.documents_from([0; 24], 0) {
+            if run.rows.end > RECORD && previous.as_ref() != Some(&run.group) {
+                count += 1;
+                previous = Some(run.group);
+            }
+        }
+        count
     }
 
     fn read_meta(&self, key: Bytes) -> Result<Option<Bytes>, StorageError> {
         let group = Group::Single(Table::Meta, key);
         let Some(run) = self.index.runs(&group, &(RECORD..RECORD + 1)).next() else { return Ok(None) };
         Ok(RowReader::new(&self.index).read(&run)?.pop().map(|(_, value)| value))
+    }
+
+    /// Opens and replays a segment, and notes its losses. `end` is what the manifest records for it.
+    fn read_segment(
+        &mut self,
+        id: SegmentId,
+        number: u32,
+        end: Option<u32>,
+        suspects: &mut BTreeSet<Extent>,
+    ) -> Result<(), StorageError> {
+        let data = self.folder.open(&id.data_name()).map_err(open_error)?;
+        let is_missing = data.is_none();
+        let salt = self.manifest.contents.salt;
+        let segment = Segment::new(id, number, salt, data.unwrap_or_else(|| Arc::new(AbsentFile)));
+
+        let mut gap = self.replay(&segment, end, suspects)?;
+        if is_missing && end.is_none() {
+            // The file still took commits, so it may have held more than its keys file lists.
+            gap = Some(segment.end());
+        }
+
+        let is_empty = segment.window(u32::MAX)?.limit() == 0;
+        if is_empty {
+            self.losses.empty_files.insert(id);
+        }
+        if let Some(offset) = gap {
+            self.note_gap(&segment, offset);
+            if is_empty {
+                self.losses.file.get_or_insert(id);
+            }
+        }
+
+        self.manifest.contents.segments.insert(id, Some(segment.end()));
+        Ok(())
     }
 
     /// Returns the offset of the last gap. Entries that do not verify go into the index too, and into `suspects`.
@@ -201,90 +269,52 @@ impl Replayed {
         end: Option<u32>,
         suspects: &mut BTreeSet<Extent>,
     ) -> Result<Option<u32>, StorageError> {
-        let (index, number, limit) = (&mut self.index, segment.number, end.unwrap_or(u32::MAX));
-        index.add_segment(segment.clone());
-        let mut window = segment.window(limit)?;
-        let listed = segment
-            .read_keys(&*self.folder, limit, |heads| apply_listed(index, segment, heads, &mut window, suspects))?;
-        let mut listings = segment.listings_after(&*self.folder, listed.keys_end, limit)?;
-        let (mut offset, mut substitutes, mut gap) = (listed.data_end, Listings::new(), None);
-        loop {
-            let substitute = if let Some(listing) = listings.remove(&offset) {
-                listing
-            } else if let Some((payload, next)) = window.frame(offset)? {
-                let start = offset + narrow(HEADER_BYTES);
-                if !for_each_head(payload, |at, head, _| index.apply(&head, number, start + at)) {
-                    let name = segment.id.data_name();
-                    return Err(StorageError::Corrupt(format!("a commit in {name} does not decode; {GIVES_UP_ALL}")));
-                }
-                offset = next;
-                continue;
-            } else {
-                let next_listed = listings.range(offset..).next().map(|(start, _)| *start);
-                let Some(next) = window.frame_after(offset)?.into_iter().chain(next_listed).min() else { break };
-                gap = Some(offset);
-                Listing::empty(&(offset..next))
-            };
-            apply_listed(index, segment, substitute.heads(), &mut window, suspects)?;
-            let start = std::mem::replace(&mut offset, substitute.data_end);
-            substitutes.insert(start, substitute);
-        }
-        segment.set_end(offset);
-        segment.set_listed(listed);
-        segment.set_substitutes(substitutes);
-        if end.is_none() && offset <= window.limit() {
+        self.index.add_segment(segment.clone());
+        let mut replay = SegmentReplay::new(segment, end.unwrap_or(u32::MAX), &mut self.index, suspects)?;
+        let last_gap = replay.run(&*self.folder)?;
+        if end.is_none() && !replay.is_data_cut_short() {
             self.unsynced.push(segment.clone());
         }
-        let reached = self.manifest.contents.reached.filter(|(id, _)| *id == segment.id).map(|(_, end)| end);
-        Ok(Some(offset).filter(|offset| Some(*offset) < end.or(reached)).or(gap))
+
+        // An invalid frame at the end is a torn write, unless the manifest knows that the segment was longer.
+        let checkpointed = self.manifest.contents.reached.filter(|(id, _)| *id == segment.id).map(|(_, end)| end);
+        let ends_early = end.or(checkpointed).is_some_and(|known_end| segment.end() < known_end);
+        Ok(if ends_early { Some(segment.end()) } else { last_gap })
     }
 
     fn note_gap(&mut self, segment: &Segment, offset: u32) {
         self.losses.gaps.push(segment.id);
+
+        // Only a commit can have replaced earlier rows. Compaction merely copies them.
         if segment.id.is_written_by_commits() {
-            self.losses.doubted_before = self.losses.doubted_before.max(Some((segment.number, offset)));
+            let position = ReplayPosition { segment: segment.number, offset };
+            self.losses.doubted_before = self.losses.doubted_before.max(Some(position));
         }
     }
 
-    /// Damage to a row that a later entry has replaced costs nothing.
+    /// Finds the damaged current rows of `suspects`. Damage to a row that a later entry has replaced costs nothing.
     fn find_lost_rows(&mut self, suspects: &BTreeSet<Extent>) -> Result<(), StorageError> {
         if suspects.is_empty() {
             return Ok(());
         }
+
         let mut reader = RowReader::new(&self.index);
         for run in self.index.runs_where(|extent| suspects.contains(extent)) {
             reader.read(&run)?;
         }
         self.lost = reader.damaged;
+
         let mut segments = self.lost.iter().map(|run| self.index.segment(run.extent.segment).id);
         self.losses.file = self.losses.file.or(segments.find(|id| self.losses.empty_files.contains(id)));
         Ok(())
     }
 }
 
-/// Enters entries that a keys file lists, and verifies them.
-fn apply_listed(
-    index: &mut Index,
-    segment: &Segment,
-    heads: Heads,
-    window: &mut Window<'_>,
-    suspects: &mut BTreeSet<Extent>,
-) -> Result<(), StorageError> {
-    for (offset, head) in heads {
-        index.apply(&head, segment.number, offset);
-        let entry = window.get(offset, head.entry_bytes)?;
-        let entry = entry.and_then(|bytes| Entry::parse(bytes, segment.entry_seed(offset)));
-        if head.rows > 0 && !entry.is_some_and(|entry| entry.is_intact()) {
-            suspects.insert(Extent { segment: segment.number, offset, bytes: narrow(head.entry_bytes) });
-        }
-    }
-    Ok(())
-}
-
 /// Reads the manifest, and rebuilds what it does not say about the files.
 fn read_manifest(folder: &Arc<dyn SegmentFolder>) -> Result<(Manifest, Losses), StorageError> {
-    let names = folder.list().map_err(unopened)?;
-    let present: BTreeSet<SegmentId> = names.iter().filter_map(|name| SegmentId::of_file(name)).collect();
+    let names = folder.list().map_err(open_error)?;
+    let present: BTreeSet<SegmentId> = names.iter().filter_map(|name| SegmentId::from_file_name(name)).collect();
+
     let (mut manifest, problem) = match Manifest::read(folder.clone())? {
         Some(manifest) => {
             // A manifest from an older copy of the folder would have the newer commits deleted as leftovers.
@@ -298,26 +328,44 @@ fn read_manifest(folder: &Arc<dyn SegmentFolder>) -> Result<(Manifest, Losses), 
             (Manifest::unsaved(folder.clone(), Contents { salt, ..Contents::default() }), Some(problem.to_owned()))
         }
     };
-    let (contents, mut losses) = (&mut manifest.contents, Losses::default());
+
+    let contents = &mut manifest.contents;
+    let mut losses = Losses::default();
     if problem.is_some() {
+        // Only the names of the files are left, and they cannot show that the newest segments are among them.
         contents.segments = present.iter().map(|id| (*id, None)).collect();
         contents.generation = present.last().map_or(0, |id| id.generation);
-        (contents.reached, losses.doubted_before, losses.manifest) = (None, Some((u32::MAX, 0)), problem);
-    } else if contents.segments.iter().any(|(id, end)| *end != Some(0) && !present.contains(id)) {
+        contents.reached = None;
+        losses.doubted_before = Some(ReplayPosition::AFTER_ALL);
+        losses.manifest = problem;
+    } else if lacks_listed_segment(contents, &present) {
         // A copy that was taken during a compaction can have the old segments in place of the new ones.
-        let is_unlisted = |id: &SegmentId| id.generation <= contents.generation && !contents.segments.contains_key(id);
-        let unlisted: Vec<SegmentId> = present.into_iter().filter(is_unlisted).collect();
-        contents.segments.extend(unlisted.iter().map(|id| (*id, None)));
-        let behind = unlisted.last().map(|last| contents.segments.range(..=last).count());
-        losses.doubted_before = behind.map(|number| (narrow(number), 0));
+        losses.doubted_before = adopt_unlisted_segments(contents, present);
     }
     Ok((manifest, losses))
 }
 
+/// Whether the manifest lists a segment that may have held rows, and of which no file is present.
+fn lacks_listed_segment(contents: &Contents, present: &BTreeSet<SegmentId>) -> bool {
+    contents.segments.iter().any(|(id, end)| *end != Some(0) && !present.contains(id))
+}
+
+/// Lists the segments that would otherwise be deleted as leftovers. Returns the position after the last of them.
+fn adopt_unlisted_segments(contents: &mut Contents, present: BTreeSet<SegmentId>) -> Option<ReplayPosition> {
+    let is_unlisted = |id: &SegmentId| id.generation <= contents.generation && !contents.segments.contains_key(id);
+    let unlisted: Vec<SegmentId> = present.into_iter().filter(is_unlisted).collect();
+    contents.segments.extend(unlisted.iter().map(|id| (*id, None)));
+
+    let last = unlisted.last()?;
+    let next_number = contents.segments.range(..=last).count();
+    Some(ReplayPosition { segment: to_u32(next_number), offset: 0 })
+}
+
+/// Finds a file of a later generation. Empty files do not count: a segment is created before the manifest lists it.
 fn newer_file(folder: &dyn SegmentFolder, names: &[String], generation: u32) -> Result<Option<String>, StorageError> {
     for name in names {
-        if SegmentId::of_file(name).is_some_and(|id| id.generation > generation)
-            && let Some(file) = folder.open(name).map_err(unopened)?
+        if SegmentId::from_file_name(name).is_some_and(|id| id.generation > generation)
+            && let Some(file) = folder.open(name).map_err(open_error)?
             && file.size_bytes().map_err(StorageError::Failed)? > 0
         {
             return Ok(Some(name.clone()));

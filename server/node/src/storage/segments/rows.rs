@@ -17,26 +17,25 @@ pub(super) const FIRST_CHANGE: u32 = 2;
 /// The changes that can share a [pack](crate::storage::pack).
 const BLOCK_ROWS: u32 = 256;
 
+/// The rows that can share an entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Group {
+    /// The value, the record and the changes of a document.
     Document(Place),
+    /// One row with any other key.
     Single(Table, Bytes),
 }
 
 impl Group {
-    pub(super) fn of(table: Table, key: &Bytes) -> (Self, u32) {
-        let change = |(place, order): (&Place, &[u8])| {
-            let row = u32::from_be_bytes(order.try_into().ok()?).checked_add(FIRST_CHANGE)?;
-            (row < u32::MAX).then_some((*place, row))
-        };
-        let found = match table {
-            Table::Meta => key.strip_prefix(VALUE_PREFIX).and_then(|place| Some((place.try_into().ok()?, VALUE))),
-            Table::Documents => Place::try_from(&**key).ok().map(|place| (place, RECORD)),
-            Table::Changes => key.split_first_chunk().and_then(change),
-        };
-        found.map_or_else(|| (Self::Single(table, key.clone()), RECORD), |(place, row)| (Self::Document(place), row))
+    /// The group of a key, and the key's row number in it.
+    pub(super) fn from_key(table: Table, key: &Bytes) -> (Self, u32) {
+        match document_row(table, key) {
+            Some((place, row)) => (Self::Document(place), row),
+            None => (Self::Single(table, key.clone()), RECORD),
+        }
     }
 
+    /// Reverses [`Group::from_key`].
     pub(super) fn key(&self, row: u32) -> (Table, Bytes) {
         match (self, row) {
             (Self::Single(table, key), _) => (*table, key.clone()),
@@ -45,6 +44,20 @@ impl Group {
             (Self::Document(place), _) => {
                 (Table::Changes, [&place[..], &(row - FIRST_CHANGE).to_be_bytes()].concat().into())
             }
+        }
+    }
+}
+
+/// The place and row number of a key, if it belongs to a document.
+fn document_row(table: Table, key: &[u8]) -> Option<(Place, u32)> {
+    match table {
+        Table::Meta => Some((Place::try_from(key.strip_prefix(VALUE_PREFIX)?).ok()?, VALUE)),
+        Table::Documents => Some((Place::try_from(key).ok()?, RECORD)),
+        Table::Changes => {
+            let (place, order): (&Place, &[u8]) = key.split_first_chunk()?;
+            let row = u32::from_be_bytes(order.try_into().ok()?).checked_add(FIRST_CHANGE)?;
+            // A range of rows excludes its end, so it cannot hold the greatest number.
+            (row < u32::MAX).then_some((*place, row))
         }
     }
 }
@@ -60,14 +73,21 @@ pub(super) const fn rows_in(table: Table) -> Range<u32> {
 
 /// A document's row that divides the rows of `table`: those before it have keys below `key`, and those behind it above.
 pub(super) fn position_of(table: Table, key: &[u8]) -> (Place, u32) {
+    // Documents have only their values in `Table::Meta`. Any other key there sorts before or after all of them.
     let key = match key.strip_prefix(VALUE_PREFIX) {
         _ if table != Table::Meta => key,
         Some(rest) => rest,
         None if key < VALUE_PREFIX => &[],
         None => return ([u8::MAX; size_of::<Place>()], u32::MAX),
     };
-    let (mut place, mut order) = (Place::default(), [0; 4]);
-    place.iter_mut().chain(&mut order).zip(key).for_each(|(to, from)| *to = *from);
+
+    // The bound of a query can have any length, so it is cut or padded with zeros.
+    let mut place = Place::default();
+    let mut order = [0; 4];
+    for (to, from) in place.iter_mut().chain(&mut order).zip(key) {
+        *to = *from;
+    }
+
     let order = if table == Table::Changes { u32::from_be_bytes(order) } else { 0 };
     (place, rows_in(table).start.saturating_add(order))
 }

@@ -9,6 +9,7 @@ use super::read::RowReader;
 use super::segment::Segment;
 use crate::storage::error::StorageError;
 
+/// One pass over the segments that existed when it began.
 #[derive(Debug)]
 pub(super) struct Scrub {
     /// The segments that are not begun.
@@ -20,33 +21,38 @@ pub(super) struct Scrub {
 }
 
 impl Scrub {
-    /// It keeps the segments open, so drop it when a compaction begins.
+    /// Verifies the manifest and begins a pass. The pass keeps the segments open, so drop it when a compaction begins.
     pub(super) fn begin(log: &Log) -> Result<Self, StorageError> {
-        log.settle()?;
+        log.persist_recovery()?;
         log.health.guard(|| log.manifest().scrub())?;
         Ok(Self { waiting: log.segments(), current: None, has_found_damage: false })
     }
 
-    /// Returns false once all is done.
+    /// Does a small part of the work. Returns false once all is done.
     pub(super) fn step(&mut self, log: &Log) -> Result<bool, StorageError> {
         log.health.guard(|| {
-            match self.current.take().filter(|(_, extents)| !extents.is_empty()) {
-                Some((segment, extents)) => self.verify(log, segment, extents)?,
-                None => {
-                    let Some(segment) = self.waiting.pop() else { return Ok(false) };
-                    self.begin_segment(log, segment)?;
-                }
+            if let Some((segment, extents)) = self.current.take()
+                && !extents.is_empty()
+            {
+                self.verify(log, segment, extents)?;
+            } else if let Some(segment) = self.waiting.pop() {
+                self.begin_segment(log, segment)?;
+            } else {
+                return Ok(false);
             }
             Ok(true)
         })
     }
 
+    /// Verifies a segment's keys file, and finds its entries that hold current rows.
     fn begin_segment(&mut self, log: &Log, segment: Arc<Segment>) -> Result<(), StorageError> {
         let listed = segment.listed();
-        if segment.read_keys(&*log.folder, listed.data_end, |_| Ok(()))?.data_end < listed.data_end {
+        let verified = segment.read_keys(&*log.folder, listed.data_end, |_| Ok(()))?;
+        if verified.data_end < listed.data_end {
             tracing::warn!("the scrub found damage in {}", segment.id.keys_name());
             self.has_found_damage = true;
         }
+
         let index = log.index().clone();
         let mut extents: Vec<Extent> =
             index.runs_where(|extent| extent.segment == segment.number).map(|run| run.extent).collect();
@@ -56,8 +62,10 @@ impl Scrub {
         Ok(())
     }
 
+    /// Verifies the next entries of a segment, and discards the current rows that are damaged.
     fn verify(&mut self, log: &Log, segment: Arc<Segment>, mut extents: Vec<Extent>) -> Result<(), StorageError> {
-        let (mut window, mut suspects) = (segment.window(segment.end())?, Vec::new());
+        let mut window = segment.window(segment.end())?;
+        let mut suspects = Vec::new();
         let end = extents.last().map_or(0, |first| first.offset as usize + log.tuning.step_bytes);
         while let Some(extent) = extents.pop_if(|next| (next.offset as usize) < end) {
             let bytes = window.get(extent.offset, extent.bytes as usize)?.unwrap_or_default();
@@ -65,9 +73,12 @@ impl Scrub {
                 suspects.push(extent);
             }
         }
+
         if !suspects.is_empty() {
             tracing::warn!(entries = suspects.len(), "the scrub found damage in {}", segment.id.data_name());
             self.has_found_damage = true;
+
+            // Each item has its own checksum, so other rows of a damaged entry can be intact.
             let index = log.index().clone();
             let mut reader = RowReader::new(&index);
             for run in index.runs_where(|extent| suspects.binary_search(extent).is_ok()) {
@@ -75,6 +86,7 @@ impl Scrub {
             }
             log.discard(&reader.damaged)?;
         }
+
         self.current = Some((segment, extents));
         Ok(())
     }

@@ -8,6 +8,7 @@
 //! start | end | LZ4((gap to the previous entry | head)*)
 //! ```
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
@@ -17,20 +18,21 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use super::entry::{Head, for_each_head};
 use super::files::{SegmentFile, SegmentFolder};
-use super::frame::{HEADER_BYTES, NewFrame, Window, frame_of, hash, narrow, put_number, seed_at, take_number};
+use super::frame::{HEADER_BYTES, NewFrame, Window, encode_frame, hash, put_number, seed_at, take_number, to_u32};
 use super::index::Extent;
 use super::{lock, salt};
-use crate::storage::error::{StorageError, full_or_failed, unopened};
+use crate::storage::error::{StorageError, full_or_failed, open_error};
 
 /// A frame of the keys file ends once its heads reach this size.
 const HEADS_BYTES: usize = 256 << 10;
 
-/// Each with the offset of its entry.
+/// Heads of entries, each with the offset of its entry in the data file.
 pub(super) type Heads = Vec<(u32, Head)>;
 
 /// Orders the segments. Recovery replays them in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::storage) struct SegmentId {
+    /// Grows by one with each segment that commits start.
     pub(in crate::storage) generation: u32,
     /// 0 for the segment that takes the commits. Compaction adds parts before the next generation.
     pub(in crate::storage) part: u32,
@@ -50,7 +52,7 @@ impl SegmentId {
     }
 
     /// The segment to which a file belongs.
-    pub(in crate::storage) fn of_file(name: &str) -> Option<Self> {
+    pub(in crate::storage) fn from_file_name(name: &str) -> Option<Self> {
         let (generation, part) = name.split_once('.')?.0.split_once('-')?;
         let id = Self { generation: generation.parse().ok()?, part: part.parse().ok()? };
         (name == id.data_name() || name == id.keys_name()).then_some(id)
@@ -66,20 +68,21 @@ impl fmt::Display for SegmentId {
 /// How far the keys file has got.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Listed {
-    /// It lists the data file up to this offset.
+    /// The keys file lists the data file up to this offset.
     pub(super) data_end: u32,
+    /// The end of the last frame in the keys file.
     pub(super) keys_end: u32,
 }
 
 /// The payload of a frame of the keys file.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Listing {
     /// It lists the data file up to this offset.
     pub(super) data_end: u32,
     payload: Vec<u8>,
 }
 
-/// By the offset at which each begins in the data file.
+/// Listings by the offset in the data file at which each begins.
 pub(super) type Listings = BTreeMap<u32, Listing>;
 
 impl Listing {
@@ -101,6 +104,7 @@ impl Listing {
     }
 }
 
+/// An open segment. Only its data file stays open.
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) id: SegmentId,
@@ -108,6 +112,7 @@ pub(super) struct Segment {
     pub(super) number: u32,
     pub(super) data: Arc<dyn SegmentFile>,
     salt: u64,
+    /// Seeds the checksums of the data file.
     seed: u64,
     /// The end of the last frame.
     end: AtomicU32,
@@ -119,8 +124,16 @@ pub(super) struct Segment {
 impl Segment {
     pub(super) fn new(id: SegmentId, number: u32, salt: u64, data: Arc<dyn SegmentFile>) -> Arc<Self> {
         let seed = hash(salt, [id.generation, id.part].map(u32::to_le_bytes).as_flattened());
-        let (end, listed) = (AtomicU32::new(0), Mutex::default());
-        Arc::new(Self { id, number, data, salt, seed, end, listed, substitutes: OnceLock::new() })
+        Arc::new(Self {
+            id,
+            number,
+            data,
+            salt,
+            seed,
+            end: AtomicU32::new(0),
+            listed: Mutex::default(),
+            substitutes: OnceLock::new(),
+        })
     }
 
     pub(super) fn end(&self) -> u32 {
@@ -149,28 +162,34 @@ impl Segment {
         if self.window(u32::MAX)?.frame(0)?.is_some() {
             return Ok(true);
         }
-        let Some(keys) = folder.open(&self.id.keys_name()).map_err(unopened)? else { return Ok(false) };
-        Ok(Window::new(&*keys, !self.seed, u32::MAX)?.frame(0)?.is_some())
+        let Some(keys) = folder.open(&self.id.keys_name()).map_err(open_error)? else { return Ok(false) };
+        Ok(Window::new(&*keys, self.keys_seed(), u32::MAX)?.frame(0)?.is_some())
     }
 
     pub(super) const fn entry_seed(&self, offset: u32) -> u64 {
         seed_at(self.seed, offset)
     }
 
+    /// Seeds the checksums of the keys file.
+    const fn keys_seed(&self) -> u64 {
+        !self.seed
+    }
+
     /// The frame that follows the last one.
     pub(super) fn next_frame(&self, capacity_bytes: usize) -> NewFrame {
-        let mut frame = NewFrame::at(self.seed, self.end(), capacity_bytes);
+        let mut frame = NewFrame::new(self.seed, self.end(), capacity_bytes);
         if self.end() == 0 {
             salt::put_copy(&mut frame, self.salt);
         }
         frame
     }
 
+    /// A buffered reader of the data file up to `limit`.
     pub(super) fn window(&self, limit: u32) -> Result<Window<'_>, StorageError> {
         Window::new(&*self.data, self.seed, limit)
     }
 
-    /// Returns no bytes if the file was cut short.
+    /// Reads one entry. Returns no bytes if the file was cut short.
     pub(super) fn read(&self, extent: Extent) -> Result<Vec<u8>, StorageError> {
         let mut bytes = vec![0; extent.bytes as usize];
         match self.data.read(extent.offset.into(), &mut bytes) {
@@ -178,6 +197,12 @@ impl Segment {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(Vec::new()),
             Err(error) => Err(StorageError::Failed(error)),
         }
+    }
+
+    /// Reads one entry from the page cache. Returns `None` if that needs the disk or fails.
+    pub(super) fn read_cached(&self, extent: Extent) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; extent.bytes as usize];
+        self.data.read_cached(extent.offset.into(), &mut bytes).then_some(bytes)
     }
 
     /// Visits the entries that the keys file lists below `limit`, each with its offset, until a frame does not verify.
@@ -188,8 +213,9 @@ impl Segment {
         mut visit: impl FnMut(Heads) -> Result<(), StorageError>,
     ) -> Result<Listed, StorageError> {
         let mut listed = Listed::default();
-        let Some(keys) = folder.open(&self.id.keys_name()).map_err(unopened)? else { return Ok(listed) };
-        let mut window = Window::new(&*keys, !self.seed, u32::MAX)?;
+        let Some(keys) = folder.open(&self.id.keys_name()).map_err(open_error)? else { return Ok(listed) };
+
+        let mut window = Window::new(&*keys, self.keys_seed(), u32::MAX)?;
         while let Some((payload, keys_end)) = window.frame(listed.keys_end)?
             && let Some((range, heads)) = decode_heads(payload)
             && range.start == listed.data_end
@@ -209,14 +235,19 @@ impl Segment {
         limit: u32,
     ) -> Result<Listings, StorageError> {
         let mut listings = Listings::new();
-        let Some(keys) = folder.open(&self.id.keys_name()).map_err(unopened)? else { return Ok(listings) };
-        let mut window = Window::new(&*keys, !self.seed, u32::MAX)?;
+        let Some(keys) = folder.open(&self.id.keys_name()).map_err(open_error)? else { return Ok(listings) };
+
+        let mut window = Window::new(&*keys, self.keys_seed(), u32::MAX)?;
         while let Some(start) = window.frame_after(offset)?
             && let Some((payload, end)) = window.frame(start)?
         {
-            if let Some((range, _)) = decode_heads(payload).filter(|(range, _)| range.end <= limit) {
+            if let Some((range, _)) = decode_heads(payload)
+                && range.end <= limit
+            {
                 listings.insert(range.start, Listing { data_end: range.end, payload: payload.to_vec() });
             }
+
+            // The search starts one byte after this offset, so it finds a frame that follows directly.
             offset = end - 1;
         }
         Ok(listings)
@@ -224,64 +255,96 @@ impl Segment {
 
     /// Extends the keys file up to `end`, which must be durable.
     pub(super) fn list(&self, folder: &dyn SegmentFolder, end: u32) -> Result<(), StorageError> {
-        let mut listed = self.listed();
+        let listed = self.listed();
         if listed.data_end >= end {
             return Ok(());
         }
-        let name = self.id.keys_name();
-        let existing = if listed.keys_end > 0 { folder.open(&name).map_err(unopened)? } else { None };
-        let keys = match existing {
-            Some(keys) => keys,
-            None => {
-                listed = Listed::default();
-                let keys = folder.create(&name).map_err(unopened)?;
-                self.set_listed(listed);
-                folder.sync().map(|()| keys).map_err(StorageError::Failed)?
-            }
-        };
+
+        let (keys, mut listed) = self.open_or_create_keys(folder, listed)?;
         let mut window = self.window(end)?;
         while listed.data_end < end {
-            let (start, encoded) = (listed.data_end, &mut None);
-            let Listing { data_end, ref payload } =
-                *match self.substitutes.get().and_then(|all| all.range(start..).next()) {
-                    Some((at, substitute)) if *at == start => substitute,
-                    next => &*encoded.insert(self.encode_heads(&mut window, start..next.map_or(end, |(at, _)| *at))?),
-                };
-            let frame = frame_of(!self.seed, listed.keys_end, payload);
+            let listing = self.next_listing(&mut window, listed.data_end..end)?;
+            let frame = encode_frame(self.keys_seed(), listed.keys_end, &listing.payload);
             keys.write(listed.keys_end.into(), &frame).map_err(full_or_failed)?;
-            listed = Listed { data_end, keys_end: listed.keys_end + narrow(frame.len()) };
+            listed = Listed { data_end: listing.data_end, keys_end: listed.keys_end + to_u32(frame.len()) };
         }
+
         keys.sync().map_err(StorageError::Failed)?;
         self.set_listed(listed);
         Ok(())
     }
 
+    /// Returns the keys file and where to continue it: at `listed`, or at its start if it had to be created.
+    fn open_or_create_keys(
+        &self,
+        folder: &dyn SegmentFolder,
+        listed: Listed,
+    ) -> Result<(Arc<dyn SegmentFile>, Listed), StorageError> {
+        let name = self.id.keys_name();
+        if listed.keys_end > 0
+            && let Some(keys) = folder.open(&name).map_err(open_error)?
+        {
+            return Ok((keys, listed));
+        }
+
+        let keys = folder.create(&name).map_err(open_error)?;
+        self.set_listed(Listed::default());
+        folder.sync().map_err(StorageError::Failed)?;
+        Ok((keys, Listed::default()))
+    }
+
+    /// The listing that starts `range`. A substitute takes precedence over the data file, so that the keys file says
+    /// what recovery has replayed.
+    fn next_listing(&self, window: &mut Window<'_>, range: Range<u32>) -> Result<Cow<'_, Listing>, StorageError> {
+        let next_substitute = self.substitutes.get().and_then(|substitutes| substitutes.range(range.start..).next());
+        let end = match next_substitute {
+            Some((start, substitute)) if *start == range.start => return Ok(Cow::Borrowed(substitute)),
+            Some((start, _)) => *start,
+            None => range.end,
+        };
+        Ok(Cow::Owned(self.encode_heads(window, range.start..end)?))
+    }
+
     /// Lists the first frames of `range`.
     fn encode_heads(&self, window: &mut Window<'_>, range: Range<u32>) -> Result<Listing, StorageError> {
-        let (mut heads, mut offset, mut entry_end) = (Vec::new(), range.start, range.start);
+        let mut heads = Vec::new();
+        let mut offset = range.start;
+        let mut previous_entry_end = range.start;
+
         while offset < range.end && heads.len() < HEADS_BYTES {
-            let damaged = || StorageError::Corrupt(format!("a commit in {} does not verify", self.id.data_name()));
-            let (payload, next) = window.frame(offset)?.ok_or_else(damaged)?;
-            let list = |at: u32, head: Head, bytes: &[u8]| {
+            let Some((payload, next)) = window.frame(offset)? else { return Err(self.damaged_commit()) };
+            let is_parsed = for_each_head(payload, |at, head, head_bytes| {
                 if salt::is_copy(&head.group) {
                     return;
                 }
-                let start = offset + narrow(HEADER_BYTES) + at;
-                put_number(&mut heads, (start - entry_end).into());
-                heads.extend_from_slice(bytes);
-                entry_end = start + narrow(head.entry_bytes);
-            };
-            for_each_head(payload, list).then_some(()).ok_or_else(damaged)?;
+
+                let entry_start = offset + to_u32(HEADER_BYTES) + at;
+                put_number(&mut heads, (entry_start - previous_entry_end).into());
+                heads.extend_from_slice(head_bytes);
+                previous_entry_end = entry_start + to_u32(head.entry_bytes);
+            });
+            if !is_parsed {
+                return Err(self.damaged_commit());
+            }
             offset = next;
         }
+
         Ok(Listing::new(&(range.start..offset), &heads))
+    }
+
+    fn damaged_commit(&self) -> StorageError {
+        StorageError::Corrupt(format!("a commit in {} does not verify", self.id.data_name()))
     }
 }
 
+/// Decodes a frame of the keys file into the part of the data file that it lists, and the heads in that part.
 fn decode_heads(mut payload: &[u8]) -> Option<(Range<u32>, Heads)> {
     let range: Range<u32> = take_number(&mut payload)?..take_number(&mut payload)?;
     let plain = lz4_flex::decompress_size_prepended(payload).ok()?;
-    let (mut rest, mut heads, mut entry_end) = (plain.as_slice(), Vec::new(), range.start);
+
+    let mut rest = plain.as_slice();
+    let mut heads = Vec::new();
+    let mut entry_end = range.start;
     while !rest.is_empty() {
         let offset = entry_end.checked_add(take_number(&mut rest)?)?;
         let head = Head::parse(rest)?;

@@ -8,12 +8,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const CHUNK_ITEMS_MAX: usize = 128;
+/// A full chunk allocates room for this many more items.
 const GROWTH_ITEMS: usize = 8;
+/// The step of the first round of [`count_below`].
 const STRIDE_ITEMS: usize = 8;
 
 #[derive(Clone, Debug)]
 pub(super) struct SortedMap<K, V> {
-    /// No chunk is empty. Its keys are at most its own key here, and above the previous chunk's.
+    /// The chunks by their *bound*. A chunk's keys are at most its bound, and above the previous bound. No chunk is
+    /// empty.
     chunks: BTreeMap<K, Arc<Vec<(K, V)>>>,
 }
 
@@ -25,21 +28,28 @@ impl<K, V> Default for SortedMap<K, V> {
 
 impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
     pub(super) fn insert(&mut self, key: K, value: V) {
+        // A key above all bounds goes into the last chunk, and becomes its bound.
         if self.chunks.last_key_value().is_none_or(|(bound, _)| *bound < key) {
             let last = self.chunks.pop_last().map(|(_, chunk)| chunk);
             self.chunks.insert(key.clone(), last.unwrap_or_default());
         }
+
         let (_, chunk) = self.chunks.range_mut(&key..).next().expect("the last bound was raised");
         let chunk = Arc::make_mut(chunk);
         let at = count_below(chunk, &key);
-        if let Some((_, known)) = chunk.get_mut(at).filter(|(known, _)| *known == key) {
-            *known = value;
+        if let Some((known_key, known_value)) = chunk.get_mut(at)
+            && *known_key == key
+        {
+            *known_value = value;
             return;
         }
+
         if chunk.len() == chunk.capacity() {
             chunk.reserve_exact(GROWTH_ITEMS);
         }
         chunk.insert(at, (key, value));
+
+        // In a split, the upper half keeps the bound, and the lower half gets its own last key.
         if chunk.len() >= CHUNK_ITEMS_MAX {
             let upper = chunk.split_off(CHUNK_ITEMS_MAX / 2);
             let mut lower = std::mem::replace(chunk, upper);
@@ -54,6 +64,7 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         if chunk.get(at).is_none_or(|(known, _)| known != key) {
             return;
         }
+
         let chunk = Arc::make_mut(chunk);
         chunk.remove(at);
         if chunk.is_empty() {
@@ -65,7 +76,7 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
     }
 
     /// The items from `start` on, in order.
-    pub(super) fn from(&self, start: K) -> impl Iterator<Item = &(K, V)> {
+    pub(super) fn iter_from(&self, start: K) -> impl Iterator<Item = &(K, V)> {
         let mut chunks = self.chunks.range(&start..).map(|(_, chunk)| chunk.as_slice());
         let first = chunks.next().map(|chunk| &chunk[count_below(chunk, &start)..]);
         first.into_iter().chain(chunks).flatten()
@@ -94,6 +105,8 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
     }
 }
 
+/// Counts the items below `key`: first whole strides, by their last items, and then the items of the next stride.
+///
 /// A chunk is rarely in the processor's cache. A binary search would wait for each of its misses in turn, whereas these
 /// two rounds of comparisons are independent, so their misses overlap.
 fn count_below<K: Ord, V>(items: &[(K, V)], key: &K) -> usize {
@@ -127,9 +140,11 @@ mod tests {
             assert!(copy.iter().copied().eq(copied));
             let (start, last) = (random.below(5_000), random.below(5_000));
             let expected = model.range(start..).map(|(key, value)| (*key, *value));
-            assert!(map.from(start).copied().eq(expected.clone()));
+            assert!(map.iter_from(start).copied().eq(expected.clone()));
             let within = |(key, _): &(u64, i32)| *key <= last;
-            assert!(map.part(&start, Some(&last)).from(start).copied().take_while(within).eq(expected.filter(within)));
+            assert!(
+                map.part(&start, Some(&last)).iter_from(start).copied().take_while(within).eq(expected.filter(within))
+            );
         }
     }
 

@@ -23,17 +23,19 @@ pub(super) struct Space {
     pub(super) garbage_bytes: u64,
     /// The size at which a new segment ends.
     pub(super) segment_bytes: u64,
+    /// The size of the largest segment.
     largest_bytes: u64,
 }
 
 impl Space {
-    pub(super) fn of(index: &Index, tuning: &Tuning) -> Self {
+    pub(super) fn from_index(index: &Index, tuning: &Tuning) -> Self {
         let mut space = Self::default();
         for Usage { segment, live_bytes, .. } in index.usage() {
             space.live_bytes += live_bytes;
             space.garbage_bytes += u64::from(segment.end()).saturating_sub(*live_bytes);
             space.largest_bytes = space.largest_bytes.max(segment.end().into());
         }
+
         let share = (space.live_bytes + space.garbage_bytes) / SEGMENT_SHARE;
         Self { segment_bytes: share.clamp(tuning.segment_bytes_min.into(), tuning.segment_bytes.into()), ..space }
     }
@@ -43,10 +45,12 @@ impl Space {
         data_bytes + data_bytes / 4 + self.segment_bytes / 8
     }
 
+    /// The part of the reserve that is kept for compaction.
     pub(super) const fn compaction_bytes(&self) -> u64 {
         self.copy_bytes(self.largest_bytes)
     }
 
+    /// The part of the reserve that is kept for deletes.
     const fn deletes_bytes(&self) -> u64 {
         self.segment_bytes / 4
     }
@@ -61,6 +65,7 @@ impl Space {
     }
 }
 
+/// Decides which commits may use the free space.
 #[derive(Debug, Default)]
 pub(super) struct Reserve {
     is_short: AtomicBool,
@@ -78,7 +83,7 @@ impl Reserve {
         self.is_short.store(self.spare_bytes(space, free_bytes) == 0, Ordering::Relaxed);
     }
 
-    /// Whether a commit of this size may be written.
+    /// Whether a commit of this size may be written. A refusal makes the store short.
     pub(super) fn admits(&self, space: &Space, free_bytes: u64, commit_bytes: u64) -> bool {
         let kept_bytes = if self.is_short() { space.compaction_bytes() } else { space.reserve_bytes() };
         let fits = self.usable(space, free_bytes) >= kept_bytes + commit_bytes;
@@ -88,7 +93,10 @@ impl Reserve {
 
     /// Ends a shortage once there is room for more than a few commits. Returns whether it has.
     pub(super) fn recover(&self, space: &Space, free_bytes: u64) -> bool {
-        self.spare_bytes(space, free_bytes) >= space.deletes_bytes() && self.is_short.swap(false, Ordering::Relaxed)
+        if self.spare_bytes(space, free_bytes) < space.deletes_bytes() {
+            return false;
+        }
+        self.is_short.swap(false, Ordering::Relaxed)
     }
 
     /// What all commits may still use.
@@ -96,10 +104,12 @@ impl Reserve {
         self.usable(space, free_bytes).saturating_sub(space.reserve_bytes())
     }
 
+    /// Records that a compaction writes this much into its part of the reserve.
     pub(super) fn borrow(&self, bytes: u64) {
         self.borrowed_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
+    /// Call once a compaction's old segments, or its unfinished copy, are deleted.
     pub(super) fn return_borrowed(&self) {
         self.borrowed_bytes.store(0, Ordering::Relaxed);
     }

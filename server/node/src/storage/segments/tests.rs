@@ -160,7 +160,7 @@ fn assert_reads_like(store: &SegmentStore, model: &Model, random: &mut Random) {
 }
 
 fn has_compacted(folder: &MemoryFolder) -> bool {
-    folder.list().unwrap().iter().any(|name| SegmentId::of_file(name).is_some_and(|id| id.part > 0))
+    folder.list().unwrap().iter().any(|name| SegmentId::from_file_name(name).is_some_and(|id| id.part > 0))
 }
 
 #[test]
@@ -309,7 +309,7 @@ fn damage_to_any_file_removes_rows_visibly_and_revives_none() {
         found.retain(|key, value| !value.is_empty() || key.0 != Table::Changes || model.get(key) == Some(value));
         assert!(found.iter().all(|(key, value)| model.get(key) == Some(value)), "trial {trial}: an older row");
         let lost: Vec<_> = model.keys().filter(|key| !found.contains_key(key)).collect();
-        let is_cache = |(table, key): &&(Table, Bytes)| Group::of(*table, key).1 == VALUE;
+        let is_cache = |(table, key): &&(Table, Bytes)| Group::from_key(*table, key).1 == VALUE;
         assert_eq!(is_marked, !lost.iter().all(is_cache), "trial {trial}");
         assert!(lost.is_empty() || (is_noticed && name.ends_with(".data")), "trial {trial}");
         assert!(found.contains_key(&(Table::Meta, NODE_KEY.into())), "trial {trial}");

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use redb::StorageBackend;
 
 use crate::quiet;
-use crate::storage::error::{StorageError, copy, full_or_failed, is_no_space};
+use crate::storage::error::{StorageError, clone_error, full_or_failed, is_no_space};
 
 /// redb's cache, for data of formats 2 and 3.
 pub const CACHE_BYTES: usize = 8 << 20;
@@ -18,6 +18,7 @@ const REWRITE_BYTES: usize = 256 << 10;
 /// The size of one of the [`SyncSteps`].
 const UNSYNCED_WRITES_MAX: usize = 128;
 
+/// An I/O error that the file has returned to redb.
 #[derive(Debug)]
 pub(super) enum Fault {
     Full,
@@ -33,23 +34,26 @@ impl From<Fault> for StorageError {
     }
 }
 
-/// Keeps the worst fault. Outlives the database, which must be reopened after any failure.
+/// A file that remembers its worst fault. It outlives the database, which must be reopened after any failure.
 #[derive(Clone, Debug)]
-pub(super) struct Watched {
+pub(super) struct WatchedFile {
     inner: Arc<dyn StorageBackend>,
     fault: Arc<Mutex<Option<Fault>>>,
     is_frozen: Arc<RwLock<bool>>,
 }
 
-impl Watched {
+impl WatchedFile {
     pub(super) fn new(inner: Arc<dyn StorageBackend>) -> Self {
         Self { inner, fault: Arc::default(), is_frozen: Arc::default() }
     }
 
-    /// Maps a redb error or panic to its cause.
+    /// Runs calls to redb, and maps their error or panic to its cause.
     pub(super) fn run<T>(&self, work: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, StorageError> {
         let done = quiet::catch(work).ok_or_else(redb_panicked)?;
-        done.map_err(|error| self.take_fault().map_or_else(|| plain(error), StorageError::from))
+        done.map_err(|error| match self.take_fault() {
+            Some(fault) => StorageError::from(fault),
+            None => from_redb_error(error),
+        })
     }
 
     /// Rejects further writes. redb writes on close, which must not touch a damaged or replaced file.
@@ -57,13 +61,25 @@ impl Watched {
         *self.is_frozen.write().unwrap_or_else(PoisonError::into_inner) = true;
     }
 
+    /// Runs a write or a truncation, unless the file is frozen.
     fn change(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let is_frozen = self.is_frozen.read().unwrap_or_else(PoisonError::into_inner);
-        if *is_frozen { Err(io::Error::other("the file is no longer in use")) } else { self.note(change(), false) }
+        if *is_frozen {
+            return Err(io::Error::other("the file is no longer in use"));
+        }
+        change().inspect_err(|error| self.record_fault(error))
     }
 
     pub(super) fn take_fault(&self) -> Option<Fault> {
         self.fault().take()
+    }
+
+    /// Takes the fault, if there is one, and returns it as an error.
+    pub(super) fn check_fault(&self) -> Result<(), StorageError> {
+        match self.take_fault() {
+            Some(fault) => Err(fault.into()),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn fault(&self) -> MutexGuard<'_, Option<Fault>> {
@@ -94,30 +110,32 @@ impl Watched {
         Ok(())
     }
 
-    // redb ignores a full disk on early writes, so a worse fault may follow.
-    fn note(&self, result: io::Result<()>, syncing: bool) -> io::Result<()> {
-        let Err(error) = result else { return Ok(()) };
-        if syncing || !is_no_space(&error) {
-            *self.fault() = Some(Fault::Failed(copy(&error)));
-        } else {
+    fn record_fault(&self, error: &io::Error) {
+        if is_no_space(error) {
             self.fault().get_or_insert(Fault::Full);
+        } else {
+            self.record_failure(error);
         }
-        Err(error)
+    }
+
+    /// Replaces any earlier fault: redb ignores a full disk on early writes, so a worse fault may follow.
+    fn record_failure(&self, error: &io::Error) {
+        *self.fault() = Some(Fault::Failed(clone_error(error)));
     }
 }
 
-impl StorageBackend for Watched {
+impl StorageBackend for WatchedFile {
     fn len(&self) -> io::Result<u64> {
         self.inner.len()
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let result = self.inner.read(offset, out);
-        match &result {
-            // Not an OS error: a read past the end, which means damage.
-            Err(error) if error.raw_os_error().is_none() => result,
-            _ => self.note(result, false),
-        }
+        self.inner.read(offset, out).inspect_err(|error| {
+            // An error without an OS code is a read past the end, which means damage.
+            if error.raw_os_error().is_some() {
+                self.record_fault(error);
+            }
+        })
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -126,7 +144,7 @@ impl StorageBackend for Watched {
 
     // Any failed sync is fatal, even on a full disk: pages were dropped.
     fn sync_data(&self) -> io::Result<()> {
-        self.note(self.inner.sync_data(), true)
+        self.inner.sync_data().inspect_err(|error| self.record_failure(error))
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
@@ -142,7 +160,7 @@ pub(super) struct SyncSteps {
     pauses: Arc<AtomicUsize>,
 }
 
-/// Lasts until it is dropped.
+/// Pauses the [`SyncSteps`] until it is dropped.
 #[derive(Debug)]
 pub(super) struct StepsPause(SyncSteps);
 
@@ -163,13 +181,13 @@ impl Drop for StepsPause {
     }
 }
 
-/// Takes no file lock, since the folder is locked.
+/// A real file as a redb backend. It takes no file lock, since the folder is locked.
 #[derive(Debug)]
 pub(super) struct DataFile {
     file: File,
     steps: SyncSteps,
     unsynced_writes: AtomicUsize,
-    /// The kernel reports a failed sync only once.
+    /// Makes all later syncs fail too, because the kernel reports a failed sync only once.
     failed_sync: Mutex<Option<io::Error>>,
 }
 
@@ -195,8 +213,10 @@ impl StorageBackend for DataFile {
     fn sync_data(&self) -> io::Result<()> {
         let mut failed = self.failed_sync.lock().unwrap_or_else(PoisonError::into_inner);
         self.unsynced_writes.store(0, Ordering::Relaxed);
-        *failed = failed.take().or_else(|| self.file.sync_data().err());
-        failed.as_ref().map_or(Ok(()), |error| Err(copy(error)))
+        if let Some(error) = &*failed {
+            return Err(clone_error(error));
+        }
+        self.file.sync_data().inspect_err(|error| *failed = Some(clone_error(error)))
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
@@ -213,7 +233,7 @@ pub(super) fn redb_panicked() -> StorageError {
 }
 
 /// Maps an error that no backend fault caused.
-pub(super) fn plain(error: redb::Error) -> StorageError {
+pub(super) fn from_redb_error(error: redb::Error) -> StorageError {
     if let redb::Error::Io(error) = error {
         if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) {
             return StorageError::Corrupt(error.to_string());

@@ -11,14 +11,18 @@ const KEY_SUM_BYTES: usize = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Section {
     Rows(Table),
+    /// The store's own record about the file.
     State,
     /// Copies of records that no peer can supply, on a separate page.
     Spare,
 }
 
+/// Which checksum of a record has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mismatch {
+    /// It is unknown which row is damaged.
     Key,
+    /// The key is intact, so only this record is lost.
     Value,
 }
 
@@ -37,11 +41,13 @@ impl Section {
         }
     }
 
+    /// Puts the checksums before a value.
     pub(super) fn seal(self, key: &[u8], value: &[u8]) -> Vec<u8> {
         let key_hash = self.key_hash(key);
         [&key_hash.to_le_bytes()[..KEY_SUM_BYTES], &hash(key_hash, value).to_le_bytes(), value].concat()
     }
 
+    /// Reverses [`Section::seal`].
     pub(super) fn verify<'a>(self, key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], Mismatch> {
         let (key_hash, rest) = self.verify_key(key, stored)?;
         let (sum, value) = rest.split_first_chunk().ok_or(Mismatch::Value)?;
@@ -51,7 +57,8 @@ impl Section {
     /// Returns the key's hash and the bytes after the key sum.
     pub(super) fn verify_key<'a>(self, key: &[u8], stored: &'a [u8]) -> Result<(u64, &'a [u8]), Mismatch> {
         let key_hash = self.key_hash(key);
-        Ok((key_hash, stored.strip_prefix(&key_hash.to_le_bytes()[..KEY_SUM_BYTES]).ok_or(Mismatch::Key)?))
+        let rest = stored.strip_prefix(&key_hash.to_le_bytes()[..KEY_SUM_BYTES]).ok_or(Mismatch::Key)?;
+        Ok((key_hash, rest))
     }
 
     fn key_hash(self, key: &[u8]) -> u64 {

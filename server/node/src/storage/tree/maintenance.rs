@@ -14,6 +14,7 @@ const SCRUB_PAUSE: Duration = Duration::from_millis(100);
 const REST_FACTOR: u32 = 10;
 const REST_MIN: Duration = Duration::from_secs(10);
 
+/// The thread that scrubs. Dropping this stops the thread and waits for it.
 #[derive(Debug)]
 pub(super) struct Maintenance {
     stop: mpsc::Sender<()>,
@@ -33,25 +34,31 @@ impl Maintenance {
 impl Drop for Maintenance {
     fn drop(&mut self) {
         let _ = self.stop.send(());
-        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
+        if let Some(thread) = self.thread.take()
+            && thread.join().is_err()
+        {
             tracing::error!("the maintenance thread panicked");
         }
     }
 }
 
 fn maintain(tree: &RedbStorage, stopped: &mpsc::Receiver<()>) {
-    let waits = |pause| stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) && tree.check().is_ok();
     // The start has just verified the whole file.
     let mut rest = REST_MIN;
-    while waits(rest) {
+    while pause(tree, stopped, rest) {
         let begun = Instant::now();
         tree.begin_scrub();
         // A scrub that a full disk has ended begins again after the rest.
         while !tree.is_full() && tree.advance_scrub().unwrap_or(false) {
-            if !waits(SCRUB_PAUSE) {
+            if !pause(tree, stopped, SCRUB_PAUSE) {
                 return;
             }
         }
         rest = REST_MIN.max(begun.elapsed() * REST_FACTOR);
     }
+}
+
+/// Waits for `duration`. Returns false if the thread must stop or the store has ended.
+fn pause(tree: &RedbStorage, stopped: &mpsc::Receiver<()>, duration: Duration) -> bool {
+    stopped.recv_timeout(duration) == Err(RecvTimeoutError::Timeout) && tree.check().is_ok()
 }

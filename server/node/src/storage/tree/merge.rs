@@ -7,9 +7,10 @@ use bytes::Bytes;
 
 use crate::storage::store::Scan;
 
-/// Sorted, with unique keys. `None` deletes.
+/// Writes of the journal, sorted and with unique keys. `None` deletes the key.
 pub(super) type Recent = Vec<(Bytes, Option<Bytes>)>;
 
+/// Builds the result of a scan. A recent write replaces the stored row with the same key.
 pub(super) struct Merge {
     recent: Peekable<IntoIter<(Bytes, Option<Bytes>)>>,
     scan: Scan,
@@ -22,11 +23,12 @@ impl Merge {
         Self { recent: recent.into_iter().peekable(), scan, bytes_left: bytes_max.max(1) }
     }
 
-    /// Returns whether more rows are wanted.
+    /// Adds the next stored row, after the recent writes that precede it. Returns whether more rows are wanted.
     pub(super) fn push_stored(&mut self, key: Bytes, value: Bytes) -> bool {
         while let Some(earlier) = self.recent.next_if(|(recent, _)| *recent < key) {
             self.push(earlier);
         }
+
         let newer = self.recent.next_if(|(recent, _)| *recent == key);
         self.push(newer.unwrap_or((key, Some(value))));
         self.scan.complete

@@ -6,18 +6,20 @@ use bytes::Bytes;
 use knot_engine::storage::{Table, Write};
 use redb::{Builder, Database, StorageBackend};
 
-use super::backend::Watched;
+use super::backend::WatchedFile;
 use super::tables::{FileState, Layout, Update};
 use crate::storage::error::StorageError;
+use crate::storage::store::size_of_write;
 
 /// Rows arrive mostly in key order, so few pages are needed twice.
 const CACHE_BYTES: usize = 2 << 20;
 const TRANSACTION_BYTES: usize = 1 << 20;
 
+/// A data file that is being filled, in transactions of about [`TRANSACTION_BYTES`].
 #[derive(Debug)]
 pub(super) struct NewFile {
     database: Database,
-    backend: Watched,
+    backend: WatchedFile,
     layout: Layout,
     pending: Vec<Write>,
     pending_bytes: usize,
@@ -25,39 +27,46 @@ pub(super) struct NewFile {
 
 impl NewFile {
     pub(super) fn create(file: Arc<dyn StorageBackend>, layout: Layout) -> Result<Self, StorageError> {
-        let backend = Watched::new(file);
+        let backend = WatchedFile::new(file);
         let database = backend.run(|| {
             let database = Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(backend.clone())?;
-            layout.create(&database).map(|()| database)
+            layout.create(&database)?;
+            Ok(database)
         })?;
         Ok(Self { database, backend, layout, pending: Vec::new(), pending_bytes: 0 })
     }
 
     pub(super) fn insert(&mut self, table: Table, rows: Vec<(Bytes, Bytes)>) -> Result<(), StorageError> {
-        rows.into_iter().try_for_each(|(key, value)| self.write(Write { table, key, value: Some(value) }))
+        for (key, value) in rows {
+            self.write(Write { table, key, value: Some(value) })?;
+        }
+        Ok(())
     }
 
     pub(super) fn write(&mut self, write: Write) -> Result<(), StorageError> {
-        self.pending_bytes += write.key.len() + write.value.as_ref().map_or(0, Bytes::len);
+        self.pending_bytes += size_of_write(&write);
         self.pending.push(write);
         if self.pending_bytes < TRANSACTION_BYTES { Ok(()) } else { self.flush(None) }
     }
 
     /// Syncs and closes the file, which inherits the journal of `replaced`.
-    pub(super) fn finish(mut self, replaced: Option<FileState>) -> Result<Watched, StorageError> {
+    pub(super) fn finish(mut self, replaced: Option<FileState>) -> Result<WatchedFile, StorageError> {
         self.flush(replaced)?;
         let Self { database, backend, .. } = self;
         backend.run(|| {
             drop(database);
             Ok(backend.sync_data()?)
         })?;
+
         // redb reports no failure while it closes.
-        backend.take_fault().map_or(Ok(backend), |fault| Err(fault.into()))
+        backend.check_fault()?;
+        Ok(backend)
     }
 
     fn flush(&mut self, replaced: Option<FileState>) -> Result<(), StorageError> {
         let writes = std::mem::take(&mut self.pending);
         self.pending_bytes = 0;
+
         self.backend.run(|| {
             let mut update = Update::begin(&self.database, self.layout)?;
             update.write(&writes)?;

@@ -3,9 +3,7 @@
 //! Reads merge the tree with an in-memory overlay of the journal. The journal has two halves: one takes writes while a
 //! thread checkpoints the other. Bulk writes go straight to the tree, to avoid writing them twice.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::ops::Bound;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -14,11 +12,11 @@ use bytes::Bytes;
 use knot_engine::storage::{LOST_COMMITS_KEY, Query, Table, Write};
 use redb::{ReadableDatabase, StorageBackend};
 
-use super::backend::Watched;
+use super::backend::WatchedFile;
 use super::files::TreeFiles;
-use super::journal::{JOURNAL_BYTES, Journal, payload_bytes, salvage};
+use super::journal::{JOURNAL_BYTES, Journal, RecordId, payload_bytes, salvage};
 use super::maintenance::Maintenance;
-use super::merge::Recent;
+use super::overlay::Overlay;
 use super::redb::{Pinned, RedbStorage};
 use super::tables::{FileState, Layout, ends_rollback};
 use crate::hooks::Defect;
@@ -27,16 +25,13 @@ use crate::storage::names::{FILE_NAME, JOURNAL_NAME};
 use crate::storage::store::{Scan, Storage, StoreSnapshot, salvaged_mark};
 
 /// Swap halves at this size, if the other half is free.
-const TURN_BYTES: usize = 1 << 20;
+const SWAP_BYTES: usize = 1 << 20;
 /// Idle time before a checkpoint, which benefits reads and backups.
 const QUIET: Duration = Duration::from_secs(1);
-/// Applies under light load. Deletes free space only once checkpointed.
+/// The time between checkpoints under light load. Deletes free space only once checkpointed.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 /// Larger commits bypass the journal, to avoid writing twice.
 const BULK_BYTES: usize = 256 << 10;
-
-/// `None` deletes the key.
-type Writes = BTreeMap<(Table, Bytes), Option<Bytes>>;
 
 /// The store of a server that has not converted its data yet.
 #[derive(Debug)]
@@ -46,6 +41,7 @@ pub(in crate::storage) struct TreeStore {
     maintenance: Mutex<Option<Maintenance>>,
 }
 
+/// What the store shares with its checkpoint thread.
 #[derive(Debug)]
 struct Shared {
     tree: Arc<RedbStorage>,
@@ -53,58 +49,62 @@ struct Shared {
     journal: Mutex<Journal>,
     overlay: RwLock<Overlay>,
     work: Mutex<Checkpoint>,
+    /// Signals a change of `work`.
     changed: Condvar,
-    threaded: bool,
+    threading: Threading,
 }
 
-#[derive(Clone, Debug, Default)]
-struct Overlay {
-    active: Writes,
-    /// Includes overwritten values.
-    active_bytes: usize,
-    /// Being checkpointed.
-    frozen: Arc<Writes>,
+/// Where checkpoints run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Threading {
+    /// They run on a thread of their own. Another thread scrubs the tree.
+    Background,
+    /// They run within commits, which is deterministic.
+    Inline,
 }
 
+/// The latest checkpoint, which copies the frozen writes of the overlay into the tree.
 #[derive(Debug)]
 struct Checkpoint {
     /// The generation that this checkpoint completes.
     generation: u64,
-    state: State,
+    state: CheckpointState,
+    /// Tells the checkpoint thread to end.
     stop: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum CheckpointState {
     Idle,
-    /// Deferred to the next commit, after recovery or a full disk.
+    /// The next commit must run the checkpoint first. This follows a recovery or a full disk.
     Deferred,
     Busy,
     Failed,
 }
 
 impl TreeStore {
-    /// A cluster member replaces damaged files without consent, since its peers have the data.
+    /// Opens the store. A cluster member replaces damaged files without consent, since its peers have the data.
     pub(in crate::storage) fn open_for(files: &TreeFiles, is_clustered: bool) -> Result<Self, StorageError> {
         let folder = &files.folder;
-        let opened = match Self::try_open(files) {
+        let store = match Self::try_open(files) {
             Err(StorageError::Corrupt(why)) if is_clustered || folder.accepts_loss() => {
-                Self::replace_damaged(files, &why).and_then(|()| Self::try_open(files))
+                Self::replace_damaged(files, &why)?;
+                Self::try_open(files)?
             }
             Err(StorageError::Corrupt(why)) => {
-                Err(StorageError::Corrupt(format!("{why} (in {})", folder.path().display())))
+                return Err(StorageError::Corrupt(format!("{why} (in {})", folder.path().display())));
             }
-            opened => opened,
+            opened => opened?,
         };
-        opened.inspect(|_| folder.forget_consent())
+
+        folder.forget_consent();
+        Ok(store)
     }
 
     /// Applies the journal's intact prefix, then replaces the unrecoverable files.
     fn replace_damaged(files: &TreeFiles, why: &str) -> Result<(), StorageError> {
-        // The engine then hides all documents until a peer confirms them, and reports each scope that no peer holds.
-        let value = Some(Bytes::from_static(&[u8::MAX; size_of::<u64>()]));
-        let doubt = Write { table: Table::Meta, key: LOST_COMMITS_KEY.into(), value };
-        let doubt = Some(doubt).filter(|_| !files.folder.accepts_loss());
+        let doubt = if files.folder.accepts_loss() { None } else { Some(doubt_all_documents()) };
+
         match RedbStorage::open_in(files) {
             Ok(tree) => {
                 tracing::warn!("{JOURNAL_NAME} is damaged ({why}): starting without the writes after the damage");
@@ -124,6 +124,7 @@ impl TreeStore {
             }
             Err(error) => return Err(error),
         }
+
         files.replace_journal()
     }
 
@@ -133,7 +134,7 @@ impl TreeStore {
     }
 
     fn checkpoint(&self) -> Result<(), StorageError> {
-        self.shared.resume()?;
+        self.shared.retry_deferred_checkpoint()?;
         self.shared.drain(&mut self.shared.journal())
     }
 
@@ -144,7 +145,9 @@ impl TreeStore {
     fn try_open(files: &TreeFiles) -> Result<Self, StorageError> {
         let tree = RedbStorage::open_in(files)?;
         let journal = tree.journal_file(files)?;
-        Self::start(tree, journal, true).inspect(|_| files.uncache_journal())
+        let store = Self::start(tree, journal, Threading::Background)?;
+        files.uncache_journal();
+        Ok(store)
     }
 
     /// Opens the store on custom backends.
@@ -153,7 +156,7 @@ impl TreeStore {
         journal: Arc<dyn StorageBackend>,
         unclean: bool,
     ) -> Result<Self, StorageError> {
-        Self::start(RedbStorage::on_backend(tree, unclean)?, Watched::new(journal), true)
+        Self::start(RedbStorage::on_backend(tree, unclean)?, WatchedFile::new(journal), Threading::Background)
     }
 
     /// Like [`TreeStore::on_backends`], but checkpoints inline for determinism.
@@ -163,36 +166,38 @@ impl TreeStore {
         unclean: bool,
         defect: Option<Defect>,
     ) -> Result<Self, StorageError> {
-        let storage = Self::start(RedbStorage::on_backend(tree, unclean)?, Watched::new(journal), false)?;
+        let storage =
+            Self::start(RedbStorage::on_backend(tree, unclean)?, WatchedFile::new(journal), Threading::Inline)?;
         storage.shared.journal().plant(defect);
         Ok(storage)
     }
 
-    fn start(tree: RedbStorage, journal: Watched, threaded: bool) -> Result<Self, StorageError> {
+    fn start(tree: RedbStorage, journal: WatchedFile, threading: Threading) -> Result<Self, StorageError> {
         let FileState { journal_key, applied, .. } = tree.state()?;
-        let (journal, left) = Journal::open(journal, journal_key, applied, tree.was_unclean())?;
-        let state = if left.is_empty() { State::Idle } else { State::Deferred };
+        let (journal, unapplied) = Journal::open(journal, journal_key, applied, tree.was_unclean())?;
+
+        let state = if unapplied.is_empty() { CheckpointState::Idle } else { CheckpointState::Deferred };
         let mut overlay = Overlay::default();
-        overlay.add(left);
+        overlay.add(unapplied);
         overlay.freeze();
+
         let shared = Arc::new(Shared {
             tree: Arc::new(tree),
             overlay: RwLock::new(overlay),
             work: Mutex::new(Checkpoint { generation: journal.generation(), state, stop: false }),
             journal: Mutex::new(journal),
             changed: Condvar::new(),
-            threaded,
+            threading,
         });
-        let maintenance = threaded.then(|| Maintenance::start(shared.tree.clone())).transpose();
-        let maintenance = Mutex::new(maintenance.map_err(StorageError::Failed)?);
-        let checkpointer = if threaded {
-            let worker = shared.clone();
-            let thread = std::thread::Builder::new().name("checkpoints".to_owned());
-            Some(thread.spawn(move || worker.supervise_checkpoints()).map_err(StorageError::Failed)?)
-        } else {
-            None
-        };
-        Ok(Self { shared, checkpointer, maintenance })
+        if threading == Threading::Inline {
+            return Ok(Self { shared, checkpointer: None, maintenance: Mutex::new(None) });
+        }
+
+        let maintenance = Maintenance::start(shared.tree.clone()).map_err(StorageError::Failed)?;
+        let worker = shared.clone();
+        let thread = std::thread::Builder::new().name("checkpoints".to_owned());
+        let checkpointer = thread.spawn(move || worker.supervise_checkpoints()).map_err(StorageError::Failed)?;
+        Ok(Self { shared, checkpointer: Some(checkpointer), maintenance: Mutex::new(Some(maintenance)) })
     }
 }
 
@@ -201,14 +206,16 @@ impl Storage for TreeStore {
         let mut journal = self.shared.journal();
         self.shared.tree.check()?;
         self.shared.tree.make_writable()?;
-        self.shared.resume()?;
+        self.shared.retry_deferred_checkpoint()?;
         if let Err(error) = journal.prepare() {
             return Err(self.shared.tree.escalate(error));
         }
+
         let bytes = payload_bytes(batches);
         if bytes == 0 {
             return Ok(());
         }
+
         // The previous version must refuse this data, and it checks only the data file.
         let raises_format =
             self.shared.tree.layout() == Layout::Plain && batches.iter().copied().flatten().any(ends_rollback);
@@ -217,10 +224,12 @@ impl Storage for TreeStore {
             self.shared.drain(&mut journal)?;
             return self.shared.tree.commit(batches);
         }
-        let due = self.shared.read_overlay().active_bytes >= TURN_BYTES && self.shared.is_idle();
-        if due || !journal.has_room(bytes) {
-            self.shared.turn(&mut journal)?;
+
+        let is_swap_due = self.shared.read_overlay().active_bytes >= SWAP_BYTES && self.shared.is_idle();
+        if is_swap_due || !journal.has_room(bytes) {
+            self.shared.swap_halves(&mut journal)?;
         }
+
         if let Err(error) = journal.append(batches) {
             return Err(self.shared.tree.escalate(error));
         }
@@ -275,14 +284,16 @@ impl Storage for TreeStore {
         let mut damaged = self.shared.tree.take_damaged();
         // Ignore overwritten rows, unless the key may stand for a whole pack.
         damaged.retain(|row| {
-            let overlay = self.shared.read_overlay();
-            let may_be_pack = row.0 == Table::Changes && row.1.ends_with(&[u8::MAX]);
-            may_be_pack || !(overlay.active.contains_key(row) || overlay.frozen.contains_key(row))
+            let (table, key) = row;
+            let is_overwritten = self.shared.read_overlay().contains(row);
+            let may_be_pack = *table == Table::Changes && key.ends_with(&[u8::MAX]);
+            may_be_pack || !is_overwritten
         });
         damaged
     }
 }
 
+/// The tree and the overlay at one moment.
 #[derive(Debug)]
 struct JournaledSnapshot {
     tree: Pinned,
@@ -317,23 +328,24 @@ impl Shared {
     }
 
     /// Waits for the other half, switches to it and starts a checkpoint.
-    fn turn(&self, journal: &mut Journal) -> Result<(), StorageError> {
-        self.settle()?;
+    fn swap_halves(&self, journal: &mut Journal) -> Result<(), StorageError> {
+        self.wait_for_checkpoint()?;
         let mut overlay = self.overlay.write().unwrap_or_else(PoisonError::into_inner);
         if !overlay.active.is_empty() {
             overlay.freeze();
             drop(overlay);
-            self.begin(journal.generation());
+            self.begin_checkpoint(journal.generation());
         }
-        journal.turn();
+        journal.swap_halves();
         Ok(())
     }
 
+    /// Returns once all writes of the journal are in the tree.
     fn drain(&self, journal: &mut Journal) -> Result<(), StorageError> {
-        self.settle()?;
+        self.wait_for_checkpoint()?;
         if !self.read_overlay().active.is_empty() {
-            self.turn(journal)?;
-            self.settle()?;
+            self.swap_halves(journal)?;
+            self.wait_for_checkpoint()?;
         }
         Ok(())
     }
@@ -343,18 +355,20 @@ impl Shared {
     }
 
     fn is_idle(&self) -> bool {
-        self.work().state == State::Idle
+        self.work().state == CheckpointState::Idle
     }
 
-    fn begin(&self, generation: u64) {
+    fn begin_checkpoint(&self, generation: u64) {
         let mut work = self.work();
-        (work.generation, work.state) = (generation, State::Busy);
+        work.generation = generation;
+        work.state = CheckpointState::Busy;
         drop(work);
         self.dispatch();
     }
 
+    /// Wakes the checkpoint thread, or runs the checkpoint here if there is none.
     fn dispatch(&self) {
-        if self.threaded {
+        if self.threading == Threading::Background {
             self.changed.notify_all();
             return;
         }
@@ -364,133 +378,127 @@ impl Shared {
     }
 
     /// Retries a deferred checkpoint, which must succeed before any commit.
-    fn resume(&self) -> Result<(), StorageError> {
+    fn retry_deferred_checkpoint(&self) -> Result<(), StorageError> {
         let mut work = self.work();
-        if work.state != State::Deferred {
+        if work.state != CheckpointState::Deferred {
             return Ok(());
         }
-        work.state = State::Busy;
+        work.state = CheckpointState::Busy;
         drop(work);
         self.dispatch();
-        self.settle()
+        self.wait_for_checkpoint()
     }
 
     /// Waits for the running checkpoint.
-    fn settle(&self) -> Result<(), StorageError> {
+    fn wait_for_checkpoint(&self) -> Result<(), StorageError> {
         let _pause = self.tree.pause_sync_steps();
         let mut work = self.work();
-        while work.state == State::Busy && !work.stop {
+        while work.state == CheckpointState::Busy && !work.stop {
             work = self.changed.wait(work).unwrap_or_else(PoisonError::into_inner);
         }
+
         match work.state {
-            State::Idle => Ok(()),
-            State::Deferred => Err(StorageError::Full),
-            State::Busy | State::Failed => self.tree.check().and(Err(StorageError::Closed)),
+            CheckpointState::Idle => Ok(()),
+            CheckpointState::Deferred => Err(StorageError::Full),
+            CheckpointState::Busy | CheckpointState::Failed => {
+                self.tree.check()?;
+                Err(StorageError::Closed)
+            }
         }
     }
 
-    /// After a panic, wakes the commit that waits for the checkpoint.
+    /// The body of the checkpoint thread. After a panic, it wakes the commit that waits for the checkpoint.
     fn supervise_checkpoints(&self) {
         if !self.tree.supervise("checkpoint", || self.run_checkpoints()) {
-            self.work().state = State::Failed;
+            self.work().state = CheckpointState::Failed;
             self.changed.notify_all();
         }
     }
 
     fn run_checkpoints(&self) {
         let mut work = self.work();
-        let mut place = (0, 0);
+        let mut last_seen = RecordId::default();
         loop {
-            let mut waiting_since = Instant::now();
-            while work.state != State::Busy && !work.stop {
-                let waited = self.changed.wait_timeout(work, QUIET).unwrap_or_else(PoisonError::into_inner);
-                work = waited.0;
-                if waited.1.timed_out() && work.state == State::Idle {
-                    drop(work);
-                    if self.read_overlay().active.is_empty() {
-                        waiting_since = Instant::now();
-                    }
-                    self.turn_if_due(&mut place, waiting_since.elapsed() >= CHECKPOINT_INTERVAL);
-                    work = self.work();
-                }
-            }
+            work = self.wait_for_work(work, &mut last_seen);
             if work.stop {
                 return;
             }
+
             let generation = work.generation;
             drop(work);
             let state = self.write_checkpoint(generation);
+
             work = self.work();
             work.state = state;
             self.changed.notify_all();
         }
     }
 
-    fn write_checkpoint(&self, generation: u64) -> State {
+    /// Waits until a checkpoint is requested or the store stops. It requests one itself if writes wait too long.
+    fn wait_for_work<'a>(
+        &'a self,
+        mut work: MutexGuard<'a, Checkpoint>,
+        last_seen: &mut RecordId,
+    ) -> MutexGuard<'a, Checkpoint> {
+        let mut waiting_since = Instant::now();
+        while work.state != CheckpointState::Busy && !work.stop {
+            let (woken, wait) = self.changed.wait_timeout(work, QUIET).unwrap_or_else(PoisonError::into_inner);
+            work = woken;
+            if !wait.timed_out() || work.state != CheckpointState::Idle {
+                continue;
+            }
+
+            drop(work);
+            if self.read_overlay().active.is_empty() {
+                waiting_since = Instant::now();
+            }
+            self.swap_if_due(last_seen, waiting_since.elapsed());
+            work = self.work();
+        }
+        work
+    }
+
+    /// Starts a checkpoint if writes have `waited` too long, or if the journal's next record is still `last_seen`.
+    fn swap_if_due(&self, last_seen: &mut RecordId, waited: Duration) {
+        // A commit that holds the lock may be waiting for this thread.
+        let Ok(mut journal) = self.journal.try_lock() else { return };
+        let is_quiet = *last_seen == journal.next_record();
+        *last_seen = journal.next_record();
+
+        let is_due = is_quiet || waited >= CHECKPOINT_INTERVAL;
+        if is_due && self.is_idle() && !self.read_overlay().active.is_empty() {
+            // No checkpoint is running, so this cannot block or fail.
+            let _ = self.swap_halves(&mut journal);
+        }
+    }
+
+    /// Commits the frozen writes to the tree, and returns the checkpoint's next state.
+    fn write_checkpoint(&self, generation: u64) -> CheckpointState {
         let frozen = self.read_overlay().frozen.clone();
         let writes =
             frozen.iter().map(|((table, key), value)| Write { table: *table, key: key.clone(), value: value.clone() });
+
         match self.tree.apply(&writes.collect::<Vec<_>>(), Some(generation)) {
             Ok(()) => {
                 self.overlay.write().unwrap_or_else(PoisonError::into_inner).frozen = Arc::default();
-                State::Idle
+                CheckpointState::Idle
             }
-            Err(StorageError::Full) => State::Deferred,
-            Err(_) if self.tree.damage().is_some() => State::Failed,
+            Err(StorageError::Full) => CheckpointState::Deferred,
+            Err(_) if self.tree.damage().is_some() => CheckpointState::Failed,
             Err(error) => {
                 tracing::error!(%error, "checkpoint failed");
                 self.tree.escalate(StorageError::Failed(io::Error::other(error.to_string())));
-                State::Failed
+                CheckpointState::Failed
             }
         }
     }
 }
 
-impl Shared {
-    /// Checkpoints if overdue, or if the journal is still at `place`.
-    fn turn_if_due(&self, place: &mut (u64, u32), is_overdue: bool) {
-        // A commit is running.
-        let Ok(mut journal) = self.journal.try_lock() else { return };
-        let now = journal.place();
-        let is_quiet = std::mem::replace(place, now) == now;
-        if (is_quiet || is_overdue) && self.is_idle() && !self.read_overlay().active.is_empty() {
-            // No checkpoint is running, so this cannot block or fail.
-            let _ = self.turn(&mut journal);
-        }
-    }
-}
-
-impl Overlay {
-    fn add(&mut self, writes: impl IntoIterator<Item = Write>) {
-        for Write { table, key, value } in writes {
-            self.active_bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-            self.active.insert((table, key), value);
-        }
-    }
-
-    fn freeze(&mut self) {
-        self.frozen = Arc::new(std::mem::take(&mut self.active));
-        self.active_bytes = 0;
-    }
-
-    fn range(&self, query: &Query) -> Recent {
-        let start = Bound::Included((query.table, query.start.clone()));
-        let in_range = |key: &Bytes| query.end.is_empty() || key < &query.end;
-        let of = |writes: &Writes| {
-            let range = writes.range((start.clone(), Bound::Unbounded));
-            let range = range.take_while(|((table, key), _)| *table == query.table && in_range(key));
-            range.map(|((_, key), value)| (key.clone(), value.clone())).collect::<Vec<_>>()
-        };
-        let mut found = of(&self.active);
-        let newer = found.len();
-        found.extend(of(&self.frozen));
-        if newer > 0 && newer < found.len() {
-            // The stable sort keeps the newer write first.
-            found.sort_by(|(one, _), (other, _)| one.cmp(other));
-            found.dedup_by(|(later, _), (earlier, _)| later == earlier);
-        }
-        found
-    }
+/// The write that has the engine hide all documents until a peer confirms them, and report each scope that no peer
+/// holds.
+fn doubt_all_documents() -> Write {
+    let until = Bytes::from_static(&[u8::MAX; size_of::<u64>()]);
+    Write { table: Table::Meta, key: LOST_COMMITS_KEY.into(), value: Some(until) }
 }
 
 #[cfg(test)]

@@ -3,6 +3,10 @@
 //! Scrub and salvage must verify page checksums and skip broken pages. redb's reads do neither.
 //!
 //! The layout is private to redb, so `Cargo.toml` pins its version. Compare the layout before raising that version.
+//!
+//! The file's header has two *slots*, each of which holds a commit. A commit leads to *catalogs*, which map names to
+//! tables. Catalogs and tables are B-trees: their *leaves* hold the records, and their *branches* hold the page number
+//! and the checksum of each child.
 
 mod allocator;
 
@@ -49,6 +53,7 @@ pub(super) struct Commit {
     pub(super) system: Tree,
 }
 
+/// The root of a B-tree, and what is needed to parse its pages.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tree {
     root: Option<Reference>,
@@ -59,8 +64,9 @@ pub(super) struct Tree {
 }
 
 /// Consecutive pages, numbered from the start of the file.
-pub(super) type Extent = std::ops::Range<u64>;
+pub(super) type PageRange = std::ops::Range<u64>;
 
+/// Points to a page, and says which checksum it must have.
 #[derive(Clone, Copy, Debug)]
 struct Reference {
     /// redb's page number: order (5 bits), unused (19), region (20), index (20).
@@ -71,7 +77,7 @@ struct Reference {
 /// A leaf, or a page of any kind that does not verify.
 #[derive(Debug)]
 pub(super) struct Leaf {
-    pub(super) extent: Extent,
+    pub(super) extent: PageRange,
     pub(super) is_intact: bool,
     /// If the page is not intact, these may be damaged or stale.
     pub(super) entries: Entries,
@@ -92,17 +98,18 @@ impl<'a> Pages<'a> {
         let flags = header.strip_prefix(MAGIC).and_then(<[u8]>::first).copied().unwrap_or(0);
         let primary = [SLOT_OFFSETS[usize::from(flags & PRIMARY_SLOT)]];
         let offsets = if flags & TWO_PHASE == 0 { &SLOT_OFFSETS[..] } else { &primary };
+
         let mut slots: Vec<_> = offsets.iter().filter_map(|offset| slot(header.get(*offset..)?)).collect();
         slots.sort_by_key(|(transaction, _)| std::cmp::Reverse(*transaction));
         Ok(slots.into_iter().map(|(_, commit)| commit).collect())
     }
 
-    /// `None` if damaged.
+    /// Reads a tree of tables. Returns `None` if it is damaged.
     pub(super) fn catalog(self, tree: Tree) -> Result<Option<Catalog>, StorageError> {
         Ok(self.entries(tree)?.and_then(|entries| catalog(&entries)))
     }
 
-    /// `None` if damaged.
+    /// Reads all records of a tree. Returns `None` if it is damaged.
     pub(super) fn entries(self, tree: Tree) -> Result<Option<Entries>, StorageError> {
         let leaves: Vec<Leaf> = self.leaves(tree, None).collect::<Result<_, _>>()?;
         let is_intact = leaves.iter().all(|leaf| leaf.is_intact);
@@ -121,11 +128,15 @@ impl<'a> Pages<'a> {
                     Ok(page) => page,
                     Err(error) => return Some(Err(error)),
                 };
+
                 let verifies = |end: usize| page.get(..end).is_some_and(|used| XxHash3_128::oneshot(used) == checksum);
-                if let Some((children, _)) = tree.branch(&page, after.as_deref()).filter(|(_, end)| verifies(*end)) {
+                if let Some((children, end)) = tree.branch(&page, after.as_deref())
+                    && verifies(end)
+                {
                     pending.extend(children.into_iter().rev());
                     continue;
                 }
+
                 let bounds = tree.leaf_bounds(&page).unwrap_or_default();
                 let is_intact = bounds.last().is_some_and(|end| verifies(*end));
                 return Some(Ok(Leaf { extent, is_intact, entries: entries(&page, &bounds) }));
@@ -133,21 +144,30 @@ impl<'a> Pages<'a> {
         })
     }
 
+    /// Parses the pages from `first` on as a leaf. It never counts as intact, because only a reference has its
+    /// checksum.
     pub(super) fn unreferenced_leaf(self, first: u64) -> Result<Leaf, StorageError> {
         let mut extent = first..first + 1;
         let mut page = self.read(&extent)?;
         let bounds = Tree::default().leaf_bounds(&page).unwrap_or_default();
-        if let Some(end) = bounds.last().filter(|end| (PAGE_BYTES + 1..=UNREFERENCED_BYTES_MAX).contains(end)) {
+
+        // A large leaf continues on the following pages.
+        if let Some(end) = bounds.last()
+            && (PAGE_BYTES + 1..=UNREFERENCED_BYTES_MAX).contains(end)
+        {
             extent.end = first + end.div_ceil(PAGE_BYTES) as u64;
             page = self.read(&extent)?;
         }
         Ok(Leaf { extent, is_intact: false, entries: entries(&page, &bounds) })
     }
 
-    /// Empty if the file ends too early.
-    fn read(self, extent: &Extent) -> Result<Bytes, StorageError> {
-        let pages = usize::try_from(extent.end - extent.start).ok().filter(|_| extent.end <= self.count);
-        let Some(pages) = pages else { return Ok(Bytes::new()) };
+    /// Reads whole pages. Returns no bytes if the file ends too early.
+    fn read(self, extent: &PageRange) -> Result<Bytes, StorageError> {
+        if extent.end > self.count {
+            return Ok(Bytes::new());
+        }
+        let Ok(pages) = usize::try_from(extent.end - extent.start) else { return Ok(Bytes::new()) };
+
         let mut bytes = vec![0; pages * PAGE_BYTES];
         self.file.read(extent.start * PAGE_BYTES as u64, &mut bytes).map_err(StorageError::Failed)?;
         Ok(bytes.into())
@@ -167,12 +187,14 @@ impl Tree {
     /// `kind (2) | keys (2) | unused (4) | checksums (16 each) | page numbers (8 each) | ends of keys (4 each) | keys`
     fn branch(&self, page: &[u8], after: Option<&[u8]>) -> Option<(Vec<Reference>, usize)> {
         let keys = entry_count(page, BRANCH)?;
-        let (numbers, ends) = (8 + 16 * (keys + 1), 8 + 24 * (keys + 1));
-        let mut bounds = vec![ends + ends_bytes(keys, self.key_bytes)];
-        push_ends(page, ends, keys, self.key_bytes, &mut bounds)?;
+        let numbers_offset = 8 + 16 * (keys + 1);
+        let ends_offset = numbers_offset + 8 * (keys + 1);
+        let mut bounds = vec![ends_offset + ends_bytes(keys, self.key_bytes)];
+        push_ends(page, ends_offset, keys, self.key_bytes, &mut bounds)?;
+
         // A child has no key above the key that follows it.
         let passed = bounds.windows(2).take_while(|key| after.is_some() && page.get(key[0]..key[1]) <= after).count();
-        let children = (passed..=keys).map(|child| Reference::read(page, numbers + 8 * child, 8 + 16 * child));
+        let children = (passed..=keys).map(|child| Reference::read(page, numbers_offset + 8 * child, 8 + 16 * child));
         Some((children.collect::<Option<_>>()?, *bounds.last()?))
     }
 
@@ -190,34 +212,53 @@ impl Tree {
 }
 
 impl Reference {
-    fn read(bytes: &[u8], number: usize, checksum: usize) -> Option<Self> {
-        let (number, checksum) = (field(bytes, number)?, field(bytes, checksum)?);
-        Some(Self { number: u64::from_le_bytes(number), checksum: u128::from_le_bytes(checksum) })
+    fn read(bytes: &[u8], number_offset: usize, checksum_offset: usize) -> Option<Self> {
+        let number = u64::from_le_bytes(field(bytes, number_offset)?);
+        let checksum = u128::from_le_bytes(field(bytes, checksum_offset)?);
+        Some(Self { number, checksum })
     }
 }
 
 /// Decodes table definitions: `kind (1) | records (8) | flag (1) | root (32) | flag (1) | key size (4) | flag (1) |
 /// value size (4) | ...`.
 pub(super) fn catalog(entries: &Entries) -> Option<Catalog> {
-    let table = |(name, definition): &(Bytes, Bytes)| {
-        let size = |flag: usize| length(definition, flag + 1).filter(|_| definition[flag] != 0);
-        let tree = Tree { key_bytes: size(42), value_bytes: size(47), ..Tree::read(definition, 9, 10)? };
-        Some((str::from_utf8(name).ok()?.to_owned(), tree))
-    };
-    entries.iter().map(table).collect()
+    let mut tables = Catalog::new();
+    for (name, definition) in entries {
+        let tree = Tree {
+            key_bytes: optional_length(definition, 42),
+            value_bytes: optional_length(definition, 47),
+            ..Tree::read(definition, 9, 10)?
+        };
+        tables.insert(str::from_utf8(name).ok()?.to_owned(), tree);
+    }
+    Some(tables)
+}
+
+/// Reads `flag (1) | length (4)` at `offset`. Returns `None` unless the flag is set.
+fn optional_length(bytes: &[u8], offset: usize) -> Option<usize> {
+    if *bytes.get(offset)? == 0 { None } else { length(bytes, offset + 1) }
 }
 
 /// A commit slot that verifies, with its transaction number: `version (1) | two flags (2) | unused (5) | user root (32) |
 /// system root (32) | unused (32) | transaction (8) | checksum (16)`.
 fn slot(bytes: &[u8]) -> Option<(u64, Commit)> {
-    (field(bytes, SLOT_BYTES)? == XxHash3_128::oneshot(bytes.get(..SLOT_BYTES)?).to_le_bytes()).then_some(())?;
+    let checksum = u128::from_le_bytes(field(bytes, SLOT_BYTES)?);
+    if checksum != XxHash3_128::oneshot(bytes.get(..SLOT_BYTES)?) {
+        return None;
+    }
+
     let commit = Commit { user: Tree::read(bytes, 1, 8)?, system: Tree::read(bytes, 2, 40)? };
     Some((u64::from_le_bytes(field(bytes, 104)?), commit))
 }
 
-fn extent(number: u64) -> Extent {
-    let (order, region) = (number >> 59, number / REGION_PAGES % REGION_PAGES);
-    let first = 1 + region * REGION_PAGES + ((number % REGION_PAGES) << order) % REGION_PAGES;
+/// The pages that one of redb's page numbers stands for: a block of 2^order pages within a region.
+fn extent(number: u64) -> PageRange {
+    let order = number >> 59;
+    let region = number / REGION_PAGES % REGION_PAGES;
+    let page_in_region = ((number % REGION_PAGES) << order) % REGION_PAGES;
+
+    // The file's header takes page 0.
+    let first = 1 + region * REGION_PAGES + page_in_region;
     first..first + (1 << order)
 }
 
@@ -228,16 +269,18 @@ fn entries(page: &Bytes, bounds: &[usize]) -> Entries {
     (0..count).map(|at| (part(at), part(count + at))).collect()
 }
 
+/// The number of keys in a page, or `None` if the page is not of this kind.
 fn entry_count(page: &[u8], kind: u8) -> Option<usize> {
     let [found, _, count @ ..] = field::<4>(page, 0)?;
     (found == kind).then_some(u16::from_le_bytes(count).into())
 }
 
-/// Items of a fixed size have no list of ends.
+/// The size of the list that says where `count` items end. Items of a fixed size have no list.
 fn ends_bytes(count: usize, fixed: Option<usize>) -> usize {
     if fixed.is_some() { 0 } else { 4 * count }
 }
 
+/// Appends where each of `count` items ends, from their fixed size or from the list at offset `list`.
 fn push_ends(page: &[u8], list: usize, count: usize, fixed: Option<usize>, bounds: &mut Vec<usize>) -> Option<()> {
     for at in 0..count {
         bounds.push(match fixed {
@@ -248,6 +291,7 @@ fn push_ends(page: &[u8], list: usize, count: usize, fixed: Option<usize>, bound
     Some(())
 }
 
+/// Reads a little-endian number of four bytes.
 fn length(bytes: &[u8], offset: usize) -> Option<usize> {
     usize::try_from(u32::from_le_bytes(field(bytes, offset)?)).ok()
 }

@@ -18,23 +18,25 @@ use bytes::Bytes;
 use knot_engine::storage::{Query, Table, Write};
 use redb::{Builder, Database, ReadTransaction, ReadableDatabase, StorageBackend};
 
-use super::backend::{CACHE_BYTES, DataFile, Fault, StepsPause, Watched, plain, redb_panicked};
+use super::backend::{CACHE_BYTES, DataFile, Fault, StepsPause, WatchedFile, from_redb_error, redb_panicked};
 use super::files::TreeFiles;
 use super::merge::{Merge, Recent};
 use super::salvage::{inspect, salvage};
-use super::scrub::{Pass, Progress};
+use super::scrub::{Progress, ScrubPass};
 use super::tables::{DamagedRows, FORMAT_CHECKED, FORMAT_PLAIN, FileState, Layout, Update, read_format};
 use super::verify::{Scratch, verify};
 use crate::quiet;
-use crate::storage::error::{StorageError, copy};
+use crate::storage::error::{StorageError, clone_error};
 use crate::storage::folder::Folder;
 use crate::storage::names::FILE_NAME;
 use crate::storage::store::{Scan, Storage};
 
-/// Upgraded to format 2 on open.
+/// A file of this format is upgraded to format 2 when it is opened.
 const FORMAT_OLDEST: u32 = 1;
 
+/// How often one operation may try to reopen or use the database.
 const ATTEMPTS_MAX: usize = 4;
+/// The limit on open snapshots.
 const PINS_MAX: usize = 4;
 /// More unreported damaged rows are fatal.
 const DAMAGED_ROWS_MAX: usize = 4_096;
@@ -44,11 +46,11 @@ const DAMAGED_ROWS_MAX: usize = 4_096;
 /// [`JournaledStorage`]: crate::storage::JournaledStorage
 #[derive(Debug)]
 pub struct RedbStorage {
-    backend: Watched,
+    backend: WatchedFile,
     layout: Layout,
-    /// Every commit takes this lock first.
-    pass: Mutex<Option<Pass>>,
-    /// Raised only under the lock of `pass`.
+    /// The running scrub. Every commit takes this lock first, so none runs during a step of the scrub.
+    pass: Mutex<Option<ScrubPass>>,
+    /// The number of open snapshots. It is raised only under the lock of `pass`.
     pins: AtomicUsize,
     damaged_rows: Mutex<BTreeSet<(Table, Bytes)>>,
     /// `None` when closed or awaiting a reopen.
@@ -57,16 +59,20 @@ pub struct RedbStorage {
     damage: OnceLock<String>,
     full: AtomicBool,
     closed: OnceLock<()>,
+    /// The last run did not close the file.
     unclean: bool,
     /// Progress of the rewrite after an unclean shutdown.
     rewriting: Mutex<Option<u64>>,
+    /// The file's format had a journal before this start.
     had_journal: bool,
+    /// `None` on a custom backend.
     files: Option<TreeFiles>,
 }
 
 #[derive(Debug)]
 struct Opened {
     database: Database,
+    /// The disk was full, so the database runs on a [`Scratch`].
     is_read_only: bool,
 }
 
@@ -76,22 +82,28 @@ impl RedbStorage {
     /// # Errors
     /// If the folder is locked, the disk fails, or the data is incomplete, damaged or too new.
     pub fn open(data_dir: &Path) -> Result<Self, StorageError> {
-        Self::open_in(&TreeFiles::of(Arc::new(Folder::claim(data_dir)?)))
+        Self::open_in(&TreeFiles::new(Arc::new(Folder::claim(data_dir)?)))
     }
 
+    /// Opens the folder's data file. If it is damaged, a copy of its intact records replaces it.
     pub(super) fn open_in(files: &TreeFiles) -> Result<Self, StorageError> {
-        let (_pause, (file, existed)) = (files.steps.pause(), files.data_file()?);
+        let _pause = files.steps.pause();
+        let (file, existed) = files.data_file()?;
         let unclean = existed && !files.folder.was_clean();
         let file = Arc::new(DataFile::new(file, files.steps.clone()));
         match Self::start(file.clone(), unclean, Some(files.clone())) {
             Err(StorageError::Corrupt(why)) => tracing::warn!("{FILE_NAME} is damaged ({why}): salvaging its records"),
             opened => return opened,
         }
-        salvage(&*file, files.new_file()?, unclean && !files.folder.accepts_loss())
-            .inspect_err(|_| files.remove_new_file())?;
+
+        let new_file = files.new_file()?;
+        let needs_journal = unclean && !files.folder.accepts_loss();
+        salvage(&*file, new_file, needs_journal).inspect_err(|_| files.remove_new_file())?;
         files.folder.keep_damaged(&files.folder.path().join(FILE_NAME));
         files.install_new_file()?;
-        Self::start(Arc::new(DataFile::new(files.data_file()?.0, files.steps.clone())), unclean, Some(files.clone()))
+
+        let (salvaged, _) = files.data_file()?;
+        Self::start(Arc::new(DataFile::new(salvaged, files.steps.clone())), unclean, Some(files.clone()))
     }
 
     /// Opens the store on a custom backend.
@@ -103,7 +115,7 @@ impl RedbStorage {
     }
 
     fn start(backend: Arc<dyn StorageBackend>, unclean: bool, files: Option<TreeFiles>) -> Result<Self, StorageError> {
-        let backend = Watched::new(backend);
+        let backend = WatchedFile::new(backend);
         inspect(&backend)?;
         if unclean {
             tracing::info!("the last run did not end cleanly: rewriting the data file");
@@ -112,6 +124,7 @@ impl RedbStorage {
             verify(&backend)?;
             tracing::debug!(took = ?begun.elapsed(), "verified the data file");
         }
+
         let mut store = Self {
             backend,
             layout: Layout::Checked,
@@ -128,20 +141,22 @@ impl RedbStorage {
             had_journal: false,
             files,
         };
+
         let (opened, format) = store.open_or_read()?;
         store.had_journal = format >= Some(FORMAT_PLAIN);
-        store.layout = store.backend().run(|| Layout::of(&opened.database))?;
+        store.layout = store.backend().run(|| Layout::from_database(&opened.database))?;
         store.database = RwLock::new(Some(opened));
         Ok(store)
     }
 
-    /// Falls back to read-only on a full disk. Also returns the format found.
+    /// Opens the database, read-only if the disk is full. Also returns the format found.
     fn open_or_read(&self) -> Result<(Opened, Option<u32>), StorageError> {
         match self.open_to_write() {
             Ok((database, format)) => return Ok((Opened { database, is_read_only: false }, format)),
             Err(StorageError::Full) => {}
             Err(error) => return Err(error),
         }
+
         let length = self.backend().len().map_err(StorageError::Failed)?;
         if length == 0 {
             return Err(StorageError::Full);
@@ -149,8 +164,10 @@ impl RedbStorage {
         let (database, format) = open_database(Scratch::over(&self.backend(), length), &self.backend())?;
         if format < Some(FORMAT_PLAIN) {
             // The format upgrade would not be durable.
-            return shut(Some(database)).and(Err(StorageError::Full));
+            shut(Some(database))?;
+            return Err(StorageError::Full);
         }
+
         if !self.full.swap(true, Ordering::AcqRel) {
             tracing::warn!(
                 "no room on disk: the data is open for reading, and writes are refused until space is freed"
@@ -160,7 +177,7 @@ impl RedbStorage {
     }
 
     fn open_to_write(&self) -> Result<(Database, Option<u32>), StorageError> {
-        let mut rewriting = self.rewriting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rewriting = lock(&self.rewriting);
         if let Some(offset) = &mut *rewriting {
             // Make cached pages durable before redb relies on them.
             self.backend().rewrite(offset)?;
@@ -169,13 +186,14 @@ impl RedbStorage {
             *rewriting = None;
         }
         drop(rewriting);
+
         if let Some(files) = &self.files {
-            files.folder.begin().map_err(StorageError::Failed)?;
+            files.folder.mark_unclean().map_err(StorageError::Failed)?;
         }
         open_database(self.backend(), &self.backend())
     }
 
-    /// For a caller that holds the journal's lock.
+    /// Pauses the small syncs. The caller holds the journal's lock, so no sync of the journal can be waiting.
     pub(super) fn pause_sync_steps(&self) -> Option<StepsPause> {
         self.files.as_ref().map(|files| files.steps.pause())
     }
@@ -187,29 +205,30 @@ impl RedbStorage {
     /// Finishes a rewrite deferred by a full disk. Until then the journal must not be overwritten. It may hold the only
     /// durable copy of some writes.
     pub(super) fn make_writable(&self) -> Result<(), StorageError> {
-        if self.rewriting.lock().unwrap_or_else(PoisonError::into_inner).is_none() {
+        if lock(&self.rewriting).is_none() {
             return Ok(());
         }
         if !self.has_space() {
             return Err(StorageError::Full);
         }
-        self.with(Access::Write, |_| Ok(()))
+        self.with_database(Access::Write, |_| Ok(()))
     }
 
-    pub(super) fn journal_file(&self, files: &TreeFiles) -> Result<Watched, StorageError> {
-        let file = files.journal_file(self.unclean && self.had_journal && files.folder.has_key())?;
-        Ok(Watched::new(Arc::new(DataFile::new(file, files.steps.clone()))))
+    pub(super) fn journal_file(&self, files: &TreeFiles) -> Result<WatchedFile, StorageError> {
+        let may_hold_writes = self.unclean && self.had_journal && files.folder.has_key();
+        let file = files.journal_file(may_hold_writes)?;
+        Ok(WatchedFile::new(Arc::new(DataFile::new(file, files.steps.clone()))))
     }
 
     pub(super) fn state(&self) -> Result<FileState, StorageError> {
-        self.with(Access::Read, |database| FileState::read(database, self.layout()))
+        self.with_database(Access::Read, |database| FileState::read(database, self.layout()))
     }
 
     pub(super) fn layout(&self) -> Layout {
         self.layout
     }
 
-    fn backend(&self) -> Watched {
+    fn backend(&self) -> WatchedFile {
         self.backend.clone()
     }
 
@@ -217,18 +236,21 @@ impl RedbStorage {
     pub(super) fn apply(&self, writes: &[Write], generation: Option<u64>) -> Result<(), StorageError> {
         let _pass = lock(&self.pass);
         self.update(|update| {
-            update.state.applied = generation.unwrap_or(update.state.applied);
+            if let Some(generation) = generation {
+                update.state.applied = generation;
+            }
             update.write(writes)
         })
     }
 
-    /// The caller holds the lock of `pass`.
+    /// Runs `work` in a write transaction, and commits it. The caller holds the lock of `pass`.
     fn update(&self, work: impl Fn(&mut Update) -> Result<(), redb::Error>) -> Result<(), StorageError> {
         self.check()?;
         if !self.has_space() {
             return Err(StorageError::Full);
         }
-        let removed = self.with(Access::Write, |database| {
+
+        let removed = self.with_database(Access::Write, |database| {
             let mut update = Update::begin(database, self.layout())?;
             work(&mut update)?;
             update.commit()
@@ -243,14 +265,16 @@ impl RedbStorage {
         query: &Query,
         begin: impl Fn(&Database) -> Result<(ReadTransaction, Recent), redb::Error>,
     ) -> Result<Scan, StorageError> {
-        self.with(Access::Read, |database| {
+        self.with_database(Access::Read, |database| {
             let (snapshot, recent) = begin(database)?;
             let mut merge = Merge::new(recent, query.bytes_max);
-            self.report(self.layout().scan(&snapshot, query, |key, value| merge.push_stored(key, value))?);
+            let damaged = self.layout().scan(&snapshot, query, |key, value| merge.push_stored(key, value))?;
+            self.report(damaged);
             Ok(merge.finish())
         })
     }
 
+    /// Keeps the snapshot that `begin` takes open, and passes on what else it returns.
     pub(super) fn pin<T>(
         self: &Arc<Self>,
         begin: impl Fn(&Database) -> Result<(ReadTransaction, T), redb::Error>,
@@ -259,35 +283,39 @@ impl RedbStorage {
         if self.pins.load(Ordering::Acquire) >= PINS_MAX {
             return Err(StorageError::TooManySnapshots);
         }
-        let (transaction, taken) = self.with(Access::Read, begin)?;
+
+        let (transaction, taken) = self.with_database(Access::Read, begin)?;
         self.pins.fetch_add(1, Ordering::AcqRel);
         Ok((Pinned { transaction, store: self.clone() }, taken))
     }
 
+    /// Queues damaged rows for the engine.
     fn report(&self, rows: DamagedRows) {
         let mut damaged = lock(&self.damaged_rows);
         if damaged.len() + rows.len() > DAMAGED_ROWS_MAX {
-            self.damaged(StorageError::Corrupt(format!("more than {DAMAGED_ROWS_MAX} records do not verify")));
+            self.note_damage(StorageError::Corrupt(format!("more than {DAMAGED_ROWS_MAX} records do not verify")));
         } else {
             damaged.extend(rows);
         }
     }
 
     pub(super) fn begin_scrub(&self) {
-        *lock(&self.pass) = Some(Pass::default());
+        *lock(&self.pass) = Some(ScrubPass::default());
     }
 
-    /// Returns whether the scrub goes on.
+    /// Runs one step of the scrub, and repairs what it finds. Returns whether the scrub goes on.
     pub(super) fn advance_scrub(&self) -> Result<bool, StorageError> {
         let mut slot = lock(&self.pass);
         let Some(pass) = &mut *slot else { return Ok(false) };
+
         // Reopening writes to the file, and a database in memory differs from it.
         let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
         if database.as_ref().is_none_or(|opened| opened.is_read_only) {
             return Err(StorageError::Full);
         }
-        let progress = pass.step(&self.backend(), self.layout()).map_err(|error| self.damaged(error))?;
+        let progress = pass.step(&self.backend(), self.layout()).map_err(|error| self.note_damage(error))?;
         drop(database);
+
         match progress {
             Progress::More => {}
             Progress::Damaged(table, keys) => {
@@ -319,12 +347,13 @@ impl RedbStorage {
         !has_panicked
     }
 
+    /// Fails if the store is damaged, has failed or is closed.
     pub(super) fn check(&self) -> Result<(), StorageError> {
         if let Some(damage) = self.damage() {
             return Err(damage);
         }
         if let Some(error) = self.failed.get() {
-            return Err(StorageError::Failed(copy(error)));
+            return Err(StorageError::Failed(clone_error(error)));
         }
         match self.closed.get() {
             Some(()) => Err(StorageError::Closed),
@@ -332,8 +361,13 @@ impl RedbStorage {
         }
     }
 
-    /// Reopens the database if needed. `work` may be retried, since one fault fails all running transactions.
-    fn with<T>(&self, access: Access, work: impl Fn(&Database) -> Result<T, redb::Error>) -> Result<T, StorageError> {
+    /// Runs `work` on the database, which it reopens if needed. `work` may be retried, since one fault fails all
+    /// running transactions.
+    fn with_database<T>(
+        &self,
+        access: Access,
+        work: impl Fn(&Database) -> Result<T, redb::Error>,
+    ) -> Result<T, StorageError> {
         let mut is_reopened = false;
         for _ in 0..ATTEMPTS_MAX {
             self.check()?;
@@ -344,6 +378,8 @@ impl RedbStorage {
                 is_reopened = true;
                 continue;
             };
+
+            // The disk may have room by now, so try once to open the real file.
             if open.is_read_only && access == Access::Write {
                 drop(database);
                 if is_reopened {
@@ -352,23 +388,18 @@ impl RedbStorage {
                 self.shut_database()?;
                 continue;
             }
+
             let error = match quiet::catch(|| work(&open.database)) {
                 Some(Ok(done)) => return Ok(done),
                 Some(Err(error)) => error,
-                None => return Err(self.damaged(redb_panicked())),
+                None => return Err(self.note_damage(redb_panicked())),
             };
-            // Leave the fault for concurrent callers. Reopening clears it.
-            let bystander = matches!(error, redb::Error::PreviousIo);
-            let is_full = match &*self.backend().fault() {
-                Some(Fault::Failed(error)) => return Err(self.fail(copy(error))),
-                fault => fault.is_some(),
-            };
-            if !is_full && !bystander {
-                return Err(self.damaged(plain(error)));
-            }
+            let cause = self.recoverable_cause(error)?;
+
+            // redb must be reopened after any I/O error.
             drop(database);
             self.shut_database()?;
-            if !bystander {
+            if cause == RecoverableCause::DiskFull {
                 self.full.store(true, Ordering::Release);
                 return Err(StorageError::Full);
             }
@@ -376,18 +407,37 @@ impl RedbStorage {
         Err(StorageError::Full)
     }
 
-    /// Holds the lock throughout, since closing may write and truncate.
+    /// Finds out why a transaction has failed. A failed disk or damage ends the store, and is returned as the error.
+    fn recoverable_cause(&self, error: redb::Error) -> Result<RecoverableCause, StorageError> {
+        // Leave the fault for concurrent callers. Reopening clears it.
+        let is_full = match &*self.backend().fault() {
+            Some(Fault::Failed(error)) => return Err(self.fail(clone_error(error))),
+            Some(Fault::Full) => true,
+            None => false,
+        };
+
+        if matches!(error, redb::Error::PreviousIo) {
+            Ok(RecoverableCause::EarlierFault)
+        } else if is_full {
+            Ok(RecoverableCause::DiskFull)
+        } else {
+            Err(self.note_damage(from_redb_error(error)))
+        }
+    }
+
+    /// Closes the database until its next use. It holds the lock throughout, since closing may write and truncate.
     fn shut_database(&self) -> Result<(), StorageError> {
         let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
         shut(database.take().map(|opened| opened.database))
     }
 
     fn fail(&self, error: io::Error) -> StorageError {
-        self.failed.get_or_init(|| copy(&error));
+        self.failed.get_or_init(|| clone_error(&error));
         StorageError::Failed(error)
     }
 
-    fn damaged(&self, error: StorageError) -> StorageError {
+    /// Ends the store and stops all writes to its file, if `error` reports damage. Returns `error`.
+    fn note_damage(&self, error: StorageError) -> StorageError {
         if let StorageError::Corrupt(why) = &error {
             self.damage.get_or_init(|| why.clone());
             self.backend().freeze();
@@ -398,23 +448,24 @@ impl RedbStorage {
     fn reopen(&self) -> Result<(), StorageError> {
         let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
         self.check()?;
-        if database.is_none() {
-            if let Some(Fault::Failed(error)) = self.backend().take_fault() {
-                return Err(self.fail(error));
-            }
-            match self.open_or_read() {
-                Ok((opened, _)) => *database = Some(opened),
-                Err(StorageError::Failed(error)) => return Err(self.fail(error)),
-                Err(error) => return Err(error),
-            }
+        if database.is_some() {
+            return Ok(());
         }
+
+        if let Some(Fault::Failed(error)) = self.backend().take_fault() {
+            return Err(self.fail(error));
+        }
+        let (opened, _) = self.open_or_read().map_err(|error| self.escalate(error))?;
+        *database = Some(opened);
         Ok(())
     }
 
+    /// Whether a write is worth trying. After a full disk, it probes for room first.
     fn has_space(&self) -> bool {
         if !self.full.load(Ordering::Acquire) {
             return true;
         }
+
         let space = self.files.as_ref().is_none_or(|files| files.folder.has_space());
         self.full.store(!space, Ordering::Release);
         space
@@ -437,18 +488,20 @@ impl Storage for RedbStorage {
         if let Some(Fault::Failed(error)) = self.backend().take_fault() {
             return Err(self.fail(error));
         }
-        let shut = shut(database.take().map(|opened| opened.database));
+
+        let closed = shut(database.take().map(|opened| opened.database));
         drop(database);
-        shut?;
-        let is_rewritten = self.rewriting.lock().unwrap_or_else(PoisonError::into_inner).is_none();
-        match (self.backend().take_fault(), &self.files) {
-            (Some(Fault::Full), _) => Err(StorageError::Full),
-            (Some(Fault::Failed(error)), _) => Err(StorageError::Failed(error)),
-            (None, Some(files)) if is_rewritten => files.folder.end().map_err(StorageError::Failed),
+        closed?;
+
+        // The shutdown is clean only if no rewrite is left over from an unclean one.
+        let is_rewritten = lock(&self.rewriting).is_none();
+        self.backend().check_fault()?;
+        match &self.files {
+            Some(files) if is_rewritten => files.folder.mark_clean().map_err(StorageError::Failed),
             // The folder stays marked unclean.
-            (None, Some(_)) => Ok(()),
-            (None, None) if is_rewritten => Ok(()),
-            (None, None) => Err(StorageError::Full),
+            Some(_) => Ok(()),
+            None if is_rewritten => Ok(()),
+            None => Err(StorageError::Full),
         }
     }
 
@@ -473,7 +526,7 @@ impl Storage for RedbStorage {
     }
 }
 
-/// A long read.
+/// A read transaction that stays open for a snapshot. It counts towards [`PINS_MAX`].
 #[derive(Debug)]
 pub(super) struct Pinned {
     transaction: ReadTransaction,
@@ -486,7 +539,9 @@ impl Pinned {
         let mut merge = Merge::new(recent, query.bytes_max);
         let scan = || self.store.layout().scan(&self.transaction, query, |key, value| merge.push_stored(key, value));
         let scanned = quiet::catch(scan).ok_or_else(redb_panicked)?;
-        self.store.report(scanned.map_err(|error| StorageError::Failed(io::Error::other(error.to_string())))?);
+        let damaged = scanned.map_err(|error| StorageError::Failed(io::Error::other(error.to_string())))?;
+
+        self.store.report(damaged);
         Ok(merge.finish())
     }
 }
@@ -511,12 +566,20 @@ enum Access {
     Write,
 }
 
+/// Why a transaction has failed, if the store can go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RecoverableCause {
+    DiskFull,
+    /// redb has refused it because of an earlier I/O error, so it is worth a retry.
+    EarlierFault,
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Creates missing tables and returns the format found. `watched` underlies `backend`.
-fn open_database(backend: impl StorageBackend, watched: &Watched) -> Result<(Database, Option<u32>), StorageError> {
+fn open_database(backend: impl StorageBackend, watched: &WatchedFile) -> Result<(Database, Option<u32>), StorageError> {
     let (database, found) = watched.run(|| {
         let database = Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(backend)?;
         let found = read_format(&database)?;
@@ -527,12 +590,17 @@ fn open_database(backend: impl StorageBackend, watched: &Watched) -> Result<(Dat
         }
         Ok((database, found))
     })?;
+
     match found {
         None | Some(FORMAT_OLDEST..=FORMAT_CHECKED) => Ok((database, found)),
-        Some(found) => shut(Some(database)).and(Err(StorageError::Version { found, known: FORMAT_CHECKED })),
+        Some(found) => {
+            shut(Some(database))?;
+            Err(StorageError::Version { found, known: FORMAT_CHECKED })
+        }
     }
 }
 
+/// Closes a database, and reports a panic of redb as damage.
 fn shut(database: Option<Database>) -> Result<(), StorageError> {
     quiet::catch(|| drop(database)).ok_or_else(redb_panicked)
 }

@@ -16,7 +16,9 @@ use redb::StorageBackend;
 use super::checksum::Section;
 use super::new_file::NewFile;
 use super::pages::{self, Catalog, Commit, Entries, Leaf, Pages, pages_in_use};
-use super::tables::{FORMAT_CHECKED, FORMAT_NAME, FileState, JOURNAL_TABLE_NAME, Layout, STATE_KEY};
+use super::tables::{
+    FORMAT_CHECKED, FORMAT_NAME, FileState, JOURNAL_APPLIED, JOURNAL_KEY, JOURNAL_TABLE_NAME, Layout, STATE_KEY,
+};
 use crate::storage::error::StorageError;
 use crate::storage::names::FILE_NAME;
 use crate::storage::store::{Place, salvaged_mark};
@@ -25,8 +27,10 @@ use crate::storage::store::{Place, salvaged_mark};
 pub(super) fn inspect(file: &dyn StorageBackend) -> Result<(), StorageError> {
     let pages = Pages::new(file)?;
     match current_commit(pages)? {
-        Some((_, 0)) => Ok(()),
-        Some((_, damaged)) => Err(StorageError::Corrupt(format!("checksums fail in {damaged} of its pages"))),
+        Some(VerifiedCommit { damaged_pages: 0, .. }) => Ok(()),
+        Some(VerifiedCommit { damaged_pages, .. }) => {
+            Err(StorageError::Corrupt(format!("checksums fail in {damaged_pages} of its pages")))
+        }
         None if pages.count() == 0 => Ok(()),
         None => Err(StorageError::Corrupt("its header does not verify".to_owned())),
     }
@@ -57,66 +61,96 @@ pub fn salvage(
 ) -> Result<(), StorageError> {
     let pages = Pages::new(damaged)?;
     let (tables, mut unvisited) = match current_commit(pages)? {
-        Some((commit, _)) => (pages.catalog(commit.user)?, pages_in_use(pages, commit)?),
+        Some(VerifiedCommit { commit, .. }) => (pages.catalog(commit.user)?, pages_in_use(pages, commit)?),
         None => (search_catalog(pages)?, BTreeSet::new()),
     };
     let layout = tables.as_ref().map_or(Layout::Checked, layout_of);
     let tables = tables.unwrap_or_default();
+
     let target = NewFile::create(empty, Layout::Checked)?;
     let mut copy =
         Salvage { target, layout, state: read_state(pages, &tables)?, kept: BTreeMap::new(), ends: LogEnds::default() };
-    for section in Section::ALL {
-        for leaf in pages.leaves(tables.get(section.name()).copied().unwrap_or_default(), None) {
-            let leaf = leaf?;
-            for page in leaf.extent.clone() {
-                unvisited.remove(&page);
-            }
-            if leaf.is_intact || (layout == Layout::Checked && is_damaged_in_place(section, &leaf)) {
-                copy.keep(section, &leaf.entries)?;
-            } else {
-                copy.ends.on_gap(section);
-            }
-        }
-    }
+    copy.keep_referenced(pages, &tables, &mut unvisited)?;
     if layout == Layout::Checked {
         copy.keep_unreferenced(pages, unvisited)?;
     }
+
     if copy.state.is_none() && (needs_journal || copy.kept.is_empty()) {
         return Err(StorageError::Corrupt(format!("no record of {FILE_NAME} is known to be current")));
     }
     copy.finish(&tables)
 }
 
+/// The copy that a salvage is writing.
 struct Salvage {
     target: NewFile,
-    /// Of the damaged file.
+    /// The layout of the damaged file.
     layout: Layout,
     state: Option<FileState>,
+    /// How many records of each table were copied.
     kept: BTreeMap<Section, u64>,
     ends: LogEnds,
 }
 
 impl Salvage {
-    fn keep(&mut self, section: Section, entries: &Entries) -> Result<(), StorageError> {
-        for (key, stored) in entries {
-            if let Section::Rows(table) = section {
-                let mut rows = Vec::new();
-                if self.layout.unpack(table, (key, stored), &mut rows).is_ok() {
-                    *self.kept.entry(section).or_default() += 1;
-                    rows.iter().for_each(|(key, _)| self.ends.on_row(table, key));
-                    self.target.insert(table, rows)?;
+    /// Copies the leaves that the tables lead to, and removes their pages from `unvisited`.
+    fn keep_referenced(
+        &mut self,
+        pages: Pages<'_>,
+        tables: &Catalog,
+        unvisited: &mut BTreeSet<u64>,
+    ) -> Result<(), StorageError> {
+        for section in Section::ALL {
+            let tree = tables.get(section.name()).copied().unwrap_or_default();
+            for leaf in pages.leaves(tree, None) {
+                let leaf = leaf?;
+                for page in leaf.extent.clone() {
+                    unvisited.remove(&page);
+                }
+
+                let is_current =
+                    leaf.is_intact || (self.layout == Layout::Checked && is_damaged_in_place(section, &leaf));
+                if is_current {
+                    self.keep(section, &leaf.entries)?;
                 } else {
                     self.ends.on_gap(section);
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies the intact records of a leaf that is known to be current.
+    fn keep(&mut self, section: Section, entries: &Entries) -> Result<(), StorageError> {
+        for (key, stored) in entries {
+            if let Section::Rows(table) = section {
+                self.keep_rows(table, key, stored)?;
             } else if let Ok(value) = section.verify(key, stored) {
                 if key == STATE_KEY {
                     self.state = FileState::decode(value);
                 } else {
+                    // A spare restores its row.
                     self.target.insert(Table::Meta, vec![(key.clone(), Bytes::copy_from_slice(value))])?;
                 }
             }
         }
         Ok(())
+    }
+
+    /// Copies the rows of one record, or notes a gap if it is damaged.
+    fn keep_rows(&mut self, table: Table, key: &[u8], stored: &[u8]) -> Result<(), StorageError> {
+        let section = Section::Rows(table);
+        let mut rows = Vec::new();
+        if self.layout.unpack(table, key, stored, &mut rows).is_err() {
+            self.ends.on_gap(section);
+            return Ok(());
+        }
+
+        *self.kept.entry(section).or_default() += 1;
+        for (row_key, _) in &rows {
+            self.ends.on_row(table, row_key);
+        }
+        self.target.insert(table, rows)
     }
 
     /// Copies the leaves among pages that are in use. The checksums of a leaf's records identify its table.
@@ -126,6 +160,7 @@ impl Salvage {
             let owns = |section: &Section| entries.iter().any(|(key, stored)| section.verify(key, stored).is_ok());
             let Some(section) = Section::ALL.into_iter().find(owns) else { continue };
             self.keep(section, &entries)?;
+
             // The rest of a large leaf is a user's value, which must not be read as a leaf.
             if entries.last().is_some_and(|(key, stored)| section.verify(key, stored).is_ok()) {
                 unvisited = unvisited.split_off(&extent.end);
@@ -134,6 +169,7 @@ impl Salvage {
         Ok(())
     }
 
+    /// Logs the losses, marks the copy as salvaged, and closes it.
     fn finish(mut self, tables: &Catalog) -> Result<(), StorageError> {
         for section in Table::ALL.map(Section::Rows) {
             let kept = self.kept.get(&section).copied().unwrap_or(0);
@@ -143,6 +179,7 @@ impl Salvage {
         if self.state.is_none() {
             tracing::warn!("the journal's key is lost: unless the last stop was clean, the latest writes are lost too");
         }
+
         self.target.insert(Table::Changes, self.ends.doubtful_changes())?;
         self.target.write(salvaged_mark(true))?;
         self.target.finish(self.state).map(drop)
@@ -153,7 +190,9 @@ impl Salvage {
 /// would pass for a complete, older version.
 #[derive(Default)]
 struct LogEnds {
+    /// The documents whose record was kept.
     records: BTreeSet<Place>,
+    /// The document and the number of the change that was kept last.
     last_change: Option<(Place, u32)>,
     /// The last kept change of each document that a gap in the table follows.
     before_gaps: BTreeMap<Place, u32>,
@@ -164,23 +203,32 @@ impl LogEnds {
         let Some((place, order)) = key.split_first_chunk() else { return };
         if table == Table::Documents {
             self.records.insert(*place);
-        } else if let (Table::Changes, Ok(order)) = (table, order.try_into().map(u32::from_be_bytes)) {
+        } else if table == Table::Changes
+            && let Ok(order) = order.try_into().map(u32::from_be_bytes)
+        {
             self.last_change = Some((*place, order));
             self.before_gaps.entry(*place).and_modify(|last| *last = order.max(*last));
         }
     }
 
     fn on_gap(&mut self, section: Section) {
-        if let Some((place, order)) = self.last_change.filter(|_| section == Section::Rows(Table::Changes)) {
+        if section == Section::Rows(Table::Changes)
+            && let Some((place, order)) = self.last_change
+        {
             self.before_gaps.entry(place).or_insert(order);
         }
     }
 
     /// An empty row behind each such log, which the engine takes for a damaged change.
     fn doubtful_changes(&self) -> Vec<(Bytes, Bytes)> {
-        let doubtful = self.before_gaps.iter().filter(|(place, _)| !self.records.contains(*place));
-        let key = |place: &Place, last: u32| [&place[..], &last.saturating_add(1).to_be_bytes()].concat().into();
-        doubtful.map(|(place, last)| (key(place, *last), Bytes::new())).collect()
+        let mut rows = Vec::new();
+        for (place, last) in &self.before_gaps {
+            if !self.records.contains(place) {
+                let key: Vec<u8> = [&place[..], &last.saturating_add(1).to_be_bytes()].concat();
+                rows.push((Bytes::from(key), Bytes::new()));
+            }
+        }
+        rows
     }
 }
 
@@ -196,28 +244,46 @@ fn has_damaged_record(section: Section, leaf: &Leaf) -> bool {
     leaf.entries.iter().any(|(key, stored)| section.verify(key, stored).is_err())
 }
 
-/// The current commit and the number of its damaged pages; none if the header is damaged.
-fn current_commit(pages: Pages<'_>) -> Result<Option<(Commit, u64)>, StorageError> {
-    let mut candidates = Vec::new();
-    for commit in pages.commits()? {
-        let mut damaged = 0;
-        for tree in [commit.user, commit.system] {
-            damaged += pages.catalog(tree)?.map_or(Ok(1), |tables| count_damaged(pages, &tables))?;
-        }
-        if damaged == 0 {
-            return Ok(Some((commit, 0)));
-        }
-        candidates.push((pages.catalog(commit.user)?.is_none(), commit, damaged));
-    }
-    let best = candidates.into_iter().min_by_key(|(lacks_tables, _, damaged)| (*lacks_tables, *damaged));
-    Ok(best.map(|(_, commit, damaged)| (commit, damaged)))
+/// A commit whose pages have all been checked.
+struct VerifiedCommit {
+    commit: Commit,
+    damaged_pages: u64,
 }
 
+/// The latest intact commit, or else the least damaged one. Returns `None` if the header is damaged.
+fn current_commit(pages: Pages<'_>) -> Result<Option<VerifiedCommit>, StorageError> {
+    let mut candidates = Vec::new();
+    for commit in pages.commits()? {
+        let mut damaged_pages = 0_u64;
+        for tree in [commit.user, commit.system] {
+            damaged_pages += match pages.catalog(tree)? {
+                Some(tables) => count_damaged(pages, &tables)?,
+                None => 1,
+            };
+        }
+
+        let verified = VerifiedCommit { commit, damaged_pages };
+        if damaged_pages == 0 {
+            return Ok(Some(verified));
+        }
+        let lacks_tables = pages.catalog(commit.user)?.is_none();
+        candidates.push((lacks_tables, verified));
+    }
+
+    // A damaged catalog counts as one page but hides all tables, so such a commit is the last choice.
+    let best = candidates.into_iter().min_by_key(|(lacks_tables, verified)| (*lacks_tables, verified.damaged_pages));
+    Ok(best.map(|(_, verified)| verified))
+}
+
+/// Counts the damaged pages of all tables.
 fn count_damaged(pages: Pages<'_>, tables: &Catalog) -> Result<u64, StorageError> {
     // The records of a newer format would all look damaged.
-    if let Some(found) = format_in(pages, tables)?.filter(|found| *found > FORMAT_CHECKED) {
+    if let Some(found) = format_in(pages, tables)?
+        && found > FORMAT_CHECKED
+    {
         return Err(StorageError::Version { found, known: FORMAT_CHECKED });
     }
+
     let is_checked = layout_of(tables) == Layout::Checked;
     let mut damaged = 0;
     for (name, tree) in tables {
@@ -225,7 +291,9 @@ fn count_damaged(pages: Pages<'_>, tables: &Catalog) -> Result<u64, StorageError
         for leaf in pages.leaves(*tree, None) {
             let leaf = leaf?;
             // A write to a damaged leaf gives it a valid checksum, so the records are verified too.
-            damaged += u64::from(!leaf.is_intact || section.is_some_and(|section| has_damaged_record(section, &leaf)));
+            if !leaf.is_intact || section.is_some_and(|section| has_damaged_record(section, &leaf)) {
+                damaged += 1;
+            }
         }
     }
     Ok(damaged)
@@ -244,6 +312,7 @@ fn search_catalog(pages: Pages<'_>) -> Result<Option<Catalog>, StorageError> {
             latest = Some((state.commits, tables));
         }
     }
+
     let Some((_, tables)) = latest else { return Ok(None) };
     Ok((count_damaged(pages, &tables)? == 0).then_some(tables))
 }
@@ -256,16 +325,20 @@ fn format_in(pages: Pages<'_>, tables: &Catalog) -> Result<Option<u32>, StorageE
 fn read_state(pages: Pages<'_>, tables: &Catalog) -> Result<Option<FileState>, StorageError> {
     if layout_of(tables) == Layout::Plain {
         let entries = read_table(pages, tables, JOURNAL_TABLE_NAME)?;
-        return Ok(FileState::from_plain(|name| {
-            entries.iter().find(|(key, _)| key == name).map(|(_, value)| &**value)
-        }));
+        return Ok(FileState::from_plain(find_value(&entries, JOURNAL_KEY), find_value(&entries, JOURNAL_APPLIED)));
     }
+
     let entries = read_table(pages, tables, Section::State.name())?;
     Ok(entries.first().and_then(|(key, stored)| FileState::decode(Section::State.verify(key, stored).ok()?)))
 }
 
+/// All records of a table. A missing or damaged table has none.
 fn read_table(pages: Pages<'_>, tables: &Catalog, name: &str) -> Result<Entries, StorageError> {
     Ok(pages.entries(tables.get(name).copied().unwrap_or_default())?.unwrap_or_default())
+}
+
+fn find_value<'a>(entries: &'a Entries, name: &str) -> Option<&'a [u8]> {
+    entries.iter().find(|(key, _)| key == name).map(|(_, value)| &**value)
 }
 
 fn layout_of(tables: &Catalog) -> Layout {

@@ -1,4 +1,6 @@
 //! How the engine's rows are laid out in redb's tables. `docs/protocol.md` has the bytes.
+//!
+//! A *record* is one key and value in redb. It holds one of the engine's rows, or a [pack](mod@pack) of changes.
 
 use std::io;
 
@@ -24,8 +26,8 @@ pub(in crate::storage) const FORMAT_PLAIN: u32 = 2;
 /// Where format 2 has its [`FileState`].
 pub(super) const JOURNAL_TABLE_NAME: &str = "journal";
 const JOURNAL: TableDefinition<'_, &str, &[u8]> = TableDefinition::new(JOURNAL_TABLE_NAME);
-const JOURNAL_KEY: &str = "key";
-const JOURNAL_APPLIED: &str = "applied";
+pub(super) const JOURNAL_KEY: &str = "key";
+pub(super) const JOURNAL_APPLIED: &str = "applied";
 /// The key of the [`FileState`] in [`Section::State`] and [`Section::Spare`].
 pub(super) const STATE_KEY: &[u8] = b"state";
 /// Rows of [`Table::Meta`] that have a copy in [`Section::Spare`].
@@ -33,11 +35,12 @@ const SPARED: [&[u8]; 2] = [NODE_KEY, TRIMMED_KEY];
 
 pub(super) type DamagedRows = Vec<(Table, Bytes)>;
 
+/// How a file stores rows as records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Layout {
-    /// Formats 1 and 2: as they are.
+    /// Formats 1 and 2 store them unchanged.
     Plain,
-    /// Format 3: with checksums and packs.
+    /// Format 3 adds checksums, and packs old changes.
     Checked,
 }
 
@@ -56,6 +59,7 @@ pub(super) struct FileState {
 }
 
 impl FileState {
+    /// The state of a new file, with a random key for its journal.
     pub(super) fn generate() -> io::Result<Self> {
         let mut state = Self::default();
         getrandom::fill(&mut state.journal_key).map_err(|error| io::Error::other(error.to_string()))?;
@@ -68,8 +72,9 @@ impl FileState {
             Layout::Plain => {
                 let table = transaction.open_table(JOURNAL)?;
                 let get = |key| Ok::<_, Error>(table.get(key)?.map(|value| value.value().to_vec()));
-                let (key, applied) = (get(JOURNAL_KEY)?, get(JOURNAL_APPLIED)?);
-                Self::from_plain(|name| if name == JOURNAL_KEY { key.as_deref() } else { applied.as_deref() })
+                let key = get(JOURNAL_KEY)?;
+                let applied = get(JOURNAL_APPLIED)?;
+                Self::from_plain(key.as_deref(), applied.as_deref())
             }
             Layout::Checked => {
                 let stored = transaction.open_table(definition(Section::State))?.get(STATE_KEY)?;
@@ -79,11 +84,13 @@ impl FileState {
         state.ok_or_else(|| Error::Corrupted("the state record does not verify".to_owned()))
     }
 
-    pub(super) fn from_plain<'a>(get: impl Fn(&str) -> Option<&'a [u8]>) -> Option<Self> {
-        let applied = get(JOURNAL_APPLIED).and_then(|applied| applied.try_into().ok()).map_or(0, u64::from_le_bytes);
-        Some(Self { journal_key: get(JOURNAL_KEY)?.try_into().ok()?, applied, ..Self::default() })
+    /// Decodes the records [`JOURNAL_KEY`] and [`JOURNAL_APPLIED`] of format 2.
+    pub(super) fn from_plain(key: Option<&[u8]>, applied: Option<&[u8]>) -> Option<Self> {
+        let applied = applied.and_then(|applied| applied.try_into().ok()).map_or(0, u64::from_le_bytes);
+        Some(Self { journal_key: key?.try_into().ok()?, applied, ..Self::default() })
     }
 
+    /// Decodes the record of format 3.
     pub(super) fn decode(value: &[u8]) -> Option<Self> {
         let (journal_key, numbers) = value.split_first_chunk()?;
         let [applied, commits, live_bytes, peak_bytes] = numbers.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
@@ -97,6 +104,7 @@ impl FileState {
             table.insert(JOURNAL_APPLIED, &self.applied.to_le_bytes()[..])?;
             return Ok(());
         }
+
         let numbers = [self.applied, self.commits, self.live_bytes, self.peak_bytes].map(u64::to_le_bytes);
         let value = [&self.journal_key, numbers.as_flattened()].concat();
         for section in [Section::State, Section::Spare] {
@@ -107,7 +115,7 @@ impl FileState {
 }
 
 impl Layout {
-    pub(super) fn of(database: &Database) -> Result<Self, Error> {
+    pub(super) fn from_database(database: &Database) -> Result<Self, Error> {
         match database.begin_read()?.open_table(definition(Section::State)) {
             Ok(_) => Ok(Self::Checked),
             Err(TableError::TableDoesNotExist(_)) => Ok(Self::Plain),
@@ -131,7 +139,8 @@ impl Layout {
     pub(super) fn unpack(
         self,
         table: Table,
-        (key, stored): (&[u8], &[u8]),
+        key: &[u8],
+        stored: &[u8],
         rows: &mut Vec<(Bytes, Bytes)>,
     ) -> Result<(), Mismatch> {
         let value = if self == Self::Plain { stored } else { Section::Rows(table).verify(key, stored)? };
@@ -150,36 +159,52 @@ impl Layout {
         query: &Query,
         mut take: impl FnMut(Bytes, Bytes) -> bool,
     ) -> Result<DamagedRows, Error> {
-        let is_past = |key: &[u8]| !query.end.is_empty() && *key >= *query.end;
-        let (mut rows, mut damaged) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut damaged = Vec::new();
         for entry in snapshot.open_table(definition(Section::Rows(query.table)))?.range(&*query.start..)? {
             let (key, stored) = entry?;
             let key = key.value();
-            let block = pack::block_of(key).filter(|_| self.packs(query.table) && pack::is_pack(key));
-            // A damaged key must not end the scan early.
-            let is_damaged =
-                || self == Self::Checked && Section::Rows(query.table).verify_key(key, stored.value()).is_err();
-            if is_past(block.unwrap_or(key)) && !is_damaged() {
+            if self.ends_scan(query, key, stored.value()) {
                 break;
             }
-            match self.unpack(query.table, (key, stored.value()), &mut rows) {
+
+            match self.unpack(query.table, key, stored.value(), &mut rows) {
                 Ok(()) => {}
                 Err(Mismatch::Value) => damaged.push((query.table, pack::row_key(key))),
                 Err(Mismatch::Key) => return Err(Error::Corrupted("the key of a record does not verify".to_owned())),
             }
-            let mut wanted = rows.drain(..).filter(|(key, _)| *key >= query.start && !is_past(key));
-            if !wanted.all(|(key, value)| take(key, value)) {
-                break;
+
+            // A pack can have rows on both sides of the range.
+            for (key, value) in rows.drain(..) {
+                let is_in_range = key >= query.start && !is_past(&key, query);
+                if is_in_range && !take(key, value) {
+                    return Ok(damaged);
+                }
             }
         }
         Ok(damaged)
     }
 
+    /// Whether this record and all later ones lie behind the query's range.
+    fn ends_scan(self, query: &Query, key: &[u8], stored: &[u8]) -> bool {
+        // A pack sorts after its rows, so the start of its block counts.
+        let is_pack = self.packs(query.table) && pack::is_pack(key);
+        let first_key = if is_pack { pack::block_of(key).unwrap_or(key) } else { key };
+        if !is_past(first_key, query) {
+            return false;
+        }
+
+        // A damaged key must not end the scan early.
+        self == Self::Plain || Section::Rows(query.table).verify_key(key, stored).is_ok()
+    }
+
+    /// Whether the table can hold packs.
     fn packs(self, table: Table) -> bool {
         self == Self::Checked && table == Table::Changes
     }
 }
 
+/// The format that a file claims, or `None` for a new file.
 pub(super) fn read_format(database: &Database) -> Result<Option<u32>, Error> {
     match database.begin_read()?.open_table(FORMAT) {
         Ok(table) => Ok(table.get(FORMAT_KEY)?.map(|version| version.value())),
@@ -193,6 +218,7 @@ pub(super) fn ends_rollback(write: &Write) -> bool {
     write.table == Table::Meta && write.key == TRIMMED_KEY
 }
 
+/// A write transaction that also maintains checksums, packs, spares and the [`FileState`].
 pub(super) struct Update {
     transaction: WriteTransaction,
     layout: Layout,
@@ -221,10 +247,12 @@ impl Update {
                 records.write_each(writes)?;
             }
         }
+
         writes.retain(|write| has_spare(write.table, &write.key));
         if self.layout == Layout::Checked {
             self.open(Section::Spare)?.write_each(&writes)?;
         } else if writes.into_iter().any(ends_rollback) {
+            // The layout stays plain. The higher number only makes the release of format 2 refuse the file.
             self.transaction.open_table(FORMAT)?.insert(FORMAT_KEY, FORMAT_CHECKED)?;
         }
         Ok(())
@@ -244,6 +272,7 @@ impl Update {
             // The server may stop before the engine has recorded the loss.
             self.write([&salvaged_mark(true)])?;
         }
+
         self.state.commits += 1;
         self.state.peak_bytes = self.state.peak_bytes.max(self.state.live_bytes);
         self.state.write(&self.transaction, self.layout)?;
@@ -253,11 +282,17 @@ impl Update {
 
     fn open(&mut self, section: Section) -> Result<Records<'_>, Error> {
         let table = self.transaction.open_table(definition(section))?;
-        let (live_bytes, removed) = (&mut self.state.live_bytes, &mut self.removed);
-        Ok(Records { table, section, layout: self.layout, live_bytes, removed })
+        Ok(Records {
+            table,
+            section,
+            layout: self.layout,
+            live_bytes: &mut self.state.live_bytes,
+            removed: &mut self.removed,
+        })
     }
 }
 
+/// One table that an [`Update`] has opened.
 struct Records<'a> {
     table: redb::Table<'a, &'static [u8], &'static [u8]>,
     section: Section,
@@ -268,7 +303,10 @@ struct Records<'a> {
 
 impl Records<'_> {
     fn write_each(&mut self, writes: &[&Write]) -> Result<(), Error> {
-        writes.iter().try_for_each(|write| self.set(&write.key, write.value.as_deref()))
+        for write in writes {
+            self.set(&write.key, write.value.as_deref())?;
+        }
+        Ok(())
     }
 
     /// Applies writes in key order to a table with packs.
@@ -281,12 +319,19 @@ impl Records<'_> {
             } else {
                 self.write_each(writes)?;
             }
-            let added = writes.iter().filter(|write| write.value.is_some());
-            added.filter_map(|write| pack::due_block(&write.key)).try_for_each(|block| self.pack(&block))?;
+
+            for write in writes {
+                if write.value.is_some()
+                    && let Some(block) = pack::due_block(&write.key)
+                {
+                    self.pack(&block)?;
+                }
+            }
         }
         Ok(())
     }
 
+    /// Applies writes to a packed block. If it becomes too large for a pack, its rows become single records again.
     fn repack(&mut self, key: &[u8], packed: &[u8], writes: &[&Write]) -> Result<(), Error> {
         let undecodable = || Error::Corrupted("a pack does not decode".to_owned());
         let mut block = pack::decode(key, packed).ok_or_else(undecodable)?;
@@ -296,9 +341,12 @@ impl Records<'_> {
                 None => block.remove(&write.key),
             };
         }
+
         let packed = pack::encode(&block);
         if packed.is_none() {
-            block.iter().try_for_each(|(key, value)| self.set(key, Some(value)))?;
+            for (row_key, value) in &block {
+                self.set(row_key, Some(value))?;
+            }
         }
         self.set(key, packed.as_deref())
     }
@@ -306,18 +354,23 @@ impl Records<'_> {
     /// Replaces the single records of a block by a pack, unless they are too large or one is damaged.
     fn pack(&mut self, prefix: &[u8]) -> Result<(), Error> {
         let pack_key = pack::key_of(prefix);
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         for entry in self.table.range(prefix..&*pack_key)? {
             let (key, stored) = entry?;
             bytes += stored.value().len();
-            let record = (key.value(), stored.value());
-            if bytes > PACK_BYTES_MAX || self.layout.unpack(Table::Changes, record, &mut rows).is_err() {
+            if bytes > PACK_BYTES_MAX
+                || self.layout.unpack(Table::Changes, key.value(), stored.value(), &mut rows).is_err()
+            {
                 return Ok(());
             }
         }
+
         let block = Block::from_iter(rows);
         let Some(packed) = pack::encode(&block) else { return Ok(()) };
-        block.keys().try_for_each(|key| self.set(key, None))?;
+        for key in block.keys() {
+            self.set(key, None)?;
+        }
         self.set(&pack_key, Some(&packed))
     }
 
@@ -331,13 +384,18 @@ impl Records<'_> {
         Ok(found.and_then(Result::ok))
     }
 
+    /// Writes or removes one record, and updates the count of live bytes.
     fn set(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
-        let sealed = value.filter(|_| self.layout == Layout::Checked).map(|value| self.section.seal(key, value));
+        let sealed = match self.layout {
+            Layout::Checked => value.map(|value| self.section.seal(key, value)),
+            Layout::Plain => None,
+        };
         let stored = sealed.as_deref().or(value);
         let previous = match stored {
             Some(stored) => self.table.insert(key, stored)?,
             None => self.table.remove(key)?,
         };
+
         let size = |stored: &[u8]| (key.len() + stored.len()) as u64;
         let freed = previous.map_or(0, |previous| size(previous.value()));
         *self.live_bytes = (*self.live_bytes + stored.map_or(0, size)).saturating_sub(freed);
@@ -355,6 +413,10 @@ fn begin_write(database: &Database) -> Result<WriteTransaction, Error> {
 
 fn has_spare(table: Table, key: &[u8]) -> bool {
     table == Table::Meta && SPARED.contains(&key)
+}
+
+fn is_past(key: &[u8], query: &Query) -> bool {
+    !query.end.is_empty() && *key >= *query.end
 }
 
 fn definition(section: Section) -> TableDefinition<'static, &'static [u8], &'static [u8]> {

@@ -144,7 +144,7 @@ fn a_damaged_key_ends_the_store_and_the_next_open_salvages_the_rest() {
 fn damaged_while_open(writes: &[Write], text: &[u8], near: &[u8]) -> ::redb::Database {
     let file = file_of(&[]);
     RedbStorage::on_backend(file.clone(), false).unwrap().commit(&[writes]).unwrap();
-    let uncached = backend::Watched::new(file.clone());
+    let uncached = backend::WatchedFile::new(file.clone());
     let database = ::redb::Builder::new().set_cache_size(0).create_with_backend(uncached).unwrap();
     for (number, page) in bytes_of(&file).chunks(PAGE_BYTES).enumerate() {
         let find = |text: &[u8]| page.windows(text.len()).position(|found| found == text);
@@ -226,7 +226,7 @@ fn a_damaged_file_of_format_2_keeps_its_intact_pages() {
 #[test]
 fn trimming_ends_the_rollback_even_before_the_conversion() {
     let dir = folder_of_format_2();
-    let store = TreeStore::open_for(&TreeFiles::of(Arc::new(Folder::claim(dir.path()).unwrap())), false).unwrap();
+    let store = TreeStore::open_for(&TreeFiles::new(Arc::new(Folder::claim(dir.path()).unwrap())), false).unwrap();
     store.commit(&[&[put(Table::Meta, "trimmed", "")]]).unwrap();
     drop(store);
     let format = read_format(&::redb::Database::open(dir.path().join(FILE_NAME)).unwrap()).unwrap();

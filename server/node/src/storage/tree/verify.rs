@@ -5,33 +5,36 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
+use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use redb::{Builder, StorageBackend};
 
-use super::backend::{CACHE_BYTES, Fault, Watched, plain, redb_panicked};
+use super::backend::{CACHE_BYTES, Fault, WatchedFile, from_redb_error, redb_panicked};
 use crate::quiet;
 use crate::storage::error::StorageError;
 
 const BLOCK_BYTES: usize = 4 << 10;
 
 /// Checks a closed file without modifying it.
-pub(super) fn verify(backend: &Watched) -> Result<(), StorageError> {
+pub(super) fn verify(backend: &WatchedFile) -> Result<(), StorageError> {
     let end = backend.len().map_err(StorageError::Failed)?;
     if end == 0 {
         return Ok(());
     }
-    let holds = quiet::catch(|| {
+
+    let is_intact = quiet::catch(|| {
         let scratch = Scratch::over(backend, end);
         let mut database = Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(scratch)?;
         Ok::<_, redb::Error>(database.check_integrity()?)
     });
-    match holds {
+
+    match is_intact {
         Some(Ok(true)) => Ok(()),
         Some(Ok(false)) => Err(StorageError::Corrupt("its checksums do not hold".to_owned())),
         Some(Err(error)) => Err(match backend.take_fault() {
             Some(Fault::Failed(error)) => StorageError::Failed(error),
-            Some(Fault::Full) | None => plain(error),
+            Some(Fault::Full) | None => from_redb_error(error),
         }),
         None => Err(redb_panicked()),
     }
@@ -40,20 +43,24 @@ pub(super) fn verify(backend: &Watched) -> Result<(), StorageError> {
 /// A file whose changes are kept in memory.
 #[derive(Debug)]
 pub(super) struct Scratch {
-    backend: Watched,
+    backend: WatchedFile,
     changed: Mutex<Changed>,
 }
 
+/// How a [`Scratch`] differs from its file.
 #[derive(Debug)]
 struct Changed {
+    /// The current length.
     end: u64,
     /// Length of the file prefix that was never truncated.
     kept: u64,
+    /// The blocks that were written, by number.
     blocks: BTreeMap<u64, Box<[u8; BLOCK_BYTES]>>,
 }
 
 impl Scratch {
-    pub(super) fn over(backend: &Watched, end: u64) -> Self {
+    /// Wraps a file of length `end`.
+    pub(super) fn over(backend: &WatchedFile, end: u64) -> Self {
         Self { backend: backend.clone(), changed: Mutex::new(Changed { end, kept: end, blocks: BTreeMap::new() }) }
     }
 
@@ -65,20 +72,38 @@ impl Scratch {
     fn block(&self, number: u64, kept: u64) -> io::Result<Box<[u8; BLOCK_BYTES]>> {
         let mut block = Box::new([0; BLOCK_BYTES]);
         let begin = number * BLOCK_BYTES as u64;
-        let there = usize::try_from(kept.saturating_sub(begin)).unwrap_or(BLOCK_BYTES).min(BLOCK_BYTES);
-        self.backend.read(begin, block.get_mut(..there).unwrap_or_default())?;
+        let kept_bytes = usize::try_from(kept.saturating_sub(begin)).unwrap_or(BLOCK_BYTES).min(BLOCK_BYTES);
+        self.backend.read(begin, block.get_mut(..kept_bytes).unwrap_or_default())?;
         Ok(block)
     }
 }
 
-/// Splits a range into (block, offset in block, length).
-fn pieces(mut offset: u64, mut len: usize) -> impl Iterator<Item = (u64, usize, usize)> {
+/// The part of a read or a write that lies in one block.
+struct Piece {
+    /// The number of the block.
+    number: u64,
+    /// The bytes within the block.
+    range: Range<usize>,
+}
+
+/// Splits a range of the file at the boundaries of blocks.
+fn pieces(mut offset: u64, mut len: usize) -> impl Iterator<Item = Piece> {
     std::iter::from_fn(move || {
-        let (number, at) = (offset / BLOCK_BYTES as u64, usize::try_from(offset % BLOCK_BYTES as u64).unwrap_or(0));
-        let piece = len.min(BLOCK_BYTES - at);
-        (offset, len) = (offset + piece as u64, len - piece);
-        (piece > 0).then_some((number, at, piece))
+        if len == 0 {
+            return None;
+        }
+
+        let number = offset / BLOCK_BYTES as u64;
+        let start = offset_in_block(offset);
+        let bytes = len.min(BLOCK_BYTES - start);
+        offset += bytes as u64;
+        len -= bytes;
+        Some(Piece { number, range: start..start + bytes })
     })
+}
+
+fn offset_in_block(offset: u64) -> usize {
+    usize::try_from(offset % BLOCK_BYTES as u64).unwrap_or(0)
 }
 
 impl StorageBackend for Scratch {
@@ -91,17 +116,20 @@ impl StorageBackend for Scratch {
         if offset + out.len() as u64 > changed.end {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         let len = out.len();
         let touched = offset / BLOCK_BYTES as u64..=(offset + len as u64) / BLOCK_BYTES as u64;
-        if changed.blocks.range(touched).next().is_none() && offset + len as u64 <= changed.kept {
+        let is_unchanged = changed.blocks.range(touched).next().is_none() && offset + len as u64 <= changed.kept;
+        if is_unchanged {
             return self.backend.read(offset, out);
         }
+
         let mut rest = out;
-        for (number, at, piece) in pieces(offset, len) {
-            let (into, left) = rest.split_at_mut(piece);
+        for Piece { number, range } in pieces(offset, len) {
+            let (into, left) = rest.split_at_mut(range.len());
             match changed.blocks.get(&number) {
-                Some(block) => into.copy_from_slice(block.get(at..at + piece).unwrap_or_default()),
-                None => into.copy_from_slice(self.block(number, changed.kept)?.get(at..at + piece).unwrap_or_default()),
+                Some(block) => into.copy_from_slice(&block[range]),
+                None => into.copy_from_slice(&self.block(number, changed.kept)?[range]),
             }
             rest = left;
         }
@@ -110,12 +138,14 @@ impl StorageBackend for Scratch {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut changed = self.changed();
+
+        // If the file grows again, the truncated bytes must read as zeros.
         if len < changed.end {
             changed.kept = changed.kept.min(len);
-            let (last, within) = (len / BLOCK_BYTES as u64, usize::try_from(len % BLOCK_BYTES as u64).unwrap_or(0));
+            let last = len / BLOCK_BYTES as u64;
             changed.blocks.retain(|number, _| *number <= last);
             if let Some(block) = changed.blocks.get_mut(&last) {
-                block.get_mut(within..).unwrap_or_default().fill(0);
+                block[offset_in_block(len)..].fill(0);
             }
         }
         changed.end = len;
@@ -130,15 +160,16 @@ impl StorageBackend for Scratch {
         let mut changed = self.changed();
         let kept = changed.kept;
         let mut rest = data;
-        for (number, at, piece) in pieces(offset, data.len()) {
-            let (from, left) = rest.split_at(piece);
+        for Piece { number, range } in pieces(offset, data.len()) {
+            let (from, left) = rest.split_at(range.len());
             let block = match changed.blocks.entry(number) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(unknown) => unknown.insert(self.block(number, kept)?),
             };
-            block.get_mut(at..at + piece).unwrap_or_default().copy_from_slice(from);
+            block[range].copy_from_slice(from);
             rest = left;
         }
+
         changed.end = changed.end.max(offset + data.len() as u64);
         Ok(())
     }
@@ -156,7 +187,7 @@ mod tests {
         let file = InMemoryBackend::new();
         file.set_len(content.len() as u64).unwrap();
         file.write(0, content).unwrap();
-        Scratch::over(&Watched::new(Arc::new(file)), content.len() as u64)
+        Scratch::over(&WatchedFile::new(Arc::new(file)), content.len() as u64)
     }
 
     fn all(scratch: &Scratch) -> Vec<u8> {

@@ -9,8 +9,12 @@ use super::*;
 /// Only the test runs its maintenance.
 fn open_unattended(folder: &MemoryFolder) -> SegmentStore {
     drop(open(folder).unwrap());
-    let tuning =
-        Tuning { commit_takes: None, segment_bytes_min: 8 << 10, segment_bytes: 64 << 10, ..Tuning::simulated(None) };
+    let tuning = Tuning {
+        time_per_commit: None,
+        segment_bytes_min: 8 << 10,
+        segment_bytes: 64 << 10,
+        ..Tuning::simulated(None)
+    };
     SegmentStore::new(Replayed::read(Arc::new(folder.clone())).unwrap(), tuning)
 }
 

@@ -37,7 +37,7 @@ impl Disks {
 }
 
 fn open(data_dir: &Path) -> Result<TreeStore, StorageError> {
-    TreeStore::open_for(&TreeFiles::of(Arc::new(Folder::claim(data_dir)?)), false)
+    TreeStore::open_for(&TreeFiles::new(Arc::new(Folder::claim(data_dir)?)), false)
 }
 
 fn contents(store: &TreeStore, bytes_max: usize) -> Result<Model, StorageError> {
@@ -323,7 +323,7 @@ fn a_cluster_member_that_replaces_a_damaged_file_records_the_loss() {
         let bytes = fs::read(dir.path().join(name)).expect("readable");
         let damaged = if name == JOURNAL_NAME { bytes[..bytes.len() - 1].to_vec() } else { vec![7; bytes.len()] };
         fs::write(dir.path().join(name), damaged).expect("damaged");
-        let files = TreeFiles::of(Arc::new(Folder::claim(dir.path()).expect("free")));
+        let files = TreeFiles::new(Arc::new(Folder::claim(dir.path()).expect("free")));
         let rows = contents(&TreeStore::open_for(&files, true).expect("replaced"), usize::MAX).expect("readable");
         assert!(rows.keys().any(|(_, key)| key[..] == *LOST_COMMITS_KEY), "{name}");
     }
@@ -461,11 +461,11 @@ fn a_generation_that_lost_its_end_is_damage_when_another_follows() {
     let store = disks.open().expect("made");
     let value = "x".repeat(200_000);
     let mut journal = store.shared.journal();
-    journal.turn();
+    journal.swap_halves();
     for key in ["a", "b"] {
         journal.append(&[&[put(Table::Meta, key, &value)]]).expect("written");
     }
-    journal.turn();
+    journal.swap_halves();
     journal.append(&[&[put(Table::Meta, "c", &value)]]).expect("written");
     drop(journal);
     let damaged = disks.after_power_cut();

@@ -14,22 +14,21 @@ const REGION_KEY: u8 = 3;
 pub(in crate::storage) fn pages_in_use(pages: Pages<'_>, commit: Commit) -> Result<BTreeSet<u64>, StorageError> {
     let tables = pages.catalog(commit.system)?.unwrap_or_default();
     let entries = |name: &str| pages.entries(tables.get(name).copied().unwrap_or_default());
-    let both = entries(ALLOCATOR_TABLE)?.zip(entries(UNREACHABLE_TABLE)?);
-    Ok(both.and_then(|(allocators, unreachable)| decode(&allocators, &unreachable)).unwrap_or_default())
+    let allocators = entries(ALLOCATOR_TABLE)?;
+    let unreachable = entries(UNREACHABLE_TABLE)?;
+
+    let Some((allocators, unreachable)) = allocators.zip(unreachable) else { return Ok(BTreeSet::new()) };
+    Ok(decode(&allocators, &unreachable).unwrap_or_default())
 }
 
+/// The allocated pages of all regions, without the unreachable ones.
 fn decode(allocators: &Entries, unreachable: &Entries) -> Option<BTreeSet<u64>> {
     let mut used = BTreeSet::new();
     for (key, allocator) in allocators.iter().filter(|(key, _)| key.first() == Some(&REGION_KEY)) {
         let first = 1 + length(key, 1)? as u64 * REGION_PAGES;
-        // `highest order (1) | unused (3) | pages (4) | one bitmap tree for each order`
-        let trees = parts(allocator, 8, usize::from(*allocator.first()?) + 1)?;
-        // `levels (4) | one bitmap for each level`; the last level has a bit for each block of 2^order pages.
-        let bitmaps: Vec<&[u8]> =
-            trees.into_iter().map(|tree| parts(tree, 4, length(tree, 0)?)?.pop()).collect::<Option<_>>()?;
-        let is_free = |page: usize| bitmaps.iter().enumerate().any(|(order, bitmap)| is_clear(bitmap, page >> order));
-        used.extend((0..length(allocator, 4)?).filter(|page| !is_free(*page)).map(|page| first + page as u64));
+        add_allocated_pages(allocator, first, &mut used)?;
     }
+
     for (_, list) in unreachable {
         // `count (2) | page numbers (8 each)`
         for at in 0..usize::from(u16::from_le_bytes(field(list, 0)?)) {
@@ -41,17 +40,40 @@ fn decode(allocators: &Entries, unreachable: &Entries) -> Option<BTreeSet<u64>> 
     Some(used)
 }
 
+/// Adds the allocated pages of the region that begins with page `first`.
+fn add_allocated_pages(allocator: &[u8], first: u64, used: &mut BTreeSet<u64>) -> Option<()> {
+    // `highest order (1) | unused (3) | pages (4) | one bitmap tree for each order`
+    let orders = usize::from(*allocator.first()?) + 1;
+    let mut bitmaps: Vec<&[u8]> = Vec::new();
+    for tree in parts(allocator, 8, orders)? {
+        // `levels (4) | one bitmap for each level`; the last level has a bit for each block of 2^order pages.
+        let mut levels = parts(tree, 4, length(tree, 0)?)?;
+        bitmaps.push(levels.pop()?);
+    }
+
+    for page in 0..length(allocator, 4)? {
+        let is_free = bitmaps.iter().enumerate().any(|(order, bitmap)| is_clear(bitmap, page >> order));
+        if !is_free {
+            used.insert(first + page as u64);
+        }
+    }
+    Some(())
+}
+
 /// Splits `ends (4 each) | parts`, which begins at `offset`.
 fn parts(bytes: &[u8], offset: usize, count: usize) -> Option<Vec<&[u8]>> {
     let mut start = offset + 4 * count;
-    let part = |at: usize| {
+    let mut parts = Vec::new();
+    for at in 0..count {
         let end = length(bytes, offset + 4 * at)?;
-        bytes.get(std::mem::replace(&mut start, end)..end)
-    };
-    (0..count).map(part).collect()
+        parts.push(bytes.get(start..end)?);
+        start = end;
+    }
+    Some(parts)
 }
 
-/// Reads `bits (4) | bitmap`.
+/// Whether a bit of `bits (4) | bitmap` exists and is zero.
 fn is_clear(bitmap: &[u8], bit: usize) -> bool {
-    Some(bit) < length(bitmap, 0) && bitmap.get(4 + bit / 8).is_some_and(|byte| byte & (1 << (bit % 8)) == 0)
+    let exists = length(bitmap, 0).is_some_and(|bits| bit < bits);
+    exists && bitmap.get(4 + bit / 8).is_some_and(|byte| byte & (1 << (bit % 8)) == 0)
 }

@@ -185,7 +185,7 @@ fn foreign_file_is_refused_and_untouched() {
 fn a_newer_format_is_refused() {
     let disk = Arc::<Disk>::default();
     drop(on_disk(&disk));
-    let database = Builder::new().create_with_backend(Watched::new(disk.clone())).expect("opened");
+    let database = Builder::new().create_with_backend(WatchedFile::new(disk.clone())).expect("opened");
     let transaction = database.begin_write().expect("begun");
     let newer = FORMAT_CHECKED + 1;
     transaction.open_table(FORMAT).expect("there").insert(FORMAT_KEY, newer).expect("set");
@@ -254,7 +254,7 @@ fn a_damaged_value_is_left_out_reported_and_removed_by_the_scrub() {
     let section = Section::Rows(Table::Documents);
     let mut stored = section.seal(b"b", b"second");
     *stored.last_mut().expect("a value") ^= 1;
-    let written = store.with(Access::Write, |database| {
+    let written = store.with_database(Access::Write, |database| {
         let transaction = database.begin_write()?;
         let table = redb::TableDefinition::<&[u8], &[u8]>::new(section.name());
         transaction.open_table(table)?.insert(&b"b"[..], &*stored)?;

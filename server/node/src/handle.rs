@@ -5,7 +5,7 @@
 //! | Part | Owns |
 //! |---|---|
 //! | `Channels` | the commands, the queues of edits, and the feeds |
-//! | `Window` | the room for bulk edits in flight |
+//! | `BulkWindow` | the room for bulk edits in flight |
 //! | `TokenWaiters` | the limit on requests that wait for a causal token |
 //! | `StoredValues` | reads that bypass the engine, and the documents that lack a stored value |
 //! | `Meter` | the sizes of collections |
@@ -54,8 +54,8 @@ pub use self::conflicts::{Conflicted, Conflicts};
 pub(crate) use self::edits::{EditAnswer, SingleEdit};
 #[doc(hidden)]
 pub use self::edits::{Submission, Submitted};
+use self::groups::BulkWindow;
 pub(crate) use self::groups::EditGroup;
-use self::groups::Window;
 pub use self::groups::{GROUP_BYTES, GROUP_EDITS, GroupOutcomes};
 pub use self::positions::{Position, Runs};
 use self::queues::Channels;
@@ -91,6 +91,7 @@ pub type Look = Box<dyn FnOnce(&mut ServerEngine, knot_engine::Instant) + Send>;
 
 type StorageJob = Box<dyn FnOnce(&dyn Storage) + Send>;
 
+/// A request to the driver, mostly with the channel for its answer. The driver takes commands in order.
 #[doc(hidden)]
 pub enum Command {
     Edit(EditRequest, oneshot::Sender<Result<Edited, EditError>>),
@@ -142,8 +143,8 @@ pub struct Handle {
     rights: Rights,
     runs: Arc<OnceLock<Arc<Runs>>>,
     admin_token: Arc<watch::Sender<Option<blake3::Hash>>>,
-    values: Arc<Semaphore>,
-    window: Window,
+    value_permits: Arc<Semaphore>,
+    window: BulkWindow,
     meter: Arc<Meter>,
     conflicts: Conflicts,
     stored_values: Arc<StoredValues>,
@@ -165,8 +166,8 @@ impl Handle {
             rights: Rights::default(),
             runs: Arc::default(),
             admin_token: Arc::default(),
-            values: Arc::new(Semaphore::new(VALUES_MAX)),
-            window: Window::new(),
+            value_permits: Arc::new(Semaphore::new(VALUES_MAX)),
+            window: BulkWindow::new(),
             meter: Arc::default(),
             conflicts: Conflicts::default(),
             stored_values: Arc::default(),
@@ -235,7 +236,9 @@ impl Handle {
         if let Some(stored) = self.stored_json(std::iter::once(&id)).await?.pop_front().flatten() {
             return Ok(Ok(stored));
         }
-        Ok(self.read_with(id, ReadOptions { value: ValueForm::Text, conflicts: false }).await?.and_then(|view| {
+
+        let read = self.read_with(id, ReadOptions { value: ValueForm::Text, conflicts: false }).await?;
+        Ok(read.and_then(|view| {
             let serde_json::Value::String(json) = view.value else { return Err(ReadError::Unreadable) };
             let Summary { id, etag, modified, changes, .. } = view.summary;
             self.note_loaded(id);
@@ -257,7 +260,7 @@ impl Handle {
         Backfill::new(&self, &self.stored_values).run().await;
     }
 
-    /// `None` if the store has no figures, or is not open.
+    /// The store's figures for operators. `None` if the store has none, or is not open.
     #[doc(hidden)]
     #[must_use]
     pub fn store_stats(&self) -> Option<StoreStats> {
@@ -270,17 +273,17 @@ impl Handle {
         self.stored_values.served()
     }
 
-    /// Returns earlier sizes if a scan takes longer than `wait`.
+    /// Measures the stored size of each collection. Returns earlier sizes if a scan takes longer than `wait`.
     pub async fn collection_sizes(&self, wait: Duration) -> Result<Arc<CollectionSizes>, Stopped> {
         self.meter.sizes(&self.channels, wait).await
     }
 
-    /// Oldest first.
+    /// Lists a document's changes, oldest first.
     pub async fn history(&self, id: DocumentId) -> Result<Result<Vec<HistoryEntry>, ReadError>, Stopped> {
         self.history_part(id, 0..u32::MAX).await
     }
 
-    /// Changes are numbered from 0.
+    /// Like [`Handle::history`], for a range of the changes. They are numbered from 0.
     pub async fn history_part(
         &self,
         id: DocumentId,
@@ -316,7 +319,7 @@ impl Handle {
         self.look(move |engine, now| engine.dismiss(number, now)).await
     }
 
-    /// Returns whether the whole transfer is durable.
+    /// Applies a transfer to a document. Returns whether the whole transfer is durable.
     pub async fn transfer(&self, id: DocumentId, transfer: Transfer) -> Result<bool, Stopped> {
         self.channels.ask(|answer| Command::Transfer(id, transfer, answer)).await
     }
@@ -407,18 +410,18 @@ impl Handle {
         &self.rights
     }
 
-    /// `None` until the token file has been polled.
+    /// The hash of the admin token. `None` until the token file has been polled.
     pub fn admin_token(&self) -> Option<blake3::Hash> {
         *self.admin_token.borrow()
     }
 
-    /// Also ends streams that use the previous token.
+    /// Replaces the admin token, and ends the streams that use the previous one.
     fn set_admin_token(&self, hash: blake3::Hash) {
         self.admin_token.send_replace(Some(hash));
-        self.rights.note(Some(rights::MACHINE));
+        self.rights.note(Some(rights::ADMIN_TOKEN_USER));
     }
 
-    /// Call before serving the feed, so that positions survive a restart.
+    /// Stores that this run has begun. Call it before serving the feed, so that positions survive a restart.
     pub(crate) fn record_run(&self, storage: &dyn Storage, engine: &ServerEngine) {
         self.runs.get_or_init(|| Arc::new(Runs::begin(storage, engine)));
     }
@@ -430,7 +433,7 @@ impl Handle {
 
     /// Reserves memory for one document value. Never hold the permit while waiting for a client.
     pub async fn value_permit(&self) -> Result<SemaphorePermit<'_>, Stopped> {
-        self.values.acquire().await.map_err(|_| Stopped)
+        self.value_permits.acquire().await.map_err(|_| Stopped)
     }
 
     /// The index of documents with conflicts. It is updated in the background, so it can lag behind writes.
@@ -450,7 +453,7 @@ impl Handle {
         self.channels.requests_handled()
     }
 
-    /// Call it before cloning the handle.
+    /// Creates the queues that only a driver serves, and returns its ends. Call it before cloning the handle.
     pub(crate) fn open_queues(&mut self) -> DriverQueues {
         self.channels.open_queues()
     }
@@ -459,7 +462,7 @@ impl Handle {
         self.stored_values.gate(storage)
     }
 
-    /// Answers for at least one of `ids`, if there are any.
+    /// Like [`Handle::stored_json`], but the values do not count as served.
     async fn look_up_values(
         &self,
         ids: impl Iterator<Item = &DocumentId>,
@@ -467,7 +470,7 @@ impl Handle {
         self.stored_values.find(&self.channels, ids).await
     }
 
-    /// The engine has read a document that may lack a stored value.
+    /// Reads a document through the engine.
     async fn read_with(
         &self,
         id: DocumentId,
@@ -476,6 +479,7 @@ impl Handle {
         self.channels.ask(|answer| Command::Read(id, options, answer)).await
     }
 
+    /// Tells the backfill that the engine has read a document that may lack a stored value.
     fn note_loaded(&self, id: DocumentId) {
         self.stored_values.note_loaded(id);
     }

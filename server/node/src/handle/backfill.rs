@@ -37,7 +37,7 @@ const UNSETTLED_BYTES_MAX: usize = 16 << 10;
 const SETTLED: Duration = Duration::from_secs(60);
 const PAGE: usize = 512;
 /// Ratio of sleeping time to working time.
-const REST: u32 = 4;
+const REST_FACTOR: u32 = 4;
 /// While the server has more updates than this in a [`QUIET`] period, the scan works one group in each.
 const BUSY_UPDATES: u64 = 200;
 /// When the scan returns to documents that the engine was too busy for.
@@ -51,6 +51,19 @@ pub(super) struct Backfill<'a> {
     settled: AtomicU64,
 }
 
+/// The feed's sequence number at one moment. Two samples give the rate of updates.
+#[derive(Clone, Copy)]
+struct FeedSample {
+    at: Instant,
+    sequence: u64,
+}
+
+/// When the scan goes back to the first page that it could not finish.
+struct Retry {
+    cursor: u64,
+    at: Instant,
+}
+
 impl<'a> Backfill<'a> {
     pub(super) const fn new(handle: &'a Handle, values: &'a StoredValues) -> Self {
         Self { handle, values, settled: AtomicU64::new(0) }
@@ -61,6 +74,7 @@ impl<'a> Backfill<'a> {
         let _ = tokio::try_join!(self.settle(), self.store_loaded(), self.scan());
     }
 
+    /// Keeps `settled` at least [`SETTLED`] behind the feed. All that precedes the start is settled at once.
     async fn settle(&self) -> Result<(), Stopped> {
         let mut earlier = self.handle.sequence().await?;
         loop {
@@ -70,6 +84,11 @@ impl<'a> Backfill<'a> {
         }
     }
 
+    fn is_settled(&self, sequence: u64) -> bool {
+        sequence <= self.settled.load(Ordering::Relaxed)
+    }
+
+    /// Stores the values that reads have missed.
     async fn store_loaded(&self) -> Result<(), Stopped> {
         loop {
             self.values.await_loaded().await;
@@ -78,50 +97,77 @@ impl<'a> Backfill<'a> {
         }
     }
 
+    /// Follows the change feed at a distance of [`QUIET`], and stores the values that are missing.
     async fn scan(&self) -> Result<(), Stopped> {
-        let (mut cursor, mut retry) = (0, None);
+        let mut cursor = 0;
+        let mut retry: Option<Retry> = None;
         loop {
             let until = self.handle.sequence().await?;
-            let mut last_look = (Instant::now(), until);
+            let mut last_sample = FeedSample { at: Instant::now(), sequence: until };
             sleep(QUIET).await;
-            if let Some((from, _)) = retry.take_if(|(_, at)| *at <= Instant::now()) {
-                cursor = from;
+            if let Some(due) = retry.take_if(|retry| retry.at <= Instant::now()) {
+                cursor = due.cursor;
             }
+
             while cursor < until && self.values.has_spare_room() {
                 let begun = Instant::now();
-                let read = move |engine: &ServerEngine, _| {
-                    (!engine.is_disk_full()).then(|| engine.changes_since(cursor, PAGE))
-                };
-                let Some(mut page) = self.handle.query(read).await? else { break };
+                let Some(mut page) = self.read_page(cursor).await? else { break };
                 page.retain(|summary| summary.sequence <= until);
-                let end = page.last().filter(|_| page.len() == PAGE).map_or(until, |last| last.sequence);
-                // A creation lacks its value only if that is large.
-                let is_due = |it: &Summary| it.changes > 1 || it.sequence <= self.settled.load(Ordering::Relaxed);
-                page.retain(|summary| !summary.deleted && is_due(summary) && self.values.lacks(&summary.id));
-                sleep(begun.elapsed() * REST).await;
-                if !self.fill(page, &mut last_look).await? {
-                    retry.get_or_insert((cursor, Instant::now() + RETRY));
+                let page_end = match page.last() {
+                    Some(last) if page.len() == PAGE => last.sequence,
+                    _ => until,
+                };
+                page.retain(|summary| self.needs_value(summary));
+                sleep(begun.elapsed() * REST_FACTOR).await;
+
+                let is_complete = self.fill(page, &mut last_sample).await?;
+                if !is_complete {
+                    retry.get_or_insert(Retry { cursor, at: Instant::now() + RETRY });
                 }
-                cursor = end;
+                cursor = page_end;
             }
         }
     }
 
+    /// The next updates after `cursor`, or `None` while the disk is full.
+    async fn read_page(&self, cursor: u64) -> Result<Option<Vec<Summary>>, Stopped> {
+        let read = move |engine: &ServerEngine, _| {
+            if engine.is_disk_full() { None } else { Some(engine.changes_since(cursor, PAGE)) }
+        };
+        self.handle.query(read).await
+    }
+
+    /// Whether the scan should load this document to store its value.
+    fn needs_value(&self, summary: &Summary) -> bool {
+        if summary.deleted {
+            return false;
+        }
+
+        // A creation lacks its value only if that is large, so the scan leaves it alone unless it is settled.
+        let is_due = summary.changes > 1 || self.is_settled(summary.sequence);
+        is_due && self.values.lacks(&summary.id)
+    }
+
     /// Loads the documents and stores their values. Returns false if some are worth another attempt.
-    async fn fill(&self, page: Vec<Summary>, last_look: &mut (Instant, u64)) -> Result<bool, Stopped> {
-        let (mut left, mut is_complete) = (page.into_iter().peekable(), true);
+    async fn fill(&self, page: Vec<Summary>, last_sample: &mut FeedSample) -> Result<bool, Stopped> {
+        let mut left = page.into_iter().peekable();
+        let mut is_complete = true;
         while left.peek().is_some() {
-            self.give_way(last_look).await?;
-            let (begun, mut group) = (Instant::now(), Vec::new());
-            while let Some(Summary { id, sequence, .. }) = left.next_if(|_| begun.elapsed() < GATHER) {
+            self.give_way(last_sample).await?;
+
+            let begun = Instant::now();
+            let mut group = Vec::new();
+            while begun.elapsed() < GATHER
+                && let Some(Summary { id, sequence, .. }) = left.next()
+            {
                 // A client's read may have been faster.
                 if !self.values.lacks(&id) {
                     continue;
                 }
+
                 let _permit = self.handle.value_permit().await?;
                 // A job writes the text of a large document, so storing it takes little time on the engine's task.
-                let is_settled = sequence <= self.settled.load(Ordering::Relaxed);
-                let value = if is_settled { ValueForm::Text } else { ValueForm::Omitted };
+                let value = if self.is_settled(sequence) { ValueForm::Text } else { ValueForm::Omitted };
                 match self.handle.read_with(id, ReadOptions { value, conflicts: false }).await? {
                     Ok(view) if view.summary.sequence == sequence => group.push(view.summary.id),
                     Err(ReadError::Busy) => is_complete = false,
@@ -129,46 +175,71 @@ impl<'a> Backfill<'a> {
                     Ok(_) | Err(_) => {}
                 }
             }
+
             is_complete &= self.store_values(group).await?;
-            sleep(begun.elapsed() * REST).await;
+            sleep(begun.elapsed() * REST_FACTOR).await;
         }
         Ok(is_complete)
     }
 
-    /// Pauses if the server has been busy since the last look, which had this time and sequence number.
-    async fn give_way(&self, last_look: &mut (Instant, u64)) -> Result<(), Stopped> {
-        let look = (Instant::now(), self.handle.sequence().await?);
-        let (then, sequence) = std::mem::replace(last_look, look);
-        let usual = u128::from(BUSY_UPDATES) * (look.0 - then).as_millis() / QUIET.as_millis();
-        if u128::from(look.1.saturating_sub(sequence)) > usual + 1 {
+    /// Pauses if the server has been busy since `last_sample`, which it replaces.
+    async fn give_way(&self, last_sample: &mut FeedSample) -> Result<(), Stopped> {
+        let at = Instant::now();
+        let sequence = self.handle.sequence().await?;
+        let previous = std::mem::replace(last_sample, FeedSample { at, sequence });
+
+        let updates = u128::from(sequence.saturating_sub(previous.sequence));
+        let tolerated = u128::from(BUSY_UPDATES) * (at - previous.at).as_millis() / QUIET.as_millis();
+        if updates > tolerated + 1 {
             sleep(QUIET).await;
         }
         Ok(())
     }
 
-    /// Returns whether the engine has taken all of them.
+    /// Has the engine store the values of documents in its cache. Returns whether it has taken all of them.
     async fn store_values(&self, mut documents: Vec<DocumentId>) -> Result<bool, Stopped> {
         let mut is_complete = true;
         while !documents.is_empty() {
             if !self.values.has_spare_room() {
                 return Ok(false);
             }
+
             let settled = self.settled.load(Ordering::Relaxed);
             let store = move |engine: &mut ServerEngine, now| {
-                let mut bytes = 0;
-                for _ in 0..STORED_AT_ONCE_MAX {
-                    let Some(id) = documents.pop_if(|_| bytes < STORED_BYTES_AT_ONCE_MAX) else { break };
-                    // The creation has written as much already.
-                    let is_due = engine.summary(&id).is_some_and(|it| it.sequence <= settled || it.changes == 1);
-                    let stored =
-                        engine.store_value_within(&id, if is_due { usize::MAX } else { UNSETTLED_BYTES_MAX }, now);
-                    is_complete &= stored.is_some();
-                    bytes += stored.unwrap_or(0);
-                }
+                is_complete &= store_some_values(engine, &mut documents, settled, now);
                 (documents, is_complete)
             };
             (documents, is_complete) = self.handle.look(store).await?;
         }
         Ok(is_complete)
     }
+}
+
+/// Takes a bounded number of `documents` from the end, and stores their values. Returns false if the engine refused
+/// one.
+fn store_some_values(
+    engine: &mut ServerEngine,
+    documents: &mut Vec<DocumentId>,
+    settled: u64,
+    now: knot_engine::Instant,
+) -> bool {
+    let mut is_complete = true;
+    let mut bytes = 0;
+    for _ in 0..STORED_AT_ONCE_MAX {
+        let Some(id) = documents.pop() else { break };
+
+        // A document that was never edited need not be settled, because its creation has written as much already.
+        let may_be_large =
+            engine.summary(&id).is_some_and(|summary| summary.sequence <= settled || summary.changes == 1);
+        let bytes_max = if may_be_large { usize::MAX } else { UNSETTLED_BYTES_MAX };
+        match engine.store_value_within(&id, bytes_max, now) {
+            Some(stored_bytes) => bytes += stored_bytes,
+            None => is_complete = false,
+        }
+
+        if bytes >= STORED_BYTES_AT_ONCE_MAX {
+            break;
+        }
+    }
+    is_complete
 }

@@ -23,9 +23,9 @@ use super::{ServerEngine, Stopped};
 
 /// Requests that wait at once. Further requests fail without waiting, so waiters cannot occupy all connections.
 const WAITERS_MAX: usize = 256;
-/// Covers a push, and the repair that replaces a lost push.
+/// The longest wait for a token. It covers a push, and the repair that replaces a lost push.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-/// Not in the alphabet of tokens.
+/// The prefix of a token that is awaited but not carried into the response. It is not in the alphabet of tokens.
 const WAIT_ONLY: char = '~';
 /// Waiters poll. Following the change feed would wake each of them for every write of a busy server.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -37,10 +37,11 @@ tokio::task_local! {
 
 /// What one request has been told and has written. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub struct CausalContext(Arc<Mutex<State>>);
+pub struct CausalContext(Arc<Mutex<ContextState>>);
 
 #[derive(Clone, Debug, Default)]
-struct State {
+struct ContextState {
+    /// The union of the client's tokens.
     received: CausalToken,
     /// The latest documents, oldest first.
     written: VecDeque<Written>,
@@ -50,6 +51,7 @@ struct State {
     sealed: Option<IssuedToken>,
 }
 
+/// A document that the response's token must cover.
 #[derive(Clone, Debug)]
 struct Written {
     document: DocumentId,
@@ -65,8 +67,24 @@ struct Written {
 pub(super) struct RecordedGroup {
     context: Option<CausalContext>,
     turn: u64,
-    /// Each document with the positions of its edits, latest first.
-    edits: Vec<(DocumentId, Vec<usize>)>,
+    /// The group's last documents, latest first.
+    edits: Vec<DocumentEdits>,
+}
+
+/// The edits of one document within a group.
+#[derive(Debug)]
+struct DocumentEdits {
+    document: DocumentId,
+    /// Their positions in the group, latest first.
+    positions: Vec<usize>,
+}
+
+/// A token that the driver has sealed together with an edit.
+pub(super) struct SealedEdit {
+    /// The result of [`CausalContext::before_first_edit`].
+    pub(super) base: CausalToken,
+    /// Covers `base` and the edit.
+    pub(super) token: IssuedToken,
 }
 
 /// Why a request with a token is not served.
@@ -125,7 +143,8 @@ impl CausalContext {
         self.state().received.has_system_documents()
     }
 
-    /// A refused edit counts too: the client acts on the state that caused the refusal.
+    /// Adds an edit to the current request. A refused edit counts too: the client acts on the state that caused the
+    /// refusal.
     pub(super) fn record_edit(document: &DocumentId, outcome: &Result<Edited, EditError>) {
         Self::record_covered_edit(document, outcome, None);
     }
@@ -139,81 +158,111 @@ impl CausalContext {
         CURRENT.try_with(received).ok().flatten()
     }
 
-    /// `covered` is the result of [`CausalContext::before_first_edit`], and the token that adds this edit to it.
+    /// Like [`CausalContext::record_edit`], and keeps the token that the driver may have sealed with the edit.
     pub(super) fn record_covered_edit(
         document: &DocumentId,
         outcome: &Result<Edited, EditError>,
-        covered: Option<(CausalToken, IssuedToken)>,
+        sealed: Option<SealedEdit>,
     ) {
-        Self::record(document, outcome.as_ref().ok().map(|edited| edited.etag), covered);
+        Self::record(document, outcome.as_ref().ok().map(|edited| edited.etag), sealed);
     }
 
-    fn record(document: &DocumentId, etag: Option<Etag>, covered: Option<(CausalToken, IssuedToken)>) {
+    /// Does nothing outside a [`CausalContext::scope`].
+    fn record(document: &DocumentId, etag: Option<Etag>, sealed: Option<SealedEdit>) {
         let _ = CURRENT.try_with(|context| {
-            let Some(context) = context else { return };
-            let mut state = context.state();
-            // Another task of the request may have changed the context during the edit.
-            let is_first = |base: &CausalToken| *base == state.received && state.written.is_empty();
-            state.sealed = covered.filter(|(base, _)| is_first(base)).map(|(_, token)| token);
-            state.turns += 1;
-            let turn = state.turns;
-            let written = state.make_latest(document);
-            (written.etag, written.turn) = (etag, turn);
+            if let Some(context) = context {
+                context.state().record(document, etag, sealed);
+            }
         });
     }
 
-    /// Call [`RecordedGroup::finish`] with the outcomes.
+    /// Adds the documents of a group to the current request. Call [`RecordedGroup::finish`] with the outcomes.
     pub(super) fn record_group(requests: &[EditRequest]) -> RecordedGroup {
         let Some(context) = CURRENT.try_with(Clone::clone).ok().flatten() else { return RecordedGroup::default() };
-        let mut edits: Vec<(DocumentId, Vec<usize>)> = Vec::new();
-        for (position, EditRequest { document, .. }) in requests.iter().enumerate().rev() {
-            if let Some((_, positions)) = edits.iter_mut().find(|(known, _)| known == document) {
-                positions.push(position);
-            } else if edits.len() < DOCUMENTS_COVERED {
-                edits.push((document.clone(), vec![position]));
-            }
-        }
+        let edits = last_documents(requests);
+
         let mut state = context.state();
-        for (document, _) in edits.iter().rev() {
+        for DocumentEdits { document, .. } in edits.iter().rev() {
             state.make_latest(document);
         }
-        (state.turns, state.sealed) = (state.turns + 1, None);
+        state.turns += 1;
+        state.sealed = None;
         let turn = state.turns;
         drop(state);
+
         RecordedGroup { context: Some(context), turn, edits }
     }
 
     fn set_received(&self, received: CausalToken) {
         let mut state = self.state();
-        (state.received, state.sealed) = (received, None);
+        state.received = received;
+        state.sealed = None;
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ContextState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl ContextState {
+    fn record(&mut self, document: &DocumentId, etag: Option<Etag>, sealed: Option<SealedEdit>) {
+        // Another task of the request may have changed the context during the edit.
+        self.sealed = match sealed {
+            Some(SealedEdit { base, token }) if base == self.received && self.written.is_empty() => Some(token),
+            _ => None,
+        };
+
+        self.turns += 1;
+        let turn = self.turns;
+        let written = self.make_latest(document);
+        written.etag = etag;
+        written.turn = turn;
+    }
+
+    /// Moves or adds a document to the end of `written`. The context keeps only the latest [`DOCUMENTS_COVERED`]
+    /// documents, so a new one can displace the oldest.
     fn make_latest(&mut self, document: &DocumentId) -> &mut Written {
-        let known = self.written.iter().position(|it| it.document == *document).and_then(|at| self.written.remove(at));
+        let position = self.written.iter().position(|written| written.document == *document);
+        let known = position.and_then(|at| self.written.remove(at));
         if self.written.len() == DOCUMENTS_COVERED {
             self.written.pop_front();
         }
+
         self.written.push_back(known.unwrap_or_else(|| Written { document: document.clone(), etag: None, turn: 0 }));
         self.written.back_mut().expect("it was just added")
+    }
+
+    /// Moves the written documents into the token `received`. Those whose log is still loading stay.
+    fn cover_written(&mut self, engine: &mut ServerEngine, now: knot_engine::Instant) {
+        self.written.retain(|written| !engine.cover(&mut self.received, &written.document, written.etag, now));
     }
 }
 
 impl RecordedGroup {
+    /// Records the last successful edit of each document, unless a later edit of the request has recorded its own.
     pub(super) fn finish(self, outcomes: &[Result<Edited, EditError>]) {
         let Some(context) = self.context else { return };
         for written in context.state().written.iter_mut().filter(|written| written.turn < self.turn) {
-            let mut positions = self.edits.iter().filter(|(it, _)| *it == written.document).flat_map(|(_, at)| at);
-            if let Some(edited) = positions.find_map(|at| outcomes.get(*at)?.as_ref().ok()) {
-                (written.etag, written.turn) = (Some(edited.etag), self.turn);
+            let Some(edits) = self.edits.iter().find(|edits| edits.document == written.document) else { continue };
+            if let Some(edited) = edits.positions.iter().find_map(|at| outcomes.get(*at)?.as_ref().ok()) {
+                written.etag = Some(edited.etag);
+                written.turn = self.turn;
             }
         }
     }
+}
+
+/// The last [`DOCUMENTS_COVERED`] documents that a group edits, latest first.
+fn last_documents(requests: &[EditRequest]) -> Vec<DocumentEdits> {
+    let mut edits: Vec<DocumentEdits> = Vec::new();
+    for (position, EditRequest { document, .. }) in requests.iter().enumerate().rev() {
+        if let Some(known) = edits.iter_mut().find(|known| known.document == *document) {
+            known.positions.push(position);
+        } else if edits.len() < DOCUMENTS_COVERED {
+            edits.push(DocumentEdits { document: document.clone(), positions: vec![position] });
+        }
+    }
+    edits
 }
 
 /// Limits the requests that wait for the writes of their tokens. Clones share the limit.
@@ -232,24 +281,13 @@ impl TokenWaiters {
         tokens: Vec<String>,
     ) -> Result<(), CausalError> {
         let began = Instant::now();
-        let open = move |engine: &mut ServerEngine, now| {
-            let (mut carried, mut awaited) = (Vec::new(), Vec::new());
-            for text in &tokens {
-                match text.strip_prefix(WAIT_ONLY) {
-                    Some(text) => awaited.push(engine.open_token(text)?),
-                    None => carried.push(engine.open_token(text)?),
-                }
-            }
-            let received = CausalToken::union(carried);
-            let mut missing = CausalToken::union(awaited.into_iter().chain([received.clone()]));
-            engine.remove_held(&mut missing, now);
-            Ok::<_, InvalidToken>((received, missing))
-        };
-        let (received, mut missing) = channels.look(open).await??;
+        let OpenedTokens { received, mut missing } =
+            channels.look(move |engine, now| open_tokens(engine, &tokens, now)).await??;
         context.set_received(received);
         if missing.is_empty() {
             return Ok(());
         }
+
         let _waiter = self.0.try_acquire().map_err(|_| CausalError::Busy)?;
         while !missing.is_empty() {
             if !pause(began).await {
@@ -265,20 +303,53 @@ impl TokenWaiters {
     }
 }
 
+/// The verified tokens of a request.
+struct OpenedTokens {
+    /// What the response's token carries on.
+    received: CausalToken,
+    /// What the request must wait for.
+    missing: CausalToken,
+}
+
+fn open_tokens(
+    engine: &mut ServerEngine,
+    tokens: &[String],
+    now: knot_engine::Instant,
+) -> Result<OpenedTokens, InvalidToken> {
+    let mut carried = Vec::new();
+    let mut awaited = Vec::new();
+    for text in tokens {
+        match text.strip_prefix(WAIT_ONLY) {
+            Some(text) => awaited.push(engine.open_token(text)?),
+            None => carried.push(engine.open_token(text)?),
+        }
+    }
+
+    let received = CausalToken::union(carried);
+    let mut missing = CausalToken::union(awaited.into_iter().chain([received.clone()]));
+    engine.remove_held(&mut missing, now);
+    Ok(OpenedTokens { received, missing })
+}
+
+/// Seals the token for a response. It waits up to [`WAIT_MAX`] for logs to load, and then omits their documents.
 pub(super) async fn issue_token(channels: &Channels, context: &CausalContext) -> Result<IssuedToken, Stopped> {
     if let Some(token) = context.state().sealed.clone() {
         return Ok(token);
     }
-    let (began, mut state, mut is_late) = (Instant::now(), context.state().clone(), false);
+
+    let began = Instant::now();
+    let mut state = context.state().clone();
+    let mut is_late = false;
     loop {
         let cover = move |engine: &mut ServerEngine, now| {
-            let State { received: token, written, .. } = &mut state;
-            written.retain(|it| !engine.cover(token, &it.document, it.etag, now));
-            let text = (written.is_empty() || is_late).then(|| engine.seal_token(token));
+            state.cover_written(engine, now);
+            let is_ready = state.written.is_empty() || is_late;
+            let text = is_ready.then(|| engine.seal_token(&state.received));
             (state, text)
         };
         let text;
         (state, text) = channels.look(cover).await?;
+
         if let Some(text) = text {
             if let Some(Written { document, .. }) = state.written.front() {
                 tracing::warn!(%document, "a causal token omits a document whose history does not load");
@@ -298,8 +369,9 @@ impl From<Stopped> for CausalError {
 /// Sleeps for a quarter of the time waited so far. Returns false instead once the wait is over.
 async fn pause(began: Instant) -> bool {
     let waited = began.elapsed();
-    if waited < WAIT_MAX {
-        sleep((waited / 4).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    if waited >= WAIT_MAX {
+        return false;
     }
-    waited < WAIT_MAX
+    sleep((waited / 4).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    true
 }

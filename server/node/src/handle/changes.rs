@@ -29,9 +29,11 @@ pub struct ChangeStream {
 /// How a [narrowed](ChangeStream::narrow) stream catches up.
 #[derive(Debug)]
 enum Shortcut {
+    /// The next page finds out whether a selection is cheaper than the whole feed.
     Undecided,
+    /// Pages read only the selected updates.
     Taken(Selection),
-    /// There is none, or it has ended.
+    /// Pages read the whole feed, because there is no selection or it has ended.
     Closed,
 }
 
@@ -48,6 +50,14 @@ pub struct ChangePage {
     pub may_miss_deletes: bool,
 }
 
+impl ChangePage {
+    /// A page of the `changes` that were found after `cursor`.
+    fn new(engine: &ServerEngine, cursor: u64, changes: Vec<Summary>, has_more: bool) -> Self {
+        let feed_start = engine.feed_start();
+        Self { changes, has_more, latest: engine.sequence(), feed_start, may_miss_deletes: cursor < feed_start }
+    }
+}
+
 impl ChangeStream {
     pub(super) fn new(handle: Handle, cursor: u64, live: Receiver<Summary>) -> Self {
         Self { handle, cursor, live, wanted: None, shortcut: Shortcut::Closed, expiries: Vec::new() }
@@ -58,10 +68,11 @@ impl ChangeStream {
         self.cursor
     }
 
-    /// After seeking backwards, catch up again.
+    /// Moves the cursor. After seeking backwards, read pages again to catch up.
     pub fn seek(&mut self, cursor: u64) {
         if cursor != self.cursor {
-            (self.cursor, self.shortcut) = (cursor, Shortcut::Undecided);
+            self.cursor = cursor;
+            self.shortcut = Shortcut::Undecided;
         }
     }
 
@@ -91,16 +102,22 @@ impl ChangeStream {
         if let Some(page) = self.next_selected(limit).await? {
             return Ok(page);
         }
+
+        // Subscribe before reading, so that no update falls between the page and the live updates.
         self.live = self.live.resubscribe();
         let cursor = self.cursor;
         let read = move |engine: &ServerEngine| {
-            let (changes, feed_start) = (engine.changes_since(cursor, limit), engine.feed_start());
-            let (has_more, may_miss_deletes) = (changes.len() == limit, cursor < feed_start);
-            ChangePage { changes, has_more, latest: engine.sequence(), feed_start, may_miss_deletes }
+            let changes = engine.changes_since(cursor, limit);
+            let has_more = changes.len() == limit;
+            ChangePage::new(engine, cursor, changes, has_more)
         };
-        let page;
-        (page, self.expiries) = with_expiries(&self.handle, read).await?;
-        self.cursor = page.changes.last().filter(|_| page.has_more).map_or(page.latest, |last| last.sequence);
+        let (page, expiries) = with_expiries(&self.handle, read).await?;
+
+        self.expiries = expiries;
+        self.cursor = match page.changes.last() {
+            Some(last) if page.has_more => last.sequence,
+            _ => page.latest,
+        };
         Ok(page)
     }
 
@@ -139,31 +156,39 @@ impl ChangeStream {
         }
     }
 
-    /// `None` unless a shortcut is open. An ordinary page always follows it.
+    /// Reads the next page of the selection, or returns `None` without one.
     async fn next_selected(&mut self, limit: usize) -> Result<Option<ChangePage>, Stopped> {
-        if let (Some(wanted), Shortcut::Undecided) = (&self.wanted, &self.shortcut) {
+        if matches!(self.shortcut, Shortcut::Undecided)
+            && let Some(wanted) = &self.wanted
+        {
             let selection = Selection::find(&self.handle, wanted, self.cursor).await?;
             self.shortcut = selection.map_or(Shortcut::Closed, Shortcut::Taken);
         }
         let Shortcut::Taken(Selection { sequences, until }) = &mut self.shortcut else { return Ok(None) };
-        let (cursor, due): (u64, Vec<u64>) = (self.cursor, sequences.iter().take(limit).copied().collect());
-        let (count, last) = (due.len(), due.last().copied());
+
+        let cursor = self.cursor;
+        let due: Vec<u64> = sequences.iter().take(limit).copied().collect();
+        let count = due.len();
+        let last = due.last().copied();
         let read = move |engine: &ServerEngine| {
-            let (changes, feed_start) = (Selection::updates(engine, &due), engine.feed_start());
-            let may_miss_deletes = cursor < feed_start;
-            ChangePage { changes, has_more: true, latest: engine.sequence(), feed_start, may_miss_deletes }
+            // An ordinary page always follows, for the updates after the selection.
+            let has_more = true;
+            ChangePage::new(engine, cursor, Selection::updates(engine, &due), has_more)
         };
-        let page;
-        (page, self.expiries) = with_expiries(&self.handle, read).await?;
+        let (page, expiries) = with_expiries(&self.handle, read).await?;
+
+        self.expiries = expiries;
         sequences.drain(..count);
         if sequences.is_empty() {
-            (self.cursor, self.shortcut) = (*until, Shortcut::Closed);
+            self.cursor = *until;
+            self.shortcut = Shortcut::Closed;
         } else {
             self.cursor = last.unwrap_or(cursor);
         }
         Ok(Some(page))
     }
 
+    /// Moves the cursor to a live update. Returns false if a page has already covered it.
     fn advance(&mut self, summary: &Summary) -> bool {
         let is_new = summary.sequence > self.cursor;
         self.cursor = self.cursor.max(summary.sequence);
@@ -171,13 +196,15 @@ impl ChangeStream {
     }
 }
 
+/// Runs `read` on the driver's task. Also returns the sequence numbers of the expiries in its page.
 async fn with_expiries(
     handle: &Handle,
     read: impl FnOnce(&ServerEngine) -> ChangePage + Send + 'static,
 ) -> Result<(ChangePage, Vec<u64>), Stopped> {
     let query = move |engine: &ServerEngine, _| {
         let page = read(engine);
-        let expiries = page.changes.iter().filter(|it| engine.has_expired(it)).map(|it| it.sequence).collect();
+        let expiries =
+            page.changes.iter().filter(|update| engine.has_expired(update)).map(|update| update.sequence).collect();
         (page, expiries)
     };
     handle.query(query).await

@@ -13,15 +13,15 @@ use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::{ReadError, ReadOptions, Summary, ValueForm};
 use tokio::time::Instant;
 
-use super::{Handle, ServerEngine, Stopped};
+use super::{ChangeStream, Handle, ServerEngine, Stopped};
 
-/// After an overflow, the index rescans once half of these are resolved.
+/// The most documents in the index. After an overflow, it rescans once half of these are resolved.
 const CONFLICTS_MAX: usize = 10_000;
 const PAGE: usize = 256;
-/// Coalesces frequent edits.
+/// The pause after an update, which coalesces frequent edits.
 const PAUSE: Duration = Duration::from_millis(250);
 /// Ratio of sleeping time to reading time.
-const REST: u32 = 4;
+const REST_FACTOR: u32 = 4;
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A document that had conflicts when it was last read.
@@ -37,41 +37,53 @@ pub struct Conflicted {
 
 type Collection = (Scope, String);
 
+fn collection_of(id: &DocumentId) -> Collection {
+    (id.scope().clone(), id.collection().to_owned())
+}
+
 /// The index of documents with conflicts. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Conflicts(Arc<State>);
+pub struct Conflicts(Arc<SharedIndex>);
 
 #[derive(Debug, Default)]
-struct State {
+struct SharedIndex {
     entries: Mutex<Entries>,
+    /// The first scan has finished.
     is_complete: AtomicBool,
 }
 
+/// The indexed documents, by collection and key.
 #[derive(Debug, Default)]
 struct Entries {
     collections: BTreeMap<Collection, BTreeMap<String, Conflicted>>,
     count: usize,
+    /// A document was left out because the index was full.
     has_overflowed: bool,
 }
 
 impl Entries {
     fn put(&mut self, found: Conflicted) {
-        let collection = (found.id.scope().clone(), found.id.collection().to_owned());
+        let collection = collection_of(&found.id);
         let key = found.id.key().to_owned();
-        if self.count >= CONFLICTS_MAX && !self.collections.get(&collection).is_some_and(|held| held.contains_key(&key))
-        {
+        if self.count >= CONFLICTS_MAX && !self.contains(&collection, &key) {
             self.has_overflowed = true;
             return;
         }
+
         let is_new = self.collections.entry(collection).or_default().insert(key, found).is_none();
         self.count += usize::from(is_new);
+    }
+
+    fn contains(&self, collection: &Collection, key: &str) -> bool {
+        self.collections.get(collection).is_some_and(|held| held.contains_key(key))
     }
 
     fn remove(&mut self, id: &DocumentId) {
         if self.count == 0 {
             return;
         }
-        let collection = (id.scope().clone(), id.collection().to_owned());
+
+        let collection = collection_of(id);
         let Some(held) = self.collections.get_mut(&collection) else { return };
         self.count -= usize::from(held.remove(id.key()).is_some());
         if held.is_empty() {
@@ -85,26 +97,9 @@ impl Conflicts {
     pub async fn maintain(&self, handle: &Handle, is_wanted: fn(&str) -> bool) -> Result<(), Stopped> {
         let mut changes = handle.changes(0);
         loop {
-            // The index is right for every document as it was at this update.
-            let (judged, mut has_missed_deletes) = (changes.cursor(), false);
-            loop {
-                let mut page = changes.next_page(PAGE).await?;
-                has_missed_deletes |= page.may_miss_deletes;
-                let begun = Instant::now();
-                page.changes.retain(|summary| is_wanted(summary.id.collection()));
-                index_documents(handle, self, page.changes, judged).await?;
-                if !page.has_more {
-                    break;
-                }
-                tokio::time::sleep(begun.elapsed() * REST).await;
-            }
-            if has_missed_deletes {
-                let indexed: Vec<DocumentId> = self.list(|_, _| true).into_iter().map(|found| found.id).collect();
-                for id in handle.purged_among(&indexed).await? {
-                    self.entries().remove(&id);
-                }
-            }
+            self.catch_up(handle, &mut changes, is_wanted).await?;
             self.0.is_complete.store(true, Ordering::Relaxed);
+
             if self.take_rescan() {
                 changes.seek(0);
                 continue;
@@ -130,8 +125,8 @@ impl Conflicts {
 
     /// Whether the index lists the document. It can lag behind the latest write.
     pub fn has(&self, id: &DocumentId) -> bool {
-        let (entries, collection) = (self.entries(), || (id.scope().clone(), id.collection().to_owned()));
-        entries.count > 0 && entries.collections.get(&collection()).is_some_and(|held| held.contains_key(id.key()))
+        let entries = self.entries();
+        entries.count > 0 && entries.contains(&collection_of(id), id.key())
     }
 
     /// Whether the first scan has finished and nothing overflowed.
@@ -139,47 +134,83 @@ impl Conflicts {
         self.0.is_complete.load(Ordering::Relaxed) && !self.entries().has_overflowed
     }
 
+    /// Indexes the updates from the cursor of `changes` to the end of the feed.
+    async fn catch_up(
+        &self,
+        handle: &Handle,
+        changes: &mut ChangeStream,
+        is_wanted: fn(&str) -> bool,
+    ) -> Result<(), Stopped> {
+        let indexed_until = changes.cursor();
+        let mut has_missed_deletes = false;
+        loop {
+            let mut page = changes.next_page(PAGE).await?;
+            has_missed_deletes |= page.may_miss_deletes;
+
+            let begun = Instant::now();
+            page.changes.retain(|summary| is_wanted(summary.id.collection()));
+            index_documents(handle, self, page.changes, indexed_until).await?;
+            if !page.has_more {
+                break;
+            }
+            tokio::time::sleep(begun.elapsed() * REST_FACTOR).await;
+        }
+
+        // The feed no longer has the deletes whose tombstones were purged.
+        if has_missed_deletes {
+            let indexed: Vec<DocumentId> = self.list(|_, _| true).into_iter().map(|found| found.id).collect();
+            for id in handle.purged_among(&indexed).await? {
+                self.entries().remove(&id);
+            }
+        }
+        Ok(())
+    }
+
     fn entries(&self) -> MutexGuard<'_, Entries> {
         self.0.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether an overflowed index has enough room again for a rescan. If so, it forgets the overflow.
     fn take_rescan(&self) -> bool {
         let mut entries = self.entries();
         let is_due = entries.has_overflowed && entries.count < CONFLICTS_MAX / 2;
-        entries.has_overflowed &= !is_due;
+        if is_due {
+            entries.has_overflowed = false;
+        }
         is_due
     }
 }
 
+/// Updates the index for a page of the feed. The index is right for every document as it was at `indexed_until`.
 async fn index_documents(
     handle: &Handle,
     conflicts: &Conflicts,
     page: Vec<Summary>,
-    judged: u64,
+    indexed_until: u64,
 ) -> Result<(), Stopped> {
     let (mut suspects, free): (Vec<Summary>, _) =
         page.into_iter().partition(|summary| !summary.deleted && summary.changes > 1);
-    free.iter().for_each(|summary| conflicts.entries().remove(&summary.id));
+    for summary in &free {
+        conflicts.entries().remove(&summary.id);
+    }
+
+    // A document needs no read if it had no conflicts, and no later update can have caused one.
     if !suspects.is_empty() {
         let known = conflicts.clone();
         let sift = move |engine: &ServerEngine, _| {
-            suspects.retain(|Summary { id, .. }| !engine.is_plain_after(id, judged) || known.has(id));
+            suspects.retain(|Summary { id, .. }| !engine.is_plain_after(id, indexed_until) || known.has(id));
             suspects
         };
         suspects = handle.query(sift).await?;
     }
-    let ids: Vec<&DocumentId> = suspects.iter().map(|summary| &summary.id).collect();
-    // `None` without a stored value.
-    let mut flags: Vec<Option<bool>> = Vec::with_capacity(ids.len());
-    while flags.len() < ids.len() {
-        let values = handle.look_up_values(ids[flags.len()..].iter().copied()).await?;
-        flags.extend(values.iter().map(|value| value.as_ref().map(|value| value.is_conflict_free)));
-    }
-    for (Summary { id, modified, .. }, is_free) in suspects.iter().zip(flags) {
-        let places = if is_free == Some(true) { 0 } else { places(handle, id).await? };
-        if is_free.is_none() {
+
+    let hints = stored_hints(handle, &suspects).await?;
+    for (Summary { id, modified, .. }, hint) in suspects.iter().zip(hints) {
+        let places = if hint == StoredHint::ConflictFree { 0 } else { count_conflicts(handle, id).await? };
+        if hint == StoredHint::NoValue {
             handle.note_loaded(id.clone());
         }
+
         let mut entries = conflicts.entries();
         match places {
             0 => entries.remove(id),
@@ -189,18 +220,45 @@ async fn index_documents(
     Ok(())
 }
 
-async fn places(handle: &Handle, id: &DocumentId) -> Result<usize, Stopped> {
+/// What a document's stored value says about its conflicts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StoredHint {
+    ConflictFree,
+    MayConflict,
+    NoValue,
+}
+
+/// Returns one hint for each document, in order.
+async fn stored_hints(handle: &Handle, documents: &[Summary]) -> Result<Vec<StoredHint>, Stopped> {
+    let ids: Vec<&DocumentId> = documents.iter().map(|summary| &summary.id).collect();
+    let mut hints = Vec::with_capacity(ids.len());
+    while hints.len() < ids.len() {
+        let values = handle.look_up_values(ids[hints.len()..].iter().copied()).await?;
+        for value in values {
+            hints.push(match value {
+                Some(value) if value.is_conflict_free => StoredHint::ConflictFree,
+                Some(_) => StoredHint::MayConflict,
+                None => StoredHint::NoValue,
+            });
+        }
+    }
+    Ok(hints)
+}
+
+/// Has the engine count a document's conflicting paths, and rests after a slow read. An unreadable document has none.
+async fn count_conflicts(handle: &Handle, id: &DocumentId) -> Result<usize, Stopped> {
     loop {
         let permit = handle.value_permit().await?;
         let begun = Instant::now();
         let options = ReadOptions { value: ValueForm::Omitted, conflicts: true };
         let read = handle.read_with(id.clone(), options).await?.map(|view| view.conflicts.len());
         drop(permit);
+
         match read {
             Ok(places) => {
                 let took = begun.elapsed();
                 if took > Duration::from_millis(1) {
-                    tokio::time::sleep(took * REST).await;
+                    tokio::time::sleep(took * REST_FACTOR).await;
                 }
                 return Ok(places);
             }

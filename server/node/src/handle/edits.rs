@@ -5,6 +5,7 @@ use knot_engine::documents::Editor;
 use knot_engine::{EditError, EditOptions, EditRequest, Edited};
 use tokio::sync::oneshot;
 
+use super::causal::SealedEdit;
 use super::queues::Channels;
 use super::{CausalContext, Command, IssuedToken, Stopped};
 
@@ -31,6 +32,7 @@ pub struct Submitted {
     pub total: Option<i64>,
 }
 
+/// An edit in the driver's queue of edits.
 #[derive(Debug)]
 pub(crate) struct SingleEdit {
     pub(crate) request: EditRequest,
@@ -40,15 +42,18 @@ pub(crate) struct SingleEdit {
     pub(crate) answer: oneshot::Sender<EditAnswer>,
 }
 
+/// The driver's answer to a [`SingleEdit`].
 #[derive(Debug)]
 pub(crate) struct EditAnswer {
     pub(crate) outcome: Result<Edited, EditError>,
-    /// `None` also if the edit failed, or if the token needs a log that is not in memory.
+    /// The sealed token. It is `None` if the edit brought none or failed, or if the token needs a log that is not in
+    /// memory.
     pub(crate) token: Option<IssuedToken>,
     /// See [`EditOptions::reports_total`].
     pub(crate) total: Option<i64>,
 }
 
+/// Sends an edit to the driver, waits for its outcome, and records it in the request's [`CausalContext`].
 pub(super) async fn submit(
     channels: &Channels,
     request: EditRequest,
@@ -59,15 +64,20 @@ pub(super) async fn submit(
         Submission::Queued(options) => (options, None),
         Submission::Covered(options) => (options, CausalContext::before_first_edit()),
     };
+
     // A handle without a driver has only commands, and its user keeps no deadlines.
     if !channels.has_queues() && options.key.is_none() {
         return submit_command(channels, request, options.editor).await;
     }
-    let (document, (answer, answered)) = (request.document.clone(), oneshot::channel());
+
+    let document = request.document.clone();
+    let (answer, answered) = oneshot::channel();
     let edit = SingleEdit { request, options, token: received.clone(), answer };
     channels.send_edit(edit).await?;
+
     let EditAnswer { outcome, token, total } = answered.await.map_err(|_| Stopped)?;
-    CausalContext::record_covered_edit(&document, &outcome, received.zip(token));
+    let sealed = received.zip(token).map(|(base, token)| SealedEdit { base, token });
+    CausalContext::record_covered_edit(&document, &outcome, sealed);
     Ok(Submitted { outcome, total })
 }
 
@@ -81,6 +91,7 @@ async fn submit_command(
         Some(editor) => Command::EditBy(editor, request, answer),
         None => Command::Edit(request, answer),
     };
+
     let outcome = channels.ask(command).await?;
     CausalContext::record_edit(&document, &outcome);
     Ok(Submitted { outcome, total: None })

@@ -10,17 +10,19 @@ use knot_engine::{EditError, EditOptions, EditRequest, Edited};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::queues::Channels;
-use super::{CausalContext, Stopped};
+use super::{CausalContext, ServerEngine, Stopped};
 
 /// A group is full at this many edits, or at [`GROUP_BYTES`].
 pub const GROUP_EDITS: usize = 128;
 /// A group is full at this many bytes of JSON, or at [`GROUP_EDITS`].
 pub const GROUP_BYTES: usize = 64 << 10;
 
-/// The window, across all requests. Well below the engine's limits.
+/// The size of the window, across all requests. It is well below the engine's limits.
 const WINDOW_SLOTS: u16 = 8_192;
+/// A group takes at least one slot for this much JSON.
 const SLOT_BYTES: usize = 1 << 10;
-/// For an edit that waits only for the disk. A full window is then 1,024 edits, and a few milliseconds of work.
+/// The slots of an edit that waits only for the disk. A full window is then 1,024 edits, and a few milliseconds of
+/// work.
 const LOCAL_SLOTS: usize = 8;
 /// An edit that waits for replicas takes one slot, because the window has to span a round trip. If its document exists,
 /// it takes these too: the document needs a load, and 13 kB until the edit is durable.
@@ -29,6 +31,7 @@ const LOAD_SLOTS: usize = 16;
 /// The outcome of each edit of a group, in the order of the requests.
 pub type GroupOutcomes = Result<Vec<Result<Edited, EditError>>, Stopped>;
 
+/// A group in the driver's queue of bulk edits.
 #[derive(Debug)]
 pub(crate) struct EditGroup {
     pub(crate) options: EditOptions,
@@ -40,13 +43,14 @@ pub(crate) struct EditGroup {
 
 /// The room for bulk edits in flight. Clones share it.
 #[derive(Clone, Debug)]
-pub(super) struct Window(Arc<Semaphore>);
+pub(super) struct BulkWindow(Arc<Semaphore>);
 
-impl Window {
+impl BulkWindow {
     pub(super) fn new() -> Self {
         Self(Arc::new(Semaphore::new(WINDOW_SLOTS.into())))
     }
 
+    /// Waits for room in the window, and queues the group. The returned future yields its outcomes.
     pub(super) async fn submit(
         &self,
         channels: &Channels,
@@ -54,22 +58,37 @@ impl Window {
         requests: Vec<EditRequest>,
         bytes: usize,
     ) -> Result<BoxFuture<'static, GroupOutcomes>, Stopped> {
-        let (slots, requests) = if requests.iter().any(|request| request.replicas > 0) {
-            channels
-                .look(move |engine, _| {
-                    let loads = requests.iter().filter(|request| engine.summary(&request.document).is_some()).count();
-                    (requests.len().max(bytes / SLOT_BYTES) + loads * LOAD_SLOTS, requests)
-                })
-                .await?
+        let waits_for_replicas = requests.iter().any(|request| request.replicas > 0);
+        let (slots, requests) = if waits_for_replicas {
+            channels.look(move |engine, _| (replicated_slots(engine, &requests, bytes), requests)).await?
         } else {
-            ((requests.len() * LOCAL_SLOTS).max(bytes / SLOT_BYTES), requests)
+            (local_slots(&requests, bytes), requests)
         };
+
+        // A group that asked for more than the whole window would wait for ever.
         let slots = u16::try_from(slots).unwrap_or(u16::MAX).min(WINDOW_SLOTS);
         let room = self.0.clone().acquire_many_owned(slots.into()).await.map_err(|_| Stopped)?;
+
         let recorded = CausalContext::record_group(&requests);
         let (answer, answered) = oneshot::channel();
         let group = EditGroup { options, requests, room, answer };
         channels.send_group(group).await?;
-        Ok(Box::pin(async { answered.await.inspect(|outcomes| recorded.finish(outcomes)).map_err(|_| Stopped) }))
+
+        Ok(Box::pin(async {
+            let Ok(outcomes) = answered.await else { return Err(Stopped) };
+            recorded.finish(&outcomes);
+            Ok(outcomes)
+        }))
     }
+}
+
+/// The slots of a group that waits only for the disk.
+fn local_slots(requests: &[EditRequest], bytes: usize) -> usize {
+    (requests.len() * LOCAL_SLOTS).max(bytes / SLOT_BYTES)
+}
+
+/// The slots of a group that waits for replicas.
+fn replicated_slots(engine: &ServerEngine, requests: &[EditRequest], bytes: usize) -> usize {
+    let loads = requests.iter().filter(|request| engine.summary(&request.document).is_some()).count();
+    requests.len().max(bytes / SLOT_BYTES) + loads * LOAD_SLOTS
 }

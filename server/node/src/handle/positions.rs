@@ -20,7 +20,7 @@ const KEY: &[u8] = b"feed-runs";
 /// The version of the record's layout: `layout (1) | starts (4) | { run (16) | first (8) }`, integers little-endian.
 const LAYOUT: u8 = 1;
 
-/// Formatted as `{run}-{sequence}`.
+/// A position in the feed, formatted as `{run}-{sequence}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     /// The run of the server that assigned the sequence number.
@@ -35,9 +35,10 @@ impl FromStr for Position {
     fn from_str(text: &str) -> Result<Self, ()> {
         let (run, sequence) = text.split_once('-').ok_or(())?;
         // `parse` would accept a sign.
-        let is_number = !sequence.is_empty() && sequence.bytes().all(|byte| byte.is_ascii_digit());
-        let sequence = sequence.parse().ok().filter(|_| is_number).ok_or(())?;
-        Ok(Self { run: run.parse().map_err(|_| ())?, sequence })
+        if !sequence.bytes().all(|byte| byte.is_ascii_digit()) {
+            return Err(());
+        }
+        Ok(Self { run: run.parse().map_err(|_| ())?, sequence: sequence.parse().map_err(|_| ())? })
     }
 }
 
@@ -47,13 +48,15 @@ impl fmt::Display for Position {
     }
 }
 
+/// One lifetime of the server's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Run {
     id: Boot,
+    /// The first sequence number that belongs to this run.
     first: u64,
 }
 
-/// Oldest first; never empty.
+/// The recorded runs of this server, oldest first. The last is the current one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Runs {
     /// The server's start count in the latest run.
@@ -68,7 +71,8 @@ impl Runs {
             tracing::warn!(%error, "cannot read the record of runs: readers of the change feed start over");
             None
         });
-        let runs = Self::after(known, engine);
+        let runs = Self::with_current_run(known, engine);
+
         let write = Write { table: Table::Meta, key: Bytes::from_static(KEY), value: Some(runs.encode().into()) };
         match storage.commit(&[&[write]]) {
             // With a full disk the server assigns no positions.
@@ -80,25 +84,33 @@ impl Runs {
         runs
     }
 
+    /// Only the current run, without a record in the store.
     pub(super) fn unrecorded(engine: &ServerEngine) -> Self {
-        Self::after(None, engine)
+        Self::with_current_run(None, engine)
     }
 
-    fn after(known: Option<Self>, engine: &ServerEngine) -> Self {
+    fn with_current_run(known: Option<Self>, engine: &ServerEngine) -> Self {
         let me = &engine.me().record;
         let known = known.unwrap_or(Self { starts: 0, runs: Vec::new() });
-        known.and(me.boot, me.incarnation.starts, engine.sequence())
+        known.with_run(me.boot, me.incarnation.starts, engine.sequence())
     }
 
     /// Appends a run that starts after `sequence`.
-    fn and(mut self, id: Boot, starts: u32, sequence: u64) -> Self {
+    fn with_run(mut self, id: Boot, starts: u32, sequence: u64) -> Self {
         // Drop runs that wrote nothing.
         self.runs.retain(|run| run.first <= sequence);
-        let follows = self.starts.checked_add(1) == Some(starts);
+
+        let mut first = sequence + 1;
+        let follows_directly = self.starts.checked_add(1) == Some(starts);
         // A run in between was not recorded, so the end of the last recorded run is unknown: forget its id.
-        let unknown = if follows { None } else { self.runs.pop().map(|run| run.first) };
-        let first = if self.runs.is_empty() { 1 } else { unknown.unwrap_or(sequence + 1) };
+        if !follows_directly && let Some(forgotten) = self.runs.pop() {
+            first = forgotten.first;
+        }
+        if self.runs.is_empty() {
+            first = 1;
+        }
         self.runs.push(Run { id, first });
+
         let excess = self.runs.len().saturating_sub(RUNS_MAX);
         self.runs.drain(..excess);
         Self { starts, runs: self.runs }
@@ -135,23 +147,30 @@ impl Runs {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (starts, runs) = bytes.strip_prefix(&[LAYOUT])?.split_first_chunk()?;
-        let (runs, rest) = runs.as_chunks::<24>();
-        let read = |run: &[u8; 24]| {
-            let (id, first) = run.split_first_chunk::<16>()?;
-            Some(Run { id: Boot(*id), first: u64::from_le_bytes(first.try_into().ok()?) })
-        };
-        let runs: Vec<Run> = runs.iter().map(read).collect::<Option<_>>()?;
+        let (starts, rest) = bytes.strip_prefix(&[LAYOUT])?.split_first_chunk()?;
+        let (encoded_runs, rest) = rest.as_chunks::<24>();
+
+        let mut runs = Vec::new();
+        for encoded in encoded_runs {
+            let (id, first) = encoded.split_first_chunk::<16>()?;
+            runs.push(Run { id: Boot(*id), first: u64::from_le_bytes(first.try_into().ok()?) });
+        }
+
         let is_ordered = runs.is_sorted_by(|one, next| one.first < next.first);
-        (rest.is_empty() && is_ordered).then(|| Self { starts: u32::from_le_bytes(*starts), runs })
+        if !rest.is_empty() || !is_ordered {
+            return None;
+        }
+        Some(Self { starts: u32::from_le_bytes(*starts), runs })
     }
 }
 
+/// Reads the stored runs. With `None`, all readers of the feed start over.
 fn read(storage: &dyn Storage) -> Result<Option<Runs>, StorageError> {
     // A reader may hold documents whose records are lost, and no event could name them.
     if read_meta(storage, SALVAGED_KEY)?.is_some() {
         return Ok(None);
     }
+
     let key = Bytes::from_static(KEY);
     // The smallest greater key.
     let end = [KEY, &[0]].concat().into();
@@ -186,9 +205,9 @@ mod tests {
 
     #[test]
     fn positions_survive_restarts() {
-        let first = none().and(run(1), 1, 0);
+        let first = none().with_run(run(1), 1, 0);
         assert_eq!(first.position(5), at(1, 5));
-        let second = first.and(run(2), 2, 10);
+        let second = first.with_run(run(2), 2, 10);
         assert_eq!((second.position(10), second.position(11)), (at(1, 10), at(2, 11)));
         assert!(second.holds(at(1, 10), 12) && second.holds(at(2, 12), 12));
         assert!(!second.holds(at(1, 11), 12) && !second.holds(at(2, 13), 12) && !second.holds(at(3, 1), 12));
@@ -196,17 +215,17 @@ mod tests {
 
     #[test]
     fn restore_invalidates_later_positions() {
-        let before = none().and(run(1), 1, 0);
+        let before = none().with_run(run(1), 1, 0);
         // Backed up at 10, read up to 15, restored, then written up to 20.
-        let restored = before.and(run(2), 2, 10);
+        let restored = before.with_run(run(2), 2, 10);
         assert!(restored.holds(at(1, 10), 20) && !restored.holds(at(1, 15), 20));
     }
 
     #[test]
     fn runs_that_wrote_nothing_take_no_room() {
-        let mut runs = none().and(run(1), 1, 0);
+        let mut runs = none().with_run(run(1), 1, 0);
         for start in 2..1_000 {
-            runs = runs.and(Boot(u128::from(start).to_be_bytes()), start, 10);
+            runs = runs.with_run(Boot(u128::from(start).to_be_bytes()), start, 10);
         }
         assert_eq!(runs.runs.len(), 2);
         assert!(runs.holds(at(1, 10), 10));
@@ -217,7 +236,7 @@ mod tests {
     fn oldest_runs_are_dropped() {
         let mut runs = none();
         for start in 1..=1_000_u32 {
-            runs = runs.and(Boot(u128::from(start).to_be_bytes()), start, u64::from(start));
+            runs = runs.with_run(Boot(u128::from(start).to_be_bytes()), start, u64::from(start));
         }
         assert_eq!(runs.runs.len(), RUNS_MAX);
         let oldest = runs.position(1);
@@ -227,16 +246,16 @@ mod tests {
 
     #[test]
     fn a_run_that_was_not_recorded_makes_the_one_before_unknown() {
-        let runs = none().and(run(1), 1, 0).and(run(2), 2, 10);
+        let runs = none().with_run(run(1), 1, 0).with_run(run(2), 2, 10);
         // An older version ran in between and wrote up to 30.
-        let later = runs.and(run(4), 4, 30);
+        let later = runs.with_run(run(4), 4, 30);
         assert!(later.holds(at(1, 10), 30) && !later.holds(at(2, 11), 30));
         assert_eq!(later.position(20), at(4, 20));
     }
 
     #[test]
     fn malformed_records_are_ignored() {
-        let runs = none().and(run(1), 1, 0).and(run(2), 2, 10);
+        let runs = none().with_run(run(1), 1, 0).with_run(run(2), 2, 10);
         let bytes = runs.encode();
         for len in 0..bytes.len() {
             assert_ne!(Runs::decode(&bytes[..len]).as_ref(), Some(&runs), "{len}");

@@ -28,6 +28,7 @@ pub(super) struct Channels {
     feed: broadcast::Sender<Summary>,
 }
 
+/// The handle's ends of the channels that exist only with a driver.
 #[derive(Debug)]
 struct Queues {
     edits: mpsc::Sender<SingleEdit>,
@@ -44,6 +45,7 @@ pub(crate) struct DriverQueues {
     pub(crate) groups: mpsc::Receiver<EditGroup>,
     system_feed: broadcast::Sender<Summary>,
     expiries: Arc<Mutex<RecentExpiries>>,
+    /// The updates that the system feed has skipped since it last sent one.
     skipped: usize,
     handled: Arc<AtomicU64>,
 }
@@ -59,8 +61,10 @@ impl Channels {
     pub(super) fn open_queues(&mut self) -> DriverQueues {
         let (edits, waiting_edits) = mpsc::channel(COMMANDS_MAX);
         let (groups, waiting_groups) = mpsc::channel(COMMANDS_MAX);
-        let (system_feed, handled) = (broadcast::Sender::new(SYSTEM_EVENTS_MAX), Arc::<AtomicU64>::default());
+        let system_feed = broadcast::Sender::new(SYSTEM_EVENTS_MAX);
+        let handled = Arc::<AtomicU64>::default();
         let expiries = Arc::<Mutex<RecentExpiries>>::default();
+
         let queues = Queues {
             edits,
             groups,
@@ -104,7 +108,9 @@ impl Channels {
         look: impl FnOnce(&mut ServerEngine, Instant) -> T + Send + 'static,
     ) -> impl Future<Output = Result<T, Stopped>> {
         let (answer, answered) = oneshot::channel();
-        let command = Command::Look(Box::new(move |engine, now| drop(answer.send(erase(look(engine, now))))));
+        let command = Command::Look(Box::new(move |engine, now| {
+            let _ = answer.send(erase(look(engine, now)));
+        }));
         self.exchange(command, answered).map(downcast)
     }
 
@@ -114,7 +120,9 @@ impl Channels {
         job: impl FnOnce(&dyn Storage) -> T + Send + 'static,
     ) -> impl Future<Output = Result<T, Stopped>> {
         let (answer, answered) = oneshot::channel();
-        let command = Command::Storage(Box::new(move |storage| drop(answer.send(erase(job(storage))))));
+        let command = Command::Storage(Box::new(move |storage| {
+            let _ = answer.send(erase(job(storage)));
+        }));
         self.exchange(command, answered).map(downcast)
     }
 
@@ -137,9 +145,8 @@ impl Channels {
 
     /// Whether a recent live update was an expiry.
     pub(super) fn was_expiry(&self, sequence: u64) -> bool {
-        let expiries =
-            self.queues.as_ref().map(|queues| queues.expiries.lock().unwrap_or_else(PoisonError::into_inner));
-        expiries.is_some_and(|expiries| expiries.contains(sequence))
+        let Some(queues) = &self.queues else { return false };
+        queues.expiries.lock().unwrap_or_else(PoisonError::into_inner).contains(sequence)
     }
 }
 
@@ -148,11 +155,12 @@ impl DriverQueues {
         self.handled.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Call before the update is sent.
+    /// Records that an update is an expiry. Call it before the update is sent.
     pub(crate) fn handle_expiry(&self, summary: &Summary) {
         self.expiries.lock().unwrap_or_else(PoisonError::into_inner).push(summary.sequence);
     }
 
+    /// Passes an update to the system feed if it concerns a system document, or if [`SKIPPED_MAX`] others were skipped.
     pub(crate) fn handle_update(&mut self, summary: &Summary) {
         if self.skipped < SKIPPED_MAX && !summary.id.collection().starts_with("knot.") {
             self.skipped += 1;

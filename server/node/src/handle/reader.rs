@@ -74,7 +74,7 @@ impl Outbox {
         self.filling.len() >= CHUNK_BYTES
     }
 
-    /// Splits large events, so that access can be checked between their chunks.
+    /// Takes the next bytes to send. It splits large events, so that access can be checked between their chunks.
     pub fn next_chunk(&mut self) -> Bytes {
         if self.sending.is_empty() {
             self.sending = mem::take(&mut self.filling).into();

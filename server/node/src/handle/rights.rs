@@ -10,15 +10,17 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::ordered;
 
 /// The user id of the admin token.
-pub(super) const MACHINE: &str = "";
+pub(super) const ADMIN_TOKEN_USER: &str = "";
 /// Users are hashed into buckets. A collision only causes an extra check.
 const BUCKETS: usize = 64;
 /// Minimum time between checks of a reader.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// Maximum time between checks while the stream sends.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(15);
+/// How often a waiting reader compares the wall clock with the expiry of its session or token.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The number of changes to the users of each bucket.
 type Counters = [u64; BUCKETS];
 
 /// Broadcasts that access rights have changed. Clones share the channel.
@@ -34,18 +36,21 @@ impl Default for Rights {
 impl Rights {
     /// Triggers a check of `user`, or of all users for `None`.
     pub fn note(&self, user: Option<&str>) {
-        self.0.send_modify(|counters| {
-            let concerned = user.map(bucket);
-            let counters =
-                counters.iter_mut().enumerate().filter(|(place, _)| concerned.is_none_or(|one| one == *place));
-            counters.for_each(|(_, counter)| *counter += 1);
+        self.0.send_modify(|counters| match user {
+            Some(user) => counters[bucket(user)] += 1,
+            None => {
+                for counter in counters {
+                    *counter += 1;
+                }
+            }
         });
     }
 
     /// Tracks a newly authenticated reader (`None` is the admin token). The first check is due soon, because rights may
     /// have changed since authentication.
     pub fn of(&self, user: Option<&str>) -> Right {
-        let (counters, bucket) = (self.0.subscribe(), bucket(user.unwrap_or(MACHINE)));
+        let counters = self.0.subscribe();
+        let bucket = bucket(user.unwrap_or(ADMIN_TOKEN_USER));
         Right { counters, bucket, seen: u64::MAX, expires_at: None, checked_at: Instant::now() }
     }
 }
@@ -89,22 +94,26 @@ impl Right {
     /// Whether the reader must be checked before the next send.
     pub fn is_due(&mut self, now: impl Fn() -> i64) -> bool {
         let elapsed = self.checked_at.elapsed();
-        elapsed >= CHECK_INTERVAL_MAX || elapsed >= CHECK_INTERVAL_MIN && self.is_stale(now)
+        elapsed >= CHECK_INTERVAL_MAX || (elapsed >= CHECK_INTERVAL_MIN && self.is_stale(now))
     }
 
+    /// Whether the reader's rights may have changed, or its session or token has expired, since the last successful
+    /// check.
     fn is_stale(&mut self, now: impl Fn() -> i64) -> bool {
         current(&mut self.counters, self.bucket) != self.seen || self.expires_at.is_some_and(|at| at <= now())
     }
 
-    /// The check is retried soon unless [`Right::confirm`] follows.
+    /// Call this before checking the reader, so that a change during the check causes another. The check is retried
+    /// soon unless [`Right::confirm`] follows.
     pub fn begin_check(&mut self) -> Check {
         self.checked_at = Instant::now();
         Check(current(&mut self.counters, self.bucket))
     }
 
-    /// `expires_at` is the expiry of the reader's session or token.
+    /// Records a successful check. `expires_at` is the expiry of the reader's session or token.
     pub fn confirm(&mut self, Check(seen): Check, expires_at: Option<i64>) {
-        (self.seen, self.expires_at) = (seen, expires_at);
+        self.seen = seen;
+        self.expires_at = expires_at;
     }
 }
 

@@ -24,7 +24,7 @@ const LOOKUPS_MAX: usize = 512;
 const LOOKUP_BYTES_MAX: usize = 64 << 10;
 /// So few lookups cost less than a handoff to another thread.
 const INLINE_LOOKUPS_MAX: usize = 16;
-/// Further documents are left to the backfill's scan, or to their next read.
+/// The limit on documents that wait for the backfill. Further ones are left to its scan, or to their next read.
 const LOADED_MAX: usize = 1_024;
 
 /// A live document with its value as text.
@@ -63,9 +63,17 @@ pub(super) struct StoredValues {
     has_loaded: Notify,
 }
 
+/// What a lookup needs, while values may be served.
+struct ValueSource<'a> {
+    storage: Arc<dyn Storage>,
+    locator: &'a ValueLocator,
+    /// Values up to this sequence number may be served.
+    sequence: u64,
+}
+
 impl StoredValues {
     pub(super) fn gate(self: &Arc<Self>, storage: Arc<dyn Storage>) -> ValueGate {
-        ValueGate { values: self.clone(), storage, is_kept: false }
+        ValueGate { values: self.clone(), storage, keeps_values: false }
     }
 
     /// Like [`StoredValues::find`], and counts the values as served.
@@ -79,19 +87,22 @@ impl StoredValues {
         Ok(found.into_iter().map(|value| value.map(DocumentJson::from)).collect())
     }
 
-    /// Answers for at least one of `ids`, if there are any.
+    /// Looks up the stored values of the first of `ids`, in order. It answers for at least one, if there are any.
     pub(super) async fn find(
         self: &Arc<Self>,
         channels: &Channels,
         ids: impl Iterator<Item = &DocumentId>,
     ) -> Result<VecDeque<Option<StoredValue>>, Stopped> {
         let ids: Vec<DocumentId> = ids.take(LOOKUPS_MAX).cloned().collect();
+
+        // Try on this task first, as far as memory and the page cache reach.
         if ids.len() <= INLINE_LOOKUPS_MAX || !self.is_open() {
             let found = self.look_up(&ids, false);
             if !found.is_empty() || ids.is_empty() {
                 return Ok(found);
             }
         }
+
         let values = self.clone();
         channels.with_storage(move |_| values.look_up(&ids, true)).await
     }
@@ -109,6 +120,7 @@ impl StoredValues {
         if !self.is_open() {
             return;
         }
+
         let mut documents = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
         if documents.is_empty() {
             self.has_loaded.notify_one();
@@ -129,34 +141,49 @@ impl StoredValues {
     }
 
     /// `None` while no value may be served.
-    fn open(&self) -> Option<(Arc<dyn Storage>, &ValueLocator, u64)> {
-        let sequence = Some(self.sequence.load(Ordering::Acquire)).filter(|sequence| *sequence > 0)?;
-        Some((self.storage.get()?.upgrade()?, self.locator.get()?, sequence))
+    fn source(&self) -> Option<ValueSource<'_>> {
+        let sequence = self.sequence.load(Ordering::Acquire);
+        if sequence == 0 {
+            return None;
+        }
+        Some(ValueSource { storage: self.storage.get()?.upgrade()?, locator: self.locator.get()?, sequence })
     }
 
+    /// Whether any value may be served.
     fn is_open(&self) -> bool {
         self.sequence.load(Ordering::Acquire) > 0
     }
 
     pub(super) fn has_spare_room(&self) -> bool {
-        self.open().is_some_and(|(storage, ..)| storage.has_spare_room())
+        self.source().is_some_and(|source| source.storage.has_spare_room())
     }
 
     /// Whether the document should have a stored value, and has none. Never blocks.
     pub(super) fn lacks(&self, id: &DocumentId) -> bool {
-        self.open().is_some_and(|(storage, locator, _)| locator.place(id).is_some_and(|at| !storage.has_value(&at)))
+        let Some(source) = self.source() else { return false };
+        source.locator.place(id).is_some_and(|place| !source.storage.has_value(&place))
     }
 
     /// Answers for the first of `ids`. Unless `may_block`, it stops where it would need the disk.
     fn look_up(&self, ids: &[DocumentId], may_block: bool) -> VecDeque<Option<StoredValue>> {
-        let Some((storage, locator, sequence)) = self.open() else { return ids.iter().map(|_| None).collect() };
-        let (mut found, mut bytes) = (VecDeque::with_capacity(ids.len()), 0);
+        let Some(ValueSource { storage, locator, sequence }) = self.source() else {
+            return ids.iter().map(|_| None).collect();
+        };
+
+        let mut found = VecDeque::with_capacity(ids.len());
+        let mut bytes = 0;
         for id in ids {
-            let value = match locator.place(id).map(|place| (place, storage.look_up_value(&place, may_block))) {
-                Some((place, ValueLookup::Found { record, value })) => StoredValue::read(&place, &record, &value),
-                Some((_, ValueLookup::WouldBlock)) if !may_block => break,
-                Some((_, ValueLookup::WouldBlock | ValueLookup::Missing)) | None => None,
+            let Some(place) = locator.place(id) else {
+                found.push_back(None);
+                continue;
             };
+            let value = match storage.look_up_value(&place, may_block) {
+                ValueLookup::Found { record, value } => StoredValue::read(&place, &record, &value),
+                ValueLookup::WouldBlock if !may_block => break,
+                ValueLookup::WouldBlock | ValueLookup::Missing => None,
+            };
+
+            // The store can be ahead of the engine, and a read must not show what a later list would lack.
             let value = value.filter(|value| value.sequence <= sequence);
             bytes += value.as_ref().map_or(0, |value| value.json.len());
             found.push_back(value);
@@ -172,21 +199,24 @@ impl StoredValues {
 pub(crate) struct ValueGate {
     values: Arc<StoredValues>,
     storage: Arc<dyn Storage>,
-    is_kept: bool,
+    /// The engine has been told to store values.
+    keeps_values: bool,
 }
 
 impl ValueGate {
-    /// Call before the engine's outputs are performed, so that an acknowledged write can be read from the store.
+    /// Lets reads take the values that the engine's index covers. Call it before the engine's outputs are performed, so
+    /// that an acknowledged write can be read from the store.
     pub(crate) fn publish(&mut self, engine: &mut ServerEngine) {
-        if !self.is_kept {
+        if !self.keeps_values {
             self.values.storage.get_or_init(|| AssertUnwindSafe(Arc::downgrade(&self.storage)));
             // A store that is migrating keeps values only afterwards.
             if !self.storage.keeps_values() {
                 return;
             }
-            self.is_kept = true;
+            self.keeps_values = true;
             engine.keep_values();
         }
+
         let sequence = engine.value_sequence().unwrap_or(0);
         if sequence == self.values.sequence.load(Ordering::Relaxed) {
             return;

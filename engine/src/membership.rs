@@ -10,6 +10,9 @@
 //!
 //! A node that misses replies lowers its local health and probes more slowly, so it accuses fewer healthy members.
 //!
+//! A member is *live* while it is alive or suspect. Some time after it has failed or left, it is *reaped*: dropped from
+//! the table. A *boot* is one run of a node. A node *outbids* a claim about itself by publishing a higher incarnation.
+//!
 //! [`Membership`] does no I/O: messages, session events and timeouts go in, [`Action`]s come out.
 //!
 //! It routes between parts that own their state, listed here from the lowest. A part borrows lower parts for one call,
@@ -41,6 +44,7 @@ mod config;
 mod core;
 mod departures;
 mod dialer;
+mod entry;
 mod evidence;
 mod gossip;
 mod health;

@@ -44,7 +44,8 @@ pub struct ClockOffset {
 }
 
 impl ClockOffset {
-    fn of(theirs: Wall, ours: Wall, rtt: Duration, now: Instant) -> Self {
+    /// Assumes that the member read its clock halfway through the round trip.
+    fn from_sample(theirs: Wall, ours: Wall, rtt: Duration, now: Instant) -> Self {
         let half = rtt / 2;
         let half_ms = i64::try_from(half.as_millis()).unwrap_or(i64::MAX);
         let ahead_ms = theirs.0.saturating_sub(ours.0.saturating_sub(half_ms));
@@ -56,10 +57,12 @@ impl ClockOffset {
         self.ahead_ms.unsigned_abs() <= TOLERANCE_MS
     }
 
+    /// The error bound at `now`, which grows because clocks drift.
     fn within_at(&self, now: Instant) -> Duration {
         self.within + now.since(self.at) / DRIFT
     }
 
+    /// Whether the error bounds explain the difference between the two samples.
     fn agrees_with(&self, later: &Self) -> bool {
         let difference = Duration::from_millis(self.ahead_ms.abs_diff(later.ahead_ms));
         difference <= self.within_at(later.at) + later.within
@@ -101,16 +104,24 @@ impl Clock {
         let Some(entry) = core.table.get_mut(member) else {
             return;
         };
-        let seen = ClockOffset::of(theirs, ours, rtt, now);
-        let held = &mut entry.contact_mut().clock;
-        let is_current = held.is_some_and(|held| held.agrees_with(&seen) && held.within_at(now) < seen.within);
-        sometimes!("clock seen to be set", held.is_some_and(|held| !held.agrees_with(&seen)));
-        let jumps =
-            held.is_some_and(|held| !held.agrees_with(&seen) && held.ahead_ms.abs_diff(seen.ahead_ms) > TOLERANCE_MS);
-        if !is_current {
-            *held = Some(seen);
+
+        let sample = ClockOffset::from_sample(theirs, ours, rtt, now);
+        let stored = &mut entry.contact_mut().clock;
+        let Some(earlier) = *stored else {
+            *stored = Some(sample);
+            return;
+        };
+
+        let was_stepped = !earlier.agrees_with(&sample);
+        sometimes!("clock seen to be set", was_stepped);
+        if was_stepped || sample.within <= earlier.within_at(now) {
+            *stored = Some(sample);
         }
-        self.reading.iter_mut().for_each(|reading| reading.has_jumped |= jumps);
+
+        let has_jumped = was_stepped && earlier.ahead_ms.abs_diff(sample.ahead_ms) > TOLERANCE_MS;
+        if has_jumped && let Some(reading) = &mut self.reading {
+            reading.has_jumped = true;
+        }
     }
 }
 
@@ -124,17 +135,17 @@ mod tests {
 
     #[test]
     fn offset_error_is_half_the_round_trip() {
-        let offset = ClockOffset::of(Wall(10_500), Wall(10_000), Duration::from_millis(100), at(1));
+        let offset = ClockOffset::from_sample(Wall(10_500), Wall(10_000), Duration::from_millis(100), at(1));
         assert_eq!((offset.ahead_ms, offset.within), (550, Duration::from_millis(53)));
-        let behind = ClockOffset::of(Wall(9_000), Wall(10_000), Duration::ZERO, at(1));
+        let behind = ClockOffset::from_sample(Wall(9_000), Wall(10_000), Duration::ZERO, at(1));
         assert_eq!((behind.ahead_ms, behind.within), (-1_000, Duration::from_millis(3)));
-        let absurd = ClockOffset::of(Wall(i64::MAX), Wall(i64::MIN), Duration::MAX, at(1));
+        let absurd = ClockOffset::from_sample(Wall(i64::MAX), Wall(i64::MIN), Duration::MAX, at(1));
         assert_eq!(absurd.ahead_ms, i64::MAX);
     }
 
     #[test]
     fn drift_is_distinguished_from_a_step() {
-        let offset = |ms, rtt, s| ClockOffset::of(Wall(ms), Wall(0), Duration::from_millis(rtt), at(s));
+        let offset = |ms, rtt, s| ClockOffset::from_sample(Wall(ms), Wall(0), Duration::from_millis(rtt), at(s));
         let held = offset(0, 10, 0);
         assert!(held.agrees_with(&offset(0, 200, 1)), "less sharp, but the same");
         assert!(!held.agrees_with(&offset(500, 10, 1)), "half a second cannot come of drift so soon");

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use super::action::{Action, TimerKind};
 use super::config::Config;
+use super::entry::{Detail, to_update};
 use super::me::Me;
 use super::message::{BUCKETS, Message, Standing, Update, Via};
-use super::table::{Table, bucket, render};
+use super::table::{Table, bucket};
 use super::timers::Timers;
 use super::{MEMBERS_MAX, Record};
 use crate::drain;
@@ -22,12 +23,15 @@ const FULL_RATE_MEMBERS_MAX: usize = 64;
 /// Capacity of the action queue. Overflow is dropped and counted; gossip and sync repair the loss.
 pub const ACTIONS_MAX: usize = 4 * MEMBERS_MAX;
 
+/// A [`TimerKind`] with its subject: a member, or the sequence number of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     Probe,
+    /// The direct phase of a probe times out.
     ProbeDirect(u32),
+    /// The indirect phase of a probe times out.
     ProbeEnd(u32),
-    /// Of a probe that this node makes for another.
+    /// A probe that this node makes for another times out.
     Delegated(u32),
     Suspicion(NodeId),
     Gossip,
@@ -79,7 +83,9 @@ pub struct Stats {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Running,
+    /// This node is announcing a graceful leave.
     Leaving,
+    /// This node has yielded to a duplicate process, and ignores all messages.
     Fenced,
 }
 
@@ -142,10 +148,12 @@ impl Core {
         self.act(Action::Send { to, via, message });
     }
 
+    /// Draws a duration below `most`.
     pub(super) fn jitter(&mut self, most: Duration) -> Duration {
         Duration::from_micros(self.random.below(u64::try_from(most.as_micros()).unwrap_or(u64::MAX)))
     }
 
+    /// The number of live members, including this node.
     pub(super) fn live(&self) -> usize {
         self.table.live() + 1
     }
@@ -154,6 +162,7 @@ impl Core {
         self.phase == Phase::Running
     }
 
+    /// The factor for the intervals of periodic retries; see [`FULL_RATE_MEMBERS_MAX`].
     pub(super) fn retry_slowdown(&self) -> u32 {
         u32::try_from(self.live() / FULL_RATE_MEMBERS_MAX).unwrap_or(u32::MAX).max(1)
     }
@@ -167,6 +176,7 @@ impl Core {
         self.view_hash().to_le_bytes()
     }
 
+    /// The hash of each bucket of the table, including this node.
     pub(super) fn buckets(&self) -> Vec<u64> {
         let mut buckets = self.table.buckets().to_vec();
         assert_eq!(buckets.len(), BUCKETS);
@@ -176,15 +186,19 @@ impl Core {
         buckets
     }
 
-    pub(super) fn update_of(&self, node: &NodeId, full: bool, now: Instant) -> Option<Update> {
+    /// What this node tells others about `node`. Returns `None` for an unknown, evicted or unconfirmed member.
+    pub(super) fn update_of(&self, node: &NodeId, detail: Detail, now: Instant) -> Option<Update> {
         // A peer unaware of the eviction would forward this, and the evicted node would refute it endlessly.
         if self.evicted().contains(node) {
             return None;
         }
+
         if *node == self.me.record.node {
             let standing = Standing { status: self.me.status, retired: !self.me.is_expected(), ..Standing::ALIVE };
-            return Some(render(&self.me.record, standing, full));
+            return Some(to_update(&self.me.record, standing, detail));
         }
-        self.table.get(node).filter(|entry| !entry.restored).map(|entry| entry.update(full, now))
+
+        let entry = self.table.get(node)?;
+        if entry.restored { None } else { Some(entry.to_update(detail, now)) }
     }
 }

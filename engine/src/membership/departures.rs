@@ -8,8 +8,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::entry::Entry;
 use super::route::Route;
-use super::table::{Entry, Table};
+use super::table::Table;
 use super::{Record, Status};
 use crate::identity::{Address, NodeId};
 use crate::time::{Instant, Wall};
@@ -81,8 +82,7 @@ impl Departures {
     /// Parses and validates the output of [`Self::encode`].
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (_, known) = bytes.split_first().filter(|(layout, _)| **layout == LAYOUT)?;
-        let known: Self = postcard::from_bytes(known).ok()?;
+        let known: Self = postcard::from_bytes(bytes.strip_prefix(&[LAYOUT])?).ok()?;
         let is_valid = |(node, missing): (&NodeId, &Missing)| *node == missing.record.node && missing.record.is_valid();
         known.missing.iter().all(is_valid).then_some(known)
     }
@@ -91,21 +91,28 @@ impl Departures {
         let returned = self.missing.remove(&record.node).is_some();
         let known = self.vacated.len();
         self.vacated.retain(|address| !record.addresses.contains(address));
-        self.changes += u64::from(returned || self.vacated.len() < known);
+        if returned || self.vacated.len() < known {
+            self.changes += 1;
+        }
     }
 
     fn mark_missing(&mut self, missing: Missing) {
         let node = missing.record.node;
         if self.missing.len() >= MISSING_MAX && !self.missing.contains_key(&node) {
-            let longest = self.missing.iter().min_by_key(|(_, missing)| missing.since).map(|(node, _)| *node);
-            longest.and_then(|longest| self.missing.remove(&longest));
+            let oldest = self.missing.iter().min_by_key(|(_, missing)| missing.since).map(|(node, _)| *node);
+            if let Some(oldest) = oldest {
+                self.missing.remove(&oldest);
+            }
         }
+
         self.missing.insert(node, missing);
         self.changes += 1;
     }
 
     pub(super) fn mark_retired(&mut self, node: &NodeId, addresses: impl IntoIterator<Item = Address>) {
-        self.changes += u64::from(self.missing.remove(node).is_some());
+        if self.missing.remove(node).is_some() {
+            self.changes += 1;
+        }
         self.vacate(addresses);
     }
 
@@ -125,23 +132,25 @@ impl Departures {
     /// Restores the previous run's departures.
     pub(super) fn recall(&mut self, table: &Table, known: Self) {
         for (node, missing) in known.missing {
-            let held = table.get(&node);
-            if held.is_none_or(|entry| !entry.is_live() && entry.is_expected) {
+            let is_still_missing = table.get(&node).is_none_or(|entry| !entry.is_live() && entry.is_expected);
+            if is_still_missing {
                 self.mark_missing(missing);
             }
         }
+
         self.vacate(known.vacated);
         let own = self.own.clone();
         self.note_move(&known.own, &own);
     }
 
-    /// The member has had its status from `since` on.
+    /// Marks a member as present, retired or missing, by the status that it has had from `since` on.
     pub(super) fn update(&mut self, entry: &Entry, since: Instant, wall: Option<Wall>, now: Instant) {
         let record = Arc::clone(entry.record());
         if entry.is_live() {
             self.mark_present(&record);
             return;
         }
+
         if !entry.is_expected {
             // The configured address may differ from the advertised ones.
             let met_at = match &entry.link().route {
@@ -151,6 +160,7 @@ impl Departures {
             self.mark_retired(&entry.node(), record.addresses.iter().cloned().chain(met_at));
             return;
         }
+
         let age_ms = i64::try_from(now.since(since).as_millis()).unwrap_or(i64::MAX);
         let since = wall.map(|Wall(ms)| Wall(ms.saturating_sub(age_ms)));
         self.mark_missing(Missing { record, stopped: entry.status == Status::Left, since });

@@ -2,18 +2,26 @@
 
 use std::time::Duration;
 
+use super::Status;
 use super::action::{Action, Closed};
 use super::attempts::{ATTEMPTS_MAX, Attempts};
 use super::core::{Core, Timer};
+use super::entry::Entry;
 use super::mesh::Mesh;
-use super::table::Entry;
-use super::{Record, Status};
 use crate::faults::planted;
 use crate::identity::{Address, NodeId};
 use crate::sometimes;
 use crate::time::Instant;
 
+/// How often a backoff can double.
 const DOUBLINGS_MAX: u32 = 8;
+
+/// When [`schedule_connect`] should dial.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DialTime {
+    Now,
+    AfterBackoff,
+}
 
 /// Owns the attempts in progress. The time of a member's next attempt is its [`Timer::Connect`].
 #[derive(Clone, Debug, Default)]
@@ -23,10 +31,13 @@ pub(super) struct Dialer {
 
 impl Dialer {
     /// Makes one attempt to connect to a member, unless connected or connecting.
-    pub(super) fn call(&self, core: &mut Core, mesh: &mut Mesh, node: NodeId, now: Instant) {
+    pub(super) fn dial_once(&self, core: &mut Core, mesh: &mut Mesh, node: NodeId, now: Instant) {
         let Some(entry) = core.table.get(&node) else { return };
-        let is_possible = !entry.is_open() && entry.status != Status::Left && core.is_running();
-        if is_possible && !self.attempts.is_connecting(&node) && mesh.request_stream(node) {
+        if !can_connect(core, entry) || self.attempts.is_connecting(&node) {
+            return;
+        }
+
+        if mesh.request_stream(node) {
             core.timers.arm_by(Timer::Connect(node), now);
         }
     }
@@ -49,48 +60,41 @@ impl Dialer {
     ) -> Option<NodeId> {
         let (node, boot) = self.attempts.end(address)?;
         let is_same_boot = core.table.get(&node).is_some_and(|entry| entry.record().boot == boot);
-        connect_failed(core, mesh, node, why == Closed::Refused && is_same_boot, now).then_some(node)
+        let refused = why == Closed::Refused && is_same_boot;
+
+        let live_member_refused = on_attempt_failed(core, mesh, node, refused, now);
+        live_member_refused.then_some(node)
     }
 
+    /// Starts the next attempt to reach `node`, or ends one that the driver has not reported on in time.
     pub(super) fn on_connect_due(&mut self, core: &mut Core, mesh: &mut Mesh, node: NodeId, now: Instant) {
-        let is_possible =
-            |entry: &&Entry| entry.status != Status::Left && (!entry.is_open() || entry.better_addresses() > 0);
-        let wanted = core.is_running() && mesh.wants_stream(&node);
-        let Some(entry) = core.table.get(&node).filter(is_possible).filter(|_| wanted) else {
+        let Some(entry) = core.table.get(&node).filter(|entry| should_dial(core, mesh, entry)) else {
             mesh.clear_stream_request(&node);
             return;
         };
-        let Record { addresses, .. } = &**entry.record();
-        let (ways, failures) = if entry.is_open() {
-            (entry.better_addresses(), entry.link().upgrade_failures)
-        } else {
-            (addresses.len(), entry.link().failures)
-        };
-        let turn = usize::try_from(failures).unwrap_or(0).checked_rem(ways).unwrap_or(0);
-        let address = addresses.get(turn).cloned();
-        let guard = core.config.connect_timeout;
-        if self.attempts.expire(&node, guard, now) {
+
+        let timeout = core.config.connect_timeout;
+        if self.attempts.expire(&node, timeout, now) {
             sometimes!("attempt unanswered");
-            connect_failed(core, mesh, node, false, now);
+            on_attempt_failed(core, mesh, node, false, now);
             return;
         }
-        let is_open = entry.is_open();
-        let Some(address) = address.filter(|_| self.attempts.may_begin(&node)) else {
-            if is_open {
-                schedule_route_upgrade(core, node, now);
-                return;
-            }
+
+        if let Some(address) = next_address(entry)
+            && self.attempts.may_begin(&node)
+        {
+            self.attempts.begin(address.clone(), node, entry.record().boot, now);
+            core.act(Action::Connect { address, peer: Some(node) });
+            // Retry if the driver never reports back.
+            core.timers.arm(Timer::Connect(node), now + timeout);
+        } else if entry.is_open() {
+            schedule_route_upgrade(core, node, now);
+        } else {
             // Poll less often when many members compete for attempts.
             let crowded = core.table.len() > ATTEMPTS_MAX;
             let wait = if crowded { core.config.connect_retry_max } else { core.config.connect_retry_min };
             core.timers.arm(Timer::Connect(node), now + wait);
-            return;
-        };
-        let boot = entry.record().boot;
-        self.attempts.begin(address.clone(), node, boot, now);
-        core.act(Action::Connect { address, peer: Some(node) });
-        // Retry if the driver never reports back.
-        core.timers.arm(Timer::Connect(node), now + guard);
+        }
     }
 
     /// Abandons attempts at former addresses, which would block until they time out.
@@ -107,56 +111,54 @@ pub(super) fn on_mesh_due(core: &mut Core, mesh: &mut Mesh, now: Instant) {
     for node in mesh.choose(core) {
         if !core.timers.is_armed(&Timer::Connect(node)) {
             schedule_route_upgrade(core, node, now);
-            schedule_connect(core, mesh, node, false, now);
+            schedule_connect(core, mesh, node, DialTime::AfterBackoff, now);
         }
     }
 }
 
-pub(super) fn schedule_connect(core: &mut Core, mesh: &Mesh, node: NodeId, immediate: bool, now: Instant) {
-    let me = core.me.record.node;
+/// Schedules the next attempt to reach a neighbour that has no stream.
+pub(super) fn schedule_connect(core: &mut Core, mesh: &Mesh, node: NodeId, time: DialTime, now: Instant) {
     let Some(entry) = core.table.get(&node) else {
         return;
     };
-    let is_possible = !entry.is_open() && entry.status != Status::Left && core.is_running();
-    if !is_possible || !mesh.is_neighbour(&node) {
+    if !can_connect(core, entry) || !mesh.is_neighbour(&node) {
         return;
     }
-    let failed_for = now.since(entry.since);
-    let given_up = entry.status == Status::Failed && failed_for > core.config.failed_patience;
-    let failures = entry.link().failures;
-    let timer = Timer::Connect(node);
-    planted!(core.faults, ConnectGivesUp if failures > DOUBLINGS_MAX, return core.timers.disarm(&timer));
-    let wait = if given_up {
+
+    let failures = entry.link().connect_failures;
+    planted!(core.faults, ConnectGivesUp if failures > DOUBLINGS_MAX, return core.timers.disarm(&Timer::Connect(node)));
+
+    let has_long_failed = entry.status == Status::Failed && now.since(entry.since) > core.config.failed_patience;
+    let wait = if has_long_failed {
         core.config.failed_retry
-    } else if immediate {
+    } else if time == DialTime::Now {
         Duration::ZERO
     } else if failures > 0 {
-        let doubled = core.config.connect_retry_min * (1 << failures.min(DOUBLINGS_MAX));
-        doubled.min(core.config.connect_retry_max)
-    } else if me < node || !mesh.is_full() {
+        backoff(core.config.connect_retry_min, failures).min(core.config.connect_retry_max)
+    } else if core.me.record.node < node || !mesh.is_full() {
         Duration::ZERO
     } else {
+        // In a full mesh both sides want the stream, so the lower id dials first.
         core.config.connect_courtesy
     };
-    let early = core.jitter(wait / 2);
-    core.timers.arm(timer, now + wait.saturating_sub(early));
+    arm_with_jitter(core, node, wait, now);
 }
 
+/// Schedules an attempt at a better address of a connected member, if it has one.
 fn schedule_route_upgrade(core: &mut Core, node: NodeId, now: Instant) {
     let Some(entry) = core.table.get(&node).filter(|entry| entry.is_open() && entry.better_addresses() > 0) else {
         return;
     };
     planted!(core.faults, BetterUnsought, return);
+
     if core.is_running() {
-        let doubled = core.config.connect_retry_max * (1 << entry.link().upgrade_failures.min(DOUBLINGS_MAX));
-        let wait = doubled.min(core.config.better_retry);
-        let early = core.jitter(wait / 2);
-        core.timers.arm(Timer::Connect(node), now + wait.saturating_sub(early));
+        let wait = backoff(core.config.connect_retry_max, entry.link().upgrade_failures).min(core.config.better_retry);
+        arm_with_jitter(core, node, wait, now);
     }
 }
 
-/// Returns whether a live member has refused the connection.
-fn connect_failed(core: &mut Core, mesh: &mut Mesh, node: NodeId, refused: bool, now: Instant) -> bool {
+/// Counts a failed attempt and schedules the next. Returns whether a live member has refused the connection.
+fn on_attempt_failed(core: &mut Core, mesh: &mut Mesh, node: NodeId, refused: bool, now: Instant) -> bool {
     let Some(entry) = core.table.get_mut(&node) else {
         return false;
     };
@@ -165,19 +167,51 @@ fn connect_failed(core: &mut Core, mesh: &mut Mesh, node: NodeId, refused: bool,
         schedule_route_upgrade(core, node, now);
         return false;
     }
-    entry.link_mut().failures = entry.link().failures.saturating_add(1);
-    entry.link_mut().refused = refused;
-    let live = entry.is_live() && !entry.restored;
-    let failures = usize::try_from(entry.link().failures).unwrap_or(usize::MAX);
-    let all_tried = failures >= entry.record().addresses.len();
+
+    let link = entry.link_mut();
+    link.connect_failures = link.connect_failures.saturating_add(1);
+    link.refused = refused;
+    let failures = usize::try_from(link.connect_failures).unwrap_or(usize::MAX);
+    let has_tried_all_addresses = failures >= entry.record().addresses.len();
+    let is_live = entry.is_live() && !entry.restored;
+
     mesh.clear_stream_request(&node);
-    schedule_connect(core, mesh, node, false, now);
-    if live && all_tried && core.is_running() && mesh.is_neighbour(&node) {
+    schedule_connect(core, mesh, node, DialTime::AfterBackoff, now);
+    if is_live && has_tried_all_addresses && core.is_running() && mesh.is_neighbour(&node) {
         core.act(Action::Detour { peer: node });
     }
-    let is_refused = refused && live;
-    if is_refused {
-        sometimes!("connection refused");
-    }
-    is_refused
+
+    sometimes!("connection refused", refused && is_live);
+    refused && is_live
+}
+
+/// Whether the member has no stream, and could get one.
+fn can_connect(core: &Core, entry: &Entry) -> bool {
+    !entry.is_open() && entry.status != Status::Left && core.is_running()
+}
+
+/// Whether this node wants a stream to the member, and has none or could have a better one.
+fn should_dial(core: &Core, mesh: &Mesh, entry: &Entry) -> bool {
+    let is_wanted = core.is_running() && mesh.wants_stream(&entry.node()) && entry.status != Status::Left;
+    is_wanted && (!entry.is_open() || entry.better_addresses() > 0)
+}
+
+/// Each failure moves on to the member's next address. While a stream is open, only better addresses take part.
+fn next_address(entry: &Entry) -> Option<Address> {
+    let addresses = &entry.record().addresses;
+    let candidates = if entry.is_open() { entry.better_addresses() } else { addresses.len() };
+    let failures = if entry.is_open() { entry.link().upgrade_failures } else { entry.link().connect_failures };
+
+    let index = usize::try_from(failures).unwrap_or(0).checked_rem(candidates).unwrap_or(0);
+    addresses.get(index).cloned()
+}
+
+fn backoff(base: Duration, failures: u32) -> Duration {
+    base * (1 << failures.min(DOUBLINGS_MAX))
+}
+
+/// Schedules an attempt at a random time in the second half of `wait`.
+fn arm_with_jitter(core: &mut Core, node: NodeId, wait: Duration, now: Instant) {
+    let early = core.jitter(wait / 2);
+    core.timers.arm(Timer::Connect(node), now + wait.saturating_sub(early));
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::Status;
 use super::core::Core;
+use super::entry::Entry;
 use super::message::Standing;
 use super::suspicion::Suspicion;
-use super::table::Entry;
 use crate::identity::NodeId;
 use crate::time::Instant;
 
@@ -73,37 +73,56 @@ impl Evidence {
         if let Self::Accused(accusation) = self { Some(accusation) } else { None }
     }
 
-    /// All nodes named.
+    /// All nodes that the evidence names.
     pub fn witnesses(&self) -> impl Iterator<Item = NodeId> {
-        let tried = self.accusation().into_iter();
-        self.by()
+        let accusers = self
+            .accusation()
             .into_iter()
-            .chain(tried.flat_map(|accusation| accusation.refused.iter().chain(&accusation.unanswered).copied()))
+            .flat_map(|accusation| accusation.refused.iter().chain(&accusation.unanswered));
+        self.by().into_iter().chain(accusers.copied())
     }
 }
 
+/// How an update has changed a member. The status may have stayed the same.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Before {
-    pub(super) status: Option<Status>,
-    pub(super) restored: bool,
-    pub(super) new_boot: bool,
+pub(super) struct Transition {
+    /// `None` for a new member.
+    pub(super) from: Option<Status>,
+    pub(super) to: Status,
+    /// The member was known only from this node's previous run.
+    pub(super) was_restored: bool,
+    /// The member is new or has restarted.
+    pub(super) is_new_boot: bool,
 }
 
+impl Transition {
+    pub(super) fn changes_status(self) -> bool {
+        self.from != Some(self.to)
+    }
+
+    /// Whether the member had failed or left.
+    pub(super) const fn was_gone(self) -> bool {
+        matches!(self.from, Some(Status::Failed | Status::Left))
+    }
+}
+
+/// Explains a transition that the table already shows.
 pub(super) fn evidence(
     core: &Core,
     suspicion: Option<&Suspicion>,
     node: &NodeId,
-    before: Before,
+    transition: Transition,
     standing: &Standing,
     now: Instant,
 ) -> Evidence {
     let Some(entry) = core.table.get(node) else {
         return Evidence::Met;
     };
+
     match entry.status {
-        Status::Alive if before.status.is_none() => Evidence::Met,
-        Status::Alive if before.new_boot => Evidence::Started,
-        Status::Alive if before.restored => Evidence::HeardAgain,
+        Status::Alive if transition.from.is_none() => Evidence::Met,
+        Status::Alive if transition.is_new_boot => Evidence::Started,
+        Status::Alive if transition.was_restored => Evidence::HeardAgain,
         Status::Alive => Evidence::Denied,
         Status::Suspect | Status::Failed => Evidence::Accused(accusation_of(suspicion, entry, standing, now)),
         Status::Left if core.evicted().contains(node) => Evidence::ShutOut,
@@ -113,14 +132,16 @@ pub(super) fn evidence(
 
 fn accusation_of(suspicion: Option<&Suspicion>, entry: &Entry, standing: &Standing, now: Instant) -> Accusation {
     let suspicion = suspicion.filter(|suspicion| suspicion.version == entry.version());
-    let (mut refused, mut accusers) =
-        suspicion.map(|suspicion| (suspicion.refused.clone(), suspicion.accusers.clone())).unwrap_or_default();
+    let mut refused = suspicion.map(|suspicion| suspicion.refused.clone()).unwrap_or_default();
+    let mut accusers = suspicion.map(|suspicion| suspicion.accusers.clone()).unwrap_or_default();
+
     // A node can declare a failure without having probed.
     if standing.refused {
         refused.extend(standing.accuser);
     } else if entry.status == Status::Suspect {
         accusers.extend(standing.accuser);
     }
+
     Accusation {
         by: standing.accuser,
         unanswered: accusers.difference(&refused).copied().collect(),

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Status;
 use super::core::Core;
+use super::entry::Detail;
 use super::message::{DATAGRAM_BYTES_MAX, UPDATES_MAX, Update, Via, encoded_bytes};
 use crate::faults::planted;
 use crate::identity::NodeId;
@@ -14,32 +14,38 @@ use crate::time::Instant;
 pub(super) const HEAD_BYTES: usize = 24;
 /// Fits records that are too large for a datagram.
 const STREAM_GOSSIP_BYTES_MAX: usize = 32 << 10;
-/// Multiplied by log10 of the cluster size.
+/// How often an update is sent for each decimal digit of the cluster size.
 const RETRANSMIT_FACTOR: u32 = 4;
 const RETRANSMIT_MIN: u32 = 8;
 /// Bounds the search for updates that fit a message.
 const SCANNED_MAX: usize = 2 * UPDATES_MAX;
 
+/// A member whose state has to spread. The update is built when it is sent, so it is always current.
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     transmits: u32,
+    /// Among slots with equal `transmits`, the newest goes first.
     serial: u64,
-    full: bool,
+    detail: Detail,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queue {
     slots: BTreeMap<NodeId, Slot>,
+    /// The order of sending: each slot's `transmits`, `serial` and member.
     order: BTreeSet<(u32, Reverse<u64>, NodeId)>,
     serial: u64,
 }
 
 impl Queue {
-    /// Resets the transmit count of `node`. `full` includes its record.
-    pub(super) fn push(&mut self, node: NodeId, full: bool) {
-        let full = full || self.remove(&node).is_some_and(|old| old.full);
+    /// Queues an update about `node`, or resets its transmit count. A pending full update stays full.
+    pub(super) fn push(&mut self, node: NodeId, detail: Detail) {
+        let detail = match detail {
+            Detail::Full => Detail::Full,
+            Detail::Brief => self.remove(&node).map_or(Detail::Brief, |pending| pending.detail),
+        };
         self.serial += 1;
-        self.put(node, Slot { transmits: 0, serial: self.serial, full });
+        self.put(node, Slot { transmits: 0, serial: self.serial, detail });
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -48,28 +54,33 @@ impl Queue {
 
     /// Updates to piggyback, starting with any accusation of `to`.
     pub(super) fn piggyback(&mut self, core: &Core, to: &NodeId, via: Via, now: Instant) -> Vec<Update> {
-        let mut budget = match via {
+        let message_bytes_max = match via {
             Via::Datagram => DATAGRAM_BYTES_MAX,
             Via::Stream => STREAM_GOSSIP_BYTES_MAX,
-        } - HEAD_BYTES;
-        let accused = core.table.get(to).filter(|entry| entry.status != Status::Alive && !entry.restored);
-        let mut updates: Vec<_> = accused.map(|entry| entry.update(false, now)).into_iter().collect();
-        budget -= updates.first().map_or(0, encoded_bytes);
+        };
+        let mut budget = message_bytes_max - HEAD_BYTES;
+
+        let mut updates = Vec::new();
+        if let Some(entry) = core.table.get(to)
+            && entry.is_accused()
+        {
+            let accusation = entry.to_update(Detail::Brief, now);
+            budget -= encoded_bytes(&accusation);
+            updates.push(accusation);
+        }
+
         planted!(core.faults, NewsUntold, return updates);
-        updates.extend(self.take(budget, core.live(), |node, full| core.update_of(node, full, now)));
+        updates.extend(self.take(core, budget, now));
         updates
     }
 
-    /// Takes updates of up to `budget` bytes. Drops a slot if `update` returns `None`.
-    fn take(
-        &mut self,
-        mut budget: usize,
-        live: usize,
-        mut update: impl FnMut(&NodeId, bool) -> Option<Update>,
-    ) -> Vec<Update> {
-        let limit = (RETRANSMIT_FACTOR * (live.max(1).ilog10() + 1)).max(RETRANSMIT_MIN);
+    /// Takes updates of up to `budget` bytes. Drops the slots that were sent often enough or have nothing to tell.
+    fn take(&mut self, core: &Core, mut budget: usize, now: Instant) -> Vec<Update> {
+        let limit = (RETRANSMIT_FACTOR * (core.live().ilog10() + 1)).max(RETRANSMIT_MIN);
         let mut taken = Vec::new();
+        // The slots to replace after the scan. `None` drops one.
         let mut touched = Vec::new();
+
         for (_, _, node) in self.order.iter().take(SCANNED_MAX) {
             if taken.len() >= UPDATES_MAX / 2 {
                 break;
@@ -77,10 +88,11 @@ impl Queue {
             let Some(slot) = self.slots.get(node) else {
                 continue;
             };
-            let Some(update) = update(node, slot.full) else {
+            let Some(update) = core.update_of(node, slot.detail, now) else {
                 touched.push((*node, None));
                 continue;
             };
+
             let bytes = encoded_bytes(&update);
             if bytes <= budget {
                 budget -= bytes;
@@ -89,6 +101,7 @@ impl Queue {
                 touched.push((*node, (transmits < limit).then_some(Slot { transmits, ..*slot })));
             }
         }
+
         for (node, slot) in touched {
             self.remove(&node);
             if let Some(slot) = slot {

@@ -55,11 +55,18 @@ impl LocalHealth {
     /// Whether so many members are silent that this node is more likely partitioned than they are down.
     pub(super) fn seems_partitioned(&self, now: Instant) -> bool {
         // Probes slow down during a partition, so count all misses since the last reply.
-        let last = self.outcomes.iter().rfind(|outcome| outcome.answered).map(|outcome| outcome.at);
-        let is_recent = |at: Instant| now.since(at) <= OUTCOMES_AGE || last.is_none_or(|last| at > last);
-        let recent = || self.outcomes.iter().filter(|outcome| is_recent(outcome.at));
-        let missed: BTreeSet<_> = recent().filter(|outcome| !outcome.answered).map(|outcome| outcome.target).collect();
-        let answered = recent().filter(|outcome| outcome.answered).count();
+        let last_answer = self.outcomes.iter().rfind(|outcome| outcome.answered).map(|outcome| outcome.at);
+        let is_recent = |at: Instant| now.since(at) <= OUTCOMES_AGE || last_answer.is_none_or(|last| at > last);
+
+        let mut answered = 0;
+        let mut missed = BTreeSet::new();
+        for outcome in self.outcomes.iter().filter(|outcome| is_recent(outcome.at)) {
+            if outcome.answered {
+                answered += 1;
+            } else {
+                missed.insert(outcome.target);
+            }
+        }
         missed.len() >= PARTITION_TARGETS_MIN && missed.len() > answered
     }
 

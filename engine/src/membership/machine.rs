@@ -13,18 +13,18 @@ use super::clock::{Clock, ClockOffset};
 use super::config::Config;
 use super::core::{Core, Phase, Stats, Timer};
 use super::departures::Departures;
-use super::dialer::{self, Dialer};
+use super::dialer::{self, DialTime, Dialer};
+use super::entry::{Detail, Entry, MemberState};
 use super::gossip::Queue;
 use super::health::LocalHealth;
 use super::mesh::Mesh;
 use super::message::{Message, Standing, Update, Via};
-use super::probe::{self, Finding, Lower, Prober};
+use super::probe::{self, Finding, Lower, ProbeKind, Prober};
 use super::reaped::Reaped;
 use super::route::Route;
 use super::seeds::Seeds;
 use super::streams::Streams;
 use super::suspicion::Suspicion;
-use super::table::{Entry, MemberState};
 use super::{MEMBERS_MAX, Member, Record, Status};
 use crate::faults::Faults;
 use crate::identity::{Address, Incarnation, NodeId, Span};
@@ -51,6 +51,7 @@ pub struct Membership {
     departures: Departures,
     suspicions: BTreeMap<NodeId, Suspicion>,
     reaped: Reaped,
+    /// Whether [`Self::persistent`] has changed since [`Self::take_dirty`].
     dirty: bool,
 }
 
@@ -74,6 +75,7 @@ impl Membership {
             reaped: Reaped::default(),
             dirty: true,
         };
+
         let first = machine.core.jitter(machine.core.config.probe_interval);
         machine.core.timers.arm(Timer::Probe, now + first);
         machine
@@ -83,34 +85,43 @@ impl Membership {
     /// [`Config::restored_grace`].
     pub fn restore(&mut self, members: Vec<(Arc<Record>, Status, bool)>, now: Instant) {
         for (record, status, is_expected) in members {
-            let node = record.node;
-            if node == self.core.me.record.node || !record.is_valid() || self.core.table.len() >= MEMBERS_MAX {
-                continue;
-            }
-            let live = status <= Status::Suspect;
-            let initial_status = if live { Status::Suspect } else { status };
-            let retired = status == Status::Left && !is_expected;
-            let record = self.core.config.records.share(record);
-            let mut entry = Entry::new(MemberState { record, status: initial_status, retired }, now);
-            entry.restored = live;
-            entry.restored_from = status;
-            self.core.table.insert(entry);
-            match status {
-                Status::Alive | Status::Suspect => {
-                    self.core.timers.arm(Timer::Suspicion(node), now + self.core.config.restored_grace);
-                }
-                Status::Failed => self.core.timers.arm(Timer::Reap(node), now + self.core.config.failed_retention),
-                Status::Left => self.core.timers.arm(Timer::Reap(node), now + self.core.config.left_retention),
-            }
-            if !live {
-                self.update_departures(&node, now, now);
-            }
-            if status != Status::Left && self.core.table.live() < self.core.config.full_mesh {
-                let spread = self.core.jitter(self.core.config.connect_retry_min);
-                self.core.timers.arm(Timer::Connect(node), now + spread);
+            let is_valid_peer = record.node != self.core.me.record.node && record.is_valid();
+            if is_valid_peer && self.core.table.len() < MEMBERS_MAX {
+                let retired = status == Status::Left && !is_expected;
+                let record = self.core.config.records.share(record);
+                self.restore_member(MemberState { record, status, retired }, now);
             }
         }
         self.mesh.update(&mut self.core, now);
+    }
+
+    fn restore_member(&mut self, saved: MemberState, now: Instant) {
+        let node = saved.record.node;
+        let status = saved.status;
+
+        let mut entry = Entry::new(saved, now);
+        let was_live = entry.is_live();
+        if was_live {
+            entry.status = Status::Suspect;
+            entry.restored = true;
+        }
+        self.core.table.insert(entry);
+
+        match status {
+            Status::Alive | Status::Suspect => {
+                self.core.timers.arm(Timer::Suspicion(node), now + self.core.config.restored_grace);
+            }
+            Status::Failed => self.core.timers.arm(Timer::Reap(node), now + self.core.config.failed_retention),
+            Status::Left => self.core.timers.arm(Timer::Reap(node), now + self.core.config.left_retention),
+        }
+        if !was_live {
+            self.update_departures(&node, now, now);
+        }
+
+        if status != Status::Left && self.core.table.live() < self.core.config.full_mesh {
+            let spread = self.core.jitter(self.core.config.connect_retry_min);
+            self.core.timers.arm(Timer::Connect(node), now + spread);
+        }
     }
 
     /// Adds live members without gossiping them.
@@ -131,14 +142,16 @@ impl Membership {
             self.core.stats.invalid += 1;
             return;
         }
+
         if let Some(entry) = self.core.table.get_mut(&from) {
             let contact = entry.contact_mut();
             contact.last_seen = Some(now);
             contact.link.refused = false;
             if via == Via::Stream {
-                contact.link.heard = Some(now);
+                contact.link.heard_at = Some(now);
             }
         }
+
         match message {
             Message::Ping { seq, view, updates } => {
                 self.apply_all(from, updates, now);
@@ -171,6 +184,7 @@ impl Membership {
                 self.apply(from, update, now);
             }
         }
+
         self.notify_if_accused(from, now);
     }
 
@@ -185,20 +199,22 @@ impl Membership {
         if peer == self.core.me.record.node {
             return;
         }
-        let was_open = self.core.table.get_mut(&peer).map(|entry| {
+
+        if let Some(entry) = self.core.table.get_mut(&peer) {
+            if !entry.is_open() {
+                self.streams.open_to_member();
+            }
             let link = entry.link_mut();
+            link.opened_at = Some(now);
+            link.route = route;
             link.refused = false;
             link.challenged = None;
-            link.route = route.clone();
             link.upgrade_failures = 0;
-            link.open.replace(now).is_some()
-        });
-        match was_open {
-            Some(true) => {}
-            Some(false) => self.streams.open_to_member(),
-            None => self.streams.open_to_stranger(peer, route),
+        } else {
+            self.streams.open_to_stranger(peer, route);
         }
         self.dialer.on_session_opened(&mut self.core, &mut self.mesh, peer, now);
+
         if self.core.is_running() {
             let answer = self.core.me.record.node < peer;
             self.send_digest(peer, answer, now);
@@ -215,14 +231,16 @@ impl Membership {
         let Some(entry) = self.core.table.get_mut(&peer) else {
             return;
         };
-        let Some(opened) = entry.link_mut().open.take() else {
+        let Some(opened) = entry.link_mut().opened_at.take() else {
             return;
         };
+
         let short = now.since(opened) < SHORT_SESSION;
-        entry.link_mut().failures = if short { entry.link().failures.saturating_add(1) } else { 0 };
+        entry.link_mut().connect_failures = if short { entry.link().connect_failures.saturating_add(1) } else { 0 };
         let live = entry.is_live();
         self.streams.close_to_member();
         self.seeds.on_session_closed(&mut self.core, &self.streams, now);
+
         if !self.core.is_running() {
             return;
         }
@@ -232,9 +250,11 @@ impl Membership {
         };
         if live && broken {
             sometimes!("probed at once");
-            self.with_prober(|prober, cx| prober.probe(cx, peer, true, None, now));
+            self.with_prober(|prober, cx| prober.probe(cx, peer, ProbeKind::Urgent, now));
         }
-        dialer::schedule_connect(&mut self.core, &self.mesh, peer, broken && !short, now);
+
+        let time = if broken && !short { DialTime::Now } else { DialTime::AfterBackoff };
+        dialer::schedule_connect(&mut self.core, &self.mesh, peer, time, now);
     }
 
     /// Reports a failed [`Action::Connect`].
@@ -260,8 +280,8 @@ impl Membership {
             };
             match timer {
                 Timer::Probe => self.with_prober(|prober, cx| prober.on_probe_due(cx, now)),
-                Timer::ProbeDirect(seq) => self.run_prober(now, |prober, cx| prober.on_probe_direct(cx, seq, now)),
-                Timer::ProbeEnd(seq) => self.run_prober(now, |prober, cx| prober.on_probe_end(cx, seq, now)),
+                Timer::ProbeDirect(seq) => self.run_prober(now, |prober, cx| prober.on_direct_timeout(cx, seq, now)),
+                Timer::ProbeEnd(seq) => self.run_prober(now, |prober, cx| prober.on_indirect_timeout(cx, seq, now)),
                 Timer::Delegated(seq) => self.with_prober(|prober, cx| prober.on_delegated_missed(cx, seq)),
                 Timer::Suspicion(node) => self.on_suspicion_timeout(node, now),
                 Timer::Gossip => self.on_gossip_due(now),
@@ -295,34 +315,47 @@ impl Membership {
         self.core.phase = Phase::Leaving;
         self.core.me.leave(retire, now);
         self.core.timers.clear();
-        let Record { node, boot, incarnation, .. } = *self.core.me.record;
-        let live: Vec<_> = self.core.table.iter().filter(|entry| entry.is_live()).map(Entry::node).collect();
-        let mut notified = false;
-        for to in live {
-            let Some(entry) = self.core.table.get(&to) else {
-                continue;
-            };
-            let (stream, datagrams) = (entry.is_open(), entry.link().datagrams);
-            let goodbye = Message::Leave { boot, incarnation, retired: retire };
-            if stream {
-                self.core.send(to, Via::Stream, goodbye.clone());
-            }
-            if datagrams {
-                self.core.send(to, Via::Datagram, goodbye);
-            }
-            notified |= stream || datagrams;
-        }
+
+        let notified = self.send_leave(retire);
         sometimes!("goodbye", notified);
         sometimes!("goodbye to nobody", !notified);
         if !notified {
             self.core.act(Action::LeftDone);
             return;
         }
+
+        // Gossip nothing but the leave, for three rounds.
+        let interval = self.core.config.gossip_interval;
         self.gossip = Queue::default();
-        self.gossip.push(node, false);
-        self.core.timers.arm(Timer::Gossip, now + self.core.config.gossip_interval);
-        let rounds = self.core.config.gossip_interval * 3 + self.core.config.gossip_interval / 2;
+        self.gossip.push(self.core.me.record.node, Detail::Brief);
+        self.core.timers.arm(Timer::Gossip, now + interval);
+        let rounds = interval * 3 + interval / 2;
         self.core.timers.arm(Timer::Leave, now + rounds.min(self.core.config.leave_timeout));
+    }
+
+    /// Announces the leave to each live member, on every working transport. Returns whether any was reachable.
+    fn send_leave(&mut self, retired: bool) -> bool {
+        let Record { boot, incarnation, .. } = *self.core.me.record;
+        let live: Vec<_> = self.core.table.iter().filter(|entry| entry.is_live()).map(Entry::node).collect();
+
+        let mut notified = false;
+        for to in live {
+            let Some(entry) = self.core.table.get(&to) else {
+                continue;
+            };
+            let has_stream = entry.is_open();
+            let has_datagrams = entry.link().datagrams;
+
+            let leave = Message::Leave { boot, incarnation, retired };
+            if has_stream {
+                self.core.send(to, Via::Stream, leave.clone());
+            }
+            if has_datagrams {
+                self.core.send(to, Via::Datagram, leave);
+            }
+            notified |= has_stream || has_datagrams;
+        }
+        notified
     }
 
     /// Retires a member cluster-wide. A running member refutes this and rejoins.
@@ -337,8 +370,8 @@ impl Membership {
         if entry.is_live() && !entry.restored && !force {
             return Err(ForceLeaveError::Alive);
         }
-        let mut state = entry.state();
-        (state.status, state.retired) = (Status::Left, true);
+
+        let state = MemberState { status: Status::Left, retired: true, ..entry.state() };
         let accuser = Some(self.core.me.record.node);
         self.install(state, Standing { accuser, ..Standing::ALIVE }, now);
         Ok(())
@@ -395,7 +428,7 @@ impl Membership {
     /// The record of a member that is not evicted.
     #[must_use]
     pub fn admitted(&self, node: &NodeId) -> Option<&Record> {
-        self.record(node).filter(|_| !self.core.evicted().contains(node))
+        if self.core.evicted().contains(node) { None } else { self.record(node) }
     }
 
     /// A member's accuser, and whether its connection was refused.
@@ -491,7 +524,7 @@ impl Membership {
 
     /// Makes one attempt to connect to a member, unless connected or connecting.
     pub fn call(&mut self, node: NodeId, now: Instant) {
-        self.dialer.call(&mut self.core, &mut self.mesh, node, now);
+        self.dialer.dial_once(&mut self.core, &mut self.mesh, node, now);
     }
 
     /// Pings a member on its stream, unless it has just been heard. No probe waits for the answer.
@@ -526,14 +559,17 @@ impl Membership {
 
     /// The wall clock, if more than half of the expected members agree with it, and at least one besides this node.
     pub(crate) fn agreed_wall(&self, now: Instant) -> Option<Wall> {
-        let (mut expected, mut agreeing) = (self.departures().missing().count(), 0);
+        let mut expected = self.departures().missing().count();
+        let mut agreeing_peers = 0_usize;
         for member in self.members().filter(|member| member.is_expected()) {
             expected += 1;
-            agreeing += usize::from(
-                member.status == Status::Alive && member.clock.as_ref().is_some_and(ClockOffset::is_tolerable),
-            );
+            if member.status == Status::Alive && member.clock.as_ref().is_some_and(ClockOffset::is_tolerable) {
+                agreeing_peers += 1;
+            }
         }
-        self.wall(now).filter(|_| agreeing > 0 && 2 * (agreeing + 1) > expected)
+
+        let has_majority = agreeing_peers > 0 && 2 * (agreeing_peers + 1) > expected;
+        if has_majority { self.wall(now) } else { None }
     }
 
     pub(crate) fn wall(&self, now: Instant) -> Option<Wall> {
@@ -556,8 +592,12 @@ impl Membership {
     /// # Errors
     /// If the member is listed or not missing.
     pub fn retire_unlisted(&mut self, who: &NodeId, now: Instant) -> Result<(), ForceLeaveError> {
-        let missing = self.departures.get(who).filter(|_| self.core.table.get(who).is_none());
-        let record = Record::clone(&missing.ok_or(ForceLeaveError::Unknown)?.record);
+        if self.core.table.get(who).is_some() {
+            return Err(ForceLeaveError::Unknown);
+        }
+        let missing = self.departures.get(who).ok_or(ForceLeaveError::Unknown)?;
+
+        let record = Record::clone(&missing.record);
         let Incarnation { starts, refutations } = record.incarnation;
         let incarnation = Incarnation { starts, refutations: refutations.saturating_add(1) };
         let state =

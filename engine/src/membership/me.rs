@@ -51,7 +51,9 @@ impl Me {
     }
 
     pub(super) fn leave(&mut self, retire: bool, now: Instant) {
-        (self.member.status, self.member.durable, self.member.since) = (Status::Left, !retire, now);
+        self.member.status = Status::Left;
+        self.member.durable = !retire;
+        self.member.since = now;
         self.update_hash();
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::Status;
 use super::core::{Core, Timer};
-use super::table::Entry;
+use super::entry::Entry;
 use crate::identity::NodeId;
 use crate::time::Instant;
 
@@ -38,6 +38,7 @@ pub(super) struct Mesh {
     datagrams: bool,
     /// Since when every received view has differed.
     differs: Option<Instant>,
+    /// When differing views last triggered a sync.
     compared: Option<Instant>,
 }
 
@@ -69,11 +70,13 @@ impl Mesh {
         self.requested.remove(node);
     }
 
+    /// Switches between a full and a partial mesh by the cluster's size, and schedules a new choice of neighbours.
     pub(super) fn update(&mut self, core: &mut Core, now: Instant) {
         // Hysteresis avoids flapping at the threshold.
         let full = core.config.full_mesh;
         let most = if self.partial { full - full / 4 } else { full };
         let partial = core.live() > most;
+
         let was_partial = std::mem::replace(&mut self.partial, partial);
         if self.partial || was_partial {
             core.timers.arm_by(Timer::Mesh, now + UPDATE_DELAY);
@@ -97,13 +100,19 @@ impl Mesh {
 
     /// Samples gossip targets. The first is known to be reachable.
     pub(super) fn sample_gossip_targets(&self, core: &mut Core, count: usize) -> BTreeSet<NodeId> {
-        let datagrams = self.datagrams;
-        let places: Vec<usize> = (0..count).map(|_| core.random.index(core.table.len())).collect();
-        let pick = |(at, place): (usize, usize)| {
-            let fits = |entry: &&Entry| entry.is_live() && (datagrams && at > 0 || entry.is_reachable());
-            core.table.iter_from_position(place).find(fits).map(Entry::node)
-        };
-        places.into_iter().enumerate().filter_map(pick).collect()
+        let mut targets = BTreeSet::new();
+        for draw in 0..count {
+            // If datagrams work at all, they probably also reach members that this node has never contacted.
+            let accepts_unverified = self.datagrams && draw > 0;
+            let position = core.random.index(core.table.len());
+            let mut candidates = core.table.iter_from_position(position);
+            if let Some(target) =
+                candidates.find(|entry| entry.is_live() && (accepts_unverified || entry.is_reachable()))
+            {
+                targets.insert(target.node());
+            }
+        }
+        targets
     }
 
     /// Takes a member's view in a partial mesh, and returns whether to sync with it. Probes rarely repeat a target
@@ -113,11 +122,13 @@ impl Mesh {
             self.differs = None;
             return false;
         }
+
         let since = *self.differs.get_or_insert(now);
-        let pause = self.compared.is_some_and(|compared| now.since(compared) < MESH_SYNC_INTERVAL);
-        if now.since(since) < DIFFERS_FOR || pause || !core.is_running() {
+        let has_just_synced = self.compared.is_some_and(|compared| now.since(compared) < MESH_SYNC_INTERVAL);
+        if now.since(since) < DIFFERS_FOR || has_just_synced || !core.is_running() {
             return false;
         }
+
         self.compared = Some(now);
         self.differs = None;
         true
@@ -128,6 +139,7 @@ impl Mesh {
         self.differs = Some(Instant::ZERO);
     }
 
+    /// Counts a ping of a failed member, and returns whether to dial that member too.
     pub(super) fn should_retry_stream(&mut self) -> bool {
         self.failed_pings += 1;
         self.partial && self.failed_pings.is_multiple_of(STREAM_RETRY_EVERY)
@@ -135,25 +147,34 @@ impl Mesh {
 }
 
 fn pick_neighbours(core: &Core) -> BTreeSet<NodeId> {
-    let (me, zone) = (core.me.record.node, &core.me.record.zone);
-    let of_zone = |entry: &Entry| entry.is_live() && entry.record().zone == *zone;
+    let me = core.me.record.node;
+    let zone = &core.me.record.zone;
+    let is_zone_peer = |entry: &Entry| entry.is_live() && entry.record().zone == *zone;
     let mut picked = BTreeSet::new();
-    let of_mine = core.table.live_in(zone);
-    if of_mine > core.config.full_mesh / 4 {
-        picked.extend(ZONE_POINTS.into_iter().filter_map(|at| core.table.next_after(&point(&me, at), of_zone)));
-    } else if of_mine > 0 {
-        picked.extend(core.table.iter().filter(|entry| of_zone(entry)).map(Entry::node));
+
+    let zone_peers = core.table.live_in(zone);
+    if zone_peers > core.config.full_mesh / 4 {
+        for number in ZONE_POINTS {
+            picked.extend(core.table.next_after(&ring_point(&me, number), is_zone_peer));
+        }
+    } else if zone_peers > 0 {
+        // A small zone stays a full mesh.
+        picked.extend(core.table.iter().filter(|entry| is_zone_peer(entry)).map(Entry::node));
     }
-    picked.extend(FAR_POINTS.into_iter().filter_map(|at| core.table.next_after(&point(&me, at), Entry::is_live)));
+
+    for number in FAR_POINTS {
+        picked.extend(core.table.next_after(&ring_point(&me, number), Entry::is_live));
+    }
     picked
 }
 
-fn point(node: &NodeId, at: u8) -> NodeId {
-    if at == 0 {
+fn ring_point(node: &NodeId, number: u8) -> NodeId {
+    if number == 0 {
         return *node;
     }
+
     let mut hasher = blake3::Hasher::new();
-    hasher.update(&node.0).update(&[at]);
+    hasher.update(&node.0).update(&[number]);
     let [id @ .., _, _, _, _, _, _, _, _, _, _, _, _, _, _, _, _] = *hasher.finalize().as_bytes();
     NodeId(id)
 }

@@ -197,12 +197,14 @@ impl Update {
 
     fn is_valid(&self) -> bool {
         let standing = self.standing();
-        let coherent = !standing.retired || standing.status == Status::Left;
-        let labels = match self {
+        if standing.retired && standing.status != Status::Left {
+            return false;
+        }
+
+        match self {
             Self::Full { record, .. } => record.is_valid(),
             Self::Brief { incarnation, .. } => incarnation.starts <= STARTS_MAX,
-        };
-        coherent && labels
+        }
     }
 }
 

@@ -1,5 +1,8 @@
 //! Direct and indirect probes.
 //!
+//! A probe has two phases. In the *direct* phase, this node pings the target. If that times out, the *indirect* phase
+//! asks a few other members, the *helpers*, to ping it too. Each helper replies with a vouch or a nack.
+//!
 //! The [`Prober`] changes no member's status. It returns a [`Finding`], and its caller raises the suspicion.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,18 +12,19 @@ use super::Status;
 use super::clock::Clock;
 use super::core::{Core, Timer};
 use super::dialer::Dialer;
+use super::entry::{Entry, Version};
 use super::gossip::Queue;
 use super::health::LocalHealth;
 use super::mesh::Mesh;
 use super::message::{Message, Standing, Via};
-use super::table::Entry;
 use crate::faults::planted;
-use crate::identity::{Boot, Incarnation, NodeId};
+use crate::identity::NodeId;
 use crate::sometimes;
 use crate::time::{Instant, Wall};
 
 /// Smaller zones are also probed from outside.
 const ZONE_MIN: usize = 3;
+/// How many members should probe each member of a small zone.
 const WATCHERS_MIN: usize = 3;
 /// Every nth probe targets any zone.
 const CROSS_EVERY: u64 = 10;
@@ -35,8 +39,9 @@ const UNANSWERED_KEPT_MAX: usize = 1_024;
 /// The probes in progress, and whose turn is next.
 #[derive(Clone, Debug)]
 pub(super) struct Prober {
-    /// By sequence number, as is `delegated`.
+    /// This node's own probes, by sequence number.
     pending: BTreeMap<u32, Probe>,
+    /// The probes for which this node is a helper, by the sequence number of its ping.
     delegated: BTreeMap<u32, Delegated>,
     last_seq: u32,
     /// The members still to probe in this pass, the next one last.
@@ -68,6 +73,17 @@ pub(super) enum Finding {
     ContestLost { node: NodeId, standing: Standing },
 }
 
+/// Why a member is probed.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ProbeKind {
+    /// Poor local health stretches the timeout.
+    Routine,
+    /// There is a sign of trouble, such as a broken stream. The probe uses both transports and ignores local health.
+    Urgent,
+    /// An urgent probe that verifies a reported failure. It has no indirect phase.
+    Contest(Contested),
+}
+
 #[derive(Clone, Debug)]
 struct Probe {
     target: NodeId,
@@ -76,8 +92,10 @@ struct Probe {
     /// Triggered by a broken stream or reported failure; ignores local health.
     urgent: bool,
     contested: Option<Contested>,
+    /// How many helpers were asked, and how many of them have reported a failure.
     helpers: u32,
     nacks: u32,
+    /// Whether the indirect phase has begun.
     indirect: bool,
 }
 
@@ -86,7 +104,7 @@ struct Probe {
 pub(super) struct Contested {
     pub(super) standing: Standing,
     /// The probed version. The result says nothing about a later one.
-    pub(super) version: (Incarnation, Boot),
+    pub(super) version: Version,
 }
 
 /// A probe that this node makes for `origin`, as part of that node's indirect probe.
@@ -119,13 +137,15 @@ impl Prober {
     pub(super) fn on_probe_due(&mut self, cx: &mut Lower<'_>, now: Instant) {
         cx.core.timers.arm(Timer::Probe, now + cx.core.config.probe_interval * cx.health.slowdown());
         self.rounds += 1;
-        let across = self.rounds.is_multiple_of(CROSS_EVERY);
-        let target = if across { any_live(cx.core) } else { self.next_in_rotation(cx) };
+
+        let is_cross_zone = self.rounds.is_multiple_of(CROSS_EVERY);
+        let target = if is_cross_zone { any_live(cx.core) } else { self.next_in_rotation(cx) };
         if let Some(target) = target {
-            self.probe(cx, target, false, None, now);
+            self.probe(cx, target, ProbeKind::Routine, now);
         }
     }
 
+    /// Takes the next target of this pass. At the end of a pass, shuffles the members for a new one.
     fn next_in_rotation(&mut self, cx: &mut Lower<'_>) -> Option<NodeId> {
         for _ in 0..2 {
             while let Some(node) = self.rotation.pop() {
@@ -133,6 +153,7 @@ impl Prober {
                     return Some(node);
                 }
             }
+
             let watched = cx.core.table.iter().filter(|entry| entry.is_live() && watches(cx.core, entry));
             let mut round: Vec<_> = watched.map(Entry::node).collect();
             planted!(cx.core.faults, RoundCutShort if round.len() > 1, round.pop());
@@ -142,27 +163,29 @@ impl Prober {
         None
     }
 
+    /// Adds a member to the current pass, at a random position.
     pub(super) fn enter_rotation(&mut self, cx: &mut Lower<'_>, node: NodeId) {
         let zone = cx.core.table.get(&node).map(|entry| &entry.record().zone);
         let mine = &cx.core.me.record.zone;
-        let watched = |zone: &String| zone == mine || is_small(cx.core, zone) || is_small(cx.core, mine);
+        let watched = |zone: &String| zone == mine || is_small_zone(cx.core, zone) || is_small_zone(cx.core, mine);
         let may_watch = cx.mesh.is_full() || zone.is_some_and(watched);
+
         if may_watch && !self.rotation.contains(&node) {
-            let place = cx.core.random.index(self.rotation.len() + 1);
-            self.rotation.insert(place, node);
+            let position = cx.core.random.index(self.rotation.len() + 1);
+            self.rotation.insert(position, node);
         }
     }
 
-    pub(super) fn probe(
-        &mut self,
-        cx: &mut Lower<'_>,
-        target: NodeId,
-        urgent: bool,
-        contested: Option<Contested>,
-        now: Instant,
-    ) {
-        let running = self.pending.iter_mut().find(|(_, probe)| probe.target == target);
-        if let Some((_, probe)) = running
+    /// Starts the direct phase of a probe.
+    pub(super) fn probe(&mut self, cx: &mut Lower<'_>, target: NodeId, kind: ProbeKind, now: Instant) {
+        let urgent = !matches!(kind, ProbeKind::Routine);
+        let contested = match kind {
+            ProbeKind::Contest(contested) => Some(contested),
+            ProbeKind::Routine | ProbeKind::Urgent => None,
+        };
+
+        // A running probe of the target serves as well, but only a contest can stand in for a contest.
+        if let Some(probe) = self.pending.values_mut().find(|probe| probe.target == target)
             && (contested.is_none() || probe.contested.is_some())
         {
             probe.urgent |= urgent;
@@ -171,20 +194,23 @@ impl Prober {
         if self.pending.len() >= PROBES_MAX || !cx.core.is_running() {
             return;
         }
+
         let Some(entry) = cx.core.table.get(&target) else {
             return;
         };
-        let (datagrams, stream) = (entry.link().datagrams, entry.is_open());
+        let uses_stream = entry.is_open() && (!entry.link().datagrams || urgent);
         let mut timeout = timeout_of(cx.core, entry);
         if !urgent {
             timeout *= cx.health.slowdown();
         }
+
         let seq = self.next_seq();
         // Always send a datagram, or the path would never be verified.
         ping(cx, target, Via::Datagram, seq, now);
-        if stream && (!datagrams || urgent) {
+        if uses_stream {
             ping(cx, target, Via::Stream, seq, now);
         }
+
         let probe = Probe { target, sent: now, timeout, urgent, contested, helpers: 0, nacks: 0, indirect: false };
         self.pending.insert(seq, probe);
         cx.core.timers.arm(Timer::ProbeDirect(seq), now + timeout);
@@ -195,65 +221,71 @@ impl Prober {
         if cx.mesh.is_full() {
             return;
         }
-        let waiting = self.pending.iter().find(|(_, probe)| probe.target == peer && probe.indirect);
-        if let Some(seq) = waiting.map(|(seq, _)| *seq) {
+        if let Some(seq) = self.indirect_probe_of(peer) {
             ping(cx, peer, Via::Stream, seq, now);
         }
     }
 
-    pub(super) fn on_probe_direct(&mut self, cx: &mut Lower<'_>, seq: u32, now: Instant) -> Option<Finding> {
-        let probe = self.pending.get(&seq)?;
-        let (target, contested, sent) = (probe.target, probe.contested, probe.sent);
+    /// The sequence number of a probe of `target` that is in its indirect phase.
+    fn indirect_probe_of(&self, target: NodeId) -> Option<u32> {
+        self.pending.iter().find(|(_, probe)| probe.target == target && probe.indirect).map(|(seq, _)| *seq)
+    }
+
+    /// Ends a probe whose direct phase has timed out, or starts its indirect phase.
+    pub(super) fn on_direct_timeout(&mut self, cx: &mut Lower<'_>, seq: u32, now: Instant) -> Option<Finding> {
+        let Probe { target, contested, sent, timeout, .. } = *self.pending.get(&seq)?;
         let Some(entry) = cx.core.table.get(&target).filter(|entry| entry.is_live()) else {
             self.pending.remove(&seq);
             return None;
         };
-        if let Some(Contested { standing, version }) = contested {
-            let silent = entry.contact().last_seen.is_none_or(|seen| seen < sent);
-            let is_current = entry.version() == version;
-            planted!(cx.core.faults, ContestOutlivesBoot, let is_current = true);
+
+        if let Some(contested) = contested {
             self.pending.remove(&seq);
-            sometimes!("contest overtaken", silent && !is_current);
-            if silent && is_current {
-                sometimes!("contest lost");
-                return Some(Finding::ContestLost { node: target, standing });
-            }
-            return None;
+            return judge_contest(cx.core, entry, contested, sent);
         }
-        let refused = entry.link().refused && entry.link().open.is_none();
-        let stream = entry.is_open();
-        let wait = timeout_max(cx.core, entry) + probe.timeout;
-        if refused {
+
+        if entry.refuses_connections() {
             sometimes!("probe refused");
             self.pending.remove(&seq);
             cx.health.note_miss(target, now);
             return Some(Finding::Unanswered { node: target, refused: true });
         }
-        if stream {
+
+        // Only datagrams may be lost, so try a stream while the helpers probe.
+        let wait = timeout_max(cx.core, entry) + timeout;
+        if entry.is_open() {
             ping(cx, target, Via::Stream, seq, now);
         } else if !cx.mesh.is_full() {
-            cx.dialer.call(cx.core, cx.mesh, target, now);
+            cx.dialer.dial_once(cx.core, cx.mesh, target, now);
         }
-        let helpers = helpers(cx.core, &target);
-        let count = u32::try_from(helpers.len()).unwrap_or(u32::MAX);
-        for (helper, via) in helpers {
-            cx.core.send(helper, via, Message::PingReq { seq, target });
-        }
-        if let Some(probe) = self.pending.get_mut(&seq) {
-            probe.indirect = true;
-            probe.helpers = count;
-        }
+        self.ask_helpers(cx.core, seq, target);
         cx.core.timers.arm(Timer::ProbeEnd(seq), now + wait);
         None
     }
 
-    pub(super) fn on_probe_end(&mut self, cx: &mut Lower<'_>, seq: u32, now: Instant) -> Option<Finding> {
+    fn ask_helpers(&mut self, core: &mut Core, seq: u32, target: NodeId) {
+        let helpers = choose_helpers(core, &target);
+        if let Some(probe) = self.pending.get_mut(&seq) {
+            probe.indirect = true;
+            probe.helpers = u32::try_from(helpers.len()).unwrap_or(u32::MAX);
+        }
+
+        for (helper, via) in helpers {
+            core.send(helper, via, Message::PingReq { seq, target });
+        }
+    }
+
+    /// Ends a probe whose indirect phase has timed out too.
+    pub(super) fn on_indirect_timeout(&mut self, cx: &mut Lower<'_>, seq: u32, now: Instant) -> Option<Finding> {
         let probe = self.pending.remove(&seq)?;
         planted!(cx.core.faults, ProbeKept, self.pending.insert(seq, probe.clone()));
+
+        // If helpers are silent too, the fault may lie with this node.
         if probe.nacks < probe.helpers || probe.helpers == 0 {
             cx.health.lower();
         }
         cx.health.note_miss(probe.target, now);
+
         let entry = cx.core.table.get(&probe.target)?;
         let heard = entry.contact().last_seen.is_some_and(|seen| seen > probe.sent + probe.timeout);
         planted!(cx.core.faults, SilenceUnexcused, let heard = false);
@@ -261,26 +293,25 @@ impl Prober {
             sometimes!("silence excused");
             return None;
         }
+
         // Suspect a member only after a real attempt to reach it. In a partial mesh, indirect probes count.
         let tried = !cx.mesh.is_full() && probe.helpers > 0;
-        if entry.is_reachable() || entry.link().failures > 0 || tried {
-            let refused = entry.link().refused && entry.link().open.is_none();
-            return Some(Finding::Unanswered { node: probe.target, refused });
+        if entry.is_reachable() || entry.link().connect_failures > 0 || tried {
+            return Some(Finding::Unanswered { node: probe.target, refused: entry.refuses_connections() });
         }
         None
     }
 
+    /// A refused connection ends a probe that has already missed its direct reply. Otherwise it starts one.
     pub(super) fn on_refused(&mut self, cx: &mut Lower<'_>, node: NodeId, now: Instant) -> Option<Finding> {
-        let settled =
-            self.pending.iter().find(|(_, probe)| probe.target == node && probe.indirect).map(|(seq, _)| *seq);
-        if let Some(seq) = settled {
+        if let Some(seq) = self.indirect_probe_of(node) {
             sometimes!("probe settled by refusal");
             self.pending.remove(&seq);
             cx.core.timers.disarm(&Timer::ProbeEnd(seq));
             cx.health.note_miss(node, now);
             Some(Finding::Unanswered { node, refused: true })
         } else {
-            self.probe(cx, node, true, None, now);
+            self.probe(cx, node, ProbeKind::Urgent, now);
             None
         }
     }
@@ -295,9 +326,12 @@ impl Prober {
         now: Instant,
     ) {
         // A reply by stream may already have finished the probe.
-        if let (Via::Datagram, Some(entry)) = (via, cx.core.table.get_mut(&from)) {
+        if via == Via::Datagram
+            && let Some(entry) = cx.core.table.get_mut(&from)
+        {
             entry.link_mut().unanswered = 0;
         }
+
         if self.delegated.get(&seq).is_some_and(|probe| probe.target == from) {
             cx.core.timers.disarm(&Timer::Delegated(seq));
             if let Some(probe) = self.delegated.remove(&seq) {
@@ -305,6 +339,7 @@ impl Prober {
             }
             return;
         }
+
         if self.pending.get(&seq).is_none_or(|probe| probe.target != from) {
             return;
         }
@@ -313,6 +348,8 @@ impl Prober {
         };
         sometimes!("contest won", probe.contested.is_some());
         sometimes!("saved by its stream", via == Via::Stream && probe.indirect);
+
+        // An urgent probe races both transports, so its reply by stream says nothing about datagrams.
         if via == Via::Stream && !probe.urgent {
             miss_datagram(cx.core, from);
             self.note_unanswered(cx, from);
@@ -323,6 +360,8 @@ impl Prober {
         if via == Via::Datagram {
             entry.link_mut().datagrams_missed = 0;
         }
+
+        // In the indirect phase, the reply may belong to a later ping, so its delay is no round trip.
         if !probe.indirect {
             let sample = now.since(probe.sent);
             entry.contact_mut().rtt = Some(entry.contact().rtt.map_or(sample, |rtt| (rtt * 7 + sample) / 8));
@@ -330,6 +369,7 @@ impl Prober {
         }
     }
 
+    /// Counts a lost datagram probe. After several, moves on to the member's next datagram address.
     fn note_unanswered(&mut self, cx: &mut Lower<'_>, node: NodeId) {
         let Some(entry) = cx.core.table.get_mut(&node) else { return };
         let link = entry.link_mut();
@@ -343,6 +383,7 @@ impl Prober {
         }
     }
 
+    /// Ends a probe that has succeeded.
     fn finish(&mut self, cx: &mut Lower<'_>, seq: u32, now: Instant) -> Option<Probe> {
         let probe = self.pending.remove(&seq)?;
         cx.core.timers.disarm(&Timer::ProbeDirect(seq));
@@ -351,6 +392,7 @@ impl Prober {
         Some(probe)
     }
 
+    /// Pings `target` as a helper of `origin`.
     pub(super) fn on_ping_req(
         &mut self,
         cx: &mut Lower<'_>,
@@ -364,18 +406,21 @@ impl Prober {
             cx.core.send(origin, via, Message::Vouch { seq });
             return;
         }
-        let full = cx.mesh.is_full();
-        let reachable = cx.core.table.get(&target).filter(|entry| entry.is_reachable() || !full && entry.is_live());
-        let Some(entry) = reachable.filter(|_| self.delegated.len() < DELEGATED_MAX && cx.core.is_running()) else {
+
+        let has_capacity = self.delegated.len() < DELEGATED_MAX && cx.core.is_running();
+        // In a partial mesh most paths are unverified, so any live member is worth a ping.
+        let can_ping = |entry: &Entry| entry.is_reachable() || (!cx.mesh.is_full() && entry.is_live());
+        let Some(entry) = cx.core.table.get(&target).filter(|entry| has_capacity && can_ping(entry)) else {
             cx.core.send(origin, via, Message::Nack { seq });
             return;
         };
+
         let timeout = timeout_of(cx.core, entry);
-        let transport = if entry.link().datagrams || !entry.is_open() { Via::Datagram } else { Via::Stream };
-        let own = self.next_seq();
-        self.delegated.insert(own, Delegated { origin, via, seq, target });
-        ping(cx, target, transport, own, now);
-        cx.core.timers.arm(Timer::Delegated(own), now + timeout);
+        let transport = entry.preferred_transport();
+        let own_seq = self.next_seq();
+        self.delegated.insert(own_seq, Delegated { origin, via, seq, target });
+        ping(cx, target, transport, own_seq, now);
+        cx.core.timers.arm(Timer::Delegated(own_seq), now + timeout);
     }
 
     pub(super) fn on_delegated_missed(&mut self, cx: &mut Lower<'_>, seq: u32) {
@@ -409,17 +454,18 @@ impl Prober {
         let Some(node) = cx.core.table.next_after(&self.failed_cursor, missed) else {
             return;
         };
+
         sometimes!("knocked");
         self.failed_cursor = node;
         let seq = self.next_seq();
         ping(cx, node, Via::Datagram, seq, now);
         if cx.mesh.should_retry_stream() {
-            cx.dialer.call(cx.core, cx.mesh, node, now);
+            cx.dialer.dial_once(cx.core, cx.mesh, node, now);
         }
-        let turn = cx.core.config.failed_probe * cx.core.retry_slowdown();
-        let wait = turn / 2;
-        let spread = cx.core.jitter(turn);
-        cx.core.timers.arm(Timer::Failed, now + wait + spread);
+
+        let mean_interval = cx.core.config.failed_probe * cx.core.retry_slowdown();
+        let spread = cx.core.jitter(mean_interval);
+        cx.core.timers.arm(Timer::Failed, now + mean_interval / 2 + spread);
     }
 
     pub(super) fn poll_unanswered(&mut self) -> Option<NodeId> {
@@ -429,7 +475,8 @@ impl Prober {
 
 pub(super) fn on_ping(cx: &mut Lower<'_>, from: NodeId, via: Via, seq: u32, now: Instant) {
     let updates = cx.gossip.piggyback(cx.core, &from, via, now);
-    let (view, clock) = (cx.core.view(), cx.clock.wall(cx.core, now));
+    let view = cx.core.view();
+    let clock = cx.clock.wall(cx.core, now);
     cx.core.send(from, via, Message::Ack { seq, view, clock, updates });
 }
 
@@ -439,43 +486,63 @@ fn ping(cx: &mut Lower<'_>, to: NodeId, via: Via, seq: u32, now: Instant) {
     cx.core.send(to, via, Message::Ping { seq, view, updates });
 }
 
+/// Accepts a reported failure if the member has neither spoken nor changed its version since the ping was `sent`.
+fn judge_contest(core: &Core, entry: &Entry, contested: Contested, sent: Instant) -> Option<Finding> {
+    let is_silent = entry.contact().last_seen.is_none_or(|seen| seen < sent);
+    let is_current = entry.version() == contested.version;
+    planted!(core.faults, ContestOutlivesBoot, let is_current = true);
+    sometimes!("contest overtaken", is_silent && !is_current);
+    if !is_silent || !is_current {
+        return None;
+    }
+
+    sometimes!("contest lost");
+    Some(Finding::ContestLost { node: entry.node(), standing: contested.standing })
+}
+
 fn any_live(core: &mut Core) -> Option<NodeId> {
-    let place = core.random.index(core.table.len());
-    core.table.iter_from_position(place).find(|entry| entry.is_live()).map(Entry::node)
+    let position = core.random.index(core.table.len());
+    core.table.iter_from_position(position).find(|entry| entry.is_live()).map(Entry::node)
 }
 
 /// Whether this node probes `entry`. Members probe their own zone, and small zones probe each other. If that gives
 /// too few probers, rendezvous hashing adds more.
 fn watches(core: &Core, entry: &Entry) -> bool {
-    let (mine, its) = (&core.me.record.zone, &entry.record().zone);
-    if mine == its {
+    let own_zone = &core.me.record.zone;
+    let its_zone = &entry.record().zone;
+    if own_zone == its_zone {
         return true;
     }
-    if !is_small(core, its) {
-        return is_small(core, mine) && in_small_zones(core) <= WATCHERS_MIN;
+
+    if is_small_zone(core, own_zone) {
+        is_small_zone(core, its_zone) || members_in_small_zones(core) <= WATCHERS_MIN
+    } else {
+        is_small_zone(core, its_zone)
+            && members_in_small_zones(core) <= WATCHERS_MIN
+            && is_rendezvous_watcher(core, entry)
     }
-    if is_small(core, mine) {
-        return true;
-    }
-    if in_small_zones(core) > WATCHERS_MIN {
-        return false;
-    }
+}
+
+/// Whether this node is among the [`WATCHERS_MIN`] live members with the lowest hash for `entry`.
+fn is_rendezvous_watcher(core: &Core, entry: &Entry) -> bool {
     let weight = |prober: &NodeId| {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&entry.node().0).update(&prober.0);
         *hasher.finalize().as_bytes()
     };
-    let me = weight(&core.me.record.node);
-    let is_before = |other: &&Entry| other.is_live() && other.node() != entry.node() && weight(&other.node()) < me;
-    let before = core.table.iter().filter(is_before);
-    before.take(WATCHERS_MIN).count() < WATCHERS_MIN
+    let own_weight = weight(&core.me.record.node);
+
+    let others = core.table.iter().filter(|other| other.is_live() && other.node() != entry.node());
+    let lighter = others.filter(|other| weight(&other.node()) < own_weight);
+    lighter.take(WATCHERS_MIN).count() < WATCHERS_MIN
 }
 
-fn in_small_zones(core: &Core) -> usize {
+/// Counts the live members of all small zones, including this node.
+fn members_in_small_zones(core: &Core) -> usize {
     let mine = &core.me.record.zone;
     sometimes!("watched across zones");
-    let own = usize::from(is_small(core, mine));
-    own + core.table.zones().filter(|(zone, _)| is_small(core, zone)).map(|(_, count)| count).sum::<usize>()
+    let own = usize::from(is_small_zone(core, mine));
+    own + core.table.zones().filter(|(zone, _)| is_small_zone(core, zone)).map(|(_, count)| count).sum::<usize>()
 }
 
 fn timeout_of(core: &Core, entry: &Entry) -> Duration {
@@ -491,21 +558,21 @@ fn timeout_max(core: &Core, entry: &Entry) -> Duration {
     }
 }
 
-fn helpers(core: &mut Core, target: &NodeId) -> Vec<(NodeId, Via)> {
-    let fit = |entry: &&Entry| entry.node() != *target && entry.status == Status::Alive && entry.is_reachable();
-    let via = |entry: &Entry| {
-        if entry.link().datagrams { Via::Datagram } else { Via::Stream }
-    };
-    let mut found: Vec<_> = core.table.iter().filter(fit).map(|entry| (entry.node(), via(entry))).collect();
+fn choose_helpers(core: &mut Core, target: &NodeId) -> Vec<(NodeId, Via)> {
+    let can_help = |entry: &&Entry| entry.node() != *target && entry.status == Status::Alive && entry.is_reachable();
+    let mut found: Vec<_> =
+        core.table.iter().filter(can_help).map(|entry| (entry.node(), entry.preferred_transport())).collect();
     core.random.shuffle(&mut found);
     found.truncate(core.config.indirect_probes);
     found
 }
 
+/// Counts a lost datagram probe. After several, falls back to the stream.
 fn miss_datagram(core: &mut Core, node: NodeId) {
     let Some(entry) = core.table.get_mut(&node).filter(|entry| entry.link().datagrams && entry.is_open()) else {
         return;
     };
+
     let link = entry.link_mut();
     link.datagrams_missed += 1;
     if link.datagrams_missed >= DATAGRAMS_MISSED_MAX {
@@ -515,7 +582,7 @@ fn miss_datagram(core: &mut Core, node: NodeId) {
     }
 }
 
-fn is_small(core: &Core, zone: &str) -> bool {
+fn is_small_zone(core: &Core, zone: &str) -> bool {
     let own = usize::from(core.me.record.zone == zone);
     core.table.live_in(zone) + own < ZONE_MIN
 }

@@ -4,16 +4,17 @@
 
 use std::collections::VecDeque;
 
-use crate::identity::{Boot, Incarnation, NodeId};
+use super::entry::Version;
+use crate::identity::NodeId;
 
 const REAPED_MAX: usize = 1_024;
 
 /// Each member with its last version, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Reaped(VecDeque<(NodeId, (Incarnation, Boot))>);
+pub(super) struct Reaped(VecDeque<(NodeId, Version)>);
 
 impl Reaped {
-    pub(super) fn push(&mut self, node: NodeId, version: (Incarnation, Boot)) {
+    pub(super) fn push(&mut self, node: NodeId, version: Version) {
         if self.0.len() == REAPED_MAX {
             self.0.pop_front();
         }
@@ -21,7 +22,7 @@ impl Reaped {
     }
 
     /// Whether `node` was reaped at this version or a later one.
-    pub(super) fn covers(&self, node: &NodeId, version: (Incarnation, Boot)) -> bool {
+    pub(super) fn covers(&self, node: &NodeId, version: Version) -> bool {
         self.0.iter().any(|(reaped, last)| reaped == node && *last >= version)
     }
 }

@@ -14,6 +14,7 @@ pub struct Records(Option<Arc<Mutex<Shared>>>);
 #[derive(Debug, Default)]
 struct Shared {
     records: BTreeSet<Arc<Record>>,
+    /// At this size, the pool drops the records that no engine uses.
     sweep_at: usize,
 }
 
@@ -30,6 +31,7 @@ impl Records {
         if let Some(known) = shared.records.get(&record) {
             return Arc::clone(known);
         }
+
         if shared.records.len() >= shared.sweep_at {
             shared.records.retain(|record| Arc::strong_count(record) > 1);
             shared.sweep_at = (2 * shared.records.len()).max(SWEEP_MIN);

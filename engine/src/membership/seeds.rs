@@ -41,20 +41,21 @@ impl Seeds {
             let patient = now.since(self.isolated_since) < core.config.seed_patience;
             if patient { core.config.seed_retry } else { core.config.seed_retry_slow }
         };
+
         let early = core.jitter(wait / 8);
         core.timers.arm(Timer::Seeds, now + wait.saturating_sub(early));
     }
 
     /// An unconnected seed may lead to servers that joined during a partition.
     fn refresh_one(&self, core: &mut Core) {
-        let known = |address: &Address| {
-            let open = core.table.iter().filter(|entry| entry.is_open());
+        let is_connected = |address: &Address| {
             core.me.record.addresses.contains(address)
-                || open.into_iter().any(|entry| entry.record().addresses.contains(address))
+                || core.table.iter().any(|entry| entry.is_open() && entry.record().addresses.contains(address))
         };
-        let unknown: Vec<_> = self.addresses.iter().filter(|address| !known(address)).cloned().collect();
-        let pick = core.random.index(unknown.len());
-        if let Some(address) = unknown.get(pick) {
+        let unconnected: Vec<_> = self.addresses.iter().filter(|address| !is_connected(address)).cloned().collect();
+
+        let pick = core.random.index(unconnected.len());
+        if let Some(address) = unconnected.get(pick) {
             sometimes!("seed asked again");
             core.act(Action::Connect { address: address.clone(), peer: None });
         }

@@ -12,7 +12,7 @@ pub(crate) const STRANGERS_MAX: usize = 1_024;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Streams {
-    /// Includes those to strangers.
+    /// The number of open streams, including those to strangers.
     open: usize,
     strangers: BTreeMap<NodeId, Route>,
 }
@@ -62,7 +62,7 @@ impl Streams {
     }
 
     /// A member with an open stream was reaped.
-    pub(super) fn estrange(&mut self, peer: NodeId, route: Route) {
+    pub(super) fn demote_to_stranger(&mut self, peer: NodeId, route: Route) {
         self.close_to_member();
         self.open_to_stranger(peer, route);
     }
@@ -80,7 +80,7 @@ mod tests {
         assert!(!streams.is_empty() && !streams.reaches_a_member());
         assert_eq!(streams.introduce(&peer), Some(Route::Circuit));
         assert!(streams.reaches_a_member() && !streams.close_to_stranger(&peer));
-        streams.estrange(peer, Route::Circuit);
+        streams.demote_to_stranger(peer, Route::Circuit);
         assert!(!streams.reaches_a_member() && streams.close_to_stranger(&peer));
         assert!(streams.is_empty());
     }

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::config::Config;
-use crate::identity::{Boot, Incarnation, NodeId};
+use super::entry::Version;
+use crate::identity::NodeId;
 use crate::time::Instant;
 
 const ACCUSERS_MAX: usize = 16;
@@ -12,26 +13,30 @@ const ACCUSERS_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub(super) struct Suspicion {
     /// A higher version ends the suspicion.
-    pub(super) version: (Incarnation, Boot),
+    pub(super) version: Version,
     pub(super) since: Instant,
     pub(super) accusers: BTreeSet<NodeId>,
     /// Accusers that got "connection refused".
     pub(super) refused: BTreeSet<NodeId>,
+    /// Whether the suspect has had its one extension of the timeout.
     pub(super) extended: bool,
 }
 
 impl Suspicion {
-    pub(super) fn new(version: (Incarnation, Boot), since: Instant) -> Self {
+    pub(super) fn new(version: Version, since: Instant) -> Self {
         Self { version, since, accusers: BTreeSet::new(), refused: BTreeSet::new(), extended: false }
     }
 
     /// Returns whether the accusation is new.
     pub(super) fn accuse(&mut self, accuser: NodeId, refused: bool) -> bool {
-        let mut news = self.accusers.len() < ACCUSERS_MAX && self.accusers.insert(accuser);
-        if refused && self.refused.len() < ACCUSERS_MAX {
-            news |= self.refused.insert(accuser);
-        }
-        news
+        let is_new_accuser = self.accusers.len() < ACCUSERS_MAX && self.accusers.insert(accuser);
+        let is_new_refusal = refused && self.refused.len() < ACCUSERS_MAX && self.refused.insert(accuser);
+        is_new_accuser || is_new_refusal
+    }
+
+    /// Whether the first accuser has been joined by all the others that the minimum timeout needs.
+    pub(super) fn is_confirmed(&self, config: &Config) -> bool {
+        self.accusers.len() > config.suspicion_confirmations
     }
 
     pub(super) fn deadline(&self, config: &Config, live: usize) -> Instant {
@@ -40,17 +45,22 @@ impl Suspicion {
 }
 
 pub(super) fn max_timeout(config: &Config, live: usize) -> Duration {
-    config.suspicion_min * log10_permille(live.max(10)) / 1000 * config.suspicion_max_factor
+    min_timeout(config, live) * config.suspicion_max_factor
+}
+
+fn min_timeout(config: &Config, live: usize) -> Duration {
+    config.suspicion_min * log10_permille(live.max(10)) / 1000
 }
 
 /// Falls from maximum to minimum by log(confirmations + 1) / log(wanted + 1).
 fn timeout_for(config: &Config, live: usize, confirmations: usize) -> Duration {
-    let least = config.suspicion_min * log10_permille(live.max(10)) / 1000;
+    let least = min_timeout(config, live);
     // Neither the suspect nor the first accuser can confirm.
     let wanted = config.suspicion_confirmations.min(live.saturating_sub(2));
     if confirmations >= wanted {
         return least;
     }
+
     let most = least * config.suspicion_max_factor;
     let shrunk = log10_permille(confirmations + 1) * 1000 / log10_permille(wanted + 1).max(1);
     most.saturating_sub((most - least) * shrunk / 1000)
@@ -59,6 +69,8 @@ fn timeout_for(config: &Config, live: usize, confirmations: usize) -> Duration {
 /// Approximates 1000 log10(n) in integers, so that all platforms agree.
 fn log10_permille(n: usize) -> u32 {
     let n = u64::try_from(n.max(1)).unwrap_or(u64::MAX);
+
+    // Interpolate log2 linearly between two powers of two, then multiply by log10(2) = 0.30103.
     let power = n.ilog2();
     let below = 1_u64 << power;
     let fraction = (u128::from(n - below) * 1000) / u128::from(below);

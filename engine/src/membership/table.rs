@@ -1,286 +1,14 @@
-//! The member table and its merge rule.
+//! The member table, and the hashes by which two nodes compare their tables.
+//!
+//! Ids form a ring. A *run* is a sorted vector of the members whose ids share a prefix. A *bucket* is the unit of a
+//! sync; unlike runs, buckets are the same on all nodes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
 
-use super::clock::ClockOffset;
-use super::message::{BUCKETS, Standing, Update};
-use super::route::Route;
-use super::{Member, Record, Status};
-use crate::identity::{Boot, Incarnation, NodeId};
-use crate::time::Instant;
-
-/// A member's replicated state, a join semilattice.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct MemberState {
-    pub(super) record: Arc<Record>,
-    pub(super) status: Status,
-    pub(super) retired: bool,
-}
-
-impl MemberState {
-    pub(super) fn version(&self) -> (Incarnation, Boot) {
-        (self.record.incarnation, self.record.boot)
-    }
-
-    /// The higher version wins, then the worse status, so gossip converges in any order. Returns whether `self`
-    /// changed. The merge must stay commutative, associative and idempotent.
-    pub(super) fn merge(&mut self, heard: Self) -> bool {
-        let before = (self.version(), self.status, self.retired);
-        if heard.version() > before.0 {
-            *self = heard;
-            return true;
-        }
-        if heard.version() < before.0 {
-            return false;
-        }
-        // Honest records of one version are equal. The tie-break makes forged ones converge.
-        let changed = label(&heard.record) > label(&self.record);
-        if changed {
-            self.record = heard.record;
-        }
-        if (heard.status, heard.retired) > (before.1, before.2) {
-            (self.status, self.retired) = (heard.status, heard.retired);
-            return true;
-        }
-        changed
-    }
-}
-
-fn label(record: &Record) -> impl Ord {
-    (&record.name, &record.zone, &record.addresses, &record.version, &record.url)
-}
-
-/// Most members of a large cluster are never contacted, so [`Contact`] is allocated lazily.
-#[derive(Clone, Debug)]
-pub(super) struct Entry {
-    /// Copied from the record for binary search.
-    node: NodeId,
-    record: Arc<Record>,
-    /// When `status` last changed.
-    pub(super) since: Instant,
-    contact: Option<Box<Contact>>,
-    /// Hash of the name.
-    name: u32,
-    pub(super) status: Status,
-    pub(super) is_expected: bool,
-    /// From the previous run and unconfirmed: never gossiped, and overridden by updates.
-    pub(super) restored: bool,
-    /// The status to persist while `restored`.
-    pub(super) restored_from: Status,
-}
-
-const _: () = assert!(size_of::<Entry>() <= 48, "ten thousand nodes have ten thousand of them each");
-
-#[derive(Clone, Debug)]
-pub(super) struct Contact {
-    pub(super) accuser: Option<NodeId>,
-    /// Whether the accuser's connection was refused.
-    pub(super) refused: bool,
-    pub(super) last_seen: Option<Instant>,
-    pub(super) rtt: Option<Duration>,
-    pub(super) clock: Option<ClockOffset>,
-    /// The boot for which the member sent its own record, not through gossip.
-    pub(super) first_hand_boot: Option<Boot>,
-    /// A version that the member repudiated.
-    pub(super) disowned: Option<(Incarnation, Boot)>,
-    pub(super) link: Link,
-}
-
-/// Transport state of a member. Failure counts are consecutive.
-#[derive(Clone, Debug)]
-pub(super) struct Link {
-    pub(super) open: Option<Instant>,
-    pub(super) route: Route,
-    pub(super) upgrade_failures: u32,
-    /// Last message by stream.
-    pub(super) heard: Option<Instant>,
-    /// Whether datagrams are verified.
-    pub(super) datagrams: bool,
-    pub(super) datagrams_missed: u8,
-    /// Like `datagrams_missed`, but also counts while datagrams are unverified.
-    pub(super) unanswered: u8,
-    /// Selects the datagram address.
-    pub(super) datagram_turn: u8,
-    pub(super) failures: u32,
-    /// A connection was refused since its last message.
-    pub(super) refused: bool,
-    /// When it was last sent its own status.
-    pub(super) status_sent: Option<Instant>,
-    /// Consecutive differing views.
-    pub(super) differs: u8,
-    pub(super) synced: Option<Instant>,
-    /// The version that it was asked to outbid on this stream.
-    pub(super) challenged: Option<(Incarnation, Boot)>,
-    /// When it was last sent a refutation.
-    pub(super) refutation_sent: Option<Instant>,
-}
-
-static NO_CONTACT: Contact = Contact::NONE;
-
-impl Contact {
-    const NONE: Self = Self {
-        accuser: None,
-        refused: false,
-        last_seen: None,
-        rtt: None,
-        clock: None,
-        first_hand_boot: None,
-        disowned: None,
-        link: Link::NONE,
-    };
-}
-
-impl Link {
-    const NONE: Self = Self {
-        open: None,
-        route: Route::Accepted,
-        upgrade_failures: 0,
-        heard: None,
-        datagrams: false,
-        datagrams_missed: 0,
-        unanswered: 0,
-        datagram_turn: 0,
-        failures: 0,
-        refused: false,
-        status_sent: None,
-        differs: 0,
-        synced: None,
-        challenged: None,
-        refutation_sent: None,
-    };
-}
-
-impl Entry {
-    pub(super) fn new(state: MemberState, since: Instant) -> Self {
-        Self {
-            node: state.record.node,
-            name: name_tag(&state.record.name),
-            record: state.record,
-            since,
-            contact: None,
-            status: state.status,
-            is_expected: !state.retired,
-            restored: false,
-            restored_from: state.status,
-        }
-    }
-
-    pub(super) fn node(&self) -> NodeId {
-        self.node
-    }
-
-    pub(super) fn record(&self) -> &Arc<Record> {
-        &self.record
-    }
-
-    pub(super) fn set_record(&mut self, record: Arc<Record>) {
-        self.name = name_tag(&record.name);
-        self.record = record;
-    }
-
-    pub(super) fn contact(&self) -> &Contact {
-        self.contact.as_deref().unwrap_or(&NO_CONTACT)
-    }
-
-    pub(super) fn contact_mut(&mut self) -> &mut Contact {
-        self.contact.get_or_insert_with(|| Box::new(Contact::NONE))
-    }
-
-    pub(super) fn link(&self) -> &Link {
-        &self.contact().link
-    }
-
-    pub(super) fn link_mut(&mut self) -> &mut Link {
-        &mut self.contact_mut().link
-    }
-
-    pub(super) fn better_addresses(&self) -> usize {
-        let addresses = &self.record().addresses;
-        self.link().route.better(addresses).min(addresses.len())
-    }
-
-    pub(super) fn reset_link(&mut self) {
-        if let Some(contact) = &mut self.contact {
-            let route = std::mem::take(&mut contact.link.route);
-            contact.link = Link { open: contact.link.open, route, ..Link::NONE };
-        }
-    }
-
-    pub(super) fn accuse(&mut self, accuser: Option<NodeId>, refused: bool) {
-        if accuser.is_some() || refused || self.contact.is_some() {
-            let contact = self.contact_mut();
-            (contact.accuser, contact.refused) = (accuser, refused);
-        }
-    }
-
-    /// Whether the stream stayed silent throughout a suspicion. Retransmission backoff can stall it long after a
-    /// partition.
-    pub(super) fn is_stream_stuck(&self, timeout: Duration, now: Instant) -> bool {
-        let since = self.since;
-        let before = |at: Option<Instant>| at.is_none_or(|at| at < since);
-        let link = self.link();
-        self.status == Status::Suspect
-            && link.open.is_some_and(|opened| opened < since)
-            && before(link.heard)
-            && now.since(since) > timeout
-    }
-
-    pub(super) fn state(&self) -> MemberState {
-        MemberState { record: Arc::clone(&self.record), status: self.status, retired: !self.is_expected }
-    }
-
-    pub(super) fn version(&self) -> (Incarnation, Boot) {
-        (self.record.incarnation, self.record.boot)
-    }
-
-    pub(super) fn is_live(&self) -> bool {
-        self.status <= Status::Suspect
-    }
-
-    pub(super) fn is_open(&self) -> bool {
-        self.link().open.is_some()
-    }
-
-    pub(super) fn is_reachable(&self) -> bool {
-        let link = self.link();
-        link.open.is_some() || link.datagrams
-    }
-
-    pub(super) fn member(&self) -> Member {
-        let Contact { last_seen, rtt, clock, .. } = *self.contact();
-        let record = Arc::clone(&self.record);
-        let (status, since, datagrams, durable) = (self.status, self.since, self.link().datagrams, self.is_expected);
-        Member { record, status, since, last_seen, rtt, clock, datagrams, durable }
-    }
-
-    pub(super) fn update(&self, full: bool, now: Instant) -> Update {
-        let Contact { accuser, refused, .. } = *self.contact();
-        let age = if self.is_live() { Duration::ZERO } else { now.since(self.since) };
-        let standing = Standing {
-            status: self.status,
-            retired: !self.is_expected,
-            refused,
-            accuser,
-            age_s: u32::try_from(age.as_secs()).unwrap_or(u32::MAX),
-        };
-        render(&self.record, standing, full)
-    }
-}
-
-/// FNV-1a.
-pub(super) fn name_tag(name: &str) -> u32 {
-    name.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
-}
-
-pub(super) fn render(record: &Arc<Record>, standing: Standing, full: bool) -> Update {
-    if full {
-        Update::Full { record: Arc::clone(record), standing }
-    } else {
-        Update::Brief { node: record.node, boot: record.boot, incarnation: record.incarnation, standing }
-    }
-}
+use super::entry::{Entry, name_hash};
+use super::message::BUCKETS;
+use super::{Record, Status};
+use crate::identity::NodeId;
 
 /// Average run length at which all runs split.
 const RUN: usize = 32;
@@ -300,7 +28,9 @@ pub(super) struct Table {
     runs: Vec<Vec<Entry>>,
     bits: u32,
     len: usize,
+    /// The sum of the [`state_hash`] of the members in each bucket.
     buckets: Vec<u64>,
+    /// The sum of all buckets.
     view: u64,
     live: usize,
     zones: BTreeMap<String, Zone>,
@@ -321,14 +51,14 @@ impl Table {
 
     pub(super) fn get(&self, node: &NodeId) -> Option<&Entry> {
         let run = self.runs.get(self.run_of(node))?;
-        run.get(place(run, node).ok()?)
+        run.get(search(run, node).ok()?)
     }
 
     /// Callers must not change fields that are counted or hashed.
     pub(super) fn get_mut(&mut self, node: &NodeId) -> Option<&mut Entry> {
         let run_at = self.run_of(node);
         let run = self.runs.get_mut(run_at)?;
-        let at = place(run, node).ok()?;
+        let at = search(run, node).ok()?;
         run.get_mut(at)
     }
 
@@ -336,30 +66,36 @@ impl Table {
         self.runs.iter().flatten()
     }
 
-    /// Wraps around. Sampling by position is uniform; sampling by random id is not.
-    pub(super) fn iter_from_position(&self, place: usize) -> impl Iterator<Item = &Entry> {
-        let mut left = place;
-        let run_at = self.runs.iter().position(|run| {
-            let is_here = left < run.len();
-            left -= if is_here { 0 } else { run.len() };
-            is_here
-        });
-        let start = run_at.and_then(|at| self.runs.get(at)?.get(left)).map_or(NodeId([0; 16]), Entry::node);
-        self.iter_from(start)
+    /// Goes once around the ring from a position. Sampling by position is uniform; sampling by random id is not.
+    pub(super) fn iter_from_position(&self, position: usize) -> impl Iterator<Item = &Entry> {
+        self.iter_from(self.node_at(position).unwrap_or(NodeId([0; 16])))
     }
 
-    /// Wraps around.
+    fn node_at(&self, mut position: usize) -> Option<NodeId> {
+        for run in &self.runs {
+            if let Some(entry) = run.get(position) {
+                return Some(entry.node());
+            }
+            position -= run.len();
+        }
+        None
+    }
+
+    /// Goes once around the ring, starting at `node`.
     pub(super) fn iter_from(&self, node: NodeId) -> impl Iterator<Item = &Entry> {
-        self.iter_after(NodeId(u128::from_be_bytes(node.0).wrapping_sub(1).to_be_bytes()))
+        let predecessor = NodeId(u128::from_be_bytes(node.0).wrapping_sub(1).to_be_bytes());
+        self.iter_after(predecessor)
     }
 
-    /// Wraps around.
+    /// Goes once around the ring, starting after `node`.
     pub(super) fn iter_after(&self, node: NodeId) -> impl Iterator<Item = &Entry> {
-        let (before, from) = self.runs.split_at_checked(self.run_of(&node)).unwrap_or_default();
-        let (run, behind) = from.split_first().map_or((&[][..], from), |(run, behind)| (run.as_slice(), behind));
-        let at = run.partition_point(|entry| entry.node <= node);
-        let (low, high) = run.split_at_checked(at).unwrap_or_default();
-        high.iter().chain(behind.iter().flatten()).chain(before.iter().flatten()).chain(low)
+        let index = self.run_of(&node);
+        let earlier_runs = self.runs[..index].iter().flatten();
+        let later_runs = self.runs[index + 1..].iter().flatten();
+
+        let run = &self.runs[index];
+        let (up_to_node, after_node) = run.split_at(run.partition_point(|entry| entry.node() <= node));
+        after_node.iter().chain(later_runs).chain(earlier_runs).chain(up_to_node)
     }
 
     pub(super) fn next_after(&self, node: &NodeId, wanted: impl Fn(&Entry) -> bool) -> Option<NodeId> {
@@ -395,15 +131,16 @@ impl Table {
     }
 
     pub(super) fn insert(&mut self, entry: Entry) {
-        self.remove(&entry.node);
+        self.remove(&entry.node());
         self.count(&entry);
         self.len += 1;
         if self.len > RUN * self.runs.len() && self.bits < BITS_MAX {
             self.split();
         }
-        let run_at = self.run_of(&entry.node);
+
+        let run_at = self.run_of(&entry.node());
         if let Some(run) = self.runs.get_mut(run_at) {
-            let at = place(run, &entry.node).unwrap_or_else(|at| at);
+            let at = search(run, &entry.node()).unwrap_or_else(|at| at);
             if run.len() == run.capacity() {
                 // Grow slowly: these vectors dominate memory in large clusters.
                 run.reserve_exact(1 + run.len() / 8);
@@ -412,15 +149,17 @@ impl Table {
         }
     }
 
+    /// Splits every run in two, by the next bit of the id.
     fn split(&mut self) {
         self.bits += 1;
         let bits = self.bits;
         let halves = |mut low: Vec<Entry>| {
-            let high = low.split_off(low.partition_point(|entry| first_bits(&entry.node, bits).is_multiple_of(2)));
+            let high = low.split_off(low.partition_point(|entry| first_bits(&entry.node(), bits).is_multiple_of(2)));
             low.shrink_to_fit();
             [low, high]
         };
         self.runs = std::mem::take(&mut self.runs).into_iter().flat_map(halves).collect();
+        assert_eq!(self.runs.len(), 1_usize << bits, "every prefix of an id has a run");
     }
 
     fn run_of(&self, node: &NodeId) -> usize {
@@ -430,52 +169,66 @@ impl Table {
     pub(super) fn remove(&mut self, node: &NodeId) -> Option<Entry> {
         let run_at = self.run_of(node);
         let run = self.runs.get_mut(run_at)?;
-        let at = place(run, node).ok()?;
+        let at = search(run, node).ok()?;
         let entry = run.remove(at);
         self.len -= 1;
-        self.hash(&entry, u64::wrapping_sub);
-        if entry.is_live() {
-            self.live -= 1;
-            if let Some(zone) = self.zones.get_mut(&entry.record.zone) {
-                zone.live -= 1;
-                zone.suspect -= usize::from(entry.status == Status::Suspect);
-                if zone.live == 0 {
-                    self.zones.remove(&entry.record.zone);
-                }
-            }
-        }
+        self.uncount(&entry);
         Some(entry)
     }
 
+    /// Adds an entry to the cached hashes and counts.
     fn count(&mut self, entry: &Entry) {
-        self.hash(entry, u64::wrapping_add);
-        if entry.is_live() {
-            self.live += 1;
-            if !self.zones.contains_key(&entry.record.zone) {
-                self.zones.insert(entry.record.zone.clone(), Zone::default());
-            }
-            if let Some(zone) = self.zones.get_mut(&entry.record.zone) {
-                zone.live += 1;
-                zone.suspect += usize::from(entry.status == Status::Suspect);
+        self.update_hashes(entry, u64::wrapping_add);
+        if !entry.is_live() {
+            return;
+        }
+
+        self.live += 1;
+        let name = &entry.record().zone;
+        if !self.zones.contains_key(name) {
+            self.zones.insert(name.clone(), Zone::default());
+        }
+        if let Some(zone) = self.zones.get_mut(name) {
+            zone.live += 1;
+            zone.suspect += usize::from(entry.status == Status::Suspect);
+        }
+    }
+
+    /// Reverts [`Self::count`].
+    fn uncount(&mut self, entry: &Entry) {
+        self.update_hashes(entry, u64::wrapping_sub);
+        if !entry.is_live() {
+            return;
+        }
+
+        self.live -= 1;
+        let name = &entry.record().zone;
+        if let Some(zone) = self.zones.get_mut(name) {
+            zone.live -= 1;
+            zone.suspect -= usize::from(entry.status == Status::Suspect);
+            if zone.live == 0 {
+                self.zones.remove(name);
             }
         }
     }
 
-    fn hash(&mut self, entry: &Entry, add: fn(u64, u64) -> u64) {
+    fn update_hashes(&mut self, entry: &Entry, combine: fn(u64, u64) -> u64) {
+        // A sync sends no restored member, so it could not remove a difference that one causes.
         if entry.restored {
             return;
         }
-        if let Some(bucket) = self.buckets.get_mut(bucket(&entry.node)) {
-            let hash = state_hash(&entry.record, entry.status, entry.is_expected);
-            *bucket = add(*bucket, hash);
-            self.view = add(self.view, hash);
+
+        if let Some(bucket) = self.buckets.get_mut(bucket(&entry.node())) {
+            let hash = state_hash(entry.record(), entry.status, entry.is_expected);
+            *bucket = combine(*bucket, hash);
+            self.view = combine(self.view, hash);
         }
     }
 
+    /// The live members that use `name`.
     pub(super) fn named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = NodeId> + 'a {
-        let tag = name_tag(name);
-        let bears = move |entry: &&Entry| entry.name == tag && entry.is_live() && entry.record.name == name;
-        self.iter().filter(bears).map(Entry::node)
+        let hash = name_hash(name);
+        self.iter().filter(move |entry| entry.is_live() && entry.has_name(name, hash)).map(Entry::node)
     }
 }
 
@@ -484,8 +237,8 @@ fn first_bits(node: &NodeId, bits: u32) -> usize {
     usize::from(u16::from_be_bytes([high, low])) >> (BITS_MAX - bits)
 }
 
-fn place(run: &[Entry], node: &NodeId) -> Result<usize, usize> {
-    run.binary_search_by(|entry| entry.node.cmp(node))
+fn search(run: &[Entry], node: &NodeId) -> Result<usize, usize> {
+    run.binary_search_by(|entry| entry.node().cmp(node))
 }
 
 pub(super) fn bucket(node: &NodeId) -> usize {
@@ -505,41 +258,21 @@ pub(super) fn state_hash(record: &Record, status: Status, is_expected: bool) -> 
         Status::Left => 2,
     };
     hasher.update(&[status, u8::from(is_expected)]);
+
     let [a, b, c, d, e, f, g, h, ..] = *hasher.finalize().as_bytes();
     u64::from_le_bytes([a, b, c, d, e, f, g, h])
 }
 
 #[cfg(test)]
 mod tests {
-    use quickcheck::{Arbitrary, Gen, QuickCheck};
+    use std::sync::Arc;
+
+    use quickcheck::{Gen, QuickCheck};
 
     use super::*;
-
-    impl Arbitrary for MemberState {
-        fn arbitrary(g: &mut Gen) -> Self {
-            let pick = |g: &mut Gen, n: u32| u32::arbitrary(g) % n;
-            let status = [Status::Alive, Status::Suspect, Status::Failed, Status::Left][pick(g, 4) as usize];
-            Self {
-                record: Arc::new(Record {
-                    node: NodeId([7; 16]),
-                    boot: Boot([u8::try_from(pick(g, 2)).unwrap(); 16]),
-                    incarnation: Incarnation { starts: pick(g, 2), refutations: pick(g, 2) },
-                    name: ["a", "b"][pick(g, 2) as usize].to_owned(),
-                    zone: "z".to_owned(),
-                    addresses: Vec::new(),
-                    version: String::new(),
-                    url: String::new(),
-                }),
-                status,
-                retired: status == Status::Left && bool::arbitrary(g),
-            }
-        }
-    }
-
-    fn join(mut a: MemberState, b: &MemberState) -> MemberState {
-        a.merge(b.clone());
-        a
-    }
+    use crate::identity::{Boot, Incarnation};
+    use crate::membership::entry::MemberState;
+    use crate::time::Instant;
 
     fn entry(node: NodeId) -> Entry {
         let record = Record {
@@ -569,7 +302,7 @@ mod tests {
             }
             for at in gone.into_iter().filter(|_| !ids.is_empty()) {
                 let node = id(ids[at % ids.len()]);
-                assert_eq!(table.remove(&node).map(|entry| entry.node), known.take(&node));
+                assert_eq!(table.remove(&node).map(|entry| entry.node()), known.take(&node));
             }
             let from = id((from, 1));
             let round = known.range(from..).chain(known.range(..from));
@@ -578,22 +311,10 @@ mod tests {
             table.iter().map(Entry::node).eq(known.iter().copied())
                 && table.iter_from(from).map(Entry::node).eq(round.copied())
                 && table.iter_from_position(place).map(Entry::node).eq(from_place.copied())
-                && known.iter().all(|node| table.get(node).is_some_and(|entry| entry.node == *node))
+                && known.iter().all(|node| table.get(node).is_some_and(|entry| entry.node() == *node))
                 && (table.len(), table.live()) == (known.len(), known.len())
         }
         let holds = holds as fn(Vec<(u16, u8)>, Vec<usize>, u16) -> bool;
         QuickCheck::new().rng(Gen::new(500)).tests(300).quickcheck(holds);
-    }
-
-    #[test]
-    fn merging_is_commutative_associative_and_idempotent() {
-        fn holds(a: MemberState, b: MemberState, c: MemberState) -> bool {
-            let ab = join(a.clone(), &b);
-            ab == join(b.clone(), &a)
-                && join(ab.clone(), &c) == join(a.clone(), &join(b.clone(), &c))
-                && join(a.clone(), &a) == a
-                && join(ab.clone(), &b) == ab
-        }
-        QuickCheck::new().tests(5_000).quickcheck(holds as fn(MemberState, MemberState, MemberState) -> bool);
     }
 }

@@ -6,7 +6,9 @@ use crate::time::Instant;
 
 #[derive(Clone, Debug)]
 pub(super) struct Timers<K> {
+    /// The timers by deadline and serial number.
     queue: BTreeMap<(Instant, u64), K>,
+    /// Each timer's key in `queue`.
     armed: BTreeMap<K, (Instant, u64)>,
     serial: u64,
 }

@@ -7,10 +7,10 @@ use crate::faults::planted;
 use crate::identity::NodeId;
 use crate::membership::Status;
 use crate::membership::core::Timer;
+use crate::membership::entry::{Detail, Entry, MemberState};
 use crate::membership::message::Standing;
-use crate::membership::probe::Contested;
+use crate::membership::probe::{Contested, ProbeKind};
 use crate::membership::suspicion::{Suspicion, max_timeout};
-use crate::membership::table::Entry;
 use crate::sometimes;
 use crate::time::Instant;
 
@@ -19,8 +19,9 @@ const MASS_MIN: usize = 5;
 const MASS_FRACTION: usize = 5;
 /// Recheck interval of a deferred failure.
 const HOLD_STEP: Duration = Duration::from_secs(1);
-/// Granted once to a suspect that has sent a message since.
+/// The extra time that a suspect gets, once, if it has sent a message during the suspicion.
 const EXTENSION: Duration = Duration::from_secs(4);
+/// In a partial mesh, how long a message counts as direct contact.
 const RECENT_CONTACT: Duration = Duration::from_secs(30);
 
 impl Membership {
@@ -32,14 +33,15 @@ impl Membership {
         if !self.core.is_running() {
             return;
         }
+
         let standing =
             Standing { status: Status::Suspect, refused, accuser: Some(self.core.me.record.node), ..Standing::ALIVE };
         if entry.status == Status::Suspect {
             self.add_accuser(node, &standing, now);
             return;
         }
-        let mut state = entry.state();
-        state.status = Status::Suspect;
+
+        let state = MemberState { status: Status::Suspect, ..entry.state() };
         sometimes!("member suspected");
         self.core.stats.suspicions += 1;
         self.install(state, standing, now);
@@ -47,6 +49,7 @@ impl Membership {
         self.fail_if_refused(node, now);
     }
 
+    /// Starts the timeout of a member that the table now lists as suspect, and tells the member so that it can refute.
     pub(super) fn begin_suspicion(&mut self, node: NodeId, standing: &Standing, now: Instant) {
         let Some(entry) = self.core.table.get(&node) else {
             return;
@@ -58,18 +61,21 @@ impl Membership {
             self.add_accuser(node, standing, now);
             return;
         }
+
         self.suspicions.insert(node, Suspicion::new(version, now));
         self.send_status(node, now);
         self.add_accuser(node, standing, now);
+
         // A few random nodes probe too, to confirm or refute quickly.
-        let elsewhere = standing.accuser != Some(self.core.me.record.node);
-        let among = u64::try_from(self.core.live()).unwrap_or(u64::MAX);
-        let wanted = u64::try_from(2 * self.core.config.suspicion_confirmations).unwrap_or(u64::MAX);
-        if elsewhere && self.core.random.below(among) < wanted {
-            self.with_prober(|prober, cx| prober.probe(cx, node, false, None, now));
+        let is_own_suspicion = standing.accuser == Some(self.core.me.record.node);
+        let live = u64::try_from(self.core.live()).unwrap_or(u64::MAX);
+        let wanted_probers = u64::try_from(2 * self.core.config.suspicion_confirmations).unwrap_or(u64::MAX);
+        if !is_own_suspicion && self.core.random.below(live) < wanted_probers {
+            self.with_prober(|prober, cx| prober.probe(cx, node, ProbeKind::Routine, now));
         }
     }
 
+    /// Counts an accusation towards a running suspicion, which shortens its timeout.
     pub(super) fn add_accuser(&mut self, node: NodeId, standing: &Standing, now: Instant) {
         let live = self.core.live();
         let Some(suspicion) = self.suspicions.get_mut(&node) else {
@@ -80,17 +86,19 @@ impl Membership {
             self.core.timers.arm_by(Timer::Suspicion(node), deadline);
             return;
         };
-        let confirmed = suspicion.accusers.len() > self.core.config.suspicion_confirmations;
+
+        let was_confirmed = suspicion.is_confirmed(&self.core.config);
         if !suspicion.accuse(accuser, standing.refused) {
             return;
         }
-        let most = self.core.config.suspicion_confirmations;
-        sometimes!("suspicion confirmed", suspicion.accusers.len() > most);
+        sometimes!("suspicion confirmed", suspicion.is_confirmed(&self.core.config));
         let deadline = suspicion.deadline(&self.core.config, live);
         self.core.timers.arm(Timer::Suspicion(node), deadline);
-        if !confirmed && let Some(entry) = self.core.table.get_mut(&node) {
+
+        // Accusers beyond the needed confirmations shorten no timeout, so they are not worth gossiping.
+        if !was_confirmed && let Some(entry) = self.core.table.get_mut(&node) {
             entry.accuse(Some(accuser), standing.refused);
-            self.gossip.push(node, false);
+            self.gossip.push(node, Detail::Brief);
             self.core.timers.arm_by(Timer::Gossip, now);
         }
         self.fail_if_refused(node, now);
@@ -104,14 +112,17 @@ impl Membership {
         let Some(suspicion) = self.suspicions.get(&node) else {
             return;
         };
-        let own = suspicion.refused.contains(&self.core.me.record.node) && entry.link().refused;
-        let second = suspicion.refused.len() >= 2 || self.core.live() <= 2;
-        if entry.status == Status::Suspect && own && second {
+
+        let refused_this_node = suspicion.refused.contains(&self.core.me.record.node) && entry.link().refused;
+        // A cluster of two has no second witness.
+        let has_enough_witnesses = suspicion.refused.len() >= 2 || self.core.live() <= 2;
+        if entry.status == Status::Suspect && refused_this_node && has_enough_witnesses {
             sometimes!("refused by two");
             self.declare_failed(node, true, now);
         }
     }
 
+    /// Declares a suspect failed, unless it has refuted, has shown a sign of life, or may only be partitioned.
     pub(super) fn on_suspicion_timeout(&mut self, node: NodeId, now: Instant) {
         if !self.core.is_running() {
             return;
@@ -126,6 +137,7 @@ impl Membership {
         let Some(entry) = self.core.table.get(&node) else {
             return;
         };
+
         let is_current = entry.status == Status::Suspect && entry.version() == suspicion.version;
         sometimes!("suspicion overtaken", !is_current);
         planted!(self.core.faults, SuspicionUnchecked if !is_current, return self.declare_failed(node, false, now));
@@ -133,6 +145,7 @@ impl Membership {
             self.suspicions.remove(&node);
             return;
         }
+
         let heard = entry.contact().last_seen.is_some_and(|seen| seen > suspicion.since);
         if heard && !suspicion.extended {
             sometimes!("suspicion drawn out");
@@ -140,20 +153,25 @@ impl Membership {
             planted!(self.core.faults, SuspicionDrawnOut, suspicion.extended = false);
             self.core.timers.arm(Timer::Suspicion(node), now + EXTENSION);
             self.send_status(node, now);
-            self.with_prober(|prober, cx| prober.probe(cx, node, true, None, now));
+            self.with_prober(|prober, cx| prober.probe(cx, node, ProbeKind::Urgent, now));
             return;
         }
-        let (since, refused) = (suspicion.since, !suspicion.refused.is_empty());
-        let held = !refused && (self.health.seems_partitioned(now) || self.is_zone_suspect(&entry.record().zone));
+
+        // A refused connection proves that the suspect's host is reachable.
+        let since = suspicion.since;
+        let may_be_partition = suspicion.refused.is_empty()
+            && (self.health.seems_partitioned(now) || self.is_zone_suspect(&entry.record().zone));
         sometimes!("cut off", self.health.seems_partitioned(now));
         sometimes!("zone suspect at once", self.is_zone_suspect(&entry.record().zone));
-        if held && now.since(since) < self.longest_hold() {
+        if may_be_partition && now.since(since) < self.longest_hold() {
             self.core.timers.arm(Timer::Suspicion(node), now + HOLD_STEP);
             return;
         }
+
         self.declare_failed(node, false, now);
     }
 
+    /// How long a suspicion can last while a partition seems likely.
     fn longest_hold(&self) -> Duration {
         max_timeout(&self.core.config, self.core.live()) + self.core.config.cut_off_hold
     }
@@ -163,6 +181,7 @@ impl Membership {
         suspects >= MASS_MIN && suspects * MASS_FRACTION > self.core.table.live_in(zone)
     }
 
+    /// Fails a member with this node as the accuser.
     pub(super) fn declare_failed(&mut self, node: NodeId, refused: bool, now: Instant) {
         sometimes!("member failed");
         let accuser = Some(self.core.me.record.node);
@@ -173,14 +192,15 @@ impl Membership {
         let Some(entry) = self.core.table.get(&node).filter(|entry| entry.is_live()) else {
             return;
         };
-        let mut state = entry.state();
-        state.status = Status::Failed;
+
+        let state = MemberState { status: Status::Failed, ..entry.state() };
         self.core.timers.disarm(&Timer::Suspicion(node));
         // `install` reads the accusers, so the suspicion is removed afterwards.
         self.install(state, *standing, now);
         self.suspicions.remove(&node);
     }
 
+    /// Whether this node is in touch with the member, and so can verify a report of its failure.
     pub(super) fn has_direct_contact(&self, entry: &Entry, now: Instant) -> bool {
         let recently = |seen: Instant| now.since(seen) <= RECENT_CONTACT;
         entry.is_open() || !self.is_full_mesh() && entry.contact().last_seen.is_some_and(recently)
@@ -191,15 +211,14 @@ impl Membership {
         let Some(entry) = self.core.table.get(&node) else {
             return;
         };
-        let version = entry.version();
+        let contest = ProbeKind::Contest(Contested { standing: *standing, version: entry.version() });
+
         if entry.status == Status::Alive {
-            let mut state = entry.state();
-            state.status = Status::Suspect;
+            let state = MemberState { status: Status::Suspect, ..entry.state() };
             self.install(state, *standing, now);
         }
+
         sometimes!("failure contested");
-        self.with_prober(|prober, cx| {
-            prober.probe(cx, node, true, Some(Contested { standing: *standing, version }), now)
-        });
+        self.with_prober(|prober, cx| prober.probe(cx, node, contest, now));
     }
 }

@@ -8,17 +8,50 @@ use crate::faults::planted;
 use crate::identity::NodeId;
 use crate::membership::action::Action;
 use crate::membership::core::Timer;
-use crate::membership::dialer;
-use crate::membership::evidence::{Before, Evidence, evidence};
+use crate::membership::dialer::{self, DialTime};
+use crate::membership::entry::{Detail, Entry, MemberState};
+use crate::membership::evidence::{Evidence, Transition, evidence};
 use crate::membership::message::Standing;
-use crate::membership::table::{Entry, MemberState};
 use crate::membership::{MEMBERS_MAX, Record, Status};
 use crate::sometimes;
 use crate::time::Instant;
 
+/// How many members one [`Action::NameTaken`] lists.
 const NAME_CONFLICTS_MAX: usize = 8;
 
+/// How a member's new state differs from its entry in the table.
+struct Difference {
+    transition: Transition,
+    /// The previous record, if it has other addresses.
+    moved_from: Option<Arc<Record>>,
+    has_new_name: bool,
+}
+
+impl Difference {
+    fn between(old: Option<&Entry>, new: &MemberState) -> Self {
+        let old_record = old.map(Entry::record);
+        Self {
+            transition: Transition {
+                from: old.map(|entry| entry.status),
+                to: new.status,
+                was_restored: old.is_some_and(|entry| entry.restored),
+                is_new_boot: old_record.is_none_or(|record| record.boot != new.record.boot),
+            },
+            moved_from: old_record.filter(|record| record.addresses != new.record.addresses).cloned(),
+            has_new_name: old_record.is_none_or(|record| record.name != new.record.name),
+        }
+    }
+
+    /// Gossip carries the whole record if other members may lack it.
+    fn gossip_detail(&self) -> Detail {
+        let is_new_record = self.transition.is_new_boot || self.moved_from.is_some() || self.has_new_name;
+        if is_new_record || self.transition.was_restored { Detail::Full } else { Detail::Brief }
+    }
+}
+
 impl Membership {
+    /// Stores a member's new state, gossips it, and tells the engine and the other parts.
+    ///
     /// The status comes from `state`; `standing` supplies only accuser, refusal and age.
     pub(super) fn install(&mut self, state: MemberState, standing: Standing, now: Instant) {
         let node = state.record.node;
@@ -27,80 +60,105 @@ impl Membership {
             self.core.stats.table_full += 1;
             return;
         }
-        let from = old.as_ref().map(|entry| entry.status);
-        let timeout = self.core.config.cross_zone_timeout_max;
+
         let state = MemberState { record: self.core.config.records.share(state.record), ..state };
-        let stuck = old.as_ref().is_some_and(|entry| entry.is_stream_stuck(timeout, now));
-        let version = (state.record.incarnation, state.record.boot);
-        let before = old.as_ref().map(|entry| Arc::clone(entry.record()));
-        let new_boot = before.as_ref().is_none_or(|before| before.boot != state.record.boot);
-        let moved = before.as_ref().filter(|before| before.addresses != state.record.addresses);
-        let renamed = before.as_ref().is_none_or(|before| before.name != state.record.name);
-        let restored = old.as_ref().is_some_and(|entry| entry.restored);
-        let full = new_boot || restored || moved.is_some() || renamed;
         let record = Arc::clone(&state.record);
-        let mut entry = old.unwrap_or_else(|| self.newcomer(&state, now));
-        let is_link_stale = new_boot;
-        planted!(self.core.faults, LinkOutlivesBoot, let is_link_stale = false);
-        if is_link_stale {
-            entry.reset_link();
-        }
-        entry.set_record(state.record);
-        planted!(
-            self.core.faults,
-            AddressKept,
-            moved.into_iter().for_each(|before| keep_addresses(&mut entry, before))
-        );
-        entry.is_expected = !state.retired;
-        entry.restored = false;
-        planted!(self.core.faults, RestoredKept, entry.restored = restored);
-        if from != Some(state.status) {
-            entry.status = state.status;
-            entry.since = seconds_before(now, standing.age_s);
-        }
-        entry.accuse(standing.accuser, standing.refused);
-        self.core.table.insert(entry);
-        self.dirty = true;
-        self.gossip.push(node, full);
+        let difference = Difference::between(old.as_ref(), &state);
+        let transition = difference.transition;
+        let timeout = self.core.config.cross_zone_timeout_max;
+        let is_stream_stuck = old.as_ref().is_some_and(|entry| entry.is_stream_stuck(timeout, now));
+
+        let entry = old.unwrap_or_else(|| self.newcomer(&state, now));
+        self.store(entry, state, &difference, &standing, now);
+        self.gossip.push(node, difference.gossip_detail());
         self.core.timers.arm_by(Timer::Gossip, now + self.core.config.gossip_interval / 4);
-        if let (Some(from), true) = (moved, state.status == Status::Alive) {
-            sometimes!("address moved");
-            let (from, to) = (from.addresses.clone(), record.addresses.clone());
-            self.core.act(Action::AddressMoved { node, from, to });
-        }
-        if from != Some(state.status) {
-            let evidence = evidence(
-                &self.core,
-                self.suspicions.get(&node),
-                &node,
-                Before { status: from, restored, new_boot },
-                &standing,
-                now,
-            );
-            self.core.act(Action::Changed { node, from, to: state.status, incarnation: version.0, evidence });
-        }
-        if stuck && state.status == Status::Alive {
+
+        self.report(&record, &difference, &standing, now);
+        if is_stream_stuck && transition.to == Status::Alive {
             sometimes!("stuck stream closed");
             self.core.act(Action::Disconnect { peer: node });
         }
-        if from != Some(state.status) {
-            self.mesh.update(&mut self.core, now);
-        }
-        if let Some(from) = moved {
-            self.departures.note_move(&from.addresses, &record.addresses);
-        }
-        self.update_departures(&node, seconds_before(now, standing.age_s), now);
-        self.on_status_change(node, from, state.status, new_boot, &standing, now);
-        if moved.is_some() {
-            self.dialer.on_address_change(&mut self.core, node, now);
-        }
-        let has_rejoined = from.is_none_or(|from| from > Status::Suspect) || renamed;
-        if state.status == Status::Alive && has_rejoined {
+
+        self.update_parts(&record, &difference, &standing, now);
+
+        let claims_name = difference.has_new_name || transition.was_gone();
+        if transition.to == Status::Alive && claims_name {
             self.check_name(&record.name);
         }
     }
 
-    /// A connected peer displaces a member known only from gossip.
+    /// Writes `state` into an entry, and puts the entry into the table.
+    fn store(
+        &mut self,
+        mut entry: Entry,
+        state: MemberState,
+        difference: &Difference,
+        standing: &Standing,
+        now: Instant,
+    ) {
+        let transition = difference.transition;
+        let is_link_stale = transition.is_new_boot;
+        planted!(self.core.faults, LinkOutlivesBoot, let is_link_stale = false);
+        if is_link_stale {
+            entry.reset_link();
+        }
+
+        entry.set_record(state.record);
+        planted!(self.core.faults, AddressKept, keep_addresses(&mut entry, difference));
+        entry.is_expected = !state.retired;
+        entry.restored = false;
+        planted!(self.core.faults, RestoredKept, entry.restored = transition.was_restored);
+        if transition.changes_status() {
+            entry.status = state.status;
+            entry.since = seconds_before(now, standing.age_s);
+        }
+        entry.accuse(standing.accuser, standing.refused);
+
+        self.core.table.insert(entry);
+        self.dirty = true;
+    }
+
+    /// Tells the engine about new addresses and a new status.
+    fn report(&mut self, record: &Record, difference: &Difference, standing: &Standing, now: Instant) {
+        let Record { node, incarnation, .. } = *record;
+        let transition = difference.transition;
+
+        if let Some(previous) = &difference.moved_from
+            && transition.to == Status::Alive
+        {
+            sometimes!("address moved");
+            self.core.act(Action::AddressMoved {
+                node,
+                from: previous.addresses.clone(),
+                to: record.addresses.clone(),
+            });
+        }
+
+        if transition.changes_status() {
+            let evidence = evidence(&self.core, self.suspicions.get(&node), &node, transition, standing, now);
+            self.core.act(Action::Changed { node, from: transition.from, to: transition.to, incarnation, evidence });
+        }
+    }
+
+    /// Brings the mesh, the departures, the timers and the dialer up to date with the table.
+    fn update_parts(&mut self, record: &Record, difference: &Difference, standing: &Standing, now: Instant) {
+        let node = record.node;
+        if difference.transition.changes_status() {
+            self.mesh.update(&mut self.core, now);
+        }
+
+        if let Some(previous) = &difference.moved_from {
+            self.departures.note_move(&previous.addresses, &record.addresses);
+        }
+        self.update_departures(&node, seconds_before(now, standing.age_s), now);
+
+        self.on_transition(node, difference.transition, standing, now);
+        if difference.moved_from.is_some() {
+            self.dialer.on_address_change(&mut self.core, node, now);
+        }
+    }
+
+    /// In a full table, a connected peer displaces a member known only from gossip. Returns whether there is room now.
     fn make_room(&mut self, newcomer: &NodeId) -> bool {
         let is_gossip_only = |entry: &Entry| entry.contact().last_seen.is_none() && !entry.is_open() && !entry.restored;
         if !self.streams.is_stranger(newcomer) {
@@ -109,49 +167,45 @@ impl Membership {
         let Some(node) = self.core.table.next_after(newcomer, is_gossip_only) else {
             return false;
         };
+
         if let Some(entry) = self.core.table.remove(&node) {
             self.core.act(Action::Reaped { record: Arc::clone(entry.record()), durable: entry.is_expected });
         }
-        self.suspicions.remove(&node);
-        self.mesh.clear_stream_request(&node);
-        for timer in [Timer::Connect(node), Timer::Suspicion(node), Timer::Reap(node)] {
-            self.core.timers.disarm(&timer);
-        }
+        self.cancel_pending_work(node);
         self.core.stats.table_full += 1;
         true
     }
 
+    /// Creates the entry of a new member, with the stream that it may have opened as a stranger.
     fn newcomer(&mut self, state: &MemberState, now: Instant) -> Entry {
         let mut entry = Entry::new(state.clone(), now);
         if let Some(route) = self.streams.introduce(&state.record.node) {
             sometimes!("stranger introduced");
             entry.contact_mut().last_seen = Some(now);
             let link = entry.link_mut();
-            (link.open, link.route) = (Some(now), route);
+            link.opened_at = Some(now);
+            link.route = route;
         }
         entry
     }
 
-    fn on_status_change(
-        &mut self,
-        node: NodeId,
-        from: Option<Status>,
-        to: Status,
-        new_boot: bool,
-        standing: &Standing,
-        now: Instant,
-    ) {
-        let changed = from != Some(to);
+    /// Starts and stops the probes, connection attempts and timers that belong to the member's status.
+    fn on_transition(&mut self, node: NodeId, transition: Transition, standing: &Standing, now: Instant) {
+        let Transition { from, to, is_new_boot, .. } = transition;
+        let changed = transition.changes_status();
         sometimes!("failed member back", from == Some(Status::Failed) && to == Status::Alive);
         sometimes!("left member back", from == Some(Status::Left) && to == Status::Alive);
         sometimes!("member left", changed && to == Status::Left);
+
         match to {
             Status::Alive => {
                 self.core.timers.disarm(&Timer::Reap(node));
-                if changed || new_boot {
+                if changed || is_new_boot {
                     self.with_prober(|prober, cx| prober.enter_rotation(cx, node));
-                    let immediate = from.is_some_and(|from| from > Status::Suspect) || new_boot && from.is_some();
-                    dialer::schedule_connect(&mut self.core, &self.mesh, node, immediate, now);
+                    let has_restarted = is_new_boot && from.is_some();
+                    let time =
+                        if transition.was_gone() || has_restarted { DialTime::Now } else { DialTime::AfterBackoff };
+                    dialer::schedule_connect(&mut self.core, &self.mesh, node, time, now);
                 }
             }
             Status::Suspect => {
@@ -165,7 +219,7 @@ impl Membership {
                     if self.core.table.get(&node).is_some_and(|entry| entry.is_open()) {
                         self.core.act(Action::Disconnect { peer: node });
                     }
-                    dialer::schedule_connect(&mut self.core, &self.mesh, node, true, now);
+                    dialer::schedule_connect(&mut self.core, &self.mesh, node, DialTime::Now, now);
                 }
                 self.schedule_failed_ping(now);
             }
@@ -189,6 +243,7 @@ impl Membership {
         entry.since = now;
         let incarnation = entry.record().incarnation;
         self.core.table.insert(entry);
+
         self.update_departures(&node, now, now);
         self.core.timers.arm(Timer::Reap(node), now + self.core.config.failed_retention);
         self.core.act(Action::Changed { node, from, to: Status::Failed, incarnation, evidence: Evidence::Unheard });
@@ -210,24 +265,34 @@ impl Membership {
 
     pub(super) fn on_reap(&mut self, node: NodeId) {
         planted!(self.core.faults, GoneKept, return);
-        if let Some(entry) = self.core.table.remove(&node) {
-            sometimes!("member forgotten");
-            self.reaped.push(node, entry.version());
-            self.suspicions.remove(&node);
-            self.core.timers.disarm(&Timer::Connect(node));
-            self.mesh.clear_stream_request(&node);
-            self.core.timers.disarm(&Timer::Suspicion(node));
-            self.core.timers.disarm(&Timer::Reap(node));
-            if entry.is_open() {
-                self.streams.estrange(node, entry.link().route.clone());
-            }
-            self.dirty = true;
-            self.core.act(Action::Reaped { record: Arc::clone(entry.record()), durable: entry.is_expected });
+        let Some(entry) = self.core.table.remove(&node) else {
+            return;
+        };
+        sometimes!("member forgotten");
+
+        self.reaped.push(node, entry.version());
+        self.cancel_pending_work(node);
+        if entry.is_open() {
+            self.streams.demote_to_stranger(node, entry.link().route.clone());
+        }
+
+        self.dirty = true;
+        self.core.act(Action::Reaped { record: Arc::clone(entry.record()), durable: entry.is_expected });
+    }
+
+    /// Ends the suspicion, stream request and timers of a member that was dropped from the table.
+    fn cancel_pending_work(&mut self, node: NodeId) {
+        self.suspicions.remove(&node);
+        self.mesh.clear_stream_request(&node);
+        for timer in [Timer::Connect(node), Timer::Suspicion(node), Timer::Reap(node)] {
+            self.core.timers.disarm(&timer);
         }
     }
 
+    /// Reports `name` if several live members use it.
     fn check_name(&mut self, name: &str) {
-        let me = Some(self.core.me.record.node).filter(|_| self.core.me.record.name == name);
+        let own = &self.core.me.record;
+        let me = if own.name == name { Some(own.node) } else { None };
         let nodes: Vec<_> = me.into_iter().chain(self.core.table.named(name)).take(NAME_CONFLICTS_MAX).collect();
         if nodes.len() > 1 {
             self.core.act(Action::NameTaken { name: name.to_owned(), nodes });
@@ -240,6 +305,8 @@ fn seconds_before(now: Instant, seconds: u32) -> Instant {
 }
 
 /// Only for a planted bug.
-fn keep_addresses(entry: &mut Entry, before: &Record) {
-    entry.set_record(Arc::new(Record { addresses: before.addresses.clone(), ..Record::clone(entry.record()) }));
+fn keep_addresses(entry: &mut Entry, difference: &Difference) {
+    if let Some(previous) = &difference.moved_from {
+        entry.set_record(Arc::new(Record { addresses: previous.addresses.clone(), ..Record::clone(entry.record()) }));
+    }
 }

@@ -1,4 +1,7 @@
 //! Applies and sends updates: gossip, refutation and table sync.
+//!
+//! A record is *first-hand* if its member sent it, and *second-hand* if another member gossiped it. A member *disowns*
+//! a version that is too high to outbid, by insisting on its first-hand record.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,18 +11,21 @@ use crate::faults::planted;
 use crate::identity::{Boot, Incarnation, NodeId};
 use crate::membership::action::Action;
 use crate::membership::core::{Phase, Timer};
+use crate::membership::entry::{Detail, Entry, MemberState, Version, to_update};
 use crate::membership::gossip::HEAD_BYTES;
 use crate::membership::message::{
     BUCKETS, Message, SYNC_BYTES_MAX, SYNC_UPDATES_MAX, Standing, Update, Via, encoded_bytes,
 };
-use crate::membership::table::{Entry, MemberState, bucket, render};
+use crate::membership::table::bucket;
 use crate::membership::{Record, STARTS_SKIPPED_MAX, Status};
 use crate::sometimes;
 use crate::time::Instant;
 
 /// How often another boot must outbid this node to count as running.
 const DUPLICATE_OUTBIDS_MIN: u8 = 3;
+/// The least time between two accusations, or two refutations, sent to one member.
 const RESEND_INTERVAL: Duration = Duration::from_millis(200);
+/// The least time between two syncs with one member.
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 /// Consecutive differing views that trigger a sync.
 const DIFFERS_MIN: u8 = 3;
@@ -39,29 +45,32 @@ impl Membership {
             self.on_own_update(from, &update, now);
             return;
         }
+
         let mut standing = *update.standing();
         let Some(mut state) = self.state_of(from, update) else {
             return;
         };
         if self.core.evicted().contains(&state.record.node) {
-            (state.status, state.retired) = (Status::Left, true);
-            (standing.status, standing.retired) = (Status::Left, true);
+            state.status = Status::Left;
+            state.retired = true;
+            standing.status = Status::Left;
+            standing.retired = true;
         }
-        let is_outdated = self.is_outdated(&standing);
-        let Some(entry) = self.core.table.get(&state.record.node) else {
-            if is_outdated {
-                return;
-            }
-            if self.was_reaped(&state) {
-                self.send_reaped(from, &state, standing);
-            } else {
-                self.install(state, standing, now);
-            }
+        self.on_peer_update(from, state, standing, now);
+    }
+
+    /// Decides what a claim about another member changes in the table.
+    fn on_peer_update(&mut self, from: NodeId, mut state: MemberState, standing: Standing, now: Instant) {
+        let node = state.record.node;
+        let Some(entry) = self.core.table.get(&node) else {
+            self.on_unlisted_update(from, state, standing, now);
             return;
         };
-        let node = state.record.node;
-        let held_version = entry.version();
-        if is_outdated && !entry.is_live() && state.version() == held_version {
+        let held = entry.version();
+        let claimed = state.version();
+
+        // A restart resets the retention timers, so the sender may know better that this one has run out.
+        if self.is_past_retention(&standing) && !entry.is_live() && claimed == held {
             sometimes!("told to forget");
             if state.retired {
                 self.departures.mark_retired(&node, []);
@@ -69,66 +78,78 @@ impl Membership {
             self.on_reap(node);
             return;
         }
-        planted!(self.core.faults, BootOutranks if state.record.boot < held_version.1, return);
+        planted!(self.core.faults, BootOutranks if claimed.boot < held.boot, return);
         planted!(self.core.faults, LeftIsFinal if entry.status == Status::Left, return);
+
+        let is_second_hand = from != node;
+        if is_second_hand && is_implausible(entry, claimed) {
+            self.core.stats.disowned += 1;
+            return;
+        }
         // Gossip cannot alter a first-hand record of the same boot.
-        if from != node
-            && entry.contact().first_hand_boot == Some(state.record.boot)
-            && state.record.boot == held_version.1
-        {
-            let incarnation = state.record.incarnation;
-            state.record = with_incarnation(entry.record(), incarnation);
+        if is_second_hand && entry.is_first_hand() && claimed.boot == held.boot {
+            state.record = with_incarnation(entry.record(), claimed.incarnation);
         }
-        let risen = state.record.incarnation.starts > held_version.0.starts;
-        if from != node && risen && entry.contact().disowned.is_some_and(|disowned| state.version() <= disowned) {
-            self.core.stats.disowned += 1;
-            return;
-        }
-        // No honest node skips this far. Two members that believed it of each other would never reconnect.
-        let reach = held_version.0.starts.saturating_add(STARTS_SKIPPED_MAX);
-        let is_first_hand = entry.contact().first_hand_boot == Some(held_version.1);
-        if from != node && is_first_hand && state.record.incarnation.starts > reach {
-            self.core.stats.disowned += 1;
-            return;
-        }
-        if entry.restored && state.version() >= held_version {
+
+        // The status of a restored member is only a guess, so it takes no part in a merge.
+        if entry.restored && claimed >= held {
             sometimes!("restored member heard of");
             self.install(state, standing, now);
             return;
         }
-        if state.version() == held_version && state.status == entry.status && state.status == Status::Suspect {
+
+        let confirms_suspicion = claimed == held && state.status == Status::Suspect && entry.status == Status::Suspect;
+        if confirms_suspicion {
             self.add_accuser(node, &standing, now);
             return;
         }
-        let worse = state.status == Status::Failed && state.version() == held_version;
-        if worse && entry.is_live() && self.has_direct_contact(entry, now) && self.core.is_running() {
+
+        let reports_failure = claimed == held && state.status == Status::Failed && entry.is_live();
+        if reports_failure && self.has_direct_contact(entry, now) && self.core.is_running() {
             self.contest(node, &standing, now);
             return;
         }
+
         let mut merged = entry.state();
         if merged.merge(state) {
             self.install(merged, standing, now);
         }
     }
 
-    /// Returns `None` if the record is unknown; a sync will fetch it.
+    /// Adds a member to the table, unless it is due to be reaped or has been.
+    fn on_unlisted_update(&mut self, from: NodeId, state: MemberState, standing: Standing, now: Instant) {
+        if self.is_past_retention(&standing) {
+            return;
+        }
+
+        if self.was_reaped(&state) {
+            self.send_reaped(from, &state, standing);
+        } else {
+            self.install(state, standing, now);
+        }
+    }
+
+    /// The state that an update claims. Returns `None` if the record is unknown; a sync will fetch it.
     fn state_of(&mut self, from: NodeId, update: Update) -> Option<MemberState> {
         match update {
             Update::Full { record, standing } => {
                 Some(MemberState { record, status: standing.status, retired: standing.retired })
             }
             Update::Brief { node, boot, incarnation, standing } => {
-                let known = self.core.table.get(&node).map(Entry::record);
-                let known =
-                    known.filter(|record| record.boot == boot && record.incarnation.starts == incarnation.starts);
-                if let Some(record) = known {
+                let known = self.core.table.get(&node);
+                if let Some(record) = known.map(Entry::record)
+                    && record.boot == boot
+                    && record.incarnation.starts == incarnation.starts
+                {
                     let record = with_incarnation(record, incarnation);
                     return Some(MemberState { record, status: standing.status, retired: standing.retired });
                 }
-                let newer = self.core.table.get(&node).is_none_or(|entry| entry.version() < (incarnation, boot));
-                if let (true, Some(entry)) = (newer, self.core.table.get_mut(&from)) {
+
+                let claimed = Version { incarnation, boot };
+                let is_newer = known.is_none_or(|entry| entry.version() < claimed);
+                if is_newer && let Some(entry) = self.core.table.get_mut(&from) {
                     sometimes!("news of a stranger");
-                    entry.link_mut().differs = DIFFERS_MIN;
+                    entry.link_mut().differing_views = DIFFERS_MIN;
                     self.mesh.request_sync();
                 }
                 None
@@ -136,8 +157,8 @@ impl Membership {
         }
     }
 
-    /// Whether the retention has expired.
-    fn is_outdated(&self, standing: &Standing) -> bool {
+    /// Whether the member failed or left so long ago that it should be reaped.
+    fn is_past_retention(&self, standing: &Standing) -> bool {
         let retention = match standing.status {
             Status::Alive | Status::Suspect => return false,
             Status::Failed => self.core.config.failed_retention,
@@ -157,7 +178,7 @@ impl Membership {
         let retired = self.departures.get(&state.record.node).is_none();
         let status = if retired { Status::Left } else { standing.status };
         let standing = Standing { status, age_s: u32::MAX, retired, ..standing };
-        self.send_on_both_transports(to, vec![render(&state.record, standing, false)]);
+        self.send_on_both_transports(to, vec![to_update(&state.record, standing, Detail::Brief)]);
     }
 
     /// Outbids accusations and higher incarnations of this node, which may predate a restore from backup or be forged.
@@ -166,19 +187,24 @@ impl Membership {
         if self.core.phase != Phase::Running {
             return;
         }
+
         let (incarnation, boot) = update.version();
-        let mine = (self.core.me.record.incarnation, self.core.me.record.boot);
-        if boot == mine.1 {
-            let accused = update.standing().status != Status::Alive;
-            let must_refute = incarnation > mine.0 || accused && incarnation == mine.0;
-            planted!(self.core.faults, AccusationIgnored, let must_refute = incarnation > mine.0);
-            if must_refute {
-                self.refute(from, incarnation, now);
-            } else if accused {
-                self.repeat_refutation(from, now);
+        let claimed = Version { incarnation, boot };
+        let own = Version::from_record(&self.core.me.record);
+        if claimed.boot != own.boot {
+            if claimed > own {
+                self.on_duplicate_boot(from, incarnation, boot, now);
             }
-        } else if (incarnation, boot) > mine {
-            self.on_duplicate_boot(from, incarnation, boot, now);
+            return;
+        }
+
+        let is_accusation = update.standing().status != Status::Alive;
+        let must_refute = claimed > own || (is_accusation && claimed == own);
+        planted!(self.core.faults, AccusationIgnored, let must_refute = claimed > own);
+        if must_refute {
+            self.refute(from, incarnation, now);
+        } else if is_accusation {
+            self.repeat_refutation(from, now);
         }
     }
 
@@ -191,6 +217,7 @@ impl Membership {
             self.disown(from, now);
             return;
         }
+
         let is_alive = self.core.me.note_duplicate(boot) >= DUPLICATE_OUTBIDS_MIN;
         planted!(self.core.faults, DoubleIgnored, let is_alive = false);
         let yields = is_alive && boot > self.core.me.record.boot;
@@ -202,40 +229,44 @@ impl Membership {
             self.core.act(Action::Fenced { boot });
             return;
         }
+
         self.refute(from, incarnation, now);
     }
 
+    /// Raises this node's incarnation above `heard`, and gossips it.
     fn refute(&mut self, from: NodeId, heard: Incarnation, now: Instant) {
         planted!(self.core.faults, RefutesOwn, let heard = self.core.me.record.incarnation);
         let Some(raised) = self.core.me.outbid(heard.max(self.core.me.record.incarnation)) else {
             self.disown(from, now);
             return;
         };
-        let new_start = raised.starts != self.core.me.record.incarnation.starts;
+        // Receivers accept a brief update only for a start count that they know.
+        let detail = if raised.starts == self.core.me.record.incarnation.starts { Detail::Brief } else { Detail::Full };
+
         self.core.me.raise(self.core.config.records.share(with_incarnation(&self.core.me.record, raised)));
         sometimes!("refuted");
         self.core.stats.refutations += 1;
         self.health.lower();
         self.dirty = true;
+
         self.core.act(Action::Refuted { incarnation: raised });
-        self.gossip.push(self.core.me.record.node, new_start);
+        self.gossip.push(self.core.me.record.node, detail);
         self.core.timers.arm_by(Timer::Gossip, now);
     }
 
     /// Repeats a refutation to a member that missed it.
     fn repeat_refutation(&mut self, from: NodeId, now: Instant) {
-        let Some(refutation) = self.core.update_of(&self.core.me.record.node, false, now) else {
+        let Some(refutation) = self.core.update_of(&self.core.me.record.node, Detail::Brief, now) else {
             return;
         };
         let Some(entry) = self.core.table.get_mut(&from) else {
             return;
         };
-        let refutation_sent =
-            entry.link().refutation_sent.is_some_and(|refutation_sent| now.since(refutation_sent) < RESEND_INTERVAL);
         planted!(self.core.faults, DenialNotRepeated, return);
-        if refutation_sent {
+        if !may_resend(entry.link().refutation_sent, now) {
             return;
         }
+
         sometimes!("denied again");
         entry.link_mut().refutation_sent = Some(now);
         self.send_on_both_transports(from, vec![refutation]);
@@ -247,9 +278,7 @@ impl Membership {
         let Some(entry) = self.core.table.get_mut(&from) else {
             return;
         };
-        if entry.is_open()
-            && entry.link().refutation_sent.is_none_or(|refutation_sent| now.since(refutation_sent) >= RESEND_INTERVAL)
-        {
+        if entry.is_open() && may_resend(entry.link().refutation_sent, now) {
             entry.link_mut().refutation_sent = Some(now);
             self.send_digest(from, false, now);
         }
@@ -259,34 +288,43 @@ impl Membership {
         if self.gossip.is_empty() {
             return;
         }
+
         for to in self.gossip_targets() {
-            let Some(entry) = self.core.table.get(&to) else { continue };
-            let (datagrams, stream) = (entry.link().datagrams, entry.is_open());
-            let mut via = if datagrams || !stream { Via::Datagram } else { Via::Stream };
-            let mut updates = self.gossip.piggyback(&self.core, &to, via, now);
-            if updates.is_empty() && stream && !self.gossip.is_empty() {
-                via = Via::Stream;
-                updates = self.gossip.piggyback(&self.core, &to, via, now);
-            }
-            if !updates.is_empty() {
-                self.core.send(to, via, Message::Gossip { updates });
-            }
+            self.send_gossip(to, now);
         }
         if !self.gossip.is_empty() {
             self.core.timers.arm(Timer::Gossip, now + self.core.config.gossip_interval);
         }
     }
 
+    fn send_gossip(&mut self, to: NodeId, now: Instant) {
+        let Some(entry) = self.core.table.get(&to) else { return };
+        let mut via = entry.preferred_transport();
+        let mut updates = self.gossip.piggyback(&self.core, &to, via, now);
+
+        // The queued updates may be too large for a datagram.
+        if updates.is_empty() && entry.is_open() && !self.gossip.is_empty() {
+            via = Via::Stream;
+            updates = self.gossip.piggyback(&self.core, &to, via, now);
+        }
+
+        if !updates.is_empty() {
+            self.core.send(to, via, Message::Gossip { updates });
+        }
+    }
+
     fn gossip_targets(&mut self) -> Vec<NodeId> {
-        let fit = |entry: &Entry| entry.is_live() && entry.is_reachable();
         let fanout = self.core.config.gossip_fanout;
         if !self.is_full_mesh() {
             return self.mesh.sample_gossip_targets(&mut self.core, fanout).into_iter().collect();
         }
-        let mut targets: Vec<_> = self.core.table.iter().filter(|entry| fit(entry)).map(Entry::node).collect();
-        for place in 0..fanout.min(targets.len()) {
-            let other = place + self.core.random.index(targets.len() - place);
-            targets.swap(place, other);
+
+        let reachable = self.core.table.iter().filter(|entry| entry.is_live() && entry.is_reachable());
+        let mut targets: Vec<_> = reachable.map(Entry::node).collect();
+        // A Fisher-Yates shuffle that stops after `fanout` draws.
+        for index in 0..fanout.min(targets.len()) {
+            let other = index + self.core.random.index(targets.len() - index);
+            targets.swap(index, other);
         }
         targets.truncate(fanout);
         targets
@@ -297,22 +335,23 @@ impl Membership {
         let Some(entry) = self.core.table.get(&node) else {
             return;
         };
-        let accused = entry.status != Status::Alive && !entry.restored;
-        if accused && entry.link().status_sent.is_none_or(|status_sent| now.since(status_sent) >= RESEND_INTERVAL) {
+        if entry.is_accused() && may_resend(entry.link().status_sent, now) {
             sometimes!("accused told");
             self.send_status(node, now);
         }
     }
 
+    /// Tells a member the status that this node holds for it.
     pub(super) fn send_status(&mut self, node: NodeId, now: Instant) {
-        if !matches!(self.core.phase, Phase::Running) {
+        if !self.core.is_running() {
             return;
         }
         let Some(entry) = self.core.table.get_mut(&node) else {
             return;
         };
+
         entry.link_mut().status_sent = Some(now);
-        let updates = vec![entry.update(false, now)];
+        let updates = vec![entry.to_update(Detail::Brief, now)];
         self.send_on_both_transports(node, updates);
     }
 
@@ -321,11 +360,13 @@ impl Membership {
         let Some(entry) = self.core.table.get(&to) else {
             return;
         };
-        let (datagrams, stream) = (entry.link().datagrams, entry.is_open());
-        if datagrams || !stream && !self.is_full_mesh() {
+        let has_datagrams = entry.link().datagrams;
+        let has_stream = entry.is_open();
+
+        if has_datagrams || (!has_stream && !self.is_full_mesh()) {
             self.core.send(to, Via::Datagram, Message::Gossip { updates: updates.clone() });
         }
-        if stream {
+        if has_stream {
             self.core.send(to, Via::Stream, Message::Gossip { updates });
         }
     }
@@ -333,39 +374,44 @@ impl Membership {
     /// Gossip takes time, so only a persistent difference triggers a sync.
     pub(super) fn compare_view(&mut self, from: NodeId, view: [u8; 8], now: Instant) {
         let differs = view != self.core.view();
-        if !self.is_full_mesh() {
-            if !self.mesh.compare_view(&self.core, differs, now) {
-                return;
-            }
+        if self.is_full_mesh() {
+            self.compare_view_in_full_mesh(from, differs, now);
+        } else if self.mesh.compare_view(&self.core, differs, now) {
             if self.core.table.get(&from).is_some_and(Entry::is_open) {
                 self.send_digest(from, true, now);
             } else {
                 // Opening a stream starts a sync.
                 self.call(from, now);
             }
-            return;
         }
+    }
+
+    fn compare_view_in_full_mesh(&mut self, from: NodeId, differs: bool, now: Instant) {
         let running = self.core.is_running();
         let Some(entry) = self.core.table.get_mut(&from) else {
             return;
         };
         let link = entry.link_mut();
-        link.differs = if differs { link.differs.saturating_add(1) } else { 0 };
-        let pause = link.synced.is_some_and(|synced| now.since(synced) < SYNC_INTERVAL);
-        if link.differs >= DIFFERS_MIN && link.open.is_some() && !pause && running {
+        link.differing_views = if differs { link.differing_views.saturating_add(1) } else { 0 };
+
+        let has_just_synced = link.synced_at.is_some_and(|synced| now.since(synced) < SYNC_INTERVAL);
+        if link.differing_views >= DIFFERS_MIN && link.opened_at.is_some() && !has_just_synced && running {
             sometimes!("views differ");
             self.send_digest(from, true, now);
         }
     }
 
-    /// On a new session only the lower id sets `answer`, to avoid syncing twice.
+    /// Starts a sync. `answer` asks the peer for the buckets that differ. On a new session only the lower id sets it,
+    /// to avoid syncing twice.
     pub(super) fn send_digest(&mut self, to: NodeId, answer: bool, now: Instant) {
         if let Some(entry) = self.core.table.get_mut(&to) {
-            entry.link_mut().differs = 0;
-            entry.link_mut().synced = Some(now);
+            entry.link_mut().differing_views = 0;
+            entry.link_mut().synced_at = Some(now);
         }
         self.core.stats.syncs += 1;
-        let (record, buckets) = (Arc::clone(&self.core.me.record), self.core.buckets());
+
+        let record = Arc::clone(&self.core.me.record);
+        let buckets = self.core.buckets();
         self.core.send(to, Via::Stream, Message::SyncDigest { record, answer, buckets });
     }
 
@@ -374,13 +420,14 @@ impl Membership {
             self.core.stats.invalid += 1;
             return;
         }
-        let claimed = (record.incarnation, record.boot);
+
         self.apply(from, Update::Full { record: Arc::clone(&record), standing: Standing::ALIVE }, now);
-        self.reconcile_record(from, claimed, record, now);
+        self.reconcile_record(from, record, now);
+
         let mut mask = 0;
-        for (place, (a, b)) in self.core.buckets().iter().zip(theirs).enumerate() {
-            if a != b {
-                mask |= 1_u64 << place;
+        for (index, (our_hash, their_hash)) in self.core.buckets().iter().zip(theirs).enumerate() {
+            if our_hash != their_hash {
+                mask |= 1_u64 << index;
             }
         }
         planted!(self.core.faults, BucketSkipped, mask &= !(1 << (BUCKETS - 1)));
@@ -394,44 +441,59 @@ impl Membership {
     ///
     /// A member that is behind may have been restored from backup, so it is sent the stored version to outbid. If it
     /// does not, its own record wins. Otherwise a forged version would lock it out.
-    fn reconcile_record(&mut self, from: NodeId, claimed: (Incarnation, Boot), record: Arc<Record>, now: Instant) {
-        if let Some(entry) = self.core.table.get_mut(&from).filter(|entry| entry.version() == claimed) {
-            entry.contact_mut().first_hand_boot = Some(claimed.1);
+    fn reconcile_record(&mut self, from: NodeId, record: Arc<Record>, now: Instant) {
+        let Some(entry) = self.core.table.get_mut(&from) else {
+            return;
+        };
+        let held = entry.version();
+        let claimed = Version::from_record(&record);
+        if claimed > held {
+            return;
+        }
+
+        if claimed == held {
+            entry.contact_mut().first_hand_boot = Some(claimed.boot);
             let state = MemberState { record, ..entry.state() };
             if state != entry.state() {
-                let standing = *entry.update(false, now).standing();
+                let standing = *entry.to_update(Detail::Brief, now).standing();
                 self.install(state, standing, now);
             }
             return;
         }
-        let Some(entry) = self.core.table.get_mut(&from).filter(|entry| entry.version() > claimed) else {
-            return;
-        };
-        let held = entry.version();
+
         // A refutation may have overtaken this message.
-        let overtaken = held.0.starts == claimed.0.starts && held.0.refutations < u32::MAX;
-        if entry.link_mut().challenged.replace(held) != Some(held) || overtaken {
+        let may_be_overtaken =
+            held.incarnation.starts == claimed.incarnation.starts && held.incarnation.refutations < u32::MAX;
+        let was_challenged = entry.link().challenged == Some(held);
+        entry.link_mut().challenged = Some(held);
+        if !was_challenged || may_be_overtaken {
             sometimes!("word behind");
-            let updates = vec![entry.update(true, now)];
+            let updates = vec![entry.to_update(Detail::Full, now)];
             self.core.send(from, Via::Stream, Message::Gossip { updates });
             return;
         }
+
         self.core.stats.disowned += 1;
         self.install(MemberState { record, status: Status::Alive, retired: false }, Standing::ALIVE, now);
         if let Some(entry) = self.core.table.get_mut(&from) {
             entry.contact_mut().disowned = Some(held);
-            entry.contact_mut().first_hand_boot = Some(claimed.1);
+            entry.contact_mut().first_hand_boot = Some(claimed.boot);
         }
     }
 
+    /// Sends the members of the buckets in `mask`, in as many parts as needed. `answer` asks for the peer's in return.
     pub(super) fn send_table(&mut self, to: NodeId, mask: u64, answer: bool, now: Instant) {
         let wanted = |node: &NodeId| mask & (1_u64 << bucket(node)) != 0;
         let me = self.core.me.record.node;
         let mut nodes: Vec<_> = self.core.table.iter().map(Entry::node).filter(wanted).collect();
-        nodes.extend(Some(me).filter(wanted));
-        let (mut part, mut bytes) = (Vec::new(), HEAD_BYTES);
+        if wanted(&me) {
+            nodes.push(me);
+        }
+
+        let mut part = Vec::new();
+        let mut bytes = HEAD_BYTES;
         for node in nodes {
-            let Some(update) = self.core.update_of(&node, true, now) else {
+            let Some(update) = self.core.update_of(&node, Detail::Full, now) else {
                 continue;
             };
             let size = encoded_bytes(&update);
@@ -443,8 +505,25 @@ impl Membership {
             bytes += size;
             part.push(update);
         }
+
         self.core.send(to, Via::Stream, Message::Sync { mask, answer, updates: part });
     }
+}
+
+/// Whether a second-hand claim contradicts what the member itself has said.
+fn is_implausible(entry: &Entry, claimed: Version) -> bool {
+    let held_starts = entry.record().incarnation.starts;
+    let is_disowned = entry.contact().disowned.is_some_and(|disowned| claimed <= disowned);
+    if is_disowned && claimed.incarnation.starts > held_starts {
+        return true;
+    }
+
+    // No honest node skips this far. Two members that believed it of each other would never reconnect.
+    entry.is_first_hand() && claimed.incarnation.starts > held_starts.saturating_add(STARTS_SKIPPED_MAX)
+}
+
+fn may_resend(last_sent: Option<Instant>, now: Instant) -> bool {
+    last_sent.is_none_or(|sent| now.since(sent) >= RESEND_INTERVAL)
 }
 
 fn with_incarnation(record: &Arc<Record>, incarnation: Incarnation) -> Arc<Record> {

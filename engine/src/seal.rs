@@ -88,14 +88,21 @@ pub struct Datagrams {
     first_counter: u64,
 }
 
-type Endpoint = (NodeId, Boot);
+/// One run of a node. Each ordered pair of endpoints has its own keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Endpoint {
+    node: NodeId,
+    boot: Boot,
+}
 
 #[derive(Debug, Default)]
 struct Peer {
     sending: Option<Sending>,
     /// One window per key, so the holder of a revoked key cannot advance another key's window.
     receiving: Vec<Receiving>,
+    /// The cluster key of the peer's latest authentic datagram.
     last_key: Option<KeyId>,
+    /// Its key in [`Datagrams::retired`], if it may be evicted.
     retired: Option<u64>,
 }
 
@@ -103,6 +110,7 @@ struct Peer {
 struct Sending {
     key: KeyId,
     cipher: Cipher,
+    /// The counter of the next datagram.
     next: u64,
 }
 
@@ -120,7 +128,7 @@ impl Datagrams {
     pub fn new(keys: Option<KeyRing>, me: NodeId, boot: Boot) -> Self {
         Self {
             keys,
-            me: (me, boot),
+            me: Endpoint { node: me, boot },
             peers: BTreeMap::new(),
             active: BTreeMap::new(),
             retired: BTreeMap::new(),
@@ -140,29 +148,36 @@ impl Datagrams {
         if body.len() > DATAGRAM_BODY_BYTES_MAX {
             return None;
         }
-        let (me, them) = (self.me, (to, to_boot));
-        let last_key = self.activate(them)?.last_key;
-        let cluster_key = key_for(self.keys.as_ref(), last_key);
-        let key = cluster_key.map_or(NO_KEY, ClusterKey::id);
-        let first_counter = self.first_counter;
-        let peer = self.peers.get_mut(&them)?;
-        if peer.sending.as_ref().is_none_or(|sending| sending.key != key) {
-            let cipher = Cipher::new(cluster_key, me, them);
-            let next = peer.sending.as_ref().map_or(first_counter, |sending| sending.next);
-            peer.sending = Some(Sending { key, cipher, next });
-        }
-        let sending = peer.sending.as_mut()?;
+
+        let sender = self.me.node;
+        let sending = self.sending_to(Endpoint { node: to, boot: to_boot })?;
         let counter = sending.next;
         sending.next = counter.checked_add(1)?;
 
-        let header = Header { version: DATAGRAM_VERSION, key_id: key, sender: me.0, counter };
+        let header = Header { version: DATAGRAM_VERSION, key_id: sending.key, sender, counter };
         let mut datagram = BytesMut::with_capacity(HEADER_BYTES + body.len() + TAG_BYTES);
         header.put(&mut datagram);
         datagram.put_slice(body);
+
         let (header, body) = datagram.split_at_mut_checked(HEADER_BYTES)?;
         let tag = sending.cipher.seal(counter, header, body)?;
         datagram.put_slice(&tag);
         Some(datagram.freeze())
+    }
+
+    /// The sending state for a peer, under the cluster key that the peer last used.
+    fn sending_to(&mut self, them: Endpoint) -> Option<&mut Sending> {
+        let last_key = self.activate(them)?.last_key;
+        let cluster_key = key_for(self.keys.as_ref(), last_key);
+        let key = cluster_key.map_or(NO_KEY, ClusterKey::id);
+
+        let peer = self.peers.get_mut(&them)?;
+        if peer.sending.as_ref().is_none_or(|sending| sending.key != key) {
+            // The counter continues, so that a return to an earlier key repeats no nonce.
+            let next = peer.sending.as_ref().map_or(self.first_counter, |sending| sending.next);
+            peer.sending = Some(Sending { key, cipher: Cipher::new(cluster_key, self.me, them), next });
+        }
+        peer.sending.as_mut()
     }
 
     /// Returns sender and plaintext. `boot_of` looks up a node's current boot.
@@ -183,6 +198,7 @@ impl Datagrams {
         if header.version != DATAGRAM_VERSION {
             return Err(DatagramDrop::Version);
         }
+
         let key = header.key_id;
         let cluster_key = match &self.keys {
             Some(keys) => Some(keys.by_id(key).ok_or(DatagramDrop::UnknownKey)?),
@@ -190,7 +206,7 @@ impl Datagrams {
             None => return Err(DatagramDrop::UnknownKey),
         };
         let boot = boot_of(header.sender).ok_or(DatagramDrop::UnknownSender)?;
-        let them = (header.sender, boot);
+        let them = Endpoint { node: header.sender, boot };
 
         let counter = header.counter;
         let mut body = BytesMut::from(body);
@@ -204,20 +220,28 @@ impl Datagrams {
             receiving.window.accept(counter);
             *last_key = Some(key);
         } else {
+            // Authenticate first, so that a forged datagram creates no state.
             let cipher = Cipher::new(cluster_key, them, self.me);
             cipher.open(counter, head, &mut body, tag)?;
             let mut window = ReplayWindow::new();
             window.accept(counter);
-            let peer = self.activate(them).ok_or(DatagramDrop::Crowded)?;
-            if peer.receiving.len() >= RECEIVING_MAX {
-                peer.receiving.remove(0);
-            }
-            // Most peers use one key.
-            peer.receiving.reserve_exact(1);
-            peer.receiving.push(Receiving { key, cipher, window });
-            peer.last_key = Some(key);
+            self.start_receiving(them, Receiving { key, cipher, window })?;
         }
         Ok((header.sender, body.freeze()))
+    }
+
+    /// Keeps the state of a peer's first authentic datagram under a cluster key.
+    fn start_receiving(&mut self, them: Endpoint, receiving: Receiving) -> Result<(), DatagramDrop> {
+        let peer = self.activate(them).ok_or(DatagramDrop::Crowded)?;
+        peer.last_key = Some(receiving.key);
+
+        if peer.receiving.len() >= RECEIVING_MAX {
+            peer.receiving.remove(0);
+        }
+        // Most peers use one key.
+        peer.receiving.reserve_exact(1);
+        peer.receiving.push(receiving);
+        Ok(())
     }
 
     /// Marks the state of `node` as evictable. Counters and replay windows survive until space is needed.
@@ -227,12 +251,13 @@ impl Datagrams {
 
     /// Gets or creates a peer's state and retires its other boots.
     fn activate(&mut self, them: Endpoint) -> Option<&mut Peer> {
-        let (node, boot) = them;
+        let Endpoint { node, boot } = them;
         if self.active.get(&node) != Some(&boot) {
             self.retire_active_boot(node);
             if !self.peers.contains_key(&them) {
                 self.make_room()?;
             }
+
             let peer = self.peers.entry(them).or_default();
             if let Some(turn) = peer.retired.take() {
                 self.retired.remove(&turn);
@@ -244,17 +269,20 @@ impl Datagrams {
 
     fn retire_active_boot(&mut self, node: NodeId) {
         let Some(boot) = self.active.remove(&node) else { return };
-        let peer = self.peers.get_mut(&(node, boot)).expect("only retired peers are evicted");
+        let endpoint = Endpoint { node, boot };
+        let peer = self.peers.get_mut(&endpoint).expect("only retired peers are evicted");
 
         self.retirements += 1;
         peer.retired = Some(self.retirements);
-        self.retired.insert(self.retirements, (node, boot));
+        self.retired.insert(self.retirements, endpoint);
     }
 
+    /// If the table is full, evicts the peer that was retired first. Returns `None` if all peers are active.
     fn make_room(&mut self) -> Option<()> {
         if self.peers.len() < PEERS_MAX {
             return Some(());
         }
+
         let (_, oldest) = self.retired.pop_first()?;
         if let Some(sending) = self.peers.remove(&oldest).and_then(|peer| peer.sending) {
             self.first_counter = self.first_counter.max(sending.next);
@@ -287,7 +315,8 @@ impl Header {
     fn parse(bytes: &[u8; HEADER_BYTES]) -> Self {
         let mut rest = &bytes[..];
         let version = rest.get_u8();
-        let (mut key_id, mut sender) = (KeyId([0; 4]), NodeId([0; 16]));
+        let mut key_id = KeyId([0; 4]);
+        let mut sender = NodeId([0; 16]);
         rest.copy_to_slice(&mut key_id.0);
         rest.copy_to_slice(&mut sender.0);
         Self { version, key_id, sender, counter: rest.get_u64_le() }
@@ -304,12 +333,16 @@ enum Cipher {
 impl Cipher {
     fn new(key: Option<&ClusterKey>, from: Endpoint, to: Endpoint) -> Self {
         let Some(key) = key else {
-            let mut mark = from.1.0;
+            // The rotation gives the two directions different marks.
+            let mut mark = from.boot.0;
             mark.rotate_left(1);
-            mark.iter_mut().zip(to.1.0).for_each(|(byte, other)| *byte ^= other);
+            for (byte, other) in mark.iter_mut().zip(to.boot.0) {
+                *byte ^= other;
+            }
             return Self::Bare(mark);
         };
-        let parts = [&from.0.0[..], &to.0.0, &from.1.0, &to.1.0];
+
+        let parts = [&from.node.0[..], &to.node.0, &from.boot.0, &to.boot.0];
         let key = key.derive(KEY_CONTEXT, &parts);
         Self::Sealing(XChaCha20Poly1305::new(&key.into()))
     }
@@ -330,7 +363,7 @@ impl Cipher {
             }
             Self::Bare(mark) => mark == tag,
         };
-        verified.then_some(()).ok_or(DatagramDrop::Forged)
+        if verified { Ok(()) } else { Err(DatagramDrop::Forged) }
     }
 }
 

@@ -106,7 +106,7 @@ impl fmt::Debug for Agreed {
 /// One end of a stream. Does no I/O.
 #[derive(Debug)]
 pub struct Session {
-    state: State,
+    state: SessionState,
     received: BytesMut,
     events: VecDeque<SessionEvent>,
     unread_bytes: usize,
@@ -114,12 +114,13 @@ pub struct Session {
 }
 
 #[derive(Debug)]
-enum State {
+enum SessionState {
     Handshaking { handshake: Box<dyn Handshake>, transmit: BytesMut },
     Established(Box<Traffic>),
     Failed,
 }
 
+/// The state of an established session.
 #[derive(Debug)]
 struct Traffic {
     peer: PeerIdentity,
@@ -145,7 +146,7 @@ impl Session {
     #[must_use]
     pub fn with_handshake(handshake: Box<dyn Handshake>, compression: bool) -> Self {
         let mut session = Self {
-            state: State::Handshaking { handshake, transmit: BytesMut::new() },
+            state: SessionState::Handshaking { handshake, transmit: BytesMut::new() },
             received: BytesMut::new(),
             events: VecDeque::new(),
             unread_bytes: 0,
@@ -166,9 +167,10 @@ impl Session {
         if self.unread_bytes > UNREAD_BYTES_MAX {
             return Err(SessionError::Unread);
         }
-        if matches!(self.state, State::Failed) {
+        if matches!(self.state, SessionState::Failed) {
             return Err(SessionError::Failed);
         }
+
         // A fresh buffer keeps a small retained frame from pinning a large allocation.
         if self.received.is_empty() {
             self.received = BytesMut::from(bytes);
@@ -192,7 +194,7 @@ impl Session {
     /// # Errors
     /// Only [`SendError::Exhausted`] ends the session.
     pub fn send_frame(&mut self, frame: &[u8]) -> Result<(), SendError> {
-        let State::Established(traffic) = &mut self.state else {
+        let SessionState::Established(traffic) = &mut self.state else {
             return Err(SendError::NotEstablished);
         };
         if frame.len() > FRAME_BYTES_MAX {
@@ -201,6 +203,7 @@ impl Session {
         if traffic.sealer.pending_bytes() > TRANSMIT_BYTES_MAX - FRAME_BYTES_MAX {
             return Err(SendError::Full);
         }
+
         let (head, content) = traffic.encoder.encode(frame);
         let pushed = traffic.sealer.push(&[&head, content]);
         pushed.inspect_err(|_| self.fail())
@@ -211,7 +214,7 @@ impl Session {
     /// # Errors
     /// If the session is not established or is exhausted.
     pub fn renew_key(&mut self) -> Result<(), SendError> {
-        let State::Established(traffic) = &mut self.state else {
+        let SessionState::Established(traffic) = &mut self.state else {
             return Err(SendError::NotEstablished);
         };
         let renewed = traffic.sealer.rekey();
@@ -221,9 +224,9 @@ impl Session {
     /// Takes the bytes to write to the stream.
     pub fn poll_transmit(&mut self) -> Option<Bytes> {
         let bytes = match &mut self.state {
-            State::Handshaking { transmit, .. } => transmit.split().freeze(),
-            State::Established(traffic) => traffic.sealer.take(),
-            State::Failed => Bytes::new(),
+            SessionState::Handshaking { transmit, .. } => transmit.split().freeze(),
+            SessionState::Established(traffic) => traffic.sealer.take(),
+            SessionState::Failed => Bytes::new(),
         };
         (!bytes.is_empty()).then_some(bytes)
     }
@@ -232,9 +235,9 @@ impl Session {
     #[must_use]
     pub fn pending_transmit_bytes(&self) -> usize {
         match &self.state {
-            State::Handshaking { transmit, .. } => transmit.len(),
-            State::Established(traffic) => traffic.sealer.pending_bytes(),
-            State::Failed => 0,
+            SessionState::Handshaking { transmit, .. } => transmit.len(),
+            SessionState::Established(traffic) => traffic.sealer.pending_bytes(),
+            SessionState::Failed => 0,
         }
     }
 
@@ -242,8 +245,8 @@ impl Session {
     #[must_use]
     pub fn unfinished_segment(&self) -> Option<u64> {
         match &self.state {
-            State::Established(traffic) if !self.received.is_empty() => Some(traffic.opener.opened()),
-            State::Established(_) | State::Handshaking { .. } | State::Failed => None,
+            SessionState::Established(traffic) if !self.received.is_empty() => Some(traffic.opener.opened()),
+            SessionState::Established(_) | SessionState::Handshaking { .. } | SessionState::Failed => None,
         }
     }
 
@@ -257,8 +260,8 @@ impl Session {
     #[must_use]
     pub fn peer(&self) -> Option<&PeerIdentity> {
         match &self.state {
-            State::Established(traffic) => Some(&traffic.peer),
-            State::Handshaking { .. } | State::Failed => None,
+            SessionState::Established(traffic) => Some(&traffic.peer),
+            SessionState::Handshaking { .. } | SessionState::Failed => None,
         }
     }
 
@@ -266,18 +269,19 @@ impl Session {
     #[must_use]
     pub fn key(&self) -> Option<KeyId> {
         match &self.state {
-            State::Established(traffic) => Some(traffic.key),
-            State::Handshaking { .. } | State::Failed => None,
+            SessionState::Established(traffic) => Some(traffic.key),
+            SessionState::Handshaking { .. } | SessionState::Failed => None,
         }
     }
 
+    /// Consumes the received bytes: first the rest of the handshake, then all complete segments.
     fn advance(&mut self) -> Result<(), SessionError> {
-        if let State::Handshaking { handshake, transmit } = &mut self.state {
+        if let SessionState::Handshaking { handshake, transmit } = &mut self.state {
             let Some(agreed) = handshake.advance(&mut self.received, transmit)? else {
                 return Ok(());
             };
             self.events.push_back(SessionEvent::Established(agreed.peer.clone()));
-            self.state = State::Established(Box::new(Traffic {
+            self.state = SessionState::Established(Box::new(Traffic {
                 sealer: Sealer::new(&agreed.sending_key, transmit.split()),
                 opener: Opener::new(&agreed.receiving_key),
                 encoder: FrameEncoder::new(self.compression),
@@ -286,7 +290,8 @@ impl Session {
                 peer: agreed.peer,
             }));
         }
-        let State::Established(traffic) = &mut self.state else {
+
+        let SessionState::Established(traffic) = &mut self.state else {
             return Ok(());
         };
         while let Some(plain) = traffic.opener.open_next(&mut self.received)? {
@@ -300,12 +305,12 @@ impl Session {
     }
 
     fn fail(&mut self) {
-        self.state = State::Failed;
+        self.state = SessionState::Failed;
         self.received = BytesMut::new();
     }
 }
 
-/// Empty frames take memory too.
+/// What a frame counts towards [`UNREAD_BYTES_MAX`]. Empty frames take memory too.
 fn unread_bytes(frame: &Bytes) -> usize {
     size_of::<SessionEvent>() + frame.len()
 }

@@ -22,7 +22,7 @@ pub const FRAME_BYTES_MAX: usize = 1 << 20;
 /// The length of a hashed name.
 pub const PREFIX_BYTES_MAX: usize = 16;
 
-/// In causal order.
+/// Changes of one document, in causal order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DocumentChanges {
     /// The document to which all of the changes belong.
@@ -43,7 +43,7 @@ pub struct Root {
 /// A document with the heads that the sender holds of it.
 pub type DocumentHeads = (DocumentId, Vec<ChangeHash>);
 
-/// Approximate size, encoded or in memory.
+/// The approximate size of a document's name and heads, encoded or in memory.
 pub(crate) fn heads_bytes((id, heads): &DocumentHeads) -> usize {
     name_bytes(id) + heads.len() * size_of::<ChangeHash>()
 }
@@ -225,18 +225,18 @@ impl Frame {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
-            Self::Membership(message, roots) => body(MEMBERSHIP, &(message, roots)),
-            Self::Push { seq, ack, changes } => body(PUSH, &(seq, ack, changes)),
-            Self::Relay { seq, ack, span, changes } => body(RELAY, &(seq, ack, span, changes)),
-            Self::Held { seq } => body(HELD, seq),
-            Self::Roots(roots) => body(ROOTS, roots),
-            Self::Compare { request, scope, prefix, sums } => body(COMPARE, &(request, scope, prefix, sums)),
-            Self::Differences { request, differences } => body(DIFFERENCES, &(request, differences)),
-            Self::Want { request, wanted } => body(WANT, &(request, wanted)),
-            Self::Window { request, changes, next } => body(WINDOW, &(request, changes, next)),
-            Self::Adopt { cluster, secret } => body(ADOPT, &(cluster, secret)),
-            Self::Evicted => body(EVICTED, &()),
-            Self::Circuit { circuit, step } => body(CIRCUIT, &(circuit, step)),
+            Self::Membership(message, roots) => encode_frame(MEMBERSHIP, &(message, roots)),
+            Self::Push { seq, ack, changes } => encode_frame(PUSH, &(seq, ack, changes)),
+            Self::Relay { seq, ack, span, changes } => encode_frame(RELAY, &(seq, ack, span, changes)),
+            Self::Held { seq } => encode_frame(HELD, seq),
+            Self::Roots(roots) => encode_frame(ROOTS, roots),
+            Self::Compare { request, scope, prefix, sums } => encode_frame(COMPARE, &(request, scope, prefix, sums)),
+            Self::Differences { request, differences } => encode_frame(DIFFERENCES, &(request, differences)),
+            Self::Want { request, wanted } => encode_frame(WANT, &(request, wanted)),
+            Self::Window { request, changes, next } => encode_frame(WINDOW, &(request, changes, next)),
+            Self::Adopt { cluster, secret } => encode_frame(ADOPT, &(cluster, secret)),
+            Self::Evicted => encode_frame(EVICTED, &()),
+            Self::Circuit { circuit, step } => encode_frame(CIRCUIT, &(circuit, step)),
         }
     }
 
@@ -248,49 +248,50 @@ impl Frame {
         let (&kind, rest) = bytes.split_first().ok_or(BadFrame)?;
         let frame = match kind {
             MEMBERSHIP => {
-                let (message, roots) = whole(rest)?;
+                let (message, roots) = decode_body(rest)?;
                 Self::Membership(message, roots)
             }
             PUSH => {
-                let (seq, ack, changes) = whole(rest)?;
+                let (seq, ack, changes) = decode_body(rest)?;
                 Self::Push { seq, ack, changes }
             }
             RELAY => {
-                let (seq, ack, span, changes) = whole(rest)?;
+                let (seq, ack, span, changes) = decode_body(rest)?;
                 Self::Relay { seq, ack, span, changes }
             }
-            HELD => Self::Held { seq: whole(rest)? },
-            ROOTS => Self::Roots(whole(rest)?),
+            HELD => Self::Held { seq: decode_body(rest)? },
+            ROOTS => Self::Roots(decode_body(rest)?),
             COMPARE => {
-                let (request, scope, prefix, sums) = whole(rest)?;
+                let (request, scope, prefix, sums) = decode_body(rest)?;
                 Self::Compare { request, scope, prefix, sums }
             }
             DIFFERENCES => {
-                let (request, differences) = whole(rest)?;
+                let (request, differences) = decode_body(rest)?;
                 Self::Differences { request, differences }
             }
             WANT => {
-                let (request, wanted) = whole(rest)?;
+                let (request, wanted) = decode_body(rest)?;
                 Self::Want { request, wanted }
             }
             WINDOW => {
-                let (request, changes, next) = whole(rest)?;
+                let (request, changes, next) = decode_body(rest)?;
                 Self::Window { request, changes, next }
             }
             ADOPT => {
-                let (cluster, secret) = whole(rest)?;
+                let (cluster, secret) = decode_body(rest)?;
                 Self::Adopt { cluster, secret }
             }
             EVICTED => {
-                let () = whole(rest)?;
+                let () = decode_body(rest)?;
                 Self::Evicted
             }
             CIRCUIT => {
-                let (circuit, step) = whole(rest)?;
+                let (circuit, step) = decode_body(rest)?;
                 Self::Circuit { circuit, step }
             }
             _ => return Ok(None),
         };
+
         if frame.is_valid() { Ok(Some(frame)) } else { Err(BadFrame) }
     }
 
@@ -301,11 +302,12 @@ impl Frame {
                 prefix.len() < PREFIX_BYTES_MAX && sums.len() == crate::replication::FANOUT
             }
             Self::Want { wanted: Wanted::Range { prefix, after, .. }, .. } => {
-                prefix.len() <= PREFIX_BYTES_MAX && after.as_ref().is_none_or(|after| after.len() <= AFTER_BYTES_MAX)
+                prefix.len() <= PREFIX_BYTES_MAX
+                    && after.as_ref().is_none_or(|after| after.len() <= RANGE_CURSOR_BYTES_MAX)
             }
             Self::Want { wanted: Wanted::Documents { documents, after }, .. } => {
                 documents.len() <= WANTED_DOCUMENTS_MAX
-                    && after.as_ref().is_none_or(|after| after.len() <= CURSOR_BYTES_MAX)
+                    && after.as_ref().is_none_or(|after| after.len() <= DOCUMENT_CURSOR_BYTES_MAX)
             }
             Self::Push { changes, .. } | Self::Relay { changes, .. } | Self::Window { changes, .. } => {
                 changes.iter().all(DocumentChanges::is_valid)
@@ -316,9 +318,9 @@ impl Frame {
     }
 }
 
-/// This version requests at most half as many.
+/// The limit of one [`Wanted::Documents`]. This version requests at most half as many.
 const WANTED_DOCUMENTS_MAX: usize = 1_024;
-/// Less than a chunk header.
+/// No valid change is shorter than this.
 pub(crate) const CHANGE_BYTES_MIN: usize = 16;
 
 impl DocumentChanges {
@@ -327,11 +329,11 @@ impl DocumentChanges {
     }
 }
 
-/// For range cursors.
-const AFTER_BYTES_MAX: usize = 64;
+/// The limit of the cursor in [`Wanted::Range`].
+const RANGE_CURSOR_BYTES_MAX: usize = 64;
 
-/// For document cursors.
-const CURSOR_BYTES_MAX: usize = 512;
+/// The limit of the cursor in [`Wanted::Documents`].
+const DOCUMENT_CURSOR_BYTES_MAX: usize = 512;
 
 /// A datagram's content.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -346,7 +348,7 @@ impl Packet {
     /// The plaintext to seal, which [`Packet::decode`] reads.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        body(MEMBERSHIP, self)
+        encode_frame(MEMBERSHIP, self)
     }
 
     /// Returns none for an unknown kind.
@@ -358,21 +360,22 @@ impl Packet {
         if kind != MEMBERSHIP {
             return Ok(None);
         }
-        let packet: Self = whole(rest)?;
+        let packet: Self = decode_body(rest)?;
         if packet.message.is_valid() { Ok(Some(packet)) } else { Err(BadFrame) }
     }
 }
 
 const INITIAL_CAPACITY_BYTES: usize = 128;
 
-fn body<T: Serialize>(kind: u8, content: &T) -> Bytes {
+fn encode_frame<T: Serialize>(kind: u8, content: &T) -> Bytes {
     let mut bytes = Vec::with_capacity(INITIAL_CAPACITY_BYTES);
     bytes.push(kind);
     // Serializing these types into memory cannot fail.
     postcard::to_extend(content, bytes).unwrap_or_default().into()
 }
 
-fn whole<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, BadFrame> {
+/// Decodes a body, and rejects trailing bytes.
+fn decode_body<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, BadFrame> {
     match postcard::take_from_bytes(bytes) {
         Ok((content, [])) => Ok(content),
         Ok(_) | Err(_) => Err(BadFrame),

@@ -56,6 +56,7 @@ impl Checks for Unchecked {
     fn failed_in(&mut self, _: &dyn fmt::Display) {}
 }
 
+/// Builds one value, and lends the checks to the readers of its children.
 struct Reader<'a, C>(&'a mut C);
 
 impl<'de, C: Checks> DeserializeSeed<'de> for Reader<'_, C> {

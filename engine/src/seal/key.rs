@@ -36,7 +36,7 @@ pub enum BadClusterKey {
         "character {position} of the cluster key is a space or not printable ASCII; `knot genkey` prints a new one"
     )]
     Character {
-        /// One-based.
+        /// The character's position, counted from 1.
         position: usize,
     },
 }
@@ -53,6 +53,7 @@ impl ClusterKey {
             return Err(BadClusterKey::Character { position: at + 1 });
         }
         let text: [u8; CLUSTER_KEY_CHARACTERS] = text.try_into().map_err(|_| BadClusterKey::Length { found })?;
+
         let [a, b, c, d, ..] = blake3::derive_key(KEY_ID_CONTEXT, &text);
         Ok(Self { text, id: KeyId([a, b, c, d]) })
     }
@@ -83,7 +84,7 @@ impl ClusterKey {
         self.derive(NETCHECK_CONTEXT, &[])
     }
 
-    /// Only the last of `parts` may vary in length.
+    /// Derives a key for `context`. The `parts` are hashed without separators, so only the last may vary in length.
     pub(crate) fn derive(&self, context: &str, parts: &[&[u8]]) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_derive_key(context);
         hasher.update(&self.text);
@@ -108,7 +109,7 @@ pub struct KeyRing {
 }
 
 impl KeyRing {
-    /// Ignores duplicates.
+    /// Creates a ring that initiates with `first`. Ignores duplicates.
     #[must_use]
     pub fn new(first: ClusterKey, others: impl IntoIterator<Item = ClusterKey>) -> Self {
         let mut ring = Self { first, others: Vec::new() };

@@ -290,8 +290,8 @@ fn key_rotation_does_not_interrupt_traffic() {
     let mut alice = datagrams(ALICE, FIRST);
     let mut bob = Datagrams::new(Some(both()), BOB, FIRST);
     let opens = |from: &mut Datagrams, to: &mut Datagrams| {
-        let (them, name) = (to.me, from.me.0);
-        let datagram = from.seal(them.0, them.1, b"a body").unwrap();
+        let (them, name) = (to.me, from.me.node);
+        let datagram = from.seal(them.node, them.boot, b"a body").unwrap();
         to.open(&datagram, |_| Some(FIRST)).map(|(sender, _)| assert_eq!(sender, name))
     };
     assert_eq!(opens(&mut bob, &mut alice), Err(DatagramDrop::UnknownKey), "he starts with his first");

@@ -14,6 +14,7 @@ pub struct ReplayWindow {
     seen: Seen,
 }
 
+/// One bit for each counter in the window.
 #[derive(Clone, Debug, Default)]
 struct Seen {
     /// Avoids allocation while all counters are below [`WORD_BITS`], as for most peers in a large cluster.
@@ -34,13 +35,13 @@ impl Seen {
         let few = self.few;
         self.many.get_or_insert_with(|| {
             let mut words = Box::new([0; WORDS]);
-            words.iter_mut().take(1).for_each(|first| *first = few);
+            words[0] = few;
             words
         })
     }
 
     fn mark(&mut self, counter: u64) {
-        let (word, bit) = place(counter);
+        let (word, bit) = bit_position(counter);
         if self.many.is_none() && counter < WORD_BITS {
             self.few |= bit;
         } else if let Some(bits) = self.words().get_mut(word) {
@@ -63,7 +64,7 @@ impl ReplayWindow {
             None => true,
             Some(highest) if counter > highest => true,
             Some(highest) => {
-                let (word, bit) = place(counter);
+                let (word, bit) = bit_position(counter);
                 highest - counter < REPLAY_WINDOW && self.seen.word(word) & bit == 0
             }
         }
@@ -74,6 +75,7 @@ impl ReplayWindow {
         if !self.is_fresh(counter) {
             return false;
         }
+
         match self.highest {
             None => self.highest = Some(counter),
             Some(highest) if counter > highest => {
@@ -86,18 +88,21 @@ impl ReplayWindow {
         true
     }
 
+    /// Clears the bits that the counters above `highest`, up to `counter`, take over from older counters.
     fn slide(&mut self, highest: u64, counter: u64) {
         if counter < WORD_BITS {
             // The bitmap has not wrapped yet.
             return;
         }
+
         let words = self.seen.words();
         if counter - highest >= REPLAY_WINDOW {
             *words = [0; WORDS];
             return;
         }
+
         for passed in highest + 1..=counter {
-            let (word, bit) = place(passed);
+            let (word, bit) = bit_position(passed);
             if let Some(bits) = words.get_mut(word) {
                 *bits &= !bit;
             }
@@ -105,7 +110,8 @@ impl ReplayWindow {
     }
 }
 
-fn place(counter: u64) -> (usize, u64) {
+/// The index of a counter's word in the bitmap, and the mask of its bit.
+fn bit_position(counter: u64) -> (usize, u64) {
     let slot = counter % REPLAY_WINDOW;
     let word = usize::try_from(slot / WORD_BITS).unwrap_or(0);
     (word, 1 << (slot % WORD_BITS))

@@ -15,7 +15,9 @@ pub const FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// Shorter frames rarely shrink.
 const COMPRESSED_FROM_BYTES: usize = 512;
+/// A larger compression buffer is freed before the next frame.
 const SCRATCH_BYTES_KEPT: usize = 64 << 10;
+/// LZ4 cannot expand a block further, so a higher declared length is rejected before it is allocated.
 const LZ4_RATIO_MAX: usize = 255;
 
 const LENGTH_BYTES: usize = 4;
@@ -34,13 +36,15 @@ impl FrameEncoder {
         Self { compression, table: CompressTable::default(), scratch: Vec::new() }
     }
 
-    /// `frame` must not exceed [`FRAME_BYTES_MAX`].
+    /// Returns the header and the content to send. `frame` must not exceed [`FRAME_BYTES_MAX`].
     pub(super) fn encode<'a>(&'a mut self, frame: &'a [u8]) -> ([u8; LENGTH_BYTES + CODEC_BYTES], &'a [u8]) {
         if self.scratch.len() > SCRATCH_BYTES_KEPT {
             self.scratch = Vec::new();
         }
-        let wanted = self.compression && frame.len() >= COMPRESSED_FROM_BYTES;
-        let (codec, content) = match wanted.then(|| self.compress(frame)).flatten() {
+
+        let should_compress = self.compression && frame.len() >= COMPRESSED_FROM_BYTES;
+        let compressed = if should_compress { self.compress(frame) } else { None };
+        let (codec, content) = match compressed {
             Some(compressed) => (CODEC_LZ4, compressed),
             None => (CODEC_PLAIN, frame),
         };
@@ -54,12 +58,14 @@ impl FrameEncoder {
         if self.scratch.len() < bound {
             self.scratch.resize(bound, 0);
         }
+
         let (plain_bytes, block) = self.scratch.split_first_chunk_mut::<LENGTH_BYTES>()?;
         *plain_bytes = u32_length(frame.len());
         let block_bytes = compress_into_with_table(frame, block, &mut self.table).ok()?;
+
         let compressed_bytes = LENGTH_BYTES + block_bytes;
         let worthwhile = compressed_bytes <= frame.len() / 10 * 9;
-        worthwhile.then(|| self.scratch.get(..compressed_bytes)).flatten()
+        if worthwhile { self.scratch.get(..compressed_bytes) } else { None }
     }
 }
 
@@ -97,6 +103,7 @@ impl FrameDecoder {
     /// # Errors
     /// If the stream is malformed. This is fatal.
     pub fn poll_frame(&mut self) -> Result<Option<Bytes>, PeerMisbehaved> {
+        // A frame that lies entirely in the input needs no copy.
         if self.partial.is_empty()
             && let Some((length, rest)) = self.input.split_first_chunk::<LENGTH_BYTES>()
         {
@@ -106,6 +113,7 @@ impl FrameDecoder {
                 return decode_frame(self.input.split_to(frame_bytes)).map(Some);
             }
         }
+
         if !self.fill_partial(LENGTH_BYTES) {
             return Ok(None);
         }
@@ -116,11 +124,13 @@ impl FrameDecoder {
         if !self.fill_partial(LENGTH_BYTES + frame_bytes) {
             return Ok(None);
         }
+
         let mut frame = take(&mut self.partial).freeze();
         frame.advance(LENGTH_BYTES);
         decode_frame(frame).map(Some)
     }
 
+    /// Moves input to the partial frame until that has `bytes` bytes. Returns whether the input sufficed.
     fn fill_partial(&mut self, bytes: usize) -> bool {
         let missing = bytes.saturating_sub(self.partial.len());
         let moved = self.input.split_to(missing.min(self.input.len()));
@@ -156,6 +166,7 @@ fn decompress(content: &[u8]) -> Result<Bytes, PeerMisbehaved> {
     if bytes > block.len() * LZ4_RATIO_MAX {
         return Err(PeerMisbehaved::Compression);
     }
+
     let mut frame = vec![0; bytes];
     match decompress_into(block, &mut frame) {
         Ok(written) if written == bytes => Ok(frame.into()),

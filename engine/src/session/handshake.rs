@@ -50,13 +50,16 @@ pub struct NoiseHandshake {
 }
 
 enum Step {
+    /// The initiator has yet to send the first message, the *hello*.
     Start,
+    /// The responder awaits the hello.
     Hello,
     /// Awaits the second or third message.
     Message(Box<HandshakeState>, KeyId),
     Over,
 }
 
+/// A [`PeerIdentity`] without its public key, which Noise itself transmits and proves.
 #[derive(Debug, Serialize, Deserialize)]
 struct Introduction {
     boot: Boot,
@@ -86,10 +89,11 @@ impl NoiseHandshake {
         Self { answered: Some(answered), ..self }
     }
 
-    fn state(&self, role: Role, key: &ClusterKey) -> Result<HandshakeState, snow::Error> {
+    fn noise_state(&self, role: Role, key: &ClusterKey) -> Result<HandshakeState, snow::Error> {
         let psk = key.derive(PSK_CONTEXT, &[self.config.cluster.as_bytes()]);
         let prologue = [&head(key.id())[..], self.config.cluster.as_bytes()].concat();
         let secret = self.config.node_key.secret();
+
         let builder = Builder::with_resolver(PATTERN.parse()?, Box::new(Primitives(self.random)))
             .local_private_key(&secret)?
             .psk(0, &psk)?
@@ -101,53 +105,63 @@ impl NoiseHandshake {
     }
 
     fn send_hello(&mut self, transmit: &mut BytesMut) -> Result<(), SessionError> {
-        let mut state = self.state(Role::Initiator, self.config.keys.first()).map_err(forged)?;
+        let mut state = self.noise_state(Role::Initiator, self.config.keys.first()).map_err(forged)?;
         let key = self.config.keys.first().id();
         let mut message = [0; HELLO_BYTES];
         let written = state.write_message(&[], &mut message).map_err(forged)?;
+
         transmit.put_slice(&head(key));
         transmit.put_slice(message.get(..written).unwrap_or_default());
         self.step = Step::Message(Box::new(state), key);
         Ok(())
     }
 
-    /// Rejects an invalid prefix without waiting for the rest.
-    fn take_hello(&mut self, received: &mut BytesMut, transmit: &mut BytesMut) -> Result<(), SessionError> {
+    /// Verifies and answers the hello once it is complete. Rejects an invalid prefix without waiting for the rest.
+    fn receive_hello(&mut self, received: &mut BytesMut, transmit: &mut BytesMut) -> Result<(), SessionError> {
         let Some((&[version], rest)) = received.split_first_chunk::<1>() else {
             return Ok(());
         };
         if version != SESSION_VERSION {
             return Err(SessionError::Version { theirs: version });
         }
+
         let Some((key_id, rest)) = rest.split_first_chunk::<KEY_ID_BYTES>() else {
             return Ok(());
         };
-        let (theirs, ours) = (KeyId(*key_id), self.config.keys.first().id());
+        let theirs = KeyId(*key_id);
+        let ours = self.config.keys.first().id();
         let key = self.config.keys.by_id(theirs).ok_or(SessionError::WrongKey { theirs, ours })?;
+
         let Some((hello, rest)) = rest.split_first_chunk::<HELLO_BYTES>() else {
             return Ok(());
         };
         if !rest.is_empty() {
             return Err(PeerMisbehaved::TooEarly { bytes: rest.len() }.into());
         }
-        let mut state = self.state(Role::Responder, key).map_err(forged)?;
+
+        let mut state = self.noise_state(Role::Responder, key).map_err(forged)?;
         state.read_message(hello, &mut []).map_err(|error| {
             if error == snow::Error::Decrypt { SessionError::OtherCluster } else { forged(error).into() }
         })?;
-        let answered = self.answered.as_ref().zip(hello.first_chunk());
-        if answered.is_some_and(|(answered, ephemeral)| !answered.is_new(ephemeral)) {
+        if let Some(answered) = &self.answered
+            && let Some(ephemeral) = hello.first_chunk()
+            && !answered.is_new(ephemeral)
+        {
             return Err(PeerMisbehaved::HandshakeRepeated.into());
         }
+
         received.clear();
-        self.send_message(&mut state, transmit)?;
+        self.send_introduction(&mut state, transmit)?;
         self.step = Step::Message(Box::new(state), theirs);
         Ok(())
     }
 
-    fn send_message(&self, state: &mut HandshakeState, transmit: &mut BytesMut) -> Result<(), PeerMisbehaved> {
+    /// Sends the second or third message, with this node's introduction.
+    fn send_introduction(&self, state: &mut HandshakeState, transmit: &mut BytesMut) -> Result<(), PeerMisbehaved> {
         let PeerIdentity { public: _, boot, cluster, empty, wire } = self.config.identity;
         let introduction = Introduction { boot, cluster, empty, wire };
         let payload = postcard::to_allocvec(&introduction).map_err(|_| PeerMisbehaved::IdentityGarbage)?;
+
         let mut message = [0; MESSAGE_BYTES_MAX];
         let written = state.write_message(&payload, &mut message).map_err(forged)?;
         transmit.put_u16_le(u16::try_from(written).unwrap_or(u16::MAX));
@@ -155,7 +169,8 @@ impl NoiseHandshake {
         Ok(())
     }
 
-    fn take_message(
+    /// Reads the second or third message, and returns the identity that it proves. `None` while it is incomplete.
+    fn receive_introduction(
         &self,
         state: &mut HandshakeState,
         received: &mut BytesMut,
@@ -170,6 +185,7 @@ impl NoiseHandshake {
         let Some((message, _)) = rest.split_at_checked(bytes) else {
             return Ok(None);
         };
+
         let mut payload = [0; MESSAGE_BYTES_MAX];
         let read = state.read_message(message, &mut payload).map_err(forged)?;
         let public = state.get_remote_static().and_then(|key| key.first_chunk().copied());
@@ -180,24 +196,27 @@ impl NoiseHandshake {
             }
             Ok(_) | Err(_) => return Err(PeerMisbehaved::IdentityGarbage),
         };
+
         received.advance(LENGTH_BYTES + bytes);
         Ok(Some(peer))
     }
 
-    fn take_last(
+    /// Reads the peer's last message, answers it if this side is the initiator, and derives the traffic keys.
+    fn finish(
         &mut self,
         mut state: Box<HandshakeState>,
         key: KeyId,
         received: &mut BytesMut,
         transmit: &mut BytesMut,
     ) -> Result<Option<Agreed>, SessionError> {
-        let Some(peer) = self.take_message(&mut state, received)? else {
+        let Some(peer) = self.receive_introduction(&mut state, received)? else {
             self.step = Step::Message(state, key);
             return Ok(None);
         };
         if !state.is_handshake_finished() {
-            self.send_message(&mut state, transmit)?;
+            self.send_introduction(&mut state, transmit)?;
         }
+
         let (from_initiator, from_responder) = state.dangerously_get_raw_split();
         let (sending_key, receiving_key) =
             if state.is_initiator() { (from_initiator, from_responder) } else { (from_responder, from_initiator) };
@@ -211,9 +230,9 @@ impl Handshake for NoiseHandshake {
             Step::Start => self.send_hello(transmit).map(|()| None),
             Step::Hello => {
                 self.step = Step::Hello;
-                self.take_hello(received, transmit).map(|()| None)
+                self.receive_hello(received, transmit).map(|()| None)
             }
-            Step::Message(state, key) => self.take_last(state, key, received, transmit),
+            Step::Message(state, key) => self.finish(state, key, received, transmit),
             Step::Over => Ok(None),
         }
     }

@@ -50,7 +50,7 @@ struct Curve25519 {
 }
 
 impl Curve25519 {
-    fn of(secret: [u8; KEY_BYTES]) -> Self {
+    fn from_secret(secret: [u8; KEY_BYTES]) -> Self {
         let key = NodeKey::from_bytes(secret);
         Self { public: key.public(), key: Some(key), secret }
     }
@@ -71,14 +71,14 @@ impl Dh for Curve25519 {
 
     fn set(&mut self, privkey: &[u8]) {
         if let Ok(secret) = privkey.try_into() {
-            *self = Self::of(secret);
+            *self = Self::from_secret(secret);
         }
     }
 
     fn generate(&mut self, rng: &mut dyn Random) -> Result<(), Error> {
         let mut secret = [0; KEY_BYTES];
         rng.try_fill_bytes(&mut secret)?;
-        *self = Self::of(secret);
+        *self = Self::from_secret(secret);
         Ok(())
     }
 
@@ -155,7 +155,9 @@ impl Hash for Blake2s {
 
     fn result(&mut self, out: &mut [u8]) {
         let hash = self.0.finalize_reset();
-        out.iter_mut().zip(hash).for_each(|(out, byte)| *out = byte);
+        for (out, byte) in out.iter_mut().zip(hash) {
+            *out = byte;
+        }
     }
 }
 

@@ -12,13 +12,14 @@ use super::{PeerMisbehaved, SendError};
 /// With its tag, the longest Noise message.
 pub(super) const SEGMENT_PLAIN_BYTES_MAX: usize = u16::MAX as usize - TAG_BYTES;
 
-/// Rekey threshold.
+/// The sender rekeys once a key has sealed this much plaintext.
 pub(super) const KEY_BYTES_MAX: u64 = 1 << 30;
 
+/// A larger transmit buffer is handed over whole, so that the session does not keep its allocation.
 const BUFFER_BYTES_KEPT: usize = 128 << 10;
 const LENGTH_BYTES: usize = 2;
 
-/// The counter continues across rekeys.
+/// The key and nonce counter of one direction. The counter continues across rekeys.
 struct Direction {
     cipher: Cipher,
     counter: u64,
@@ -44,12 +45,13 @@ impl Direction {
     }
 }
 
-/// The last segment stays open until it is taken, so small writes share it.
+/// Encrypts outgoing bytes. The last segment stays open until it is taken, so small writes share it.
 pub(super) struct Sealer {
     direction: Direction,
     buffer: BytesMut,
     /// Offset of the open segment.
     open_at: Option<usize>,
+    /// How much plaintext the current key has sealed.
     key_bytes: u64,
 }
 
@@ -67,10 +69,15 @@ impl Sealer {
         if self.key_bytes >= KEY_BYTES_MAX {
             self.rekey()?;
         }
+
         let bytes: usize = parts.iter().map(|part| part.len()).sum();
         let segments = bytes / SEGMENT_PLAIN_BYTES_MAX + 2;
         self.buffer.reserve(bytes + segments * (LENGTH_BYTES + TAG_BYTES));
-        parts.iter().try_for_each(|part| self.push_part(part))
+
+        for part in parts {
+            self.push_part(part)?;
+        }
+        Ok(())
     }
 
     fn push_part(&mut self, mut bytes: &[u8]) -> Result<(), SendError> {
@@ -90,21 +97,29 @@ impl Sealer {
 
     pub(super) fn rekey(&mut self) -> Result<(), SendError> {
         self.close_segment().ok_or(SendError::Exhausted)?;
+
+        // An empty segment, still under the old key, tells the peer to rekey too.
         self.open_segment();
         self.close_segment().ok_or(SendError::Exhausted)?;
+
         self.key_bytes = 0;
         self.direction.rekey().ok_or(SendError::Exhausted)
     }
 
-    /// Returns no bytes if nonces are exhausted.
+    /// Seals the open segment and takes all pending bytes. Returns no bytes if nonces are exhausted.
     pub(super) fn take(&mut self) -> Bytes {
-        match self.close_segment() {
-            None => Bytes::new(),
-            Some(()) if self.buffer.len() > BUFFER_BYTES_KEPT => take(&mut self.buffer).freeze(),
-            Some(()) => self.buffer.split().freeze(),
+        if self.close_segment().is_none() {
+            return Bytes::new();
+        }
+
+        if self.buffer.len() > BUFFER_BYTES_KEPT {
+            take(&mut self.buffer).freeze()
+        } else {
+            self.buffer.split().freeze()
         }
     }
 
+    /// Returns the offset of the open segment. If there is none, starts one with a placeholder for its length.
     fn open_segment(&mut self) -> usize {
         *self.open_at.get_or_insert_with(|| {
             self.buffer.put_bytes(0, LENGTH_BYTES);
@@ -112,14 +127,17 @@ impl Sealer {
         })
     }
 
+    /// Encrypts the open segment in place, if there is one. Returns `None` if nonces are exhausted.
     fn close_segment(&mut self) -> Option<()> {
         let Some(start) = self.open_at else {
             return Some(());
         };
+
         let segment = self.buffer.get_mut(start..)?;
         let (length, plain) = segment.split_first_chunk_mut::<LENGTH_BYTES>()?;
         *length = u16::try_from(plain.len() + TAG_BYTES).ok()?.to_le_bytes();
         self.key_bytes += plain.len() as u64;
+
         let nonce = self.direction.next_nonce()?;
         let tag = self.direction.cipher.seal(nonce, length, plain)?;
         self.buffer.put_slice(&tag);
@@ -137,6 +155,7 @@ impl std::fmt::Debug for Sealer {
     }
 }
 
+/// Decrypts incoming segments.
 pub(super) struct Opener {
     direction: Direction,
 }
@@ -146,6 +165,7 @@ impl Opener {
         Self { direction: Direction::new(key) }
     }
 
+    /// How many segments have been opened.
     pub(super) fn opened(&self) -> u64 {
         self.direction.counter
     }
@@ -163,11 +183,13 @@ impl Opener {
         if rest.len() < sealed_bytes {
             return Ok(None);
         }
+
         received.advance(LENGTH_BYTES);
         let mut segment = received.split_to(sealed_bytes);
         let nonce = self.direction.next_nonce().ok_or(PeerMisbehaved::Exhausted)?;
         let plain_bytes =
             self.direction.cipher.open(nonce, &length, &mut segment).ok_or(PeerMisbehaved::SegmentForged)?;
+
         if plain_bytes == 0 {
             self.direction.rekey().ok_or(PeerMisbehaved::SegmentForged)?;
         }

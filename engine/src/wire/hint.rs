@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{BadFrame, DocumentHeads, body, whole};
+use super::{BadFrame, DocumentHeads, decode_body, encode_frame};
 use crate::documents::Scope;
 use crate::replication::{Settled, Sum};
 
@@ -18,34 +18,21 @@ pub(crate) struct Positions {
     pub(crate) until: u64,
 }
 
+/// A question or an answer about one scope. An answer repeats the `request` or `number` of its question.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Hint {
     /// Asks what the receiver has that the sender lacks. With `may_wait`, the answer can be [`Answer::Busy`].
-    Ask {
-        request: u32,
-        settled: Option<Settled>,
-        may_wait: bool,
-    },
+    Ask { request: u32, settled: Option<Settled>, may_wait: bool },
     /// Asks for the next page of [`Answer::News`].
-    AskMore {
-        request: u32,
-        rest: Positions,
-    },
-    Answer {
-        request: u32,
-        answer: Answer,
-    },
-    AskRoot {
-        number: u64,
-    },
-    Root {
-        number: u64,
-        root: Sum,
-    },
+    AskMore { request: u32, rest: Positions },
+    /// Answers [`Self::Ask`] or [`Self::AskMore`].
+    Answer { request: u32, answer: Answer },
+    /// Asks for the receiver's root.
+    AskRoot { number: u64 },
+    /// Answers [`Self::AskRoot`].
+    Root { number: u64, root: Sum },
     /// From now on, windows on this session should have no more than about this size.
-    LimitWindows {
-        bytes: u32,
-    },
+    LimitWindows { bytes: u32 },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -63,11 +50,11 @@ impl Hint {
     pub(crate) const NAME: &str = "hint";
 
     pub(crate) fn encode(&self, scope: &Scope) -> Bytes {
-        body(KIND, &(scope, self))
+        encode_frame(KIND, &(scope, self))
     }
 
-    /// None for other frame kinds.
+    /// Returns `None` for other frame kinds.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Result<(Scope, Self), BadFrame>> {
-        Some(whole(bytes.strip_prefix(&[KIND])?))
+        Some(decode_body(bytes.strip_prefix(&[KIND])?))
     }
 }

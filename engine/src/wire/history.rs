@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{BadFrame, PREFIX_BYTES_MAX, body, whole};
+use super::{BadFrame, PREFIX_BYTES_MAX, decode_body, encode_frame};
 use crate::documents::{DocumentId, Scope};
 use crate::identity::NodeId;
 use crate::membership::{MEMBERS_MAX, MISSING_MAX};
@@ -15,51 +15,24 @@ const ROUND_MAX: u64 = 1 << 62;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum HistoryMessage {
-    /// `purged` is a digest of the sender's purged actors.
-    Progress {
-        root: Sum,
-        list: RoundList,
-        purged: u64,
-    },
+    /// Reports the sender's stability rounds. `purged` is a digest of its purged actors.
+    Progress { root: Sum, list: RoundList, purged: u64 },
     /// As [`Frame::Compare`](super::Frame::Compare), but the answer also lists recently changed documents.
-    CompareAll {
-        request: u32,
-        prefix: Vec<u8>,
-        sums: Vec<Sum>,
-    },
+    CompareAll { request: u32, prefix: Vec<u8>, sums: Vec<Sum> },
     /// These actors are purged. The receiver may hold their changes in `documents`.
-    Purged {
-        ranges: Vec<ActorRange>,
-        documents: Vec<DocKey>,
-    },
+    Purged { ranges: Vec<ActorRange>, documents: Vec<DocKey> },
     /// Asks for the purged actors in the buckets whose sums differ.
-    WantPurged {
-        sums: Vec<u64>,
-        after: Option<u128>,
-    },
-    PurgedPage {
-        ranges: Vec<ActorRange>,
-        next: Option<u128>,
-    },
+    WantPurged { sums: Vec<u64>, after: Option<u128> },
+    /// Answers [`Self::WantPurged`]. If more follows, `next` is the `after` of the next request.
+    PurgedPage { ranges: Vec<ActorRange>, next: Option<u128> },
     /// The nodes' bases are incompatible; `rank` is the sender's.
-    Diverged {
-        document: DocumentId,
-        rank: Rank,
-    },
+    Diverged { document: DocumentId, rank: Rank },
     /// The sender retires, and asks whether the receiver stays. Not sent to release 4847fd2.
-    Retiring {
-        attempt: u64,
-    },
-    Staying {
-        attempt: u64,
-    },
+    Retiring { attempt: u64 },
+    /// Answers [`Self::Retiring`]: the sender stays.
+    Staying { attempt: u64 },
     /// As `Progress`, in a large cluster. Sent only on sessions that carry hints.
-    TreeProgress {
-        root: Sum,
-        list: RoundList,
-        purged: u64,
-        branch: Branch,
-    },
+    TreeProgress { root: Sum, list: RoundList, purged: u64, branch: Branch },
 }
 
 /// Beside the other members, a report has its sender's round and up to four marks.
@@ -70,9 +43,9 @@ const OWN_ENTRIES_MAX: usize = 5;
 pub(crate) struct Branch {
     /// The top of the tree, and the sender's hops to it. `None` if it knows no way there.
     pub(crate) way: Option<(NodeId, u8)>,
-    /// Only to the sender's parent.
+    /// The tally of the sender's subtree. Only its parent receives it.
     pub(crate) subtree: Option<Tally>,
-    /// Only to its children.
+    /// The tally of the whole tree. Only the sender's children receive it.
     pub(crate) all: Option<Tally>,
     /// To the parent: the subtree borders on an earlier release. To a child: the tree does.
     pub(crate) has_earlier: bool,
@@ -82,33 +55,39 @@ impl HistoryMessage {
     pub(crate) const NAME: &str = "history";
 
     pub(crate) fn encode(&self, scope: &Scope) -> Bytes {
-        body(KIND, &(scope, self))
+        encode_frame(KIND, &(scope, self))
     }
 
-    /// None for other frame kinds.
+    /// Returns `None` for other frame kinds.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Result<(Scope, Self), BadFrame>> {
-        let checked = |(scope, message): (Scope, Self)| message.is_valid(&scope).then_some((scope, message));
-        Some(whole(bytes.strip_prefix(&[KIND])?).ok().and_then(checked).ok_or(BadFrame))
+        let body = bytes.strip_prefix(&[KIND])?;
+        match decode_body::<(Scope, Self)>(body) {
+            Ok((scope, message)) if message.is_valid(&scope) => Some(Ok((scope, message))),
+            Ok(_) | Err(_) => Some(Err(BadFrame)),
+        }
     }
 
     fn is_valid(&self, scope: &Scope) -> bool {
-        let is_of_one_node = |(first, last): &ActorRange| first <= last && first >> 64 == last >> 64;
-        let are_valid = |ranges: &[ActorRange]| ranges.len() <= RANGES_MAX && ranges.iter().all(is_of_one_node);
-        let is_valid = |list: &RoundList| {
-            list.len() <= MEMBERS_MAX + MISSING_MAX + OWN_ENTRIES_MAX
-                && list.iter().all(|(_, round)| *round <= ROUND_MAX)
-        };
         match self {
-            Self::Progress { list, .. } => is_valid(list),
+            Self::Progress { list, .. } => are_valid_rounds(list),
             Self::TreeProgress { list, branch, .. } => {
-                is_valid(list) && branch.subtree.iter().chain(&branch.all).all(|tally| tally.round <= ROUND_MAX)
+                are_valid_rounds(list) && branch.subtree.iter().chain(&branch.all).all(|tally| tally.round <= ROUND_MAX)
             }
             Self::CompareAll { prefix, sums, .. } => prefix.len() < PREFIX_BYTES_MAX && sums.len() == FANOUT,
-            Self::Purged { ranges, documents } => are_valid(ranges) && documents.len() <= RANGES_MAX,
+            Self::Purged { ranges, documents } => are_valid_ranges(ranges) && documents.len() <= RANGES_MAX,
             Self::WantPurged { sums, .. } => sums.len() == BUCKETS,
-            Self::PurgedPage { ranges, .. } => are_valid(ranges),
+            Self::PurgedPage { ranges, .. } => are_valid_ranges(ranges),
             Self::Diverged { document, .. } => document.check().is_ok() && document.scope() == scope,
             Self::Retiring { .. } | Self::Staying { .. } => *scope == Scope::Global,
         }
     }
+}
+
+fn are_valid_rounds(list: &RoundList) -> bool {
+    list.len() <= MEMBERS_MAX + MISSING_MAX + OWN_ENTRIES_MAX && list.iter().all(|(_, round)| *round <= ROUND_MAX)
+}
+
+/// Each range must lie within the actors of one node, which share their upper 64 bits.
+fn are_valid_ranges(ranges: &[ActorRange]) -> bool {
+    ranges.len() <= RANGES_MAX && ranges.iter().all(|(first, last)| first <= last && first >> 64 == last >> 64)
 }

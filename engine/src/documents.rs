@@ -59,9 +59,10 @@ pub const IDEMPOTENCY_KEYS_KEPT: usize = 10_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdempotencyKey {
     hash: [u8; 16],
+    /// The key is not scoped to an editor; see [`Self::shared`].
     is_shared: bool,
     ttl_ms: Option<u64>,
-    /// Replaces the other fields, and the edit.
+    /// The hashes that a change has recorded. If present, neither the other fields nor the edit are hashed.
     recorded: Option<(KeyHash, EditHash)>,
 }
 
@@ -109,7 +110,7 @@ pub struct Signature<'a> {
     pub wall: Wall,
     /// The user on whose behalf the author writes.
     pub editor: Option<&'a Editor>,
-    /// Call [`Document::has_applied`] first.
+    /// The request's idempotency key. The caller must check it with [`Document::has_applied`] first.
     pub key: Option<IdempotencyKey>,
     /// With a record, even an edit that alters nothing makes a change.
     pub(crate) replays: Option<&'a ReplayRecord>,
@@ -118,7 +119,7 @@ pub struct Signature<'a> {
     pub(crate) renews: bool,
     /// Without a lifetime, the change leaves a concurrent deadline alone.
     pub(crate) keeps_deadline: bool,
-    /// It must have been made for this edit and key.
+    /// The operations that a job has prepared. The plan must have been made for this edit and key.
     pub(crate) plan: Option<&'a Plan>,
     pub(crate) faults: Faults,
 }
@@ -170,6 +171,7 @@ impl Actor {
             0x6d, 0xe2, 0x97, 0xcb, 0xf6, 0xbf, 0xcb, 0x64, 0x55, 0x4e, 0xb6, 0x9e, 0xca, 0x30, 0xce, 0x9b, 0x39, 0xa8,
             0x2e, 0x55, 0xe2, 0x37, 0x0a, 0xb2, 0x90, 0x29, 0xb7, 0xf2, 0x84, 0x25, 0xd1, 0x23,
         ];
+
         let mut hasher = blake3::Hasher::new_from_context_key(&CONTEXT);
         hasher.update(&boot.0);
         hasher.update(&generation.to_le_bytes());
@@ -197,11 +199,12 @@ impl Actor {
         self.node() == Some(node) || self.is_of_leaf(node, document)
     }
 
+    /// The salt, if this is a leaf's actor; see [`Actor::of_leaf`].
     pub(crate) fn salt(&self) -> Option<u64> {
         self.node()?.0.last_chunk().copied().map(u64::from_be_bytes)
     }
 
-    /// `None` for a genesis or malformed actor.
+    /// The node id in the actor. Returns `None` for a genesis or malformed actor.
     #[must_use]
     pub fn node(&self) -> Option<NodeId> {
         if self.0.len() != ACTOR_BYTES {
@@ -235,7 +238,7 @@ pub struct ChangeHeader {
     pub start_op: u64,
     /// The number of operations; zero for a delete.
     pub ops: u64,
-    /// By the author's clock.
+    /// When the change was made, by the author's clock.
     pub wall: Wall,
     /// Whether the change deletes the document.
     pub kind: ChangeKind,
@@ -310,9 +313,9 @@ pub enum Quarantine {
 pub enum Edit {
     /// Replaces the content; stored as a diff.
     Put(Value),
-    /// RFC 7396.
+    /// Applies a JSON Merge Patch (RFC 7396).
     MergePatch(Value),
-    /// RFC 6902.
+    /// Applies a JSON Patch (RFC 6902).
     JsonPatch(Value),
     /// Adds to the counter at an RFC 6901 pointer. An integer or missing field becomes a counter.
     Increment {
@@ -350,7 +353,7 @@ pub enum EditRefused {
     /// The increment does not apply, for this reason.
     #[error("cannot increment: {0}")]
     Increment(String),
-    /// Fits neither a 64-bit integer nor a double.
+    /// The number at this pointer fits neither a 64-bit integer nor a double.
     #[error("number out of range at {0}")]
     Number(String),
     /// The document has recorded the [`IdempotencyKey`] for another edit.
@@ -367,9 +370,9 @@ pub enum EditRefused {
 /// Writes to one location that cannot all be shown.
 #[derive(Clone, Debug, PartialEq, serde::Serialize)]
 pub struct Conflict {
-    /// RFC 6901.
+    /// The location, as a JSON pointer (RFC 6901).
     pub pointer: String,
-    /// Reads return the first. It is null if the field or element was removed.
+    /// The competing values. Reads return the first, which is null if the field or element was removed.
     pub values: Vec<ConflictValue>,
 }
 

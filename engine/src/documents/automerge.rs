@@ -72,7 +72,7 @@ use self::plan::Style;
 use self::retries::Receipt;
 use self::rows::Encoded;
 use self::source::{Applied, Decoded, Source};
-use self::state::Invalid;
+use self::state::{Invalid, State};
 use self::view::Object;
 use self::written::Written;
 use super::{
@@ -93,6 +93,12 @@ pub struct AutomergeDocument {
     joined: Option<Box<Joined>>,
 }
 
+/// What a trial decides about one change.
+enum Outcome {
+    Accepted,
+    Refused(ChangeHash, Quarantine),
+}
+
 impl Document for AutomergeDocument {
     const COMPACTS: bool = true;
     const QUICK_BYTES_MAX: usize = 4 << 10;
@@ -102,9 +108,11 @@ impl Document for AutomergeDocument {
     }
 
     fn header(bytes: &Bytes) -> Result<ChangeHeader, Malformed> {
-        match Encoded::read(bytes).filter(Encoded::is_canonical) {
-            Some(_) => chunk::header(bytes),
-            None => chunk::parse(bytes).map(|(_, header)| header),
+        // Automerge is known to decode a canonical change, so only other changes need its slower parser.
+        if Encoded::read(bytes).is_some_and(|encoded| encoded.is_canonical()) {
+            chunk::header(bytes)
+        } else {
+            chunk::parse(bytes).map(|(_, header)| header)
         }
     }
 
@@ -132,28 +140,34 @@ impl Document for AutomergeDocument {
         changes: &mut dyn Iterator<Item = (&Bytes, Option<ChangeHash>)>,
     ) -> Option<Self> {
         let genesis = genesis(id);
-        let source = snapshot.map_or(Source::new(genesis), |(cut, kept)| Source::after(genesis, cut, kept));
+        let source = snapshot.map_or(Source::new(genesis), |(cut, kept)| Source::from_snapshot(genesis, cut, kept));
         Built::flat_of(source, image, changes).map(|built| Self { built, joined: None })
     }
 
     fn take_image(&mut self, values_min: usize) -> Option<Bytes> {
-        self.joined.is_none().then(|| self.built.take_image(values_min))?
+        if self.joined.is_some() {
+            return None;
+        }
+        self.built.take_image(values_min)
     }
 
     fn trial(mut self, candidates: &[Bytes]) -> Result<Trial<Self>, Quarantine> {
         let mut refused = Vec::new();
-        let mut hashes = BTreeSet::new();
+        let mut refused_hashes = BTreeSet::new();
         for candidate in candidates {
-            let verdict = self.try_out(candidate, &hashes)?;
+            let outcome = self.apply_untrusted(candidate, &refused_hashes)?;
             self.built.note_heads();
-            if let Some((hash, why)) = verdict {
-                // The failure may be due to the history that the snapshot replaces.
-                if self.built.source().has_snapshot() {
-                    return Err(Quarantine::Apply);
-                }
-                refused.extend(hashes.insert(hash).then_some((hash, why)));
+            let Outcome::Refused(hash, why) = outcome else { continue };
+
+            // The failure may be due to the history that the snapshot replaces.
+            if self.built.source().has_snapshot() {
+                return Err(Quarantine::Apply);
+            }
+            if refused_hashes.insert(hash) {
+                refused.push((hash, why));
             }
         }
+
         self.settle();
         Ok(Trial { document: self, refused })
     }
@@ -191,7 +205,10 @@ impl Document for AutomergeDocument {
 
     fn plan(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Plan> {
         self.built.flatten_if_calm();
-        (*edit != Edit::Delete).then(|| self.plan_for_any_author(by, edit, deleted))
+        if *edit == Edit::Delete {
+            return None;
+        }
+        Some(self.plan_for_any_author(by, edit, deleted))
     }
 
     fn is_slow(&mut self, edit: Option<(&Edit, bool)>) -> bool {
@@ -203,7 +220,8 @@ impl Document for AutomergeDocument {
     }
 
     fn editor(bytes: &Bytes) -> Option<Editor> {
-        Editor::of_message(lifetime::split(chunk::message(bytes)?).1)
+        let (_lifetime, rest) = lifetime::split(chunk::message(bytes)?);
+        Editor::from_message(rest)
     }
 
     fn lifetime(bytes: &Bytes) -> Option<Lifetime> {
@@ -216,24 +234,17 @@ impl Document for AutomergeDocument {
 
     fn correction(&mut self, may_correct: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
         // The indexes in the view are not those that the rules of an earlier release show.
-        let (source, state) = self.built.state().filter(|_| self.joined.is_none())?;
-        let delete = state.revivals.take_undone(&state.history);
-        if let Some(again) = delete.and_then(|delete| revivals::repetition(&delete, source.changes(), may_correct)) {
-            return Some(again);
+        if self.joined.is_some() {
+            return None;
         }
-        while let Some(repeat) = state.repeats.pop_unchecked() {
-            let is_attempt = |Applied { header, .. }: &&Applied| {
-                repeat.stamps().any(|stamp| header.seq == stamp.progress.seq && header.actor.0[..] == stamp.author)
-            };
-            let mut attempts = source.changes().iter().filter(is_attempt);
-            if let Some(attempt) = attempts.find(|change| may_correct(&change.header.actor))
-                && let Some((edit, key)) = repeat.removal(state)
-            {
-                let (editor, wall) = (Self::editor(&attempt.chunk), attempt.header.wall);
-                return Some(Correction { edit, key: Some(key), editor, wall });
-            }
+        let (source, state) = self.built.state()?;
+
+        if let Some(delete) = state.revivals.take_undone(&state.history)
+            && let Some(repeated_delete) = revivals::repetition(&delete, source.changes(), may_correct)
+        {
+            return Some(repeated_delete);
         }
-        None
+        next_surplus_removal(source, state, may_correct)
     }
 
     fn value(&mut self) -> Value {
@@ -259,7 +270,8 @@ impl Document for AutomergeDocument {
     }
 
     fn first_value(chunk: &[u8]) -> Option<Vec<u8>> {
-        Self::first_value_of_intact(chunk).filter(|_| chunk::has_checksum(chunk, chunk::hash(chunk)))
+        let json = Self::first_value_of_intact(chunk)?;
+        chunk::has_checksum(chunk, chunk::hash(chunk)).then_some(json)
     }
 
     fn first_value_of_intact(chunk: &[u8]) -> Option<Vec<u8>> {
@@ -283,7 +295,8 @@ impl Document for AutomergeDocument {
     }
 
     fn lineage(&mut self) -> Lineage {
-        provenance::lineage(self.built.full().1)
+        let (_, state) = self.built.full();
+        provenance::lineage(state)
     }
 
     fn replayed(&self) -> Vec<(Actor, u64)> {
@@ -292,7 +305,8 @@ impl Document for AutomergeDocument {
     }
 
     fn watch_increments(&mut self) {
-        self.built.full().1.unkeyed = Some(Vec::new());
+        let (_, state) = self.built.full();
+        state.unkeyed = Some(Vec::new());
     }
 
     fn forbid_flat_form(&mut self) {
@@ -304,7 +318,8 @@ impl Document for AutomergeDocument {
     }
 
     fn weight(&self) -> usize {
-        self.built.weight() + self.joined.as_ref().map_or(0, |_| self.built.source().weight())
+        let joined_weight = if self.joined.is_some() { self.built.source().weight() } else { 0 };
+        self.built.weight() + joined_weight
     }
 
     fn compact(&mut self, cut: &Cut) -> Option<Bytes> {
@@ -314,7 +329,7 @@ impl Document for AutomergeDocument {
     }
 
     fn resume(id: &DocumentId, cut: &Cut, kept: &Bytes) -> Option<Self> {
-        Self::after(genesis(id), cut, kept)
+        Self::from_snapshot(genesis(id), cut, kept)
     }
 
     fn is_complete_snapshot(kept: &Bytes) -> bool {
@@ -323,8 +338,8 @@ impl Document for AutomergeDocument {
 }
 
 impl AutomergeDocument {
-    fn after(genesis: ChangeHash, cut: &Cut, kept: &Bytes) -> Option<Self> {
-        let source = Source::after(genesis, cut, kept);
+    fn from_snapshot(genesis: ChangeHash, cut: &Cut, kept: &Bytes) -> Option<Self> {
+        let source = Source::from_snapshot(genesis, cut, kept);
         let state = catch_unwind(AssertUnwindSafe(|| source.replay(|_| true))).ok()?.ok()?;
         Some(Self { built: Built::with_state(source, state), joined: None })
     }
@@ -333,17 +348,18 @@ impl AutomergeDocument {
         self.built.source().changes().is_empty() && !self.built.source().has_snapshot()
     }
 
-    /// Such an edit is [encoded](encode) without any form.
+    /// Whether the edit is a first change that can be [encoded](encode) straight from its JSON, without any form.
     fn is_plain_creation(&self, by: Signature<'_>, edit: &Edit) -> bool {
         let has_note = by.key.is_some() || by.replays.is_some();
         self.is_unwritten() && !has_note && matches!(edit, Edit::Put(_) | Edit::MergePatch(_))
     }
 
     fn view(&mut self) -> Object {
-        read::document(self.built.full().1)
+        let (_, state) = self.built.full();
+        read::document(state)
     }
 
-    /// Call after applying the changes of others.
+    /// Decides which rules and which form serve reads. Call it after applying the changes of others.
     fn settle(&mut self) {
         let Self { built, joined } = self;
         let join = || built.state().and_then(|(source, state)| legacy::joined(source, state)).map(Box::new);
@@ -356,11 +372,13 @@ impl AutomergeDocument {
             if self.built.apply_flat(chunk, None) {
                 continue;
             }
+
             let (source, state) = self.built.full();
-            let change = Decoded::of(chunk).map_err(|_| Quarantine::Apply)?;
+            let change = Decoded::from_chunk(chunk).map_err(|_| Quarantine::Apply)?;
             if state.history.contains(&change.header.hash) {
                 continue;
             }
+
             match source.apply(state, change) {
                 Ok(()) => {}
                 // An earlier release accepted some useless operations. After a snapshot, the cause may be the snapshot.
@@ -372,61 +390,55 @@ impl AutomergeDocument {
         Ok(())
     }
 
-    /// Applies an untrusted change, or returns why not.
-    fn try_out(
-        &mut self,
-        chunk: &Bytes,
-        refused: &BTreeSet<ChangeHash>,
-    ) -> Result<Option<(ChangeHash, Quarantine)>, Quarantine> {
+    /// Applies a change, or refuses it and leaves the value as it was. After an error, the document is unusable.
+    fn apply_untrusted(&mut self, chunk: &Bytes, refused: &BTreeSet<ChangeHash>) -> Result<Outcome, Quarantine> {
         if refused.is_empty() && self.built.apply_flat(chunk, None) {
-            return Ok(None);
+            return Ok(Outcome::Accepted);
         }
-        let change = match Decoded::of(chunk) {
+
+        let change = match Decoded::from_chunk(chunk) {
             Ok(change) => change,
-            Err(hash) => return Ok(Some((hash.unwrap_or(ChangeHash([0; 32])), Quarantine::Apply))),
+            Err(hash) => return Ok(Outcome::Refused(hash.unwrap_or(ChangeHash([0; 32])), Quarantine::Apply)),
         };
-        let (hash, (source, state)) = (change.header.hash, self.built.full());
+        let hash = change.header.hash;
+        let (source, state) = self.built.full();
         if state.history.contains(&hash) {
-            return Ok(None);
+            return Ok(Outcome::Accepted);
         }
         if change.header.deps.iter().any(|dep| refused.contains(dep)) {
-            return Ok(Some((hash, Quarantine::Ancestor)));
+            return Ok(Outcome::Refused(hash, Quarantine::Ancestor));
         }
+
         let why = match catch_unwind(AssertUnwindSafe(|| source.apply(state, change))) {
-            Ok(Ok(())) => return Ok(None),
-            Ok(Err(Invalid::Header)) => return Ok(Some((hash, Quarantine::Apply))),
+            Ok(Ok(())) => return Ok(Outcome::Accepted),
+            Ok(Err(Invalid::Header)) => return Ok(Outcome::Refused(hash, Quarantine::Apply)),
             Ok(Err(Invalid::Operations(_))) => {
                 source.pop();
                 Quarantine::Apply
             }
             Err(_panic) => Quarantine::Panic,
         };
+
+        // The state holds a part of the change, so rebuild it from the accepted ones.
         *state = catch_unwind(AssertUnwindSafe(|| source.replay(|_| true))).map_err(|_panic| Quarantine::Panic)??;
-        Ok(Some((hash, why)))
+        Ok(Outcome::Refused(hash, why))
     }
 
     /// Returns the compacted document and its snapshot, unless compaction would alter reads.
     fn compacted(&mut self, cut: &Cut) -> Option<(Self, Bytes)> {
-        let mut sequences: BTreeMap<&[u8], u64> = BTreeMap::new();
-        for kept in cut.kept() {
-            sequences.entry(&kept.actor).and_modify(|seq| *seq = kept.seq.max(*seq)).or_insert(kept.seq);
-        }
-        let is_before =
-            |header: &ChangeHeader| sequences.get(&header.actor.0[..]).is_some_and(|seq| header.seq <= *seq);
-        let whole = self.built.source();
-        let later: Vec<&Applied> = whole.changes().iter().filter(|change| !is_before(&change.header)).collect();
-        (!legacy::forbids_cut(cut, &later)).then_some(())?;
-        let (source, state) = whole.rebuilt(is_before).ok()?;
-        let is_at_cut = state.history.heads().iter().collect::<BTreeSet<_>>() == cut.heads().collect();
-        (is_at_cut && legacy::joined(&source, &state).is_none()).then_some(())?;
-        let kept = snapshot::encode(&state, &later)?;
-        let mut document = Self::after(whole.genesis(), cut, &kept)?;
+        let source = self.built.source();
+        let (kept, later) = snapshot_at(source, cut)?;
+
+        let mut document = Self::from_snapshot(source.genesis(), cut, &kept)?;
         if !self.built.may_flatten() {
             document.built.forbid_flat();
         }
         document.built.flatten_if_calm();
-        document.apply(&later.iter().map(|change| change.chunk.clone()).collect::<Vec<_>>()).ok()?;
-        (document.value() == self.value() && document.conflicts() == self.conflicts()).then_some((document, kept))
+        document.apply(&later).ok()?;
+
+        // The old changes may go only because the document has just been loaded without them, and reads the same.
+        let reads_the_same = document.value() == self.value() && document.conflicts() == self.conflicts();
+        reads_the_same.then_some((document, kept))
     }
 
     fn create(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
@@ -434,9 +446,11 @@ impl AutomergeDocument {
         if creation.is_empty() && !deleted {
             return Ok(None);
         }
+
         let message = by.message().unwrap_or_default();
-        let (deps, actor) = (vec![self.built.source().genesis()], by.actor);
-        let envelope = Envelope { deps, actor, seq: SEQ, start_op: START_OP, wall: by.wall, message: &message };
+        let deps = vec![self.built.source().genesis()];
+        let envelope =
+            Envelope { deps, actor: by.actor, seq: SEQ, start_op: START_OP, wall: by.wall, message: &message };
         let authored = envelope.seal(&creation)?;
         self.built.push_unbuilt(authored.clone());
         Ok(Some(authored))
@@ -444,45 +458,54 @@ impl AutomergeDocument {
 
     /// A delete cannot name its editor, or say that it is an expiry, so an empty change precedes it.
     fn delete(&mut self, by: Signature<'_>) -> Result<Vec<Authored>, EditRefused> {
-        let signature = by.editor.and_then(|editor| {
-            lifetime::message(editor.is_expiry().then_some(Lifetime::ENDED), by.keeps_deadline, Some(editor))
-        });
-        let messages = signature.into_iter().chain([DELETE_MESSAGE.to_owned()]);
         let mut authored = Vec::new();
-        for message in messages {
-            // A work queue deletes documents that it has only created, and never reads them.
-            let own = self
-                .built
-                .source()
-                .changes()
-                .last()
-                .filter(|last| self.built.is_unbuilt() && last.header.actor == *by.actor);
-            authored.push(match own {
-                Some(Applied { header: last, .. }) => {
-                    let (deps, seq, start_op) = (vec![last.hash], last.seq + 1, last.start_op + last.ops);
-                    let envelope = Envelope { deps, actor: by.actor, seq, start_op, wall: by.wall, message: &message };
-                    let empty = envelope.seal(&Operations::default())?;
-                    self.built.push_unbuilt(empty.clone());
-                    empty
-                }
-                None => self.commit(by, &message, Vec::new())?,
-            });
+        if let Some(editor) = by.editor {
+            let ended = editor.is_expiry().then_some(Lifetime::ENDED);
+            if let Some(message) = lifetime::message(ended, by.keeps_deadline, Some(editor)) {
+                authored.push(self.commit_empty(by, &message)?);
+            }
         }
+
+        authored.push(self.commit_empty(by, DELETE_MESSAGE)?);
         Ok(authored)
     }
 
+    /// Commits a change without operations, if possible without building a form: a work queue deletes documents that it
+    /// has only created, and never reads them.
+    fn commit_empty(&mut self, by: Signature<'_>, message: &str) -> Result<Authored, EditRefused> {
+        let last = match self.built.source().changes().last() {
+            Some(last) if self.built.is_unbuilt() && last.header.actor == *by.actor => &last.header,
+            Some(_) | None => return self.commit(by, message, Vec::new()),
+        };
+
+        let envelope = Envelope {
+            deps: vec![last.hash],
+            actor: by.actor,
+            seq: last.seq + 1,
+            start_op: last.start_op + last.ops,
+            wall: by.wall,
+            message,
+        };
+        let authored = envelope.seal(&Operations::default())?;
+        self.built.push_unbuilt(authored.clone());
+        Ok(authored)
+    }
+
+    /// Writes and commits an edit, in the first [`Style`] that fits into a change.
     fn change(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
         let author = op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?;
         let request = self.request(by, edit, receipt.as_ref(), deleted, author);
+
         let mut style = self.planned(by).map_or(Style::Exact, |(style, _)| style);
         let authored = loop {
-            let written = self.write(by, &request, style);
-            match (written.and_then(|written| self.sign(by, written, receipt, deleted)), style.next()) {
+            let result = self.write(by, &request, style).and_then(|written| self.sign(by, written, receipt, deleted));
+            match (result, style.next()) {
                 (Err(EditRefused::TooLarge), Some(next)) => style = next,
                 (authored, _) => break authored?,
             }
         };
+
         // With a plan, this runs on the engine's task. The job of the next plan flattens instead.
         if by.plan.is_none() {
             self.built.flatten_if_calm();
@@ -501,9 +524,11 @@ impl AutomergeDocument {
         if !written.has_effect && !by.renews {
             return Ok(None);
         }
+
         // Repeating a mere renewal is harmless, and its key would stay in every snapshot.
-        let receipt = receipt.filter(|_| written.has_effect);
-        self.commit(by, &by.message().unwrap_or_default(), written.with_note(recreates, receipt, by.replays)).map(Some)
+        let receipt = if written.has_effect { receipt } else { None };
+        let ops = written.with_note(recreates, receipt, by.replays);
+        self.commit(by, &by.message().unwrap_or_default(), ops).map(Some)
     }
 
     /// Encodes the next local change, without applying it.
@@ -516,8 +541,9 @@ impl AutomergeDocument {
 
     /// Encodes a local change and applies it. On error, the document is unchanged.
     fn commit(&mut self, by: Signature<'_>, message: &str, ops: Vec<Op>) -> Result<Authored, EditRefused> {
-        let operations = Operations::of(ops.iter(), op::author(&by.actor.0).as_slice());
+        let operations = Operations::from_ops(ops.iter(), op::author(&by.actor.0).as_slice());
         let Authored { chunk, header } = self.seal(by, message, &operations)?;
+
         if !self.built.apply_flat(&chunk, Some(&header)) {
             let (source, state) = self.built.full();
             let applied = source.apply(state, Decoded { chunk: chunk.clone(), header: header.clone(), ops });
@@ -528,6 +554,49 @@ impl AutomergeDocument {
     }
 }
 
+/// Encodes the state at `cut`, and returns it with the changes after the cut.
+fn snapshot_at(whole: &Source, cut: &Cut) -> Option<(Bytes, Vec<Bytes>)> {
+    let mut last_seqs: BTreeMap<&[u8], u64> = BTreeMap::new();
+    for kept in cut.kept() {
+        let last_seq = last_seqs.entry(&kept.actor).or_default();
+        *last_seq = kept.seq.max(*last_seq);
+    }
+    let is_before = |header: &ChangeHeader| last_seqs.get(&header.actor.0[..]).is_some_and(|seq| header.seq <= *seq);
+
+    let later: Vec<&Applied> = whole.changes().iter().filter(|change| !is_before(&change.header)).collect();
+    if legacy::forbids_cut(cut, &later) {
+        return None;
+    }
+
+    let (source, state) = whole.rebuilt(is_before).ok()?;
+    let is_at_cut = state.history.heads().iter().collect::<BTreeSet<_>>() == cut.heads().collect();
+    // A snapshot does not hold the guesses of an earlier release.
+    if !is_at_cut || legacy::joined(&source, &state).is_some() {
+        return None;
+    }
+
+    let kept = snapshot::encode(&state, &later)?;
+    Some((kept, later.iter().map(|change| change.chunk.clone()).collect()))
+}
+
+/// Checks pairs of attempts until one has left surplus elements that this server may remove; see [`repeats`].
+fn next_surplus_removal(
+    source: &Source,
+    state: &mut State,
+    may_correct: &dyn Fn(&Actor) -> bool,
+) -> Option<Correction> {
+    while let Some(repeat) = state.repeats.pop_unchecked() {
+        let mut attempts = source.changes().iter().filter(|change| repeat.has_attempt(&change.header));
+        if let Some(attempt) = attempts.find(|change| may_correct(&change.header.actor))
+            && let Some((edit, key)) = repeat.removal(state)
+        {
+            let editor = AutomergeDocument::editor(&attempt.chunk);
+            return Some(Correction { edit, key: Some(key), editor, wall: attempt.header.wall });
+        }
+    }
+    None
+}
+
 /// The hash of the empty first change. Its actor is a hash of the document id.
 fn genesis(id: &DocumentId) -> ChangeHash {
     /// What BLAKE3 derives from the context "knot 2026 automerge genesis, layout 1".
@@ -536,9 +605,12 @@ fn genesis(id: &DocumentId) -> ChangeHash {
         0xeb, 0xed, 0x09, 0xe5, 0xa3, 0xdf, 0x26, 0xe0, 0x57, 0x19, 0x92, 0xd0, 0x1a, 0x8c,
     ];
     const ACTOR_LEN: u8 = 16;
+    /// The number of dependencies, and the actor's length.
+    const BEFORE_ACTOR: [u8; 2] = [0, ACTOR_LEN];
+    /// Sequence number 1, first operation 1, time 0, and no message, other actors or columns.
+    const AFTER_ACTOR: [u8; 6] = [1, 1, 0, 0, 0, 0];
+
     let mut hasher = blake3::Hasher::new_from_context_key(&LAYOUT);
     id.hash_into(&mut hasher);
-    let (deps, seq, start_op, time, message, other_actors, columns) = (0, 1, 1, 0, 0, 0, 0);
-    let (before, after) = ([deps, ACTOR_LEN], [seq, start_op, time, message, other_actors, columns]);
-    encode::short_hash([&before, &hasher.finalize().as_bytes()[..ACTOR_LEN.into()], &after])
+    encode::short_hash([&BEFORE_ACTOR, &hasher.finalize().as_bytes()[..ACTOR_LEN.into()], &AFTER_ACTOR])
 }

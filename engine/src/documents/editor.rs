@@ -34,11 +34,12 @@ impl Editor {
         Self::names_expiry(&self.0)
     }
 
+    /// The part of a change's message that names this editor.
     pub(super) fn message(&self) -> String {
         format!("{MESSAGE_PREFIX}{self}")
     }
 
-    pub(super) fn of_message(message: &[u8]) -> Option<Self> {
+    pub(super) fn from_message(message: &[u8]) -> Option<Self> {
         Self::new(std::str::from_utf8(message).ok()?.strip_prefix(MESSAGE_PREFIX)?)
     }
 }

@@ -14,7 +14,7 @@ pub(crate) fn object(json: &str) -> Option<Map<String, Value>> {
     if let Value::Object(fields) = value(json)? { Some(fields) } else { None }
 }
 
-/// For `deserialize_with`.
+/// Reads a map of arrays, for serde's `deserialize_with`.
 pub(crate) fn arrays<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, Vec<Value>>, D::Error> {
     let arrays = BTreeMap::<String, Vec<Exact>>::deserialize(from)?;
     Ok(arrays.into_iter().map(|(name, array)| (name, array.into_iter().map(|Exact(value)| value).collect())).collect())

@@ -13,11 +13,15 @@
 //! rules above, the lowest hash wins, regardless of arrival order or trial results. The losers and their descendants
 //! are quarantined, even if already applied. Honest nodes never equivocate. Trial results are ignored because a replica
 //! may not have run the trial.
+//!
+//! Callers name a change by its *index*, which counts from the start of the full log. Inside a [`Log`], a change has a
+//! *position*: 0 is the genesis, and `i + 1` is the `i`th entry in memory. A change is *live* unless it is quarantined.
 
 mod cut;
 mod deadlines;
 mod dots;
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 pub use self::cut::Cut;
@@ -52,9 +56,10 @@ pub struct Log {
     entries: Vec<Entry>,
     /// Concatenated dependency positions. Position 0 is the genesis; `i + 1` is entry `i`.
     deps: Vec<u32>,
-    /// Hash prefix and position.
+    /// The first bytes of each entry's hash, with its position.
     by_hash: BTreeSet<([u8; 4], u32)>,
     authors: Vec<Author>,
+    /// The indexes of `authors`, sorted by actor.
     by_actor: Vec<u32>,
     heads: Vec<u32>,
     live_heads: Vec<u32>,
@@ -72,13 +77,16 @@ struct Entry {
     hash: ChangeHash,
     seq: u64,
     last_op: u64,
+    /// Its range in [`Log::deps`].
     deps_start: u32,
     deps_len: u32,
+    /// An index into [`Log::authors`].
     author: u32,
     kind: ChangeKind,
     effect: DeadlineEffect,
     /// The last position among it and its ancestors that has set or removed the deadline. Zero if none is known.
     decision: u32,
+    /// It has passed all rules but equivocation, so it competes with other changes for its actor and `seq`.
     contends: bool,
     quarantined: Option<Quarantine>,
 }
@@ -93,9 +101,18 @@ struct Author {
     has_seen: Option<BTreeSet<u32>>,
 }
 
-enum Ancestors {
+/// A set of positions, such as the ancestors of a change.
+enum PositionSet {
     All,
+    /// One flag for each position.
     Marked(Vec<bool>),
+}
+
+/// The ancestors of a new change. Most changes pass the rules without them, so they are computed on demand.
+struct Ancestry<'a> {
+    log: &'a Log,
+    deps: &'a [u32],
+    positions: OnceCell<PositionSet>,
 }
 
 impl Log {
@@ -127,42 +144,64 @@ impl Log {
         assert!(!self.contains(&header.hash), "change {} is in the log already", header.hash);
         let deps = self.positions(&header.deps);
         assert!(deps.len() == header.deps.len(), "change {} is pushed before its dependencies", header.hash);
+
         let contends = self.check_rules(header, &deps).is_none();
         let rivals = if contends { self.rivals(header) } else { Vec::new() };
-        let lost = rivals.iter().any(|rival| self.hash_at(*rival) < &header.hash);
-        let ancestor = deps.iter().any(|dep| self.is_quarantined_at(*dep));
-        let quarantined =
-            quarantined.or(ancestor.then_some(Quarantine::Ancestor)).or(lost.then_some(Quarantine::SequenceGap));
+        let has_lost = self.loses_to_any(header, &rivals);
+        let quarantined = match quarantined {
+            None if self.is_any_quarantined(&deps) => Some(Quarantine::Ancestor),
+            None if has_lost => Some(Quarantine::SequenceGap),
+            given => given,
+        };
 
-        let position = position_of(self.entries.len());
-        let author = self.author_index(&header.actor);
-        let seen: Vec<u32> = header.refers_to.iter().filter_map(|actor| self.author_position(actor)).collect();
-        if let Some(author) = self.authors.get_mut(author as usize) {
-            author.has_seen.take_if(|_| !contends || header.seq != author.greatest_seq.saturating_add(1));
-            author.has_seen.iter_mut().for_each(|authors| authors.extend(&seen));
-            author.greatest_seq = author.greatest_seq.max(header.seq);
-        }
-        self.entries.push(Entry {
+        let entry = Entry {
             hash: header.hash,
             seq: header.seq,
             last_op: last_op(header),
-            deps_start: position_of(self.deps.len()) - 1,
-            deps_len: position_of(deps.len()) - 1,
-            author,
+            deps_start: 0,
+            deps_len: 0,
+            author: self.intern_author(&header.actor),
             kind: header.kind,
             effect: DeadlineEffect::default(),
             decision: 0,
             contends,
             quarantined,
-        });
-        advance(&mut self.heads, &deps, position);
-        if quarantined.is_none() {
-            advance(&mut self.live_heads, &deps, position);
+        };
+        self.note_seen_authors(&entry, &header.refers_to);
+        self.append(entry, deps);
+
+        if has_lost { Vec::new() } else { self.demote(&rivals, Quarantine::SequenceGap) }
+    }
+
+    /// Updates [`Author::has_seen`] for an entry that is about to be appended.
+    fn note_seen_authors(&mut self, entry: &Entry, refers_to: &[Actor]) {
+        let seen: Vec<u32> = refers_to.iter().filter_map(|actor| self.author_index(actor)).collect();
+        let Some(author) = self.authors.get_mut(entry.author as usize) else { return };
+
+        let extends_chain = entry.contends && author.is_next(entry.seq);
+        if !extends_chain {
+            author.has_seen = None;
+        } else if let Some(has_seen) = &mut author.has_seen {
+            has_seen.extend(seen);
         }
+    }
+
+    /// Links a new entry into the graph, and sets its `deps_start` and `deps_len`.
+    fn append(&mut self, entry: Entry, deps: Vec<u32>) {
+        let position = position_of(self.entries.len());
+        self.by_hash.insert((prefix_of(&entry.hash), position));
+        if let Some(author) = self.authors.get_mut(entry.author as usize) {
+            author.greatest_seq = author.greatest_seq.max(entry.seq);
+        }
+
+        advance_heads(&mut self.heads, &deps, position);
+        if entry.quarantined.is_none() {
+            advance_heads(&mut self.live_heads, &deps, position);
+        }
+
+        self.entries.push(Entry { deps_start: to_u32(self.deps.len()), deps_len: to_u32(deps.len()), ..entry });
         self.track_concurrent(position, &deps);
-        self.by_hash.insert((prefix_of(&header.hash), position));
         self.deps.extend(deps);
-        if lost { Vec::new() } else { self.demote(&rivals, Quarantine::SequenceGap) }
     }
 
     /// Whether pushing this admitted change quarantines earlier ones. If so, rebuild the document without them before
@@ -174,10 +213,11 @@ impl Log {
 
     /// Quarantines a change and its descendants. Returns the newly affected indexes.
     pub fn quarantine(&mut self, index: usize, why: Quarantine) -> Vec<usize> {
-        index.checked_sub(self.dropped).map_or_else(Vec::new, |index| self.demote(&[position_of(index)], why))
+        let Some(in_memory) = index.checked_sub(self.dropped) else { return Vec::new() };
+        self.demote(&[position_of(in_memory)], why)
     }
 
-    /// Counts changes before a cut, but not the genesis.
+    /// The number of changes, including those before a cut but not the genesis.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len() + self.dropped
@@ -213,13 +253,13 @@ impl Log {
         self.live_kinds().any(|kind| kind == ChangeKind::Delete) && !self.is_deleted()
     }
 
-    /// Includes quarantined changes and the genesis.
+    /// Whether the log holds the change, even in quarantine. It always holds the genesis.
     #[must_use]
     pub fn contains(&self, hash: &ChangeHash) -> bool {
         self.position(hash).is_some()
     }
 
-    /// `None` for the genesis or an unknown change.
+    /// The index of a change. Returns `None` for the genesis or an unknown change.
     #[must_use]
     pub fn index_of(&self, hash: &ChangeHash) -> Option<usize> {
         self.position(hash)?.checked_sub(1).map(|index| index as usize + self.dropped)
@@ -237,7 +277,7 @@ impl Log {
         self.entries.get(index.checked_sub(self.dropped)?)?.quarantined
     }
 
-    /// Includes quarantined changes; 0 for an unknown actor.
+    /// The actor's highest sequence number, including quarantined changes; 0 for an unknown actor.
     #[must_use]
     pub fn greatest_seq(&self, actor: &Actor) -> u64 {
         self.author(actor).map_or(0, |author| author.greatest_seq)
@@ -247,8 +287,8 @@ impl Log {
     #[must_use]
     pub fn missing_from(&self, their_heads: &[ChangeHash]) -> Vec<usize> {
         match self.ancestors(&self.positions(their_heads)) {
-            Ancestors::All => Vec::new(),
-            Ancestors::Marked(marked) => {
+            PositionSet::All => Vec::new(),
+            PositionSet::Marked(marked) => {
                 marked.iter().skip(1).enumerate().filter_map(|(index, held)| (!held).then_some(index)).collect()
             }
         }
@@ -283,14 +323,12 @@ impl Log {
     }
 
     pub(crate) fn is_delete(&self, hash: &ChangeHash) -> bool {
-        self.position(hash)
-            .and_then(|position| self.entry(position))
-            .is_some_and(|entry| entry.kind == ChangeKind::Delete)
+        self.entry_of(hash).is_some_and(|entry| entry.kind == ChangeKind::Delete)
     }
 
     /// Whether this log has a change of `other`, even before its cut.
     pub(crate) fn includes(&self, other: &Self, hash: &ChangeHash) -> bool {
-        let Some(entry) = other.position(hash).and_then(|position| other.entry(position)) else { return true };
+        let Some(entry) = other.entry_of(hash) else { return true };
         other.authors.get(entry.author as usize).is_some_and(|author| self.greatest_seq(&author.actor) >= entry.seq)
     }
 
@@ -302,70 +340,80 @@ impl Log {
         if header.actor.node().is_none() {
             return Some(Quarantine::UnboundActor);
         }
+
         let greatest = deps.iter().map(|dep| self.last_op_at(*dep)).max();
         let follows = greatest.and_then(|greatest| greatest.checked_add(1)) == Some(header.start_op);
         if !follows || last_op(header) > OPERATION_COUNTER_MAX {
             return Some(Quarantine::OperationCounter);
         }
-        let ancestors = std::cell::OnceCell::new();
-        let ancestors = || ancestors.get_or_init(|| self.ancestors(deps));
-        let clashes = self.same_author_and_seq(header).any(|position| ancestors().has(position));
-        if !self.follows_its_author(header, deps) || clashes {
+
+        let ancestry = Ancestry { log: self, deps, positions: OnceCell::new() };
+        let repeats_ancestor = self.same_author_and_seq(header).any(|position| ancestry.positions().has(position));
+        if !self.follows_its_author(header, deps) || repeats_ancestor {
             return Some(Quarantine::SequenceGap);
         }
-        let own = self.author(&header.actor).filter(|own| header.seq == own.greatest_seq.saturating_add(1));
-        let has_seen =
-            |author: &u32| own.and_then(|own| own.has_seen.as_ref()).is_some_and(|seen| seen.contains(author));
-        let knows = |actor: &Actor| match self.author_position(actor) {
-            None => false,
-            Some(author) if has_seen(&author) || matches!(ancestors(), Ancestors::All) => true,
-            Some(author) => {
-                // A cut omits the edges between its changes. A change that is concurrent with the cut has passed this
-                // rule on the full log.
-                let is_ancestor = |position: u32| position as usize <= self.kept || ancestors().has(position);
-                (1..).zip(&self.entries).any(|(position, entry)| entry.author == author && is_ancestor(position))
-            }
-        };
-        if header.refers_to.iter().all(knows) { None } else { Some(Quarantine::UnknownActor) }
-    }
-
-    fn follows_its_author(&self, header: &ChangeHeader, deps: &[u32]) -> bool {
-        match header.seq {
-            0 => false,
-            1 => true,
-            seq => self.author_position(&header.actor).is_some_and(|author| {
-                deps.iter()
-                    .filter_map(|dep| self.entry(*dep))
-                    .any(|entry| entry.author == author && entry.seq == seq - 1)
-            }),
+        if !self.refers_only_to_ancestors(header, &ancestry) {
+            return Some(Quarantine::UnknownActor);
         }
+        None
     }
 
+    /// Whether the change is its author's first, or depends directly on its author's previous one.
+    fn follows_its_author(&self, header: &ChangeHeader, deps: &[u32]) -> bool {
+        if header.seq <= 1 {
+            return header.seq == 1;
+        }
+
+        let Some(author) = self.author_index(&header.actor) else { return false };
+        let mut parents = deps.iter().filter_map(|dep| self.entry(*dep));
+        parents.any(|parent| parent.author == author && parent.seq == header.seq - 1)
+    }
+
+    /// Whether each actor that the operations name has written an ancestor of the change.
+    fn refers_only_to_ancestors(&self, header: &ChangeHeader, ancestry: &Ancestry<'_>) -> bool {
+        // A change that extends its author's chain has seen all that the chain has.
+        let chain = self.author(&header.actor).filter(|author| author.is_next(header.seq));
+        let already_seen = chain.and_then(|author| author.has_seen.as_ref());
+
+        header.refers_to.iter().all(|actor| {
+            let Some(author) = self.author_index(actor) else { return false };
+            already_seen.is_some_and(|seen| seen.contains(&author)) || ancestry.has_change_by(author)
+        })
+    }
+
+    /// The positions of the changes that compete with this one for its actor and `seq`.
     fn rivals(&self, header: &ChangeHeader) -> Vec<u32> {
         self.same_author_and_seq(header)
             .filter(|position| self.entry(*position).is_some_and(|entry| entry.contends))
             .collect()
     }
 
-    fn same_author_and_seq(&self, header: &ChangeHeader) -> impl Iterator<Item = u32> {
-        let author = self.author_position(&header.actor).filter(|_| header.seq <= self.greatest_seq(&header.actor));
-        let seq = header.seq;
-        let entries: &[Entry] = if author.is_some() { &self.entries } else { &[] };
-        (1..)
-            .zip(entries)
-            .filter_map(move |(position, entry)| (Some(entry.author) == author && entry.seq == seq).then_some(position))
+    fn loses_to_any(&self, header: &ChangeHeader, rivals: &[u32]) -> bool {
+        rivals.iter().any(|rival| self.hash_at(*rival) < &header.hash)
     }
 
-    /// Quarantines `losers` and their descendants.
+    fn same_author_and_seq(&self, header: &ChangeHeader) -> impl Iterator<Item = u32> {
+        let author = self.author_index(&header.actor);
+        let seq = header.seq;
+
+        // An honest change has a new sequence number, and needs no scan.
+        let may_be_taken = author.is_some() && seq <= self.greatest_seq(&header.actor);
+        let entries: &[Entry] = if may_be_taken { &self.entries } else { &[] };
+        let same = (1..).zip(entries).filter(move |(_, entry)| Some(entry.author) == author && entry.seq == seq);
+        same.map(|(position, _)| position)
+    }
+
+    /// Quarantines `losers` and their descendants. Returns the indexes of those that were live.
     fn demote(&mut self, losers: &[u32], why: Quarantine) -> Vec<usize> {
         let mut demoted = Vec::new();
         if losers.is_empty() {
             return demoted;
         }
+
         for position in 1..position_of(self.entries.len()) {
             let reason = if losers.contains(&position) {
                 why
-            } else if self.deps_at(position).iter().any(|dep| self.is_quarantined_at(*dep)) {
+            } else if self.is_any_quarantined(self.deps_at(position)) {
                 Quarantine::Ancestor
             } else {
                 continue;
@@ -378,24 +426,32 @@ impl Log {
                 demoted.push(index + self.dropped);
             }
         }
+
+        self.recompute_live_heads();
+        demoted
+    }
+
+    fn recompute_live_heads(&mut self) {
         self.live_heads = vec![0];
         for position in 1..position_of(self.entries.len()) {
             if !self.is_quarantined_at(position) {
                 let deps = self.deps_at(position).to_vec();
-                advance(&mut self.live_heads, &deps, position);
+                advance_heads(&mut self.live_heads, &deps, position);
             }
         }
-        demoted
     }
 
-    fn ancestors(&self, of: &[u32]) -> Ancestors {
+    /// The positions `of`, and all that they descend from.
+    fn ancestors(&self, of: &[u32]) -> PositionSet {
         if self.heads.iter().all(|head| of.contains(head)) {
-            return Ancestors::All;
+            return PositionSet::All;
         }
+
         let mut marked = vec![false; self.entries.len() + 1];
         for position in of {
             mark(&mut marked, *position);
         }
+        // Dependencies have lower positions, so one pass backwards reaches them all.
         for position in (1..position_of(self.entries.len())).rev() {
             if marked.get(position as usize) == Some(&true) {
                 for dep in self.deps_at(position) {
@@ -403,7 +459,7 @@ impl Log {
                 }
             }
         }
-        Ancestors::Marked(marked)
+        PositionSet::Marked(marked)
     }
 
     fn live_kinds(&self) -> impl Iterator<Item = ChangeKind> {
@@ -420,6 +476,10 @@ impl Log {
         self.entries.get((position as usize).checked_sub(1)?)
     }
 
+    fn entry_of(&self, hash: &ChangeHash) -> Option<&Entry> {
+        self.entry(self.position(hash)?)
+    }
+
     fn hash_at(&self, position: u32) -> &ChangeHash {
         self.entry(position).map_or(&self.genesis, |entry| &entry.hash)
     }
@@ -432,13 +492,14 @@ impl Log {
         self.entry(position).is_some_and(|entry| entry.quarantined.is_some())
     }
 
+    fn is_any_quarantined(&self, positions: &[u32]) -> bool {
+        positions.iter().any(|position| self.is_quarantined_at(*position))
+    }
+
     fn deps_at(&self, position: u32) -> &[u32] {
-        self.entry(position)
-            .and_then(|entry| {
-                let start = entry.deps_start as usize;
-                self.deps.get(start..start + entry.deps_len as usize)
-            })
-            .unwrap_or_default()
+        let Some(entry) = self.entry(position) else { return &[] };
+        let start = entry.deps_start as usize;
+        self.deps.get(start..start + entry.deps_len as usize).unwrap_or_default()
     }
 
     fn position(&self, hash: &ChangeHash) -> Option<u32> {
@@ -449,31 +510,33 @@ impl Log {
         alike.map(|(_, position)| *position).find(|position| self.hash_at(*position) == hash)
     }
 
-    /// Skips unknown hashes.
+    /// The positions of those `hashes` that the log holds.
     fn positions(&self, hashes: &[ChangeHash]) -> Vec<u32> {
         hashes.iter().filter_map(|hash| self.position(hash)).collect()
     }
 
+    /// Searches `by_actor`.
     fn find_author(&self, actor: &Actor) -> Result<usize, usize> {
         self.by_actor.binary_search_by(|author| {
             self.authors.get(*author as usize).map_or(std::cmp::Ordering::Less, |author| author.actor.cmp(actor))
         })
     }
 
-    fn author_position(&self, actor: &Actor) -> Option<u32> {
+    fn author_index(&self, actor: &Actor) -> Option<u32> {
         let slot = self.find_author(actor).ok()?;
         self.by_actor.get(slot).copied()
     }
 
     fn author(&self, actor: &Actor) -> Option<&Author> {
-        self.authors.get(self.author_position(actor)? as usize)
+        self.authors.get(self.author_index(actor)? as usize)
     }
 
-    fn author_index(&mut self, actor: &Actor) -> u32 {
+    /// The actor's index in `authors`. Adds an unknown actor.
+    fn intern_author(&mut self, actor: &Actor) -> u32 {
         match self.find_author(actor) {
             Ok(slot) => self.by_actor.get(slot).copied().unwrap_or_default(),
             Err(slot) => {
-                let author = position_of(self.authors.len()) - 1;
+                let author = to_u32(self.authors.len());
                 let actor = Actor(bytes::Bytes::copy_from_slice(&actor.0));
                 self.authors.push(Author { actor, greatest_seq: 0, has_seen: Some(BTreeSet::new()) });
                 self.by_actor.insert(slot, author);
@@ -493,21 +556,45 @@ pub fn judge(log: &Log, header: &ChangeHeader) -> Judgement {
     if !missing.is_empty() {
         return Judgement::Orphan { missing };
     }
+
     let deps = log.positions(&header.deps);
     if let Some(reason) = log.check_rules(header, &deps) {
         return Judgement::Quarantine(reason);
     }
-    if deps.iter().any(|dep| log.is_quarantined_at(*dep)) {
+    if log.is_any_quarantined(&deps) {
         return Judgement::Quarantine(Quarantine::Ancestor);
     }
-    let loses = |rival: &u32| log.hash_at(*rival) < &header.hash;
-    if log.rivals(header).iter().any(loses) {
+    if log.loses_to_any(header, &log.rivals(header)) {
         return Judgement::Quarantine(Quarantine::SequenceGap);
     }
     Judgement::Admit
 }
 
-impl Ancestors {
+impl Author {
+    fn is_next(&self, seq: u64) -> bool {
+        seq == self.greatest_seq.saturating_add(1)
+    }
+}
+
+impl Ancestry<'_> {
+    fn positions(&self) -> &PositionSet {
+        self.positions.get_or_init(|| self.log.ancestors(self.deps))
+    }
+
+    fn has_change_by(&self, author: u32) -> bool {
+        let ancestors = self.positions();
+        if matches!(ancestors, PositionSet::All) {
+            return true;
+        }
+
+        // A cut omits the edges between its changes. A change that is concurrent with the cut has passed this rule on
+        // the full log.
+        let is_ancestor = |position: u32| position as usize <= self.log.kept || ancestors.has(position);
+        (1..).zip(&self.log.entries).any(|(position, entry)| entry.author == author && is_ancestor(position))
+    }
+}
+
+impl PositionSet {
     fn has(&self, position: u32) -> bool {
         match self {
             Self::All => true,
@@ -515,7 +602,7 @@ impl Ancestors {
         }
     }
 
-    fn and(self, other: Self) -> Self {
+    fn intersection(self, other: Self) -> Self {
         match (self, other) {
             (Self::All, other) => other,
             (this, Self::All) => this,
@@ -536,7 +623,8 @@ fn mark(marked: &mut [bool], position: u32) {
     }
 }
 
-fn advance(heads: &mut Vec<u32>, deps: &[u32], position: u32) {
+/// Makes the change at `position` a head, in place of its dependencies.
+fn advance_heads(heads: &mut Vec<u32>, deps: &[u32], position: u32) {
     heads.retain(|head| !deps.contains(head));
     heads.push(position);
 }
@@ -545,6 +633,11 @@ fn last_op(header: &ChangeHeader) -> u64 {
     header.start_op.saturating_sub(1).saturating_add(header.ops)
 }
 
+/// The position of the entry at this index of [`Log::entries`].
 fn position_of(index: usize) -> u32 {
-    u32::try_from(index + 1).expect("a log has fewer than 2^32 changes and dependencies")
+    to_u32(index + 1)
+}
+
+fn to_u32(count: usize) -> u32 {
+    u32::try_from(count).expect("a log has fewer than 2^32 changes and dependencies")
 }

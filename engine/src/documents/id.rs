@@ -91,7 +91,7 @@ impl DocumentId {
         Ok(())
     }
 
-    /// Skips validation.
+    /// Creates an id without validating it.
     pub(crate) fn from_parts(scope: Scope, collection: Arc<str>, key: Arc<str>) -> Self {
         Self { scope, collection, key }
     }

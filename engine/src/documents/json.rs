@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 
 use super::{CHANGE_BYTES_MAX, EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX};
 
-/// In order of priority.
+/// The fields that can identify an object in an array, in order of priority.
 pub(super) const IDENTIFYING_FIELDS: [&str; 5] = ["id", "_id", "key", "uuid", "name"];
 
 /// The field and value by which a PUT recognises an object in an array, if no other element has them.
@@ -15,6 +15,7 @@ pub fn element_identifier(element: &Value) -> Option<(&'static str, &Value)> {
     IDENTIFYING_FIELDS.into_iter().find_map(identifier)
 }
 
+/// Checks that the value is an object within the limits on depth and nodes.
 pub(super) fn check(value: &Value) -> Result<(), EditRefused> {
     fields(value, JSON_NODES_MAX).map(drop)
 }
@@ -31,17 +32,20 @@ pub(super) fn check_part(value: &Value, level: usize) -> Result<(), EditRefused>
     measure(value, level, &mut room)
 }
 
+/// Checks the depth of a value at nesting `level`, and subtracts its fields and elements from `room`.
 fn measure(value: &Value, level: usize, room: &mut usize) -> Result<(), EditRefused> {
     let is_container = value.is_object() || value.is_array();
     if is_container && level >= JSON_DEPTH_MAX {
         return Err(EditRefused::TooDeep);
     }
+
     let fields = match value {
         Value::Object(fields) => fields.len(),
         Value::Array(elements) => elements.len(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
     };
     *room = room.checked_sub(fields).ok_or(EditRefused::TooManyNodes)?;
+
     match value {
         Value::Object(fields) => fields.values().try_for_each(|value| measure(value, level + 1, room)),
         Value::Array(elements) => elements.iter().try_for_each(|value| measure(value, level + 1, room)),
@@ -60,22 +64,37 @@ pub(super) fn kind(value: &Value) -> &'static str {
     }
 }
 
-/// Bytes and nodes. The depth must already be checked.
-fn size(value: &Value) -> (usize, usize) {
-    match value {
-        Value::Null | Value::Bool(_) | Value::Number(_) => (8, 1),
-        Value::String(text) => (text.len(), 1),
-        Value::Array(elements) => elements.iter().fold((8, 1), |total, element| {
-            let (bytes, nodes) = size(element);
-            (total.0 + bytes, total.1 + nodes)
-        }),
-        Value::Object(fields) => fields.iter().fold((8, 1), |total, (key, field)| {
-            let (bytes, nodes) = size(field);
-            (total.0 + key.len() + bytes, total.1 + nodes)
-        }),
+/// The approximate size of JSON values.
+#[derive(Default)]
+struct Size {
+    bytes: usize,
+    nodes: usize,
+}
+
+impl Size {
+    /// Adds a value with all its contents. Its depth must already be checked.
+    fn count(&mut self, value: &Value) {
+        self.nodes += 1;
+        self.bytes += value.as_str().map_or(8, str::len);
+
+        match value {
+            Value::Array(elements) => {
+                for element in elements {
+                    self.count(element);
+                }
+            }
+            Value::Object(fields) => {
+                for (key, field) in fields {
+                    self.bytes += key.len();
+                    self.count(field);
+                }
+            }
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+        }
     }
 }
 
+/// Splits a JSON pointer into its unescaped tokens. Returns `None` if it is malformed.
 pub(crate) fn pointer_tokens(pointer: &str) -> Option<Vec<String>> {
     if pointer.is_empty() {
         return Some(Vec::new());
@@ -99,6 +118,7 @@ fn unescape(token: &str) -> Option<String> {
     Some(text)
 }
 
+/// Escapes a field name or index, and appends it to a JSON pointer.
 pub(crate) fn pointer_push(pointer: &mut String, token: &str) {
     pointer.push('/');
     for character in token.chars() {
@@ -110,7 +130,7 @@ pub(crate) fn pointer_push(pointer: &mut String, token: &str) {
     }
 }
 
-/// RFC 6901 forbids signs and leading zeros.
+/// Parses a pointer's token as an index. RFC 6901 forbids signs and leading zeros.
 pub(super) fn array_index(token: &str) -> Option<usize> {
     let well_formed = token.bytes().all(|byte| byte.is_ascii_digit()) && (token == "0" || !token.starts_with('0'));
     if well_formed { token.parse().ok() } else { None }
@@ -127,13 +147,14 @@ pub(super) fn merged(mut target: Value, patch: &Value) -> Value {
     target
 }
 
-/// RFC 7396. The patch's depth must already be checked.
+/// Applies a merge patch (RFC 7396). The patch's depth must already be checked.
 #[doc(hidden)]
 pub fn merge(target: &mut Value, patch: &Value) {
     let Value::Object(fields) = patch else {
         *target = patch.clone();
         return;
     };
+
     if !target.is_object() {
         *target = Value::Object(Map::new());
     }
@@ -151,7 +172,8 @@ pub(super) fn json_patch(target: Value, patch: &Value) -> Result<Value, EditRefu
     let Value::Array(operations) = patch else {
         return Err(EditRefused::Patch("a patch must be an array".to_owned()));
     };
-    let mut patching = Patching { target, index: 0, copied: (0, 0) };
+
+    let mut patching = Patching { target, index: 0, copied: Size::default() };
     for (index, operation) in operations.iter().enumerate() {
         patching.index = index;
         patching.apply(operation)?;
@@ -159,17 +181,20 @@ pub(super) fn json_patch(target: Value, patch: &Value) -> Result<Value, EditRefu
     Ok(patching.target)
 }
 
+/// A document while a JSON Patch is applied to it.
 struct Patching {
     target: Value,
+    /// The index of the current operation, for errors.
     index: usize,
     /// Bytes and nodes created by `copy`, the only operation that can outgrow its patch.
-    copied: (usize, usize),
+    copied: Size,
 }
 
 impl Patching {
     fn apply(&mut self, operation: &Value) -> Result<(), EditRefused> {
         let name = self.text(operation, "op")?;
         let path = self.pointer(operation, "path")?;
+
         match name {
             "add" => {
                 let value = self.value(operation)?.clone();
@@ -208,15 +233,15 @@ impl Patching {
         let Some(value) = lookup(&self.target, from) else {
             return Err(self.refuse("from does not exist"));
         };
-        let (bytes, nodes) = size(value);
-        self.copied.0 += bytes;
-        self.copied.1 += nodes;
-        if self.copied.0 > CHANGE_BYTES_MAX {
+
+        self.copied.count(value);
+        if self.copied.bytes > CHANGE_BYTES_MAX {
             return Err(EditRefused::TooLarge);
         }
-        if self.copied.1 > JSON_NODES_MAX {
+        if self.copied.nodes > JSON_NODES_MAX {
             return Err(EditRefused::TooManyNodes);
         }
+
         let value = value.clone();
         self.add(path, value)
     }
@@ -227,6 +252,7 @@ impl Patching {
             self.target = value;
             return Ok(());
         };
+
         let index = self.index;
         match self.find(parent)? {
             Value::Object(fields) => {
@@ -252,6 +278,7 @@ impl Patching {
         let Some((last, parent)) = path.split_last() else {
             return Ok(std::mem::take(&mut self.target));
         };
+
         let index = self.index;
         let removed = match self.find(parent)? {
             Value::Object(fields) => fields.remove(last),
@@ -263,13 +290,7 @@ impl Patching {
 
     fn find(&mut self, path: &[String]) -> Result<&mut Value, EditRefused> {
         let index = self.index;
-        path.iter()
-            .try_fold(&mut self.target, |value, token| match value {
-                Value::Object(fields) => fields.get_mut(token),
-                Value::Array(elements) => elements.get_mut(array_index(token)?),
-                Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => None,
-            })
-            .ok_or_else(|| refuse(index, "the path does not exist"))
+        lookup_mut(&mut self.target, path).ok_or_else(|| refuse(index, "the path does not exist"))
     }
 
     fn text<'a>(&self, operation: &'a Value, field: &str) -> Result<&'a str, EditRefused> {
@@ -301,6 +322,14 @@ fn lookup<'a>(value: &'a Value, path: &[String]) -> Option<&'a Value> {
     path.iter().try_fold(value, |value, token| match value {
         Value::Object(fields) => fields.get(token),
         Value::Array(elements) => elements.get(array_index(token)?),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => None,
+    })
+}
+
+pub(super) fn lookup_mut<'a>(value: &'a mut Value, path: &[String]) -> Option<&'a mut Value> {
+    path.iter().try_fold(value, |value, token| match value {
+        Value::Object(fields) => fields.get_mut(token),
+        Value::Array(elements) => elements.get_mut(array_index(token)?),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => None,
     })
 }

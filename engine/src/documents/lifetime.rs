@@ -38,7 +38,7 @@ pub enum Ttl {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Lifetime {
-    /// Counts from the moment of the write.
+    /// The time to live, counted from the moment of the write.
     pub ttl_ms: u64,
     /// The time to live that was requested. It is longer than `ttl_ms` if the change has kept an earlier deadline.
     pub full_ms: u64,
@@ -49,7 +49,7 @@ pub struct Lifetime {
 }
 
 impl Lifetime {
-    /// That of the change which announces an expiry. If the delete after it is lost, the document expires again.
+    /// The lifetime of the change that announces an expiry. If the delete after it is lost, the document expires again.
     pub(crate) const ENDED: Self = Self { ttl_ms: 0, full_ms: 0, keeps: None, ends: None };
 }
 
@@ -60,6 +60,7 @@ pub(super) fn message(lifetime: Option<Lifetime>, keeps_deadline: bool, editor: 
     }
     let editor = editor.map(|editor| format!(" {}", editor.message())).unwrap_or_default();
     let Some(Lifetime { ttl_ms, full_ms, keeps, ends }) = lifetime else { return Some(format!("{KEEP}{editor}")) };
+
     let full = if full_ms == ttl_ms { String::new() } else { format!("{FULL_PREFIX}{full_ms}") };
     let keeps = keeps.map(|origin| format!("{KEEPS_PREFIX}{origin}")).unwrap_or_default();
     let ends = ends.map(|ends| format!("{ENDS_PREFIX}{}", ends.0)).unwrap_or_default();
@@ -68,26 +69,35 @@ pub(super) fn message(lifetime: Option<Lifetime>, keeps_deadline: bool, editor: 
 
 /// Returns the lifetime in an untrusted message, and the part that can name an editor.
 pub(super) fn split(message: &[u8]) -> (Option<Lifetime>, &[u8]) {
-    let parse = || {
-        let text = std::str::from_utf8(message.strip_prefix(TTL_PREFIX.as_bytes())?).ok()?;
-        let (own, rest) = text.split_once(' ').unwrap_or((text, ""));
-        let (own, ends) = take_last(own, ENDS_PREFIX)?;
-        let (own, keeps) = take_last(own, KEEPS_PREFIX)?;
-        let (own, full_ms) = take_last(own, FULL_PREFIX)?;
-        let ttl_ms = own.parse().ok()?;
-        let lifetime = Lifetime { ttl_ms, full_ms: full_ms.unwrap_or(ttl_ms), keeps, ends: ends.map(Wall) };
-        Some((Some(lifetime), rest.as_bytes()))
-    };
-    parse().unwrap_or_else(|| (None, after_keep(message).unwrap_or(message)))
+    match parse(message) {
+        Some((lifetime, rest)) => (Some(lifetime), rest),
+        None => (None, after_keep(message).unwrap_or(message)),
+    }
 }
 
+/// Parses `ttl=N[,of=N][,keeps=N][,ends=N]`, and returns it with the rest of the message.
+fn parse(message: &[u8]) -> Option<(Lifetime, &[u8])> {
+    let text = std::str::from_utf8(message.strip_prefix(TTL_PREFIX.as_bytes())?).ok()?;
+    let (fields, rest) = text.split_once(' ').unwrap_or((text, ""));
+
+    let (fields, ends) = take_last(fields, ENDS_PREFIX)?;
+    let (fields, keeps) = take_last(fields, KEEPS_PREFIX)?;
+    let (fields, full_ms) = take_last(fields, FULL_PREFIX)?;
+    let ttl_ms = fields.parse().ok()?;
+
+    let lifetime = Lifetime { ttl_ms, full_ms: full_ms.unwrap_or(ttl_ms), keeps, ends: ends.map(Wall) };
+    Some((lifetime, rest.as_bytes()))
+}
+
+/// What a change with this message does to the deadline.
 pub(super) fn effect(message: &[u8]) -> DeadlineEffect {
     if after_keep(message).is_some() {
         return DeadlineEffect::Keeps;
     }
+
     let seconds = |ms: u64| ms.div_ceil(1_000).try_into().unwrap_or(u32::MAX);
     match split(message) {
-        (Some(Lifetime::ENDED), rest) if Editor::of_message(rest).is_some_and(|editor| editor.is_expiry()) => {
+        (Some(Lifetime::ENDED), rest) if Editor::from_message(rest).is_some_and(|editor| editor.is_expiry()) => {
             DeadlineEffect::Expires
         }
         (Some(Lifetime { ttl_ms, full_ms, keeps: None, .. }), _) if ttl_ms == full_ms => {
@@ -98,6 +108,7 @@ pub(super) fn effect(message: &[u8]) -> DeadlineEffect {
     }
 }
 
+/// The rest of a message that begins with [`KEEP`].
 fn after_keep(message: &[u8]) -> Option<&[u8]> {
     match message.strip_prefix(KEEP.as_bytes())? {
         [b' ', rest @ ..] | rest @ [] => Some(rest),
@@ -128,7 +139,7 @@ mod tests {
                 for keeps in [false, true] {
                     let message = message(lifetime, keeps, editor.as_ref()).unwrap_or_default();
                     let (found, rest) = split(message.as_bytes());
-                    assert_eq!((found, &Editor::of_message(rest)), (lifetime, &editor));
+                    assert_eq!((found, &Editor::from_message(rest)), (lifetime, &editor));
                     assert_eq!(effect(message.as_bytes()) == DeadlineEffect::Keeps, keeps && lifetime.is_none());
                 }
             }

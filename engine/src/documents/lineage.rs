@@ -1,4 +1,6 @@
 //! What a replay must know about a document besides its value.
+//!
+//! A change is *late* if it depends on history that has been trimmed. A *replay* makes its edit again, as a new change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::ACTOR_BYTES;
 
 pub(crate) type ActorBytes = [u8; ACTOR_BYTES];
-/// Of an idempotency key and its editor.
+/// The hash of an idempotency key and its editor.
 pub(crate) type KeyHash = [u8; 12];
+/// The hash of a request's edit, which tells a retry from another use of its key.
 pub(crate) type EditHash = [u8; 4];
 /// Equal only for values that the same writes have made. Trimming does not change it.
 pub(crate) type Fingerprint = [u8; 8];
@@ -38,7 +41,7 @@ pub struct Lineage {
     pub(crate) written: BTreeMap<KeyHash, BTreeSet<Arc<str>>>,
     /// The increments among the requests, as far as the document remembers them.
     pub(crate) increments: BTreeMap<KeyHash, Incremented>,
-    /// Those without a key since [`Document::watch_increments`](super::Document::watch_increments).
+    /// The increments without a key since [`Document::watch_increments`](super::Document::watch_increments).
     pub(crate) unkeyed: Vec<Incremented>,
 }
 
@@ -58,9 +61,10 @@ pub(crate) struct Birth {
     pub(crate) counter: u32,
 }
 
+/// Which writes have made one value.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Provenance {
-    /// Concurrent writes can read as one value.
+    /// The operations that created it. Concurrent writes can read as one value.
     pub(crate) births: Vec<Birth>,
     /// Covers everything inside the value.
     pub(crate) fingerprint: Fingerprint,
@@ -106,7 +110,8 @@ impl Lineage {
 
 impl Birth {
     pub(crate) fn may_be_same_creation(&self, other: &Self) -> bool {
-        self == other || [self, other].contains(&&Self::default()) && self.counter == other.counter
+        let is_either_trimmed = *self == Self::default() || *other == Self::default();
+        self == other || (is_either_trimmed && self.counter == other.counter)
     }
 }
 

@@ -18,12 +18,16 @@ use crate::time::Wall;
 const MAGIC: [u8; 4] = *b"knt1";
 const WEIGHT_EMPTY: usize = 400;
 
+/// A field's name, and its new value as JSON text. A removal has no value.
+type FieldWrite = (String, Option<String>);
+
 /// A last-writer-wins map of top-level fields, ordered by (operation counter, actor).
 #[derive(Clone, Debug, Default)]
 pub struct ModelDocument {
     fields: BTreeMap<String, Written>,
     heads: BTreeSet<ChangeHash>,
     known: BTreeSet<ChangeHash>,
+    /// The sequence number and hash of each actor's last change.
     authors: BTreeMap<Actor, (u64, ChangeHash)>,
     last_op: u64,
     applied_bytes: usize,
@@ -45,7 +49,7 @@ struct Change {
     start_op: u64,
     wall: i64,
     delete: bool,
-    writes: Vec<(String, Option<String>)>,
+    writes: Vec<FieldWrite>,
 }
 
 impl Document for ModelDocument {
@@ -95,11 +99,13 @@ impl Document for ModelDocument {
         if !changes_something {
             return Ok(None);
         }
+
         let change = self.author(actor, writes, is_delete, wall);
         let mut bytes = MAGIC.to_vec();
         bytes.extend(postcard::to_stdvec(&change).map_err(|_| EditRefused::TooLarge)?);
         let bytes = Bytes::from(bytes);
         let header = header(&change, &bytes);
+
         let last_op = header.start_op.saturating_add(header.ops);
         if bytes.len() > CHANGE_BYTES_MAX
             || header.ops > CHANGE_OPS_MAX
@@ -108,6 +114,7 @@ impl Document for ModelDocument {
         {
             return Err(EditRefused::TooLarge);
         }
+
         self.admit(change, &header, bytes.len()).map_err(|_| EditRefused::TooLarge)?;
         Ok(Some(Authored { chunk: bytes, header }))
     }
@@ -126,6 +133,7 @@ impl Document for ModelDocument {
 }
 
 impl ModelDocument {
+    /// The fields that are not removed.
     fn present(&self) -> Map<String, Value> {
         self.fields
             .iter()
@@ -136,7 +144,8 @@ impl ModelDocument {
             .collect()
     }
 
-    fn writes(&self, edit: &Edit, deleted: bool) -> Result<Vec<(String, Option<String>)>, EditRefused> {
+    /// The writes that turn the present fields into the edit's result.
+    fn writes(&self, edit: &Edit, deleted: bool) -> Result<Vec<FieldWrite>, EditRefused> {
         let present = self.present();
         let base = if deleted { Map::new() } else { present.clone() };
         let target = target(edit, base)?;
@@ -144,6 +153,7 @@ impl ModelDocument {
         let Value::Object(target) = target else {
             return Err(EditRefused::NotAnObject(json::kind(&target)));
         };
+
         let removed = present.keys().filter(|key| !target.contains_key(*key)).map(|key| (key.clone(), None));
         let set = target
             .iter()
@@ -152,13 +162,15 @@ impl ModelDocument {
         Ok(removed.chain(set).collect())
     }
 
-    fn author(&self, actor: &Actor, writes: Vec<(String, Option<String>)>, delete: bool, wall: Wall) -> Change {
+    /// Creates the actor's next change, without applying it.
+    fn author(&self, actor: &Actor, writes: Vec<FieldWrite>, delete: bool, wall: Wall) -> Change {
         let mut deps = self.heads.clone();
         let mut seq = 1;
         if let Some((last_seq, last)) = self.authors.get(actor) {
             deps.insert(*last);
             seq = last_seq + 1;
         }
+
         Change {
             deps: deps.iter().map(|dep| dep.0).collect(),
             actor: actor.0.to_vec(),
@@ -170,6 +182,7 @@ impl ModelDocument {
         }
     }
 
+    /// Applies a change, unless it is known. On error, the document is unchanged.
     fn admit(&mut self, change: Change, header: &ChangeHeader, bytes: usize) -> Result<(), Quarantine> {
         if self.known.contains(&header.hash) {
             return Ok(());
@@ -179,6 +192,7 @@ impl ModelDocument {
         if !known || last_seq.checked_add(1) != Some(header.seq) || !change.writes.iter().all(is_json) {
             return Err(Quarantine::Apply);
         }
+
         for dep in &header.deps {
             self.heads.remove(dep);
         }
@@ -188,22 +202,22 @@ impl ModelDocument {
         let last_op = header.start_op.saturating_sub(1).saturating_add(header.ops);
         self.last_op = self.last_op.max(last_op);
         self.applied_bytes += bytes;
+
         for (counter, (key, value)) in (header.start_op..=last_op).zip(change.writes) {
             let written = Written { counter, actor: header.actor.clone(), value };
-            match self.fields.get_mut(&key) {
-                Some(standing) if *standing < written => *standing = written,
-                Some(_) => {}
-                None => drop(self.fields.insert(key, written)),
+            if self.fields.get(&key).is_none_or(|winner| *winner < written) {
+                self.fields.insert(key, written);
             }
         }
         Ok(())
     }
 }
 
-fn is_json((_, value): &(String, Option<String>)) -> bool {
+fn is_json((_, value): &FieldWrite) -> bool {
     value.as_ref().is_none_or(|value| serde_json::from_str::<IgnoredAny>(value).is_ok())
 }
 
+/// The value that the edit makes of `base`.
 fn target(edit: &Edit, base: Map<String, Value>) -> Result<Value, EditRefused> {
     match edit {
         Edit::Put(value) => {
@@ -221,22 +235,19 @@ fn increment(mut base: Value, pointer: &str, by: i64) -> Result<Value, EditRefus
     let refuse = |why: &str| EditRefused::Increment(why.to_owned());
     let mut tokens = json::pointer_tokens(pointer).ok_or_else(|| refuse("the path is not a JSON pointer"))?;
     let last = tokens.pop().ok_or_else(|| refuse("the document itself is not a number"))?;
-    let parent = tokens.iter().try_fold(&mut base, |value, token| match value {
-        Value::Object(fields) => fields.get_mut(token),
-        Value::Array(elements) => elements.get_mut(json::array_index(token)?),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => None,
-    });
-    let place = match parent {
+
+    let number = match json::lookup_mut(&mut base, &tokens) {
         Some(Value::Object(fields)) => Some(fields.entry(last).or_insert(Value::from(0))),
         Some(Value::Array(elements)) => json::array_index(&last).and_then(|index| elements.get_mut(index)),
         Some(Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) | None => None,
     };
-    let place = place.ok_or_else(|| refuse("the parent is not an object or array"))?;
-    let sum = place
+    let number = number.ok_or_else(|| refuse("the parent is not an object or array"))?;
+
+    let sum = number
         .as_i64()
         .and_then(|present| present.checked_add(by))
         .ok_or_else(|| refuse("the value is not an integer"))?;
-    *place = Value::from(sum);
+    *number = Value::from(sum);
     Ok(base)
 }
 
@@ -244,12 +255,14 @@ fn parse(bytes: &[u8]) -> Result<(Change, ChangeHeader), Malformed> {
     if bytes.len() > CHANGE_BYTES_MAX {
         return Err(Malformed::TooLong);
     }
+
     let body = bytes.strip_prefix(MAGIC.as_slice()).ok_or(Malformed::NotAChange)?;
     let (change, rest) = postcard::take_from_bytes::<Change>(body).map_err(|_| Malformed::Columns)?;
     let ascending = change.deps.iter().zip(change.deps.iter().skip(1)).all(|(a, b)| a < b);
     if !rest.is_empty() || change.deps.is_empty() || !ascending {
         return Err(Malformed::NotAChange);
     }
+
     let header = header(&change, bytes);
     Ok((change, header))
 }

@@ -3,6 +3,13 @@
 //! Automerge expands runs, and 100 bytes can claim a million operations, so columns are checked first. Features that
 //! knot never writes are rejected: unknown columns, marks, text objects, bytes, timestamps, author footers and overlong
 //! integers.
+//!
+//! ```text
+//! chunk:  magic 4 | checksum 4 | type u8 | length | body          the hash covers everything from the type on
+//! body:   deps | actor | seq | start_op | time | message | other actors | column ids and lengths | column data
+//! ```
+//!
+//! Each operation is a row across the columns. A private function here returns `None` for malformed bytes.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -26,6 +33,7 @@ pub(super) const CHANGE_PREDECESSORS_MAX: u64 = 4 * CHANGE_OPS_MAX;
 /// copy. An edit can remove one whole document and write another, and merges can exceed a document's limit.
 pub(super) const CHANGE_NAME_BYTES_MAX: u64 = 4 * DOCUMENT_BYTES_MAX as u64;
 
+// The ids of the columns.
 pub(super) const OBJECT_ACTOR: u64 = 0x01;
 pub(super) const OBJECT_COUNTER: u64 = 0x02;
 pub(super) const KEY_ACTOR: u64 = 0x11;
@@ -58,6 +66,7 @@ const ACTIONS: [u64; 5] = [0, 1, 2, 3, 5];
 /// Null, false, true, unsigned, signed, double, string, counter.
 const VALUE_TYPES: [u64; 8] = [0, 1, 2, 3, 4, 5, 6, 8];
 
+/// Validates untrusted bytes, and only then lets Automerge decode them.
 pub(super) fn parse(bytes: &[u8]) -> Result<(Change, ChangeHeader), Malformed> {
     let header = read(bytes)?;
     let change = catch_unwind(AssertUnwindSafe(|| Change::try_from(bytes)))
@@ -66,6 +75,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Change, ChangeHeader), Malformed> {
     if change.len() as u64 != header.ops {
         return Err(Malformed::Columns);
     }
+
     let hash = ChangeHash(change.hash().0);
     Ok((change, checked(bytes, hash, header)?))
 }
@@ -82,7 +92,8 @@ pub(super) fn reread(bytes: &[u8]) -> Result<ChangeHeader, Malformed> {
 
 /// Like [`reread`] for bytes whose hash has just been computed.
 pub(super) fn reread_with(bytes: &[u8], hash: ChangeHash) -> Result<ChangeHeader, Malformed> {
-    checked(bytes, hash, read_outline(bytes)?.0)
+    let (header, _columns) = read_outline(bytes)?;
+    checked(bytes, hash, header)
 }
 
 /// Validates a snapshot's change and counts its operations.
@@ -99,17 +110,26 @@ pub(super) fn hash(bytes: &[u8]) -> ChangeHash {
 pub(super) fn length(bytes: &[u8]) -> Option<usize> {
     let mut reader = Reader(bytes);
     reader.take(HASHED_AT)?;
-    let (_chunk_type, content) = (reader.take(1)?, reader.unsigned()?);
-    usize::try_from(content).ok()?.checked_add(bytes.len() - reader.0.len())
+    let _chunk_type = reader.take(1)?;
+    let body_bytes = usize::try_from(reader.unsigned()?).ok()?;
+
+    let header_bytes = bytes.len() - reader.0.len();
+    body_bytes.checked_add(header_bytes)
 }
 
+/// Skips to a change's message, without validating the change.
 pub(super) fn message(bytes: &[u8]) -> Option<&[u8]> {
     let mut reader = Reader(bytes);
     reader.take(HASHED_AT)?;
-    let (_chunk_type, _length) = (reader.take(1)?, reader.unsigned()?);
-    let deps = reader.count()?;
-    let (_deps, _actor) = (reader.take(deps.checked_mul(size_of::<ChangeHash>())?)?, reader.prefixed()?);
-    let (_seq, _start_op, _wall) = (reader.unsigned()?, reader.unsigned()?, reader.signed()?);
+    let _chunk_type = reader.take(1)?;
+    let _length = reader.unsigned()?;
+
+    let dep_count = reader.count()?;
+    let _deps = reader.take(dep_count.checked_mul(size_of::<ChangeHash>())?)?;
+    let _actor = reader.prefixed()?;
+    let _seq = reader.unsigned()?;
+    let _start_op = reader.unsigned()?;
+    let _wall = reader.signed()?;
     reader.prefixed()
 }
 
@@ -117,6 +137,7 @@ pub(super) fn has_checksum(bytes: &[u8], hash: ChangeHash) -> bool {
     bytes.get(MAGIC.len()..HASHED_AT) == hash.0.get(..CHECKSUM_BYTES)
 }
 
+/// Verifies the checksum, and completes the header with its hash.
 fn checked(bytes: &[u8], hash: ChangeHash, header: ChangeHeader) -> Result<ChangeHeader, Malformed> {
     if !has_checksum(bytes, hash) {
         return Err(Malformed::Checksum);
@@ -124,7 +145,7 @@ fn checked(bytes: &[u8], hash: ChangeHash, header: ChangeHeader) -> Result<Chang
     Ok(ChangeHeader { hash, ..header })
 }
 
-/// Leaves the hash zeroed.
+/// Reads the header and checks all columns. Leaves the hash zeroed.
 fn read(bytes: &[u8]) -> Result<ChangeHeader, Malformed> {
     let (header, columns) = read_outline(bytes)?;
     columns.check(header.refers_to.len() as u64).ok_or(Malformed::Columns)?;
@@ -132,6 +153,7 @@ fn read(bytes: &[u8]) -> Result<ChangeHeader, Malformed> {
     Ok(header)
 }
 
+/// Reads the header and locates the columns. Leaves the hash zeroed.
 fn read_outline(bytes: &[u8]) -> Result<(ChangeHeader, Columns<'_>), Malformed> {
     if bytes.len() > CHANGE_BYTES_MAX {
         return Err(Malformed::TooLong);
@@ -149,7 +171,9 @@ pub(super) fn body(bytes: &[u8]) -> Option<Reader<'_>> {
     if reader.take(1)? != [CHUNK_CHANGE] {
         return None;
     }
-    (reader.unsigned()? == reader.0.len() as u64).then_some(reader)
+
+    let declared_bytes = reader.unsigned()?;
+    (declared_bytes == reader.0.len() as u64).then_some(reader)
 }
 
 fn read_parts(bytes: &[u8]) -> Option<(ChangeHeader, Columns<'_>)> {
@@ -165,6 +189,7 @@ fn read_parts(bytes: &[u8]) -> Option<(ChangeHeader, Columns<'_>)> {
     if !reader.0.is_empty() {
         return None;
     }
+
     let ops = columns.ops;
     let is_delete = ops == 0 && message == DELETE_MESSAGE.as_bytes();
     let kind = if is_delete { ChangeKind::Delete } else { ChangeKind::Edit };
@@ -184,8 +209,9 @@ fn read_actor(reader: &mut Reader<'_>) -> Option<Actor> {
     Some(Actor(Bytes::copy_from_slice(reader.prefixed()?)))
 }
 
-/// In the order of [`COLUMNS`].
+/// The encoded columns of a change.
 pub(super) struct Columns<'a> {
+    /// The bytes of each column, in the order of [`COLUMNS`].
     slices: [&'a [u8]; COLUMNS.len()],
     pub(super) ops: u64,
     /// The chunk lists a column without bytes, which encoders omit.
@@ -193,82 +219,104 @@ pub(super) struct Columns<'a> {
 }
 
 impl<'a> Columns<'a> {
+    /// Locates the columns, which must be known and ascend by id, and counts the operations.
     pub(super) fn read(reader: &mut Reader<'a>) -> Option<Self> {
         let mut lengths = [0; COLUMNS.len()];
-        let (mut previous, mut lists_empty) = (None, false);
+        let mut previous = None;
+        let mut lists_empty = false;
         for _ in 0..reader.count()? {
             let column = reader.unsigned()?;
             if previous >= Some(column) {
                 return None;
             }
             previous = Some(column);
+
             let slot = COLUMNS.iter().position(|known| *known == column)?;
             let length = reader.count()?;
             lists_empty |= length == 0;
             *lengths.get_mut(slot)? = length;
         }
+
         let mut slices: [&[u8]; COLUMNS.len()] = [&[]; COLUMNS.len()];
         for (slice, length) in slices.iter_mut().zip(lengths) {
             *slice = reader.take(length)?;
         }
+
         let mut ops = 0_u64;
-        for_runs(Self::of(&slices, ACTION), CHANGE_OPS_MAX, Reader::unsigned, |action, run| {
+        for_runs(Self::find(&slices, ACTION), CHANGE_OPS_MAX, Reader::unsigned, |action, run| {
             ops += run;
-            ACTIONS.contains(&action?).then_some(())
+            require(ACTIONS.contains(&action?))
         })?;
         Some(Self { slices, ops, lists_empty })
     }
 
-    fn of(slices: &[&'a [u8]; COLUMNS.len()], column: u64) -> &'a [u8] {
+    fn find(slices: &[&'a [u8]; COLUMNS.len()], column: u64) -> &'a [u8] {
         COLUMNS.iter().zip(slices).find_map(|(known, slice)| (*known == column).then_some(*slice)).unwrap_or_default()
     }
 
     pub(super) fn get(&self, column: u64) -> &'a [u8] {
-        Self::of(&self.slices, column)
+        Self::find(&self.slices, column)
     }
 
+    /// Checks that no column has more rows than there are operations, and that all values are in range.
     fn check(&self, other_actors: u64) -> Option<()> {
         let ops = self.ops;
-        let known_actor = |actor: Option<u64>, _| (actor.unwrap_or(0) <= other_actors).then_some(());
-        for_runs(self.get(OBJECT_ACTOR), ops, Reader::unsigned, known_actor)?;
+        check_actors(self.get(OBJECT_ACTOR), ops, other_actors)?;
         for_runs(self.get(OBJECT_COUNTER), ops, Reader::unsigned, |counter, _| {
-            u32::try_from(counter.unwrap_or(0)).ok().map(drop)
+            require(u32::try_from(counter.unwrap_or(0)).is_ok())
         })?;
-        for_runs(self.get(KEY_ACTOR), ops, Reader::unsigned, known_actor)?;
+
+        check_actors(self.get(KEY_ACTOR), ops, other_actors)?;
         check_counters(self.get(KEY_COUNTER), ops)?;
         for_runs(self.get(KEY_TEXT), ops, Reader::text, |_, _| Some(()))?;
         check_booleans(self.get(INSERT), ops)?;
-        self.check_values()?;
 
+        self.check_values()?;
+        self.check_predecessors(other_actors)
+    }
+
+    /// An operation can have any number of predecessors, so their columns have a row for each of those.
+    fn check_predecessors(&self, other_actors: u64) -> Option<()> {
         let mut predecessors = 0_u64;
-        for_runs(self.get(PREDECESSOR_COUNT), ops, Reader::unsigned, |count, run| {
+        for_runs(self.get(PREDECESSOR_COUNT), self.ops, Reader::unsigned, |count, run| {
             predecessors = predecessors.checked_add(count?.checked_mul(run)?)?;
-            (predecessors <= CHANGE_PREDECESSORS_MAX).then_some(())
+            require(predecessors <= CHANGE_PREDECESSORS_MAX)
         })?;
-        for_runs(self.get(PREDECESSOR_ACTOR), predecessors, Reader::unsigned, known_actor)?;
+
+        check_actors(self.get(PREDECESSOR_ACTOR), predecessors, other_actors)?;
         check_counters(self.get(PREDECESSOR_COUNTER), predecessors)
     }
 
+    /// Enforces [`CHANGE_NAME_BYTES_MAX`].
     fn check_names(&self) -> Option<()> {
         let mut bytes_left = CHANGE_NAME_BYTES_MAX;
         for_runs(self.get(KEY_TEXT), self.ops, Reader::prefixed, |name, run| {
-            bytes_left = bytes_left.checked_sub((name.unwrap_or_default().len() as u64).checked_mul(run)?)?;
+            let name_bytes = name.unwrap_or_default().len() as u64;
+            bytes_left = bytes_left.checked_sub(name_bytes.checked_mul(run)?)?;
             Some(())
         })
     }
 
+    /// Each value is described by `length << 4 | type`. The lengths must add up to the column of values.
     fn check_values(&self) -> Option<()> {
         let mut value_bytes = 0_u64;
         for_runs(self.get(VALUE_META), self.ops, Reader::unsigned, |meta, run| {
             let meta = meta?;
             value_bytes = value_bytes.checked_add((meta >> 4).checked_mul(run)?)?;
-            VALUE_TYPES.contains(&(meta & 0xf)).then_some(())
+            require(VALUE_TYPES.contains(&(meta & 0xf)))
         })?;
-        (value_bytes == self.get(VALUE).len() as u64).then_some(())
+        require(value_bytes == self.get(VALUE).len() as u64)
     }
 }
 
-/// Visits each run's value and length. Fails beyond `rows_max` rows.
+/// Fails a check unless the condition holds.
+const fn require(condition: bool) -> Option<()> {
+    if condition { Some(()) } else { None }
+}
+
+/// Visits each run's value and length, without expanding it. Fails beyond `rows_max` rows.
+///
+/// A positive count repeats one value, a negative count precedes that many values, and zero precedes a count of nulls.
 fn for_runs<'a, T>(
     column: &'a [u8],
     rows_max: u64,
@@ -284,6 +332,7 @@ fn for_runs<'a, T>(
             _ => count.unsigned_abs(),
         };
         rows_left = rows_left.checked_sub(run)?;
+
         match count {
             0 => each(None, run)?,
             1.. => each(Some(value(&mut reader)?), run)?,
@@ -297,13 +346,18 @@ fn for_runs<'a, T>(
     Some(())
 }
 
-/// The column is delta-encoded.
+/// Index 0 is the author, and the other actors follow.
+fn check_actors(column: &[u8], rows_max: u64, other_actors: u64) -> Option<()> {
+    for_runs(column, rows_max, Reader::unsigned, |actor, _| require(actor.unwrap_or(0) <= other_actors))
+}
+
+/// Checks that the counters of a delta-encoded column fit 32 bits.
 fn check_counters(column: &[u8], rows_max: u64) -> Option<()> {
     let mut counter = 0_i64;
     for_runs(column, rows_max, Reader::signed, |difference, run| {
         let run = i64::try_from(run).ok()?;
         counter = counter.checked_add(difference.unwrap_or(0).checked_mul(run)?)?;
-        u32::try_from(counter).ok().map(drop)
+        require(u32::try_from(counter).is_ok())
     })
 }
 
@@ -316,6 +370,7 @@ fn check_booleans(column: &[u8], rows_max: u64) -> Option<()> {
     Some(())
 }
 
+/// Holds the bytes that are not read yet.
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -333,13 +388,14 @@ impl<'a> Reader<'a> {
         Some(*byte)
     }
 
-    /// Counted items take at least one byte each.
+    /// Reads a number of items. Each takes at least one byte, so the number cannot exceed the bytes that are left.
     #[inline]
     fn count(&mut self) -> Option<usize> {
         let count = usize::try_from(self.unsigned()?).ok()?;
         (count <= self.0.len()).then_some(count)
     }
 
+    /// Reads a length, and then that many bytes.
     #[inline]
     pub(super) fn prefixed(&mut self) -> Option<&'a [u8]> {
         let len = self.count()?;
@@ -369,7 +425,8 @@ impl<'a> Reader<'a> {
             }
             value |= bits << shift;
             if byte & 0x80 == 0 {
-                return (byte != 0 || shift == 0).then_some(value);
+                let is_overlong = byte == 0 && shift > 0;
+                return (!is_overlong).then_some(value);
             }
         }
         None
@@ -394,8 +451,10 @@ impl<'a> Reader<'a> {
             }
             value |= i64::from(byte & 0x7f) << shift;
             if byte & 0x80 == 0 {
+                // A last byte that only repeats the sign of the one before is needless.
                 let overlong =
                     shift > 0 && ((byte == 0 && previous & 0x40 == 0) || (byte == 0x7f && previous & 0x40 != 0));
+                // Extend the sign of a negative number.
                 if byte & 0x40 != 0 && shift < 57 {
                     value |= -1 << (shift + 7);
                 }

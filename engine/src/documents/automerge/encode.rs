@@ -23,22 +23,26 @@ use crate::documents::{
 use crate::identity::ChangeHash;
 use crate::time::Wall;
 
-/// Of a first change.
+/// The first operation counter of a document's first change.
 pub(super) const START_OP: u64 = 1;
+/// The sequence number of a document's first change.
 pub(super) const SEQ: u64 = 1;
 /// The author's index in the actor table.
 const AUTHOR: u32 = 0;
+/// The counter that stands for the start of a list.
 const LIST_HEAD: u32 = 0;
 /// Capacity hints.
 const PRELUDE_BYTES: usize = 256;
 const CHUNK_HEADER_BYTES: usize = 16;
 
+// The codes of actions.
 pub(super) const MAKE_MAP: u64 = 0;
 pub(super) const SET: u64 = 1;
 pub(super) const MAKE_LIST: u64 = 2;
 pub(super) const DELETE: u64 = 3;
 pub(super) const INCREMENT: u64 = 5;
 
+// The codes of value types.
 pub(super) const NULL: u64 = 0;
 pub(super) const FALSE: u64 = 1;
 pub(super) const TRUE: u64 = 2;
@@ -62,7 +66,7 @@ pub(super) struct Operations {
 /// The fields of a change other than its operations.
 #[derive(Debug)]
 pub(super) struct Envelope<'a> {
-    /// Ascending.
+    /// The dependencies, in ascending order.
     pub(super) deps: Vec<ChangeHash>,
     pub(super) actor: &'a Actor,
     pub(super) seq: u64,
@@ -73,33 +77,37 @@ pub(super) struct Envelope<'a> {
 
 impl Operations {
     /// The operations must be consecutive. `own` are the names under which they refer to the change's author.
-    pub(super) fn of<'a>(ops: impl Iterator<Item = &'a Op> + Clone, own: &[Author]) -> Self {
-        let (mut others, mut last) = (BTreeSet::new(), None);
-        for id in ops.clone().flat_map(Op::references) {
-            if !own.contains(&id.author) && last.replace(id.author) != Some(id.author) {
-                others.insert(id.author);
-            }
-        }
-        let others: Vec<Author> = others.into_iter().collect();
+    pub(super) fn from_ops<'a>(ops: impl Iterator<Item = &'a Op> + Clone, own: &[Author]) -> Self {
+        let others = other_authors(ops.clone(), own);
         let reference = |id: Id| {
             let index = others.binary_search(&id.author).ok().and_then(|at| u32::try_from(at + 1).ok());
             Reference { actor: index.unwrap_or(AUTHOR), counter: id.counter }
         };
-        let (mut table, mut name_bytes, mut ascending) = (Table::with_capacity(ops.size_hint().0), 0, Vec::new());
+
+        let mut table = Table::with_capacity(ops.size_hint().0);
+        let mut name_bytes = 0;
+        let mut sorted_preds: Vec<Id> = Vec::new();
         for Op { target, action, preds, .. } in ops {
             let key = match &target.place {
                 Place::Field(key) => Address::Field(key),
                 Place::Element(element) => Address::Element(reference(*element)),
                 Place::After(position) => Address::After(position.map(reference)),
             };
-            name_bytes += if let Address::Field(key) = key { key.len() as u64 } else { 0 };
-            table.push((target.container != Id::ROOT).then(|| reference(target.container)), key, effect(action));
-            ascending.clone_from(preds);
-            ascending.sort_unstable();
-            ascending.iter().for_each(|pred| table.push_predecessor(reference(*pred)));
+            if let Address::Field(name) = key {
+                name_bytes += name.len() as u64;
+            }
+            let container = if target.container == Id::ROOT { None } else { Some(reference(target.container)) };
+            table.push(container, key, effect(action));
+
+            sorted_preds.clone_from(preds);
+            sorted_preds.sort_unstable();
+            for pred in &sorted_preds {
+                table.push_predecessor(reference(*pred));
+            }
         }
+
         let is_excessive = table.predecessors() as u64 > CHANGE_PREDECESSORS_MAX || name_bytes > CHANGE_NAME_BYTES_MAX;
-        Self { count: table.len() as u64, columns: Columns::of(&table), others, is_excessive }
+        Self { count: table.len() as u64, columns: Columns::from_table(&table), others, is_excessive }
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -116,9 +124,15 @@ impl Envelope<'_> {
             && self.start_op + ops <= OPERATION_COUNTER_MAX
             && columns.bytes() <= CHANGE_BYTES_MAX
             && !is_excessive;
-        let encoded = fits.then(|| self.encode(operations));
-        let (chunk, hash) =
-            encoded.filter(|(chunk, _)| chunk.len() <= CHANGE_BYTES_MAX).ok_or(EditRefused::TooLarge)?;
+        if !fits {
+            return Err(EditRefused::TooLarge);
+        }
+
+        let (chunk, hash) = self.encode(operations);
+        if chunk.len() > CHANGE_BYTES_MAX {
+            return Err(EditRefused::TooLarge);
+        }
+
         let Self { deps, actor, seq, start_op, wall, message } = self;
         let kind = if *ops == 0 && message == DELETE_MESSAGE { ChangeKind::Delete } else { ChangeKind::Edit };
         let refers_to = others.iter().map(|other| Actor(Bytes::copy_from_slice(other))).collect();
@@ -126,21 +140,41 @@ impl Envelope<'_> {
         Ok(Authored { chunk: chunk.into(), header })
     }
 
-    /// The chunk, of any size.
+    /// Returns the chunk and its hash, without checking any limit.
     pub(super) fn encode(&self, Operations { others, columns, .. }: &Operations) -> (Vec<u8>, ChangeHash) {
         let mut body = Vec::with_capacity(PRELUDE_BYTES + columns.bytes());
         unsigned(&mut body, self.deps.len() as u64);
-        self.deps.iter().for_each(|dep| body.extend(dep.0));
+        for dep in &self.deps {
+            body.extend(dep.0);
+        }
+
         prefixed(&mut body, &self.actor.0);
         unsigned(&mut body, self.seq);
         unsigned(&mut body, self.start_op);
         signed(&mut body, self.wall.0);
         prefixed(&mut body, self.message.as_bytes());
+
         unsigned(&mut body, others.len() as u64);
-        others.iter().for_each(|other| prefixed(&mut body, other));
+        for other in others {
+            prefixed(&mut body, other);
+        }
         columns.write(&mut body);
         frame(&body)
     }
+}
+
+/// The authors that the operations refer to, in ascending order and without those in `own`.
+fn other_authors<'a>(ops: impl Iterator<Item = &'a Op>, own: &[Author]) -> Vec<Author> {
+    let mut others = BTreeSet::new();
+    // Neighbouring references mostly have one author, which saves a search of the set.
+    let mut last_inserted = None;
+    for id in ops.flat_map(Op::references) {
+        if !own.contains(&id.author) && last_inserted != Some(id.author) {
+            others.insert(id.author);
+            last_inserted = Some(id.author);
+        }
+    }
+    others.into_iter().collect()
 }
 
 /// The hash that [`frame`] gives a body of these parts. Its length must fit one byte of LEB128.
@@ -158,10 +192,9 @@ fn frame(body: &[u8]) -> (Vec<u8>, ChangeHash) {
     chunk.push(CHUNK_CHANGE);
     unsigned(&mut chunk, body.len() as u64);
     chunk.extend_from_slice(body);
+
     let hash = hash(&chunk);
-    for (byte, hashed) in chunk.iter_mut().skip(MAGIC.len()).zip(hash.0).take(CHECKSUM_BYTES) {
-        *byte = hashed;
-    }
+    chunk[MAGIC.len()..][..CHECKSUM_BYTES].copy_from_slice(&hash.0[..CHECKSUM_BYTES]);
     #[cfg(feature = "self-checks")]
     assert_eq!(automerge::Change::try_from(&chunk[..]).ok().map(|change| change.hash().0), Some(hash.0));
     (chunk, hash)
@@ -170,7 +203,7 @@ fn frame(body: &[u8]) -> (Vec<u8>, ChangeHash) {
 fn effect(action: &Action) -> Effect<'_> {
     match action {
         Action::Set(Atom::Float(number)) => Effect::Set(Literal::Float(*number)),
-        Action::Set(atom) => Effect::Set(Literal::of(atom).expect("only a float can lack a literal")),
+        Action::Set(atom) => Effect::Set(Literal::from_atom(atom).expect("only a float can lack a literal")),
         Action::Delete => Effect::Delete,
         Action::Increment(by) => Effect::Increment(*by),
     }

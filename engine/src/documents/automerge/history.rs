@@ -16,6 +16,7 @@ use super::op::{Author, Id, author};
 use crate::documents::Cut;
 use crate::identity::ChangeHash;
 
+/// The causal order of the applied changes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct History {
     /// `None` for a change before the cut that later changes name only beside one of its descendants.
@@ -25,10 +26,12 @@ pub(super) struct History {
     /// Authors by the index of their latest change.
     recent: BTreeSet<(u32, Author)>,
     heads: Vec<ChangeHash>,
+    /// The number of changes since the cut, which is also the index of the latest.
     applied: u32,
     last_op: u32,
 }
 
+/// The applied changes of one author.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Authorship {
     /// The index of each change, and the progress that it made.
@@ -59,7 +62,7 @@ pub(super) struct Stamp {
     pub(super) progress: Progress,
     /// The change and its ancestors.
     pub(super) clock: Clock,
-    /// Ascending by root.
+    /// The lives that the change starts, continues or ends, in ascending order of their roots.
     pub(super) lives: Vec<Arc<Life>>,
     /// Deleted lives whose values an earlier release still reads, because no change with a note has removed them.
     pub(super) lingering: Vec<Arc<Life>>,
@@ -91,8 +94,8 @@ impl History {
         }
     }
 
-    /// `stamps` come from [`History::stamps_at_cut`].
-    pub(super) fn after(genesis: ChangeHash, cut: &Cut, stamps: Stamps) -> Option<Self> {
+    /// Creates the history that begins at a cut. `stamps` come from [`History::stamps_at_cut`].
+    pub(super) fn from_snapshot(genesis: ChangeHash, cut: &Cut, stamps: Stamps) -> Option<Self> {
         let mut history = Self::new(genesis);
         history.stamps.insert(genesis, None);
         for kept in cut.kept() {
@@ -104,22 +107,29 @@ impl History {
             history.stamps.insert(kept.hash, None);
             history.last_op = history.last_op.max(progress.last_op);
         }
+
         history.stamps.extend(stamps.into_iter().map(|(hash, stamp)| (hash, Some(Arc::new(stamp)))));
         history.heads = cut.heads().copied().collect();
         history.heads.iter().all(|head| history.stamp(head).is_some()).then_some(history)
     }
 
-    /// Like [`History::after`] for a cut without stamps. Its changes count as one life, and as having seen each other.
-    pub(super) fn after_unstamped(genesis: ChangeHash, cut: &Cut) -> Option<Self> {
-        let (life, mut stamps, mut first) = (Arc::new(Life::default()), Stamps::new(), Stamp::default());
+    /// Like [`History::from_snapshot`] for a cut without stamps. Its changes count as one life, and as having seen
+    /// each other.
+    pub(super) fn from_unstamped_cut(genesis: ChangeHash, cut: &Cut) -> Option<Self> {
+        let life = Arc::new(Life::default());
+        let mut stamps = Stamps::new();
+        // The genesis shares index 0 with the cut, so its clock must exclude every author.
+        let mut genesis_stamp = Stamp::default();
         for kept in cut.kept() {
             let progress = Progress { seq: kept.seq, last_op: u32::try_from(kept.last_op).ok()? };
-            let (author, lives, is_delete) = (author(&kept.actor)?, vec![Arc::clone(&life)], kept.deletes);
-            stamps.push((kept.hash, Stamp { author, progress, lives, is_delete, ..Stamp::default() }));
-            first.clock.behind.insert(author, Progress::default());
+            let author = author(&kept.actor)?;
+            let lives = vec![Arc::clone(&life)];
+            stamps.push((kept.hash, Stamp { author, progress, lives, is_delete: kept.deletes, ..Stamp::default() }));
+            genesis_stamp.clock.behind.insert(author, Progress::default());
         }
-        stamps.push((genesis, first));
-        Self::after(genesis, cut, stamps)
+
+        stamps.push((genesis, genesis_stamp));
+        Self::from_snapshot(genesis, cut, stamps)
     }
 
     pub(super) fn contains(&self, hash: &ChangeHash) -> bool {
@@ -153,16 +163,25 @@ impl History {
 
     /// The dependencies that no other dependency has seen. `None` if one is unknown.
     pub(super) fn parents(&self, deps: &[ChangeHash]) -> Option<Vec<Arc<Stamp>>> {
-        deps.iter().all(|dep| self.contains(dep)).then_some(())?;
+        if !deps.iter().all(|dep| self.contains(dep)) {
+            return None;
+        }
+
         let stamps: Vec<&Arc<Stamp>> = deps.iter().filter_map(|dep| self.stamp(dep)).collect();
-        let is_parent = |it: &Stamp| !stamps.iter().any(|other| self.covers(other, it) && !self.covers(it, other));
-        let parents: Vec<_> = stamps.iter().filter(|stamp| is_parent(stamp)).map(|stamp| Arc::clone(stamp)).collect();
-        (!parents.is_empty()).then_some(parents)
+        let mut parents = Vec::new();
+        for &stamp in &stamps {
+            let is_implied = stamps.iter().any(|other| self.covers(other, stamp) && !self.covers(stamp, other));
+            if !is_implied {
+                parents.push(Arc::clone(stamp));
+            }
+        }
+        if parents.is_empty() { None } else { Some(parents) }
     }
 
     /// The clock of the next change to be applied, if it follows `parents`.
     pub(super) fn clock_after(&self, parents: &[Arc<Stamp>]) -> Clock {
         let mut behind = BTreeMap::new();
+        // The change can lack only what all parents lack, so the authors that the latest one may lack suffice.
         if let Some(latest) = parents.iter().map(|parent| &parent.clock).max_by_key(|clock| clock.index) {
             for author in self.unseen_authors(latest) {
                 let seen = parents.iter().map(|parent| self.progress(&parent.clock, author)).max().unwrap_or_default();
@@ -179,10 +198,11 @@ impl History {
         self.latest(author).seq + 1 == seq && !clock.behind.contains_key(author)
     }
 
-    /// The stamp's clock must come from [`History::clock_after`].
+    /// Records an applied change. The stamp's clock must come from [`History::clock_after`].
     pub(super) fn push(&mut self, hash: ChangeHash, deps: &[ChangeHash], stamp: Arc<Stamp>) {
         self.applied += 1;
         assert_eq!(stamp.clock.index, self.applied, "no change was applied since the clock was computed");
+
         let authorship = self.authors.entry(stamp.author).or_insert(Authorship { changes: Vec::new(), latest: hash });
         if let Some((index, _)) = authorship.changes.last() {
             self.recent.remove(&(*index, stamp.author));
@@ -190,6 +210,7 @@ impl History {
         authorship.changes.push((self.applied, stamp.progress));
         authorship.latest = hash;
         self.recent.insert((self.applied, stamp.author));
+
         self.heads.retain(|head| !deps.contains(head));
         self.heads.push(hash);
         self.last_op = self.last_op.max(stamp.progress.last_op);
@@ -237,18 +258,24 @@ impl History {
 
     /// The stamps of the heads and of `deps`, for a cut after the last applied change.
     pub(super) fn stamps_at_cut(&self, deps: &BTreeSet<ChangeHash>) -> Stamps {
-        let at_cut = |clock: &Clock| Clock {
-            index: 0,
-            behind: self.unseen_authors(clock).map(|author| (*author, self.progress(clock, author))).collect(),
-        };
         let hashes: BTreeSet<&ChangeHash> = self.heads.iter().chain(deps).collect();
-        let kept = |hash: &ChangeHash| {
-            let stamp = self.stamp(hash)?;
-            let life = |life: &Arc<Life>| Arc::new(Life { clock: at_cut(&life.clock), ..**life });
-            let [lives, lingering] = [&stamp.lives, &stamp.lingering].map(|lives| lives.iter().map(life).collect());
-            Some((*hash, Stamp { clock: at_cut(&stamp.clock), lives, lingering, ..**stamp }))
-        };
-        hashes.into_iter().filter_map(kept).collect()
+        hashes.into_iter().filter_map(|hash| Some((*hash, self.stamp_at_cut(self.stamp(hash)?)))).collect()
+    }
+
+    fn stamp_at_cut(&self, stamp: &Stamp) -> Stamp {
+        let life_at_cut = |life: &Arc<Life>| Arc::new(Life { clock: self.clock_at_cut(&life.clock), ..**life });
+        Stamp {
+            clock: self.clock_at_cut(&stamp.clock),
+            lives: stamp.lives.iter().map(life_at_cut).collect(),
+            lingering: stamp.lingering.iter().map(life_at_cut).collect(),
+            ..*stamp
+        }
+    }
+
+    /// The same set of changes once all applied ones have index 0: each author that it lacks becomes an exception.
+    fn clock_at_cut(&self, clock: &Clock) -> Clock {
+        let behind = self.unseen_authors(clock).map(|author| (*author, self.progress(clock, author))).collect();
+        Clock { index: 0, behind }
     }
 
     pub(super) fn weight(&self) -> usize {
@@ -267,13 +294,15 @@ impl History {
         clock.behind.keys().chain(later)
     }
 
+    /// How many of the author's changes the clock includes.
     fn progress(&self, clock: &Clock, author: &Author) -> Progress {
-        let by_index = || {
-            let changes = &self.authors.get(author)?.changes;
-            let seen = changes.partition_point(|(index, _)| *index <= clock.index);
-            changes.get(seen.checked_sub(1)?).map(|(_, progress)| *progress)
-        };
-        clock.behind.get(author).copied().or_else(by_index).unwrap_or_default()
+        if let Some(progress) = clock.behind.get(author) {
+            return *progress;
+        }
+
+        let Some(Authorship { changes, .. }) = self.authors.get(author) else { return Progress::default() };
+        let seen = changes.partition_point(|(index, _)| *index <= clock.index);
+        changes[..seen].last().map(|(_, progress)| *progress).unwrap_or_default()
     }
 
     fn latest(&self, author: &Author) -> Progress {
@@ -309,20 +338,27 @@ mod indexed {
     type ByHash = BTreeMap<ChangeHash, Option<Arc<Stamp>>>;
 
     pub(super) fn serialize<S: Serializer>(stamps: &ByHash, serializer: S) -> Result<S::Ok, S::Error> {
-        let indexes = |stamp: &Stamp| {
-            let lives = stamp.lives.iter().chain(&stamp.lingering);
-            lives.map(|life| life.clock.index).chain([stamp.clock.index]).collect::<Vec<u32>>()
-        };
-        serializer.collect_seq(stamps.iter().map(|(hash, stamp)| (hash, stamp.as_ref().map(|it| (it, indexes(it))))))
+        let entries = stamps.iter().map(|(hash, stamp)| (hash, stamp.as_ref().map(|stamp| (stamp, indexes(stamp)))));
+        serializer.collect_seq(entries)
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ByHash, D::Error> {
-        let indexed = |(mut stamp, indexes): (Stamp, Vec<u32>)| {
-            let lives = stamp.lives.iter_mut().chain(&mut stamp.lingering).map(|life| &mut Arc::make_mut(life).clock);
-            lives.chain([&mut stamp.clock]).zip(indexes).for_each(|(clock, index)| clock.index = index);
-            Arc::new(stamp)
-        };
-        let stamps = Vec::<(ChangeHash, Option<_>)>::deserialize(deserializer)?;
-        Ok(stamps.into_iter().map(|(hash, stamp)| (hash, stamp.map(indexed))).collect())
+        let entries = Vec::<(ChangeHash, Option<_>)>::deserialize(deserializer)?;
+        Ok(entries.into_iter().map(|(hash, stamp)| (hash, stamp.map(with_indexes))).collect())
+    }
+
+    /// The indexes of the clocks of the stamp's lives, and then that of its own clock.
+    fn indexes(stamp: &Stamp) -> Vec<u32> {
+        let lives = stamp.lives.iter().chain(&stamp.lingering);
+        lives.map(|life| life.clock.index).chain([stamp.clock.index]).collect()
+    }
+
+    fn with_indexes((mut stamp, indexes): (Stamp, Vec<u32>)) -> Arc<Stamp> {
+        let lives = stamp.lives.iter_mut().chain(&mut stamp.lingering);
+        let clocks = lives.map(|life| &mut Arc::make_mut(life).clock).chain([&mut stamp.clock]);
+        for (clock, index) in clocks.zip(indexes) {
+            clock.index = index;
+        }
+        Arc::new(stamp)
     }
 }

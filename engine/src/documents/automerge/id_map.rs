@@ -12,6 +12,7 @@ pub(super) struct IdMap<T> {
     len: usize,
 }
 
+/// The entries of one author, as two parallel arrays sorted by counter.
 #[derive(Clone, Debug)]
 struct Run<T> {
     counters: Vec<u32>,
@@ -48,6 +49,7 @@ impl<T> IdMap<T> {
     pub(super) fn insert(&mut self, id: Id, value: T) {
         let run = self.authors.entry(id.author).or_insert(Run { counters: Vec::new(), values: Vec::new() });
         let index = run.find(id.counter).expect_err("the id is new");
+
         // Doubling would leave up to half of a large document's memory unused.
         if run.values.len() == run.values.capacity() {
             run.values.reserve_exact(run.values.len() / 4 + 2);

@@ -1,10 +1,14 @@
 //! The hashes that decide which concurrent writes are the same write. Stored changes depend on them, so they can
 //! never change.
+//!
+//! A *shape* is the hash of a value with all its contents. An *identity* names an array element: insertions with the
+//! same identity read as one element.
 
 use serde::{Deserialize, Serialize};
 
 use super::op::{Atom, Id};
 
+/// A shape or an identity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Digest([u8; 8]);
 
@@ -22,8 +26,8 @@ enum Kind {
 
 impl Digest {
     /// The shape of a value that is not a container.
-    pub(super) fn of_scalar(atom: &Atom) -> Self {
-        Self::of(Kind::Scalar, |hasher| {
+    pub(super) fn scalar_shape(atom: &Atom) -> Self {
+        Self::hash(Kind::Scalar, |hasher| {
             match atom {
                 Atom::Null | Atom::Map | Atom::List => hasher.update(&[0]),
                 Atom::Bool(yes) => hasher.update(&[1, u8::from(*yes)]),
@@ -36,8 +40,8 @@ impl Digest {
     }
 
     /// The shape of a map, from the shapes of its fields in key order.
-    pub(super) fn of_map<'a>(fields: impl Iterator<Item = (&'a str, Self)>) -> Self {
-        Self::of(Kind::Map, |hasher| {
+    pub(super) fn map_shape<'a>(fields: impl Iterator<Item = (&'a str, Self)>) -> Self {
+        Self::hash(Kind::Map, |hasher| {
             for (key, shape) in fields {
                 hasher.update(&(key.len() as u64).to_le_bytes()).update(key.as_bytes()).update(&shape.0);
             }
@@ -45,8 +49,8 @@ impl Digest {
     }
 
     /// The shape of a list.
-    pub(super) fn of_list(elements: impl Iterator<Item = Self>) -> Self {
-        Self::of(Kind::List, |hasher| {
+    pub(super) fn list_shape(elements: impl Iterator<Item = Self>) -> Self {
+        Self::hash(Kind::List, |hasher| {
             for shape in elements {
                 hasher.update(&shape.0);
             }
@@ -55,28 +59,28 @@ impl Digest {
 
     /// The identity of an element that equals no other.
     pub(super) fn unique(id: Id) -> Self {
-        Self::of(Kind::Unique, |hasher| {
+        Self::hash(Kind::Unique, |hasher| {
             hasher.update(&id.counter.to_le_bytes()).update(&id.author);
         })
     }
 
     /// The identity of an element that its list was created with.
     pub(super) fn initial(index: u32) -> Self {
-        Self::of(Kind::Initial, |hasher| {
+        Self::hash(Kind::Initial, |hasher| {
             hasher.update(&index.to_le_bytes());
         })
     }
 
     /// The identity of an element that a difference inserted. `attempt` makes it new in its list.
     pub(super) fn following(neighbour: Self, shape: Self, attempt: u32) -> Self {
-        Self::of(Kind::Following, |hasher| {
+        Self::hash(Kind::Following, |hasher| {
             hasher.update(&neighbour.0).update(&shape.0).update(&attempt.to_le_bytes());
         })
     }
 
     /// The identity of an element that several servers may insert for one reason.
     pub(super) fn given(reason: &[u8], number: usize) -> Self {
-        Self::of(Kind::Given, |hasher| {
+        Self::hash(Kind::Given, |hasher| {
             hasher.update(&(number as u64).to_le_bytes()).update(reason);
         })
     }
@@ -85,7 +89,7 @@ impl Digest {
         &self.0
     }
 
-    fn of(kind: Kind, write: impl FnOnce(&mut blake3::Hasher)) -> Self {
+    fn hash(kind: Kind, write: impl FnOnce(&mut blake3::Hasher)) -> Self {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&[kind as u8]);
         write(&mut hasher);

@@ -5,7 +5,7 @@
 //!   reading concurrent changes: equal operations counted once, and edits followed elements that looked moved. Its
 //!   guesses apply only while all the concurrent changes are legacy ones. The next edit writes the result down.
 //!
-//! The submodules are the code of that release. Correcting them would change what stored documents read.
+//! The submodules compute exactly what that release did. Correcting them would change what stored documents read.
 
 mod align;
 mod counters;
@@ -39,25 +39,30 @@ pub(super) struct Joined {
     pub(super) conflicts: Vec<Conflict>,
 }
 
-/// `None` if the merged tree applies. May panic on hostile changes.
+/// Reads the document with the guesses of 4847fd2. Returns `None` if the merged tree applies instead. May panic on
+/// hostile changes.
 pub(super) fn joined(source: &Source, state: &State) -> Option<Joined> {
     let heads = state.history.heads();
     if heads.len() < 2 || !source.changes().iter().any(|change| change.rules == Rules::Legacy) {
         return None;
     }
     // Earlier releases also show a deleted document if a server that never saw it creates the key.
-    (all_lives(&state.history.head_stamps()).len() == state.lives().len()).then_some(())?;
-    let graph = Graph::of(source.changes());
+    if all_lives(&state.history.head_stamps()).len() != state.lives().len() {
+        return None;
+    }
+
+    let graph = Graph::new(source.changes());
     let shared = graph.seen_by_all(heads.iter().map(std::slice::from_ref));
-    let concurrent = || source.changes().iter().filter(|change| !shared.contains(&change.header.hash));
-    let has_guesses = concurrent().any(|change| change.rules == Rules::Legacy && !change.only_increments);
-    (has_guesses && concurrent().all(|change| change.rules != Rules::Current)).then_some(())?;
+    if !needs_guesses(source.changes(), &shared) {
+        return None;
+    }
 
     // The guesses compare the changes after `common`, and read the document as each of them saw it.
     let common = graph.seen_by_all_except(&shared);
-    let compared = || source.changes().iter().filter(|change| !common.contains(&change.header.hash));
-    let ops: u64 = compared().map(|change| change.header.ops).sum();
-    (compared().count() <= CHANGES_MAX && ops <= OPERATIONS_MAX).then_some(())?;
+    if !is_within_limits(source.changes(), &common) {
+        return None;
+    }
+
     let earlier = graph.seen_by_all_except(&common);
     let later: Vec<&Applied> =
         source.changes().iter().filter(|change| !earlier.contains(&change.header.hash)).collect();
@@ -65,18 +70,40 @@ pub(super) fn joined(source: &Source, state: &State) -> Option<Joined> {
     join(snapshot::plain_changes(&base, &later)?, &later, &common)
 }
 
+/// Whether the changes outside `shared` include a legacy edit that does more than increment, and none with a note.
+fn needs_guesses(changes: &[Applied], shared: &BTreeSet<&ChangeHash>) -> bool {
+    let concurrent = || changes.iter().filter(|change| !shared.contains(&change.header.hash));
+    concurrent().any(|change| change.rules == Rules::Legacy && !change.only_increments)
+        && concurrent().all(|change| change.rules != Rules::Current)
+}
+
+/// Whether the changes outside `common` are few enough for 4847fd2 to compare.
+fn is_within_limits(changes: &[Applied], common: &BTreeSet<&ChangeHash>) -> bool {
+    let compared = || changes.iter().filter(|change| !common.contains(&change.header.hash));
+    let ops: u64 = compared().map(|change| change.header.ops).sum();
+    compared().count() <= CHANGES_MAX && ops <= OPERATIONS_MAX
+}
+
 /// Whether a snapshot would hide part of the history that [`joined()`] needs.
 pub(super) fn forbids_cut(cut: &Cut, later: &[&Applied]) -> bool {
+    if !later.iter().any(|change| change.rules == Rules::Legacy) {
+        return false;
+    }
+
     let heads: BTreeSet<&ChangeHash> = cut.heads().collect();
+    // For each later change, the heads of the cut that it descends from.
     let mut seen: BTreeMap<&ChangeHash, BTreeSet<&ChangeHash>> = BTreeMap::new();
-    later.iter().any(|change| change.rules == Rules::Legacy)
-        && later.iter().any(|Applied { header, rules, .. }| {
-            let inherited = header.deps.iter().filter_map(|dep| seen.get(dep)).flatten().copied();
-            let known: BTreeSet<_> = inherited.chain(header.deps.iter().filter(|dep| heads.contains(dep))).collect();
-            let is_concurrent = known.len() < heads.len();
-            seen.insert(&header.hash, known);
-            is_concurrent && *rules != Rules::Current
-        })
+    for Applied { header, rules, .. } in later {
+        let inherited = header.deps.iter().filter_map(|dep| seen.get(dep)).flatten().copied();
+        let known: BTreeSet<_> = inherited.chain(header.deps.iter().filter(|dep| heads.contains(dep))).collect();
+
+        let is_concurrent_with_cut = known.len() < heads.len();
+        if is_concurrent_with_cut && *rules != Rules::Current {
+            return true;
+        }
+        seen.insert(&header.hash, known);
+    }
+    false
 }
 
 /// Automerge needs an unbroken history, so the `later` changes are copied onto the `base` changes.
@@ -84,8 +111,12 @@ fn join(base: Vec<Change>, later: &[&Applied], common: &BTreeSet<&ChangeHash>) -
     let last = base.last()?.hash();
     let mut sequences: BTreeMap<ActorId, u64> =
         base.iter().map(|change| (change.actor_id().clone(), change.seq())).collect();
-    let (mut copies, mut originals) = (BTreeMap::new(), BTreeMap::new());
-    let (mut changes, mut common_heads) = (base, vec![last]);
+    let mut changes = base;
+    let mut common_heads = vec![last];
+    // A copy has another hash than its original. These map one to the other, and back.
+    let mut copies = BTreeMap::new();
+    let mut originals = BTreeMap::new();
+
     for Applied { chunk, header, .. } in later {
         let change = Change::try_from(&chunk[..]).ok()?.decode();
         let mut deps: Vec<_> = header.deps.iter().filter_map(|dep| copies.get(dep)).copied().collect();
@@ -94,6 +125,7 @@ fn join(base: Vec<Change>, later: &[&Applied], common: &BTreeSet<&ChangeHash>) -
         }
         let seq = *sequences.entry(change.actor_id.clone()).and_modify(|seq| *seq += 1).or_insert(1);
         let copy = Change::from(ExpandedChange { seq, deps, hash: None, ..change });
+
         if common.contains(&header.hash) {
             common_heads.retain(|head| !copy.deps().contains(head));
             common_heads.push(copy.hash());
@@ -102,6 +134,7 @@ fn join(base: Vec<Change>, later: &[&Applied], common: &BTreeSet<&ChangeHash>) -
         originals.insert(copy.hash(), header.hash.0);
         changes.push(copy);
     }
+
     let mut doc = Automerge::new();
     doc.apply_changes(changes).ok()?;
     common_heads.sort_unstable();
@@ -112,7 +145,7 @@ fn join(base: Vec<Change>, later: &[&Applied], common: &BTreeSet<&ChangeHash>) -
 struct Graph<'a>(BTreeMap<&'a ChangeHash, &'a [ChangeHash]>);
 
 impl<'a> Graph<'a> {
-    fn of(changes: &'a [Applied]) -> Self {
+    fn new(changes: &'a [Applied]) -> Self {
         Self(changes.iter().map(|change| (&change.header.hash, &change.header.deps[..])).collect())
     }
 
@@ -125,15 +158,18 @@ impl<'a> Graph<'a> {
 
     /// The changes that each of the sets includes or descends from.
     fn seen_by_all(&self, sets: impl Iterator<Item = &'a [ChangeHash]>) -> BTreeSet<&'a ChangeHash> {
-        let seen = sets.map(|set| {
-            let (mut seen, mut next) = (BTreeSet::new(), set.iter().collect::<Vec<_>>());
-            while let Some(hash) = next.pop() {
-                if seen.insert(hash) {
-                    next.extend(self.0.get(hash).copied().unwrap_or_default());
-                }
+        sets.map(|set| self.seen_by(set)).reduce(|all, seen| &all & &seen).unwrap_or_default()
+    }
+
+    /// These changes and their ancestors.
+    fn seen_by(&self, set: &'a [ChangeHash]) -> BTreeSet<&'a ChangeHash> {
+        let mut seen = BTreeSet::new();
+        let mut next: Vec<&'a ChangeHash> = set.iter().collect();
+        while let Some(hash) = next.pop() {
+            if seen.insert(hash) {
+                next.extend(self.0.get(hash).copied().unwrap_or_default());
             }
-            seen
-        });
-        seen.reduce(|all, seen| &all & &seen).unwrap_or_default()
+        }
+        seen
     }
 }

@@ -32,10 +32,13 @@ pub(super) struct Note {
     pub(super) recreates: bool,
     /// Predecessors are not overwritten, unless they are in `overwrites`.
     pub(super) ignores_preds: bool,
+    /// The merged values that the change overwrites, besides the predecessors of its operations.
     pub(super) overwrites: Vec<Id>,
-    /// Ascending by the index of the operation. An operation can have several.
+    /// Each role with the index of its operation, in ascending order. An operation can have several.
     pub(super) roles: Vec<(u32, Role)>,
+    /// Identifies the request, if it had an idempotency key.
     pub(super) receipt: Option<Receipt>,
+    /// The late changes that this change replays.
     pub(super) replays: Option<ReplayRecord>,
 }
 
@@ -46,20 +49,15 @@ pub(super) enum Role {
     Put(Target),
     /// The value only shows these values to Automerge readers, the winner first.
     Copy(Vec<Id>),
-    Increment {
-        counter: Id,
-        by: i64,
-    },
+    /// The operation adds to this merged counter.
+    Increment { counter: Id, by: i64 },
     /// The operation's id becomes a marker at `to` for the element with these insertions.
-    Move {
-        insertions: Vec<Id>,
-        supersedes: Vec<Id>,
-        to: Target,
-    },
+    Move { insertions: Vec<Id>, supersedes: Vec<Id>, to: Target },
     /// The inserted position only shows this position to Automerge readers.
     Shows(Id),
     /// The element's identity is [`Digest::following`], with this attempt.
     Follows(u32),
+    /// The inserted element has this identity.
     Identity(Digest),
     /// The value overwrites itself, so it is listed as a conflict but never wins or unites.
     Loses,
@@ -75,7 +73,12 @@ impl Note {
         let [.., set, delete] = &mut ops[..] else { return Ok(None) };
         let (Action::Set(Atom::Text(text)), Action::Delete) = (&set.action, &delete.action) else { return Ok(None) };
         let is_note = set.preds.is_empty() && delete.preds.contains(&set.id) && set.target == Target::scratch();
-        let Some(note) = is_note.then(|| Self::read(text)).flatten().transpose()? else { return Ok(None) };
+        if !is_note {
+            return Ok(None);
+        }
+        let Some(note) = Self::read(text).transpose()? else { return Ok(None) };
+
+        // The last operation stays if it also deletes other operations in the scratch field.
         let id = set.id;
         delete.preds.retain(|pred| *pred != id);
         let has_other_preds = !delete.preds.is_empty();
@@ -86,7 +89,7 @@ impl Note {
         Ok(Some((id, note)))
     }
 
-    /// `None` if the text is no note of this version.
+    /// Parses a note. Returns `None` if the text is no note of this version.
     pub(super) fn read(text: &str) -> Option<Result<Self, Unreadable>> {
         let packed = text.strip_prefix(EMPTY)?;
         Some(if packed.is_empty() { Ok(Self::default()) } else { unpack(packed, UNPACKED_BYTES_MAX).ok_or(Unreadable) })
@@ -132,11 +135,15 @@ pub(super) fn pack(value: &impl Serialize) -> String {
     BASE64_NOPAD.encode(&lz4_flex::compress_prepend_size(&bytes))
 }
 
-/// The text is untrusted.
+/// Reverts [`pack`] for untrusted text, and checks the declared size before it allocates.
 pub(super) fn unpack<T: DeserializeOwned>(text: &str, bytes_max: usize) -> Option<T> {
     let packed = BASE64_NOPAD.decode(text.as_bytes()).ok()?;
     let (size, block) = lz4_flex::block::uncompressed_size(&packed).ok()?;
-    (size <= bytes_max.min(block.len().saturating_mul(COMPRESSION_MAX))).then_some(())?;
+    if size > bytes_max || size > block.len().saturating_mul(COMPRESSION_MAX) {
+        return None;
+    }
+
     let bytes = lz4_flex::decompress(block, size).ok()?;
-    postcard::take_from_bytes(&bytes).ok().filter(|(_, rest)| rest.is_empty()).map(|(value, _)| value)
+    let (value, trailing) = postcard::take_from_bytes::<T>(&bytes).ok()?;
+    trailing.is_empty().then_some(value)
 }

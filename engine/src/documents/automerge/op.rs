@@ -21,6 +21,7 @@ pub(super) struct Id {
     pub(super) author: Author,
 }
 
+/// One operation of a change.
 #[derive(Clone, Debug)]
 pub(super) struct Op {
     pub(super) id: Id,
@@ -37,6 +38,7 @@ pub(super) struct Target {
     pub(super) place: Place,
 }
 
+/// A location within a map or a list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Place {
     Field(Arc<str>),
@@ -87,7 +89,7 @@ impl Id {
     }
 }
 
-/// Pads the shorter actors that only snapshots use.
+/// Converts an actor, unless it is too long. Pads the shorter actors that only snapshots use.
 pub(super) fn author(actor: &[u8]) -> Option<Author> {
     let mut author = [0; ACTOR_BYTES];
     author.get_mut(..actor.len())?.copy_from_slice(actor);
@@ -109,17 +111,19 @@ impl Target {
         if matches!(self.place, Place::After(_)) { Self { place: Place::Element(id), ..self } } else { self }
     }
 
+    /// The operations that the target names. The root is none.
     pub(super) fn references(&self) -> impl Iterator<Item = Id> + use<> {
         let position = match self.place {
             Place::Element(id) | Place::After(Some(id)) => Some(id),
             Place::Field(_) | Place::After(None) => None,
         };
-        Some(self.container).filter(|container| *container != Id::ROOT).into_iter().chain(position)
+        let container = if self.container == Id::ROOT { None } else { Some(self.container) };
+        container.into_iter().chain(position)
     }
 }
 
 impl Op {
-    /// `None` if the change uses something that knot never writes.
+    /// Converts a change's operations. Returns `None` if it uses something that knot never writes.
     pub(super) fn decode_all(change: &ExpandedChange) -> Option<Vec<Self>> {
         let author = author(change.actor_id.to_bytes())?;
         let counters = change.start_op.get()..;
@@ -139,6 +143,7 @@ impl Op {
             (Key::Seq(ElementId::Head), true) => Place::After(None),
             (Key::Map(_), true) | (Key::Seq(ElementId::Head), false) => return None,
         };
+
         let action = match &op.action {
             OpType::Make(ObjType::Map) => Action::Set(Atom::Map),
             OpType::Make(ObjType::List) => Action::Set(Atom::List),
@@ -147,6 +152,7 @@ impl Op {
             OpType::Increment(by) => Action::Increment(*by),
             OpType::Make(ObjType::Text | ObjType::Table) | OpType::MarkBegin(_) | OpType::MarkEnd(_) => return None,
         };
+
         let preds = op.pred.iter().map(Id::decode).collect::<Option<_>>()?;
         Some(Self { id, target: Target { container, place }, action, preds })
     }
@@ -158,8 +164,8 @@ impl Op {
 }
 
 impl Atom {
-    /// Leaves out the contents of an object or array.
-    pub(super) fn of(value: &Value) -> Self {
+    /// Converts a JSON value, without the contents of an object or array.
+    pub(super) fn from_json(value: &Value) -> Self {
         match value {
             Value::Null => Self::Null,
             Value::Bool(yes) => Self::Bool(*yes),

@@ -1,4 +1,7 @@
 //! Finds the operations of an edit. That is the part of an edit which can grow with the document.
+//!
+//! A job can do this away from the engine's task, and return a [`Plan`]. The engine then only fills in the author. If
+//! the document has changed in the meantime, the plan is ignored.
 
 use std::borrow::Cow;
 
@@ -44,18 +47,20 @@ pub struct Plan {
 
 #[derive(Debug)]
 enum Found {
+    /// The encoded operations of a document's first change.
     Creation(Result<Operations, EditRefused>),
-    /// With the heads that the operations follow.
-    Operations(Vec<ChangeHash>, Style, Result<Written, EditRefused>),
+    /// The operations of any other edit. They are valid only while the document has these `heads`.
+    Operations { heads: Vec<ChangeHash>, style: Style, written: Result<Written, EditRefused> },
 }
 
 /// The ways to write an edit. If the change is too large, the next one is tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Style {
+    /// Writes the difference to the present value.
     Exact,
-    /// See [`whole_arrays`].
+    /// Replaces each changed array; see [`whole_arrays`].
     WholeArrays,
-    /// It comes last, because earlier releases [miss](mod@write) such an edit.
+    /// Omits the copies for the plain tree. It comes last, because earlier releases [miss](mod@write) such an edit.
     MergedOnly,
 }
 
@@ -80,21 +85,24 @@ impl AutomergeDocument {
         if self.is_plain_creation(by, edit) {
             return Plan { key: None, found: Found::Creation(creation(by, edit).map(Cow::into_owned)) };
         }
+
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
         // Whether the edit moves the deadline is decided later.
         let by = Signature { renews: true, ..by };
         let request = self.request(by, edit, receipt.as_ref(), deleted, ANY_AUTHOR);
+
         let mut style = Style::Exact;
         let written = loop {
             let written = self.write(by, &request, style);
-            match style.next().filter(|_| self.is_too_large(by, &written)) {
-                Some(next) => style = next,
-                None => break written,
+            match style.next() {
+                Some(next) if self.is_too_large(by, &written) => style = next,
+                Some(_) | None => break written,
             }
         };
+
         Plan {
             key: receipt.map(Receipt::hashes).map(|(key, edit)| IdempotencyKey::recorded(key, edit)),
-            found: Found::Operations(self.built.history().heads().to_vec(), style, written),
+            found: Found::Operations { heads: self.built.history().heads().to_vec(), style, written },
         }
     }
 
@@ -107,10 +115,17 @@ impl AutomergeDocument {
 
     /// See [`Document::edit_unapplied`].
     pub(super) fn seal_planned(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Authored> {
-        let written = self.planned(by)?.1.as_ref().ok()?;
+        let (_style, written) = self.planned(by)?;
+        let written = written.as_ref().ok()?;
         let is_large = written.len() > QUICK_OPS_MAX || by.faults.prepares_all();
+        if !is_large || !written.has_effect {
+            return None;
+        }
         // The answer to an increment may need the new total.
-        (is_large && written.has_effect && !matches!(edit, Edit::Increment { .. })).then_some(())?;
+        if matches!(edit, Edit::Increment { .. }) {
+            return None;
+        }
+
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
         let operations = written.encode_by(op::author(&by.actor.0)?, deleted, receipt);
         self.seal(by, &by.message().unwrap_or_default(), &operations).ok()
@@ -130,67 +145,91 @@ impl AutomergeDocument {
 
     /// What the signature's plan has found, if the document has not changed since.
     pub(super) fn planned<'a>(&mut self, by: Signature<'a>) -> Option<(Style, &'a Result<Written, EditRefused>)> {
-        let Found::Operations(heads, style, written) = &by.plan?.found else { return None };
+        let Found::Operations { heads, style, written } = &by.plan?.found else { return None };
         (heads == self.built.history().heads()).then_some((*style, written))
     }
 
+    /// Finds the operations of a request in one style, or takes them from the signature's plan.
     pub(super) fn write(
         &mut self,
         by: Signature<'_>,
         request: &Request<'_>,
         style: Style,
     ) -> Result<Written, EditRefused> {
-        if let Some((_, written)) = self.planned(by).filter(|(planned, _)| *planned == style) {
+        if let Some((planned_style, written)) = self.planned(by)
+            && planned_style == style
+        {
             return written.as_ref().map(|written| written.by(request.first.author)).map_err(Clone::clone);
         }
+
         match style {
-            Style::Exact => {
-                let flat = self.built.flat().filter(|_| by.replays.is_none()).and_then(|flat| flat.write(request));
-                flat.unwrap_or_else(|| self.write_full(by, request, true))
-            }
-            Style::MergedOnly => {
-                // It is for copies that do not fit. Earlier releases would never catch up with an edit that does not.
-                let fits = |written: &Written| (written.len() + written.overwrites()) as u64 <= CHANGE_OPS_MAX;
-                Some(self.write_full(by, request, false)?).filter(fits).ok_or(EditRefused::TooLarge)
-            }
-            // A replay must not overwrite the elements that its author had left alone.
-            Style::WholeArrays if request.recreates || by.replays.is_some() => Err(EditRefused::TooLarge),
-            Style::WholeArrays => {
-                let edit = &whole_arrays::patch(&self.value(), request.edit).ok_or(EditRefused::TooLarge)?;
-                self.write_full(by, &Request { edit, ..*request }, true).map_err(|_| EditRefused::TooLarge)
-            }
+            Style::Exact => self.write_exact(by, request),
+            Style::WholeArrays => self.write_whole_arrays(by, request),
+            Style::MergedOnly => self.write_merged_only(by, request),
         }
     }
 
-    /// See [`write::document`] for `updates_plain`.
-    fn write_full(
-        &mut self,
-        by: Signature<'_>,
-        &Request { edit, receipt, recreates, first, nodes_max }: &Request<'_>,
-        updates_plain: bool,
-    ) -> Result<Written, EditRefused> {
-        let is_due = recreates || by.replays.is_some();
-        let (mut root, mut editing) = (if recreates { Object::default() } else { self.view() }, Editing::default());
-        if let Some(joined) = self.joined.as_ref().filter(|_| !recreates) {
+    fn write_exact(&mut self, by: Signature<'_>, request: &Request<'_>) -> Result<Written, EditRefused> {
+        if let Some(flat) = self.built.flat()
+            && by.replays.is_none()
+            && let Some(written) = flat.write(request)
+        {
+            return written;
+        }
+        self.write_full(by, request, Style::Exact)
+    }
+
+    fn write_whole_arrays(&mut self, by: Signature<'_>, request: &Request<'_>) -> Result<Written, EditRefused> {
+        // A recreation has no old arrays. A replay must not overwrite the elements that its author had left alone.
+        if request.recreates || by.replays.is_some() {
+            return Err(EditRefused::TooLarge);
+        }
+
+        let edit = &whole_arrays::patch(&self.value(), request.edit).ok_or(EditRefused::TooLarge)?;
+        self.write_full(by, &Request { edit, ..*request }, Style::WholeArrays).map_err(|_| EditRefused::TooLarge)
+    }
+
+    fn write_merged_only(&mut self, by: Signature<'_>, request: &Request<'_>) -> Result<Written, EditRefused> {
+        let written = self.write_full(by, request, Style::MergedOnly)?;
+
+        // This style is for copies that do not fit. If the edit itself does not, earlier releases would never catch up.
+        if (written.len() + written.overwrites()) as u64 > CHANGE_OPS_MAX {
+            return Err(EditRefused::TooLarge);
+        }
+        Ok(written)
+    }
+
+    /// Applies the edit to a view of the full state, and turns the edited view into operations.
+    fn write_full(&mut self, by: Signature<'_>, request: &Request<'_>, style: Style) -> Result<Written, EditRefused> {
+        let Request { edit, receipt, recreates, first, nodes_max } = *request;
+        let mut root = if recreates { Object::default() } else { self.view() };
+        let mut editing = Editing::default();
+        if !recreates && let Some(joined) = &self.joined {
             editing.adopt(&mut root, &joined.value, &joined.conflicts);
         }
+
         // A merge can pass a limit. Such a document may still change, as long as it does not grow.
         let room = nodes_max.max(root.nodes());
         planted!(by.faults, MergedFrozen, let room = nodes_max);
         editing.apply(&mut root, edit, receipt, room)?;
-        if !editing.is_changed && !is_due && !by.renews {
+
+        let always_has_effect = recreates || by.replays.is_some();
+        if !editing.is_changed && !always_has_effect && !by.renews {
             return Ok(Written::new(first));
         }
         let bytes = root.bytes();
         if bytes > DOCUMENT_BYTES_MAX && (recreates || bytes > self.view().bytes()) {
             return Err(EditRefused::DocumentTooLarge);
         }
-        let mut written = write::document(self.built.full().1, &root, &editing.overwritten, first, updates_plain);
-        written.has_effect = editing.is_changed && written.has_effect || is_due;
+
+        let (_, state) = self.built.full();
+        let updates_plain = style != Style::MergedOnly;
+        let mut written = write::document(state, &root, &editing.overwritten, first, updates_plain);
+        written.has_effect = (editing.is_changed && written.has_effect) || always_has_effect;
         Ok(written)
     }
 
-    /// Without an edit, the question is about reading the whole document.
+    /// Whether an edit, or else a read of the whole document, is too slow for the engine's task.
     pub(super) fn takes_long(&mut self, edit: Option<(&Edit, bool)>) -> bool {
         if self.is_unwritten() {
             return edit.is_some_and(|(edit, _)| is_large(edit));
@@ -198,43 +237,56 @@ impl AutomergeDocument {
         if self.built.is_unbuilt() && self.built.source().weight() > QUICK_UNBUILT_BYTES_MAX {
             return true;
         }
+
         let Some(flat) = self.built.flat() else {
             let nodes = self.built.state().map_or(0, |(_, state)| state.merged.len());
-            return nodes > QUICK_FULL_NODES_MAX || edit.is_some_and(|it| is_large(it.0));
+            return nodes > QUICK_FULL_NODES_MAX || edit.is_some_and(|(edit, _)| is_large(edit));
         };
+
         let (nodes, bytes) = flat.size();
         let nodes = nodes + bytes / BYTES_PER_NODE;
         match edit {
+            // An edit that the flat form declines has to build the full state.
             Some((edit, recreates)) => is_large(edit) || nodes > QUICK_FULL_NODES_MAX && !flat.takes(edit, recreates),
             None => nodes > QUICK_FLAT_NODES_MAX,
         }
     }
 }
 
-/// Uses the signature's plan, if it has one for a creation.
+/// Encodes the operations of a first change. Uses the signature's plan, if it has one for a creation.
 pub(super) fn creation<'a>(by: Signature<'a>, edit: &Edit) -> Result<Cow<'a, Operations>, EditRefused> {
-    let of = |value: &Value| Operations::of_creation(json::fields(value, by.faults.nodes_max())?).map(Cow::Owned);
-    match (by.plan, edit) {
-        (Some(Plan { found: Found::Creation(found), .. }), _) => {
-            found.as_ref().map(Cow::Borrowed).map_err(Clone::clone)
-        }
-        (_, Edit::Put(value)) => of(value),
-        (_, Edit::MergePatch(patch)) => of(&json::merge_patch(Map::new().into(), patch)?),
-        (_, Edit::JsonPatch(_) | Edit::Increment { .. } | Edit::Delete) => unreachable!("a creation has a value"),
+    if let Some(Plan { found: Found::Creation(found), .. }) = by.plan {
+        return found.as_ref().map(Cow::Borrowed).map_err(Clone::clone);
     }
+
+    let value = match edit {
+        Edit::Put(value) => Cow::Borrowed(value),
+        Edit::MergePatch(patch) => Cow::Owned(json::merge_patch(Map::new().into(), patch)?),
+        Edit::JsonPatch(_) | Edit::Increment { .. } | Edit::Delete => unreachable!("a creation has a value"),
+    };
+    let fields = json::fields(&value, by.faults.nodes_max())?;
+    Operations::from_creation(fields).map(Cow::Owned)
 }
 
 fn is_large(edit: &Edit) -> bool {
-    /// The recursion ends with the room, however deep the value is.
-    fn fit(value: &Value, room: &mut usize) -> Option<()> {
-        *room = room.checked_sub(1 + value.as_str().map_or(0, str::len) / BYTES_PER_NODE)?;
-        value.as_object().into_iter().flat_map(|fields| fields.values()).try_for_each(|field| fit(field, room))?;
-        value.as_array().into_iter().flatten().try_for_each(|element| fit(element, room))
-    }
-
     let mut room = QUICK_FLAT_NODES_MAX;
     match edit {
-        Edit::Put(value) | Edit::MergePatch(value) | Edit::JsonPatch(value) => fit(value, &mut room).is_none(),
+        Edit::Put(value) | Edit::MergePatch(value) | Edit::JsonPatch(value) => !fits(value, &mut room),
         Edit::Increment { .. } | Edit::Delete => false,
+    }
+}
+
+/// Subtracts the value's cost in nodes from `room`. The recursion ends with the room, however deep the value is.
+fn fits(value: &Value, room: &mut usize) -> bool {
+    let cost = 1 + value.as_str().map_or(0, str::len) / BYTES_PER_NODE;
+    if cost > *room {
+        return false;
+    }
+    *room -= cost;
+
+    match value {
+        Value::Object(fields) => fields.values().all(|field| fits(field, room)),
+        Value::Array(elements) => elements.iter().all(|element| fits(element, room)),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => true,
     }
 }

@@ -17,13 +17,15 @@ pub(super) fn lineage(state: &State) -> Lineage {
     let shown = lives.iter().filter(|life| !lives.iter().any(|other| state.history.replaces(other, life)));
     let mut walk = Walk::new(&state.merged);
     walk.item(&Item::of(Content::Object(read::document(state))), false);
-    let incremented =
-        |Increment { id, counter, by }| Incremented { operation: birth(&id), counter: birth(&counter), by };
+
     // Only the split of late changes watches a document, and only it needs these.
     let mut writes = Vec::new();
     if state.unkeyed.is_some() {
-        lives.iter().for_each(|life| collect_writes(&state.merged, life.root, &"".into(), &mut writes));
+        for life in &lives {
+            collect_writes(&state.merged, life.root, &"".into(), &mut writes);
+        }
     }
+
     Lineage {
         creations: shown.map(|life| birth(&life.root)).collect(),
         values: walk.values,
@@ -44,15 +46,21 @@ fn collect_writes(tree: &Tree, container: Id, pointer: &Arc<str>, writes: &mut V
     for (field, ids) in tree.fields(container) {
         let mut inner = pointer.to_string();
         pointer_push(&mut inner, field);
-        let (inner, mut values): (Arc<str>, _) = (inner.into(), Vec::new());
+        let inner: Arc<str> = inner.into();
+
+        let mut inside_arrays = Vec::new();
         for id in ids {
             collect_writes(tree, *id, &inner, writes);
             note_write(tree, *id, &inner, writes);
-            values.extend(tree.children(*id).filter(|_| tree.fields(*id).next().is_none()));
+            let has_fields = tree.fields(*id).next().is_some();
+            if !has_fields {
+                inside_arrays.extend(tree.children(*id));
+            }
         }
-        while let Some(id) = values.pop() {
+
+        while let Some(id) = inside_arrays.pop() {
             note_write(tree, id, &inner, writes);
-            values.extend(tree.children(id));
+            inside_arrays.extend(tree.children(id));
         }
     }
 }
@@ -62,6 +70,7 @@ fn note_write(tree: &Tree, value: Id, pointer: &Arc<str>, writes: &mut Vec<(Id, 
     writes.extend(removals.chain([value]).map(|id| (id, Arc::clone(pointer))));
 }
 
+/// A walk over a view that collects [`Lineage::values`] and [`Lineage::losers`].
 struct Walk<'a> {
     tree: &'a Tree,
     pointer: String,
@@ -74,26 +83,34 @@ impl<'a> Walk<'a> {
         Self { tree, pointer: String::new(), values: BTreeMap::new(), losers: Vec::new() }
     }
 
+    /// Visits a value and its contents. Its fingerprint hashes the ids of its writes and the fingerprints inside it.
     fn item(&mut self, item: &Item, is_in_array: bool) -> Fingerprint {
         let mut bytes = Vec::new();
         for id in &item.stored {
             bytes.extend(id.counter.to_le_bytes().into_iter().chain(id.author));
         }
+
         self.note_losers(None, &item.rivals);
         match &item.content {
             Content::Object(object) => {
-                object.fields.iter().for_each(|(key, field)| bytes.extend(self.below(key, field, is_in_array)));
-                object.removed.iter().for_each(|(key, rivals)| self.note_losers(Some(key), rivals));
+                for (key, field) in &object.fields {
+                    bytes.extend(self.below(key, field, is_in_array));
+                }
+                for (key, rivals) in &object.removed {
+                    self.note_losers(Some(key), rivals);
+                }
             }
             Content::Array(array) => {
-                let elements = array.elements.iter().enumerate();
-                elements.for_each(|(index, element)| bytes.extend(self.below(&index.to_string(), &element.item, true)));
+                for (index, element) in array.elements.iter().enumerate() {
+                    bytes.extend(self.below(&index.to_string(), &element.item, true));
+                }
                 self.note_losers(None, &array.removed);
             }
             Content::Scalar(Atom::Counter(total)) => bytes.extend(total.to_le_bytes()),
             Content::Scalar(_) | Content::Incremented { .. } => {}
         }
         let fingerprint = blake3::hash(&bytes).as_bytes().first_chunk().copied().unwrap_or_default();
+
         let is_counter = matches!(item.content, Content::Scalar(Atom::Counter(_)));
         if is_counter || !is_in_array {
             let births = item.stored.iter().map(birth).collect();
@@ -103,19 +120,26 @@ impl<'a> Walk<'a> {
         fingerprint
     }
 
-    /// Losers inside a rival count for the rival's place.
+    /// Records the values that have lost a conflict here. Losers inside a rival get the rival's pointer.
     fn note_losers(&mut self, removed_field: Option<&str>, rivals: &[Rival]) {
         for rival in rivals {
-            let (mut pointer, mut inside) = (self.pointer.clone(), Self::new(self.tree));
+            let mut pointer = self.pointer.clone();
             if let Some(field) = removed_field {
                 pointer_push(&mut pointer, field);
             }
-            let own = inside.item(&rival.item, true);
-            let losers = inside.losers.into_iter().map(|(_, loser)| loser).chain((!rival.was_equal).then_some(own));
-            self.losers.extend(losers.map(|loser| (pointer.clone(), loser)));
+
+            let mut inside = Self::new(self.tree);
+            let fingerprint = inside.item(&rival.item, true);
+            for (_, loser) in inside.losers {
+                self.losers.push((pointer.clone(), loser));
+            }
+            if !rival.was_equal {
+                self.losers.push((pointer, fingerprint));
+            }
         }
     }
 
+    /// Visits the field or element `token` of the current value.
     fn below(&mut self, token: &str, item: &Item, is_in_array: bool) -> Fingerprint {
         let parent = self.pointer.len();
         pointer_push(&mut self.pointer, token);
@@ -123,6 +147,10 @@ impl<'a> Walk<'a> {
         self.pointer.truncate(parent);
         fingerprint
     }
+}
+
+const fn incremented(Increment { id, counter, by }: Increment) -> Incremented {
+    Incremented { operation: birth(&id), counter: birth(&counter), by }
 }
 
 const fn birth(id: &Id) -> Birth {

@@ -22,6 +22,7 @@ use super::history::Stamp;
 use super::note::{Note, Role};
 use super::op::{Author, Id};
 use super::tree::Tree;
+use crate::documents::ChangeHeader;
 use crate::documents::lineage::{EditHash, KeyHash};
 use crate::time::Wall;
 
@@ -35,13 +36,21 @@ const CORRECTION: EditHash = [0xff; size_of::<EditHash>()];
 #[derive(Clone, Debug, Default)]
 pub(super) struct Repeats {
     attempts: BTreeMap<Request, Vec<Arc<Attempt>>>,
-    /// The attempts by their first operation. The time is when the first of the concurrent attempts was made.
-    by_operation: BTreeMap<(Author, u32), (Arc<Attempt>, Wall)>,
+    /// The attempts by the author and counter of their first operation.
+    by_operation: BTreeMap<(Author, u32), DatedAttempt>,
+    /// Every two concurrent attempts of one request.
     pairs: Vec<[Arc<Attempt>; 2]>,
-    /// Their first operations. What a correction removes, no client has removed.
+    /// The first operation of each correction. What a correction removes, no client has removed.
     corrections: BTreeSet<Id>,
-    /// Indexes of pairs.
+    /// The indexes of the pairs that have to be searched.
     unchecked: BTreeSet<usize>,
+}
+
+#[derive(Clone, Debug)]
+struct DatedAttempt {
+    attempt: Arc<Attempt>,
+    /// When the first of the concurrent attempts was made.
+    earliest: Wall,
 }
 
 /// Two concurrent attempts of one request, to be searched for surplus elements.
@@ -50,6 +59,7 @@ pub(super) struct Repeat {
     pair: [Arc<Attempt>; 2],
 }
 
+/// A change that carries out a request with an idempotency key.
 #[derive(Debug)]
 struct Attempt {
     stamp: Arc<Stamp>,
@@ -69,40 +79,48 @@ impl Repeats {
         if requests.peek().is_none() {
             return;
         }
-        let insertions = note.roles.iter().filter(|(_, role)| matches!(role, Role::Follows(_) | Role::Identity(_)));
-        let is_difference = note.replays.is_none() && note.roles.iter().all(|(_, it)| !matches!(it, Role::Identity(_)));
-        let inserted = insertions.filter_map(|(index, _)| first.plus(*index)).collect();
-        let attempt = Arc::new(Attempt { stamp: Arc::clone(stamp), first, wall, inserted, is_difference });
+
+        let attempt = Arc::new(Attempt::new(note, stamp, first, wall));
         let mut rivals = BTreeMap::new();
-        for request in requests {
-            if request.1 == CORRECTION {
+        for (key, edit) in requests {
+            if edit == CORRECTION {
                 self.corrections.insert(first);
                 continue;
             }
-            let attempts = self.attempts.entry(request).or_default();
+            let attempts = self.attempts.entry((key, edit)).or_default();
             let concurrent = attempts.iter().filter(|other| !seen(other.first));
             rivals.extend(concurrent.map(|other| (other.first, Arc::clone(other))));
             attempts.push(Arc::clone(&attempt));
         }
-        let mut earliest = wall;
+        self.pair_with_rivals(attempt, rivals);
+    }
+
+    /// Queues a new attempt for a search with each concurrent one, and lets them share their earliest time.
+    fn pair_with_rivals(&mut self, attempt: Arc<Attempt>, rivals: BTreeMap<Id, Arc<Attempt>>) {
+        let mut earliest = attempt.wall;
         for other in rivals.into_values() {
-            if let Some((_, theirs)) = self.by_operation.get_mut(&(other.first.author, other.first.counter)) {
-                *theirs = wall.min(*theirs);
-                earliest = earliest.min(*theirs);
+            if let Some(theirs) = self.by_operation.get_mut(&(other.first.author, other.first.counter)) {
+                theirs.earliest = theirs.earliest.min(attempt.wall);
+                earliest = earliest.min(theirs.earliest);
             }
             self.unchecked.insert(self.pairs.len());
             self.pairs.push([other, Arc::clone(&attempt)]);
         }
-        self.by_operation.insert((first.author, first.counter), (attempt, earliest));
+
+        let first = attempt.first;
+        self.by_operation.insert((first.author, first.counter), DatedAttempt { attempt, earliest });
     }
 
     /// Call for each change that removes or replaces a value. It can arrive after the attempt that it has not seen.
     pub(super) fn note_removal(&mut self, seen: &impl Fn(Id) -> bool) {
-        let missed = self.pairs.iter().enumerate().filter(|(_, pair)| pair.iter().any(|it| !seen(it.first)));
-        self.unchecked.extend(missed.map(|(index, _)| index));
+        for (index, pair) in self.pairs.iter().enumerate() {
+            if pair.iter().any(|attempt| !seen(attempt.first)) {
+                self.unchecked.insert(index);
+            }
+        }
     }
 
-    /// Takes the first operation of a change.
+    /// Whether the change that begins with the operation `first` is a correction.
     pub(super) fn is_correction(&self, first: Id) -> bool {
         self.corrections.contains(&first)
     }
@@ -112,7 +130,8 @@ impl Repeats {
     }
 
     pub(super) fn pop_unchecked(&mut self) -> Option<Repeat> {
-        Some(Repeat { pair: self.pairs.get(self.unchecked.pop_first()?)?.clone() })
+        let index = self.unchecked.pop_first()?;
+        Some(Repeat { pair: self.pairs.get(index)?.clone() })
     }
 
     /// The requests that have inserted an element which is now removed, each with its author and sequence number.
@@ -129,34 +148,41 @@ impl Repeats {
         if operations.is_empty() {
             return BTreeMap::new();
         }
+
         let mut by_attempt: BTreeMap<Id, BTreeSet<T>> = BTreeMap::new();
         for (id, item) in operations {
-            if let Some((attempt, _)) = self.attempt_of(id) {
+            if let Some(DatedAttempt { attempt, .. }) = self.attempt_of(id) {
                 by_attempt.entry(attempt.first).or_default().insert(item);
             }
         }
+
         let mut keys: BTreeMap<Id, Vec<KeyHash>> = BTreeMap::new();
         for ((key, _), attempts) in &self.attempts {
-            attempts.iter().for_each(|attempt| keys.entry(attempt.first).or_default().push(*key));
+            for attempt in attempts {
+                keys.entry(attempt.first).or_default().push(*key);
+            }
         }
+
         // A replay carries several keys, and does not say which of them has written what.
-        let single = |(first, items)| match keys.get(&first)?[..] {
-            [key] => Some((key, items)),
-            _ => None,
-        };
-        by_attempt.into_iter().filter_map(single).collect()
+        let mut by_key = BTreeMap::new();
+        for (first, items) in by_attempt {
+            if let Some([only_key]) = keys.get(&first).map(Vec::as_slice) {
+                by_key.insert(*only_key, items);
+            }
+        }
+        by_key
     }
 
-    fn attempt_of(&self, operation: Id) -> Option<&(Arc<Attempt>, Wall)> {
+    fn attempt_of(&self, operation: Id) -> Option<&DatedAttempt> {
         let (_, found) = self.by_operation.range(..=(operation.author, operation.counter)).next_back()?;
-        found.0.wrote(operation).then_some(found)
+        found.attempt.wrote(operation).then_some(found)
     }
 
     /// Orders doubled values; the lowest stays. An original comes before its copies: a PUT may have copied the value,
     /// and a later PUT more likely than an earlier one. Between attempts of one request, the one that inserted fewer
     /// elements comes first, because its server held more of the array.
     fn precedence(&self, value: Id) -> Option<(Option<Wall>, usize, Reverse<Id>)> {
-        let (attempt, earliest) = self.attempt_of(value)?;
+        let DatedAttempt { attempt, earliest } = self.attempt_of(value)?;
         Some((attempt.is_difference.then_some(*earliest), attempt.inserted.len(), Reverse(attempt.first)))
     }
 
@@ -167,12 +193,23 @@ impl Repeats {
 }
 
 impl Repeat {
-    pub(super) fn stamps(&self) -> impl Iterator<Item = &Stamp> {
-        self.pair.iter().map(|attempt| &*attempt.stamp)
+    /// Whether the change is one of the two attempts.
+    pub(super) fn has_attempt(&self, header: &ChangeHeader) -> bool {
+        let mut stamps = self.pair.iter().map(|attempt| &attempt.stamp);
+        stamps.any(|stamp| header.seq == stamp.progress.seq && header.actor.0[..] == stamp.author)
     }
 }
 
 impl Attempt {
+    fn new(note: &Note, stamp: &Arc<Stamp>, first: Id, wall: Wall) -> Self {
+        let insertions = note.roles.iter().filter(|(_, role)| matches!(role, Role::Follows(_) | Role::Identity(_)));
+        let inserted = insertions.filter_map(|(index, _)| first.plus(*index)).collect();
+
+        let has_explicit_insertion = note.roles.iter().any(|(_, role)| matches!(role, Role::Identity(_)));
+        let is_difference = note.replays.is_none() && !has_explicit_insertion;
+        Self { stamp: Arc::clone(stamp), first, wall, inserted, is_difference }
+    }
+
     fn wrote(&self, id: Id) -> bool {
         id.author == self.first.author && (self.first.counter..=self.stamp.progress.last_op).contains(&id.counter)
     }

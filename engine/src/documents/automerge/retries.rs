@@ -20,9 +20,11 @@ pub(super) struct Receipt {
     edit: EditHash,
 }
 
+/// The requests that a document remembers.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Receipts {
     attempts: BTreeMap<KeyHash, Vec<Attempt>>,
+    /// How many attempts were ever recorded.
     recorded: u64,
 }
 
@@ -35,6 +37,7 @@ struct Attempt {
     increment: Option<Increment>,
 }
 
+/// The operation `id` has added `by` to the value that the operation `counter` created.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Increment {
     pub(super) id: Id,
@@ -47,9 +50,11 @@ impl Receipt {
         if let Some((key, edit)) = key.recorded {
             return Self { key, edit };
         }
-        let editor = editor.filter(|_| !key.is_shared).map(Editor::message).unwrap_or_default();
+
+        let editor = if key.is_shared { String::new() } else { editor.map(Editor::message).unwrap_or_default() };
+        let key_hash = blake3::Hasher::new().update(&key.hash).update(editor.as_bytes()).finalize();
+
         let ttl = key.ttl_ms.map(|ms| format!("for {ms} ")).unwrap_or_default();
-        let key = blake3::Hasher::new().update(&key.hash).update(editor.as_bytes()).finalize();
         let text = match edit {
             Edit::Put(value) => format!("put {value}"),
             Edit::MergePatch(patch) => format!("merge {patch}"),
@@ -57,10 +62,11 @@ impl Receipt {
             Edit::Increment { pointer, by } => format!("add {by} {pointer}"),
             Edit::Delete => "delete".to_owned(),
         };
-        let edit = blake3::Hasher::new().update(ttl.as_bytes()).update(text.as_bytes()).finalize();
+        let edit_hash = blake3::Hasher::new().update(ttl.as_bytes()).update(text.as_bytes()).finalize();
+
         Self {
-            key: key.as_bytes().first_chunk().copied().unwrap_or_default(),
-            edit: edit.as_bytes().first_chunk().copied().unwrap_or_default(),
+            key: key_hash.as_bytes().first_chunk().copied().unwrap_or_default(),
+            edit: edit_hash.as_bytes().first_chunk().copied().unwrap_or_default(),
         }
     }
 
@@ -81,6 +87,7 @@ impl Attempt {
 }
 
 impl Receipts {
+    /// Whether the request was applied. Fails if its key was used for another edit, or for only a part of this one.
     pub(super) fn contains(&self, receipt: &Receipt) -> Result<bool, EditRefused> {
         match self.attempts.get(&receipt.key) {
             None => Ok(false),
@@ -96,9 +103,12 @@ impl Receipts {
         self.attempts.iter().filter_map(|(key, attempts)| Some((*key, attempts.first()?.edit)))
     }
 
-    /// Of each key, the first attempt that has a known increment.
+    /// For each key, the increment of its first attempt that has a known one.
     pub(super) fn increments(&self) -> impl Iterator<Item = (KeyHash, Increment)> {
-        self.attempts.iter().filter_map(|(key, attempts)| Some((*key, attempts.iter().find_map(|it| it.increment)?)))
+        self.attempts.iter().filter_map(|(key, attempts)| {
+            let increment = attempts.iter().find_map(|attempt| attempt.increment)?;
+            Some((*key, increment))
+        })
     }
 
     /// Whether a change has recorded the key, for whichever edit.
@@ -119,13 +129,17 @@ impl Receipts {
         seen: &impl Fn(Id) -> bool,
     ) -> Vec<(Increment, Id)> {
         let attempts = self.attempts.entry(receipt.key).or_default();
-        let same = attempts.iter().filter(|attempt| attempt.edit == receipt.edit);
-        let concurrent =
-            same.filter_map(|attempt| attempt.increment.zip(increment)).filter(|(other, _)| !seen(other.id));
-        let ordered = |(one, other): (Increment, Increment)| {
-            if one.id > other.id { (one, other.counter) } else { (other, one.counter) }
-        };
-        let repeats = concurrent.map(ordered).collect();
+
+        let mut repeats = Vec::new();
+        for attempt in attempts.iter().filter(|attempt| attempt.edit == receipt.edit) {
+            if let Some(new) = increment
+                && let Some(other) = attempt.increment
+                && !seen(other.id)
+            {
+                repeats.push(if other.id > new.id { (other, new.counter) } else { (new, other.counter) });
+            }
+        }
+
         self.recorded += 1;
         attempts.push(Attempt { edit: receipt.edit, number: self.recorded, increment });
         repeats
@@ -134,21 +148,27 @@ impl Receipts {
     /// Forgets old keys. An increment stays until all later changes have seen it, or the sum would depend on snapshots.
     pub(super) fn prune(&mut self, is_settled: &impl Fn(Id) -> bool) {
         // A long replay must not push out the keys of clients.
-        let [requested, unkeyed] = [false, true].map(|is_unkeyed| self.last_forgotten(is_unkeyed));
+        let last_of_clients = self.last_forgotten(|attempt| !attempt.is_unkeyed());
+        let last_of_replays = self.last_forgotten(Attempt::is_unkeyed);
+
         self.attempts.retain(|_, attempts| {
             attempts.retain_mut(|attempt| {
                 attempt.increment.take_if(|increment| is_settled(increment.id));
-                attempt.number > if attempt.is_unkeyed() { unkeyed } else { requested } || attempt.increment.is_some()
+                let last_forgotten = if attempt.is_unkeyed() { last_of_replays } else { last_of_clients };
+                attempt.number > last_forgotten || attempt.increment.is_some()
             });
             !attempts.is_empty()
         });
     }
 
-    /// The number of the latest attempt of this kind that is too old to keep.
-    fn last_forgotten(&self, is_unkeyed: bool) -> u64 {
-        let attempts = self.attempts.values().flatten().filter(|attempt| attempt.is_unkeyed() == is_unkeyed);
+    /// Among the selected attempts, the number of the latest that is too old to keep. Zero if all stay.
+    fn last_forgotten(&self, is_selected: fn(&Attempt) -> bool) -> u64 {
+        let attempts = self.attempts.values().flatten().filter(|attempt| is_selected(attempt));
         let mut numbers: Vec<u64> = attempts.map(|attempt| attempt.number).collect();
-        numbers.len().checked_sub(IDEMPOTENCY_KEYS_KEPT + 1).map_or(0, |index| *numbers.select_nth_unstable(index).1)
+
+        let Some(index) = numbers.len().checked_sub(IDEMPOTENCY_KEYS_KEPT + 1) else { return 0 };
+        let (_older, number, _kept) = numbers.select_nth_unstable(index);
+        *number
     }
 
     pub(super) fn weight(&self) -> usize {

@@ -18,11 +18,12 @@ use crate::documents::{Actor, Correction, Document, Edit, Editor};
 pub(super) struct Revivals {
     /// The changes that must not revive the document, by author and sequence number.
     silent: BTreeSet<(Author, u64)>,
+    /// A delete or a silent change has arrived since the last [`Self::take_undone`].
     is_unchecked: bool,
 }
 
 impl Revivals {
-    /// Call for each change.
+    /// Call for each change. A change is *silent* if it adds nothing that a client has written.
     pub(super) fn note(&mut self, stamp: &Stamp, is_silent: bool) {
         if is_silent {
             self.silent.insert((stamp.author, stamp.progress.seq));
@@ -32,11 +33,16 @@ impl Revivals {
 
     /// A delete that has to be repeated. It is returned once. The document must not be deleted.
     pub(super) fn take_undone(&mut self, history: &History) -> Option<Arc<Stamp>> {
-        std::mem::take(&mut self.is_unchecked).then_some(())?;
+        if !self.is_unchecked {
+            return None;
+        }
+        self.is_unchecked = false;
+
+        // Deleting again loses no client's write if all that the deletes have not seen is silent.
         let deletes: Vec<Arc<Stamp>> = history.head_stamps().into_iter().filter(|head| head.is_delete).collect();
         let is_silent = |stamp: &Stamp| self.silent.contains(&(stamp.author, stamp.progress.seq));
         let is_undone = history.unseen_by(&deletes).all(is_silent);
-        deletes.into_iter().next().filter(|_| is_undone)
+        if is_undone { deletes.into_iter().next() } else { None }
     }
 
     pub(super) fn weight(&self) -> usize {
@@ -50,11 +56,16 @@ pub(super) fn repetition(
     changes: &[Applied],
     may_correct: &dyn Fn(&Actor) -> bool,
 ) -> Option<Correction> {
-    let find = |seq: u64| changes.iter().find(|it| it.header.seq == seq && it.header.actor.0[..] == delete.author);
+    let find =
+        |seq: u64| changes.iter().find(|change| change.header.seq == seq && change.header.actor.0[..] == delete.author);
     let header = &find(delete.progress.seq)?.header;
+
     // An empty change before a delete names its editor.
     let named = find(header.seq - 1).filter(|change| change.header.ops == 0);
     let editor = named.and_then(|change| AutomergeDocument::editor(&change.chunk));
-    let is_due = may_correct(&header.actor) && !editor.as_ref().is_some_and(Editor::is_expiry);
-    is_due.then_some(Correction { edit: Edit::Delete, key: None, editor, wall: header.wall })
+
+    if !may_correct(&header.actor) || editor.as_ref().is_some_and(Editor::is_expiry) {
+        return None;
+    }
+    Some(Correction { edit: Edit::Delete, key: None, editor, wall: header.wall })
 }

@@ -3,6 +3,8 @@
 //! Only the layout that Automerge's encoder writes is accepted: the shortest runs and integers, and sorted actors. An
 //! operation may have one predecessor at most. Whatever this module accepts, Automerge decodes to the same operations.
 //! [`chunk::parse`] judges every other change.
+//!
+//! A reader here returns `None` for bytes that it does not accept. A column can hold nulls, which read as `Some(None)`.
 
 use std::sync::Arc;
 
@@ -21,6 +23,7 @@ use crate::identity::ChangeHash;
 
 /// A change whose operations are not decoded yet.
 pub(super) struct Encoded<'a> {
+    /// The number of dependencies.
     pub(super) deps: usize,
     pub(super) seq: u64,
     /// The id of the first operation.
@@ -43,7 +46,7 @@ pub(super) struct Row<'a> {
 /// An [`Id`] as a change encodes it.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct Reference {
-    /// Zero for the author.
+    /// An index into the change's actor table, in which zero is the author.
     pub(super) actor: u32,
     pub(super) counter: u32,
 }
@@ -79,19 +82,35 @@ pub(super) enum Literal<'a> {
 }
 
 impl<'a> Encoded<'a> {
-    /// The bytes are untrusted. Checks neither the checksum nor the dependencies.
+    /// Reads the header of untrusted bytes. Checks neither the checksum nor the dependencies.
     pub(super) fn read(bytes: &'a [u8]) -> Option<Self> {
-        let mut reader = chunk::body(bytes).filter(|_| bytes.len() <= CHANGE_BYTES_MAX)?;
+        if bytes.len() > CHANGE_BYTES_MAX {
+            return None;
+        }
+
+        let mut reader = chunk::body(bytes)?;
         let deps = usize::try_from(reader.unsigned()?).ok()?;
         reader.take(deps.checked_mul(size_of::<ChangeHash>())?)?;
         let author: Author = reader.prefixed()?.try_into().ok()?;
-        let (seq, start_op) = (reader.unsigned()?, reader.unsigned()?);
-        let (_wall, message) = (reader.signed()?, reader.text()?);
+        let seq = reader.unsigned()?;
+        let start_op = reader.unsigned()?;
+        let _wall = reader.signed()?;
+        let message = reader.text()?;
+
         let other_actors: Vec<Author> =
             (0..reader.unsigned()?).map(|_| reader.prefixed()?.try_into().ok()).collect::<Option<_>>()?;
-        (other_actors.is_sorted_by(|one, next| one < next) && !other_actors.contains(&author)).then_some(())?;
-        let columns = Columns::read(&mut reader).filter(|columns| reader.0.is_empty() && !columns.lists_empty)?;
-        (start_op > 0 && start_op.checked_add(columns.ops)? <= OPERATION_COUNTER_MAX).then_some(())?;
+        if !other_actors.is_sorted_by(|one, next| one < next) || other_actors.contains(&author) {
+            return None;
+        }
+
+        let columns = Columns::read(&mut reader)?;
+        if !reader.0.is_empty() || columns.lists_empty {
+            return None;
+        }
+        if start_op == 0 || start_op.checked_add(columns.ops)? > OPERATION_COUNTER_MAX {
+            return None;
+        }
+
         let first = Id { counter: u32::try_from(start_op).ok()?, author };
         Some(Self { deps, seq, first, message, other_actors, columns })
     }
@@ -124,9 +143,16 @@ impl<'a> Encoded<'a> {
 
     /// The text of the last but one operation, if the last one has no value. Read the rows to confirm that.
     pub(super) fn closing_text(&self) -> Option<&'a str> {
-        let (mut metas, values) = (Runs::new(self.columns.get(VALUE_META)), self.columns.get(VALUE));
-        let meta = (1..self.len()).try_fold(None, |_, _| metas.next(Reader::unsigned))??;
-        std::str::from_utf8(values.get(values.len().checked_sub(usize::try_from(meta >> 4).ok()?)?..)?).ok()
+        let mut metas = Runs::new(self.columns.get(VALUE_META));
+        let mut last_but_one: Option<u64> = None;
+        for _ in 1..self.len() {
+            last_but_one = metas.next(Reader::unsigned)?;
+        }
+        let text_bytes = usize::try_from(last_but_one? >> 4).ok()?;
+
+        let values = self.columns.get(VALUE);
+        let start = values.len().checked_sub(text_bytes)?;
+        std::str::from_utf8(&values[start..]).ok()
     }
 
     pub(super) fn rows(&self) -> Rows<'a> {
@@ -141,14 +167,15 @@ impl<'a> Encoded<'a> {
 }
 
 impl<'a> Literal<'a> {
-    /// `None` for a float that is not finite.
-    pub(super) fn of(atom: &'a Atom) -> Option<Self> {
+    /// Returns `None` for a float that is not finite.
+    pub(super) fn from_atom(atom: &'a Atom) -> Option<Self> {
         Some(match atom {
             Atom::Null => Self::Null,
             Atom::Bool(yes) => Self::Bool(*yes),
             Atom::Integer(number) => Self::Integer(*number),
             Atom::Unsigned(number) => Self::Unsigned(*number),
-            Atom::Float(number) => number.is_finite().then_some(Self::Float(*number))?,
+            Atom::Float(number) if number.is_finite() => Self::Float(*number),
+            Atom::Float(_) => return None,
             Atom::Text(text) => Self::Text(text),
             Atom::Counter(number) => Self::Counter(*number),
             Atom::Map => Self::Map,
@@ -218,36 +245,14 @@ impl<'a> Rows<'a> {
 
     #[inline]
     pub(super) fn next(&mut self) -> Option<Row<'a>> {
-        let container = match (self.object_actors.next(Reader::unsigned)?, self.object_counters.next(Reader::unsigned)?)
-        {
-            (None, None) => None,
-            (actor, counter) => Some(self.reference(actor?, counter?)?),
-        };
+        let container = self.container()?;
         let address = self.address()?;
-        let meta = self.value_metas.next(Reader::unsigned)??;
-        let effect = match (self.actions.next(Reader::unsigned)??, meta) {
-            (SET, _) => Effect::Set(self.scalar(meta)?),
-            (MAKE_MAP, NULL) => Effect::Set(Literal::Map),
-            (MAKE_LIST, NULL) => Effect::Set(Literal::List),
-            (DELETE, NULL) => Effect::Delete,
-            (INCREMENT, _) => {
-                let Literal::Integer(by) = self.scalar(meta)? else { return None };
-                Effect::Increment(by)
-            }
-            _ => return None,
-        };
-        let predecessor = match self.predecessor_counts.next(Reader::unsigned)?? {
-            0 => None,
-            1 => {
-                let (actor, counter) =
-                    (self.predecessor_actors.next(Reader::unsigned)??, self.predecessor_counters.next()??);
-                Some(self.reference(actor, counter)?)
-            }
-            _ => return None,
-        };
+        let effect = self.effect()?;
+        let predecessor = self.predecessor()?;
         Some(Row { container, address, effect, predecessor })
     }
 
+    /// Whether every column has been read to its end.
     pub(super) fn is_finished(&self) -> bool {
         let numbers = [
             &self.object_actors,
@@ -269,14 +274,31 @@ impl<'a> Rows<'a> {
 
     #[inline]
     fn reference(&self, actor: u64, counter: u64) -> Option<Reference> {
-        (actor <= self.other_actors && counter > 0).then_some(())?;
+        if actor > self.other_actors || counter == 0 {
+            return None;
+        }
         Some(Reference { actor: u32::try_from(actor).ok()?, counter: u32::try_from(counter).ok()? })
+    }
+
+    /// Returns `Some(None)` for the top-level map.
+    #[inline]
+    fn container(&mut self) -> Option<Option<Reference>> {
+        let actor = self.object_actors.next(Reader::unsigned)?;
+        let counter = self.object_counters.next(Reader::unsigned)?;
+        if actor.is_none() && counter.is_none() {
+            return Some(None);
+        }
+        self.reference(actor?, counter?).map(Some)
     }
 
     #[inline]
     fn address(&mut self) -> Option<Address<'a>> {
-        let (actor, text) = (self.key_actors.next(Reader::unsigned)?, self.key_texts.next(Reader::text)?);
-        Some(match (actor, self.key_counters.next()?, text, self.inserts.next()?) {
+        let actor = self.key_actors.next(Reader::unsigned)?;
+        let text = self.key_texts.next(Reader::text)?;
+        let counter = self.key_counters.next()?;
+        let is_insertion = self.inserts.next()?;
+
+        Some(match (actor, counter, text, is_insertion) {
             (None, None, Some(key), false) => Address::Field(key),
             (None, Some(0), None, true) => Address::After(None),
             (Some(actor), Some(counter), None, true) => Address::After(Some(self.reference(actor, counter)?)),
@@ -285,20 +307,55 @@ impl<'a> Rows<'a> {
         })
     }
 
+    #[inline]
+    fn effect(&mut self) -> Option<Effect<'a>> {
+        let meta = self.value_metas.next(Reader::unsigned)??;
+        let action = self.actions.next(Reader::unsigned)??;
+
+        Some(match (action, meta) {
+            (SET, _) => Effect::Set(self.scalar(meta)?),
+            (MAKE_MAP, NULL) => Effect::Set(Literal::Map),
+            (MAKE_LIST, NULL) => Effect::Set(Literal::List),
+            (DELETE, NULL) => Effect::Delete,
+            (INCREMENT, _) => {
+                let Literal::Integer(by) = self.scalar(meta)? else { return None };
+                Effect::Increment(by)
+            }
+            _ => return None,
+        })
+    }
+
+    /// Returns `Some(None)` for an operation without a predecessor.
+    #[inline]
+    fn predecessor(&mut self) -> Option<Option<Reference>> {
+        match self.predecessor_counts.next(Reader::unsigned)?? {
+            0 => Some(None),
+            1 => {
+                let actor = self.predecessor_actors.next(Reader::unsigned)??;
+                let counter = self.predecessor_counters.next()??;
+                self.reference(actor, counter).map(Some)
+            }
+            _ => None,
+        }
+    }
+
     /// `meta` is `length << 4 | type`.
     #[inline]
     fn scalar(&mut self, meta: u64) -> Option<Literal<'a>> {
         let bytes = self.values.take(usize::try_from(meta >> 4).ok()?)?;
         let mut reader = Reader(bytes);
+
         let literal = match meta & 0xf {
             NULL => Literal::Null,
             FALSE => Literal::Bool(false),
             TRUE => Literal::Bool(true),
             SIGNED => Literal::Integer(reader.signed()?),
             COUNTER => Literal::Counter(reader.signed()?),
+            // knot writes a number as signed whenever it fits.
             UNSIGNED => Literal::Unsigned(reader.unsigned().filter(|number| i64::try_from(*number).is_err())?),
             DOUBLE => {
-                return Some(f64::from_le_bytes(bytes.try_into().ok()?)).filter(|n| n.is_finite()).map(Literal::Float);
+                let number = f64::from_le_bytes(bytes.try_into().ok()?);
+                return number.is_finite().then_some(Literal::Float(number));
             }
             TEXT => return std::str::from_utf8(bytes).ok().map(Literal::Text),
             _ => return None,
@@ -336,8 +393,11 @@ struct Runs<'a, T> {
 enum Run {
     /// The column is empty, so all its rows are null.
     Omitted,
+    /// The first run has not begun.
     Unread,
+    /// All rows of the run have one value, or are null.
     Repeated,
+    /// Each row of the run has its own value.
     Literals,
 }
 
@@ -361,7 +421,8 @@ impl<'a, T: Copy + PartialEq> Runs<'a, T> {
 
     /// Reads the next value, which must differ from the last.
     fn advance(&mut self, read: impl Fn(&mut Reader<'a>) -> Option<T>) -> Option<()> {
-        let (is_first, mut is_null) = (self.run == Run::Unread, false);
+        let is_first = self.run == Run::Unread;
+        let mut is_null = false;
         if self.left == 0 {
             let count = self.reader.signed()?;
             is_null = count == 0;
@@ -369,12 +430,19 @@ impl<'a, T: Copy + PartialEq> Runs<'a, T> {
                 0 => (Run::Repeated, self.reader.unsigned().filter(|nulls| *nulls > 0)?),
                 2.. => (Run::Repeated, count.unsigned_abs()),
                 ..0 if self.run != Run::Literals => (Run::Literals, count.unsigned_abs()),
+                // An encoder writes a single value as a literal, and joins neighbouring runs of literals.
                 _ => return None,
             };
         }
         let value = if is_null { None } else { Some(read(&mut self.reader)?) };
+
+        // An encoder omits a column of nulls, and puts equal neighbours into one run.
         let is_shortest = if is_first { !(is_null && self.reader.0.is_empty()) } else { value != self.value };
-        is_shortest.then(|| self.value = value)
+        if !is_shortest {
+            return None;
+        }
+        self.value = value;
+        Some(())
     }
 
     const fn is_finished(&self) -> bool {
@@ -385,6 +453,7 @@ impl<'a, T: Copy + PartialEq> Runs<'a, T> {
 /// Alternating run lengths, starting with false. Only the first run may be empty.
 struct Flags<'a> {
     reader: Reader<'a>,
+    /// The value of the current run. `None` before the first.
     value: Option<bool>,
     left: u64,
 }
@@ -394,7 +463,7 @@ impl Flags<'_> {
     fn next(&mut self) -> Option<bool> {
         while self.left == 0 {
             self.left = self.reader.unsigned().filter(|run| *run > 0 || self.value.is_none())?;
-            self.value = Some(self.value == Some(false));
+            self.value = Some(self.value.is_some_and(|previous| !previous));
         }
         self.left -= 1;
         self.value

@@ -21,7 +21,7 @@ use super::op::{Action, Atom, Author, Id, Op, Place, Target};
 use super::retries::Receipts;
 use super::source::Applied;
 use super::state::{Copies, State, apply_plain};
-use super::tree::{Node, Position, Tree};
+use super::tree::{Node, Position, Tally, Tree};
 use crate::documents::lineage::Replayed;
 use crate::documents::{Actor, CHANGE_OPS_MAX, Cut};
 use crate::identity::ChangeHash;
@@ -56,32 +56,33 @@ struct Pruned {
 
 /// `state` holds exactly the changes before the cut, and `later` are the known changes after it.
 pub(super) fn encode(state: &State, later: &[&Applied]) -> Option<Bytes> {
-    let (history, is_settled) = (&state.history, settled(&state.history, later)?);
+    let history = &state.history;
+    let is_settled = settled(history, later)?;
+    let stamps = history.stamps_at_cut(&later.iter().flat_map(|change| &change.header.deps).copied().collect());
+
     let plain = Pruning::plain(&state.plain, &is_settled);
     let mut copies = state.copies.clone();
     copies.values.retain(|id, _| plain.nodes.contains_key(id));
     copies.positions.retain(|id, _| plain.positions.contains_key(id));
-    // An earlier release can still write to these.
-    let shown = plain.nodes.iter().filter(|(_, node)| node.overwritten_by.iter().all(|by| !is_settled(by.id)));
-    let values = shown.flat_map(|(id, _)| copies.origins(id)).copied();
-    let pinned = values.chain(copies.positions.values().copied()).collect();
 
-    let stamps = history.stamps_at_cut(&later.iter().flat_map(|change| &change.header.deps).copied().collect());
-    let mut pruning = Pruning { tree: &state.merged, is_settled: &is_settled, pinned, kept: Pruned::default() };
-    roots(&stamps).into_iter().for_each(|root| pruning.contents(root, false));
-    let mut merged = pruning.kept;
-    let mut shared_texts = Vec::new();
-    for (id, node) in &mut merged.nodes {
-        if matches!(node.atom, Atom::Text(_)) && plain.nodes.get(id).is_some_and(|other| other.atom == node.atom) {
-            node.atom = Atom::Null;
-            shared_texts.push(*id);
-        }
-    }
+    let pinned = writable_by_earlier_releases(&plain, &copies, &is_settled);
+    let mut merged = Pruning::merged(&state.merged, roots(&stamps), pinned, &is_settled);
+    let shared_texts = merged.remove_texts_shared_with(&plain);
+
     let mut receipts = state.receipts.clone();
     receipts.prune(&is_settled);
-    let (replayed, may_lack_notes) = (state.replayed.clone(), state.may_lack_notes);
-    let rest = Rest { stamps, merged, shared_texts, copies, receipts, replayed, may_lack_notes };
-    Some(changes(&plain.ops(), history.last_op(), &format!("{MARK}{}", pack(&rest))).concat().into())
+
+    let replayed = state.replayed.clone();
+    let rest = Rest { stamps, merged, shared_texts, copies, receipts, replayed, may_lack_notes: state.may_lack_notes };
+    let message = format!("{MARK}{}", pack(&rest));
+    Some(changes(&plain.ops(), history.last_op(), &message).concat().into())
+}
+
+/// The merged values and positions that an earlier release can still write to, because the plain tree shows them.
+fn writable_by_earlier_releases(plain: &Pruned, copies: &Copies, is_settled: &dyn Fn(Id) -> bool) -> BTreeSet<Id> {
+    let shown = plain.nodes.iter().filter(|(_, node)| node.overwritten_by.iter().all(|by| !is_settled(by.id)));
+    let values = shown.flat_map(|(id, _)| copies.origins(id)).copied();
+    values.chain(copies.positions.values().copied()).collect()
 }
 
 /// Like [`encode`], but only the changes that rebuild the plain tree. The last one descends from all others.
@@ -90,36 +91,58 @@ pub(super) fn plain_changes(state: &State, later: &[&Applied]) -> Option<Vec<Cha
     changes(&plain.ops(), state.history.last_op(), "").iter().map(|chunk| Change::try_from(&chunk[..]).ok()).collect()
 }
 
-/// Tests whether all `later` changes have seen an operation. Each descends from one that has only applied dependencies.
+/// Returns the test of whether all `later` changes have seen an operation.
 fn settled<'a>(history: &'a History, later: &[&Applied]) -> Option<impl Fn(Id) -> bool + use<'a>> {
+    // Each later change descends from one whose dependencies are all applied, so the clocks of those suffice.
     let deps = later.iter().map(|change| &change.header.deps);
     let first: BTreeSet<_> = deps.filter(|deps| deps.iter().all(|dep| history.contains(dep))).collect();
-    let clocks = first.into_iter().map(|deps| Some(history.clock_after(&history.parents(deps)?)));
-    let clocks = clocks.collect::<Option<Vec<_>>>()?;
+
+    let mut clocks = Vec::new();
+    for deps in first {
+        clocks.push(history.clock_after(&history.parents(deps)?));
+    }
     Some(move |id: Id| clocks.iter().all(|clock| history.sees(clock, id)))
 }
 
-/// The bytes are untrusted.
+/// Rebuilds the state from an untrusted snapshot.
 pub(super) fn decode(genesis: ChangeHash, cut: &Cut, bytes: &[u8]) -> Option<State> {
-    let (mut ops, mut room, mut rest) = (Vec::new(), OPERATIONS_MAX, None);
+    if bytes.is_empty() {
+        return None;
+    }
+
+    let mut ops = Vec::new();
+    let mut room = OPERATIONS_MAX;
+    let mut rest = None;
     for change in chunks(bytes) {
         let change = change?;
         room = room.checked_sub(chunk::operations(change)?)?;
         ops.extend(Op::decode_all(&Change::try_from(change).ok()?.decode())?);
         rest = packed_rest(change);
     }
-    (!bytes.is_empty()).then_some(())?;
-    let Some(rest) = rest else { return from_earlier_release(genesis, cut, ops) };
-    let Rest { stamps, mut merged, shared_texts, copies, receipts, replayed, may_lack_notes } =
-        unpack(rest, UNPACKED_BYTES_MAX)?;
+
+    match rest {
+        Some(packed) => restore(genesis, cut, &ops, unpack(packed, UNPACKED_BYTES_MAX)?),
+        None => from_earlier_release(genesis, cut, ops),
+    }
+}
+
+/// Builds the plain tree from `ops`, and all else from `rest`.
+fn restore(genesis: ChangeHash, cut: &Cut, ops: &[Op], rest: Rest) -> Option<State> {
+    let Rest { stamps, mut merged, shared_texts, copies, receipts, replayed, may_lack_notes } = rest;
     let roots = roots(&stamps);
-    let history = History::after(genesis, cut, stamps)?;
+    let history = History::from_snapshot(genesis, cut, stamps)?;
     let mut state = State { copies, receipts, replayed, may_lack_notes, ..State::new(history) };
-    ops.iter().try_for_each(|op| apply_plain(&mut state.plain, op))?;
+
+    for op in ops {
+        apply_plain(&mut state.plain, op)?;
+    }
+
     for id in shared_texts {
         merged.nodes.get_mut(&id)?.atom = state.plain.node(id)?.atom.clone();
     }
-    roots.into_iter().for_each(|root| state.merged.add_root(root));
+    for root in roots {
+        state.merged.add_root(root);
+    }
     merged.restore(&mut state.merged)?;
     Some(state)
 }
@@ -132,29 +155,37 @@ pub(super) fn has_notes(bytes: &[u8]) -> bool {
 /// Such a snapshot holds only the plain tree, and no clocks. Covering by the wrong clock does no harm, because legacy
 /// writes inside values that legacy writes removed are never shown.
 fn from_earlier_release(genesis: ChangeHash, cut: &Cut, mut ops: Vec<Op>) -> Option<State> {
-    let mut state = State { may_lack_notes: true, ..State::new(History::after_unstamped(genesis, cut)?) };
+    let mut state = State { may_lack_notes: true, ..State::new(History::from_unstamped_cut(genesis, cut)?) };
     ops.retain(|op| apply_plain(&mut state.plain, op).is_some());
+
     let State { merged, plain, copies, .. } = &mut state;
     merged.add_root(Id::ROOT);
     Translation { merged, plain, copies, root: Id::ROOT, seen: &|_| true }.apply(&ops);
     Some(state)
 }
 
-/// Ends with `None` if the bytes end within a chunk.
+/// Splits a snapshot into its chunks. The last item is `None` if the bytes end within a chunk.
 fn chunks(mut bytes: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
     std::iter::from_fn(move || {
-        let all = Some(std::mem::take(&mut bytes)).filter(|all| !all.is_empty())?;
-        Some(chunk::length(all).and_then(|length| all.split_at_checked(length)).map(|(change, rest)| {
-            bytes = rest;
-            change
-        }))
+        if bytes.is_empty() {
+            return None;
+        }
+
+        let unread = std::mem::take(&mut bytes);
+        let Some((change, rest)) = chunk::length(unread).and_then(|length| unread.split_at_checked(length)) else {
+            return Some(None);
+        };
+        bytes = rest;
+        Some(Some(change))
     })
 }
 
+/// The packed [`Rest`] in a change's message, if it has one.
 fn packed_rest(change: &[u8]) -> Option<&str> {
     std::str::from_utf8(chunk::message(change)?).ok()?.strip_prefix(MARK)
 }
 
+/// The top-level maps of all lives that the stamps name.
 fn roots(stamps: &Stamps) -> BTreeSet<Id> {
     stamps.iter().flat_map(|(_, stamp)| stamp.lives.iter().chain(&stamp.lingering)).map(|life| life.root).collect()
 }
@@ -162,38 +193,61 @@ fn roots(stamps: &Stamps) -> BTreeSet<Id> {
 /// Chains sorted operations into as few changes as possible. The last changes raise the operation counter to `last_op`
 /// and carry the message.
 fn changes(ops: &[Op], last_op: u32, message: &str) -> Vec<Vec<u8>> {
-    let (mut chunks, mut last, mut sequences) = (Vec::new(), None, BTreeMap::new());
-    let mut push = |actor: &[u8], first: Id, ops: &[Op], message: &str| {
-        let actor = &Actor(Bytes::copy_from_slice(actor));
-        let seq = *sequences.entry(actor.clone()).and_modify(|seq| *seq += 1).or_insert(1);
-        let (deps, start_op) = (last.into_iter().collect(), first.counter.max(1).into());
-        let envelope = Envelope { deps, actor, seq, start_op, wall: Wall(0), message };
-        let (chunk, hash) = envelope.encode(&Operations::of(ops.iter(), &[first.author]));
-        last = Some(hash);
-        chunks.push(chunk);
-    };
+    let mut chain = Chain::default();
     let runs = ops.chunk_by(|op, next| op.id.plus(1) == Some(next.id));
     for run in runs.flat_map(|run| run.chunks(usize::try_from(CHANGE_OPS_MAX).unwrap_or(usize::MAX))) {
-        push(&run[0].id.author, run[0].id, run, "");
+        chain.push(&run[0].id.author, run[0].id, run, "");
     }
+
     if ops.last().map_or(0, |op| op.id.counter) < last_op {
         // `last_op` exceeds 1 here, since a sole operation is live.
         let first = Id { counter: last_op.saturating_sub(1).max(1), ..Id::ROOT };
-        push(&FILLER, first, &filler(first), "");
+        chain.push(&FILLER, first, &filler(first), "");
     }
-    push(&FILLER, Id { counter: last_op + 1, ..Id::ROOT }, &[], message);
-    chunks
+
+    chain.push(&FILLER, Id { counter: last_op + 1, ..Id::ROOT }, &[], message);
+    chain.chunks
+}
+
+/// Encoded changes, each of which depends on the one before.
+#[derive(Default)]
+struct Chain {
+    chunks: Vec<Vec<u8>>,
+    head: Option<ChangeHash>,
+    last_seqs: BTreeMap<Actor, u64>,
+}
+
+impl Chain {
+    fn push(&mut self, actor: &[u8], first: Id, ops: &[Op], message: &str) {
+        let actor = Actor(Bytes::copy_from_slice(actor));
+        let seq = self.last_seqs.entry(actor.clone()).or_default();
+        *seq += 1;
+
+        let envelope = Envelope {
+            deps: self.head.into_iter().collect(),
+            actor: &actor,
+            seq: *seq,
+            start_op: first.counter.max(1).into(),
+            wall: Wall(0),
+            message,
+        };
+        let (chunk, hash) = envelope.encode(&Operations::from_ops(ops.iter(), &[first.author]));
+        self.head = Some(hash);
+        self.chunks.push(chunk);
+    }
 }
 
 /// Sets and deletes the scratch field.
 fn filler(id: Id) -> [Op; 2] {
-    let (next, target) = (Id { counter: id.counter + 1, ..id }, Target::scratch());
+    let next = Id { counter: id.counter + 1, ..id };
+    let target = Target::scratch();
     [
         Op { id, target: target.clone(), action: Action::Set(Atom::Null), preds: Vec::new() },
         Op { id: next, target, action: Action::Delete, preds: vec![id] },
     ]
 }
 
+/// A walk over a tree that copies what the snapshot must keep.
 struct Pruning<'a> {
     tree: &'a Tree,
     is_settled: &'a dyn Fn(Id) -> bool,
@@ -203,27 +257,40 @@ struct Pruning<'a> {
 }
 
 impl Pruning<'_> {
-    /// Automerge has no position without an insertion, so those of kept positions stay too, emptied.
+    fn merged(tree: &Tree, roots: BTreeSet<Id>, pinned: BTreeSet<Id>, is_settled: &dyn Fn(Id) -> bool) -> Pruned {
+        let mut pruning = Pruning { tree, is_settled, pinned, kept: Pruned::default() };
+        for root in roots {
+            pruning.contents(root, false);
+        }
+        pruning.kept
+    }
+
     fn plain(tree: &Tree, is_settled: &dyn Fn(Id) -> bool) -> Pruned {
         let mut pruning = Pruning { tree, is_settled, pinned: BTreeSet::new(), kept: Pruned::default() };
         pruning.contents(Id::ROOT, false);
         let Pruned { mut nodes, positions } = pruning.kept;
+
+        // Automerge has no position without an insertion, so those of kept positions stay too, emptied.
         for (id, node) in positions.keys().filter_map(|id| Some((*id, tree.node(*id)?))) {
             nodes.entry(id).or_insert_with(|| {
                 let mut emptied = node.alone();
-                (emptied.atom, emptied.tally) = (Atom::Null, None);
+                emptied.atom = Atom::Null;
+                emptied.tally = None;
                 emptied
             });
         }
         Pruned { nodes, positions }
     }
 
+    /// Keeps what is needed inside a container, at all levels.
+    ///
     /// With `keeps_all`, the container is overwritten by an unsettled operation, which may have covered writes that
     /// a later change still sees as conflicts.
     fn contents(&mut self, container: Id, keeps_all: bool) {
         for (id, node) in self.tree.children(container).filter_map(|id| Some((id, self.tree.node(id)?))) {
             let is_unsettled = node.overwritten_by.iter().any(|by| !(self.is_settled)(by.id));
             let is_needed = node.is_live() || is_unsettled || keeps_all || self.pinned.contains(&id);
+            // A removed value also stays while it holds a concurrent write, which reads list as a conflict.
             if is_needed || self.tree.stranded_in(id, &|_| false).is_some() {
                 self.keep(id, node);
                 self.contents(id, keeps_all || is_unsettled);
@@ -234,38 +301,40 @@ impl Pruning<'_> {
 
     fn keep(&mut self, id: Id, node: &Node) {
         let mut node = node.alone();
-        // A write that covers one settled increment covers all of them.
         if let Some(tally) = &mut node.tally {
-            let settled = || tally.uncovered.values().filter(|by| (self.is_settled)(by.id));
-            let latest = [true, false].map(|is_legacy| settled().filter(|by| by.is_legacy == is_legacy).max().copied());
-            tally.uncovered.retain(|_, by| !(self.is_settled)(by.id) || latest.contains(&Some(*by)));
-            // A repeat on this very counter never counts.
-            let is_final = |attempt: &Id, (_, originals): &mut (i64, Vec<Id>)| {
-                (self.is_settled)(*attempt) && originals.contains(&id)
-            };
-            tally.sum =
-                tally.repeats.extract_if(.., is_final).fold(tally.sum, |sum, (_, (by, _))| sum.wrapping_sub(by));
+            self.prune_tally(id, tally);
         }
         self.kept.nodes.insert(id, node);
     }
 
+    fn prune_tally(&self, counter: Id, tally: &mut Tally) {
+        // A write that covers one settled increment covers all of them, so the latest of each kind stands for the rest.
+        let settled = || tally.uncovered.values().filter(|by| (self.is_settled)(by.id));
+        let latest = [true, false].map(|is_legacy| settled().filter(|by| by.is_legacy == is_legacy).max().copied());
+        tally.uncovered.retain(|_, by| !(self.is_settled)(by.id) || latest.contains(&Some(*by)));
+
+        // A repeat on this very counter never counts, so it can leave the sum for good.
+        let is_final = |attempt: &Id, (_, originals): &mut (i64, Vec<Id>)| {
+            (self.is_settled)(*attempt) && originals.contains(&counter)
+        };
+        for (_, (amount, _)) in tally.repeats.extract_if(.., is_final) {
+            tally.sum = tally.sum.wrapping_sub(amount);
+        }
+    }
+
+    /// Keeps the needed positions of a list whose values are already pruned.
     fn positions(&mut self, list: Id) {
-        let has_values = |position: &Position| position.values.iter().any(|id| self.kept.nodes.contains_key(id));
-        let is_kept = |id: &Id| self.tree.position(*id).is_some_and(has_values);
         let mut kept: Vec<(Id, Position)> = Vec::new();
         for (id, position) in self.tree.sequence(list).into_iter().rev() {
-            let is_current =
-                position.superseded_by.is_empty() || position.superseded_by.iter().any(|by| !(self.is_settled)(*by));
-            // The element of a marker can be in a united list that is not pruned yet.
-            let is_marker = is_current
-                && position.moves.iter().any(|insertion| is_kept(insertion) || self.is_elsewhere(*insertion, list));
+            let shows_element = self.has_kept_value(position) || self.is_needed_marker(position, list);
             // A concurrent insertion passes greater ids until it meets a lower one, which may be this one.
             let bounds_unsettled =
                 !(self.is_settled)(id) || kept.last().is_some_and(|(next, _)| !(self.is_settled)(*next));
-            if has_values(position) || is_marker || bounds_unsettled || self.pinned.contains(&id) {
+            if shows_element || bounds_unsettled || self.pinned.contains(&id) {
                 kept.push((id, Position { values: Vec::new(), ..position.clone() }));
             }
         }
+
         // Following the nearest earlier position with a lower id keeps the order.
         let mut before: Vec<Id> = Vec::new();
         for (id, position) in kept.into_iter().rev() {
@@ -275,12 +344,37 @@ impl Pruning<'_> {
         }
     }
 
-    fn is_elsewhere(&self, insertion: Id, list: Id) -> bool {
-        self.tree.position(insertion).is_some_and(|position| position.list != list)
+    fn has_kept_value(&self, position: &Position) -> bool {
+        position.values.iter().any(|id| self.kept.nodes.contains_key(id))
+    }
+
+    /// Whether the position is the destination of a move that a later change can still see as the element's last.
+    fn is_needed_marker(&self, position: &Position, list: Id) -> bool {
+        let is_superseded =
+            !position.superseded_by.is_empty() && position.superseded_by.iter().all(|by| (self.is_settled)(*by));
+        if is_superseded {
+            return false;
+        }
+
+        // The element of a marker can be in a united list that is not pruned yet.
+        let mut insertions = position.moves.iter().filter_map(|id| self.tree.position(*id));
+        insertions.any(|insertion| self.has_kept_value(insertion) || insertion.list != list)
     }
 }
 
 impl Pruned {
+    /// Empties the texts that `plain` holds too, and returns their ids.
+    fn remove_texts_shared_with(&mut self, plain: &Self) -> Vec<Id> {
+        let mut shared = Vec::new();
+        for (id, node) in &mut self.nodes {
+            if matches!(node.atom, Atom::Text(_)) && plain.nodes.get(id).is_some_and(|other| other.atom == node.atom) {
+                node.atom = Atom::Null;
+                shared.push(*id);
+            }
+        }
+        shared
+    }
+
     /// The operations that rebuild these parts of a plain tree, ascending.
     fn ops(&self) -> Vec<Op> {
         let mut ops: BTreeMap<Id, Op> = BTreeMap::new();
@@ -295,6 +389,8 @@ impl Pruned {
             };
             ops.insert(*id, Op { id: *id, target, action: Action::Set(atom), preds: Vec::new() });
         }
+
+        // An overwriting operation whose own value is not kept becomes a delete.
         for (id, node) in &self.nodes {
             for by in &node.overwritten_by {
                 let delete =
@@ -305,6 +401,7 @@ impl Pruned {
         ops.into_values().collect()
     }
 
+    /// Adds the parts to a tree in the order of their ids, so that each finds what it refers to.
     fn restore(self, tree: &mut Tree) -> Option<()> {
         let mut positions = self.positions.into_iter().peekable();
         for (id, node) in self.nodes {

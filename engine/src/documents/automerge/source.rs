@@ -11,6 +11,7 @@ use super::{chunk, snapshot};
 use crate::documents::{ChangeHeader, Cut, Quarantine};
 use crate::identity::ChangeHash;
 
+/// A document's snapshot, if it has one, and the changes after it.
 #[derive(Clone, Debug)]
 pub(super) struct Source {
     genesis: ChangeHash,
@@ -20,6 +21,7 @@ pub(super) struct Source {
     bytes: usize,
 }
 
+/// A change that the document holds.
 #[derive(Clone, Debug)]
 pub(super) struct Applied {
     pub(super) chunk: Bytes,
@@ -36,11 +38,13 @@ pub(super) struct Decoded {
 }
 
 impl Decoded {
-    /// The bytes are untrusted. On failure, returns the hash if there is one.
-    pub(super) fn of(chunk: &Bytes) -> Result<Self, Option<ChangeHash>> {
+    /// Decodes untrusted bytes. On failure, returns the hash if there is one.
+    pub(super) fn from_chunk(chunk: &Bytes) -> Result<Self, Option<ChangeHash>> {
         let (change, header) = chunk::parse(chunk).map_err(|_| None)?;
-        let ops = catch_unwind(AssertUnwindSafe(|| Op::decode_all(&change.decode()))).ok().flatten();
-        Ok(Self { chunk: chunk.clone(), ops: ops.ok_or(Some(header.hash))?, header })
+        let Ok(Some(ops)) = catch_unwind(AssertUnwindSafe(|| Op::decode_all(&change.decode()))) else {
+            return Err(Some(header.hash));
+        };
+        Ok(Self { chunk: chunk.clone(), header, ops })
     }
 }
 
@@ -49,7 +53,7 @@ impl Source {
         Self { genesis, snapshot: None, changes: Vec::new(), bytes: 0 }
     }
 
-    pub(super) fn after(genesis: ChangeHash, cut: &Cut, kept: &Bytes) -> Self {
+    pub(super) fn from_snapshot(genesis: ChangeHash, cut: &Cut, kept: &Bytes) -> Self {
         Self { snapshot: Some(Box::new((cut.clone(), kept.clone()))), bytes: kept.len(), ..Self::new(genesis) }
     }
 
@@ -91,7 +95,9 @@ impl Source {
 
     /// Forgets the last change. The state must be rebuilt.
     pub(super) fn pop(&mut self) {
-        self.bytes -= self.changes.pop().map_or(0, |change| change.chunk.len());
+        if let Some(change) = self.changes.pop() {
+            self.bytes -= change.chunk.len();
+        }
     }
 
     /// Builds the state of the selected changes, which must include their ancestors.
@@ -104,12 +110,13 @@ impl Source {
         let (mut source, mut state) = match self.snapshot.as_deref() {
             Some((cut, kept)) => {
                 let state = snapshot::decode(self.genesis, cut, kept).ok_or(Quarantine::Apply)?;
-                (Self::after(self.genesis, cut, kept), state)
+                (Self::from_snapshot(self.genesis, cut, kept), state)
             }
             None => (Self::new(self.genesis), State::new(History::new(self.genesis))),
         };
+
         for change in self.changes.iter().filter(|change| is_selected(&change.header)) {
-            let decoded = Decoded::of(&change.chunk).map_err(|_| Quarantine::Apply)?;
+            let decoded = Decoded::from_chunk(&change.chunk).map_err(|_| Quarantine::Apply)?;
             if source.apply(&mut state, decoded) == Err(Invalid::Header) {
                 return Err(Quarantine::Apply);
             }

@@ -327,10 +327,10 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
         let shape = if node.atom == Atom::Map {
             let fields = self.tree.fields(id).flat_map(|(key, values)| values.iter().map(|id| (Arc::clone(key), *id)));
             let fields: Vec<_> = fields.collect();
-            Digest::of_map(fields.iter().map(|(key, id)| (key.as_ref(), self.shape(*id))))
+            Digest::map_shape(fields.iter().map(|(key, id)| (key.as_ref(), self.shape(*id))))
         } else {
             let elements: Vec<Id> = self.tree.children(id).collect();
-            Digest::of_list(elements.into_iter().map(|id| self.shape(id)))
+            Digest::list_shape(elements.into_iter().map(|id| self.shape(id)))
         };
         self.tree.set_shape(id, shape);
         shape

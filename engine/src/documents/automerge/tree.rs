@@ -154,7 +154,7 @@ impl Node {
 
     /// The shape of the value when it was written. `None` for a container that has none.
     pub(super) fn first_shape(&self) -> Option<Digest> {
-        self.shape.or_else(|| (!self.atom.is_container()).then(|| Digest::of_scalar(&self.atom)))
+        self.shape.or_else(|| (!self.atom.is_container()).then(|| Digest::scalar_shape(&self.atom)))
     }
 
     /// The value of an integer or counter, with its increments.

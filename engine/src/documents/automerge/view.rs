@@ -109,7 +109,9 @@ impl Item {
                     .collect(),
                 removed: Vec::new(),
             }),
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Content::Scalar(Atom::of(value)),
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
+                Content::Scalar(Atom::from_json(value))
+            }
         })
     }
 
@@ -172,9 +174,11 @@ impl Item {
     /// The hash that a reader computes from the operations of this value.
     pub(super) fn shape(&self) -> Digest {
         match &self.content {
-            Content::Object(object) => Digest::of_map(object.fields.iter().map(|(key, item)| (&**key, item.shape()))),
-            Content::Array(array) => Digest::of_list(array.elements.iter().map(|element| element.item.shape())),
-            Content::Scalar(_) | Content::Incremented { .. } => Digest::of_scalar(&self.atom()),
+            Content::Object(object) => {
+                Digest::map_shape(object.fields.iter().map(|(key, item)| (&**key, item.shape())))
+            }
+            Content::Array(array) => Digest::list_shape(array.elements.iter().map(|element| element.item.shape())),
+            Content::Scalar(_) | Content::Incremented { .. } => Digest::scalar_shape(&self.atom()),
         }
     }
 

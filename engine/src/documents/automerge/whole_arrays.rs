@@ -17,6 +17,7 @@ pub(super) fn patch(old: &Value, edit: &Edit) -> Option<Edit> {
         Edit::MergePatch(patch) => Cow::Owned(merged(old.clone(), patch)),
         Edit::JsonPatch(_) | Edit::Increment { .. } | Edit::Delete => return None,
     };
+
     let mut operations = Vec::new();
     push_difference(old.as_object()?, new.as_object()?, "", &mut operations);
     Some(Edit::JsonPatch(operations.into()))
@@ -28,6 +29,7 @@ fn push_difference(old: &Map<String, Value>, new: &Map<String, Value>, pointer: 
         pointer_push(&mut path, key);
         path
     };
+
     for (key, value) in new {
         match (old.get(key), value) {
             (Some(Value::Object(old)), Value::Object(new)) => push_difference(old, new, &path(key), operations),
@@ -35,6 +37,7 @@ fn push_difference(old: &Map<String, Value>, new: &Map<String, Value>, pointer: 
             (_, _) => operations.push(json!({"op": "add", "path": path(key), "value": value})),
         }
     }
+
     let removed = old.keys().filter(|key| !new.contains_key(*key));
     operations.extend(removed.map(|key| json!({"op": "remove", "path": path(key)})));
 }

@@ -96,8 +96,9 @@ impl Writer<'_> {
                 self.item(&element.item, &Spot { merged: after, plain, held });
                 cursor.after = Some(id);
                 if !self.written.is_own(list) {
-                    let before = (cursor.identity, || element.item.shape());
-                    cursor.identity = self.written.identify(id, &element.origin, before, |tag| taken.insert(tag));
+                    let shape = || element.item.shape();
+                    cursor.identity =
+                        self.written.identify(id, &element.origin, cursor.identity, shape, |tag| taken.insert(tag));
                 }
                 continue;
             };

@@ -13,6 +13,7 @@ use crate::documents::lineage::ReplayRecord;
 /// With more operations than this, their order matters for the size of the change.
 const DEPTH_FIRST_OPS_MAX: usize = 200;
 
+/// A change under construction.
 #[derive(Clone, Debug)]
 pub(super) struct Written {
     /// The id of the first operation.
@@ -46,6 +47,7 @@ impl Written {
         self.note.overwrites.len()
     }
 
+    /// Whether `id` belongs to this change, whose ids are above all that the document has.
     pub(super) fn is_own(&self, id: Id) -> bool {
         id >= self.first
     }
@@ -60,6 +62,7 @@ impl Written {
         self.push(Target::scratch(), action, Vec::new());
     }
 
+    /// Gives one of this change's operations a role in the note.
     pub(super) fn role(&mut self, id: Id, role: Role) {
         self.note.roles.push((id.counter - self.first.counter, role));
     }
@@ -70,7 +73,8 @@ impl Written {
         &mut self,
         id: Id,
         origin: &Origin,
-        (neighbour, shape): (Digest, impl FnOnce() -> Digest),
+        neighbour: Digest,
+        shape: impl FnOnce() -> Digest,
         mut take: impl FnMut(Digest) -> bool,
     ) -> Digest {
         let (identity, role) = match origin {
@@ -87,6 +91,7 @@ impl Written {
             }
             Origin::Added | Origin::Stored(_) => return Digest::unique(id),
         };
+
         self.role(id, role);
         identity
     }
@@ -94,11 +99,16 @@ impl Written {
     /// Call after the last operation, with the merged values that the change overwrites.
     pub(super) fn finish(mut self, mut overwritten: BTreeSet<Id>) -> Self {
         self.has_effect |= !overwritten.is_empty();
+
+        // If all predecessors are overwritten, the note needs to list only the other values.
         let overwriting = self.ops.iter().filter(|op| !matches!(op.action, Action::Increment(_)));
         let preds: BTreeSet<Id> = overwriting.flat_map(|op| &op.preds).copied().collect();
         self.note.ignores_preds = !preds.is_subset(&overwritten);
-        overwritten.retain(|id| self.note.ignores_preds || !preds.contains(id));
+        if !self.note.ignores_preds {
+            overwritten.retain(|id| !preds.contains(id));
+        }
         self.note.overwrites = overwritten.into_iter().collect();
+
         self.note.roles.sort_by_key(|(index, _)| *index);
         if self.len() > DEPTH_FIRST_OPS_MAX {
             self.sort_by_level();
@@ -118,16 +128,18 @@ impl Written {
         let mut rest = Self { ops: Vec::new(), note: self.note.clone(), scratch: self.scratch.clone(), ..*self };
         rest.rename_own(|id| id.author = author);
         let closing = Note { recreates, receipt, ..rest.note }.ops(Id { author, ..self.next() }, rest.scratch);
-        Operations::of(self.ops.iter().chain(&closing), &[self.first.author, author])
+        Operations::from_ops(self.ops.iter().chain(&closing), &[self.first.author, author])
     }
 
+    /// Returns the operations, followed by those that carry the note.
     pub(super) fn with_note(
         self,
         recreates: bool,
         receipt: Option<Receipt>,
         replays: Option<&ReplayRecord>,
     ) -> Vec<Op> {
-        let (id, Self { mut ops, note, scratch, .. }) = (self.next(), self);
+        let id = self.next();
+        let Self { mut ops, note, scratch, .. } = self;
         ops.extend(Note { recreates, receipt, replays: replays.cloned(), ..note }.ops(id, scratch));
         ops
     }
@@ -137,49 +149,65 @@ impl Written {
     /// its JSON. The operations of each container keep their order.
     fn sort_by_level(&mut self) {
         let first = self.first.counter;
+        let index_of = |id: Id| (id.counter - first) as usize;
+
+        // Level 0 writes into a container that existed before this change.
         let mut levels: Vec<u8> = Vec::with_capacity(self.len());
         for op in &self.ops {
-            let made_by = op.target.container.counter.checked_sub(first);
-            levels.push(made_by.map_or(0, |index| levels[index as usize] + 1));
+            let container = op.target.container;
+            levels.push(if container.counter < first { 0 } else { levels[index_of(container)] + 1 });
         }
+
         // A role can put a value into another container than its operation names.
         let is_plain = self.scratch.is_empty() && self.note.roles.iter().all(|(index, _)| levels[*index as usize] == 0);
         if !is_plain || levels.is_sorted() {
             return;
         }
-        self.ops.sort_by_cached_key(|op| levels[(op.id.counter - first) as usize]);
-        let mut places = vec![0; self.len()];
-        (0..).zip(&self.ops).for_each(|(place, op)| places[(op.id.counter - first) as usize] = place);
-        self.note.roles.iter_mut().for_each(|(index, _)| *index = places[*index as usize]);
-        self.rename_own(|id| id.counter = first + places[(id.counter - first) as usize]);
+        self.ops.sort_by_cached_key(|op| levels[index_of(op.id)]);
+
+        // Ids must be consecutive, so renumber the operations and all that refers to them.
+        let mut new_indexes = vec![0_u32; self.len()];
+        for (new_index, op) in (0..).zip(&self.ops) {
+            new_indexes[index_of(op.id)] = new_index;
+        }
+        for (index, _) in &mut self.note.roles {
+            *index = new_indexes[*index as usize];
+        }
+        self.rename_own(|id| id.counter = first + new_indexes[index_of(*id)]);
     }
 
     /// Calls `rename` wherever the change names one of its own operations.
     fn rename_own(&mut self, rename: impl Fn(&mut Id)) {
         let first = self.first.counter;
-        let rename = |id: &mut Id| {
+        let rename_if_own = |id: &mut Id| {
             if id.counter >= first {
                 rename(id);
             }
         };
-        let rename_target = |Target { container, place }: &mut Target| {
-            rename(container);
-            if let Place::Element(id) | Place::After(Some(id)) = place {
-                rename(id);
-            }
-        };
-        for Op { id, target, preds, .. } in &mut self.ops {
-            preds.iter_mut().chain([id]).for_each(rename);
-            rename_target(target);
+
+        for op in &mut self.ops {
+            rename_if_own(&mut op.id);
+            rename_target(&mut op.target, rename_if_own);
+            op.preds.iter_mut().for_each(rename_if_own);
         }
+
         for (_, role) in &mut self.note.roles {
             match role {
-                Role::Put(target) | Role::Move { to: target, .. } => rename_target(target),
-                Role::Copy(values) => values.iter_mut().for_each(rename),
-                Role::Increment { counter: id, .. } | Role::Shows(id) => rename(id),
+                Role::Put(target) | Role::Move { to: target, .. } => rename_target(target, rename_if_own),
+                Role::Copy(values) => values.iter_mut().for_each(rename_if_own),
+                Role::Increment { counter: id, .. } | Role::Shows(id) => rename_if_own(id),
                 Role::Follows(_) | Role::Identity(_) | Role::Loses => {}
             }
         }
-        self.scratch.iter_mut().chain([&mut self.first]).for_each(rename);
+
+        self.scratch.iter_mut().for_each(rename_if_own);
+        rename_if_own(&mut self.first);
+    }
+}
+
+fn rename_target(target: &mut Target, rename: impl Fn(&mut Id)) {
+    rename(&mut target.container);
+    if let Place::Element(id) | Place::After(Some(id)) = &mut target.place {
+        rename(id);
     }
 }

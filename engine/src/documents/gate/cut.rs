@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Ancestors, Author, Entry, Log, OPERATION_COUNTER_MAX, advance, position_of, prefix_of};
+use super::{DeadlineEffect, Entry, Log, OPERATION_COUNTER_MAX, PositionSet, advance_heads, position_of, to_u32};
 use crate::documents::{Actor, ChangeHeader, ChangeKind};
 use crate::identity::ChangeHash;
 
@@ -61,6 +61,7 @@ impl Cut {
         self.kept.iter().filter(|kept| kept.is_head).map(|kept| &kept.hash)
     }
 
+    /// The actor, sequence number and hash of each kept change.
     pub(crate) fn known(&self) -> impl Iterator<Item = (&Bytes, u64, &ChangeHash)> {
         self.kept.iter().map(|kept| (&kept.actor, kept.seq, &kept.hash))
     }
@@ -69,28 +70,61 @@ impl Cut {
         &self.kept
     }
 
+    /// Whether the cut replaces the change `seq` of `actor`.
     pub(crate) fn covers(&self, actor: &Actor, seq: u64) -> bool {
         self.kept.iter().any(|kept| kept.seq >= seq && kept.actor == actor.0)
     }
 
+    /// Whether `log` has all the changes that the cut replaces, judging by sequence numbers.
     pub(crate) fn is_within(&self, log: &Log) -> bool {
         self.kept.iter().all(|kept| log.greatest_seq(&Actor(kept.actor.clone())) >= kept.seq)
     }
 
+    /// Checks an untrusted cut.
     pub(crate) fn is_valid(&self, genesis: &ChangeHash) -> bool {
-        let hashes: BTreeSet<&ChangeHash> = self.kept.iter().map(|kept| &kept.hash).chain([genesis]).collect();
-        let is_in_range = |kept: &Kept| {
-            let is_bound = Actor(kept.actor.clone()).node().is_some();
-            is_bound && kept.last_op <= OPERATION_COUNTER_MAX && (1..=u64::from(self.changes)).contains(&kept.seq)
-        };
-        self.changes <= CHANGES_MAX
+        let is_within_limits = self.changes <= CHANGES_MAX
             && self.kept.len() <= KEPT_MAX.min(self.changes as usize)
-            && hashes.len() == self.kept.len() + 1
-            && self.kept.iter().all(is_in_range)
-            && self.kept.is_sorted_by_key(|kept| kept.is_head)
-            && (1..=super::CHANGE_DEPS_MAX).contains(&self.heads().count())
             && self.landmarks.len() <= LANDMARKS_MAX
+            && (1..=super::CHANGE_DEPS_MAX).contains(&self.heads().count());
+        if !is_within_limits {
+            return false;
+        }
+
+        let hashes: BTreeSet<&ChangeHash> = self.kept.iter().map(|kept| &kept.hash).chain([genesis]).collect();
+        let are_hashes_distinct = hashes.len() == self.kept.len() + 1;
+        are_hashes_distinct
+            && self.kept.iter().all(|kept| kept.is_valid(self.changes))
+            && self.kept.is_sorted_by_key(|kept| kept.is_head)
             && self.landmarks.iter().all(|landmark| landmark.changes <= self.changes)
+    }
+
+    /// Whether `position`, in a log that begins at this cut, is one of the cut's heads.
+    fn is_head_at(&self, position: u32) -> bool {
+        let Some(index) = (position as usize).checked_sub(1) else { return false };
+        self.kept.get(index).is_some_and(|kept| kept.is_head)
+    }
+}
+
+impl Kept {
+    fn is_valid(&self, changes_in_cut: u32) -> bool {
+        let is_bound_to_node = Actor(self.actor.clone()).node().is_some();
+        is_bound_to_node && self.last_op <= OPERATION_COUNTER_MAX && (1..=u64::from(changes_in_cut)).contains(&self.seq)
+    }
+
+    fn to_entry(&self, author: u32) -> Entry {
+        Entry {
+            hash: self.hash,
+            seq: self.seq,
+            last_op: self.last_op,
+            deps_start: 0,
+            deps_len: 0,
+            author,
+            kind: if self.deletes { ChangeKind::Delete } else { ChangeKind::Edit },
+            effect: DeadlineEffect::default(),
+            decision: 0,
+            contends: true,
+            quarantined: None,
+        }
     }
 }
 
@@ -99,34 +133,48 @@ impl Log {
     /// because reads compare them.
     #[must_use]
     pub fn cut(&self, lag: usize) -> Option<Cut> {
+        // A cut cannot represent quarantined changes.
         if self.heads != self.live_heads {
             return None;
         }
-        let latest = position_of(self.entries.len().checked_sub(lag)?) - 1;
-        let settled = self.common(|position| position > latest);
-        let common = self.common(|position| !settled.has(position));
-        let last = (1..position_of(self.entries.len())).take_while(|position| common.has(*position)).last()?;
-        (last as usize > self.kept).then_some(())?;
+
+        // The recent changes have all seen `settled`. Every change outside `settled` has seen `replaceable`.
+        let last_before_recent = to_u32(self.entries.len().checked_sub(lag)?);
+        let settled = self.common_ancestors(|position| position > last_before_recent);
+        let replaceable = self.common_ancestors(|position| !settled.has(position));
+
+        // A cut is a prefix of the log, and must be longer than the present one.
+        let last = (1..position_of(self.entries.len())).take_while(|position| replaceable.has(*position)).last()?;
+        if last as usize <= self.kept {
+            return None;
+        }
         Some(self.cut_after(last, &self.heads_at(last)))
     }
 
-    /// Common ancestors of the selected positions.
-    fn common(&self, these: impl Fn(u32) -> bool) -> Ancestors {
-        let positions = 1..position_of(self.entries.len());
-        let is_first = |position: &u32| these(*position) && !self.deps_at(*position).iter().any(|dep| these(*dep));
-        let mut first: Vec<&[u32]> = positions.filter(is_first).map(|position| self.deps_at(position)).collect();
-        first.sort_unstable();
-        first.dedup();
-        first.into_iter().map(|deps| self.ancestors(deps)).fold(Ancestors::All, Ancestors::and)
+    fn common_ancestors(&self, is_selected: impl Fn(u32) -> bool) -> PositionSet {
+        // Only the earliest of the selected changes matter: the others inherit their ancestors.
+        let mut earliest_deps: Vec<&[u32]> = Vec::new();
+        for position in 1..position_of(self.entries.len()) {
+            let deps = self.deps_at(position);
+            if is_selected(position) && !deps.iter().any(|dep| is_selected(*dep)) {
+                earliest_deps.push(deps);
+            }
+        }
+
+        earliest_deps.sort_unstable();
+        earliest_deps.dedup();
+        earliest_deps.into_iter().map(|deps| self.ancestors(deps)).fold(PositionSet::All, PositionSet::intersection)
     }
 
-    fn cut_after(&self, last: u32, heads: &[u32]) -> Cut {
+    /// The positions that a cut after `last` keeps, in the order of its `kept`.
+    fn positions_to_keep(&self, last: u32, heads: &[u32]) -> Vec<u32> {
         let mut last_of_author = vec![0; self.authors.len()];
         for (position, entry) in (1..=last).zip(&self.entries) {
             if let Some(last) = last_of_author.get_mut(entry.author as usize) {
                 *last = position;
             }
         }
+
         let later = last + 1..position_of(self.entries.len());
         let mut kept: Vec<u32> = later.flat_map(|position| self.deps_at(position)).copied().collect();
         kept.extend(last_of_author);
@@ -134,7 +182,11 @@ impl Log {
         kept.sort_unstable();
         kept.dedup();
         kept.extend(heads);
-        let kept = kept.into_iter().filter_map(|position| {
+        kept
+    }
+
+    fn cut_after(&self, last: u32, heads: &[u32]) -> Cut {
+        let kept = self.positions_to_keep(last, heads).into_iter().filter_map(|position| {
             let entry = self.entry(position)?;
             Some(Kept {
                 hash: entry.hash,
@@ -145,12 +197,14 @@ impl Log {
                 is_head: heads.contains(&position),
             })
         });
+
         let changes = last + u32::try_from(self.dropped).unwrap_or(u32::MAX);
         let mut landmarks = self.landmarks.clone();
         landmarks.push(Landmark { changes, hash: *self.hash_at(last) });
         Cut { changes, kept: kept.collect(), landmarks: thinned(landmarks) }
     }
 
+    /// Earlier changes at growing distances from the end, for a repair request; see [`Landmark`].
     pub(crate) fn landmarks(&self) -> Vec<ChangeHash> {
         let mut landmarks = Vec::new();
         let mut back = LANDMARKS_AFTER;
@@ -159,6 +213,7 @@ impl Log {
             landmarks.extend(beside.iter().map(|entry| entry.hash));
             back *= 4;
         }
+
         landmarks.extend(self.cut_heads().into_iter().filter(|head| *head > 0).map(|head| *self.hash_at(head)));
         landmarks.extend(self.landmarks.iter().map(|landmark| landmark.hash));
         landmarks
@@ -170,46 +225,29 @@ impl Log {
         if known.is_empty() || self.is_cut() && !self.follows_cut(&known) {
             return None;
         }
+
         let ancestors = self.ancestors(&known);
         let positions = position_of(self.kept)..position_of(self.entries.len());
         let dropped = u32::try_from(self.dropped).unwrap_or(u32::MAX);
         Some(positions.filter(|position| !ancestors.has(*position)).map(|position| position - 1 + dropped).collect())
     }
 
+    /// Creates a log that holds only `cut`.
     pub(crate) fn after(genesis: &ChangeHash, cut: &Cut) -> Self {
         let mut log = Self::new(genesis);
         for kept in &cut.kept {
             // The first head depends on all non-heads. This suffices, since later changes descend from all heads.
-            let is_first_head = kept.is_head && log.heads.iter().all(|position| !log.is_kept_head(cut, *position));
+            let is_first_head = kept.is_head && !log.heads.iter().any(|position| cut.is_head_at(*position));
             let deps = if is_first_head { log.heads.clone() } else { vec![0] };
-            let author = log.author_index(&Actor(kept.actor.clone()));
-            let kind = if kept.deletes { ChangeKind::Delete } else { ChangeKind::Edit };
-            let (hash, seq, last_op) = (kept.hash, kept.seq, kept.last_op);
-            let (deps_start, deps_len) = (0, 0);
-            let entry = Entry {
-                hash,
-                seq,
-                last_op,
-                deps_start,
-                deps_len,
-                author,
-                kind,
-                effect: Default::default(),
-                decision: 0,
-                contends: true,
-                quarantined: None,
-            };
-            log.add(entry, deps);
+            let author = log.intern_author(&Actor(kept.actor.clone()));
+            log.append_if_new(kept.to_entry(author), deps);
         }
+
         log.landmarks.clone_from(&cut.landmarks);
         log.kept = cut.kept.len();
-        log.last_concurrent = position_of(log.kept) - 1;
+        log.last_concurrent = to_u32(log.kept);
         log.dropped = (cut.changes as usize).saturating_sub(log.kept);
         log
-    }
-
-    fn is_kept_head(&self, cut: &Cut, position: u32) -> bool {
-        (position as usize).checked_sub(1).and_then(|index| cut.kept.get(index)).is_some_and(|kept| kept.is_head)
     }
 
     /// A copy that begins at `cut`.
@@ -220,29 +258,16 @@ impl Log {
         for (position, entry) in (1..).zip(&self.entries).skip(first) {
             let deps = self.deps_at(position).iter().filter_map(|dep| log.position(self.hash_at(*dep))).collect();
             let actor = self.authors.get(entry.author as usize).map(|author| &author.actor);
-            let author = actor.map_or(entry.author, |actor| log.author_index(actor));
-            log.add(Entry { author, ..entry.clone() }, deps);
+            let author = actor.map_or(entry.author, |actor| log.intern_author(actor));
+            log.append_if_new(Entry { author, ..entry.clone() }, deps);
         }
         log
     }
 
-    fn add(&mut self, entry: Entry, deps: Vec<u32>) {
-        if self.contains(&entry.hash) {
-            return;
+    fn append_if_new(&mut self, entry: Entry, deps: Vec<u32>) {
+        if !self.contains(&entry.hash) {
+            self.append(entry, deps);
         }
-        let position = position_of(self.entries.len());
-        self.by_hash.insert((prefix_of(&entry.hash), position));
-        if let Some(Author { greatest_seq, .. }) = self.authors.get_mut(entry.author as usize) {
-            *greatest_seq = entry.seq.max(*greatest_seq);
-        }
-        advance(&mut self.heads, &deps, position);
-        if entry.quarantined.is_none() {
-            advance(&mut self.live_heads, &deps, position);
-        }
-        let (deps_start, deps_len) = (position_of(self.deps.len()) - 1, position_of(deps.len()) - 1);
-        self.entries.push(Entry { deps_start, deps_len, ..entry });
-        self.track_concurrent(position, &deps);
-        self.deps.extend(deps);
     }
 
     pub(super) fn track_concurrent(&mut self, position: u32, deps: &[u32]) {
@@ -251,17 +276,21 @@ impl Log {
         }
     }
 
+    /// Whether a change with these dependencies descends from all heads of the cut.
     fn follows_cut(&self, deps: &[u32]) -> bool {
-        deps.iter().any(|dep| *dep > self.last_concurrent) || {
-            let ancestors = self.ancestors(deps);
-            self.cut_heads().iter().all(|head| ancestors.has(*head))
+        if deps.iter().any(|dep| *dep > self.last_concurrent) {
+            return true;
         }
+
+        let ancestors = self.ancestors(deps);
+        self.cut_heads().iter().all(|head| ancestors.has(*head))
     }
 
     pub(crate) fn descend_from_cut(&self, deps: &[ChangeHash]) -> bool {
         self.follows_cut(&self.positions(deps))
     }
 
+    /// The changes after the cut that do not descend from all of its heads.
     pub(crate) fn concurrent_with_cut(&self) -> impl Iterator<Item = ChangeHash> {
         let follows = self.descendants_of_all(&self.cut_heads());
         let after = (position_of(self.kept)..=self.last_concurrent).filter(move |position| !follows.has(*position));
@@ -274,23 +303,31 @@ impl Log {
         (first.saturating_sub(self.dropped)..self.entries.len()).all(|index| follows.has(position_of(index)))
     }
 
-    fn descendants_of_all(&self, heads: &[u32]) -> Ancestors {
-        let descendants = |head: &u32| {
-            let mut marked = vec![*head == 0];
-            for position in 1..position_of(self.entries.len()) {
-                let descends = self.deps_at(position).iter().any(|dep| marked.get(*dep as usize) == Some(&true));
-                marked.push(descends || position == *head);
-            }
-            Ancestors::Marked(marked)
-        };
-        heads.iter().map(descendants).fold(Ancestors::All, Ancestors::and)
+    fn descendants_of_all(&self, heads: &[u32]) -> PositionSet {
+        heads.iter().map(|head| self.descendants(*head)).fold(PositionSet::All, PositionSet::intersection)
     }
 
-    /// Count and greatest counter of the leading changes with counters below `op`.
+    /// The position `head`, and all that descend from it.
+    fn descendants(&self, head: u32) -> PositionSet {
+        let mut marked = vec![head == 0];
+        for position in 1..position_of(self.entries.len()) {
+            let descends = self.deps_at(position).iter().any(|dep| marked.get(*dep as usize) == Some(&true));
+            marked.push(descends || position == head);
+        }
+        PositionSet::Marked(marked)
+    }
+
+    /// Counts the leading changes whose operation counters are below `op`, up to `changes_max`. Also returns the
+    /// greatest of those counters.
     pub(crate) fn below_op(&self, op: u64, changes_max: usize) -> (usize, u64) {
         let leading = self.entries.iter().take(changes_max.saturating_sub(self.dropped));
-        let below = leading.map(|entry| entry.last_op).take_while(|last_op| *last_op < op);
-        below.fold((self.dropped, 0), |(count, greatest), last_op| (count + 1, greatest.max(last_op)))
+        let mut count = self.dropped;
+        let mut greatest = 0;
+        for entry in leading.take_while(|entry| entry.last_op < op) {
+            count += 1;
+            greatest = entry.last_op.max(greatest);
+        }
+        (count, greatest)
     }
 
     /// The first index after the cut.
@@ -302,6 +339,7 @@ impl Log {
         self.kept > 0
     }
 
+    /// The number of changes after the cut.
     pub(crate) fn held(&self) -> usize {
         self.entries.len() - self.kept
     }
@@ -313,26 +351,29 @@ impl Log {
         if !self.is_cut() || self.contains(&header.hash) {
             return true;
         }
+        // It may repeat a change before the cut, or equivocate with one.
         if header.seq <= self.greatest_seq(&header.actor) {
             return false;
         }
+
         let deps = self.positions(&header.deps);
         if deps.len() < header.deps.len() {
             let before = self.entries.get(..self.kept).unwrap_or_default();
-            return header.start_op.saturating_sub(1)
-                > before.iter().map(|entry| entry.last_op).max().unwrap_or_default();
+            let last_op_of_cut = before.iter().map(|entry| entry.last_op).max().unwrap_or_default();
+            return header.start_op.saturating_sub(1) > last_op_of_cut;
         }
         self.follows_cut(&deps)
     }
 
     fn cut_heads(&self) -> Vec<u32> {
-        self.heads_at(position_of(self.kept) - 1)
+        self.heads_at(to_u32(self.kept))
     }
 
+    /// The heads that the log had when `last` was its last position.
     fn heads_at(&self, last: u32) -> Vec<u32> {
         let mut heads = vec![0];
         for position in 1..=last {
-            advance(&mut heads, self.deps_at(position), position);
+            advance_heads(&mut heads, self.deps_at(position), position);
         }
         heads
     }
@@ -346,6 +387,7 @@ fn thinned(landmarks: Vec<Landmark>) -> Vec<Landmark> {
         let length = 1_u32 << ((end - landmark.changes).max(2).ilog2() - 1);
         (length, landmark.changes / length)
     };
+
     let mut left: Vec<Landmark> = Vec::new();
     for landmark in landmarks {
         if left.last().is_none_or(|last| section(last) != section(&landmark)) {

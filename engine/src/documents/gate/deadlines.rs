@@ -1,4 +1,6 @@
 //! What the changes of a log say about the document's deadline, where their lifetimes do not.
+//!
+//! A *decision* is a change whose author has set or removed the deadline. Other edits only repeat what they knew.
 
 use super::{Entry, Log, position_of};
 use crate::documents::ChangeKind;
@@ -33,11 +35,13 @@ impl Log {
     /// Describes the change that was pushed last.
     pub(crate) fn note_effect(&mut self, effect: DeadlineEffect) {
         let Some(position) = self.entries.len().checked_sub(1).map(position_of) else { return };
+
         // Only a later change shows that a delete has ended a deadline: it may have created the document again.
         let decision_of = |dep: &u32| {
             self.entry(*dep).map_or(0, |entry| if entry.kind == ChangeKind::Delete { *dep } else { entry.decision })
         };
         let inherited = self.deps_at(position).iter().map(decision_of).max().unwrap_or(0);
+
         if let Some(entry) = self.entries.last_mut() {
             entry.effect = effect;
             entry.decision = if entry.decides() { position } else { inherited };
@@ -47,16 +51,25 @@ impl Log {
     /// What `other` has done to the deadline that `head` has not seen, if `head` itself has only repeated an older
     /// state. Both are heads. `None` is always safe, because the later of two deadlines then counts.
     pub(crate) fn overruling(&self, head: &ChangeHash, other: &ChangeHash) -> Option<DeadlineEffect> {
-        let (own, theirs) = (self.entry(self.position(head)?)?, self.entry(self.position(other)?)?);
+        let own = self.entry_of(head)?;
+        let theirs = self.entry_of(other)?;
         // An ancestor of `head` cannot be later than its decision.
-        let decision = self.entry(theirs.decision).filter(|_| !own.decides() && own.decision < theirs.decision)?;
-        let is_news = |entry: &Entry| entry.decides() || entry.kind == ChangeKind::Delete;
-        (!self.has_unseen(&[*head], &[*other], is_news, |_| true)).then_some(decision.effect)
+        if own.decides() || own.decision >= theirs.decision {
+            return None;
+        }
+        let decision = self.entry(theirs.decision)?;
+
+        // If the side of `head` has a decision or a delete of its own, neither side overrules the other.
+        let alters_deadline = |entry: &Entry| entry.decides() || entry.kind == ChangeKind::Delete;
+        if self.has_unseen(&[*head], &[*other], alters_deadline, |_| true) {
+            return None;
+        }
+        Some(decision.effect)
     }
 
     /// The seconds that were left of the deadline which the change has repeated.
     pub(crate) fn continued_s(&self, hash: &ChangeHash) -> Option<u32> {
-        let DeadlineEffect::Continues(left_s) = self.entry(self.position(hash)?)?.effect else { return None };
+        let DeadlineEffect::Continues(left_s) = self.entry_of(hash)?.effect else { return None };
         Some(left_s)
     }
 
@@ -76,7 +89,8 @@ impl Log {
         self.has_unseen(others, timed, |entry| is_edit(entry) && entry.effect != DeadlineEffect::Keeps, is_edit)
     }
 
-    /// Whether `heads`, or ancestors that `seen_by` have not seen, are wanted. The search passes only some entries.
+    /// Searches backwards from `heads` for a wanted entry that `seen_by` have not seen. The search continues only
+    /// behind the entries that `passes` accepts.
     fn has_unseen(
         &self,
         heads: &[ChangeHash],
@@ -84,14 +98,20 @@ impl Log {
         is_wanted: impl Fn(&Entry) -> bool,
         passes: impl Fn(&Entry) -> bool,
     ) -> bool {
-        let (seen, mut next) = (self.ancestors(&self.positions(seen_by)), self.positions(heads));
+        let seen = self.ancestors(&self.positions(seen_by));
+        let mut next = self.positions(heads);
         let mut is_visited = vec![false; position_of(self.entries.len()) as usize];
+
         while let Some(position) = next.pop() {
-            let Some(entry) = self.entry(position).filter(|_| !seen.has(position)) else { continue };
+            if seen.has(position) {
+                continue;
+            }
+            let Some(entry) = self.entry(position) else { continue };
             if is_wanted(entry) {
                 return true;
             }
-            if passes(entry) && !std::mem::replace(&mut is_visited[position as usize], true) {
+            if passes(entry) && !is_visited[position as usize] {
+                is_visited[position as usize] = true;
                 next.extend(self.deps_at(position));
             }
         }

@@ -18,8 +18,9 @@ const OTHER_BYTES_PER_ROW: usize = 16;
 pub(super) struct Table<'a> {
     rows: Vec<Row<'a>>,
     values: Vec<u8>,
-    /// Of all rows: the actor, and the difference to the counter before.
+    /// The predecessors of all rows: each one's actor, and the difference between its counter and the one before.
     predecessors: Vec<(u32, i64)>,
+    /// The counters from which the next differences are taken.
     last_position: u32,
     last_predecessor: u32,
 }
@@ -28,7 +29,7 @@ struct Row<'a> {
     /// `None` for the root.
     container: Option<Reference>,
     key: Address<'a>,
-    /// To the last position in a list that an earlier row has named.
+    /// The counter in `key`, minus that of the last list position which an earlier row has named.
     difference: i64,
     action: u64,
     /// `length << 4 | type`.
@@ -46,8 +47,13 @@ pub(super) struct Columns {
 
 impl<'a> Table<'a> {
     pub(super) fn with_capacity(rows: usize) -> Self {
-        let (rows, values) = (Vec::with_capacity(rows), Vec::with_capacity(rows * VALUE_BYTES_PER_ROW));
-        Self { rows, values, predecessors: Vec::new(), last_position: 0, last_predecessor: 0 }
+        Self {
+            rows: Vec::with_capacity(rows),
+            values: Vec::with_capacity(rows * VALUE_BYTES_PER_ROW),
+            predecessors: Vec::new(),
+            last_position: 0,
+            last_predecessor: 0,
+        }
     }
 
     pub(super) const fn len(&self) -> usize {
@@ -65,7 +71,9 @@ impl<'a> Table<'a> {
             Address::Element(position) | Address::After(Some(position)) => position.counter,
             Address::After(None) => LIST_HEAD,
         };
-        let difference = i64::from(position) - i64::from(std::mem::replace(&mut self.last_position, position));
+        let difference = i64::from(position) - i64::from(self.last_position);
+        self.last_position = position;
+
         let start = self.values.len();
         let (action, value_type) = match effect {
             Effect::Set(Literal::Map) => (MAKE_MAP, NULL),
@@ -78,14 +86,14 @@ impl<'a> Table<'a> {
         self.rows.push(Row { container, key, difference, action, value_meta, predecessors: 0 });
     }
 
-    /// Adds to the last row. Its predecessors must ascend.
+    /// Adds a predecessor to the last row. A row's predecessors must ascend.
     pub(super) fn push_predecessor(&mut self, Reference { actor, counter }: Reference) {
         let before = std::mem::replace(&mut self.last_predecessor, counter);
         self.predecessors.push((actor, i64::from(counter) - i64::from(before)));
         self.rows.last_mut().expect("a predecessor belongs to a row").predecessors += 1;
     }
 
-    /// Returns the value's type.
+    /// Appends the value's bytes, and returns the code of its type.
     #[inline]
     fn push_value(&mut self, scalar: Literal<'_>) -> u64 {
         let out = &mut self.values;
@@ -96,6 +104,7 @@ impl<'a> Table<'a> {
             Literal::Text(text) => out.extend_from_slice(text.as_bytes()),
             Literal::Null | Literal::Bool(_) | Literal::Map | Literal::List => {}
         }
+
         match scalar {
             Literal::Null | Literal::Map | Literal::List => NULL,
             Literal::Bool(false) => FALSE,
@@ -125,25 +134,28 @@ impl<'a> Row<'a> {
 }
 
 impl Columns {
-    pub(super) fn of(Table { rows, values, predecessors, .. }: &Table<'_>) -> Self {
+    pub(super) fn from_table(Table { rows, values, predecessors, .. }: &Table<'_>) -> Self {
         let data = Vec::with_capacity(values.len() + OTHER_BYTES_PER_ROW * rows.len());
         let mut columns = Self { lengths: Vec::with_capacity(COLUMNS), data };
+
         columns.add(OBJECT_ACTOR, |out| runs(out, rows, |row| Some(row.container?.actor.into()), unsigned));
         columns.add(OBJECT_COUNTER, |out| runs(out, rows, |row| Some(row.container?.counter.into()), unsigned));
         columns.add(KEY_ACTOR, |out| runs(out, rows, Row::key_actor, unsigned));
         columns.add(KEY_COUNTER, |out| runs(out, rows, Row::key_difference, signed));
         columns.add(KEY_TEXT, |out| runs(out, rows, Row::key_text, |out, key| prefixed(out, key.as_bytes())));
         columns.add(INSERT, |out| booleans(out, rows, |row| matches!(row.key, Address::After(_))));
+
         columns.add(ACTION, |out| runs(out, rows, |row| Some(row.action), unsigned));
         columns.add(VALUE_META, |out| runs(out, rows, |row| Some(row.value_meta), unsigned));
         columns.add(VALUE, |out| out.extend_from_slice(values));
+
         columns.add(PREDECESSOR_COUNT, |out| runs(out, rows, |row| Some(row.predecessors), unsigned));
         columns.add(PREDECESSOR_ACTOR, |out| runs(out, predecessors, |(actor, _)| Some((*actor).into()), unsigned));
         columns.add(PREDECESSOR_COUNTER, |out| runs(out, predecessors, |(_, difference)| Some(*difference), signed));
         columns
     }
 
-    /// Without the list of the columns.
+    /// The size of the column data, without the list of ids and lengths.
     pub(super) const fn bytes(&self) -> usize {
         self.data.len()
     }
@@ -190,17 +202,20 @@ fn runs<R, T: Copy + PartialEq>(
                 run
             }
             Some(_) => {
-                let differ = literals(left, &value);
-                signed(out, -count(differ));
-                left.iter().take(differ).filter_map(&value).for_each(|literal| write(out, literal));
-                differ
+                let literals = count_literals(left, &value);
+                signed(out, -count(literals));
+                for literal in left.iter().take(literals).filter_map(&value) {
+                    write(out, literal);
+                }
+                literals
             }
         };
         left = left.get(taken..).unwrap_or_default();
     }
 }
 
-fn literals<R, T: PartialEq>(rows: &[R], value: impl Fn(&R) -> Option<T>) -> usize {
+/// Counts the leading values up to the next null or repeated value.
+fn count_literals<R, T: PartialEq>(rows: &[R], value: impl Fn(&R) -> Option<T>) -> usize {
     let mut values = rows.iter().map(value).peekable();
     let mut count = 0;
     while let Some(Some(literal)) = values.next() {

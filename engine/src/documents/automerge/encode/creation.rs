@@ -15,7 +15,7 @@ const ROWS: usize = 16;
 
 impl Operations {
     /// The operations name their author only by an index, so it can be chosen later.
-    pub(in crate::documents::automerge) fn of_creation(fields: &Map<String, Value>) -> Result<Self, EditRefused> {
+    pub(in crate::documents::automerge) fn from_creation(fields: &Map<String, Value>) -> Result<Self, EditRefused> {
         let mut walk = Walk { table: Table::with_capacity(ROWS), unfilled: VecDeque::new(), has_list: false };
         walk.fill_map(None, fields)?;
         while let Some((made, container)) = walk.unfilled.pop_front() {
@@ -25,6 +25,7 @@ impl Operations {
                 Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
             }
         }
+
         // Without arrays, a creation means the same to every release.
         if walk.has_list {
             let note = walk.next()?;
@@ -32,16 +33,19 @@ impl Operations {
             walk.table.push(None, Address::Field(""), Effect::Delete);
             walk.table.push_predecessor(note);
         }
+
         let count = walk.table.len() as u64;
         if count > CHANGE_OPS_MAX {
             return Err(EditRefused::TooLarge);
         }
-        Ok(Self { count, columns: Columns::of(&walk.table), ..Self::default() })
+        Ok(Self { count, columns: Columns::from_table(&walk.table), ..Self::default() })
     }
 }
 
+/// A breadth-first walk over a JSON value that emits one operation for each field and element.
 struct Walk<'a> {
     table: Table<'a>,
+    /// The objects and arrays that have their own operation, but none for their contents yet.
     unfilled: VecDeque<(Reference, &'a Value)>,
     has_list: bool,
 }
@@ -58,8 +62,11 @@ impl<'a> Walk<'a> {
 
     fn fill_list(&mut self, container: Reference, elements: &'a [Value]) -> Result<(), EditRefused> {
         self.has_list = true;
-        let push = |before, value| self.push(Some(container), Address::After(before), value).map(Some);
-        elements.iter().try_fold(None, push).map(drop)
+        let mut previous = None;
+        for element in elements {
+            previous = Some(self.push(Some(container), Address::After(previous), element)?);
+        }
+        Ok(())
     }
 
     fn push(
@@ -80,6 +87,7 @@ impl<'a> Walk<'a> {
                 .ok_or_else(|| EditRefused::Number(String::new()))?,
             Value::String(text) => Literal::Text(text),
         };
+
         if matches!(literal, Literal::Map | Literal::List) {
             self.unfilled.push_back((id, value));
         }

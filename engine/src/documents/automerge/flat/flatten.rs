@@ -97,14 +97,17 @@ impl<'a> Walk<'a> {
             return None;
         };
         let literal = match &item.content {
-            Content::Scalar(atom) => Literal::of(atom)?,
+            Content::Scalar(atom) => Literal::from_atom(atom)?,
             Content::Object(_) => Literal::Map,
             Content::Array(_) => Literal::List,
             Content::Incremented { .. } => return None,
         };
         let node = state.plain.node(plain)?;
-        let shown =
-            if let Atom::Counter(_) = node.atom { node.total().map(Literal::Counter) } else { Literal::of(&node.atom) };
+        let shown = if let Atom::Counter(_) = node.atom {
+            node.total().map(Literal::Counter)
+        } else {
+            Literal::from_atom(&node.atom)
+        };
         let is_alone = state.copies.origins(&plain) == [merged] && !state.merged.node(merged)?.has_twins();
         (is_alone && shown == Some(literal)).then_some(())?;
         if node.atom.is_container() {

@@ -113,11 +113,11 @@ impl<'a> Subtree<'a> {
     pub(super) fn shape(self) -> Digest {
         let literal = self.literal();
         if literal == Literal::Map {
-            Digest::of_map(self.children().map(|field| (field.key(), field.shape())))
+            Digest::map_shape(self.children().map(|field| (field.key(), field.shape())))
         } else if literal == Literal::List {
-            Digest::of_list(self.children().map(Self::shape))
+            Digest::list_shape(self.children().map(Self::shape))
         } else {
-            Digest::of_scalar(&literal.atom())
+            Digest::scalar_shape(&literal.atom())
         }
     }
 

@@ -103,7 +103,7 @@ impl Writer {
                     let take = |tag: Digest| (!stored.0.contains(&tag) || stored.1.contains(&tag)) && tags.insert(tag);
                     Neighbour::Inserted(
                         id,
-                        self.written.identify(id, origin, (before, || Item::new(value).shape()), take),
+                        self.written.identify(id, origin, before, || Item::new(value).shape(), take),
                     )
                 }
             };
@@ -139,7 +139,7 @@ impl Writer {
     /// Writes a value and its contents, depth first.
     fn value(&mut self, targets: [Target; 2], predecessors: Vec<Id>, value: &Value) {
         let container = self.written.next();
-        self.set(targets, predecessors, Atom::of(value));
+        self.set(targets, predecessors, Atom::from_json(value));
         let mut after = None;
         let fields = value.as_object().into_iter().flatten().collect::<BTreeMap<_, _>>();
         for (key, field) in fields {

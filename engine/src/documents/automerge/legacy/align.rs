@@ -6,23 +6,28 @@ use serde_json::Value;
 
 use crate::documents::automerge::align::{Pair, ascending, common_subsequence, numbered};
 
+/// A gap that needs more comparisons than this is not searched for similar elements.
 const COMPARISONS_MAX: usize = 4_096;
-/// In order of priority.
+/// The fields that can identify an object, in order of priority.
 const IDENTIFYING_FIELDS: [&str; 3] = ["id", "key", "name"];
 
-/// Both indexes ascend. Unpaired elements are deleted or inserted.
+/// Pairs equal elements, and then modified ones in the gaps between them. Both indexes ascend. Unpaired elements are
+/// deleted or inserted.
 pub(super) fn pairs(old: &[Value], new: &[Value]) -> Vec<Pair> {
     let [old_numbers, new_numbers] = numbered([old, new].map(|values| values.iter().map(Value::to_string)));
     let equal = common_subsequence(&old_numbers, &new_numbers);
     let [old_run, new_run] = [old, new].map(|elements| Run { start: 0, elements });
+
     let mut pairs = Vec::with_capacity(equal.len());
-    let (mut from, mut to) = (0, 0);
+    let mut from = 0;
+    let mut to = 0;
     for (i, j) in equal.into_iter().chain([(old.len(), new.len())]) {
         pair_modified(old_run.part(from, i), new_run.part(to, j), &mut pairs);
         if i < old.len() {
             pairs.push((i, j));
         }
-        (from, to) = (i + 1, j + 1);
+        from = i + 1;
+        to = j + 1;
     }
     pairs
 }
@@ -31,6 +36,7 @@ pub(super) fn has_same_identity(a: &Value, b: &Value) -> bool {
     identity(a).is_some_and(|a| identity(b) == Some(a))
 }
 
+/// A part of an array, which begins at the index `start` of the whole.
 #[derive(Clone, Copy)]
 struct Run<'a> {
     start: usize,
@@ -42,35 +48,42 @@ impl Run<'_> {
         Self { start: self.start + from, elements: self.elements.get(from..to).unwrap_or_default() }
     }
 
+    /// Maps each identity that occurs once to its index in this run.
     fn identities(&self) -> BTreeMap<String, usize> {
-        let mut places: BTreeMap<String, Option<usize>> = BTreeMap::new();
-        for (place, element) in self.elements.iter().enumerate() {
+        let mut indexes: BTreeMap<String, Option<usize>> = BTreeMap::new();
+        for (index, element) in self.elements.iter().enumerate() {
             if let Some((field, value)) = identity(element) {
-                places.entry(format!("{field} {value}")).and_modify(|place| *place = None).or_insert(Some(place));
+                indexes.entry(format!("{field} {value}")).and_modify(|index| *index = None).or_insert(Some(index));
             }
         }
-        places.into_iter().filter_map(|(identity, place)| Some((identity, place?))).collect()
+        indexes.into_iter().filter_map(|(identity, index)| Some((identity, index?))).collect()
     }
 }
 
+/// Pairs the elements with the same identity, and then similar ones in the gaps between them.
 fn pair_modified(old: Run<'_>, new: Run<'_>, pairs: &mut Vec<Pair>) {
     if old.elements.is_empty() || new.elements.is_empty() {
         return;
     }
+
     let identities = new.identities();
     let mut same: Vec<Pair> =
         old.identities().into_iter().filter_map(|(identity, i)| Some((i, *identities.get(&identity)?))).collect();
     same.sort_unstable();
-    let (mut from, mut to) = (0, 0);
+
+    let mut from = 0;
+    let mut to = 0;
     for (i, j) in ascending(&same).into_iter().chain([(old.elements.len(), new.elements.len())]) {
         pair_similar(old.part(from, i), new.part(to, j), pairs);
         if i < old.elements.len() {
             pairs.push((old.start + i, new.start + j));
         }
-        (from, to) = (i + 1, j + 1);
+        from = i + 1;
+        to = j + 1;
     }
 }
 
+/// Pairs runs of equal length by position. Otherwise pairs each object with the next that shares most of its fields.
 fn pair_similar(old: Run<'_>, new: Run<'_>, pairs: &mut Vec<Pair>) {
     if old.elements.len() == new.elements.len() {
         for (index, (a, b)) in old.elements.iter().zip(new.elements).enumerate() {
@@ -81,6 +94,7 @@ fn pair_similar(old: Run<'_>, new: Run<'_>, pairs: &mut Vec<Pair>) {
         }
         return;
     }
+
     if old.elements.len().saturating_mul(new.elements.len()) > COMPARISONS_MAX {
         return;
     }

@@ -15,7 +15,7 @@ use crate::documents::json::pointer_push;
 pub(super) struct CounterFields(BTreeMap<String, BTreeSet<String>>);
 
 impl CounterFields {
-    pub(super) fn of(doc: &impl ReadDoc) -> Self {
+    pub(super) fn from_document(doc: &impl ReadDoc) -> Self {
         let mut known: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         walk(doc, &ObjId::Root, &mut |object, _, field| {
             let value = read::map(doc, std::slice::from_ref(object), 0).unwrap_or_default();
@@ -53,12 +53,14 @@ fn walk(doc: &impl ReadDoc, container: &ObjId, found: &mut impl FnMut(&ObjId, &s
             pointer_push(&mut pointer, field);
             pointer
         };
+
         if matches!(doc.object_type(&container), Ok(ObjType::List)) {
             let items = doc.list_range(&container, ..).enumerate();
             let objects = items.filter(|(_, item)| matches!(item.value, ValueRef::Object(_)));
             next.extend(objects.map(|(index, item)| (item.id(), below(&index.to_string()))));
             continue;
         }
+
         for item in doc.map_range(&container, ..) {
             match item.value {
                 ValueRef::Object(ObjType::Text) => {}

@@ -3,6 +3,9 @@
 //! If two servers insert the same element, Automerge keeps both. Here, equal concurrent operations form a class,
 //! represented by its lowest id. Reads use a temporary document with references rewritten; stored changes are
 //! untouched.
+//!
+//! The operations of a class are *copies* of each other. An `index` selects a change of the [`Region`], and a `number`
+//! an operation of a change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -16,12 +19,12 @@ use super::{Joined, read};
 /// `doc` holds the changes up to `base` and the divergent ones. `originals` maps the hashes of the divergent changes to
 /// those that all servers know. Returns `None` if there is nothing to deduplicate or carry.
 pub(super) fn join(doc: &Automerge, base: &[ChangeHash], originals: &BTreeMap<ChangeHash, [u8; 32]>) -> Option<Joined> {
-    let region = Region::of(doc, base, originals)?;
+    let region = Region::new(doc, base, originals)?;
     let mut copies = Copies::default();
     let mut finder = Moves::new(doc);
     let mut moves = Vec::new();
     for (index, change) in region.changes.iter().enumerate() {
-        let moved = finder.of(index, change, |other| region.has_seen(index, other));
+        let moved = finder.find_in(index, change, |other| region.has_seen(index, other));
         copies.add(index, change, &moved, &region);
         moves.extend(moved);
     }
@@ -29,6 +32,7 @@ pub(super) fn join(doc: &Automerge, base: &[ChangeHash], originals: &BTreeMap<Ch
     if !has_copies && moves.is_empty() {
         return None;
     }
+
     let mut joined = if has_copies {
         let mut joined = doc.fork_at(base).ok()?;
         let sequences = joined.get_changes_meta(&[]).into_iter().map(|change| (change.actor.into_owned(), change.seq));
@@ -42,8 +46,9 @@ pub(super) fn join(doc: &Automerge, base: &[ChangeHash], originals: &BTreeMap<Ch
     if !has_copies && carried.is_none() {
         return None;
     }
+
     let value = read::document(&joined).ok()?;
-    let mut conflicts = read::Conflicts::of(&joined);
+    let mut conflicts = read::Conflicts::find(&joined);
     conflicts.extend(carried.unwrap_or_default());
     Some(Joined { value, conflicts })
 }
@@ -56,35 +61,50 @@ struct Region {
 }
 
 impl Region {
-    fn of(doc: &Automerge, base: &[ChangeHash], originals: &BTreeMap<ChangeHash, [u8; 32]>) -> Option<Self> {
+    fn new(doc: &Automerge, base: &[ChangeHash], originals: &BTreeMap<ChangeHash, [u8; 32]>) -> Option<Self> {
         let changes = doc.get_changes(base);
-        // Empty changes use no counter, so depth breaks ties.
-        let mut levels: BTreeMap<ChangeHash, usize> = BTreeMap::new();
-        for change in &changes {
-            let level = change.deps().iter().filter_map(|dep| levels.get(dep)).max().map_or(0, |level| level + 1);
-            levels.insert(change.hash(), level);
+        let ordered = Self::canonical_order(&changes, originals)?;
+        Some(Self {
+            seen: Self::ancestor_bitsets(&ordered),
+            changes: ordered.into_iter().map(Change::decode).collect(),
+        })
+    }
+
+    /// Sorts changes in the same way on every server: by first counter, then depth, then original hash.
+    fn canonical_order<'a>(
+        changes: &'a [Change],
+        originals: &BTreeMap<ChangeHash, [u8; 32]>,
+    ) -> Option<Vec<&'a Change>> {
+        let mut depths: BTreeMap<ChangeHash, usize> = BTreeMap::new();
+        let mut keyed = Vec::with_capacity(changes.len());
+        for change in changes {
+            // Empty changes use no counter, so depth breaks ties.
+            let depth = change.deps().iter().filter_map(|dep| depths.get(dep)).max().map_or(0, |depth| depth + 1);
+            depths.insert(change.hash(), depth);
+            let order = (change.start_op(), depth, originals.get(&change.hash())?);
+            keyed.push((order, change));
         }
-        let mut changes: Vec<_> = changes
-            .iter()
-            .map(|change| {
-                Some(((change.start_op(), levels.get(&change.hash()), originals.get(&change.hash())?), change))
-            })
-            .collect::<Option<_>>()?;
-        changes.sort_unstable_by_key(|(order, _)| *order);
-        let places: BTreeMap<ChangeHash, usize> =
-            changes.iter().enumerate().map(|(index, (_, change))| (change.hash(), index)).collect();
+
+        keyed.sort_unstable_by_key(|(order, _)| *order);
+        Some(keyed.into_iter().map(|(_, change)| change).collect())
+    }
+
+    fn ancestor_bitsets(changes: &[&Change]) -> Vec<Vec<u64>> {
+        let indexes: BTreeMap<ChangeHash, usize> =
+            changes.iter().enumerate().map(|(index, change)| (change.hash(), index)).collect();
+
         let mut seen: Vec<Vec<u64>> = Vec::with_capacity(changes.len());
-        for (index, (_, change)) in changes.iter().enumerate() {
+        for (index, change) in changes.iter().enumerate() {
             let mut bits = vec![0_u64; index / 64 + 1];
-            for dep in change.deps().iter().filter_map(|dep| seen.get(*places.get(dep)?)) {
-                bits.iter_mut().zip(dep).for_each(|(bits, dep)| *bits |= dep);
-            }
-            if let Some(last) = bits.last_mut() {
-                *last |= 1 << (index % 64);
+            bits[index / 64] = 1 << (index % 64);
+            for inherited in change.deps().iter().filter_map(|dep| seen.get(*indexes.get(dep)?)) {
+                for (word, inherited_word) in bits.iter_mut().zip(inherited) {
+                    *word |= inherited_word;
+                }
             }
             seen.push(bits);
         }
-        Some(Self { changes: changes.into_iter().map(|(_, change)| change.decode()).collect(), seen })
+        seen
     }
 
     fn has_seen(&self, change: usize, other: usize) -> bool {
@@ -92,14 +112,16 @@ impl Region {
     }
 }
 
+/// Names an operation so that copies have one name: by its class, or by its id if it has none.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Name {
     Class(usize),
     Base(OpId),
 }
 
+/// Where in its container an operation writes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Place {
+enum Location {
     Field(String),
     /// `None` is the list head.
     Element(Option<Name>),
@@ -111,15 +133,16 @@ enum Place {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Write {
     container: Option<Name>,
-    place: Place,
+    location: Location,
     inserts: bool,
     /// Recursive hash of the value.
     content: [u8; 32],
     replaced: Vec<Name>,
 }
 
+/// One operation of a class, with the index of its change.
 #[derive(Clone, Debug)]
-struct Copy {
+struct CopiedOp {
     id: OpId,
     change: usize,
 }
@@ -127,8 +150,9 @@ struct Copy {
 /// Classes of equal operations.
 #[derive(Debug, Default)]
 struct Copies {
-    classes: Vec<Vec<Copy>>,
+    classes: Vec<Vec<CopiedOp>>,
     class_of: BTreeMap<OpId, usize>,
+    /// The classes of each write. It has several if it was repeated by a change that had seen it.
     writes: BTreeMap<Write, Vec<usize>>,
     /// Child classes of each container class.
     within: BTreeMap<usize, Vec<usize>>,
@@ -137,27 +161,31 @@ struct Copies {
 impl Copies {
     /// Classifies a change's writes. Concurrent moves of one element are equal even if their destinations differ.
     fn add(&mut self, index: usize, change: &ExpandedChange, moved: &[Move], region: &Region) {
-        let contents = Contents::of(change);
-        let from: BTreeMap<&OpId, &OpId> = moved.iter().map(|moved| (&moved.to, &moved.from)).collect();
+        let contents = Contents::new(change);
+        let moved_from: BTreeMap<&OpId, &OpId> = moved.iter().map(|moved| (&moved.to, &moved.from)).collect();
+
         for (number, op) in change.operations.iter().enumerate() {
             let id = id_of(change, number);
             if self.class_of.contains_key(&id) || matches!(op.action, OpType::Delete | OpType::Increment(_)) {
                 continue;
             }
-            let copy = Copy { id, change: index };
-            let content = contents.hashes.get(number).copied().flatten().filter(|_| !contents.is_within(op));
+            let copy = CopiedOp { id, change: index };
+
+            // The contents of a new container join a class only together with that container.
+            let content = if contents.is_within(op) { None } else { contents.hashes.get(number).copied().flatten() };
             let Some(content) = content else {
                 self.new_class(copy, op);
                 continue;
             };
+
             let write = self.write(op, content);
-            let moved = from.get(&copy.id).map(|from| Write { place: Place::Moved(self.name(from)), ..write.clone() });
-            let is_free = |class: &&usize| {
-                let copies = self.classes.get(**class).map(Vec::as_slice).unwrap_or_default();
-                !copies.iter().any(|copy| region.has_seen(index, copy.change))
-            };
-            let find = |write: &Write| self.writes.get(write).and_then(|classes| classes.iter().find(is_free)).copied();
-            match find(&write).or_else(|| moved.as_ref().and_then(find)) {
+            let moved = moved_from
+                .get(&copy.id)
+                .map(|from| Write { location: Location::Moved(self.name(from)), ..write.clone() });
+            let class = self
+                .concurrent_class(&write, index, region)
+                .or_else(|| self.concurrent_class(moved.as_ref()?, index, region));
+            match class {
                 Some(class) => self.join(class, index, change, number, &contents),
                 None => {
                     let class = self.new_class(copy, op);
@@ -169,13 +197,20 @@ impl Copies {
         }
     }
 
-    fn new_class(&mut self, copy: Copy, op: &Op) -> usize {
+    /// The first class of equal writes of which the change at `index` has seen none.
+    fn concurrent_class(&self, write: &Write, index: usize, region: &Region) -> Option<usize> {
+        let mut classes = self.writes.get(write)?.iter().copied();
+        classes.find(|class| !self.classes[*class].iter().any(|copy| region.has_seen(index, copy.change)))
+    }
+
+    fn new_class(&mut self, copy: CopiedOp, op: &Op) -> usize {
         let class = self.classes.len();
         if let ObjectId::Id(container) = &op.obj
             && let Some(container) = self.class_of.get(container)
         {
             self.within.entry(*container).or_default().push(class);
         }
+
         self.class_of.insert(copy.id.clone(), class);
         self.classes.push(vec![copy]);
         class
@@ -188,8 +223,9 @@ impl Copies {
             let id = id_of(change, number);
             self.class_of.insert(id.clone(), class);
             if let Some(copies) = self.classes.get_mut(class) {
-                copies.push(Copy { id, change: index });
+                copies.push(CopiedOp { id, change: index });
             }
+
             let classes = self.within.get(&class).map(Vec::as_slice).unwrap_or_default();
             let numbers = contents.within.get(&number).map(Vec::as_slice).unwrap_or_default();
             joins.extend(classes.iter().copied().zip(numbers.iter().copied()));
@@ -197,19 +233,20 @@ impl Copies {
     }
 
     fn write(&self, op: &Op, content: [u8; 32]) -> Write {
-        let place = match &op.key {
-            Key::Map(key) => Place::Field(key.to_string()),
-            Key::Seq(ElementId::Head) => Place::Element(None),
-            Key::Seq(ElementId::Id(id)) => Place::Element(Some(self.name(id))),
+        let location = match &op.key {
+            Key::Map(key) => Location::Field(key.to_string()),
+            Key::Seq(ElementId::Head) => Location::Element(None),
+            Key::Seq(ElementId::Id(id)) => Location::Element(Some(self.name(id))),
         };
         let container = match &op.obj {
             ObjectId::Root => None,
             ObjectId::Id(id) => Some(self.name(id)),
         };
+
         let mut replaced: Vec<Name> = op.pred.iter().map(|id| self.name(id)).collect();
         replaced.sort_unstable();
         replaced.dedup();
-        Write { container, place, inserts: op.insert, content, replaced }
+        Write { container, location, inserts: op.insert, content, replaced }
     }
 
     fn name(&self, id: &OpId) -> Name {
@@ -222,25 +259,32 @@ impl Copies {
         copies.and_then(|copies| copies.iter().map(|copy| &copy.id).min()).unwrap_or(id).clone()
     }
 
+    /// The region's changes with only one operation of each class. The ids within a change must be consecutive, so each
+    /// dropped operation splits its change.
     fn rewritten(&self, region: &Region, base: &[ChangeHash], sequences: BTreeMap<ActorId, u64>) -> Vec<Change> {
         let mut removed = BTreeMap::new();
         let mut parts: Vec<Part> = Vec::new();
         for (index, change) in region.changes.iter().enumerate() {
-            let removes = Removal::of(self, region, index, change, &mut removed);
-            let mut follows = false;
+            let removes = Removal::new(self, region, index, change, &mut removed);
+            let mut continues_part = false;
             for (number, op) in change.operations.iter().enumerate() {
                 let id = id_of(change, number);
                 let op = if self.representative(&id) == id { self.renamed(op, &removes) } else { None };
-                if op.is_some() && !follows {
-                    parts.push((id, change.time, Vec::new()));
+                let Some(op) = op else {
+                    continues_part = false;
+                    continue;
+                };
+
+                if continues_part && let Some(part) = parts.last_mut() {
+                    part.operations.push(op);
+                } else {
+                    parts.push(Part { first: id, time: change.time, operations: vec![op] });
                 }
-                follows = op.is_some();
-                if let Some((_, _, ops)) = parts.last_mut() {
-                    ops.extend(op);
-                }
+                continues_part = true;
             }
         }
-        parts.sort_unstable_by(|(a, ..), (b, ..)| a.cmp(b));
+
+        parts.sort_unstable_by(|a, b| a.first.cmp(&b.first));
         chained(parts, base.to_vec(), sequences)
     }
 
@@ -254,6 +298,7 @@ impl Copies {
         }
         replaced.sort_unstable();
         replaced.dedup();
+
         Some(Op {
             action: op.action.clone(),
             obj: match &op.obj {
@@ -277,7 +322,7 @@ struct Removal {
 
 impl Removal {
     /// `removed` maps each copy to the changes that deleted it.
-    fn of(
+    fn new(
         copies: &Copies,
         region: &Region,
         index: usize,
@@ -289,19 +334,24 @@ impl Removal {
         for id in &deleted {
             removed.entry((*id).clone()).or_default().push(index);
         }
-        let is_removed = |copy: &Copy| {
+
+        let is_removed = |copy: &CopiedOp| {
             let by = removed.get(&copy.id).map(Vec::as_slice).unwrap_or_default();
             by.iter().any(|by| region.has_seen(index, *by))
         };
-        let stays = |id: &&&OpId| {
-            let class = copies.class_of.get(**id).and_then(|class| copies.classes.get(*class));
-            let mut known = class.into_iter().flatten().filter(|copy| region.has_seen(index, copy.change));
-            known.any(|copy| !is_removed(copy))
-        };
-        Self { only_copies: deleted.iter().filter(stays).map(|id| (*id).clone()).collect() }
+        let mut only_copies = BTreeSet::new();
+        for id in deleted {
+            let Some(class) = copies.class_of.get(id) else { continue };
+            let mut known = copies.classes[*class].iter().filter(|copy| region.has_seen(index, copy.change));
+            if known.any(|copy| !is_removed(copy)) {
+                only_copies.insert(id.clone());
+            }
+        }
+        Self { only_copies }
     }
 }
 
+/// What the operations of one change write, by their number.
 struct Contents {
     /// Recursive value hashes; `None` is never deduplicated.
     hashes: Vec<Option<[u8; 32]>>,
@@ -311,7 +361,7 @@ struct Contents {
 }
 
 impl Contents {
-    fn of(change: &ExpandedChange) -> Self {
+    fn new(change: &ExpandedChange) -> Self {
         let first = id_of(change, 0);
         let mut contents = Self { hashes: vec![None; change.operations.len()], within: BTreeMap::new(), first };
         for (number, op) in change.operations.iter().enumerate() {
@@ -321,15 +371,15 @@ impl Contents {
                 contents.within.entry(container).or_default().push(number);
             }
         }
+
         for (number, op) in change.operations.iter().enumerate().rev() {
             let hash = contents.hash(change, number, op);
-            if let Some(place) = contents.hashes.get_mut(number) {
-                *place = hash;
-            }
+            contents.hashes[number] = hash;
         }
         contents
     }
 
+    /// The number of an operation, if it belongs to this change.
     fn number(&self, id: &OpId) -> Option<usize> {
         let number = usize::try_from(id.0.checked_sub(self.first.0)?).ok()?;
         (id.1 == self.first.1 && number < self.hashes.len()).then_some(number)
@@ -349,6 +399,7 @@ impl Contents {
             OpType::Make(kind) => hasher.update(format!("{kind:?}").as_bytes()),
             OpType::Delete | OpType::Increment(_) | OpType::MarkBegin(_) | OpType::MarkEnd(_) => return None,
         };
+
         for within in self.within.get(&number).into_iter().flatten() {
             // Children come later, so they are already hashed.
             hasher.update(&self.hashes.get(*within).copied().flatten()?);
@@ -364,20 +415,27 @@ pub(super) fn id_of(change: &ExpandedChange, number: usize) -> OpId {
     OpId(change.start_op.get() + number as u64, change.actor_id.clone())
 }
 
-/// First id, time and consecutive operations of one author.
-type Part = (OpId, i64, Vec<Op>);
+/// Consecutive operations of one author.
+struct Part {
+    first: OpId,
+    time: i64,
+    operations: Vec<Op>,
+}
 
 /// Builds a chain of changes on `deps`. `sequences` holds each author's last sequence number.
 fn chained(parts: Vec<Part>, mut deps: Vec<ChangeHash>, mut sequences: BTreeMap<ActorId, u64>) -> Vec<Change> {
-    let changes = parts.into_iter().filter_map(|(first, time, operations)| {
-        let seq = sequences.entry(first.1.clone()).or_default();
+    let mut changes = Vec::new();
+    for Part { first: OpId(counter, actor_id), time, operations } in parts {
+        let seq = sequences.entry(actor_id.clone()).or_default();
         *seq += 1;
+        let Some(start_op) = NonZeroU64::new(counter) else { continue };
+
         let change = Change::from(ExpandedChange {
             operations,
-            actor_id: first.1,
+            actor_id,
             hash: None,
             seq: *seq,
-            start_op: NonZeroU64::new(first.0)?,
+            start_op,
             time,
             message: None,
             deps: std::mem::take(&mut deps),
@@ -385,7 +443,7 @@ fn chained(parts: Vec<Part>, mut deps: Vec<ChangeHash>, mut sequences: BTreeMap<
             author: None,
         });
         deps.push(change.hash());
-        Some(change)
-    });
-    changes.collect()
+        changes.push(change);
+    }
+    changes
 }

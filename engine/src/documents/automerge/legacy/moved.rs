@@ -1,6 +1,8 @@
 //! Carries concurrent writes over to moved array elements.
 //!
 //! Automerge expresses a move as a delete and an insert, which would lose writes to the deleted element.
+//! [`Moves`] guesses which deletes and inserts were moves. [`carry`] then merges what was written to the deleted
+//! element (*theirs*) into the inserted one (*ours*).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,25 +23,35 @@ const ELEMENTS_MAX: usize = 500_000;
 pub(super) struct Move {
     pub(super) from: OpId,
     pub(super) to: OpId,
+    /// The element's value as the author of the move saw it.
     before: Value,
 }
 
+/// The counter and actor of the operation that created a list.
+type ListId = (u64, ActorId);
+
+/// The elements that one change has deleted from one list, and inserted into it.
 #[derive(Default)]
 struct Changed<'a> {
     deleted: BTreeSet<&'a OpId>,
     inserted: BTreeSet<OpId>,
 }
 
-/// A deleted element: change index, id and value.
-type DeletedElement = (usize, OpId, Value);
+struct DeletedElement {
+    /// The index of the change that deleted it.
+    by: usize,
+    id: OpId,
+    value: Value,
+}
 
+/// Finds the moves in a sequence of changes.
 pub(super) struct Moves<'a> {
     doc: &'a Automerge,
     /// A lazy clone for historical reads.
     copy: Option<Automerge>,
     elements_read: usize,
     /// Deleted elements per list, which a later change may reinsert.
-    gone: BTreeMap<(u64, ActorId), Vec<DeletedElement>>,
+    gone: BTreeMap<ListId, Vec<DeletedElement>>,
 }
 
 impl<'a> Moves<'a> {
@@ -47,52 +59,54 @@ impl<'a> Moves<'a> {
         Self { doc, copy: None, elements_read: 0, gone: BTreeMap::new() }
     }
 
-    /// `has_seen` tests whether an index is an ancestor of `change`.
-    pub(super) fn of(&mut self, index: usize, change: &ExpandedChange, has_seen: impl Fn(usize) -> bool) -> Vec<Move> {
-        let mut lists: BTreeMap<(u64, ActorId), Changed<'_>> = BTreeMap::new();
-        for (number, op) in change.operations.iter().enumerate() {
-            let ObjectId::Id(OpId(counter, actor)) = &op.obj else { continue };
-            if *counter >= change.start_op.get() || op.key.is_map_key() {
-                continue;
-            }
-            let Changed { deleted, inserted } = lists.entry((*counter, actor.clone())).or_default();
-            if matches!(op.action, OpType::Delete) {
-                deleted.extend(op.pred.iter());
-            } else if op.insert {
-                inserted.insert(id_of(change, number));
-            }
-        }
+    /// The moves that the change at `index` completes. `has_seen` tests whether an index is one of its ancestors.
+    pub(super) fn find_in(
+        &mut self,
+        index: usize,
+        change: &ExpandedChange,
+        has_seen: impl Fn(usize) -> bool,
+    ) -> Vec<Move> {
         let Some(hash) = change.hash else { return Vec::new() };
         let mut moves = Vec::new();
-        for (list, Changed { deleted, inserted }) in lists {
+        for (list, Changed { deleted, inserted }) in changed_lists(change) {
             if self.elements_read > ELEMENTS_MAX {
                 break;
             }
             let id = ObjId::Id(list.0, list.1.clone(), 0);
+
+            // A move starts with an element that this change or one of its ancestors has deleted.
             let mut before = self.elements(&change.deps, &id);
             before.retain(|(id, _)| deleted.contains(id));
-            let gone = self.gone.remove(&list).unwrap_or_default();
-            let (known, mut later): (Vec<_>, Vec<_>) = gone.into_iter().partition(|(by, ..)| has_seen(*by));
-            before.extend(known.into_iter().map(|(_, id, value)| (id, value)));
+            let mut still_gone = Vec::new();
+            for element in self.gone.remove(&list).unwrap_or_default() {
+                if has_seen(element.by) {
+                    before.push((element.id, element.value));
+                } else {
+                    still_gone.push(element);
+                }
+            }
+
             let mut after = if inserted.is_empty() { Vec::new() } else { self.elements(&[hash], &id) };
             after.retain(|(id, _)| inserted.contains(id));
+
             let first = moves.len();
             for (from, before) in pair(before, after, &mut moves) {
                 // Earlier moves can leave copies of an object, of which an edit deletes all but one.
-                let is_copy = |moved: &&Move| before.is_object() && moved.before == before;
-                match moves.get(first..).unwrap_or_default().iter().find(is_copy).map(|moved| moved.to.clone()) {
+                let moved_copy = moves[first..].iter().find(|moved| before.is_object() && moved.before == before);
+                match moved_copy.map(|moved| moved.to.clone()) {
                     Some(to) => moves.push(Move { from, to, before }),
-                    None => later.push((index, from, before)),
+                    None => still_gone.push(DeletedElement { by: index, id: from, value: before }),
                 }
             }
-            self.gone.insert(list, later);
+            self.gone.insert(list, still_gone);
         }
         moves
     }
 
     /// The values at `heads` of elements moved more than once.
     pub(super) fn common(&mut self, heads: &[ChangeHash], moves: &[Move]) -> BTreeMap<OpId, Value> {
-        let (mut once, mut again) = (BTreeSet::new(), BTreeSet::new());
+        let mut once = BTreeSet::new();
+        let mut again = BTreeSet::new();
         for Move { from, .. } in moves {
             if !once.insert(from) {
                 again.insert(from);
@@ -101,13 +115,14 @@ impl<'a> Moves<'a> {
         if again.is_empty() {
             return BTreeMap::new();
         }
+
         let Some(then) = self.at(heads) else { return BTreeMap::new() };
         let common = again.into_iter().filter_map(|id| Some((id.clone(), value(&then, id)?))).collect();
         then.rollback();
         common
     }
 
-    /// The caller must roll back.
+    /// Opens the document as it was at `heads`. The caller must roll back.
     fn at(&mut self, heads: &[ChangeHash]) -> Option<Transaction<'_>> {
         let copy = self.copy.get_or_insert_with(|| self.doc.clone());
         copy.transaction_at(PatchLog::null(), heads).ok()
@@ -123,6 +138,25 @@ impl<'a> Moves<'a> {
     }
 }
 
+/// What a change does to each list that existed before it.
+fn changed_lists(change: &ExpandedChange) -> BTreeMap<ListId, Changed<'_>> {
+    let mut lists: BTreeMap<ListId, Changed<'_>> = BTreeMap::new();
+    for (number, op) in change.operations.iter().enumerate() {
+        let ObjectId::Id(OpId(counter, actor)) = &op.obj else { continue };
+        if *counter >= change.start_op.get() || op.key.is_map_key() {
+            continue;
+        }
+
+        let Changed { deleted, inserted } = lists.entry((*counter, actor.clone())).or_default();
+        if matches!(op.action, OpType::Delete) {
+            deleted.extend(op.pred.iter());
+        } else if op.insert {
+            inserted.insert(id_of(change, number));
+        }
+    }
+    lists
+}
+
 /// Pairs by equality, then identity. Returns the unpaired rest of `before`.
 fn pair(before: Vec<(OpId, Value)>, mut after: Vec<(OpId, Value)>, moves: &mut Vec<Move>) -> Vec<(OpId, Value)> {
     let mut places: BTreeMap<String, Vec<OpId>> = BTreeMap::new();
@@ -136,6 +170,7 @@ fn pair(before: Vec<(OpId, Value)>, mut after: Vec<(OpId, Value)>, moves: &mut V
             None => changed.push((from, before)),
         }
     }
+
     let left: BTreeSet<OpId> = places.into_values().flatten().collect();
     after.retain(|(id, _)| left.contains(id));
     let mut gone = Vec::new();
@@ -159,6 +194,7 @@ pub(super) fn carry(
     if moves.is_empty() {
         return None;
     }
+
     let mut moved: BTreeMap<OpId, Moved<'_>> = BTreeMap::new();
     for Move { from, to, before } in moves {
         let entry = moved.entry(representative(from)).or_insert_with(|| Moved {
@@ -169,48 +205,77 @@ pub(super) fn carry(
         entry.before.push(before);
         entry.to.insert(representative(to));
     }
-    let mut places = Places::of(doc);
-    let mut conflicts = Vec::new();
-    let mut is_changed = false;
-    for (from, Moved { before, common, .. }) in &moved {
-        let mut ends = ends_of(from, &moved).into_iter().filter(|end| places.0.contains_key(end));
-        let (Some(here), others) = (ends.next(), ends.collect::<Vec<_>>()) else { continue };
-        // Writes that a move has seen are already in its copy, and may be overwritten there.
-        for other in others.iter().chain([from]) {
-            let is_copy = other != from;
-            let (Some(theirs), Some(ours)) = (value(doc, other), value(doc, &here)) else { continue };
-            if is_copy {
-                is_changed = true;
-                places.remove(doc, other);
-            }
-            let before = if is_copy { (*common).clone() } else { seen(&theirs, before) };
-            if theirs == before {
-                continue;
-            }
-            let mut counters = counters::within(doc, &object(&here));
-            counters.extend(counters::within(doc, &object(other)));
-            if theirs == ours && counters.is_empty() {
-                continue;
-            }
-            is_changed = true;
-            let mut merging = ThreeWayMerge { pointer: String::new(), disputes: Vec::new(), counters };
-            let merged = merging.merge(&before, &theirs, &ours);
-            if merged != ours && !refill(doc, &here, &ours, &merged) {
-                continue;
-            }
-            let place = places.pointer(&here);
-            conflicts.extend(merging.disputes.into_iter().map(|(pointer, ours, theirs)| Conflict {
-                pointer: format!("{place}{pointer}"),
-                values: vec![
-                    ConflictValue { value: ours, node: read::author(&object(&here)) },
-                    ConflictValue { value: theirs, node: read::author(&object(other)) },
-                ],
-            }));
+
+    let mut carrier =
+        Carrier { locations: Locations::from_document(doc), doc, conflicts: Vec::new(), is_changed: false };
+    for (from, element) in &moved {
+        let mut ends = ends_of(from, &moved);
+        ends.retain(|end| carrier.locations.0.contains_key(end));
+        let Some(survivor) = ends.pop_first() else { continue };
+
+        for duplicate in ends.iter().chain([from]) {
+            carrier.absorb(&survivor, duplicate, from, element);
         }
     }
-    is_changed.then_some(conflicts)
+    carrier.is_changed.then_some(carrier.conflicts)
 }
 
+/// The document that [`carry`] edits, and the results so far.
+struct Carrier<'a> {
+    doc: &'a mut Automerge,
+    locations: Locations,
+    conflicts: Vec<Conflict>,
+    is_changed: bool,
+}
+
+impl Carrier<'_> {
+    /// Merges `other` into `survivor`. It is either the deleted `original` or a copy that a concurrent move has made.
+    fn absorb(&mut self, survivor: &OpId, other: &OpId, original: &OpId, element: &Moved<'_>) {
+        let Some(theirs) = value(&*self.doc, other) else { return };
+        let Some(ours) = value(&*self.doc, survivor) else { return };
+
+        let is_copy = other != original;
+        if is_copy {
+            self.is_changed = true;
+            self.locations.remove(self.doc, other);
+        }
+
+        // Writes that a move has seen are already in its copy, and may be overwritten there.
+        let base = if is_copy { element.common.clone() } else { merge_base(&theirs, &element.before) };
+        if theirs == base {
+            return;
+        }
+
+        // Equal values need no merge, unless both sides have added the same amount to a counter.
+        let mut counters = counters::within(&*self.doc, &object(survivor));
+        counters.extend(counters::within(&*self.doc, &object(other)));
+        if theirs == ours && counters.is_empty() {
+            return;
+        }
+
+        self.is_changed = true;
+        let mut merging = ThreeWayMerge { pointer: String::new(), disputes: Vec::new(), counters };
+        let merged = merging.merge(&base, &theirs, &ours);
+        if merged == ours || refill(self.doc, survivor, &ours, &merged) {
+            self.report(survivor, other, merging.disputes);
+        }
+    }
+
+    fn report(&mut self, survivor: &OpId, other: &OpId, disputes: Vec<Dispute>) {
+        let element_pointer = self.locations.pointer(survivor);
+        for Dispute { pointer, ours, theirs } in disputes {
+            self.conflicts.push(Conflict {
+                pointer: format!("{element_pointer}{pointer}"),
+                values: vec![
+                    ConflictValue { value: ours, node: read::author(&object(survivor)) },
+                    ConflictValue { value: theirs, node: read::author(&object(other)) },
+                ],
+            });
+        }
+    }
+}
+
+/// All moves of one element.
 struct Moved<'a> {
     /// The value before each move.
     before: Vec<&'a Value>,
@@ -220,37 +285,49 @@ struct Moved<'a> {
 }
 
 /// The merge base: each field's latest version that a move has seen.
-fn seen(now: &Value, before: &[&Value]) -> Value {
-    let Some(first) = before.first().filter(|_| !before.contains(&now)) else { return now.clone() };
+fn merge_base(now: &Value, before: &[&Value]) -> Value {
+    if before.contains(&now) {
+        return now.clone();
+    }
+    let Some(first) = before.first() else { return now.clone() };
     let (Value::Object(now), Value::Object(first)) = (now, first) else { return (*first).clone() };
-    let mut seen = first.clone();
+
+    let mut base = first.clone();
     for key in first.keys().chain(now.keys()) {
         let versions: Vec<&Value> = before.iter().filter_map(|before| before.get(key)).collect();
         match now.get(key) {
-            None if versions.len() < before.len() => drop(seen.remove(key)),
-            Some(now) if !versions.is_empty() => drop(seen.insert(key.clone(), self::seen(now, &versions))),
+            // A move has already seen the field missing.
+            None if versions.len() < before.len() => {
+                base.remove(key);
+            }
+            Some(now) if !versions.is_empty() => {
+                base.insert(key.clone(), merge_base(now, &versions));
+            }
             _ => {}
         }
     }
-    Value::Object(seen)
+    Value::Object(base)
 }
 
-/// Final destinations; several after concurrent moves.
+/// Follows an element's moves to its final destinations. Concurrent moves give it several.
 fn ends_of(from: &OpId, moved: &BTreeMap<OpId, Moved<'_>>) -> BTreeSet<OpId> {
-    let (mut ends, mut seen) = (BTreeSet::new(), BTreeSet::new());
+    let mut ends = BTreeSet::new();
+    let mut seen = BTreeSet::new();
     let mut next = vec![from.clone()];
     while let Some(id) = next.pop() {
         if !seen.insert(id.clone()) {
             continue;
         }
-        match moved.get(&id) {
-            Some(Moved { to, .. }) => next.extend(to.iter().cloned()),
-            None => drop(ends.insert(id)),
+        if let Some(Moved { to, .. }) = moved.get(&id) {
+            next.extend(to.iter().cloned());
+        } else {
+            ends.insert(id);
         }
     }
     ends
 }
 
+/// Changes the container `id` from `ours` to `merged`. Returns whether that has succeeded.
 fn refill(doc: &mut Automerge, id: &OpId, ours: &Value, merged: &Value) -> bool {
     doc.set_actor(id.1.clone());
     let mut tx = doc.transaction();
@@ -263,10 +340,10 @@ fn refill(doc: &mut Automerge, id: &OpId, ours: &Value, merged: &Value) -> bool 
 }
 
 /// Each visible object's parent and position.
-struct Places(BTreeMap<OpId, (Option<OpId>, Prop)>);
+struct Locations(BTreeMap<OpId, (Option<OpId>, Prop)>);
 
-impl Places {
-    fn of(doc: &Automerge) -> Self {
+impl Locations {
+    fn from_document(doc: &Automerge) -> Self {
         let mut places = BTreeMap::new();
         let mut next = vec![(ObjId::Root, ObjType::Map)];
         while let Some((container, kind)) = next.pop() {
@@ -277,6 +354,7 @@ impl Places {
                 let items = doc.map_range(&container, ..);
                 items.map(|item| (item.id(), Prop::Map(item.key.to_string()), kind_of(&item.value))).collect()
             };
+
             for (id, prop, kind) in within {
                 if let (Some(kind), Some(operation)) = (kind, operation(&id)) {
                     places.insert(operation, (self::operation(&container), prop));
@@ -297,12 +375,15 @@ impl Places {
             });
             next = container.as_ref().and_then(|container| self.0.get(container));
         }
-        tokens.reverse();
+
         let mut pointer = String::new();
-        tokens.iter().for_each(|token| pointer_push(&mut pointer, token));
+        for token in tokens.iter().rev() {
+            pointer_push(&mut pointer, token);
+        }
         pointer
     }
 
+    /// Deletes a list element from the document, and shifts the locations of the elements after it.
     fn remove(&mut self, doc: &mut Automerge, id: &OpId) {
         let Some((Some(list), Prop::Seq(index))) = self.0.remove(id) else { return };
         doc.set_actor(id.1.clone());
@@ -312,8 +393,10 @@ impl Places {
             return;
         }
         tx.commit();
+
         for (container, prop) in self.0.values_mut() {
-            if let (true, Prop::Seq(at)) = (container.as_ref() == Some(&list), prop)
+            if container.as_ref() == Some(&list)
+                && let Prop::Seq(at) = prop
                 && *at > index
             {
                 *at -= 1;
@@ -346,11 +429,19 @@ fn operation(id: &ObjId) -> Option<OpId> {
     }
 }
 
+/// Merges two versions of an element. All pointers are relative to that element.
 struct ThreeWayMerge {
     pointer: String,
-    /// Conflicts: pointer, ours (which wins) and theirs.
-    disputes: Vec<(String, Value, Value)>,
+    disputes: Vec<Dispute>,
+    /// The pointers of the counters, for which the additions of both sides count.
     counters: BTreeSet<String>,
+}
+
+/// A value that both sides have changed. Ours wins.
+struct Dispute {
+    pointer: String,
+    ours: Value,
+    theirs: Value,
 }
 
 impl ThreeWayMerge {
@@ -361,6 +452,7 @@ impl ThreeWayMerge {
         if ours == before {
             return theirs.clone();
         }
+
         if self.counters.contains(&self.pointer)
             && let (Some(before), Some(theirs), Some(ours)) = (before.as_i64(), theirs.as_i64(), ours.as_i64())
         {
@@ -369,14 +461,18 @@ impl ThreeWayMerge {
         if theirs == ours && !self.counters.iter().any(|counter| counter.starts_with(&self.pointer)) {
             return ours.clone();
         }
+
         let (Value::Object(before), Value::Object(theirs), Value::Object(fields)) = (before, theirs, ours) else {
-            self.disputes.push((self.pointer.clone(), ours.clone(), theirs.clone()));
+            self.disputes.push(Dispute { pointer: self.pointer.clone(), ours: ours.clone(), theirs: theirs.clone() });
             return ours.clone();
         };
+
+        // Their removal of a field counts only if we have left that field alone.
         let mut merged = fields.clone();
         for key in before.keys().filter(|key| !theirs.contains_key(*key) && before.get(*key) == fields.get(*key)) {
             merged.remove(key);
         }
+
         for (key, theirs) in theirs.iter().filter(|(key, theirs)| before.get(*key) != Some(*theirs)) {
             let value = match (fields.get(key), before.get(key)) {
                 (None, _) => theirs.clone(),

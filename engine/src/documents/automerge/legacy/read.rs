@@ -37,24 +37,20 @@ pub(super) fn document(doc: &impl ReadDoc) -> Result<Map<String, Value>, TooDeep
 }
 
 /// All values at `prop`, winner last.
-pub(super) fn place(doc: &impl ReadDoc, containers: &[ObjId], prop: &Prop) -> Vec<Candidate> {
-    let mut held: Vec<Candidate> = containers
-        .iter()
-        .flat_map(|container| {
-            let values = doc.get_all(container, prop.clone()).unwrap_or_default();
-            values.into_iter().map(|(value, id)| Candidate {
-                content: content(&value),
-                container: container.clone(),
-                id,
-            })
-        })
-        .collect();
+pub(super) fn candidates_at(doc: &impl ReadDoc, containers: &[ObjId], prop: &Prop) -> Vec<Candidate> {
+    let mut held = Vec::new();
+    for container in containers {
+        for (value, id) in doc.get_all(container, prop.clone()).unwrap_or_default() {
+            held.push(Candidate { id, container: container.clone(), content: content(&value) });
+        }
+    }
+
     held.sort_by(|a, b| a.id.cmp(&b.id));
     held
 }
 
-pub(super) fn maps_of(place: &[Candidate]) -> Vec<ObjId> {
-    place.iter().filter(|held| matches!(held.content, Content::Map)).map(|held| held.id.clone()).collect()
+pub(super) fn maps_of(candidates: &[Candidate]) -> Vec<ObjId> {
+    candidates.iter().filter(|held| matches!(held.content, Content::Map)).map(|held| held.id.clone()).collect()
 }
 
 pub(super) fn keys(doc: &impl ReadDoc, maps: &[ObjId]) -> BTreeSet<String> {
@@ -65,48 +61,48 @@ pub(super) fn list(doc: &impl ReadDoc, list: &ObjId, level: usize) -> Result<Vec
     doc.list_range(list, ..)
         .map(|item| {
             if item.conflict {
-                let place = place(doc, std::slice::from_ref(list), &Prop::Seq(item.index));
-                shown(doc, &place, level + 1)
+                let candidates = candidates_at(doc, std::slice::from_ref(list), &Prop::Seq(item.index));
+                shown(doc, &candidates, level + 1)
             } else {
-                open(doc, &item.value, || item.id(), level + 1)
+                sole_value(doc, &item.value, || item.id(), level + 1)
             }
         })
         .collect()
 }
 
+/// Reads the union of `maps`.
 pub(super) fn map(doc: &impl ReadDoc, maps: &[ObjId], level: usize) -> Result<Map<String, Value>, TooDeep> {
     if level >= JSON_DEPTH_MAX {
         return Err(TooDeep);
     }
-    match maps {
-        [one] => doc
-            .map_range(one, ..)
-            .map(|item| {
-                let value = if item.conflict {
-                    let place = place(doc, maps, &Prop::Map(item.key.to_string()));
-                    shown(doc, &place, level + 1)?
-                } else {
-                    open(doc, &item.value, || item.id(), level + 1)?
-                };
-                Ok((item.key.into_owned(), value))
-            })
-            .collect(),
-        several => keys(doc, several)
-            .into_iter()
-            .map(|key| {
-                let place = place(doc, several, &Prop::Map(key.clone()));
-                Ok((key, shown(doc, &place, level + 1)?))
-            })
-            .collect(),
+
+    let mut fields = Map::new();
+    if let [only] = maps {
+        for item in doc.map_range(only, ..) {
+            let value = if item.conflict {
+                let candidates = candidates_at(doc, maps, &Prop::Map(item.key.to_string()));
+                shown(doc, &candidates, level + 1)?
+            } else {
+                sole_value(doc, &item.value, || item.id(), level + 1)?
+            };
+            fields.insert(item.key.into_owned(), value);
+        }
+    } else {
+        for key in keys(doc, maps) {
+            let candidates = candidates_at(doc, maps, &Prop::Map(key.clone()));
+            fields.insert(key, shown(doc, &candidates, level + 1)?);
+        }
     }
+    Ok(fields)
 }
 
-pub(super) fn shown(doc: &impl ReadDoc, place: &[Candidate], level: usize) -> Result<Value, TooDeep> {
-    let Some(winner) = place.last() else {
+/// The value that a read shows for the candidates of one location.
+pub(super) fn shown(doc: &impl ReadDoc, candidates: &[Candidate], level: usize) -> Result<Value, TooDeep> {
+    let Some(winner) = candidates.last() else {
         return Ok(Value::Null);
     };
     match &winner.content {
-        Content::Map => map(doc, &maps_of(place), level).map(Value::Object),
+        Content::Map => map(doc, &maps_of(candidates), level).map(Value::Object),
         Content::List => list_value(doc, &winner.id, level),
         Content::Text => Ok(text(doc, &winner.id)),
         Content::Counter(counter) => Ok(Value::from(*counter)),
@@ -125,7 +121,13 @@ fn text(doc: &impl ReadDoc, id: &ObjId) -> Value {
     Value::String(doc.text(id).unwrap_or_default())
 }
 
-fn open(doc: &impl ReadDoc, value: &ValueRef<'_>, id: impl FnOnce() -> ObjId, level: usize) -> Result<Value, TooDeep> {
+/// Reads a value that has no concurrent ones.
+fn sole_value(
+    doc: &impl ReadDoc,
+    value: &ValueRef<'_>,
+    id: impl FnOnce() -> ObjId,
+    level: usize,
+) -> Result<Value, TooDeep> {
     match value {
         ValueRef::Object(ObjType::Map | ObjType::Table) => map(doc, &[id()], level).map(Value::Object),
         ValueRef::Object(ObjType::List) => list_value(doc, &id(), level),
@@ -163,6 +165,7 @@ fn float(number: f64) -> Value {
     Number::from_f64(number).map_or(Value::Null, Value::Number)
 }
 
+/// A walk over a document that collects its conflicts.
 pub(super) struct Conflicts<'a, R> {
     doc: &'a R,
     pointer: String,
@@ -170,7 +173,7 @@ pub(super) struct Conflicts<'a, R> {
 }
 
 impl<'a, R: ReadDoc> Conflicts<'a, R> {
-    pub(super) fn of(doc: &'a R) -> Vec<Conflict> {
+    pub(super) fn find(doc: &'a R) -> Vec<Conflict> {
         let mut conflicts = Self { doc, pointer: String::new(), found: Vec::new() };
         conflicts.walk_maps(&[ObjId::Root], 0);
         conflicts.found
@@ -178,28 +181,30 @@ impl<'a, R: ReadDoc> Conflicts<'a, R> {
 
     fn walk_maps(&mut self, maps: &[ObjId], level: usize) {
         for key in keys(self.doc, maps) {
-            let place = place(self.doc, maps, &Prop::Map(key.clone()));
-            self.walk_place(&key, &place, level);
+            let candidates = candidates_at(self.doc, maps, &Prop::Map(key.clone()));
+            self.walk_location(&key, &candidates, level);
         }
     }
 
-    fn walk_place(&mut self, token: &str, place: &[Candidate], level: usize) {
+    fn walk_location(&mut self, token: &str, candidates: &[Candidate], level: usize) {
         if level >= JSON_DEPTH_MAX {
             return;
         }
+
         let parent = self.pointer.len();
         pointer_push(&mut self.pointer, token);
-        if place.len() > 1 {
-            self.note(place, level + 1);
+        if candidates.len() > 1 {
+            self.note(candidates, level + 1);
         }
-        if let Some(winner) = place.last() {
+
+        if let Some(winner) = candidates.last() {
             match winner.content {
-                Content::Map => self.walk_maps(&maps_of(place), level + 1),
+                Content::Map => self.walk_maps(&maps_of(candidates), level + 1),
                 Content::List => {
                     for index in 0..self.doc.length(&winner.id) {
                         let list = std::slice::from_ref(&winner.id);
-                        let element = self::place(self.doc, list, &Prop::Seq(index));
-                        self.walk_place(&index.to_string(), &element, level + 1);
+                        let element = candidates_at(self.doc, list, &Prop::Seq(index));
+                        self.walk_location(&index.to_string(), &element, level + 1);
                     }
                 }
                 Content::Text | Content::Counter(_) | Content::Scalar(_) => {}
@@ -208,23 +213,24 @@ impl<'a, R: ReadDoc> Conflicts<'a, R> {
         self.pointer.truncate(parent);
     }
 
-    fn note(&mut self, place: &[Candidate], level: usize) {
+    /// Lists a conflict, the winner first, unless all candidates read the same. All maps count as one value.
+    fn note(&mut self, candidates: &[Candidate], level: usize) {
         let mut maps_shown = false;
-        let values: Vec<_> = place
-            .iter()
-            .rev()
-            .filter_map(|held| {
-                let alone = std::slice::from_ref(held);
-                let value = match held.content {
-                    Content::Map if std::mem::replace(&mut maps_shown, true) => return None,
-                    Content::Map => map(self.doc, &maps_of(place), level).map(Value::Object),
-                    Content::List | Content::Text | Content::Counter(_) | Content::Scalar(_) => {
-                        shown(self.doc, alone, level)
-                    }
-                };
-                Some(ConflictValue { value: value.unwrap_or(Value::Null), node: author(&held.id) })
-            })
-            .collect();
+        let mut values = Vec::new();
+        for held in candidates.iter().rev() {
+            let value = match held.content {
+                Content::Map if maps_shown => continue,
+                Content::Map => {
+                    maps_shown = true;
+                    map(self.doc, &maps_of(candidates), level).map(Value::Object)
+                }
+                Content::List | Content::Text | Content::Counter(_) | Content::Scalar(_) => {
+                    shown(self.doc, std::slice::from_ref(held), level)
+                }
+            };
+            values.push(ConflictValue { value: value.unwrap_or(Value::Null), node: author(&held.id) });
+        }
+
         let differ = values.iter().zip(values.iter().skip(1)).any(|(a, b)| a.value != b.value);
         if differ {
             self.found.push(Conflict { pointer: self.pointer.clone(), values });

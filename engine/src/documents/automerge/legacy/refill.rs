@@ -12,6 +12,7 @@ use super::{align, counters};
 use crate::documents::EditRefused;
 use crate::documents::json::pointer_push;
 
+/// Edits `container`, which reads as `present`, so that it reads as `value`.
 pub(super) fn refill(
     tx: &mut Transaction<'_>,
     container: &ObjId,
@@ -54,19 +55,23 @@ impl<'b> Writer<'_, 'b> {
             }
             self.pointer.truncate(parent);
         }
+
         // Delete last, so that moved counters are still found.
         for key in present.keys().filter(|key| !fields.contains_key(*key)) {
             let prop = Prop::Map(key.clone());
-            let place = read::place(self.tx, maps, &prop);
-            self.clear(&place, &prop, None);
+            let candidates = read::candidates_at(self.tx, maps, &prop);
+            self.clear(&candidates, &prop, None);
         }
         Ok(())
     }
 
     /// Updates paired elements in place, so that concurrent edits merge.
     fn list(&mut self, list: &ObjId, present: &[Value], elements: &[Value]) -> Result<(), EditRefused> {
-        let (mut shown, mut written) = (0, 0);
+        // How many of the present and of the new elements are dealt with.
+        let mut shown = 0;
+        let mut written = 0;
         for (from, to) in align::pairs(present, elements).into_iter().chain([(present.len(), elements.len())]) {
+            // Replace the unpaired elements before this pair.
             let removed = from - shown;
             let added = elements.get(written..to).unwrap_or_default();
             if removed > 0 || !added.is_empty() {
@@ -75,6 +80,7 @@ impl<'b> Writer<'_, 'b> {
                 let removed = isize::try_from(removed).map_err(|_| EditRefused::TooLarge)?;
                 self.apply(|tx| tx.splice(list, written, removed, added));
             }
+
             if let (Some(shown), Some(element)) = (present.get(from), elements.get(to))
                 && shown != element
             {
@@ -83,7 +89,8 @@ impl<'b> Writer<'_, 'b> {
                 self.update(std::slice::from_ref(list), &Prop::Seq(to), shown, element)?;
                 self.pointer.truncate(parent);
             }
-            (shown, written) = (from + 1, to + 1);
+            shown = from + 1;
+            written = to + 1;
         }
         Ok(())
     }
@@ -92,39 +99,44 @@ impl<'b> Writer<'_, 'b> {
         if shown == value {
             return Ok(());
         }
-        let place = read::place(self.tx, containers, prop);
-        match (shown, value, place.last()) {
-            (Value::Object(present), Value::Object(fields), _) => self.map(&read::maps_of(&place), present, fields),
+
+        let candidates = read::candidates_at(self.tx, containers, prop);
+        match (shown, value, candidates.last()) {
+            (Value::Object(present), Value::Object(fields), _) => {
+                self.map(&read::maps_of(&candidates), present, fields)
+            }
             (Value::Array(present), Value::Array(elements), Some(list)) => self.list(&list.id, present, elements),
             (_, _, Some(Candidate { content: Content::Counter(_), .. })) if let Some(sum) = value.as_i64() => {
                 // A merged sum stays a counter.
-                self.replace(containers, prop, &place, |writer, container| {
+                self.replace(containers, prop, &candidates, |writer, container| {
                     writer.apply(|tx| tx.put(container, prop.clone(), ScalarValue::counter(sum)));
                     Ok(())
                 })
             }
             (_, _, _) => {
-                self.replace(containers, prop, &place, |writer, container| writer.write(container, prop, value))
+                self.replace(containers, prop, &candidates, |writer, container| writer.write(container, prop, value))
             }
         }
     }
 
+    /// Writes `prop` in the last of the containers, and removes it from the others.
     fn replace(
         &mut self,
         containers: &[ObjId],
         prop: &Prop,
-        place: &[Candidate],
+        candidates: &[Candidate],
         write: impl FnOnce(&mut Self, &ObjId) -> Result<(), EditRefused>,
     ) -> Result<(), EditRefused> {
         if let Some(container) = containers.last() {
             write(self, container)?;
-            self.clear(place, prop, Some(container));
+            self.clear(candidates, prop, Some(container));
         }
         Ok(())
     }
 
-    fn clear(&mut self, place: &[Candidate], prop: &Prop, keep: Option<&ObjId>) {
-        let mut holders: Vec<&ObjId> = place.iter().map(|held| &held.container).collect();
+    /// Deletes `prop` from every container that holds a candidate, except from `keep`.
+    fn clear(&mut self, candidates: &[Candidate], prop: &Prop, keep: Option<&ObjId>) {
+        let mut holders: Vec<&ObjId> = candidates.iter().map(|held| &held.container).collect();
         holders.sort();
         holders.dedup();
         for holder in holders {
@@ -136,7 +148,7 @@ impl<'b> Writer<'_, 'b> {
 
     fn find_counters(&mut self) {
         if self.counters.is_none() {
-            self.counters = Some(counters::CounterFields::of(&*self.tx));
+            self.counters = Some(counters::CounterFields::from_document(&*self.tx));
         }
     }
 
@@ -144,6 +156,7 @@ impl<'b> Writer<'_, 'b> {
         if value.is_object() || value.is_array() {
             self.find_counters();
         }
+
         match self.stored(value)? {
             Stored::Scalar(scalar) => self.apply(|tx| tx.put(container, prop.clone(), scalar)),
             stored @ (Stored::Map(_) | Stored::List(_) | Stored::Text(_)) => {
@@ -153,6 +166,7 @@ impl<'b> Writer<'_, 'b> {
         Ok(())
     }
 
+    /// Converts JSON to Automerge's form, with the counters that an equal object in the document has.
     fn stored(&self, value: &Value) -> Result<Stored, EditRefused> {
         match value {
             Value::Object(fields) => self.stored_map(fields).map(Stored::Map),
@@ -170,12 +184,12 @@ impl<'b> Writer<'_, 'b> {
         let mut map = StoredMap::default();
         let counters = self.counters.as_ref().and_then(|counters| counters.fields(fields));
         for (key, field) in fields {
-            let value = match field.as_i64().filter(|_| counters.is_some_and(|names| names.contains(key))) {
-                Some(sum) => Stored::Scalar(ScalarValue::counter(sum)),
-                None => self.stored(field)?,
+            let is_counter = counters.is_some_and(|names| names.contains(key));
+            let value = match field.as_i64() {
+                Some(sum) if is_counter => Stored::Scalar(ScalarValue::counter(sum)),
+                Some(_) | None => self.stored(field)?,
             };
-            let conflict = false;
-            map.insert(key.clone(), MapValue { value, conflict });
+            map.insert(key.clone(), MapValue { value, conflict: false });
         }
         Ok(map)
     }

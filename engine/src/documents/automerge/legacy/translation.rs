@@ -10,47 +10,32 @@ use crate::documents::automerge::op::{Action, Atom, Id, Op, Place, Target};
 use crate::documents::automerge::state::{Copies, is_counter};
 use crate::documents::automerge::tree::{Node, Tree, Writer};
 
+/// Applies one change without a note to the merged tree.
 pub(in crate::documents::automerge) struct Translation<'a> {
     pub(in crate::documents::automerge) merged: &'a mut Tree,
-    /// Already holds the change.
+    /// The plain tree, which already holds the change.
     pub(in crate::documents::automerge) plain: &'a Tree,
     pub(in crate::documents::automerge) copies: &'a Copies,
     /// The map that the change's top-level fields go into.
     pub(in crate::documents::automerge) root: Id,
+    /// Whether the change's author had seen an operation.
     pub(in crate::documents::automerge) seen: &'a dyn Fn(Id) -> bool,
 }
 
 impl Translation<'_> {
     pub(in crate::documents::automerge) fn apply(&mut self, ops: &[Op]) {
-        let mut remaining: BTreeMap<Id, BTreeSet<Id>> = BTreeMap::new();
+        let mut shown_by_list = BTreeMap::new();
         for op in ops {
-            let mut overwritten: BTreeSet<Id> = BTreeSet::new();
-            match &op.action {
-                Action::Increment(by) => {
-                    let (counters, others): (Vec<Id>, Vec<Id>) =
-                        op.preds.iter().partition(|pred| is_counter(self.plain, **pred));
-                    self.increment(op.id, &counters, *by);
-                    overwritten.extend(others.iter().flat_map(|pred| self.copies.origins(pred)));
-                }
+            let overwritten = match &op.action {
+                Action::Increment(by) => self.apply_increment(op, *by),
                 Action::Set(atom) => {
-                    overwritten = self.overwritten(op);
+                    let overwritten = self.overwritten(op);
                     self.set(op, atom);
+                    overwritten
                 }
-                Action::Delete => {
-                    overwritten = self.overwritten(op);
-                    if let Place::Element(element) = op.target.place
-                        && op.preds.iter().any(|pred| self.copies.values.contains_key(pred))
-                    {
-                        // Concurrent moves leave several copies of an element. Deleting one only chooses a position.
-                        let list = op.target.container;
-                        let remaining = remaining.entry(list).or_insert_with(|| self.shown_in(list));
-                        if !overwritten.is_disjoint(remaining) {
-                            overwritten.clear();
-                            self.merged.position_mut(element).into_iter().for_each(|at| at.superseded_by.push(op.id));
-                        }
-                    }
-                }
-            }
+                Action::Delete => self.apply_delete(op, &mut shown_by_list),
+            };
+
             for id in overwritten {
                 self.merged.overwrite(id, Writer { id: op.id, is_legacy: true });
                 self.merged.cover(id, &self.seen);
@@ -58,6 +43,36 @@ impl Translation<'_> {
         }
     }
 
+    /// Returns the merged values to overwrite: in Automerge, an increment replaces all predecessors but counters.
+    fn apply_increment(&mut self, op: &Op, by: i64) -> BTreeSet<Id> {
+        let (counters, others): (Vec<Id>, Vec<Id>) = op.preds.iter().partition(|pred| is_counter(self.plain, **pred));
+        self.increment(op.id, &counters, by);
+        others.iter().flat_map(|pred| self.copies.origins(pred)).copied().collect()
+    }
+
+    /// Returns the merged values to overwrite. `shown_by_list` caches [`Self::shown_in`].
+    fn apply_delete(&mut self, op: &Op, shown_by_list: &mut BTreeMap<Id, BTreeSet<Id>>) -> BTreeSet<Id> {
+        let overwritten = self.overwritten(op);
+        let Place::Element(element) = op.target.place else { return overwritten };
+        let deletes_copy = op.preds.iter().any(|pred| self.copies.values.contains_key(pred));
+        if !deletes_copy {
+            return overwritten;
+        }
+
+        let list = op.target.container;
+        let still_shown = shown_by_list.entry(list).or_insert_with(|| self.shown_in(list));
+        if overwritten.is_disjoint(still_shown) {
+            return overwritten;
+        }
+
+        // Concurrent moves leave several copies of an element. Deleting one only chooses a position.
+        if let Some(position) = self.merged.position_mut(element) {
+            position.superseded_by.push(op.id);
+        }
+        BTreeSet::new()
+    }
+
+    /// Adds the value to the merged tree. Returns `None`, and adds nothing, if that tree lacks its target.
     fn set(&mut self, op: &Op, atom: &Atom) -> Option<()> {
         let container = self.container(op.target.container);
         let target = match op.target.place {
@@ -71,8 +86,12 @@ impl Translation<'_> {
                 }
             }
         };
+
         self.merged.add(op.id, Node::new(target, atom.clone(), true))?;
-        self.merged.position_mut(op.id).map(|position| position.identity = Digest::unique(op.id))
+        if let Some(position) = self.merged.position_mut(op.id) {
+            position.identity = Digest::unique(op.id);
+        }
+        Some(())
     }
 
     /// Automerge adds to each of several concurrent counters. Counters that unite must get the amount only once.
@@ -84,6 +103,7 @@ impl Translation<'_> {
         if targets.is_empty() {
             targets.extend(origins.last());
         }
+
         for target in targets {
             self.merged.increment(target, by, Some(Writer { id, is_legacy: true }));
         }
@@ -92,8 +112,10 @@ impl Translation<'_> {
     /// The merged values that a set or delete overwrites.
     fn overwritten(&self, op: &Op) -> BTreeSet<Id> {
         let mut values: BTreeSet<Id> = op.preds.iter().flat_map(|pred| self.copies.origins(pred)).copied().collect();
+
         // A copied map lacks concurrent writes to the original. The author saw those too, by the rules of its release.
-        if let (Place::Field(key), Some(maps)) = (&op.target.place, self.copies.values.get(&op.target.container))
+        if let Place::Field(key) = &op.target.place
+            && let Some(maps) = self.copies.values.get(&op.target.container)
             && !self.plain.values(&op.target).iter().any(|id| *id != op.id && self.is_shown(self.plain, *id))
         {
             let held = maps.iter().flat_map(|map| self.merged.values(&Target::field(*map, key)));

@@ -19,7 +19,6 @@ use crate::documents::automerge::identity::Digest;
 use crate::documents::automerge::op::Id;
 use crate::documents::automerge::read;
 use crate::documents::automerge::state::State;
-use crate::documents::automerge::tree::Node;
 use crate::documents::automerge::view::{Array, Content, Element, Item, Object};
 use crate::documents::{Edit, IdempotencyKey, pointer_push};
 
@@ -28,16 +27,26 @@ impl Repeat {
     pub(in crate::documents::automerge) fn removal(&self, state: &State) -> Option<(Edit, IdempotencyKey)> {
         let mut search = Search { repeat: self, state, pointer: String::new(), found: Vec::new() };
         search.object(&read::document(state));
+        if search.found.is_empty() {
+            return None;
+        }
+
+        // The key depends only on the removed values, so every server derives the same one.
         let name: Vec<&Vec<Id>> = search.found.iter().map(|(_, values)| values).collect();
         let name = postcard::to_stdvec(&name).expect("ids have a fixed size");
         let key =
             IdempotencyKey::recorded(*blake3::derive_key("knot 2026 correction", &name).first_chunk()?, CORRECTION);
+        if state.receipts.has_key(key) {
+            return None;
+        }
+
         // From the end, so that no removal shifts a later one.
         let operations = search.found.iter().rev().map(|(pointer, _)| json!({ "op": "remove", "path": pointer }));
-        (!search.found.is_empty() && !state.receipts.has_key(key)).then(|| (Edit::JsonPatch(operations.collect()), key))
+        Some((Edit::JsonPatch(operations.collect()), key))
     }
 }
 
+/// A walk over a document's view that collects the surplus elements of one pair of attempts.
 struct Search<'a> {
     repeat: &'a Repeat,
     state: &'a State,
@@ -48,26 +57,34 @@ struct Search<'a> {
 
 impl Search<'_> {
     fn object(&mut self, object: &Object) {
-        object.fields.iter().for_each(|(key, item)| self.below(key, |search| search.item(item)));
+        for (key, item) in &object.fields {
+            self.below(key, |search| search.item(item));
+        }
     }
 
     fn item(&mut self, item: &Item) {
         match &item.content {
             Content::Object(object) => self.object(object),
-            Content::Array(array) => {
-                let surplus = self.surplus(item, array);
-                for (index, element) in array.elements.iter().enumerate() {
-                    let is_surplus = shown(element).all(|id| surplus.contains(&id)) && !element.item.is_contested();
-                    self.below(&index.to_string(), |search| match is_surplus {
-                        true => search.found.push((search.pointer.clone(), shown(element).collect())),
-                        false => search.item(&element.item),
-                    });
-                }
-            }
+            Content::Array(array) => self.array(item, array),
             Content::Scalar(_) | Content::Incremented { .. } => {}
         }
     }
 
+    fn array(&mut self, item: &Item, array: &Array) {
+        let surplus = self.surplus(item, array);
+        for (index, element) in array.elements.iter().enumerate() {
+            let is_surplus = shown(element).all(|id| surplus.contains(&id)) && !element.item.is_contested();
+            self.below(&index.to_string(), |search| {
+                if is_surplus {
+                    search.found.push((search.pointer.clone(), shown(element).collect()));
+                } else {
+                    search.item(&element.item);
+                }
+            });
+        }
+    }
+
+    /// Calls `visit` with the pointer at the field or element `token`.
     fn below(&mut self, token: &str, visit: impl FnOnce(&mut Self)) {
         let parent = self.pointer.len();
         pointer_push(&mut self.pointer, token);
@@ -85,6 +102,8 @@ impl Search<'_> {
         if !values.iter().any(is_added) {
             return BTreeSet::new();
         }
+
+        // A value that is shown compares by its present shape, and any other by the shape that it was written with.
         let mut shapes: BTreeMap<Id, Digest> = BTreeMap::new();
         for element in &array.elements {
             let shape = element.item.shape();
@@ -96,15 +115,23 @@ impl Search<'_> {
                 equals.entry(shape).or_default().push(id);
             }
         }
-        let classes = equals.values().filter(|equal| equal.iter().any(is_added)).flat_map(|equal| self.classes(equal));
-        classes.flat_map(|class| self.surplus_of(&class, &|id| shapes.contains_key(&id))).collect()
+
+        let mut surplus = BTreeSet::new();
+        for equal in equals.values().filter(|equal| equal.iter().any(is_added)) {
+            for class in self.classes(equal) {
+                surplus.extend(self.surplus_of(&class, &|id| shapes.contains_key(&id)));
+            }
+        }
+        surplus
     }
 
+    /// The shown values of a class, except the first that is not revived.
     fn surplus_of(&self, class: &[Id], is_shown: &impl Fn(Id) -> bool) -> Vec<Id> {
         let State { merged, history, repeats, .. } = self.state;
         let removals = class.iter().filter_map(|id| merged.node(*id)).flat_map(|node| &node.overwritten_by);
         let removals: Vec<Id> = removals.map(|by| by.id).filter(|by| !repeats.is_correction(*by)).collect();
         let is_revived = |id: Id| removals.iter().any(|by| !history.has_seen(*by, id));
+
         let shown = class.iter().copied().filter(|id| is_shown(*id));
         let kept = shown.clone().filter(|id| !is_revived(*id)).min_by_key(|id| (repeats.precedence(*id), *id));
         shown.filter(|id| Some(*id) != kept).collect()
@@ -117,6 +144,8 @@ impl Search<'_> {
             links.entry(one).or_default().push(other);
             links.entry(other).or_default().push(one);
         }
+
+        // Each connected component of the links is a class.
         let mut classes = Vec::new();
         while let Some((first, mut next)) = links.pop_first() {
             let mut class = vec![first];
@@ -137,6 +166,7 @@ impl Search<'_> {
         let mut sides = [(one, added(one)), (other, added(other))];
         sides.sort_by_key(|(_, added)| added.len());
         let [(holder, originals), (copier, copies)] = sides;
+
         let held = equal.iter().copied().filter(|id| self.was_copied(*id, holder, copier));
         copies.into_iter().zip(originals.into_iter().chain(held)).collect()
     }
@@ -148,15 +178,24 @@ impl Search<'_> {
 
     /// Whether the holder's server had this value, so that only the copier's difference had to add it.
     fn was_copied(&self, id: Id, holder: &Attempt, copier: &Attempt) -> bool {
-        let sees = |attempt: &Attempt, id: Id| self.state.history.sees(&attempt.stamp.clock, id);
-        let is_gone = |attempt: &Attempt| {
-            let is_removed = |node: &Node| node.overwritten_by.iter().any(|by| sees(attempt, by.id));
-            self.state.merged.node(id).is_none_or(is_removed)
-        };
+        if !holder.is_difference || !copier.is_difference {
+            return false;
+        }
+
+        let was_held = self.has_seen(holder, id) && !holder.wrote(id) && !self.has_seen_removal(holder, id);
         // If the first attempt has seen the removal, its client means to add the value again.
-        let is_lacking = !sees(copier, id) || is_gone(copier) && holder.wall <= copier.wall;
-        let is_held = sees(holder, id) && !holder.wrote(id) && !is_gone(holder);
-        holder.is_difference && copier.is_difference && is_held && is_lacking
+        let was_lacking =
+            !self.has_seen(copier, id) || (self.has_seen_removal(copier, id) && holder.wall <= copier.wall);
+        was_held && was_lacking
+    }
+
+    fn has_seen(&self, attempt: &Attempt, operation: Id) -> bool {
+        self.state.history.sees(&attempt.stamp.clock, operation)
+    }
+
+    fn has_seen_removal(&self, attempt: &Attempt, value: Id) -> bool {
+        let Some(node) = self.state.merged.node(value) else { return true };
+        node.overwritten_by.iter().any(|by| self.has_seen(attempt, by.id))
     }
 }
 

@@ -70,7 +70,7 @@ pub struct Options {
     pub(crate) volume_names: VolumeNames,
     /// Selects the network of a job that names none.
     pub(crate) owner_id: String,
-    /// Takes the place of all other settings.
+    /// A Nomad job file, which takes the place of all other settings.
     pub(crate) job_file: Option<JobFile>,
 }
 
@@ -104,9 +104,16 @@ pub fn container_with_options(template: &Template, facts: &Facts) -> Result<(Con
         let job_file = Some(JobFile::new(template, facts)?);
         return Ok((ContainerSpec::default(), Options { volume_names, job_file, ..Options::default() }));
     }
+
     let job = Job::read(&template.job, &template.volumes, facts)?;
-    let understood = "the job was checked for this when it was read";
-    let ports: Vec<PortRule> = job.ports.iter().flat_map(|text| port_rules(text).expect(understood)).collect();
+    Ok(from_job(job, template, facts, volume_names))
+}
+
+/// Converts a job that [`Job::read`] has validated.
+fn from_job(job: Job, template: &Template, facts: &Facts, volume_names: VolumeNames) -> (ContainerSpec, Options) {
+    const VALIDATED: &str = "the job was checked for this when it was read";
+
+    let ports: Vec<PortRule> = job.ports.iter().flat_map(|text| port_rules(text).expect(VALIDATED)).collect();
     let options = Options {
         ports: ports.iter().filter(|rule| rule.as_mapping().is_none()).cloned().collect(),
         user: job.user,
@@ -118,12 +125,12 @@ pub fn container_with_options(template: &Template, facts: &Facts) -> Result<(Con
         owner_id: facts.user_id.clone(),
         job_file: None,
     };
+
     let auth = job.auth.filter(|auth| auth.password != HIDDEN);
     // Docker rejects a host name when the network belongs to another container.
     let shares_network = job.network.starts_with("container:");
     let hostname = if job.hostname.is_empty() && !shares_network { facts.space_id.clone() } else { job.hostname };
-    let amount =
-        |text: &str, read: fn(&str) -> Result<i64, String>| (!text.is_empty()).then(|| read(text).ok()).flatten();
+
     let spec = ContainerSpec {
         name: job.container_name,
         hostname,
@@ -133,9 +140,9 @@ pub fn container_with_options(template: &Template, facts: &Facts) -> Result<(Con
         command: job.command,
         environment: environment(template, job.environment),
         ports: ports.iter().filter_map(PortRule::as_mapping).collect(),
-        binds: job.volumes.iter().map(|text| bind(text).expect(understood)).collect(),
-        volumes: job.kept,
-        devices: job.devices.iter().map(|text| device(text).expect(understood)).collect(),
+        binds: job.volumes.iter().map(|text| bind(text).expect(VALIDATED)).collect(),
+        volumes: job.persistent_volumes,
+        devices: job.devices.iter().map(|text| device(text).expect(VALIDATED)).collect(),
         is_privileged: job.privileged,
         cap_add: job.cap_add,
         cap_drop: job.cap_drop,
@@ -143,10 +150,11 @@ pub fn container_with_options(template: &Template, facts: &Facts) -> Result<(Con
         dns: job.dns,
         dns_search: job.dns_search,
         extra_hosts: job.add_host,
-        memory_bytes: amount(&job.memory, memory),
-        nano_cpus: amount(&job.cpus, cpus),
+        // An amount that the job omits is empty, and does not parse.
+        memory_bytes: memory(&job.memory).ok(),
+        nano_cpus: cpus(&job.cpus).ok(),
     };
-    Ok((spec, options))
+    (spec, options)
 }
 
 /// Overrides the port variables with the template's ports, as in `80=Web,3000=App`.

@@ -3,13 +3,13 @@
 use serde_json::Value;
 
 use super::definition::{Definition, NOMAD, Rules};
-use super::file::{KEYS, portable};
+use super::file::{KEYS, exported_fields};
 use super::record::{Complaint, NAME_BYTES_MAX, Platform, Template, TemplateVariable, VALUE_BYTES_MAX};
 use super::schema::Reader;
 use super::tree::{self, Fault};
 use super::variables::{Known, is_word};
 use super::{job, job_file};
-use crate::zones;
+use crate::zones::{self, ZonesError};
 
 /// Returns all errors that do not depend on a space. `variables` lists the defined template variables; `None` accepts
 /// any.
@@ -22,17 +22,17 @@ impl Definition {
     /// As [`check`], with all keys.
     #[must_use]
     pub fn check(&self, variables: Option<&[String]>) -> Vec<Complaint> {
-        let record: Value = portable(self).into_iter().collect();
+        let record: Value = exported_fields(self).into_iter().collect();
         let mut reader = Reader::default();
         reader.table(&tree::json(&record), &KEYS, "");
-        reader.faults.into_iter().map(of_field).chain(content(self, variables)).collect()
+        reader.faults.into_iter().map(field_complaint).chain(check_content(self, variables)).collect()
     }
 }
 
 /// Validates a variable's name, zones and size. The result is empty if they are valid.
 #[must_use]
 pub fn check_variable(variable: &TemplateVariable) -> Vec<Complaint> {
-    let mut complaints = of_zones(&variable.zones);
+    let mut complaints = check_zones(&variable.zones);
     if !is_word(&variable.name) || variable.name.len() > NAME_BYTES_MAX {
         let hint = format!("use 1 to {NAME_BYTES_MAX} letters, digits, '_' and '-'");
         complaints.push(Complaint::of("name", "is not a valid variable name", &hint));
@@ -44,47 +44,53 @@ pub fn check_variable(variable: &TemplateVariable) -> Vec<Complaint> {
     complaints
 }
 
-fn of_zones(zones: &[String]) -> Vec<Complaint> {
-    let complaint = |wrong: zones::ZonesError| {
-        let field = match &wrong {
-            zones::ZonesError::NoZone { at, .. }
-            | zones::ZonesError::Both { at, .. }
-            | zones::ZonesError::Unknown { at, .. } => format!("zones[{at}]"),
-            zones::ZonesError::TooMany(_) => "zones".to_owned(),
-        };
-        let wording = wrong.to_string();
-        let (message, hint) = wording.split_once(": ").unwrap_or((&wording, "write fewer"));
-        Complaint::of(&field, message, hint)
-    };
-    zones::check(zones).into_iter().map(complaint).collect()
+fn check_zones(zones: &[String]) -> Vec<Complaint> {
+    zones::check(zones).iter().map(zone_complaint).collect()
 }
 
-fn of_field(fault: Fault) -> Complaint {
+fn zone_complaint(error: &ZonesError) -> Complaint {
+    let field = match error {
+        ZonesError::NoZone { at, .. } | ZonesError::Both { at, .. } | ZonesError::Unknown { at, .. } => {
+            format!("zones[{at}]")
+        }
+        ZonesError::TooMany(_) => "zones".to_owned(),
+    };
+
+    // Only the text of `TooMany` has no hint.
+    let text = error.to_string();
+    let (message, hint) = text.split_once(": ").unwrap_or((&text, "write fewer"));
+    Complaint::of(&field, message, hint)
+}
+
+fn field_complaint(fault: Fault) -> Complaint {
     Complaint { field: fault.path, line: None, path: String::new(), message: fault.message, hint: fault.hint }
 }
 
-/// Checks that the schema cannot express.
-pub(super) fn content(template: &Template, variables: Option<&[String]>) -> Vec<Complaint> {
-    let mut complaints = of_zones(&template.zones);
-    let mut complain = |field: String, message: &str, hint: &str| complaints.push(Complaint::of(&field, message, hint));
+/// Runs the checks that the schema cannot express.
+pub(super) fn check_content(template: &Template, variables: Option<&[String]>) -> Vec<Complaint> {
+    let mut complaints = check_zones(&template.zones);
     if template.name.is_empty() {
-        complain("name".to_owned(), "is missing", "give the template a name");
+        complaints.push(Complaint::of("name", "is missing", "give the template a name"));
     }
-    let named =
-        |at: usize| template.custom_fields[..at].iter().any(|other| other.name == template.custom_fields[at].name);
+
     for (at, field) in template.custom_fields.iter().enumerate() {
-        if field.name.is_empty() || named(at) {
-            let message = if field.name.is_empty() { "has no name" } else { "has a duplicate name" };
-            complain(format!("custom_fields[{at}]"), message, "give each field a unique name");
+        let message = if field.name.is_empty() {
+            "has no name"
+        } else if template.custom_fields[..at].iter().any(|earlier| earlier.name == field.name) {
+            "has a duplicate name"
+        } else {
+            continue;
+        };
+        complaints.push(Complaint::of(&format!("custom_fields[{at}]"), message, "give each field a unique name"));
+    }
+
+    for (at, port) in template.ports.iter().enumerate() {
+        if port.port == 0 {
+            let field = format!("ports[{at}].port");
+            complaints.push(Complaint::of(&field, "0 is not a valid port", "write one from 1 to 65535"));
         }
     }
-    for (at, port) in template.ports.iter().enumerate().filter(|(_, port)| port.port == 0) {
-        complain(
-            format!("ports[{at}].port"),
-            &format!("{} is not a valid port", port.port),
-            "write one from 1 to 65535",
-        );
-    }
+
     let known = Known {
         variables: variables.map(|names| names.iter().cloned().collect()),
         custom: template.custom_fields.iter().map(|field| field.name.clone()).collect(),

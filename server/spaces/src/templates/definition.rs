@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use super::record::Template;
 use crate::records;
 
-/// The fields that switch a way into a space.
+/// The fields that turn terminals, SSH and commands on or off.
 pub const SWITCHES: [&str; 3] = ["with_terminal", "with_ssh", "with_run_command"];
 /// The fields of a [`Definition`] that earlier releases refuse.
 pub const IDLE_FIELDS: [&str; 2] = ["idle_timeout", "idle_timeout_unit"];
@@ -53,6 +53,7 @@ pub struct Definition {
 }
 
 impl Definition {
+    /// Combines the two parts of a stored template.
     #[must_use]
     pub fn new(template: Template, rules: Rules) -> Self {
         let template = Template {
@@ -64,14 +65,15 @@ impl Definition {
         Self { template, idle_timeout: rules.idle_timeout, idle_timeout_unit: rules.idle_timeout_unit }
     }
 
-    /// A missing or mistyped field takes its default.
+    /// Reads the fields that a client has sent. A missing or mistyped field takes its default.
     #[must_use]
     pub fn read(mut fields: Map<String, Value>) -> Self {
         Self::drop_unmeant_switches(&mut fields);
-        Self::with(&Value::Object(fields))
+        Self::from_fields(&Value::Object(fields))
     }
 
-    pub(super) fn with(fields: &Value) -> Self {
+    /// Lays `fields` over the defaults.
+    pub(super) fn from_fields(fields: &Value) -> Self {
         let mut all = json!(Self::default());
         for (name, value) in fields.as_object().into_iter().flatten() {
             all[name] = value.clone();
@@ -79,12 +81,15 @@ impl Definition {
         records::read(&all)
     }
 
-    /// The CLI, the API and the JSON exports of earlier releases spell out every field that they know, with `false` for
-    /// a switch that nobody has set.
+    /// Removes the switches that are `false` if an earlier release has written `fields`. Its CLI, API and JSON exports
+    /// spell out every field that it knows, with `false` for a switch that no user has set.
     pub fn drop_unmeant_switches(fields: &mut Map<String, Value>) {
         let released = json!(Template::default());
         let mut names = released.as_object().into_iter().flat_map(Map::keys).filter(|name| *name != "template_id");
-        if names.all(|name| fields.contains_key(name)) && !IDLE_FIELDS.iter().any(|name| fields.contains_key(*name)) {
+        let is_from_earlier_release =
+            names.all(|name| fields.contains_key(name)) && !IDLE_FIELDS.iter().any(|name| fields.contains_key(*name));
+
+        if is_from_earlier_release {
             fields.retain(|name, value| !SWITCHES.contains(&name.as_str()) || *value != false);
         }
     }
@@ -97,6 +102,8 @@ impl Definition {
     ) -> Result<(Template, Rules), E> {
         let Template { with_terminal, with_ssh, with_run_command, .. } = stored;
         let Self { template, idle_timeout, idle_timeout_unit } = change(Self::new(stored, rules))?;
+
+        // The switches go into the rules. The stored `with_` fields keep their values.
         let rules = Rules {
             without_terminal: !template.with_terminal,
             without_ssh: !template.with_ssh,

@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use serde::Serialize;
 use serde::ser::{SerializeMap, Serializer};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use super::check::content;
+use super::check::check_content;
 use super::definition::{Definition, NOMAD};
 use super::record::{
     Complaint, DESCRIPTION_BYTES_MAX, JOB_BYTES_MAX, LIST_MAX, NAME_BYTES_MAX, Platform, Template, URL_BYTES_MAX,
@@ -129,29 +129,34 @@ impl<'a> TemplateFile<'a> {
     /// As [`TemplateFile::parse`], with all keys.
     #[doc(hidden)]
     pub fn definition(&self, format: FileFormat) -> Result<Definition, Vec<Mistake>> {
-        self.fields(format, None).map(|fields| Definition::with(&fields))
+        self.fields(format, None).map(|fields| Definition::from_fields(&fields))
     }
 
+    /// Parses and validates the file, and returns its fields as a template's document has them.
     fn fields(&self, format: FileFormat, variables: Option<&[String]>) -> Result<Value, Vec<Mistake>> {
         let root = match format {
             FileFormat::Toml => tree::toml(self.text()),
             FileFormat::Yaml => tree::yaml(self.text()),
         };
         let root = root.map_err(|fault| vec![mistake(fault)])?;
-        let mut reader = Reader { is_typed: true, ..Reader::default() };
+
+        let mut reader = Reader { is_handwritten: true, ..Reader::default() };
         let mut fields = reader.table(&root, &KEYS, "");
         if !reader.faults.is_empty() {
             return Err(reader.faults.into_iter().map(mistake).collect());
         }
+
+        // Only files group the features in a table.
         if let Some(Value::Object(features)) = fields.remove("features") {
             fields.extend(features);
         }
         let fields = Value::Object(fields);
-        let complaints = content(&records::read(&fields), variables);
+
+        let complaints = check_content(&records::read(&fields), variables);
         if complaints.is_empty() {
             return Ok(fields);
         }
-        Err(complaints.into_iter().map(|complaint| in_file(&root, self.text(), complaint)).collect())
+        Err(complaints.into_iter().map(|complaint| locate(&root, self.text(), complaint)).collect())
     }
 }
 
@@ -160,11 +165,13 @@ fn mistake(fault: Fault) -> Mistake {
     Mistake { span: fault.span, message, hint: fault.hint }
 }
 
-fn in_file(root: &Node, text: &str, complaint: Complaint) -> Mistake {
+/// Finds the place of a complaint in the file: its line of a multi-line string, or else its field.
+fn locate(root: &Node, text: &str, complaint: Complaint) -> Mistake {
     let mut span = tree::find(root, &complaint.field).unwrap_or(0..0);
     if let (Some(line), Some(value)) = (complaint.line, tree::value(root, &complaint.field)) {
         span = line_of(text, value, line).unwrap_or(span);
     }
+
     let message = match complaint.path.as_str() {
         "" => format!("{}: {}", complaint.field, complaint.message),
         path => format!("{}, {path}: {}", complaint.field, complaint.message),
@@ -176,35 +183,37 @@ fn in_file(root: &Node, text: &str, complaint: Complaint) -> Mistake {
 fn line_of(text: &str, value: &Node, line: usize) -> Option<Range<usize>> {
     let tree::Value::Scalar { text: inner, .. } = &value.value else { return None };
     let wanted = inner.lines().nth(line - 1)?.trim();
-    // The string may start on the delimiter's line or the next.
-    let start = text[..value.span.start].rfind('\n').map_or(0, |at| at + 1);
-    let lines = text[start..].split_inclusive('\n').scan(start, |at, line| {
-        *at += line.len();
-        Some((*at - line.len(), line))
-    });
-    let mut candidates = lines.skip(line - 1).take(2).filter(|(_, found)| found.trim() == wanted);
-    let (at, found) = candidates.next()?;
-    let indent = found.len() - found.trim_start().len();
-    Some(at + indent..at + found.trim_end().len())
+
+    // The string may start on the delimiter's line or the next, so two lines of the file are candidates.
+    let mut offset = text[..value.span.start].rfind('\n').map_or(0, |newline| newline + 1);
+    let lines = text[offset..].split_inclusive('\n');
+    for (number, found) in (1..=line + 1).zip(lines) {
+        if number >= line && found.trim() == wanted {
+            let indent = found.len() - found.trim_start().len();
+            return Some(offset + indent..offset + found.trim_end().len());
+        }
+        offset += found.len();
+    }
+    None
 }
 
 /// Exports a template in the form that [`TemplateFile::parse`] reads, without its id and most defaults.
 #[must_use]
 pub fn to_toml(template: &Template) -> String {
-    export(portable(template), FileFormat::Toml)
+    export(exported_fields(template), FileFormat::Toml)
 }
 
 /// Like [`to_toml`], in YAML.
 #[must_use]
 pub fn to_yaml(template: &Template) -> String {
-    export(portable(template), FileFormat::Yaml)
+    export(exported_fields(template), FileFormat::Yaml)
 }
 
 impl Definition {
     /// Like [`to_toml`], with all keys.
     #[must_use]
     pub fn export(&self, format: FileFormat) -> String {
-        export(portable(self), format)
+        export(exported_fields(self), format)
     }
 }
 
@@ -220,24 +229,33 @@ fn export(fields: Vec<(&'static str, Value)>, format: FileFormat) -> String {
 }
 
 /// The exported fields, without defaults.
-pub(super) fn portable<T: Serialize + Default>(template: &T) -> Vec<(&'static str, Value)> {
-    let (fields, defaults) = (json!(template), json!(T::default()));
-    let always = ["name", "platform", "active"];
-    let is_exported = |name: &&str| always.contains(name) || fields.get(*name) != defaults.get(*name);
-    let features: Map<String, Value> = FEATURES
-        .iter()
-        .map(|key| key.name)
-        .filter(is_exported)
-        .filter_map(|name| Some((name.to_owned(), fields.get(name)?.clone())))
-        .collect();
-    KEYS.iter()
-        .map(|key| key.name)
-        .filter(is_exported)
-        .filter_map(|name| Some((name, fields.get(name)?.clone())))
-        .chain((!features.is_empty()).then_some(("features", Value::Object(features))))
-        .collect()
+pub(super) fn exported_fields<T: Serialize + Default>(template: &T) -> Vec<(&'static str, Value)> {
+    let fields = json!(template);
+    let defaults = json!(T::default());
+
+    let mut exported = select_fields(&KEYS, &fields, &defaults);
+    let features = select_fields(&FEATURES, &fields, &defaults);
+    if !features.is_empty() {
+        exported.push(("features", features.into_iter().collect()));
+    }
+    exported
 }
 
+/// The values of those `keys` that differ from their defaults, or that every export has.
+fn select_fields(keys: &[Key], fields: &Value, defaults: &Value) -> Vec<(&'static str, Value)> {
+    const ALWAYS: [&str; 3] = ["name", "platform", "active"];
+
+    let mut selected = Vec::new();
+    for key in keys {
+        let Some(value) = fields.get(key.name) else { continue };
+        if ALWAYS.contains(&key.name) || defaults.get(key.name) != Some(value) {
+            selected.push((key.name, value.clone()));
+        }
+    }
+    selected
+}
+
+/// Serializes as a map that keeps the order of its fields.
 struct InOrder(Vec<(&'static str, Value)>);
 
 impl Serialize for InOrder {
@@ -250,9 +268,11 @@ impl Serialize for InOrder {
     }
 }
 
+/// Appends `name: value`, indented by `depth` levels.
 fn write_yaml(text: &mut String, name: &str, value: &Value, depth: usize) {
     let indent = "  ".repeat(depth);
     text.push_str(&format!("{indent}{name}:"));
+
     match value {
         Value::Object(fields) => {
             text.push('\n');
@@ -264,28 +284,42 @@ fn write_yaml(text: &mut String, name: &str, value: &Value, depth: usize) {
         Value::Array(items) => {
             text.push('\n');
             for item in items {
-                let Value::Object(fields) = item else {
-                    text.push_str(&format!("{indent}  - {item}\n"));
-                    continue;
-                };
-                let mut first = String::new();
-                for (name, value) in fields {
-                    write_yaml(&mut first, name, value, depth + 2);
-                }
-                text.push_str(&format!("{indent}  - {}", first.trim_start()));
+                write_yaml_item(text, item, depth + 1);
             }
         }
-        Value::String(content) if is_block(content) => {
-            // Explicit indentation, because the first line may start with spaces.
-            let end = if content.ends_with('\n') { "" } else { "-" };
-            text.push_str(&format!(" |2{end}\n"));
-            for line in content.lines() {
-                let line = if line.is_empty() { "\n".to_owned() } else { format!("{indent}  {line}\n") };
-                text.push_str(&line);
-            }
-        }
+        Value::String(content) if is_block(content) => write_yaml_block(text, content, &indent),
         // JSON scalars are valid YAML.
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => text.push_str(&format!(" {value}\n")),
+    }
+}
+
+/// Appends one entry of a list, with its dash indented by `depth` levels.
+fn write_yaml_item(text: &mut String, item: &Value, depth: usize) {
+    let indent = "  ".repeat(depth);
+    let Value::Object(fields) = item else {
+        text.push_str(&format!("{indent}- {item}\n"));
+        return;
+    };
+
+    let mut table = String::new();
+    for (name, value) in fields {
+        write_yaml(&mut table, name, value, depth + 1);
+    }
+    // The first field shares the line of the dash.
+    text.push_str(&format!("{indent}- {}", table.trim_start()));
+}
+
+/// Appends a block scalar after a key that has this `indent`.
+fn write_yaml_block(text: &mut String, content: &str, indent: &str) {
+    // The indentation is explicit, because the first line may start with spaces.
+    let chomping = if content.ends_with('\n') { "" } else { "-" };
+    text.push_str(&format!(" |2{chomping}\n"));
+
+    for line in content.lines() {
+        if !line.is_empty() {
+            text.push_str(&format!("{indent}  {line}"));
+        }
+        text.push('\n');
     }
 }
 
@@ -299,7 +333,7 @@ fn is_block(content: &str) -> bool {
             .all(|c| c == '\n' || c == '\t' || (!c.is_control() && !"\u{2028}\u{2029}\u{feff}".contains(c)))
 }
 
-/// An empty name is reported by [`content`].
+/// An empty name is reported by [`check_content`].
 fn name(text: &str) -> Result<(), String> {
     if text.is_empty() || knot_engine::documents::is_label(text, NAME_BYTES_MAX) {
         Ok(())
@@ -310,8 +344,11 @@ fn name(text: &str) -> Result<(), String> {
 
 fn platform(text: &str) -> Result<(), String> {
     let names = [&Platform::NAMES.map(|(name, _)| name)[..], &[NOMAD]].concat();
+    if names.contains(&text) {
+        return Ok(());
+    }
+
     match nearest(text, names.iter().copied()) {
-        _ if names.contains(&text) => Ok(()),
         Some(near) => Err(format!("is not a valid platform: did you mean {near}?")),
         None => Err(format!("is not a supported platform: write one of {}", names.join(", "))),
     }

@@ -1,4 +1,7 @@
 //! Parses a template's `job` and `volumes`.
+//!
+//! Both are YAML with `${{ }}` references. They are read twice: when the template is saved, only the names in the
+//! references are checked; when a space starts, their values are filled in.
 
 use std::ops::Range;
 
@@ -86,9 +89,9 @@ pub(crate) struct Job {
     pub(crate) tty: bool,
     pub(crate) init: Option<bool>,
     pub(crate) stop_signal: String,
-    /// Persistent volumes.
+    /// The names that the template's `volumes` declares.
     #[serde(skip)]
-    pub(crate) kept: Vec<String>,
+    pub(crate) persistent_volumes: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -101,26 +104,28 @@ pub(crate) struct Auth {
 /// Validates without resolving references.
 pub(super) fn check(job: &str, volumes: &str, known: &Known) -> Vec<Complaint> {
     let mut complaints = Vec::new();
-    let kept = read_tree("volumes", volumes, &Mode::Check(known), &VOLUMES, &mut complaints);
-    let read = read_tree("job", job, &Mode::Check(known), &JOB, &mut complaints);
-    if let (Some((_, read)), Some((_, kept))) = (read, kept) {
-        check_consistency(job, &read, &names(&kept), &mut complaints);
+    let declared = read_volume_names(volumes, &Mode::Check(known), &mut complaints);
+    let fields = read_fields("job", job, &Mode::Check(known), &JOB, &mut complaints);
+    if let (Some(fields), Some(declared)) = (fields, declared) {
+        check_consistency(job, &fields, &declared, &mut complaints);
     }
     complaints.truncate(COMPLAINTS_MAX);
     complaints
 }
 
 impl Job {
+    /// Fills in the references, and validates the result.
     pub(crate) fn read(job: &str, volumes: &str, facts: &Facts) -> Result<Self, Vec<Complaint>> {
         let mut complaints = Vec::new();
-        let kept = read_tree("volumes", volumes, &Mode::Resolve(facts), &VOLUMES, &mut complaints);
-        let read = read_tree("job", job, &Mode::Resolve(facts), &JOB, &mut complaints);
-        if let (Some((_, fields)), Some((_, kept))) = (read, kept) {
-            let kept = names(&kept);
-            check_consistency(job, &fields, &kept, &mut complaints);
+        let declared = read_volume_names(volumes, &Mode::Resolve(facts), &mut complaints);
+        let fields = read_fields("job", job, &Mode::Resolve(facts), &JOB, &mut complaints);
+
+        if let (Some(fields), Some(declared)) = (fields, declared) {
+            check_consistency(job, &fields, &declared, &mut complaints);
             if complaints.is_empty() {
-                let job = Self::deserialize(serde_json::Value::Object(fields));
-                return Ok(Self { kept, ..job.expect("the table of keys gives each the type it has in a job") });
+                let job = Self::deserialize(serde_json::Value::Object(fields))
+                    .expect("the table of keys gives each the type it has in a job");
+                return Ok(Self { persistent_volumes: declared, ..job });
             }
         }
         complaints.truncate(COMPLAINTS_MAX);
@@ -131,28 +136,32 @@ impl Job {
 /// The errors in the `volumes` beside a Nomad job file.
 pub(super) fn check_volumes(volumes: &str, mode: &Mode<'_>) -> Vec<Complaint> {
     let mut complaints = Vec::new();
-    let declared = read_tree("volumes", volumes, mode, &VOLUMES, &mut complaints).map(|(_, kept)| names(&kept));
-    for name in declared.iter().flatten().filter(|name| !variables::holds_any(name) && !is_volume_name(name)) {
+    let declared = read_volume_names(volumes, mode, &mut complaints).unwrap_or_default();
+    for name in declared.iter().filter(|name| is_invalid_volume_name(name)) {
         let message = format!("the volume \"{name}\" has no valid name");
         complaints.push(Complaint::of("volumes", &message, "use two or more letters, digits, '.', '_' and '-'"));
     }
     complaints
 }
 
+/// What a read does with references.
 pub(super) enum Mode<'a> {
+    /// Checks that their names exist, and leaves them in the text.
     Check(&'a Known),
+    /// Replaces them with their values.
     Resolve(&'a Facts),
 }
 
 type Fields = serde_json::Map<String, serde_json::Value>;
 
-fn read_tree(
+/// Reads the YAML in a template's `field` by the schema `keys`. Returns `None` if it has added a complaint.
+fn read_fields(
     field: &str,
     text: &str,
     mode: &Mode<'_>,
     keys: &'static [Key],
     complaints: &mut Vec<Complaint>,
-) -> Option<(Node, Fields)> {
+) -> Option<Fields> {
     let mut root = match tree::yaml(text) {
         Ok(root) => root,
         Err(fault) => {
@@ -160,26 +169,37 @@ fn read_tree(
             return None;
         }
     };
-    let is_checked = matches!(mode, Mode::Check(_));
-    let mut reader = Reader { faults: Vec::new(), has_variables: is_checked, is_typed: is_checked };
-    let has_login = tree::value(&root, "auth").is_some();
-    if let Value::Map(entries) = &mut root.value {
-        for (name, node) in entries {
-            let position = match name.text.as_str() {
-                "volumes" | "devices" if field == "job" => Position::Mount,
-                "ports" | "add_host" => Position::Address,
-                "network" => Position::Network,
-                "image" if has_login => Position::PrivateImage,
-                _ => Position::Text,
-            };
-            interpolate(node, mode, position, &name.text, &mut reader.faults);
-        }
-    }
-    // Avoid reporting unresolved values twice.
+
+    let faults = interpolate_root(&mut root, field, mode);
+    let is_unresolved = matches!(mode, Mode::Check(_));
+    let mut reader = Reader { faults, has_variables: is_unresolved, is_handwritten: is_unresolved };
+    // After a bad reference, the schema would report the same value again.
     let fields = if reader.faults.is_empty() { reader.table(&root, keys, "") } else { Fields::new() };
-    let is_sound = reader.faults.is_empty();
+    if reader.faults.is_empty() {
+        return Some(fields);
+    }
+
     complaints.extend(reader.faults.into_iter().map(|fault| Complaint::in_text(field, text, fault)));
-    is_sound.then_some((root, fields))
+    None
+}
+
+/// Checks or resolves all references. The top-level key above a reference decides which values a user may give it.
+fn interpolate_root(root: &mut Node, field: &str, mode: &Mode<'_>) -> Vec<Fault> {
+    let has_login = tree::value(root, "auth").is_some();
+    let Value::Map(entries) = &mut root.value else { return Vec::new() };
+
+    let mut faults = Vec::new();
+    for (name, node) in entries {
+        let position = match name.text.as_str() {
+            "volumes" | "devices" if field == "job" => Position::Mount,
+            "ports" | "add_host" => Position::Address,
+            "network" => Position::Network,
+            "image" if has_login => Position::PrivateImage,
+            _ => Position::Text,
+        };
+        interpolate(node, mode, position, &name.text, &mut faults);
+    }
+    faults
 }
 
 /// Checks or resolves references recursively.
@@ -189,6 +209,7 @@ fn interpolate(node: &mut Node, mode: &Mode<'_>, position: Position, path: &str,
         Value::Scalar { text, is_quoted } => {
             if let Some(filled) = interpolate_text(text, &span, mode, position, path, faults) {
                 *text = filled;
+                // A reference in quotes may still give a flag or a number.
                 *is_quoted = false;
             }
         }
@@ -209,6 +230,7 @@ fn interpolate(node: &mut Node, mode: &Mode<'_>, position: Position, path: &str,
     }
 }
 
+/// Checks or resolves the references in one text. Returns the new text if it has resolved any.
 fn interpolate_text(
     text: &str,
     span: &Range<usize>,
@@ -218,50 +240,61 @@ fn interpolate_text(
     faults: &mut Vec<Fault>,
 ) -> Option<String> {
     let faults_max = COMPLAINTS_MAX.saturating_sub(faults.len());
-    if !variables::holds_any(text) || faults_max == 0 {
+    if !variables::has_references(text) || faults_max == 0 {
         return None;
     }
-    let (filled, found) = match mode {
-        Mode::Check(known) => (None, variables::check(text, span, known, faults_max)),
+
+    let found = match mode {
+        Mode::Check(known) => variables::check(text, span, known, faults_max),
         Mode::Resolve(facts) => match variables::resolve(text, span, facts, position) {
-            Ok(filled) => (Some(filled), Vec::new()),
-            Err(fault) => (None, vec![fault]),
+            Ok(filled) => return Some(filled),
+            Err(fault) => vec![fault],
         },
     };
     faults.extend(found.into_iter().map(|fault| Fault { path: path.to_owned(), ..fault }));
-    filled
+    None
 }
 
-fn names(volumes: &Fields) -> Vec<String> {
-    let named = volumes.get("volumes").and_then(serde_json::Value::as_object);
-    named.into_iter().flatten().map(|(name, _)| name.clone()).collect()
+/// The names that a template's `volumes` declares. Returns `None` if it has added a complaint.
+fn read_volume_names(volumes: &str, mode: &Mode<'_>, complaints: &mut Vec<Complaint>) -> Option<Vec<String>> {
+    let fields = read_fields("volumes", volumes, mode, &VOLUMES, complaints)?;
+    let named = fields.get("volumes").and_then(serde_json::Value::as_object);
+    Some(named.into_iter().flatten().map(|(name, _)| name.clone()).collect())
 }
 
-fn check_consistency(text: &str, job: &Fields, kept: &[String], complaints: &mut Vec<Complaint>) {
+/// A name with references can only be judged once they are resolved.
+fn is_invalid_volume_name(name: &str) -> bool {
+    !variables::has_references(name) && !is_volume_name(name)
+}
+
+/// Checks the rules that concern more than one value. `declared` has the names of the template's volumes.
+fn check_consistency(text: &str, job: &Fields, declared: &[String], complaints: &mut Vec<Complaint>) {
     let mut complain = |path: &str, message: String, hint: &str| {
         let span = span_of(text, path);
         let fault = Fault { path: path.to_owned(), ..Fault::new(span, message, Some(hint)) };
         complaints.push(Complaint::in_text("job", text, fault));
     };
+
     if job.get("image").and_then(serde_json::Value::as_str).is_none_or(str::is_empty) {
         complain("image", "is missing".to_owned(), "write `image: name:tag`");
     }
-    for name in kept.iter().filter(|name| !variables::holds_any(name) && !is_volume_name(name)) {
+
+    for name in declared.iter().filter(|name| is_invalid_volume_name(name)) {
         let message = format!("the volume \"{name}\" has no valid name");
         complain("volumes", message, "use two or more letters, digits, '.', '_' and '-'");
     }
+
     let ports = job.get("ports").and_then(serde_json::Value::as_array).into_iter().flatten();
     let ports: usize = ports.filter_map(|entry| port_rules(entry.as_str()?).ok()).map(|rules| rules.len()).sum();
     if ports > PORTS_MAX {
         complain("ports", format!("must have at most {PORTS_MAX} ports, not {ports}"), "narrow the ranges");
     }
+
     let binds = job.get("volumes").and_then(serde_json::Value::as_array);
     for (at, bind) in binds.into_iter().flatten().filter_map(serde_json::Value::as_str).enumerate() {
         let source = bind.split(':').next().unwrap_or_default();
-        if !source.starts_with('/')
-            && !source.is_empty()
-            && !kept.iter().any(|name| without_whitespace(name) == without_whitespace(source))
-        {
+        let names_volume = !source.starts_with('/') && !source.is_empty();
+        if names_volume && !declared.iter().any(|name| without_whitespace(name) == without_whitespace(source)) {
             let hint = format!("add `{source}: {{}}` to `volumes:` in the template's volumes");
             complain(&format!("volumes[{at}]"), format!("undefined volume \"{source}\""), &hint);
         }

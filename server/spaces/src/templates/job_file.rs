@@ -6,11 +6,11 @@
 
 use std::fmt;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::job::{COMPLAINTS_MAX, Mode, check_volumes};
 use super::record::{Complaint, Template};
-use super::user_values::{Placed, Position, is_chosen_by_user, is_one_name};
+use super::user_values::{Placed, Position, Rejection, is_chosen_by_user, is_one_name};
 use super::variables::{self, Facts, Known};
 
 const PLACEHOLDER: &str = "KNOTxVALUEx";
@@ -28,10 +28,12 @@ pub(crate) struct JobFile {
 
 /// Checks the references. Nomad checks the rest at each start.
 pub(super) fn check(template: &Template, known: &Known) -> Vec<Complaint> {
-    let (mut complaints, mut offset) = (check_volumes(&template.volumes, &Mode::Check(known)), 0);
+    let mut complaints = check_volumes(&template.volumes, &Mode::Check(known));
     if template.job.trim().is_empty() {
         complaints.push(Complaint::of("job", "is missing", "write a Nomad job file"));
     }
+
+    let mut offset = 0;
     for line in template.job.split_inclusive('\n') {
         let faults = variables::check(line, &(offset..offset), known, COMPLAINTS_MAX.saturating_sub(complaints.len()));
         complaints.extend(faults.into_iter().map(|fault| Complaint::in_text("job", &template.job, fault)));
@@ -41,16 +43,16 @@ pub(super) fn check(template: &Template, known: &Known) -> Vec<Complaint> {
 }
 
 impl JobFile {
+    /// Replaces the references in the template's job with placeholders.
     pub(crate) fn new(template: &Template, facts: &Facts) -> Result<Self, Vec<Complaint>> {
         let complaints = check_volumes(&template.volumes, &Mode::Resolve(facts));
         if !complaints.is_empty() {
             return Err(complaints);
         }
+
         let mut values = Vec::new();
         let text = variables::substitute(&template.job, &(0..0), facts, RESOLVED_BYTES_MAX, |name, value, _| {
-            let is_plain =
-                if is_chosen_by_user(name) { value.parse::<u64>().is_ok() } else { variables::is_word(&value) };
-            if is_plain {
+            if may_precede_parsing(name, &value) {
                 return value;
             }
             values.push((name.to_owned(), value));
@@ -71,11 +73,12 @@ impl JobFile {
             Value::String(text) => self.fill_text(&text, key).map(Value::String),
             Value::Array(items) => items.into_iter().map(|item| self.fill(item, key)).collect(),
             Value::Object(fields) => {
-                let field = |(name, value): (String, Value)| {
+                let mut filled = Map::new();
+                for (name, value) in fields {
                     let key = if FREE_KEYS.contains(&key) { key } else { &name };
-                    Ok((self.fill_text(&name, "")?, self.fill(value, key)?))
-                };
-                fields.into_iter().map(field).collect()
+                    filled.insert(self.fill_text(&name, "")?, self.fill(value, key)?);
+                }
+                Ok(Value::Object(filled))
             }
             Value::Null | Value::Bool(_) | Value::Number(_) => Ok(parsed),
         }
@@ -90,26 +93,44 @@ impl JobFile {
             let (name, value) = found.ok_or("a function of HCL has changed a `${{ }}` reference")?;
             if is_chosen_by_user(name) {
                 let checked = check_value(key, Placed { before: &filled, value, after });
-                checked.map_err(|(why, hint)| format!("the value of .{name} {why}: {hint}"))?;
+                checked.map_err(|Rejection { why, hint }| format!("the value of .{name} {why}: {hint}"))?;
             }
             filled.extend([value, after]);
         }
-        if text.replace(PLACEHOLDER, "").to_lowercase().contains(&PLACEHOLDER.to_lowercase()) {
+
+        let has_changed_case = text.replace(PLACEHOLDER, "").to_lowercase().contains(&PLACEHOLDER.to_lowercase());
+        if has_changed_case {
             return Err("a function of HCL has changed a `${{ }}` reference: use toUpper or toLower".to_owned());
         }
         Ok(filled)
     }
 }
 
-fn check_value(key: &str, placed: Placed<'_>) -> Result<(), (&'static str, &'static str)> {
+/// Whether a value may stand in the text that Nomad parses: a user's number, or a single word that no user has chosen.
+/// Neither has a character that could add structure.
+fn may_precede_parsing(name: &str, value: &str) -> bool {
+    if is_chosen_by_user(name) { value.parse::<u64>().is_ok() } else { variables::is_word(value) }
+}
+
+/// Checks a user's value that stands below `key` in the job.
+fn check_value(key: &str, placed: Placed<'_>) -> Result<(), Rejection> {
+    // Nomad expands `${..}` and `{{..}}` when it starts a task, and those can read its secrets.
+    if placed.value.contains(['{', '}']) {
+        return Err(Rejection { why: "contains a brace, which Nomad would expand", hint: "remove it" });
+    }
+    if FREE_KEYS.contains(&key) {
+        return Ok(());
+    }
+
     let is_plain = |char: char| char.is_alphanumeric() || "._-@+~".contains(char);
+    if !is_one_name(placed.value) || !placed.value.chars().all(is_plain) {
+        return Err(Rejection {
+            why: "must be one name in this part of a Nomad job",
+            hint: "use letters, digits, '.', '_', '-' and '@'",
+        });
+    }
+
     match key {
-        // Nomad expands `${..}` and `{{..}}` when it starts a task, and those can read its secrets.
-        _ if placed.value.contains(['{', '}']) => Err(("contains a brace, which Nomad would expand", "remove it")),
-        _ if FREE_KEYS.contains(&key) => Ok(()),
-        _ if !is_one_name(placed.value) || !placed.value.chars().all(is_plain) => {
-            Err(("must be one name in this part of a Nomad job", "use letters, digits, '.', '_', '-' and '@'"))
-        }
         "network_mode" => Position::Network.check(placed),
         "image" => Position::PrivateImage.check(placed),
         _ => Ok(()),
@@ -117,7 +138,7 @@ fn check_value(key: &str, placed: Placed<'_>) -> Result<(), (&'static str, &'sta
 }
 
 impl fmt::Debug for JobFile {
-    /// It holds the values of protected variables.
+    /// Omits the contents, which include the values of protected variables.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("JobFile")
     }

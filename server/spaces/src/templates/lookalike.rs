@@ -1,5 +1,6 @@
 //! Hints for Unicode lookalikes of ASCII, a common cause of errors in pasted text.
 
+/// Names the first lookalike in `text`, and says what to type instead.
 pub(super) fn hint(text: &str) -> Option<String> {
     text.chars().find_map(|found| {
         let (name, instead) = meaning(found)?;
@@ -36,6 +37,7 @@ pub(super) fn is_enclosed(text: &str) -> bool {
         && text.ends_with(['“', '”', '‘', '’', '»'])
 }
 
+/// As [`hint`], for a whole line. It also finds a tab in the indentation, and a code fence of Markdown.
 pub(super) fn line_hint(line: &str) -> Option<String> {
     let indent = &line[..line.len() - line.trim_start().len()];
     if indent.contains('\t') {

@@ -38,7 +38,10 @@ pub struct PortRule {
 impl PortRule {
     /// `None` unless the rule names one port on all addresses.
     pub(crate) fn as_mapping(&self) -> Option<PortMapping> {
-        let host = self.host.as_ref().filter(|host| self.ip.is_none() && host.start() == host.end())?;
+        let host = self.host.as_ref()?;
+        if self.ip.is_some() || host.start() != host.end() {
+            return None;
+        }
         Some(PortMapping { host: *host.start(), container: self.container, protocol: self.protocol })
     }
 }
@@ -65,36 +68,46 @@ impl fmt::Display for PortRule {
     }
 }
 
-/// `8080` or `8000-8099`.
+/// Writes a range as `8080` or `8000-8099`.
 pub(crate) fn range_text(ports: &RangeInclusive<u16>) -> String {
     if ports.start() == ports.end() { ports.start().to_string() } else { format!("{}-{}", ports.start(), ports.end()) }
 }
 
 /// Reads `[[ip:]host:]container[/protocol]`, where ports may be ranges. Returns one rule for each container port.
 pub(crate) fn port_rules(text: &str) -> Result<Vec<PortRule>, String> {
-    let wrong = || "is not a valid port: write `80`, `8080:80`, `127.0.0.1::80` or `5353:53/udp`".to_owned();
+    let invalid = || "is not a valid port: write `80`, `8080:80`, `127.0.0.1::80` or `5353:53/udp`".to_owned();
     let (rest, protocol) = match text.split_once('/') {
         None => (text, Protocol::Tcp),
         Some((rest, "tcp")) => (rest, Protocol::Tcp),
         Some((rest, "udp")) => (rest, Protocol::Udp),
-        Some(_) => return Err(wrong()),
+        Some(_) => return Err(invalid()),
     };
+
+    // An IPv6 address has colons too, so the parts are taken from the right.
     let mut parts = rest.rsplitn(3, ':');
-    let container = parts.next().and_then(range).ok_or_else(wrong)?;
-    let host = parts.next().filter(|host| !matches!(*host, "" | "0"));
-    let host = host.map(|host| range(host).ok_or_else(wrong)).transpose()?;
-    let ip = parts.next().filter(|ip| !ip.is_empty()).map(|ip| address(ip).ok_or_else(wrong)).transpose()?;
+    let container = parts.next().and_then(range).ok_or_else(invalid)?;
+    let host = match parts.next() {
+        None | Some("" | "0") => None,
+        Some(host) => Some(range(host).ok_or_else(invalid)?),
+    };
+    let ip = match parts.next() {
+        None | Some("") => None,
+        Some(ip) => Some(address(ip).ok_or_else(invalid)?),
+    };
     if container.len() > PORTS_MAX {
         return Err(format!("must have at most {PORTS_MAX} ports, not {}: narrow the range", container.len()));
     }
+
     let rule = |host, container| PortRule { ip, host, container, protocol };
     match host {
+        // Ranges of the same length are paired port by port.
         Some(host) if host.len() == container.len() => {
             Ok(host.zip(container).map(|(host, container)| rule(Some(host..=host), container)).collect())
         }
         Some(_) if container.len() > 1 => {
             Err("has ranges of different lengths: write them as `9090-9091:8080-8081`".to_owned())
         }
+        // The server's port is chosen at the start: from the range, or freely.
         host => Ok(container.map(|container| rule(host.clone(), container)).collect()),
     }
 }
@@ -108,7 +121,8 @@ pub(super) fn shorten(fields: &Map<String, Value>) -> String {
 
 fn range(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (first.parse::<u16>().ok()?, last.parse::<u16>().ok()?);
+    let first: u16 = first.parse().ok()?;
+    let last: u16 = last.parse().ok()?;
     (0 < first && first <= last).then_some(first..=last)
 }
 

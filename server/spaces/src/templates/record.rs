@@ -53,7 +53,7 @@ impl Platform {
     }
 }
 
-/// JSON names match the HTTP API.
+/// The description from which spaces are created. Its JSON names match the HTTP API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Template {
@@ -119,9 +119,9 @@ pub struct Template {
     pub health_check_config: String,
     /// Would let the check accept any certificate. Stored only.
     pub health_check_skip_ssl_verify: bool,
-    /// In seconds.
+    /// The time that one check could take, in seconds. Stored only.
     pub health_check_timeout: u32,
-    /// In seconds.
+    /// The time between two checks, in seconds. Stored only.
     pub health_check_interval: u32,
     /// The failures that the check would tolerate. Stored only.
     pub health_check_max_failures: u32,
@@ -194,7 +194,7 @@ pub struct Port {
     pub protocol: String,
 }
 
-/// Times have the form `9:00am`.
+/// The period of one weekday in which spaces may run. Times have the form `9:00am`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ScheduleDay {
@@ -279,7 +279,9 @@ impl TemplateVariable {
 /// The variables of a zone. Precedence: local, zone-specific, global; the lowest id breaks ties.
 #[must_use]
 pub fn effective(variables: &[TemplateVariable], zone: &str) -> BTreeMap<String, String> {
+    // The lowest rank wins, and `false` sorts before `true`.
     let rank = |variable: &TemplateVariable| (!variable.local, variable.zones.is_empty(), variable.id.clone());
+
     let mut best: BTreeMap<&str, &TemplateVariable> = BTreeMap::new();
     for variable in variables.iter().filter(|variable| zones::allows(&variable.zones, zone)) {
         let held = best.entry(&variable.name).or_insert(variable);
@@ -308,10 +310,16 @@ pub struct Complaint {
 impl Complaint {
     /// A complaint about a whole field, without a line or path.
     pub fn of(field: &str, message: &str, hint: &str) -> Self {
-        let (field, message, hint) = (field.to_owned(), message.to_owned(), Some(hint.to_owned()));
-        Self { field, line: None, path: String::new(), message, hint }
+        Self {
+            field: field.to_owned(),
+            line: None,
+            path: String::new(),
+            message: message.to_owned(),
+            hint: Some(hint.to_owned()),
+        }
     }
 
+    /// A complaint about the line of `text`, the value of `field`, at which the fault begins.
     pub(super) fn in_text(field: &str, text: &str, fault: tree::Fault) -> Self {
         let before = text.get(..fault.span.start).unwrap_or(text);
         Self {

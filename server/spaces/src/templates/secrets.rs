@@ -13,9 +13,11 @@ impl Template {
     /// The template without the password in its job's `auth`. A reference to a variable is no secret, and stays.
     #[must_use]
     pub fn without_secrets(self) -> Self {
+        // Only Nomad parses a job file, so a password in it cannot be located.
         if self.platform == super::NOMAD {
             return Self { job: HIDDEN_JOB.to_owned(), ..self };
         }
+
         // Only an escape in a quoted key can spell `password` differently.
         if !self.job.contains("password") && !self.job.contains('\\') {
             return self;
@@ -24,15 +26,24 @@ impl Template {
     }
 }
 
+/// The job with its password replaced. `None` if that cannot be done with certainty.
 fn hide(job: &str) -> Option<String> {
     let root = tree::yaml(job).ok()?;
-    let Some(secret) = secret(&root) else { return Some(job.to_owned()) };
-    let start = tree::find(&root, "auth.password")?.end;
-    let end = job.get(..secret.span.end)?.trim_end().len();
-    let hidden = format!("{}: \"{HIDDEN}\"{}", job.get(..start)?, job.get(end..)?);
-    self::secret(&tree::yaml(&hidden).ok()?).is_none().then_some(hidden)
+    let Some(password) = secret(&root) else { return Some(job.to_owned()) };
+
+    let key_end = tree::find(&root, "auth.password")?.end;
+    let value_end = job.get(..password.span.end)?.trim_end().len();
+    let hidden = format!("{}: \"{HIDDEN}\"{}", job.get(..key_end)?, job.get(value_end..)?);
+
+    // The result is shown only if it parses, and has no secret in that place.
+    let reparsed = tree::yaml(&hidden).ok()?;
+    if secret(&reparsed).is_some() {
+        return None;
+    }
+    Some(hidden)
 }
 
+/// The value of `auth.password`, unless it is hidden already or has only references.
 fn secret(root: &Node) -> Option<&Node> {
     let password = tree::value(tree::value(root, "auth")?, "password")?;
     let is_public = match &password.value {

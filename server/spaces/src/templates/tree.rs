@@ -13,6 +13,7 @@ use super::lookalike;
 const NODES_MAX: usize = 8_192;
 const DEPTH_MAX: usize = 32;
 
+/// A value, and its bytes in the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Node {
     pub(crate) span: Range<usize>,
@@ -30,12 +31,14 @@ pub(crate) enum Value {
     Map(Vec<(Name, Node)>),
 }
 
+/// A key of a map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Name {
     pub(crate) span: Range<usize>,
     pub(crate) text: String,
 }
 
+/// An error at some bytes of the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub(crate) span: Range<usize>,
@@ -52,6 +55,7 @@ impl Fault {
 }
 
 impl Node {
+    /// Whether this is YAML's null.
     pub(crate) fn is_nothing(&self) -> bool {
         match &self.value {
             Value::Scalar { text, is_quoted } => !is_quoted && matches!(text.as_str(), "" | "~" | "null"),
@@ -59,6 +63,7 @@ impl Node {
         }
     }
 
+    /// What the node is, in the words of an error.
     pub(crate) fn kind(&self) -> &'static str {
         match &self.value {
             Value::Scalar { .. } if self.is_nothing() => "nothing",
@@ -76,96 +81,124 @@ struct Open {
     name: Option<Name>,
 }
 
-/// Empty input yields an empty map.
+/// Parses YAML. Empty input yields an empty map.
 pub(crate) fn yaml(text: &str) -> Result<Node, Fault> {
-    let places = Offsets::new(text);
-    let mut open: Vec<Open> = Vec::new();
-    let mut root = None;
-    let mut nodes = 0;
+    let offsets = Offsets::new(text);
+    let mut builder = Builder::default();
     for event in Parser::new_from_str(text) {
-        let (event, span) = event.map_err(|error| {
-            let at = places.byte(error.marker().index());
-            let usual = "a value that contains `{`, `}`, `[`, `]`, `#` or `: ` has to be in quotes";
-            let found = cause(text, at);
-            let hint = found.as_deref().unwrap_or(usual);
-            Fault::new(at..at + 1, format!("invalid YAML: {}", error.info()), Some(hint))
-        })?;
-        let span = places.byte(span.start.index())..places.byte(span.end.index());
-        let value = match event {
-            Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentEnd => continue,
-            Event::DocumentStart(_) if root.is_some() => {
-                return Err(Fault::new(span, "only one document is allowed", Some("remove it and the `---`")));
+        let (event, span) =
+            event.map_err(|error| syntax_fault(text, offsets.byte(error.marker().index()), error.info()))?;
+        builder.handle_event(event, offsets.byte(span.start.index())..offsets.byte(span.end.index()))?;
+    }
+
+    let mut root = builder.root.unwrap_or(Node { span: 0..0, value: Value::Map(Vec::new()) });
+    if root.is_nothing() {
+        root.value = Value::Map(Vec::new());
+    }
+    Ok(root)
+}
+
+/// Builds a tree from the events of the YAML parser.
+#[derive(Default)]
+struct Builder {
+    /// The lists and maps that have begun and not ended, the outermost first.
+    open: Vec<Open>,
+    root: Option<Node>,
+    nodes: usize,
+}
+
+impl Builder {
+    fn handle_event(&mut self, event: Event<'_>, span: Range<usize>) -> Result<(), Fault> {
+        match event {
+            Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentEnd => Ok(()),
+            Event::DocumentStart(_) if self.root.is_some() => {
+                Err(Fault::new(span, "only one document is allowed", Some("remove it and the `---`")))
             }
-            Event::DocumentStart(_) => continue,
-            Event::Alias(_) => return Err(reference(span)),
+            Event::DocumentStart(_) => Ok(()),
+
+            Event::Alias(_) => Err(alias_fault(span)),
             Event::Scalar(_, _, anchor, _) | Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _)
                 if anchor != 0 =>
             {
-                return Err(reference(span));
+                Err(alias_fault(span))
             }
             Event::Scalar(_, _, _, Some(_)) | Event::SequenceStart(_, Some(_)) | Event::MappingStart(_, Some(_)) => {
-                return Err(Fault::new(span, "tags are not supported", Some("remove the `!` and what belongs to it")));
+                Err(Fault::new(span, "tags are not supported", Some("remove the `!` and what belongs to it")))
             }
+
             Event::Scalar(text, style, ..) => {
-                Value::Scalar { text: text.into_owned(), is_quoted: style != ScalarStyle::Plain }
+                self.begin(span, Value::Scalar { text: text.into_owned(), is_quoted: style != ScalarStyle::Plain })
             }
-            Event::SequenceStart(..) => Value::List(Vec::new()),
-            Event::MappingStart(..) => Value::Map(Vec::new()),
+            Event::SequenceStart(..) => self.begin(span, Value::List(Vec::new())),
+            Event::MappingStart(..) => self.begin(span, Value::Map(Vec::new())),
             Event::SequenceEnd | Event::MappingEnd => {
-                let closed = open.pop().expect("what ends has begun");
-                root = place(&mut open, closed.node)?.or(root);
-                continue;
+                let closed = self.open.pop().expect("what ends has begun");
+                self.attach(closed.node)
             }
-        };
-        nodes += 1;
-        if nodes > NODES_MAX || open.len() >= DEPTH_MAX {
+        }
+    }
+
+    /// Begins a node. A scalar is complete at once.
+    fn begin(&mut self, span: Range<usize>, value: Value) -> Result<(), Fault> {
+        self.nodes += 1;
+        if self.nodes > NODES_MAX || self.open.len() >= DEPTH_MAX {
             return Err(too_large(span));
         }
+
         let node = Node { span, value };
         match node.value {
-            Value::List(_) | Value::Map(_) => open.push(Open { node, name: None }),
-            Value::Scalar { .. } => root = place(&mut open, node)?.or(root),
+            Value::List(_) | Value::Map(_) => self.open.push(Open { node, name: None }),
+            Value::Scalar { .. } => self.attach(node)?,
         }
+        Ok(())
     }
-    let root = root.unwrap_or(Node { span: 0..0, value: Value::Map(Vec::new()) });
-    Ok(if root.is_nothing() { Node { span: root.span, value: Value::Map(Vec::new()) } } else { root })
+
+    /// Adds a complete node to its parent, or makes it the root. In a map, keys and values alternate.
+    fn attach(&mut self, node: Node) -> Result<(), Fault> {
+        let Some(Open { node: parent, name }) = self.open.last_mut() else {
+            self.root = Some(node);
+            return Ok(());
+        };
+
+        parent.span.end = parent.span.end.max(node.span.end);
+        match (&mut parent.value, name.take()) {
+            (Value::List(items), _) => items.push(node),
+            (Value::Map(entries), Some(name)) => entries.push((name, node)),
+            (Value::Map(entries), None) => match node.value {
+                Value::Scalar { text, .. } if entries.iter().any(|(earlier, _)| earlier.text == text) => {
+                    let message = format!("`{text}` is a duplicate");
+                    return Err(Fault::new(node.span, message, Some("remove one of the two")));
+                }
+                Value::Scalar { text, .. } => *name = Some(Name { span: node.span, text }),
+                Value::List(_) | Value::Map(_) => {
+                    return Err(Fault::new(node.span, "a name is a single word", Some("write `name: value`")));
+                }
+            },
+            (Value::Scalar { .. }, _) => unreachable!("a single value is never open"),
+        }
+        Ok(())
+    }
 }
 
-/// Adds `node` to its parent, or returns it if it is the root.
-fn place(open: &mut [Open], node: Node) -> Result<Option<Node>, Fault> {
-    let Some(Open { node: parent, name }) = open.last_mut() else {
-        return Ok(Some(node));
-    };
-    parent.span.end = parent.span.end.max(node.span.end);
-    match (&mut parent.value, name.take()) {
-        (Value::List(items), _) => items.push(node),
-        (Value::Map(entries), Some(name)) => entries.push((name, node)),
-        (Value::Map(entries), None) => match node.value {
-            Value::Scalar { text, .. } if entries.iter().any(|(earlier, _)| earlier.text == text) => {
-                let message = format!("`{text}` is a duplicate");
-                return Err(Fault::new(node.span, message, Some("remove one of the two")));
-            }
-            Value::Scalar { text, .. } => *name = Some(Name { span: node.span, text }),
-            Value::List(_) | Value::Map(_) => {
-                return Err(Fault::new(node.span, "a name is a single word", Some("write `name: value`")));
-            }
-        },
-        (Value::Scalar { .. }, _) => unreachable!("a single value is never open"),
-    }
-    Ok(None)
+/// The fault for an error of the YAML parser at the byte `at`.
+fn syntax_fault(text: &str, at: usize, message: &str) -> Fault {
+    let usual = "a value that contains `{`, `}`, `[`, `]`, `#` or `: ` has to be in quotes";
+    let found = likely_cause(text, at);
+    Fault::new(at..at + 1, format!("invalid YAML: {message}"), Some(found.as_deref().unwrap_or(usual)))
 }
 
 /// Looks for a lookalike or tab near a syntax error. Parsers often report an adjacent line.
-fn cause(text: &str, at: usize) -> Option<String> {
+fn likely_cause(text: &str, at: usize) -> Option<String> {
     let before = text.get(..at).unwrap_or(text);
     let start = before.rfind('\n').map_or(0, |end| end + 1);
     let mut lines = text.get(start..).unwrap_or_default().lines();
-    let (line, next) = (lines.next(), lines.next().filter(|next| next.trim_start_matches(' ').starts_with('\t')));
+    let line = lines.next();
+    let next = lines.next().filter(|next| next.trim_start_matches(' ').starts_with('\t'));
     let previous = text.get(..start).and_then(|before| before.lines().last());
     [line, previous, next].into_iter().flatten().find_map(lookalike::line_hint)
 }
 
-fn reference(span: Range<usize>) -> Fault {
+fn alias_fault(span: Range<usize>) -> Fault {
     Fault::new(span, "anchors and aliases are not supported", Some("write the value out wherever it is needed"))
 }
 
@@ -174,28 +207,30 @@ fn too_large(span: Range<usize>) -> Fault {
     Fault::new(span, message, Some("simplify the file"))
 }
 
-/// The span of a path such as `ports[2].name`.
+/// The span of a path such as `ports[2].name`: that of its last key or list entry.
 pub(crate) fn find(root: &Node, path: &str) -> Option<Range<usize>> {
     let mut node = root;
     let mut found = None;
     for word in path.split(['.', '[']) {
-        let (span, next) = match &node.value {
+        match &node.value {
             Value::Map(entries) => {
-                let (name, next) = entries.iter().find(|(name, _)| name.text == word)?;
-                (name.span.clone(), next)
+                let (name, value) = entries.iter().find(|(name, _)| name.text == word)?;
+                found = Some(name.span.clone());
+                node = value;
             }
             Value::List(items) => {
-                let next = word.strip_suffix(']').and_then(|at| items.get(at.parse::<usize>().ok()?));
-                (next.map_or(node.span.clone(), |next| next.span.clone()), next.unwrap_or(node))
+                // The list stands in for an entry that it lacks.
+                let item = word.strip_suffix(']').and_then(|at| items.get(at.parse::<usize>().ok()?));
+                node = item.unwrap_or(node);
+                found = Some(node.span.clone());
             }
             Value::Scalar { .. } => break,
-        };
-        found = Some(span);
-        node = next;
+        }
     }
     found
 }
 
+/// The value of the key `name`, if `root` is a map that has it.
 pub(crate) fn value<'a>(root: &'a Node, name: &str) -> Option<&'a Node> {
     match &root.value {
         Value::Map(entries) => entries.iter().find(|(found, _)| found.text == name).map(|(_, node)| node),
@@ -203,7 +238,7 @@ pub(crate) fn value<'a>(root: &'a Node, name: &str) -> Option<&'a Node> {
     }
 }
 
-/// All spans are empty.
+/// Converts JSON to a tree, in which all spans are empty.
 pub(crate) fn json(value: &serde_json::Value) -> Node {
     let plain = |text: String| Value::Scalar { text, is_quoted: false };
     let value = match value {
@@ -224,7 +259,7 @@ pub(crate) fn json(value: &serde_json::Value) -> Node {
 pub(crate) fn toml(text: &str) -> Result<Node, Fault> {
     let table = DeTable::parse(text).map_err(|error| {
         let span = error.span().unwrap_or(0..0);
-        let found = cause(text, span.start);
+        let found = likely_cause(text, span.start);
         Fault::new(span, format!("invalid TOML: {}", error.message()), found.as_deref())
     })?;
     let mut nodes = 0;
@@ -232,11 +267,11 @@ pub(crate) fn toml(text: &str) -> Result<Node, Fault> {
 }
 
 fn from_toml_table(table: &DeTable<'_>, span: Range<usize>, depth: usize, nodes: &mut usize) -> Result<Node, Fault> {
-    let entry = |(name, value): (&Spanned<std::borrow::Cow<'_, str>>, &Spanned<DeValue<'_>>)| {
+    let mut entries = Vec::new();
+    for (name, value) in table.iter() {
         let name = Name { span: name.span(), text: name.get_ref().clone().into_owned() };
-        Ok((name, from_toml(value, depth + 1, nodes)?))
-    };
-    let mut entries = table.iter().map(entry).collect::<Result<Vec<_>, Fault>>()?;
+        entries.push((name, from_toml(value, depth + 1, nodes)?));
+    }
     entries.sort_by_key(|(name, _)| name.span.start);
     Ok(Node { span, value: Value::Map(entries) })
 }
@@ -247,6 +282,7 @@ fn from_toml(value: &Spanned<DeValue<'_>>, depth: usize, nodes: &mut usize) -> R
     if *nodes > NODES_MAX || depth > DEPTH_MAX {
         return Err(too_large(span));
     }
+
     let plain = |text: String| Value::Scalar { text, is_quoted: false };
     let value = match value.get_ref() {
         DeValue::String(text) => Value::Scalar { text: text.clone().into_owned(), is_quoted: true },
@@ -267,7 +303,7 @@ fn from_toml(value: &Spanned<DeValue<'_>>, depth: usize, nodes: &mut usize) -> R
 
 /// Maps character indexes to byte offsets.
 struct Offsets {
-    /// Empty for ASCII.
+    /// The offset of each character. It is empty for ASCII, where index and offset are equal.
     bytes: Vec<usize>,
     end: usize,
 }

@@ -12,6 +12,7 @@ const SHARED_NETWORKS: [&str; 6] = ["host", "bridge", "podman", "default", "slir
 /// The part of a job in which a reference stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Position {
+    /// A part in which any value is allowed.
     Text,
     /// A port or a host: parts that are separated by colons.
     Address,
@@ -30,6 +31,14 @@ pub(super) struct Placed<'a> {
     pub(super) after: &'a str,
 }
 
+/// Why a user's value is not allowed where it stands.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rejection {
+    /// The words that follow "the value of .name".
+    pub(super) why: &'static str,
+    pub(super) hint: &'static str,
+}
+
 /// Whether the owner of a space can choose the value of this reference freely.
 pub(super) fn is_chosen_by_user(name: &str) -> bool {
     name.starts_with("custom.") || matches!(name, "space.name" | "user.username" | "user.email")
@@ -41,32 +50,59 @@ pub(super) fn is_one_name(value: &str) -> bool {
 }
 
 impl Position {
-    /// The error has the words that follow "the value of .name", and a hint.
-    pub(super) fn check(self, Placed { before, value, after }: Placed<'_>) -> Result<(), (&'static str, &'static str)> {
-        let whole = || [before, value, after].concat();
+    /// Checks a user's value that stands in this position.
+    pub(super) fn check(self, placed: Placed<'_>) -> Result<(), Rejection> {
         match self {
-            Self::Address | Self::Mount | Self::Network if value.contains(':') => {
-                Err(("contains a `:`, which would change what is mounted or opened", "choose a value without `:`"))
+            Self::Address | Self::Mount | Self::Network if placed.value.contains(':') => Err(Rejection {
+                why: "contains a `:`, which would change what is mounted or opened",
+                hint: "choose a value without `:`",
+            }),
+            Self::Mount if placed.is_in_host_path() && !is_one_name(placed.value) => Err(Rejection {
+                why: "would select another path of the server",
+                hint: "set it to one name, without `/`",
+            }),
+            Self::Mount if placed.is_in_mount_options() && !matches!(placed.value, "ro" | "rw") => {
+                Err(Rejection { why: "would change how a path is mounted", hint: "write ro or rw" })
             }
-            Self::Mount if !before.contains(':') && whole().starts_with('/') && !is_one_name(value) => {
-                Err(("would select another path of the server", "set it to one name, without `/`"))
-            }
-            Self::Mount if before.matches(':').count() > 1 && !matches!(value, "ro" | "rw") => {
-                Err(("would change how a path is mounted", "write ro or rw"))
-            }
-            Self::Network
-                if value.contains([',', '/'])
-                    || SHARED_NETWORKS.contains(&whole().as_str())
-                    || whole().starts_with(NETWORK_PREFIX)
-                    || !whole().is_empty() && whole().bytes().all(|byte| byte.is_ascii_hexdigit()) =>
-            {
-                Err(("may select the network of the server or of other users", "choose another name"))
-            }
-            Self::PrivateImage if !before.contains('/') && (value.contains('/') || after.contains('/')) => {
-                Err(("would send the template's login to another registry", "name the registry in the template"))
-            }
+            Self::Network if placed.may_select_foreign_network() => Err(Rejection {
+                why: "may select the network of the server or of other users",
+                hint: "choose another name",
+            }),
+            Self::PrivateImage if placed.is_in_registry() => Err(Rejection {
+                why: "would send the template's login to another registry",
+                hint: "name the registry in the template",
+            }),
             Self::Text | Self::Address | Self::Mount | Self::Network | Self::PrivateImage => Ok(()),
         }
+    }
+}
+
+impl Placed<'_> {
+    fn whole(self) -> String {
+        [self.before, self.value, self.after].concat()
+    }
+
+    /// Whether the value is in the source of `source:target:options`, and that source is a path of the server.
+    fn is_in_host_path(self) -> bool {
+        !self.before.contains(':') && self.whole().starts_with('/')
+    }
+
+    fn is_in_mount_options(self) -> bool {
+        self.before.matches(':').count() > 1
+    }
+
+    fn may_select_foreign_network(self) -> bool {
+        let network = self.whole();
+        let may_be_network_id = !network.is_empty() && network.bytes().all(|byte| byte.is_ascii_hexdigit());
+        self.value.contains([',', '/'])
+            || SHARED_NETWORKS.contains(&network.as_str())
+            || network.starts_with(NETWORK_PREFIX)
+            || may_be_network_id
+    }
+
+    /// Whether the value begins before the first slash of an image, where the registry is named.
+    fn is_in_registry(self) -> bool {
+        !self.before.contains('/') && (self.value.contains('/') || self.after.contains('/'))
     }
 }
 

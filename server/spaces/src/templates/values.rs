@@ -1,4 +1,6 @@
 //! Parsers for the values of a job.
+//!
+//! Each is named for the value that it reads. An error has the form `message: hint`, and follows the name of the key.
 
 use std::net::IpAddr;
 
@@ -7,6 +9,8 @@ const HOST_NAME_BYTES_MAX: usize = 64;
 const HOST_LABEL_BYTES_MAX: usize = 63;
 /// Docker's minimum.
 const MEMORY_BYTES_MIN: i64 = 6 << 20;
+const MOUNT_OPTIONS: [&str; 12] =
+    ["ro", "rw", "z", "Z", "U", "nocopy", "private", "rprivate", "shared", "rshared", "slave", "rslave"];
 
 pub(super) fn container_name(text: &str) -> Result<(), String> {
     let is_name = text.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -125,27 +129,38 @@ pub struct Bind {
     pub options: Option<String>,
 }
 
+impl Bind {
+    /// The mount in the form that [`bind`] reads.
+    pub(crate) fn to_text(&self) -> String {
+        match &self.options {
+            Some(options) => format!("{}:{}:{options}", self.source, self.target),
+            None => format!("{}:{}", self.source, self.target),
+        }
+    }
+}
+
 /// Reads `name:/path`, `/path:/path` or either with `:ro`.
 pub(crate) fn bind(text: &str) -> Result<Bind, String> {
-    let wrong = || {
+    let invalid = || {
         "is not a valid volume: write `name:/path` or `/path/on/the/server:/path`, with `:ro` to only read".to_owned()
     };
+
     let mut parts = text.split(':');
-    let (source, target, options) = (parts.next().unwrap_or_default(), parts.next().ok_or_else(wrong)?, parts.next());
-    let known = ["ro", "rw", "z", "Z", "U", "nocopy", "private", "rprivate", "shared", "rshared", "slave", "rslave"];
-    let is_source = source.starts_with('/') || is_volume_name(source);
-    let are_options = options.is_none_or(|options| options.split(',').all(|option| known.contains(&option)));
-    let climbs = |path: &str| path.split('/').any(|part| part == "..");
-    if parts.next().is_some()
-        || !is_source
-        || !target.starts_with('/')
-        || !are_options
-        || climbs(source)
-        || climbs(target)
-    {
-        return Err(wrong());
+    let source = parts.next().unwrap_or_default();
+    let target = parts.next().ok_or_else(invalid)?;
+    let options = parts.next();
+
+    let is_source = (source.starts_with('/') || is_volume_name(source)) && !has_parent_step(source);
+    let is_target = target.starts_with('/') && !has_parent_step(target);
+    let are_options = options.is_none_or(|options| options.split(',').all(|option| MOUNT_OPTIONS.contains(&option)));
+    if parts.next().is_some() || !is_source || !is_target || !are_options {
+        return Err(invalid());
     }
     Ok(Bind { source: source.to_owned(), target: target.to_owned(), options: options.map(str::to_owned) })
+}
+
+fn has_parent_step(path: &str) -> bool {
+    path.split('/').any(|part| part == "..")
 }
 
 /// A device that the container may use, written `host:container`.
@@ -172,23 +187,25 @@ pub(crate) fn memory(text: &str) -> Result<i64, String> {
     let units = [("k", 10), ("K", 10), ("m", 20), ("M", 20), ("g", 30), ("G", 30)];
     let unit = units.iter().find_map(|(unit, shift)| Some((text.strip_suffix(unit)?, *shift)));
     let (digits, shift) = unit.unwrap_or((text, 0));
-    let bytes = digits.parse::<i64>().ok().and_then(|number| number.checked_mul(1 << shift));
-    bytes
-        .filter(|bytes| *bytes >= MEMORY_BYTES_MIN)
-        .ok_or_else(|| "is not a valid amount of memory: write it as `512M` or `2G`, 6M or more".to_owned())
+
+    match digits.parse::<i64>().ok().and_then(|number| number.checked_mul(1 << shift)) {
+        Some(bytes) if bytes >= MEMORY_BYTES_MIN => Ok(bytes),
+        Some(_) | None => Err("is not a valid amount of memory: write it as `512M` or `2G`, 6M or more".to_owned()),
+    }
 }
 
 /// Reads `1.5` as billionths of a core.
 pub(crate) fn cpus(text: &str) -> Result<i64, String> {
-    let wrong = || "is not a valid number of cores: write it as `2` or `0.5`".to_owned();
-    let (whole, part) = text.split_once('.').unwrap_or((text, ""));
-    if part.len() > 9 || !(whole.bytes().chain(part.bytes())).all(|byte| byte.is_ascii_digit()) {
-        return Err(wrong());
+    let invalid = || "is not a valid number of cores: write it as `2` or `0.5`".to_owned();
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    if fraction.len() > 9 || !whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit()) {
+        return Err(invalid());
     }
-    let whole: i64 = if whole.is_empty() { 0 } else { whole.parse().map_err(|_| wrong())? };
-    let part: i64 = format!("{part:0<9}").parse().map_err(|_| wrong())?;
-    let nano = whole.checked_mul(1_000_000_000).and_then(|whole| whole.checked_add(part)).ok_or_else(wrong)?;
-    if nano > 0 { Ok(nano) } else { Err(wrong()) }
+
+    let whole: i64 = if whole.is_empty() { 0 } else { whole.parse().map_err(|_| invalid())? };
+    let billionths: i64 = format!("{fraction:0<9}").parse().map_err(|_| invalid())?;
+    let nano = whole.checked_mul(1_000_000_000).and_then(|whole| whole.checked_add(billionths)).ok_or_else(invalid)?;
+    if nano > 0 { Ok(nano) } else { Err(invalid()) }
 }
 
 #[cfg(test)]

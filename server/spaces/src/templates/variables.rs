@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::tree::Fault;
-use super::user_values::{Placed, Position, is_chosen_by_user};
+use super::user_values::{Placed, Position, Rejection, is_chosen_by_user};
 use crate::nearest::nearest;
 
 const OPEN: &str = "${{";
@@ -51,7 +51,7 @@ pub struct Facts {
     pub username: String,
     /// `user.email`; may be empty.
     pub email: String,
-    /// Defaults to the server's.
+    /// `user.timezone`, which defaults to the server's.
     pub user_timezone: String,
     /// `template.id`.
     pub template_id: String,
@@ -83,6 +83,7 @@ impl Facts {
         if let Some(name) = name.strip_prefix("custom.") {
             return self.custom.get(name).map(String::as_str);
         }
+
         Some(match name {
             "space.id" => &self.space_id,
             "space.name" => &self.space_name,
@@ -108,13 +109,20 @@ impl Facts {
 /// The names available during validation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Known {
-    /// `None` accepts any name.
+    /// The names of the template variables; `None` accepts any name.
     pub variables: Option<BTreeSet<String>>,
     /// The names of the template's custom fields.
     pub custom: BTreeSet<String>,
 }
 
 impl Known {
+    fn from_facts(facts: &Facts) -> Self {
+        Self {
+            variables: Some(facts.variables.keys().cloned().collect()),
+            custom: facts.custom.keys().cloned().collect(),
+        }
+    }
+
     fn has(&self, name: &str) -> bool {
         match name.split_once('.') {
             Some(("var", name)) => self.variables.as_ref().is_none_or(|variables| variables.contains(name)),
@@ -131,20 +139,21 @@ impl Known {
     }
 }
 
-pub(super) fn holds_any(text: &str) -> bool {
+pub(super) fn has_references(text: &str) -> bool {
     text.contains(OPEN)
 }
 
+/// Whether `text` has nothing but well-formed references.
 pub(super) fn is_only_references(text: &str) -> bool {
     let is_reference = |part: &Part<'_>| part.before.is_empty() && part.reference.as_ref().is_none_or(Result::is_ok);
     parts(text, &(0..0)).iter().all(is_reference)
 }
 
-/// `at` is the span reported in faults.
+/// Returns up to `faults_max` faults for malformed references and unknown names. Each gets the span `at`.
 pub(super) fn check(text: &str, at: &Range<usize>, known: &Known, faults_max: usize) -> Vec<Fault> {
     let faulty = |reference: Result<Reference<'_>, Fault>| match reference {
         Ok(reference) if known.has(reference.name) => None,
-        Ok(reference) => Some(unknown(reference.name, at, known)),
+        Ok(reference) => Some(unknown_variable(reference.name, at, known)),
         Err(fault) => Some(fault),
     };
     parts(text, at).into_iter().filter_map(|part| faulty(part.reference?)).take(faults_max).collect()
@@ -160,19 +169,28 @@ pub fn names_in(text: &str) -> BTreeSet<&str> {
 pub(super) fn resolve(text: &str, at: &Range<usize>, facts: &Facts, position: Position) -> Result<String, Fault> {
     let mut chosen = Vec::new();
     let resolved = substitute(text, at, facts, RESOLVED_BYTES_MAX, |name, value, offset| {
-        chosen.extend(is_chosen_by_user(name).then(|| (name, offset..offset + value.len())));
+        if is_chosen_by_user(name) {
+            chosen.push((name, offset..offset + value.len()));
+        }
         value
     })?;
+
+    // The rules look at the text around a value, so they run once all of it is known.
     for (name, span) in chosen {
         let placed = Placed { before: &resolved[..span.start], after: &resolved[span.end..], value: &resolved[span] };
         // Unicode maps some different letters to the same capital, so two users would get one folder.
         let is_folded = facts.get(name).is_some_and(|given| !given.is_ascii() && given != placed.value);
         let checked = if is_folded && position == Position::Mount {
-            Err(("may equal the value of another user once its case is changed", "use only ASCII letters"))
+            Err(Rejection {
+                why: "may equal the value of another user once its case is changed",
+                hint: "use only ASCII letters",
+            })
         } else {
             position.check(placed)
         };
-        checked.map_err(|(why, hint)| Fault::new(at.clone(), format!("the value of .{name} {why}"), Some(hint)))?;
+        if let Err(Rejection { why, hint }) = checked {
+            return Err(Fault::new(at.clone(), format!("the value of .{name} {why}"), Some(hint)));
+        }
     }
     Ok(resolved)
 }
@@ -185,20 +203,20 @@ pub(super) fn substitute<'a>(
     bytes_max: usize,
     mut fill: impl FnMut(&'a str, String, usize) -> String,
 ) -> Result<String, Fault> {
-    let known = || Known {
-        variables: Some(facts.variables.keys().cloned().collect()),
-        custom: facts.custom.keys().cloned().collect(),
-    };
-    let (mut resolved, mut bytes) = (String::with_capacity(text.len()), 0);
+    let mut resolved = String::with_capacity(text.len());
+    let mut bytes = 0;
     for part in parts(text, at) {
         resolved.push_str(part.before);
         let Some(Reference { name, case }) = part.reference.transpose()? else { continue };
-        let value = facts.get(name).ok_or_else(|| unknown(name, at, &known()))?;
+
+        let value = facts.get(name).ok_or_else(|| unknown_variable(name, at, &Known::from_facts(facts)))?;
         let value = match case {
             Case::AsIs => value.to_owned(),
             Case::Upper => value.to_uppercase(),
             Case::Lower => value.to_lowercase(),
         };
+
+        // The limit counts the values themselves, also if `fill` returns placeholders.
         bytes += part.before.len() + value.len();
         if bytes > bytes_max {
             let message = format!("with its variables filled in this is larger than {bytes_max} bytes");
@@ -216,11 +234,13 @@ enum Case {
     Lower,
 }
 
+/// The contents of one `${{ }}`.
 struct Reference<'a> {
     name: &'a str,
     case: Case,
 }
 
+/// Literal text, and the reference that follows it. Only the last part of a text can lack one.
 struct Part<'a> {
     before: &'a str,
     reference: Option<Result<Reference<'a>, Fault>>,
@@ -230,24 +250,27 @@ fn parts<'a>(text: &'a str, at: &Range<usize>) -> Vec<Part<'a>> {
     let mut parts = Vec::new();
     let mut rest = text;
     while let Some(open) = rest.find(OPEN) {
-        let (before, inside) = (&rest[..open], &rest[open + OPEN.len()..]);
+        let before = &rest[..open];
+        let inside = &rest[open + OPEN.len()..];
         let Some(close) = inside.find(CLOSE) else {
             let fault = Fault::new(at.clone(), "`${{` is not closed", Some("write `}}` after the name"));
             parts.push(Part { before, reference: Some(Err(fault)) });
             return parts;
         };
-        parts.push(Part { before, reference: Some(reference(&inside[..close], at)) });
+        parts.push(Part { before, reference: Some(parse_reference(&inside[..close], at)) });
         rest = &inside[close + CLOSE.len()..];
     }
     parts.push(Part { before: rest, reference: None });
     parts
 }
 
-fn reference<'a>(inside: &'a str, at: &Range<usize>) -> Result<Reference<'a>, Fault> {
+/// Parses the text between `${{` and `}}`: one name, and functions before it or after a `|`.
+fn parse_reference<'a>(inside: &'a str, at: &Range<usize>) -> Result<Reference<'a>, Fault> {
     let refuse = |message: String| {
         Err(Fault::new(at.clone(), message, Some("write `${{ .name }}`, with toUpper or toLower in front if need be")))
     };
     let shown = inside.trim();
+
     let mut name = None;
     let mut case = Case::AsIs;
     for word in inside.split_whitespace().flat_map(|word| word.split_inclusive('|')) {
@@ -265,6 +288,7 @@ fn reference<'a>(inside: &'a str, at: &Range<usize>) -> Result<Reference<'a>, Fa
             },
         }
     }
+
     match name {
         Some(name) => Ok(Reference { name, case }),
         None => refuse("a name is missing".to_owned()),
@@ -275,7 +299,7 @@ pub(super) fn is_word(word: &str) -> bool {
     !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-')
 }
 
-fn unknown(name: &str, at: &Range<usize>, known: &Known) -> Fault {
+fn unknown_variable(name: &str, at: &Range<usize>, known: &Known) -> Fault {
     let hint = match (known.nearest(name), name.split_once('.')) {
         (Some(near), _) => format!("did you mean `.{near}`?"),
         (None, Some(("var", name))) => format!("create a template variable `{name}`, or allow it in this zone"),

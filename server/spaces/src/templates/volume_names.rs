@@ -15,7 +15,7 @@ use super::tree::{self, Value};
 use super::user_values::Position;
 use super::variables::{self, Facts};
 
-/// No valid volume name contains it.
+/// Stands for any name in a pattern. No valid volume name contains it.
 const WILDCARD: char = '*';
 
 /// The persistent volumes that a template declares, and today's values of their references.
@@ -33,8 +33,30 @@ pub(crate) struct ExistingVolume<'a> {
     pub(crate) origin: &'a str,
 }
 
+/// A declaration for which neither an origin nor today's name finds a volume.
+struct Unmatched<'a> {
+    declaration: &'a str,
+    /// Today's name.
+    name: String,
+    /// The name with a [`WILDCARD`] for each part of the origin.
+    pattern: String,
+}
+
+impl Unmatched<'_> {
+    /// The length of the pattern's literal text.
+    fn precision(&self) -> usize {
+        self.pattern.replace(WILDCARD, "").len()
+    }
+
+    /// Whether the declaration has a value that may have changed without a rename. `a-fix-main` may be the branch
+    /// `main` of the space `a-fix`, or the branch `fix-main` of the space `a`.
+    fn has_free_value(&self) -> bool {
+        self.declaration.contains(".custom.") || self.declaration.contains(".var.")
+    }
+}
+
 impl VolumeNames {
-    /// Takes a valid `volumes` text.
+    /// Reads the declarations in a template's `volumes`. An invalid text has none.
     pub(crate) fn new(volumes: &str, facts: &Facts) -> Self {
         let Ok(root) = tree::yaml(volumes) else { return Self::default() };
         let Some(Value::Map(entries)) = tree::value(&root, "volumes").map(|node| &node.value) else {
@@ -55,48 +77,45 @@ impl VolumeNames {
 
     /// Maps today's names to names that no rename changes, for a runtime whose volumes have no labels.
     pub(crate) fn lasting(&self) -> BTreeMap<String, String> {
-        let words = || ["_space", "_owner-id", "_owner", "_email", "_template"].map(String::from);
+        let placeholders = || ["_space", "_owner-id", "_owner", "_email", "_template"].map(String::from);
         self.declared
             .iter()
-            .filter_map(|text| resolve(text, &self.facts).zip(self.resolve_with(text, words())))
+            .filter_map(|text| resolve(text, &self.facts).zip(self.resolve_with(text, placeholders())))
             .collect()
     }
 
     /// Maps today's names to the volumes that the space has for them. `existing` lists the newest first. The error is
     /// a volume whose declaration is in doubt.
     pub(crate) fn assign<'a>(&self, existing: &[ExistingVolume<'a>]) -> Result<BTreeMap<String, &'a str>, &'a str> {
-        let (mut assigned, mut missing) = (BTreeMap::new(), Vec::new());
-        for text in &self.declared {
-            let Some(name) = resolve(text, &self.facts) else { continue };
-            let name_at = |origin| self.resolve_with(text, serde_json::from_str(origin).ok()?);
-            let own = existing.iter().find(|volume| name_at(volume.origin).is_some_and(|then| then == volume.name));
-            match own.or_else(|| existing.iter().find(|volume| volume.name == name)) {
-                Some(volume) if assigned.iter().any(|(other, taken)| *taken == volume.name && *other != name) => {
+        let mut assigned: BTreeMap<String, &'a str> = BTreeMap::new();
+        let mut unmatched = Vec::new();
+        for declaration in &self.declared {
+            let Some(name) = resolve(declaration, &self.facts) else { continue };
+            let by_origin = existing.iter().find(|volume| self.was_created_for(volume, declaration));
+            let found = by_origin.or_else(|| existing.iter().find(|volume| volume.name == name));
+
+            if let Some(volume) = found {
+                let is_contested = assigned.iter().any(|(other, taken)| *taken == volume.name && *other != name);
+                if is_contested {
                     return Err(volume.name);
                 }
-                Some(volume) => drop(assigned.insert(name, volume.name)),
-                None => {
-                    missing.extend(self.resolve_with(text, [WILDCARD; 5].map(String::from)).zip(Some((name, text))))
-                }
+                assigned.insert(name, volume.name);
+            } else if let Some(pattern) = self.resolve_with(declaration, [WILDCARD; 5].map(String::from)) {
+                unmatched.push(Unmatched { declaration, name, pattern });
             }
         }
-        // `*-cache` chooses before `*`.
-        let precision = |pattern: &str| pattern.replace(WILDCARD, "").len();
-        missing.sort_by_key(|(pattern, _)| Reverse(precision(pattern)));
-        for (pattern, (name, text)) in &missing {
-            let earlier = existing.iter().filter(|volume| volume.origin.is_empty()).map(|volume| volume.name);
-            let mut free = earlier.filter(|volume| !assigned.values().any(|taken| taken == volume));
-            let Some(found) = free.find(|volume| is_match(pattern, volume)) else { continue };
-            let claims = missing.iter().filter(|(it, _)| precision(it) == precision(pattern) && is_match(it, found));
-            // `a-fix-main` may be the branch `main` of the space `a-fix`, or the branch `fix-main` of the space `a`.
-            if claims.count() > 1 || text.contains(".custom.") || text.contains(".var.") {
-                return Err(found);
-            }
-            assigned.insert(name.clone(), found);
-        }
+
+        assign_by_pattern(unmatched, existing, &mut assigned)?;
         Ok(assigned)
     }
 
+    /// Whether the declaration gives the volume's name with the names in the volume's origin.
+    fn was_created_for(&self, volume: &ExistingVolume<'_>, declaration: &str) -> bool {
+        let Ok(origin) = serde_json::from_str(volume.origin) else { return false };
+        self.resolve_with(declaration, origin).is_some_and(|name| name == volume.name)
+    }
+
+    /// Resolves a declaration with the names of `origin` in place of today's.
     fn resolve_with(&self, text: &str, origin: [String; 5]) -> Option<String> {
         let [space_name, user_id, username, email, template_name] = origin;
         resolve(text, &Facts { space_name, user_id, username, email, template_name, ..self.facts.clone() })
@@ -104,21 +123,52 @@ impl VolumeNames {
 }
 
 impl fmt::Debug for VolumeNames {
-    /// The facts hold the values of protected variables.
+    /// Omits the facts, which hold the values of protected variables.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(&self.declared).finish()
     }
+}
+
+/// Gives the volumes without an origin to the declarations whose patterns they match. The error is a volume in doubt.
+fn assign_by_pattern<'a>(
+    mut unmatched: Vec<Unmatched<'_>>,
+    existing: &[ExistingVolume<'a>],
+    assigned: &mut BTreeMap<String, &'a str>,
+) -> Result<(), &'a str> {
+    // `*-cache` chooses before `*`.
+    unmatched.sort_by_key(|wanted| Reverse(wanted.precision()));
+
+    for wanted in &unmatched {
+        let without_origin = existing.iter().filter(|volume| volume.origin.is_empty()).map(|volume| volume.name);
+        let mut free = without_origin.filter(|volume| !assigned.values().any(|taken| taken == volume));
+        let Some(found) = free.find(|volume| is_match(&wanted.pattern, volume)) else { continue };
+
+        let equally_precise = unmatched.iter().filter(|other| other.precision() == wanted.precision());
+        let claims = equally_precise.filter(|other| is_match(&other.pattern, found)).count();
+        if claims > 1 || wanted.has_free_value() {
+            return Err(found);
+        }
+        assigned.insert(wanted.name.clone(), found);
+    }
+    Ok(())
 }
 
 fn resolve(text: &str, facts: &Facts) -> Option<String> {
     variables::resolve(text, &(0..0), facts, Position::Text).ok()
 }
 
+/// Whether `name` matches a pattern. A pattern without a [`WILDCARD`] matches nothing.
 fn is_match(pattern: &str, name: &str) -> bool {
     let mut literals = pattern.split(WILDCARD);
-    let (Some(first), Some(last)) = (literals.next(), literals.next_back()) else { return false };
-    let middle = name.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
-    middle.is_some_and(|middle| literals.try_fold(middle, |rest, literal| Some(rest.split_once(literal)?.1)).is_some())
+    let prefix = literals.next().unwrap_or_default();
+    let Some(suffix) = literals.next_back() else { return false };
+    let Some(mut middle) = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix)) else { return false };
+
+    for literal in literals {
+        let Some((_, rest)) = middle.split_once(literal) else { return false };
+        middle = rest;
+    }
+    true
 }
 
 #[cfg(test)]

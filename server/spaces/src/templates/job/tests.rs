@@ -54,7 +54,7 @@ fn a_job_is_read_with_its_references_resolved() {
     assert_eq!(job.command, ["/bin/sh", "-c", "exec sleep 1000"]);
     assert_eq!(job.environment, ["TZ=Europe/Berlin", "BRANCH=main"]);
     assert_eq!((job.memory.as_str(), job.cpus.as_str(), job.privileged), ("512M", "0.5", false));
-    assert_eq!(job.kept, ["s1-home"]);
+    assert_eq!(job.persistent_volumes, ["s1-home"]);
 }
 
 #[test]

@@ -47,10 +47,10 @@ pub enum InsideError {
     /// The request needs a running container.
     #[error("the space is not running")]
     NotRunning,
-    /// Holds the absolute path.
+    /// This absolute path does not exist.
     #[error("the space has no file or folder {0}")]
     NoSuchPath(String),
-    /// Holds the whole message, which may quote the container.
+    /// Any other failure, with its whole message, which may quote the container.
     #[error("{0}")]
     Failed(String),
     /// The runtime could not list the containers.
@@ -68,7 +68,7 @@ impl InsideError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Chunk {
-    /// Also the output of a terminal, a port or an archive.
+    /// Standard output, or the output of a terminal, a port or an archive.
     Stdout(Bytes),
     /// Standard error of a process without a terminal.
     Stderr(Bytes),
@@ -80,19 +80,19 @@ pub enum Chunk {
     OutputEnded,
 }
 
-/// Ends when the process exits, the port closes or the copy is complete.
+/// The data from a container. It ends when the process exits, the port closes or the copy is complete.
 pub type Output = BoxStream<'static, Result<Chunk, InsideError>>;
-/// A shutdown ends the input and leaves the output open.
+/// The data to a container. A shutdown ends the input and leaves the output open.
 pub type Input = Pin<Box<dyn AsyncWrite + Send>>;
 
 /// One open way into a container.
 #[non_exhaustive]
 pub struct Channel {
-    /// Logs and downloads discard it.
+    /// The data to the container. Logs and downloads discard it.
     pub input: Input,
-    /// Poll it even during an upload, which it drives.
+    /// The data from the container. Poll it even during an upload, which it drives.
     pub output: Output,
-    /// It survives the channel unless [`Process::end`] is called.
+    /// The command behind the channel, if any. It survives the channel unless [`Process::end`] is called.
     pub process: Option<Process>,
 }
 
@@ -103,7 +103,7 @@ impl fmt::Debug for Channel {
 }
 
 impl Channel {
-    fn reading(output: Output) -> Self {
+    fn read_only(output: Output) -> Self {
         Self { input: Box::pin(tokio::io::sink()), output, process: None }
     }
 }
@@ -115,6 +115,7 @@ pub struct Container {
     seen: SpaceContainer,
 }
 
+/// The API through which the server reaches a container.
 #[derive(Clone, Debug)]
 enum Backend {
     Local(Runtime),
@@ -134,6 +135,7 @@ impl Container {
         if let Some(runtime) = containers.runtime() {
             return Self::of(runtime, space_id).await;
         }
+
         let nomad =
             containers.nomad().ok_or_else(|| InsideError::cannot("enter the space", "its runtime is simulated"))?;
         let (task, is_running) = nomad.task_of(space_id).await?.ok_or(InsideError::NoContainer)?;
@@ -146,11 +148,12 @@ impl Container {
     pub async fn logs(&self, follow: bool, tail: Option<u32>) -> Result<Channel, InsideError> {
         let output = match &self.backend {
             Backend::Local(runtime) => {
-                Log { runtime, container_id: &self.seen.id, has_tty: self.seen.has_tty }.read(follow, tail).await
+                let log = Log { runtime, container_id: &self.seen.id, has_tty: self.seen.has_tty };
+                log.read(follow, tail).await
             }
             Backend::Nomad(task) => task.log(follow && self.seen.is_running, tail).await,
         };
-        output.map(Channel::reading)
+        output.map(Channel::read_only)
     }
 
     /// An archive whose one top-level entry is the file or folder at `path`. Also returns whether the channel fails if
@@ -176,7 +179,7 @@ impl Container {
     }
 }
 
-/// The beginning of standard output, once it has ended.
+/// Reads `output` to its end, and returns the first `bytes_max` bytes of standard output.
 async fn collect(what: &str, output: Output, bytes_max: usize) -> Result<Vec<u8>, InsideError> {
     let collected = output.try_fold(Vec::new(), |mut all, chunk| {
         if let Chunk::Stdout(data) = chunk {
@@ -202,6 +205,7 @@ async fn call<T>(what: &str, call: impl Future<Output = Result<T, Failure>>) -> 
     }
 }
 
+/// Turns a failed call of the runtime into the error "cannot `what`".
 fn refusal(what: &str, failure: &Failure) -> InsideError {
     // The response to a `HEAD` request has no body, and so no message.
     if let Failure::Refused(status, message) = failure

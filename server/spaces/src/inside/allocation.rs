@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 pub(super) use self::exec::Exec;
 pub(super) use self::hold::start;
+use super::attach::Framing;
 use super::files::incomplete;
 use super::logs::{count_lines, skip_lines};
 use super::{Channel, Chunk, Container, InsideError, Mark, Output, attach, collect, refusal};
@@ -29,7 +30,7 @@ pub(crate) struct Task {
 }
 
 impl Task {
-    /// Nomad keeps the two outputs apart, so `tail` applies to each.
+    /// Reads the task's log. Nomad keeps the two outputs apart, so `tail` applies to each.
     pub(crate) async fn log(&self, follow: bool, tail: Option<u32>) -> Result<Output, InsideError> {
         let stdout = self.lines("stdout", follow, tail).await?;
         let stderr = self.lines("stderr", follow, tail).await?;
@@ -37,20 +38,23 @@ impl Task {
         if !follow {
             return Ok(stdout.chain(stderr).boxed());
         }
-        let followed =
-            stream::try_unfold((stream::select(stdout, stderr), self.clone()), |(mut both, task)| async move {
-                let mut has_ended = false;
-                loop {
-                    match timeout(SILENCE, both.try_next()).await {
-                        Ok(chunk) => return Ok(chunk?.map(|chunk| (chunk, (both, task)))),
-                        Err(_) if has_ended => return Ok(None),
-                        Err(_) => has_ended = !task.nomad.runs(&task).await?,
-                    }
+
+        let both = stream::select(stdout, stderr);
+        let followed = stream::try_unfold((both, self.clone()), |(mut both, task)| async move {
+            let mut has_ended = false;
+            loop {
+                match timeout(SILENCE, both.try_next()).await {
+                    Ok(chunk) => return Ok(chunk?.map(|chunk| (chunk, (both, task)))),
+                    // The last lines have had one more period of silence to arrive.
+                    Err(_) if has_ended => return Ok(None),
+                    Err(_) => has_ended = !task.nomad.runs(&task).await?,
                 }
-            });
+            }
+        });
         Ok(followed.boxed())
     }
 
+    /// Reads one output, `stdout` or `stderr`. For a `tail`, a first pass counts the lines to skip.
     async fn lines(&self, output: &str, follow: bool, tail: Option<u32>) -> Result<Output, InsideError> {
         let Some(wanted) = tail else { return Ok(self.read(output, follow)) };
         let late = |_| InsideError::cannot("find the end of the log", "it takes too long");
@@ -58,39 +62,47 @@ impl Task {
         Ok(skip_lines(self.read(output, follow), found.saturating_sub(wanted.into())))
     }
 
-    /// Nomad sends the head of its response only with the first output.
+    /// Reads one output from its start. The request has no timeout, because Nomad sends the head of its response only
+    /// with the first output.
     fn read(&self, output: &str, follow: bool) -> Output {
         let query = format!("task={}&type={output}&follow={follow}&plain=true", encoded(&self.name));
         let request = Call::get(format!("/v1/client/fs/logs/{}?{query}", self.allocation_id));
         let client = self.nomad.client().clone();
         let response = async move { client.send(request).await.map_err(|failure| refusal("read the log", &failure)) };
-        stream::once(response).map_ok(|response| attach::output_of(response, true)).try_flatten().boxed()
+        stream::once(response).map_ok(|response| attach::output_of(response, Framing::Raw)).try_flatten().boxed()
     }
 }
 
+/// Implements [`Container::download`] for a task.
 pub(super) async fn download(container: &Container, path: &str, mark: &Mark) -> Result<Channel, InsideError> {
-    if !matches!(&look(container, path).await?[..], b"folder" | b"file") {
+    if !matches!(&path_kind(container, path).await?[..], b"folder" | b"file") {
         return Err(InsideError::NoSuchPath(path.to_owned()));
     }
-    let packing = container.exec(&script("pack", path).map(str::to_owned), None, mark).await?;
+    let packing = container.exec(&copy_command("pack", path).map(str::to_owned), None, mark).await?;
     Ok(packing.checked(|reason| Some(incomplete(&reason))))
 }
 
+/// Implements [`Container::upload`] for a task.
 pub(super) async fn upload(container: &Container, path: &str) -> Result<(Channel, bool), InsideError> {
-    let found = look(container, path).await?;
+    let found = path_kind(container, path).await?;
     if found.is_empty() {
-        return Err(InsideError::NoSuchPath(path[..path.rfind('/').map_or(0, |at| at + 1)].to_owned()));
+        let parent_end = path.rfind('/').map_or(0, |slash| slash + 1);
+        return Err(InsideError::NoSuchPath(path[..parent_end].to_owned()));
     }
-    let unpacking = container.start(&script("unpack", path), None, None).await?;
-    Ok((unpacking.checked(|reason| Some(format!("cannot copy into the space: {reason}"))), found == b"folder"))
+
+    let is_folder = found == b"folder";
+    let unpacking = container.start(&copy_command("unpack", path), None, None).await?;
+    Ok((unpacking.checked(|reason| Some(format!("cannot copy into the space: {reason}"))), is_folder))
 }
 
-async fn look(container: &Container, path: &str) -> Result<Vec<u8>, InsideError> {
+/// Asks `copy.sh` what `path` is: `folder`, `file`, `new` if only its parent exists, or else nothing.
+async fn path_kind(container: &Container, path: &str) -> Result<Vec<u8>, InsideError> {
     container.ensure_running()?;
-    let Channel { output, input: _input, .. } = container.start(&script("look", path), None, None).await?.checked(Some);
+    let Channel { output, input: _input, .. } =
+        container.start(&copy_command("look", path), None, None).await?.checked(Some);
     collect(&format!("look for {path}"), output, "folder".len()).await
 }
 
-fn script<'a>(action: &'a str, path: &'a str) -> [&'a str; 6] {
+fn copy_command<'a>(action: &'a str, path: &'a str) -> [&'a str; 6] {
     ["/bin/sh", "-c", COPY, "sh", action, path]
 }

@@ -25,18 +25,49 @@ const STDERR: u8 = 2;
 /// Docker ends a stream with such a frame if it cannot go on.
 const RUNTIME_ERROR: u8 = 3;
 const STAT_HEADER: &str = "x-docker-container-path-stat";
+/// Bits of Go's `FileMode`.
+const MODE_FOLDER: u32 = 1 << 31;
+const MODE_LINK: u32 = 1 << 27;
+
+/// How a stream of the runtime is encoded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Framing {
+    /// Frames separate standard output from standard error.
+    #[default]
+    Multiplexed,
+    /// All bytes are standard output.
+    Raw,
+}
+
+impl Framing {
+    /// The encoding of a process's output.
+    pub(super) fn from_tty(has_tty: bool) -> Self {
+        if has_tty { Self::Raw } else { Self::Multiplexed }
+    }
+}
 
 /// What a path in a container is.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Stat {
     /// Go's `FileMode`.
-    pub(super) mode: u32,
-    /// Only Podman sends it. It also holds for a link to a folder.
+    mode: u32,
+    /// Whether the path is a folder or a link to one. Only Podman sends it.
     pub(super) is_dir: Option<bool>,
-    /// Fully resolved.
+    /// Where a link leads, with all further links resolved.
     #[serde(default)]
     pub(super) link_target: String,
+}
+
+impl Stat {
+    pub(super) fn is_link(&self) -> bool {
+        self.mode & MODE_LINK != 0
+    }
+
+    /// Whether the path itself is a folder, and not a link to one.
+    pub(super) fn is_folder(&self) -> bool {
+        self.mode & MODE_FOLDER != 0
+    }
 }
 
 /// Starts a command that has been created.
@@ -54,34 +85,36 @@ pub(super) async fn start(
         None => json!({"Tty": false}),
     };
     let request = Call::post(format!("/exec/{exec_id}/start")).with_body(body).with_upgrade("tcp");
+
     let response = send(runtime, WHAT, request).await?;
     let upgraded = hyper::upgrade::on(response).await.map_err(|error| InsideError::cannot(WHAT, error))?;
     let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
-    Ok((Box::pin(writer), decode(pieces(reader), window.is_some())))
+    Ok((Box::pin(writer), decode(pieces(reader), Framing::from_tty(window.is_some()))))
 }
 
-/// The output in the body of a response.
-pub(super) async fn get(runtime: &Runtime, what: &str, path: String, is_raw: bool) -> Result<Output, InsideError> {
+/// Requests `path`, and returns the output in the body of the response.
+pub(super) async fn get(runtime: &Runtime, what: &str, path: String, framing: Framing) -> Result<Output, InsideError> {
     let response = send(runtime, what, Call::get(path)).await?;
-    Ok(output_of(response, is_raw))
+    Ok(output_of(response, framing))
 }
 
 /// Like [`get`], but waits for the response without a limit. Podman sends its head only with the first output.
-pub(super) fn follow(runtime: Runtime, what: &'static str, path: String, is_raw: bool) -> Output {
+pub(super) fn follow(runtime: Runtime, what: &'static str, path: String, framing: Framing) -> Output {
     let response =
         async move { runtime.client().send(Call::get(path)).await.map_err(|failure| refusal(what, &failure)) };
-    stream::once(response).map_ok(move |response| output_of(response, is_raw)).try_flatten().boxed()
+    stream::once(response).map_ok(move |response| output_of(response, framing)).try_flatten().boxed()
 }
 
-pub(super) fn output_of(response: Response<Incoming>, is_raw: bool) -> Output {
-    decode(response.into_body().into_data_stream().map_err(io::Error::other).boxed(), is_raw)
+pub(super) fn output_of(response: Response<Incoming>, framing: Framing) -> Output {
+    decode(response.into_body().into_data_stream().map_err(io::Error::other).boxed(), framing)
 }
 
-/// `None` if the path does not exist.
+/// Describes a path in a container. `None` if it does not exist.
 pub(super) async fn stat(runtime: &Runtime, container_id: &str, path: &str) -> Result<Option<Stat>, InsideError> {
     let what = format!("look for {path}");
     let request = Call::head(format!("/containers/{container_id}/archive?path={}", encoded(path)));
     let Some(response) = call(&what, runtime.client().send(request)).await? else { return Ok(None) };
+
     let header = response.headers().get(STAT_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
     // Docker uses the standard alphabet, and Podman the one for URLs.
     let json = BASE64URL.decode(header.replace('+', "-").replace('/', "_").as_bytes()).unwrap_or_default();
@@ -90,11 +123,12 @@ pub(super) async fn stat(runtime: &Runtime, container_id: &str, path: &str) -> R
 
 /// As [`strict_pieces`], but a reset counts as the end: a peer causes it by closing with unread input.
 pub(super) fn pieces(reader: impl AsyncRead + Send + Unpin + 'static) -> BoxStream<'static, io::Result<Bytes>> {
-    let is_reset = |piece: &io::Result<Bytes>| matches!(piece, Err(it) if it.kind() == io::ErrorKind::ConnectionReset);
+    let is_reset =
+        |piece: &io::Result<Bytes>| matches!(piece, Err(error) if error.kind() == io::ErrorKind::ConnectionReset);
     strict_pieces(reader).take_while(move |piece| std::future::ready(!is_reset(piece))).boxed()
 }
 
-/// Reads until the end.
+/// Turns a reader into a stream of bytes, which reports every error.
 pub(super) fn strict_pieces(reader: impl AsyncRead + Send + Unpin + 'static) -> BoxStream<'static, io::Result<Bytes>> {
     let read = stream::try_unfold((reader, BytesMut::new()), |(mut reader, mut buffer)| async move {
         if buffer.capacity() < CHUNK_BYTES_MAX / 2 {
@@ -109,9 +143,9 @@ pub(super) fn strict_pieces(reader: impl AsyncRead + Send + Unpin + 'static) -> 
     read.boxed()
 }
 
-/// Turns bytes into chunks. Raw bytes have no frames.
-pub(super) fn decode(bytes: impl Stream<Item = io::Result<Bytes>> + Send + 'static, is_raw: bool) -> Output {
-    let mut frames = Frames { is_raw, ..Frames::default() };
+/// Turns bytes into chunks.
+pub(super) fn decode(bytes: impl Stream<Item = io::Result<Bytes>> + Send + 'static, framing: Framing) -> Output {
+    let mut frames = Frames { framing, ..Frames::default() };
     bytes
         .map_ok(move |piece| stream::iter(frames.split(piece)))
         .map_err(|error| InsideError::cannot("read from the container", error))
@@ -119,10 +153,10 @@ pub(super) fn decode(bytes: impl Stream<Item = io::Result<Bytes>> + Send + 'stat
         .boxed()
 }
 
-/// Passes data on as it arrives, so the length in a header allocates nothing.
+/// The decoder of frames. It passes data on as it arrives, so the length in a header allocates nothing.
 #[derive(Default)]
 struct Frames {
-    is_raw: bool,
+    framing: Framing,
     /// The part of a header that has arrived.
     header: Vec<u8>,
     stream: u8,
@@ -134,36 +168,47 @@ impl Frames {
     fn split(&mut self, mut piece: Bytes) -> Vec<Result<Chunk, InsideError>> {
         let mut chunks = Vec::new();
         while !piece.is_empty() {
-            if self.is_raw {
+            if self.framing == Framing::Raw {
                 self.left_bytes = piece.len();
             }
             if self.left_bytes > 0 {
-                let data = piece.split_to(self.left_bytes.min(piece.len()).min(CHUNK_BYTES_MAX));
-                self.left_bytes -= data.len();
-                chunks.push(match self.stream {
-                    STDERR => Ok(stderr(data)),
-                    RUNTIME_ERROR => {
-                        Err(InsideError::cannot("read from the container", shortened(&String::from_utf8_lossy(&data))))
-                    }
-                    _ => Ok(Chunk::Stdout(data)),
-                });
-                continue;
-            }
-            self.header.push(piece.get_u8());
-            if self.header.len() == HEADER_BYTES {
-                self.stream = self.header[0];
-                self.left_bytes = (&self.header[4..]).get_u32() as usize;
-                self.header.clear();
+                chunks.push(self.take_data(&mut piece));
+            } else {
+                self.push_header_byte(piece.get_u8());
             }
         }
         chunks
+    }
+
+    /// Takes at most one chunk of the current frame from the start of `piece`.
+    fn take_data(&mut self, piece: &mut Bytes) -> Result<Chunk, InsideError> {
+        let length = self.left_bytes.min(piece.len()).min(CHUNK_BYTES_MAX);
+        let data = piece.split_to(length);
+        self.left_bytes -= length;
+
+        match self.stream {
+            STDERR => Ok(stderr(data)),
+            RUNTIME_ERROR => {
+                Err(InsideError::cannot("read from the container", shortened(&String::from_utf8_lossy(&data))))
+            }
+            _ => Ok(Chunk::Stdout(data)),
+        }
+    }
+
+    fn push_header_byte(&mut self, byte: u8) {
+        self.header.push(byte);
+        if self.header.len() == HEADER_BYTES {
+            self.stream = self.header[0];
+            self.left_bytes = (&self.header[4..]).get_u32() as usize;
+            self.header.clear();
+        }
     }
 }
 
 /// Podman reports trouble with its own socket as if the process had printed it.
 fn stderr(data: Bytes) -> Chunk {
-    let is_podman = [&b"Error: write unixpacket @->"[..], b"Error: read unixpacket @->"];
-    if is_podman.iter().any(|start| data.starts_with(start)) { Chunk::InputUnread } else { Chunk::Stderr(data) }
+    let podman_errors = [&b"Error: write unixpacket @->"[..], b"Error: read unixpacket @->"];
+    if podman_errors.iter().any(|start| data.starts_with(start)) { Chunk::InputUnread } else { Chunk::Stderr(data) }
 }
 
 async fn send(runtime: &Runtime, what: &str, request: Call) -> Result<Response<Incoming>, InsideError> {

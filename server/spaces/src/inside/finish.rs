@@ -32,49 +32,55 @@ pub(super) fn command_line(command: &[&str]) -> String {
 
 /// Replaces the end line in standard error with [`Chunk::Finished`].
 pub(super) fn watch(output: Output, mark: &Mark) -> Output {
-    let mut search = Search { line: format!("{SEPARATOR}{mark}\n").into(), matched: 0 };
+    let mut search = EndLineSearch { line: format!("{SEPARATOR}{mark}\n").into(), matched: 0 };
+    // `None` marks the end of the output, which releases the bytes that are held back.
     let chunks = output.map(Some).chain(stream::iter([None])).flat_map(move |next| {
         stream::iter(match next {
             Some(Ok(Chunk::Stderr(data))) => search.split(&data).into_iter().map(Ok).collect(),
             Some(other) => vec![other],
-            None => stderr(search.line.slice(..search.matched)).map(Ok).into_iter().collect(),
+            None if search.matched == 0 => Vec::new(),
+            None => vec![Ok(Chunk::Stderr(search.line.slice(..search.matched)))],
         })
     });
     chunks.boxed()
 }
 
-struct Search {
+/// Finds the end line in output that arrives in pieces.
+struct EndLineSearch {
     line: Bytes,
     /// The bytes at the end of the output so far that begin `line`. They are held back.
     matched: usize,
 }
 
-impl Search {
+impl EndLineSearch {
+    /// Returns `data` without end lines, followed by a [`Chunk::Finished`] for each of them.
     fn split(&mut self, data: &Bytes) -> Vec<Chunk> {
-        let (mut chunks, mut text) = (Vec::new(), Vec::with_capacity(data.len()));
+        let mut ends = Vec::new();
+        let mut text = Vec::with_capacity(data.len());
         for &byte in data {
+            // The held bytes were ordinary output. Only the first is a separator, so no end line begins among them.
             if byte != self.line[self.matched] {
-                text.extend_from_slice(&self.line[..std::mem::take(&mut self.matched)]);
+                text.extend_from_slice(&self.line[..self.matched]);
+                self.matched = 0;
             }
+
             if byte == self.line[self.matched] {
                 self.matched += 1;
             } else {
                 text.push(byte);
             }
+
             if self.matched == self.line.len() {
                 self.matched = 0;
-                chunks.push(Chunk::Finished);
+                ends.push(Chunk::Finished);
             }
         }
+
         let text = Bytes::from(text);
         // What was held back can make the text longer than a chunk may be.
         let pieces = text.chunks(super::CHUNK_BYTES_MAX).map(|piece| Chunk::Stderr(text.slice_ref(piece)));
-        pieces.chain(chunks).collect()
+        pieces.chain(ends).collect()
     }
-}
-
-fn stderr(data: Bytes) -> Option<Chunk> {
-    (!data.is_empty()).then_some(Chunk::Stderr(data))
 }
 
 #[cfg(test)]

@@ -16,11 +16,12 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Chunk, InsideError, Output, attach};
+use super::attach::{self, Framing};
+use super::{Chunk, InsideError, Output};
 use crate::runtime::{CALL_TIMEOUT, Runtime};
 use crate::templates::Platform;
 
-/// More than the time before a line.
+/// This many bytes at the start of a line include its timestamp.
 const STAMP_BYTES: usize = 64;
 /// A followed part ends after this time, or at this many bytes. Each chunk counts for its overhead too.
 const PART_TIME: Duration = Duration::from_millis(200);
@@ -38,10 +39,10 @@ pub(crate) struct Log<'a> {
 impl Log<'_> {
     /// All of the log, or its last `tail` lines.
     pub(super) async fn read(self, follow: bool, tail: Option<u32>) -> Result<Output, InsideError> {
-        let needs_check = follow && self.runtime.platform() == Platform::Podman;
+        let may_miss_lines = follow && self.runtime.platform() == Platform::Podman;
         let (start, lines_before) = match tail {
             // The follower reads twice, so its start must not move.
-            Some(wanted) if needs_check || wanted > 0 && self.runtime.garbles_tails() => {
+            Some(wanted) if may_miss_lines || (wanted > 0 && self.runtime.garbles_tails()) => {
                 let start = format!("since={}", self.time_before(wanted).await?);
                 let found = self.count(&start).await?.lines();
                 (start, found.saturating_sub(wanted.into()))
@@ -49,22 +50,30 @@ impl Log<'_> {
             Some(wanted) => (format!("tail={wanted}"), 0),
             None => ("tail=all".to_owned(), 0),
         };
-        let output = if follow {
-            attach::follow(
-                self.runtime.clone(),
-                "read the log",
-                self.path(&format!("follow=true&{start}")),
-                self.has_tty,
-            )
+
+        let mut output = if follow {
+            let path = self.path(&format!("follow=true&{start}"));
+            attach::follow(self.runtime.clone(), "read the log", path, Framing::from_tty(self.has_tty))
         } else {
             self.request(&format!("follow=false&{start}")).await?
         };
-        Ok(skip_lines(if needs_check { self.checked(output, start) } else { output }, lines_before))
+        if may_miss_lines {
+            output = self.without_gaps(output, start);
+        }
+        Ok(skip_lines(output, lines_before))
     }
 
-    fn checked(self, followed: Output, start: String) -> Output {
-        let (runtime, container_id) = (self.runtime.clone(), self.container_id.to_owned());
-        let follower = Follower { runtime, container_id, has_tty: self.has_tty, start, followed, passed_bytes: 0 };
+    /// Passes a followed log through a [`Follower`]. `start` is the query that selects its first line.
+    fn without_gaps(self, followed: Output, start: String) -> Output {
+        let follower = Follower {
+            runtime: self.runtime.clone(),
+            container_id: self.container_id.to_owned(),
+            has_tty: self.has_tty,
+            start,
+            followed,
+            passed_bytes: 0,
+        };
+
         let parts = stream::try_unfold(Some(follower), |follower| async move {
             match follower {
                 Some(follower) => Box::pin(follower.next_part()).await.map(Some),
@@ -86,19 +95,25 @@ impl Log<'_> {
     /// A Unix time before the last `lines` lines began. A line has the time of its end, so this asks for one more.
     async fn time_before(self, lines: u32) -> Result<i64, InsideError> {
         let tail = self.count(&format!("timestamps=true&tail={}", u64::from(lines) + 1)).await?;
+        let is_whole_log = tail.lines() <= u64::from(lines);
+        if is_whole_log {
+            return Ok(0);
+        }
+
         let start = String::from_utf8_lossy(&tail.start);
         let time = start.split(' ').next().and_then(|stamp| stamp.parse::<Timestamp>().ok());
-        Ok(time.filter(|_| tail.lines() > lines.into()).map_or(0, |time| time.as_second() - 1))
+        Ok(time.map_or(0, |time| time.as_second() - 1))
     }
 
-    async fn count(self, query: &str) -> Result<Count, InsideError> {
-        let counted = self.request(query).await?.try_fold(Count::default(), |count, it| ready(Ok(count.add(&it))));
+    async fn count(self, query: &str) -> Result<LineCount, InsideError> {
+        let counted =
+            self.request(query).await?.try_fold(LineCount::default(), |count, chunk| ready(Ok(count.add(&chunk))));
         let late = |_| InsideError::cannot("find the end of the log", "it is too long for this release of Podman");
         timeout(CALL_TIMEOUT, counted).await.map_err(late)?
     }
 
     async fn request(self, query: &str) -> Result<Output, InsideError> {
-        attach::get(self.runtime, "read the log", self.path(query), self.has_tty).await
+        attach::get(self.runtime, "read the log", self.path(query), Framing::from_tty(self.has_tty)).await
     }
 
     fn path(self, query: &str) -> String {
@@ -106,7 +121,7 @@ impl Log<'_> {
     }
 }
 
-/// Follows Podman's log.
+/// Follows Podman's log part by part, and switches to a plain read when the container ends.
 struct Follower {
     runtime: Runtime,
     container_id: String,
@@ -114,11 +129,12 @@ struct Follower {
     /// The query that selects the first line.
     start: String,
     followed: Output,
+    /// The data that the reader already has, which the plain read skips.
     passed_bytes: usize,
 }
 
 impl Follower {
-    /// Also returns the follower, unless the part is the last.
+    /// Returns the next part of the log, and the follower unless that part is the last.
     async fn next_part(mut self) -> Result<(Output, Option<Self>), InsideError> {
         if let Some((part, bytes)) = self.collect().await?
             && self.runtime.is_alive(&self.container_id).await?
@@ -126,6 +142,8 @@ impl Follower {
             self.passed_bytes += bytes;
             return Ok((stream::iter(part).map(Ok).boxed(), Some(self)));
         }
+
+        // The last part may have gaps. It is dropped, and the plain read returns its lines again.
         let Self { runtime, container_id, has_tty, start, followed, mut passed_bytes } = self;
         drop(followed);
         let whole = Log { runtime: &runtime, container_id: &container_id, has_tty }.request(&start).await?;
@@ -139,13 +157,17 @@ impl Follower {
 
     /// The next chunks, and the length of their data. `None` if the followed log has ended.
     async fn collect(&mut self) -> Result<Option<(Vec<Chunk>, usize)>, InsideError> {
-        let (mut next, mut part, mut bytes) = (self.followed.try_next().await?, Vec::new(), 0);
+        let mut next = self.followed.try_next().await?;
+
+        let mut part = Vec::new();
+        let mut bytes = 0;
         let deadline = Instant::now() + PART_TIME;
         while let Some(chunk) = next {
             if let Chunk::Stdout(data) | Chunk::Stderr(data) = &chunk {
                 bytes += data.len();
             }
             part.push(chunk);
+
             let is_full = bytes + part.len() * size_of::<Chunk>() >= PART_BYTES_MAX;
             if !is_full && let Ok(more) = timeout_at(deadline, self.followed.try_next()).await {
                 next = more?;
@@ -157,15 +179,16 @@ impl Follower {
     }
 }
 
+/// Counts the lines of an output, and keeps its beginning.
 #[derive(Default)]
-struct Count {
+struct LineCount {
     newlines: u64,
     ends_inside_a_line: bool,
     /// The first [`STAMP_BYTES`].
     start: Vec<u8>,
 }
 
-impl Count {
+impl LineCount {
     fn add(mut self, chunk: &Chunk) -> Self {
         if let Chunk::Stdout(data) | Chunk::Stderr(data) = chunk {
             self.newlines += data.iter().filter(|byte| **byte == b'\n').count() as u64;
@@ -181,18 +204,20 @@ impl Count {
 }
 
 pub(super) async fn count_lines(output: Output) -> Result<u64, InsideError> {
-    Ok(output.try_fold(Count::default(), |count, it| ready(Ok(count.add(&it)))).await?.lines())
+    Ok(output.try_fold(LineCount::default(), |count, chunk| ready(Ok(count.add(&chunk)))).await?.lines())
 }
 
 pub(super) fn skip_lines(output: Output, mut lines: u64) -> Output {
     skip(output, move |data| {
         while lines > 0 && !data.is_empty() {
-            lines -= u64::from(data.get_u8() == b'\n');
+            if data.get_u8() == b'\n' {
+                lines -= 1;
+            }
         }
     })
 }
 
-/// `cut` removes the beginning of each chunk's data.
+/// Lets `cut` remove the beginning of each chunk's data, and drops the chunks that become empty.
 fn skip(output: Output, mut cut: impl FnMut(&mut Bytes) + Send + 'static) -> Output {
     let rest = output.try_filter_map(move |mut chunk| {
         let (Chunk::Stdout(data) | Chunk::Stderr(data)) = &mut chunk else { return ready(Ok(None)) };

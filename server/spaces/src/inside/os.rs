@@ -24,11 +24,14 @@ mod linux {
     /// Kills the process groups that a container's process and its children lead.
     pub(in super::super) fn kill_group(pid: i64, container_id: &str) -> io::Result<()> {
         ensure_in_container(pid, container_id)?;
+
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
         for child in children.split_whitespace().filter_map(|child| Pid::from_raw(child.parse().ok()?)) {
             // Most children lead no group.
             let _ = kill_process_group(child, Signal::KILL);
         }
+
+        // For `kill`, the groups 0 and 1 would mean this server's own group and all processes.
         let leader = i32::try_from(pid).ok().filter(|pid| *pid > 1).and_then(Pid::from_raw);
         Ok(kill_process_group(leader.ok_or(io::ErrorKind::InvalidInput)?, Signal::KILL)?)
     }

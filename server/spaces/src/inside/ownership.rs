@@ -9,13 +9,21 @@ use bytes::{Bytes, BytesMut};
 use futures_util::stream::{BoxStream, StreamExt};
 use tar::{Archive, Header};
 
-use super::{InsideError, attach, call, collect};
+use super::attach::{self, Framing};
+use super::{InsideError, call, collect};
 use crate::runtime::{Call, Runtime, SpaceContainer};
 
 const BLOCK_BYTES: usize = 512;
 const ACCOUNTS_BYTES_MAX: usize = 4 << 20;
 const WHAT: &str = "look up the container's user";
 
+/// The columns that `/etc/passwd` and `/etc/group` have in common.
+const NAME_COLUMN: usize = 0;
+const ID_COLUMN: usize = 2;
+/// The column of `/etc/passwd` with the user's primary group.
+const GROUP_COLUMN: usize = 3;
+
+/// The owner of uploaded files. The default is root.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ownership {
     uid: u64,
@@ -23,40 +31,47 @@ pub(super) struct Ownership {
 }
 
 impl Ownership {
-    pub(super) async fn of(runtime: &Runtime, seen: &SpaceContainer) -> Result<Self, InsideError> {
+    /// Finds the ids of the container's user in the container's own files.
+    pub(super) async fn look_up(runtime: &Runtime, seen: &SpaceContainer) -> Result<Self, InsideError> {
         if seen.user.is_empty() {
             return Ok(Self::default());
         }
-        let (users, groups) = (read(runtime, seen, "/etc/passwd").await?, read(runtime, seen, "/etc/group").await?);
+
+        let users = read(runtime, seen, "/etc/passwd").await?;
+        let groups = read(runtime, seen, "/etc/group").await?;
         let unknown = || InsideError::cannot(WHAT, format!("{} is not in its /etc/passwd and /etc/group", seen.user));
         Self::resolve(&seen.user, &users, &groups).ok_or_else(unknown)
     }
 
+    /// Resolves `user[:group]`, given the contents of `/etc/passwd` and `/etc/group`.
     fn resolve(text: &str, users: &str, groups: &str) -> Option<Self> {
-        let id = |file: &str, wanted: &str, column: usize| {
-            let row = file.lines().find(|row| [0, 2].iter().any(|at| row.split(':').nth(*at) == Some(wanted)));
-            row?.split(':').nth(column)?.parse().ok()
-        };
         let (user, group) = text.split_once(':').unwrap_or((text, ""));
+        let uid = user.parse().ok().or_else(|| find_id(users, user, ID_COLUMN))?;
         let gid = match group {
-            "" => id(users, user, 3).unwrap_or(0),
-            group => group.parse().ok().or_else(|| id(groups, group, 2))?,
+            "" => find_id(users, user, GROUP_COLUMN).unwrap_or(0),
+            group => group.parse().ok().or_else(|| find_id(groups, group, ID_COLUMN))?,
         };
-        Some(Self { uid: user.parse().ok().or_else(|| id(users, user, 2))?, gid })
+        Some(Self { uid, gid })
     }
 
+    /// Rewrites each header of a tar archive that arrives in pieces.
     pub(super) fn apply(self, archive: BoxStream<'static, io::Result<Bytes>>) -> BoxStream<'static, io::Result<Bytes>> {
-        let (mut header, mut data_bytes) = (Vec::with_capacity(BLOCK_BYTES), 0_u64);
+        let mut header = Vec::with_capacity(BLOCK_BYTES);
+        let mut data_bytes_left = 0_u64;
+
         let pieces = archive.map(move |piece| {
             let mut piece = piece?;
             let mut rewritten = BytesMut::with_capacity(piece.len() + BLOCK_BYTES);
             while !piece.is_empty() {
-                let data = piece.split_to(piece.len().min(data_bytes.try_into().unwrap_or(usize::MAX)));
-                data_bytes -= data.len() as u64;
+                // The rest of the current file passes unchanged.
+                let data = piece.split_to(piece.len().min(data_bytes_left.try_into().unwrap_or(usize::MAX)));
+                data_bytes_left -= data.len() as u64;
                 rewritten.extend_from_slice(&data);
+
+                // The next header is held back until it is complete.
                 header.extend_from_slice(&piece.split_to(piece.len().min(BLOCK_BYTES - header.len())));
                 if header.len() == BLOCK_BYTES {
-                    data_bytes = self.rewrite(&mut header)?;
+                    data_bytes_left = self.rewrite(&mut header)?;
                     rewritten.extend(header.drain(..));
                 }
             }
@@ -65,29 +80,44 @@ impl Ownership {
         pieces.boxed()
     }
 
-    /// Returns the length of the data that follows the header, with its padding.
+    /// Sets the owner in one header. Returns the length of the data that follows it, with its padding.
     fn rewrite(self, block: &mut [u8]) -> io::Result<u64> {
+        // Blocks of zeros end the archive.
         if block.iter().all(|byte| *byte == 0) {
             return Ok(0);
         }
+
         let mut header = Header::from_byte_slice(block).clone();
-        let given = header.cksum()?;
+        let given_checksum = header.cksum()?;
         header.set_cksum();
-        let padded = header.entry_size()?.checked_next_multiple_of(BLOCK_BYTES as u64);
-        let padded = padded.filter(|_| header.cksum().is_ok_and(|sum| sum == given));
+        let is_header = header.cksum().is_ok_and(|checksum| checksum == given_checksum);
+        let padded_bytes = header.entry_size()?.checked_next_multiple_of(BLOCK_BYTES as u64);
+
         header.set_uid(self.uid);
         header.set_gid(self.gid);
         header.set_cksum();
         block.copy_from_slice(header.as_bytes());
-        padded.ok_or_else(|| io::Error::other("the input is not a plain tar archive"))
+
+        match padded_bytes {
+            Some(bytes) if is_header => Ok(bytes),
+            Some(_) | None => Err(io::Error::other("the input is not a plain tar archive")),
+        }
     }
 }
 
-/// Empty if the image lacks the file.
+/// The number in `column` of the first row that has this name or id.
+fn find_id(file: &str, name_or_id: &str, column: usize) -> Option<u64> {
+    let matches = |row: &str, column: usize| row.split(':').nth(column) == Some(name_or_id);
+    let row = file.lines().find(|row| matches(row, NAME_COLUMN) || matches(row, ID_COLUMN))?;
+    row.split(':').nth(column)?.parse().ok()
+}
+
+/// Reads a text file of the container. The result is empty if the image lacks the file.
 async fn read(runtime: &Runtime, seen: &SpaceContainer, path: &str) -> Result<String, InsideError> {
     let request = Call::get(format!("/containers/{}/archive?path={path}", seen.id));
     let Some(response) = call(WHAT, runtime.client().send(request)).await? else { return Ok(String::new()) };
-    let archive = collect(WHAT, attach::output_of(response, true), ACCOUNTS_BYTES_MAX).await?;
+    let archive = collect(WHAT, attach::output_of(response, Framing::Raw), ACCOUNTS_BYTES_MAX).await?;
+
     let mut text = Vec::new();
     if let Some(Ok(mut file)) = Archive::new(&archive[..]).entries().ok().and_then(|mut entries| entries.next()) {
         file.read_to_end(&mut text).map_err(|error| InsideError::cannot(WHAT, error))?;

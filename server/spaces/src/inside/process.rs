@@ -3,6 +3,9 @@
 //! A command survives the connection that started it, and the container API has no call to end it. So every command
 //! gets a [`Mark`] in its environment, and reports its process id before it begins. `end.sh` finds the processes by
 //! both. A disconnect only [hangs up](Process::hang_up), and a lost right [ends everything](Container::end_visitor).
+//!
+//! A *stream* is one connection of a user into a space, and its *visitor* identifies that user. A *run* is the time
+//! from one start of the server to the next.
 
 use std::fmt;
 use std::time::Duration;
@@ -63,8 +66,11 @@ impl Mark {
         Self::new(run, &format!("{visitor}x{stream}"))
     }
 
+    /// The visitor that [`Mark::of_visitor`] was given.
     pub(super) fn visitor(&self) -> Option<&str> {
-        Some(self.0.split_once('-')?.1.split_once('x')?.0)
+        let (_run, rest) = self.0.split_once('-')?;
+        let (visitor, _stream) = rest.split_once('x')?;
+        Some(visitor)
     }
 }
 
@@ -98,14 +104,34 @@ pub struct Process {
     started: Started,
     /// `None` for knot's own scripts, which end by themselves.
     mark: Option<Mark>,
-    /// In the container's numbering. Unknown if the image has no shell.
+    /// The id of the command's session, in the container's numbering. It is unknown if the image has no shell.
     session: Option<u32>,
 }
 
+/// How the runtime identifies a command.
 #[derive(Clone, Debug)]
 enum Started {
     Local { runtime: Runtime, exec_id: String },
     Nomad(Exec),
+}
+
+/// Which processes of a stream have to end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum EndMode {
+    /// All of them.
+    Stream,
+    /// Only those that a closed terminal would end.
+    HangUp,
+}
+
+impl EndMode {
+    /// The first argument of `end.sh`.
+    fn argument(self) -> &'static str {
+        match self {
+            Self::Stream => "stream",
+            Self::HangUp => "hangup",
+        }
+    }
 }
 
 /// What the runtime knows of a command.
@@ -114,7 +140,7 @@ enum Started {
 struct ProcessState {
     running: Option<bool>,
     exit_code: Option<i64>,
-    /// In the runtime's numbering.
+    /// The process id, in the runtime's numbering.
     pid: Option<i64>,
 }
 
@@ -154,22 +180,27 @@ impl Container {
         self.end_if_possible(&["stream", &format!("*-{visitor}x*"), ""]).await
     }
 
+    /// Runs `end.sh`, unless the container is stopped or has no shell.
     async fn end_if_possible(&self, arguments: &[&str]) -> Result<(), InsideError> {
-        let shell = if self.seen.is_running { self.find_shell().await? } else { None };
-        match shell {
-            Some(shell) => self.run_end(shell, arguments).await,
-            None => Ok(()),
+        if self.seen.is_running
+            && let Some(shell) = self.find_shell().await?
+        {
+            self.run_end(shell, arguments).await?;
         }
+        Ok(())
     }
 
     /// A call of `env` that restores the variables which a shell drops or resets, such as `discovery.type`.
     async fn environment_prefix(&self, command: &[&str]) -> Result<Vec<&str>, InsideError> {
-        let lost: Vec<&str> = self.seen.environment.iter().map(String::as_str).filter(|it| shell_loses(it)).collect();
+        let lost: Vec<&str> =
+            self.seen.environment.iter().map(String::as_str).filter(|variable| shell_loses(variable)).collect();
         // `env` would take such a program for a variable.
         if lost.is_empty() || command.first().is_some_and(|program| program.contains('=')) {
             return Ok(Vec::new());
         }
-        Ok(self.find_program(&ENVS).await?.map(|env| [env, &["--"], &lost].concat()).unwrap_or_default())
+
+        let Some(env) = self.find_program(&ENVS).await? else { return Ok(Vec::new()) };
+        Ok([env, &["--"], &lost].concat())
     }
 
     pub(super) async fn require_shell(&self, what: &str) -> Result<Program, InsideError> {
@@ -192,7 +223,8 @@ impl Container {
         Ok(None)
     }
 
-    /// Returns once the command runs, or has failed to start.
+    /// Starts a command under a shell that first prints its process id. Returns once the command runs, or has failed to
+    /// start.
     pub(super) async fn start_announced(
         &self,
         shell: &[&str],
@@ -207,10 +239,12 @@ impl Container {
         };
         let Channel { mut input, output, process } = self.start(&words, window, Some(mark)).await?;
         let (session, mut output) = take_announcement(output).await;
+
         // Docker before release 23 ignores the size that a command is started with.
         if let (Some(window), Some(process)) = (window, &process) {
             let _ = process.resize(window.columns, window.rows).await;
         }
+
         if window.is_none() {
             // If the script does not run, the output says why.
             let _ = timeout(CALL_TIMEOUT, input.write_all(finish::command_line(command).as_bytes())).await;
@@ -219,6 +253,7 @@ impl Container {
         Ok(Channel { input, output, process: process.map(|process| Process { session, ..process }) })
     }
 
+    /// Starts a command as it is, without a shell that announces it.
     pub(super) async fn start(
         &self,
         command: &[&str],
@@ -227,22 +262,10 @@ impl Container {
     ) -> Result<Channel, InsideError> {
         let term = window.map(|window| format!("TERM={}", window.term));
         let environment: Vec<String> = mark.map(Mark::to_string).into_iter().chain(term).collect();
+
         let (started, (input, output)) = match &self.backend {
             Backend::Local(runtime) => {
-                // The end of the mark makes the sequence differ for each stream.
-                let unique =
-                    mark.into_iter().flat_map(|Mark(mark)| mark.chars().rev().take(12)).flat_map(|key| [',', key]);
-                let request = Call::post(format!("/containers/{}/exec", self.seen.id)).with_body(json!({
-                    "AttachStdin": true,
-                    "AttachStdout": true,
-                    "AttachStderr": true,
-                    "Tty": window.is_some(),
-                    "DetachKeys": DETACH_KEYS.chars().chain(unique).collect::<String>(),
-                    "Env": environment,
-                    "Cmd": command,
-                }));
-                let created = call("create the command", runtime.client().read::<Created>(request)).await?;
-                let exec_id = created.ok_or(InsideError::NoContainer)?.id;
+                let exec_id = self.create_exec(runtime, command, &environment, window, mark).await?;
                 let streams = attach::start(runtime, &exec_id, window).await?;
                 (Started::Local { runtime: runtime.clone(), exec_id }, streams)
             }
@@ -251,6 +274,7 @@ impl Container {
                 (Started::Nomad(exec), streams)
             }
         };
+
         let output = output.enumerate().map(|(at, chunk)| match chunk {
             Ok(Chunk::Stdout(data)) if at == 0 && data.starts_with(NOT_STARTED) => {
                 Err(InsideError::cannot("start the command", quote(&data)))
@@ -261,15 +285,40 @@ impl Container {
         Ok(Channel { input, output: output.boxed(), process: Some(process) })
     }
 
+    /// Creates a command in Docker or Podman without starting it, and returns its id.
+    async fn create_exec(
+        &self,
+        runtime: &Runtime,
+        command: &[&str],
+        environment: &[String],
+        window: Option<&Window>,
+        mark: Option<&Mark>,
+    ) -> Result<String, InsideError> {
+        let request = Call::post(format!("/containers/{}/exec", self.seen.id)).with_body(json!({
+            "AttachStdin": true,
+            "AttachStdout": true,
+            "AttachStderr": true,
+            "Tty": window.is_some(),
+            "DetachKeys": detach_keys(mark),
+            "Env": environment,
+            "Cmd": command,
+        }));
+        let created = call("create the command", runtime.client().read::<Created>(request)).await?;
+        Ok(created.ok_or(InsideError::NoContainer)?.id)
+    }
+
+    /// Whether this is a task of Nomad that is not known to have ended.
     async fn may_run_on_nomad(&self) -> bool {
         let Backend::Nomad(task) = &self.backend else { return false };
         task.nomad.runs(task).await.unwrap_or(true)
     }
 
+    /// Runs `end.sh`, and gives the processes [`END_GRACE`] before the script goes on.
     async fn run_end(&self, shell: &[&str], arguments: &[&str]) -> Result<(), InsideError> {
         let command = [shell, &["-c", END, "sh"], arguments].concat();
         let failed = |_| Some("cannot end the command: the script for that has failed".to_owned());
         let Channel { mut input, mut output, .. } = self.start(&command, None, None).await?.checked(failed);
+
         let run = async {
             // The script prints a line once it has sent `SIGHUP`. Not every image has `sleep`.
             if output.try_next().await?.is_some() {
@@ -298,13 +347,15 @@ impl Process {
 
     /// Waits for the exit code. Call it after the end of the output.
     pub async fn exit_code(&self) -> Result<i64, InsideError> {
-        let (deadline, mut pause) = (Instant::now() + CALL_TIMEOUT, Duration::from_millis(2));
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        let mut pause = Duration::from_millis(2);
         while Instant::now() < deadline {
             let why = "the container runtime has forgotten the command, as it does when the space stops";
             let state = self.inspect().await?.ok_or_else(|| InsideError::cannot("read the exit code", why))?;
             if let (Some(false), Some(code)) = (state.running, state.exit_code) {
                 return Ok(code);
             }
+
             sleep(pause).await;
             pause = (pause * 2).min(EXIT_POLL_INTERVAL_MAX);
         }
@@ -313,46 +364,51 @@ impl Process {
 
     /// Ends the command and the processes that it has started.
     pub async fn end(&self) -> Result<(), InsideError> {
-        self.signal("stream").await
+        self.signal(EndMode::Stream).await
     }
 
     /// Sends `SIGHUP` as a closed terminal does. A process that ignores it or has detached itself runs on.
     pub async fn hang_up(&self) -> Result<(), InsideError> {
-        self.signal("hangup").await
+        self.signal(EndMode::HangUp).await
     }
 
-    /// `mode` is one of `end.sh`.
-    async fn signal(&self, mode: &str) -> Result<(), InsideError> {
+    /// Signals the processes with `end.sh`. If that is not enough, kills them from outside the container.
+    async fn signal(&self, mode: EndMode) -> Result<(), InsideError> {
         let Some(Mark(mark)) = &self.mark else { return Ok(()) };
+
+        // The runtime may be restarting.
         let deadline = Instant::now() + RESTART_TIMEOUT;
         while self.inspect().await.is_err() && Instant::now() < deadline {
             sleep(RESTART_POLL_INTERVAL).await;
         }
-        let container = &self.container;
-        let by_script = match container.find_shell().await {
-            Ok(Some(shell)) => {
-                let session = self.session.map(|session| session.to_string()).unwrap_or_default();
-                loop {
-                    match container.run_end(shell, &[mode, mark, &session]).await {
-                        // Nomad cannot inspect a command, so only the script tells whether its agent is back.
-                        Err(_) if Instant::now() < deadline && container.may_run_on_nomad().await => {
-                            sleep(RESTART_POLL_INTERVAL).await;
-                        }
-                        outcome => break outcome,
-                    }
-                }
-            }
-            Ok(None) => Err(InsideError::cannot("end the command", "the image has no /bin/sh")),
-            Err(error) => Err(error),
-        };
-        if mode == "hangup" && by_script.is_ok() {
+
+        let by_script = self.signal_by_script(mode, mark, deadline).await;
+        if mode == EndMode::HangUp && by_script.is_ok() {
             return Ok(());
         }
+
         // The script also fails in a container that has reached its limit of processes.
-        let running = self.inspect().await?.filter(|state| state.running == Some(true));
-        match running.and_then(|state| state.pid) {
-            Some(pid) if os::kill_group(pid, &container.seen.id).is_err() => by_script,
-            Some(_) | None => Ok(()),
+        let Some(ProcessState { running: Some(true), pid: Some(pid), .. }) = self.inspect().await? else {
+            return Ok(());
+        };
+        os::kill_group(pid, &self.container.seen.id).or(by_script)
+    }
+
+    async fn signal_by_script(&self, mode: EndMode, mark: &str, deadline: Instant) -> Result<(), InsideError> {
+        let container = &self.container;
+        let Some(shell) = container.find_shell().await? else {
+            return Err(InsideError::cannot("end the command", "the image has no /bin/sh"));
+        };
+
+        let session = self.session.map(|session| session.to_string()).unwrap_or_default();
+        loop {
+            let outcome = container.run_end(shell, &[mode.argument(), mark, &session]).await;
+            // Nomad cannot inspect a command, so only the script tells whether its agent is back.
+            let should_retry = outcome.is_err() && Instant::now() < deadline && container.may_run_on_nomad().await;
+            if !should_retry {
+                return outcome;
+            }
+            sleep(RESTART_POLL_INTERVAL).await;
         }
     }
 
@@ -378,12 +434,14 @@ impl Channel {
                 let Chunk::Stderr(text) = chunk else { return Ok(Some((chunk, (output, process, reason, explain)))) };
                 reason.extend(text.iter().take(REASON_BYTES_MAX - reason.len()));
             }
-            match process {
-                Some(process) if process.exit_code().await? != 0 => {
-                    explain(quote(&reason)).map_or(Ok(None), |message| Err(InsideError::Failed(message)))
-                }
-                Some(_) | None => Ok(None),
+
+            if let Some(process) = process
+                && process.exit_code().await? != 0
+                && let Some(message) = explain(quote(&reason))
+            {
+                return Err(InsideError::Failed(message));
             }
+            Ok(None)
         });
         Self { output: output.boxed(), ..self }
     }
@@ -394,7 +452,18 @@ pub(super) fn quote(stderr: &[u8]) -> String {
     String::from_utf8_lossy(stderr).trim().replace('\n', "; ")
 }
 
-/// Takes `NAME=VALUE`.
+/// [`DETACH_KEYS`] and the end of the mark, which makes the sequence differ for each stream.
+fn detach_keys(mark: Option<&Mark>) -> String {
+    let mut keys = DETACH_KEYS.to_owned();
+    if let Some(Mark(mark)) = mark {
+        for key in mark.chars().rev().take(12) {
+            keys.extend([',', key]);
+        }
+    }
+    keys
+}
+
+/// Whether a shell drops or resets this variable, which is given as `NAME=VALUE`.
 fn shell_loses(variable: &str) -> bool {
     let Some((name, _)) = variable.split_once('=') else { return false };
     let is_identifier = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
@@ -404,7 +473,9 @@ fn shell_loses(variable: &str) -> bool {
 
 /// Removes the first line of standard output if it is a process id. All else stays, such as an error of the runtime.
 async fn take_announcement(output: Output) -> (Option<u32>, Output) {
-    let (mut output, mut line, mut early) = (output.fuse(), BytesMut::new(), Vec::new());
+    let mut output = output.fuse();
+    let mut line = BytesMut::new();
+    let mut early = Vec::new();
     while !line.contains(&b'\n') && line.len() < ANNOUNCEMENT_BYTES_MAX && early.len() < EARLY_CHUNKS_MAX {
         match timeout(CALL_TIMEOUT, output.next()).await {
             Ok(Some(Ok(Chunk::Stdout(data)))) => line.extend_from_slice(&data),
@@ -413,11 +484,13 @@ async fn take_announcement(output: Output) -> (Option<u32>, Output) {
             Ok(None) | Err(_) => break,
         }
     }
+
     let length = line.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1);
     let session = std::str::from_utf8(&line[..length]).ok().and_then(|text| text.trim().parse().ok());
     if session.is_some() {
         line.advance(length);
     }
+
     let line = line.freeze();
     early.extend(line.chunks(CHUNK_BYTES_MAX).map(|data| Ok(Chunk::Stdout(line.slice_ref(data)))));
     (session, stream::iter(early).chain(output).boxed())

@@ -20,9 +20,11 @@ use crate::inside::{CHUNK_BYTES_MAX, Chunk, Input, InsideError, Output, Window};
 use crate::runtime::shortened;
 
 const HOLD: &str = include_str!("../hold.sh");
+/// The second command. It kills the script's `sleep` at once, and the script when its own input ends.
 const RELEASE: &str = r#"kill -KILL "$1"; read -r _; kill -KILL "$2""#;
 const WORDS_BYTES_MAX: usize = 64;
 
+/// Starts `command` as a child of `hold.sh`.
 pub(in crate::inside) async fn start(
     task: &Task,
     command: &[&str],
@@ -30,94 +32,148 @@ pub(in crate::inside) async fn start(
     window: Option<&Window>,
 ) -> Result<(Exec, (Input, Output)), InsideError> {
     let key = generate_key();
-    let held = [&["/bin/sh", "-c", HOLD, "sh", &key], command].concat();
-    let (exec, (input, output)) = Exec::start(task, &held, environment, window).await?;
-    let search = Search { sign: format!("\x1e{key}").into_bytes(), held: BytesMut::new() };
-    let held =
-        Held { task: task.clone(), exec: exec.clone(), output, has_terminal: window.is_some(), search, release: None };
+    let wrapped = [&["/bin/sh", "-c", HOLD, "sh", &key], command].concat();
+    let (exec, (input, output)) = Exec::start(task, &wrapped, environment, window).await?;
+
+    let search = SignSearch { sign: format!("\x1e{key}").into_bytes(), held: BytesMut::new() };
+    let held = HeldOutput {
+        task: task.clone(),
+        exec: exec.clone(),
+        output,
+        has_terminal: window.is_some(),
+        search,
+        release: None,
+    };
     let parts = stream::try_unfold(Some(held), |held| async move {
         let Some(mut held) = held else { return Ok::<_, InsideError>(None) };
-        let (chunks, is_last) = Box::pin(held.next()).await?;
-        Ok(Some((stream::iter(chunks).map(Ok), (!is_last).then_some(held))))
+        let part = Box::pin(held.next_part()).await?;
+        let (chunks, rest) = match part {
+            OutputPart::More(chunks) => (chunks, Some(held)),
+            OutputPart::Last(chunks) => (chunks, None),
+        };
+        Ok(Some((stream::iter(chunks).map(Ok), rest)))
     });
     Ok((exec, (input, parts.try_flatten().boxed())))
 }
 
-struct Held {
+/// The output of a command that runs under `hold.sh`.
+struct HeldOutput {
     task: Task,
     exec: Exec,
     output: Output,
     has_terminal: bool,
-    search: Search,
-    /// From step 2 on: the exit code, and the second command.
-    release: Option<(i64, (Input, Output))>,
+    search: SignSearch,
+    /// Set from step 2 on.
+    release: Option<Release>,
 }
 
-impl Held {
-    /// Also returns whether the output has ended.
-    async fn next(&mut self) -> Result<(Vec<Chunk>, bool), InsideError> {
-        let next = match &mut self.release {
-            None => self.output.try_next().await?,
-            Some((_, (_, releasing))) => tokio::select! {
-                biased;
-                next = self.output.try_next() => next?,
-                said = releasing.next() => return Err(cut(&match said {
-                    Some(Ok(Chunk::Stdout(text) | Chunk::Stderr(text))) => {
-                        format!("a helper command printed {:?}", quote(&text))
-                    }
-                    Some(Err(error)) => format!("a helper command failed: {error}"),
-                    Some(Ok(_)) | None => "a helper command ended early".to_owned(),
-                })),
-            },
-        };
-        let is_on_stdout = self.has_terminal || self.release.is_some();
-        let (data, kind): (_, fn(Bytes) -> Chunk) = match next {
-            Some(Chunk::Stdout(data)) if is_on_stdout => (data, Chunk::Stdout),
-            Some(Chunk::Stderr(data)) if !is_on_stdout => (data, Chunk::Stderr),
-            Some(other) => return Ok((vec![other], false)),
+/// The second command, which runs [`RELEASE`].
+struct Release {
+    /// The exit code of the user's command.
+    exit_code: i64,
+    /// Dropping it is step 3.
+    _input: Input,
+    output: Output,
+}
+
+/// Chunks to pass on, and whether more follow.
+enum OutputPart {
+    More(Vec<Chunk>),
+    Last(Vec<Chunk>),
+}
+
+impl HeldOutput {
+    /// Reads one chunk, and takes the next step if it completes a sign.
+    async fn next_part(&mut self) -> Result<OutputPart, InsideError> {
+        // A terminal merges standard error into standard output.
+        let is_sign_on_stdout = self.has_terminal || self.release.is_some();
+        let (data, to_chunk): (_, fn(Bytes) -> Chunk) = match self.next_chunk().await? {
+            Some(Chunk::Stdout(data)) if is_sign_on_stdout => (data, Chunk::Stdout),
+            Some(Chunk::Stderr(data)) if !is_sign_on_stdout => (data, Chunk::Stderr),
+            Some(other) => return Ok(OutputPart::More(vec![other])),
             // The script was killed, as when the space stops.
-            None if self.exec.exit_code() != Some(0) => return Ok((Vec::new(), true)),
-            None => return Err(cut("the shell around the command ended early")),
+            None if self.exec.exit_code() != Some(0) => return Ok(OutputPart::Last(Vec::new())),
+            None => return Err(truncation_error("the shell around the command ended early")),
         };
+
         let (text, words) = self.search.split(&data);
-        let chunks = text.chunks(CHUNK_BYTES_MAX).map(|piece| kind(text.slice_ref(piece))).collect();
-        let Some(words) = words else { return Ok((chunks, false)) };
-        if let Some((code, _)) = &self.release {
-            self.exec.set_exit_code(*code);
-            return Ok((chunks, true));
+        let chunks = text.chunks(CHUNK_BYTES_MAX).map(|piece| to_chunk(text.slice_ref(piece))).collect();
+        let Some(words) = words else { return Ok(OutputPart::More(chunks)) };
+
+        // After the second sign, both outputs are complete.
+        if let Some(release) = &self.release {
+            self.exec.set_exit_code(release.exit_code);
+            return Ok(OutputPart::Last(chunks));
         }
-        let unreadable = || cut("the shell around the command reported no exit code");
-        let [code, sleeper, script] = words.split_whitespace().collect::<Vec<_>>()[..] else {
-            return Err(unreadable());
+
+        self.release = Some(Release::start(&self.task, &words).await?);
+        Ok(OutputPart::More(chunks))
+    }
+
+    /// The script's next chunk. The second command must stay silent until step 3, so anything from it is an error.
+    async fn next_chunk(&mut self) -> Result<Option<Chunk>, InsideError> {
+        let Some(release) = &mut self.release else { return self.output.try_next().await };
+        let unexpected = tokio::select! {
+            biased;
+            next = self.output.try_next() => return next,
+            unexpected = release.output.next() => unexpected,
         };
-        let (_, streams) =
-            Exec::start(&self.task, &["/bin/sh", "-c", RELEASE, "sh", sleeper, script], &[], None).await?;
-        self.release = Some((code.parse().map_err(|_| unreadable())?, streams));
-        Ok((chunks, false))
+
+        let symptom = match unexpected {
+            Some(Ok(Chunk::Stdout(text) | Chunk::Stderr(text))) => {
+                format!("a helper command printed {:?}", quote(&text))
+            }
+            Some(Err(error)) => format!("a helper command failed: {error}"),
+            Some(Ok(_)) | None => "a helper command ended early".to_owned(),
+        };
+        Err(truncation_error(&symptom))
     }
 }
 
-fn cut(seen: &str) -> InsideError {
-    let seen = shortened(seen);
+impl Release {
+    /// Takes step 2. `words` is what the script printed after its first sign.
+    async fn start(task: &Task, words: &str) -> Result<Self, InsideError> {
+        let unreadable = || truncation_error("the shell around the command reported no exit code");
+        let [code, sleep_pid, script_pid] = words.split_whitespace().collect::<Vec<_>>()[..] else {
+            return Err(unreadable());
+        };
+
+        let command = ["/bin/sh", "-c", RELEASE, "sh", sleep_pid, script_pid];
+        let (_, (input, output)) = Exec::start(task, &command, &[], None).await?;
+        Ok(Self { exit_code: code.parse().map_err(|_| unreadable())?, _input: input, output })
+    }
+}
+
+fn truncation_error(symptom: &str) -> InsideError {
+    let symptom = shortened(symptom);
     InsideError::Failed(format!(
-        "Nomad may have cut the output: {seen}; check that the image has `sleep`, and room for a process"
+        "Nomad may have cut the output: {symptom}; check that the image has `sleep`, and room for a process"
     ))
 }
 
-struct Search {
+/// Finds the sign in output that arrives in pieces.
+struct SignSearch {
     sign: Vec<u8>,
+    /// The end of the output so far, from where it may be the sign.
     held: BytesMut,
 }
 
-impl Search {
+impl SignSearch {
     /// The output to pass on, and the words between the sign and its `;` once those have arrived.
     fn split(&mut self, data: &[u8]) -> (Bytes, Option<String>) {
         self.held.extend_from_slice(data);
         let begins_sign = |at: &usize| self.held[*at..].iter().zip(&self.sign).all(|(found, wanted)| found == wanted);
-        let mut text = self.held.split_to((0..self.held.len()).find(begins_sign).unwrap_or(self.held.len()));
+        let sign_start = (0..self.held.len()).find(begins_sign).unwrap_or(self.held.len());
+        let mut text = self.held.split_to(sign_start);
+
         let rest = self.held.get(self.sign.len()..).unwrap_or_default();
-        let end = rest.iter().position(|byte| *byte == b';').or((rest.len() > WORDS_BYTES_MAX).then_some(0));
-        let Some(end) = end else { return (text.freeze(), None) };
+        let end = match rest.iter().position(|byte| *byte == b';') {
+            Some(end) => end,
+            // The script prints less than this. Giving up bounds what is held back.
+            None if rest.len() > WORDS_BYTES_MAX => 0,
+            None => return (text.freeze(), None),
+        };
+
         let words = String::from_utf8_lossy(&rest[..end]).into_owned();
         text.extend_from_slice(&rest[end + 1..]);
         self.held.clear();
@@ -133,7 +189,7 @@ mod tests {
     fn the_sign_may_be_cut_anywhere() {
         let output = b"a\x1e\x1ekb\x1ekey 7 8 9;c";
         for size in 1..=output.len() {
-            let mut search = Search { sign: b"\x1ekey".to_vec(), held: BytesMut::new() };
+            let mut search = SignSearch { sign: b"\x1ekey".to_vec(), held: BytesMut::new() };
             let (texts, words): (Vec<_>, Vec<_>) = output.chunks(size).map(|data| search.split(data)).unzip();
             assert_eq!(texts.concat(), b"a\x1e\x1ekbc");
             assert_eq!(words.into_iter().flatten().collect::<Vec<_>>(), [" 7 8 9"]);

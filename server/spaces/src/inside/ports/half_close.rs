@@ -12,20 +12,25 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::oneshot;
 
-use crate::inside::{Channel, Chunk, Output, attach};
+use crate::inside::attach::{self, Framing};
+use crate::inside::{Channel, Chunk, Output};
 
-/// Takes a socket that is set to be reset when it is dropped.
-pub(super) fn of_socket(socket: TcpStream) -> Channel {
-    let ((reader, writer), (is_open, ended)) = (socket.into_split(), oneshot::channel());
-    let rest = stream::iter([Ok(Chunk::OutputEnded)]).chain(stream::once(ended).filter_map(|_| async { None }));
-    let output = attach::decode(attach::strict_pieces(reader), true).chain(rest).boxed();
-    Channel { input: Box::pin(SocketInput(Some((writer, is_open)))), output, process: None }
+/// Turns a socket into a channel. The socket must be set to be reset when it is dropped.
+pub(super) fn from_socket(socket: TcpStream) -> Channel {
+    let (reader, writer) = socket.into_split();
+    let (input_guard, input_ended) = oneshot::channel();
+
+    let data = attach::decode(attach::strict_pieces(reader), Framing::Raw);
+    let until_input_ends = stream::once(input_ended).filter_map(|_| async { None });
+    let output = data.chain(stream::iter([Ok(Chunk::OutputEnded)])).chain(until_input_ends).boxed();
+    Channel { input: Box::pin(SocketInput(Some((writer, input_guard)))), output, process: None }
 }
 
-/// The runtime does not report that a process has closed its output, so `relay.sh` writes `ended BYTES` to standard
-/// error. That line can overtake the data.
-pub(super) fn of_relay(output: Output) -> Output {
-    let (mut passed_bytes, mut total_bytes) = (0, None);
+/// Adds [`Chunk::OutputEnded`] to the output of `relay.sh`. The runtime does not report that a process has closed its
+/// output, so the script writes `ended BYTES` to standard error. That line can overtake the data.
+pub(super) fn from_relay(output: Output) -> Output {
+    let mut passed_bytes = 0_u64;
+    let mut total_bytes: Option<u64> = None;
     let chunks = output.flat_map(move |mut chunk| {
         if let Ok(Chunk::Stdout(data)) = &chunk {
             passed_bytes += data.len() as u64;
@@ -35,7 +40,12 @@ pub(super) fn of_relay(output: Output) -> Output {
             total_bytes = Some(bytes);
             text.clear();
         }
-        let ended = total_bytes.take_if(|total| *total == passed_bytes).map(|_| Ok(Chunk::OutputEnded));
+
+        let mut ended = None;
+        if total_bytes == Some(passed_bytes) {
+            total_bytes = None;
+            ended = Some(Ok(Chunk::OutputEnded));
+        }
         stream::iter(std::iter::once(chunk).chain(ended))
     });
     chunks.boxed()
@@ -45,13 +55,17 @@ fn announced_bytes(text: &[u8]) -> Option<u64> {
     str::from_utf8(text).ok()?.lines().find_map(|line| line.strip_prefix("ended ")?.parse().ok())
 }
 
-/// `None` once the input has ended or failed. Dropping the sender ends the output.
+/// The input of a socket's channel; `None` once it has ended or failed. Dropping the sender ends the output.
 struct SocketInput(Option<(OwnedWriteHalf, oneshot::Sender<()>)>);
 
 impl AsyncWrite for SocketInput {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         let Some((writer, _)) = &mut self.0 else { return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())) };
-        Pin::new(writer).poll_write(context, data).map(|written| written.inspect_err(|_| self.0 = None))
+        let written = Pin::new(writer).poll_write(context, data);
+        if matches!(written, Poll::Ready(Err(_))) {
+            self.0 = None;
+        }
+        written
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -61,7 +75,8 @@ impl AsyncWrite for SocketInput {
     /// Dropping the half ends its direction. A reset would now discard input that the service has yet to read.
     #[expect(deprecated, reason = "only a linger time makes closing block, and this removes it")]
     fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(self.0.take().map_or(Ok(()), |(writer, _)| writer.as_ref().set_linger(None)))
+        let Some((writer, _input_guard)) = self.0.take() else { return Poll::Ready(Ok(())) };
+        Poll::Ready(writer.as_ref().set_linger(None))
     }
 }
 
@@ -85,7 +100,7 @@ mod tests {
         let data = Chunk::Stdout("hi".into());
         let overtaken = stream::iter([Chunk::Stderr("ended 2\n".into()), data.clone()]).map(Ok).boxed();
 
-        let chunks: Vec<Chunk> = of_relay(overtaken).try_collect().now_or_never().unwrap().unwrap();
+        let chunks: Vec<Chunk> = from_relay(overtaken).try_collect().now_or_never().unwrap().unwrap();
         assert_eq!(chunks[1..], [data, Chunk::OutputEnded]);
     }
 }

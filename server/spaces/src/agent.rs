@@ -3,6 +3,9 @@
 //! A server never starts a space placed elsewhere, and removes its local containers. Each generation runs at most once:
 //! after an exit, a failure or a missed start, a user must start the space again. A failed space has no running
 //! container, so quotas need not count it.
+//!
+//! A *generation* numbers one start of a space. The *record* says what users want, and a *report* what one server has
+//! observed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +14,7 @@ use super::record::{Report, SpaceRecord, State, Wanted};
 /// An observed container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// From the container's label.
+    /// The space that the container's label names.
     pub space_id: String,
     /// The start that created the container, from its label.
     pub generation: u64,
@@ -46,14 +49,14 @@ pub struct Here {
 /// The steps of a space run in order and finish before it is reconciled again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Replaces any other generation.
+    /// Starts one generation of a space, which replaces any other.
     Start {
         /// The space whose container to create and start.
         space_id: String,
         /// The start to carry out, with which the container is labelled.
         generation: u64,
     },
-    /// Keeps the container for inspection.
+    /// Stops a space, and keeps its container for inspection.
     Stop {
         /// The space whose containers to stop.
         space_id: String,
@@ -74,7 +77,7 @@ pub enum Step {
     },
 }
 
-/// By space, then by server.
+/// The reports of all servers, by space id and then by server id.
 pub type Reports = BTreeMap<String, BTreeMap<String, Report>>;
 
 /// The replicated state from which one server decides its steps.
@@ -97,8 +100,10 @@ pub fn decide(known: Knowledge<'_>, here: &Here) -> Vec<Step> {
     for seen in &here.containers {
         containers.entry(&seen.space_id).or_default().push(seen);
     }
+
     let placed = known.records.iter().filter(|(_, record)| record.node_id == known.node_id).map(|(id, _)| id);
     let spaces: BTreeSet<&String> = placed.chain(containers.keys().copied()).chain(&here.kept).collect();
+
     let mut steps = Vec::new();
     for space_id in spaces {
         let containers = containers.remove(space_id).unwrap_or_default();
@@ -150,81 +155,104 @@ fn report(record: &SpaceRecord, state: State) -> Report {
     Report { node_id: record.node_id.clone(), generation: record.generation, state, ..Report::default() }
 }
 
+/// What this server knows about one space while it plans the steps for it.
 struct Space<'a> {
     known: Knowledge<'a>,
     space_id: &'a str,
     containers: Vec<&'a Seen>,
-    is_kept: bool,
+    has_volumes: bool,
+    /// This server's last report, which may describe an earlier generation.
     report: Option<&'a Report>,
 }
 
 impl<'a> Space<'a> {
-    fn new(known: Knowledge<'a>, space_id: &'a str, containers: Vec<&'a Seen>, is_kept: bool) -> Self {
+    fn new(known: Knowledge<'a>, space_id: &'a str, containers: Vec<&'a Seen>, has_volumes: bool) -> Self {
         let report = known.reports.get(space_id).and_then(|reports| reports.get(known.node_id));
-        Self { known, space_id, containers, is_kept, report }
+        Self { known, space_id, containers, has_volumes, report }
     }
 
+    /// Plans the steps for a space that is assigned to this server.
     fn reconcile(&self, record: &SpaceRecord, steps: &mut Vec<Step>) {
         let reported = self.report.filter(|report| report.is_of(record));
+        let reported_state = reported.map(|report| report.state);
+
         // After concurrent starts, the record may hold the lower generation.
         let generation = reported.map_or(record.generation, |report| report.generation);
         let record = &SpaceRecord { generation, ..record.clone() };
-        let current = self.containers.iter().find(|seen| seen.generation == generation);
-        let has_failed = reported.is_some_and(|report| report.state == State::Failed);
+        let current = self.containers.iter().find(|seen| seen.generation == generation).copied();
+
         match (record.wanted, current) {
-            (Wanted::Running, Some(seen)) => match seen.state {
-                // Failed starts are not retried.
-                Container::Created if has_failed => self.stop_any(steps),
-                Container::Running | Container::Exited(_) if self.containers.len() > 1 && has_failed => {
-                    self.stop_any(steps)
-                }
-                Container::Created => self.begin(record, steps),
-                // Starting removes older containers.
-                Container::Running if self.containers.len() > 1 => steps.push(self.start(record)),
-                Container::Running if seen.container_id.is_empty() => {
-                    self.report_if_changed(starting(record), None, steps);
-                }
-                Container::Running => self.report_if_changed(report(record, State::Running), Some(seen), steps),
-                Container::Exited(0) => self.report_if_changed(report(record, State::Stopped), Some(seen), steps),
-                Container::Exited(status) => {
-                    self.stop_any(steps);
-                    self.report_if_changed(failed(record, &ended_with(status)), Some(seen), steps);
-                }
-            },
-            (Wanted::Running, None) => match reported.map(|report| report.state) {
-                None | Some(State::Starting) => self.begin(record, steps),
-                Some(State::Running | State::Stopping) => {
-                    let error = "its container was removed outside knot: start it again";
-                    self.fail(record, error, steps);
-                }
-                Some(State::Stopped | State::Failed | State::Removed) => self.stop_any(steps),
-            },
-            (Wanted::Stopped, _) => {
-                let runs = |seen: &&&Seen| seen.state == Container::Running;
-                if let Some(seen) = self.containers.iter().find(runs) {
-                    self.report_if_changed(report(record, State::Stopping), Some(seen), steps);
-                    steps.push(Step::Stop { space_id: self.space_id.to_owned() });
-                } else {
-                    self.report_if_changed(report(record, State::Stopped), current.copied(), steps);
-                }
-            }
+            (Wanted::Running, Some(current)) => self.run_with_container(record, current, reported_state, steps),
+            (Wanted::Running, None) => self.run_without_container(record, reported_state, steps),
+            (Wanted::Stopped, _) => self.stop(record, current, steps),
             (Wanted::Deleted, _) => {}
+        }
+    }
+
+    /// Plans for a space that should run, and whose generation has the container `current`.
+    fn run_with_container(&self, record: &SpaceRecord, current: &Seen, reported: Option<State>, steps: &mut Vec<Step>) {
+        let has_failed = reported == Some(State::Failed);
+        let has_other_containers = self.containers.len() > 1;
+
+        match current.state {
+            // Failed starts are not retried.
+            Container::Created if has_failed => self.stop_any(steps),
+            Container::Running | Container::Exited(_) if has_other_containers && has_failed => self.stop_any(steps),
+
+            Container::Created => self.begin(record, steps),
+            // Starting removes older containers.
+            Container::Running if has_other_containers => steps.push(self.start(record)),
+            // A scheduler has accepted the space, but has no container for it yet.
+            Container::Running if current.container_id.is_empty() => {
+                self.report_if_changed(starting(record), None, steps);
+            }
+            Container::Running => self.report_if_changed(report(record, State::Running), Some(current), steps),
+
+            Container::Exited(0) => self.report_if_changed(report(record, State::Stopped), Some(current), steps),
+            Container::Exited(status) => {
+                self.stop_any(steps);
+                self.report_if_changed(failed(record, &ended_with(status)), Some(current), steps);
+            }
+        }
+    }
+
+    /// Plans for a space that should run, but whose generation has no container.
+    fn run_without_container(&self, record: &SpaceRecord, reported: Option<State>, steps: &mut Vec<Step>) {
+        match reported {
+            None | Some(State::Starting) => self.begin(record, steps),
+            Some(State::Running | State::Stopping) => {
+                self.fail(record, "its container was removed outside knot: start it again", steps);
+            }
+            // The generation has ended, and runs at most once.
+            Some(State::Stopped | State::Failed | State::Removed) => self.stop_any(steps),
+        }
+    }
+
+    /// Plans for a space that should not run.
+    fn stop(&self, record: &SpaceRecord, current: Option<&Seen>, steps: &mut Vec<Step>) {
+        if let Some(running) = self.containers.iter().find(|seen| seen.state == Container::Running) {
+            self.report_if_changed(report(record, State::Stopping), Some(running), steps);
+            steps.push(Step::Stop { space_id: self.space_id.to_owned() });
+        } else {
+            self.report_if_changed(report(record, State::Stopped), current, steps);
         }
     }
 
     /// Starts the space unless the request may be stale.
     fn begin(&self, record: &SpaceRecord, steps: &mut Vec<Step>) {
-        let others = self.known.reports.get(self.space_id).into_iter().flatten();
-        let is_overtaken = others
-            .into_iter()
-            .any(|(node, report)| node != self.known.node_id && report.generation > record.generation);
         if self.known.missed.contains(&(self.space_id.to_owned(), record.generation)) {
             self.fail(record, "its server was down before it ran: start it again", steps);
-        } else if is_overtaken {
+        } else if self.is_overtaken(record) {
             self.fail(record, "another server started it more recently: start it again", steps);
         } else {
             steps.push(self.start(record));
         }
+    }
+
+    /// Whether another server has reported a later generation than the record's.
+    fn is_overtaken(&self, record: &SpaceRecord) -> bool {
+        let mut reports = self.known.reports.get(self.space_id).into_iter().flatten();
+        reports.any(|(node_id, report)| node_id != self.known.node_id && report.generation > record.generation)
     }
 
     fn fail(&self, record: &SpaceRecord, error: &str, steps: &mut Vec<Step>) {
@@ -243,14 +271,16 @@ impl<'a> Space<'a> {
         Step::Start { space_id: self.space_id.to_owned(), generation: record.generation }
     }
 
+    /// Removes the containers and volumes of a deleted space. Deletion is final, so no start can need them again.
     fn delete(&self, record: &SpaceRecord, steps: &mut Vec<Step>) {
-        if !self.containers.is_empty() || self.is_kept {
+        if !self.containers.is_empty() || self.has_volumes {
             steps.push(Step::Remove { space_id: self.space_id.to_owned(), with_volumes: true });
         } else if record.node_id == self.known.node_id {
             self.report_if_changed(report(record, State::Removed), None, steps);
         }
     }
 
+    /// Removes the containers of a space that is assigned to another server. Its volumes stay.
     fn remove(&self, steps: &mut Vec<Step>) {
         if !self.containers.is_empty() {
             steps.push(Step::Remove { space_id: self.space_id.to_owned(), with_volumes: false });
@@ -262,6 +292,8 @@ impl<'a> Space<'a> {
             report.container_id.clone_from(&seen.container_id);
             report.started_at = seen.started_at;
         }
+
+        // A new report gets its time only when it is written.
         let has_changed = self.report.is_none_or(|previous| Report { at: 0, ..previous.clone() } != report);
         if has_changed {
             steps.push(Step::Report { space_id: self.space_id.to_owned(), report });

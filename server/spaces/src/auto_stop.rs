@@ -68,55 +68,77 @@ impl StopCause {
 pub struct RunLimits {
     uptime_ms_max: Option<i64>,
     schedule: Option<Schedule>,
-    /// The idle timeout, and the time since the last traffic.
-    idle_ms: Option<(i64, i64)>,
+    idleness: Option<Idleness>,
     postponement: Option<Postponement>,
+}
+
+/// How long a space may be without traffic, and how long it has been.
+#[derive(Clone, Copy, Debug)]
+struct Idleness {
+    timeout_ms: i64,
+    idle_ms: i64,
 }
 
 impl RunLimits {
     /// Reads the schedule in the time zone with this IANA name or POSIX rule, or in UTC if that is unknown.
     #[must_use]
     pub fn of(template: &Template, timezone: &str) -> Self {
-        Self {
-            uptime_ms_max: limit_ms(template.max_uptime, &template.max_uptime_unit),
-            schedule: template.schedule_enabled.then(|| Schedule::new(&template.schedule, timezone)).flatten(),
-            ..Self::default()
-        }
+        let schedule = if template.schedule_enabled { Schedule::new(&template.schedule, timezone) } else { None };
+        Self { uptime_ms_max: limit_ms(template.max_uptime, &template.max_uptime_unit), schedule, ..Self::default() }
     }
 
     /// The limits of one run, whose last traffic was `idle_ms` ago.
     #[doc(hidden)]
     #[must_use]
     pub fn for_run(self, rules: &Rules, idle_ms: i64, postponement: Option<Postponement>) -> Self {
-        let idle_ms = limit_ms(rules.idle_timeout, &rules.idle_timeout_unit).map(|max| (max, idle_ms));
-        Self { idle_ms, postponement, ..self }
+        let timeout_ms = limit_ms(rules.idle_timeout, &rules.idle_timeout_unit);
+        let idleness = timeout_ms.map(|timeout_ms| Idleness { timeout_ms, idle_ms });
+        Self { idleness, postponement, ..self }
     }
 
     /// Why a space cannot start at this wall time; `None` if it can.
     #[must_use]
     pub fn refusal(&self, wall_ms: i64) -> Option<String> {
-        let schedule = self.schedule.as_ref().filter(|schedule| schedule.remaining_ms(wall_ms) == Some(0))?;
+        let schedule = self.schedule.as_ref()?;
+        let is_outside_periods = schedule.remaining_ms(wall_ms) == Some(0);
+        if !is_outside_periods {
+            return None;
+        }
+
         let next = schedule.next_start(wall_ms).unwrap_or_else(|| "the next period".to_owned());
         Some(format!("its template's schedule does not allow it to run until {next}: start it then"))
     }
 
+    /// The time until the first limit is reached, and that limit. `None` if no limit ends the run.
     fn remaining_ms(&self, uptime_ms: i64, wall_ms: i64) -> Option<(i64, StopCause)> {
-        let postponed_ms =
-            self.postponement.map_or(0, |it| it.until.saturating_sub(wall_ms).clamp(0, POSTPONEMENT_MS_MAX));
+        let postponed_ms = match self.postponement {
+            Some(postponement) => postponement.until.saturating_sub(wall_ms).clamp(0, POSTPONEMENT_MS_MAX),
+            None => 0,
+        };
+
         let by_uptime = self.uptime_ms_max.map(|max| max.saturating_sub(uptime_ms).max(postponed_ms));
-        let by_idleness = self.idle_ms.map(|(max, idle)| max.saturating_sub(idle.min(uptime_ms)).max(postponed_ms));
-        // A postponement that ends inside a later period runs on to the end of that period.
-        let skipped_ms = if self.postponement.is_some_and(|it| it.covers_schedule) { postponed_ms } else { 0 };
-        let by_schedule = self.schedule.as_ref().and_then(|it| it.remaining_ms(wall_ms.saturating_add(skipped_ms)));
-        let limits = [
-            (by_uptime, StopCause::MaxUptime),
-            (by_schedule.map(|ms| ms + skipped_ms), StopCause::Schedule),
-            (by_idleness, StopCause::Idle),
-        ];
+        let by_idleness = self.idleness.map(|Idleness { timeout_ms, idle_ms }| {
+            // The time before this run does not count as idle.
+            timeout_ms.saturating_sub(idle_ms.min(uptime_ms)).max(postponed_ms)
+        });
+        let by_schedule = self.scheduled_ms(wall_ms, postponed_ms);
+
+        let limits =
+            [(by_uptime, StopCause::MaxUptime), (by_schedule, StopCause::Schedule), (by_idleness, StopCause::Idle)];
         limits.into_iter().filter_map(|(ms, cause)| Some((ms?, cause))).min_by_key(|(ms, _)| *ms)
+    }
+
+    /// The time until the schedule ends the run. A postponement that ends inside a later period runs on to the end of
+    /// that period.
+    fn scheduled_ms(&self, wall_ms: i64, postponed_ms: i64) -> Option<i64> {
+        let schedule = self.schedule.as_ref()?;
+        let covers_schedule = self.postponement.is_some_and(|postponement| postponement.covers_schedule);
+        let skipped_ms = if covers_schedule { postponed_ms } else { 0 };
+        Some(schedule.remaining_ms(wall_ms.saturating_add(skipped_ms))? + skipped_ms)
     }
 }
 
+/// A template's limit in milliseconds. `None` if it is 0, or if its unit is `disabled` or unknown.
 fn limit_ms(count: u32, unit: &str) -> Option<i64> {
     let unit_ms = match unit {
         "minute" => MINUTE_MS,
@@ -124,27 +146,29 @@ fn limit_ms(count: u32, unit: &str) -> Option<i64> {
         "day" => 24 * 60 * MINUTE_MS,
         _ => 0,
     };
-    Some(i64::from(count) * unit_ms).filter(|ms| *ms > 0)
+    let ms = i64::from(count) * unit_ms;
+    (ms > 0).then_some(ms)
 }
 
 /// The time that one run of a space has left.
 #[derive(Clone, Copy, Debug)]
 pub struct Countdown {
     generation: u64,
-    /// In steady time.
+    /// The steady time at which the run began.
     began_ms: i64,
     /// The steady time until which users expect the space to run.
     promised_ms: i64,
 }
 
 impl Countdown {
-    /// For a run that begins now.
+    /// Starts the countdown of a run that begins now.
     #[must_use]
     pub fn begin(generation: u64, steady_ms: i64) -> Self {
         Self { generation, began_ms: steady_ms, promised_ms: steady_ms }
     }
 
-    /// For a run that began before the server restarted. `remaining_ms` is what the server last announced.
+    /// Continues the countdown of a run that began before the server restarted. `remaining_ms` is what the server last
+    /// announced.
     #[must_use]
     pub fn resume(generation: u64, steady_ms: i64, uptime_ms: i64, remaining_ms: Option<i64>) -> Self {
         let promised_ms = remaining_ms.map_or(i64::MAX, |ms| steady_ms.saturating_add(ms));
@@ -158,9 +182,12 @@ impl Countdown {
             self.promised_ms = i64::MAX;
             return None;
         };
+
+        // A stop may come earlier than announced, but only with the full notice.
         let notice_ms = self.promised_ms.saturating_sub(steady_ms).min(NOTICE_MS);
         let remaining_ms = remaining_ms.max(notice_ms).max(0);
         self.promised_ms = steady_ms.saturating_add(remaining_ms);
+
         Some(PlannedStop {
             generation: self.generation,
             since: wall_ms.saturating_sub(uptime_ms),

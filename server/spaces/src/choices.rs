@@ -70,6 +70,7 @@ impl Postponement {
     }
 }
 
+/// The choices as the record's document stores them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Choices {
@@ -80,14 +81,19 @@ pub(crate) struct Choices {
 }
 
 impl Choices {
+    /// The audience that was chosen for a port. A choice of a former owner does not open the new owner's port.
     pub(crate) fn audience(&self, record: &SpaceRecord, port: u16) -> Option<Audience> {
         let (name, owner) = self.web_ports.get(&port.to_string())?.split_once(' ')?;
-        Audience::named(name).filter(|_| owner == record.user_id)
+        if owner != record.user_id {
+            return None;
+        }
+        Audience::named(name)
     }
 
+    /// The postponement that was chosen for the record's generation.
     pub(crate) fn postponement(&self, record: &SpaceRecord) -> Option<Postponement> {
-        let (until, covers_schedule) =
-            self.postponed.strip_prefix(&format!("{} ", record.generation))?.split_once(' ')?;
+        let choice = self.postponed.strip_prefix(&format!("{} ", record.generation))?;
+        let (until, covers_schedule) = choice.split_once(' ')?;
         Some(Postponement { until: until.parse().ok()?, covers_schedule: covers_schedule.parse().ok()? })
     }
 }

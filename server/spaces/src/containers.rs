@@ -14,7 +14,7 @@ use crate::templates::Platform;
 /// A pending call to the runtime.
 pub type Doing<'a, T> = Pin<Box<dyn Future<Output = Result<T, RuntimeError>> + Send + 'a>>;
 
-/// Calls for one space are sequential.
+/// A container runtime or a scheduler. The calls for one space are sequential.
 pub trait Containers: fmt::Debug + Send + Sync {
     /// Docker or Podman, for matching against a template's platform.
     fn platform(&self) -> Platform;
@@ -28,7 +28,7 @@ pub trait Containers: fmt::Debug + Send + Sync {
     /// Pulls the image, which may be slow.
     fn prepare<'a>(&'a self, spec: &'a ContainerSpec, progress: &'a mut (dyn FnMut(Progress) + Send)) -> Doing<'a, ()>;
 
-    /// Idempotent. Returns the container id.
+    /// Starts a generation of a space and returns the container id. A repeated call finds the same container.
     fn start<'a>(&'a self, start: Start<'a>) -> Doing<'a, String>;
 
     /// Stops the space's containers and keeps them. Succeeds if there are none.
@@ -57,7 +57,7 @@ pub trait Containers: fmt::Debug + Send + Sync {
         None
     }
 
-    /// The same for a scheduler.
+    /// The Nomad client, through which users get inside tasks. `None` for any other runtime.
     #[doc(hidden)]
     fn nomad(&self) -> Option<&Nomad> {
         None
@@ -123,7 +123,7 @@ pub enum Hosting {
 }
 
 impl Hosting {
-    /// `None` without a runtime.
+    /// The platform of the runtime; `None` without a runtime.
     #[must_use]
     pub fn platform(&self) -> Option<Platform> {
         match self {

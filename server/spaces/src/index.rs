@@ -45,7 +45,7 @@ pub struct Facts {
     pub started_at: i64,
     /// One of [`Platform::NAMES`]; empty without a runtime.
     pub platform: String,
-    /// Such as `Podman 4.3.1`.
+    /// The runtime's name and version, such as `Podman 4.3.1`.
     pub runtime: String,
     /// Why there is no runtime.
     pub missing: String,
@@ -70,12 +70,12 @@ impl Facts {
 pub struct Known {
     records: BTreeMap<String, SpaceRecord>,
     reports: Reports,
-    /// By space, then by server.
+    /// The notes beside each report, by space id and then by server id.
     notes: BTreeMap<String, BTreeMap<String, Notes>>,
     deleted_templates: BTreeMap<String, Template>,
-    /// By template, deleted or not. Defaults are omitted.
+    /// The rules by template id, also of deleted templates. Defaults are omitted.
     rules: BTreeMap<String, Rules>,
-    /// By space. Defaults are omitted.
+    /// The choices by space id. Defaults are omitted.
     choices: BTreeMap<String, Choices>,
     stubs: BTreeMap<String, Stub>,
     servers: BTreeMap<String, Facts>,
@@ -85,30 +85,40 @@ impl Known {
     /// Indexes a document's current value, or removes it for `None`.
     pub fn apply(&mut self, collection: &str, key: &str, value: Option<&Value>) {
         match collection {
-            SPACES => {
-                let record = value.map(|value| SpaceRecord { id: key.to_owned(), ..SpaceRecord::read(value) });
-                set(&mut self.records, key, record);
-                set(&mut self.choices, key, value.map(records::read).filter(|it| *it != Choices::default()));
-            }
+            SPACES => self.set_record(key, value),
             SPACE_STATES => self.set_report(key, value),
-            TEMPLATES => {
-                set(&mut self.rules, key, value.map(records::read).filter(|it| *it != Rules::default()));
-                let deleted = value.filter(|value| records::is_deleted(value)).map(Template::read);
-                set(&mut self.deleted_templates, key, deleted.map(|it| Template { id: key.to_owned(), ..it }));
-            }
-            SPACE_STUBS => {
-                let stub = value.filter(|value| !records::is_deleted(value)).map(records::read::<Stub>);
-                set(&mut self.stubs, key, stub.map(|stub| Stub { space_id: key.to_owned(), ..stub }));
-            }
+            TEMPLATES => self.set_template(key, value),
+            SPACE_STUBS => self.set_stub(key, value),
             SERVERS => set(&mut self.servers, key, value.map(records::read)),
             _ => {}
         }
     }
 
-    /// Includes deleted spaces.
+    /// All records by space id, including those of deleted spaces.
     #[must_use]
     pub fn records(&self) -> &BTreeMap<String, SpaceRecord> {
         &self.records
+    }
+
+    fn set_record(&mut self, key: &str, value: Option<&Value>) {
+        let record = value.map(|value| SpaceRecord { id: key.to_owned(), ..SpaceRecord::read(value) });
+        set(&mut self.records, key, record);
+
+        let choices = value.map(records::read::<Choices>);
+        set(&mut self.choices, key, choices.filter(|choices| *choices != Choices::default()));
+    }
+
+    fn set_template(&mut self, key: &str, value: Option<&Value>) {
+        let rules = value.map(records::read::<Rules>);
+        set(&mut self.rules, key, rules.filter(|rules| *rules != Rules::default()));
+
+        let deleted = value.filter(|value| records::is_deleted(value)).map(Template::read);
+        set(&mut self.deleted_templates, key, deleted.map(|template| Template { id: key.to_owned(), ..template }));
+    }
+
+    fn set_stub(&mut self, key: &str, value: Option<&Value>) {
+        let stub = value.filter(|value| !records::is_deleted(value)).map(records::read::<Stub>);
+        set(&mut self.stubs, key, stub.map(|stub| Stub { space_id: key.to_owned(), ..stub }));
     }
 
     fn set_report(&mut self, key: &str, value: Option<&Value>) {
@@ -157,11 +167,12 @@ impl Known {
     /// Whether a container of the space may have run on any server.
     #[must_use]
     pub fn has_run(&self, space_id: &str) -> bool {
-        let (Some(reports), Some(notes)) = (self.reports.get(space_id), self.notes.get(space_id)) else { return false };
+        let Some(reports) = self.reports.get(space_id) else { return false };
+        let Some(notes) = self.notes.get(space_id) else { return false };
         reports.iter().any(|(node_id, report)| notes.get(node_id).is_none_or(|notes| notes.has_run(report)))
     }
 
-    /// Includes the reports of servers that ran a space earlier.
+    /// All reports, including those of servers that ran a space earlier.
     #[must_use]
     pub fn reports(&self) -> &Reports {
         &self.reports
@@ -194,7 +205,10 @@ impl Known {
     /// Finds a space that is resident in another zone. `None` if this server holds its record.
     #[must_use]
     pub fn stub(&self, space_id: &str) -> Option<&Stub> {
-        self.stubs.get(space_id).filter(|_| !self.records.contains_key(space_id))
+        if self.records.contains_key(space_id) {
+            return None;
+        }
+        self.stubs.get(space_id)
     }
 
     /// What the server with this id last published about itself.
@@ -215,18 +229,20 @@ pub fn with_outdated_stubs(known: &Known) -> impl Iterator<Item = &SpaceRecord> 
     })
 }
 
-fn set_nested<T>(of: &mut BTreeMap<String, BTreeMap<String, T>>, outer: &str, inner: &str, value: Option<T>) {
-    let values = of.entry(outer.to_owned()).or_default();
+/// Calls [`set`] on an inner map, and removes that map once it is empty.
+fn set_nested<T>(map: &mut BTreeMap<String, BTreeMap<String, T>>, outer: &str, inner: &str, value: Option<T>) {
+    let values = map.entry(outer.to_owned()).or_default();
     set(values, inner, value);
     if values.is_empty() {
-        of.remove(outer);
+        map.remove(outer);
     }
 }
 
-fn set<T>(of: &mut BTreeMap<String, T>, key: &str, value: Option<T>) {
+/// Inserts the value, or removes the key for `None`.
+fn set<T>(map: &mut BTreeMap<String, T>, key: &str, value: Option<T>) {
     match value {
-        Some(value) => of.insert(key.to_owned(), value),
-        None => of.remove(key),
+        Some(value) => map.insert(key.to_owned(), value),
+        None => map.remove(key),
     };
 }
 

@@ -3,13 +3,11 @@
 /// The closest candidate within typo distance.
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word = word.to_ascii_lowercase().replace('-', "_");
-    let close_enough = 1 + word.len() / 4;
-    candidates
-        .into_iter()
-        .map(|candidate| (strsim::osa_distance(&word, &candidate.to_ascii_lowercase()), candidate))
-        .min()
-        .filter(|(edits, _)| *edits <= close_enough)
-        .map(|(_, candidate)| candidate)
+    let edits_max = 1 + word.len() / 4;
+
+    let distance = |candidate: &str| strsim::osa_distance(&word, &candidate.to_ascii_lowercase());
+    let (edits, closest) = candidates.into_iter().map(|candidate| (distance(candidate), candidate)).min()?;
+    (edits <= edits_max).then_some(closest)
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ use self::read::{Allocation, CLUSTER, Evaluation, GENERATION, Job, NODE, SPACE, 
 use crate::agent::Here;
 use crate::containers::{Containers, Doing};
 use crate::inside::Task;
-use crate::notes::{LINES_MAX, Published, Remains};
+use crate::notes::{LINES_MAX, Published, Remains, Verdict};
 use crate::runtime::{
     CALL_TIMEOUT, Call, Client, Failure, Owner, Progress, RuntimeError, Start, encoded, last_lines_of, optional,
     shortened,
@@ -45,20 +45,22 @@ const START_WAIT: Duration = Duration::from_secs(10);
 const LOG_DELAY: Duration = Duration::from_secs(1);
 const FORBIDDEN: u16 = 403;
 
+/// A byte stream to an agent or a runtime.
 pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
+/// Opens a new connection on each call.
 pub type Connect = Box<dyn Fn() -> BoxFuture<'static, io::Result<Box<dyn Connection>>> + Send + Sync>;
 
 /// The way to a Nomad agent.
 pub struct Agent {
-    /// Such as `https://nomad.example:4646`.
+    /// The agent's address, such as `https://nomad.example:4646`.
     pub url: String,
     /// Opens a connection, with TLS if the URL asks for it.
     pub connect: Connect,
     pub token: Option<String>,
-    /// For jobs that name none.
+    /// The namespace of jobs that name none.
     pub namespace: String,
     /// A start fails if Nomad finds no node within this time.
     pub placement_timeout: Duration,
@@ -70,6 +72,7 @@ impl fmt::Debug for Agent {
     }
 }
 
+/// A client of one Nomad agent, which manages the jobs of one server.
 #[derive(Clone, Debug)]
 pub struct Nomad {
     client: Client,
@@ -80,7 +83,7 @@ pub struct Nomad {
 impl Nomad {
     /// Succeeds if the agent responds and accepts the token.
     pub async fn find(agent: Arc<Agent>, owner: Owner) -> Result<Self, RuntimeError> {
-        let nomad = Self { client: Client::of_agent(agent.clone()), agent, owner };
+        let nomad = Self { client: Client::from_agent(agent.clone()), agent, owner };
         nomad.check_token().await?;
         Ok(nomad)
     }
@@ -98,7 +101,8 @@ impl Nomad {
     /// The main task of the space's newest allocation, and whether it runs.
     pub(crate) async fn task_of(&self, space_id: &str) -> Result<Option<(Task, bool)>, RuntimeError> {
         let Some(job) = self.newest_job(space_id).await? else { return Ok(None) };
-        Ok(job.newest().map(|it| (self.task(it, job.meta(TASK)), it.runs(job.meta(TASK)))))
+        let name = job.meta(TASK);
+        Ok(job.newest().map(|allocation| (self.task(allocation, name), allocation.runs(name))))
     }
 
     pub(crate) async fn runs(&self, task: &Task) -> Result<bool, RuntimeError> {
@@ -109,55 +113,72 @@ impl Nomad {
         Task { nomad: self.clone(), allocation_id: allocation.id.clone(), name: name.to_owned() }
     }
 
+    /// Lists this server's jobs as containers, and the spaces that have volumes.
     async fn inventory(&self) -> Result<Here, RuntimeError> {
         let mut jobs = self.jobs(PREFIX).await?;
         // A token without rights gets empty lists of all namespaces, as if every space had gone.
         self.check_token().await?;
         jobs.retain(|job| self.owns(job) && job.generation() > 0);
+
         let filter = encoded(&format!("JobID matches \"^{PREFIX}\""));
         let call = Call::get(format!("/v1/allocations?namespace=*&filter={filter}"));
         let mut by_job: BTreeMap<(String, String), Vec<Allocation>> = BTreeMap::new();
         for allocation in self.ask::<Vec<Allocation>>("list allocations", call).await? {
             by_job.entry((allocation.namespace.clone(), allocation.job_id.clone())).or_default().push(allocation);
         }
-        let seen = jobs.into_iter().map(|job| {
-            let allocations = by_job.remove(&(job.namespace.clone(), job.id.clone())).unwrap_or_default();
-            Job { allocations, ..job }.seen()
-        });
-        let containers = seen.collect();
+
+        let mut containers = Vec::with_capacity(jobs.len());
+        for mut job in jobs {
+            job.allocations = by_job.remove(&(job.namespace.clone(), job.id.clone())).unwrap_or_default();
+            containers.push(job.seen());
+        }
         Ok(Here { containers, kept: self.spaces_with_volumes().await? })
     }
 
+    /// Submits the job of a start, unless it exists, and returns the job's id.
     async fn launch(&self, start: Start<'_>, options: &Options) -> Result<String, RuntimeError> {
         let id = format!("{PREFIX}{}-{}", start.space_id, start.generation);
         if self.remove_older(start).await? {
             return Ok(id);
         }
+
         let definition = match &options.job_file {
             Some(file) => file.fill(self.parse(file.text()).await?, ""),
-            None => job::of_container(start.spec, options),
+            None => job::from_container(start.spec, options),
         };
         let mut definition = definition.map_err(RuntimeError::Scheduler)?;
         let task = job::main_task(&definition).map_err(RuntimeError::Scheduler)?;
+
         definition["ID"] = json!(id);
         if definition["Namespace"].as_str().is_none_or(str::is_empty) {
             definition["Namespace"] = json!(self.agent.namespace);
         }
-        let (Owner { cluster, node_id }, generation) = (&self.owner, start.generation.to_string());
-        for (key, value) in [(CLUSTER, &**cluster), (NODE, node_id), (SPACE, start.space_id), (TASK, &task)] {
-            definition["Meta"][key] = json!(value);
-        }
+        definition["Meta"][CLUSTER] = json!(self.owner.cluster);
+        definition["Meta"][NODE] = json!(self.owner.node_id);
+        definition["Meta"][SPACE] = json!(start.space_id);
+        definition["Meta"][TASK] = json!(task);
+
+        // The generation comes last: the scout of the volumes copies `Meta`, and must not count as a start.
         Box::pin(self.attach_volumes(start.space_id, options, &mut definition)).await?;
-        definition["Meta"][GENERATION] = json!(generation);
-        let (mut job, deadline) = (self.place(&definition).await?, Instant::now() + START_WAIT);
-        while job.newest().is_some_and(|it| it.is_live() && !it.runs(&task)) && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
-            job.allocations = self.allocations_of(&job).await?;
-        }
+        definition["Meta"][GENERATION] = json!(start.generation.to_string());
+
+        let job = self.place(&definition).await?;
+        self.wait_for_task(job, &task).await?;
         Ok(id)
     }
 
-    /// Also removes the earlier jobs of other servers of this cluster. Returns whether this start has a job.
+    /// Waits until the task runs or its allocation has ended, for at most [`START_WAIT`].
+    async fn wait_for_task(&self, mut job: Job, task: &str) -> Result<(), RuntimeError> {
+        let deadline = Instant::now() + START_WAIT;
+        while job.is_starting(task) && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+            job.allocations = self.allocations_of(&job).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the jobs of earlier starts, also those of other servers of this cluster. Returns whether this start
+    /// already has a job.
     async fn remove_older(&self, start: Start<'_>) -> Result<bool, RuntimeError> {
         let mut is_started = false;
         for job in self.jobs_of(start.space_id).await? {
@@ -172,19 +193,21 @@ impl Nomad {
             } else if job.generation() == start.generation && self.owns(&job) {
                 is_started = true;
             } else {
-                let (space, asked) = (start.space_id.to_owned(), start.generation);
-                return Err(RuntimeError::Newer { space, asked, here: job.generation() });
+                let space = start.space_id.to_owned();
+                return Err(RuntimeError::Newer { space, asked: start.generation, here: job.generation() });
             }
         }
         Ok(is_started)
     }
 
+    /// Parses a job file: JSON here, and HCL through Nomad.
     async fn parse(&self, text: &str) -> Result<Value, RuntimeError> {
         if text.trim_start().starts_with('{') {
             let invalid = |error| RuntimeError::Scheduler(format!("its job is not valid JSON: {error}"));
             let mut job: Value = serde_json::from_str(text).map_err(invalid)?;
             return Ok(job.get_mut("Job").map(Value::take).unwrap_or(job));
         }
+
         let call = Call::post(format!("/v1/jobs/parse?namespace={}", encoded(&self.agent.namespace)));
         self.ask("parse the job", call.with_body(json!({"JobHCL": text}))).await
     }
@@ -193,8 +216,9 @@ impl Nomad {
     async fn place(&self, definition: &Value) -> Result<Job, RuntimeError> {
         let text = |key: &str| definition[key].as_str().unwrap_or_default().to_owned();
         let mut job = Job { id: text("ID"), namespace: text("Namespace"), ..Job::default() };
-        self.ask::<IgnoredAny>("accept the job", Call::post(job.path("")).with_body(json!({"Job": definition})))
-            .await?;
+        let submit = Call::post(job.path("")).with_body(json!({"Job": definition}));
+        self.ask::<IgnoredAny>("accept the job", submit).await?;
+
         let deadline = Instant::now() + self.agent.placement_timeout;
         loop {
             job.allocations = self.allocations_of(&job).await?;
@@ -216,14 +240,15 @@ impl Nomad {
         Ok(read::unplaced(&all).map(|why| shortened(&format!("Nomad cannot place it: {why}"))))
     }
 
-    /// Returns once the job's tasks have ended, so that no two jobs share a space's volumes.
+    /// Stops a job. Returns once its tasks have ended, so that no two jobs share a space's volumes.
     async fn halt(&self, job: &Job) -> Result<(), RuntimeError> {
         const WHAT: &str = "stop the job";
         optional(self.ask::<IgnoredAny>(WHAT, Call::delete(job.path(""))).await)?;
+
         let deadline = Instant::now() + CALL_TIMEOUT;
         while self.allocations_of(job).await?.iter().any(Allocation::is_live) {
             if Instant::now() >= deadline {
-                return Err(late(WHAT));
+                return Err(timeout_error(WHAT));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -239,14 +264,14 @@ impl Nomad {
         job.meta(CLUSTER) == self.owner.cluster && job.meta(NODE) == self.owner.node_id
     }
 
-    /// With its allocations.
+    /// This server's job for the latest start of a space, with its allocations.
     async fn newest_job(&self, space_id: &str) -> Result<Option<Job>, RuntimeError> {
         let jobs = self.jobs_of(space_id).await?.into_iter().filter(|job| self.owns(job) && job.generation() > 0);
         let Some(job) = jobs.max_by_key(Job::generation) else { return Ok(None) };
         Ok(Some(Job { allocations: self.allocations_of(&job).await?, ..job }))
     }
 
-    /// Those of any server and cluster.
+    /// The jobs that any server of any cluster has for a space.
     async fn jobs_of(&self, space_id: &str) -> Result<Vec<Job>, RuntimeError> {
         let jobs = self.jobs(&format!("{PREFIX}{space_id}-")).await?;
         Ok(jobs.into_iter().filter(|job| job.meta(SPACE) == space_id).collect())
@@ -256,11 +281,11 @@ impl Nomad {
         self.ask("list jobs", Call::get(format!("/v1/jobs?namespace=*&meta=true&prefix={}", encoded(prefix)))).await
     }
 
+    /// Makes a request that Nomad refuses if the token may not read jobs.
     async fn check_token(&self) -> Result<(), RuntimeError> {
         let call = Call::get(format!("/v1/job/{PREFIX}/allocations?namespace={}", encoded(&self.agent.namespace)));
-        self.ask::<Vec<IgnoredAny>>(&format!("list the jobs of namespace {}", self.agent.namespace), call)
-            .await
-            .map(drop)
+        let what = format!("list the jobs of namespace {}", self.agent.namespace);
+        self.ask::<Vec<IgnoredAny>>(&what, call).await.map(drop)
     }
 
     async fn allocations_of(&self, job: &Job) -> Result<Vec<Allocation>, RuntimeError> {
@@ -275,18 +300,19 @@ impl Nomad {
         optional(self.ask("inspect an allocation", Call::get(format!("/v1/allocation/{}", encoded(id)))).await)
     }
 
+    /// Makes a call with the usual timeout. In an error, `what` follows "Nomad did not".
     async fn ask<T: DeserializeOwned>(&self, what: &str, call: Call) -> Result<T, RuntimeError> {
-        let answer = timeout(CALL_TIMEOUT, Box::pin(self.client.read(call))).await.map_err(|_| late(what))?;
+        let answer = timeout(CALL_TIMEOUT, Box::pin(self.client.read(call))).await.map_err(|_| timeout_error(what))?;
         answer.map_err(|mut failure| {
             if let Failure::Refused(FORBIDDEN, message) = &mut failure {
                 message.push_str("; check `token` in [server.nomad], and its policy");
             }
-            RuntimeError::of(failure, what, "Nomad", self.client.socket())
+            RuntimeError::from_failure(failure, what, "Nomad", self.client.socket())
         })
     }
 }
 
-fn late(what: &str) -> RuntimeError {
+fn timeout_error(what: &str) -> RuntimeError {
     RuntimeError::Scheduler(format!("Nomad did not {what} within {CALL_TIMEOUT:?}: check it with `nomad status`"))
 }
 
@@ -328,7 +354,8 @@ impl Containers for Nomad {
     fn remove<'a>(&'a self, space_id: &'a str, with_volumes: bool) -> Doing<'a, ()> {
         Box::pin(async move {
             for job in self.jobs_of(space_id).await? {
-                if self.owns(&job) || with_volumes && job.meta(CLUSTER) == self.owner.cluster {
+                // Only a deleted space loses its volumes, and then no server of the cluster needs its job.
+                if self.owns(&job) || (with_volumes && job.meta(CLUSTER) == self.owner.cluster) {
                     self.purge(&job).await?;
                 }
             }
@@ -337,15 +364,19 @@ impl Containers for Nomad {
     }
 
     fn published<'a>(&'a self, container_id: &'a str) -> Doing<'a, Vec<Published>> {
-        Box::pin(async move { Ok(self.allocation(container_id).await?.map(|it| it.ports()).unwrap_or_default()) })
+        Box::pin(async move {
+            Ok(self.allocation(container_id).await?.map(|allocation| allocation.ports()).unwrap_or_default())
+        })
     }
 
     fn remains<'a>(&'a self, container_id: &'a str) -> Doing<'a, Remains> {
         Box::pin(async move {
             let Some(allocation) = self.allocation(container_id).await? else {
-                let verdict = Some(("its job has ended in Nomad: start it again".to_owned(), true));
+                let reason = "its job has ended in Nomad: start it again".to_owned();
+                let verdict = Some(Verdict { reason, has_run: true });
                 return Ok(Remains { verdict, ..Remains::default() });
             };
+
             let task = self.task(&allocation, allocation.job.as_ref().map_or("", |job| job.meta(TASK)));
             let read = || last_lines_of(task.log(false, LINES_MAX.try_into().ok()));
             let mut lines = read().await;

@@ -95,9 +95,10 @@ impl Failure {
     #[must_use]
     pub fn of_exit(generation: u64, status: i64, remains: Remains, at: i64) -> Self {
         let Remains { lines, is_out_of_memory, unrunnable, verdict } = remains;
-        if let Some((reason, has_run)) = verdict {
+        if let Some(Verdict { reason, has_run }) = verdict {
             return Self { generation, at, reason, lines, has_run };
         }
+
         let reason = match (&unrunnable, is_out_of_memory) {
             (Some(program), _) => format!("its command {program} could not be run: check the template and the image"),
             (None, true) => format!("its container ran out of memory and ended with status {status}: raise `memory`"),
@@ -114,8 +115,15 @@ pub struct Remains {
     pub(crate) is_out_of_memory: bool,
     /// The program, if the init process could not execute it.
     pub(crate) unrunnable: Option<String>,
-    /// Why a scheduler has ended the space, and whether its command had been executed.
-    pub(crate) verdict: Option<(String, bool)>,
+    pub(crate) verdict: Option<Verdict>,
+}
+
+/// Why a scheduler has ended a space. It takes the place of the exit status.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Verdict {
+    pub(crate) reason: String,
+    /// Whether the space's command had been executed.
+    pub(crate) has_run: bool,
 }
 
 /// When and why a server will stop a running space.

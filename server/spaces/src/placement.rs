@@ -10,11 +10,11 @@ use crate::templates::{NOMAD, Platform, Template};
 pub struct Candidate {
     /// The lowest id wins among equal loads.
     pub node_id: String,
-    /// For requests that name a server, and for errors.
+    /// The name by which requests and errors refer to the server.
     pub name: String,
     /// Only servers of the space's zone qualify.
     pub zone: String,
-    /// Includes servers that are only suspected.
+    /// Whether the server is alive or only suspected.
     pub is_alive: bool,
     /// `None` if the server cannot run containers, and [`Platform::Container`] if it hands them to Nomad.
     pub runtime: Option<Platform>,
@@ -70,7 +70,7 @@ pub enum Unplaceable {
         /// The names of the live servers, separated by commas.
         servers: String,
     },
-    /// The requested server and the eligible ones.
+    /// The requested server is not eligible. Holds its name, and the names of the eligible servers.
     #[error("server {} cannot run this space: use automatic placement{}", .0, choice(.1))]
     NotThisOne(String, String),
     /// A server of the zone may have the runtime, but that has not answered.
@@ -83,6 +83,7 @@ pub enum Unplaceable {
     },
 }
 
+/// The end of an error. A caller that may not see the servers cannot follow `hint` either.
 fn advice(servers: &str, hint: &str) -> String {
     match servers {
         "" => ": choose another zone, or ask an administrator".to_owned(),
@@ -123,39 +124,48 @@ pub fn place<'a>(
         let zones = template.zones.join(", ");
         return Err(Unplaceable::Zone { template: template.name.clone(), zone: zone.to_owned(), zones });
     }
-    // Nomad runs a job with its Docker driver.
-    let (runtime, suitable): (_, &[Platform]) = match template.platform() {
+    let (runtime, suitable) = required_runtime(template)?;
+
+    let in_zone: Vec<&Candidate> = candidates.iter().filter(|candidate| candidate.zone == zone).collect();
+    if in_zone.is_empty() {
+        return Err(Unplaceable::NoServer { zone: zone.to_owned() });
+    }
+
+    let alive: Vec<&Candidate> = in_zone.iter().copied().filter(|candidate| candidate.is_alive).collect();
+    if alive.is_empty() {
+        return Err(Unplaceable::NoneAlive { zone: zone.to_owned(), servers: names(&in_zone) });
+    }
+
+    let eligible: Vec<&Candidate> = alive
+        .iter()
+        .copied()
+        .filter(|candidate| candidate.runtime.is_some_and(|platform| suitable.contains(&platform)))
+        .collect();
+    if eligible.is_empty() {
+        return Err(Unplaceable::NoRuntime { zone: zone.to_owned(), runtime, servers: names(&alive) });
+    }
+
+    if let Some(requested) = requested {
+        let chosen = eligible.iter().find(|candidate| candidate.node_id == requested || candidate.name == requested);
+        return chosen.copied().ok_or_else(|| Unplaceable::NotThisOne(requested.to_owned(), names(&eligible)));
+    }
+    let least_loaded = eligible.into_iter().min_by_key(|candidate| (candidate.load, &candidate.node_id));
+    Ok(least_loaded.expect("one is able"))
+}
+
+/// What a template needs: its name in errors, and the values of [`Candidate::runtime`] that provide it.
+fn required_runtime(template: &Template) -> Result<(&'static str, &'static [Platform]), Unplaceable> {
+    let required: (_, &[Platform]) = match template.platform() {
+        // Nomad runs a job with its Docker driver.
         Some(Platform::Docker) => ("Docker", &[Platform::Docker, Platform::Container]),
         Some(Platform::Podman) => ("Podman", &[Platform::Podman]),
         Some(Platform::Container) => ("Docker or Podman", &[Platform::Docker, Platform::Podman, Platform::Container]),
         None if template.platform == NOMAD => ("Nomad", &[Platform::Container]),
         Some(Platform::Manual) | None => {
-            let (template, platform) = (template.name.clone(), template.platform.clone());
-            return Err(Unplaceable::Platform { template, platform });
+            return Err(Unplaceable::Platform { template: template.name.clone(), platform: template.platform.clone() });
         }
     };
-    let there: Vec<&Candidate> = candidates.iter().filter(|candidate| candidate.zone == zone).collect();
-    if there.is_empty() {
-        return Err(Unplaceable::NoServer { zone: zone.to_owned() });
-    }
-    let alive: Vec<&Candidate> = there.iter().copied().filter(|candidate| candidate.is_alive).collect();
-    if alive.is_empty() {
-        return Err(Unplaceable::NoneAlive { zone: zone.to_owned(), servers: names(&there) });
-    }
-    let able: Vec<&Candidate> = alive
-        .iter()
-        .copied()
-        .filter(|candidate| candidate.runtime.is_some_and(|has| suitable.contains(&has)))
-        .collect();
-    if able.is_empty() {
-        return Err(Unplaceable::NoRuntime { zone: zone.to_owned(), runtime, servers: names(&alive) });
-    }
-    if let Some(requested) = requested {
-        let chosen = able.iter().find(|candidate| candidate.node_id == requested || candidate.name == requested);
-        return chosen.copied().ok_or_else(|| Unplaceable::NotThisOne(requested.to_owned(), names(&able)));
-    }
-    let least = able.into_iter().min_by_key(|candidate| (candidate.load, &candidate.node_id));
-    Ok(least.expect("one is able"))
+    Ok(required)
 }
 
 /// Load by server id: each space that should run counts one plus its template's compute units.

@@ -56,7 +56,7 @@ pub struct SpaceRecord {
     pub generation: u64,
     /// The assigned server; empty before the first start.
     pub node_id: String,
-    /// By the clock of the server that created the space.
+    /// When the space was created, by the clock of the server that created it.
     pub created_at: i64,
 }
 
@@ -95,14 +95,17 @@ impl SpaceRecord {
     #[must_use]
     pub fn deletion(&self, now: i64) -> Value {
         let mut patch = json!({"deleted_at": now, "wanted": Wanted::Deleted});
-        let fields = [
-            ("description", !self.description.is_empty(), json!("")),
-            ("note", !self.note.is_empty(), json!("")),
-            ("custom_fields", !self.custom_fields.is_empty(), json!([])),
-            ("shares", !self.shares.is_empty(), Value::Null),
-        ];
-        for (name, _, nothing) in fields.into_iter().filter(|(_, is_set, _)| *is_set) {
-            patch[name] = nothing;
+        if !self.description.is_empty() {
+            patch["description"] = json!("");
+        }
+        if !self.note.is_empty() {
+            patch["note"] = json!("");
+        }
+        if !self.custom_fields.is_empty() {
+            patch["custom_fields"] = json!([]);
+        }
+        if !self.shares.is_empty() {
+            patch["shares"] = Value::Null;
         }
         patch
     }
@@ -129,42 +132,41 @@ impl SpaceRecord {
     #[must_use]
     pub fn check(&self, template: &Template) -> Vec<Complaint> {
         let mut complaints = Vec::new();
-        let mut complain =
-            |field: &str, message: &str, hint: &str| complaints.push(Complaint::of(field, message, hint));
         if !is_host_label(&self.name) {
             let hint = format!("use 1 to {NAME_BYTES_MAX} letters, digits and '-', with no '-' at either end");
-            complain("name", "is not a valid space name", &hint);
+            complaints.push(Complaint::of("name", "is not a valid space name", &hint));
         }
+
         for (field, text) in [("description", &self.description), ("note", &self.note)] {
             if text.len() > DESCRIPTION_BYTES_MAX {
                 let message = format!("must have at most {DESCRIPTION_BYTES_MAX} bytes, not {}", text.len());
-                complain(field, &message, "shorten it");
+                complaints.push(Complaint::of(field, &message, "shorten it"));
             }
         }
+
         if self.shares.len() > SHARES_MAX {
-            complain("shares", &format!("must have at most {SHARES_MAX} users"), "share it with fewer");
+            let message = format!("must have at most {SHARES_MAX} users");
+            complaints.push(Complaint::of("shares", &message, "share it with fewer"));
         }
+
+        self.check_custom_fields(template, &mut complaints);
+        complaints
+    }
+
+    fn check_custom_fields(&self, template: &Template, complaints: &mut Vec<Complaint>) {
         for (at, field) in self.custom_fields.iter().enumerate() {
             let path = format!("custom_fields[{at}]");
             if !template.custom_fields.iter().any(|known| known.name == field.name) {
-                let names: Vec<&str> = template.custom_fields.iter().map(|known| known.name.as_str()).collect();
-                let hint = match nearest(&field.name, names.iter().copied()) {
-                    Some(near) => format!("did you mean {near}?"),
-                    None if names.is_empty() => "leave it out".to_owned(),
-                    None => format!("expected one of {}", names.join(", ")),
-                };
-                let name: String = field.name.chars().take(NAME_BYTES_MAX).collect();
-                complain(&path, &format!("the template has no field {name}"), &hint);
+                complaints.push(unknown_field(&path, &field.name, template));
             }
             if self.custom_fields[..at].iter().any(|earlier| earlier.name == field.name) {
-                complain(&path, "is a duplicate", "remove one of the two");
+                complaints.push(Complaint::of(&path, "is a duplicate", "remove one of the two"));
             }
             if field.value.len() > VALUE_BYTES_MAX {
                 let message = format!("must have at most {VALUE_BYTES_MAX} bytes, not {}", field.value.len());
-                complain(&path, &message, "shorten it");
+                complaints.push(Complaint::of(&path, &message, "shorten it"));
             }
         }
-        complaints
     }
 
     /// Values of `${{ .custom.* }}`; unset fields are empty.
@@ -175,12 +177,25 @@ impl SpaceRecord {
         asked.chain(filled).collect()
     }
 
-    /// `last` is the highest reported generation.
+    /// Asks the server `node_id` to run a new generation. `last` is the highest reported generation.
     pub fn start(&mut self, node_id: &str, last: u64) {
         node_id.clone_into(&mut self.node_id);
         self.generation = last.max(self.generation).saturating_add(1);
         self.wanted = Wanted::Running;
     }
+}
+
+/// The complaint about a custom field that the template does not declare.
+fn unknown_field(path: &str, name: &str, template: &Template) -> Complaint {
+    let names: Vec<&str> = template.custom_fields.iter().map(|known| known.name.as_str()).collect();
+    let hint = match nearest(name, names.iter().copied()) {
+        Some(near) => format!("did you mean {near}?"),
+        None if names.is_empty() => "leave it out".to_owned(),
+        None => format!("expected one of {}", names.join(", ")),
+    };
+
+    let name: String = name.chars().take(NAME_BYTES_MAX).collect();
+    Complaint::of(path, &format!("the template has no field {name}"), &hint)
 }
 
 fn is_host_label(text: &str) -> bool {
@@ -202,7 +217,7 @@ pub struct Report {
     pub state: State,
     /// The runtime's id; empty without a container.
     pub container_id: String,
-    /// 0 if never started.
+    /// When the container was started; 0 if it never was.
     pub started_at: i64,
     /// Why the state is [`State::Failed`]; otherwise empty.
     pub error: String,
@@ -303,34 +318,28 @@ pub fn shown(record: &SpaceRecord, report: Option<&Report>, server: Server) -> S
             Wanted::Deleted => Shown::Removed,
         };
     }
-    let settled = match (record.wanted, report.map(|report| report.state)) {
-        (Wanted::Deleted, Some(State::Removed)) => Some(Shown::Removed),
+
+    // A deletion and a run that has ended are shown in any case. The other states need a reachable server.
+    let if_reachable = match (record.wanted, report.map(|report| report.state)) {
+        (Wanted::Deleted, Some(State::Removed)) => return Shown::Removed,
         // A removed server will never confirm.
-        (Wanted::Deleted, _) if server == Server::Unknown => Some(Shown::Removed),
-        (Wanted::Deleted, _) => Some(Shown::Deleting),
-        (Wanted::Stopped, Some(State::Stopped | State::Failed | State::Removed)) => Some(Shown::Stopped),
-        (Wanted::Running, Some(State::Stopped | State::Removed)) => Some(Shown::Stopped),
+        (Wanted::Deleted, _) if server == Server::Unknown => return Shown::Removed,
+        (Wanted::Deleted, _) => return Shown::Deleting,
         (Wanted::Running, Some(State::Failed)) => {
-            Some(Shown::Failed { error: report.map(|report| report.error.clone()).unwrap_or_default() })
+            return Shown::Failed { error: report.map(|report| report.error.clone()).unwrap_or_default() };
         }
-        _ => None,
-    };
-    // These states do not depend on reachability.
-    if let Some(settled) = settled {
-        return settled;
-    }
-    match server {
-        Server::Silent(since) => return Shown::Unreachable { since: Some(since) },
-        Server::Unknown => return Shown::Unreachable { since: report.map(|report| report.at) },
-        Server::Alive => {}
-    }
-    match (record.wanted, report.map(|report| report.state)) {
-        (Wanted::Deleted, _) => Shown::Deleting,
-        (Wanted::Stopped, _) => Shown::Stopping,
+        (_, Some(State::Stopped | State::Failed | State::Removed)) => return Shown::Stopped,
+
+        (Wanted::Stopped, _) | (Wanted::Running, Some(State::Stopping)) => Shown::Stopping,
+        (Wanted::Running, None) => Shown::Pending,
         (Wanted::Running, Some(State::Starting)) => Shown::Starting,
         (Wanted::Running, Some(State::Running)) => Shown::Running,
-        (Wanted::Running, Some(State::Stopping)) => Shown::Stopping,
-        (Wanted::Running, None | Some(State::Stopped | State::Failed | State::Removed)) => Shown::Pending,
+    };
+
+    match server {
+        Server::Alive => if_reachable,
+        Server::Silent(since) => Shown::Unreachable { since: Some(since) },
+        Server::Unknown => Shown::Unreachable { since: report.map(|report| report.at) },
     }
 }
 

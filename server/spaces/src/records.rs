@@ -7,17 +7,19 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-/// Missing and mistyped fields take their defaults.
+/// Reads a document as a record. Missing and mistyped fields take their defaults.
 #[must_use]
 pub fn read<T: DeserializeOwned + Serialize + Default>(document: &Value) -> T {
     if let Ok(record) = T::deserialize(document) {
         return record;
     }
-    let (Value::Object(mut fields), Some(given)) = (to_value(&T::default()), document.as_object()) else {
-        return T::default();
-    };
+
+    // Start from the defaults, and keep each given field with which the record still deserializes.
+    let Value::Object(mut fields) = to_value(&T::default()) else { return T::default() };
+    let Some(given) = document.as_object() else { return T::default() };
     for (name, value) in given {
         let Some(default) = fields.insert(name.clone(), value.clone()) else {
+            // The record has no such field.
             fields.remove(name);
             continue;
         };
@@ -31,15 +33,15 @@ pub fn read<T: DeserializeOwned + Serialize + Default>(document: &Value) -> T {
 /// The merge patch (RFC 7396) from `document` to `record`, or `None` if nothing differs.
 #[must_use]
 pub fn patch<T: DeserializeOwned + Serialize + Default>(document: &Value, record: &T) -> Option<Value> {
-    let is = to_value(&read::<T>(document));
+    let Value::Object(current) = to_value(&read::<T>(document)) else { return None };
+    let Value::Object(wanted) = to_value(record) else { return None };
+
     let mut changed = Map::new();
-    if let (Value::Object(is), Value::Object(wanted)) = (is, to_value(record)) {
-        for (name, value) in wanted {
-            let held = document.get(&name);
-            // A mistyped value reads as the default, so only a non-default value replaces it.
-            if is.get(&name) != Some(&value) {
-                changed.insert(name, difference(held, value));
-            }
+    for (name, value) in wanted {
+        // A mistyped value reads as the default, so only a non-default value replaces it.
+        if current.get(&name) != Some(&value) {
+            let stored = document.get(&name);
+            changed.insert(name, difference(stored, value));
         }
     }
     (!changed.is_empty()).then_some(Value::Object(changed))
@@ -51,9 +53,19 @@ pub fn difference(held: Option<&Value>, wanted: Value) -> Value {
     let (Some(Value::Object(held)), Value::Object(wanted)) = (held, &wanted) else {
         return wanted;
     };
-    let gone = held.keys().filter(|name| !wanted.contains_key(*name)).map(|name| (name.clone(), Value::Null));
-    let changed = wanted.iter().filter(|(name, value)| held.get(*name) != Some(value));
-    gone.chain(changed.map(|(name, value)| (name.clone(), difference(held.get(name), value.clone())))).collect()
+
+    let mut patch = Map::new();
+    for name in held.keys() {
+        if !wanted.contains_key(name) {
+            patch.insert(name.clone(), Value::Null);
+        }
+    }
+    for (name, value) in wanted {
+        if held.get(name) != Some(value) {
+            patch.insert(name.clone(), difference(held.get(name), value.clone()));
+        }
+    }
+    Value::Object(patch)
 }
 
 /// Whether a record is marked as deleted. `deleted_at` is never cleared, so a delete wins over a concurrent edit.

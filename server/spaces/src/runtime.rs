@@ -46,7 +46,7 @@ const LOG_TARGET: &str = "knot_domain::spaces::runtime";
 
 /// A server refuses to create a container while it has this many.
 pub const CONTAINERS_MAX: usize = 2_000;
-/// Generous, because the first connection may start the runtime.
+/// The limit of the first call. It is generous, because the first connection may start the runtime.
 pub const GREETING_TIMEOUT: Duration = Duration::from_secs(20);
 /// The limit of a call other than the greeting or a pull. Stopping and removing add [`STOP_GRACE`].
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -95,7 +95,7 @@ pub struct Progress {
     pub part: String,
     /// The runtime's words, such as `Downloading`.
     pub status: String,
-    /// Downloaded and total.
+    /// The bytes that have been downloaded, and their total.
     pub bytes: Option<(i64, i64)>,
 }
 
@@ -127,9 +127,9 @@ pub struct Runtime {
     version: String,
     owner: Owner,
     /// Serializes creation: the runtime reserves a name before it lists the container.
-    creating: Arc<Mutex<()>>,
-    /// Shared by starts, whose networks look unused until their containers exist.
-    joining: Arc<RwLock<()>>,
+    creation_lock: Arc<Mutex<()>>,
+    /// Keeps networks from being pruned. A start holds it, because its network looks unused until its container exists.
+    network_lock: Arc<RwLock<()>>,
 }
 
 impl Runtime {
@@ -144,7 +144,7 @@ impl Runtime {
         self.platform
     }
 
-    /// Such as `Podman 4.3.1`.
+    /// The runtime's name and version, such as `Podman 4.3.1`.
     #[must_use]
     pub fn name(&self) -> String {
         let name = if self.platform == Platform::Podman { "Podman" } else { "Docker" };
@@ -157,7 +157,7 @@ impl Runtime {
         self.client.socket()
     }
 
-    /// For logs, commands and archives.
+    /// The client through which [`crate::inside`] reads logs, runs commands and copies archives.
     pub(crate) fn client(&self) -> &Client {
         &self.client
     }
@@ -168,11 +168,12 @@ impl Runtime {
         self.platform == Platform::Podman && numbers[..] < [4, 7][..]
     }
 
-    /// `None` if the space has no container here.
+    /// The space's newest container; `None` if it has none here.
     pub(crate) async fn container_of(&self, space_id: &str) -> Result<Option<SpaceContainer>, RuntimeError> {
         let containers = self.containers_of(space_id).await?;
         let present = containers.into_iter().filter(|container| container.phase() != Phase::Removing);
         let Some(newest) = present.max_by_key(generation_of) else { return Ok(None) };
+
         let is_running = newest.phase() == Phase::Running;
         let details = optional(self.details(&newest.id, "inspect a container").await)?;
         Ok(details.map(|details| SpaceContainer {
@@ -201,6 +202,7 @@ impl Runtime {
                 here.containers.push(seen);
             }
         }
+
         let volumes = self.volumes(None).await?;
         let spaces = volumes.iter().map(|volume| volume.label(LABEL_SPACE)).filter(|space| !space.is_empty());
         here.kept = spaces.map(str::to_owned).collect();
@@ -226,6 +228,7 @@ impl Runtime {
         self.launch(start, &Options { has_init: Some(false), ..Options::default() }, progress).await
     }
 
+    /// As [`Runtime::start`], with the rest of the job's settings.
     pub(crate) async fn launch(
         &self,
         start: Start<'_>,
@@ -240,24 +243,28 @@ impl Runtime {
         if let Some(id) = self.remove_older(start).await? {
             return self.start_container(&id).await;
         }
+
         let mut spec = self.with_former_volumes(start, &options.volume_names).await?;
         let has_own_network = spec.network.is_empty() && !options.owner_id.is_empty();
         if has_own_network {
             spec.network = self.network_of(&options.owner_id);
         }
         let start = Start { spec: &spec, ..start };
+
         self.displace_strays(start).await?;
         for volume in &start.spec.volumes {
             self.ensure_volume(start.space_id, volume, &options.volume_names.origin()).await?;
         }
         self.prepare(start.spec, progress).await?;
-        let held = self.containers(None).await?.len();
-        if held >= CONTAINERS_MAX {
-            return Err(RuntimeError::TooMany { found: held });
+
+        let containers = self.containers(None).await?.len();
+        if containers >= CONTAINERS_MAX {
+            return Err(RuntimeError::TooMany { found: containers });
         }
-        let joining = if has_own_network { Some(self.ensure_network(&spec.network).await?) } else { None };
+        let network_guard = if has_own_network { Some(self.ensure_network(&spec.network).await?) } else { None };
         let id = self.create(start, options).await?;
-        drop(joining);
+        drop(network_guard);
+
         match self.start_container(&id).await {
             Ok(id) => Ok(id),
             Err(error) => {
@@ -271,7 +278,7 @@ impl Runtime {
     /// Stops the space's containers and keeps them. Each has [`STOP_GRACE`] to end.
     pub async fn stop(&self, space_id: &str) -> Result<(), RuntimeError> {
         for container in self.containers_of(space_id).await? {
-            self.end(&container).await?;
+            self.stop_container(&container).await?;
         }
         Ok(())
     }
@@ -284,6 +291,7 @@ impl Runtime {
                 self.remove_unused_networks().await;
             }
         }
+
         if with_volumes {
             self.remove_strays(space_id).await?;
             for volume in self.volumes(Some(space_id)).await? {
@@ -298,9 +306,13 @@ impl Runtime {
         let containers = self.containers_of(start.space_id).await?;
         let newest = containers.iter().map(generation_of).max().unwrap_or_default();
         if newest > start.generation {
-            let (space, asked) = (start.space_id.to_owned(), start.generation);
-            return Err(RuntimeError::Newer { space, asked, here: newest });
+            return Err(RuntimeError::Newer {
+                space: start.space_id.to_owned(),
+                asked: start.generation,
+                here: newest,
+            });
         }
+
         let mut current = None;
         for container in &containers {
             if generation_of(container) == start.generation && container.phase().may_start() {
@@ -312,15 +324,50 @@ impl Runtime {
         Ok(current)
     }
 
+    /// Creates the container of a start, unless it exists, and returns its id.
     async fn create(&self, start: Start<'_>, options: &Options) -> Result<String, RuntimeError> {
-        let _guard = self.creating.lock().await;
+        let _guard = self.creation_lock.lock().await;
         if let Some(id) = self.remove_older(start).await? {
             return Ok(id);
         }
+
         let name = match start.spec.name.as_str() {
             "" => format!("knot-{}-{}", start.space_id, start.generation),
             name => name.to_owned(),
         };
+        let ports = start.spec.ports.iter().map(PortRule::from).chain(options.ports.iter().cloned());
+        let ports = self.choose_ports(ports.collect()).await?;
+        let has_init = match options.has_init {
+            Some(has_init) => has_init,
+            None => !self.runs_own_init(start.spec).await?,
+        };
+
+        let body = |has_init| request::body(start.spec, options, &ports, has_init, self.labels(start));
+        let mut created = self.create_from(&name, body(has_init)).await;
+        // Unless the template demands an init process, the space also runs on a runtime that has none.
+        if options.has_init.is_none()
+            && let Err(RuntimeError::Refused { message, .. }) = &created
+            && message.contains("init binary")
+        {
+            tracing::warn!(target: LOG_TARGET, space = start.space_id, "the space gets no init process; install catatonit");
+            created = self.create_from(&name, body(false)).await;
+        }
+
+        match created {
+            Ok(created) => Ok(created.id),
+            // Podman reports a name conflict as an internal error.
+            Err(RuntimeError::Refused { status, message, .. })
+                if status == CONFLICT || message.contains("already in use") =>
+            {
+                // The name may belong to this start's own container, from a call that timed out.
+                self.remove_older(start).await?.ok_or(RuntimeError::NameTaken { name })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The labels of a start's container.
+    fn labels(&self, start: Start<'_>) -> Value {
         let mut labels = json!({
             LABEL_CLUSTER: self.owner.cluster,
             LABEL_NODE: self.owner.node_id,
@@ -330,31 +377,7 @@ impl Runtime {
         if start.spec.network.starts_with(NETWORK_PREFIX) {
             labels[LABEL_NETWORK] = json!(start.spec.network);
         }
-        let ports = start.spec.ports.iter().map(PortRule::from).chain(options.ports.iter().cloned());
-        let ports = self.choose_ports(ports.collect()).await?;
-        let has_init = match options.has_init {
-            Some(has_init) => has_init,
-            None => !self.runs_own_init(start.spec).await?,
-        };
-        let body = |has_init| request::body(start.spec, options, &ports, has_init, labels.clone());
-        let mut created = self.create_from(&name, body(has_init)).await;
-        if options.has_init.is_none()
-            && let Err(RuntimeError::Refused { message, .. }) = &created
-            && message.contains("init binary")
-        {
-            tracing::warn!(target: LOG_TARGET, space = start.space_id, "the space gets no init process; install catatonit");
-            created = self.create_from(&name, body(false)).await;
-        }
-        match created {
-            Ok(created) => Ok(created.id),
-            // Podman reports a name conflict as an internal error.
-            Err(RuntimeError::Refused { status, message, .. })
-                if status == CONFLICT || message.contains("already in use") =>
-            {
-                self.remove_older(start).await?.ok_or(RuntimeError::NameTaken { name })
-            }
-            Err(error) => Err(error),
-        }
+        labels
     }
 
     async fn create_from(&self, name: &str, body: Value) -> Result<Created, RuntimeError> {
@@ -368,32 +391,35 @@ impl Runtime {
         Ok(id.to_owned())
     }
 
-    async fn end(&self, container: &Summary) -> Result<(), RuntimeError> {
+    async fn stop_container(&self, container: &Summary) -> Result<(), RuntimeError> {
         if container.phase() != Phase::Running {
             return Ok(());
         }
+
         let id = &container.id;
         if container.is_paused() {
             // Podman refuses to stop a paused container, which could not handle `SIGTERM` anyway. Failure is harmless.
             let resumed = self.client.execute(Call::post(format!("/containers/{id}/unpause")));
             let _ = self.within("resume the container", CALL_TIMEOUT, resumed).await;
         }
+
         let call = Call::post(format!("/containers/{id}/stop?t={}", STOP_GRACE.as_secs()));
-        gone(self.within("stop the container", STOP_GRACE + CALL_TIMEOUT, self.client.execute(call)).await)
+        ignore_not_found(self.within("stop the container", STOP_GRACE + CALL_TIMEOUT, self.client.execute(call)).await)
     }
 
+    /// Gives a container the time to stop, and then deletes it.
     async fn remove_container(&self, container: &Summary) -> Result<(), RuntimeError> {
-        if let Err(error) = self.end(container).await {
+        if let Err(error) = self.stop_container(container).await {
             // Forced removal may still succeed.
             tracing::debug!(target: LOG_TARGET, container = container.id, %error, "cannot stop a container; forcing removal");
         }
         self.delete_container(&container.id).await
     }
 
-    /// Also removes anonymous volumes.
+    /// Deletes a container by force, with its anonymous volumes.
     async fn delete_container(&self, id: &str) -> Result<(), RuntimeError> {
         let removed = self.client.execute(Call::delete(format!("/containers/{id}?force=true&v=true")));
-        match gone(self.within("remove the container", STOP_GRACE + CALL_TIMEOUT, removed).await) {
+        match ignore_not_found(self.within("remove the container", STOP_GRACE + CALL_TIMEOUT, removed).await) {
             Err(RuntimeError::Refused { status: CONFLICT, message, .. }) if message.contains("in progress") => {
                 self.wait_for_removal(id).await
             }
@@ -401,12 +427,12 @@ impl Runtime {
         }
     }
 
-    /// The name and volumes stay in use until a concurrent removal ends.
+    /// Waits for a concurrent removal, because the container's name and volumes stay in use until it ends.
     async fn wait_for_removal(&self, id: &str) -> Result<(), RuntimeError> {
-        let until = Instant::now() + CALL_TIMEOUT;
+        let deadline = Instant::now() + CALL_TIMEOUT;
         let what = "remove the container";
         while optional(self.details(id, what).await)?.is_some() {
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 return Err(RuntimeError::Timeout { runtime: self.name(), what: what.to_owned(), limit: CALL_TIMEOUT });
             }
             tokio::time::sleep(REMOVAL_POLL_INTERVAL).await;
@@ -422,23 +448,25 @@ impl Runtime {
         self.containers(Some(space_id)).await
     }
 
+    /// This server's containers: those of one space, or all for `None`.
     async fn containers(&self, space_id: Option<&str>) -> Result<Vec<Summary>, RuntimeError> {
         let Owner { cluster, node_id } = &self.owner;
         let mut labels = vec![format!("{LABEL_CLUSTER}={cluster}"), format!("{LABEL_NODE}={node_id}")];
         labels.extend(space_id.map(|id| format!("{LABEL_SPACE}={id}")));
         let mut found = self.labelled(&labels).await?;
+
         // A runtime that read the filter differently must not make this server touch containers of another.
-        let may_be = |found: &str, wanted: &str| found.is_empty() || found == wanted;
+        let is_absent_or = |found: &str, wanted: &str| found.is_empty() || found == wanted;
         found.retain(|container| {
             generation_of(container) > 0
-                && may_be(container.label(LABEL_CLUSTER), cluster)
-                && may_be(container.label(LABEL_NODE), node_id)
-                && space_id.is_none_or(|id| may_be(container.label(LABEL_SPACE), id))
+                && is_absent_or(container.label(LABEL_CLUSTER), cluster)
+                && is_absent_or(container.label(LABEL_NODE), node_id)
+                && space_id.is_none_or(|id| is_absent_or(container.label(LABEL_SPACE), id))
         });
         Ok(found)
     }
 
-    /// Each label is `NAME=VALUE`.
+    /// The containers of any server that have all `labels`. Each label is `NAME=VALUE`.
     async fn labelled(&self, labels: &[String]) -> Result<Vec<Summary>, RuntimeError> {
         self.listing("list containers", "/containers/json?all=true&", labels).await
     }
@@ -460,7 +488,7 @@ impl Runtime {
         ask().await
     }
 
-    /// `None` for a container that was removed meanwhile.
+    /// Describes a listed container for the agent. `None` if it was removed meanwhile.
     async fn seen(&self, summary: Summary) -> Result<Option<Seen>, RuntimeError> {
         let state = match summary.phase() {
             Phase::Created => Container::Created,
@@ -471,6 +499,7 @@ impl Runtime {
                 None => return Ok(None),
             },
         };
+
         Ok(Some(Seen {
             space_id: summary.label(LABEL_SPACE).to_owned(),
             generation: generation_of(&summary),
@@ -480,6 +509,7 @@ impl Runtime {
         }))
     }
 
+    /// Waits for a call, for at most `limit`. In an error, `what` follows "Docker did not".
     async fn within<T>(
         &self,
         what: &str,
@@ -488,26 +518,27 @@ impl Runtime {
     ) -> Result<T, RuntimeError> {
         match tokio::time::timeout(limit, call).await {
             Ok(Ok(value)) => Ok(value),
-            Ok(Err(failure)) => Err(RuntimeError::of(failure, what, &self.name(), self.socket())),
+            Ok(Err(failure)) => Err(RuntimeError::from_failure(failure, what, &self.name(), self.socket())),
             Err(_) => Err(RuntimeError::Timeout { runtime: self.name(), what: what.to_owned(), limit }),
         }
     }
 }
 
 /// Counts a container or volume that does not exist as removed.
-fn gone(done: Result<(), RuntimeError>) -> Result<(), RuntimeError> {
-    optional(done).map(drop)
+fn ignore_not_found(outcome: Result<(), RuntimeError>) -> Result<(), RuntimeError> {
+    optional(outcome).map(drop)
 }
 
-pub(crate) fn optional<T>(looked: Result<T, RuntimeError>) -> Result<Option<T>, RuntimeError> {
-    match looked {
+/// Turns the response "not found" into `None`.
+pub(crate) fn optional<T>(outcome: Result<T, RuntimeError>) -> Result<Option<T>, RuntimeError> {
+    match outcome {
         Ok(found) => Ok(Some(found)),
         Err(RuntimeError::Refused { status: NOT_FOUND, .. }) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// 0 for foreign containers.
+/// The generation in a container's label; 0 for a container that knot did not create.
 fn generation_of(container: &Summary) -> u64 {
     container.label(LABEL_GENERATION).parse().unwrap_or_default()
 }

@@ -26,7 +26,7 @@ impl Default for ServerVariables {
 /// Reads `*.spaces.example.com` or `spaces.example.com` as `.spaces.example.com`.
 ///
 /// # Errors
-/// With what to write instead.
+/// Fails if the text is not a domain. The message gives an example.
 pub fn wildcard_domain(text: &str) -> Result<String, String> {
     let domain = text.trim_start_matches('*').trim_start_matches('.');
     let is_label = |label: &str| {

@@ -12,7 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The error says which setting of the machine is not understood.
+/// Finds the machine's time zone. The error says which setting is not understood.
 pub fn of_machine() -> Result<String, String> {
     find(std::env::var("TZ").ok().as_deref(), Path::new("/etc"))
 }
@@ -22,34 +22,46 @@ pub(crate) fn parse(text: &str) -> Option<TimeZone> {
     TimeZone::get(text).or_else(|_| TimeZone::posix(text)).ok()
 }
 
+/// Finds the zone in `variable`, the value of `TZ`, or else in the folder `etc`.
 fn find(variable: Option<&str>, etc: &Path) -> Result<String, String> {
     match variable.map(|text| text.trim_start_matches(':')) {
         Some("") => Ok("UTC".to_owned()),
-        Some(path) if path.starts_with('/') => of_file(Path::new(path), ""),
-        Some(text) => parse(text).map(|_| text.to_owned()).ok_or_else(|| format!("TZ is `{text}`")),
+        Some(path) if path.starts_with('/') => from_file(Path::new(path), ""),
+        Some(text) if parse(text).is_some() => Ok(text.to_owned()),
+        Some(text) => Err(format!("TZ is `{text}`")),
         None => {
-            let (file, named) = (etc.join("localtime"), fs::read_to_string(etc.join("timezone")).unwrap_or_default());
+            let file = etc.join("localtime");
+            let named = fs::read_to_string(etc.join("timezone")).unwrap_or_default();
             if fs::symlink_metadata(&file).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
                 return find(Some(named.trim()), etc);
             }
-            of_file(&file, named.trim())
+            from_file(&file, named.trim())
         }
     }
 }
 
-fn of_file(path: &Path, named: &str) -> Result<String, String> {
+/// Names the zone that a TZif file describes. `named` is the content of `/etc/timezone`, or empty.
+fn from_file(path: &Path, named: &str) -> Result<String, String> {
     let target = fs::canonicalize(path).or_else(|_| fs::read_link(path)).unwrap_or_else(|_| path.to_owned());
     let linked = target.to_str().and_then(|target| target.split_once("/zoneinfo/")).map_or("", |(_, name)| name);
+
     let mut bytes = Vec::new();
     if let Err(error) = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
-        return parse(linked).map(|_| linked.to_owned()).ok_or_else(|| format!("{}: {error}", path.display()));
+        // Without the file, nothing contradicts the link's name.
+        return match parse(linked) {
+            Some(_) => Ok(linked.to_owned()),
+            None => Err(format!("{}: {error}", path.display())),
+        };
     }
+
     let unknown = || format!("{} describes no known time zone", path.display());
     let actual = TimeZone::tzif("local", &bytes).map_err(|_| unknown())?;
+
     // The last line of the file is the rule for the future.
     let rule = bytes.rsplit(|byte| *byte == b'\n').nth(1).and_then(|line| str::from_utf8(line).ok());
     let mut candidates = [linked, named, "UTC"].into_iter().chain(rule);
-    candidates.find(|text| parse(text).is_some_and(|zone| agree(&zone, &actual))).map(str::to_owned).ok_or_else(unknown)
+    let found = candidates.find(|text| parse(text).is_some_and(|zone| agree(&zone, &actual)));
+    found.map(str::to_owned).ok_or_else(unknown)
 }
 
 /// Compares the offsets on each day of the coming year.

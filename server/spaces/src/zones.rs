@@ -11,22 +11,22 @@ pub const ZONES_MAX: usize = 256;
 /// Whether the list allows `zone`. An empty list allows every zone.
 #[must_use]
 pub fn allows(zones: &[String], zone: &str) -> bool {
-    let mut names_any = false;
-    let mut names_it = false;
+    let mut has_inclusions = false;
+    let mut is_included = false;
     for entry in zones {
         match entry.strip_prefix('!') {
             Some(excluded) if excluded == zone => return false,
             Some(_) => {}
             None => {
-                names_any = true;
-                names_it |= entry == zone;
+                has_inclusions = true;
+                is_included |= entry == zone;
             }
         }
     }
-    names_it || !names_any
+    is_included || !has_inclusions
 }
 
-/// `at` is the index of the offending entry.
+/// Why a list of zones is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ZonesError {
@@ -69,6 +69,7 @@ pub fn check(zones: &[String]) -> Vec<ZonesError> {
     if zones.len() > ZONES_MAX {
         return vec![ZonesError::TooMany(zones.len())];
     }
+
     let mut wrong = Vec::new();
     for (at, entry) in zones.iter().enumerate() {
         let zone = name(entry);
@@ -84,14 +85,15 @@ pub fn check(zones: &[String]) -> Vec<ZonesError> {
 /// Finds likely typos. An unknown zone alone is valid, because its servers may join later.
 #[must_use]
 pub fn misspelt(zones: &[String], known: &[String]) -> Vec<ZonesError> {
-    let entries = zones.iter().map(|entry| name(entry)).enumerate();
-    entries
-        .filter(|(_, zone)| !known.iter().any(|known| known == zone))
-        .filter_map(|(at, zone)| {
-            let near = nearest(zone, known.iter().map(String::as_str))?;
-            Some(ZonesError::Unknown { at, zone: zone.to_owned(), near: near.to_owned() })
-        })
-        .collect()
+    let mut typos = Vec::new();
+    for (at, entry) in zones.iter().enumerate() {
+        let zone = name(entry);
+        let exists = known.iter().any(|known| known == zone);
+        if !exists && let Some(near) = nearest(zone, known.iter().map(String::as_str)) {
+            typos.push(ZonesError::Unknown { at, zone: zone.to_owned(), near: near.to_owned() });
+        }
+    }
+    typos
 }
 
 fn name(entry: &str) -> &str {

@@ -15,55 +15,28 @@ const MEMORY_BYTES: i64 = 1 << 30;
 const MHZ_A_CORE: i64 = 1_000;
 
 /// A job for Nomad's Docker driver. Nomad replaces it when its node is lost or drained, but not after it has exited.
-pub(super) fn of_container(spec: &ContainerSpec, options: &Options) -> Result<Value, String> {
-    let (mut fixed, mut dynamic, mut labels) = (Vec::new(), Vec::new(), Vec::new());
-    for rule in spec.ports.iter().map(PortRule::from).chain(options.ports.iter().cloned()) {
-        let label = format!("{}{}", if rule.protocol == Protocol::Udp { UDP_LABEL } else { "tcp" }, labels.len());
-        match (rule.as_mapping(), &rule) {
-            (Some(port), _) => fixed.push(json!({"Label": label, "Value": port.host, "To": port.container})),
-            (None, PortRule { ip: None, host: None, .. }) => {
-                dynamic.push(json!({"Label": label, "To": rule.container}))
-            }
-            _ => return Err(format!("Nomad cannot publish {rule}: write the port without an address or a range")),
-        }
-        labels.push(label);
-    }
-    let mut environment = Map::new();
-    for (name, value) in spec.environment.iter().filter_map(|entry| entry.split_once('=')) {
-        if value.contains("${") || name.contains("${") {
-            return Err(format!("Nomad would expand the `${{` in the variable {name}: choose another value"));
-        }
-        environment.insert(name.to_owned(), value.into());
-    }
+pub(super) fn from_container(spec: &ContainerSpec, options: &Options) -> Result<Value, String> {
+    let ports = Ports::new(spec, options)?;
+    let environment = environment(spec)?;
     let (paths, named): (Vec<&Bind>, Vec<&Bind>) = spec.binds.iter().partition(|bind| bind.source.starts_with('/'));
-    let volume =
-        |bind: &&Bind| (bind.source.clone(), json!({"Name": bind.source, "Type": "host", "Source": bind.source}));
-    let mount = |bind: &&Bind| {
-        let is_read_only = bind.options.iter().flat_map(|options| options.split(',')).any(|option| option == "ro");
-        json!({"Volume": bind.source, "Destination": bind.target, "ReadOnly": is_read_only})
-    };
+
     let task = object([
         ("Name", json!(NAME)),
         ("Driver", json!("docker")),
         ("User", json!(options.user)),
-        ("Config", literal(driver_config(spec, options, &paths, &labels))),
+        ("Config", literal(driver_config(spec, options, &paths, &ports.labels))),
         ("Env", environment.into()),
-        ("VolumeMounts", named.iter().map(mount).collect()),
+        ("VolumeMounts", named.iter().copied().map(volume_mount).collect()),
         ("KillSignal", json!(options.stop_signal)),
         ("KillTimeout", json!(STOP_GRACE.as_secs() * 1_000_000_000)),
-        (
-            "Resources",
-            object([
-                ("MemoryMB", json!(spec.memory_bytes.unwrap_or(MEMORY_BYTES) >> 20)),
-                ("CPU", json!(spec.nano_cpus.map(|nano| (nano / (1_000_000_000 / MHZ_A_CORE)).max(1)))),
-            ]),
-        ),
+        ("Resources", resources(spec)),
     ]);
+
     let group = object([
         ("Name", json!(NAME)),
         ("Tasks", json!([task])),
-        ("Volumes", named.iter().map(volume).collect()),
-        ("Networks", json!([{"ReservedPorts": fixed, "DynamicPorts": dynamic}])),
+        ("Volumes", named.iter().map(|bind| (bind.source.clone(), volume_request(bind))).collect()),
+        ("Networks", json!([{"ReservedPorts": ports.reserved, "DynamicPorts": ports.dynamic}])),
         ("RestartPolicy", json!({"Attempts": 0, "Mode": "fail"})),
         ("ReschedulePolicy", json!({"Attempts": 0, "Unlimited": false})),
         ("Update", json!({"MaxParallel": 0})),
@@ -71,13 +44,70 @@ pub(super) fn of_container(spec: &ContainerSpec, options: &Options) -> Result<Va
     Ok(json!({"Type": "service", "TaskGroups": [group]}))
 }
 
+/// The ports that a job publishes.
+#[derive(Default)]
+struct Ports {
+    /// The ports whose number on the node the template has fixed.
+    reserved: Vec<Value>,
+    /// The ports whose number Nomad chooses.
+    dynamic: Vec<Value>,
+    /// The names by which the driver refers to both kinds.
+    labels: Vec<String>,
+}
+
+impl Ports {
+    fn new(spec: &ContainerSpec, options: &Options) -> Result<Self, String> {
+        let mut ports = Self::default();
+        for rule in spec.ports.iter().map(PortRule::from).chain(options.ports.iter().cloned()) {
+            let protocol = if rule.protocol == Protocol::Udp { UDP_LABEL } else { "tcp" };
+            let label = format!("{protocol}{}", ports.labels.len());
+
+            if let Some(port) = rule.as_mapping() {
+                ports.reserved.push(json!({"Label": label, "Value": port.host, "To": port.container}));
+            } else if rule.ip.is_none() && rule.host.is_none() {
+                ports.dynamic.push(json!({"Label": label, "To": rule.container}));
+            } else {
+                return Err(format!("Nomad cannot publish {rule}: write the port without an address or a range"));
+            }
+            ports.labels.push(label);
+        }
+        Ok(ports)
+    }
+}
+
+fn environment(spec: &ContainerSpec) -> Result<Map<String, Value>, String> {
+    let mut environment = Map::new();
+    for (name, value) in spec.environment.iter().filter_map(|entry| entry.split_once('=')) {
+        if value.contains("${") || name.contains("${") {
+            return Err(format!("Nomad would expand the `${{` in the variable {name}: choose another value"));
+        }
+        environment.insert(name.to_owned(), value.into());
+    }
+    Ok(environment)
+}
+
+fn volume_request(bind: &Bind) -> Value {
+    json!({"Name": bind.source, "Type": "host", "Source": bind.source})
+}
+
+fn volume_mount(bind: &Bind) -> Value {
+    let is_read_only = bind.options.iter().flat_map(|options| options.split(',')).any(|option| option == "ro");
+    json!({"Volume": bind.source, "Destination": bind.target, "ReadOnly": is_read_only})
+}
+
+fn resources(spec: &ContainerSpec) -> Value {
+    let memory_mib = spec.memory_bytes.unwrap_or(MEMORY_BYTES) >> 20;
+    let cpu_mhz = spec.nano_cpus.map(|nano| (nano / (1_000_000_000 / MHZ_A_CORE)).max(1));
+    object([("MemoryMB", json!(memory_mib)), ("CPU", json!(cpu_mhz))])
+}
+
+/// The settings of the Docker driver. `paths` are the mounts of the node's paths, and `ports` the labels of ports.
 fn driver_config(spec: &ContainerSpec, options: &Options, paths: &[&Bind], ports: &[String]) -> Value {
-    let path = |bind: &&Bind| {
-        [&bind.source, &bind.target].into_iter().chain(&bind.options).cloned().collect::<Vec<_>>().join(":")
-    };
-    let devices = spec.devices.iter().map(|it| json!({"host_path": it.host, "container_path": it.container}));
+    let devices =
+        spec.devices.iter().map(|device| json!({"host_path": device.host, "container_path": device.container}));
     let logins = spec.registry.iter().map(|login| json!({"username": login.username, "password": login.password}));
     let is_init = spec.entrypoint.iter().chain(&spec.command).next().is_some_and(|program| is_init_system(program));
+
     object([
         ("image", json!(spec.image)),
         ("auth", logins.collect()),
@@ -89,7 +119,7 @@ fn driver_config(spec: &ContainerSpec, options: &Options, paths: &[&Bind], ports
         ("interactive", json!(options.has_tty)),
         ("init", json!(options.has_init.unwrap_or(!is_init))),
         ("ports", json!(ports)),
-        ("volumes", paths.iter().map(path).collect()),
+        ("volumes", paths.iter().map(|bind| bind.to_text()).collect()),
         ("devices", devices.collect()),
         ("privileged", json!(spec.is_privileged)),
         ("cap_add", json!(spec.cap_add)),
@@ -101,7 +131,7 @@ fn driver_config(spec: &ContainerSpec, options: &Options, paths: &[&Bind], ports
     ])
 }
 
-/// Nomad evaluates each string of a driver's configuration as a template of HCL.
+/// Escapes all strings, because Nomad evaluates each string of a driver's configuration as a template of HCL.
 fn literal(value: Value) -> Value {
     match value {
         Value::String(text) => text.replace("${", "$${").replace("%{", "%%{").into(),
@@ -118,6 +148,7 @@ pub(super) fn main_task(job: &Value) -> Result<String, String> {
     if !runs_once {
         return Err("its job must have the type service or batch, and must run at once".to_owned());
     }
+
     let group = match job["TaskGroups"].as_array().map(Vec::as_slice) {
         Some([group]) if group["Count"].is_null() || group["Count"] == 1 => group,
         _ => return Err("its job must have one group, with a count of 1".to_owned()),
@@ -125,6 +156,7 @@ pub(super) fn main_task(job: &Value) -> Result<String, String> {
     if !job["Meta"].is_null() && !job["Meta"].is_object() {
         return Err("`Meta` of its job must be an object".to_owned());
     }
+
     let tasks = || group["Tasks"].as_array().into_iter().flatten();
     let main = tasks().find(|task| task["Leader"] == true).or_else(|| tasks().find(|task| task["Lifecycle"].is_null()));
     main.and_then(|task| task["Name"].as_str()).map(str::to_owned).ok_or_else(|| "its job has no main task".to_owned())

@@ -1,4 +1,7 @@
 //! Jobs, allocations and evaluations as Nomad's API describes them, and what they mean for a space.
+//!
+//! An *allocation* is the placement of a job on one node. An *evaluation* is one attempt of the scheduler to place a
+//! job.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +10,7 @@ use serde_json::Value;
 
 use super::job::UDP_LABEL;
 use crate::agent::{Container, Seen};
-use crate::notes::{Published, Remains};
+use crate::notes::{Published, Remains, Verdict};
 use crate::runtime::{encoded, shortened};
 use crate::templates::PORTS_MAX;
 
@@ -46,7 +49,7 @@ pub(super) struct Allocation {
     pub(super) job_id: String,
     #[serde(rename = "NodeID")]
     pub(super) node_id: String,
-    /// Lists omit it.
+    /// Nomad omits the job in a list of allocations.
     pub(super) job: Option<Job>,
     create_index: u64,
     client_status: String,
@@ -95,7 +98,7 @@ impl Job {
         self.meta.get(key).map_or("", String::as_str)
     }
 
-    /// 0 for a job that is no start of a space.
+    /// The start that the job carries out; 0 for a job that is no start of a space.
     pub(super) fn generation(&self) -> u64 {
         self.meta(GENERATION).parse().unwrap_or_default()
     }
@@ -104,22 +107,30 @@ impl Job {
         format!("/v1/job/{}{route}?namespace={}", encoded(&self.id), encoded(&self.namespace))
     }
 
-    /// An allocation that runs comes before its pending replacement.
+    /// The newest allocation. One that runs takes precedence over its pending replacement.
     pub(super) fn newest(&self) -> Option<&Allocation> {
         self.allocations.iter().max_by_key(|allocation| (allocation.runs(self.meta(TASK)), allocation.create_index))
     }
 
+    /// Whether the newest allocation is live, but does not run `task` yet.
+    pub(super) fn is_starting(&self, task: &str) -> bool {
+        self.newest().is_some_and(|allocation| allocation.is_live() && !allocation.runs(task))
+    }
+
+    /// Describes the job as a container, by the table in the parent module.
     pub(super) fn seen(&self) -> Seen {
         let task = self.meta(TASK);
         let has_ended = (self.stop || self.status == "dead") && !self.allocations.iter().any(Allocation::is_live);
         let (state, container_id) = match self.newest() {
             Some(allocation) if allocation.runs(task) => (Container::Running, allocation.id.as_str()),
             Some(allocation) if has_ended => {
-                (Container::Exited(allocation.exit(task).map_or(NO_STATUS, |it| it.exit_code)), allocation.id.as_str())
+                let status = allocation.exit(task).map_or(NO_STATUS, |exit| exit.exit_code);
+                (Container::Exited(status), allocation.id.as_str())
             }
             None if has_ended => (Container::Exited(NO_STATUS), self.id.as_str()),
             Some(_) | None => (Container::Running, ""),
         };
+
         Seen {
             space_id: self.meta(SPACE).to_owned(),
             generation: self.generation(),
@@ -129,13 +140,12 @@ impl Job {
         }
     }
 
-    /// The last that has happened to the main task.
+    /// The message of the main task's latest event, or of its failure if the allocation has ended.
     pub(super) fn progress(&self) -> String {
-        let last = self.newest().and_then(|allocation| {
-            let events = allocation.events(self.meta(TASK));
-            failure(events).filter(|_| !allocation.is_live()).or(events.last())
-        });
-        last.map(|event| shortened(&format!("Nomad says: {}", event.display_message))).unwrap_or_default()
+        let Some(allocation) = self.newest() else { return String::new() };
+        let events = allocation.events(self.meta(TASK));
+        let event = if allocation.is_live() { events.last() } else { failure(events).or(events.last()) };
+        event.map(|event| shortened(&format!("Nomad says: {}", event.display_message))).unwrap_or_default()
     }
 }
 
@@ -146,45 +156,36 @@ impl Allocation {
     }
 
     pub(super) fn runs(&self, task: &str) -> bool {
-        self.client_status == "running" && self.task_states.get(task).is_some_and(|it| it.state == "running")
+        self.client_status == "running" && self.task_states.get(task).is_some_and(|task| task.state == "running")
     }
 
     pub(super) fn ports(&self) -> Vec<Published> {
-        let published = |port: &Value| {
-            let number = |key: &str| u16::try_from(port[key].as_u64()?).ok().filter(|number| *number > 0);
-            let protocol = if port["Label"].as_str()?.starts_with(UDP_LABEL) { "udp" } else { "tcp" };
-            Some(Published {
-                container_port: number("To").or_else(|| number("Value"))?,
-                protocol: protocol.to_owned(),
-                ip: port["HostIP"].as_str()?.to_owned(),
-                port: number("Value")?,
-            })
-        };
         let ports = self.allocated_resources["Shared"]["Ports"].as_array();
-        ports.into_iter().flatten().filter_map(published).take(PORTS_MAX).collect()
+        ports.into_iter().flatten().filter_map(published_port).take(PORTS_MAX).collect()
     }
 
-    /// Without the log.
+    /// Why the task has ended. The caller adds the log.
     pub(super) fn remains(&self, task: &str) -> Remains {
         if let Some(exit) = self.exit(task) {
             return Remains { is_out_of_memory: exit.details["oom_killed"] == "true", ..Remains::default() };
         }
+
         let why = match failure(self.events(task)) {
             Some(event) => &event.display_message,
             None if self.desired_description.is_empty() => &self.client_status,
             None => &self.desired_description,
         };
-        let has_run = self.task_states.get(task).is_some_and(|it| it.started_at.is_some());
+        let has_run = self.task_states.get(task).is_some_and(|task| task.started_at.is_some());
         let reason = format!("Nomad {}: {why}", if has_run { "has ended it" } else { "could not start it" });
-        Remains { verdict: Some((shortened(&reason), has_run)), ..Remains::default() }
+        Remains { verdict: Some(Verdict { reason: shortened(&reason), has_run }), ..Remains::default() }
     }
 
     /// The end of a task that Nomad did not kill.
     fn exit(&self, task: &str) -> Option<&TaskEvent> {
         let events = self.events(task);
-        let last_run = &events[events.iter().rposition(|event| event.kind == "Started").unwrap_or(0)..];
-        let first = last_run.iter().find(|event| matches!(event.kind.as_str(), "Terminated" | "Killing"));
-        first.filter(|event| event.kind == "Terminated")
+        let last_start = events.iter().rposition(|event| event.kind == "Started").unwrap_or(0);
+        let end = events[last_start..].iter().find(|event| matches!(event.kind.as_str(), "Terminated" | "Killing"))?;
+        (end.kind == "Terminated").then_some(end)
     }
 
     fn events(&self, task: &str) -> &[TaskEvent] {
@@ -192,16 +193,33 @@ impl Allocation {
     }
 }
 
-/// The cause comes before `Not Restarting`.
+/// Reads one entry of an allocation's ports.
+fn published_port(port: &Value) -> Option<Published> {
+    let number = |key: &str| u16::try_from(port[key].as_u64()?).ok().filter(|number| *number > 0);
+    let protocol = if port["Label"].as_str()?.starts_with(UDP_LABEL) { "udp" } else { "tcp" };
+    Some(Published {
+        container_port: number("To").or_else(|| number("Value"))?,
+        protocol: protocol.to_owned(),
+        ip: port["HostIP"].as_str()?.to_owned(),
+        port: number("Value")?,
+    })
+}
+
+/// The last event that explains a failure. `Not Restarting` only follows the cause.
 fn failure(events: &[TaskEvent]) -> Option<&TaskEvent> {
-    events.iter().rfind(|event| event.kind.contains("Fail") || event.fails_task && event.kind != "Not Restarting")
+    events.iter().rfind(|event| event.kind.contains("Fail") || (event.fails_task && event.kind != "Not Restarting"))
 }
 
 /// Why the latest attempt found no node, while an evaluation waits for one.
 pub(super) fn unplaced(evaluations: &[Evaluation]) -> Option<String> {
-    evaluations.iter().find(|evaluation| evaluation.status == "blocked")?;
-    let latest = evaluations.iter().filter(|it| !it.failed.is_empty()).max_by_key(|it| it.modify_index)?;
+    if !evaluations.iter().any(|evaluation| evaluation.status == "blocked") {
+        return None;
+    }
+
+    let failed = evaluations.iter().filter(|evaluation| !evaluation.failed.is_empty());
+    let latest = failed.max_by_key(|evaluation| evaluation.modify_index)?;
     let metrics = latest.failed.values().next()?;
+
     let counts = |key: &str| metrics[key].as_object().into_iter().flatten();
     let exhausted =
         counts("DimensionExhausted").map(|(what, nodes)| format!("{what} is exhausted on {nodes} of its nodes"));

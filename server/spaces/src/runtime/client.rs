@@ -25,6 +25,7 @@ const ANSWER_BYTES_MAX: usize = 32 << 20;
 /// The newest API version that knot supports.
 const VERSION: ApiVersion = ApiVersion(1, 53);
 
+/// The major and minor version of the container API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ApiVersion(u32, u32);
 
@@ -34,6 +35,7 @@ impl ApiVersion {
         Some(Self(major.parse().ok()?, minor.parse().ok()?))
     }
 
+    /// Chooses the version that is closest to [`VERSION`] in the range that the runtime supports.
     pub(super) fn negotiate(newest: &str, oldest: Option<&str>) -> Option<Self> {
         let wanted = Self::read(newest)?.min(VERSION);
         Some(oldest.and_then(Self::read).map_or(wanted, |oldest| oldest.max(wanted)))
@@ -97,10 +99,12 @@ impl Call {
     }
 }
 
+/// Why a call has failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     #[error("socket not found")]
     Absent,
+    /// The response was an error or invalid. Holds the HTTP status and the message.
     #[error("{1}")]
     Refused(u16, String),
     #[error("{0}")]
@@ -109,7 +113,7 @@ pub(crate) enum Failure {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
-    /// With an agent, its URL.
+    /// The path of the socket, or the URL of the Nomad agent.
     socket: PathBuf,
     version: Option<ApiVersion>,
     agent: Option<Arc<Agent>>,
@@ -120,7 +124,7 @@ impl Client {
         Self { socket: socket.to_owned(), version: None, agent: None }
     }
 
-    pub(crate) fn of_agent(agent: Arc<Agent>) -> Self {
+    pub(crate) fn from_agent(agent: Arc<Agent>) -> Self {
         Self { socket: agent.url.clone().into(), version: None, agent: Some(agent) }
     }
 
@@ -132,6 +136,7 @@ impl Client {
         &self.socket
     }
 
+    /// Sends a call, and parses the response as JSON.
     pub(crate) async fn read<T: DeserializeOwned>(&self, call: Call) -> Result<T, Failure> {
         let response = self.send(call).await?;
         let status = response.status().as_u16();
@@ -139,6 +144,7 @@ impl Client {
         serde_json::from_slice(&body).map_err(|error| Failure::Refused(status, format!("invalid response: {error}")))
     }
 
+    /// Sends a call, and discards the body of the response.
     pub(crate) async fn execute(&self, call: Call) -> Result<(), Failure> {
         read_body(self.send(call).await?).await.map(drop)
     }
@@ -151,9 +157,10 @@ impl Client {
             return Ok(response);
         }
         let body = read_body(response).await?;
-        Err(Failure::Refused(status.as_u16(), complaint(&body)))
+        Err(Failure::Refused(status.as_u16(), error_message(&body)))
     }
 
+    /// Sends a call on a new connection, and returns the response whatever its status.
     async fn exchange(&self, call: Call) -> Result<Response<Incoming>, Failure> {
         let stream = match &self.agent {
             Some(agent) => (agent.connect)().await,
@@ -162,10 +169,12 @@ impl Client {
         let stream = stream.map_err(|error| {
             if error.kind() == ErrorKind::NotFound { Failure::Absent } else { Failure::Unreachable(error.to_string()) }
         })?;
+
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|error| unreachable(&error))?;
         // Connection errors surface through the response. The task ends with an upgrade, or with the response.
         tokio::spawn(connection.with_upgrades());
+
         let request = self.request(call).map_err(|error| unreachable(&error))?;
         sender.send_request(request).await.map_err(|error| unreachable(&error))
     }
@@ -175,6 +184,7 @@ impl Client {
         let prefix = self.version.map(|ApiVersion(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default();
         let host = self.agent.as_ref().and_then(|agent| agent.url.split('/').nth(2)).unwrap_or("localhost");
         let mut request = Request::builder().method(method).uri(format!("{prefix}{path}")).header("host", host);
+
         if let Some(token) = self.agent.as_ref().and_then(|agent| agent.token.as_ref()) {
             request = request.header("x-nomad-token", token);
         }
@@ -190,6 +200,7 @@ impl Client {
         if let Some(login) = login {
             request = request.header("x-registry-auth", login);
         }
+
         let whole = |text: String| Full::<Bytes>::from(text).map_err(io::Error::other).boxed_unsync();
         match body {
             Body::Empty => request.body(whole(String::new())),
@@ -204,6 +215,7 @@ async fn read_body(response: Response<Incoming>) -> Result<Bytes, Failure> {
     body.map(http_body_util::Collected::to_bytes).map_err(|error| Failure::Unreachable(error.to_string()))
 }
 
+/// The failure of a connection, with the chain of its causes and without repetitions.
 pub(super) fn unreachable(error: &dyn std::error::Error) -> Failure {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -217,13 +229,13 @@ pub(super) fn unreachable(error: &dyn std::error::Error) -> Failure {
     Failure::Unreachable(text)
 }
 
-/// Runtimes send JSON, but a proxy may send anything.
-fn complaint(body: &[u8]) -> String {
+/// The message in an error response. Runtimes send JSON, but a proxy may send anything.
+fn error_message(body: &[u8]) -> String {
     #[derive(Deserialize)]
-    struct Complaint {
+    struct ErrorBody {
         message: String,
     }
-    let message = serde_json::from_slice(body).map(|Complaint { message }| message);
+    let message = serde_json::from_slice(body).map(|ErrorBody { message }| message);
     message.unwrap_or_else(|_| String::from_utf8_lossy(body).into_owned())
 }
 

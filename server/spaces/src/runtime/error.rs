@@ -147,14 +147,14 @@ pub enum RuntimeError {
 }
 
 impl RuntimeError {
-    pub(crate) fn of(failure: Failure, what: &str, runtime: &str, socket: &Path) -> Self {
-        let (runtime, what) = (runtime.to_owned(), what.to_owned());
+    pub(crate) fn from_failure(failure: Failure, what: &str, runtime: &str, socket: &Path) -> Self {
+        let runtime = runtime.to_owned();
         match failure {
             Failure::Refused(status, message) => {
                 // Podman reports an internal error for a container or volume that is removed during the call.
                 let is_gone = ["no such container", "no such volume"].iter().any(|end| message.ends_with(end));
                 let status = if is_gone { NOT_FOUND } else { status };
-                Self::Refused { runtime, what, status, message: shortened(&message) }
+                Self::Refused { runtime, what: what.to_owned(), status, message: shortened(&message) }
             }
             Failure::Absent | Failure::Unreachable(_) => {
                 Self::Unreachable { runtime, socket: socket.to_owned(), message: shortened(&failure.to_string()) }
@@ -163,6 +163,7 @@ impl RuntimeError {
     }
 }
 
+/// The text as one line of at most [`MESSAGE_BYTES_MAX`] bytes.
 pub(crate) fn shortened(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
     line[..line.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned()
@@ -176,11 +177,12 @@ mod tests {
     fn messages_are_shortened_to_one_line() {
         let refused = |message: &str| {
             let failure = Failure::Refused(500, message.to_owned());
-            RuntimeError::of(failure, "start it", "Podman 4", Path::new("/p.sock")).to_string()
+            RuntimeError::from_failure(failure, "start it", "Podman 4", Path::new("/p.sock")).to_string()
         };
         assert_eq!(refused("no\n such  port"), "Podman 4 did not start it: no such port");
         assert_eq!(refused(&"é".repeat(2000)).len(), "Podman 4 did not start it: ".len() + MESSAGE_BYTES_MAX);
-        let gone = RuntimeError::of(Failure::Absent, "start it", "Podman 4", Path::new("/p.sock")).to_string();
+        let gone =
+            RuntimeError::from_failure(Failure::Absent, "start it", "Podman 4", Path::new("/p.sock")).to_string();
         assert!(gone.starts_with("Podman 4 does not answer at /p.sock: socket not found; check"), "{gone}");
     }
 

@@ -10,9 +10,11 @@ use super::error::shortened;
 use super::{GREETING_TIMEOUT, Missing, Owner, Runtime};
 use crate::templates::Platform;
 
-/// Of the packages' `knot-podman.socket`. Unlike Podman's own sockets, the user `knot` can open it in its sandbox.
+/// The path of `knot-podman.socket`, which knot's packages install. Unlike Podman's own sockets, the user `knot` can
+/// open it in its sandbox.
 const PACKAGED_SOCKET: &str = "/run/knot-podman.sock";
 
+/// The response to `GET /version`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Version {
@@ -39,16 +41,17 @@ pub fn sockets(docker_host: Option<&str>, runtime_dir: Option<&str>) -> Result<V
         }
         return Ok(vec![PathBuf::from(path)]);
     }
-    let of_user =
-        |socket| runtime_dir.filter(|folder| folder.starts_with('/')).map(|folder| Path::new(folder).join(socket));
-    let podman = [Some(PathBuf::from("/run/podman/podman.sock")), of_user("podman/podman.sock")];
-    let docker = [Some(PathBuf::from("/var/run/docker.sock")), of_user("docker.sock")];
+
+    let runtime_dir = runtime_dir.filter(|folder| folder.starts_with('/'));
+    let rootless = |socket| runtime_dir.map(|folder| Path::new(folder).join(socket));
+    let podman = [Some(PathBuf::from("/run/podman/podman.sock")), rootless("podman/podman.sock")];
+    let docker = [Some(PathBuf::from("/var/run/docker.sock")), rootless("docker.sock")];
     Ok(podman.into_iter().chain(docker).flatten().chain([PACKAGED_SOCKET.into()]).collect())
 }
 
-/// Reports a broken socket only if no socket works.
+/// Connects to the first socket that works. If none does, the error names the first broken one.
 pub(super) async fn find(sockets: &[PathBuf], owner: Owner) -> Result<Runtime, Missing> {
-    let mut wrong = None;
+    let mut first_broken = None;
     for socket in sockets {
         match probe(socket).await {
             Ok((client, version)) => {
@@ -58,41 +61,50 @@ pub(super) async fn find(sockets: &[PathBuf], owner: Owner) -> Result<Runtime, M
                     platform,
                     version,
                     owner,
-                    creating: Arc::default(),
-                    joining: Arc::default(),
+                    creation_lock: Arc::default(),
+                    network_lock: Arc::default(),
                 });
             }
-            Err(None) => {}
-            Err(Some(message)) => {
-                wrong = wrong.or(Some(Missing::NotOne { socket: socket.clone(), message }));
+            Err(ProbeError::Absent) => {}
+            Err(ProbeError::Broken(message)) => {
+                first_broken = first_broken.or(Some(Missing::NotOne { socket: socket.clone(), message }));
             }
         }
     }
+
     let places: Vec<String> = sockets.iter().map(|socket| socket.display().to_string()).collect();
-    Err(wrong.unwrap_or(Missing::Nowhere { places: places.join(", ") }))
+    Err(first_broken.unwrap_or(Missing::Nowhere { places: places.join(", ") }))
 }
 
-/// `Err(None)` means that the socket does not exist.
-async fn probe(socket: &Path) -> Result<(Client, Version), Option<String>> {
+/// Why a socket cannot be used.
+enum ProbeError {
+    Absent,
+    /// The socket exists. Holds what went wrong, with a hint.
+    Broken(String),
+}
+
+/// Asks a socket for its version, and returns a client that uses a common version of the API.
+async fn probe(socket: &Path) -> Result<(Client, Version), ProbeError> {
     let client = Client::new(socket);
     let version: Version = match tokio::time::timeout(GREETING_TIMEOUT, client.read(Call::get("/version"))).await {
         Ok(Ok(version)) => version,
-        Ok(Err(Failure::Absent)) => return Err(None),
-        Ok(Err(failure)) => return Err(Some(explained(&failure))),
+        Ok(Err(Failure::Absent)) => return Err(ProbeError::Absent),
+        Ok(Err(failure)) => return Err(ProbeError::Broken(with_hint(&failure))),
         Err(_) => {
-            return Err(Some(format!("no response within {GREETING_TIMEOUT:?}; restart the runtime")));
+            return Err(ProbeError::Broken(format!("no response within {GREETING_TIMEOUT:?}; restart the runtime")));
         }
     };
+
     match ApiVersion::negotiate(&version.api_version, version.min_api_version.as_deref()) {
-        Some(spoken) => Ok((client.with_version(spoken), version)),
+        Some(negotiated) => Ok((client.with_version(negotiated), version)),
         None => {
             let message = format!("it names no API version (\"{}\")", version.api_version);
-            Err(Some(explained(&Failure::Unreachable(message))))
+            Err(ProbeError::Broken(with_hint(&Failure::Unreachable(message))))
         }
     }
 }
 
-fn explained(failure: &Failure) -> String {
+fn with_hint(failure: &Failure) -> String {
     let message = shortened(&failure.to_string());
     let fix = if message.contains("ermission denied") {
         "for Podman, run `systemctl enable --now knot-podman.socket`; for Docker, add knot's user to the socket's group and restart knot"
@@ -104,6 +116,7 @@ fn explained(failure: &Failure) -> String {
     format!("{message}; {fix}")
 }
 
+/// Tells Podman from Docker, and returns the runtime's own version.
 fn identify(version: &Version) -> (Platform, String) {
     let mut components = version.components.iter().flatten();
     let podman = components.find(|component| component.name.to_ascii_lowercase().contains("podman"));

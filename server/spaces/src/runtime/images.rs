@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::future::Future;
-use std::time::Duration;
 
 use data_encoding::BASE64URL;
 use http_body_util::BodyExt;
@@ -32,6 +31,7 @@ const INIT_SYSTEMS: [&str; 10] = [
 ];
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";
 
+/// The name of an image, split as a pull needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Reference<'a> {
     name: &'a str,
@@ -61,6 +61,7 @@ impl<'a> Reference<'a> {
     }
 }
 
+/// The image without its tag if it also has a digest.
 pub(super) fn unambiguous(image: &str) -> Cow<'_, str> {
     if !image.contains('@') {
         return Cow::Borrowed(image);
@@ -93,11 +94,15 @@ impl Runtime {
         let asked = self.client.read::<Image>(Call::get(format!("/images/{}/json", unambiguous(&spec.image))));
         let image = self.within(&format!("inspect image {}", spec.image), CALL_TIMEOUT, asked).await?;
         let Config { entrypoint, cmd, .. } = image.config.unwrap_or_default();
-        let [entrypoint, cmd] = [entrypoint, cmd].map(|words| words.map(Words::into_vec).unwrap_or_default());
+        let entrypoint = entrypoint.map(Words::into_vec).unwrap_or_default();
+        let cmd = cmd.map(Words::into_vec).unwrap_or_default();
+
+        // An entry point comes before a command, and the template overrides the image.
         let program = [&spec.entrypoint, &entrypoint, &spec.command, &cmd].into_iter().flatten().next();
         Ok(program.is_some_and(|program| is_init_system(program)))
     }
 
+    /// Pulls the image within [`PULL_TIMEOUT`], and checks that it has arrived.
     pub(super) async fn pull(
         &self,
         spec: &ContainerSpec,
@@ -109,36 +114,36 @@ impl Runtime {
         if self.has_image(&spec.image).await? { Ok(()) } else { Err(refused("it did not arrive".to_owned())) }
     }
 
+    /// Requests a pull, and reports its progress until the response ends.
     async fn fetch(&self, spec: &ContainerSpec, progress: &mut (dyn FnMut(Progress) + Send)) -> Result<(), String> {
         let image = Reference::read(&spec.image);
         let query = format!("fromImage={}&tag={}", encoded(image.name), encoded(image.version));
         let login = spec.registry.as_ref().map(|credentials| login(credentials, image));
         let call = Call::post(format!("/images/create?{query}")).with_login(login);
-        let mut body = in_time(self.client.send(call)).await?.map_err(describe)?.into_body();
+        let mut body = with_idle_timeout(self.client.send(call)).await?.map_err(describe)?.into_body();
+
         let mut buffer = Vec::new();
-        while let Some(more) = in_time(next(&mut body)).await? {
+        while let Some(more) = with_idle_timeout(next_data(&mut body)).await? {
             buffer.extend_from_slice(&more.map_err(describe)?);
-            for message in messages(&mut buffer)? {
-                progress(read(&message)?);
+            for message in take_messages(&mut buffer)? {
+                progress(read_progress(&message)?);
             }
         }
         Ok(())
     }
 }
 
-async fn in_time<T>(step: impl Future<Output = T>) -> Result<T, String> {
-    tokio::time::timeout(PULL_IDLE_TIMEOUT, step).await.map_err(|_| nothing_for(PULL_IDLE_TIMEOUT))
-}
-
-fn nothing_for(limit: Duration) -> String {
-    format!("no data received for {limit:?}")
+async fn with_idle_timeout<T>(step: impl Future<Output = T>) -> Result<T, String> {
+    tokio::time::timeout(PULL_IDLE_TIMEOUT, step)
+        .await
+        .map_err(|_| format!("no data received for {PULL_IDLE_TIMEOUT:?}"))
 }
 
 fn describe(failure: Failure) -> String {
     shortened(&failure.to_string())
 }
 
-async fn next(body: &mut Incoming) -> Option<Result<bytes::Bytes, Failure>> {
+async fn next_data(body: &mut Incoming) -> Option<Result<bytes::Bytes, Failure>> {
     loop {
         match body.frame().await? {
             // Frames without data are trailers.
@@ -153,7 +158,7 @@ async fn next(body: &mut Incoming) -> Option<Result<bytes::Bytes, Failure>> {
 }
 
 /// Removes the complete messages from `buffer`. Runtimes separate them with `\r\n`, `\n` or nothing.
-fn messages(buffer: &mut Vec<u8>) -> Result<Vec<Value>, String> {
+fn take_messages(buffer: &mut Vec<u8>) -> Result<Vec<Value>, String> {
     let mut read = Vec::new();
     let mut stream = serde_json::Deserializer::from_slice(buffer).into_iter::<Value>();
     let mut end = 0;
@@ -165,6 +170,7 @@ fn messages(buffer: &mut Vec<u8>) -> Result<Vec<Value>, String> {
         }
         end = stream.byte_offset();
     }
+
     buffer.drain(..end);
     if buffer.len() > MESSAGE_BYTES_MAX {
         return Err(format!("one message of its answer is longer than {MESSAGE_BYTES_MAX} bytes"));
@@ -174,11 +180,12 @@ fn messages(buffer: &mut Vec<u8>) -> Result<Vec<Value>, String> {
 
 /// Reads a progress message. A pull answers with status 200 before it knows whether it will succeed, so errors arrive here
 /// too: in `errorDetail`, in `error` from older versions, in `message` from Podman.
-fn read(message: &Value) -> Result<Progress, String> {
+fn read_progress(message: &Value) -> Result<Progress, String> {
     let text = |path: &str| message.pointer(path).and_then(Value::as_str).filter(|text| !text.is_empty());
     if let Some(error) = text("/errorDetail/message").or_else(|| text("/error")).or_else(|| text("/message")) {
         return Err(shortened(error));
     }
+
     let count = |path: &str| message.pointer(path).and_then(Value::as_i64);
     Ok(Progress {
         part: text("/id").unwrap_or_default().to_owned(),
@@ -212,11 +219,11 @@ mod tests {
     #[test]
     fn messages_are_read_as_they_arrive() {
         let mut buffer = br#"{"status": "a"}{"status":"#.to_vec();
-        assert_eq!(messages(&mut buffer).unwrap(), [json!({"status": "a"})]);
+        assert_eq!(take_messages(&mut buffer).unwrap(), [json!({"status": "a"})]);
         buffer.extend_from_slice(b" \"b\"}\r\n\n");
-        assert_eq!(messages(&mut buffer).unwrap(), [json!({"status": "b"})]);
-        assert_eq!(messages(&mut buffer).unwrap(), [] as [Value; 0]);
-        assert!(messages(&mut b"<html>".to_vec()).is_err());
+        assert_eq!(take_messages(&mut buffer).unwrap(), [json!({"status": "b"})]);
+        assert_eq!(take_messages(&mut buffer).unwrap(), [] as [Value; 0]);
+        assert!(take_messages(&mut b"<html>".to_vec()).is_err());
     }
 
     #[test]
@@ -227,11 +234,11 @@ mod tests {
             json!({"error": "denied"}),
             json!({"message": "denied"}),
         ] {
-            assert_eq!(read(&message), Err("denied".to_owned()), "{message}");
+            assert_eq!(read_progress(&message), Err("denied".to_owned()), "{message}");
         }
         let layer = json!({"id": "0a", "status": "Downloading", "progressDetail": {"current": 1, "total": 2}});
         let progress = Progress { part: "0a".to_owned(), status: "Downloading".to_owned(), bytes: Some((1, 2)) };
-        assert_eq!(read(&layer), Ok(progress));
-        assert_eq!(read(&json!({"status": "Pulling", "progressDetail": {}})).unwrap().bytes, None);
+        assert_eq!(read_progress(&layer), Ok(progress));
+        assert_eq!(read_progress(&json!({"status": "Pulling", "progressDetail": {}})).unwrap().bytes, None);
     }
 }

@@ -23,14 +23,15 @@ struct Network {
 }
 
 impl Runtime {
-    /// Servers that share a runtime have separate networks, so none removes what another is about to use.
+    /// The name of an owner's network. Servers that share a runtime have separate networks, so none removes what
+    /// another is about to use.
     pub(super) fn network_of(&self, owner_id: &str) -> String {
         format!("{NETWORK_PREFIX}{:.NODE_ID_CHARS$}-{owner_id}", self.owner.node_id)
     }
 
-    /// The network stays while the guard is held.
+    /// Creates the network if it is missing. It is not pruned while the returned guard is held.
     pub(super) async fn ensure_network(&self, name: &str) -> Result<RwLockReadGuard<'_, ()>, RuntimeError> {
-        let guard = self.joining.write().await;
+        let guard = self.network_lock.write().await;
         let found = self.client.execute(Call::get(format!("/networks/{}", encoded(name))));
         if optional(self.within("inspect a network", CALL_TIMEOUT, found).await)?.is_none() {
             self.prune_networks().await?;
@@ -42,32 +43,43 @@ impl Runtime {
         Ok(guard.downgrade())
     }
 
-    /// A failure is harmless, because the next new network repeats this.
+    /// Prunes the networks. A failure is harmless, because the next new network repeats this.
     pub(super) async fn remove_unused_networks(&self) {
-        let _guard = self.joining.write().await;
+        let _guard = self.network_lock.write().await;
         if let Err(error) = self.prune_networks().await {
             tracing::debug!(target: LOG_TARGET, %error, "cannot list unused networks");
         }
     }
 
+    /// Removes this server's networks that no container uses. The caller holds the write lock.
     async fn prune_networks(&self) -> Result<(), RuntimeError> {
         let own = [format!("{LABEL_NODE}={}", self.owner.node_id)];
         let networks: Option<Vec<Network>> = self.listing("list networks", "/networks?", &own).await?;
-        // Podman keeps the network of a stopped container.
-        let uses =
-            |it: &Summary| self.platform == Platform::Podman || matches!(it.phase(), Phase::Created | Phase::Running);
         let containers = self.containers(None).await?;
-        for Network { name } in networks.into_iter().flatten().filter(|it| it.name.starts_with(&self.network_of(""))) {
-            if !containers.iter().any(|container| uses(container) && container.label(LABEL_NETWORK) == name) {
-                // The runtime refuses if another program has joined it.
-                let removed = self.client.execute(Call::delete(format!("/networks/{}", encoded(&name))));
-                let _ = self.within("remove a network", CALL_TIMEOUT, removed).await;
+
+        let own_prefix = self.network_of("");
+        for Network { name } in networks.into_iter().flatten() {
+            if !name.starts_with(&own_prefix) || containers.iter().any(|container| self.uses_network(container, &name))
+            {
+                continue;
             }
+
+            // The runtime refuses if another program has joined it.
+            let removed = self.client.execute(Call::delete(format!("/networks/{}", encoded(&name))));
+            let _ = self.within("remove a network", CALL_TIMEOUT, removed).await;
         }
         Ok(())
     }
+
+    fn uses_network(&self, container: &Summary, name: &str) -> bool {
+        // Podman keeps the network of a stopped container.
+        let is_attached =
+            self.platform == Platform::Podman || matches!(container.phase(), Phase::Created | Phase::Running);
+        is_attached && container.label(LABEL_NETWORK) == name
+    }
 }
 
+/// Adds a hint if Docker has run out of subnets.
 fn explain(mut error: RuntimeError) -> RuntimeError {
     if let RuntimeError::Refused { message, .. } = &mut error
         && message.contains("address pool")

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
+/// A container in a list.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Summary {
@@ -23,6 +24,7 @@ pub(super) struct ListedPort {
     pub(super) public_port: u16,
 }
 
+/// The states of both runtimes, grouped by what knot does about them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Created,
@@ -58,11 +60,13 @@ impl Summary {
         self.state == "paused"
     }
 
+    /// The value of a label; empty if it is missing.
     pub(super) fn label(&self, name: &str) -> &str {
         self.labels.as_ref().and_then(|labels| labels.get(name)).map_or("", String::as_str)
     }
 }
 
+/// A container that has been inspected.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Details {
@@ -85,12 +89,14 @@ pub(crate) struct Mount {
 }
 
 impl Mount {
-    /// The runtime names such a volume with 64 hexadecimal digits, and it is removed with its container.
+    /// Whether this is an anonymous volume, which is removed with its container. The runtime names it with 64
+    /// hexadecimal digits.
     pub(crate) fn is_anonymous(&self) -> bool {
         self.name.len() == 64 && self.name.bytes().all(|byte| byte.is_ascii_hexdigit())
     }
 }
 
+/// The settings of a container, or the defaults of an image.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Config {
@@ -127,6 +133,7 @@ pub(super) struct NetworkSettings {
     pub(super) ports: Option<BTreeMap<String, Option<Vec<Binding>>>>,
 }
 
+/// The address on the server at which a container's port is published.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Binding {
@@ -149,6 +156,7 @@ pub(super) struct ExitState {
     pub(super) is_out_of_memory: bool,
 }
 
+/// The response to the creation of a container or a command.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Created {

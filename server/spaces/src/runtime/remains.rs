@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use tokio::time::timeout;
 
+use super::read::{Config, Words};
 use super::{LOG_TARGET, Runtime, RuntimeError, optional};
 use crate::inside::{Chunk, InsideError, Log, Output};
 use crate::notes::{LINES_BYTES_MAX, LINES_MAX, Remains};
@@ -16,30 +17,37 @@ const KEPT_BYTES_MAX: usize = 1 << 20;
 const PROGRAM_CHARS_MAX: usize = 200;
 
 impl Runtime {
-    /// The lines are empty if the runtime keeps no log.
+    /// Reads why a container has exited. The lines are empty if the runtime keeps no log.
     pub(crate) async fn remains(&self, container_id: &str) -> Result<Remains, RuntimeError> {
         let Some(details) = optional(self.details(container_id, "inspect a container").await)? else {
             return Ok(Remains::default());
         };
+
         let log = Log { runtime: self, container_id, has_tty: details.config.tty };
         let lines = last_lines_of(log.ending(LINES_MAX.try_into().unwrap_or(u32::MAX))).await;
-        let words = [details.config.entrypoint, details.config.cmd].into_iter().flatten();
-        let program = words.flat_map(super::read::Words::into_vec).next().filter(|_| is_complaint_of_init(&lines));
-        let unrunnable = program.map(|program| plain(&program).chars().take(PROGRAM_CHARS_MAX).collect());
+        let unrunnable = if is_complaint_of_init(&lines) { program_name(details.config) } else { None };
         Ok(Remains { lines, is_out_of_memory: details.state.is_out_of_memory, unrunnable, verdict: None })
     }
 }
 
-/// The end of a log as plain text; empty if it cannot be read.
-pub(crate) async fn last_lines_of(log: impl Future<Output = Result<Output, InsideError>>) -> String {
-    let ending = timeout(LOG_TIMEOUT, Box::pin(async { ending(log.await?).await })).await;
-    let ending = ending.unwrap_or_else(|late| Err(InsideError::Failed(late.to_string()))).unwrap_or_else(|error| {
-        tracing::debug!(target: LOG_TARGET, %error, "cannot read the last lines of a space");
-        Vec::new()
-    });
-    last_lines(&String::from_utf8_lossy(&ending))
+/// The program that a container runs, in a form that is safe to show.
+fn program_name(config: Config) -> Option<String> {
+    let program = [config.entrypoint, config.cmd].into_iter().flatten().flat_map(Words::into_vec).next()?;
+    Some(plain(&program).chars().take(PROGRAM_CHARS_MAX).collect())
 }
 
+/// The end of a log as plain text; empty if it cannot be read.
+pub(crate) async fn last_lines_of(log: impl Future<Output = Result<Output, InsideError>>) -> String {
+    let error = match timeout(LOG_TIMEOUT, Box::pin(async { ending(log.await?).await })).await {
+        Ok(Ok(bytes)) => return last_lines(&String::from_utf8_lossy(&bytes)),
+        Ok(Err(error)) => error,
+        Err(elapsed) => InsideError::Failed(elapsed.to_string()),
+    };
+    tracing::debug!(target: LOG_TARGET, %error, "cannot read the last lines of a space");
+    String::new()
+}
+
+/// Reads all of `output`, and returns at most its last [`KEPT_BYTES_MAX`] bytes.
 async fn ending(mut output: Output) -> Result<Vec<u8>, InsideError> {
     let mut kept = Vec::new();
     while let Some(chunk) = output.try_next().await? {
@@ -74,6 +82,7 @@ fn plain(text: &str) -> String {
     let mut chars = text.chars().peekable();
     while let Some(char) = chars.next() {
         if char == '\u{1b}' && chars.next_if_eq(&'[').is_some() {
+            // A control sequence has any number of parameters, and one final character.
             while chars.next_if(|parameter| (' '..='?').contains(parameter)).is_some() {}
             chars.next_if(|last| ('@'..='~').contains(last));
         } else if !char.is_control() || matches!(char, '\n' | '\t') {

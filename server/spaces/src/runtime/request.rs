@@ -8,7 +8,7 @@ use super::images::unambiguous;
 use crate::spec::{ContainerSpec, Options};
 use crate::templates::{Bind, Device, PortRule, Protocol, range_text};
 
-/// Disables automatic restarts: after a crash the space may be running elsewhere.
+/// Builds the body. It disables automatic restarts: after a crash the space may be running elsewhere.
 ///
 /// `ports` and `has_init` are the final choices, and override those in `spec` and `options`.
 pub(super) fn body(
@@ -20,12 +20,13 @@ pub(super) fn body(
 ) -> Value {
     let mut bindings: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for port in ports {
-        bindings.entry(inside(port)).or_default().push(outside(port));
+        bindings.entry(container_port(port)).or_default().push(host_binding(port));
     }
     let exposed: Map<String, Value> = bindings.keys().map(|port| (port.clone(), json!({}))).collect();
+
     let host = object([
         ("RestartPolicy", json!({"Name": "no"})),
-        ("Binds", spec.binds.iter().map(bound).collect()),
+        ("Binds", spec.binds.iter().map(Bind::to_text).collect()),
         ("PortBindings", json!(bindings)),
         ("Privileged", json!(spec.is_privileged)),
         ("Init", json!(has_init)),
@@ -39,6 +40,7 @@ pub(super) fn body(
         ("Memory", json!(spec.memory_bytes)),
         ("NanoCpus", json!(spec.nano_cpus)),
     ]);
+
     object([
         ("Image", json!(unambiguous(&spec.image))),
         ("Hostname", json!(spec.hostname)),
@@ -56,8 +58,8 @@ pub(super) fn body(
     ])
 }
 
-/// Omits empty values, which would override the image's defaults.
-// For example, `Entrypoint: []` disables the entry point.
+/// Builds an object without the empty values, which would override the image's defaults. For example, `Entrypoint: []`
+/// disables the entry point.
 pub(crate) fn object<const COUNT: usize>(fields: [(&str, Value); COUNT]) -> Value {
     let is_set = |value: &Value| match value {
         Value::Null => false,
@@ -67,12 +69,13 @@ pub(crate) fn object<const COUNT: usize>(fields: [(&str, Value); COUNT]) -> Valu
         Value::Array(items) => !items.is_empty(),
         Value::Object(fields) => !fields.is_empty(),
     };
+
     let set = fields.into_iter().filter(|(_, value)| is_set(value));
     set.map(|(name, value)| (name.to_owned(), value)).collect::<Map<_, _>>().into()
 }
 
-/// An empty port lets the runtime choose.
-fn outside(port: &PortRule) -> Value {
+/// The server's side of a published port. An empty port lets the runtime choose.
+fn host_binding(port: &PortRule) -> Value {
     let mut binding = json!({"HostPort": port.host.as_ref().map(range_text).unwrap_or_default()});
     if let Some(ip) = port.ip {
         binding["HostIp"] = json!(ip.to_string());
@@ -80,16 +83,11 @@ fn outside(port: &PortRule) -> Value {
     binding
 }
 
-fn inside(port: &PortRule) -> String {
+fn container_port(port: &PortRule) -> String {
     match port.protocol {
         Protocol::Tcp => format!("{}/tcp", port.container),
         Protocol::Udp => format!("{}/udp", port.container),
     }
-}
-
-fn bound(bind: &Bind) -> Value {
-    let options = bind.options.as_ref().map(|options| format!(":{options}")).unwrap_or_default();
-    format!("{}:{}{options}", bind.source, bind.target).into()
 }
 
 fn device(device: &Device) -> Value {

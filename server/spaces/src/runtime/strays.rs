@@ -1,4 +1,4 @@
-//! Containers of a space that another server has created in this runtime.
+//! *Strays* are the containers of a space that another server has created in this runtime.
 //!
 //! A restored server has a new id, and a restored cluster also has a new name. On the same machine, they find the
 //! containers and volumes of their predecessors. Two containers must never share a space's volumes.
@@ -16,6 +16,7 @@ use super::{LABEL_CLUSTER, LABEL_NODE, LABEL_SPACE, Runtime, RuntimeError, Start
 const SHORT_ID_CHARS: usize = 12;
 
 impl Runtime {
+    /// Clears the way for a start, by the second column of the table above.
     pub(super) async fn displace_strays(&self, start: Start<'_>) -> Result<(), RuntimeError> {
         for stray in self.strays(start.space_id).await? {
             if self.is_of_cluster(&stray) && generation_of(&stray) < start.generation {
@@ -27,6 +28,7 @@ impl Runtime {
         Ok(())
     }
 
+    /// Removes this cluster's strays of a deleted space.
     pub(super) async fn remove_strays(&self, space_id: &str) -> Result<(), RuntimeError> {
         for stray in self.strays(space_id).await?.iter().filter(|stray| self.is_of_cluster(stray)) {
             self.remove_container(stray).await?;

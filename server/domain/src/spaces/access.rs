@@ -7,50 +7,61 @@ use knot_spaces::record::SpaceRecord;
 use crate::accounts::{Caller, Directory, Permission, Refusal};
 use crate::templates::Port;
 
+/// Why a caller may see a space. Each level includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Access {
     /// The space is shared with the caller.
     Guest,
     Owner,
+    /// The caller has Manage Spaces.
     Manager,
 }
 
 impl Access {
-    fn of(by: &Caller, record: &SpaceRecord) -> Option<Self> {
+    /// The caller's level; `None` if the caller may not see the space.
+    fn for_caller(by: &Caller, record: &SpaceRecord) -> Option<Self> {
         if by.may(Permission::ManageSpaces) {
             return Some(Self::Manager);
         }
-        let user = by.user().filter(|_| by.may(Permission::UseSpaces))?;
+
+        // Even the owner needs Use Spaces.
+        if !by.may(Permission::UseSpaces) {
+            return None;
+        }
+        let user = by.user()?;
         let access = if record.user_id == user { Self::Owner } else { Self::Guest };
         record.is_for(user).then_some(access)
     }
 }
 
 pub(super) fn may_see(by: &Caller, record: &SpaceRecord) -> bool {
-    Access::of(by, record).is_some()
+    Access::for_caller(by, record).is_some()
 }
 
 pub(super) fn may_change(by: &Caller, record: &SpaceRecord) -> bool {
-    Access::of(by, record).is_some_and(|access| access > Access::Guest)
+    Access::for_caller(by, record).is_some_and(|access| access > Access::Guest)
 }
 
+/// Where a space that the caller may see is stored.
 pub(super) enum Found {
-    /// May be deleted.
+    /// This server has the record, which may be that of a deleted space.
     Here(Box<SpaceRecord>, Access),
-    /// Resident in another zone.
+    /// The space is resident in another zone.
     Away(Stub),
 }
 
+/// Looks a space up. One that the caller may not see is reported as unknown, which hides that it exists.
 pub(super) fn find(by: &Caller, directory: &Directory, id: &str) -> Result<Found, Refusal> {
     let known = directory.spaces();
     if let Some(record) = known.records().get(id) {
-        let access = Access::of(by, record).ok_or(Refusal::Unknown("space"))?;
+        let access = Access::for_caller(by, record).ok_or(Refusal::Unknown("space"))?;
         return Ok(Found::Here(Box::new(record.clone()), access));
     }
     let stub = known.stub(id).filter(|stub| may_see_stub(by, stub)).ok_or(Refusal::Unknown("space"))?;
     Ok(Found::Away(stub.clone()))
 }
 
+/// Whether the caller owns or manages a space of another zone. A stub lists no guests.
 pub(super) fn may_see_stub(by: &Caller, stub: &Stub) -> bool {
     by.may(Permission::ManageSpaces) || (by.may(Permission::UseSpaces) && by.user() == Some(&stub.user_id))
 }
@@ -66,8 +77,13 @@ pub(super) fn web_ports<'a>(
     record: &'a SpaceRecord,
 ) -> impl Iterator<Item = (&'a Port, Audience)> {
     let may_share = may_owner_share(directory, record);
-    let named = directory.template_of(record).into_iter().flat_map(|template| &template.ports);
-    named.filter(|named| matches!(named.protocol.as_str(), "http" | "https")).map(move |named| {
-        (named, if may_share { directory.spaces().audience(record, named.port) } else { Audience::Private })
+    let ports = directory.template_of(record).into_iter().flat_map(|template| &template.ports);
+    ports.filter(|named| is_web_port(named)).map(move |named| {
+        let audience = if may_share { directory.spaces().audience(record, named.port) } else { Audience::Private };
+        (named, audience)
     })
+}
+
+pub(super) fn is_web_port(port: &Port) -> bool {
+    matches!(port.protocol.as_str(), "http" | "https")
 }

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_spaces::auto_stop::StopCause;
-use knot_spaces::notes::{Failure, Notes, PlannedStop, Published};
+use knot_spaces::notes::{Failure, PlannedStop, Published};
 use knot_spaces::record::{Shown, SpaceRecord, State, Wanted};
 
+use super::access::is_web_port;
 use super::local::LocalServer;
 use super::status::{coming_stop, lost_runtime, planned_stop};
 use super::view::View;
@@ -24,7 +25,8 @@ pub struct Condition {
     pub reason: Option<String>,
     /// The published ports of a running space.
     pub ports: Vec<OpenPort>,
-    /// It remains after later starts. [`Failure::lines`] is empty unless the caller owns or manages the space.
+    /// The latest failure, which remains after later starts. [`Failure::lines`] is empty unless the caller owns or
+    /// manages the space.
     pub last_failure: Option<Failure>,
     /// The coming stop of a running space.
     pub auto_stop: Option<AutoStop>,
@@ -36,7 +38,7 @@ pub struct Condition {
 pub struct OpenPort {
     /// The label from the template's named ports; may be empty.
     pub name: String,
-    /// Such as `knot1.example:32768`. A loopback address means that of the space's server.
+    /// The address, such as `knot1.example:32768`. A loopback address means that of the space's server.
     pub address: String,
     /// Set if the template's named ports call the service `http` or `https`.
     pub url: Option<String>,
@@ -72,27 +74,13 @@ impl Conditions {
         Self { store: store.clone(), clock: clock.clone(), local: local.clone() }
     }
 
-    pub(super) fn of(&self, view: &View) -> Condition {
-        let (directory, record) = (self.store.directory(), &view.record);
-        let known = directory.spaces();
-        let failures = known.failures(&record.id).map(|(_, failure)| failure);
-        let mut last_failure = failures.max_by_key(|failure| failure.generation).cloned();
-        if let Some(failure) = last_failure.as_mut().filter(|_| !view.may_change) {
-            failure.lines.clear();
-        }
-        let describes =
-            |notes: &&Notes| view.report.as_ref().is_some_and(|report| report.container_id == notes.ports_of);
-        let notes = known.notes(record).filter(describes).filter(|_| view.shown == Shown::Running);
-        let template = directory.template_of(record);
-        let open = |notes: &Notes| {
-            let host = if notes.host.is_empty() { &view.server } else { &notes.host };
-            notes.ports.iter().map(|port| open_port(port, host, template)).collect()
-        };
+    pub(super) fn describe(&self, view: &View) -> Condition {
+        let directory = self.store.directory();
         Condition {
             reason: self.reason(&directory, view),
-            ports: notes.map(open).unwrap_or_default(),
-            last_failure,
-            auto_stop: self.coming_stop(&directory, record),
+            ports: open_ports(&directory, view),
+            last_failure: last_failure(&directory, view),
+            auto_stop: self.coming_stop(&directory, &view.record),
         }
     }
 
@@ -103,36 +91,31 @@ impl Conditions {
 
     pub(super) fn runtime_problem(&self) -> Option<String> {
         let directory = self.store.directory();
-        let (_, problem) = lost_runtime(&self.local, &directory, self.local.node_id())?;
+        let lost = lost_runtime(&self.local, &directory, self.local.node_id())?;
+
         let known = directory.spaces();
-        let runs = |record| known.report(record).is_some_and(|it| matches!(it.state, State::Running | State::Stopping));
-        known.records().values().filter(|record| record.node_id == self.local.node_id()).any(runs).then_some(problem)
+        let assigned = known.records().values().filter(|record| record.node_id == self.local.node_id());
+        let mut reports = assigned.filter_map(|record| known.report(record));
+        let has_running_spaces = reports.any(|report| matches!(report.state, State::Running | State::Stopping));
+        has_running_spaces.then_some(lost.reason)
     }
 
     fn reason(&self, directory: &Directory, view: &View) -> Option<String> {
         let record = &view.record;
-        let lost = || {
-            let (_, why) = lost_runtime(&self.local, directory, &record.node_id)?;
-            Some(format!("its server cannot reach its container runtime: {why}"))
-        };
-        let obstacle = || directory.spaces().notes(record).map(|it| it.obstacle.clone()).filter(|it| !it.is_empty());
-        let auto_stopped = || {
-            let stop = planned_stop(directory, record).filter(|stop| stop.is_due)?;
-            Some(format!("it was stopped because of {}", stop.cause.words()))
-        };
-        let has_ended = || record.wanted == Wanted::Running && view.report.is_some();
         match &view.shown {
             Shown::Failed { error } => Some(error.clone()),
-            Shown::Unreachable { .. } => lost(),
-            Shown::Deleting => lost().or_else(obstacle),
-            Shown::Stopping => obstacle().or_else(auto_stopped),
-            Shown::Stopped => auto_stopped().or_else(|| {
-                let why = "its command ended with status 0: see its log; a shell needs `tty: true` in the template";
-                has_ended().then(|| why.to_owned())
-            }),
-            Shown::Starting => obstacle(),
+            Shown::Unreachable { .. } => self.lost_runtime_reason(directory, record),
+            Shown::Deleting => self.lost_runtime_reason(directory, record).or_else(|| obstacle(directory, record)),
+            Shown::Stopping => obstacle(directory, record).or_else(|| auto_stop_reason(directory, record)),
+            Shown::Stopped => auto_stop_reason(directory, record).or_else(|| exit_reason(view)),
+            Shown::Starting => obstacle(directory, record),
             Shown::Pending | Shown::Running | Shown::Removed => None,
         }
+    }
+
+    fn lost_runtime_reason(&self, directory: &Directory, record: &SpaceRecord) -> Option<String> {
+        let lost = lost_runtime(&self.local, directory, &record.node_id)?;
+        Some(format!("its server cannot reach its container runtime: {}", lost.reason))
     }
 
     fn coming_stop(&self, directory: &Directory, record: &SpaceRecord) -> Option<AutoStop> {
@@ -142,15 +125,60 @@ impl Conditions {
     }
 }
 
+/// What keeps the assigned server from starting, stopping or removing the space, if it has noted anything.
+fn obstacle(directory: &Directory, record: &SpaceRecord) -> Option<String> {
+    let notes = directory.spaces().notes(record)?;
+    if notes.obstacle.is_empty() { None } else { Some(notes.obstacle.clone()) }
+}
+
+fn auto_stop_reason(directory: &Directory, record: &SpaceRecord) -> Option<String> {
+    let stop = planned_stop(directory, record).filter(|stop| stop.is_due)?;
+    Some(format!("it was stopped because of {}", stop.cause.words()))
+}
+
+/// The reason for a space that has stopped although users want it to run.
+fn exit_reason(view: &View) -> Option<String> {
+    if view.record.wanted != Wanted::Running || view.report.is_none() {
+        return None;
+    }
+    Some("its command ended with status 0: see its log; a shell needs `tty: true` in the template".to_owned())
+}
+
+/// The latest failure on any server.
+fn last_failure(directory: &Directory, view: &View) -> Option<Failure> {
+    let failures = directory.spaces().failures(&view.record.id).map(|(_, failure)| failure);
+    let mut failure = failures.max_by_key(|failure| failure.generation)?.clone();
+
+    // The lines are from the container's log, which a share alone does not open.
+    if !view.may_change {
+        failure.lines.clear();
+    }
+    Some(failure)
+}
+
+/// The published ports of a running space.
+fn open_ports(directory: &Directory, view: &View) -> Vec<OpenPort> {
+    let Some(notes) = directory.spaces().notes(&view.record) else { return Vec::new() };
+    let describes_container = view.report.as_ref().is_some_and(|report| report.container_id == notes.ports_of);
+    if view.shown != Shown::Running || !describes_container {
+        return Vec::new();
+    }
+
+    let template = directory.template_of(&view.record);
+    let host = if notes.host.is_empty() { &view.server } else { &notes.host };
+    notes.ports.iter().map(|port| open_port(port, host, template)).collect()
+}
+
 fn open_port(port: &Published, host: &str, template: Option<&Template>) -> OpenPort {
     let ip = port.ip.parse::<std::net::IpAddr>().ok();
     let address = match ip {
         Some(ip) => std::net::SocketAddr::new(ip, port.port).to_string(),
         None => format!("{host}:{}", port.port),
     };
+
     let mut named = template.into_iter().flat_map(|template| &template.ports);
     let named = named.find(|named| named.port == port.container_port && port.protocol == "tcp");
-    let web = named.filter(|named| matches!(named.protocol.as_str(), "http" | "https"));
+    let web = named.filter(|named| is_web_port(named));
     OpenPort {
         name: named.map(|named| named.name.clone()).unwrap_or_default(),
         url: web.map(|named| format!("{}://{address}/", named.protocol)),

@@ -1,4 +1,8 @@
 //! The reconciliation loop for spaces placed on this server.
+//!
+//! A *round* lists the runtime's containers, plans the steps to the state that the records ask for, and spawns a worker
+//! for each space that has steps. A round begins on a timer, when a relevant record changes, and when a worker is done.
+//! A space has at most one worker at a time.
 
 mod bugs;
 mod countdowns;
@@ -24,7 +28,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use self::countdowns::Countdowns;
 use self::facts::FactsPublisher;
-use self::worker::{Task, Workers};
+use self::worker::{Outcome, Task, Workers};
 use super::SpacesParts;
 use super::local::LocalServer;
 use super::status::planned_stop;
@@ -42,7 +46,7 @@ const LIST_FAILURES_MAX: u32 = 3;
 /// Where [`Spaces::host`](super::Spaces::host) gets its container runtime.
 #[derive(Clone, Debug)]
 pub enum Source {
-    /// The path is the data directory, for size reports.
+    /// A real runtime. The path is the data directory, for size reports.
     Runtime(Sockets, PathBuf),
     /// A runtime that a test supplies.
     Simulated(Arc<dyn Containers>),
@@ -60,15 +64,18 @@ pub enum Sockets {
 }
 
 impl Sockets {
-    fn places(&self) -> Result<Vec<PathBuf>, Missing> {
+    fn paths(&self) -> Result<Vec<PathBuf>, Missing> {
         let variable = |name: &str| std::env::var(name).ok();
         match self {
             Self::None => Ok(Vec::new()),
             Self::Usual => sockets(variable("DOCKER_HOST").as_deref(), variable("XDG_RUNTIME_DIR").as_deref()),
-            Self::At(place) => Ok(vec![place.clone()]),
+            Self::At(path) => Ok(vec![path.clone()]),
         }
     }
 }
+
+/// What the runtime has, or why this server has no runtime.
+type Inventory = Result<Here, String>;
 
 /// The settings of one run of the loop.
 pub(super) struct HostOptions {
@@ -93,13 +100,15 @@ pub(super) struct Host {
     source: Source,
     nomad: Option<Arc<Agent>>,
     owner: Owner,
-    /// Starts requested before this run.
+    /// The space id and generation of each start that was requested before this process began.
     missed: BTreeSet<(String, u64)>,
-    /// Yields the space id and whether its steps succeeded.
-    work: JoinSet<(String, bool)>,
+    /// The running workers. Each yields the id of its space.
+    work: JoinSet<(String, Outcome)>,
+    /// The spaces that have a worker.
     busy: BTreeSet<String>,
-    /// Spaces with local containers or volumes.
+    /// The spaces with local containers or volumes.
     here: BTreeSet<String>,
+    /// No space runs here or should, so the timer begins a round only every [`IDLE_POLL_INTERVAL`].
     is_idle: bool,
     list_failures: u32,
     /// Why the last listing failed. A runtime that is found again counts as missing until it lists its containers.
@@ -119,6 +128,7 @@ impl Host {
         if matches!(&source, Source::Runtime(sockets, _) if *sockets != Sockets::None || nomad.is_some()) {
             local.begin_search();
         }
+
         Self {
             store: store.clone(),
             defects: defects.clone(),
@@ -142,17 +152,14 @@ impl Host {
 
     pub(super) async fn run(mut self) -> Result<(), Stopped> {
         self.store.ready().await?;
-        self.missed = {
-            let directory = self.store.directory();
-            let records = directory.spaces().records().values();
-            let asked = records.filter(|record| record.node_id == self.owner.node_id);
-            asked.map(|record| (record.id.clone(), record.generation)).collect()
-        };
+        self.missed = self.assigned_starts();
+
         let mut changes = self.store.handle().system_changes(0);
         let mut transitions = self.store.handle().transitions().watch();
         let mut ticks = tokio::time::interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut idle_until = Instant::now();
+
         loop {
             tokio::select! {
                 _ = ticks.tick() => {
@@ -167,7 +174,7 @@ impl Host {
                     Ok(summary) if summary.id.collection() == SPACES => {
                         tokio::time::sleep(DEBOUNCE).await;
                         self.store.caught_up().await?;
-                        if !self.is_mine(summary.id.key()) {
+                        if !self.concerns_this_server(summary.id.key()) {
                             continue;
                         }
                     }
@@ -175,47 +182,71 @@ impl Host {
                     Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return Ok(()),
                 },
+                // The facts can be published once the first peer has joined.
                 Ok(()) = transitions.changed(), if !self.facts.is_published() => {}
                 Some(done) = self.work.join_next() => {
-                    let (space_id, is_done) = match done.map_err(JoinError::try_into_panic) {
-                        Ok(done) => done,
-                        // The space would stay busy for ever, so the host ends too.
-                        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-                        Err(Err(_)) => return Err(Stopped),
-                    };
-                    self.busy.remove(&space_id);
-                    // Retry at the next tick.
-                    if !is_done { continue }
+                    if self.on_worker_end(done)? == Outcome::RetryLater {
+                        continue;
+                    }
                 }
             }
+
             self.store.caught_up().await?;
             self.reconcile().await?;
             idle_until = Instant::now() + IDLE_POLL_INTERVAL;
         }
     }
 
-    fn is_mine(&self, space_id: &str) -> bool {
+    /// The latest start of each space that is assigned to this server.
+    fn assigned_starts(&self) -> BTreeSet<(String, u64)> {
         let directory = self.store.directory();
-        let record = directory.spaces().records().get(space_id);
-        self.here.contains(space_id) || record.is_some_and(|record| record.node_id == self.owner.node_id)
+        let assigned = directory.spaces().records().values().filter(|record| self.is_assigned(record));
+        assigned.map(|record| (record.id.clone(), record.generation)).collect()
     }
 
+    fn on_worker_end(&mut self, joined: Result<(String, Outcome), JoinError>) -> Result<Outcome, Stopped> {
+        let (space_id, outcome) = match joined.map_err(JoinError::try_into_panic) {
+            Ok(done) => done,
+            // The space would stay busy for ever, so the host ends too.
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            Err(Err(_cancelled)) => return Err(Stopped),
+        };
+
+        let was_busy = self.busy.remove(&space_id);
+        assert!(was_busy, "a space is busy until its only worker ends");
+        Ok(outcome)
+    }
+
+    fn is_assigned(&self, record: &SpaceRecord) -> bool {
+        record.node_id == self.owner.node_id
+    }
+
+    fn concerns_this_server(&self, space_id: &str) -> bool {
+        let directory = self.store.directory();
+        let record = directory.spaces().records().get(space_id);
+        self.here.contains(space_id) || record.is_some_and(|record| self.is_assigned(record))
+    }
+
+    /// Runs one round.
     async fn reconcile(&mut self) -> Result<(), Stopped> {
         self.discover_runtime().await;
         self.facts.publish(self.list_error.as_deref()).await?;
+
         let hosting = self.local.hosting();
-        let was_listed = self.list_error.is_none();
-        let seen = self.inventory(&hosting).await;
-        if was_listed != self.list_error.is_none() {
+        let was_failing = self.list_error.is_some();
+        let inventory = self.inventory(&hosting).await;
+        if was_failing != self.list_error.is_some() {
             self.facts.publish(self.list_error.as_deref()).await?;
         }
-        let Some(seen) = seen else { return Ok(()) };
-        planted!(self.defects, SilentIsTakenOver, return bugs::take_over(self, seen, &hosting).await);
+        let Some(inventory) = inventory else { return Ok(()) };
+        planted!(self.defects, SilentIsTakenOver, return bugs::take_over(self, inventory, &hosting).await);
+
         let store = self.store.clone();
         let directory = store.directory();
-        let (records, reports) = (directory.spaces().records(), directory.spaces().reports());
-        planted!(self.defects, StartIsRepeated, let reports = &bugs::forget(reports, &seen));
-        self.act(&directory, records, reports, seen, &hosting);
+        let records = directory.spaces().records();
+        let reports = directory.spaces().reports();
+        planted!(self.defects, StartIsRepeated, let reports = &bugs::forget(reports, &inventory));
+        self.act(&directory, records, reports, inventory, &hosting);
         Ok(())
     }
 
@@ -225,15 +256,37 @@ impl Host {
         directory: &Directory,
         records: &BTreeMap<String, SpaceRecord>,
         reports: &Reports,
-        seen: Result<Here, String>,
+        inventory: Inventory,
         hosting: &Hosting,
     ) {
-        let spaces = seen.iter().flat_map(|here| here.containers.iter().map(|seen| &seen.space_id).chain(&here.kept));
-        self.here = spaces.cloned().collect();
+        self.here.clear();
+        if let Ok(here) = &inventory {
+            self.here.extend(here.containers.iter().map(|seen| &seen.space_id).chain(&here.kept).cloned());
+        }
+
         let in_effect = self.in_effect(directory, records);
-        let known = Knowledge { node_id: &self.owner.node_id, records: &in_effect, reports, missed: &self.missed };
+        let mut tasks = self.plan(directory, &in_effect, reports, &inventory);
+        let containers = inventory.unwrap_or_default().containers;
+        self.plan_notes(directory, &containers, &mut tasks);
+
+        let should_run = |record: &SpaceRecord| self.is_assigned(record) && record.wanted == Wanted::Running;
+        let is_any_running = containers.iter().any(|seen| seen.state == Container::Running);
+        self.is_idle = !is_any_running && !in_effect.values().any(should_run);
+
+        self.spawn_workers(tasks, records, &containers, hosting);
+    }
+
+    /// The tasks of each space: first a change of its announced stop, then the steps that the agent decides.
+    fn plan(
+        &mut self,
+        directory: &Directory,
+        records: &BTreeMap<String, SpaceRecord>,
+        reports: &Reports,
+        inventory: &Inventory,
+    ) -> BTreeMap<String, Vec<Task>> {
+        let known = Knowledge { node_id: &self.owner.node_id, records, reports, missed: &self.missed };
         let mut tasks: BTreeMap<String, Vec<Task>> = BTreeMap::new();
-        let steps = match &seen {
+        let steps = match inventory {
             Ok(here) => {
                 self.local.retain_traffic(|space_id| self.here.contains(space_id));
                 for (space_id, stop) in self.countdowns.advance(directory, here, &self.missed) {
@@ -243,21 +296,21 @@ impl Host {
             }
             Err(missing) => without_runtime(known, missing),
         };
+
         for step in steps {
             tasks.entry(space_of(&step).clone()).or_default().push(Task::Step(step));
         }
-        let containers = seen.unwrap_or_default().containers;
+        tasks
+    }
+
+    /// Lets the spaces that have no other task update their notes.
+    fn plan_notes(&self, directory: &Directory, containers: &[Seen], tasks: &mut BTreeMap<String, Vec<Task>>) {
         for step in containers.iter().filter_map(|seen| self.missing_notes(directory, seen)) {
             tasks.entry(space_of(&step).clone()).or_insert_with(|| vec![Task::Step(step)]);
         }
         for seen in containers.iter().filter(|seen| seen.container_id.is_empty()) {
             tasks.entry(seen.space_id.clone()).or_insert_with(|| vec![Task::ExplainWait]);
         }
-        let should_run =
-            |record: &SpaceRecord| record.node_id == self.owner.node_id && record.wanted == Wanted::Running;
-        self.is_idle =
-            containers.iter().all(|seen| seen.state != Container::Running) && !in_effect.values().any(should_run);
-        self.begin(tasks, records, &containers, hosting);
     }
 
     /// The records that concern this server. A start whose auto-stop is due counts as stopped.
@@ -266,27 +319,33 @@ impl Host {
         directory: &Directory,
         records: &BTreeMap<String, SpaceRecord>,
     ) -> BTreeMap<String, SpaceRecord> {
-        let concerns = |record: &&SpaceRecord| record.node_id == self.owner.node_id || self.here.contains(&record.id);
-        let in_effect = |record: &SpaceRecord| {
+        let mut in_effect = BTreeMap::new();
+        for record in records.values() {
+            if !self.is_assigned(record) && !self.here.contains(&record.id) {
+                continue;
+            }
+
             let is_due =
-                record.wanted == Wanted::Running && planned_stop(directory, record).is_some_and(|it| it.is_due);
+                record.wanted == Wanted::Running && planned_stop(directory, record).is_some_and(|stop| stop.is_due);
             let wanted = if is_due { Wanted::Stopped } else { record.wanted };
-            (record.id.clone(), SpaceRecord { wanted, ..record.clone() })
-        };
-        records.values().filter(concerns).map(in_effect).collect()
+            in_effect.insert(record.id.clone(), SpaceRecord { wanted, ..record.clone() });
+        }
+        in_effect
     }
 
     /// Repeats the report of a running container if an earlier release wrote it, which noted no ports.
     fn missing_notes(&self, directory: &Directory, seen: &Seen) -> Option<Step> {
         let known = directory.spaces();
-        let record = known.records().get(&seen.space_id).filter(|record| record.node_id == self.owner.node_id)?;
+        let record = known.records().get(&seen.space_id).filter(|record| self.is_assigned(record))?;
         let report = known.report(record).filter(|report| report.container_id == seen.container_id)?;
-        (report.state == State::Running && known.notes(record)?.ports_of != report.container_id)
-            .then(|| Step::Report { space_id: record.id.clone(), report: report.clone() })
+        if report.state != State::Running || known.notes(record)?.ports_of == report.container_id {
+            return None;
+        }
+        Some(Step::Report { space_id: record.id.clone(), report: report.clone() })
     }
 
-    /// `None` means retry later.
-    async fn inventory(&mut self, hosting: &Hosting) -> Option<Result<Here, String>> {
+    /// Lists the runtime. `None` skips the round: the listing has failed, but not yet [`LIST_FAILURES_MAX`] times.
+    async fn inventory(&mut self, hosting: &Hosting) -> Option<Inventory> {
         let runtime = match hosting {
             Hosting::Not => {
                 return Some(Err("spaces are disabled on this server: choose another server".to_owned()));
@@ -294,9 +353,11 @@ impl Host {
             Hosting::Without(missing) => return Some(Err(missing.clone())),
             Hosting::On(runtime) => runtime,
         };
+
         match runtime.list().await {
             Ok(here) => {
-                (self.list_failures, self.list_error) = (0, None);
+                self.list_failures = 0;
+                self.list_error = None;
                 Some(Ok(here))
             }
             Err(error) => {
@@ -305,13 +366,13 @@ impl Host {
                 self.list_error = Some(error.to_string());
                 // Triggers runtime discovery.
                 self.local.set_hosting(Hosting::Without(error.to_string()));
-                (self.list_failures >= LIST_FAILURES_MAX).then(|| Err(error.to_string()))
+                if self.list_failures < LIST_FAILURES_MAX { None } else { Some(Err(error.to_string())) }
             }
         }
     }
 
-    /// Spawns one worker per space.
-    fn begin(
+    /// Spawns one worker for each space. The tasks of a busy space are dropped, because a later round plans again.
+    fn spawn_workers(
         &mut self,
         tasks: BTreeMap<String, Vec<Task>>,
         records: &BTreeMap<String, SpaceRecord>,
@@ -323,45 +384,50 @@ impl Host {
             if !self.busy.insert(space_id.clone()) {
                 continue;
             }
+
             let containers = containers.iter().filter(|seen| seen.space_id == space_id).cloned().collect();
             let worker = self.workers.assign(hosting.clone(), record, containers);
             self.work.spawn(async move { (space_id, worker.run(tasks).await) });
         }
     }
 
+    /// Looks for a runtime, unless the server has one.
     async fn discover_runtime(&self) {
         if self.local.hosting().platform().is_some() {
             return;
         }
-        let sockets = match &self.source {
-            Source::Runtime(..) if let Some(agent) = &self.nomad => {
-                return self.local.set_hosting(match Nomad::find(agent.clone(), self.owner.clone()).await {
-                    Ok(nomad) => {
-                        tracing::info!(runtime = "Nomad", url = agent.url, "found a container runtime");
-                        Hosting::On(Arc::new(nomad))
-                    }
-                    Err(error) => Hosting::Without(error.to_string()),
-                });
-            }
+
+        let hosting = match &self.source {
+            Source::Runtime(..) if let Some(agent) = &self.nomad => self.find_nomad(agent).await,
             Source::Runtime(Sockets::None, _) => return,
-            Source::Runtime(sockets, _) => sockets,
-            Source::Simulated(containers) => {
-                self.local.set_hosting(Hosting::On(containers.clone()));
-                return;
-            }
+            Source::Runtime(sockets, _) => self.find_local_runtime(sockets).await,
+            Source::Simulated(containers) => Hosting::On(containers.clone()),
         };
-        let found = match sockets.places() {
-            Ok(places) => Runtime::find(&places, self.owner.clone()).await,
+        self.local.set_hosting(hosting);
+    }
+
+    async fn find_nomad(&self, agent: &Arc<Agent>) -> Hosting {
+        match Nomad::find(agent.clone(), self.owner.clone()).await {
+            Ok(nomad) => {
+                tracing::info!(runtime = "Nomad", url = agent.url, "found a container runtime");
+                Hosting::On(Arc::new(nomad))
+            }
+            Err(error) => Hosting::Without(error.to_string()),
+        }
+    }
+
+    async fn find_local_runtime(&self, sockets: &Sockets) -> Hosting {
+        let found = match sockets.paths() {
+            Ok(paths) => Runtime::find(&paths, self.owner.clone()).await,
             Err(missing) => Err(missing),
         };
-        let hosting = match found {
+        match found {
             Ok(runtime) => {
                 tracing::info!(runtime = runtime.name(), socket = %runtime.socket().display(), "found a container runtime");
                 Hosting::On(Arc::new(runtime))
             }
             Err(missing) => Hosting::Without(missing.to_string()),
-        };
-        self.local.set_hosting(hosting);
+        }
     }
 }
 

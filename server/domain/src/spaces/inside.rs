@@ -45,13 +45,13 @@ pub struct StreamError {
 }
 
 impl StreamError {
-    /// `message` is for the user.
+    /// Creates an error. `message` is for the user.
     #[must_use]
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         Self { reason, message: message.into() }
     }
 
-    /// For programs.
+    /// The kind of error, for programs to act on.
     #[must_use]
     pub fn reason(&self) -> &Reason {
         &self.reason

@@ -24,7 +24,7 @@ pub(super) struct LocalServer {
     is_searching: watch::Sender<bool>,
     /// The last traffic of each space that has a container here.
     traffic: Mutex<BTreeMap<String, Instant>>,
-    /// A server without peers does not publish its facts, so they are only here.
+    /// This server's latest facts. A server without peers does not publish them, so they are only here.
     facts: Mutex<Option<Facts>>,
     /// Pull progress by space id.
     progress: Mutex<BTreeMap<String, String>>,
@@ -71,6 +71,7 @@ impl LocalServer {
         self.hosting.subscribe()
     }
 
+    /// Records the result of a search for a runtime, which ends the first search.
     pub(super) fn set_hosting(&self, hosting: Hosting) {
         self.hosting.send_replace(hosting);
         self.is_searching.send_replace(false);
@@ -84,6 +85,7 @@ impl LocalServer {
         *self.is_searching.borrow()
     }
 
+    /// Waits until the first search for a runtime has ended, for at most [`SEARCH_WAIT`].
     pub(super) async fn await_search(&self) {
         if self.is_searching() {
             let _ = timeout(SEARCH_WAIT, self.is_searching.subscribe().wait_for(|is_searching| !is_searching)).await;

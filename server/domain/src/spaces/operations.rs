@@ -1,4 +1,7 @@
 //! User operations on spaces. They only write records; the assigned server acts on them.
+//!
+//! Each operation takes the write lock, which also refreshes the caller's permissions. It checks the request against
+//! the directory, writes and audits. It then waits until the directory shows the write.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +14,7 @@ use knot_spaces::record::{CustomValue, SHARES_MAX, SPACE_STATES, SPACES, Server,
 use serde_json::json;
 
 use super::access::{Access, may_owner_share, web_ports};
-use super::limits::{compute_within_limits, unique, within_limits};
+use super::limits::{check_compute_quota, check_name_and_total, check_space_quotas};
 use super::local::LocalServer;
 use super::servers::Servers;
 use super::status::{coming_stop, status};
@@ -42,7 +45,7 @@ pub struct NewSpace {
     pub custom_fields: Vec<CustomValue>,
 }
 
-/// `None` leaves a field unchanged.
+/// The input of [`Spaces::change`](super::Spaces::change). `None` leaves a field unchanged.
 #[derive(Clone, Debug, Default)]
 pub struct SpaceChange {
     /// A DNS label that is unique among the owner's spaces, ignoring case.
@@ -60,10 +63,19 @@ pub struct SpaceChange {
 pub enum Start<'a> {
     /// On the previous server, or else the least loaded. No-op if running.
     Somewhere,
-    /// Restart.
+    /// On the previous server, even if the space is running. This is a restart.
     Again,
     /// On the server with this id or name.
     On(&'a str),
+}
+
+/// The servers on which a start may run the space.
+enum Target {
+    /// The space already runs or starts as requested.
+    Unchanged,
+    AnyServer,
+    /// Only the server with this id or name.
+    Server(String),
 }
 
 /// Checks the rights and quotas of each operation, then writes and audits it.
@@ -87,43 +99,50 @@ impl Operations {
     pub(super) async fn create(&self, by: &Caller, new: NewSpace) -> Result<String, AccountError> {
         let servers = self.records.servers().await?;
         let (_lock, by) = &self.store.lock_for(by).await?;
-        let record = {
-            let directory = self.store.directory();
-            let owner = owner(by, &directory, new.user_id.as_deref())?;
-            let template = directory.template(&new.template_id).ok_or(Refusal::Unknown("template"))?;
-            let home = Some(owner.zone.clone()).filter(|zone| !zone.is_empty() && !self.store.is_leaf());
-            let zone = new.zone.or(home).unwrap_or_else(|| self.local.zone().to_owned());
-            let is_theirs = by.may(Permission::ManageSpaces) || directory.may_use(by, template, &zone);
-            check_zone(template, &zone, &servers)?;
-            if !is_theirs {
-                return Err(Refusal::Unknown("template").into());
-            }
-            if !template.active {
-                return Err(Refusal::invalid("template_id", "the template is inactive").into());
-            }
-            let record = SpaceRecord {
-                id: self.store.fresh_id(),
-                name: new.name,
-                description: new.description,
-                note: new.note,
-                user_id: owner.id.clone(),
-                template_id: template.id.clone(),
-                zone,
-                resident: new.resident,
-                custom_fields: new.custom_fields,
-                created_at: self.clock.now(),
-                ..SpaceRecord::default()
-            };
-            check(&record, template, &directory)?;
-            within_limits(&directory, owner, &record, template)?;
-            record
-        };
+        let record = self.plan_creation(by, new, &servers)?;
         self.ensure_here(&record.scope(), &servers)?;
-        let details = format!("created the space {}", record.name);
+
         self.records.write(&record).await?;
-        self.records.audit(by, "space.create", details, &record).await;
+        self.records.audit(by, "space.create", format!("created the space {}", record.name), &record).await;
         self.store.caught_up().await?;
         Ok(record.id)
+    }
+
+    /// Checks a new space, and returns its record.
+    fn plan_creation(&self, by: &Caller, new: NewSpace, servers: &Servers) -> Result<SpaceRecord, Refusal> {
+        let directory = self.store.directory();
+        let owner = owner(by, &directory, new.user_id.as_deref())?;
+        let template = directory.template(&new.template_id).ok_or(Refusal::Unknown("template"))?;
+        let zone = match new.zone {
+            Some(zone) => zone,
+            None if !owner.zone.is_empty() && !self.store.is_leaf() => owner.zone.clone(),
+            None => self.local.zone().to_owned(),
+        };
+
+        check_zone(template, &zone, servers)?;
+        if !by.may(Permission::ManageSpaces) && !directory.may_use(by, template, &zone) {
+            return Err(Refusal::Unknown("template"));
+        }
+        if !template.active {
+            return Err(Refusal::invalid("template_id", "the template is inactive"));
+        }
+
+        let record = SpaceRecord {
+            id: self.store.fresh_id(),
+            name: new.name,
+            description: new.description,
+            note: new.note,
+            user_id: owner.id.clone(),
+            template_id: template.id.clone(),
+            zone,
+            resident: new.resident,
+            custom_fields: new.custom_fields,
+            created_at: self.clock.now(),
+            ..SpaceRecord::default()
+        };
+        check_record(&record, template, &directory)?;
+        check_space_quotas(&directory, owner, &record, template)?;
+        Ok(record)
     }
 
     pub(super) async fn change(&self, by: &Caller, id: &str, change: SpaceChange) -> Result<(), AccountError> {
@@ -132,13 +151,15 @@ impl Operations {
         record.name = change.name.unwrap_or(record.name);
         record.description = change.description.unwrap_or(record.description);
         record.note = change.note.unwrap_or(record.note);
+
         // Validate only changed fields: the template may have changed.
         let custom_fields = change.custom_fields.unwrap_or_default();
         {
             let directory = self.store.directory();
             let blank = Template::default();
             let template = directory.template_of(&record).unwrap_or(&blank);
-            check(&SpaceRecord { custom_fields: custom_fields.clone(), ..record.clone() }, template, &directory)?;
+            let changed = SpaceRecord { custom_fields: custom_fields.clone(), ..record.clone() };
+            check_record(&changed, template, &directory)?;
         }
         for field in custom_fields {
             match record.custom_fields.iter_mut().find(|held| held.name == field.name) {
@@ -146,50 +167,86 @@ impl Operations {
                 None => record.custom_fields.push(field),
             }
         }
+
         self.records.write(&record).await?;
         self.records.audit(by, "space.update", format!("changed the space {}", record.name), &record).await;
         Ok(self.store.caught_up().await?)
     }
 
     pub(super) async fn start(&self, by: &Caller, id: &str, start: Start<'_>) -> Result<(), AccountError> {
-        let is_of_zone =
-            self.store.directory().spaces().records().get(id).is_some_and(|it| it.zone == self.local.zone());
-        if is_of_zone {
+        // This server may be a candidate, and may not have found its runtime yet.
+        if self.is_in_local_zone(id) {
             self.local.await_search().await;
         }
+
         let servers = self.records.servers().await?;
         let (_lock, by) = &self.store.lock_for(by).await?;
-        let (mut record, access) = self.records.accessible(by, id).await?;
-        let node_id = {
-            let directory = self.store.directory();
-            let missing = if self.store.is_leaf() { Refusal::TemplateWithdrawn } else { Refusal::Unknown("template") };
-            let template = directory.template_of(&record).ok_or(missing)?;
-            // The only server that a leaf can name is the user's own machine.
-            let may_know = by.may(Permission::ClusterInfo) || by.may(Permission::ManageSpaces) || self.store.is_leaf();
-            let shown = status(&self.local, &directory, &servers, &record);
-            let bound = target_server(&directory, &record, &shown, template, start, &servers);
-            let bound = bound.map_err(|refusal| if may_know { refusal } else { without_names(refusal) });
-            let Some(requested) = bound? else { return Ok(()) };
-            let candidates = servers.candidates(&self.local, &directory, id);
-            let placed = place(template, &record.zone, &candidates, requested.as_deref());
-            let placed = placed.map_err(|error| servers.explained(error, &self.local, &directory));
-            let named = |error| if may_know { servers.named(error) } else { Unplaceable::without_names(error) };
-            let node_id = placed.map_err(|error| Refusal::Unplaceable(named(error)))?.node_id.clone();
-            let is_moved = !record.node_id.is_empty() && record.node_id != node_id;
-            // Moving leaves the volumes behind.
-            if is_moved && access == Access::Guest && !template.allow_node_migration {
-                return Err(Refusal::AboveYou(vec![Permission::ManageSpaces]).into());
-            }
-            let owner = directory.user(&record.user_id).ok_or(Refusal::Unknown("user"))?;
-            directory.check_owner(owner, template)?;
-            compute_within_limits(&directory, owner, &record, template)?;
-            record.start(&node_id, directory.spaces().last_generation(id));
-            node_id
-        };
+        let (record, access) = self.records.accessible(by, id).await?;
+        let planned = self.plan_start(record, access, start, &servers);
+        let Some(record) = planned.map_err(|refusal| self.disclose_to(by, refusal, &servers))? else { return Ok(()) };
+
         self.records.write(&record).await?;
-        let details = format!("started the space {} on {}", record.name, servers.name(&node_id));
+        let details = format!("started the space {} on {}", record.name, servers.name(&record.node_id));
         self.records.audit(by, "space.start", details, &record).await;
         Ok(self.store.caught_up().await?)
+    }
+
+    fn is_in_local_zone(&self, id: &str) -> bool {
+        self.store.directory().spaces().records().get(id).is_some_and(|record| record.zone == self.local.zone())
+    }
+
+    /// Chooses a server and checks the start. Returns the record with a new generation, or `None` if none is needed.
+    fn plan_start(
+        &self,
+        mut record: SpaceRecord,
+        access: Access,
+        start: Start<'_>,
+        servers: &Servers,
+    ) -> Result<Option<SpaceRecord>, Refusal> {
+        let directory = self.store.directory();
+        let missing = if self.store.is_leaf() { Refusal::TemplateWithdrawn } else { Refusal::Unknown("template") };
+        let template = directory.template_of(&record).ok_or(missing)?;
+
+        let shown = status(&self.local, &directory, servers, &record);
+        let requested = match target_server(&directory, &record, &shown, template, start, servers)? {
+            Target::Unchanged => return Ok(None),
+            Target::AnyServer => None,
+            Target::Server(server) => Some(server),
+        };
+        let candidates = servers.candidates(&self.local, &directory, &record.id);
+        let chosen = place(template, &record.zone, &candidates, requested.as_deref())
+            .map_err(|error| Refusal::Unplaceable(servers.explained(error, &self.local, &directory)))?;
+
+        // Moving leaves the volumes behind, so a guest needs the template's consent.
+        let is_moved = !record.node_id.is_empty() && record.node_id != chosen.node_id;
+        if is_moved && access == Access::Guest && !template.allow_node_migration {
+            return Err(Refusal::AboveYou(vec![Permission::ManageSpaces]));
+        }
+
+        let owner = directory.user(&record.user_id).ok_or(Refusal::Unknown("user"))?;
+        directory.check_owner(owner, template)?;
+        check_compute_quota(&directory, owner, &record, template)?;
+
+        let last_generation = directory.spaces().last_generation(&record.id);
+        record.start(&chosen.node_id, last_generation);
+        Ok(Some(record))
+    }
+
+    /// Names the servers in a refusal if the caller may know them, and hides them otherwise.
+    fn disclose_to(&self, by: &Caller, mut refusal: Refusal, servers: &Servers) -> Refusal {
+        // The only server that a leaf can name is the user's own machine.
+        let may_know = by.may(Permission::ClusterInfo) || by.may(Permission::ManageSpaces) || self.store.is_leaf();
+
+        if let Refusal::Unplaceable(error) = refusal {
+            return Refusal::Unplaceable(if may_know { servers.named(error) } else { error.without_names() });
+        }
+        if !may_know
+            && let Refusal::RunsElsewhere(server) | Refusal::Silent(server) | Refusal::VolumesAway(server) =
+                &mut refusal
+        {
+            "another server".clone_into(server);
+        }
+        refusal
     }
 
     pub(super) async fn stop(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
@@ -198,6 +255,7 @@ impl Operations {
         if record.wanted == Wanted::Stopped {
             return Ok(());
         }
+
         record.wanted = Wanted::Stopped;
         self.records.write(&record).await?;
         self.records.audit(by, "space.stop", format!("stopped the space {}", record.name), &record).await;
@@ -207,6 +265,7 @@ impl Operations {
     pub(super) async fn delete(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         let (_lock, by) = &self.store.lock_for(by).await?;
         let record = self.editable(by, id).await?;
+
         let now = self.clock.now();
         self.store.merge_in(record.scope(), SPACES, id, record.deletion(now)).await?;
         self.records.write_stub(&SpaceRecord { wanted: Wanted::Deleted, ..record.clone() }).await?;
@@ -218,31 +277,37 @@ impl Operations {
     pub(super) async fn transfer(&self, by: &Caller, id: &str, to: &str) -> Result<(), AccountError> {
         let (_lock, by) = &self.store.lock_for(by).await?;
         let mut record = self.editable_with(by, id, Permission::TransferSpaces).await?;
-        let new_owner = {
-            let directory = self.store.directory();
-            let user = receiver(&directory, to)?;
-            record.user_id.clone_from(&user.id);
-            record.shares.remove(&user.id);
-            let blank = Template::default();
-            let template = directory.template_of(&record).unwrap_or(&blank);
-            let is_theirs = directory.is_in_groups(user, &template.groups);
-            if !is_theirs && !by.may(Permission::ManageSpaces) {
-                return Err(Refusal::invalid("user_id", "the user is in none of the template's groups").into());
-            }
-            unique(&record, &directory)?;
-            within_limits(&directory, user, &record, template)?;
-            if record.wanted == Wanted::Running {
-                compute_within_limits(&directory, user, &record, template)?;
-            }
-            directory.username(user).into_owned()
-        };
+        let new_owner = self.plan_transfer(by, &mut record, to)?;
+
+        // The former owner's choices must not apply again if the space returns to that user.
         self.records.write_guest_choice(&record, false).await?;
         self.records.close_web_ports(&record).await?;
+
         self.records.write(&record).await?;
-        self.records
-            .audit(by, "space.transfer", format!("transferred the space {} to {new_owner}", record.name), &record)
-            .await;
+        let details = format!("transferred the space {} to {new_owner}", record.name);
+        self.records.audit(by, "space.transfer", details, &record).await;
         Ok(self.store.caught_up().await?)
+    }
+
+    /// Gives the record its new owner, checks that the user may have the space, and returns the user's name.
+    fn plan_transfer(&self, by: &Caller, record: &mut SpaceRecord, to: &str) -> Result<String, Refusal> {
+        let directory = self.store.directory();
+        let user = receiver(&directory, to)?;
+        record.user_id.clone_from(&user.id);
+        record.shares.remove(&user.id);
+
+        let blank = Template::default();
+        let template = directory.template_of(record).unwrap_or(&blank);
+        if !directory.is_in_groups(user, &template.groups) && !by.may(Permission::ManageSpaces) {
+            return Err(Refusal::invalid("user_id", "the user is in none of the template's groups"));
+        }
+
+        check_name_and_total(record, &directory)?;
+        check_space_quotas(&directory, user, record, template)?;
+        if record.wanted == Wanted::Running {
+            check_compute_quota(&directory, user, record, template)?;
+        }
+        Ok(directory.username(user).into_owned())
     }
 
     pub(super) async fn share(&self, by: &Caller, id: &str, with: &str) -> Result<(), AccountError> {
@@ -260,6 +325,7 @@ impl Operations {
             }
             directory.username(user).into_owned()
         };
+
         self.records.write(&record).await?;
         self.records.audit(by, "space.share", format!("shared the space {} with {name}", record.name), &record).await;
         Ok(self.store.caught_up().await?)
@@ -275,11 +341,10 @@ impl Operations {
         } else {
             record.shares.clear();
         }
+
         self.records.write(&record).await?;
-        let with = with.unwrap_or("all users");
-        self.records
-            .audit(by, "space.unshare", format!("stopped sharing the space {} with {with}", record.name), &record)
-            .await;
+        let details = format!("stopped sharing the space {} with {}", record.name, with.unwrap_or("all users"));
+        self.records.audit(by, "space.unshare", details, &record).await;
         Ok(self.store.caught_up().await?)
     }
 
@@ -299,6 +364,7 @@ impl Operations {
         if audience != Audience::Private && !may_owner_share(&self.store.directory(), &record) {
             return Err(Refusal::invalid("audience", "the owner is blocked, or lacks Share Spaces").into());
         }
+
         self.store.merge_in(record.scope(), SPACES, id, audience.patch(&record, port)).await?;
         let details = format!("set web port {port} of the space {} to {}", record.name, audience.name());
         self.records.audit(by, "space.web-port", details, &record).await;
@@ -311,29 +377,45 @@ impl Operations {
         }
         let (_lock, by) = &self.store.lock_for(by).await?;
         let (record, access) = self.records.accessible(by, id).await?;
-        let (now, covers_schedule) = (self.clock.now(), access == Access::Manager);
-        let until = {
-            let directory = self.store.directory();
-            let stop = coming_stop(&directory, &record).filter(|stop| !stop.is_due);
-            let stop = stop.ok_or(Refusal::NotPostponable("none is planned"))?;
-            // The space's server may not have announced the effect of the last request yet.
-            let earlier = directory.spaces().postponement(&record).filter(|it| it.until > now);
-            if !covers_schedule && (stop.cause == StopCause::Schedule || earlier.is_some_and(|it| it.covers_schedule)) {
-                return Err(Refusal::NotPostponable("that needs Manage Spaces, which can override a schedule").into());
-            }
-            let from = stop.at.max(earlier.map_or(now, |it| it.until));
-            let until = from.saturating_add(millis(delay)).min(now + POSTPONEMENT_MS_MAX);
-            Some(until).filter(|until| *until > from).ok_or(Refusal::NotPostponable("it is 24 hours away or more"))?
-        };
-        self.store.merge_in(record.scope(), SPACES, id, Postponement { until, covers_schedule }.patch(&record)).await?;
-        self.records
-            .audit(by, "space.postpone", format!("postponed the stop of the space {}", record.name), &record)
-            .await;
+        let postponement = self.plan_postponement(&record, access, delay)?;
+
+        self.store.merge_in(record.scope(), SPACES, id, postponement.patch(&record)).await?;
+        let details = format!("postponed the stop of the space {}", record.name);
+        self.records.audit(by, "space.postpone", details, &record).await;
         self.store.caught_up().await?;
-        Ok(until)
+        Ok(postponement.until)
     }
 
-    /// A server that ran the space earlier never reports on it again, so it would keep them.
+    fn plan_postponement(
+        &self,
+        record: &SpaceRecord,
+        access: Access,
+        delay: Duration,
+    ) -> Result<Postponement, Refusal> {
+        let now = self.clock.now();
+        let directory = self.store.directory();
+        let stop = coming_stop(&directory, record).filter(|stop| !stop.is_due);
+        let stop = stop.ok_or(Refusal::NotPostponable("none is planned"))?;
+        // The space's server may not have announced the effect of the last request yet.
+        let earlier = directory.spaces().postponement(record).filter(|earlier| earlier.until > now);
+
+        let is_manager = access == Access::Manager;
+        let overrides_schedule =
+            stop.cause == StopCause::Schedule || earlier.is_some_and(|earlier| earlier.covers_schedule);
+        if overrides_schedule && !is_manager {
+            return Err(Refusal::NotPostponable("that needs Manage Spaces, which can override a schedule"));
+        }
+
+        let from = stop.at.max(earlier.map_or(now, |earlier| earlier.until));
+        let until = from.saturating_add(millis(delay)).min(now + POSTPONEMENT_MS_MAX);
+        if until <= from {
+            return Err(Refusal::NotPostponable("it is 24 hours away or more"));
+        }
+        Ok(Postponement { until, covers_schedule: is_manager })
+    }
+
+    /// Erases the failures of a deleted space that quote its log. A server that ran the space earlier never reports on
+    /// it again, so it would keep them.
     async fn erase_last_lines(&self, record: &SpaceRecord) -> Result<(), AccountError> {
         let keys: Vec<String> = {
             let directory = self.store.directory();
@@ -346,6 +428,7 @@ impl Operations {
         Ok(())
     }
 
+    /// The record of a space that the caller owns or manages.
     async fn editable(&self, by: &Caller, id: &str) -> Result<SpaceRecord, AccountError> {
         match self.records.accessible(by, id).await? {
             (_, Access::Guest) => Err(Refusal::AboveYou(vec![Permission::ManageSpaces]).into()),
@@ -353,12 +436,14 @@ impl Operations {
         }
     }
 
+    /// As [`Operations::editable`], but an owner also needs the permission `needs`.
     async fn editable_with(&self, by: &Caller, id: &str, needs: Permission) -> Result<SpaceRecord, AccountError> {
         let record = self.editable(by, id).await?;
         let may = by.may(needs) || by.may(Permission::ManageSpaces);
         if may { Ok(record) } else { Err(Refusal::AboveYou(vec![needs]).into()) }
     }
 
+    /// Refers the caller to another zone if this server does not store the scope.
     fn ensure_here(&self, scope: &Scope, servers: &Servers) -> Result<(), AccountError> {
         match scope {
             Scope::Zone(zone) if !scope.is_held_in(self.local.zone()) => {
@@ -369,7 +454,8 @@ impl Operations {
     }
 }
 
-/// Returns `None` if no start is needed, and `Some(None)` if any server will do.
+/// Decides where a start may run. A space stays with its volumes, unless the start names another server or the template
+/// allows migration.
 fn target_server(
     directory: &Directory,
     record: &SpaceRecord,
@@ -377,46 +463,51 @@ fn target_server(
     template: &Template,
     start: Start<'_>,
     servers: &Servers,
-) -> Result<Option<Option<String>>, Refusal> {
-    let known = directory.spaces();
-    let before = Some(record.node_id.clone()).filter(|node| !node.is_empty());
-    let name = || servers.name(&record.node_id).to_owned();
-    let server = servers.state(&record.node_id);
-    let is_unknown = matches!(shown, Shown::Unreachable { .. });
-    // Concurrent starts can merge into a record that no server acts on.
-    let is_under_way = before.is_some()
-        && !known.is_overtaken(record)
-        && matches!(shown, Shown::Pending | Shown::Starting | Shown::Running);
+) -> Result<Target, Refusal> {
+    let is_assigned = !record.node_id.is_empty();
+    let server_name = servers.name(&record.node_id);
+    let is_server_alive = servers.state(&record.node_id) == Server::Alive;
+
+    let is_unreachable = matches!(shown, Shown::Unreachable { .. });
     let has_ended = matches!(shown, Shown::Stopped | Shown::Failed { .. } | Shown::Removed);
-    let is_there = |requested: &str| requested == record.node_id || requested == name();
-    match start {
-        Start::Somewhere if is_under_way => Ok(None),
-        Start::On(requested) if is_under_way && is_there(requested) => Ok(None),
+    // Concurrent starts can merge into a record that no server acts on.
+    let is_under_way = is_assigned
+        && !directory.spaces().is_overtaken(record)
+        && matches!(shown, Shown::Pending | Shown::Starting | Shown::Running);
+
+    if let Start::On(requested) = start {
+        let is_same_server = requested == record.node_id || requested == server_name;
+        if is_same_server && is_under_way {
+            return Ok(Target::Unchanged);
+        }
         // A space must stop before it leaves a live server.
-        Start::On(requested) if before.is_some() && !is_there(requested) && !has_ended && !is_unknown => {
-            Err(Refusal::RunsElsewhere(name()))
+        if is_assigned && !is_same_server && !has_ended && !is_unreachable {
+            return Err(Refusal::RunsElsewhere(server_name.to_owned()));
         }
-        Start::On(requested) => Ok(Some(Some(requested.to_owned()))),
-        // It may still be running.
-        Start::Somewhere | Start::Again if is_unknown && server == Server::Alive => {
-            Err(Refusal::Silent(format!("the container runtime of {}", name())))
-        }
-        Start::Somewhere | Start::Again if is_unknown => Err(Refusal::Silent(name())),
-        Start::Somewhere if template.allow_node_migration && has_ended => Ok(Some(None)),
-        Start::Somewhere | Start::Again if before.is_some() && server != Server::Alive => {
-            Err(Refusal::VolumesAway(name()))
-        }
-        Start::Somewhere | Start::Again => Ok(Some(before)),
+        return Ok(Target::Server(requested.to_owned()));
+    }
+
+    if start == Start::Somewhere && is_under_way {
+        return Ok(Target::Unchanged);
+    }
+    // The space may still be running.
+    if is_unreachable {
+        let silent =
+            if is_server_alive { format!("the container runtime of {server_name}") } else { server_name.to_owned() };
+        return Err(Refusal::Silent(silent));
+    }
+
+    let may_migrate = start == Start::Somewhere && template.allow_node_migration && has_ended;
+    if may_migrate || !is_assigned {
+        Ok(Target::AnyServer)
+    } else if is_server_alive {
+        Ok(Target::Server(record.node_id.clone()))
+    } else {
+        Err(Refusal::VolumesAway(server_name.to_owned()))
     }
 }
 
-fn without_names(mut refusal: Refusal) -> Refusal {
-    if let Refusal::RunsElsewhere(server) | Refusal::Silent(server) | Refusal::VolumesAway(server) = &mut refusal {
-        "another server".clone_into(server);
-    }
-    refusal
-}
-
+/// The owner of a new space: the caller, unless a manager names another user.
 fn owner<'a>(by: &Caller, directory: &'a Directory, wanted: Option<&str>) -> Result<&'a User, Refusal> {
     let Some(id) = wanted.or(by.user()) else {
         return Err(Refusal::invalid("user_id", "an owner is required when using the admin token"));
@@ -427,12 +518,14 @@ fn owner<'a>(by: &Caller, directory: &'a Directory, wanted: Option<&str>) -> Res
     directory.user(id).ok_or(Refusal::Unknown("user"))
 }
 
-fn find_user<'a>(directory: &'a Directory, who: &str) -> Option<&'a User> {
-    directory.user(who).or_else(|| directory.find_user(who))
+/// Finds a user by id, name or e-mail address.
+fn find_user<'a>(directory: &'a Directory, id_or_login: &str) -> Option<&'a User> {
+    directory.user(id_or_login).or_else(|| directory.find_user(id_or_login))
 }
 
-fn receiver<'a>(directory: &'a Directory, who: &str) -> Result<&'a User, Refusal> {
-    let user = find_user(directory, who).ok_or(Refusal::Unknown("user"))?;
+/// Finds the user to whom a space is given or shared, who must be active and allowed to use spaces.
+fn receiver<'a>(directory: &'a Directory, id_or_login: &str) -> Result<&'a User, Refusal> {
+    let user = find_user(directory, id_or_login).ok_or(Refusal::Unknown("user"))?;
     let permissions = directory.permissions(user);
     let may = permissions.has(Permission::UseSpaces) || permissions.has(Permission::ManageSpaces);
     if user.active && may {
@@ -444,7 +537,8 @@ fn receiver<'a>(directory: &'a Directory, who: &str) -> Result<&'a User, Refusal
 
 fn check_zone(template: &Template, zone: &str, servers: &Servers) -> Result<(), Refusal> {
     if !template.is_allowed_in(zone) {
-        let (template, zones) = (template.name.clone(), template.zones.join(", "));
+        let zones = template.zones.join(", ");
+        let template = template.name.clone();
         return Err(Refusal::Unplaceable(Unplaceable::Zone { template, zone: zone.to_owned(), zones }));
     }
     if servers.zones().contains(zone) {
@@ -454,10 +548,10 @@ fn check_zone(template: &Template, zone: &str, servers: &Servers) -> Result<(), 
     }
 }
 
-fn check(record: &SpaceRecord, template: &Template, directory: &Directory) -> Result<(), Refusal> {
+fn check_record(record: &SpaceRecord, template: &Template, directory: &Directory) -> Result<(), Refusal> {
     let complaints = record.check(template);
     if !complaints.is_empty() {
         return Err(Refusal::Complaints(complaints));
     }
-    unique(record, directory)
+    check_name_and_total(record, directory)
 }

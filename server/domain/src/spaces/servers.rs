@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use knot_engine::membership::Status;
+use knot_engine::membership::{self, Status};
 use knot_node::handle::{Handle, ServerEngine, Stopped};
 use knot_spaces::containers::Hosting;
 use knot_spaces::index::Facts;
@@ -16,13 +16,29 @@ use crate::templates::Platform;
 /// Begins the text of `Missing::Nowhere`, in the facts of every release.
 const NOWHERE: &str = "no container runtime was found";
 
+/// A server of the cluster, as this server sees it.
 #[derive(Clone, Debug)]
 pub struct Member {
     pub name: String,
     pub zone: String,
     /// The API URL; may be empty.
     pub url: String,
+    /// Whether it is reachable.
     pub server: Server,
+}
+
+impl Member {
+    /// `now` and `wall_ms` are the same moment, by the engine's clock and in Unix milliseconds.
+    fn new(member: &membership::Member, now: knot_engine::Instant, wall_ms: i64) -> Self {
+        let since = time_before(wall_ms, now.since(member.since));
+        let server = match member.status {
+            Status::Alive | Status::Suspect => Server::Alive,
+            Status::Failed | Status::Left => Server::Silent(since),
+        };
+
+        let record = &member.record;
+        Self { name: record.name.clone(), zone: record.zone.clone(), url: record.url.clone(), server }
+    }
 }
 
 /// Members by id, excluding evicted ones.
@@ -42,7 +58,7 @@ impl Servers {
         self.get(node_id).map_or(Server::Unknown, |member| member.server)
     }
 
-    /// Falls back to the id.
+    /// The name of a server, or its id if it is no member.
     #[must_use]
     pub fn name<'a>(&'a self, node_id: &'a str) -> &'a str {
         self.get(node_id).map_or(node_id, |member| &member.name)
@@ -57,11 +73,11 @@ impl Servers {
         error
     }
 
-    /// Live servers only.
+    /// The API addresses of the zone's live servers.
     #[must_use]
     pub fn urls_in(&self, zone: &str) -> Vec<String> {
-        let there = self.0.values().filter(|member| member.zone == zone && member.server == Server::Alive);
-        there.filter(|member| !member.url.is_empty()).map(|member| member.url.clone()).collect()
+        let alive = self.0.values().filter(|member| member.zone == zone && member.server == Server::Alive);
+        alive.filter(|member| !member.url.is_empty()).map(|member| member.url.clone()).collect()
     }
 
     /// Every zone with a member, including members that are down.
@@ -74,26 +90,17 @@ impl Servers {
         let wall_ms = local.machine_time_ms();
         let query = move |engine: &ServerEngine, now| {
             let members = engine.members().filter(|member| !engine.evicted().contains(&member.record.node));
-            let seen = members.map(|member| {
-                let since = now_before(wall_ms, knot_engine::Instant::since(now, member.since));
-                let server = match member.status {
-                    Status::Alive | Status::Suspect => Server::Alive,
-                    Status::Failed | Status::Left => Server::Silent(since),
-                };
-                let record = &member.record;
-                let (name, zone, url) = (record.name.clone(), record.zone.clone(), record.url.clone());
-                (record.node.to_string(), Member { name, zone, url, server })
-            });
-            Self(seen.collect())
+            Self(members.map(|member| (member.record.node.to_string(), Member::new(&member, now, wall_ms))).collect())
         };
         handle.query(query).await
     }
 
-    /// Loads exclude `space_id` itself.
+    /// All members as candidates for a space. Their loads exclude that space itself.
     pub(super) fn candidates(&self, local: &LocalServer, directory: &Directory, space_id: &str) -> Vec<Candidate> {
         let units = |id: &str| directory.template_even_if_deleted(id).map_or(0, |template| template.compute_units);
         let others = directory.spaces().records().values().filter(|record| record.id != space_id);
         let mut loads = loads(others, units);
+
         let candidate = |(node_id, member): (&String, &Member)| Candidate {
             node_id: node_id.clone(),
             name: member.name.clone(),
@@ -109,18 +116,10 @@ impl Servers {
     pub(super) fn explained(&self, error: Unplaceable, local: &LocalServer, directory: &Directory) -> Unplaceable {
         let Unplaceable::NoRuntime { zone, .. } = &error else { return error };
         let mut alive = self.0.iter().filter(|(_, member)| member.zone == *zone && member.server == Server::Alive);
-        let why = alive.find_map(|(node_id, Member { name, .. })| {
-            let missing = match local.hosting() {
-                _ if node_id != local.node_id() => {
-                    directory.spaces().server(node_id).filter(|it| it.at > 0).map(|it| it.missing.clone())
-                }
-                Hosting::Without(missing) => Some(missing),
-                Hosting::Not | Hosting::On(_) => (!local.is_searching()).then(String::new),
-            };
-            let Some(missing) = missing else { return Some(format!(" ({name} is starting)")) };
-            (!missing.is_empty() && !missing.starts_with(NOWHERE)).then(|| format!(" ({name}: {missing})"))
-        });
-        why.map_or_else(|| error.clone(), |why| Unplaceable::RuntimeSilent { zone: zone.clone(), why })
+        match alive.find_map(|(node_id, member)| why_runtime_is_silent(local, directory, node_id, &member.name)) {
+            Some(why) => Unplaceable::RuntimeSilent { zone: zone.clone(), why },
+            None => error,
+        }
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &Member)> {
@@ -135,7 +134,7 @@ pub struct Place {
     pub name: String,
     /// The zone whose spaces it can run.
     pub zone: String,
-    /// Includes servers that are only suspected.
+    /// Whether the server is alive or only suspected.
     pub is_alive: bool,
     /// `None` until the server has published its facts.
     pub facts: Option<Facts>,
@@ -145,6 +144,29 @@ pub struct Place {
     pub placed: usize,
 }
 
+/// Why a server may have a runtime that it cannot use yet, in the form of [`Unplaceable::RuntimeSilent`].
+fn why_runtime_is_silent(local: &LocalServer, directory: &Directory, node_id: &str, name: &str) -> Option<String> {
+    match search_result(local, directory, node_id) {
+        None => Some(format!(" ({name} is starting)")),
+        Some(missing) if missing.is_empty() || missing.starts_with(NOWHERE) => None,
+        Some(missing) => Some(format!(" ({name}: {missing})")),
+    }
+}
+
+/// The error of a server's search for a runtime, which is empty if there was none. `None` until the result is known.
+fn search_result(local: &LocalServer, directory: &Directory, node_id: &str) -> Option<String> {
+    if node_id != local.node_id() {
+        let published = directory.spaces().server(node_id).filter(|facts| facts.at > 0)?;
+        return Some(published.missing.clone());
+    }
+
+    match local.hosting() {
+        Hosting::Without(missing) => Some(missing),
+        Hosting::Not | Hosting::On(_) if local.is_searching() => None,
+        Hosting::Not | Hosting::On(_) => Some(String::new()),
+    }
+}
+
 fn runtime_of(local: &LocalServer, directory: &Directory, node_id: &str) -> Option<Platform> {
     if node_id == local.node_id() {
         return local.hosting().platform();
@@ -152,6 +174,6 @@ fn runtime_of(local: &LocalServer, directory: &Directory, node_id: &str) -> Opti
     directory.spaces().server(node_id).and_then(Facts::platform)
 }
 
-fn now_before(now: i64, elapsed: std::time::Duration) -> i64 {
+fn time_before(now: i64, elapsed: std::time::Duration) -> i64 {
     now.saturating_sub(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))
 }

@@ -28,7 +28,7 @@ use crate::accounts::{AccountError, Caller};
 
 /// Creates, starts and lists spaces on behalf of callers, and runs those that are placed on this server.
 pub struct Spaces {
-    /// For the reconciliation loop, which [`Spaces::host`] builds.
+    /// The lower parts, from which [`Spaces::host`] builds the reconciliation loop.
     parts: SpacesParts,
     variables: ServerVariables,
     local: Arc<LocalServer>,
@@ -56,11 +56,13 @@ impl Spaces {
         let local = Arc::new(LocalServer::new(node_id, zone, url, wall));
         let records = Arc::new(SpaceStore::new(store, clock, audit, &local));
         let conditions = Arc::new(Conditions::new(store, clock, &local));
+
         let rights = Arc::new(EntryRights::new(store, clock, &local, &records));
         let slots = Slots::default();
         let hosting_server = Arc::new(HostingServer::new(store, &local, &conditions, &rights, &slots));
         let entry_server =
             Arc::new(EntryServer::new(store.handle(), &local, &records, &rights, &slots, &hosting_server));
+
         Self {
             operations: Operations::new(store, clock, &local, &records),
             viewer: Viewer::new(store, &local, &records),
@@ -80,7 +82,7 @@ impl Spaces {
     /// Replaces the defaults: the machine's time zone, no wildcard domain and `docker.io`.
     #[must_use]
     pub fn with_server_variables(self, variables: ServerVariables) -> Self {
-        Self { web_ports: self.web_ports.under(&variables.wildcard_domain), variables, ..self }
+        Self { web_ports: self.web_ports.with_domain(&variables.wildcard_domain), variables, ..self }
     }
 
     /// Hands this server's spaces to Nomad, in place of a local runtime.
@@ -140,12 +142,12 @@ impl Spaces {
         self.operations.start(by, id, start).await
     }
 
-    /// Keeps the volumes.
+    /// Records that the space should stop. It keeps its volumes.
     pub async fn stop(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.operations.stop(by, id).await
     }
 
-    /// Also deletes the volumes on every server.
+    /// Deletes the space, and its volumes on every server.
     pub async fn delete(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.operations.delete(by, id).await
     }
@@ -173,7 +175,7 @@ impl Spaces {
         self.operations.set_audience(by, id, port, audience).await
     }
 
-    /// `None` removes all shares.
+    /// Ends the share with one user, or all shares for `None`.
     pub async fn unshare(&self, by: &Caller, id: &str, with: Option<&str>) -> Result<(), AccountError> {
         self.operations.unshare(by, id, with).await
     }
@@ -194,7 +196,7 @@ impl Spaces {
     /// The details of a space that [`Spaces::read`] or [`Spaces::list`] has returned.
     #[must_use]
     pub fn condition(&self, view: &View) -> Condition {
-        self.conditions.of(view)
+        self.conditions.describe(view)
     }
 
     /// When the server of a running space will stop it. It checks no permission.

@@ -8,17 +8,26 @@ use super::local::LocalServer;
 use super::servers::Servers;
 use crate::accounts::Directory;
 
+/// Since when and why a server has no container runtime.
+pub(super) struct LostRuntime {
+    /// Unix milliseconds.
+    pub(super) since: i64,
+    pub(super) reason: String,
+}
+
 /// As [`shown`], but a server without its runtime cannot tell whether a container runs.
 pub(super) fn status(local: &LocalServer, directory: &Directory, servers: &Servers, record: &SpaceRecord) -> Shown {
     let known = directory.spaces();
     let report = known.report(record);
     match shown(record, report, servers.state(&record.node_id)) {
-        Shown::Running | Shown::Stopping if let Some((since, _)) = lost_runtime(local, directory, &record.node_id) => {
-            Shown::Unreachable { since: Some(since) }
+        Shown::Running | Shown::Stopping if let Some(lost) = lost_runtime(local, directory, &record.node_id) => {
+            Shown::Unreachable { since: Some(lost.since) }
         }
         Shown::Failed { error } => {
+            // The notes can have a more exact reason than the report, such as a lack of memory.
             let failure = known.notes(record).and_then(|notes| notes.last_failure.as_ref());
-            let failure = failure.filter(|failure| report.is_some_and(|it| it.generation == failure.generation));
+            let failure =
+                failure.filter(|failure| report.is_some_and(|report| report.generation == failure.generation));
             Shown::Failed { error: failure.map_or(error, |failure| failure.reason.clone()) }
         }
         shown @ (Shown::Pending
@@ -32,12 +41,16 @@ pub(super) fn status(local: &LocalServer, directory: &Directory, servers: &Serve
     }
 }
 
-/// Since when and why a server has no runtime, as it last published.
-pub(super) fn lost_runtime(local: &LocalServer, directory: &Directory, node_id: &str) -> Option<(i64, String)> {
+/// What a server last published about its missing runtime. `None` if it has one, or has published nothing.
+pub(super) fn lost_runtime(local: &LocalServer, directory: &Directory, node_id: &str) -> Option<LostRuntime> {
     let own = if node_id == local.node_id() { local.facts() } else { None };
     let Facts { platform, missing, at, .. } = own.as_ref().or_else(|| directory.spaces().server(node_id))?;
-    let why = || if missing.is_empty() { "spaces are disabled in its configuration" } else { missing.as_str() };
-    platform.is_empty().then(|| (*at, why().to_owned()))
+    if !platform.is_empty() {
+        return None;
+    }
+
+    let reason = if missing.is_empty() { "spaces are disabled in its configuration" } else { missing.as_str() };
+    Some(LostRuntime { since: *at, reason: reason.to_owned() })
 }
 
 /// The stop that the assigned server has planned for the record's start.
@@ -50,5 +63,5 @@ pub(super) fn planned_stop(directory: &Directory, record: &SpaceRecord) -> Optio
 /// As [`planned_stop`], while the space runs.
 pub(super) fn coming_stop(directory: &Directory, record: &SpaceRecord) -> Option<PlannedStop> {
     let runs = shown(record, directory.spaces().report(record), Server::Alive) == Shown::Running;
-    planned_stop(directory, record).filter(|_| runs)
+    if runs { planned_stop(directory, record) } else { None }
 }

@@ -62,6 +62,7 @@ impl SpaceStore {
         self.write_stub(record).await
     }
 
+    /// Brings the global stub of a resident space in line with its record.
     pub(super) async fn write_stub(&self, record: &SpaceRecord) -> Result<(), AccountError> {
         if !record.resident {
             return Ok(());
@@ -69,12 +70,14 @@ impl SpaceStore {
         if record.wanted != Wanted::Deleted {
             return Ok(self.store.save(Scope::Global, &record.id, &Stub::of(record)).await?);
         }
+
         if self.store.read(SPACE_STUBS, &record.id).await?.as_ref().is_some_and(is_deleted) {
             return Ok(());
         }
         Ok(self.store.merge(SPACE_STUBS, &record.id, json!({"deleted_at": self.clock.now()})).await?)
     }
 
+    /// Rewrites outdated stubs. A record and its stub are two writes, so a crash or a merge can separate them.
     pub(super) async fn repair_stubs(&self) -> Result<(), AccountError> {
         let outdated: Vec<SpaceRecord> = with_outdated_stubs(self.store.directory().spaces()).cloned().collect();
         for record in outdated {
@@ -83,6 +86,7 @@ impl SpaceStore {
         Ok(())
     }
 
+    /// Stores whether the record's owner admits guests.
     pub(super) async fn write_guest_choice(&self, record: &SpaceRecord, admits: bool) -> Result<(), AccountError> {
         let wanted = if admits { record.user_id.as_str() } else { "" };
         if self.admitted_by(record).await? == wanted {
@@ -91,7 +95,7 @@ impl SpaceStore {
         Ok(self.store.merge_in(record.scope(), SPACES, &record.id, json!({ADMITTED_BY: wanted})).await?)
     }
 
-    /// The choices of an owner must not return with the space.
+    /// Erases the audiences of all web ports, so that a former owner's choices do not return with the space.
     pub(super) async fn close_web_ports(&self, record: &SpaceRecord) -> Result<(), AccountError> {
         let stored = self.store.read_in(record.scope(), SPACES, &record.id).await?;
         if stored.is_some_and(|value| value.get("web_ports").is_some()) {

@@ -9,7 +9,7 @@ use knot_spaces::record::{Report, Server, Shown, SpaceRecord, Wanted};
 
 use super::access::{Found, find, may_change, may_see, may_see_stub};
 use super::local::LocalServer;
-use super::servers::{Member, Place, Servers};
+use super::servers::{Place, Servers};
 use super::status::status;
 use super::store::SpaceStore;
 use crate::accounts::store::IndexedStore;
@@ -30,9 +30,9 @@ pub struct View {
     pub template: String,
     /// The assigned server's name, or its id if it is unknown; empty before the first start.
     pub server: String,
-    /// User ids and names.
+    /// The id and the name of each user with whom the space is shared.
     pub shares: Vec<(String, String)>,
-    /// Available only on the server that pulls the image.
+    /// How far the pull of the image has got. Only the server that pulls knows it.
     pub progress: Option<String>,
     /// Whether the caller owns or manages the space. A user with a share may only start and stop it.
     pub may_change: bool,
@@ -52,7 +52,7 @@ pub struct Away {
 /// The spaces that a caller may see.
 #[derive(Clone, Debug, Default)]
 pub struct Views {
-    /// Sorted by name.
+    /// The spaces whose records this server stores, sorted by name.
     pub here: Vec<View>,
     /// Spaces that are resident in other zones.
     pub away: Vec<Away>,
@@ -90,8 +90,11 @@ impl View {
     /// When a space that may be running was started, in Unix milliseconds.
     #[must_use]
     pub fn started_at(&self) -> Option<i64> {
-        let runs = matches!(self.shown, Shown::Running | Shown::Unreachable { .. });
-        self.report.as_ref().filter(|_| runs).map(|report| report.started_at).filter(|at| *at > 0)
+        if !matches!(self.shown, Shown::Running | Shown::Unreachable { .. }) {
+            return None;
+        }
+        let started_at = self.report.as_ref()?.started_at;
+        (started_at > 0).then_some(started_at)
     }
 }
 
@@ -111,10 +114,12 @@ impl Viewer {
         self.store.caught_up().await?;
         let servers = self.records.servers().await?;
         let directory = self.store.directory();
+
         let records = directory.spaces().records().values().filter(|record| may_see(by, record));
         let mut here: Vec<View> = records.map(|record| self.view(by, &directory, &servers, record)).collect();
         here.retain(|view| view.shown != Shown::Removed);
         here.sort_by_cached_key(|view| (view.record.name.to_lowercase(), view.owner.clone(), view.record.id.clone()));
+
         let stubs = directory.spaces().stubs().filter(|stub| may_see_stub(by, stub));
         let away = stubs.map(|stub| away(&directory, &servers, stub)).collect();
         Ok(Views { here, away })
@@ -140,14 +145,20 @@ impl Viewer {
         let servers = self.records.servers().await?;
         let directory = self.store.directory();
         let known = directory.spaces();
-        let place = |(node_id, member): (&String, &Member)| {
-            let is_me = node_id == self.local.node_id();
-            let facts = if is_me { self.local.facts() } else { known.server(node_id).cloned() };
-            let is_alive = member.server == Server::Alive;
-            let (name, zone) = (member.name.clone(), member.zone.clone());
-            (node_id.clone(), Place { name, zone, is_alive, facts, ..Place::default() })
-        };
-        let mut places: BTreeMap<String, Place> = servers.iter().map(place).collect();
+
+        let mut places: BTreeMap<String, Place> = BTreeMap::new();
+        for (node_id, member) in servers.iter() {
+            let is_local = node_id == self.local.node_id();
+            let place = Place {
+                name: member.name.clone(),
+                zone: member.zone.clone(),
+                is_alive: member.server == Server::Alive,
+                facts: if is_local { self.local.facts() } else { known.server(node_id).cloned() },
+                ..Place::default()
+            };
+            places.insert(node_id.clone(), place);
+        }
+
         for record in known.records().values() {
             let Some(place) = places.get_mut(&record.node_id) else { continue };
             let shown = status(&self.local, &directory, &servers, record);
@@ -160,16 +171,17 @@ impl Viewer {
     fn view(&self, by: &Caller, directory: &Directory, servers: &Servers, record: &SpaceRecord) -> View {
         let report = directory.spaces().report(record);
         let template = directory.template(&record.template_id);
-        let name_of = |id: &String| (id.clone(), name_of(directory, id));
+        let guests = record.shares.iter().filter(|(_, is_shared)| **is_shared).map(|(id, _)| id);
+
         View {
             shown: status(&self.local, directory, servers, record),
             report: report.filter(|report| report.is_of(record)).cloned(),
-            owner: name_of(&record.user_id).1,
+            owner: name_of(directory, &record.user_id),
             template: template.map(|template| directory.template_name(template).into_owned()).unwrap_or_default(),
             server: servers.name(&record.node_id).to_owned(),
-            shares: record.shares.iter().filter(|(_, is_in)| **is_in).map(|(id, _)| name_of(id)).collect(),
+            shares: guests.map(|id| (id.clone(), name_of(directory, id))).collect(),
             may_change: may_change(by, record),
-            progress: self.local.progress_of(&record.id).filter(|_| record.wanted == Wanted::Running),
+            progress: if record.wanted == Wanted::Running { self.local.progress_of(&record.id) } else { None },
             record: record.clone(),
         }
     }

@@ -11,6 +11,9 @@
 //!
 //! The nonce binds the *ticket* to one browser, so a ticket in a log or a link is useless. Tickets and passes are signed
 //! with a secret of the cluster key. Any server can therefore check them, and none stores them.
+//!
+//! Both have the form `CLAIM.SIGNATURE`. A ticket claims `USER.SESSION.EXPIRY`, and a pass `USER.SESSION`. The
+//! signature also covers the port and a *purpose*, so neither is valid at another port or in place of the other.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -45,12 +48,17 @@ impl WebAddress {
     /// Reads the first label of a host name, under any domain: knot's own pages must never appear on such an origin.
     #[must_use]
     pub fn of_host(host: &str) -> Option<Self> {
-        let (port, space_id) = host.split_once('.')?.0.split_once('-')?;
+        let (label, _domain) = host.split_once('.')?;
+        let (port, space_id) = label.split_once('-')?;
         let is_id = space_id.len() == SPACE_ID_CHARS && space_id.bytes().all(|byte| byte.is_ascii_hexdigit());
-        Some(Self { port: port.parse().ok().filter(|_| is_id)?, space_id: space_id.to_ascii_lowercase() })
+        if !is_id {
+            return None;
+        }
+        Some(Self { port: port.parse().ok()?, space_id: space_id.to_ascii_lowercase() })
     }
 }
 
+/// A web application that a space's template names.
 #[derive(Clone, Debug)]
 pub struct WebPort {
     /// The label from the template; may be empty.
@@ -59,10 +67,11 @@ pub struct WebPort {
     /// Whether the service in the container speaks TLS.
     pub has_tls: bool,
     pub audience: Audience,
-    /// Without a final slash. `None` if this server has no wildcard domain.
+    /// The port's origin, without a final slash. `None` if this server has no wildcard domain.
     pub origin: Option<String>,
 }
 
+/// Finds web ports, and issues and checks their tickets and passes.
 pub struct WebPorts {
     store: Arc<IndexedStore>,
     clock: Arc<Clock>,
@@ -73,7 +82,7 @@ pub struct WebPorts {
     entry_server: Arc<EntryServer>,
     /// What stands before and after the label in an origin.
     affixes: Option<(String, String)>,
-    /// For a server without a cluster key.
+    /// Signs on a server without a cluster key. It lasts until the server restarts.
     own_secret: OnceLock<[u8; 32]>,
 }
 
@@ -104,10 +113,11 @@ impl WebPorts {
         }
     }
 
-    pub(super) fn under(self, wildcard_domain: &str) -> Self {
+    pub(super) fn with_domain(self, wildcard_domain: &str) -> Self {
         Self { affixes: affixes(self.local.url(), wildcard_domain), ..self }
     }
 
+    /// The web ports of a space. It checks no right.
     #[must_use]
     pub fn of(&self, record: &SpaceRecord) -> Vec<WebPort> {
         let directory = self.store.directory();
@@ -126,19 +136,20 @@ impl WebPorts {
         self.affixes.as_ref().map(|(scheme, domain)| format!("{scheme}://{port}-{space_id}{domain}"))
     }
 
-    /// It checks no right.
+    /// The web port at an address. It checks no right.
     pub async fn find(&self, address: &WebAddress) -> Result<WebPort, AccountError> {
         self.store.ready().await?;
         let (record, _) = self.records.accessible(&Caller::machine(), &address.space_id).await?;
-        Ok(self.of(&record).into_iter().find(|it| it.port == address.port).ok_or(Refusal::Unknown("web port"))?)
+        let found = self.of(&record).into_iter().find(|web_port| web_port.port == address.port);
+        Ok(found.ok_or(Refusal::Unknown("web port"))?)
     }
 
-    /// `by` is `None` for a visitor without a login.
+    /// Fails unless the caller may open the port. `by` is `None` for a visitor without a login.
     pub async fn check(&self, by: Option<&Caller>, address: &WebAddress) -> Result<(), AccountError> {
         self.rights.admit_to_port(by, &address.space_id, address.port).await.map(drop)
     }
 
-    /// While the stream is open, repeat [`WebPorts::check`].
+    /// Opens a stream to the port. While the stream is open, repeat [`WebPorts::check`].
     pub async fn connect(&self, by: Option<&Entrant>, address: &WebAddress) -> Result<Entered, StreamError> {
         self.entry_server.enter_port(by, &address.space_id, address.port).await
     }
@@ -154,7 +165,7 @@ impl WebPorts {
         self.store.fresh_id()
     }
 
-    /// Checks the right and writes the audit entry.
+    /// Checks the right, writes the audit entry, and issues a ticket for the browser with this nonce.
     pub async fn ticket(&self, by: &Caller, address: &WebAddress, nonce: &str) -> Result<String, AccountError> {
         let (user, session) = by.user().zip(by.session()).ok_or(Refusal::NeedsUser)?;
         self.audit(by, address).await?;
@@ -162,7 +173,7 @@ impl WebPorts {
         self.sign(&claim, address, &format!("ticket {nonce}")).await
     }
 
-    /// Fails unless the caller may open the port.
+    /// Audits that the caller has opened the port. Fails unless the caller may do so.
     pub async fn audit(&self, by: &Caller, address: &WebAddress) -> Result<(), AccountError> {
         let record = self.rights.admit_to_port(Some(by), &address.space_id, address.port).await?;
         let details = format!("opened web port {} of the space {}", address.port, record.name);
@@ -177,11 +188,14 @@ impl WebPorts {
         address: &WebAddress,
         nonce: &str,
     ) -> Result<Option<String>, AccountError> {
-        let claim = self.verify(ticket, address, &format!("ticket {nonce}")).await?.and_then(|it| it.rsplit_once('.'));
-        match claim.filter(|(_, end)| end.parse().is_ok_and(|end: i64| self.clock.now() < end)) {
-            Some((session, _)) => self.sign(session, address, PASS).await.map(Some),
-            None => Ok(None),
+        let Some(claim) = self.verify(ticket, address, &format!("ticket {nonce}")).await? else { return Ok(None) };
+        let Some((user_and_session, expiry)) = claim.rsplit_once('.') else { return Ok(None) };
+
+        let is_fresh = expiry.parse().is_ok_and(|expiry: i64| self.clock.now() < expiry);
+        if !is_fresh {
+            return Ok(None);
         }
+        self.sign(user_and_session, address, PASS).await.map(Some)
     }
 
     /// The user of a valid pass.
@@ -196,7 +210,7 @@ impl WebPorts {
         Ok(format!("{claim}.{}", self.signatures(claim, address, purpose).await?[0]))
     }
 
-    /// Returns the claim.
+    /// Returns the claim if its signature is valid.
     async fn verify<'a>(
         &self,
         signed: &'a str,
@@ -206,10 +220,11 @@ impl WebPorts {
         let (claim, signature) = signed.rsplit_once('.').unwrap_or_default();
         let Ok(signature) = blake3::Hash::from_hex(signature) else { return Ok(None) };
         // Hashes are compared in constant time.
-        Ok(self.signatures(claim, address, purpose).await?.contains(&signature).then_some(claim))
+        let is_valid = self.signatures(claim, address, purpose).await?.contains(&signature);
+        Ok(is_valid.then_some(claim))
     }
 
-    /// One for each cluster key, primary first, and at least one.
+    /// The valid signatures of a claim: one for each cluster key, primary first, and at least one.
     async fn signatures(
         &self,
         claim: &str,
@@ -217,23 +232,40 @@ impl WebPorts {
         purpose: &str,
     ) -> Result<Vec<blake3::Hash>, AccountError> {
         let shared = self.store.handle().query(|engine, _| engine.derive_secrets("web ports")).await?;
-        let own = shared.is_empty().then(|| *self.own_secret.get_or_init(|| self.store.fresh_key()));
         let message = serde_json::json!([purpose, address.space_id, address.port, claim]).to_string();
-        let secrets = shared.into_iter().map(|(_, secret)| secret).chain(own);
-        Ok(secrets.map(|secret| blake3::keyed_hash(&secret, message.as_bytes())).collect())
+        if shared.is_empty() {
+            let secret = self.own_secret.get_or_init(|| self.store.fresh_key());
+            return Ok(vec![blake3::keyed_hash(secret, message.as_bytes())]);
+        }
+        Ok(shared.iter().map(|(_, secret)| blake3::keyed_hash(secret, message.as_bytes())).collect())
     }
 }
 
-/// The scheme, and the domain with its port. Browsers resolve all names below `localhost` by themselves.
+/// The scheme, and the domain with its port. `None` if the server has no domain for web ports.
 fn affixes(url: &str, wildcard_domain: &str) -> Option<(String, String)> {
     let url: Uri = url.parse().ok()?;
-    let (scheme, host) = (url.scheme_str()?, url.host()?.trim_matches(['[', ']']));
+    let scheme = url.scheme_str()?;
+    let host = url.host()?.trim_matches(['[', ']']);
+
     let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    let domain = if wildcard_domain.is_empty() { is_loopback.then_some(".localhost")? } else { wildcard_domain };
-    let (domain, port) =
-        domain.split_once(':').map_or((domain, url.port_u16()), |(name, port)| (name, port.parse().ok()));
-    let port = port.filter(|port| !matches!((scheme, port), ("http", 80) | ("https", 443)));
-    Some((scheme.to_owned(), domain.to_ascii_lowercase() + &port.map(|port| format!(":{port}")).unwrap_or_default()))
+    let domain = match wildcard_domain {
+        // Browsers resolve all names below `localhost` by themselves.
+        "" if is_loopback => ".localhost",
+        "" => return None,
+        domain => domain,
+    };
+    let (name, port) = match domain.split_once(':') {
+        Some((name, port)) => (name, port.parse::<u16>().ok()),
+        None => (domain, url.port_u16()),
+    };
+
+    // A browser writes an origin in lower case, and without the scheme's default port.
+    let name = name.to_ascii_lowercase();
+    let suffix = match (scheme, port) {
+        (_, None) | ("http", Some(80)) | ("https", Some(443)) => name,
+        (_, Some(port)) => format!("{name}:{port}"),
+    };
+    Some((scheme.to_owned(), suffix))
 }
 
 #[cfg(test)]

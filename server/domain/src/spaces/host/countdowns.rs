@@ -17,20 +17,30 @@ use crate::accounts::Directory;
 use crate::clock::{Clock, millis};
 use crate::spaces::local::LocalServer;
 use crate::spaces::status::planned_stop;
+use crate::templates::Template;
 
 /// A restarted server first compares clocks with its peers, and fetches changes of templates.
 const RESUME_DELAY: Duration = Duration::from_secs(30);
 /// A smaller change of the announced time is not worth a replicated write.
 const DRIFT_MS_MAX: u64 = 2_000;
 
+/// The countdowns of the spaces that run on this server.
 pub(super) struct Countdowns {
     clock: Arc<Clock>,
     local: Arc<LocalServer>,
-    /// The server's, in which schedules apply.
+    /// The server's time zone, in which schedules apply.
     timezone: String,
+    /// The origin of the steady time.
     started: Instant,
-    /// By space and generation.
+    /// The countdowns by space id and generation.
     running: BTreeMap<(String, u64), Countdown>,
+}
+
+/// One moment by both clocks of [`knot_spaces::auto_stop`].
+#[derive(Clone, Copy)]
+struct Now {
+    steady_ms: i64,
+    wall_ms: i64,
 }
 
 impl Countdowns {
@@ -51,9 +61,11 @@ impl Countdowns {
         here: &Here,
         missed: &BTreeSet<(String, u64)>,
     ) -> Vec<(String, Option<PlannedStop>)> {
-        let (steady_ms, wall_ms) = (millis(self.started.elapsed()), self.clock.now());
+        let now = Now { steady_ms: millis(self.started.elapsed()), wall_ms: self.clock.now() };
+        // The countdowns that the loop does not put back belong to runs that have ended.
         let mut earlier = std::mem::take(&mut self.running);
         let mut changes = Vec::new();
+
         for seen in here.containers.iter().filter(|seen| seen.state == Container::Running) {
             let Some(record) = current_record(self.local.node_id(), directory, seen) else { continue };
             let announced = planned_stop(directory, record);
@@ -61,41 +73,52 @@ impl Countdowns {
                 // No user can reach it yet.
                 self.local.note_traffic(&record.id);
             }
+
             let run = (record.id.clone(), seen.generation);
             let mut countdown = match earlier.remove(&run) {
                 Some(countdown) => countdown,
                 None if !missed.contains(&(record.id.clone(), record.generation)) => {
-                    Countdown::begin(seen.generation, steady_ms)
+                    Countdown::begin(seen.generation, now.steady_ms)
                 }
                 None if self.started.elapsed() < RESUME_DELAY => continue,
-                None => {
-                    // The runtime stamps containers with the machine's uncorrected clock.
-                    let by_runtime = || self.local.machine_time_ms().saturating_sub(seen.started_at);
-                    let uptime_ms = announced.map_or_else(by_runtime, |stop| wall_ms.saturating_sub(stop.since));
-                    let remaining_ms = announced.map(|stop| stop.at.saturating_sub(wall_ms));
-                    Countdown::resume(seen.generation, steady_ms, uptime_ms, remaining_ms)
-                }
+                None => self.resume(seen, announced, now),
             };
+
             let planned = match directory.template_of(record) {
                 Some(template) => {
-                    let (known, idle) =
-                        (directory.spaces(), self.local.last_traffic(&record.id).unwrap_or(self.started).elapsed());
-                    let limits = RunLimits::of(template, &self.timezone);
-                    let limits = limits.for_run(&known.rules(&template.id), millis(idle), known.postponement(record));
-                    countdown.advance(&limits, steady_ms, wall_ms)
+                    countdown.advance(&self.limits(directory, record, template), now.steady_ms, now.wall_ms)
                 }
                 // A leaf has lost access to the template.
                 None => announced.map(|mut stop| {
-                    stop.is_due = stop.at <= wall_ms;
+                    stop.is_due = stop.at <= now.wall_ms;
                     stop
                 }),
             };
+
             self.running.insert(run, countdown);
-            if is_news(announced, planned, wall_ms) {
+            if needs_announcement(announced, planned, now.wall_ms) {
                 changes.push((record.id.clone(), planned));
             }
         }
         changes
+    }
+
+    /// The countdown of a run that began before this process.
+    fn resume(&self, seen: &Seen, announced: Option<PlannedStop>, now: Now) -> Countdown {
+        let uptime_ms = match announced {
+            Some(stop) => now.wall_ms.saturating_sub(stop.since),
+            // The runtime stamps containers with the machine's uncorrected clock.
+            None => self.local.machine_time_ms().saturating_sub(seen.started_at),
+        };
+        let remaining_ms = announced.map(|stop| stop.at.saturating_sub(now.wall_ms));
+        Countdown::resume(seen.generation, now.steady_ms, uptime_ms, remaining_ms)
+    }
+
+    fn limits(&self, directory: &Directory, record: &SpaceRecord, template: &Template) -> RunLimits {
+        let known = directory.spaces();
+        let idle = self.local.last_traffic(&record.id).unwrap_or(self.started).elapsed();
+        let limits = RunLimits::of(template, &self.timezone);
+        limits.for_run(&known.rules(&template.id), millis(idle), known.postponement(record))
     }
 }
 
@@ -104,21 +127,29 @@ fn current_record<'a>(node_id: &str, directory: &'a Directory, seen: &Seen) -> O
     let known = directory.spaces();
     let record = known.records().get(&seen.space_id)?;
     let report = known.report(record).filter(|report| report.is_of(record))?;
-    (record.node_id == node_id && record.wanted == Wanted::Running && report.generation == seen.generation)
-        .then_some(record)
+    let is_current =
+        record.node_id == node_id && record.wanted == Wanted::Running && report.generation == seen.generation;
+    is_current.then_some(record)
 }
 
-fn is_news(announced: Option<PlannedStop>, planned: Option<PlannedStop>, wall_ms: i64) -> bool {
+/// Whether the planned stop differs enough from the announced one to replace it.
+fn needs_announcement(announced: Option<PlannedStop>, planned: Option<PlannedStop>, wall_ms: i64) -> bool {
     match (announced, planned) {
+        // A stop that is due is final.
         (Some(old), _) if old.is_due => false,
-        // Each keystroke moves an idle stop, so its announcement may be early by a tenth of the time that is left.
-        (Some(old), Some(new))
-            if [old.cause, new.cause] == [StopCause::Idle; 2]
-                && (0..(new.at - wall_ms) / 10).contains(&(new.at - old.at)) =>
-        {
-            false
-        }
+        (Some(old), Some(new)) if is_small_idle_delay(old, new, wall_ms) => false,
         (Some(old), Some(new)) => new.is_due || old.cause != new.cause || old.at.abs_diff(new.at) > DRIFT_MS_MAX,
         (old, new) => old.is_some() != new.is_some(),
     }
+}
+
+/// Each keystroke moves an idle stop, so its announcement may be early by a tenth of the time that is left.
+fn is_small_idle_delay(old: PlannedStop, new: PlannedStop, wall_ms: i64) -> bool {
+    if old.cause != StopCause::Idle || new.cause != StopCause::Idle {
+        return false;
+    }
+
+    let remaining_ms = new.at - wall_ms;
+    let delay_ms = new.at - old.at;
+    (0..remaining_ms / 10).contains(&delay_ms)
 }

@@ -30,9 +30,11 @@ pub(super) struct FactsPublisher {
     local: Arc<LocalServer>,
     /// `None` in a simulation.
     data_dir: Option<PathBuf>,
+    /// The server keeps its facts in memory, and never writes them.
     is_alone: bool,
     started_at: i64,
     is_published: bool,
+    /// When the sizes were last measured.
     counted_at: Option<Instant>,
 }
 
@@ -67,36 +69,29 @@ impl FactsPublisher {
         self.is_published
     }
 
-    /// `list_error` says why the runtime could not list its containers.
+    /// Updates the facts if the runtime has changed, or a size has changed by a tenth. `list_error` says why the
+    /// runtime could not list its containers.
     pub(super) async fn publish(&mut self, list_error: Option<&str>) -> Result<(), Stopped> {
-        let hosting = self.local.hosting();
         let previous = self.local.facts().unwrap_or_default();
-        let (platform, runtime, missing) = match &hosting {
-            Hosting::Not => (String::new(), String::new(), String::new()),
-            Hosting::Without(missing) => (String::new(), String::new(), missing.clone()),
-            Hosting::On(_) if let Some(error) = list_error => (String::new(), String::new(), error.to_owned()),
-            Hosting::On(runtime) => (platform_name(runtime.platform()), runtime.name(), String::new()),
-        };
-        let facts = Facts { started_at: self.started_at, platform, runtime, missing, ..previous.clone() };
+        let facts = self.with_current_runtime(&previous, list_error);
         let has_peers = !self.is_alone && self.has_peers().await?;
-        let has_changed = facts != previous || has_peers && !(self.is_published && self.has_record().await);
+        let has_changed = facts != previous || (has_peers && !self.is_stored().await);
         if !has_changed && self.counted_at.is_some_and(|at| at.elapsed() < SIZES_INTERVAL) {
             return Ok(());
         }
+
         self.counted_at = Some(Instant::now());
         let count = |engine: &ServerEngine, _| engine.scopes().iter().map(|scope| scope.documents).sum();
         let documents: u64 = self.store.handle().query(count).await?;
         let bytes = match self.data_dir.clone() {
-            Some(data_dir) => tokio::task::spawn_blocking(move || bytes_in(&data_dir)).await,
-            None => Ok(0),
+            Some(data_dir) => tokio::task::spawn_blocking(move || bytes_in(&data_dir)).await.unwrap_or_default(),
+            None => 0,
         };
-        let bytes = bytes.unwrap_or_default();
-        if !has_changed
-            && previous.documents.abs_diff(documents) * 10 < documents
-            && previous.bytes.abs_diff(bytes) * 10 < bytes
+        if !has_changed && is_within_a_tenth(previous.documents, documents) && is_within_a_tenth(previous.bytes, bytes)
         {
             return Ok(());
         }
+
         let facts = Facts { documents, bytes, at: self.clock.now(), ..facts };
         if has_peers && let Err(error) = self.write_facts(&facts).await {
             tracing::debug!(%error, "cannot publish server facts; will retry");
@@ -107,16 +102,40 @@ impl FactsPublisher {
         Ok(())
     }
 
+    /// The sizes of `previous`, with the present state of the runtime.
+    fn with_current_runtime(&self, previous: &Facts, list_error: Option<&str>) -> Facts {
+        let Facts { documents, bytes, at, .. } = *previous;
+        let mut facts = Facts { started_at: self.started_at, documents, bytes, at, ..Facts::default() };
+        match self.local.hosting() {
+            Hosting::Not => {}
+            Hosting::Without(missing) => facts.missing = missing,
+            Hosting::On(_) if let Some(error) = list_error => facts.missing = error.to_owned(),
+            Hosting::On(runtime) => {
+                facts.platform = platform_name(runtime.platform());
+                facts.runtime = runtime.name();
+            }
+        }
+        facts
+    }
+
     /// Nothing is written before the first peer is known: a server that has only a newer cluster key can adopt the
     /// cluster only while it holds no documents.
     async fn has_peers(&self) -> Result<bool, Stopped> {
         self.store.handle().query(|engine, _| engine.members().nth(1).is_some()).await
     }
 
-    /// The cluster deletes the record of a server that it has retired, and creates an empty one if that returns.
-    async fn has_record(&self) -> bool {
-        let record = self.store.read(SERVERS, self.local.node_id()).await;
-        !record.is_ok_and(|record| record.is_none_or(|record| record == json!({})))
+    /// Whether this process has written its record, and the record is not known to be gone.
+    async fn is_stored(&self) -> bool {
+        if !self.is_published {
+            return false;
+        }
+
+        // The cluster deletes the record of a server that it has retired, and creates an empty one if that returns.
+        match self.store.read(SERVERS, self.local.node_id()).await {
+            Ok(Some(record)) => record != json!({}),
+            Ok(None) => false,
+            Err(_) => true,
+        }
     }
 
     async fn write_facts(&self, facts: &Facts) -> Result<(), AccountError> {
@@ -130,11 +149,16 @@ impl FactsPublisher {
     }
 }
 
+fn is_within_a_tenth(previous: u64, current: u64) -> bool {
+    previous.abs_diff(current) * 10 < current
+}
+
 fn platform_name(platform: Platform) -> String {
     let name = Platform::NAMES.iter().find(|(_, known)| *known == platform);
     name.map(|(name, _)| (*name).to_owned()).unwrap_or_default()
 }
 
+/// The size of the files directly in `folder`, without those that cannot be read.
 fn bytes_in(folder: &Path) -> u64 {
     let files = std::fs::read_dir(folder).into_iter().flatten().flatten();
     files.filter_map(|file| file.metadata().ok()).filter(std::fs::Metadata::is_file).map(|file| file.len()).sum()

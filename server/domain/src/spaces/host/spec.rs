@@ -17,7 +17,7 @@ use crate::templates::{self, Complaint, Template, TemplateVariable, effective};
 
 /// How long a start waits for its template and owner to replicate.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same for a membership, which may also have been revoked.
+/// How long a start waits for the owner's membership in the template's groups, which may also have been revoked.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -59,6 +59,7 @@ impl Specs {
         }
     }
 
+    /// Makes one attempt. `None` if it is worth waiting for a record that may still arrive.
     fn resolve_now(
         &self,
         directory: &Directory,
@@ -69,19 +70,20 @@ impl Specs {
         let template = directory.template_of(record)?;
         let user = directory.user(&record.user_id)?;
         if let Err(refusal) = directory.check_owner(user, template) {
-            return (waited >= MEMBERSHIP_TIMEOUT).then(|| Err(refusal.to_string()));
+            return if waited < MEMBERSHIP_TIMEOUT { None } else { Some(Err(refusal.to_string())) };
         }
         if let Some(refusal) = RunLimits::of(template, &self.variables.timezone).refusal(self.clock.now()) {
             return Some(Err(refusal));
         }
-        let text =
-            |complaints: Vec<Complaint>| complaints.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+
         let facts = self.facts(directory, template, user, record, is_first_boot);
-        let spec = container_with_options(template, &facts).map_err(text);
-        Some(spec.map_err(|why| {
-            let may_be_protected = self.store.is_leaf() && why.contains("`.var.");
-            if may_be_protected { format!("{why}; leaves do not receive protected variables") } else { why }
-        }))
+        Some(container_with_options(template, &facts).map_err(|complaints| self.explain(&complaints)))
+    }
+
+    fn explain(&self, complaints: &[Complaint]) -> String {
+        let why = complaints.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+        let may_be_protected = self.store.is_leaf() && why.contains("`.var.");
+        if may_be_protected { format!("{why}; leaves do not receive protected variables") } else { why }
     }
 
     fn facts(
@@ -96,18 +98,16 @@ impl Specs {
         let server = &self.variables;
         // An empty `TZ` would mean UTC.
         let user_timezone = if user.timezone.is_empty() { &server.timezone } else { &user.timezone };
+        // After a partition, two users can claim one address. Only the user that it leads to gets it.
+        let address_holder = directory.find_user(&user.email).filter(|holder| holder.id == user.id);
+
         templates::Facts {
             space_id: record.id.clone(),
             space_name: record.name.clone(),
             is_first_boot,
             user_id: user.id.clone(),
             username: directory.username(user).into_owned(),
-            // After a partition, two users can claim one address.
-            email: directory
-                .find_user(&user.email)
-                .filter(|it| it.id == user.id)
-                .map(|it| it.email.clone())
-                .unwrap_or_default(),
+            email: address_holder.map(|holder| holder.email.clone()).unwrap_or_default(),
             user_timezone: user_timezone.clone(),
             template_id: template.id.clone(),
             template_name: template.name.clone(),

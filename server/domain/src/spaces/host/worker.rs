@@ -9,6 +9,7 @@ use knot_spaces::record::{ERROR_BYTES_MAX, Report, SPACE_STATES, SpaceRecord, St
 use knot_spaces::records;
 use knot_spaces::runtime::{Progress, RuntimeError, Start};
 use knot_spaces::server_variables::ServerVariables;
+use knot_spaces::spec::ContainerSpec;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
@@ -25,11 +26,21 @@ const PROGRESS_CHARS_MAX: usize = 200;
 
 /// The tasks of a space run in order, until one fails.
 pub(super) enum Task {
+    /// Carries out a step that the agent has decided.
     Step(Step),
     /// Replaces the announced stop.
     Announce(Option<PlannedStop>),
     /// Tells users what the scheduler waits for.
     ExplainWait,
+}
+
+/// How a task has ended, or all tasks of a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// The next task, or the next round, follows at once.
+    Done,
+    /// The task has failed or has to wait. A later round plans again.
+    RetryLater,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +60,7 @@ pub(super) struct Workers {
     records: Arc<SpaceStore>,
     specs: Specs,
     /// Limits concurrent pulls.
-    fetchers: Semaphore,
+    pull_permits: Semaphore,
 }
 
 /// One space, as it was when its tasks were planned.
@@ -76,40 +87,39 @@ impl Workers {
             local: local.clone(),
             records: records.clone(),
             specs: Specs::new(store, clock, local, variables),
-            fetchers: Semaphore::new(PULLS_MAX),
+            pull_permits: Semaphore::new(PULLS_MAX),
         }
     }
 
-    /// `containers` are those of the space.
+    /// Creates the worker of a space, which has these `containers`.
     pub(super) fn assign(self: &Arc<Self>, hosting: Hosting, record: SpaceRecord, containers: Vec<Seen>) -> Worker {
         Worker { shared: self.clone(), hosting, record, containers }
     }
 }
 
 impl Worker {
-    /// Returns whether all tasks succeeded.
-    pub(super) async fn run(&self, tasks: Vec<Task>) -> bool {
+    /// Runs the tasks in order, and stops at the first that is not done.
+    pub(super) async fn run(&self, tasks: Vec<Task>) -> Outcome {
         for task in tasks {
             match self.execute(task).await {
-                Ok(true) => {}
-                Ok(false) => return false,
+                Ok(Outcome::Done) => {}
+                Ok(Outcome::RetryLater) => return Outcome::RetryLater,
                 Err(error) => {
                     tracing::warn!(space = self.record.id, %error, "cannot reconcile a space; will retry");
-                    return false;
+                    return Outcome::RetryLater;
                 }
             }
         }
-        true
+        Outcome::Done
     }
 
-    /// Whether users still ask for the same.
+    /// Whether users still ask for what they did when the tasks were planned.
     fn is_current(&self) -> bool {
         planted!(self.shared.defects, SilentIsTakenOver, return true);
-        let (directory, then) = (self.shared.store.directory(), &self.record);
-        let now = directory.spaces().records().get(&then.id);
-        now.is_some_and(|now| {
-            (&now.node_id, now.generation, now.wanted) == (&then.node_id, then.generation, then.wanted)
-        })
+        let directory = self.shared.store.directory();
+        let planned = &self.record;
+        let Some(now) = directory.spaces().records().get(&planned.id) else { return false };
+        now.node_id == planned.node_id && now.generation == planned.generation && now.wanted == planned.wanted
     }
 
     /// Whether one of the space's containers has executed its command.
@@ -117,7 +127,9 @@ impl Worker {
         self.containers.iter().any(|seen| match seen.state {
             Container::Created => false,
             Container::Running => !seen.container_id.is_empty(),
-            Container::Exited(_) => last_failure.is_none_or(|it| it.generation != seen.generation || it.has_run),
+            Container::Exited(_) => {
+                last_failure.is_none_or(|failure| failure.generation != seen.generation || failure.has_run)
+            }
         })
     }
 
@@ -126,15 +138,19 @@ impl Worker {
         if !self.is_current() {
             return Ok(());
         }
+
         let document = self.document().await?;
         let report = Report { at: self.shared.clock.now(), ..report };
-        let (previous, mut notes) = (Report::read(&document), Notes::read(&document));
+        let previous = Report::read(&document);
+        let mut notes = Notes::read(&document);
+
         if let Some(failure) = self.failure(&previous, &report).await? {
             notes.last_failure = Some(failure);
         }
         let has_run = notes.has_run(&previous) || self.has_run_here(notes.last_failure.as_ref());
         notes.never_ran_until = if has_run { 0 } else { report.generation };
         notes.obstacle.clear();
+
         if report.state == State::Running
             && let Some(runtime) = self.runtime()
         {
@@ -148,78 +164,88 @@ impl Worker {
         Ok(self.write([report.patch(&document), records::patch(&document, &notes)]).await?)
     }
 
-    /// Returns whether the task succeeded.
-    async fn execute(&self, task: Task) -> Result<bool, StepError> {
+    async fn execute(&self, task: Task) -> Result<Outcome, StepError> {
         match (task, self.runtime()) {
             (Task::Announce(stop), _) => self.announce(stop).await?,
             (Task::ExplainWait, runtime) => {
                 if let Some(nomad) = runtime.and_then(Containers::nomad) {
                     let obstacle = Box::pin(nomad.obstacle(&self.record.id)).await?;
-                    self.note(|notes| notes.obstacle = obstacle).await?;
+                    self.update_notes(|notes| notes.obstacle = obstacle).await?;
                 }
-                return Ok(false);
+                return Ok(Outcome::RetryLater);
             }
             (Task::Step(Step::Report { report, .. }), _) => self.report(report).await?,
             (Task::Step(Step::Start { generation, .. }), Some(runtime)) => {
                 return self.start(runtime, generation).await;
             }
-            (Task::Step(Step::Stop { space_id }), Some(runtime)) => self.explain(runtime.stop(&space_id).await).await?,
+            (Task::Step(Step::Stop { space_id }), Some(runtime)) => {
+                self.note_refusal(runtime.stop(&space_id).await).await?
+            }
             (Task::Step(Step::Remove { space_id, with_volumes }), Some(runtime)) => {
-                self.explain(runtime.remove(&space_id, with_volumes).await).await?;
+                self.note_refusal(runtime.remove(&space_id, with_volumes).await).await?;
             }
             // Never planned without a runtime.
             (Task::Step(Step::Start { .. } | Step::Stop { .. } | Step::Remove { .. }), None) => {}
         }
-        Ok(true)
+        Ok(Outcome::Done)
     }
 
-    /// Rechecks the desired state after each slow step. The next reconciliation reports success.
-    async fn start(&self, runtime: &dyn Containers, generation: u64) -> Result<bool, StepError> {
+    /// Resolves the template, pulls the image and starts the container. It checks the desired state again after each
+    /// slow step. The next round reports success.
+    async fn start(&self, runtime: &dyn Containers, generation: u64) -> Result<Outcome, StepError> {
         let Self { shared, record, .. } = self;
-        let as_run = SpaceRecord { generation, ..record.clone() };
+        let started = SpaceRecord { generation, ..record.clone() };
         let is_first_boot = self.is_first_boot();
         let (spec, options) = match shared.specs.resolve(record, is_first_boot).await {
             Ok(spec) => spec,
-            Err(wrong) => return self.fail(runtime, &as_run, &wrong).await,
+            Err(error) => return self.fail(runtime, &started, &error).await,
         };
-        self.report(agent::starting(&as_run)).await?;
-        let fetched = {
-            let _permit = shared.fetchers.acquire().await;
-            let mut progress = |progress: Progress| shared.local.set_progress(&record.id, Some(describe(&progress)));
-            let fetched = if self.is_current() { runtime.prepare(&spec, &mut progress).await } else { Ok(()) };
-            shared.local.set_progress(&record.id, None);
-            fetched
-        };
-        if let Err(error) = fetched {
-            return self.fail(runtime, &as_run, &error.to_string()).await;
+
+        self.report(agent::starting(&started)).await?;
+        if let Err(error) = self.pull(runtime, &spec).await {
+            return self.fail(runtime, &started, &error.to_string()).await;
         }
+
         shared.store.caught_up().await.map_err(AccountError::from)?;
         if !self.is_current() {
-            return Ok(true);
+            return Ok(Outcome::Done);
         }
         match runtime.start_with(Start { space_id: &record.id, generation, spec: &spec }, &options).await {
-            Ok(_) => Ok(true),
-            Err(error) => self.fail(runtime, &as_run, &error.to_string()).await,
+            Ok(_) => Ok(Outcome::Done),
+            Err(error) => self.fail(runtime, &started, &error.to_string()).await,
         }
     }
 
-    /// Also looks at the containers, because a start may follow a run before that run is reported.
+    /// Waits for a permit and pulls the image, unless the start is no longer wanted by then.
+    async fn pull(&self, runtime: &dyn Containers, spec: &ContainerSpec) -> Result<(), RuntimeError> {
+        let Self { shared, record, .. } = self;
+        let _permit = shared.pull_permits.acquire().await;
+
+        let mut progress = |progress: Progress| shared.local.set_progress(&record.id, Some(describe(&progress)));
+        let pulled = if self.is_current() { runtime.prepare(spec, &mut progress).await } else { Ok(()) };
+        shared.local.set_progress(&record.id, None);
+        pulled
+    }
+
+    /// Whether the space has never run. The containers count too, because a start may follow a run before that run is
+    /// reported.
     fn is_first_boot(&self) -> bool {
         let directory = self.shared.store.directory();
         let failure = directory.spaces().notes(&self.record).and_then(|notes| notes.last_failure.as_ref());
         !directory.spaces().has_run(&self.record.id) && !self.has_run_here(failure)
     }
 
-    /// Stops the container of an earlier start first, because "failed" means that nothing runs.
-    async fn fail(&self, runtime: &dyn Containers, as_run: &SpaceRecord, error: &str) -> Result<bool, StepError> {
-        tracing::info!(space = as_run.id, error, "cannot start a space");
+    /// Reports a failed start. It first stops the container of an earlier start, because "failed" means that nothing
+    /// runs.
+    async fn fail(&self, runtime: &dyn Containers, started: &SpaceRecord, error: &str) -> Result<Outcome, StepError> {
+        tracing::info!(space = started.id, error, "cannot start a space");
         if self.containers.iter().any(|seen| seen.state == Container::Running)
-            && let Err(error) = runtime.stop(&as_run.id).await
+            && let Err(error) = runtime.stop(&started.id).await
         {
-            tracing::warn!(space = as_run.id, %error, "cannot stop a failed space; will retry");
+            tracing::warn!(space = started.id, %error, "cannot stop a failed space; will retry");
         }
-        self.report(agent::failed(as_run, error)).await?;
-        Ok(false)
+        self.report(agent::failed(started, error)).await?;
+        Ok(Outcome::RetryLater)
     }
 
     fn runtime(&self) -> Option<&dyn Containers> {
@@ -233,14 +259,14 @@ impl Worker {
         if has_failed && report.container_id.is_empty() {
             return Ok(Some(Failure::of_start(report, report.at)));
         }
-        let should_run = matches!(previous.state, State::Starting | State::Running);
+
+        let Some(runtime) = self.runtime() else { return Ok(None) };
+        let was_running = matches!(previous.state, State::Starting | State::Running);
         for seen in &self.containers {
-            let is_new = has_failed && seen.container_id == report.container_id
-                || should_run && seen.generation == previous.generation;
-            if let (Container::Exited(status), Some(runtime)) = (seen.state, self.runtime())
-                && status != 0
-                && is_new
-            {
+            let Container::Exited(status) = seen.state else { continue };
+            let is_reported_now = has_failed && seen.container_id == report.container_id;
+            let has_exited_unreported = was_running && seen.generation == previous.generation;
+            if status != 0 && (is_reported_now || has_exited_unreported) {
                 let remains = runtime.remains(&seen.container_id).await?;
                 return Ok(Some(Failure::of_exit(seen.generation, status, remains, report.at)));
             }
@@ -248,35 +274,38 @@ impl Worker {
         Ok(None)
     }
 
+    /// Notes the planned stop, and audits it if it is due.
     async fn announce(&self, stop: Option<PlannedStop>) -> Result<(), AccountError> {
         if !self.is_current() {
             return Ok(());
         }
-        self.note(|notes| notes.auto_stop = stop).await?;
+        self.update_notes(|notes| notes.auto_stop = stop).await?;
+
         let Some(stop) = stop.filter(|stop| stop.is_due) else { return Ok(()) };
         let details = format!("stopped the space {} because of {}", self.record.name, stop.cause.words());
         self.shared.records.audit_system("space.auto-stop", stop.at, details, &self.record).await
     }
 
     /// Tells users why the runtime has refused, if this server is the one that they are waiting for.
-    async fn explain(&self, outcome: Result<(), RuntimeError>) -> Result<(), StepError> {
+    async fn note_refusal(&self, outcome: Result<(), RuntimeError>) -> Result<(), StepError> {
         if let Err(error) = &outcome
             && self.record.node_id == self.shared.local.node_id()
         {
             let mut obstacle = error.to_string();
             obstacle.truncate(obstacle.floor_char_boundary(ERROR_BYTES_MAX));
-            self.note(|notes| notes.obstacle = obstacle).await?;
+            self.update_notes(|notes| notes.obstacle = obstacle).await?;
         }
         Ok(outcome?)
     }
 
-    async fn note(&self, change: impl FnOnce(&mut Notes)) -> Result<(), AccountError> {
+    async fn update_notes(&self, change: impl FnOnce(&mut Notes)) -> Result<(), AccountError> {
         let document = self.document().await?;
         let mut notes = Notes::read(&document);
         change(&mut notes);
         self.write([records::patch(&document, &notes), None]).await
     }
 
+    /// The stored document with this server's report and notes; empty if there is none.
     async fn document(&self) -> Result<Value, AccountError> {
         let stored = self.shared.store.read_in(self.record.scope(), SPACE_STATES, &self.key()).await?;
         Ok(stored.unwrap_or_else(|| json!({})))
@@ -308,7 +337,7 @@ fn describe(progress: &Progress) -> String {
     text.chars().filter(|c| !c.is_control()).take(PROGRESS_CHARS_MAX).collect()
 }
 
-/// Empty if the server has no URL.
+/// The host in the server's URL; empty if it has no URL.
 fn host_of(url: &str) -> String {
     url.parse::<hyper::Uri>().ok().and_then(|url| url.host().map(str::to_owned)).unwrap_or_default()
 }

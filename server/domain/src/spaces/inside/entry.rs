@@ -16,7 +16,7 @@ use super::slots::{Slot, Slots};
 use crate::spaces::local::LocalServer;
 use crate::spaces::store::SpaceStore;
 
-/// All words of a command together. Linux allows 128 KiB for one.
+/// The limit of all words of a command together. Linux allows 128 KiB for one.
 const COMMAND_BYTES_MAX: usize = 128 << 10;
 const PATH_BYTES_MAX: usize = 4 << 10;
 const NAME_BYTES_MAX: usize = 64;
@@ -26,9 +26,9 @@ const AUDITED_CHARS_MAX: usize = 200;
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Entered {
-    /// To the space.
+    /// The half that sends to the space.
     pub outgoing: Outgoing,
-    /// From the space.
+    /// The half that receives from the space.
     pub incoming: Incoming,
 }
 
@@ -45,9 +45,9 @@ pub struct Incoming {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Received {
-    /// Begins with the number of the output stream.
+    /// Data from the space. Its first byte is the number of the output stream.
     Output(Bytes),
-    /// [`Event::Exit`] and [`Event::Error`] are the last.
+    /// An event. No message follows [`Event::Exit`] or [`Event::Error`].
     Event(Event),
 }
 
@@ -64,19 +64,19 @@ impl fmt::Debug for Incoming {
 }
 
 impl Outgoing {
-    /// Waits while the space does not read. `data` is one message of the client.
+    /// Sends one message of the client as input. It waits while the space does not read.
     pub async fn input(&mut self, data: &[u8]) {
         let _ = self.0.send(INPUT, data).await;
     }
 
-    /// Takes effect after the input that was sent before it.
+    /// Sends a control message, which takes effect after the input that was sent before it.
     pub async fn control(&mut self, control: Control) {
         let _ = self.0.send_json(&control).await;
     }
 }
 
 impl Incoming {
-    /// Cancelling the call loses nothing.
+    /// Waits for the next message. Cancelling the call loses nothing.
     pub async fn next(&mut self) -> Received {
         let lost = || StreamError::new(Reason::Unreachable, "the connection to the space's server was lost").into();
         match self.reader.next().await {
@@ -119,12 +119,13 @@ impl EntryServer {
     pub(in crate::spaces) async fn enter(&self, by: &Entrant, id: &str, open: &Open) -> Result<Entered, StreamError> {
         let action = describe(open).map_err(|why| StreamError::new(Reason::Invalid, why))?;
         let record = self.rights.admit(&by.caller, id, open).await?;
-        let audit =
-            self.records.audit(&by.caller, "space.enter", format!("{action} the space {}", record.name), &record);
+
+        let details = format!("{action} the space {}", record.name);
+        let audit = self.records.audit(&by.caller, "space.enter", details, &record);
         self.connect(&record, by.identity(), open.clone(), audit).await
     }
 
-    /// A page opens many connections, so they are not audited one by one.
+    /// Connects to a web port. A page opens many connections, so they are not audited one by one.
     pub(in crate::spaces) async fn enter_port(
         &self,
         by: Option<&Entrant>,
@@ -132,10 +133,12 @@ impl EntryServer {
         port: u16,
     ) -> Result<Entered, StreamError> {
         let record = self.rights.admit_to_port(by.map(|by| &by.caller), id, port).await?;
-        self.connect(&record, by.map_or_else(Identity::anonymous, Entrant::identity), Open::Web { port }, async {})
-            .await
+        let identity = by.map_or_else(Identity::anonymous, Entrant::identity);
+        self.connect(&record, identity, Open::Web { port }, async {}).await
     }
 
+    /// Sends an admitted request to the hosting server. `audit` runs once the link is open, and before the request can
+    /// have any effect.
     async fn connect(
         &self,
         record: &SpaceRecord,
@@ -146,6 +149,7 @@ impl EntryServer {
         let request = Request { space_id: record.id.clone(), identity, open };
         let slot = self.slots.take(request.account().as_deref())?;
         let Link { reader, mut writer, .. } = self.link_to_host(record).await?;
+
         audit.await;
         // If this fails, so does the first read.
         let _ = writer.send_json(&request).await;
@@ -162,45 +166,47 @@ impl EntryServer {
         if record.node_id == self.local.node_id() {
             return self.hosting.connect_locally().await.ok_or_else(|| unreachable(&"it is shutting down"));
         }
+
         let host = record.node_id.parse().map_err(|_| unreachable(&"its id is invalid"))?;
         // Only the servers of a resident space's zone hold its record, so this one is in that zone too.
         let zone = record.resident.then_some(record.zone.as_str());
-        self.handle.open_tunnel(host, zone).await.map(Link::over).map_err(|error| unreachable(&error))
+        self.handle.open_tunnel(host, zone).await.map(Link::from_tunnel).map_err(|error| unreachable(&error))
     }
 }
 
 /// Validates a request, and returns its words for the audit log. They omit a command's arguments, which may be secret.
 fn describe(open: &Open) -> Result<String, String> {
-    let quoted = |text: &str| format!("{:?}", text.chars().take(AUDITED_CHARS_MAX).collect::<String>());
     match open {
         Open::Logs { .. } => Ok("read the log of".to_owned()),
+
         Open::Exec { command, terminal } => {
-            let program = command.first().filter(|program| !program.is_empty()).ok_or("the command is empty")?;
-            if program.starts_with('-') {
-                return Err("a program's name must not begin with '-'".to_owned());
+            let program = check_command(command)?;
+            if let Some(terminal) = terminal {
+                check_terminal(terminal)?;
             }
-            check_text("the command", &command.join(" "), COMMAND_BYTES_MAX)?;
-            terminal.iter().try_for_each(check_terminal)?;
             Ok(format!("ran {} in", quoted(program)))
         }
         Open::Shell { terminal } => {
-            terminal.iter().try_for_each(check_terminal)?;
+            if let Some(terminal) = terminal {
+                check_terminal(terminal)?;
+            }
             Ok("opened a shell in".to_owned())
         }
         Open::Session { name, terminal } => {
-            let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-            if name.iter().any(|name| !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_part)) {
-                return Err(format!("a session's name must have 1 to {NAME_BYTES_MAX} letters, digits, '-' and '_'"));
+            if let Some(name) = name {
+                check_session_name(name)?;
             }
             check_terminal(terminal)?;
             Ok("opened a shell in".to_owned())
         }
+
         Open::Forward { port: 0 } => Err("the port must be between 1 and 65535".to_owned()),
         Open::Forward { port } | Open::Web { port } => Ok(format!("connected to port {port} of")),
         Open::Ssh { login } => {
             check_text("the login", login, NAME_BYTES_MAX)?;
             Ok(format!("connected with SSH as {} to", quoted(login)))
         }
+
         Open::Download { path } => {
             check_text("the path", path, PATH_BYTES_MAX)?;
             Ok(format!("copied {} from", quoted(path)))
@@ -213,11 +219,37 @@ fn describe(open: &Open) -> Result<String, String> {
     }
 }
 
+/// Shortens and escapes a user's text for the audit log.
+fn quoted(text: &str) -> String {
+    format!("{:?}", text.chars().take(AUDITED_CHARS_MAX).collect::<String>())
+}
+
+/// Validates a command, and returns its program.
+fn check_command(command: &[String]) -> Result<&str, String> {
+    let program = command.first().filter(|program| !program.is_empty()).ok_or("the command is empty")?;
+    if program.starts_with('-') {
+        return Err("a program's name must not begin with '-'".to_owned());
+    }
+    check_text("the command", &command.join(" "), COMMAND_BYTES_MAX)?;
+    Ok(program.as_str())
+}
+
+fn check_session_name(name: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
+        return Err(format!("a session's name must have 1 to {NAME_BYTES_MAX} letters, digits, '-' and '_'"));
+    }
+    Ok(())
+}
+
 fn check_terminal(terminal: &Terminal) -> Result<(), String> {
     if terminal.columns == 0 || terminal.rows == 0 {
         return Err("a terminal needs at least one column and one row".to_owned());
     }
-    terminal.term.iter().try_for_each(|term| check_text("the terminal's type", term, NAME_BYTES_MAX))
+    match &terminal.term {
+        Some(term) => check_text("the terminal's type", term, NAME_BYTES_MAX),
+        None => Ok(()),
+    }
 }
 
 fn check_text(what: &str, text: &str, bytes_max: usize) -> Result<(), String> {

@@ -1,4 +1,8 @@
 //! The hosting server's end of a stream.
+//!
+//! Each link gets a task. It admits the request, opens a channel into the container, relays between the two, and closes
+//! them. A stream is *cut* if it ends before its process does, as after a disconnect or a lost right. `run` names this
+//! start of the server in the marks of processes.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -33,6 +37,8 @@ const REPLACED_TIMEOUT: Duration = Duration::from_millis(200);
 /// Lets a program see the first of two sizes.
 const REDRAW_PAUSE: Duration = Duration::from_millis(50);
 const DEFAULT_TERM: &str = "xterm-256color";
+const NO_SSH_KEY: &str =
+    "your knot account has no SSH public key; add one to your profile, or with `knot user update NAME --ssh-key FILE`";
 const UNCHECKED_COPY: &str =
     "the image has no tar, so a file that changes now can cut the copy short; a copy from the stopped space is exact";
 
@@ -47,6 +53,7 @@ pub(in crate::spaces) struct HostingServer {
     slots: Slots,
     /// Carries the streams that enter on this server.
     pipes: mpsc::Sender<Link>,
+    /// The other end of `pipes`, until [`HostingServer::run`] takes it.
     arrivals: Mutex<Option<mpsc::Receiver<Link>>>,
 }
 
@@ -75,15 +82,19 @@ impl HostingServer {
     /// Returns the entry server's end of a pipe in memory, or `None` during shutdown.
     pub(super) async fn connect_locally(&self) -> Option<Link> {
         let (near, far) = Link::pair();
-        self.pipes.send(far).await.ok().map(|()| near)
+        self.pipes.send(far).await.ok()?;
+        Some(near)
     }
 
+    /// Accepts links until shutdown. A second call returns at once.
     pub(in crate::spaces) async fn run(self: Arc<Self>) {
         let pipes = self.arrivals.lock().unwrap_or_else(PoisonError::into_inner).take();
         let (Some(mut pipes), Some(mut tunnels)) = (pipes, self.store.handle().take_tunnels()) else { return };
+
         let run: Arc<str> = self.local.machine_time_ms().unsigned_abs().to_string().into();
         let mut tasks = JoinSet::new();
         tasks.spawn(Box::pin(clean_up(self.clone(), run.clone())));
+
         loop {
             let link = tokio::select! {
                 biased;
@@ -93,7 +104,7 @@ impl HostingServer {
                     }
                     continue;
                 }
-                Some(tunnel) = tunnels.recv() => Link::over(tunnel),
+                Some(tunnel) = tunnels.recv() => Link::from_tunnel(tunnel),
                 Some(link) = pipes.recv() => link,
                 else => return,
             };
@@ -106,15 +117,32 @@ impl HostingServer {
 struct Client {
     link: Link,
     request: Request,
-    /// Of the space, which each start raises.
+    /// The generation of the space when the request was admitted.
     generation: u64,
+    /// `None` for a local link, which has its slot at the entry.
     _slot: Option<Slot>,
+}
+
+/// How the relay of a channel has ended.
+struct Ending {
+    /// The last client, unless it has gone.
+    client: Option<Client>,
+    /// The last event, or why the stream was cut.
+    outcome: Result<Event, StreamError>,
+}
+
+/// Why the turn of one client at a terminal is over.
+enum TurnEnd {
+    /// The stream has ended, or was cut.
+    Stream(Result<Event, StreamError>),
+    /// This client takes the terminal over.
+    Replaced(Box<Client>),
 }
 
 /// Serves one stream to its end.
 async fn serve(server: Arc<HostingServer>, run: Arc<str>, link: Link) {
     let Some(client) = admit(&server, link).await else { return };
-    let visitor = Visitor::of(&client.request);
+    let visitor = Visitor::from_request(&client.request);
     let (mut client, mut terminal) = if let Open::Session { name, .. } = client.request.open.clone() {
         match server.terminals.join(&visitor.tag(), &visitor.user_id, name, client) {
             Joined::Resumed => return,
@@ -124,13 +152,16 @@ async fn serve(server: Arc<HostingServer>, run: Arc<str>, link: Link) {
     } else {
         (client, None)
     };
+
     let mark = Mark::of_visitor(&run, &visitor.tag(), &server.store.fresh_id());
     // Nothing cancels this, because it would lose track of a process that is just starting.
-    let (mut channel, mut events) = match Box::pin(begin(&server, mark, &client.request)).await {
-        Ok(begun) => begun,
+    let (mut channel, mut events) = match Box::pin(open_channel(&server, mark, &client.request)).await {
+        Ok(opened) => opened,
         Err(error) => return fail(&mut client.link.writer, error).await,
     };
-    let (is_command, space_id) = (client.request.is_command(), client.request.space_id.clone());
+
+    // Commands and SSH servers can leave processes that outlive the stream.
+    let is_command = client.request.is_command();
     if is_command || matches!(client.request.open, Open::Ssh { .. }) {
         server.visitors.note(visitor).await;
     }
@@ -138,23 +169,35 @@ async fn serve(server: Arc<HostingServer>, run: Arc<str>, link: Link) {
         channel.output = terminal.record(channel.output);
         events.push(terminal.attached(true));
     }
-    let (client, outcome) = Box::pin(attend(&server, client, &mut channel, terminal.as_mut(), events)).await;
+
+    let space_id = client.request.space_id.clone();
+    let ending = Box::pin(relay(&server, client, &mut channel, terminal.as_mut(), events)).await;
     drop(terminal);
-    let is_cut = outcome.is_err();
-    // The input stays open until the process has ended. It would take a closed input for a complete one.
-    let end = async move {
-        if let Some(process) = channel.process.take().filter(|_| is_cut)
-            && let Err(error) =
-                if is_command { Box::pin(process.hang_up()).await } else { Box::pin(process.end()).await }
-        {
-            tracing::warn!(space = space_id, %error, "a disconnected command may still be running");
+
+    let is_cut = ending.outcome.is_err();
+    let close_channel = async move {
+        if is_cut && let Some(process) = channel.process.take() {
+            // A user's command may outlive a disconnect. knot's own helpers must not.
+            let ended = if is_command { Box::pin(process.hang_up()).await } else { Box::pin(process.end()).await };
+            if let Err(error) = ended {
+                tracing::warn!(space = space_id, %error, "a disconnected command may still be running");
+            }
         }
+        // The input stays open until the process has ended. It would take a closed input for a complete one.
         drop(channel);
     };
-    let Some(Client { link: Link { mut reader, mut writer, .. }, _slot, .. }) = client else { return end.await };
+    finish(ending, close_channel).await;
+}
+
+/// Closes the channel, and sends the client its last event.
+async fn finish(Ending { client, outcome }: Ending, close_channel: impl Future<Output = ()>) {
+    let Some(Client { link: Link { mut reader, mut writer, .. }, _slot, .. }) = client else {
+        return close_channel.await;
+    };
+
     match outcome {
         Ok(last) => {
-            end.await;
+            close_channel.await;
             tokio::select! {
                 biased;
                 _ = send_last(&mut writer, last) => {}
@@ -163,11 +206,12 @@ async fn serve(server: Arc<HostingServer>, run: Arc<str>, link: Link) {
             }
         }
         Err(error) => {
-            tokio::join!(end, fail(&mut writer, error));
+            tokio::join!(close_channel, fail(&mut writer, error));
         }
     }
 }
 
+/// Reads the request on a new link, and checks the limits and the right. After a refusal, it sends the error.
 async fn admit(server: &HostingServer, mut link: Link) -> Option<Client> {
     let frame = timeout(REQUEST_TIMEOUT, link.reader.next()).await.ok()?.ok()?;
     let is_local = link.is_local;
@@ -175,9 +219,11 @@ async fn admit(server: &HostingServer, mut link: Link) -> Option<Client> {
         let why = "the space's server does not know this request; it may run an earlier release of knot";
         let request: Request =
             serde_json::from_slice(&frame[1..]).map_err(|_| StreamError::new(Reason::Invalid, why))?;
-        let slot = (!is_local).then(|| server.slots.take(request.account().as_deref())).transpose()?;
-        Ok((await_right(server, &request).await?, request, slot))
+        let slot = if is_local { None } else { Some(server.slots.take(request.account().as_deref())?) };
+        let generation = await_right(server, &request).await?;
+        Ok((generation, request, slot))
     };
+
     match admitted.await {
         Ok((generation, request, slot)) => Some(Client { link, request, generation, _slot: slot }),
         Err(error) => {
@@ -187,51 +233,55 @@ async fn admit(server: &HostingServer, mut link: Link) -> Option<Client> {
     }
 }
 
-/// Connects the channel to its client, and that of a terminal to each further one. Returns the last client, unless it
-/// has gone, and the last event, unless the stream is cut.
-async fn attend(
+/// Connects the channel to its client. The channel of a terminal then passes to each client that resumes it.
+async fn relay(
     server: &HostingServer,
     mut client: Client,
     Channel { input, output, process, .. }: &mut Channel,
     mut terminal: Option<&mut Terminal<Client>>,
     events: Vec<Event>,
-) -> (Option<Client>, Result<Event, StreamError>) {
+) -> Ending {
     let mut greeting = Greeting { events, recent_output: Vec::new() };
     loop {
         let stream = Stream::new(server, &client.request, process.as_ref(), client.generation);
         let running = stream.run(&mut client.link, input, output, greeting);
         let Some(terminal) = &mut terminal else {
             let outcome = running.await;
-            return (Some(client), outcome);
+            return Ending { client: Some(client), outcome };
         };
+
         let ended = tokio::select! {
-            outcome = running => Ok(outcome),
-            Some(next) = terminal.next_client() => Err(next),
+            outcome = running => TurnEnd::Stream(outcome),
+            Some(next) = terminal.next_client() => TurnEnd::Replaced(Box::new(next)),
         };
         client = match ended {
-            Ok(outcome) if outcome != Err(disconnected()) => return (Some(client), outcome),
-            Ok(cut) => {
+            TurnEnd::Stream(outcome) if outcome != Err(disconnected()) => {
+                return Ending { client: Some(client), outcome };
+            }
+            TurnEnd::Stream(outcome) => {
+                // The client has disconnected. The braces drop its link and its slot before the long wait.
                 let Request { space_id, identity, open } = { client }.request;
                 let next = tokio::select! {
                     next = terminal.await_client(output) => next,
                     _ = server.rights.right_lost(&identity, &space_id, &open) => None,
                 };
-                let Some(next) = next else { return (None, cut) };
+                let Some(next) = next else { return Ending { client: None, outcome } };
                 next
             }
-            Err(next) => {
+            TurnEnd::Replaced(next) => {
                 let replaced = StreamError::new(Reason::Failed, "the terminal was resumed in another window");
                 let _ = timeout(REPLACED_TIMEOUT, fail(&mut client.link.writer, replaced)).await;
-                next
+                *next
             }
         };
+
         let events = vec![Event::Ready { is_folder: None }, terminal.attached(false)];
         greeting = Greeting { events, recent_output: terminal.recent_output() };
         Box::pin(redraw(process.as_ref(), &client.request)).await;
     }
 }
 
-/// A program that fills the screen draws it again when the size changes.
+/// Changes the terminal's size and restores it, because a program that fills the screen then draws it again.
 async fn redraw(process: Option<&Process>, request: &Request) {
     let Some((process, size)) = process.zip(request.terminal()) else { return };
     let _ = process.resize(size.columns, size.rows.saturating_add(1)).await;
@@ -241,11 +291,18 @@ async fn redraw(process: Option<&Process>, request: &Request) {
 
 /// Hangs up on the commands whose streams were cut by a restart of this server, and watches the rights of visitors.
 async fn clean_up(server: Arc<HostingServer>, run: Arc<str>) {
-    let found = server.local.watch_hosting().wait_for(|it| it.platform().is_some()).await.map(|it| it.clone());
+    let found = server
+        .local
+        .watch_hosting()
+        .wait_for(|hosting| hosting.platform().is_some())
+        .await
+        .map(|hosting| hosting.clone());
     let Ok(Hosting::On(containers)) = found else { return };
-    if containers.runtime().is_none() && containers.nomad().is_none() {
+    let is_simulated = containers.runtime().is_none() && containers.nomad().is_none();
+    if is_simulated {
         return;
     }
+
     let hang_up = async {
         for seen in containers.list().await.unwrap_or_default().containers {
             let ended = async { Container::find(&*containers, &seen.space_id).await?.end_abandoned(&run, &[]).await };
@@ -276,29 +333,41 @@ async fn container(local: &LocalServer, space_id: &str) -> Result<Container, Str
     Err(StreamError::new(Reason::Failed, format!("the space's server has no container runtime: {why}")))
 }
 
-/// Returns the channel, and the events that precede its output.
-async fn begin(server: &HostingServer, mark: Mark, request: &Request) -> Result<(Channel, Vec<Event>), StreamError> {
+/// Opens the channel that the request asks for, and returns it with the events that precede its output.
+async fn open_channel(
+    server: &HostingServer,
+    mark: Mark,
+    request: &Request,
+) -> Result<(Channel, Vec<Event>), StreamError> {
     let container = container(&server.local, &request.space_id).await?;
-    let window =
-        request.terminal().map(|it| Window::new(it.columns, it.rows, it.term.as_deref().unwrap_or(DEFAULT_TERM)));
+    let window = request
+        .terminal()
+        .map(|terminal| Window::new(terminal.columns, terminal.rows, terminal.term.as_deref().unwrap_or(DEFAULT_TERM)));
     let user = request.identity.user_id.as_ref().and_then(|id| server.store.directory().user(id).cloned());
     let user = user.unwrap_or_default();
-    let (mut is_folder, mut notice) = (None, None);
+
+    let mut is_folder = None;
+    let mut notice = None;
     let channel = match &request.open {
         Open::Logs { follow, tail } => container.logs(*follow, *tail).await?,
         Open::Exec { command, .. } => container.exec(command, window.as_ref(), &mark).await?,
         Open::Shell { .. } | Open::Session { .. } => {
             container.shell(&user.preferred_shell, window.as_ref(), &mark).await?
         }
+
         Open::Forward { port } | Open::Web { port } => container.connect(*port, &mark).await?,
         Open::Ssh { login } => {
-            let message = "your knot account has no SSH public key; add one to your profile, or with `knot user update NAME --ssh-key FILE`".to_owned();
-            notice = user.ssh_public_key.trim().is_empty().then_some(Event::Notice { message });
+            if user.ssh_public_key.trim().is_empty() {
+                notice = Some(NO_SSH_KEY);
+            }
             container.ssh(&SshLogin::new(login, &user.id, &user.ssh_public_key), &mark).await?
         }
+
         Open::Download { path } => {
             let (channel, is_checked) = container.download(path, &mark).await?;
-            notice = (!is_checked).then(|| Event::Notice { message: UNCHECKED_COPY.to_owned() });
+            if !is_checked {
+                notice = Some(UNCHECKED_COPY);
+            }
             channel
         }
         Open::Upload { path } => {
@@ -308,10 +377,15 @@ async fn begin(server: &HostingServer, mark: Mark, request: &Request) -> Result<
         }
         _ => return Err(StreamError::new(Reason::Invalid, "the space's server does not know this request")),
     };
-    Ok((channel, std::iter::once(Event::Ready { is_folder }).chain(notice).collect()))
+
+    let mut events = vec![Event::Ready { is_folder }];
+    if let Some(message) = notice {
+        events.push(Event::Notice { message: message.to_owned() });
+    }
+    Ok((channel, events))
 }
 
-/// Returns the generation of the space, which each start raises.
+/// Checks the right, and retries while the records may still be replicating. Returns the generation of the space.
 async fn await_right(
     server: &HostingServer,
     Request { space_id, identity, open }: &Request,

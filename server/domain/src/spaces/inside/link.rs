@@ -18,7 +18,7 @@ use knot_api::inside::{MESSAGE_BYTES_MAX, Open, Terminal};
 use knot_node::net::BoxedStream;
 use knot_node::tunnels::Tunnel;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::oneshot;
 
 use super::rights::Identity;
@@ -63,11 +63,12 @@ pub(super) struct Link {
     pub(super) writer: FrameWriter,
     /// Resolves when the other end has gone, even while frames are unread.
     pub(super) closed: BoxFuture<'static, ()>,
+    /// The entry server is also the hosting server.
     pub(super) is_local: bool,
 }
 
 impl Link {
-    pub(super) fn over(tunnel: Tunnel) -> Self {
+    pub(super) fn from_tunnel(tunnel: Tunnel) -> Self {
         let closed = Box::pin(tunnel.closed());
         let (reader, writer) = halves(Box::new(tunnel), None);
         Self { reader, writer, closed, is_local: false }
@@ -75,13 +76,15 @@ impl Link {
 
     /// Both ends of a link within one server.
     pub(super) fn pair() -> (Self, Self) {
-        let end = |stream, alive, other: oneshot::Receiver<()>| {
-            let (reader, writer) = halves(Box::new(stream), Some(alive));
-            Self { reader, writer, closed: Box::pin(async { drop(other.await) }), is_local: true }
-        };
         let (near, far) = tokio::io::duplex(LOCAL_BUFFER_BYTES);
-        let ((near_alive, near_gone), (far_alive, far_gone)) = (oneshot::channel(), oneshot::channel());
-        (end(near, near_alive, far_gone), end(far, far_alive, near_gone))
+        let (near_alive, near_gone) = oneshot::channel();
+        let (far_alive, far_gone) = oneshot::channel();
+        (Self::local_end(near, near_alive, far_gone), Self::local_end(far, far_alive, near_gone))
+    }
+
+    fn local_end(stream: DuplexStream, alive: oneshot::Sender<()>, other_gone: oneshot::Receiver<()>) -> Self {
+        let (reader, writer) = halves(Box::new(stream), Some(alive));
+        Self { reader, writer, closed: Box::pin(async { drop(other_gone.await) }), is_local: true }
     }
 }
 
@@ -115,6 +118,7 @@ impl FrameReader {
                 }
                 wanted += length + LENGTH_BYTES;
             }
+
             let missing = wanted - self.arrived.len();
             self.arrived.reserve(missing);
             if self.stream.read_buf(&mut (&mut self.arrived).limit(missing)).await? == 0 {

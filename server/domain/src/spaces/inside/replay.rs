@@ -1,13 +1,16 @@
 //! The output that brings a new client's terminal up to date.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque, vec_deque};
 
 const RECENT_BYTES_MAX: usize = 256 << 10;
 const ESCAPE: u8 = 0x1b;
-/// Cursor keys, wrapping, the cursor, the alternate screen, the mouse, focus and pasting. A program sets them once.
+const BELL: u8 = 0x07;
+/// The terminal modes that a replay restores: cursor keys, wrapping, the cursor, the alternate screen, the mouse, focus
+/// and pasting. A program sets them only once.
 const MODES: [&str; 12] = ["1", "7", "25", "47", "1047", "1049", "1000", "1002", "1003", "1004", "1006", "2004"];
 const SEQUENCE_BYTES_MAX: usize = 64;
 
+/// The last output of a terminal, and the modes that older output has set.
 #[derive(Default)]
 pub(super) struct Replay {
     recent: VecDeque<u8>,
@@ -16,63 +19,91 @@ pub(super) struct Replay {
 }
 
 impl Replay {
+    /// Appends output. Of the oldest output, which this may displace, only the modes are kept.
     pub(super) fn push(&mut self, data: &[u8]) {
         self.recent.extend(data);
+
         let excess = self.recent.len().saturating_sub(RECENT_BYTES_MAX);
-        for (at, _) in self.recent.range(..excess).enumerate().filter(|(_, byte)| **byte == ESCAPE) {
-            let mut rest = self.recent.range(at + 1..).take(SEQUENCE_BYTES_MAX).map(|byte| char::from(*byte));
-            if !rest.by_ref().take(2).eq(['[', '?']) {
-                continue;
-            }
-            let numbers: String = rest.clone().take_while(|it| it.is_ascii_digit() || *it == ';').collect();
-            if let Some(state @ ('h' | 'l')) = rest.nth(numbers.len()) {
-                let named = MODES.into_iter().filter(|mode| numbers.split(';').any(|number| number == *mode));
-                self.modes.extend(named.map(|mode| (mode, state)));
+        for (at, byte) in self.recent.range(..excess).enumerate() {
+            if *byte == ESCAPE {
+                record_modes(self.recent.range(at + 1..), &mut self.modes);
             }
         }
         self.recent.drain(..excess);
     }
 
+    /// The output for a new client: the modes, and then the recent output.
     pub(super) fn bytes(&mut self) -> Vec<u8> {
-        let recent = self.recent.make_contiguous();
+        // "Off" comes first, because turning one mode of the mouse off also turns the others off.
+        let mut output = Vec::new();
+        for wanted in ['l', 'h'] {
+            for (mode, state) in &self.modes {
+                if *state == wanted {
+                    output.extend_from_slice(format!("\x1b[?{mode}{state}").as_bytes());
+                }
+            }
+        }
+
         // A full buffer can begin inside a character or a control sequence.
-        let start =
-            recent.iter().position(|byte| [b'\n', ESCAPE].contains(byte)).filter(|_| recent.len() >= RECENT_BYTES_MAX);
-        // Turning one mode of the mouse off also turns the others off.
-        let in_state = |wanted| self.modes.iter().filter(move |(_, state)| **state == wanted);
-        let modes =
-            in_state('l').chain(in_state('h')).flat_map(|(mode, state)| format!("\x1b[?{mode}{state}").into_bytes());
-        modes.chain(without_queries(&recent[start.unwrap_or(0)..])).collect()
+        let mut recent: &[u8] = self.recent.make_contiguous();
+        if recent.len() >= RECENT_BYTES_MAX
+            && let Some(start) = recent.iter().position(|byte| [b'\n', ESCAPE].contains(byte))
+        {
+            recent = &recent[start..];
+        }
+        output.extend(without_queries(recent));
+        output
     }
 }
 
-/// A terminal would answer old questions again, such as for the cursor's position, and the shell would take that as typed.
+/// Updates `modes` if the bytes after an escape have the form `[?1049;1h`.
+fn record_modes(after_escape: vec_deque::Iter<'_, u8>, modes: &mut BTreeMap<&'static str, char>) {
+    let mut rest = after_escape.take(SEQUENCE_BYTES_MAX).map(|byte| char::from(*byte));
+    if !rest.by_ref().take(2).eq(['[', '?']) {
+        return;
+    }
+
+    let numbers: String = rest.clone().take_while(|next| next.is_ascii_digit() || *next == ';').collect();
+    let Some(state @ ('h' | 'l')) = rest.nth(numbers.len()) else { return };
+    for mode in MODES {
+        if numbers.split(';').any(|number| number == mode) {
+            modes.insert(mode, state);
+        }
+    }
+}
+
+/// Removes the sequences that ask the terminal something, such as the cursor's position. It would answer them again,
+/// and the shell would take that as typed.
 fn without_queries(output: &[u8]) -> Vec<u8> {
     let mut sequences = output.split(|byte| *byte == ESCAPE);
     let mut kept = sequences.next().unwrap_or_default().to_vec();
     for rest in sequences {
-        let length = match rest.first() {
-            Some(b'[') => rest.iter().skip(1).position(|byte| (b'@'..=b'~').contains(byte)).map(|at| at + 2),
-            _ => rest.iter().position(|byte| *byte == 0x07).map(|at| at + 1),
-        };
-        let (sequence, text) = rest.split_at(length.unwrap_or(rest.len()));
-        let is_query = matches!(
-            sequence,
-            [b'[', .., b'n' | b'c' | b't']
-                | [b'[', .., b'$', b'p']
-                | [b'[', b'>', .., b'q']
-                | b"[?u"
-                | [b']', .., b';', b'?']
-                | [b']', .., b';', b'?', 0x07]
-                | [b'P', b'$' | b'+', b'q', ..]
-        );
-        if !is_query {
+        let (sequence, text) = rest.split_at(sequence_length(rest).unwrap_or(rest.len()));
+        if !is_query(sequence) {
             kept.push(ESCAPE);
             kept.extend(sequence);
         }
         kept.extend(text);
     }
     kept
+}
+
+/// The length of the sequence after an escape, if its end is in `rest`. `[` ends at its final character, and others at
+/// a bell.
+fn sequence_length(rest: &[u8]) -> Option<usize> {
+    match rest.first() {
+        Some(b'[') => rest.iter().skip(1).position(|byte| (b'@'..=b'~').contains(byte)).map(|at| at + 2),
+        _ => rest.iter().position(|byte| *byte == BELL).map(|at| at + 1),
+    }
+}
+
+fn is_query(sequence: &[u8]) -> bool {
+    let asks_for_status = matches!(sequence, [b'[', .., b'n' | b'c' | b't']);
+    let asks_for_mode = matches!(sequence, [b'[', .., b'$', b'p'] | b"[?u");
+    let asks_for_version = matches!(sequence, [b'[', b'>', .., b'q']);
+    let asks_for_setting =
+        matches!(sequence, [b']', .., b';', b'?'] | [b']', .., b';', b'?', BELL] | [b'P', b'$' | b'+', b'q', ..]);
+    asks_for_status || asks_for_mode || asks_for_version || asks_for_setting
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
 //! Which callers may enter a space.
+//!
+//! The owner and managers may always enter. A *guest*, with whom the space is shared, may enter only if the owner
+//! admits guests. A token's scopes and the template can forbid single kinds of request. Each web port has an audience
+//! of its own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +11,7 @@ use knot_api::build;
 use knot_api::inside::{Open, Reason, SpaceAccess};
 use knot_spaces::choices::Audience;
 use knot_spaces::record::SpaceRecord;
+use knot_spaces::templates::definition::Rules;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -34,13 +39,16 @@ impl Entrant {
     #[must_use]
     pub fn new(caller: Caller, bearer: Option<&Secret>) -> Self {
         let is_api_token = caller.user().is_some() && caller.session().is_none();
-        Self { token_id: bearer.filter(|_| is_api_token).map(Secret::digest), caller }
+        let token_id = if is_api_token { bearer.map(Secret::digest) } else { None };
+        Self { caller, token_id }
     }
 
     pub(super) fn identity(&self) -> Identity {
-        let owned = |text: Option<&str>| text.map(str::to_owned);
-        let (user_id, session_id) = (owned(self.caller.user()), owned(self.caller.session()));
-        Identity { user_id, session_id, token_id: self.token_id.clone() }
+        Identity {
+            user_id: self.caller.user().map(str::to_owned),
+            session_id: self.caller.session().map(str::to_owned),
+            token_id: self.token_id.clone(),
+        }
     }
 }
 
@@ -108,53 +116,65 @@ impl EntryRights {
         if admits && !by.may(Permission::ShareSpaces) && !by.may(Permission::ManageSpaces) {
             return Err(Refusal::AboveYou(vec![Permission::ShareSpaces]).into());
         }
+
         self.records.write_guest_choice(&record, admits).await?;
         let (event, verb) = if admits { ("space.admit", "allowed") } else { ("space.exclude", "forbade") };
         self.records.audit(by, event, format!("{verb} guests to enter the space {}", record.name), &record).await;
         Ok(self.store.caught_up().await?)
     }
 
+    /// Returns the space's record if the caller may make this request.
     pub(super) async fn admit(&self, by: &Caller, id: &str, open: &Open) -> Result<SpaceRecord, StreamError> {
-        if !by.is_within_limits(matches!(open, Open::Logs { .. }), None) {
+        let only_reads = matches!(open, Open::Logs { .. });
+        if !by.is_within_limits(only_reads, None) {
             return Err(StreamError::new(Reason::Denied, "the token's scopes do not allow this request"));
         }
         if let Open::Web { port } = open {
             return Ok(self.admit_to_port(Some(by), id, *port).await?);
         }
+
         let record = self.enterable(by, id).await?;
         let rules = self.store.directory().spaces().rules(&record.template_id);
-        let is_shell = matches!(open, Open::Shell { .. } | Open::Session { .. } | Open::Exec { terminal: Some(_), .. });
-        let switches = [
-            ("with_terminal", rules.without_terminal && is_shell),
-            ("with_ssh", rules.without_ssh && matches!(open, Open::Ssh { .. })),
-            ("with_run_command", rules.without_run_command && matches!(open, Open::Exec { .. })),
-        ];
-        match switches.into_iter().find(|(_, is_off)| *is_off) {
-            Some((key, _)) => Err(StreamError::new(Reason::Denied, format!("the space's template has `{key}: false`"))),
+        match forbidding_switch(&rules, open) {
+            Some(key) => Err(StreamError::new(Reason::Denied, format!("the space's template has `{key}: false`"))),
             None => Ok(record),
         }
     }
 
-    /// `by` is `None` for a visitor without a login.
+    /// Returns the space's record if the caller may open a web port. `by` is `None` for a visitor without a login.
     pub(in crate::spaces) async fn admit_to_port(
         &self,
         by: Option<&Caller>,
         id: &str,
         port: u16,
     ) -> Result<SpaceRecord, AccountError> {
+        // The audience decides, and may include callers that cannot see the space.
         let (record, _) = self.records.accessible(&Caller::machine(), id).await?;
         let audience = web_ports(&self.store.directory(), &record)
-            .find_map(|(it, audience)| (it.port == port).then_some(audience));
+            .find(|(named, _)| named.port == port)
+            .map(|(_, audience)| audience);
         let audience = audience.ok_or(Refusal::Unknown("web port"))?;
-        let may_open = match by.filter(|by| by.is_within_limits(false, None)) {
-            _ if audience == Audience::Public => true,
-            Some(by) if may_see(by, &record) => {
-                audience > Audience::Private || may_change(by, &record) || self.records.admits_guests(&record).await?
-            }
-            Some(by) => audience == Audience::Users && by.may(Permission::UseSpaces),
-            None => false,
+
+        if self.is_in_audience(by, &record, audience).await? { Ok(record) } else { Err(Refusal::WebPortClosed.into()) }
+    }
+
+    async fn is_in_audience(
+        &self,
+        by: Option<&Caller>,
+        record: &SpaceRecord,
+        audience: Audience,
+    ) -> Result<bool, AccountError> {
+        // A web application can change the space. A token whose scopes forbid that counts as no login.
+        let Some(by) = by.filter(|by| by.is_within_limits(false, None)) else {
+            return Ok(audience == Audience::Public);
         };
-        if may_open { Ok(record) } else { Err(Refusal::WebPortClosed.into()) }
+
+        Ok(match audience {
+            Audience::Public => true,
+            Audience::Users => may_see(by, record) || by.may(Permission::UseSpaces),
+            Audience::Shared => may_see(by, record),
+            Audience::Private => may_see(by, record) && self.may_enter(by, record).await?,
+        })
     }
 
     /// The hosting server's own check. The entry server has verified the secret, and a new session or token may not
@@ -165,29 +185,42 @@ impl EntryRights {
         id: &str,
         open: &Open,
     ) -> Result<SpaceRecord, StreamError> {
-        let ended = || StreamError::new(Reason::Denied, "your login or token is no longer valid");
+        // The admin token has no record here, so the entry server's word for it counts.
         let Some(user) = &identity.user_id else { return self.admit(&Caller::machine(), id, open).await };
-        if let (Open::Web { port }, "") = (open, user.as_str()) {
+
+        let is_anonymous = user.is_empty();
+        if is_anonymous && let Open::Web { port } = open {
             return Ok(self.admit_to_port(None, id, *port).await?);
         }
-        let (now, mut limits) = (self.clock.now(), None);
+
+        let Some(caller) = self.caller_for(user, identity).await? else {
+            return Err(StreamError::new(Reason::Denied, "your login or token is no longer valid"));
+        };
+        self.admit(&caller, id, open).await
+    }
+
+    /// The user with the present permissions. `None` if the user is not active, or the credential is known to be invalid.
+    async fn caller_for(&self, user: &str, identity: &Identity) -> Result<Option<Caller>, AccountError> {
+        let now = self.clock.now();
         if let Some(session) = &identity.session_id {
             let key = format!("{user}.{session}");
-            let stored = self.store.read(SESSIONS, &key).await.map_err(AccountError::from)?;
+            let stored = self.store.read(SESSIONS, &key).await?;
             if stored.and_then(|value| Session::read(&key, &value)).is_some_and(|session| !session.is_good(now)) {
-                return Err(ended());
+                return Ok(None);
             }
         }
+
+        let mut scopes = None;
         if let Some(token) = &identity.token_id
-            && let Some(stored) = self.store.read(TOKENS, token).await.map_err(AccountError::from)?
+            && let Some(stored) = self.store.read(TOKENS, token).await?
         {
             if time(&stored, "revoked_at").is_some() {
-                return Err(ended());
+                return Ok(None);
             }
-            limits = Token::read(token, &stored).limits();
+            scopes = Token::read(token, &stored).limits();
         }
-        let caller = self.store.directory().active_caller(user, None, limits).ok_or_else(ended)?;
-        self.admit(&caller, id, open).await
+
+        Ok(self.store.directory().active_caller(user, None, scopes))
     }
 
     /// Resolves when the hosting server's check fails, or the space has moved to another server.
@@ -204,7 +237,25 @@ impl EntryRights {
 
     async fn enterable(&self, by: &Caller, id: &str) -> Result<SpaceRecord, AccountError> {
         let (record, _) = self.records.accessible(by, id).await?;
-        let may_enter = may_change(by, &record) || self.records.admits_guests(&record).await?;
-        if may_enter { Ok(record) } else { Err(Refusal::GuestsNotAdmitted.into()) }
+        if self.may_enter(by, &record).await? { Ok(record) } else { Err(Refusal::GuestsNotAdmitted.into()) }
+    }
+
+    /// Whether a caller that may see the space may also enter it.
+    async fn may_enter(&self, by: &Caller, record: &SpaceRecord) -> Result<bool, AccountError> {
+        Ok(may_change(by, record) || self.records.admits_guests(record).await?)
+    }
+}
+
+/// The key with which the template forbids this kind of request, if it does.
+fn forbidding_switch(rules: &Rules, open: &Open) -> Option<&'static str> {
+    let is_shell = matches!(open, Open::Shell { .. } | Open::Session { .. } | Open::Exec { terminal: Some(_), .. });
+    if rules.without_terminal && is_shell {
+        Some("with_terminal")
+    } else if rules.without_ssh && matches!(open, Open::Ssh { .. }) {
+        Some("with_ssh")
+    } else if rules.without_run_command && matches!(open, Open::Exec { .. }) {
+        Some("with_run_command")
+    } else {
+        None
     }
 }

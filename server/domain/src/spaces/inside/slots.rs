@@ -16,7 +16,7 @@ pub const STREAMS_A_USER_MAX: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub(in crate::spaces) struct Slots(Arc<Mutex<BTreeMap<String, usize>>>);
 
-/// Counts until it is dropped.
+/// One open stream, which counts until it is dropped.
 #[derive(Debug)]
 pub(super) struct Slot {
     slots: Slots,
@@ -35,6 +35,7 @@ impl Slots {
             let message = format!("a server has reached its limit of {STREAMS_MAX} streams; retry later");
             return Err(StreamError::new(Reason::TooMany, message));
         }
+
         *counts.entry(user.to_owned()).or_default() += 1;
         Ok(Slot { slots: self.clone(), user: user.to_owned() })
     }

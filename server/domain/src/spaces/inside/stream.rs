@@ -1,5 +1,6 @@
 //! Copies between one client and a channel into a container.
 
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -26,8 +27,20 @@ const OUTPUT_CUT: &str = "the command did not read all its input, so Podman may 
 /// What precedes the output.
 pub(super) struct Greeting {
     pub(super) events: Vec<Event>,
-    /// Of a terminal that is resumed.
+    /// The replay of a terminal that is resumed; otherwise empty.
     pub(super) recent_output: Vec<u8>,
+}
+
+impl Greeting {
+    async fn send(&self, writer: &mut FrameWriter) -> io::Result<()> {
+        for event in &self.events {
+            writer.send_json(event).await?;
+        }
+        for data in self.recent_output.chunks(CHUNK_BYTES_MAX) {
+            writer.send(STDOUT, data).await?;
+        }
+        Ok(())
+    }
 }
 
 pub(super) fn disconnected() -> StreamError {
@@ -39,8 +52,9 @@ pub(super) struct Stream<'a> {
     server: &'a HostingServer,
     request: &'a Request,
     process: Option<&'a Process>,
-    /// Of the space, when the stream began.
+    /// The generation of the space when the stream began.
     generation: u64,
+    /// The client has sent any input.
     has_input: AtomicBool,
     /// A socket reports a reset once. If a write has seen it, the output ends as if nothing had happened.
     was_reset: AtomicBool,
@@ -66,7 +80,7 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Returns the last event, unless the stream is cut.
+    /// Copies in both directions while the client has the right. Returns the last event, unless the stream is cut.
     pub(super) async fn run(
         &self,
         link: &mut Link,
@@ -99,57 +113,67 @@ impl<'a> Stream<'a> {
         self.server.conditions.auto_stop(&self.request.space_id)
     }
 
+    /// Sends the greeting, the output and warnings of an auto-stop. Returns the last event when the output has ended.
     async fn copy_output(
         &self,
         output: &mut Output,
         greeting: Greeting,
         writer: &mut FrameWriter,
     ) -> Result<Event, StreamError> {
-        for event in greeting.events {
-            writer.send_json(&event).await.map_err(|_| disconnected())?;
-        }
-        for data in greeting.recent_output.chunks(CHUNK_BYTES_MAX) {
-            writer.send(STDOUT, data).await.map_err(|_| disconnected())?;
-        }
-        let (mut ticks, mut warnings) = (interval(WARNING_POLL_INTERVAL), Warnings::default());
+        greeting.send(writer).await.map_err(|_| disconnected())?;
+
+        let mut warnings = Warnings::default();
+        let mut ticks = interval(WARNING_POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // ssh shows what its proxy command prints.
-        let is_warned = self.has_terminal() || matches!(self.request.open, Open::Ssh { .. });
+        let shows_warnings = self.has_terminal() || matches!(self.request.open, Open::Ssh { .. });
+
         let mut may_be_cut = false;
         loop {
             let sent = tokio::select! {
-                chunk = output.try_next() => match chunk?.inspect(|_| self.note_traffic()) {
-                    Some(Chunk::InputUnread) => {
+                chunk = output.try_next() => {
+                    let Some(chunk) = chunk? else { break };
+                    self.note_traffic();
+                    if chunk == Chunk::InputUnread {
                         may_be_cut = self.has_input.load(Ordering::Relaxed) && !self.has_terminal();
-                        Ok(())
                     }
-                    Some(Chunk::Stdout(data)) => writer.send(STDOUT, &data).await,
-                    Some(Chunk::Stderr(data)) => writer.send(STDERR, &data).await,
-                    Some(Chunk::Finished) => {
-                        self.finished.notify_one();
-                        Ok(())
-                    }
-                    Some(Chunk::OutputEnded) if !self.was_reset.load(Ordering::Relaxed) => {
-                        writer.send_json(&Event::Eof).await
-                    }
-                    Some(_) => Ok(()),
-                    None => break,
-                },
-                _ = ticks.tick(), if is_warned => match warnings.advance(self.coming_stop()) {
+                    self.forward(chunk, writer).await
+                }
+                _ = ticks.tick(), if shows_warnings => match warnings.advance(self.coming_stop()) {
                     Some(message) => writer.send_json(&Event::Notice { message }).await,
                     None => Ok(()),
                 },
             };
             sent.map_err(|_| disconnected())?;
         }
+
+        self.last_event(may_be_cut).await
+    }
+
+    async fn forward(&self, chunk: Chunk, writer: &mut FrameWriter) -> io::Result<()> {
+        match chunk {
+            Chunk::Stdout(data) => writer.send(STDOUT, &data).await,
+            Chunk::Stderr(data) => writer.send(STDERR, &data).await,
+            Chunk::Finished => {
+                self.finished.notify_one();
+                Ok(())
+            }
+            Chunk::OutputEnded if !self.was_reset.load(Ordering::Relaxed) => writer.send_json(&Event::Eof).await,
+            Chunk::OutputEnded | Chunk::InputUnread | _ => Ok(()),
+        }
+    }
+
+    /// The event that follows the end of the output. With `may_be_cut`, Podman may have dropped some of that output.
+    async fn last_event(&self, may_be_cut: bool) -> Result<Event, StreamError> {
         // A relay's process reports a reset through its exit code, and SSH notices one by itself.
         let is_socket = self.process.is_none() && matches!(self.request.open, Open::Forward { .. } | Open::Web { .. });
         if is_socket && self.was_reset.load(Ordering::Relaxed) {
             return Err(StreamError::new(Reason::Failed, "the service has reset the connection"));
         }
-        let code = match self.process.filter(|_| self.request.is_command()) {
-            Some(process) => process.exit_code().await?,
-            None => 0,
+
+        let code = match self.process {
+            Some(process) if self.request.is_command() => process.exit_code().await?,
+            Some(_) | None => 0,
         };
         Ok(if code == KILLED && self.was_stopped().await {
             StreamError::new(Reason::NotRunning, "the space was stopped or restarted").into()
@@ -160,13 +184,15 @@ impl<'a> Stream<'a> {
         })
     }
 
+    /// Whether a user has stopped or restarted the space since the stream began.
     async fn was_stopped(&self) -> bool {
         let Request { space_id, identity, open } = self.request;
         let record = self.server.rights.admit_identity(identity, space_id, open).await;
         record.is_ok_and(|record| record.wanted != Wanted::Running || record.generation != self.generation)
     }
 
-    /// Resolves when the entry server has gone.
+    /// Passes input on until the command has ended, and discards it from then on. Resolves when the entry server has
+    /// gone.
     async fn copy_input(&self, reader: &mut FrameReader, input: &mut Input) {
         tokio::select! {
             () = self.pass_input(reader, input) => return,
@@ -176,7 +202,7 @@ impl<'a> Stream<'a> {
         while reader.next().await.is_ok() {}
     }
 
-    /// A process may close its input and go on, so a failed write ends nothing.
+    /// Passes input and control messages on, until the link ends.
     async fn pass_input(&self, reader: &mut FrameReader, input: &mut Input) {
         let mut resizer = self.process.zip(self.request.terminal()).map(|(process, size)| Resizer::new(process, size));
         loop {
@@ -186,15 +212,14 @@ impl<'a> Stream<'a> {
             };
             let Ok(frame) = next else { return };
 
-            let (tag, payload) = (frame[0], &frame[1..]);
+            let tag = frame[0];
+            let payload = &frame[1..];
             if tag == INPUT {
-                self.note_traffic();
-                self.has_input.store(true, Ordering::Relaxed);
-                if input.write_all(payload).await.is_err_and(|it| it.kind() == std::io::ErrorKind::ConnectionReset) {
-                    self.was_reset.store(true, Ordering::Relaxed);
-                }
+                self.write_input(payload, input).await;
             }
-            let control = (tag == JSON).then(|| serde_json::from_slice(payload).ok()).flatten();
+
+            // A terminal ignores the end of the input, and only a terminal has a size.
+            let control = if tag == JSON { serde_json::from_slice(payload).ok() } else { None };
             match (control, &mut resizer) {
                 (Some(Control::Eof), None) => drop(input.shutdown().await),
                 (Some(Control::Resize { columns, rows }), Some(resizer)) if columns > 0 && rows > 0 => {
@@ -202,6 +227,15 @@ impl<'a> Stream<'a> {
                 }
                 _ => {}
             }
+        }
+    }
+
+    /// A process may close its input and go on, so a failed write ends nothing.
+    async fn write_input(&self, data: &[u8], input: &mut Input) {
+        self.note_traffic();
+        self.has_input.store(true, Ordering::Relaxed);
+        if input.write_all(data).await.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset) {
+            self.was_reset.store(true, Ordering::Relaxed);
         }
     }
 }

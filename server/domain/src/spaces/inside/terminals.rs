@@ -26,11 +26,25 @@ const TERMINALS_MAX: usize = 512;
 const TERMINALS_A_USER_MAX: usize = 32;
 const WAITING_CLIENTS_MAX: usize = 4;
 
-/// The user, the visitor's tag and the name. The tag stands for the space and the API token, and marks all processes of
-/// the terminal, so no other visitor may resume it.
-type Key = (String, String, String);
+/// Identifies a terminal.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    user_id: String,
+    /// The visitor's tag. It stands for the space and the API token, and marks all processes of the terminal, so no
+    /// other visitor may resume it.
+    visitor: String,
+    name: String,
+}
+
+impl Key {
+    fn new(user_id: &str, visitor: &str, name: String) -> Self {
+        Self { user_id: user_id.to_owned(), visitor: visitor.to_owned(), name }
+    }
+}
+
 type Table<C> = BTreeMap<Key, Entry<C>>;
 
+/// The way to a terminal for the clients that resume it.
 struct Entry<C> {
     clients: mpsc::Sender<C>,
     detached_at: Option<Instant>,
@@ -39,15 +53,16 @@ struct Entry<C> {
 /// The terminals of this server, which pass clients of the type `C` to each other.
 pub(super) struct Terminals<C>(Arc<Mutex<Table<C>>>);
 
+/// What has become of a client that asked for a terminal.
 pub(super) enum Joined<C> {
     /// An existing terminal has taken the client.
     Resumed,
-    /// The caller starts the shell.
+    /// The terminal is new, and the caller starts its shell.
     New(C, Terminal<C>),
     Refused(C, StreamError),
 }
 
-/// It can be resumed until it is dropped.
+/// The terminal as the task of its shell holds it. Clients can resume it until it is dropped.
 pub(super) struct Terminal<C> {
     table: Arc<Mutex<Table<C>>>,
     key: Key,
@@ -62,18 +77,13 @@ impl<C> Default for Terminals<C> {
 }
 
 impl<C> Terminals<C> {
-    /// Without a name, it takes the terminal that was detached last, or else the lowest free number.
+    /// Passes the client to the terminal with this name, or creates that terminal.
     pub(super) fn join(&self, visitor: &str, user_id: &str, name: Option<String>, client: C) -> Joined<C> {
         let mut table = locked(&self.0);
-        let key_of = |name: String| (user_id.to_owned(), visitor.to_owned(), name);
-        let own = || table.iter().filter(|((user, ..), _)| user == user_id);
-        let here = own().filter(|((_, tag, _), _)| tag == visitor);
-        let last = here.filter_map(|((.., name), entry)| Some((entry.detached_at?, name.clone()))).max();
-        let free =
-            || (1..=TERMINALS_MAX).map(|it| it.to_string()).find(|name| !table.contains_key(&key_of(name.clone())));
-        let key = key_of(name.or(last.map(|(_, name)| name)).or_else(free).unwrap_or_default());
-        let is_full = own().count() >= TERMINALS_A_USER_MAX || table.len() >= TERMINALS_MAX;
+        let name = name.unwrap_or_else(|| Self::default_name(&table, user_id, visitor));
+        let key = Key::new(user_id, visitor, name);
         let refused = |client, why: String| Joined::Refused(client, StreamError::new(Reason::TooMany, why));
+
         if let Some(entry) = table.get_mut(&key) {
             entry.detached_at = None;
             return match entry.clients.try_send(client) {
@@ -81,13 +91,28 @@ impl<C> Terminals<C> {
                 Err(full) => refused(full.into_inner(), "other windows are resuming this terminal".to_owned()),
             };
         }
-        if is_full {
+
+        let own = table.keys().filter(|key| key.user_id == user_id).count();
+        if own >= TERMINALS_A_USER_MAX || table.len() >= TERMINALS_MAX {
             let limits = format!("{TERMINALS_A_USER_MAX} terminals of a user, and {TERMINALS_MAX} in all");
             return refused(client, format!("a server keeps {limits}; end some with `exit`"));
         }
+
         let (sender, clients) = mpsc::channel(WAITING_CLIENTS_MAX);
         table.insert(key.clone(), Entry { clients: sender, detached_at: None });
         Joined::New(client, Terminal { table: self.0.clone(), key, clients, recent: Arc::default() })
+    }
+
+    /// The name of the visitor's terminal that was detached last, or else the lowest free number.
+    fn default_name(table: &Table<C>, user_id: &str, visitor: &str) -> String {
+        let own = table.iter().filter(|(key, _)| key.user_id == user_id && key.visitor == visitor);
+        let detached = own.filter_map(|(key, entry)| Some((entry.detached_at?, &key.name)));
+        if let Some((_, name)) = detached.max() {
+            return name.clone();
+        }
+
+        let mut numbers = (1..=TERMINALS_MAX).map(|number| number.to_string());
+        numbers.find(|name| !table.contains_key(&Key::new(user_id, visitor, name.clone()))).unwrap_or_default()
     }
 }
 
@@ -106,16 +131,18 @@ impl<C> Terminal<C> {
         locked(&self.recent).bytes()
     }
 
+    /// Marks the terminal as attached, and returns the event that tells its client.
     pub(super) fn attached(&self, is_new: bool) -> Event {
         self.set_detached_at(None);
-        Event::Attached { name: self.key.2.clone(), is_new }
+        Event::Attached { name: self.key.name.clone(), is_new }
     }
 
     pub(super) async fn next_client(&mut self) -> Option<C> {
         self.clients.recv().await
     }
 
-    /// Reads the output meanwhile, so that the programs go on. `None` if the shell ends, or no client comes in time.
+    /// Detaches the terminal and waits for its next client. It reads the output meanwhile, so that the programs go on.
+    /// `None` if the shell ends, or no client comes in time.
     pub(super) async fn await_client(&mut self, output: &mut Output) -> Option<C> {
         self.set_detached_at(Some(Instant::now()));
         tokio::select! {

@@ -25,6 +25,7 @@ use crate::accounts::store::IndexedStore;
 use crate::spaces::local::LocalServer;
 
 const PREFIX: &str = "visitor/";
+/// Sorts just after all keys with [`PREFIX`], because `0` follows `/`.
 const PREFIX_END: &str = "visitor0";
 /// Room for 100,000 visitors.
 const READ_BYTES_MAX: usize = 16 << 20;
@@ -43,11 +44,15 @@ pub(super) struct Visitor {
 }
 
 impl Visitor {
-    pub(super) fn of(Request { space_id, identity, .. }: &Request) -> Self {
-        let [user_id, token_id] = [&identity.user_id, &identity.token_id].map(|id| id.clone().unwrap_or_default());
-        Self { space_id: space_id.clone(), user_id, token_id }
+    pub(super) fn from_request(Request { space_id, identity, .. }: &Request) -> Self {
+        Self {
+            space_id: space_id.clone(),
+            user_id: identity.user_id.clone().unwrap_or_default(),
+            token_id: identity.token_id.clone().unwrap_or_default(),
+        }
     }
 
+    /// A short hash, which stands for the visitor in the marks of processes.
     pub(super) fn tag(&self) -> String {
         blake3::hash(self.key().as_bytes()).to_hex()[..TAG_CHARS].to_owned()
     }
@@ -67,7 +72,7 @@ pub(super) struct Visitors {
     store: Arc<IndexedStore>,
     local: Arc<LocalServer>,
     rights: Arc<EntryRights>,
-    /// Also orders the writes of the rows.
+    /// The visitors that are watched. The lock also orders the writes of their rows.
     known: Mutex<BTreeSet<Visitor>>,
 }
 
@@ -76,6 +81,7 @@ impl Visitors {
         Self { store: store.clone(), local: local.clone(), rights: rights.clone(), known: Mutex::default() }
     }
 
+    /// Begins to watch a visitor. The admin token is not watched, because it has no record that could lose a right.
     pub(super) async fn note(&self, visitor: Visitor) {
         let mut known = self.known.lock().await;
         if !visitor.user_id.is_empty() && known.insert(visitor.clone()) {
@@ -83,11 +89,13 @@ impl Visitors {
         }
     }
 
+    /// Loads the stored visitors, and then checks all visitors for ever.
     pub(super) async fn watch(&self) {
         let query =
             Query { table: Table::Meta, start: PREFIX.into(), end: PREFIX_END.into(), bytes_max: READ_BYTES_MAX };
         let rows = self.store.handle().with_scan(move |scan| scan(&query)).await.ok().flatten().unwrap_or_default();
         self.known.lock().await.extend(rows.iter().filter_map(|(key, _)| Visitor::parse(key)));
+
         loop {
             sleep(CHECK_INTERVAL).await;
             let all = self.known.lock().await.clone();
@@ -95,18 +103,23 @@ impl Visitors {
         }
     }
 
+    /// Forgets a visitor whose space no longer runs here. If it runs and the visitor has lost the right, ends the
+    /// visitor's processes first.
     async fn check(&self, visitor: Visitor) {
         let may_run = self.may_run(&visitor.space_id);
         if may_run && !self.has_lost_right(&visitor).await {
             return;
         }
         let Hosting::On(containers) = self.local.hosting() else { return };
+
         // A stream that begins from here on notes the visitor again.
         self.known.lock().await.remove(&visitor);
         let end = async { Container::find(&*containers, &visitor.space_id).await?.end_visitor(&visitor.tag()).await };
         let ended = if may_run { Box::pin(end).await } else { Ok(()) };
+
         let mut known = self.known.lock().await;
         match ended {
+            // A new stream needs the row.
             Ok(()) | Err(InsideError::NoContainer) if known.contains(&visitor) => {}
             Ok(()) | Err(InsideError::NoContainer) => self.write(&visitor, None).await,
             Err(error) => {
@@ -116,23 +129,25 @@ impl Visitors {
         }
     }
 
+    /// Whether the space is assigned to this server, and is not known to have ended.
     fn may_run(&self, space_id: &str) -> bool {
         let directory = self.store.directory();
-        directory.spaces().records().get(space_id).is_some_and(|record| {
-            let report = directory.spaces().report(record).filter(|report| report.is_of(record));
-            let has_ended = report.is_some_and(|report| matches!(report.state, State::Stopped | State::Failed));
-            record.node_id == self.local.node_id() && record.wanted != Wanted::Deleted && !has_ended
-        })
+        let Some(record) = directory.spaces().records().get(space_id) else { return false };
+        let report = directory.spaces().report(record).filter(|report| report.is_of(record));
+        let has_ended = report.is_some_and(|report| matches!(report.state, State::Stopped | State::Failed));
+        record.node_id == self.local.node_id() && record.wanted != Wanted::Deleted && !has_ended
     }
 
     async fn has_lost_right(&self, Visitor { space_id, user_id, token_id }: &Visitor) -> bool {
-        let token_id = Some(token_id.clone()).filter(|id| !id.is_empty());
+        let token_id = if token_id.is_empty() { None } else { Some(token_id.clone()) };
         let identity = Identity { user_id: Some(user_id.clone()), session_id: None, token_id };
-        let least = Open::Logs { follow: false, tail: None };
-        self.rights.admit_identity(&identity, space_id, &least).await.is_err_and(|error| error.reason == Reason::Denied)
+
+        // Reading the log needs the least rights. Only a denial counts, so a failed read ends no process.
+        let logs = Open::Logs { follow: false, tail: None };
+        self.rights.admit_identity(&identity, space_id, &logs).await.is_err_and(|error| error.reason == Reason::Denied)
     }
 
-    /// Ignores a failure: a user may need a shell to make room on a full disk.
+    /// Writes or deletes a visitor's row. It ignores a failure: a user may need a shell to make room on a full disk.
     async fn write(&self, visitor: &Visitor, value: Option<Bytes>) {
         let row = Write { table: Table::Meta, key: visitor.key().into(), value };
         let _ = self.store.handle().with_storage(|storage| storage.commit(&[&[row]])).await;

@@ -4,8 +4,10 @@ use crate::spaces::{AutoStop, StopCause};
 
 /// A terminal gets a warning whenever the remaining time falls below one of these.
 const MARKS_S: [u64; 3] = [15 * 60, 5 * 60, 60];
+/// An idle stop gets its only warning below this time.
 const IDLE_MARK_S: u64 = 40;
 
+/// The warnings that one stream has had.
 #[derive(Debug, Default)]
 pub(super) struct Warnings {
     /// How many marks had been passed at the last call.
@@ -18,8 +20,12 @@ impl Warnings {
         // A short idle timeout is always within the earlier marks, also while the user types.
         let stop = stop.filter(|stop| stop.cause != StopCause::Idle || stop.remaining.as_secs() < IDLE_MARK_S);
         let passed = stop.map_or(0, |stop| MARKS_S.iter().filter(|mark| stop.remaining.as_secs() < **mark).count());
-        let is_due = passed > std::mem::replace(&mut self.passed, passed);
-        let stop = stop.filter(|_| is_due)?;
+        let passed_before = std::mem::replace(&mut self.passed, passed);
+        if passed <= passed_before {
+            return None;
+        }
+
+        let stop = stop?;
         let time = match stop.remaining.as_secs() {
             0..60 => "less than a minute".to_owned(),
             60..90 => "a minute".to_owned(),

@@ -31,6 +31,7 @@ pub enum FileError {
 #[derive(Debug)]
 pub struct Mistakes {
     excerpts: Vec<Excerpt>,
+    /// The number of mistakes beyond [`EXCERPTS_MAX`].
     more: usize,
 }
 
@@ -68,12 +69,14 @@ fn read<T>(
     if u64::try_from(text.len()).is_ok_and(|bytes| bytes > FILE_BYTES_MAX) {
         return Err(FileError::TooLarge(path.to_owned()));
     }
+
     let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
     let format = match extension.to_ascii_lowercase().as_str() {
         "toml" => FileFormat::Toml,
         "yaml" | "yml" => FileFormat::Yaml,
         _ => return Err(FileError::NoFormat(path.to_owned())),
     };
+
     let file = TemplateFile::new(text);
     parse(&file, format).map_err(|mistakes| {
         let more = mistakes.len().saturating_sub(EXCERPTS_MAX);

@@ -19,19 +19,23 @@ use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::records::fields::deletion;
 
-/// Also limits variables.
+/// A server creates no template while it has this many. The same limit applies to variables.
 pub const TEMPLATES_MAX: usize = 100_000;
 
 impl Directory {
     /// Whether the template is active, allowed in `zone` and open to the caller's groups. It checks no permission.
     #[must_use]
     pub fn may_use(&self, by: &Caller, template: &Template, zone: &str) -> bool {
-        let user = by.user().and_then(|id| self.user(id));
-        let is_for_them = || user.map_or(template.groups.is_empty(), |user| self.is_in_groups(user, &template.groups));
-        template.active && template.is_allowed_in(zone) && is_for_them()
+        if !template.active || !template.is_allowed_in(zone) {
+            return false;
+        }
+        match by.user().and_then(|id| self.user(id)) {
+            Some(user) => self.is_in_groups(user, &template.groups),
+            None => template.groups.is_empty(),
+        }
     }
 
-    /// `groups` holds names or ids. An empty list matches every user.
+    /// Whether the user is in one of `groups`, which holds names or ids. An empty list matches every user.
     #[must_use]
     pub fn is_in_groups(&self, user: &User, groups: &[String]) -> bool {
         let mut theirs = user.groups.iter().filter_map(|id| self.group(id));
@@ -60,7 +64,8 @@ impl Directory {
         Definition::new(template, rules)
     }
 
-    /// Each start passes the template's present secrets to the owner, whoever asks for it.
+    /// Fails unless a space's owner may still use its template. The owner counts and not the caller, because each start
+    /// passes the template's present secrets to the owner.
     pub(crate) fn check_owner(&self, owner: &User, template: &Template) -> Result<(), Refusal> {
         let may = self.is_in_groups(owner, &template.groups) || self.permissions(owner).has(Permission::ManageSpaces);
         if may { Ok(()) } else { Err(Refusal::OutsideTemplateGroups) }
@@ -119,6 +124,7 @@ impl Library {
         change: impl FnOnce(Definition) -> Result<Definition, Refusal>,
     ) -> Result<Vec<String>, AccountError> {
         let stored = self.preview_template(id, |old, rules| Definition::edit(old, rules, change)).await?;
+        // Users know the stored `without_` fields by their `with_` names.
         Ok(stored.iter().map(|field| field.replace("without_", "with_")).collect())
     }
 
@@ -130,14 +136,19 @@ impl Library {
     ) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_for(by).await?;
+
         let is_new = id.is_none();
         let (template, patch) = self.plan_template(id, change).await?;
         if let Some(mut patch) = patch {
-            if let Some(patch) = patch.as_object_mut().filter(|patch| patch.contains_key("name")) {
-                patch.insert("name_at".to_owned(), self.clock.name_since().into());
+            // The time of the claim decides a conflict between two templates of one name.
+            if let Some(fields) = patch.as_object_mut()
+                && fields.contains_key("name")
+            {
+                fields.insert("name_at".to_owned(), self.clock.name_since().into());
             }
             self.store.merge(TEMPLATES, &template.id, patch).await?;
         }
+
         let event = if is_new { "template.create" } else { "template.update" };
         let details = format!("saved the template {}", template.name);
         self.audit.record(by, event, details, &[("template_id", &template.id)]).await;
@@ -166,9 +177,10 @@ impl Library {
         let old = self.store.find(id, "template", |directory, id| directory.template(id).cloned())?;
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
         let old_rules = self.store.directory().spaces().rules(&id);
+
         let (template, rules) = change(old.unwrap_or_default(), old_rules.clone())?;
         let template = Template { id, ..template };
-        refuse(self.complaints(&Definition::new(template.clone(), rules.clone())))?;
+        refuse_if_any(self.complaints(&Definition::new(template.clone(), rules.clone())))?;
         {
             let directory = self.store.directory();
             if is_new && directory.templates().len() >= TEMPLATES_MAX {
@@ -176,11 +188,15 @@ impl Library {
             }
             directory.check_template_name(&template)?;
         }
+
+        // The template and its rules share one document.
         let mut patch = self.store.patch_for(Scope::Global, &template.id, &template).await?;
         if rules != old_rules
             && let Some(Value::Object(fields)) = self.store.patch_for(Scope::Global, &template.id, &rules).await?
         {
-            fields.into_iter().for_each(|(name, value)| patch.get_or_insert_default()[name] = value);
+            for (name, value) in fields {
+                patch.get_or_insert_default()[name] = value;
+            }
         }
         Ok((template, patch))
     }
@@ -189,6 +205,7 @@ impl Library {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_for(by).await?;
         let template = self.store.directory().template(id).cloned().ok_or(Refusal::Unknown("template"))?;
+
         self.store.merge(TEMPLATES, id, deletion(self.clock.now())).await?;
         let details = format!("deleted the template {}", template.name);
         self.audit.record(by, "template.delete", details, &[("template_id", id)]).await;
@@ -203,24 +220,29 @@ impl Library {
     ) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_for(by).await?;
+
         let is_new = id.is_none();
         let old = self.store.find(id, "variable", |directory, id| directory.variable(id).cloned())?.unwrap_or_default();
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
         let mut variable = TemplateVariable { id, ..change(old.clone())? };
+
+        // Callers cannot read a protected value, so an empty one keeps it. Lifting the protection would reveal it.
         if old.protected && (variable.value.is_empty() || variable.value == old.value) {
             if !variable.protected {
                 return Err(Refusal::invalid("protected", "set a new value to remove protection").into());
             }
             variable.value = old.value;
         }
+
         if variable.restricted || variable.local {
             let why = "this version keeps variables on all servers; leave `restricted` and `local` out";
             return Err(Refusal::invalid("restricted", why).into());
         }
-        refuse(check_variable(&variable))?;
+        refuse_if_any(check_variable(&variable))?;
         if is_new && self.store.directory().variables().len() >= TEMPLATES_MAX {
             return Err(Refusal::TooMany { kind: "variables", max: TEMPLATES_MAX }.into());
         }
+
         self.store.save(Scope::Global, &variable.id, &variable).await?;
         let event = if is_new { "variable.create" } else { "variable.update" };
         let details = format!("saved the template variable {}", variable.name);
@@ -233,6 +255,7 @@ impl Library {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_for(by).await?;
         let variable = self.store.directory().variable(id).cloned().ok_or(Refusal::Unknown("variable"))?;
+
         self.store.merge(TEMPLATE_VARIABLES, id, json!({"deleted_at": self.clock.now(), "value": null})).await?;
         let details = format!("deleted the template variable {}", variable.name);
         self.audit.record(by, "variable.delete", details, &[("templatevar_id", id)]).await;
@@ -240,6 +263,6 @@ impl Library {
     }
 }
 
-fn refuse(complaints: Vec<Complaint>) -> Result<(), Refusal> {
+fn refuse_if_any(complaints: Vec<Complaint>) -> Result<(), Refusal> {
     if complaints.is_empty() { Ok(()) } else { Err(Refusal::Complaints(complaints)) }
 }

@@ -12,6 +12,7 @@ use crate::documents::{Conflict, DocumentId, Edit, EditRefused, Editor, Idempote
 use crate::identity::{Address, ChangeHash, ClusterId, NodeId, SessionId};
 use crate::membership::{Evidence, Status};
 use crate::replication::Job;
+use crate::retention::Notice;
 use crate::storage::{Query, Write};
 use crate::time::{Instant, Wall};
 
@@ -39,6 +40,28 @@ number!(
     /// Matches an [`Output::Load`] with its [`StorageEvent`].
     LoadId
 );
+
+/// An item of the engine's one queue, from [`Engine::poll`](crate::Engine::poll).
+///
+/// A driver must handle [`EngineOutput::Perform`]. It may ignore the other kinds, and those of later releases.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum EngineOutput<D> {
+    /// An I/O request, or an event for the application.
+    Perform(Output<D>),
+    /// A [transfer](crate::Engine::transfer) between a leaf and its server has ended.
+    #[non_exhaustive]
+    TransferEnded {
+        /// The number that the request has returned.
+        transfer: u64,
+        /// Whether all of it is stored.
+        is_durable: bool,
+    },
+    /// A message for the operators' log.
+    Notice(Notice),
+    /// A live member ignores datagrams at this address. If the name has several IP addresses, use the next one.
+    Unanswered(Address),
+}
 
 /// A command for the driver. Execute these in order.
 #[derive(Debug)]

@@ -31,6 +31,26 @@ pub struct Config {
     pub limits: Limits,
 }
 
+impl Config {
+    /// Describes a node that its peers reach at `address`, in the zone `default` of the cluster `knot`, with the default
+    /// timers and limits. Without `cluster_keys`, the engine encrypts nothing.
+    #[must_use]
+    pub fn new(name: &str, node_key: NodeKey, address: Address, cluster_keys: Option<KeyRing>) -> Self {
+        Self {
+            node_key,
+            name: name.to_owned(),
+            zone: "default".to_owned(),
+            addresses: vec![address],
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            url: String::new(),
+            cluster_name: "knot".to_owned(),
+            cluster_keys,
+            membership: membership::Config::default(),
+            limits: Limits::default(),
+        }
+    }
+}
+
 /// Per-node limits on queues and caches.
 #[derive(Clone, Debug)]
 pub struct Limits {

@@ -1,10 +1,11 @@
 //! The engine's interface to its driver.
 //!
-//! A driver calls the `handle_*` methods, drains [`Engine::poll_output`], then sleeps until [`Engine::poll_deadline`].
+//! A driver calls the `handle_*` methods, drains [`Engine::poll`], then sleeps until [`Engine::poll_deadline`].
 //! Bad input from a peer results in a counter, a closed session or an event, never an error.
 
 mod absences;
 mod broadcast;
+mod builder;
 mod causal;
 mod circuits;
 mod context;
@@ -27,6 +28,7 @@ mod views;
 mod witnesses;
 mod zone_traffic;
 
+pub use self::builder::EngineBuilder;
 pub use self::eviction::{EVICTED, eviction_of};
 pub use self::timeouts::{TimeoutReason, TimerKind};
 
@@ -34,11 +36,13 @@ use std::collections::VecDeque;
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::api::{
-    EditId, EditOptions, EditRequest, Event, Output, ReadId, ReadOptions, Review, SessionEvent, StorageEvent, ValueForm,
+    EditId, EditOptions, EditRequest, EngineOutput, Event, Output, ReadId, ReadOptions, Review, SessionEvent,
+    StorageEvent, ValueForm,
 };
 use crate::config::{Config, FULL_BACKOFF, MEMBERS_SAVE};
 use crate::documents::{Document, DocumentId, Edit, Scope, Ttl};
@@ -69,6 +73,9 @@ use self::returning::Returning;
 use self::sessions::Sessions;
 use self::zone_traffic::ZoneTraffic;
 
+/// The time between two steps of the scrub, which paces its own work.
+const SCRUB_INTERVAL: Duration = Duration::from_secs(1);
+
 /// One node. It does no I/O: a driver performs each [`Output`], and reports the result with a `handle_*` method.
 ///
 /// This driver has no peers, and only pretends to store. `examples/two_nodes.rs` adds a network and a disk.
@@ -76,24 +83,14 @@ use self::zone_traffic::ZoneTraffic;
 /// ```
 /// use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, Scope};
 /// use knot_engine::{
-///     Config, EditOptions, EditRequest, Engine, Event, Faults, Instant, Limits, NodeKey, Output, Recovered,
+///     Config, EditOptions, EditRequest, Engine, EngineOutput, Event, Instant, NodeKey, Output, Recovered,
 ///     StorageEvent, Wall,
 /// };
 ///
-/// let config = Config {
-///     node_key: NodeKey::from_bytes([1; 32]),
-///     name: "one".to_owned(),
-///     zone: "au".to_owned(),
-///     addresses: vec!["one:3100".into()],
-///     version: "0".to_owned(),
-///     url: String::new(),
-///     cluster_name: "example".to_owned(),
-///     cluster_keys: None,
-///     membership: Default::default(),
-///     limits: Limits::default(),
-/// };
-/// let (seed, now) = ([7; 32], Instant::ZERO);
-/// let mut engine = Engine::<AutomergeDocument>::new(config, Recovered::new(false), seed, Faults::default(), now);
+/// // A real node draws its key and its seed at random.
+/// let config = Config::new("one", NodeKey::from_bytes([1; 32]), "one:3100".into(), None);
+/// let now = Instant::ZERO;
+/// let mut engine = Engine::<AutomergeDocument>::builder(config, Recovered::default(), [7; 32]).build(now);
 ///
 /// let id = DocumentId::new(Scope::Global, "notes", "first")?;
 /// let request = EditRequest::new(id.clone(), Edit::Put(serde_json::json!({"city": "Perth"})));
@@ -102,7 +99,8 @@ use self::zone_traffic::ZoneTraffic;
 /// assert_eq!(engine.summary(&id), None);
 ///
 /// let mut answer = None;
-/// while let Some(output) = engine.poll_output() {
+/// while let Some(output) = engine.poll() {
+///     let EngineOutput::Perform(output) = output else { continue };
 ///     match output {
 ///         // A real driver syncs the batch's writes to disk first.
 ///         Output::Persist { batch, .. } => engine.handle_storage(StorageEvent::Persisted(batch), now),
@@ -150,6 +148,8 @@ pub struct Engine<D> {
     save_members: Option<Instant>,
     /// When to look for idle sessions.
     sweep_at: Option<Instant>,
+    /// When to take the next step of the scrub. `None` if that is left to the driver.
+    scrub_at: Option<Instant>,
     /// Save `record` with the next member table.
     save_node: bool,
     /// Whether the node has left the cluster or is fenced.
@@ -161,6 +161,9 @@ pub struct Engine<D> {
 
 impl<D: Document> Engine<D> {
     /// Starts a node from its stored state. It sends and acknowledges nothing until its new start count is durable.
+    ///
+    /// Prefer [`Engine::builder`]. This constructor leaves [`Engine::retain`], [`Engine::expire_documents`] and
+    /// [`Engine::scrub`] to the driver, and a member that omits the first blocks trimming in its whole cluster.
     #[must_use]
     #[inline(never)]
     pub fn new(config: Config, mut recovered: Recovered, seed: Seed, faults: Faults, now: Instant) -> Self {
@@ -227,6 +230,7 @@ impl<D: Document> Engine<D> {
             outputs: VecDeque::new(),
             save_members: None,
             sweep_at: None,
+            scrub_at: None,
             save_node: false,
             left: false,
             last_request: 0,
@@ -349,6 +353,11 @@ impl<D: Document> Engine<D> {
         self.run_circuits(circuits::InEvent::Timeout, now);
         self.run_push(push::InEvent::Timeout, now);
         self.save_members_if_due(now);
+
+        if take_due(&mut self.scrub_at, now) && !self.left {
+            self.scrub_at = Some(now + SCRUB_INTERVAL);
+            self.replica.scrub(now, &mut self.stats);
+        }
     }
 
     fn retire_absent_members(&mut self, is_joining: bool, now: Instant) {
@@ -388,6 +397,7 @@ impl<D: Document> Engine<D> {
             self.membership.poll_timeout().map(|(at, kind)| (at, TimeoutReason::Membership(kind))),
             self.repair.poll_timeout(),
             self.retainer.poll_timeout().map(|at| (at, TimeoutReason::Retention)),
+            self.scrub_at.map(|at| (at, TimeoutReason::Retention)),
             self.expirer.poll_timeout().map(|at| (at, TimeoutReason::Expiry)),
             absences.map(|absences| (absences.poll_timeout(), TimeoutReason::Absences)),
             self.replica.poll_hold_timeout().map(|at| (at, TimeoutReason::ReplayHold)),
@@ -604,7 +614,8 @@ impl<D: Document> Engine<D> {
         id
     }
 
-    /// Enables trimming, purging and healing. Call it once, first. A member that omits it blocks trimming everywhere.
+    /// Enables trimming, purging and healing, as [`Engine::builder`] does. After [`Engine::new`], call it once, first.
+    /// A member that omits it blocks trimming everywhere.
     #[inline(never)]
     pub fn retain(&mut self, retention: Retention, now: Instant) {
         self.run_expiry(expiry::InEvent::TrustClocks(retention.expire_by_clock), now);
@@ -638,8 +649,11 @@ impl<D: Document> Engine<D> {
         self.settle(now);
     }
 
-    /// Lets this node delete the documents whose [`Ttl`] has ended. Call it once, after [`Engine::retain`], which starts
-    /// the clock that they go by. The deletes show as [`Event::Changed`]. A leaf deletes nothing.
+    /// Lets this node delete the documents whose [`Ttl`] has ended. The deletes show as [`Event::Changed`]. A leaf
+    /// deletes nothing.
+    ///
+    /// [`Engine::builder`] does this. Otherwise call it once, after [`Engine::retain`], which starts the clock that
+    /// deadlines go by.
     #[inline(never)]
     pub fn expire_documents(&mut self, now: Instant) {
         self.run_expiry(expiry::InEvent::Enable, now);
@@ -673,20 +687,37 @@ impl<D: Document> Engine<D> {
         self.settle(now);
     }
 
-    /// Takes the next step of comparing documents with their logs, and heals those that differ. Call it about once a
-    /// second; it paces itself.
+    /// Takes the next step of comparing documents with their logs, and heals those that differ.
+    ///
+    /// An engine from [`Engine::builder`] does this by itself. Otherwise call it about once a second; it paces itself.
     #[inline(never)]
     pub fn scrub(&mut self, now: Instant) {
         self.replica.scrub(now, &mut self.stats);
         self.settle(now);
     }
 
-    /// Takes the next message for operators. Drain it after every call.
+    /// Takes the next thing that the engine has for its driver. After every call into the engine, repeat it until it
+    /// returns `None`.
+    #[inline(never)]
+    pub fn poll(&mut self) -> Option<EngineOutput<D>> {
+        if let Some(output) = self.poll_output() {
+            return Some(EngineOutput::Perform(output));
+        }
+        if let Some((transfer, is_durable)) = self.poll_transfer() {
+            return Some(EngineOutput::TransferEnded { transfer, is_durable });
+        }
+        if let Some(notice) = self.poll_notice() {
+            return Some(EngineOutput::Notice(notice));
+        }
+        self.poll_unanswered().map(EngineOutput::Unanswered)
+    }
+
+    /// The part of [`Engine::poll`] that returns messages for operators.
     pub fn poll_notice(&mut self) -> Option<Notice> {
         self.replica.poll_notice()
     }
 
-    /// Takes the next I/O request or event. Drain it after every call.
+    /// The part of [`Engine::poll`] that returns I/O requests and events.
     #[inline(never)]
     pub fn poll_output(&mut self) -> Option<Output<D>> {
         if let Some(output) = drain::next(&mut self.outputs) {
@@ -728,8 +759,8 @@ impl<D: Document> Engine<D> {
         }
     }
 
-    /// An address where a live member ignores datagrams. The driver should switch to its next resolved IP. Drain it
-    /// after every call.
+    /// The part of [`Engine::poll`] that returns an address where a live member ignores datagrams. The driver should
+    /// switch to its next resolved IP.
     pub fn poll_unanswered(&mut self) -> Option<Address> {
         let node = self.membership.poll_unanswered()?;
         // The prober has already moved on to the next address. Its count of turns is one byte, and wraps.

@@ -9,7 +9,7 @@
 use std::hint::black_box;
 
 use crate::documents::{AutomergeDocument, Document};
-use crate::{Engine, Job};
+use crate::{Engine, EngineBuilder, Job};
 
 /// Nothing calls this function. It is public so that the compiler generates it, with all that it names.
 #[doc(hidden)]
@@ -54,6 +54,7 @@ fn name_methods<D: Document>() {
         Engine::<D>::list as *const (),
         Engine::<D>::new as *const (),
         Engine::<D>::place as *const (),
+        Engine::<D>::poll as *const (),
         Engine::<D>::poll_deadline as *const (),
         Engine::<D>::poll_output as *const (),
         Engine::<D>::queues as *const (),
@@ -69,6 +70,7 @@ fn name_methods<D: Document>() {
         Engine::<D>::switch_to_circuit as *const (),
         Engine::<D>::transfer as *const (),
         Engine::<D>::version as *const (),
+        EngineBuilder::<D>::build as *const (),
         Job::<D>::run as *const (),
     ]);
 }

@@ -8,10 +8,18 @@
 //!                                        |
 //!        membership -- sessions -- repair -- push -- replica (index, log, documents)
 //!                                        |
-//!                            poll_output        poll_deadline
+//!                               poll            poll_deadline
 //! ```
 //!
 //! It is deterministic: the same seed and calls produce the same bytes in any process.
+//!
+//! A driver takes three steps:
+//!
+//! 1. It describes the node with [`Config::new`], starts it with [`Engine::builder`], and calls [`Engine::join`].
+//! 2. After each call into the engine, it performs what [`Engine::poll`] returns, until that is `None`.
+//! 3. It waits for input or for [`Engine::poll_deadline`], and calls the matching `handle_*` method.
+//!
+//! [`Engine`] has an example. The crate `knot-node` is a driver with sockets and storage.
 
 #![deny(missing_docs)]
 
@@ -48,7 +56,7 @@ pub mod transfer {
 pub use self::api::*;
 pub use self::circuit::*;
 pub use self::config::{Config, Limits};
-pub use self::engine::{EVICTED, Engine, TimeoutReason, TimerKind, eviction_of};
+pub use self::engine::{EVICTED, Engine, EngineBuilder, TimeoutReason, TimerKind, eviction_of};
 pub use self::expiries::RecentExpiries;
 pub use self::faults::{Area, ExpiryFault, Fault, Faults, PromiseFault, ReturnFault, ValueFault};
 pub use self::identity::*;

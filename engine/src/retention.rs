@@ -10,6 +10,7 @@ use crate::documents::DocumentId;
 use crate::identity::{Address, NodeId};
 use crate::time::Wall;
 
+const DEFAULT_HISTORY: Duration = Duration::from_secs(30 * 24 * 3_600);
 const ROUND_MIN: Duration = Duration::from_millis(250);
 const ROUND_MAX: Duration = Duration::from_secs(600);
 const ROUNDS_PER_RETENTION: u32 = 16;
@@ -31,6 +32,13 @@ pub struct Retention {
     /// A member that is down blocks trimming. After this time it is retired, as by a force-leave, if most members are
     /// alive and this node has fetched the documents of its zone. `None` never retires a member.
     pub retire_after: Option<Duration>,
+}
+
+impl Default for Retention {
+    /// Keeps 30 days of history, as a server does.
+    fn default() -> Self {
+        Self::new(DEFAULT_HISTORY)
+    }
 }
 
 impl Retention {

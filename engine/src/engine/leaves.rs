@@ -53,8 +53,8 @@ impl<D: Document> Engine<D> {
         self.replica.is_replaying(document)
     }
 
-    /// Applies a transfer between a leaf and its server. Returns the number under which [`Engine::poll_transfer`]
-    /// reports its end.
+    /// Applies a transfer between a leaf and its server. Returns the number under which [`Engine::poll`] reports its
+    /// end.
     #[inline(never)]
     pub fn transfer(&mut self, document: DocumentId, transfer: Transfer, now: Instant) -> u64 {
         let ticket = self.ids.next_ticket();
@@ -64,7 +64,7 @@ impl<D: Document> Engine<D> {
         ticket.0
     }
 
-    /// A finished transfer, and whether all of it is durable.
+    /// The part of [`Engine::poll`] that returns a finished transfer, and whether all of it is durable.
     pub fn poll_transfer(&mut self) -> Option<(u64, bool)> {
         self.transfers.done.pop_front()
     }

@@ -14,7 +14,7 @@ impl<D: Document> Engine<D> {
     /// 3. Use the value if its sequence number is at most a [`value_sequence`](Engine::value_sequence) of this run.
     /// 4. Otherwise call [`Engine::read`], and later [`Engine::store_value`].
     ///
-    /// If the store may hold values, call it before the first [`Engine::poll_output`]. Until the call, purges leave
+    /// If the store may hold values, call it before the first [`Engine::poll`]. Until the call, purges leave
     /// values behind.
     pub fn keep_values(&mut self) {
         self.replica.keep_values();

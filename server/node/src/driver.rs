@@ -62,9 +62,9 @@ use knot_engine::documents::AutomergeDocument;
 use knot_engine::seal::{KeyId, KeyRing};
 use knot_engine::session::{self, Role};
 use knot_engine::{
-    Address, BatchId, ClusterId, DocumentView, Event, HistoryEntry, Instant, LoadId, MemberChange, NodeId, Output,
-    PeerIdentity, Query, ReadError, ReadId, ReviewError, Reviewed, Seed, SessionEvent, SessionId, Step, StorageEvent,
-    VersionView, Write,
+    Address, BatchId, ClusterId, DocumentView, EngineOutput, Event, HistoryEntry, Instant, LoadId, MemberChange,
+    NodeId, Output, PeerIdentity, Query, ReadError, ReadId, ReviewError, Reviewed, Seed, SessionEvent, SessionId, Step,
+    StorageEvent, VersionView, Write,
 };
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
@@ -619,17 +619,16 @@ impl Driver {
             self.send_held();
         }
 
-        while let Some(output) = self.engine.poll_output() {
-            self.on_output(output);
-        }
-        while let Some((transfer, is_durable)) = self.engine.poll_transfer() {
-            reply(self.transfers.remove(&transfer), is_durable);
-        }
-        while let Some(address) = self.engine.poll_unanswered() {
-            self.resolver.try_another(&address);
-        }
-        while let Some(notice) = self.engine.poll_notice() {
-            self.log.notice(&notice);
+        while let Some(output) = self.engine.poll() {
+            match output {
+                EngineOutput::Perform(output) => self.on_output(output),
+                EngineOutput::TransferEnded { transfer, is_durable, .. } => {
+                    reply(self.transfers.remove(&transfer), is_durable)
+                }
+                EngineOutput::Notice(notice) => self.log.notice(&notice),
+                EngineOutput::Unanswered(address) => self.resolver.try_another(&address),
+                _ => {}
+            }
         }
 
         if let Some(opener) = &self.opener {

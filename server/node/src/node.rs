@@ -1,17 +1,19 @@
 //! Starts a replica: recovers the engine from storage and connects it to the driver.
 
+mod defaults;
+
 use std::num::NonZeroU64;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use knot_engine::{Address, Corrupt, Engine, Instant, Recovered, Retention, Seed, Table};
+use knot_engine::{Address, Corrupt, Instant, Recovered, Retention, Seed, Table};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::driver::{Driver, Environment, RealMachine, Resources, SessionConfig, Stop, Supervisor};
-use crate::handle::{Handle, WallClock};
+use crate::handle::{Handle, ServerEngine, WallClock};
 use crate::hooks::Hooks;
 use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork};
 use crate::storage::{SALVAGED_KEY, Storage, StorageError, for_each_row, read_meta};
@@ -20,7 +22,7 @@ use crate::websocket::{Arrival, Dialer};
 /// The WebSockets that may wait for the acceptor. Further ones are closed.
 const ARRIVALS_MAX: usize = 64;
 
-/// A node's settings and environment.
+/// A node's settings and environment. [`NodeOptions::bind`] fills them in with defaults.
 pub struct NodeOptions {
     /// Without cluster keys the node runs standalone.
     pub engine: knot_engine::Config,
@@ -67,98 +69,47 @@ pub enum OpenError {
 /// Two nodes on loopback form a cluster. A document that is written to the first arrives at the second:
 ///
 /// ```
-/// use std::error::Error;
-/// use std::path::Path;
-/// use std::sync::Arc;
-/// use std::time::{Duration, SystemTime, UNIX_EPOCH};
-///
 /// use knot_engine::documents::{DocumentId, Edit, Scope};
 /// use knot_engine::seal::ClusterKey;
-/// use knot_engine::{Address, Config, EditOptions, EditRequest, Limits, NodeKey, Retention, Wall, membership};
-/// use knot_node::net::{BoxedNetwork, Listener, Network, OsNetwork};
-/// use knot_node::storage::{JournaledStorage, Storage};
-/// use knot_node::tls::Trust;
-/// use knot_node::websocket::Dialer;
+/// use knot_engine::{EditOptions, EditRequest};
 /// use knot_node::{Node, NodeOptions, Stop};
 /// use serde_json::json;
-/// use tokio::sync::watch;
-/// use tokio::task::JoinSet;
 ///
-/// #[tokio::main]
-/// async fn main() -> Result<(), Box<dyn Error>> {
-///     let folder = tempfile::tempdir()?;
-///     let first = options("first", folder.path(), Vec::new()).await?;
-///     let second = options("second", folder.path(), first.engine.addresses.clone()).await?;
-///     let stores = [first.storage.clone(), second.storage.clone()];
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let temporary = tempfile::tempdir()?;
+/// # let folder = temporary.path();
+/// // `knot genkey` prints a real key.
+/// let key = ClusterKey::new("an-example-key-that-is-no-secret")?;
+/// let first = NodeOptions::bind("first", &folder.join("1"), "127.0.0.1:0".parse()?, key.clone()).await?;
+/// let mut second = NodeOptions::bind("second", &folder.join("2"), "127.0.0.1:0".parse()?, key).await?;
+/// second.peers = first.engine.addresses.clone();
+/// let stores = [first.storage.clone(), second.storage.clone()];
 ///
-///     let mut listeners = JoinSet::new();
-///     let (first, second) = (Node::open(first, &mut listeners)?, Node::open(second, &mut listeners)?);
-///     let (writer, reader) = (first.handle(), second.handle());
-///     let mut changes = reader.subscribe();
-///     let (stop, stopped) = watch::channel(false);
-///     let running = [first.spawn(stopped.clone()), second.spawn(stopped)];
+/// let mut listeners = tokio::task::JoinSet::new();
+/// let nodes = [Node::open(first, &mut listeners)?, Node::open(second, &mut listeners)?];
+/// let [writer, reader] = nodes.each_ref().map(Node::handle);
+/// let mut changes = reader.subscribe();
+/// let (stop, stopped) = tokio::sync::watch::channel(false);
+/// let running = nodes.map(|node| node.spawn(stopped.clone()));
 ///
-///     // The outer error means that the node has stopped, the inner one that it refused the request.
-///     let ann = DocumentId::new(Scope::Global, "users", "ann")?;
-///     let request = EditRequest::new(ann.clone(), Edit::Put(json!({"city": "Perth"})));
-///     writer.edit_with(request, EditOptions::default()).await??;
-/// #   let arrival = async {
-///     assert_eq!(changes.recv().await?.id, ann);
-/// #   Ok::<(), Box<dyn Error>>(()) };
-/// #   tokio::time::timeout(Duration::from_secs(60), arrival).await??;
-///     assert_eq!(reader.read(ann, false).await??.value, json!({"city": "Perth"}));
+/// // The outer error means that the node has stopped, the inner one that it refused the request.
+/// let ann = DocumentId::new(Scope::Global, "users", "ann")?;
+/// let request = EditRequest::new(ann.clone(), Edit::Put(json!({"city": "Perth"})));
+/// writer.edit_with(request, EditOptions::default()).await??;
+/// # let arrival = async {
+/// assert_eq!(changes.recv().await?.id, ann);
+/// # Ok::<(), Box<dyn std::error::Error>>(()) };
+/// # tokio::time::timeout(std::time::Duration::from_secs(60), arrival).await??;
+/// assert_eq!(reader.read(ann, false).await??.value, json!({"city": "Perth"}));
 ///
-///     stop.send(true)?;
-///     for (node, store) in running.into_iter().zip(stores) {
-///         assert_eq!(node.await?, Stop::Asked);
-///         store.close()?;
-///     }
-///     Ok(())
+/// stop.send(true)?;
+/// for (node, store) in running.into_iter().zip(stores) {
+///     assert_eq!(node.await?, Stop::Asked);
+///     store.close()?;
 /// }
-///
-/// async fn options(name: &str, folder: &Path, peers: Vec<Address>) -> Result<NodeOptions, Box<dyn Error>> {
-///     // A node needs one port for both TCP and UDP.
-///     let network = BoxedNetwork::new(OsNetwork);
-///     let listener = network.listen_for_servers("127.0.0.1:0".parse()?).await?;
-/// #   // Another test may hold this port for UDP.
-/// #   let mut listener = listener;
-/// #   for _ in 0..16 {
-/// #       if std::net::UdpSocket::bind(listener.local_addr()?).is_ok() { break }
-/// #       listener = network.listen_for_servers("127.0.0.1:0".parse()?).await?;
-/// #   }
-///     let address = listener.local_addr()?;
-///     let datagrams = network.bind(address).await?;
-///     let random = || {
-///         let mut bytes = [0; 32];
-///         getrandom::fill(&mut bytes).map(|()| bytes).expect("the system has randomness")
-///     };
-///     Ok(NodeOptions {
-///         engine: Config {
-///             // A real program stores this key beside the data, and reuses it on every start.
-///             node_key: NodeKey::from_bytes(random()),
-///             name: name.to_owned(),
-///             zone: "au".to_owned(),
-///             addresses: vec![address.to_string().as_str().into()],
-///             version: "1.0".to_owned(),
-///             url: String::new(),
-///             cluster_name: "example".to_owned(),
-///             // `knot genkey` prints a real one.
-///             cluster_keys: Some(ClusterKey::new("an-example-key-that-is-no-secret")?.into()),
-///             membership: membership::Config::default(),
-///             limits: Limits::default(),
-///         },
-///         retention: Retention::new(Duration::from_secs(7 * 24 * 3_600)),
-///         peers,
-///         compression: true,
-///         network,
-///         sockets: Some((datagrams, listener)),
-///         dialer: Dialer::new(&Trust::default())?,
-///         storage: Arc::new(JournaledStorage::open(&folder.join(name))?),
-///         seed: random(),
-///         wall: Arc::new(|| Wall(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64)),
-///         hooks: None,
-///     })
-/// }
+/// # Ok(())
+/// # }
 /// ```
 pub struct Node {
     driver: Box<Driver>,
@@ -184,9 +135,12 @@ impl Node {
             peer_queue_bytes: config.limits.peer_queue_bytes,
         });
 
-        let mut engine = Engine::new(config, recover(&*storage)?, seed, environment.faults(), Instant::ZERO);
-        engine.retain(options.retention, Instant::ZERO);
-        engine.expire_documents(Instant::ZERO);
+        // The driver scrubs with its other upkeep, which spares an idle node a second timer.
+        let mut engine = ServerEngine::builder(config, recover(&*storage)?, seed)
+            .retention(options.retention)
+            .without_scrub_timer()
+            .planted(environment.faults())
+            .build(Instant::ZERO);
         handle.record_run(&*storage, &engine);
         if session.is_some() {
             engine.join(options.peers.clone(), Instant::ZERO);
@@ -222,12 +176,12 @@ impl Node {
         self.handle.clone()
     }
 
-    /// See [`Engine::become_leaf`].
+    /// See [`Engine::become_leaf`](knot_engine::Engine::become_leaf).
     pub fn become_leaf(&mut self) {
         self.driver.become_leaf();
     }
 
-    /// See [`Engine::cap_catch_up`].
+    /// See [`Engine::cap_catch_up`](knot_engine::Engine::cap_catch_up).
     pub fn cap_catch_up(&mut self, bytes_per_second: Option<NonZeroU64>) {
         self.driver.cap_catch_up(bytes_per_second);
     }

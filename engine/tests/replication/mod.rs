@@ -5,6 +5,7 @@ mod acknowledgements;
 mod circuits;
 mod cluster;
 mod damaged;
+mod defaults;
 mod displaced;
 mod distance;
 mod expiry;

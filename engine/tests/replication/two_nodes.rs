@@ -6,7 +6,7 @@ use serde_json::json;
 
 #[path = "../../examples/two_nodes.rs"]
 #[expect(dead_code, reason = "the example has a main of its own")]
-mod example;
+pub(super) mod example;
 
 #[test]
 fn the_example_replicates_a_document_in_one_latency() {

@@ -3,6 +3,11 @@
 //! A write goes into the open [`batch`], together with a [`Completion`]. A change enters the [`index`] only when that
 //! batch is durable, so no peer or client sees a change that a crash could undo.
 //!
+//! Each update of a document gets the next *sequence number* of this node, also called its *index position*. The change
+//! feed lists documents in that order.
+//!
+//! The disk is in one of three states:
+//!
 //! ```text
 //!            refused               a batch is durable
 //! Working -------------> Full ------------------------> Working
@@ -30,7 +35,7 @@ use std::time::Duration;
 
 pub(crate) use self::author::Author;
 use self::base::Rank;
-use self::batch::{Batches, Completion, Flush, Origin};
+use self::batch::{Batches, Completion, Flush, Origin, RecordRemoval};
 use self::index::{Index, Records, summary};
 use self::meta::{TRIMMED, meta_write};
 use self::outbox::{Effect, Outbox};
@@ -47,6 +52,7 @@ use crate::sometimes;
 use crate::storage::{Table, Write};
 use crate::time::{Instant, Wall};
 
+/// The index of durable documents, and the writes that are on their way to the disk.
 #[derive(Debug)]
 pub(crate) struct Store {
     author: Author,
@@ -71,6 +77,7 @@ pub(crate) struct Store {
     tangled: Tangled,
 }
 
+/// Whether the data that was read at the start is known to be durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// After a crash, recovered data may exist only in the page cache.
@@ -79,10 +86,11 @@ enum Phase {
     Running,
 }
 
+/// Whether the disk accepts writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Disk {
     Working,
-    /// Writes are tried again from `until` on.
+    /// The disk has refused a batch. The replica writes again from `until` on.
     Full {
         until: Instant,
     },
@@ -96,20 +104,29 @@ struct Removed {
     is_saved: bool,
 }
 
+/// The index positions that earlier runs have stored apart from the records.
+#[derive(Debug, Default)]
+pub(crate) struct StoredPositions {
+    /// The value of the row [`TRIMMED`].
+    pub(crate) removed: Option<u64>,
+    /// No position up to this one is given out again.
+    pub(crate) reached: u64,
+}
+
 impl Store {
-    /// `removed` is the stored value of [`TRIMMED`]. No index position up to `reached` is given out again.
     pub(crate) fn new(
         author: Author,
         secret: [u8; 32],
         documents: Records,
-        (removed, reached): (Option<u64>, u64),
+        positions: StoredPositions,
         limits: Limits,
         faults: Faults,
     ) -> Self {
         let mut index = new_index(&author, secret, documents, faults);
-        index.recall(removed.unwrap_or(0), reached);
+        index.restore_positions(positions.removed.unwrap_or(0), positions.reached);
         let sequence = index.sequence();
         planted!(faults, SequenceRestarts, let sequence = 0);
+
         Self {
             author,
             outbox: Outbox::default(),
@@ -121,7 +138,7 @@ impl Store {
             disk: Disk::Working,
             is_short: false,
             sequence,
-            removed: Removed { sequence: removed, is_saved: true },
+            removed: Removed { sequence: positions.removed, is_saved: true },
             replacing: BTreeSet::new(),
             recent: Recent::default(),
             expiries: RecentExpiries::default(),
@@ -177,7 +194,7 @@ impl Store {
         id.clone()
     }
 
-    /// Pending writes count too.
+    /// Whether the store has neither a document nor a pending write of one.
     pub(crate) fn is_empty(&self) -> bool {
         self.index.is_empty() && self.sequence == 0
     }
@@ -186,7 +203,7 @@ impl Store {
         self.phase == Phase::Running
     }
 
-    /// Returns false if it had started before.
+    /// Notes that the node record is durable. Returns false if the store had started before.
     pub(crate) fn start(&mut self) -> bool {
         std::mem::replace(&mut self.phase, Phase::Running) == Phase::Starting
     }
@@ -195,7 +212,7 @@ impl Store {
         self.disk == Disk::Failed
     }
 
-    /// The disk has refused the last batch, or takes only writes that free space.
+    /// Whether the disk has refused the last batch, or takes only writes that free space.
     pub(crate) const fn is_full(&self) -> bool {
         matches!(self.disk, Disk::Full { .. }) || self.is_short
     }
@@ -208,7 +225,7 @@ impl Store {
         self.is_short = is_short;
     }
 
-    /// The disk is full, and it is too early for another attempt.
+    /// Whether the disk is full, and it is too early for another attempt.
     pub(crate) fn is_backing_off(&self, now: Instant) -> bool {
         matches!(self.disk, Disk::Full { until } if now < until)
     }
@@ -228,6 +245,7 @@ impl Store {
         !self.is_full() && !self.is_failed() && self.bytes_waiting() < self.limits().persist_bytes / PENDING_SHARE
     }
 
+    /// Adds a write to the open batch, and returns the id of that batch.
     pub(crate) fn write(&mut self, write: Write) -> BatchId {
         self.batches.write(write)
     }
@@ -236,11 +254,12 @@ impl Store {
         self.batches.extend(writes);
     }
 
-    /// `done` returns with the open batch.
+    /// Attaches `done` to the open batch. The replica gets it back when that batch is durable or refused.
     pub(crate) fn then(&mut self, done: Completion) {
         self.batches.then(done);
     }
 
+    /// Like [`Store::then`], for any pending batch.
     pub(crate) fn after(&mut self, batch: BatchId, done: Completion) {
         assert!(self.batches.is_pending(batch), "a finished batch completes nothing more");
         self.batches.after(batch, done);
@@ -254,6 +273,7 @@ impl Store {
         self.batches.flush()
     }
 
+    /// Returns the completions of `batch` and all earlier batches, which are now durable.
     pub(crate) fn on_persisted(&mut self, batch: BatchId) -> Vec<Completion> {
         sometimes!("disk has room again", self.is_full());
         if matches!(self.disk, Disk::Full { .. }) {
@@ -271,7 +291,7 @@ impl Store {
         self.discard()
     }
 
-    /// Like [`Store::on_full`], for good.
+    /// Like [`Store::on_full`], but the disk takes no more writes until the next start.
     pub(crate) fn on_failed(&mut self) -> Vec<Completion> {
         self.disk = Disk::Failed;
         self.discard()
@@ -294,26 +314,27 @@ impl Store {
     }
 
     /// Enters a durable record into the index.
-    /// `is_reported` is false for a state that the same batch supersedes, and that no reader of the feed needs.
-    pub(crate) fn on_updated(
-        &mut self,
-        key: DocKey,
-        record: DocumentRecord,
-        (origin, is_reported): (Origin, bool),
-        now: Instant,
-    ) {
+    pub(crate) fn on_updated(&mut self, key: DocKey, record: DocumentRecord, origin: Origin, now: Instant) {
         // Repaired changes are not being pushed, so repair must not skip them.
         if origin != Origin::Repair {
             self.recent.insert(key, now);
         }
-        if self.replacing.remove(&key) || self.index.is_hidden(&key) {
+
+        // A replaced or damaged log may lack changes that this node held before.
+        let was_replaced = self.replacing.remove(&key);
+        if was_replaced || self.index.is_hidden(&key) {
             self.outbox.emit(Effect::Shrunk(record.id.scope().clone()));
         }
+
         if record.expired {
             self.expiries.push(record.sequence);
         }
         self.index.update(key, record);
-        if let Some(summary) = self.index.summary(&key).filter(|_| is_reported) {
+    }
+
+    /// Reports the document's durable state to the readers of the feed, unless the document is hidden.
+    pub(crate) fn report_change(&mut self, key: &DocKey) {
+        if let Some(summary) = self.index.summary(key) {
             self.outbox.event(Event::Changed(summary));
         }
     }
@@ -323,18 +344,25 @@ impl Store {
         self.tangled.insert(key, record.sequence);
     }
 
+    /// Whether no update after `sequence` can have given the document a conflict. See [`tangled`].
     pub(crate) fn is_plain_after(&self, id: &DocumentId, sequence: u64) -> bool {
         self.tangled.is_plain_after(&self.index.key(id), sequence)
     }
 
     /// Whether the update is an expiry. It must be the document's latest update, or a recent one.
     pub(crate) fn has_expired(&self, summary: &Summary) -> bool {
-        let is_latest = |record: DocumentRecord| record.expired && record.sequence == summary.sequence;
-        summary.deleted
-            && (self.expiries.contains(summary.sequence)
-                || self.index.record(&self.index.key(&summary.id)).is_some_and(is_latest))
+        if !summary.deleted {
+            return false;
+        }
+        if self.expiries.contains(summary.sequence) {
+            return true;
+        }
+
+        let latest = self.index.record(&self.index.key(&summary.id));
+        latest.is_some_and(|record| record.expired && record.sequence == summary.sequence)
     }
 
+    /// Removes the document's changes at these log indexes.
     pub(crate) fn remove_rows(&mut self, key: &DocKey, rows: Range<u32>) {
         for order in rows {
             self.write(Write { table: Table::Changes, key: change_key(key, order), value: None });
@@ -350,40 +378,51 @@ impl Store {
         self.replacing.contains(key)
     }
 
-    /// The feed reports a purged live document as deleted.
-    pub(crate) fn remove_record(&mut self, key: DocKey, purged: bool) -> BatchId {
-        let mut deleted = None;
-        if let Some(summary) = self.index.record(&key).filter(|_| purged).as_ref().map(summary) {
-            self.note_removal(summary.sequence);
-            if !summary.deleted {
-                let sequence = self.next_sequence();
-                self.note_removal(sequence);
-                deleted = Some(Box::new(Summary { deleted: true, revived: false, sequence, ..summary }));
-            }
-        }
+    /// Removes the document's record. It leaves the index when the returned batch is durable.
+    pub(crate) fn remove_record(&mut self, key: DocKey, removal: RecordRemoval) -> BatchId {
+        let deleted = match removal {
+            RecordRemoval::Purged => self.note_purge(&key),
+            RecordRemoval::Emptied => None,
+        };
         let batch = self.write(Write { table: Table::Documents, key: key.0.to_vec().into(), value: None });
-        self.then(Completion::Removed { key, purged, deleted });
+        self.then(Completion::Removed { key, removal, deleted });
         batch
+    }
+
+    /// Notes that the feed loses the document. If it is still live here, returns the delete that the feed must report.
+    fn note_purge(&mut self, key: &DocKey) -> Option<Box<Summary>> {
+        let last = summary(&self.index.record(key)?);
+        self.note_removal(last.sequence);
+        if last.deleted {
+            return None;
+        }
+
+        let sequence = self.next_sequence();
+        self.note_removal(sequence);
+        Some(Box::new(Summary { deleted: true, revived: false, sequence, ..last }))
     }
 
     /// The feed reports a document as deleted, because damage has left nothing of it and no peer has supplied it.
     pub(crate) fn report_vanished(&mut self, key: DocKey, id: DocumentId) {
-        let (sequence, etag, modified) = (self.next_sequence(), index::etag(&[]), Wall(0));
+        let sequence = self.next_sequence();
         self.note_removal(sequence);
-        let deleted = Summary { id, etag, deleted: true, revived: false, sequence, modified, changes: 0 };
-        self.then(Completion::Removed { key, purged: true, deleted: Some(Box::new(deleted)) });
+
+        let etag = index::etag(&[]);
+        let deleted = Summary { id, etag, deleted: true, revived: false, sequence, modified: Wall(0), changes: 0 };
+        self.then(Completion::Removed { key, removal: RecordRemoval::Purged, deleted: Some(Box::new(deleted)) });
     }
 
-    /// Returns whether the index had the document.
-    pub(crate) fn on_removed(&mut self, key: DocKey, purged: bool, deleted: Option<Summary>) -> bool {
+    /// Takes a document out of the index once its removal is durable. Returns whether the index had the document.
+    pub(crate) fn on_removed(&mut self, key: DocKey, removal: RecordRemoval, deleted: Option<Summary>) -> bool {
         self.replacing.remove(&key);
         self.recent.remove(&key);
+
         let id = self.index.id(&key);
-        if purged {
-            self.index.purge(&key, deleted.clone());
-        } else {
-            self.index.remove(&key);
+        match removal {
+            RecordRemoval::Purged => self.index.purge(&key, deleted.clone()),
+            RecordRemoval::Emptied => self.index.remove(&key),
         }
+
         if let Some(id) = &id {
             self.outbox.emit(Effect::Shrunk(id.scope().clone()));
         }
@@ -398,13 +437,15 @@ impl Store {
         self.index.remove(key);
     }
 
-    /// `sequence` is the removed document's, or zero for a trim.
+    /// Notes that history was dropped. `sequence` is the removed document's, or zero for a trim.
     pub(crate) fn note_removal(&mut self, sequence: u64) {
         self.removed = Removed { sequence: self.removed.sequence.max(Some(sequence)), is_saved: false };
     }
 
+    /// Writes the row [`TRIMMED`] if it has changed.
     pub(crate) fn save_removals(&mut self) {
-        if !std::mem::replace(&mut self.removed.is_saved, true) {
+        if !self.removed.is_saved {
+            self.removed.is_saved = true;
             self.write_removals();
         }
     }
@@ -431,6 +472,7 @@ impl Store {
         self.index.set_base(key, base)
     }
 
+    /// Whether the document was pushed within `window`.
     pub(crate) fn is_recent(&self, key: &DocKey, now: Instant, window: Duration) -> bool {
         self.recent.get(key).is_some_and(|at| now.since(at) < window)
     }
@@ -442,7 +484,9 @@ impl Store {
 
 fn new_index(author: &Author, secret: [u8; 32], documents: Records, faults: Faults) -> Index {
     let mut index = Index::new(secret, documents, faults);
-    author.scopes().into_iter().for_each(|scope| index.hold(scope));
+    for scope in author.scopes() {
+        index.add_scope(scope);
+    }
     index
 }
 
@@ -460,8 +504,14 @@ pub(crate) mod tests {
     /// An empty store that has started.
     pub(crate) fn store() -> Store {
         let author = Author::new(NodeId([1; 16]), Boot([2; 16]), "au".to_owned());
-        let mut store =
-            Store::new(author, [3; 32], Records::default(), (None, 0), Limits::default(), Faults::default());
+        let mut store = Store::new(
+            author,
+            [3; 32],
+            Records::default(),
+            StoredPositions::default(),
+            Limits::default(),
+            Faults::default(),
+        );
         store.start();
         store
     }
@@ -487,7 +537,7 @@ pub(crate) mod tests {
             terms: None,
             expired: false,
         };
-        store.on_updated(key, record, (Origin::Repair, true), Instant::ZERO);
+        store.on_updated(key, record, Origin::Repair, Instant::ZERO);
         while store.outbox.poll_effect().is_some() {}
         key
     }
@@ -509,11 +559,11 @@ pub(crate) mod tests {
     fn a_purged_live_document_leaves_the_index_as_a_delete_once_that_is_durable() {
         let mut store = store();
         let key = insert(&mut store, "one");
-        let batch = store.remove_record(key, true);
+        let batch = store.remove_record(key, RecordRemoval::Purged);
         store.flush().unwrap();
         assert!(store.index().contains(&key));
         let Some(Completion::Removed { deleted, .. }) = store.on_persisted(batch).pop() else { panic!("no removal") };
-        assert!(store.on_removed(key, true, deleted.map(|summary| *summary)));
+        assert!(store.on_removed(key, RecordRemoval::Purged, deleted.map(|summary| *summary)));
         let feed: Vec<_> = store.index().changes_since(1, 9).into_iter().map(|it| (it.id, it.deleted)).collect();
         assert_eq!(feed, [(id("one"), true)]);
     }

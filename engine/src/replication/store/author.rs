@@ -1,4 +1,8 @@
-//! In whose name a node writes.
+//! The identity under which a node writes changes.
+//!
+//! Every change names an *actor*: an id with which one run of one node writes one document. An actor numbers its
+//! changes, and must never use a number twice. After discarding changes, a node therefore starts a new *generation* of
+//! actors.
 
 use crate::documents::{Actor, DocumentId, Editor, Scope};
 use crate::faults::{Faults, planted};
@@ -6,6 +10,7 @@ use crate::identity::{Boot, NodeId};
 
 const SYSTEM_PREFIX: &str = "knot.";
 
+/// This node in this run, as the author of changes.
 #[derive(Debug)]
 pub(crate) struct Author {
     node: NodeId,
@@ -15,10 +20,11 @@ pub(crate) struct Author {
     generation: u32,
 }
 
+/// Whether the node is a member of a cluster, or a leaf that syncs with one.
 #[derive(Debug)]
 enum Role {
     Member,
-    /// With the user whose token it holds.
+    /// A leaf, with the user whose token it holds.
     Leaf(Option<Editor>),
 }
 
@@ -44,6 +50,7 @@ impl Author {
         [Scope::Global, Scope::Zone(self.zone.as_str().into())]
     }
 
+    /// Whether this node replicates the document's scope.
     pub(crate) fn holds(&self, id: &DocumentId) -> bool {
         id.scope().is_held_in(&self.zone)
     }
@@ -57,7 +64,7 @@ impl Author {
         self.generation += 1;
     }
 
-    /// The actor of a node without a retention.
+    /// The actor for a local edit on a node without a retention. Other nodes number their actors.
     pub(crate) fn hashed_actor(&self, name: &DocumentId, faults: Faults) -> Actor {
         let boot = self.boot;
         planted!(faults, ActorReused, let boot = Boot([0; 16]));
@@ -78,7 +85,8 @@ impl Author {
         self.is_leaf() && !is_system(collection)
     }
 
-    /// The cluster accepts a leaf's changes only in the name of its user, whichever editor made the request.
+    /// The editor to record in a change. The cluster accepts a leaf's changes only in the name of its user, whichever
+    /// editor made the request.
     pub(crate) fn editor_of<'a>(&'a self, id: &DocumentId, requested: Option<&'a Editor>) -> Option<&'a Editor> {
         match &self.role {
             Role::Leaf(Some(user)) if self.tracks(id.collection()) => Some(user),

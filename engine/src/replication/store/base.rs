@@ -1,6 +1,12 @@
 //! A base replaces a document's trimmed changes.
 //!
 //! Its parts occupy the rows just before the first retained change, so loads and repairs handle them like changes.
+//!
+//! A base is a snapshot, encoded and split into *parts* of this form:
+//!
+//! ```text
+//! "knot-base" | rank | index of the part | payload
+//! ```
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -32,11 +38,13 @@ impl Rank {
         self.parts.into()
     }
 
+    /// The log indexes at which the parts are stored.
     pub(crate) fn rows(&self) -> Range<u32> {
         self.changes.saturating_sub(self.parts.into())..self.changes
     }
 }
 
+/// A document's state after its trimmed changes, both decoded and as stored.
 #[derive(Clone, Debug)]
 pub(crate) struct Base {
     pub(crate) rank: Rank,
@@ -46,42 +54,55 @@ pub(crate) struct Base {
     parts: Vec<Bytes>,
 }
 
+/// How a change relates to a base.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fit {
-    /// The base replaces it.
+    /// The change is one of those that the base replaces.
     Trimmed,
+    /// The change can be applied after the base.
     Follows,
     /// A dependency is trimmed, or has not arrived.
     Orphan,
-    /// Its author had not seen all trimmed changes.
+    /// The change's author had not seen all trimmed changes.
     Late,
 }
 
 impl Base {
-    /// `log` must begin at the snapshot's cut.
+    /// Encodes a base. `log` must begin at the snapshot's cut. Returns `None` if the base is too large or invalid.
     pub(crate) fn new(snapshot: Snapshot, log: &Log) -> Option<Self> {
         let concurrent: BTreeSet<ChangeHash> = log.concurrent_with_cut().collect();
         let bytes = postcard::to_stdvec(&(&snapshot, &concurrent)).ok()?;
-        let parts = u8::try_from(bytes.len().div_ceil(PART_BYTES)).ok()?;
-        let rank = Rank { changes: snapshot.cut.changes(), checksum: checksum(log.genesis(), &bytes), parts };
-        let part = |(index, piece): (u8, &[u8])| {
+        let count = u8::try_from(bytes.len().div_ceil(PART_BYTES)).ok()?;
+        let rank = Rank { changes: snapshot.cut.changes(), checksum: checksum(log.genesis(), &bytes), parts: count };
+
+        let mut parts = Vec::new();
+        for (index, payload) in (0..count).zip(bytes.chunks(PART_BYTES)) {
             let header = postcard::to_extend(&(rank, index), MAGIC.to_vec()).ok()?;
-            Some(Bytes::from([&header[..], piece].concat()))
-        };
-        let parts = (0..parts).zip(bytes.chunks(PART_BYTES)).map(part).collect::<Option<_>>()?;
-        Some(Self { rank, snapshot, concurrent, parts }).filter(|base| base.is_valid(log.genesis()))
+            parts.push(Bytes::from([&header[..], payload].concat()));
+        }
+
+        let base = Self { rank, snapshot, concurrent, parts };
+        base.is_valid(log.genesis()).then_some(base)
     }
 
+    /// Joins the parts of a base. Returns `None` if they are damaged, incomplete, or belong to another document.
     pub(crate) fn decode(parts: Vec<Bytes>, genesis: &ChangeHash) -> Option<Self> {
         let (rank, ..) = read_part(parts.first()?)?;
         let mut bytes = Vec::new();
         for (index, part) in parts.iter().enumerate() {
-            let (.., piece) = read_part(part).filter(|(of, at, _)| *of == rank && *at == index)?;
-            bytes.extend_from_slice(piece);
+            let (part_rank, part_index, payload) = read_part(part)?;
+            if part_rank != rank || part_index != index {
+                return None;
+            }
+            bytes.extend_from_slice(payload);
         }
-        (checksum(genesis, &bytes) == rank.checksum).then_some(())?;
+        if checksum(genesis, &bytes) != rank.checksum {
+            return None;
+        }
+
         let (snapshot, concurrent) = postcard::from_bytes(&bytes).ok()?;
-        Some(Self { rank, snapshot, concurrent, parts }).filter(|base| base.is_valid(genesis))
+        let base = Self { rank, snapshot, concurrent, parts };
+        base.is_valid(genesis).then_some(base)
     }
 
     fn is_valid(&self, genesis: &ChangeHash) -> bool {
@@ -102,7 +123,7 @@ impl Base {
         self.rank.rows().zip(&self.parts).map(move |(order, part)| change_write(key, order, None, part))
     }
 
-    /// `log` must begin at this base.
+    /// Classifies a change. `log` must begin at this base.
     pub(crate) fn fit(&self, log: &Log, header: &ChangeHeader) -> Fit {
         if header.seq <= log.greatest_seq(&header.actor) && self.snapshot.cut.covers(&header.actor, header.seq) {
             Fit::Trimmed
@@ -115,6 +136,7 @@ impl Base {
         }
     }
 
+    /// The approximate bytes in memory: those of the parts, and as many again for the decoded snapshot.
     pub(crate) fn weight(&self) -> usize {
         2 * self.parts.iter().map(Bytes::len).sum::<usize>()
     }
@@ -126,8 +148,8 @@ pub(crate) fn is_part(chunk: &[u8]) -> bool {
 
 /// The rank of the base, the index of the part, and its payload.
 pub(crate) fn read_part(part: &[u8]) -> Option<(Rank, usize, &[u8])> {
-    let ((rank, index), piece) = postcard::take_from_bytes::<(Rank, u8)>(part.strip_prefix(MAGIC)?).ok()?;
-    (piece.len() <= PART_BYTES).then_some((rank, index.into(), piece))
+    let ((rank, index), payload) = postcard::take_from_bytes::<(Rank, u8)>(part.strip_prefix(MAGIC)?).ok()?;
+    (payload.len() <= PART_BYTES).then_some((rank, index.into(), payload))
 }
 
 fn checksum(genesis: &ChangeHash, bytes: &[u8]) -> [u8; 7] {

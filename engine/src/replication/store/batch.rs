@@ -1,4 +1,8 @@
 //! Write batches and their completions.
+//!
+//! Writes collect in the *open* batch. A flush hands that batch to the driver, and it is *in flight* until the driver
+//! reports it as durable or refused. Both kinds are *pending*. Batches become durable in order. A refusal discards all
+//! pending batches, and starts a new *epoch*.
 
 use std::collections::VecDeque;
 
@@ -21,63 +25,50 @@ pub(crate) enum Origin {
     Leaf,
 }
 
-/// Returns when a batch is durable or refused, in the order of [`Batches::then`]. A part can therefore keep the details
-/// of its completions in a queue of its own.
-#[derive(Debug)]
-pub(crate) enum Completion {
-    Node,
-    /// `authored` holds the change if it is local or a leaf's.
-    Update {
-        key: DocKey,
-        record: Box<DocumentRecord>,
-        authored: Option<Bytes>,
-        origin: Origin,
-    },
-    Edit(DurableEdit),
-    /// A delete has found nothing to delete, but has ended the document's damage report.
-    Absent {
-        id: EditId,
-        error: EditError,
-    },
-    Read {
-        id: ReadId,
-        key: DocKey,
-        options: ReadOptions,
-        answer: Box<Result<DocumentView, ReadError>>,
-    },
-    Review {
-        id: ReadId,
-        answer: Vec<Reviewed>,
-    },
-    Ticket(Ticket),
-    Unsent,
-    /// `deleted` is for the change feed.
-    Removed {
-        key: DocKey,
-        purged: bool,
-        deleted: Option<Box<Summary>>,
-    },
-    Trimmed {
-        key: DocKey,
-        base: Rank,
-    },
-    Purged {
-        scope: Scope,
-        firsts: Vec<u128>,
-    },
-    Unplaced {
-        number: u64,
-    },
-    /// A slice of an unplaced edit's replay.
-    Slice {
-        key: DocKey,
-        number: u64,
-    },
-    Damage {
-        key: DocKey,
-    },
+/// Why a document's record is removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RecordRemoval {
+    /// The document is gone, and the change feed must account for that.
+    Purged,
+    /// A rebuild has kept none of the document's changes. Peers may still supply them.
+    Emptied,
 }
 
+/// What waits for a batch. The replica gets it back when the batch is durable or refused, in the order of
+/// [`Batches::then`]. A part can therefore keep the details of its completions in a queue of its own.
+#[derive(Debug)]
+pub(crate) enum Completion {
+    /// The batch writes the node record.
+    Node,
+    /// The batch writes a document's record. `authored` holds the change if it is local or a leaf's.
+    Update { key: DocKey, record: Box<DocumentRecord>, authored: Option<Bytes>, origin: Origin },
+    /// A client's edit waits for its answer.
+    Edit(DurableEdit),
+    /// A delete has found nothing to delete, but has ended the document's damage report.
+    Absent { id: EditId, error: EditError },
+    /// The answer to a read includes changes of this batch.
+    Read { id: ReadId, key: DocKey, options: ReadOptions, answer: Box<Result<DocumentView, ReadError>> },
+    /// The batch writes the verdicts of a review.
+    Review { id: ReadId, answer: Vec<Reviewed> },
+    /// The batch holds one part of a delivery.
+    Ticket(Ticket),
+    /// The batch writes a leaf's count of unsent changes.
+    Unsent,
+    /// The batch removes a document's record. `deleted` is for the change feed.
+    Removed { key: DocKey, removal: RecordRemoval, deleted: Option<Box<Summary>> },
+    /// The batch replaces changes with a base.
+    Trimmed { key: DocKey, base: Rank },
+    /// The batch writes the ranges of purged actors that begin at `firsts`.
+    Purged { scope: Scope, firsts: Vec<u128> },
+    /// The batch updates an unplaced edit.
+    Unplaced { number: u64 },
+    /// The batch holds a slice of an unplaced edit's replay.
+    Slice { key: DocKey, number: u64 },
+    /// The batch updates a damage report.
+    Damage { key: DocKey },
+}
+
+/// A batch in flight. The driver has its writes.
 #[derive(Debug)]
 struct Batch {
     id: BatchId,
@@ -91,6 +82,7 @@ const IN_FLIGHT_MAX: usize = 64;
 /// The open batch and the batches in flight, oldest first.
 #[derive(Debug)]
 pub(crate) struct Batches {
+    /// The id of the open batch, to which `writes`, `bytes` and `done` belong.
     next: u64,
     epoch: u32,
     writes: Vec<Write>,
@@ -100,6 +92,7 @@ pub(crate) struct Batches {
     in_flight_bytes: usize,
 }
 
+/// A batch for the driver to write.
 #[derive(Debug)]
 pub(crate) struct Flush {
     pub(crate) batch: BatchId,
@@ -140,7 +133,7 @@ impl Batches {
         batch.0 >= self.in_flight.front().map_or(self.next, |oldest| oldest.id.0)
     }
 
-    /// `batch` must be pending.
+    /// Attaches `done` to `batch`, which must be pending.
     pub(crate) fn after(&mut self, batch: BatchId, done: Completion) {
         match self.in_flight.iter_mut().find(|known| known.id == batch) {
             Some(known) => {
@@ -155,11 +148,13 @@ impl Batches {
         self.bytes + self.in_flight_bytes
     }
 
+    /// Closes the open batch, unless it has no writes or too many batches are in flight.
     pub(crate) fn flush(&mut self) -> Option<Flush> {
         sometimes!("batches waiting", self.in_flight.len() >= 3);
         if self.writes.is_empty() || self.in_flight.len() >= IN_FLIGHT_MAX {
             return None;
         }
+
         let batch = BatchId(self.next);
         self.next += 1;
         let bytes = std::mem::take(&mut self.bytes);
@@ -171,12 +166,11 @@ impl Batches {
     /// Completes `batch` and all earlier batches.
     pub(crate) fn persisted(&mut self, batch: BatchId) -> Vec<Completion> {
         let mut done = Vec::new();
-        while self.in_flight.front().is_some_and(|oldest| oldest.id <= batch) {
-            if let Some(oldest) = self.in_flight.pop_front() {
-                self.in_flight_bytes -= oldest.bytes;
-                done.extend(oldest.done);
-            }
+        while let Some(oldest) = self.in_flight.pop_front_if(|oldest| oldest.id <= batch) {
+            self.in_flight_bytes -= oldest.bytes;
+            done.extend(oldest.done);
         }
+        assert!(!self.in_flight.is_empty() || self.in_flight_bytes == 0, "only batches in flight count their bytes");
         done
     }
 

@@ -34,7 +34,7 @@ pub(crate) use self::records::Records;
 pub(crate) use self::unsettled::Settled;
 use self::unsettled::Unsettled;
 use super::base::Rank;
-use super::records::{DocKey, DocumentRecord, SCOPE_TAG_BYTES, prefix_end, scope_tag};
+use super::records::{DocKey, DocumentRecord, SCOPE_TAG_BYTES, hash_prefix, prefix_end, scope_tag};
 use super::tree::{FANOUT, Sum, Tree, fingerprint};
 use crate::api::{Etag, RootHash, ScopeStatus, Summary};
 use crate::documents::{DocumentId, Scope};
@@ -47,25 +47,25 @@ const ETAG_CONTEXT: ContextKey = [
     0x5b, 0xf3, 0x79, 0x0f, 0xce, 0xd0, 0x24, 0xba, 0x99, 0xdf, 0x00, 0x90, 0xd0,
 ];
 const EPOCH: u32 = 0;
-/// Overflow advances the start of the change feed.
+/// The limit of [`Index::dropped`]. Beyond it, the change feed loses its oldest entries.
 const DROPPED_MAX: usize = 65_536;
 
-/// `heads` must be sorted.
+/// The etag of a document with these heads, which must be sorted.
 pub(crate) fn etag(heads: &[ChangeHash]) -> Etag {
     let mut hasher = blake3::Hasher::new_from_context_key(&ETAG_CONTEXT);
     hasher.update(&EPOCH.to_le_bytes());
     for head in heads {
         hasher.update(&head.0);
     }
-    let [bytes @ .., _, _, _, _, _, _, _, _, _, _, _, _, _, _, _, _] = *hasher.finalize().as_bytes();
-    Etag(bytes)
+    Etag(hash_prefix(&hasher.finalize()))
 }
 
+/// The durable record of every document.
 #[derive(Debug)]
 pub(crate) struct Index {
     catalog: Catalog,
     totals: Totals,
-    /// High-water mark, including purged documents.
+    /// The greatest sequence number so far, including those of purged documents.
     sequence: u64,
     /// The greatest sequence number missing from the feed.
     feed_start: u64,
@@ -84,6 +84,7 @@ struct Totals {
     quarantined: u64,
 }
 
+/// What the entries of one scope add up to.
 #[derive(Debug)]
 struct ScopeTotals {
     tag: [u8; SCOPE_TAG_BYTES],
@@ -97,13 +98,16 @@ impl Index {
     pub(crate) fn new(secret: [u8; 32], records: Records, faults: Faults) -> Self {
         let mut catalog = Catalog::new(records);
         planted!(faults, TombstoneNotRecovered, remove_tombstones(&mut catalog));
-        let (mut totals, mut sequence) = (Totals { secret, faults, scopes: BTreeMap::new(), quarantined: 0 }, 0);
+
+        let mut totals = Totals { secret, faults, scopes: BTreeMap::new(), quarantined: 0 };
+        let mut sequence = 0;
         let records = catalog.records();
         for entry in records.entries().iter() {
             totals.add(records.scope(entry), &entry.key, records.heads(entry), entry.deleted);
             sequence = sequence.max(entry.sequence);
         }
         totals.quarantined = records.quarantined().values().copied().map(u64::from).sum();
+
         Self { catalog, totals, sequence, feed_start: 0, dropped: BTreeMap::new(), hidden: BTreeSet::new() }
     }
 
@@ -144,11 +148,12 @@ impl Index {
         self.catalog.get(key).map(|entry| self.records().heads(entry))
     }
 
+    /// Returns `None` if the document is unknown or hidden.
     pub(crate) fn summary(&self, key: &DocKey) -> Option<Summary> {
         self.summarise(self.catalog.get(key)?)
     }
 
-    /// `record` must be durable.
+    /// Inserts or replaces a document's record, which must be durable.
     pub(super) fn update(&mut self, key: DocKey, record: DocumentRecord) {
         let before = self.root(record.id.scope());
         match self.catalog.find(&key) {
@@ -159,28 +164,41 @@ impl Index {
             None => self.catalog.insert(key, &record),
         }
         self.sequence = self.sequence.max(record.sequence);
+
         self.totals.add(record.id.scope(), &key, &record.heads, record.deleted);
         self.totals.quarantined += u64::from(record.quarantined);
-        let totals = self.totals.of(record.id.scope());
+        let totals = self.totals.scope_mut(record.id.scope());
         totals.unsettled.note(record.modified(), record.sequence, before, totals.tree.root());
     }
 
+    /// Removes a document for good. If it was live, the feed reports `deleted` in its place.
     pub(super) fn purge(&mut self, key: &DocKey, deleted: Option<Summary>) {
-        let mut lost = self.catalog.get(key).map(|entry| entry.sequence);
-        if let Some(summary) = deleted {
-            self.sequence = self.sequence.max(summary.sequence);
-            self.dropped.insert(summary.sequence, summary);
-            lost = self.dropped.keys().next().copied().filter(|_| self.dropped.len() > DROPPED_MAX);
-        }
+        // The sequence number of the entry that the feed loses. The feed is complete only after it.
+        let lost = match deleted {
+            Some(summary) => self.add_dropped(summary),
+            None => self.catalog.get(key).map(|entry| entry.sequence),
+        };
         self.feed_start = self.feed_start.max(lost.unwrap_or(0));
-        while let Some(oldest) = self.dropped.first_entry().filter(|oldest| *oldest.key() <= self.feed_start) {
+        while let Some(oldest) = self.dropped.first_entry()
+            && *oldest.key() <= self.feed_start
+        {
             oldest.remove();
         }
+
         self.remove(key);
     }
 
-    pub(super) fn recall(&mut self, feed_start: u64, sequence: u64) {
-        (self.feed_start, self.sequence) = (feed_start, self.sequence.max(sequence).max(feed_start));
+    /// Adds a delete to the feed. If there are too many, returns the sequence number of the oldest.
+    fn add_dropped(&mut self, summary: Summary) -> Option<u64> {
+        self.sequence = self.sequence.max(summary.sequence);
+        self.dropped.insert(summary.sequence, summary);
+        if self.dropped.len() > DROPPED_MAX { self.dropped.keys().next().copied() } else { None }
+    }
+
+    /// Restores the positions of an earlier run. After a purge, the records alone do not show them.
+    pub(super) fn restore_positions(&mut self, feed_start: u64, sequence: u64) {
+        self.feed_start = feed_start;
+        self.sequence = self.sequence.max(sequence).max(feed_start);
     }
 
     pub(crate) const fn feed_start(&self) -> u64 {
@@ -199,21 +217,25 @@ impl Index {
         }
     }
 
-    /// Returns the number of newly trimmed changes.
+    /// Records a trim, and returns the number of newly trimmed changes.
     pub(super) fn set_base(&mut self, key: &DocKey, base: Rank) -> u32 {
         let Some(number) = self.catalog.find(key) else { return 0 };
         let entry = self.catalog.entry(number);
-        let (verified, before) = (entry.verified.max(base.changes), self.records().base(entry));
+        let verified = entry.verified.max(base.changes);
+        let before = self.records().base(entry);
+
         self.catalog.set_verified(number, verified);
         self.catalog.set_base(number, base);
         base.changes.saturating_sub(before.changes)
     }
 
+    /// The collections of the scope that have tombstones.
     pub(crate) fn with_tombstones(&self, scope: &Scope) -> impl Iterator<Item = Arc<str>> {
         let found = self.records().collections(scope).filter(|(_, number)| self.catalog.has_tombstones(*number));
         found.map(|(name, _)| name.clone())
     }
 
+    /// The sequence numbers and keys of a collection's first `limit` tombstones within `range`.
     pub(crate) fn tombstones(
         &self,
         scope: &Scope,
@@ -238,11 +260,11 @@ impl Index {
     }
 
     /// Registers a possibly empty scope.
-    pub(super) fn hold(&mut self, scope: Scope) {
-        self.totals.of(&scope);
+    pub(super) fn add_scope(&mut self, scope: Scope) {
+        self.totals.scope_mut(&scope);
     }
 
-    /// Persisted with the document's next change.
+    /// Notes how many leading changes are verified. The number is stored with the document's next change.
     pub(super) fn set_verified(&mut self, key: &DocKey, verified: u32) {
         if let Some(number) = self.catalog.find(key) {
             self.catalog.set_verified(number, verified.min(self.catalog.entry(number).changes));
@@ -265,7 +287,7 @@ impl Index {
         self.totals.scopes.get(scope).map(|totals| totals.tree.root()).unwrap_or_default()
     }
 
-    /// Also returns the sequence number up to which the settled root includes every update.
+    /// The scope's [settled root](unsettled), and the sequence number up to which it includes every update.
     pub(crate) fn settled(&self, scope: &Scope, slot: i64) -> Option<(Settled, u64)> {
         let totals = self.totals.scopes.get(scope)?;
         let (settled, left_out) = totals.unsettled.settle(totals.tree.root(), slot);
@@ -278,6 +300,7 @@ impl Index {
         if prefix.is_empty() {
             return self.totals.scopes.get(scope).map_or(sums, |totals| totals.tree.children().to_vec());
         }
+
         for entry in self.entries_in(scope, prefix) {
             let child = entry.key.0.get(SCOPE_TAG_BYTES + prefix.len()).copied().unwrap_or(0);
             if let Some(sum) = sums.get_mut(usize::from(child)) {
@@ -287,6 +310,7 @@ impl Index {
         sums
     }
 
+    /// The keys and heads of the documents whose name hashes begin with `prefix`.
     pub(crate) fn range(&self, scope: &Scope, prefix: &[u8]) -> impl Iterator<Item = (&DocKey, &[ChangeHash])> {
         self.entries_in(scope, prefix).map(|entry| (&entry.key, self.records().heads(entry)))
     }
@@ -303,6 +327,7 @@ impl Index {
         [&self.totals.tag(scope)[..], prefix].concat()
     }
 
+    /// Lists the live documents whose names begin with `prefix` and follow `after`, by name.
     pub(crate) fn list(
         &self,
         scope: &Scope,
@@ -321,6 +346,7 @@ impl Index {
             .collect()
     }
 
+    /// Like [`Index::list`], but descends from `before`.
     pub(crate) fn list_backwards(
         &self,
         scope: &Scope,
@@ -330,24 +356,29 @@ impl Index {
         limit: usize,
     ) -> Vec<Summary> {
         let Some(collection) = self.records().collection(scope, collection) else { return Vec::new() };
-        let end = prefix_end(prefix.as_bytes());
+        let after_prefix = prefix_end(prefix.as_bytes());
+        let end = [after_prefix.as_deref(), before.map(str::as_bytes)].into_iter().flatten().min();
         self.catalog
-            .names_below(collection, end.as_deref().into_iter().chain(before.map(str::as_bytes)).min())
+            .names_below(collection, end)
             .take_while(|entry| entry.name.as_bytes().starts_with(prefix.as_bytes()))
             .filter_map(|entry| self.summarise(entry))
             .take(limit)
             .collect()
     }
 
+    /// The collections that have live documents, each with their number.
     pub(crate) fn collections(&self, scope: &Scope) -> Vec<(Arc<str>, usize)> {
         let counted = self.records().collections(scope).map(|(name, number)| (name.clone(), self.catalog.live(number)));
         counted.filter(|(_, count)| *count > 0).collect()
     }
 
+    /// A page of the change feed: the latest state of each document that was updated after `sequence`.
     pub(crate) fn changes_since(&self, sequence: u64, limit: usize) -> Vec<Summary> {
         let later = (Bound::Excluded(sequence), Bound::Unbounded);
         let updated = self.catalog.sequences_after(sequence).filter_map(|entry| self.summarise(entry));
+        // A document that was created again supersedes its delete.
         let dropped = self.dropped.range(later).filter(|(_, summary)| !self.contains(&self.key(&summary.id)));
+
         let mut changes: Vec<Summary> =
             updated.take(limit).chain(dropped.take(limit).map(|(_, summary)| summary.clone())).collect();
         changes.sort_by_key(|summary| summary.sequence);
@@ -388,7 +419,10 @@ impl Index {
 
     /// `None` for a hidden document.
     fn summarise(&self, entry: &Entry) -> Option<Summary> {
-        (!self.is_hidden(&entry.key)).then(|| Summary {
+        if self.is_hidden(&entry.key) {
+            return None;
+        }
+        Some(Summary {
             id: self.records().id(entry),
             etag: etag(self.records().heads(entry)),
             deleted: entry.deleted,
@@ -405,17 +439,19 @@ impl Totals {
         self.scopes.get(scope).map_or_else(|| scope_tag(&self.secret, scope), |totals| totals.tag)
     }
 
-    fn of(&mut self, scope: &Scope) -> &mut ScopeTotals {
-        let (tree, unsettled) = (Tree::default, Unsettled::default);
-        let new =
-            || ScopeTotals { tag: scope_tag(&self.secret, scope), tree: tree(), unsettled: unsettled(), deleted: 0 };
-        self.scopes.entry(scope.clone()).or_insert_with(new)
+    fn scope_mut(&mut self, scope: &Scope) -> &mut ScopeTotals {
+        self.scopes.entry(scope.clone()).or_insert_with(|| ScopeTotals {
+            tag: scope_tag(&self.secret, scope),
+            tree: Tree::default(),
+            unsettled: Unsettled::default(),
+            deleted: 0,
+        })
     }
 
-    /// The caller counts the quarantined changes.
+    /// Adds a document to the totals of its scope. The caller counts the quarantined changes.
     fn add(&mut self, scope: &Scope, key: &DocKey, heads: &[ChangeHash], deleted: bool) {
         let fingerprint = self.fingerprint(key, heads, deleted);
-        let totals = self.of(scope);
+        let totals = self.scope_mut(scope);
         totals.tree.add(key, fingerprint);
         totals.deleted += u64::from(deleted);
     }
@@ -424,7 +460,7 @@ impl Totals {
         let heads = records.heads(entry);
         let fingerprint = self.fingerprint(&entry.key, heads, entry.deleted);
         planted!(self.faults, SumKept if heads.len() > 1, let fingerprint = 0);
-        let totals = self.of(records.scope(entry));
+        let totals = self.scope_mut(records.scope(entry));
         totals.tree.remove(&entry.key, fingerprint);
         totals.deleted -= u64::from(entry.deleted);
         self.quarantined -= records.quarantined().get(&entry.key).copied().map_or(0, u64::from);
@@ -449,9 +485,12 @@ pub(crate) fn summary(record: &DocumentRecord) -> Summary {
     }
 }
 
+/// The lowest key that begins with `prefix`.
 fn padded(prefix: &[u8]) -> DocKey {
     let mut key = [0; 24];
-    key.iter_mut().zip(prefix).for_each(|(to, from)| *to = *from);
+    for (to, from) in key.iter_mut().zip(prefix) {
+        *to = *from;
+    }
     DocKey(key)
 }
 

@@ -17,15 +17,20 @@ pub(crate) const FETCHING: &[u8] = b"fetching";
 pub(crate) const SOURCES: &[u8] = b"sources";
 /// The uptime up to which stored changes may have ends from before a jump of a clock. Exists after the first jump.
 pub(crate) const JUMPED: &[u8] = b"jumped";
+/// One row for each range of purged actors.
 pub(crate) const PURGED: &[u8] = b"purged/";
+/// For each document that is long enough to trim, its number of changes at earlier index positions.
 pub(crate) const MARKS: &[u8] = b"marks/";
+/// One row for each unplaced edit.
 pub(crate) const UNPLACED: &[u8] = b"unplaced/";
 /// Where the replay of an unplaced edit continues.
 pub(crate) const PAUSED: &[u8] = b"paused/";
+/// One row for each damage report.
 pub(crate) const DAMAGED: &[u8] = b"damaged/";
+/// On a leaf, one row for each document with changes that the cluster has not confirmed.
 pub(crate) const UNSENT: &[u8] = b"unsent/";
 
-/// `None` removes the row.
+/// Writes `record` under `prefix` followed by `name`. `None` removes the row.
 pub(crate) fn meta_write<T: Serialize>(prefix: &[u8], name: &[u8], record: Option<&T>) -> Write {
     Write { table: Table::Meta, key: [prefix, name].concat().into(), value: record.map(encode) }
 }

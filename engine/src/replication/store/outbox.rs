@@ -1,4 +1,7 @@
 //! What the parts of a replica send out, and the loads and deliveries that await an answer.
+//!
+//! A *load* asks the driver for rows. A *delivery* is a group of changes that arrived together. Each change is one
+//! *part* of it, and the engine hears of the delivery once all its parts are durable or dropped.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -27,6 +30,7 @@ pub(crate) struct Ticket(pub(crate) u64);
 /// What the replica asks of the engine, or tells it.
 #[derive(Debug)]
 pub(crate) enum Effect {
+    /// Read these rows from storage.
     Load {
         load: LoadId,
         query: Query,
@@ -41,7 +45,7 @@ pub(crate) enum Effect {
         authored: Vec<(DocumentId, Bytes)>,
         edits: Vec<DurableEdit>,
     },
-    /// `complete` means that the whole delivery is durable.
+    /// A delivery has ended. `complete` means that all of it is durable.
     Delivered {
         ticket: Ticket,
         complete: bool,
@@ -96,16 +100,27 @@ pub(crate) struct DurableEdit {
 /// Which part receives the rows of a load. A part with more to remember keeps that under the [`LoadId`].
 #[derive(Debug)]
 pub(crate) enum LoadPurpose {
+    /// The snapshots and the image of a document that is being opened.
     Snapshot(DocKey),
+    /// The changes of such a document, after this snapshot if there is one.
     Open(DocKey, Option<Box<Snapshot>>),
+    /// The changes at these log indexes, for a history listing.
     History(ReadId, DocKey, Range<u32>),
+    /// The snapshot and the image for a read of an earlier version.
     VersionSnapshot,
+    /// The changes for such a read.
     Version,
+    /// A page for the trim of this number.
     Trim(u64),
+    /// The snapshot of a damaged document.
     Salvage(DocKey),
+    /// The rows of a log that is being rebuilt.
     Rebuild(DocKey),
+    /// Changes for the repair response of this number.
     Serve(u64),
+    /// A piece of a log in which to search for a peer's heads.
     Ancestors,
+    /// Rows for the scrub.
     Scrub,
 }
 
@@ -120,7 +135,9 @@ pub(crate) struct Outbox {
 
 #[derive(Debug)]
 struct Delivery {
+    /// The number of parts that are not settled yet.
     outstanding: usize,
+    /// Whether all settled parts are durable.
     complete: bool,
 }
 
@@ -148,7 +165,8 @@ impl Outbox {
         self.notices.pop_front()
     }
 
-    /// Never repeats in a run, so a late answer cannot be taken for a newer one.
+    /// A number for a load, job or response. It never repeats in a run, so a late answer cannot be taken for a newer
+    /// one.
     pub(crate) fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -161,7 +179,7 @@ impl Outbox {
         load
     }
 
-    /// `None` if the load was answered before.
+    /// Returns the purpose of an answered load, or `None` if the load was answered before.
     pub(crate) fn end_load(&mut self, load: LoadId) -> Option<LoadPurpose> {
         self.loads.remove(&load)
     }
@@ -181,6 +199,7 @@ impl Outbox {
         let Some(delivery) = self.deliveries.get_mut(&ticket) else { return };
         delivery.outstanding = delivery.outstanding.saturating_sub(parts);
         delivery.complete &= complete;
+
         if delivery.outstanding == 0 {
             sometimes!("delivery not whole", !delivery.complete);
             let complete = delivery.complete;

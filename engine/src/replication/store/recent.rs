@@ -1,4 +1,4 @@
-//! When documents were last pushed.
+//! Remembers when documents were last pushed, so that repair can skip those whose pushes may still be on their way.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,6 +13,7 @@ pub(super) struct Recent {
     generations: VecDeque<Generation>,
 }
 
+/// The pushes between `first` and `last`.
 #[derive(Debug)]
 struct Generation {
     first: Instant,
@@ -21,7 +22,7 @@ struct Generation {
 }
 
 impl Recent {
-    /// May also return a time that is older than [`RECENT`].
+    /// The time of the document's last push. It may be older than [`RECENT`].
     pub(super) fn get(&self, key: &DocKey) -> Option<Instant> {
         self.generations.iter().rev().find_map(|generation| generation.pushed.get(key)).copied()
     }

@@ -1,4 +1,15 @@
 //! The on-disk layout. Every value begins with [`FORMAT`].
+//!
+//! | Table | Key | Value |
+//! |---|---|---|
+//! | `Documents` | [`DocKey`] | [`DocumentRecord`] |
+//! | `Changes` | [`DocKey`], then the *order*: the change's index in the log | [`StoredChange`] |
+//! | `Meta` | `snapshot/`, [`DocKey`], then a slot unless it is 0 | [`Snapshot`] |
+//! | `Meta` | `snapshot/`, [`DocKey`], then a zero byte | [`Image`] |
+//! | `Meta` | [`NODE`] | [`NodeRecord`] |
+//! | `Meta` | [`MEMBERS`] | a list of [`KnownMember`]s |
+//!
+//! A *chunk* is an encoded change. [`meta`](super::meta) and [`value`](super::value) describe the other rows.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -38,7 +49,7 @@ pub enum Corrupt {
     Record(Table),
 }
 
-/// `scope tag (8) | name hash (16)`.
+/// Identifies a document in storage and in repair: `scope tag (8) | name hash (16)`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct DocKey(pub(crate) [u8; DOC_KEY_BYTES]);
 
@@ -60,26 +71,27 @@ impl PartialOrd for DocKey {
 }
 
 impl DocKey {
-    pub(crate) fn of(secret: &[u8; 32], id: &DocumentId) -> Self {
+    pub(crate) fn new(secret: &[u8; 32], id: &DocumentId) -> Self {
         Self::tagged(scope_tag(secret, id.scope()), secret, id)
     }
 
-    /// Like [`DocKey::of`], for a caller that knows the [`scope_tag`].
+    /// Like [`DocKey::new`], for a caller that knows the [`scope_tag`].
     pub(crate) fn tagged(scope_tag: [u8; SCOPE_TAG_BYTES], secret: &[u8; 32], id: &DocumentId) -> Self {
-        let mut key = [0; 24];
-        let (tag, name) = key.split_at_mut(SCOPE_TAG_BYTES);
-        tag.copy_from_slice(&scope_tag);
         let mut hasher = blake3::Hasher::new_keyed(secret);
         hasher.update(id.collection().as_bytes());
         hasher.update(b"/");
         hasher.update(id.key().as_bytes());
-        name.iter_mut().zip(hasher.finalize().as_bytes()).for_each(|(to, from)| *to = *from);
+        let name_hash = hash_prefix(&hasher.finalize());
+
+        let mut key = [0; DOC_KEY_BYTES];
+        key[..SCOPE_TAG_BYTES].copy_from_slice(&scope_tag);
+        key[SCOPE_TAG_BYTES..].copy_from_slice(&name_hash);
         Self(key)
     }
 
+    /// The first byte of the name hash.
     pub(crate) fn first_byte(&self) -> u8 {
-        let [_, _, _, _, _, _, _, _, first, ..] = self.0;
-        first
+        self.0[SCOPE_TAG_BYTES]
     }
 
     pub(crate) fn from_slice(bytes: &[u8]) -> Option<Self> {
@@ -94,10 +106,13 @@ impl std::fmt::Debug for DocKey {
 }
 
 pub(crate) fn scope_tag(secret: &[u8; 32], scope: &Scope) -> [u8; SCOPE_TAG_BYTES] {
-    let mut tag = [0; SCOPE_TAG_BYTES];
     let hash = blake3::keyed_hash(secret, scope.to_string().as_bytes());
-    tag.iter_mut().zip(hash.as_bytes()).for_each(|(to, from)| *to = *from);
-    tag
+    *hash.as_bytes().first_chunk().expect("a hash is longer than a tag")
+}
+
+/// The first half of a hash.
+pub(super) fn hash_prefix(hash: &blake3::Hash) -> [u8; 16] {
+    *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
 }
 
 /// The exclusive upper bound of `prefix`, if any.
@@ -112,18 +127,24 @@ pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     None
 }
 
+/// A summary of a document's log. The index holds one for each document.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DocumentRecord {
     pub(crate) id: DocumentId,
-    /// Sorted.
+    /// The changes that no other change depends on, sorted.
     pub(crate) heads: Vec<ChangeHash>,
     pub(crate) deleted: bool,
+    /// Whether a concurrent edit overrides a delete.
     pub(crate) revived: bool,
+    /// The index position of the document's latest update.
     pub(crate) sequence: u64,
+    /// The time of the latest change by its author's clock, in milliseconds.
     pub(crate) modified: i64,
+    /// The length of the log, including trimmed changes.
     pub(crate) changes: u32,
-    /// Leading changes that are local or passed their trial.
+    /// The number of leading changes that are local or have passed their trial.
     pub(crate) verified: u32,
+    /// The number of quarantined changes that no operator has dismissed.
     pub(crate) quarantined: u32,
     /// Stored behind the other fields, and only if the document is trimmed.
     #[serde(skip)]
@@ -148,8 +169,10 @@ impl DocumentRecord {
 
     /// Call when a quarantine has changed the live heads.
     pub(crate) fn follow_live_heads(&mut self, log: &Log) {
-        (self.deleted, self.revived, self.expired) = (log.is_deleted(), log.is_revived(), log.is_expired());
-        self.terms = Terms::of(log, self.terms.as_deref(), &[], None);
+        self.deleted = log.is_deleted();
+        self.revived = log.is_revived();
+        self.expired = log.is_expired();
+        self.terms = Terms::from_log(log, self.terms.as_deref(), &[], None);
     }
 
     pub(crate) fn write(&self, key: &DocKey) -> Write {
@@ -163,20 +186,36 @@ impl DocumentRecord {
     }
 
     pub(crate) fn read(key: &[u8], value: &[u8]) -> Result<(DocKey, Self), Corrupt> {
+        const CORRUPT: Corrupt = Corrupt::Record(Table::Documents);
+
         let (mut record, rest): (Self, _) = decode_start(Table::Documents, value)?;
-        if !rest.is_empty() {
-            let corrupt = || Corrupt::Record(Table::Documents);
-            let base = postcard::take_from_bytes::<Rank>(rest).ok().filter(|(base, _)| base.changes <= record.changes);
-            let (base, rest) = base.ok_or_else(corrupt)?;
-            record.base = base;
-            if !rest.is_empty() {
-                record.terms = Some(postcard::from_bytes(rest).map_err(|_| corrupt())?);
-                record.expired = record.terms.take_if(|terms| **terms == Terms::EXPIRED).is_some();
-            }
-        }
-        let key = DocKey::from_slice(key).ok_or(Corrupt::Record(Table::Documents))?;
-        record.id.check().map_err(|_| Corrupt::Record(Table::Documents))?;
+        record.read_optional_fields(rest).ok_or(CORRUPT)?;
+        let key = DocKey::from_slice(key).ok_or(CORRUPT)?;
+        record.id.check().map_err(|_| CORRUPT)?;
         Ok((key, record))
+    }
+
+    /// Decodes the base and then the terms, as far as the row has them. Returns `None` if they are malformed.
+    fn read_optional_fields(&mut self, bytes: &[u8]) -> Option<()> {
+        if bytes.is_empty() {
+            return Some(());
+        }
+        let (base, rest) = postcard::take_from_bytes::<Rank>(bytes).ok()?;
+        if base.changes > self.changes {
+            return None;
+        }
+        self.base = base;
+
+        if rest.is_empty() {
+            return Some(());
+        }
+        let terms: Terms = postcard::from_bytes(rest).ok()?;
+        if terms == Terms::EXPIRED {
+            self.expired = true;
+        } else {
+            self.terms = Some(Box::new(terms));
+        }
+        Some(())
     }
 }
 
@@ -184,10 +223,10 @@ pub(crate) fn change_key(key: &DocKey, order: u32) -> Bytes {
     [&key.0[..], &order.to_be_bytes()].concat().into()
 }
 
-/// Flag in the quarantine byte.
+/// The bit of the quarantine byte that holds [`StoredChange::dropped`].
 const DROPPED: u8 = 1 << 7;
 
-/// `format (1) | quarantine (1, 0 for none) | chunk`.
+/// Writes the row of a change: `format (1) | quarantine (1, 0 for none) | chunk`.
 pub(crate) fn change_write(key: &DocKey, order: u32, quarantine: Option<Quarantine>, chunk: &[u8]) -> Write {
     stored_write(key, order, quarantine.map_or(0, quarantine_code), chunk)
 }
@@ -200,24 +239,32 @@ fn stored_write(key: &DocKey, order: u32, code: u8, chunk: &[u8]) -> Write {
     Write { table: Table::Changes, key: change_key(key, order), value: Some(value.into()) }
 }
 
+/// A decoded row of [`Table::Changes`].
 #[derive(Clone, Debug)]
 pub(crate) struct StoredChange {
     pub(crate) key: DocKey,
     pub(crate) order: u32,
     pub(crate) quarantine: Option<Quarantine>,
-    /// Dismissed by an operator; does not affect replication.
+    /// Whether an operator has dismissed its quarantine. That does not affect replication.
     pub(crate) dropped: bool,
     pub(crate) chunk: Bytes,
 }
 
 impl StoredChange {
+    /// Returns `None` if the row is malformed.
     pub(crate) fn read(key: &Bytes, value: &Bytes) -> Option<Self> {
         let (document, order) = key.split_at_checked(DOC_KEY_BYTES)?;
         let [format, quarantine, ..] = **value else { return None };
-        (format == FORMAT).then_some(())?;
-        let chunk = value.slice(2..);
+        if format != FORMAT {
+            return None;
+        }
+
         // Peers would treat any other size as misbehaviour.
-        (CHANGE_BYTES_MIN..=CHANGE_BYTES_MAX).contains(&chunk.len()).then_some(())?;
+        let chunk = value.slice(2..);
+        if !(CHANGE_BYTES_MIN..=CHANGE_BYTES_MAX).contains(&chunk.len()) {
+            return None;
+        }
+
         Some(Self {
             key: DocKey::from_slice(document)?,
             order: u32::from_be_bytes(order.try_into().ok()?),
@@ -228,7 +275,8 @@ impl StoredChange {
     }
 
     pub(crate) fn write(&self) -> Write {
-        let code = self.quarantine.map_or(0, quarantine_code) | if self.dropped { DROPPED } else { 0 };
+        let flag = if self.dropped { DROPPED } else { 0 };
+        let code = self.quarantine.map_or(0, quarantine_code) | flag;
         stored_write(&self.key, self.order, code, &self.chunk)
     }
 }
@@ -263,27 +311,29 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Slot 0 holds the latest snapshot.
-    pub(crate) fn of(key: &DocKey) -> Query {
-        Query { end: Image::key(key), ..Self::all_of(key) }
+    /// Reads the latest snapshot, which is in slot 0.
+    pub(crate) fn query_latest(key: &DocKey) -> Query {
+        Query { end: Image::key(key), ..Self::query_all(key) }
     }
 
-    /// Also reads the document's [`Image`].
-    pub(crate) fn with_image(key: &DocKey) -> Query {
-        Query { end: Self::key(key, 1), ..Self::all_of(key) }
+    /// Reads the latest snapshot and the document's [`Image`].
+    pub(crate) fn query_with_image(key: &DocKey) -> Query {
+        Query { end: Self::key(key, 1), ..Self::query_all(key) }
     }
 
-    pub(crate) fn all_of(key: &DocKey) -> Query {
+    /// Reads the snapshots of all slots, and the image.
+    pub(crate) fn query_all(key: &DocKey) -> Query {
         let start = Self::key(key, 0);
         let end = prefix_end(&start).unwrap_or_default().into();
         Query { table: Table::Meta, start, end, bytes_max: usize::MAX }
     }
 
     fn key(key: &DocKey, slot: u8) -> Bytes {
-        [SNAPSHOTS[0], &key.0, (slot > 0).then_some(slot).as_slice()].concat().into()
+        let suffix: &[u8] = if slot == 0 { &[] } else { std::slice::from_ref(&slot) };
+        [SNAPSHOTS[0], &key.0, suffix].concat().into()
     }
 
-    /// `format (1) | checksum (16) | cut, kept`.
+    /// Writes the row of a slot: `format (1) | checksum (16) | cut, kept`.
     pub(crate) fn write(&self, key: &DocKey, slot: u8) -> Write {
         let record = encode(self);
         let (format, record) = record.split_at(1);
@@ -295,20 +345,25 @@ impl Snapshot {
         Write { table: Table::Meta, key: Self::key(key, slot), value: None }
     }
 
+    /// Whether the snapshot is later than the document's base, and covers only verified changes.
     pub(crate) fn fits(&self, record: &DocumentRecord) -> bool {
         record.base.changes < self.cut.changes() && self.cut.changes() <= record.verified
     }
 
+    /// Whether a load may begin at this snapshot.
     pub(crate) fn is_usable<D: Document>(&self, record: &DocumentRecord) -> bool {
         self.fits(record) && D::is_complete_snapshot(&self.kept)
     }
 
+    /// Decodes the first of `entries`. Returns `None` if that row is missing or damaged.
     pub(crate) fn read(key: &DocKey, entries: &[(Bytes, Bytes)]) -> Option<Self> {
         let (_, row) = entries.first()?;
         let (format, value) = row.split_first()?;
         let (sum, record) = value.split_at_checked(CHECKSUM_BYTES)?;
-        let is_whole = *format == FORMAT && checksum(key, record) == sum;
-        is_whole.then(|| postcard::from_bytes(record).ok())?
+        if *format != FORMAT || checksum(key, record) != sum {
+            return None;
+        }
+        postcard::from_bytes(record).ok()
     }
 }
 
@@ -321,8 +376,8 @@ impl Image {
     /// With fewer values and changes, a full state is too cheap to be worth a row.
     const VALUES_MIN: usize = 24;
 
-    /// `None` unless it saves later loads a full state.
-    pub(crate) fn of(document: &mut impl Document, faults: Faults) -> Option<Self> {
+    /// Takes the document's image. Returns `None` unless it saves later loads a full state.
+    pub(crate) fn from_document(document: &mut impl Document, faults: Faults) -> Option<Self> {
         document.take_image(if faults.prepares_all() { 0 } else { Self::VALUES_MIN }).map(Self)
     }
 
@@ -332,7 +387,7 @@ impl Image {
     }
 
     pub(crate) fn query(key: &DocKey) -> Query {
-        Query { start: Self::key(key), ..Snapshot::with_image(key) }
+        Query { start: Self::key(key), ..Snapshot::query_with_image(key) }
     }
 
     pub(crate) fn write(&self, key: &DocKey) -> Write {
@@ -346,7 +401,8 @@ impl Image {
     /// Removes the image's row from the rows of a document's snapshots.
     pub(crate) fn take(key: &DocKey, entries: &mut Vec<(Bytes, Bytes)>) -> Option<Self> {
         let wanted = Self::key(key);
-        let (_, row) = entries.remove(entries.iter().position(|(found, _)| *found == wanted)?);
+        let at = entries.iter().position(|(found, _)| *found == wanted)?;
+        let (_, row) = entries.remove(at);
         (row.first() == Some(&FORMAT)).then(|| Self(row.slice(1..)))
     }
 }
@@ -354,11 +410,10 @@ impl Image {
 fn checksum(key: &DocKey, record: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&key.0).update(record);
-    let mut sum = [0; CHECKSUM_BYTES];
-    sum.iter_mut().zip(hasher.finalize().as_bytes()).for_each(|(to, from)| *to = *from);
-    sum
+    hash_prefix(&hasher.finalize())
 }
 
+/// The stored code of a reason is its index plus one.
 const QUARANTINE_CODES: [Quarantine; 9] = [
     Quarantine::TooLarge,
     Quarantine::SequenceGap,
@@ -381,10 +436,11 @@ fn quarantine_of(code: u8) -> Option<Quarantine> {
     Some(QUARANTINE_CODES.get(at).copied().unwrap_or(Quarantine::Apply))
 }
 
+/// What a node stores about itself and its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeRecord {
     pub(crate) cluster: ClusterId,
-    /// Keys name hashes and sums. Fixed once a document exists.
+    /// The key for name hashes and sums. It is fixed once a document exists.
     pub(crate) secret: [u8; 32],
     pub(crate) starts: u32,
 }
@@ -398,13 +454,14 @@ impl NodeRecord {
     }
 }
 
-/// Record, status, and whether the member is expected.
+/// A member's record, its status, and whether it is expected.
 pub(crate) type KnownMember = (Arc<Record>, Status, bool);
 
 pub(crate) fn members_write(members: &[KnownMember]) -> Write {
     Write { table: Table::Meta, key: Bytes::from_static(MEMBERS), value: Some(encode(&members)) }
 }
 
+/// Encodes a row's value: [`FORMAT`], then the record in postcard.
 pub(crate) fn encode<T: Serialize>(record: &T) -> Bytes {
     /// Holds the usual [`DocumentRecord`].
     const CAPACITY_BYTES: usize = 128;
@@ -421,7 +478,7 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(table: Table, value: &'a [u8]) -> R
     decode_start(table, value).map(|(record, _)| record)
 }
 
-/// Also returns the bytes after the record.
+/// Like [`decode`], but also returns the bytes after the record.
 pub(crate) fn decode_start<'a, T: Deserialize<'a>>(table: Table, value: &'a [u8]) -> Result<(T, &'a [u8]), Corrupt> {
     match value.split_first() {
         Some((&FORMAT, record)) => postcard::take_from_bytes(record).map_err(|_| Corrupt::Record(table)),

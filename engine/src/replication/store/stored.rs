@@ -1,4 +1,7 @@
 //! Decodes stored rows into logs and content.
+//!
+//! A [`StoredLog`] needs only the headers of the changes. [`Chunks`] applies the changes themselves, which gives the
+//! content: in the quick *flat form* if that takes them all, and as a *full state* otherwise.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -10,17 +13,19 @@ use crate::documents::{ChangeHeader, Document, DocumentId, Log, Quarantine, Tria
 use crate::faults::{Faults, planted};
 use crate::identity::ChangeHash;
 
+/// The decoded rows of one document.
 #[derive(Debug)]
-pub(crate) struct Stored {
+pub(crate) struct StoredLog {
     pub(crate) base: Option<Base>,
     pub(crate) changes: Vec<StoredChange>,
+    /// The header of each of the `changes`.
     pub(crate) headers: Vec<ChangeHeader>,
     /// None if a change lacks a dependency.
     pub(crate) log: Option<Log>,
 }
 
-impl Stored {
-    /// `None` if a row is corrupt or missing.
+impl StoredLog {
+    /// Decodes the rows after `snapshot`, or all rows without one. Returns `None` if a row is corrupt or missing.
     pub(crate) fn read<D: Document>(
         rows: &[(Bytes, Bytes)],
         snapshot: Option<&Snapshot>,
@@ -39,6 +44,7 @@ impl Stored {
     }
 }
 
+/// Decodes consecutive changes from the log index `first` on. Returns `None` if a row is corrupt or missing.
 pub(crate) fn read_from<D: Document>(
     rows: &[(Bytes, Bytes)],
     first: u32,
@@ -47,18 +53,21 @@ pub(crate) fn read_from<D: Document>(
     let mut stored = Vec::with_capacity(rows.len());
     for (key, value) in rows {
         let change = StoredChange::read(key, value)?;
-        (change.order as usize == first as usize + stored.len()).then_some(())?;
+        if change.order as usize != first as usize + stored.len() {
+            return None;
+        }
         headers.push(D::reread(&change.chunk).ok()?);
         stored.push(change);
     }
     Some((stored, headers))
 }
 
+/// The log at the snapshot's cut, or an empty one without a snapshot.
 pub(crate) fn log_at(genesis: &ChangeHash, snapshot: Option<&Snapshot>) -> Log {
     snapshot.map_or_else(|| Log::new(genesis), |snapshot| Log::after(genesis, &snapshot.cut))
 }
 
-/// `None` on a duplicate or missing dependency.
+/// Appends stored changes to `log`. Returns `None` if a change is a duplicate or lacks a dependency.
 pub(crate) fn extend_log<D: Document>(
     mut log: Log,
     stored: &[StoredChange],
@@ -76,6 +85,7 @@ pub(crate) fn extend_log<D: Document>(
     Some(log)
 }
 
+/// The content at the snapshot's cut, or an empty document without a snapshot.
 pub(crate) fn content_at<D: Document>(genesis: &DocumentId, snapshot: Option<&Snapshot>) -> Result<D, Quarantine> {
     match snapshot {
         Some(Snapshot { cut, kept }) => D::resume(genesis, cut, kept).ok_or(Quarantine::Apply),
@@ -83,19 +93,22 @@ pub(crate) fn content_at<D: Document>(genesis: &DocumentId, snapshot: Option<&Sn
     }
 }
 
+/// Encoded changes that are to be applied, in the order of their log.
 #[derive(Debug, Default)]
 pub(crate) struct Chunks {
-    /// Already verified.
+    /// The changes that are already verified.
     pub(crate) trusted: Vec<Bytes>,
+    /// The later changes, which must pass a trial.
     pub(crate) candidates: Vec<Bytes>,
     /// The hashes of `trusted` and then `candidates`. The list may be shorter; the load computes the rest.
     pub(crate) hashes: Vec<ChangeHash>,
-    /// Only in a simulation.
+    /// Forces a full state. Only a simulation sets it.
     pub(crate) forbids_flat: bool,
 }
 
 impl Chunks {
-    pub(crate) fn of<'a>(changes: impl Iterator<Item = &'a StoredChange>, verified: u32) -> Self {
+    /// Trusts the changes before the log index `verified`.
+    pub(crate) fn new<'a>(changes: impl Iterator<Item = &'a StoredChange>, verified: u32) -> Self {
         let mut chunks = Self::default();
         for change in changes {
             let list = if change.order < verified { &mut chunks.trusted } else { &mut chunks.candidates };
@@ -130,14 +143,18 @@ impl Chunks {
         start: Option<&Snapshot>,
         Image(image): &Image,
     ) -> Option<Trial<D>> {
+        if self.forbids_flat {
+            return None;
+        }
+
         let hashes = self.hashes.iter().copied().map(Some).chain(std::iter::repeat(None));
         let mut all = self.trusted.iter().chain(&self.candidates).zip(hashes);
-        let start = start.map(|it| (&it.cut, &it.kept));
-        let load = AssertUnwindSafe(|| D::load_flat(id, start, image, &mut all));
-        let document = (!self.forbids_flat).then(|| catch_unwind(load))?.ok()??;
-        Some(Trial { document, refused: Vec::new() })
+        let start = start.map(|snapshot| (&snapshot.cut, &snapshot.kept));
+        let loaded = catch_unwind(AssertUnwindSafe(|| D::load_flat(id, start, image, &mut all))).ok()?;
+        loaded.map(|document| Trial { document, refused: Vec::new() })
     }
 
+    /// Applies the trusted changes to `document`, and then tries the candidates.
     pub(crate) fn apply_to<D: Document>(&self, mut document: D) -> Result<Trial<D>, Quarantine> {
         if self.forbids_flat {
             document.forbid_flat_form();
@@ -149,21 +166,29 @@ impl Chunks {
         document.trial(&self.candidates)
     }
 
-    /// A trial on a snapshot fails as a whole. A base has no earlier history to fall back on, so candidates are then
-    /// tried individually.
+    /// Builds the content from the beginning of the log: from `base`, or from an empty document.
     pub(crate) fn build<D: Document>(&self, id: &DocumentId, base: Option<&Snapshot>) -> Result<Trial<D>, Quarantine> {
         let all = self.apply_to(content_at(id, base)?);
         if all.is_ok() || base.is_none() {
             return all;
         }
+
+        // A trial on a snapshot fails as a whole, and a base has no earlier history to fall back on.
+        self.try_one_by_one(id, base)
+    }
+
+    /// Gives each candidate a trial of its own, to find those that do not apply.
+    fn try_one_by_one<D: Document>(&self, id: &DocumentId, base: Option<&Snapshot>) -> Result<Trial<D>, Quarantine> {
         let mut passed = Self { trusted: self.trusted.clone(), forbids_flat: self.forbids_flat, ..Self::default() };
         let Trial { mut document, mut refused } = passed.apply_to::<D>(content_at(id, base)?)?;
+
         for chunk in &self.candidates {
             let header = D::reread(chunk).map_err(|_| Quarantine::Apply)?;
             if refused.iter().any(|(hash, _)| header.deps.contains(hash)) {
                 refused.push((header.hash, Quarantine::Ancestor));
                 continue;
             }
+
             document = match document.trial(std::slice::from_ref(chunk)) {
                 Ok(trial) if trial.refused.is_empty() => {
                     passed.trusted.push(chunk.clone());
@@ -171,6 +196,7 @@ impl Chunks {
                 }
                 Ok(_) | Err(_) => {
                     refused.push((header.hash, Quarantine::Apply));
+                    // The failed trial has consumed the document, so build it again from what has passed.
                     passed.apply_to(content_at(id, base)?)?.document
                 }
             };

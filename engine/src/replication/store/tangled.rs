@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use super::records::DocKey;
 
-/// Beyond this, the record starts over.
+/// At this many documents, all are forgotten. That is safe, because unknown updates do not count as plain.
 const DOCUMENTS_MAX: usize = 16_384;
 
+/// The documents that were tangled after some sequence number.
 #[derive(Debug)]
 pub(super) struct Tangled {
     /// Nothing is known up to this sequence number.
@@ -23,11 +24,15 @@ impl Tangled {
         Self { start, latest: BTreeMap::new() }
     }
 
+    /// Notes that the update with this sequence number was not plain.
     pub(super) fn insert(&mut self, key: DocKey, sequence: u64) {
         if self.latest.len() == DOCUMENTS_MAX {
-            *self = Self::after(self.latest.values().copied().fold(self.start, u64::max));
+            self.start = self.latest.values().copied().fold(self.start, u64::max);
+            self.latest.clear();
         }
-        self.latest.entry(key).and_modify(|latest| *latest = sequence.max(*latest)).or_insert(sequence);
+
+        let latest = self.latest.entry(key).or_default();
+        *latest = sequence.max(*latest);
     }
 
     /// Whether all updates of the document after `sequence` are known to be plain.

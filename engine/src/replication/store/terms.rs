@@ -1,4 +1,11 @@
 //! What a record knows about the lifetimes of its heads. `docs/decisions/expiry.md` states the laws.
+//!
+//! A change can record a *lifetime*, which is a time to live. A node that stores the change starts a countdown for it
+//! in its own uptime. That countdown is a *term*. A document's *deadline* is the end of the last term of its live
+//! heads.
+//!
+//! An edit that only keeps a deadline is *overruled* by a concurrent change that has set or removed it. The other edits
+//! are *standing*, and only their terms count.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +21,7 @@ pub(crate) struct Term {
     origin: u64,
     /// This node's uptime when it stored the first change of that origin. The author wrote it no later.
     started_ms: u64,
+    /// The length of the term. This field and the next two come from the [`Lifetime`].
     ttl_ms: u64,
     full_ms: u64,
     ends_ms: Option<i64>,
@@ -30,9 +38,9 @@ pub(crate) struct Terms {
 /// When the last term of a document ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Deadline {
-    /// In this node's uptime.
+    /// The deadline in this node's uptime.
     pub(crate) due_ms: u64,
-    /// By the members' clocks. `None` unless every term has such an end.
+    /// The deadline by the members' clocks. `None` unless every term has such an end.
     pub(crate) ends: Option<Wall>,
     /// The longest time to live that was requested.
     pub(crate) ttl_ms: u64,
@@ -46,9 +54,21 @@ impl Term {
         Self { change, origin, started_ms: uptime_ms, ttl_ms, full_ms, ends_ms: ends.map(|ends| ends.0) }
     }
 
-    /// For a change that only repeats a deadline: its travel time must not postpone the one that is running.
+    /// Shortens the term so that it ends no later than `running`. The travel time of a change that only repeats a
+    /// deadline must not postpone it.
     pub(crate) fn within(self, running: Option<Deadline>) -> Self {
-        Self { ttl_ms: running.map_or(self.ttl_ms, |it| it.left_ms(self.started_ms).min(self.ttl_ms)), ..self }
+        let Some(running) = running else { return self };
+        Self { ttl_ms: running.left_ms(self.started_ms).min(self.ttl_ms), ..self }
+    }
+
+    /// The deadline that this term alone would give.
+    fn deadline(&self) -> Deadline {
+        Deadline {
+            due_ms: self.started_ms.saturating_add(self.ttl_ms),
+            ends: self.ends_ms.map(Wall),
+            ttl_ms: self.full_ms,
+            origin: self.origin,
+        }
     }
 }
 
@@ -58,76 +78,23 @@ impl Terms {
 
     /// Selects the terms of the live heads of `log`, from `known` or else from `new`.
     ///
-    /// A change that keeps a deadline continues the running term. A term of its own would add the change's travel time.
-    ///
-    /// An edit that only keeps a deadline gives way to a concurrent change that has set or removed it. If such edits
-    /// revive a document, an expiry counts as a term that has ended, and a deadline that a client has deleted starts
-    /// again at `uptime_ms`.
-    ///
-    /// An edit that has given way loses its term. It stands again if its rival is deleted, and still removes no deadline.
-    pub(crate) fn of(log: &Log, known: Option<&Self>, new: &[Term], uptime_ms: Option<u64>) -> Option<Box<Self>> {
+    /// A deadline that has to start again does so at `uptime_ms`. Without an uptime, it gets no term.
+    pub(crate) fn from_log(log: &Log, known: Option<&Self>, new: &[Term], uptime_ms: Option<u64>) -> Option<Box<Self>> {
         if known.is_none() && new.is_empty() && !log.is_revived() {
             return None;
         }
-        let (deletes, edits): (Vec<ChangeHash>, Vec<_>) =
-            log.live_heads().into_iter().partition(|it| log.is_delete(it));
-        let candidates = || known.into_iter().flat_map(|known| &known.terms).chain(new);
-        let term_of = |head: &ChangeHash| {
-            let own = candidates().find(|term| term.change == *head)?;
-            candidates().find(|term| term.origin == own.origin).map(|first| Term { change: *head, ..*first })
-        };
-        // Earlier releases name the editor of a delete with a change that looks as if it removed the deadline.
-        let deleted_ttl_s = |head, delete| match log.overruling(head, delete)? {
-            DeadlineEffect::Sets(ttl_s) => Some(u64::from(ttl_s)),
-            DeadlineEffect::Removes
-            | DeadlineEffect::Continues(_)
-            | DeadlineEffect::Keeps
-            | DeadlineEffect::Expires => None,
-        };
-        let stands = |head| {
-            edits.iter().all(|other| log.overruling(head, other).is_none())
-                && deletes.iter().all(|delete| deleted_ttl_s(head, delete).is_none())
-        };
-        let standing: Vec<ChangeHash> = edits.iter().filter(|head| stands(*head)).copied().collect();
-        let mut terms: Vec<Term> = standing.iter().filter_map(term_of).collect();
-        let (lapsed, others): (Vec<ChangeHash>, Vec<_>) =
-            standing.into_iter().filter(|head| term_of(head).is_none()).partition(|it| log.continued_s(it).is_some());
-        let restarted = |change: &ChangeHash, ttl_s: u64| {
-            let lifetime = Lifetime { ttl_ms: ttl_s * 1_000, full_ms: ttl_s * 1_000, keeps: None, ends: None };
-            Some(Term::new(*change, lifetime, uptime_ms?))
-        };
-        if terms.is_empty() && !edits.is_empty() {
-            terms.extend(deletes.iter().filter_map(|delete| {
-                if log.is_expiry(delete) {
-                    return Some(Term::new(*delete, Lifetime::ENDED, 0));
-                }
-                let ttl_s = edits.iter().find_map(|head| deleted_ttl_s(head, delete))?;
-                term_of(delete).or_else(|| restarted(delete, ttl_s))
-            }));
-        }
-        if terms.is_empty() {
-            terms.extend(lapsed.iter().filter_map(|head| restarted(head, log.continued_s(head)?.into())));
-        }
-        let timed: Vec<ChangeHash> = terms.iter().map(|term| term.change).collect();
-        let is_running = || others.is_empty() || !log.removes_deadline(&timed, &others);
-        (!terms.is_empty()).then(|| Box::new(Self { is_running: is_running(), terms }))
+
+        let (deletes, edits): (Vec<_>, Vec<_>) = log.live_heads().into_iter().partition(|head| log.is_delete(head));
+        let known = known.map(|known| known.terms.as_slice()).unwrap_or_default();
+        TermSelection { log, edits, deletes, known, new, uptime_ms }.select().map(Box::new)
     }
 
     /// `None` if the document does not expire.
     pub(crate) fn deadline(&self) -> Option<Deadline> {
-        let single = |term: &Term| Deadline {
-            due_ms: term.started_ms.saturating_add(term.ttl_ms),
-            ends: term.ends_ms.map(Wall),
-            ttl_ms: term.full_ms,
-            origin: term.origin,
-        };
-        let later = |one: Deadline, two: Deadline| Deadline {
-            due_ms: one.due_ms.max(two.due_ms),
-            ends: one.ends.zip(two.ends).map(|(one, two)| one.max(two)),
-            ttl_ms: one.ttl_ms.max(two.ttl_ms),
-            origin: if one.origin == two.origin { one.origin } else { one.origin.wrapping_add(two.origin) },
-        };
-        self.terms.iter().map(single).reduce(later).filter(|_| self.is_running)
+        if !self.is_running {
+            return None;
+        }
+        self.terms.iter().map(Term::deadline).reduce(Deadline::later)
     }
 
     /// The changes that a trim must keep, because a peer that receives a base learns their lifetimes only from them.
@@ -144,5 +111,107 @@ impl Terms {
 impl Deadline {
     pub(crate) const fn left_ms(self, uptime_ms: u64) -> u64 {
         self.due_ms.saturating_sub(uptime_ms)
+    }
+
+    /// Combines two deadlines into one that passes when both have passed.
+    fn later(self, other: Self) -> Self {
+        Self {
+            due_ms: self.due_ms.max(other.due_ms),
+            ends: self.ends.zip(other.ends).map(|(one, two)| one.max(two)),
+            ttl_ms: self.ttl_ms.max(other.ttl_ms),
+            origin: if self.origin == other.origin { self.origin } else { self.origin.wrapping_add(other.origin) },
+        }
+    }
+}
+
+/// The inputs of [`Terms::from_log`].
+struct TermSelection<'a> {
+    log: &'a Log,
+    /// The live heads that are not deletes.
+    edits: Vec<ChangeHash>,
+    /// The other live heads.
+    deletes: Vec<ChangeHash>,
+    /// The terms of the document's previous record.
+    known: &'a [Term],
+    /// The terms of the changes that have been added since.
+    new: &'a [Term],
+    uptime_ms: Option<u64>,
+}
+
+impl TermSelection<'_> {
+    fn select(&self) -> Option<Terms> {
+        let mut terms = Vec::new();
+        let mut lapsed = Vec::new();
+        let mut untimed = Vec::new();
+        for head in self.edits.iter().filter(|head| self.is_standing(head)) {
+            if let Some(term) = self.term_of(head) {
+                terms.push(term);
+            } else if let Some(left_s) = self.log.continued_s(head) {
+                // The edit lost its term while it was overruled. It stands again, and still removes no deadline.
+                lapsed.push((head, left_s));
+            } else {
+                untimed.push(*head);
+            }
+        }
+
+        // If the edits have no terms, those of the deletes that they override count, or else their lapsed deadlines.
+        if terms.is_empty() && !self.edits.is_empty() {
+            terms.extend(self.deletes.iter().filter_map(|delete| self.term_of_overridden(delete)));
+        }
+        if terms.is_empty() {
+            terms.extend(lapsed.into_iter().filter_map(|(head, left_s)| self.restart(head, left_s)));
+        }
+        if terms.is_empty() {
+            return None;
+        }
+
+        let timed: Vec<ChangeHash> = terms.iter().map(|term| term.change).collect();
+        let is_running = untimed.is_empty() || !self.log.removes_deadline(&timed, &untimed);
+        Some(Terms { terms, is_running })
+    }
+
+    /// Whether no other head overrules this edit.
+    fn is_standing(&self, edit: &ChangeHash) -> bool {
+        self.edits.iter().all(|other| self.log.overruling(edit, other).is_none())
+            && self.deletes.iter().all(|delete| self.unseen_ttl_s(edit, delete).is_none())
+    }
+
+    /// The time to live that was set before `delete`, if it overrules `edit`.
+    fn unseen_ttl_s(&self, edit: &ChangeHash, delete: &ChangeHash) -> Option<u32> {
+        match self.log.overruling(edit, delete)? {
+            DeadlineEffect::Sets(ttl_s) => Some(ttl_s),
+            // Earlier releases name the editor of a delete with a change that looks as if it removed the deadline.
+            DeadlineEffect::Removes => None,
+            DeadlineEffect::Continues(_) | DeadlineEffect::Keeps | DeadlineEffect::Expires => None,
+        }
+    }
+
+    /// The term of a head. A change that keeps a deadline continues the first term of the same origin, because a term
+    /// of its own would add the change's travel time.
+    fn term_of(&self, head: &ChangeHash) -> Option<Term> {
+        let own = self.candidates().find(|term| term.change == *head)?;
+        let first = self.candidates().find(|term| term.origin == own.origin)?;
+        Some(Term { change: *head, ..*first })
+    }
+
+    fn candidates(&self) -> impl Iterator<Item = &Term> {
+        self.known.iter().chain(self.new)
+    }
+
+    /// The term that a revived document gets from a delete. An expiry counts as a term that has ended. A deadline that
+    /// a client has deleted starts again.
+    fn term_of_overridden(&self, delete: &ChangeHash) -> Option<Term> {
+        if self.log.is_expiry(delete) {
+            return Some(Term::new(*delete, Lifetime::ENDED, 0));
+        }
+        let ttl_s = self.edits.iter().find_map(|edit| self.unseen_ttl_s(edit, delete))?;
+        self.term_of(delete).or_else(|| self.restart(delete, ttl_s))
+    }
+
+    /// A term that starts now.
+    fn restart(&self, change: &ChangeHash, ttl_s: u32) -> Option<Term> {
+        let ttl_ms = u64::from(ttl_s) * 1_000;
+        let lifetime = Lifetime { ttl_ms, full_ms: ttl_ms, keeps: None, ends: None };
+        Some(Term::new(*change, lifetime, self.uptime_ms?))
     }
 }

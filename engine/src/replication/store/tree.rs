@@ -5,9 +5,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::records::DocKey;
+use super::records::{DocKey, hash_prefix};
 use crate::identity::ChangeHash;
 
+/// A range of keys has one child for each value of the next byte.
 pub(crate) const FANOUT: usize = 256;
 
 /// The digest of a range of documents.
@@ -31,15 +32,14 @@ impl Sum {
     }
 }
 
-/// `heads` must be sorted.
+/// What a document adds to the sums. `heads` must be sorted.
 pub(crate) fn fingerprint(secret: &[u8; 32], key: &DocKey, heads: &[ChangeHash]) -> u128 {
     let mut hasher = blake3::Hasher::new_keyed(secret);
     hasher.update(&key.0);
     for head in heads {
         hasher.update(&head.0);
     }
-    let [bytes @ .., _, _, _, _, _, _, _, _, _, _, _, _, _, _, _, _] = *hasher.finalize().as_bytes();
-    u128::from_le_bytes(bytes)
+    u128::from_le_bytes(hash_prefix(&hasher.finalize()))
 }
 
 /// Caches the root and first level. The index computes deeper levels on demand.

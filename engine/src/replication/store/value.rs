@@ -22,7 +22,7 @@ use crate::time::Wall;
 
 /// Raise it when equal changes begin to read as other JSON. Rows of another version count as absent.
 const VERSION: u8 = 1;
-/// A flag.
+/// The bit of the flags that holds [`StoredValue::is_conflict_free`].
 const CONFLICT_FREE: u8 = 1;
 const BINDING_BYTES: usize = 8;
 const HEADER_BYTES: usize = 2 + BINDING_BYTES;
@@ -52,7 +52,11 @@ impl StoredValue {
     pub fn read(place: &[u8; 24], record: &[u8], value: &Bytes) -> Option<Self> {
         let (_, record) = DocumentRecord::read(place, record).ok()?;
         let [version, flags, bound_to @ ..] = value.first_chunk::<HEADER_BYTES>()?;
-        (*version == VERSION && !record.deleted && *bound_to == binding(&record)).then(|| Self {
+        if *version != VERSION || record.deleted || *bound_to != binding(&record) {
+            return None;
+        }
+
+        Some(Self {
             etag: etag(&record.heads),
             sequence: record.sequence,
             modified: record.modified(),
@@ -79,7 +83,10 @@ impl ValueLocator {
     /// a system collection, or to another zone.
     #[must_use]
     pub fn place(&self, id: &DocumentId) -> Option<[u8; 24]> {
-        (id.scope().is_held_in(&self.zone) && !is_system(id.collection())).then(|| DocKey::of(&self.secret, id).0)
+        if !id.scope().is_held_in(&self.zone) || is_system(id.collection()) {
+            return None;
+        }
+        Some(DocKey::new(&self.secret, id).0)
     }
 }
 
@@ -108,7 +115,7 @@ pub(crate) fn value_removal(key: &DocKey) -> Write {
     Write { table: Table::Meta, key: [VALUE_PREFIX, &key.0].concat().into(), value: None }
 }
 
-/// Leaves out `verified` and `base`: snapshots and trims rewrite them, and change no value.
+/// Hashes a record. It leaves out `verified` and `base`: snapshots and trims rewrite them, and change no value.
 fn binding(record: &DocumentRecord) -> [u8; BINDING_BYTES] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&record.sequence.to_le_bytes());

@@ -1,25 +1,29 @@
 //! Finds records by key, by name and by sequence number.
+//!
+//! A document's *key* is its [`DocKey`], which is a hash. Its *name* is the key that a client gives it within its
+//! collection. Each way to find a record is an [`Order`] of entry numbers, which the catalog keeps in step with the
+//! records.
 
 use std::collections::BTreeMap;
 
-use super::entries::{Entries, Entry, Number};
-use super::order::{ByKey, ByName, BySequence, Member, Order};
+use super::entries::{Entries, Entry, EntryNumber};
+use super::order::{ByKey, ByName, BySequence, Order, OrderMember};
 use super::records::Records;
 use super::sort::{Sorter, name_word};
 use crate::identity::words;
 use crate::replication::store::base::Rank;
 use crate::replication::store::records::{DocKey, DocumentRecord};
 
-/// A [`Number`] is valid until the next removal.
+/// The records and their orders. An [`EntryNumber`] is valid until the next removal.
 #[derive(Debug, Default)]
 pub(super) struct Catalog {
     records: Records,
-    /// By scope tag.
+    /// All documents, in one order for each scope tag.
     by_key: BTreeMap<u64, Order<ByKey>>,
     by_sequence: Order<BySequence>,
-    /// By collection. Excludes deleted documents.
+    /// The live documents, in one order for each collection.
     by_name: BTreeMap<u32, Order<ByName>>,
-    /// By collection.
+    /// The deleted documents, in one order for each collection.
     tombstones: BTreeMap<u32, Order<BySequence>>,
 }
 
@@ -29,17 +33,26 @@ impl Catalog {
         let mut sorter = Sorter::default();
         let mut superseded = sorter.sort(records.entries(), |_| true, |entry, index| words(&entry.key.0).nth(index));
         if !superseded.is_empty() {
+            // Some keys were pushed twice. A removal renumbers the last entry, so remove from the end, and sort again.
             superseded.sort_unstable();
-            superseded.iter().rev().for_each(|number| records.swap_remove_superseded(*number));
+            for number in superseded.iter().rev() {
+                records.swap_remove_superseded(*number);
+            }
             return Self::new(records);
         }
         let entries = records.entries();
-        let by_key = sorter.groups().map(|(tag, numbers)| (tag, Order::of_sorted(numbers, entries))).collect();
-        let sequence = |entry: &Entry, index| (index == 0).then_some(entry.sequence);
-        sorter.sort(entries, |_| true, sequence);
-        let by_sequence = Order::of_sorted(sorter.numbers(), entries);
-        let by_name = by_collection(&mut sorter, entries, false, |entry, at| name_word(entry.name.as_bytes(), at));
-        let tombstones = by_collection(&mut sorter, entries, true, sequence);
+        let by_key = sorter.groups().map(|(tag, numbers)| (tag, Order::from_sorted(numbers, entries))).collect();
+
+        sorter.sort(entries, |_| true, sequence_word);
+        let by_sequence = Order::from_sorted(sorter.numbers(), entries);
+
+        let by_name = by_collection(
+            &mut sorter,
+            entries,
+            |entry| !entry.deleted,
+            |entry, index| name_word(entry.name.as_bytes(), index),
+        );
+        let tombstones = by_collection(&mut sorter, entries, |entry| entry.deleted, sequence_word);
         Self { records, by_key, by_sequence, by_name, tombstones }
     }
 
@@ -47,11 +60,11 @@ impl Catalog {
         &self.records
     }
 
-    pub(super) fn entry(&self, number: Number) -> &Entry {
+    pub(super) fn entry(&self, number: EntryNumber) -> &Entry {
         &self.records.entries()[number]
     }
 
-    pub(super) fn find(&self, key: &DocKey) -> Option<Number> {
+    pub(super) fn find(&self, key: &DocKey) -> Option<EntryNumber> {
         self.by_key.get(&tag(key))?.get(key, self.records.entries())
     }
 
@@ -59,7 +72,7 @@ impl Catalog {
         self.find(key).map(|number| self.entry(number))
     }
 
-    /// The entries of `start`'s scope, from it on.
+    /// The entries of `start`'s scope whose keys are at least `start`, ascending.
     pub(super) fn keys_from(&self, start: DocKey) -> impl Iterator<Item = &Entry> {
         let numbers = self.by_key.get(&tag(&start)).map(|order| order.ascending_from(&start, self.records.entries()));
         numbers.into_iter().flatten().map(|number| self.entry(number))
@@ -76,7 +89,7 @@ impl Catalog {
         numbers.into_iter().flatten().map(|number| self.entry(number))
     }
 
-    /// Greatest first.
+    /// The live documents of a collection whose names are below `end`, descending.
     pub(super) fn names_below(&self, collection: u32, end: Option<&[u8]>) -> impl Iterator<Item = &Entry> {
         let numbers = self.by_name.get(&collection).map(|order| order.descending_below(end, self.records.entries()));
         numbers.into_iter().flatten().map(|number| self.entry(number))
@@ -97,16 +110,17 @@ impl Catalog {
         self.tombstones.contains_key(&collection)
     }
 
-    /// The key must be new.
+    /// Adds the record of a key that the catalog does not have yet.
     pub(super) fn insert(&mut self, key: DocKey, record: &DocumentRecord) {
         let number = self.records.entries().len();
         self.records.push(key, record);
         self.by_key.entry(tag(&key)).or_default().insert(number, self.records.entries());
-        self.link(number, true);
+        self.link_by_sequence(number);
+        self.link_in_collection(number);
     }
 
     /// Gives an entry the next record of its key.
-    pub(super) fn replace(&mut self, number: Number, record: &DocumentRecord) {
+    pub(super) fn replace(&mut self, number: EntryNumber, record: &DocumentRecord) {
         let entry = self.entry(number);
         if !self.records.has_id(entry, &record.id) {
             // The row of the old record was damaged.
@@ -114,16 +128,28 @@ impl Catalog {
             self.remove(number);
             return self.insert(key, record);
         }
-        let with_name = entry.deleted || record.deleted;
-        self.unlink(number, with_name);
+
+        // A document that stays live keeps its place among the names.
+        let moves_in_collection = entry.deleted || record.deleted;
+        self.unlink_by_sequence(number);
+        if moves_in_collection {
+            self.unlink_in_collection(number);
+        }
+
         self.records.assign(number, record);
-        self.link(number, with_name);
+        self.link_by_sequence(number);
+        if moves_in_collection {
+            self.link_in_collection(number);
+        }
     }
 
-    pub(super) fn remove(&mut self, number: Number) {
-        self.unlink(number, true);
+    pub(super) fn remove(&mut self, number: EntryNumber) {
+        self.unlink_by_sequence(number);
+        self.unlink_in_collection(number);
         let entries = self.records.entries();
         remove_from(&mut self.by_key, tag(&entries[number].key), number, entries);
+
+        // The last entry moves into the free slot, so its orders must learn its new number.
         let last = entries.len() - 1;
         if number != last {
             let Entry { key, collection, deleted, .. } = &entries[last];
@@ -138,7 +164,7 @@ impl Catalog {
         self.records.swap_remove(number);
     }
 
-    pub(super) fn set_base(&mut self, number: Number, base: Rank) {
+    pub(super) fn set_base(&mut self, number: EntryNumber, base: Rank) {
         self.records.set_base(number, base);
     }
 
@@ -146,57 +172,77 @@ impl Catalog {
         self.records.trust_clock_from(uptime_ms);
     }
 
-    pub(super) fn set_verified(&mut self, number: Number, verified: u32) {
+    pub(super) fn set_verified(&mut self, number: EntryNumber, verified: u32) {
         self.records.set_verified(number, verified);
     }
 
-    fn link(&mut self, number: Number, with_name: bool) {
+    fn link_by_sequence(&mut self, number: EntryNumber) {
+        self.by_sequence.insert(number, self.records.entries());
+    }
+
+    fn unlink_by_sequence(&mut self, number: EntryNumber) {
+        self.by_sequence.remove(number, self.records.entries());
+    }
+
+    /// Adds an entry to the tombstones or to the names of its collection.
+    fn link_in_collection(&mut self, number: EntryNumber) {
         let entries = self.records.entries();
         let Entry { collection, deleted, .. } = entries[number];
-        self.by_sequence.insert(number, entries);
         if deleted {
             self.tombstones.entry(collection).or_default().insert(number, entries);
-        } else if with_name {
+        } else {
             self.by_name.entry(collection).or_default().insert(number, entries);
         }
     }
 
-    fn unlink(&mut self, number: Number, with_name: bool) {
+    fn unlink_in_collection(&mut self, number: EntryNumber) {
         let Entry { collection, deleted, .. } = *self.entry(number);
-        self.by_sequence.remove(number, self.records.entries());
         if deleted {
             remove_from(&mut self.tombstones, collection, number, self.records.entries());
-        } else if with_name {
+        } else {
             remove_from(&mut self.by_name, collection, number, self.records.entries());
         }
     }
 }
 
+/// The scope tag of a key, as a number.
 fn tag(key: &DocKey) -> u64 {
     words(&key.0).next().unwrap_or(0)
 }
 
-/// Leaves no empty order.
-fn remove_from<K: Ord, M: Member>(orders: &mut BTreeMap<K, Order<M>>, of: K, number: Number, entries: &Entries) {
-    let Some(order) = orders.get_mut(&of) else { return };
+/// The word at `index` of a sort key that consists of the sequence number alone.
+fn sequence_word(entry: &Entry, index: usize) -> Option<u64> {
+    (index == 0).then_some(entry.sequence)
+}
+
+/// Removes an entry from the order of its group, and that order too if it is then empty.
+fn remove_from<K: Ord, M: OrderMember>(
+    orders: &mut BTreeMap<K, Order<M>>,
+    group: K,
+    number: EntryNumber,
+    entries: &Entries,
+) {
+    let Some(order) = orders.get_mut(&group) else { return };
     order.remove(number, entries);
     if order.is_empty() {
-        orders.remove(&of);
+        orders.remove(&group);
     }
 }
 
-/// Sorts the deleted or the other documents of each collection.
-fn by_collection<M: Member>(
+/// Sorts the selected entries of each collection. `word` gives their sort keys, as for [`Sorter::sort`].
+fn by_collection<M: OrderMember>(
     sorter: &mut Sorter,
     entries: &Entries,
-    deleted: bool,
+    is_selected: fn(&Entry) -> bool,
     word: impl Fn(&Entry, usize) -> Option<u64>,
 ) -> BTreeMap<u32, Order<M>> {
+    // The collection becomes the first word of the sort key, so one sort serves all collections.
     let word = |entry: &Entry, index: usize| match index.checked_sub(1) {
         None => Some(entry.collection.into()),
         Some(index) => word(entry, index),
     };
-    sorter.sort(entries, |entry| entry.deleted == deleted, word);
+    sorter.sort(entries, is_selected, word);
+
     let collection = |first_word| u32::try_from(first_word).expect("the word is the number of a collection");
-    sorter.groups().map(|(word, numbers)| (collection(word), Order::of_sorted(numbers, entries))).collect()
+    sorter.groups().map(|(word, numbers)| (collection(word), Order::from_sorted(numbers, entries))).collect()
 }

@@ -1,4 +1,7 @@
 //! Finds the documents that expire next.
+//!
+//! Every deadline is due at some uptime of this node. It may also have an *end* by the wall clock, which is trusted
+//! only if no clock has jumped since its [terms](Terms) started.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,22 +16,28 @@ type ScopeTag = [u8; SCOPE_TAG_BYTES];
 pub(crate) struct Deadlines {
     terms: BTreeMap<DocKey, Box<Terms>>,
     by_uptime: BTreeSet<(ScopeTag, u64, DocKey)>,
-    /// Only those whose terms all started at `clock_trusted_from_ms` or later.
+    /// The deadlines with a [trusted end](Deadlines::trusted_end).
     by_clock: BTreeSet<(ScopeTag, Wall, DocKey)>,
     clock_trusted_from_ms: u64,
 }
 
 impl Deadlines {
+    /// Replaces a document's terms. `None` removes them.
     pub(super) fn set(&mut self, key: DocKey, terms: Option<Box<Terms>>) {
         let tag = *key.0.first_chunk().expect("a key begins with its scope's tag");
         if let Some(old) = self.terms.remove(&key).and_then(|old| old.deadline()) {
             self.by_uptime.remove(&(tag, old.due_ms, key));
-            old.ends.inspect(|ends| _ = self.by_clock.remove(&(tag, *ends, key)));
+            if let Some(ends) = old.ends {
+                self.by_clock.remove(&(tag, ends, key));
+            }
         }
+
         let Some(terms) = terms else { return };
         if let Some(new) = terms.deadline() {
             self.by_uptime.insert((tag, new.due_ms, key));
-            self.by_clock.extend(self.trusted_end(&terms).map(|ends| (tag, ends, key)));
+            if let Some(ends) = self.trusted_end(&terms) {
+                self.by_clock.insert((tag, ends, key));
+            }
         }
         self.terms.insert(key, terms);
     }
@@ -41,8 +50,11 @@ impl Deadlines {
         self.by_clock = by_clock;
     }
 
+    /// The deadline by the wall clock, if all terms started while that clock was trusted.
     pub(crate) fn trusted_end(&self, terms: &Terms) -> Option<Wall> {
-        terms.deadline()?.ends.filter(|_| terms.starts_ms().all(|start_ms| start_ms >= self.clock_trusted_from_ms))
+        let ends = terms.deadline()?.ends?;
+        let is_trusted = terms.starts_ms().all(|start_ms| start_ms >= self.clock_trusted_from_ms);
+        is_trusted.then_some(ends)
     }
 
     pub(crate) fn terms(&self, key: &DocKey) -> Option<&Terms> {
@@ -59,15 +71,18 @@ impl Deadlines {
         self.terms.values().flat_map(|terms| terms.starts_ms()).max().unwrap_or(0)
     }
 
+    /// The deadlines of a scope in this node's uptime, the earliest first.
     pub(crate) fn by_uptime(&self, scope: ScopeTag) -> impl Iterator<Item = (u64, DocKey)> {
         within(&self.by_uptime, scope, 0)
     }
 
+    /// The trusted ends of a scope, the earliest first.
     pub(crate) fn by_clock(&self, scope: ScopeTag) -> impl Iterator<Item = (Wall, DocKey)> {
         within(&self.by_clock, scope, Wall(i64::MIN))
     }
 }
 
+/// The deadlines of one scope. `least` is the lowest value of `T`.
 fn within<T: Copy + Ord>(
     all: &BTreeSet<(ScopeTag, T, DocKey)>,
     scope: ScopeTag,

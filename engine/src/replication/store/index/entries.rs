@@ -13,34 +13,35 @@ const PAGE_ENTRIES: usize = 512;
 /// With its length and tag, an inline name is as large as a boxed one.
 const INLINE_BYTES_MAX: usize = 22;
 
-/// A slot of [`Entries`].
-pub(super) type Number = u32;
+/// The number of a slot of [`Entries`].
+pub(super) type EntryNumber = u32;
 
+/// The fields that every record has. [`Records`](super::records::Records) keeps the rare ones.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) key: DocKey,
     pub(super) collection: u32,
     pub(super) name: Name,
-    /// Meaningless unless `has_one_head`.
+    /// The document's only head. It is meaningless unless `has_one_head` is set.
     pub(super) head: ChangeHash,
     pub(super) sequence: u64,
     pub(super) modified: Wall,
     pub(super) changes: u32,
     pub(super) verified: u32,
     pub(super) deleted: bool,
-    /// A live document was revived, or a deleted one has expired.
-    pub(super) has_cause: bool,
+    /// Whether a live document was revived, or a deleted one has expired. Sharing one flag keeps the entry small.
+    pub(super) is_revived_or_expired: bool,
     pub(super) has_one_head: bool,
     pub(super) has_base: bool,
 }
 
 impl Entry {
     pub(super) const fn is_revived(&self) -> bool {
-        self.has_cause && !self.deleted
+        self.is_revived_or_expired && !self.deleted
     }
 
     pub(super) const fn is_expired(&self) -> bool {
-        self.has_cause && self.deleted
+        self.is_revived_or_expired && self.deleted
     }
 }
 
@@ -99,11 +100,11 @@ impl PartialOrd for Name {
 #[derive(Debug, Default)]
 pub(super) struct Entries {
     pages: Vec<Vec<Entry>>,
-    len: Number,
+    len: EntryNumber,
 }
 
 impl Entries {
-    pub(super) const fn len(&self) -> Number {
+    pub(super) const fn len(&self) -> EntryNumber {
         self.len
     }
 
@@ -111,7 +112,7 @@ impl Entries {
         self.pages.iter().flatten()
     }
 
-    pub(super) fn push(&mut self, entry: Entry) -> Number {
+    pub(super) fn push(&mut self, entry: Entry) -> EntryNumber {
         let number = self.len;
         self.len = number.checked_add(1).expect("that many entries would take 448 GiB");
         match self.pages.last_mut() {
@@ -126,8 +127,8 @@ impl Entries {
         number
     }
 
-    /// The last entry takes over the number.
-    pub(super) fn swap_remove(&mut self, number: Number) -> Entry {
+    /// Removes an entry. The last entry takes over its number.
+    pub(super) fn swap_remove(&mut self, number: EntryNumber) -> Entry {
         let last = self.pages.last_mut().and_then(Vec::pop).expect("the number is in use");
         self.pages.pop_if(|page| page.is_empty());
         self.len -= 1;
@@ -135,16 +136,16 @@ impl Entries {
     }
 }
 
-impl Index<Number> for Entries {
+impl Index<EntryNumber> for Entries {
     type Output = Entry;
 
-    fn index(&self, number: Number) -> &Entry {
+    fn index(&self, number: EntryNumber) -> &Entry {
         &self.pages[number as usize / PAGE_ENTRIES][number as usize % PAGE_ENTRIES]
     }
 }
 
-impl IndexMut<Number> for Entries {
-    fn index_mut(&mut self, number: Number) -> &mut Entry {
+impl IndexMut<EntryNumber> for Entries {
+    fn index_mut(&mut self, number: EntryNumber) -> &mut Entry {
         &mut self.pages[number as usize / PAGE_ENTRIES][number as usize % PAGE_ENTRIES]
     }
 }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, btree_map};
 use std::fmt::Debug;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use super::entries::{Entries, Entry, Name, Number};
+use super::entries::{Entries, Entry, EntryNumber, Name};
 use crate::replication::store::records::DocKey;
 
 /// A longer chunk splits. Tests use short chunks, so that few documents reach every case.
@@ -27,12 +27,14 @@ const CAPACITY_STEP: usize = CHUNK_MAX / 8;
 const SEARCH_STRIDES: [usize; 3] = if cfg!(test) { [4, 2, 1] } else { [16, 4, 1] };
 
 /// An entry's number, and the rule that sorts it.
-pub(super) trait Member: Copy {
+pub(super) trait OrderMember: Copy {
+    /// What the members are sorted by.
     type Key: Ord + ?Sized;
+    /// An owned copy of a key.
     type Fence: Ord + Clone + Debug + Borrow<Self::Key>;
 
-    fn new(number: Number, entry: &Entry) -> Self;
-    fn number(self) -> Number;
+    fn new(number: EntryNumber, entry: &Entry) -> Self;
+    fn number(self) -> EntryNumber;
     fn key(entry: &Entry) -> &Self::Key;
     fn fence(entry: &Entry) -> Self::Fence;
 
@@ -46,42 +48,52 @@ pub(super) trait Member: Copy {
 pub(super) struct ByKey {
     /// The start of the name hash. It decides nearly every comparison without the cache miss of reading the entry.
     hint: u32,
-    number: Number,
+    number: EntryNumber,
 }
 
+/// Sorts the documents of one collection by name.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ByName(Number);
+pub(super) struct ByName(EntryNumber);
 
+/// Sorts documents by sequence number.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct BySequence(Number);
+pub(super) struct BySequence(EntryNumber);
 
-/// Holds at most one member for each key. An entry's key must not change while the entry is a member.
+/// A sorted set with at most one member for each key. An entry's key must not change while the entry is a member.
 #[derive(Debug)]
-pub(super) struct Order<M: Member> {
+pub(super) struct Order<M: OrderMember> {
     /// The members below all fences. Only this chunk may be empty.
     first: Vec<M>,
     rest: BTreeMap<M::Fence, Vec<M>>,
     len: usize,
 }
 
-impl<M: Member> Default for Order<M> {
+impl<M: OrderMember> Default for Order<M> {
     fn default() -> Self {
         Self { first: Vec::new(), rest: BTreeMap::new(), len: 0 }
     }
 }
 
-impl<M: Member> Order<M> {
-    /// The keys of the `numbers` must ascend strictly.
-    pub(super) fn of_sorted(mut numbers: impl Iterator<Item = Number>, entries: &Entries) -> Self {
-        let mut next_chunk = || {
-            let mut chunk = Vec::with_capacity(CHUNK_MAX);
-            chunk.extend(numbers.by_ref().take(CHUNK_MAX).map(|number| M::new(number, &entries[number])));
-            if chunk.len() < CHUNK_MAX { chunk.to_vec() } else { chunk }
-        };
-        let first = next_chunk();
-        let fenced = |chunk: Vec<M>| Some((M::fence(&entries[chunk.first()?.number()]), chunk));
-        let rest: BTreeMap<_, _> = std::iter::from_fn(|| fenced(next_chunk())).collect();
-        Self { len: first.len() + rest.values().map(Vec::len).sum::<usize>(), first, rest }
+impl<M: OrderMember> Order<M> {
+    /// Builds a set from `numbers`, whose keys must ascend strictly.
+    pub(super) fn from_sorted(mut numbers: impl Iterator<Item = EntryNumber>, entries: &Entries) -> Self {
+        let first = Self::take_chunk(&mut numbers, entries);
+        let fenced_chunks = std::iter::from_fn(|| {
+            let chunk = Self::take_chunk(&mut numbers, entries);
+            let fence = M::fence(&entries[chunk.first()?.number()]);
+            Some((fence, chunk))
+        });
+        let rest: BTreeMap<_, _> = fenced_chunks.collect();
+
+        let len = first.len() + rest.values().map(Vec::len).sum::<usize>();
+        Self { first, rest, len }
+    }
+
+    /// Fills a chunk from `numbers`, and leaves it no spare capacity.
+    fn take_chunk(numbers: impl Iterator<Item = EntryNumber>, entries: &Entries) -> Vec<M> {
+        let mut chunk = Vec::with_capacity(CHUNK_MAX);
+        chunk.extend(numbers.take(CHUNK_MAX).map(|number| M::new(number, &entries[number])));
+        if chunk.len() < CHUNK_MAX { chunk.to_vec() } else { chunk }
     }
 
     pub(super) const fn len(&self) -> usize {
@@ -92,7 +104,7 @@ impl<M: Member> Order<M> {
         self.len == 0
     }
 
-    pub(super) fn get(&self, key: &M::Key, entries: &Entries) -> Option<Number> {
+    pub(super) fn get(&self, key: &M::Key, entries: &Entries) -> Option<EntryNumber> {
         let chunk = self.chunk(key);
         search(chunk, key, entries).ok().map(|at| chunk[at].number())
     }
@@ -105,24 +117,34 @@ impl<M: Member> Order<M> {
     }
 
     /// The members below `key`, greatest first. Without a key, all of them.
-    pub(super) fn descending_below(&self, key: Option<&M::Key>, entries: &Entries) -> impl Iterator<Item = Number> {
+    pub(super) fn descending_below(
+        &self,
+        key: Option<&M::Key>,
+        entries: &Entries,
+    ) -> impl Iterator<Item = EntryNumber> {
+        // The walk begins at the end of the key's chunk, whose last members may not be below the key.
         let skipped = key.map_or(0, |key| {
             let chunk = self.chunk(key);
             let (Ok(at) | Err(at)) = search(chunk, key, entries);
             chunk.len() - at
         });
+
         let fenced = self.rest.range::<M::Key, _>((Unbounded, key.map_or(Unbounded, Included)));
         let chunks = fenced.rev().map(|(_, chunk)| chunk).chain([&self.first]);
         chunks.flat_map(|chunk| chunk.iter().rev()).skip(skipped).map(|member| member.number())
     }
 
-    /// Replaces a member with an equal key.
-    pub(super) fn insert(&mut self, number: Number, entries: &Entries) {
-        let (key, member) = (M::key(&entries[number]), M::new(number, &entries[number]));
+    /// Adds an entry. It replaces a member with an equal key.
+    pub(super) fn insert(&mut self, number: EntryNumber, entries: &Entries) {
+        let key = M::key(&entries[number]);
+        let member = M::new(number, &entries[number]);
         let chunk = self.chunk_mut(key);
+
         // Sequence numbers always arrive in order, and names often do.
         let is_last = chunk.last().is_none_or(|last| last.compare(key, entries).is_lt());
-        match if is_last { Err(chunk.len()) } else { search(chunk, key, entries) } {
+        let found = if is_last { Err(chunk.len()) } else { search(chunk, key, entries) };
+
+        match found {
             Ok(at) => chunk[at] = member,
             Err(at) => {
                 if chunk.len() == chunk.capacity() {
@@ -138,11 +160,12 @@ impl<M: Member> Order<M> {
     }
 
     /// Removes the member that has the key of this entry.
-    pub(super) fn remove(&mut self, number: Number, entries: &Entries) {
+    pub(super) fn remove(&mut self, number: EntryNumber, entries: &Entries) {
         let key = M::key(&entries[number]);
         let chunk = self.chunk_mut(key);
         let Ok(at) = search(chunk, key, entries) else { return };
         chunk.remove(at);
+
         if chunk.capacity() - chunk.len() > 2 * CAPACITY_STEP || chunk.is_empty() {
             // An allocator may keep the whole block of a vector that shrinks in place.
             *chunk = chunk.to_vec();
@@ -154,10 +177,12 @@ impl<M: Member> Order<M> {
     }
 
     /// Call just before the entry `from` moves to the slot `to`.
-    pub(super) fn renumber(&mut self, from: Number, to: Number, entries: &Entries) {
+    pub(super) fn renumber(&mut self, from: EntryNumber, to: EntryNumber, entries: &Entries) {
         let key = M::key(&entries[from]);
         let chunk = self.chunk_mut(key);
-        if let Some(at) = search(chunk, key, entries).ok().filter(|at| chunk[*at].number() == from) {
+        if let Ok(at) = search(chunk, key, entries)
+            && chunk[at].number() == from
+        {
             chunk[at] = M::new(to, &entries[from]);
         }
     }
@@ -166,6 +191,8 @@ impl<M: Member> Order<M> {
     fn join(&mut self, key: &M::Key, entries: &Entries) {
         let fence = self.rest.range::<M::Key, _>((Unbounded, Included(key))).next_back().map(|(at, _)| at.clone());
         let Some(short) = fence.and_then(|fence| self.rest.remove::<M::Fence>(&fence)) else { return };
+
+        // Without its fence, the key falls into the chunk before.
         let before = self.chunk_mut(key);
         before.reserve_exact(short.len());
         before.extend(short);
@@ -174,6 +201,7 @@ impl<M: Member> Order<M> {
         }
     }
 
+    /// The chunk in which `key` is, or would be inserted.
     fn chunk(&self, key: &M::Key) -> &[M] {
         self.rest.range::<M::Key, _>((Unbounded, Included(key))).next_back().map_or(&self.first, |(_, chunk)| chunk)
     }
@@ -186,33 +214,43 @@ impl<M: Member> Order<M> {
 
 /// Like a binary search, but each round compares several members. Their cache misses overlap, which those of a binary
 /// search cannot.
-fn search<M: Member>(chunk: &[M], key: &M::Key, entries: &Entries) -> Result<usize, usize> {
-    let (mut start, mut end) = (0, chunk.len());
+fn search<M: OrderMember>(chunk: &[M], key: &M::Key, entries: &Entries) -> Result<usize, usize> {
+    // The first member that is not below the key is always within `start..=end`.
+    let mut start = 0;
+    let mut end = chunk.len();
     for stride in SEARCH_STRIDES {
-        let probes = chunk[start..end].chunks_exact(stride);
-        start += stride * probes.filter(|run| run[stride - 1].compare(key, entries).is_lt()).count();
+        let runs = chunk[start..end].chunks_exact(stride);
+        let runs_below = runs.filter(|run| run[stride - 1].compare(key, entries).is_lt()).count();
+        start += stride * runs_below;
         end = end.min(start + stride - 1);
     }
-    if chunk.get(start).is_some_and(|member| member.compare(key, entries).is_eq()) { Ok(start) } else { Err(start) }
+
+    let is_found = chunk.get(start).is_some_and(|member| member.compare(key, entries).is_eq());
+    if is_found { Ok(start) } else { Err(start) }
 }
 
 /// Takes the upper half from a chunk that is too long.
-fn split<M: Member>(chunk: &mut Vec<M>, entries: &Entries) -> Option<(M::Fence, Vec<M>)> {
-    let (lower, upper) = (chunk.len() > CHUNK_MAX).then(|| chunk.split_at(chunk.len() / 2))?;
+fn split<M: OrderMember>(chunk: &mut Vec<M>, entries: &Entries) -> Option<(M::Fence, Vec<M>)> {
+    if chunk.len() <= CHUNK_MAX {
+        return None;
+    }
+
+    let (lower, upper) = chunk.split_at(chunk.len() / 2);
     let fenced = (M::fence(&entries[upper[0].number()]), upper.to_vec());
     *chunk = lower.to_vec();
     Some(fenced)
 }
 
-pub(super) struct Ascending<'a, M: Member> {
+/// The iterator of [`Order::ascending_from`].
+pub(super) struct Ascending<'a, M: OrderMember> {
     chunk: std::slice::Iter<'a, M>,
     later: btree_map::Range<'a, M::Fence, Vec<M>>,
 }
 
-impl<M: Member> Iterator for Ascending<'_, M> {
-    type Item = Number;
+impl<M: OrderMember> Iterator for Ascending<'_, M> {
+    type Item = EntryNumber;
 
-    fn next(&mut self) -> Option<Number> {
+    fn next(&mut self) -> Option<EntryNumber> {
         if self.chunk.as_slice().is_empty() {
             self.chunk = self.later.next()?.1.iter();
         }
@@ -220,15 +258,15 @@ impl<M: Member> Iterator for Ascending<'_, M> {
     }
 }
 
-impl Member for ByKey {
+impl OrderMember for ByKey {
     type Key = DocKey;
     type Fence = DocKey;
 
-    fn new(number: Number, entry: &Entry) -> Self {
+    fn new(number: EntryNumber, entry: &Entry) -> Self {
         Self { hint: hint(&entry.key), number }
     }
 
-    fn number(self) -> Number {
+    fn number(self) -> EntryNumber {
         self.number
     }
 
@@ -245,20 +283,21 @@ impl Member for ByKey {
     }
 }
 
+/// The four bytes after the scope tag.
 const fn hint(key: &DocKey) -> u32 {
     let [_, _, _, _, _, _, _, _, a, b, c, d, ..] = key.0;
     u32::from_be_bytes([a, b, c, d])
 }
 
-impl Member for ByName {
+impl OrderMember for ByName {
     type Key = [u8];
     type Fence = Name;
 
-    fn new(number: Number, _: &Entry) -> Self {
+    fn new(number: EntryNumber, _: &Entry) -> Self {
         Self(number)
     }
 
-    fn number(self) -> Number {
+    fn number(self) -> EntryNumber {
         self.0
     }
 
@@ -271,15 +310,15 @@ impl Member for ByName {
     }
 }
 
-impl Member for BySequence {
+impl OrderMember for BySequence {
     type Key = u64;
     type Fence = u64;
 
-    fn new(number: Number, _: &Entry) -> Self {
+    fn new(number: EntryNumber, _: &Entry) -> Self {
         Self(number)
     }
 
-    fn number(self) -> Number {
+    fn number(self) -> EntryNumber {
         self.0
     }
 

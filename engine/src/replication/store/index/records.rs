@@ -4,25 +4,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::deadlines::Deadlines;
-use super::entries::{Entries, Entry, Name, Number};
+use super::entries::{Entries, Entry, EntryNumber, Name};
 use crate::documents::{DocumentId, Scope};
 use crate::identity::ChangeHash;
 use crate::replication::store::base::Rank;
 use crate::replication::store::records::{DocKey, DocumentRecord};
 use crate::time::Wall;
 
-/// The fields that few documents need are beside the entries.
+/// All records. Each has a fixed-size [`Entry`], and the fields that few documents need are in maps beside it.
 #[derive(Debug, Default)]
 pub(crate) struct Records {
     entries: Entries,
-    /// Of the entries without `has_one_head`.
+    /// The heads of the documents that do not have exactly one.
     heads: BTreeMap<DocKey, Box<[ChangeHash]>>,
-    /// Of the entries with `has_base`.
+    /// The ranks of the trimmed documents.
     bases: BTreeMap<DocKey, Rank>,
-    /// No count is zero.
+    /// The number of quarantined changes of each document that has any.
     quarantined: BTreeMap<DocKey, u32>,
     deadlines: Deadlines,
-    /// Only those that an entry refers to.
+    /// The collections that have entries. An entry stores only the number of its collection.
     collections: BTreeMap<u32, Collection>,
     collection_numbers: BTreeMap<Scope, BTreeMap<Arc<str>, u32>>,
     next_collection: u32,
@@ -32,6 +32,7 @@ pub(crate) struct Records {
 struct Collection {
     scope: Scope,
     name: Arc<str>,
+    /// How many entries refer to this collection.
     entries: u32,
 }
 
@@ -48,7 +49,7 @@ impl Records {
             changes: 0,
             verified: 0,
             deleted: false,
-            has_cause: false,
+            is_revived_or_expired: false,
             has_one_head: true,
             has_base: false,
         };
@@ -57,7 +58,7 @@ impl Records {
     }
 
     /// Sets all fields but the id.
-    pub(super) fn assign(&mut self, number: Number, record: &DocumentRecord) {
+    pub(super) fn assign(&mut self, number: EntryNumber, record: &DocumentRecord) {
         let DocumentRecord {
             id: _,
             ref heads,
@@ -72,31 +73,37 @@ impl Records {
             ref terms,
             expired,
         } = *record;
+
         let entry = &mut self.entries[number];
-        (entry.deleted, entry.has_cause, entry.sequence) = (deleted, if deleted { expired } else { revived }, sequence);
-        (entry.modified, entry.changes, entry.verified) = (Wall(modified), changes, verified);
+        entry.deleted = deleted;
+        entry.is_revived_or_expired = if deleted { expired } else { revived };
+        entry.sequence = sequence;
+        entry.modified = Wall(modified);
+        entry.changes = changes;
+        entry.verified = verified;
         entry.has_one_head = heads.len() == 1;
         if let [head] = heads[..] {
             entry.head = head;
         }
+
         set(&mut self.heads, entry.key, (!entry.has_one_head).then(|| heads[..].into()));
-        set(&mut self.quarantined, entry.key, Some(quarantined).filter(|count| *count > 0));
+        set(&mut self.quarantined, entry.key, (quarantined > 0).then_some(quarantined));
         self.deadlines.set(entry.key, terms.clone());
         self.set_base(number, base);
     }
 
-    pub(super) fn set_base(&mut self, number: Number, base: Rank) {
+    pub(super) fn set_base(&mut self, number: EntryNumber, base: Rank) {
         let entry = &mut self.entries[number];
         entry.has_base = base != Rank::default();
         set(&mut self.bases, entry.key, entry.has_base.then_some(base));
     }
 
-    pub(super) fn set_verified(&mut self, number: Number, verified: u32) {
+    pub(super) fn set_verified(&mut self, number: EntryNumber, verified: u32) {
         self.entries[number].verified = verified;
     }
 
-    /// The last entry takes over the number.
-    pub(super) fn swap_remove(&mut self, number: Number) {
+    /// Removes a record. The last entry takes over its number.
+    pub(super) fn swap_remove(&mut self, number: EntryNumber) {
         let key = self.entries[number].key;
         self.heads.remove(&key);
         self.bases.remove(&key);
@@ -105,14 +112,17 @@ impl Records {
         self.swap_remove_superseded(number);
     }
 
-    /// Like [`Records::swap_remove`], for an entry whose key was pushed again.
-    pub(super) fn swap_remove_superseded(&mut self, number: Number) {
-        let number = self.entries.swap_remove(number).collection;
-        let collection = self.collections.get_mut(&number).expect("an entry keeps its collection");
+    /// Like [`Records::swap_remove`], for an entry whose key was pushed again. The maps stay as they are, because they
+    /// describe the later record.
+    pub(super) fn swap_remove_superseded(&mut self, number: EntryNumber) {
+        let entry = self.entries.swap_remove(number);
+        let collection = self.collections.get_mut(&entry.collection).expect("an entry keeps its collection");
         collection.entries -= 1;
         if collection.entries == 0 {
-            self.collection_numbers.get_mut(&collection.scope).and_then(|names| names.remove(&collection.name));
-            self.collections.remove(&number);
+            if let Some(names) = self.collection_numbers.get_mut(&collection.scope) {
+                names.remove(&collection.name);
+            }
+            self.collections.remove(&entry.collection);
         }
     }
 
@@ -175,11 +185,12 @@ impl Records {
         self.collection_numbers.get(scope)?.get(name).copied()
     }
 
-    /// Names and numbers, by name.
+    /// The names and numbers of a scope's collections, sorted by name.
     pub(super) fn collections(&self, scope: &Scope) -> impl Iterator<Item = (&Arc<str>, u32)> {
         self.collection_numbers.get(scope).into_iter().flatten().map(|(name, number)| (name, *number))
     }
 
+    /// Counts one more entry in the document's collection, and returns the number of that collection.
     fn enter_collection(&mut self, id: &DocumentId) -> u32 {
         let number = self.collection(id.scope(), id.collection()).unwrap_or_else(|| self.add_collection(id));
         self.collections.get_mut(&number).expect("a number names a collection").entries += 1;
@@ -190,13 +201,16 @@ impl Records {
         while self.collections.contains_key(&self.next_collection) {
             self.next_collection = self.next_collection.wrapping_add(1);
         }
-        let (number, (scope, name, _)) = (self.next_collection, id.clone().into_parts());
+        let number = self.next_collection;
+
+        let (scope, name, _) = id.clone().into_parts();
         self.collection_numbers.entry(scope.clone()).or_default().insert(name.clone(), number);
         self.collections.insert(number, Collection { scope, name, entries: 0 });
         number
     }
 }
 
+/// Inserts the value, or removes the key if there is none.
 fn set<T>(map: &mut BTreeMap<DocKey, T>, key: DocKey, value: Option<T>) {
     match value {
         Some(value) => map.insert(key, value),

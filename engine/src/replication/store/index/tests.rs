@@ -44,7 +44,7 @@ impl Run {
 
     /// Half of the keys share their first bytes, which real hashes do only among millions.
     fn key(id: &DocumentId) -> DocKey {
-        let mut key = DocKey::of(&SECRET, id);
+        let mut key = DocKey::new(&SECRET, id);
         if key.0[23].is_multiple_of(2) {
             key.0[SCOPE_TAG_BYTES..][..9].fill(u8::MAX);
         }
@@ -65,13 +65,13 @@ impl Run {
     fn record(&mut self, id: DocumentId) -> DocumentRecord {
         self.sequence += 1 + self.random.below(3);
         let heads = [0, 1, 1, 1, 1, 2, 3][self.random.index(7)];
-        let (deleted, has_cause) = (self.random.index(3) == 0, self.random.index(2) == 0);
+        let (deleted, is_revived_or_expired) = (self.random.index(3) == 0, self.random.index(2) == 0);
         DocumentRecord {
             id,
             heads: (0..heads).map(|_| ChangeHash(self.random.bytes())).collect(),
             deleted,
-            revived: has_cause && !deleted,
-            expired: has_cause && deleted,
+            revived: is_revived_or_expired && !deleted,
+            expired: is_revived_or_expired && deleted,
             sequence: self.sequence,
             modified: self.random.below(1 << 50).cast_signed(),
             changes: [8, 9][self.random.index(2)],
@@ -277,7 +277,7 @@ fn documents_with_equal_sequence_numbers_can_be_found_and_removed() {
 #[test]
 fn keys_and_etags_are_those_of_earlier_releases() {
     let mut run = Run::new(11);
-    run.index.hold(Scope::Global);
+    run.index.add_scope(Scope::Global);
     for id in scopes().map(|scope| DocumentId::new(scope, "notes", "one").unwrap()) {
         let [tag, name] =
             [id.scope().to_string(), "notes/one".into()].map(|it| blake3::keyed_hash(&SECRET, it.as_bytes()));

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::replication::store::tree::Sum;
 use crate::time::Wall;
 
-/// The resolution of that moment.
+/// Changes are grouped into *slots* of this length, by their authors' clocks.
 const SLOT_MS: i64 = 250;
 /// Changes that are dated this many slots later count as settled. Otherwise a clock that is ahead could hide their loss.
 const SLOTS_AHEAD: i64 = 16;
@@ -24,13 +24,15 @@ pub(crate) struct Settled {
     pub(crate) root: Sum,
 }
 
+/// The slots of the latest updates, in the order of their first use.
 #[derive(Debug, Default)]
-pub(super) struct Unsettled(VecDeque<Slot>);
+pub(super) struct Unsettled(VecDeque<TimeSlot>);
 
+/// The updates whose changes are dated within one slot.
 #[derive(Debug)]
-struct Slot {
+struct TimeSlot {
     number: i64,
-    /// Both fields wrap.
+    /// What these updates have added to the root. Both of its fields wrap.
     added: Sum,
     first_sequence: u64,
 }
@@ -42,24 +44,28 @@ impl Settled {
 }
 
 impl Unsettled {
-    /// The update with this sequence number has moved the root from `before` to `after`.
+    /// Notes that the update with this sequence number has moved the root from `before` to `after`.
     pub(super) fn note(&mut self, written: Wall, sequence: u64, before: Sum, after: Sum) {
         let number = Settled::slot_of(written);
         if let Some(slot) = self.0.iter_mut().rev().find(|slot| slot.number == number) {
+            // This adds `after - before`.
             slot.added = minus(slot.added, minus(before, after));
             return;
         }
+
         if self.0.len() >= ENTRIES_MAX {
             self.0.pop_front();
         }
-        self.0.push_back(Slot { number, added: minus(after, before), first_sequence: sequence });
+        self.0.push_back(TimeSlot { number, added: minus(after, before), first_sequence: sequence });
     }
 
-    /// Also returns the first sequence number that is left out.
+    /// Takes the updates from `slot` on out of `root`. Also returns the first sequence number that is left out.
     pub(super) fn settle(&self, root: Sum, slot: i64) -> (Settled, Option<u64>) {
-        let later = || self.0.iter().filter(|it| (slot..slot.saturating_add(SLOTS_AHEAD)).contains(&it.number));
-        let root = later().fold(root, |root, it| minus(root, it.added));
-        (Settled { slot, root }, later().map(|it| it.first_sequence).min())
+        let unsettled = slot..slot.saturating_add(SLOTS_AHEAD);
+        let left_out = self.0.iter().filter(|later| unsettled.contains(&later.number));
+        let root = left_out.clone().fold(root, |root, later| minus(root, later.added));
+        let first_sequence = left_out.map(|later| later.first_sequence).min();
+        (Settled { slot, root }, first_sequence)
     }
 }
 

@@ -1,8 +1,8 @@
 //! The open documents: their logs and content in memory, and what waits for each.
 //!
 //! A document's *log* lists its changes by hash, author and dependencies. That is enough to [`admit`] a peer's change.
-//! Its *content* is the result of applying the changes, which only reads and [`edit`]s need. Both load on demand, and
-//! the [`cache`] evicts them. Each document is in one [`State`]:
+//! Its *content* is the result of applying the changes, which only [`read`]s and [`edit`]s need. Both load on demand,
+//! and the [`cache`] evicts them. Each document is in one [`ContentState`]:
 //!
 //! ```text
 //!                       a request, or a change without a log
@@ -21,11 +21,12 @@
 //! it is displaced or the disk refuses its batch. A [`Task`] starts only while the document is quiet: `Absent` or
 //! `Ready`, with all its writes durable. Only a rebuild then enters `Rewriting`.
 //!
-//! Three [`queue`]s wait on a document, in this order of priority: tasks, incoming changes, requests. A review
-//! overtakes incoming changes, and so does a request that has waited for two trials. The end of healing waits for them.
-//! [`Documents::next_step`] says which may go on.
+//! Three [`queue`]s wait on a document, in this order of priority: tasks, incoming changes, requests. A queued
+//! request is a *waiter*. A review overtakes incoming changes, and so does a request that has waited for two trials.
+//! The end of healing waits for them. [`Documents::next_step`] says which may go on.
 
 pub(crate) mod admit;
+pub(crate) mod append;
 mod cache;
 mod compaction;
 mod document;
@@ -34,6 +35,8 @@ pub(crate) mod load;
 mod orphans;
 pub(crate) mod prepare;
 pub(crate) mod queue;
+mod read;
+pub(crate) mod renewal;
 mod replays;
 mod review;
 mod rewrite;
@@ -45,7 +48,7 @@ use std::ops::RangeBounds;
 
 use self::cache::Cache;
 pub(crate) use self::compaction::Compaction;
-use self::document::{Open, State};
+use self::document::{ContentState, OpenDocument};
 use self::orphans::Orphans;
 use self::prepare::Prepared;
 use self::queue::{Incoming, Task, Waiter};
@@ -61,14 +64,15 @@ use crate::stats::Queue;
 /// After this many consecutive trials, requests take priority, so remote writes cannot starve them.
 const TRIALS_AWAITED_MAX: u8 = 2;
 
+/// The documents in memory.
 #[derive(Debug)]
 pub(crate) struct Documents<D> {
     cache: Cache<D>,
     orphans: Orphans,
     compaction: Compaction,
-    /// The waiters of all documents.
+    /// The number of waiters of all documents.
     waiting: usize,
-    /// The incoming changes of all documents.
+    /// The size of the incoming changes of all documents.
     incoming_bytes: usize,
     /// Whether the driver wants stored values.
     keeps_values: bool,
@@ -81,15 +85,24 @@ pub(crate) enum Step {
     Blocked,
     /// Its state has changed, so ask again.
     Again,
+    /// This change has left the queue, and must pass [`Documents::admit`].
     Admit(Incoming),
     /// It is the turn of the first waiter. See [`Documents::next_request`].
     Request,
 }
 
+impl Step {
+    const fn again_if(may_go_on: bool) -> Self {
+        if may_go_on { Self::Again } else { Self::Blocked }
+    }
+}
+
 /// What the first waiter needs.
 #[derive(Debug)]
-pub(crate) enum Request<D> {
+pub(crate) enum RequestStep<D> {
+    /// The document waits for storage or a job.
     Blocked,
+    /// The document's state has changed, so ask again.
     Again,
     /// The content lacks changes that have not been verified, or the request must be [prepared](prepare).
     Trial(Box<Update<D>>),
@@ -112,7 +125,8 @@ impl<D: Document> Documents<D> {
     /// Call when the secret changes, and with it every [`DocKey`].
     pub(crate) fn forget_all(&mut self, limits: &Limits, faults: Faults) {
         let Self { cache, orphans, .. } = Self::new(limits, faults);
-        (self.cache, self.orphans) = (cache, orphans);
+        self.cache = cache;
+        self.orphans = orphans;
     }
 
     /// Only for a planted bug.
@@ -120,7 +134,7 @@ impl<D: Document> Documents<D> {
         self.cache.remove(key);
     }
 
-    pub(crate) fn get(&self, key: &DocKey) -> Option<&Open<D>> {
+    pub(crate) fn get(&self, key: &DocKey) -> Option<&OpenDocument<D>> {
         self.cache.get(key)
     }
 
@@ -128,7 +142,7 @@ impl<D: Document> Documents<D> {
         self.cache.get(key)?.log()
     }
 
-    /// `None` unless the document is ready. Reading needs `mut`, but the caller must not edit.
+    /// The content, if it is ready. Reading needs `mut`, but the caller must not edit.
     pub(crate) fn content(&mut self, key: &DocKey) -> Option<&mut D> {
         self.cache.get_mut(key)?.content_mut()
     }
@@ -188,19 +202,21 @@ impl<D: Document> Documents<D> {
         }
     }
 
+    /// Drops the queued changes, and marks their deliveries as incomplete. Repair fetches them again.
     pub(crate) fn drop_incoming(&mut self, store: &mut Store, key: &DocKey) {
-        for change in self.cache.get_mut(key).map(|open| std::mem::take(&mut open.incoming)).unwrap_or_default() {
+        let Some(open) = self.cache.get_mut(key) else { return };
+        for change in std::mem::take(&mut open.incoming) {
             self.incoming_bytes -= change.chunk.len();
             store.outbox.delivered(change.ticket, 1, false);
         }
     }
 
-    /// The document need not exist.
+    /// Queues a task, and opens the document if necessary. The document need not exist.
     pub(crate) fn push_task(&mut self, key: DocKey, id: &DocumentId, task: Task) {
         self.cache.touch(key, id).tasks.push_back(task);
     }
 
-    /// For a document that is being advanced. Its place in the cache stays as it is.
+    /// Queues a task on a document that is open already. Its place in the cache stays as it is.
     pub(crate) fn append_task(&mut self, key: &DocKey, task: Task) {
         if let Some(open) = self.cache.get_mut(key) {
             open.tasks.push_back(task);
@@ -210,26 +226,26 @@ impl<D: Document> Documents<D> {
     /// Call before each step. Returns whether anything waits for the document.
     pub(crate) fn begin_step(&mut self, key: &DocKey) -> bool {
         let Some(open) = self.cache.get_mut(key) else { return false };
-        if open.waiters.is_empty() || !matches!(open.state(), State::Ready(_) | State::InJob(_)) {
+        if open.waiters.is_empty() || !matches!(open.state(), ContentState::Ready(_) | ContentState::InJob(_)) {
             open.trials_awaited = 0;
         }
         open.is_awaited()
     }
 
-    /// Starts the loads that the document needs.
+    /// Chooses which queue of the document goes on, and starts the loads that it needs.
     pub(crate) fn next_step(&mut self, store: &mut Store, key: DocKey) -> Step {
-        let again_if = |may_go_on: bool| if may_go_on { Step::Again } else { Step::Blocked };
         let Some(open) = self.cache.get_mut(&key) else { return Step::Blocked };
         if let Some(Waiter::Review { begun: false, .. }) = open.waiters.front() {
-            return again_if(self.begin_review(store, &key));
+            return Step::again_if(self.begin_review(store, &key));
         }
         if open.log.is_none() {
-            return again_if(self.start_log(store, key));
+            return Step::again_if(self.start_log(store, key));
         }
         // Incoming changes wait, because the load can begin only while the whole log is durable.
         if open.wants_content && !open.awaits_rows() {
-            return again_if(self.start_content(store, key));
+            return Step::again_if(self.start_content(store, key));
         }
+
         if open.trials_awaited < TRIALS_AWAITED_MAX
             && let Some(incoming) = open.incoming.pop_front()
         {
@@ -238,6 +254,7 @@ impl<D: Document> Documents<D> {
             self.incoming_bytes -= bytes;
             return Step::Admit(incoming);
         }
+
         if open.waiters.is_empty() || open.awaits_rows() || !store.is_started() { Step::Blocked } else { Step::Request }
     }
 
@@ -248,38 +265,45 @@ impl<D: Document> Documents<D> {
         !open.incoming.is_empty()
     }
 
-    /// Call after [`Step::Request`].
-    pub(crate) fn next_request(&mut self, store: &mut Store, key: DocKey) -> Request<D> {
-        let Some(open) = self.cache.get_mut(&key) else { return Request::Blocked };
+    /// Brings the content up to date for the first waiter, and then returns that waiter. Call after [`Step::Request`].
+    pub(crate) fn next_request(&mut self, store: &mut Store, key: DocKey) -> RequestStep<D> {
+        let Some(open) = self.cache.get_mut(&key) else { return RequestStep::Blocked };
         match open.state() {
-            State::Loading(_) | State::InJob(_) | State::Rewriting => Request::Blocked,
-            State::Absent => {
+            ContentState::Loading(_) | ContentState::InJob(_) | ContentState::Rewriting => RequestStep::Blocked,
+            ContentState::Absent => {
                 if self.start_content(store, key) {
-                    Request::Again
+                    RequestStep::Again
                 } else {
-                    Request::Blocked
+                    RequestStep::Blocked
                 }
             }
-            State::Ready(_) if open.unapplied.is_empty() => {
-                if open.needs_preparation(store) {
-                    let update = self.compact_if_due(store, key).or_else(|| self.begin_update(store, &key, None));
-                    return update.map_or(Request::Blocked, Request::Trial);
-                }
-                let Some(waiter) = open.waiters.pop_front() else { return Request::Blocked };
-                let prepared = open.prepared.take();
-                if prepared.is_some() {
-                    open.trials_awaited = 0;
-                }
-                self.waiting -= 1;
-                planted!(store.faults(), WaitersLeak if matches!(waiter, Waiter::Read { .. }), self.waiting += 1);
-                Request::Serve(waiter, prepared)
-            }
-            State::Ready(_) => {
+            ContentState::Ready(_) if open.unapplied.is_empty() => self.prepare_or_serve(store, key),
+            ContentState::Ready(_) => {
                 open.trials_awaited = open.trials_awaited.saturating_add(1);
                 sometimes!("tried on content");
-                self.begin_update(store, &key, None).map_or(Request::Blocked, Request::Trial)
+                self.begin_update(store, &key, None).map_or(RequestStep::Blocked, RequestStep::Trial)
             }
         }
+    }
+
+    /// Takes the first waiter of a document whose content is current, unless a job must prepare it.
+    fn prepare_or_serve(&mut self, store: &mut Store, key: DocKey) -> RequestStep<D> {
+        let Some(open) = self.cache.get_mut(&key) else { return RequestStep::Blocked };
+        if open.needs_preparation(store) {
+            // Incoming changes must wait for the job, or they would outdate its result.
+            open.trials_awaited = TRIALS_AWAITED_MAX;
+            let update = self.compact_if_due(store, key).or_else(|| self.begin_update(store, &key, None));
+            return update.map_or(RequestStep::Blocked, RequestStep::Trial);
+        }
+
+        let Some(waiter) = open.waiters.pop_front() else { return RequestStep::Blocked };
+        let prepared = open.prepared.take();
+        if prepared.is_some() {
+            open.trials_awaited = 0;
+        }
+        self.waiting -= 1;
+        planted!(store.faults(), WaitersLeak if matches!(waiter, Waiter::Read { .. }), self.waiting += 1);
+        RequestStep::Serve(waiter, prepared)
     }
 
     /// Call after the last step. Evicts other documents if this one has grown.
@@ -291,7 +315,8 @@ impl<D: Document> Documents<D> {
     /// Call when a record of the document is durable. Returns whether anything waits for it.
     pub(crate) fn on_updated(&mut self, store: &Store, key: &DocKey) -> bool {
         let Some(open) = self.cache.get_mut(key) else { return false };
-        if matches!(open.state(), State::Absent) {
+        if matches!(open.state(), ContentState::Absent) {
+            // The next load waits for all pending writes, and reads these changes from storage.
             open.unapplied.clear();
         }
         planted!(store.faults(), PersistWakesNobody, return false);
@@ -323,10 +348,10 @@ impl<D: Document> Documents<D> {
     }
 
     pub(crate) fn caches(&self, limits: &Limits) -> [Queue; 2] {
-        let [logs, contents] = self.cache.weights();
+        let weight = self.cache.weight();
         [
-            Queue { name: "log_cache_bytes", depth: logs, limit: limits.log_cache_bytes },
-            Queue { name: "document_cache_bytes", depth: contents, limit: limits.document_cache_bytes },
+            Queue { name: "log_cache_bytes", depth: weight.log_bytes, limit: limits.log_cache_bytes },
+            Queue { name: "document_cache_bytes", depth: weight.content_bytes, limit: limits.document_cache_bytes },
         ]
     }
 }
@@ -359,8 +384,8 @@ mod tests {
         assert!(matches!(open.next_step(&mut store, key), Step::Again));
         assert!(matches!(open.next_step(&mut store, key), Step::Admit(_)));
         assert!(matches!(open.next_step(&mut store, key), Step::Request));
-        assert!(matches!(open.next_request(&mut store, key), Request::Again));
-        assert!(matches!(open.next_request(&mut store, key), Request::Serve(Waiter::Read { .. }, None)));
+        assert!(matches!(open.next_request(&mut store, key), RequestStep::Again));
+        assert!(matches!(open.next_request(&mut store, key), RequestStep::Serve(Waiter::Read { .. }, None)));
         assert_eq!((open.waiting(), open.incoming_bytes(), open.begin_step(&key)), (0, 0, false));
         assert!(store.outbox.poll_effect().is_none());
     }

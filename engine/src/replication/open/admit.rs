@@ -1,15 +1,20 @@
 //! Admits remote changes by their metadata. Content is verified on the next read.
+//!
+//! The [gate](crate::documents::gate) judges a change by its ancestors. The log in memory may begin at a base or a
+//! snapshot, and so lack some of them. A change therefore takes one of several [routes](AdmissionRoute).
+//!
+//! A change that is refused or dropped here is not acknowledged. Its sender still has it, and repair offers it again.
 
 use super::Documents;
-use super::document::Open;
+use super::document::OpenDocument;
 use super::queue::Incoming;
 use crate::api::Event;
 use crate::config::RECENT;
 use crate::documents::gate::{Judgement, judge};
-use crate::documents::{ChangeHeader, Document, Quarantine};
+use crate::documents::{ChangeHeader, Document, Log, Quarantine};
 use crate::faults::planted;
 use crate::replication::store::Store;
-use crate::replication::store::base::Fit;
+use crate::replication::store::base::{Base, Fit};
 use crate::replication::store::batch::{Completion, Origin};
 use crate::replication::store::outbox::{Effect, Ticket};
 use crate::replication::store::records::DocKey;
@@ -17,9 +22,19 @@ use crate::sometimes;
 use crate::stats::Stats;
 use crate::time::Instant;
 
+/// The most changes that late concurrent edits can make a compaction keep.
 const CHANGES_KEPT_MAX: usize = 4_096;
 /// A duplicate does not reload a longer history while the document is being edited.
 const RELOADED_CHANGES_MAX: usize = 1_024;
+
+/// An incoming change whose header is decoded.
+#[derive(Debug)]
+pub(crate) struct Arrival {
+    pub(crate) header: ChangeHeader,
+    pub(crate) incoming: Incoming,
+    /// Whether the sender may have purged this document, and created another one with the same name.
+    pub(crate) may_reuse_name: bool,
+}
 
 /// What has become of an incoming change.
 #[derive(Debug)]
@@ -33,43 +48,84 @@ pub(crate) enum Admission {
     Store(ChangeHeader, Incoming, Option<Quarantine>),
 }
 
+/// What the log in memory can say about an [`Arrival`].
+enum AdmissionRoute {
+    /// The log suffices for the gate.
+    Gate,
+    /// The change is stored already, before the beginning of the log.
+    Duplicate,
+    /// The change may create another document with the same name, which must not merge with this one.
+    ReusedName,
+    /// The change does not follow the base.
+    Late,
+    /// The gate needs changes from before the snapshot.
+    NeedsEarlierLog,
+}
+
+impl Arrival {
+    fn route(&self, store: &Store, key: &DocKey, log: &Log, base: Option<&Base>, now: Instant) -> AdmissionRoute {
+        let header = &self.header;
+        let is_repeated = header.seq <= log.greatest_seq(&header.actor);
+        let is_creation = header.deps == [*log.genesis()];
+        if is_creation && !is_repeated && self.may_reuse_name {
+            return AdmissionRoute::ReusedName;
+        }
+
+        if let Some(base) = base {
+            return match base.fit(log, header) {
+                Fit::Trimmed => AdmissionRoute::Duplicate,
+                Fit::Late => AdmissionRoute::Late,
+                Fit::Orphan if self.follows_its_deps() => AdmissionRoute::Late,
+                Fit::Orphan | Fit::Follows => AdmissionRoute::Gate,
+            };
+        }
+
+        if log.contains(&header.hash) || (log.suffices_for(header) && !self.has_dep_before_cut(log)) {
+            return AdmissionRoute::Gate;
+        }
+        if is_repeated && log.start() > RELOADED_CHANGES_MAX && store.is_recent(key, now, RECENT) {
+            // Pushes overtook the repair. If the change is forged instead, a later repair delivers it again.
+            return AdmissionRoute::Duplicate;
+        }
+        AdmissionRoute::NeedsEarlierLog
+    }
+
+    /// Whether no dependency can still be on its way. A repair brings a change after its dependencies.
+    fn follows_its_deps(&self) -> bool {
+        self.incoming.origin == Origin::Repair && self.incoming.from.is_some()
+    }
+
+    /// Whether the log lacks a dependency that can only be before its cut.
+    fn has_dep_before_cut(&self, log: &Log) -> bool {
+        log.is_cut() && self.follows_its_deps() && !log.knows_all(&self.header.deps)
+    }
+}
+
 impl<D: Document> Documents<D> {
-    /// `may_reuse_name` means that the sender may have purged this document and created another one.
+    /// Decides whether an incoming change is stored. The document's log must be in memory.
     pub(crate) fn admit(
         &mut self,
         store: &mut Store,
         key: DocKey,
-        (header, incoming): (ChangeHeader, Incoming),
-        may_reuse_name: bool,
+        arrival: Arrival,
         now: Instant,
         stats: &mut Stats,
     ) -> Admission {
-        let Some(Open { log: Some(log), base, .. }) = self.cache.get(&key) else { return Admission::Handled };
-        let is_repeated = header.seq <= log.greatest_seq(&header.actor);
-        // A repair brings a change after its dependencies. If the log in memory lacks one, it is before the cut.
-        let is_repaired = incoming.origin == Origin::Repair && incoming.from.is_some();
-        if header.deps == [*log.genesis()] && !is_repeated && may_reuse_name {
-            self.refuse(store, key, &incoming);
-        } else if let Some(base) = base {
-            match base.fit(log, &header) {
-                Fit::Trimmed => self.on_duplicate(store, key, &incoming),
-                Fit::Late => self.refuse_late(store, key, &incoming, stats),
-                Fit::Orphan if is_repaired => self.refuse_late(store, key, &incoming, stats),
-                Fit::Orphan | Fit::Follows => return self.pass_gate(store, key, header, incoming, stats),
-            }
-        } else if log.contains(&header.hash)
-            || log.suffices_for(&header) && !(log.is_cut() && is_repaired && !log.knows_all(&header.deps))
-        {
-            return self.pass_gate(store, key, header, incoming, stats);
-        } else if is_repeated && log.start() > RELOADED_CHANGES_MAX && store.is_recent(&key, now, RECENT) {
-            // Pushes overtook the repair. If the change is forged instead, a later repair delivers it again.
-            self.on_duplicate(store, key, &incoming);
-        } else if !self.admit_later(store, key, incoming) {
-            return Admission::Blocked;
+        let Some(OpenDocument { log: Some(log), base, .. }) = self.cache.get(&key) else { return Admission::Handled };
+        let route = arrival.route(store, &key, log, base.as_deref(), now);
+
+        let Arrival { header, incoming, .. } = arrival;
+        match route {
+            AdmissionRoute::Gate => return self.pass_gate(store, key, header, incoming, stats),
+            AdmissionRoute::NeedsEarlierLog => return self.admit_later(store, key, incoming),
+            AdmissionRoute::Duplicate => self.on_duplicate(store, key, &incoming),
+            AdmissionRoute::ReusedName => self.refuse(store, key, &incoming),
+            AdmissionRoute::Late => self.refuse_late(store, key, &incoming, stats),
         }
         Admission::Handled
     }
 
+    /// Has the gate judge the change, and acts on its verdict.
     fn pass_gate(
         &mut self,
         store: &mut Store,
@@ -78,9 +134,10 @@ impl<D: Document> Documents<D> {
         incoming: Incoming,
         stats: &mut Stats,
     ) -> Admission {
-        let Some(Open { id, log: Some(log), .. }) = self.cache.get(&key) else { return Admission::Handled };
+        let Some(OpenDocument { id, log: Some(log), .. }) = self.cache.get(&key) else { return Admission::Handled };
         let faults = store.faults();
         let is_from_leaf = incoming.origin == Origin::Leaf && incoming.from.is_some();
+
         match judge(log, &header) {
             Judgement::Known => self.on_duplicate(store, key, &incoming),
             // The log has changed since the check. A leaf must not cause a quarantine.
@@ -107,20 +164,22 @@ impl<D: Document> Documents<D> {
         Admission::Handled
     }
 
-    /// Requeues a change that needs history before the snapshot. Returns whether loading can begin.
-    fn admit_later(&mut self, store: &Store, key: DocKey, incoming: Incoming) -> bool {
+    /// Requeues a change that needs history before the snapshot. Once the document is quiet, it loads again from an
+    /// earlier point.
+    fn admit_later(&mut self, store: &Store, key: DocKey, incoming: Incoming) -> Admission {
         self.incoming_bytes += incoming.chunk.len();
-        let Some(open) = self.cache.get_mut(&key) else { return false };
+        let Some(open) = self.cache.get_mut(&key) else { return Admission::Blocked };
         open.incoming.push_front(incoming);
         if !open.is_quiet(store) {
-            return false;
+            return Admission::Blocked;
         }
-        let start = open.log.as_ref().map(|log| log.start());
+
+        let start = open.log.as_ref().map(Log::start);
         open.reset();
         open.start_before = start;
         // The snapshot may have covered changes still in flight, so keep more next time.
         open.changes_kept = (open.changes_kept.max(self.compaction.kept) * 2).min(CHANGES_KEPT_MAX);
-        true
+        Admission::Handled
     }
 
     /// Acknowledges a duplicate once the original is durable.
@@ -149,7 +208,7 @@ impl<D: Document> Documents<D> {
         self.refuse(store, key, incoming);
     }
 
-    /// Also rejects the rest of the delivery, which may depend on this change.
+    /// Drops a change, and with it the rest of its delivery and the document's orphans, which may depend on it.
     pub(crate) fn refuse(&mut self, store: &mut Store, key: DocKey, incoming: &Incoming) {
         store.outbox.delivered(incoming.ticket, 1, false);
         let is_same_delivery = |next: &mut Incoming| next.from == incoming.from && next.ticket == incoming.ticket;
@@ -178,6 +237,7 @@ impl<D: Document> Documents<D> {
         if let Some(ticket) = ticket {
             store.then(Completion::Ticket(ticket));
         }
+
         let orphans = self.orphans.take(&key);
         sometimes!("orphan adopted", !orphans.is_empty());
         let Some(open) = self.cache.get_mut(&key) else { return };
@@ -187,6 +247,7 @@ impl<D: Document> Documents<D> {
         }
     }
 
+    /// Keeps a change until its dependencies arrive, and has the engine ask its sender for them.
     fn store_orphan(
         &mut self,
         store: &mut Store,
@@ -197,23 +258,28 @@ impl<D: Document> Documents<D> {
     ) {
         sometimes!("orphan kept");
         let Incoming { chunk, ticket, from, origin } = incoming;
+
         // A push is acknowledged once its dependencies arrive, since the author may be waiting. A repair continues at
         // once. Requeued orphans have no sender and keep waiting.
         let may_wait = origin != Origin::Repair || from.is_none();
         planted!(store.faults(), OrphanHeld, let may_wait = false);
         planted!(store.faults(), AdoptedUntold, let may_wait = false);
-        let (later, now) = if may_wait { (ticket, None) } else { (None, ticket) };
-        let gone = self.orphans.keep(key, header.hash, chunk, later);
-        for _ in 0..gone.changes {
+        let waiting_ticket = if may_wait { ticket } else { None };
+
+        let evicted = self.orphans.keep(key, header.hash, chunk, waiting_ticket);
+        for _ in 0..evicted.changes {
             sometimes!("orphan evicted");
             stats.dropped("orphans without room");
         }
-        for ticket in gone.tickets {
+        for ticket in evicted.tickets {
             store.outbox.delivered(Some(ticket), 1, false);
         }
-        let is_stored = false;
-        planted!(store.faults(), OrphanHeld, let is_stored = true);
-        store.outbox.delivered(now, 1, is_stored);
+
+        if !may_wait {
+            let is_stored = false;
+            planted!(store.faults(), OrphanHeld, let is_stored = true);
+            store.outbox.delivered(ticket, 1, is_stored);
+        }
         if let (Some(from), Some(open)) = (from, self.cache.get(&key)) {
             store.outbox.emit(Effect::Missing { document: open.id.clone(), from });
         }

@@ -2,9 +2,13 @@
 //!
 //! A change concurrent with the snapshot needs an earlier one. Up to six are kept at growing distances, so its cost
 //! depends on its lateness, not on the history's length.
+//!
+//! Each stored snapshot has a *slot*. Slot 0 holds the latest one. The other six form three pairs, by default with
+//! distances of 512, 8,192 and 131,072 changes. Whenever the start of the log passes a multiple of a pair's distance,
+//! the snapshot also goes into one slot of that pair.
 
 use super::Documents;
-use super::document::State;
+use super::document::ContentState;
 use super::update::Update;
 use crate::documents::Document;
 use crate::replication::store::Store;
@@ -19,6 +23,7 @@ const BYTES_PER_LOADED_CHANGE: usize = 16 * BYTES_PER_CHANGE;
 /// that far back.
 const EARLIER_SLOTS: [(u8, usize); 3] = [(1, 4), (3, 64), (5, 1_024)];
 
+/// When a log in memory is compacted, and how much of it stays.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Compaction {
     /// Log length that triggers compaction.
@@ -34,8 +39,19 @@ impl Default for Compaction {
 }
 
 impl Compaction {
+    /// The first slot of each pair, and its distance in changes.
     fn pairs(self) -> impl Iterator<Item = (u8, usize)> {
         EARLIER_SLOTS.into_iter().map(move |(slot, factor)| (slot, self.after.max(1).saturating_mul(factor)))
+    }
+
+    /// The earlier slots that get a snapshot which moves the log's start from `old_start` to `new_start`. A pair is
+    /// used only if the `stored` changes span its distance.
+    fn due_slots(self, old_start: usize, new_start: usize, stored: usize) -> impl Iterator<Item = u8> {
+        self.pairs().filter_map(move |(first_slot, distance)| {
+            let multiple = new_start / distance;
+            let is_due = distance <= stored && old_start / distance < multiple;
+            is_due.then_some(first_slot + u8::from(multiple % 2 == 1))
+        })
     }
 
     /// The length at which the log after a loaded snapshot is worth the next one.
@@ -43,6 +59,7 @@ impl Compaction {
         self.kept + snapshot.kept.len() / BYTES_PER_LOADED_CHANGE
     }
 
+    /// Removes all snapshots that a log of this length can have.
     pub(crate) fn removals(self, key: DocKey, changes: usize) -> impl Iterator<Item = Write> {
         let latest = (changes >= self.after).then(|| Snapshot::removal(&key, 0));
         latest.into_iter().chain(self.removals_beyond(key, 0, changes))
@@ -68,24 +85,32 @@ impl<D: Document> Documents<D> {
 
     /// Returns the job, if a compaction is due. That includes documents that are never read, to bound their logs.
     pub(crate) fn compact(&mut self, store: &mut Store, key: DocKey) -> Option<Box<Update<D>>> {
-        self.cache.get(&key).filter(|open| !open.is_awaited())?;
+        if self.cache.get(&key)?.is_awaited() {
+            return None;
+        }
         self.compact_if_due(store, key)
     }
 
-    /// The same for a document that requests wait for. If each of them takes a job, their queue may never be empty.
+    /// Like [`Documents::compact`], even if requests wait. If each of them takes a job, their queue may never be empty.
     pub(super) fn compact_if_due(&mut self, store: &mut Store, key: DocKey) -> Option<Box<Update<D>>> {
         let may_write = D::COMPACTS && store.is_started() && !store.is_failed() && !store.is_full();
-        let open = self.cache.get_mut(&key).filter(|_| may_write)?;
-        let (log, record) = (open.log.as_ref()?, open.record.as_ref()?);
+        if !may_write {
+            return None;
+        }
+
+        let open = self.cache.get_mut(&key)?;
+        let log = open.log.as_ref()?;
+        let record = open.record.as_ref()?;
         let kept = self.compaction.kept.max(open.changes_kept);
         let is_due = log.held() >= open.changes_max.max(self.compaction.after).max(kept * 2);
         if !is_due || record.quarantined > 0 {
             return None;
         }
+
         match open.state() {
-            State::Loading(_) | State::InJob(_) | State::Rewriting => {}
-            State::Absent => open.wants_content = true,
-            State::Ready(_) => match log.cut(kept) {
+            ContentState::Loading(_) | ContentState::InJob(_) | ContentState::Rewriting => {}
+            ContentState::Absent => open.wants_content = true,
+            ContentState::Ready(_) => match log.cut(kept) {
                 Some(cut) => return self.begin_update(store, &key, Some(cut)),
                 None => self.postpone_compaction(key),
             },
@@ -93,36 +118,43 @@ impl<D: Document> Documents<D> {
         None
     }
 
-    /// `log_len` is the log length when the job began.
+    /// Cuts the log at the snapshot that a job has made, and stores that snapshot. `log_len` is the length of the log
+    /// when the job began.
     pub(super) fn on_compacted(&mut self, store: &mut Store, key: DocKey, snapshot: Option<&Snapshot>, log_len: usize) {
         let Some(snapshot) = snapshot else { return self.postpone_compaction(key) };
         let Some(open) = self.cache.get_mut(&key) else { return };
-        let (Some(log), Some(record)) = (&mut open.log, &open.record) else { return };
+        let Some(log) = &mut open.log else { return };
+        let Some(record) = &open.record else { return };
         if log.len() > log_len && !log.follow_from(log_len, &snapshot.cut) {
             // A change that needs more than the snapshot has arrived meanwhile.
             open.drop_content();
             return self.postpone_compaction(key);
         }
-        let before = log.start();
+
+        let old_start = log.start();
         *log = log.since(&snapshot.cut);
-        (open.is_whole, open.base, open.start_before) = (false, None, None);
+        open.needs_whole_log = false;
+        open.base = None;
+        open.start_before = None;
+
+        // Late changes double this number, and each compaction lets it decay.
         open.changes_kept -= open.changes_kept / 4;
         // Amortise large snapshots over more edits.
         open.changes_max = log_len.saturating_sub(log.start()) + snapshot.kept.len() / BYTES_PER_CHANGE;
+
         if !store.is_failed() {
             // The record says that the snapshot's changes have passed their trial.
             store.write(record.write(&key));
             store.extend(open.outdated_snapshots.drain(..));
             let stored = (record.changes - record.base.changes) as usize;
-            let due = self
-                .compaction
-                .pairs()
-                .filter(|(_, distance)| *distance <= stored && before / distance < log.start() / distance);
-            let slots = due.map(|(slot, distance)| slot + u8::from(log.start() / distance % 2 == 1));
-            store.extend(slots.chain([0]).map(|slot| snapshot.write(&key, slot)));
+            for slot in self.compaction.due_slots(old_start, log.start(), stored) {
+                store.write(snapshot.write(&key, slot));
+            }
+            store.write(snapshot.write(&key, 0));
         }
     }
 
+    /// Lets the log grow before the next attempt.
     pub(crate) fn postpone_compaction(&mut self, key: DocKey) {
         if let Some(open) = self.cache.get_mut(&key) {
             let held = open.log.as_ref().map_or(0, |log| log.held());

@@ -1,14 +1,13 @@
-//! One document in memory, and its [`State`].
+//! One document in memory, and its [`ContentState`].
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::TRIALS_AWAITED_MAX;
 use super::prepare::{Preparation, Prepared};
 use super::queue::{Incoming, Task, Waiter};
 use super::replays::Replays;
-use super::update::Lookup;
+use super::update::ImageLookup;
 use super::value::ValueRow;
 use crate::api::{BatchId, LoadId};
 use crate::documents::{Document, DocumentId, Log};
@@ -23,7 +22,7 @@ const OPEN_BYTES: usize = 1_024;
 
 /// Where a document's content is. The [module](super) draws the transitions.
 #[derive(Debug)]
-pub(super) enum State<D> {
+pub(super) enum ContentState<D> {
     /// Only in storage. The log may be in memory, which is enough to admit changes.
     Absent,
     /// Storage is reading the rows, or a job is decoding them. Answers to any other load are stale.
@@ -35,56 +34,65 @@ pub(super) enum State<D> {
     Rewriting,
 }
 
+/// The approximate memory that documents take. The cache has a limit for each field.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Weight {
+    pub(super) log_bytes: usize,
+    pub(super) content_bytes: usize,
+}
+
+/// A document in memory: what is loaded of it, what waits for it, and how to load it next.
 #[derive(Debug)]
-pub(crate) struct Open<D> {
+pub(crate) struct OpenDocument<D> {
     pub(super) id: DocumentId,
-    state: State<D>,
-    /// Includes changes that are not durable yet.
+    state: ContentState<D>,
+    /// The log, if it is loaded. It includes changes that are not durable yet.
     pub(super) log: Option<Log>,
-    /// Present while `log` begins at the document's base.
+    /// The document's base, while `log` begins at it.
     pub(super) base: Option<Box<Base>>,
-    /// Describes `log`, so it can be ahead of the index.
+    /// The record that describes `log`. It can be ahead of the index.
     pub(super) record: Option<DocumentRecord>,
     /// Changes not yet in the content, with their log indexes.
     pub(super) unapplied: Vec<(usize, Bytes)>,
     pub(super) waiters: VecDeque<Waiter>,
     pub(super) incoming: VecDeque<Incoming>,
     pub(super) tasks: VecDeque<Task>,
-    /// Compaction needs the content.
+    /// Whether a compaction waits for the content.
     pub(super) wants_content: bool,
+    /// How many trials in a row the waiters have waited for. At the limit, they overtake incoming changes.
     pub(super) trials_awaited: u8,
-    /// For the first waiter. It belongs to the content, at the end of the log.
+    /// What a job has prepared for the first waiter. It is valid until the log or the content changes.
     pub(super) prepared: Option<Box<Prepared>>,
-    /// The JSON that a job has written for a read, until it is stored. It too belongs to the end of the log.
+    /// The JSON that a job has written for a read, until it is stored. It is valid for as long as `prepared`.
     pub(super) rendered: Option<Box<Rendered>>,
     /// The last batch that writes this document.
     pub(super) batch: Option<BatchId>,
-    /// Load the full log, ignoring snapshots.
-    pub(super) is_whole: bool,
-    /// Look up the image when the content is loaded.
+    /// Whether loads must ignore snapshots, and read the whole log.
+    pub(super) needs_whole_log: bool,
+    /// Whether a load of the content looks up the image.
     pub(super) wants_image: bool,
     /// The result of that lookup, until the content is built.
-    pub(super) image: Lookup,
-    /// Load from a snapshot before this index.
+    pub(super) image: ImageLookup,
+    /// The next load must begin at a snapshot before this log index.
     pub(super) start_before: Option<usize>,
-    /// Replaces snapshots later than the log's start. Written with the next change or snapshot.
+    /// Writes that remove or replace the snapshots after the log's start. They go with the next change or snapshot.
     pub(super) outdated_snapshots: Vec<Write>,
-    /// Raises the compaction threshold.
+    /// No compaction is due until the log in memory has this many changes.
     pub(super) changes_max: usize,
-    /// Raises the number of changes that compaction keeps.
+    /// A compaction keeps at least this many changes. Late concurrent changes raise the number.
     pub(super) changes_kept: usize,
-    /// Outlasts the content, but not the log.
+    /// The replays that the content has recorded. They outlast the content, but not the log.
     pub(super) replays: Option<Box<Replays>>,
     pub(super) value_row: ValueRow,
     /// The size of the value when it was last computed, or zero.
     pub(super) value_bytes: usize,
 }
 
-impl<D: Document> Open<D> {
+impl<D: Document> OpenDocument<D> {
     pub(super) fn new(id: DocumentId) -> Self {
         Self {
             id,
-            state: State::Absent,
+            state: ContentState::Absent,
             log: None,
             base: None,
             record: None,
@@ -97,9 +105,9 @@ impl<D: Document> Open<D> {
             prepared: None,
             rendered: None,
             batch: None,
-            is_whole: false,
+            needs_whole_log: false,
             wants_image: false,
-            image: Lookup::Skipped,
+            image: ImageLookup::Skipped,
             start_before: None,
             outdated_snapshots: Vec::new(),
             changes_max: 0,
@@ -135,24 +143,33 @@ impl<D: Document> Open<D> {
         self.batch.filter(|batch| store.is_pending(*batch))
     }
 
-    pub(super) const fn state(&self) -> &State<D> {
+    pub(super) const fn state(&self) -> &ContentState<D> {
         &self.state
     }
 
     pub(super) fn content_mut(&mut self) -> Option<&mut D> {
-        if let State::Ready(document) = &mut self.state { Some(document) } else { None }
+        if let ContentState::Ready(document) = &mut self.state { Some(document) } else { None }
     }
 
     pub(super) fn named_content(&mut self) -> Option<(&DocumentId, &mut D)> {
-        if let State::Ready(document) = &mut self.state { Some((&self.id, document)) } else { None }
+        if let ContentState::Ready(document) = &mut self.state { Some((&self.id, document)) } else { None }
     }
 
     pub(super) const fn awaits_rows(&self) -> bool {
-        matches!(self.state, State::Loading(_) | State::Rewriting)
+        matches!(self.state, ContentState::Loading(_) | ContentState::Rewriting)
     }
 
     pub(super) const fn is_in_job(&self) -> bool {
-        matches!(self.state, State::InJob(_))
+        matches!(self.state, ContentState::InJob(_))
+    }
+
+    pub(super) const fn is_ready(&self) -> bool {
+        matches!(self.state, ContentState::Ready(_))
+    }
+
+    /// Whether the loaded record shows a document that is not deleted.
+    pub(super) fn is_live(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| !record.deleted)
     }
 
     /// Whether no write, load or job is in flight.
@@ -160,82 +177,86 @@ impl<D: Document> Open<D> {
         self.pending_batch(store).is_none() && !self.awaits_rows() && !self.is_in_job()
     }
 
+    /// Whether a request, a change, a task or a compaction waits for the document.
     pub(super) fn is_awaited(&self) -> bool {
         !self.waiters.is_empty() || !self.incoming.is_empty() || !self.tasks.is_empty() || self.wants_content
     }
 
+    /// Whether the next load reads the image. Only a load of the content has use for it.
     pub(super) fn looks_up_image(&self) -> bool {
-        self.wants_image && !self.is_whole && (self.wants_content || !self.waiters.is_empty())
+        self.wants_image && !self.needs_whole_log && (self.wants_content || !self.waiters.is_empty())
     }
 
+    /// Whether nothing waits for the document, and no load or job is in flight. A write may be.
     pub(super) fn is_idle(&self) -> bool {
         !self.awaits_rows() && !self.is_awaited() && !self.is_in_job()
     }
 
     /// A load can be followed by another one: first the snapshot, then the changes after it.
     pub(super) fn begin_load(&mut self, load: LoadId) {
-        assert!(matches!(self.state, State::Absent | State::Loading(_)), "a load would replace content or a rebuild");
-        self.state = State::Loading(load);
+        assert!(
+            matches!(self.state, ContentState::Absent | ContentState::Loading(_)),
+            "a load would replace content or a rebuild"
+        );
+        self.state = ContentState::Loading(load);
     }
 
     pub(super) fn begin_rewrite(&mut self) {
         self.reset();
-        self.state = State::Rewriting;
+        self.state = ContentState::Rewriting;
     }
 
     /// Ends a load or a rebuild, with or without success.
     pub(super) fn end_load(&mut self) {
         if self.awaits_rows() {
-            self.state = State::Absent;
+            self.state = ContentState::Absent;
         }
     }
 
-    /// Returns the content, unless the job is to build it.
+    /// Lends the content to the job of this number. Returns `None` if the job is to build the content.
     pub(super) fn begin_job(&mut self, number: u64) -> Option<D> {
         assert!(self.log.is_some(), "a job brings the content up to a log");
-        match std::mem::replace(&mut self.state, State::InJob(number)) {
-            State::Ready(document) => Some(document),
-            State::Absent => None,
-            State::Loading(_) | State::InJob(_) | State::Rewriting => unreachable!("the document is busy"),
+        match std::mem::replace(&mut self.state, ContentState::InJob(number)) {
+            ContentState::Ready(document) => Some(document),
+            ContentState::Absent => None,
+            ContentState::Loading(_) | ContentState::InJob(_) | ContentState::Rewriting => {
+                unreachable!("the document is busy")
+            }
         }
     }
 
     pub(super) fn set_content(&mut self, document: D) {
         assert!(self.log.is_some() && !self.awaits_rows(), "content belongs to a log in memory");
-        self.state = State::Ready(document);
+        self.state = ContentState::Ready(document);
     }
 
-    /// A running job's verdict becomes stale. A load goes on.
+    /// Forgets the content. A running job's verdict becomes stale, but a load goes on.
     pub(super) fn drop_content(&mut self) {
         self.drop_prepared();
         if !self.awaits_rows() {
-            self.state = State::Absent;
+            self.state = ContentState::Absent;
         }
     }
 
     /// Call when the log or the content changes.
     pub(super) fn drop_prepared(&mut self) {
-        (self.prepared, self.rendered) = (None, None);
+        self.prepared = None;
+        self.rendered = None;
     }
 
-    /// Whether a job must prepare the first waiter. Incoming changes then wait, or they would outdate its result.
+    /// Whether a job must prepare the first waiter.
     pub(super) fn needs_preparation(&mut self, store: &Store) -> bool {
-        let preparation = Preparation::of(store, self);
-        let needs_job =
-            preparation.zip(self.content_mut()).is_some_and(|(preparation, content)| preparation.needs_job(content));
-        if needs_job {
-            self.trials_awaited = TRIALS_AWAITED_MAX;
-        }
-        needs_job
+        let Some(preparation) = Preparation::for_first_waiter(store, self) else { return false };
+        self.content_mut().is_some_and(|content| preparation.needs_job(content))
     }
 
-    /// Forces a reload from storage.
+    /// Forgets all that was loaded, which forces a reload from storage. The queues stay.
     pub(super) fn reset(&mut self) {
         self.drop_content();
         self.log = None;
         self.base = None;
         self.replays = None;
-        self.image = Lookup::Skipped;
+        self.image = ImageLookup::Skipped;
         self.start_before = None;
         self.outdated_snapshots.clear();
         self.wants_content = false;
@@ -244,14 +265,13 @@ impl<D: Document> Open<D> {
         self.batch = None;
     }
 
-    /// The bytes of the log, and those of the content.
-    pub(super) fn weigh(&self) -> (usize, usize) {
+    pub(super) fn weigh(&self) -> Weight {
         let unapplied: usize = self.unapplied.iter().map(|(_, chunk)| chunk.len()).sum();
         let rendered = self.rendered.as_ref().map_or(0, |rendered| rendered.json.len());
-        let content = if let State::Ready(document) = &self.state { document.weight() } else { 0 };
-        (
-            OPEN_BYTES + self.log.as_ref().map_or(0, Log::weight),
-            content + unapplied + rendered + self.base.as_deref().map_or(0, Base::weight),
-        )
+        let content = if let ContentState::Ready(document) = &self.state { document.weight() } else { 0 };
+        Weight {
+            log_bytes: OPEN_BYTES + self.log.as_ref().map_or(0, Log::weight),
+            content_bytes: content + unapplied + rendered + self.base.as_deref().map_or(0, Base::weight),
+        }
     }
 }

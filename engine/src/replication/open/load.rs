@@ -1,23 +1,31 @@
 //! Loads a document: its snapshot and image, then its rows, then its log, and its content if that is wanted.
+//!
+//! | Step | Runs in | Ends in |
+//! |---|---|---|
+//! | read the snapshots and the image, if there may be any | storage | [`Documents::on_snapshot_loaded`] |
+//! | read the changes after the chosen snapshot | storage | [`Documents::on_rows_loaded`] |
+//! | decode them into a log | a job | [`Documents::on_log_decoded`] |
+//! | apply them, and verify the new ones | a job | [`Documents::on_content_built`] |
+//!
+//! A snapshot is only a cache. If it does not suffice for a step, the load starts again with the whole log.
 
 use bytes::Bytes;
 
 use super::Documents;
-use super::document::State;
+use super::document::{ContentState, OpenDocument};
 use super::prepare::Preparation;
-use super::update::{LogRead, Lookup, NotBuilt, Read, Start, Update, Updated};
+use super::update::{DecodeLog, DecodedLog, ImageLookup, NotBuilt, RefusedChange, Start, Update, Updated};
 use super::value::ValueRow;
 use crate::api::{Event, LoadId};
-use crate::documents::{ChangeHeader, Cut, Document, Log, Quarantine};
+use crate::documents::{ChangeHeader, Cut, Document, Log};
 use crate::faults::planted;
-use crate::identity::ChangeHash;
 use crate::replication::store::Store;
 use crate::replication::store::meta::meta_removal;
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{
     DocKey, Image, Snapshot, StoredChange, change_write, changes_from, changes_of,
 };
-use crate::replication::store::stored::{Chunks, Stored};
+use crate::replication::store::stored::{Chunks, StoredLog};
 use crate::sometimes;
 use crate::stats::Stats;
 
@@ -30,7 +38,7 @@ pub(crate) struct CorruptLog;
 pub(crate) struct Unreadable;
 
 impl<D: Document> Documents<D> {
-    /// Returns true if no load was needed.
+    /// Starts to load the log. Returns true if it is there at once, because the document is new.
     pub(super) fn start_log(&mut self, store: &mut Store, key: DocKey) -> bool {
         let Some(open) = self.cache.get_mut(&key) else { return false };
         // With a pending batch, a task has replaced rows, and the index does not describe them yet.
@@ -41,12 +49,13 @@ impl<D: Document> Documents<D> {
             self.start_load(store, key);
             return false;
         }
+
         open.value_row = ValueRow::Absent;
         open.log = Some(Log::new(&D::genesis_hash(&store.genesis(&open.id))));
         true
     }
 
-    /// Returns true if no load was needed.
+    /// Starts to load the content. Returns true if it is there at once, because the log is empty.
     pub(super) fn start_content(&mut self, store: &mut Store, key: DocKey) -> bool {
         let Some(open) = self.cache.get_mut(&key) else { return false };
         if open.log.as_ref().is_some_and(Log::is_empty) {
@@ -57,6 +66,7 @@ impl<D: Document> Documents<D> {
             open.set_content(document);
             return true;
         }
+
         // Retried when the pending batch is durable.
         sometimes!("content waits for storage", open.pending_batch(store).is_some());
         if open.pending_batch(store).is_none() {
@@ -70,16 +80,24 @@ impl<D: Document> Documents<D> {
         let record = store.index().record(&key);
         let may_have_snapshot = record.as_ref().is_some_and(|record| self.may_be_cut(record));
         let Some(open) = self.cache.get_mut(&key) else { return };
+
         // Other documents look for an image only after the flat form has declined one of their changes.
         open.wants_image |= may_have_snapshot || record.is_some_and(|record| record.base.changes > 0);
-        let (query, purpose) = match (open.start_before, open.looks_up_image()) {
-            (_, false) if open.is_whole || !may_have_snapshot => (changes_of(&key), LoadPurpose::Open(key, None)),
-            (Some(_), _) => (Snapshot::all_of(&key), LoadPurpose::Snapshot(key)),
-            (None, true) => (Snapshot::with_image(&key), LoadPurpose::Snapshot(key)),
-            (None, false) => (Snapshot::of(&key), LoadPurpose::Snapshot(key)),
+
+        let looks_up_image = open.looks_up_image();
+        let looks_up_snapshot = may_have_snapshot && !open.needs_whole_log;
+        let load = if !looks_up_snapshot && !looks_up_image {
+            store.outbox.load(changes_of(&key), LoadPurpose::Open(key, None))
+        } else if open.start_before.is_some() {
+            store.outbox.load(Snapshot::query_all(&key), LoadPurpose::Snapshot(key))
+        } else if looks_up_image {
+            store.outbox.load(Snapshot::query_with_image(&key), LoadPurpose::Snapshot(key))
+        } else {
+            store.outbox.load(Snapshot::query_latest(&key), LoadPurpose::Snapshot(key))
         };
-        open.image = if open.looks_up_image() { Lookup::Absent } else { Lookup::Skipped };
-        open.begin_load(store.outbox.load(query, purpose));
+
+        open.image = if looks_up_image { ImageLookup::Absent } else { ImageLookup::Skipped };
+        open.begin_load(load);
     }
 
     /// Ends a load or a rebuild.
@@ -89,12 +107,14 @@ impl<D: Document> Documents<D> {
         }
     }
 
+    /// Chooses the latest usable snapshot, and loads the changes after it.
     pub(crate) fn on_snapshot_loaded(&mut self, store: &mut Store, key: DocKey, mut entries: Vec<(Bytes, Bytes)>) {
         let record = store.index().record(&key).filter(|record| self.may_be_cut(record));
         let Some(open) = self.cache.get_mut(&key) else { return };
         if let Some(image) = Image::take(&key, &mut entries) {
-            open.image = Lookup::Found(image);
+            open.image = ImageLookup::Found(image);
         }
+
         // A log in memory may have admitted changes that do not follow a later snapshot.
         let before = open.log.as_ref().map(|log| log.start() + 1).or(open.start_before).unwrap_or(usize::MAX);
         let fits = |snapshot: &Snapshot| {
@@ -108,115 +128,166 @@ impl<D: Document> Documents<D> {
                 None => open.outdated_snapshots.push(meta_removal(&entry.0, &[])),
             }
         }
+
         let snapshot = usable.into_iter().max_by_key(|snapshot| snapshot.cut.changes());
-        if open.start_before.is_some() {
-            open.outdated_snapshots.extend(snapshot.as_ref().map(|snapshot| snapshot.write(&key, 0)));
+        if open.start_before.is_some()
+            && let Some(snapshot) = &snapshot
+        {
+            // The later snapshots are outdated, so this one becomes the latest.
+            open.outdated_snapshots.push(snapshot.write(&key, 0));
         }
+
         let from = snapshot.as_ref().map_or(0, |snapshot| snapshot.cut.changes());
         open.begin_load(store.outbox.load(changes_from(&key, from), LoadPurpose::Open(key, snapshot)));
     }
 
+    /// Returns the job that decodes the rows.
     pub(crate) fn on_rows_loaded(
         &self,
         store: &Store,
-        (key, load): (DocKey, LoadId),
+        key: DocKey,
+        load: LoadId,
         snapshot: Option<Box<Snapshot>>,
         entries: Vec<(Bytes, Bytes)>,
-    ) -> Option<Read> {
+    ) -> Option<DecodeLog> {
         let genesis = D::genesis_hash(&store.genesis(&self.cache.get(&key)?.id));
-        Some(Read { load, entries, snapshot, genesis, faults: store.faults() })
+        Some(DecodeLog { load, entries, snapshot, genesis, faults: store.faults() })
     }
 
-    /// Returns the job that builds the content, if anything waits for that.
-    pub(crate) fn on_log_read(
+    /// Installs a decoded log. Returns the job that builds the content, if anything waits for that.
+    pub(crate) fn on_log_decoded(
         &mut self,
         store: &mut Store,
         key: DocKey,
-        LogRead { load, snapshot, stored }: LogRead,
+        DecodedLog { load, snapshot, stored }: DecodedLog,
     ) -> Result<Option<Box<Update<D>>>, CorruptLog> {
+        let Some(open) = self.cache.get_mut(&key) else { return Ok(None) };
         // Another load may have begun since.
-        let open = self.cache.get_mut(&key).filter(|open| matches!(open.state(), State::Loading(now) if *now == load));
-        let Some(open) = open else { return Ok(None) };
-        let Stored { base, mut changes, headers, log } = *stored.ok_or(CorruptLog)?;
+        if !matches!(open.state(), ContentState::Loading(current) if *current == load) {
+            return Ok(None);
+        }
+        let StoredLog { base, mut changes, headers, log } = *stored.ok_or(CorruptLog)?;
         open.end_load();
-        let start = snapshot.as_deref().or(base.as_ref().map(|base| &base.snapshot));
-        let known = start.map_or(0, |start| start.cut.changes() as usize) + changes.len();
-        open.changes_max = open.changes_max.max(start.map_or(0, |start| self.compaction.changes_max_after(start)));
+
         let start = match snapshot {
             Some(snapshot) => Start::Snapshot(*snapshot),
-            None => Start::Log(start.cloned()),
+            None => Start::Log(base.as_ref().map(|base| base.snapshot.clone())),
         };
+        let mut rows_end = changes.len();
+        if let Some(snapshot) = start.snapshot() {
+            rows_end += snapshot.cut.changes() as usize;
+            open.changes_max = open.changes_max.max(self.compaction.changes_max_after(snapshot));
+        }
+
+        // If the log is in memory already, the rows were loaded only for the content.
         if let Some(log) = &open.log {
-            // Changes that were appended during the load are in `unapplied`. All others have to be stored.
-            let appended = open.unapplied.iter().filter(|(order, _)| *order >= known).count();
-            if (known..log.len()).filter(|order| log.quarantined(*order).is_none()).count() > appended {
+            check_no_rows_missing(log, &open.unapplied, rows_end)?;
+            return Ok(self.begin_build(store, &key, start, &changes, &headers, rows_end));
+        }
+
+        // An unloaded log cannot grow, so the count must match the record.
+        let record = store.index().record(&key);
+        let has_all_rows = record.as_ref().is_none_or(|record| record.changes as usize == rows_end);
+        if log.is_none() || !has_all_rows {
+            if matches!(start, Start::Log(_)) {
                 return Err(CorruptLog);
             }
-        } else {
-            // An unloaded log cannot grow, so the count must match the record.
-            let record = store.index().record(&key);
-            let is_whole = record.as_ref().is_none_or(|record| record.changes as usize == known);
-            let Some(log) = log.filter(|_| is_whole) else {
-                if matches!(start, Start::Log(_)) {
-                    return Err(CorruptLog);
-                }
-                // Some changes do not descend from the snapshot.
-                open.is_whole = true;
-                self.start_load(store, key);
-                return Ok(None);
-            };
-            (open.log, open.base, open.record) = (Some(log), base.map(Box::new), record);
-            self.apply_review(store, key, &mut changes, &headers);
+            // Some changes do not descend from the snapshot.
+            open.needs_whole_log = true;
+            self.start_load(store, key);
+            return Ok(None);
         }
-        Ok(self.begin_build(store, &key, start, (&changes, &headers), known))
+
+        open.log = log;
+        open.base = base.map(Box::new);
+        open.record = record;
+        self.apply_review(store, key, &mut changes, &headers);
+        Ok(self.begin_build(store, &key, start, &changes, &headers, rows_end))
     }
 
-    /// `changes` follow `start`, and end at the log index `known`.
+    /// Returns the job that builds the content, if it is wanted. `changes` follow `start`, and end at the log index
+    /// `rows_end`.
     fn begin_build(
         &mut self,
         store: &mut Store,
         key: &DocKey,
         start: Start<D>,
-        (changes, headers): (&[StoredChange], &[ChangeHeader]),
-        known: usize,
+        changes: &[StoredChange],
+        headers: &[ChangeHeader],
+        rows_end: usize,
     ) -> Option<Box<Update<D>>> {
         let open = self.cache.get_mut(key)?;
-        let found = std::mem::take(&mut open.image);
+        let found_image = std::mem::take(&mut open.image);
         let is_wanted = std::mem::take(&mut open.wants_content) || !open.waiters.is_empty();
-        let log = open.log.as_ref().filter(|_| is_wanted)?;
-        let applied = changes.iter().zip(headers).filter(|(it, _)| log.quarantined(it.order as usize).is_none());
-        let verified = open.record.as_ref().map_or(0, |record| record.verified);
-        let mut chunks = Chunks::of(applied.clone().map(|(change, _)| change), verified);
-        chunks.hashes = applied.map(|(_, header)| header.hash).collect();
-        planted!(store.faults(), ArrivedDuringLoad, open.unapplied.clear());
-        let appended = open.unapplied.drain(..).filter(|(order, _)| *order >= known);
-        chunks.candidates.extend(appended.map(|(_, chunk)| chunk));
-        let (number, genesis, log_len) = (store.outbox.next_number(), store.genesis(&open.id), log.len());
-        open.begin_job(number);
-        chunks.forbids_flat = store.forbids_flat_form();
+        if !is_wanted {
+            return None;
+        }
+
+        let log_len = open.log.as_ref()?.len();
+        let chunks = Self::take_chunks(store, open, changes, headers, rows_end)?;
         // A document with several heads is not flat, and one with quarantined changes skips some of its log.
-        let is_plain = open.record.as_ref().is_some_and(|record| record.heads.len() == 1 && record.quarantined == 0);
-        let image = if D::COMPACTS && is_plain && !open.is_whole { found } else { Lookup::Absent };
-        let (cut, preparation, faults) = (None, None, store.faults());
-        let mut update = Update { number, genesis, start, image, chunks, log_len, cut, preparation, faults };
+        let may_be_flat = open.record.as_ref().is_some_and(|record| record.heads.len() == 1 && record.quarantined == 0);
+        let image = if D::COMPACTS && may_be_flat && !open.needs_whole_log { found_image } else { ImageLookup::Absent };
+
+        let number = store.outbox.next_number();
+        open.begin_job(number);
+        let mut update = Update {
+            number,
+            genesis: store.genesis(&open.id),
+            start,
+            image,
+            chunks,
+            log_len,
+            cut: None,
+            preparation: None,
+            faults: store.faults(),
+        };
+
         // A small update runs on the engine's task, so it must not take the request along.
-        update.preparation = Preparation::of(store, open).filter(|_| !update.is_small()).map(Box::new);
-        sometimes!("trial elsewhere", !update.is_small());
+        if !update.is_small() {
+            sometimes!("trial elsewhere");
+            update.preparation = Preparation::for_first_waiter(store, open).map(Box::new);
+        }
         Some(Box::new(update))
+    }
+
+    /// The changes that a build applies: the loaded ones outside quarantine, then those that arrived during the load.
+    fn take_chunks(
+        store: &Store,
+        open: &mut OpenDocument<D>,
+        changes: &[StoredChange],
+        headers: &[ChangeHeader],
+        rows_end: usize,
+    ) -> Option<Chunks> {
+        let log = open.log.as_ref()?;
+        let applied =
+            changes.iter().zip(headers).filter(|(change, _)| log.quarantined(change.order as usize).is_none());
+        let verified = open.record.as_ref().map_or(0, |record| record.verified);
+        let mut chunks = Chunks::new(applied.clone().map(|(change, _)| change), verified);
+        chunks.hashes = applied.map(|(_, header)| header.hash).collect();
+        chunks.forbids_flat = store.forbids_flat_form();
+
+        planted!(store.faults(), ArrivedDuringLoad, open.unapplied.clear());
+        let appended = open.unapplied.drain(..).filter(|(order, _)| *order >= rows_end);
+        chunks.candidates.extend(appended.map(|(_, chunk)| chunk));
+        Some(chunks)
     }
 
     /// Lends the content, which must be ready, to a job that applies the rest of the log.
     pub(super) fn begin_update(&mut self, store: &mut Store, key: &DocKey, cut: Option<Cut>) -> Option<Box<Update<D>>> {
-        let (open, number) = (self.cache.get_mut(key)?, store.outbox.next_number());
+        let open = self.cache.get_mut(key)?;
+        let number = store.outbox.next_number();
         let start = Start::Content(open.begin_job(number).expect("the content is ready"));
         let candidates = open.unapplied.drain(..).map(|(_, chunk)| chunk).collect();
-        let (genesis, log_len) = (store.genesis(&open.id), open.log.as_ref().map_or(0, Log::len));
-        let preparation = Preparation::of(store, open).filter(|_| cut.is_none()).map(Box::new);
+        let genesis = store.genesis(&open.id);
+        let log_len = open.log.as_ref().map_or(0, Log::len);
+        let preparation = if cut.is_none() { Preparation::for_first_waiter(store, open).map(Box::new) } else { None };
+
         Some(Box::new(Update {
             number,
             genesis,
             start,
-            image: Lookup::Skipped,
+            image: ImageLookup::Skipped,
             chunks: Chunks { candidates, ..Chunks::default() },
             log_len,
             cut,
@@ -225,6 +296,7 @@ impl<D: Document> Documents<D> {
         }))
     }
 
+    /// Takes the content back from a job, and records what the job has verified, refused and compacted.
     pub(crate) fn on_content_built(
         &mut self,
         store: &mut Store,
@@ -234,58 +306,70 @@ impl<D: Document> Documents<D> {
     ) -> Result<(), Unreadable> {
         let Updated { number, log_len, outcome, refused, snapshot, image, compacts, prepared } = updated;
         let Some(open) = self.cache.get_mut(&key) else { return Ok(()) };
-        let is_current = matches!(open.state(), State::InJob(job) if *job == number);
+        let is_current = matches!(open.state(), ContentState::InJob(job) if *job == number);
         planted!(store.faults(), StaleVerdict, let is_current = open.is_in_job());
         if !is_current {
             sometimes!("verdict too late");
             sometimes!("verdict of an earlier trial", open.is_in_job());
             return Ok(());
         }
-        let trial = match outcome {
-            Ok(trial) => trial,
-            Err(why) => {
-                open.drop_content();
-                open.wants_image |= why == NotBuilt::NeedsImage;
-                open.is_whole |= why != NotBuilt::NeedsImage && open.log.as_ref().is_some_and(Log::is_cut);
-                return if why == NotBuilt::Unreadable { Err(Unreadable) } else { Ok(()) };
-            }
-        };
-        let image = image.filter(|_| open.record.as_ref().is_some_and(|record| record.quarantined == 0));
-        open.set_content(trial.document);
-        open.prepared = prepared.filter(|_| open.log.as_ref().is_some_and(|log| log.len() == log_len));
+
+        match outcome {
+            Ok(trial) => open.set_content(trial.document),
+            Err(why) => return Self::on_not_built(open, why),
+        }
+
+        // A change that was appended during the job outdates what the job has prepared.
+        let is_log_unchanged = open.log.as_ref().is_some_and(|log| log.len() == log_len);
+        open.prepared = if is_log_unchanged { prepared } else { None };
+        let may_have_image = open.record.as_ref().is_some_and(|record| record.quarantined == 0);
         let verified = u32::try_from(log_len).unwrap_or(u32::MAX);
         if let Some(record) = &mut open.record {
             record.verified = verified;
         }
+
         if compacts {
             self.on_compacted(store, key, snapshot.as_ref(), log_len);
         }
-        if let Some(image) = image.filter(|_| store.has_room_for_caches()) {
+        if let Some(image) = image
+            && may_have_image
+            && store.has_room_for_caches()
+        {
             store.write(image.write(&key));
         }
-        // Otherwise the staged record updates `verified` once it is durable.
+
+        // After a quarantine, the staged record updates `verified` once it is durable.
         if refused.is_empty() {
             store.set_verified(&key, verified);
         }
-        for (chunk, hash, why) in refused {
-            self.quarantine(store, key, (hash, &chunk), why, stats);
+        for change in refused {
+            self.quarantine(store, key, change, stats);
         }
         Ok(())
     }
 
-    /// The change still counts in heads and roots. Only its own row is marked; descendants are derived on load.
-    fn quarantine(
-        &mut self,
-        store: &mut Store,
-        key: DocKey,
-        (hash, chunk): (ChangeHash, &Bytes),
-        why: Quarantine,
-        stats: &mut Stats,
-    ) {
+    /// Notes what the next load must read in addition, unless no load can succeed.
+    fn on_not_built(open: &mut OpenDocument<D>, why: NotBuilt) -> Result<(), Unreadable> {
+        open.drop_content();
+        if why == NotBuilt::NeedsImage {
+            open.wants_image = true;
+        } else if open.log.as_ref().is_some_and(Log::is_cut) {
+            open.needs_whole_log = true;
+        }
+
+        if why == NotBuilt::Unreadable { Err(Unreadable) } else { Ok(()) }
+    }
+
+    /// Quarantines a change that has failed its trial. The change still counts in heads and roots. Only its own row is
+    /// marked; descendants are derived on load.
+    fn quarantine(&mut self, store: &mut Store, key: DocKey, change: RefusedChange, stats: &mut Stats) {
+        let RefusedChange { chunk, hash, why } = change;
         let Some(open) = self.cache.get_mut(&key) else { return };
         open.drop_prepared();
-        let (Some(log), Some(record)) = (&mut open.log, &mut open.record) else { return };
+        let Some(log) = &mut open.log else { return };
+        let Some(record) = &mut open.record else { return };
         let Some(order) = log.index_of(&hash) else { return };
+
         let affected = log.quarantine(order, why);
         if affected.is_empty() {
             return;
@@ -293,10 +377,20 @@ impl<D: Document> Documents<D> {
         open.unapplied.retain(|(order, _)| !affected.contains(order));
         record.quarantined += u32::try_from(affected.len()).unwrap_or(u32::MAX);
         record.follow_live_heads(log);
-        let (record, document) = (record.clone(), open.id.clone());
         stats.quarantined += affected.len() as u64;
-        store.write(change_write(&key, u32::try_from(order).unwrap_or(u32::MAX), Some(why), chunk));
+
+        let record = record.clone();
+        let document = open.id.clone();
+        store.write(change_write(&key, u32::try_from(order).unwrap_or(u32::MAX), Some(why), &chunk));
         self.stage(store, key, record);
         store.outbox.event(Event::Quarantined { document, change: hash, why });
     }
+}
+
+/// Checks a log in memory against loaded rows that end at `rows_end`. Each later change outside quarantine must have
+/// been appended during the load, and so be in `unapplied`.
+fn check_no_rows_missing(log: &Log, unapplied: &[(usize, Bytes)], rows_end: usize) -> Result<(), CorruptLog> {
+    let appended = unapplied.iter().filter(|(order, _)| *order >= rows_end).count();
+    let not_loaded = (rows_end..log.len()).filter(|order| log.quarantined(*order).is_none()).count();
+    if not_loaded > appended { Err(CorruptLog) } else { Ok(()) }
 }

@@ -1,4 +1,4 @@
-//! Changes that arrived before their dependencies.
+//! Keeps *orphans*: changes that arrived before their dependencies.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,12 @@ use crate::identity::ChangeHash;
 use crate::replication::store::outbox::Ticket;
 use crate::replication::store::records::DocKey;
 
-/// Evicts the oldest when full; repair refetches them.
+/// The orphans of all documents. At a limit the oldest are evicted, and repair fetches them again.
 #[derive(Debug)]
 pub(super) struct Orphans {
     waiting: BTreeMap<DocKey, BTreeMap<ChangeHash, Orphan>>,
     by_age: BTreeMap<u64, (DocKey, ChangeHash)>,
+    /// Numbers the orphans in the order of their arrival.
     arrivals: u64,
     /// `arrivals` at the last call of [`Orphans::expire`].
     aged: u64,
@@ -31,9 +32,10 @@ struct Orphan {
     tickets: Vec<Ticket>,
 }
 
-/// Enough for the author and a few forwarders.
+/// The most deliveries that may wait for one orphan. It is enough for the author and a few forwarders.
 const TICKETS_MAX: usize = 4;
 
+/// What [`Orphans::keep`] had no room for.
 #[derive(Debug, Default)]
 pub(super) struct Evicted {
     pub(super) changes: usize,
@@ -55,13 +57,18 @@ impl Orphans {
         }
     }
 
+    /// Adds an orphan, or only the ticket if the orphan is known.
     pub(super) fn keep(&mut self, key: DocKey, hash: ChangeHash, chunk: Bytes, ticket: Option<Ticket>) -> Evicted {
-        let mut gone = Evicted::default();
+        let mut evicted = Evicted::default();
         if let Some(orphan) = self.waiting.get_mut(&key).and_then(|orphans| orphans.get_mut(&hash)) {
-            let room = orphan.tickets.len() < TICKETS_MAX;
-            if room { &mut orphan.tickets } else { &mut gone.tickets }.extend(ticket);
-            return gone;
+            if orphan.tickets.len() < TICKETS_MAX {
+                orphan.tickets.extend(ticket);
+            } else {
+                evicted.tickets.extend(ticket);
+            }
+            return evicted;
         }
+
         self.arrivals += 1;
         let arrival = self.arrivals;
         self.bytes += chunk.len();
@@ -70,37 +77,45 @@ impl Orphans {
             .entry(key)
             .or_default()
             .insert(hash, Orphan { arrival, chunk, tickets: ticket.into_iter().collect() });
+
         while self.by_age.len() > self.count_max || self.bytes > self.bytes_max {
             planted!(self.faults, OrphansUnbounded, break);
             let Some((_, (key, hash))) = self.by_age.pop_first() else { break };
-            gone.changes += 1;
-            gone.tickets.extend(self.forget(&key, &hash));
+            evicted.changes += 1;
+            evicted.tickets.extend(self.forget(&key, &hash));
         }
-        gone
+        evicted
     }
 
-    /// Yields each orphan once per ticket, and at least once.
+    /// Removes a document's orphans. Returns each once per ticket, and at least once.
     pub(super) fn take(&mut self, key: &DocKey) -> Vec<(Bytes, Option<Ticket>)> {
-        let orphans = self.waiting.remove(key).unwrap_or_default();
-        orphans
-            .into_values()
-            .flat_map(|orphan| {
-                self.by_age.remove(&orphan.arrival);
-                self.bytes -= orphan.chunk.len();
-                let mut tickets = orphan.tickets.into_iter();
-                let first = (orphan.chunk.clone(), tickets.next());
-                std::iter::once(first).chain(tickets.map(move |ticket| (orphan.chunk.clone(), Some(ticket))))
-            })
-            .collect()
+        let mut taken = Vec::new();
+        for Orphan { arrival, chunk, tickets } in self.waiting.remove(key).unwrap_or_default().into_values() {
+            self.by_age.remove(&arrival);
+            self.bytes -= chunk.len();
+            if tickets.is_empty() {
+                taken.push((chunk, None));
+            } else {
+                taken.extend(tickets.into_iter().map(|ticket| (chunk.clone(), Some(ticket))));
+            }
+        }
+        taken
     }
 
     /// Drops the orphans that arrived before the previous call, and returns their tickets.
     pub(super) fn expire(&mut self) -> Vec<Ticket> {
-        let young = self.by_age.split_off(&(std::mem::replace(&mut self.aged, self.arrivals) + 1));
+        let young = self.by_age.split_off(&(self.aged + 1));
         let old = std::mem::replace(&mut self.by_age, young);
-        old.into_values().flat_map(|(key, hash)| self.forget(&key, &hash)).collect()
+        self.aged = self.arrivals;
+
+        let mut tickets = Vec::new();
+        for (key, hash) in old.into_values() {
+            tickets.extend(self.forget(&key, &hash));
+        }
+        tickets
     }
 
+    /// Removes an orphan that has left `by_age`, and returns its tickets.
     fn forget(&mut self, key: &DocKey, hash: &ChangeHash) -> Vec<Ticket> {
         let Some(orphans) = self.waiting.get_mut(key) else { return Vec::new() };
         let orphan = orphans.remove(hash);

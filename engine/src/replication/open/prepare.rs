@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::document::Open;
-use super::queue::Waiter;
+use super::document::OpenDocument;
+use super::queue::{QueuedEdit, Waiter};
 use crate::api::{EditId, EditRequest, ReadId, ReadOptions, ValueForm};
 use crate::documents::{Actor, Conflict, Document, Editor, IdempotencyKey, Plan, Signature};
 use crate::faults::Faults;
@@ -26,6 +26,7 @@ pub(super) struct Preparation {
     is_forced: bool,
 }
 
+/// The part of a waiter that the job needs.
 #[derive(Debug)]
 enum Requested {
     Edit {
@@ -57,14 +58,15 @@ pub(crate) struct Contents {
 
 impl Preparation {
     /// `None` unless the first waiter is an edit, a read or a scrub that nothing is prepared for.
-    pub(super) fn of<D: Document>(store: &Store, open: &Open<D>) -> Option<Self> {
-        let deleted = open.record().is_none_or(|record| record.deleted);
-        let request = match (open.first_waiter()?, open.prepared.as_deref()) {
-            (Waiter::Edit { id, .. }, Some(Prepared::Edit(prepared, _))) if id == prepared => return None,
-            (Waiter::Read { id, .. }, Some(Prepared::Read(prepared, _))) if id == prepared => return None,
-            (Waiter::Scrub, Some(Prepared::Scrub(_))) => return None,
-            (Waiter::Scrub, _) => Requested::Scrub,
-            (Waiter::Edit { id, request, options, .. }, _) => Requested::Edit {
+    pub(super) fn for_first_waiter<D: Document>(store: &Store, open: &OpenDocument<D>) -> Option<Self> {
+        let waiter = open.first_waiter()?;
+        if open.prepared.as_deref().is_some_and(|prepared| prepared.is_for(waiter)) {
+            return None;
+        }
+
+        let deleted = !open.is_live();
+        let request = match waiter {
+            Waiter::Edit(QueuedEdit { id, request, options, .. }) => Requested::Edit {
                 id: *id,
                 request: Arc::clone(request),
                 editor: store.author().editor_of(open.id(), options.editor.as_ref()).cloned(),
@@ -72,12 +74,19 @@ impl Preparation {
                 deleted,
                 faults: store.faults_of_edits(open.id()),
             },
-            (Waiter::Read { id, options }, _) if !deleted => Requested::Read(*id, *options),
-            (_, _) => return None,
+            Waiter::Read { id, options } if !deleted => Requested::Read(*id, *options),
+            Waiter::Scrub => Requested::Scrub,
+            Waiter::Read { .. }
+            | Waiter::Review { .. }
+            | Waiter::Unplaced(_)
+            | Waiter::NoteReplays
+            | Waiter::Correct
+            | Waiter::Purge(_) => return None,
         };
         Some(Self { request, is_forced: store.faults().prepares_all() })
     }
 
+    /// Whether the request is too slow for the engine's task.
     pub(super) fn needs_job<D: Document>(&self, document: &mut D) -> bool {
         let is_slow = || match &self.request {
             Requested::Edit { request, deleted, .. } => document.is_slow(Some((&request.edit, *deleted))),
@@ -87,17 +96,22 @@ impl Preparation {
         self.is_forced || catch_unwind(AssertUnwindSafe(is_slow)).unwrap_or(false)
     }
 
-    /// After a panic, the request meets that panic again, and fails.
+    /// Returns `None` if the request is quick. A panic prepares nothing: the request then meets it again, and fails.
     pub(super) fn run<D: Document>(self, document: &mut D) -> Option<Prepared> {
-        self.needs_job(document).then(|| match self.request {
+        if !self.needs_job(document) {
+            return None;
+        }
+
+        Some(match self.request {
             Requested::Edit { id, request, editor, key, deleted, faults } => {
-                let nobody = Actor(Bytes::new());
-                let by = Signature { editor: editor.as_ref(), key, faults, ..Signature::new(&nobody, Wall(0)) };
+                // A plan depends on neither the actor nor the time.
+                let placeholder = Actor(Bytes::new());
+                let by = Signature { editor: editor.as_ref(), key, faults, ..Signature::new(&placeholder, Wall(0)) };
                 let plan = catch_unwind(AssertUnwindSafe(|| document.plan(by, &request.edit, deleted)));
                 Prepared::Edit(id, plan.ok().flatten().map(Box::new))
             }
             Requested::Read(id, options) => {
-                Prepared::Read(id, catch_unwind(AssertUnwindSafe(|| Contents::of(document, options))).ok())
+                Prepared::Read(id, catch_unwind(AssertUnwindSafe(|| Contents::read(document, options))).ok())
             }
             Requested::Scrub => Prepared::Scrub(Contents::for_scrub(document)),
         })
@@ -105,8 +119,19 @@ impl Preparation {
 }
 
 impl Prepared {
+    fn is_for(&self, waiter: &Waiter) -> bool {
+        match self {
+            Self::Edit(prepared, _) => matches!(waiter, Waiter::Edit(edit) if edit.id == *prepared),
+            Self::Read(prepared, _) => matches!(waiter, Waiter::Read { id, .. } if id == prepared),
+            Self::Scrub(_) => matches!(waiter, Waiter::Scrub),
+        }
+    }
+
     pub(crate) fn into_plan(self, edit: EditId) -> Option<Plan> {
-        if let Self::Edit(id, plan) = self { plan.filter(|_| id == edit).map(|plan| *plan) } else { None }
+        match self {
+            Self::Edit(id, plan) if id == edit => plan.map(|plan| *plan),
+            Self::Edit(..) | Self::Read(..) | Self::Scrub(_) => None,
+        }
     }
 
     pub(crate) fn into_scrubbed(self) -> Option<Contents> {
@@ -114,7 +139,10 @@ impl Prepared {
     }
 
     pub(crate) fn into_contents(self, read: ReadId) -> Option<Contents> {
-        if let Self::Read(id, contents) = self { contents.filter(|_| id == read) } else { None }
+        match self {
+            Self::Read(id, contents) if id == read => contents,
+            Self::Edit(..) | Self::Read(..) | Self::Scrub(_) => None,
+        }
     }
 }
 
@@ -122,11 +150,11 @@ impl Contents {
     /// All that a client can read. `None` after a panic.
     pub(crate) fn for_scrub(document: &mut impl Document) -> Option<Self> {
         let options = ReadOptions { value: ValueForm::Text, conflicts: true };
-        catch_unwind(AssertUnwindSafe(|| Self::of(document, options))).ok()
+        catch_unwind(AssertUnwindSafe(|| Self::read(document, options))).ok()
     }
 
-    /// Text comes with the conflicts, so that it can be stored as the document's value.
-    pub(super) fn of(document: &mut impl Document, options: ReadOptions) -> Self {
+    /// Reads what the options ask for. Text comes with the conflicts, so that it can be stored as the document's value.
+    pub(super) fn read(document: &mut impl Document, options: ReadOptions) -> Self {
         let value = match options.value {
             ValueForm::Tree => document.value(),
             ValueForm::Text => {
@@ -135,7 +163,7 @@ impl Contents {
             }
             ValueForm::Omitted => Value::Null,
         };
-        let has_conflicts = options.conflicts || options.value == ValueForm::Text;
-        Self { value, conflicts: if has_conflicts { document.conflicts() } else { Vec::new() } }
+        let needs_conflicts = options.conflicts || options.value == ValueForm::Text;
+        Self { value, conflicts: if needs_conflicts { document.conflicts() } else { Vec::new() } }
     }
 }

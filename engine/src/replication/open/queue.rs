@@ -17,43 +17,52 @@ use crate::time::Wall;
 /// A request that needs the content.
 #[derive(Debug)]
 pub(crate) enum Waiter {
-    Edit {
-        id: EditId,
-        /// A job may share it.
-        request: Arc<EditRequest>,
-        options: EditOptions,
-        wall: Wall,
-        /// The time that most members agree on.
-        clock: Option<Wall>,
-    },
+    Edit(QueuedEdit),
     Read {
         id: ReadId,
         options: ReadOptions,
     },
-    /// `tried` is filled once the log is reloaded.
+    /// Releases or dismisses quarantined changes for an operator.
     Review {
         id: ReadId,
         review: Review,
+        /// Whether the log is being reloaded for this review.
         begun: bool,
+        /// The changes to report on. They are known once the log is reloaded.
         tried: Vec<ChangeHash>,
     },
     /// Merges the unplaced edit of this number.
-    Place(u64),
+    Unplaced(u64),
     /// Notes which changes were [replayed](super::replays), for a causal token or after a delete.
-    Replays,
+    NoteReplays,
     /// Writes the corrections that are due, without a request.
     Correct,
     /// Looks up the replayed actors for a [`Task::Purge`] at this index position.
     Purge(u64),
+    /// Reads the content, which the scrub compares with the stored log.
     Scrub,
+}
+
+/// A client's edit that waits for its document.
+#[derive(Debug)]
+pub(crate) struct QueuedEdit {
+    pub(crate) id: EditId,
+    /// A job that prepares the edit shares the request.
+    pub(crate) request: Arc<EditRequest>,
+    pub(crate) options: EditOptions,
+    /// The time to record in the change.
+    pub(crate) wall: Wall,
+    /// The time that most members agree on.
+    pub(crate) clock: Option<Wall>,
 }
 
 /// A change that has yet to pass the gate.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     pub(crate) chunk: Bytes,
+    /// The delivery that waits for this change.
     pub(crate) ticket: Option<Ticket>,
-    /// `None` for a requeued orphan.
+    /// The sender. `None` for a requeued orphan.
     pub(crate) from: Option<NodeId>,
     pub(crate) origin: Origin,
 }
@@ -69,25 +78,30 @@ pub(crate) enum Task {
         /// `None` until the content has been looked at.
         replayed: Option<Vec<Actor>>,
     },
+    /// Starts to trim up to `target` leading changes.
     StartTrim {
         target: u32,
     },
+    /// Stores the base that the running trim has found.
     CommitTrim,
     Rebuild(Cause),
-    /// Runs after the incoming changes.
+    /// Concludes the healing of a damaged document. It runs after the incoming changes.
     EndHealing,
-    /// Also assigns a new feed position.
+    /// Writes the record again, at a new feed position.
     RewriteRecord,
     /// Drops what was derived from the log.
     Recompute,
+    /// Removes the document without a tombstone, if it still has this etag.
     Forget {
         ticket: Ticket,
         etag: Option<Etag>,
     },
+    /// On a leaf, drops the document and replays it from its creation by `creator`.
     Recreate {
         ticket: Ticket,
         creator: Actor,
     },
+    /// Purges an actor whose creation of the document a leaf has replayed.
     PurgeCreator {
         ticket: Ticket,
         creator: Actor,
@@ -121,9 +135,11 @@ impl Task {
 /// Why a log is rebuilt.
 #[derive(Debug)]
 pub(crate) enum Cause {
+    /// A peer has sent a base of a higher rank.
     Base(Box<Base>, Option<Ticket>),
+    /// The log has changes of these purged actors.
     Purged(BTreeSet<Actor>, Option<Ticket>),
-    /// Without peers, the snapshot may replace damaged changes.
+    /// Rows are damaged or missing. Without peers, the snapshot may replace damaged changes.
     Damage(Option<Box<Snapshot>>),
 }
 

@@ -3,6 +3,9 @@
 //! A release reruns the gate, whose rules may have changed with an upgrade. A drop only dismisses the report. Neither
 //! alters heads or roots, or frees space: peers must still be able to fetch the change. All servers of one version
 //! reach the same verdict, so a release cannot override the gate.
+//!
+//! A review has three steps. [`Documents::begin_review`] reloads the whole log. [`Documents::apply_review`] changes the
+//! verdicts in its rows. [`Documents::end_review`] answers, after the released changes have had their trial.
 
 use super::Documents;
 use super::queue::Waiter;
@@ -25,11 +28,12 @@ impl<D: Document> Documents<D> {
         if is_pending || open.awaits_rows() || !store.is_started() {
             return false;
         }
+
         if let Some(Waiter::Review { begun, .. }) = open.waiters.front_mut() {
             *begun = true;
         }
         open.reset();
-        open.is_whole = true;
+        open.needs_whole_log = true;
         true
     }
 
@@ -44,54 +48,37 @@ impl<D: Document> Documents<D> {
         let faults = store.faults();
         let Some(open) = self.cache.get_mut(&key) else { return };
         let Some(Waiter::Review { review, begun: true, tried, .. }) = open.waiters.front_mut() else { return };
-        let (Some(before), Some(record)) = (&open.log, &mut open.record) else { return };
+        let Some(before) = &open.log else { return };
+        let Some(record) = &mut open.record else { return };
+
+        // Change the verdicts in the rows, and derive the log from them again.
         let start = log_at(before.genesis(), open.base.as_ref().map(|base| &base.snapshot));
-        // Indexes below are relative to the first stored change.
         let trimmed = start.len();
-        let in_quarantine = |index: usize| before.quarantined(trimmed + index).is_some();
         let modified = match *review {
             Review::Release(selected) => {
                 sometimes!("judged again");
                 planted!(faults, ReleaseCutShort, let selected = selected.or(first_quarantined(stored, headers)));
-                release(
-                    start.clone(),
-                    stored,
-                    headers,
-                    |hash| selected.is_none_or(|selected| selected == *hash),
-                    faults,
-                )
+                release(start.clone(), stored, headers, selected, faults)
             }
-            Review::Drop(selected) => {
-                let found = headers.iter().position(|header| header.hash == selected);
-                let found = found.filter(|index| in_quarantine(*index));
-                sometimes!("put aside", found.is_some());
-                found.into_iter().filter_map(|index| mark_dropped(index, stored)).collect()
-            }
+            Review::Drop(selected) => dismiss(before, trimmed, stored, headers, selected).into_iter().collect(),
         };
         let Some(log) = extend_log::<D>(start, stored, headers, faults) else { return };
-        let is_tried = |index: &usize| {
-            let is_named = headers.get(*index).is_some_and(|header| match *review {
-                Review::Release(selected) => selected.is_none_or(|selected| selected == header.hash),
-                Review::Drop(selected) => selected == header.hash,
-            });
-            in_quarantine(*index) && (is_named || log.quarantined(trimmed + index).is_none())
-        };
-        let looked_at: Vec<usize> = (0..stored.len()).filter(is_tried).collect();
-        *tried = looked_at.iter().filter_map(|index| log.hash(trimmed + index).copied()).collect();
+
+        let reported = reported_changes(*review, before, &log, trimmed, headers);
+        *tried = reported.iter().filter_map(|order| log.hash(*order).copied()).collect();
         if modified.is_empty() {
             return;
         }
-        let first_freed = looked_at.into_iter().find(|index| log.quarantined(trimmed + index).is_none());
-        if let Some(first) = first_freed {
+
+        // A released change may alter the value, and has yet to pass its trial.
+        if let Some(first_released) = reported.into_iter().find(|order| log.quarantined(*order).is_none()) {
             record.sequence = store.next_sequence();
-            record.verified = record.verified.min(u32::try_from(trimmed + first).unwrap_or(u32::MAX));
+            record.verified = record.verified.min(u32::try_from(first_released).unwrap_or(u32::MAX));
         }
-        let counts =
-            |(index, change): &(usize, &StoredChange)| log.quarantined(trimmed + index).is_some() && !change.dropped;
-        let counted = stored.iter().enumerate().filter(counts).count();
-        record.quarantined = u32::try_from(counted).unwrap_or(u32::MAX);
+        record.quarantined = count_undismissed(&log, trimmed, stored);
         record.follow_live_heads(&log);
         planted!(faults, DropForgets if matches!(review, Review::Drop(_)), record.heads = log.live_heads());
+
         let record = record.clone();
         open.log = Some(log);
         for change in modified.iter().filter_map(|index| stored.get(*index)) {
@@ -100,12 +87,14 @@ impl<D: Document> Documents<D> {
         self.stage(store, key, record);
     }
 
+    /// Reports the verdicts of the `tried` changes, once they are durable.
     pub(crate) fn end_review(&self, store: &mut Store, key: DocKey, id: ReadId, review: Review, tried: &[ChangeHash]) {
         let open = self.cache.get(&key);
         let Some(log) = open.and_then(|open| open.log.as_ref()).filter(|log| !log.is_empty()) else {
             store.outbox.event(Event::Reviewed(id, Err(ReviewError::NotFound)));
             return;
         };
+
         let outcome = |hash: &ChangeHash| {
             let index = log.index_of(hash)?;
             Some(Reviewed { change: *hash, quarantine: log.quarantined(index) })
@@ -115,6 +104,7 @@ impl<D: Document> Documents<D> {
             store.outbox.event(Event::Reviewed(id, Err(ReviewError::NotQuarantined)));
             return;
         }
+
         match open.and_then(|open| open.pending_batch(store)) {
             Some(batch) => store.after(batch, Completion::Review { id, answer }),
             None => store.outbox.event(Event::Reviewed(id, Ok(answer))),
@@ -132,14 +122,16 @@ impl<D: Document> Documents<D> {
     }
 }
 
-/// Rejudges the selected changes and inherited quarantines. Returns the modified indexes.
+/// Judges the selected change again, or all without a selection, and every inherited quarantine. `log` ends before the
+/// first stored change. Returns the indexes of the modified rows in `stored`.
 fn release(
     mut log: Log,
     stored: &mut [StoredChange],
     headers: &[ChangeHeader],
-    is_selected: impl Fn(&ChangeHash) -> bool,
+    selected: Option<ChangeHash>,
     faults: Faults,
 ) -> Vec<usize> {
+    let is_selected = |hash: &ChangeHash| selected.is_none_or(|selected| selected == *hash);
     let mut judged = Vec::with_capacity(stored.len());
     for (change, header) in stored.iter().zip(headers) {
         if log.contains(&header.hash) || !log.knows_all(&header.deps) {
@@ -159,22 +151,62 @@ fn release(
         log.push(header, quarantine);
         judged.push(quarantine);
     }
+
     let mut modified = Vec::new();
     for (index, ((change, header), quarantine)) in stored.iter_mut().zip(headers).zip(judged).enumerate() {
         // Use the final log: a later change can displace this one.
         let dropped = change.dropped && !is_selected(&header.hash) && log.quarantined(change.order as usize).is_some();
-        if (change.quarantine, change.dropped) != (quarantine, dropped) {
-            (change.quarantine, change.dropped) = (quarantine, dropped);
+        if change.quarantine != quarantine || change.dropped != dropped {
+            change.quarantine = quarantine;
+            change.dropped = dropped;
             modified.push(index);
         }
     }
     modified
 }
 
-fn mark_dropped(index: usize, stored: &mut [StoredChange]) -> Option<usize> {
-    let change = stored.get_mut(index).filter(|change| !change.dropped)?;
+/// Marks a quarantined change as dropped. Returns its index in `stored` if that has modified the row.
+///
+/// The first stored change has the log index `trimmed`.
+fn dismiss(
+    log: &Log,
+    trimmed: usize,
+    stored: &mut [StoredChange],
+    headers: &[ChangeHeader],
+    selected: ChangeHash,
+) -> Option<usize> {
+    let index = headers.iter().position(|header| header.hash == selected)?;
+    let is_quarantined = log.quarantined(trimmed + index).is_some();
+    sometimes!("put aside", is_quarantined);
+
+    let change = stored.get_mut(index)?;
+    if !is_quarantined || change.dropped {
+        return None;
+    }
     change.dropped = true;
     Some(index)
+}
+
+/// The log indexes of the formerly quarantined changes that the review has named, or has released with an ancestor.
+fn reported_changes(review: Review, before: &Log, after: &Log, trimmed: usize, headers: &[ChangeHeader]) -> Vec<usize> {
+    let mut reported = Vec::new();
+    for (order, header) in (trimmed..).zip(headers) {
+        let is_named = match review {
+            Review::Release(None) => true,
+            Review::Release(Some(selected)) | Review::Drop(selected) => selected == header.hash,
+        };
+        if before.quarantined(order).is_some() && (is_named || after.quarantined(order).is_none()) {
+            reported.push(order);
+        }
+    }
+    reported
+}
+
+/// The number of quarantined changes that no operator has dismissed.
+fn count_undismissed(log: &Log, trimmed: usize, stored: &[StoredChange]) -> u32 {
+    let changes = (trimmed..).zip(stored);
+    let count = changes.filter(|(order, change)| log.quarantined(*order).is_some() && !change.dropped).count();
+    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 /// Only for a planted bug.

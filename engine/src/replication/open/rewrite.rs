@@ -7,7 +7,7 @@ use super::queue::Task;
 use crate::documents::Document;
 use crate::replication::store::Store;
 use crate::replication::store::base::Base;
-use crate::replication::store::batch::Completion;
+use crate::replication::store::batch::{Completion, RecordRemoval};
 use crate::replication::store::records::{DocKey, DocumentRecord, Image};
 
 impl<D: Document> Documents<D> {
@@ -35,7 +35,7 @@ impl<D: Document> Documents<D> {
         self.cache.get_mut(key)?.tasks.pop_front()
     }
 
-    /// Also cancels a compaction that waits for the content.
+    /// Empties the task queue. Also cancels a compaction that waits for the content.
     pub(crate) fn take_tasks(&mut self, key: &DocKey) -> VecDeque<Task> {
         let Some(open) = self.cache.get_mut(key) else { return VecDeque::new() };
         open.wants_content = false;
@@ -55,10 +55,12 @@ impl<D: Document> Documents<D> {
         if let Some(record) = &record {
             store.remove_rows(&key, record.base.rows().start..record.changes);
         }
-        if D::COMPACTS && record.as_ref().is_none_or(|record| record.changes > 1 || record.base.changes > 0) {
+        let may_have_image = record.as_ref().is_none_or(|record| record.changes > 1 || record.base.changes > 0);
+        if D::COMPACTS && may_have_image {
             store.write(Image::removal(&key));
         }
         store.extend(self.compaction.removals(key, record.map_or(usize::MAX, |record| record.changes as usize)));
+
         self.drop_orphans(store, &key);
         store.begin_replacing(key);
         if let Some(open) = self.cache.get_mut(&key) {
@@ -67,8 +69,9 @@ impl<D: Document> Documents<D> {
         }
     }
 
-    pub(crate) fn remove_record(&mut self, store: &mut Store, key: DocKey, purged: bool) {
-        let batch = store.remove_record(key, purged);
+    /// Removes the document's record and its stored value.
+    pub(crate) fn remove_record(&mut self, store: &mut Store, key: DocKey, removal: RecordRemoval) {
+        let batch = store.remove_record(key, removal);
         self.remove_value(store, key);
         if let Some(open) = self.cache.get_mut(&key) {
             open.batch = Some(batch);
@@ -95,24 +98,32 @@ impl<D: Document> Documents<D> {
         store: &mut Store,
         key: DocKey,
         mut record: DocumentRecord,
-        (base, image): (&Base, Option<Image>),
+        base: &Base,
+        image: Option<Image>,
     ) {
         store.remove_rows(&key, record.base.rows().start..base.rank.rows().start);
         store.extend(base.writes(&key));
         let stored = (record.changes - base.rank.changes) as usize;
         store.extend(self.compaction.removals_beyond(key, stored, record.changes as usize));
+
         // A long log probably has a snapshot after the base. Loads begin there, so keep that snapshot's image.
         let stored_before = (record.changes - record.base.changes) as usize;
         if stored_before < self.compaction.after || stored <= self.compaction.kept {
             store.write(image.map_or_else(|| Image::removal(&key), |image| image.write(&key)));
         }
-        (record.base, record.verified) = (base.rank, record.verified.max(base.rank.changes));
+
+        record.base = base.rank;
+        record.verified = record.verified.max(base.rank.changes);
         store.note_removal(0);
         let batch = store.write(record.write(&key));
         store.then(Completion::Trimmed { key, base: base.rank });
+
+        // A log in memory stays valid if it begins after the base.
         let Some(open) = self.cache.get_mut(&key) else { return };
         if open.log.as_ref().is_some_and(|log| log.start() > base.rank.changes as usize) {
-            open.record.iter_mut().for_each(|record| record.base = base.rank);
+            if let Some(record) = &mut open.record {
+                record.base = base.rank;
+            }
         } else {
             open.reset();
         }

@@ -10,21 +10,21 @@ use crate::documents::{Cut, Document, DocumentId, Quarantine, Trial};
 use crate::faults::Faults;
 use crate::identity::ChangeHash;
 use crate::replication::store::records::{Image, Snapshot};
-use crate::replication::store::stored::{Chunks, Stored, content_at};
+use crate::replication::store::stored::{Chunks, StoredLog, content_at};
 
 /// Smaller jobs run inline, since a handoff would cost more.
 pub(crate) const INLINE_BYTES_MAX: usize = 32 << 10;
 /// The inline limit for reading headers only.
 const READ_BYTES_MAX: usize = 256 << 10;
 
-/// Applies trusted changes, then verifies candidates.
+/// The job that brings content up to its log. It applies the trusted changes, and then verifies the candidates.
 #[derive(Debug)]
 pub(crate) struct Update<D> {
-    /// As in the document's state.
+    /// Identifies the job. Its verdict counts only while the document waits for this number.
     pub(super) number: u64,
     pub(super) genesis: DocumentId,
     pub(super) start: Start<D>,
-    pub(super) image: Lookup,
+    pub(super) image: ImageLookup,
     pub(super) chunks: Chunks,
     /// The log length covered, including quarantined changes.
     pub(super) log_len: usize,
@@ -34,8 +34,10 @@ pub(crate) struct Update<D> {
     pub(super) faults: Faults,
 }
 
+/// What an [`Update`] applies its changes to.
 #[derive(Debug)]
 pub(super) enum Start<D> {
+    /// The content that was in memory. With any other start, the update is a load.
     Content(D),
     Snapshot(Snapshot),
     /// The beginning of the log: its base, or the genesis.
@@ -44,7 +46,7 @@ pub(super) enum Start<D> {
 
 /// What a load knows about the document's image.
 #[derive(Debug, Default)]
-pub(super) enum Lookup {
+pub(super) enum ImageLookup {
     /// If the flat form declines a change, the load fails with [`NotBuilt::NeedsImage`] and starts again.
     #[default]
     Skipped,
@@ -53,9 +55,9 @@ pub(super) enum Lookup {
     Found(Image),
 }
 
-/// Decodes loaded rows into a log.
+/// The job that decodes loaded rows into a log.
 #[derive(Debug)]
-pub(crate) struct Read {
+pub(crate) struct DecodeLog {
     pub(super) load: LoadId,
     pub(super) entries: Vec<(Bytes, Bytes)>,
     pub(super) snapshot: Option<Box<Snapshot>>,
@@ -63,12 +65,13 @@ pub(crate) struct Read {
     pub(super) faults: Faults,
 }
 
+/// The result of an [`Update`].
 #[derive(Debug)]
 pub(crate) struct Updated<D> {
     pub(super) number: u64,
     pub(super) log_len: usize,
     pub(super) outcome: Result<Trial<D>, NotBuilt>,
-    pub(super) refused: Vec<(Bytes, ChangeHash, Quarantine)>,
+    pub(super) refused: Vec<RefusedChange>,
     pub(super) snapshot: Option<Snapshot>,
     pub(super) image: Option<Image>,
     /// Whether compaction was attempted.
@@ -76,29 +79,39 @@ pub(crate) struct Updated<D> {
     pub(super) prepared: Option<Box<Prepared>>,
 }
 
+/// A change that has failed its trial.
+#[derive(Debug)]
+pub(super) struct RefusedChange {
+    pub(super) chunk: Bytes,
+    pub(super) hash: ChangeHash,
+    pub(super) why: Quarantine,
+}
+
 /// Why an [`Update`] has no content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NotBuilt {
+    /// The flat form has declined a change, and the load has not looked for an image.
     NeedsImage,
+    /// The changes do not apply to the snapshot, or to the content in memory.
     NeedsWholeLog,
-    /// Built from the whole log, so a retry cannot help.
+    /// Even the whole log does not apply, so a retry cannot help.
     Unreadable,
 }
 
-/// The result of a [`Read`].
+/// The result of a [`DecodeLog`].
 #[derive(Debug)]
-pub(crate) struct LogRead {
+pub(crate) struct DecodedLog {
     pub(super) load: LoadId,
     pub(super) snapshot: Option<Box<Snapshot>>,
     /// `None` if a row is corrupt or missing.
-    pub(super) stored: Option<Box<Stored>>,
+    pub(super) stored: Option<Box<StoredLog>>,
 }
 
-impl Read {
-    pub(crate) fn run<D: Document>(self) -> LogRead {
+impl DecodeLog {
+    pub(crate) fn run<D: Document>(self) -> DecodedLog {
         let Self { load, entries, snapshot, genesis, faults } = self;
-        let stored = Stored::read::<D>(&entries, snapshot.as_deref(), &genesis, faults).map(Box::new);
-        LogRead { load, snapshot, stored }
+        let stored = StoredLog::read::<D>(&entries, snapshot.as_deref(), &genesis, faults).map(Box::new);
+        DecodedLog { load, snapshot, stored }
     }
 
     pub(crate) fn is_small(&self) -> bool {
@@ -106,20 +119,50 @@ impl Read {
     }
 }
 
-impl Lookup {
-    /// Empty unless it was found.
+impl ImageLookup {
+    /// The image that was found, or else an empty one.
     fn image(&self) -> Image {
         if let Self::Found(image) = self { image.clone() } else { Image::default() }
     }
 }
 
-impl<D> Start<D> {
-    /// For a load: the snapshot or base that it begins at, if any.
-    fn of_load(&self) -> Option<Option<&Snapshot>> {
+impl<D: Document> Start<D> {
+    /// The snapshot or base at which a load begins.
+    pub(super) fn snapshot(&self) -> Option<&Snapshot> {
         match self {
             Self::Content(_) => None,
-            Self::Snapshot(snapshot) => Some(Some(snapshot)),
-            Self::Log(base) => Some(base.as_ref()),
+            Self::Snapshot(snapshot) => Some(snapshot),
+            Self::Log(base) => base.as_ref(),
+        }
+    }
+
+    const fn is_load(&self) -> bool {
+        !matches!(self, Self::Content(_))
+    }
+
+    /// Applies the changes. A panic counts as a failure.
+    fn apply(self, genesis: &DocumentId, chunks: &Chunks) -> Result<Trial<D>, NotBuilt> {
+        let failure = if matches!(self, Self::Log(_)) { NotBuilt::Unreadable } else { NotBuilt::NeedsWholeLog };
+        let work = || match self {
+            Self::Content(document) => chunks.apply_to(document),
+            Self::Snapshot(snapshot) => chunks.apply_to(content_at(genesis, Some(&snapshot))?),
+            Self::Log(base) => chunks.build(genesis, base.as_ref()),
+        };
+        catch_unwind(AssertUnwindSafe(work)).ok().and_then(Result::ok).ok_or(failure)
+    }
+}
+
+impl<D> Updated<D> {
+    fn new(number: u64, log_len: usize, outcome: Result<Trial<D>, NotBuilt>) -> Self {
+        Self {
+            number,
+            log_len,
+            outcome,
+            refused: Vec::new(),
+            snapshot: None,
+            image: None,
+            compacts: false,
+            prepared: None,
         }
     }
 }
@@ -128,82 +171,84 @@ impl<D: Document> Update<D> {
     pub(crate) fn run(self) -> Updated<D> {
         let flat = self.load_flat();
         let Self { number, genesis, start, chunks, log_len, cut, preparation, faults, .. } = self;
-        let is_load = start.of_load().is_some();
-        let failure = if matches!(start, Start::Log(_)) { NotBuilt::Unreadable } else { NotBuilt::NeedsWholeLog };
-        let work = || match start {
-            Start::Content(document) => chunks.apply_to(document),
-            Start::Snapshot(snapshot) => chunks.apply_to(content_at(&genesis, Some(&snapshot))?),
-            Start::Log(base) => chunks.build(&genesis, base.as_ref()),
-        };
-        let mut outcome =
-            flat.unwrap_or_else(|| catch_unwind(AssertUnwindSafe(work)).ok().and_then(Result::ok).ok_or(failure));
-        let refused =
-            outcome.as_ref().map_or_else(|_| Vec::new(), |trial| chunks_of::<D>(&chunks.candidates, &trial.refused));
-        let cut = cut.filter(|_| refused.is_empty());
-        let compacts = cut.is_some();
-        let (mut snapshot, mut image, mut prepared) = (None, None, None);
-        if let (Ok(Trial { document, .. }), []) = (&mut outcome, &refused[..]) {
-            snapshot = cut.and_then(|cut| Some(Snapshot { kept: document.compact(&cut)?, cut }));
-            // A document that stays in memory needs no image after each merge.
-            if is_load || snapshot.is_some() {
-                image = catch_unwind(AssertUnwindSafe(|| Image::of(document, faults))).ok().flatten();
-            }
-            prepared = preparation.and_then(|preparation| preparation.run(document)).map(Box::new);
+        let is_load = start.is_load();
+        let outcome = flat.unwrap_or_else(|| start.apply(&genesis, &chunks));
+
+        // The remaining steps are only for content that has accepted every change.
+        let mut updated = Updated::new(number, log_len, outcome);
+        let Ok(Trial { document, refused }) = &mut updated.outcome else { return updated };
+        updated.refused = refused_changes::<D>(&chunks.candidates, refused);
+        if !updated.refused.is_empty() {
+            return updated;
         }
-        Updated { number, log_len, outcome, refused, snapshot, image, compacts, prepared }
+
+        if let Some(cut) = cut {
+            updated.compacts = true;
+            updated.snapshot = document.compact(&cut).map(|kept| Snapshot { cut, kept });
+        }
+        // A document that stays in memory needs no image after each merge.
+        if is_load || updated.snapshot.is_some() {
+            updated.image = catch_unwind(AssertUnwindSafe(|| Image::from_document(document, faults))).ok().flatten();
+        }
+        if let Some(preparation) = preparation {
+            updated.prepared = preparation.run(document).map(Box::new);
+        }
+        updated
     }
 
     /// Loads a small document in the flat form, which is quick even with unverified changes.
     pub(crate) fn run_if_flat(&self) -> Option<Updated<D>> {
-        let stored = self.start.of_load()?.map_or(0, |snapshot| snapshot.kept.len());
-        let bytes = stored + self.image.image().0.len() + self.chunks.bytes();
-        let outcome = (bytes <= INLINE_BYTES_MAX).then(|| self.load_flat())??;
-        let (refused, snapshot, image, compacts, prepared) = Default::default();
-        Some(Updated {
-            number: self.number,
-            log_len: self.log_len,
-            outcome,
-            refused,
-            snapshot,
-            image,
-            compacts,
-            prepared,
-        })
+        if !self.start.is_load() {
+            return None;
+        }
+        let snapshot_bytes = self.start.snapshot().map_or(0, |snapshot| snapshot.kept.len());
+        if snapshot_bytes + self.image.image().0.len() + self.chunks.bytes() > INLINE_BYTES_MAX {
+            return None;
+        }
+
+        let outcome = self.load_flat()?;
+        Some(Updated::new(self.number, self.log_len, outcome))
     }
 
-    /// `None` leaves the work to a full state.
+    /// Tries to load the document in the flat form. `None` leaves the work to a full state.
     fn load_flat(&self) -> Option<Result<Trial<D>, NotBuilt>> {
-        match (self.chunks.load_flat(&self.genesis, self.start.of_load()?, &self.image.image()), &self.image) {
+        if !self.start.is_load() {
+            return None;
+        }
+
+        let trial = self.chunks.load_flat(&self.genesis, self.start.snapshot(), &self.image.image());
+        match (trial, &self.image) {
             (Some(trial), _) => Some(Ok(trial)),
-            (None, Lookup::Skipped) => Some(Err(NotBuilt::NeedsImage)),
-            (None, Lookup::Absent | Lookup::Found(_)) => None,
+            (None, ImageLookup::Skipped) => Some(Err(NotBuilt::NeedsImage)),
+            (None, ImageLookup::Absent | ImageLookup::Found(_)) => None,
         }
     }
 
+    /// Whether the update is quick enough for the engine's task. A trial never is.
     pub(crate) fn is_small(&self) -> bool {
         let held = match &self.start {
-            Start::Content(document) => self.cut.as_ref().map_or(0, |_| document.weight()),
+            Start::Content(document) if self.cut.is_some() => document.weight(),
             Start::Snapshot(snapshot) | Start::Log(Some(snapshot)) => snapshot.kept.len(),
-            Start::Log(None) => 0,
+            Start::Content(_) | Start::Log(None) => 0,
         };
         let bytes = self.chunks.trusted.iter().map(Bytes::len).sum::<usize>() + held;
         self.chunks.candidates.is_empty() && bytes <= D::QUICK_BYTES_MAX
     }
 }
 
-fn chunks_of<D: Document>(
-    candidates: &[Bytes],
-    refused: &[(ChangeHash, Quarantine)],
-) -> Vec<(Bytes, ChangeHash, Quarantine)> {
+/// Finds the chunks of the candidates that a trial has refused.
+fn refused_changes<D: Document>(candidates: &[Bytes], refused: &[(ChangeHash, Quarantine)]) -> Vec<RefusedChange> {
     if refused.is_empty() {
         return Vec::new();
     }
-    let why = |hash: &ChangeHash| refused.iter().find(|(known, _)| known == hash).map(|(_, why)| *why);
-    candidates
-        .iter()
-        .filter_map(|chunk| {
-            let hash = D::header(chunk).ok()?.hash;
-            Some((chunk.clone(), hash, why(&hash)?))
-        })
-        .collect()
+
+    let mut changes = Vec::new();
+    for chunk in candidates {
+        if let Ok(header) = D::header(chunk)
+            && let Some(&(hash, why)) = refused.iter().find(|(hash, _)| *hash == header.hash)
+        {
+            changes.push(RefusedChange { chunk: chunk.clone(), hash, why });
+        }
+    }
+    changes
 }

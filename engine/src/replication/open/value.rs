@@ -8,7 +8,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 
 use super::Documents;
-use super::document::State;
 use crate::documents::Document;
 use crate::faults::planted;
 use crate::replication::store::Store;
@@ -23,11 +22,11 @@ const WITH_EDIT_BYTES_MAX: usize = 4 << 10;
 const WITH_RECENT_EDIT_BYTES_MAX: usize = 512;
 /// A value is also stored with a change of at least this fraction of it, such as a creation.
 const CHANGE_SHARE: usize = 2;
-/// But not with a larger change. Rendering would delay other documents, and the first edit would turn half of the
-/// document's bytes into garbage.
+/// No value is stored with a change larger than this. Rendering would delay other documents, and the first edit would
+/// turn half of the document's bytes into garbage.
 const WITH_CHANGE_BYTES_MAX: usize = 16 << 10;
 
-/// What the store holds once all pending batches are durable.
+/// Whether the store holds a value of the document, once all pending batches are durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ValueRow {
     #[default]
@@ -37,7 +36,7 @@ pub(super) enum ValueRow {
 }
 
 impl<D: Document> Documents<D> {
-    /// Returns false if they were kept before.
+    /// Starts to store values. Returns false if they were stored before.
     pub(crate) fn keep_values(&mut self) -> bool {
         !std::mem::replace(&mut self.keeps_values, true)
     }
@@ -54,30 +53,49 @@ impl<D: Document> Documents<D> {
         is_recent: bool,
         stats: &mut Stats,
     ) -> Option<Rendered> {
-        (chunk.len() <= WITH_CHANGE_BYTES_MAX).then_some(())?;
-        let small = if is_recent { WITH_RECENT_EDIT_BYTES_MAX } else { WITH_EDIT_BYTES_MAX };
-        let bytes_max = small.max(chunk.len() * CHANGE_SHARE);
-        let open = self.cache.get(key).filter(|open| open.value_bytes <= bytes_max)?;
-        let is_first = open.record.as_ref().is_some_and(|record| record.changes == 1);
-        let value = is_first.then(|| first_value::<D>(chunk)).flatten().or_else(|| {
-            let content = self.content(key)?;
-            let is_slow = catch_unwind(AssertUnwindSafe(|| content.is_slow(None))).ok()?;
-            (!is_slow).then(|| self.render(key, bytes_max, stats))?
-        })?;
+        if chunk.len() > WITH_CHANGE_BYTES_MAX {
+            return None;
+        }
+        let small_bytes_max = if is_recent { WITH_RECENT_EDIT_BYTES_MAX } else { WITH_EDIT_BYTES_MAX };
+        let bytes_max = small_bytes_max.max(chunk.len() * CHANGE_SHARE);
+
+        // A value that was too large last time probably still is.
+        let open = self.cache.get(key)?;
+        if open.value_bytes > bytes_max {
+            return None;
+        }
+
+        let is_first_change = open.record.as_ref().is_some_and(|record| record.changes == 1);
+        let value = if is_first_change && let Some(value) = first_value::<D>(chunk) {
+            value
+        } else {
+            self.render_if_quick(key, bytes_max, stats)?
+        };
         self.cache.get_mut(key)?.value_bytes = value.json.len();
         (value.json.len() <= bytes_max).then_some(value)
     }
 
-    /// The value after a peer's change, if that is the document's first one and needs no trial.
-    pub(crate) fn value_after_admission(&self, key: &DocKey, chunk: &Bytes) -> Option<Rendered> {
-        // A waiter may be a replay, which reads must not overtake.
-        let record = self.cache.get(key).filter(|open| open.waiters.is_empty())?.record.as_ref()?;
-        let is_due = record.changes == 1 && record.quarantined == 0 && chunk.len() <= WITH_CHANGE_BYTES_MAX;
-        is_due.then(|| first_value::<D>(chunk)).flatten()
+    fn render_if_quick(&mut self, key: &DocKey, bytes_max: usize, stats: &mut Stats) -> Option<Rendered> {
+        let content = self.content(key)?;
+        let is_slow = catch_unwind(AssertUnwindSafe(|| content.is_slow(None))).ok()?;
+        if is_slow { None } else { self.render(key, bytes_max, stats) }
     }
 
-    /// Adds only a value to the open batch, and returns its size, or zero beyond `bytes_max`. Nothing waits for that
-    /// batch.
+    /// The value after a peer's change, if that is the document's first one and needs no trial.
+    pub(crate) fn value_after_admission(&self, key: &DocKey, chunk: &Bytes) -> Option<Rendered> {
+        let open = self.cache.get(key)?;
+        // A waiter may be a replay, which reads must not overtake.
+        if !open.waiters.is_empty() {
+            return None;
+        }
+
+        let record = open.record.as_ref()?;
+        let is_due = record.changes == 1 && record.quarantined == 0 && chunk.len() <= WITH_CHANGE_BYTES_MAX;
+        if is_due { first_value::<D>(chunk) } else { None }
+    }
+
+    /// Adds only a value to the open batch, for which nothing waits. Returns the size of the value, zero if it is too
+    /// large, or `None` if it cannot be stored now or is stored already.
     pub(crate) fn store_value(
         &mut self,
         store: &mut Store,
@@ -86,19 +104,34 @@ impl<D: Document> Documents<D> {
         stats: &mut Stats,
     ) -> Option<usize> {
         let open = self.cache.get_mut(&key)?;
-        (open.value_row != ValueRow::Current && open.unapplied.is_empty() && !open.is_awaited()).then_some(())?;
-        let (rendered, content) = (open.rendered.take().map(|rendered| *rendered), open.content_mut()?);
-        let is_large = bytes_max < usize::MAX && catch_unwind(AssertUnwindSafe(|| content.is_slow(None))).ok()?;
-        let value = rendered.or_else(|| (!is_large).then(|| self.render(&key, bytes_max, stats)).flatten());
-        let open = self.cache.get_mut(&key).filter(|open| matches!(open.state(), State::Ready(_)))?;
+        if open.value_row == ValueRow::Current || !open.unapplied.is_empty() || open.is_awaited() {
+            return None;
+        }
+
+        let rendered = open.rendered.take();
+        let content = open.content_mut()?;
+        let is_too_slow = bytes_max < usize::MAX && catch_unwind(AssertUnwindSafe(|| content.is_slow(None))).ok()?;
+        let value = match rendered {
+            Some(rendered) => Some(*rendered),
+            None if is_too_slow => None,
+            None => self.render(&key, bytes_max, stats),
+        };
+
+        // A panic during the rendering drops the content.
+        let open = self.cache.get_mut(&key)?;
+        if !open.is_ready() {
+            return None;
+        }
+
         let Some(value) = value.filter(|value| value.json.len() <= bytes_max) else { return Some(0) };
         planted!(store.faults(), ConflictsUnlisted, let value = Rendered { is_conflict_free: true, ..value });
         store.write(value.write(&key, open.record.as_ref()?));
-        (open.value_row, open.value_bytes) = (ValueRow::Current, value.json.len());
+        open.value_row = ValueRow::Current;
+        open.value_bytes = value.json.len();
         Some(value.json.len())
     }
 
-    /// Call in the batch that writes `record`.
+    /// Writes the new value, or else removes the old one. Call in the batch that writes `record`.
     pub(super) fn replace_value(
         &mut self,
         store: &mut Store,
@@ -112,6 +145,7 @@ impl<D: Document> Documents<D> {
                 store.write(value.write(&key, record));
                 open.value_row = ValueRow::Current;
             }
+            // The server's own records never have a stored value.
             _ if is_system(record.id.collection()) => {}
             (_, Some(open)) if open.value_row == ValueRow::Absent => {}
             _ => self.remove_value(store, key),
@@ -137,7 +171,8 @@ impl<D: Document> Documents<D> {
         }
     }
 
-    /// `None` unless the content is ready. May be `None` for a value of more than `bytes_max`.
+    /// Writes the content as JSON. Returns `None` unless the content is ready, and may do so for a value of more than
+    /// `bytes_max`.
     pub(crate) fn render(&mut self, key: &DocKey, bytes_max: usize, stats: &mut Stats) -> Option<Rendered> {
         let open = self.cache.get_mut(key)?;
         let document = open.content_mut()?;
@@ -153,6 +188,7 @@ impl<D: Document> Documents<D> {
     }
 }
 
+/// The value of a document that consists of this one change, if that can be had without building it.
 fn first_value<D: Document>(chunk: &[u8]) -> Option<Rendered> {
     let json = catch_unwind(|| D::first_value_of_intact(chunk)).ok().flatten()?;
     Some(Rendered { json, is_conflict_free: true })

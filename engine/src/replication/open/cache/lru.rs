@@ -8,6 +8,7 @@ use crate::replication::store::records::DocKey;
 /// The values are boxed, so the tree moves only keys and numbers. The order of use is a doubly linked list.
 #[derive(Debug)]
 pub(super) struct Lru<T> {
+    /// The index of each key's link.
     numbers: BTreeMap<DocKey, usize>,
     /// Grows to the greatest number of values that the map has held.
     links: Vec<Link<T>>,
@@ -17,6 +18,7 @@ pub(super) struct Lru<T> {
     newest: Option<usize>,
 }
 
+/// An element of the list. `older` and `newer` are the numbers of its neighbours.
 #[derive(Debug)]
 struct Link<T> {
     key: DocKey,
@@ -60,12 +62,20 @@ impl<T> Lru<T> {
         match self.links.get(number) {
             None => self.links.push(Link { key, value: None, older: None, newer: None }),
             Some(Link { value: Some(_), .. }) => self.unlink(number),
+            // A free link is not in the list.
             Some(_) => {}
         }
+
         let older = self.newest.replace(number);
-        *older.map_or(&mut self.oldest, |older| &mut self.links[older].newer) = Some(number);
+        match older {
+            Some(older) => self.links[older].newer = Some(number),
+            None => self.oldest = Some(number),
+        }
+
         let link = &mut self.links[number];
-        (link.key, link.older, link.newer) = (key, older, None);
+        link.key = key;
+        link.older = older;
+        link.newer = None;
         link.value.get_or_insert_with(|| Box::new(new()))
     }
 
@@ -73,18 +83,31 @@ impl<T> Lru<T> {
         let number = self.numbers.remove(key)?;
         self.unlink(number);
         self.free.push(number);
+        assert!(self.numbers.len() + self.free.len() == self.links.len(), "each link is in use or free");
         self.links[number].value.take()
     }
 
-    /// A request touches its document, and then looks it up at every step.
+    /// Tries the newest link first: a request touches its document, and then looks it up at every step.
     fn find(&self, key: &DocKey) -> Option<usize> {
-        self.newest.filter(|newest| self.links[*newest].key == *key).or_else(|| self.numbers.get(key).copied())
+        if let Some(newest) = self.newest
+            && self.links[newest].key == *key
+        {
+            return Some(newest);
+        }
+        self.numbers.get(key).copied()
     }
 
+    /// Takes a link out of the list, and joins its neighbours.
     fn unlink(&mut self, number: usize) {
         let Link { older, newer, .. } = self.links[number];
-        *older.map_or(&mut self.oldest, |older| &mut self.links[older].newer) = newer;
-        *newer.map_or(&mut self.newest, |newer| &mut self.links[newer].older) = older;
+        match older {
+            Some(older) => self.links[older].newer = newer,
+            None => self.oldest = newer,
+        }
+        match newer {
+            Some(newer) => self.links[newer].older = older,
+            None => self.newest = older,
+        }
     }
 }
 

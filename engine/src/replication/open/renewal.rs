@@ -1,0 +1,77 @@
+//! Decides which lifetime a local edit records. `docs/decisions/expiry.md` states the laws.
+
+use std::time::Duration;
+
+use crate::documents::{Lifetime, Ttl};
+use crate::replication::store::records::DocumentRecord;
+use crate::time::Wall;
+
+/// What an edit does to the deadline.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Renewal {
+    /// A client's choice, with the time that most members agree on.
+    Requested(Ttl, Option<Wall>),
+    /// A replay, with the late edit's time to live in milliseconds, or `None` if it had no deadline. The later deadline
+    /// counts, as for concurrent writes.
+    AtLeast(Option<u64>),
+}
+
+/// What a [`Renewal`] means for one state of a document.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ResolvedRenewal {
+    /// The lifetime that the change records.
+    pub(crate) lifetime: Option<Lifetime>,
+    /// Whether the edit makes a change even if it alters no value.
+    pub(crate) renews: bool,
+}
+
+impl Renewal {
+    /// Whether the edit says nothing about the deadline.
+    pub(crate) const fn is_silent(self) -> bool {
+        matches!(self, Self::Requested(Ttl::Keep | Ttl::IfNew(_), _))
+    }
+
+    /// Applies the renewal to the document that `record` describes. A deleted document counts as new.
+    pub(crate) fn resolve(self, record: Option<&DocumentRecord>, uptime_ms: u64) -> ResolvedRenewal {
+        let live = record.filter(|record| !record.deleted);
+        let kept = live.and_then(DocumentRecord::deadline).map(|deadline| Lifetime {
+            ttl_ms: deadline.left_ms(uptime_ms),
+            full_ms: deadline.ttl_ms,
+            keeps: Some(deadline.origin),
+            ends: None,
+        });
+
+        let (mut lifetime, renews) = match self {
+            Self::Requested(Ttl::For(ttl), _) => (Some(new_lifetime(milliseconds(ttl))), true),
+            Self::Requested(Ttl::IfNew(ttl), _) if live.is_none() => (Some(new_lifetime(milliseconds(ttl))), false),
+            Self::Requested(Ttl::Keep | Ttl::IfNew(_), _) => (kept, false),
+            // A concurrent edit without a lifetime may yet be overwritten, so the terms that it suspends must end too.
+            Self::Requested(Ttl::Never, _) => (None, live.is_some_and(|record| record.terms.is_some())),
+            Self::Requested(Ttl::Forever, _) => (None, true),
+            Self::AtLeast(late_ms) if live.is_none() => (late_ms.map(new_lifetime), false),
+            Self::AtLeast(late_ms) if outlasts(late_ms, kept) => (late_ms.map(new_lifetime), true),
+            Self::AtLeast(_) => (kept, false),
+        };
+
+        if let Self::Requested(_, Some(clock)) = self
+            && let Some(lifetime) = &mut lifetime
+        {
+            lifetime.ends = Some(Wall(clock.0.saturating_add_unsigned(lifetime.ttl_ms)));
+        }
+        ResolvedRenewal { lifetime, renews }
+    }
+}
+
+/// Whether a late edit's time to live ends after the document's. `None` means forever, for both.
+fn outlasts(late_ms: Option<u64>, kept: Option<Lifetime>) -> bool {
+    let Some(kept) = kept else { return false };
+    late_ms.is_none_or(|late_ms| kept.ttl_ms < late_ms)
+}
+
+const fn new_lifetime(ttl_ms: u64) -> Lifetime {
+    Lifetime { ttl_ms, full_ms: ttl_ms, keeps: None, ends: None }
+}
+
+fn milliseconds(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)
+}

@@ -11,12 +11,13 @@ pub(crate) mod version;
 
 use self::ancestors::Searches;
 use self::history::Histories;
-use self::serve::Serves;
+use self::serve::RepairResponses;
 use self::version::Versions;
 
+/// The reads in progress, by kind.
 #[derive(Debug, Default)]
 pub(crate) struct Readers {
-    pub(crate) serves: Serves,
+    pub(crate) responses: RepairResponses,
     pub(crate) searches: Searches,
     pub(crate) histories: Histories,
     pub(crate) versions: Versions,

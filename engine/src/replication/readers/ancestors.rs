@@ -2,6 +2,10 @@
 //!
 //! The index has only the local heads, so it cannot tell a peer that is ahead from one that is behind. A peer that is
 //! behind does not know the local heads either, and would answer a request with its whole history.
+//!
+//! A search reads the stored log backwards, in *pieces* of growing size, until it has found all of the peer's heads. On
+//! the way it collects *landmarks*: the changes at distances 2, 4, 8 and so on from the end. If a head is missing, a
+//! repair request names these, so that the peer can find the common history.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,13 +19,16 @@ use crate::replication::store::outbox::{Effect, LoadPurpose, Ticket};
 use crate::replication::store::records::{DocKey, StoredChange, changes_between};
 use crate::wire::DocumentHeads;
 
+/// The most searches that read from storage at once.
 const READING_MAX: usize = 16;
-/// A search reads the log backwards, in pieces that double from the first size to the second.
-const PIECE_CHANGES: (u32, u32) = (16, 256);
+/// The size of the first piece. Each later piece doubles it, up to the maximum.
+const FIRST_PIECE_CHANGES: u32 = 16;
+const PIECE_CHANGES_MAX: u32 = 256;
 /// If the peer is ahead, the search finds nothing. It gives up after this much of the log.
 const SEARCHED_CHANGES_MAX: u32 = 4_096;
 const SEARCHED_BYTES_MAX: usize = 4 << 20;
 
+/// The searches in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Searches {
     waiting: VecDeque<Search>,
@@ -37,46 +44,69 @@ struct Search {
     unseen: Vec<ChangeHash>,
     /// The log indexes that are left to read.
     left: std::ops::Range<u32>,
+    /// The length of the log when the search began.
     end: u32,
+    /// The number of changes to read next.
     piece: u32,
+    /// The bytes that were read so far.
     bytes: usize,
     landmarks: Vec<ChangeHash>,
 }
 
 impl Searches {
-    /// Ends in [`Effect::Searched`].
-    pub(crate) fn start(&mut self, store: &mut Store, ticket: Ticket, (document, unseen): DocumentHeads) {
+    /// Starts a search for a peer's `heads`, which ends in [`Effect::Searched`].
+    pub(crate) fn start(&mut self, store: &mut Store, ticket: Ticket, (document, heads): DocumentHeads) {
         let key = store.index().key(&document);
-        let (first, end) = store.index().record(&key).map_or((0, 0), |record| (record.base.changes, record.changes));
-        let (left, piece) = (first.max(end.saturating_sub(SEARCHED_CHANGES_MAX))..end, PIECE_CHANGES.0);
-        let landmarks = Vec::new();
-        self.waiting.push_back(Search { ticket, document, key, unseen, left, end, piece, bytes: 0, landmarks });
+        let stored = store.index().record(&key).map_or(0..0, |record| record.base.changes..record.changes);
+        let first = stored.start.max(stored.end.saturating_sub(SEARCHED_CHANGES_MAX));
+        self.waiting.push_back(Search {
+            ticket,
+            document,
+            key,
+            unseen: heads,
+            left: first..stored.end,
+            end: stored.end,
+            piece: FIRST_PIECE_CHANGES,
+            bytes: 0,
+            landmarks: Vec::new(),
+        });
         self.proceed(store);
     }
 
-    /// `rows` is `None` if the load has failed.
+    /// `is_complete` is false if the load has stopped at its limit of bytes.
     pub(crate) fn on_loaded<D: Document>(
         &mut self,
         store: &mut Store,
         load: LoadId,
-        rows: Option<(&[(Bytes, Bytes)], bool)>,
+        rows: &[(Bytes, Bytes)],
+        is_complete: bool,
     ) {
         let mut search = self.reading.remove(&load).expect("each load is answered once");
-        if rows.and_then(|(rows, is_complete)| search.read::<D>(rows, is_complete)).is_none() {
-            search.left = 0..0;
+        if search.read::<D>(rows, is_complete).is_none() {
+            search.give_up();
         }
         self.waiting.push_front(search);
         self.proceed(store);
     }
 
+    pub(crate) fn on_load_failed(&mut self, store: &mut Store, load: LoadId) {
+        let mut search = self.reading.remove(&load).expect("each load is answered once");
+        search.give_up();
+        self.waiting.push_front(search);
+        self.proceed(store);
+    }
+
     fn proceed(&mut self, store: &mut Store) {
-        while let Some(search) = self.waiting.pop_front_if(|_| self.reading.len() < READING_MAX) {
-            if search.unseen.is_empty() || search.left.is_empty() || search.bytes > SEARCHED_BYTES_MAX {
+        while self.reading.len() < READING_MAX
+            && let Some(search) = self.waiting.pop_front()
+        {
+            if search.is_finished() {
                 let Search { ticket, document, unseen, landmarks, .. } = search;
                 let landmarks = (!unseen.is_empty()).then_some(landmarks);
                 store.outbox.emit(Effect::Searched { ticket, document, landmarks });
             } else {
-                let query = changes_between(&search.key, search.from(), search.left.end, store.limits().window_bytes);
+                let query =
+                    changes_between(&search.key, search.piece_start(), search.left.end, store.limits().window_bytes);
                 self.reading.insert(store.outbox.load(query, LoadPurpose::Ancestors), search);
             }
         }
@@ -84,29 +114,45 @@ impl Searches {
 }
 
 impl Search {
+    fn is_finished(&self) -> bool {
+        self.unseen.is_empty() || self.left.is_empty() || self.bytes > SEARCHED_BYTES_MAX
+    }
+
+    /// Ends the search. The heads that it has not found count as missing.
+    fn give_up(&mut self) {
+        self.left = 0..0;
+    }
+
     /// The start of the next piece.
-    fn from(&self) -> u32 {
+    fn piece_start(&self) -> u32 {
         self.left.end.saturating_sub(self.piece).max(self.left.start)
     }
 
-    /// `None` if a row is corrupt, or a trim has removed it.
+    /// Looks through a loaded piece. Returns `None` if a row is corrupt, or a trim has removed it.
     fn read<D: Document>(&mut self, rows: &[(Bytes, Bytes)], is_complete: bool) -> Option<()> {
         self.bytes += rows.iter().map(|(_, row)| row.len()).sum::<usize>();
         if !is_complete && self.piece > 1 {
-            // The end of the piece is needed first.
+            // The rows lack the end of the piece, which is needed first. Try again with a smaller piece.
             self.piece = u32::try_from(rows.len() / 2).ok()?.clamp(1, self.piece / 2);
             return Some(());
         }
-        let piece = self.from()..self.left.end;
-        (rows.len() == piece.len()).then_some(())?;
+
+        let piece = self.piece_start()..self.left.end;
+        if rows.len() != piece.len() {
+            return None;
+        }
         for ((key, row), index) in rows.iter().zip(piece.clone()).rev() {
             let change = StoredChange::read(key, row).filter(|change| change.order == index)?;
             let hash = D::reread(&change.chunk).ok()?.hash;
             self.unseen.retain(|head| *head != hash);
-            let back = self.end - index;
-            self.landmarks.extend((back > 1 && back.is_power_of_two()).then_some(hash));
+            let distance = self.end - index;
+            if distance > 1 && distance.is_power_of_two() {
+                self.landmarks.push(hash);
+            }
         }
-        (self.left.end, self.piece) = (piece.start, (2 * self.piece).min(PIECE_CHANGES.1));
+
+        self.left.end = piece.start;
+        self.piece = (2 * self.piece).min(PIECE_CHANGES_MAX);
         Some(())
     }
 }

@@ -1,4 +1,7 @@
-//! History listings.
+//! Lists the changes of a document, one range of its log at a time.
+//!
+//! A delete cannot name its editor, so its author first writes an empty change that does. That change is the delete's
+//! *signature*, and a listing shows the two as one entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -24,7 +27,8 @@ fn query(key: &DocKey, record: &DocumentRecord, changes: &Range<u32>) -> Query {
         return changes_of(key);
     }
     let end = changes.end.saturating_add(1).min(record.changes);
-    changes_between(key, changes.start.saturating_sub(1).max(record.base.changes).min(end), end, usize::MAX)
+    let start = changes.start.saturating_sub(1).max(record.base.changes).min(end);
+    changes_between(key, start, end, usize::MAX)
 }
 
 /// The listings in progress.
@@ -32,7 +36,7 @@ fn query(key: &DocKey, record: &DocumentRecord, changes: &Range<u32>) -> Query {
 pub(crate) struct Histories {
     /// Requests that wait for the start. Until then, recovered data may exist only in the page cache.
     early: Vec<(ReadId, DocumentId, Range<u32>)>,
-    /// Those that are loading or in a job.
+    /// The number of listings that are loading or in a job.
     running: usize,
 }
 
@@ -41,9 +45,11 @@ impl Histories {
         self.early.len() + self.running
     }
 
+    /// Starts to list the changes at these log indexes. The answer is an [`Event::History`].
     pub(crate) fn start(&mut self, store: &mut Store, id: ReadId, document: &DocumentId, changes: Range<u32>) {
         let key = store.index().key(document);
-        if !store.is_started() && store.is_failed() || store.index().is_hidden(&key) {
+        let will_never_start = !store.is_started() && store.is_failed();
+        if will_never_start || store.index().is_hidden(&key) {
             store.outbox.event(Event::History(id, Err(ReadError::Unreadable)));
         } else if !store.is_started() {
             self.early.push((id, document.clone(), changes));
@@ -63,11 +69,13 @@ impl Histories {
         }
     }
 
-    /// `trimming` is the document that is being trimmed.
+    /// Returns the job that decodes the rows. `trimming` is the document that is being trimmed.
     pub(crate) fn on_loaded<D: Document>(
         &mut self,
         store: &mut Store,
-        (id, key, changes): (ReadId, DocKey, Range<u32>),
+        id: ReadId,
+        key: DocKey,
+        changes: Range<u32>,
         rows: Vec<(Bytes, Bytes)>,
         trimming: Option<DocKey>,
     ) -> Option<HistoryPage> {
@@ -76,6 +84,8 @@ impl Histories {
             return None;
         };
         let genesis = D::genesis_hash(&store.genesis(&record.id));
+
+        // A trim or a rebuild may have removed rows that the record still counts. That is not damage.
         let is_in_flux = trimming == Some(key) || store.is_replacing(&key);
         let required =
             if is_in_flux { 0..0 } else { changes.start.max(record.base.changes)..changes.end.min(record.changes) };
@@ -88,6 +98,7 @@ impl Histories {
     }
 }
 
+/// The job that turns loaded rows into the entries of a listing.
 #[derive(Debug)]
 pub(crate) struct HistoryPage {
     id: ReadId,
@@ -111,7 +122,7 @@ impl HistoryPage {
     }
 
     pub(crate) fn run<D: Document>(&self) -> Result<Vec<HistoryEntry>, ReadError> {
-        let (changes, genesis) = (&self.changes, self.genesis);
+        let genesis = self.genesis;
         let (base, rows) = Base::split(&self.rows, &genesis);
         let first =
             rows.first().and_then(|(key, value)| StoredChange::read(key, value)).map_or(0, |change| change.order);
@@ -120,43 +131,50 @@ impl HistoryPage {
         if stored.iter().filter(|change| self.required.contains(&change.order)).count() < self.required.len() {
             return Err(ReadError::Unreadable);
         }
-        // Inherited quarantine is derived from the log.
+
+        // Inherited quarantine is derived from the log, which needs the rows from its beginning.
         let log = if first == 0 || base.is_some() {
             let start = log_at(&genesis, base.as_ref().map(|base| &base.snapshot));
             Some(extend_log::<D>(start, &stored, &headers, self.faults).ok_or(ReadError::Unreadable)?)
         } else {
             None
         };
-        let is_selected = |change: &StoredChange| changes.contains(&change.order);
-        let selected: BTreeSet<String> = stored
-            .iter()
-            .zip(&headers)
-            .filter(|(change, _)| is_selected(change))
-            .map(|(_, header)| header.hash.to_string())
-            .collect();
-        let entry = |(change, header): (&StoredChange, &ChangeHeader)| {
+
+        let mut entries = Vec::with_capacity(stored.len());
+        let mut selected = BTreeSet::new();
+        for (change, header) in stored.iter().zip(&headers) {
             let editor = D::editor(&change.chunk).map(|editor| editor.to_string());
-            let is_signature = editor.is_some() && header.ops == 0 && header.kind == ChangeKind::Edit;
+            let may_be_signature = editor.is_some() && header.ops == 0 && header.kind == ChangeKind::Edit;
             let quarantine = log.as_ref().and_then(|log| log.quarantined(change.order as usize));
-            (HistoryEntry { editor, ..entry(change, header, &genesis, quarantine) }, is_signature)
-        };
-        let mut history = signed(stored.iter().zip(&headers).map(entry).collect());
+            let entry = HistoryEntry { editor, ..entry(change, header, &genesis, quarantine) };
+            if self.changes.contains(&change.order) {
+                selected.insert(entry.hash.clone());
+            }
+            entries.push(UnjoinedEntry { entry, may_be_signature });
+        }
+
+        // The rows reach beyond the requested range, so that a delete at its edge finds its signature.
+        let mut history = join_signatures(entries);
         history.retain(|entry| selected.contains(&entry.hash));
         Ok(history)
     }
 }
 
-/// Merges each delete with the preceding flagged change, which names its editor.
-fn signed(entries: Vec<(HistoryEntry, bool)>) -> Vec<HistoryEntry> {
+/// The entry of exactly one change.
+struct UnjoinedEntry {
+    entry: HistoryEntry,
+    /// Whether the change is empty and names an editor.
+    may_be_signature: bool,
+}
+
+/// Merges each delete with its signature: the delete takes over its editor and its dependencies.
+fn join_signatures(entries: Vec<UnjoinedEntry>) -> Vec<HistoryEntry> {
     let mut signatures: BTreeMap<String, HistoryEntry> = BTreeMap::new();
     let mut joined = BTreeSet::new();
     let mut history: Vec<HistoryEntry> = Vec::with_capacity(entries.len());
-    for (mut entry, is_signature) in entries {
-        let is_own = |dep: &String| {
-            let signature = signatures.get(dep).filter(|_| entry.kind == "delete");
-            signature.is_some_and(|signature| signature.actor == entry.actor && signature.seq + 1 == entry.seq)
-        };
-        if let Some(own) = entry.deps.iter().position(is_own)
+
+    for UnjoinedEntry { mut entry, may_be_signature } in entries {
+        if let Some(own) = signature_among_deps(&entry, &signatures)
             && let Some(signature) = signatures.remove(&entry.deps.swap_remove(own))
         {
             entry.editor = signature.editor;
@@ -165,15 +183,27 @@ fn signed(entries: Vec<(HistoryEntry, bool)>) -> Vec<HistoryEntry> {
             entry.deps.dedup();
             joined.insert(signature.hash);
         }
-        if is_signature {
+        if may_be_signature {
             signatures.insert(entry.hash.clone(), entry.clone());
         }
         history.push(entry);
     }
+
     history.retain(|entry| !joined.contains(&entry.hash));
     history
 }
 
+/// If the entry is a delete, finds the dependency that is its signature: the previous change of the same actor.
+fn signature_among_deps(entry: &HistoryEntry, signatures: &BTreeMap<String, HistoryEntry>) -> Option<usize> {
+    if entry.kind != "delete" {
+        return None;
+    }
+    entry.deps.iter().position(|dep| {
+        signatures.get(dep).is_some_and(|signature| signature.actor == entry.actor && signature.seq + 1 == entry.seq)
+    })
+}
+
+/// Describes a change, without its editor.
 fn entry(
     change: &StoredChange,
     header: &ChangeHeader,

@@ -2,6 +2,9 @@
 //!
 //! A scan reads the log backwards and tracks the frontier of the peer's ancestors. All other changes are missing. At a
 //! limit, it errs towards sending too much. The frontier and the result are both bounded.
+//!
+//! For example, take the chain `a <- b <- c <- d` and a peer whose head is `b`. The frontier starts as `{b}`. Neither
+//! `d` nor `c` is in it, so both are missing. At `b`, the frontier becomes `{a}`, and so the peer has `a` too.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,8 +16,9 @@ use crate::identity::ChangeHash;
 use crate::replication::store::records::StoredChange;
 
 const FRONTIER_MAX: usize = 4_096;
-/// Excess ranges merge at the end of the log.
-pub(super) const RUNS_MAX: usize = 32;
+/// Beyond this many ranges, the last two merge.
+pub(super) const RANGES_MAX: usize = 32;
+/// A scan reads the log in pieces. The first has this size, and later ones double while their bytes allow it.
 const PIECE_CHANGES: u32 = 256;
 const PIECE_CHANGES_MAX: u32 = 4_096;
 
@@ -24,12 +28,15 @@ pub(super) struct MissingRanges(VecDeque<(u32, u32)>);
 
 impl MissingRanges {
     pub(super) fn all(changes: u32) -> Self {
-        Self((changes > 0).then_some((0, changes)).into_iter().collect())
+        if changes == 0 { Self::default() } else { Self(VecDeque::from([(0, changes)])) }
     }
 
-    pub(super) fn of(indexes: &[u32]) -> Self {
+    /// The `indexes` must ascend.
+    pub(super) fn from_indexes(indexes: &[u32]) -> Self {
         let mut missing = Self::default();
-        indexes.iter().rev().for_each(|index| missing.push_front(*index, index + 1));
+        for index in indexes.iter().rev() {
+            missing.push_front(*index, index + 1);
+        }
         missing
     }
 
@@ -38,7 +45,7 @@ impl MissingRanges {
     }
 
     /// Removes all indexes below `index`.
-    pub(super) fn sent(&mut self, index: u32) {
+    pub(super) fn remove_below(&mut self, index: u32) {
         while let Some((start, end)) = self.0.front_mut() {
             *start = (*start).max(index);
             if *start < *end {
@@ -52,42 +59,53 @@ impl MissingRanges {
         self.0.iter().any(|(start, end)| (*start..*end).contains(&index))
     }
 
+    /// Checks ranges that a peer has returned in a cursor, against a log of this length.
     pub(super) fn is_valid(&self, changes: u32) -> bool {
         let are_disjoint = self.0.iter().zip(self.0.iter().skip(1)).all(|((_, end), (start, _))| end < start);
-        let runs = self.0.iter().all(|(start, end)| start < end && *end <= changes);
-        are_disjoint && runs && self.0.len() <= RUNS_MAX
+        let are_within_log = self.0.iter().all(|(start, end)| start < end && *end <= changes);
+        are_disjoint && are_within_log && self.0.len() <= RANGES_MAX
     }
 
+    /// Adds a range before all others.
     fn push_front(&mut self, start: u32, end: u32) {
+        assert!(start < end, "no range is empty");
         match self.0.front_mut() {
-            Some(first) if first.0 == end => first.0 = start,
+            Some((first_start, _)) if *first_start == end => *first_start = start,
             Some(_) | None => self.0.push_front((start, end)),
         }
-        if self.0.len() > RUNS_MAX
-            && let (Some((_, end)), Some(before)) = (self.0.pop_back(), self.0.back_mut())
+
+        if self.0.len() > RANGES_MAX
+            && let Some((_, last_end)) = self.0.pop_back()
+            && let Some((_, previous_end)) = self.0.back_mut()
         {
-            before.1 = end;
+            *previous_end = last_end;
         }
     }
 }
 
+/// A scan in progress.
 #[derive(Debug)]
-pub(super) struct Scan {
-    /// Lower indexes are unvisited.
+pub(super) struct LogScan {
+    /// The scan has yet to visit the indexes below this one.
     below: u32,
     /// The first untrimmed index.
     first: u32,
-    /// Unvisited heads and dependencies of missing changes. Trimmed logs only.
+    /// For a trimmed log, the unvisited heads and dependencies of missing changes. If the peer lacks one at the end, it
+    /// needs the base.
     needed: BTreeSet<ChangeHash>,
+    /// The number of changes to read next.
     piece: u32,
+    /// The unvisited changes that the peer is known to hold.
     frontier: BTreeSet<ChangeHash>,
     missing: MissingRanges,
 }
 
+/// A row of a piece is corrupt or missing.
 #[derive(Debug)]
-pub(super) struct CorruptLog;
+pub(super) struct UnreadablePiece;
 
-impl Scan {
+impl LogScan {
+    /// Starts at the end of a log of this length. `heads` are the peer's.
     pub(super) fn new(changes: u32, heads: Vec<ChangeHash>) -> Self {
         let frontier = heads.into_iter().collect();
         Self {
@@ -100,8 +118,10 @@ impl Scan {
         }
     }
 
+    /// Notes that the changes before `first` are trimmed. `heads` are this node's.
     pub(super) fn trimmed(self, first: u32, heads: Vec<ChangeHash>) -> Self {
-        Self { first, needed: heads.into_iter().filter(|_| first > 0).collect(), ..self }
+        let needed = if first > 0 { heads.into_iter().collect() } else { BTreeSet::new() };
+        Self { first, needed, ..self }
     }
 
     pub(super) fn found_nothing(&self) -> bool {
@@ -109,37 +129,39 @@ impl Scan {
     }
 
     /// The next range to read.
-    pub(super) fn wants(&self) -> Option<(u32, u32)> {
+    pub(super) fn next_piece(&self) -> Option<(u32, u32)> {
         (self.below > self.first).then(|| (self.below.saturating_sub(self.piece).max(self.first), self.below))
     }
 
-    /// `complete` is false if the read stopped at `bytes_max`.
+    /// Visits the rows of the next piece. `complete` is false if the read stopped at `bytes_max`.
     pub(super) fn read<D: Document>(
         &mut self,
         entries: &[(Bytes, Bytes)],
         complete: bool,
         bytes_max: usize,
-    ) -> Result<(), CorruptLog> {
-        let Some((from, end)) = self.wants() else { return Err(CorruptLog) };
+    ) -> Result<(), UnreadablePiece> {
+        let Some((from, end)) = self.next_piece() else { return Err(UnreadablePiece) };
         if !complete && self.piece > 1 {
-            // The end of the piece is needed first.
+            // The rows lack the end of the piece, which is needed first. Try again with a smaller piece.
             self.piece = u32::try_from(entries.len() / 2).unwrap_or(1).clamp(1, self.piece / 2);
             return Ok(());
         }
+
         let mut bytes = 0;
         let mut expected = (from..end).rev();
         for (key, value) in entries.iter().rev() {
-            let change = StoredChange::read(key, value).ok_or(CorruptLog)?;
-            let header = D::reread(&change.chunk).map_err(|_| CorruptLog)?;
+            let change = StoredChange::read(key, value).ok_or(UnreadablePiece)?;
+            let header = D::reread(&change.chunk).map_err(|_| UnreadablePiece)?;
             if expected.next() != Some(change.order) {
-                return Err(CorruptLog);
+                return Err(UnreadablePiece);
             }
             self.visit(change.order, &header.hash, header.deps);
             bytes += key.len() + value.len();
         }
         if expected.next().is_some() {
-            return Err(CorruptLog);
+            return Err(UnreadablePiece);
         }
+
         self.below = from;
         if self.frontier.len().max(self.needed.len()) > FRONTIER_MAX {
             self.give_up();
@@ -156,7 +178,9 @@ impl Scan {
             self.frontier.extend(deps);
         } else {
             self.missing.push_front(index, index + 1);
-            self.needed.extend(deps.into_iter().filter(|_| self.first > 0));
+            if self.first > 0 {
+                self.needed.extend(deps);
+            }
         }
     }
 
@@ -169,7 +193,7 @@ impl Scan {
     }
 
     pub(super) fn into_missing(mut self) -> MissingRanges {
-        // The rows that are left hold the base.
+        // If the peer lacks a trimmed change, it gets the unvisited rows, which hold the base.
         if !self.needed.is_subset(&self.frontier) {
             self.give_up();
         }
@@ -207,7 +231,7 @@ mod tests {
         }
         let changes = u32::try_from(deps.len()).unwrap();
         let unknown = hash(usize::MAX);
-        let mut scan = Scan::new(changes, heads.iter().map(|head| hash(*head)).chain([unknown]).collect());
+        let mut scan = LogScan::new(changes, heads.iter().map(|head| hash(*head)).chain([unknown]).collect());
         for index in (0..changes).rev() {
             let of = &deps[index as usize];
             scan.visit(index, &hash(index as usize), of.iter().map(|dep| hash(*dep)).collect());
@@ -221,7 +245,7 @@ mod tests {
             let (has, missing) = both(&shape, &heads);
             let runs = has.iter().zip(has.iter().skip(1)).filter(|(one, next)| **one && !**next).count() + 1;
             let wanted = |(index, has): (u32, &bool)| match missing.contains(index) {
-                true => !has || runs > RUNS_MAX,
+                true => !has || runs > RANGES_MAX,
                 false => *has,
             };
             missing.is_valid(u32::try_from(has.len()).unwrap()) && (0..).zip(&has).all(wanted)
@@ -236,28 +260,28 @@ mod tests {
             missing.push_front(index, index + 1);
         }
         assert!(missing.is_valid(200));
-        assert_eq!(missing.0.len(), RUNS_MAX);
+        assert_eq!(missing.0.len(), RANGES_MAX);
         assert!((0..200).filter(|index| index % 2 == 1).all(|index| missing.contains(index)));
         assert!(!missing.contains(0) && missing.contains(198));
     }
 
     #[test]
     fn an_overflowing_scan_sends_the_rest() {
-        let mut scan = Scan::new(10, Vec::new());
+        let mut scan = LogScan::new(10, Vec::new());
         scan.below = 4;
         scan.give_up();
-        assert_eq!(scan.wants(), None);
+        assert_eq!(scan.next_piece(), None);
         assert_eq!(scan.into_missing(), MissingRanges::all(4));
     }
 
     #[test]
     fn sent_changes_are_removed() {
         let mut missing = MissingRanges([(2, 4), (6, 9)].into());
-        missing.sent(3);
+        missing.remove_below(3);
         assert_eq!(missing.first(), Some((3, 4)));
-        missing.sent(4);
+        missing.remove_below(4);
         assert_eq!(missing.first(), Some((6, 9)));
-        missing.sent(9);
+        missing.remove_below(9);
         assert_eq!(missing.first(), None);
     }
 

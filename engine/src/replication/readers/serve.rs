@@ -1,15 +1,19 @@
 //! The responding side of repair: sends changes in bounded windows.
 //!
 //! The responder is stateless between windows; the peer echoes a cursor. For documents, the cursor includes the missing
-//! ranges, so each log is scanned once. A response holds one window, one piece of a log and a [`Scan`] in memory.
+//! ranges, so each log is scanned once. A response holds one window, one piece of a log and a [`LogScan`] in memory.
 //! Window and piece may each exceed `window_bytes` by one change.
+//!
+//! A peer asks either for a range of keys, and gets the rows as they are stored, or for documents, each with the heads
+//! that it holds. Each such document has up to two [stages](Stage): a scan finds the changes that the peer lacks, and
+//! then these are sent.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::missing::{MissingRanges, Scan};
+use super::missing::{LogScan, MissingRanges};
 use crate::documents::gate::Log;
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
@@ -30,16 +34,18 @@ const PREFIX_BYTES: usize = 12;
 
 /// A response in progress.
 #[derive(Debug)]
-struct Serve {
+struct RepairResponse {
     session: SessionId,
     request: u32,
-    /// `None` for a range request.
-    current: Option<Current>,
+    /// The document that is being scanned or sent. `None` between documents, and for a range request.
+    current: Option<CurrentDocument>,
+    /// The documents that come after it.
     left: VecDeque<RequestedDocument>,
+    /// The window so far, which has a size of `bytes`.
     changes: Vec<DocumentChanges>,
     bytes: usize,
     window_bytes: usize,
-    full: bool,
+    is_full: bool,
 }
 
 #[derive(Debug)]
@@ -48,32 +54,43 @@ struct RequestedDocument {
     id: DocumentId,
     /// The peer's heads.
     heads: Vec<ChangeHash>,
-    /// From the cursor.
+    /// What is left to send, if the cursor says so.
     missing: Option<MissingRanges>,
 }
 
 #[derive(Debug)]
-struct Current {
+struct CurrentDocument {
     key: DocKey,
     id: DocumentId,
-    step: Step,
+    stage: Stage,
 }
 
+/// What a response is doing for its current document.
 #[derive(Debug)]
-enum Step {
-    Scan(Scan),
+enum Stage {
+    Scan(LogScan),
     Send(MissingRanges),
 }
 
+/// Where the next window of a request for documents begins.
 #[derive(Debug, Serialize, Deserialize)]
 struct Cursor {
     key: [u8; DOC_KEY_BYTES],
     missing: Option<MissingRanges>,
 }
 
+/// What storage has returned for a response.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LoadedRows<'a> {
+    pub(crate) entries: &'a [(Bytes, Bytes)],
+    /// False if the load has stopped at its limit of bytes.
+    pub(crate) complete: bool,
+}
+
+/// The responses in progress.
 #[derive(Debug, Default)]
-pub(crate) struct Serves {
-    in_flight: BTreeMap<u64, Serve>,
+pub(crate) struct RepairResponses {
+    in_flight: BTreeMap<u64, RepairResponse>,
     /// The sessions whose peers have asked for smaller windows.
     window_limits: BTreeMap<SessionId, usize>,
 }
@@ -85,85 +102,140 @@ impl Cursor {
     }
 }
 
-impl Serve {
+impl RepairResponse {
     fn new(session: SessionId, request: u32, window_bytes: usize) -> Self {
-        let (left, changes) = (VecDeque::new(), Vec::new());
-        Self { session, request, current: None, left, changes, bytes: 0, window_bytes, full: false }
+        Self {
+            session,
+            request,
+            current: None,
+            left: VecDeque::new(),
+            changes: Vec::new(),
+            bytes: 0,
+            window_bytes,
+            is_full: false,
+        }
     }
 
+    /// Goes through documents and stages until one needs rows. Returns `None` when the window is ready to be sent.
+    fn next_query<D: Document>(&mut self, store: &Store, open: &Documents<D>) -> Option<Query> {
+        loop {
+            match &self.current {
+                None if self.is_full => return None,
+                None => {
+                    let asked = self.left.pop_front()?;
+                    if let Some(record) = store.index().record(&asked.key) {
+                        let log = open.log(&asked.key);
+                        self.current = begin(record, log, asked, store.faults());
+                    }
+                }
+                Some(CurrentDocument { key, stage: Stage::Scan(scan), .. }) => match scan.next_piece() {
+                    Some((from, to)) => return Some(changes_between(key, from, to, self.window_bytes)),
+                    None => self.end_stage(),
+                },
+                Some(CurrentDocument { key, stage: Stage::Send(missing), .. }) => match missing.first() {
+                    Some(_) if self.is_full => return None,
+                    Some((from, to)) => {
+                        let room = self.window_bytes.saturating_sub(self.bytes);
+                        return Some(changes_between(key, from, to, room));
+                    }
+                    None => self.end_stage(),
+                },
+            }
+        }
+    }
+
+    fn end_stage(&mut self) {
+        self.current = self.current.take().and_then(CurrentDocument::next);
+    }
+
+    /// Returns `None` if this window is the last one.
     fn cursor(&self) -> Option<Cursor> {
-        let current = self.current.as_ref().and_then(|current| match &current.step {
-            Step::Send(missing) => Some(Cursor { key: current.key.0, missing: Some(missing.clone()) }),
-            Step::Scan(_) => None,
-        });
-        current.or_else(|| self.left.front().map(|next| Cursor { key: next.key.0, missing: next.missing.clone() }))
+        if let Some(CurrentDocument { key, stage: Stage::Send(missing), .. }) = &self.current {
+            return Some(Cursor { key: key.0, missing: Some(missing.clone()) });
+        }
+        self.left.front().map(|next| Cursor { key: next.key.0, missing: next.missing.clone() })
     }
 
-    fn take(&mut self, entries: &[(Bytes, Bytes)]) {
-        let Some(Current { id, step: Step::Send(missing), .. }) = &mut self.current else { return };
+    /// Adds the missing changes among these rows to the window, as far as they fit.
+    fn fill_window(&mut self, entries: &[(Bytes, Bytes)]) {
+        let Some(CurrentDocument { id, stage: Stage::Send(missing), .. }) = &mut self.current else { return };
         for change in entries.iter().filter_map(|(key, value)| StoredChange::read(key, value)) {
             if !missing.contains(change.order) {
                 continue;
             }
-            let begun = self.changes.last().is_some_and(|last| last.document == *id);
-            let bytes = change.chunk.len() + if begun { 0 } else { encoded_name_bytes(id) };
+
+            let is_same_document = self.changes.last().is_some_and(|last| last.document == *id);
+            let bytes = change.chunk.len() + if is_same_document { 0 } else { encoded_name_bytes(id) };
             // An oversized change is sent alone.
             if !self.changes.is_empty() && self.bytes + bytes > self.window_bytes {
                 sometimes!("window cut");
-                self.full = true;
+                self.is_full = true;
                 return;
             }
+
             self.bytes += bytes;
-            missing.sent(change.order + 1);
-            match self.changes.last_mut().filter(|_| begun) {
-                Some(last) => last.changes.push(change.chunk),
-                None => self.changes.push(DocumentChanges { document: id.clone(), changes: vec![change.chunk] }),
+            missing.remove_below(change.order + 1);
+            match self.changes.last_mut() {
+                Some(last) if is_same_document => last.changes.push(change.chunk),
+                Some(_) | None => {
+                    self.changes.push(DocumentChanges { document: id.clone(), changes: vec![change.chunk] })
+                }
             }
         }
-        self.full |= self.bytes >= self.window_bytes;
+        self.is_full |= self.bytes >= self.window_bytes;
     }
 }
 
-impl Serves {
+impl RepairResponses {
     /// Starts a response, which ends in [`Effect::Window`].
     pub(crate) fn start<D: Document>(
         &mut self,
         store: &mut Store,
         open: &Documents<D>,
-        (session, request): (SessionId, u32),
+        session: SessionId,
+        request: u32,
         wanted: Wanted,
         stats: &mut Stats,
     ) {
-        if self.in_flight.values().filter(|serve| serve.session == session).count() >= store.limits().serves_per_peer {
+        let in_session = self.in_flight.values().filter(|response| response.session == session).count();
+        if in_session >= store.limits().serves_per_peer {
             sometimes!("request without room");
             stats.dropped("repair requests without room");
             return;
         }
+
         let number = store.outbox.next_number();
         let limit = self.window_limits.get(&session).copied().unwrap_or(usize::MAX);
-        let mut serve = Serve::new(session, request, store.limits().window_bytes.min(limit));
+        let mut response = RepairResponse::new(session, request, store.limits().window_bytes.min(limit));
         match wanted {
             Wanted::Range { scope, prefix, after } => {
-                let full = store.index().key_prefix(&scope, &prefix);
-                let end = prefix_end(&full).unwrap_or_default().into();
-                // A cursor outside the prefix could expose another scope.
-                let after = after.filter(|after| after.starts_with(&full));
-                planted!(store.faults(), CursorNotAdvanced, let after = None);
-                // Appending zero gives the next key.
-                let start = after.map_or_else(|| full.into(), |after| [&after[..], &[0]].concat().into());
-                let query = Query { table: Table::Changes, start, end, bytes_max: serve.window_bytes };
-                self.in_flight.insert(number, serve);
+                let query = Self::range_query(store, &scope, &prefix, after, response.window_bytes);
+                self.in_flight.insert(number, response);
                 store.outbox.load(query, LoadPurpose::Serve(number));
             }
             Wanted::Documents { documents, after } => {
-                serve.left = Self::asked(store, documents, after.as_deref());
-                self.in_flight.insert(number, serve);
+                response.left = Self::requested_documents(store, documents, after.as_deref());
+                self.in_flight.insert(number, response);
                 self.proceed(store, open, number);
             }
         }
     }
 
-    fn asked(
+    /// Reads the rows of a range request that follow the cursor `after`.
+    fn range_query(store: &Store, scope: &Scope, prefix: &[u8], after: Option<Bytes>, bytes_max: usize) -> Query {
+        let key_prefix = store.index().key_prefix(scope, prefix);
+        let end = prefix_end(&key_prefix).unwrap_or_default().into();
+
+        // A cursor outside the prefix could expose another scope.
+        let after = after.filter(|after| after.starts_with(&key_prefix));
+        planted!(store.faults(), CursorNotAdvanced, let after = None);
+        // Appending zero gives the next key.
+        let start = after.map_or_else(|| key_prefix.into(), |after| [&after[..], &[0]].concat().into());
+        Query { table: Table::Changes, start, end, bytes_max }
+    }
+
+    /// The documents that are left to send after a cursor, in the order of their keys.
+    fn requested_documents(
         store: &Store,
         documents: Vec<(DocumentId, Vec<ChangeHash>)>,
         after: Option<&[u8]>,
@@ -171,6 +243,7 @@ impl Serves {
         let named = |(id, heads)| RequestedDocument { key: store.index().key(&id), id, heads, missing: None };
         let mut asked: Vec<RequestedDocument> = documents.into_iter().map(named).collect();
         asked.sort_by_key(|asked| asked.key);
+
         // Ignoring an invalid cursor only resends changes.
         if let Some(cursor) = after.and_then(|after| postcard::from_bytes::<Cursor>(after).ok()) {
             asked.retain(|asked| asked.key.0 >= cursor.key);
@@ -182,90 +255,71 @@ impl Serves {
         asked.into()
     }
 
+    /// Loads the next rows of a request for documents, or sends its window.
     fn proceed<D: Document>(&mut self, store: &mut Store, open: &Documents<D>, number: u64) {
-        while let Some(serve) = self.in_flight.get_mut(&number) {
-            let bytes_max = serve.window_bytes;
-            let read = match &mut serve.current {
-                None if serve.full || serve.left.is_empty() => {
-                    self.finish(store, number);
-                    return;
-                }
-                None => {
-                    let asked = serve.left.pop_front();
-                    let log = asked.as_ref().and_then(|asked| open.log(&asked.key));
-                    serve.current =
-                        asked.and_then(|asked| begin(store.index().record(&asked.key)?, log, asked, store.faults()));
-                    continue;
-                }
-                Some(Current { key, step: Step::Scan(scan), .. }) => {
-                    scan.wants().map(|(from, to)| changes_between(key, from, to, bytes_max))
-                }
-                Some(Current { step: Step::Send(missing), .. }) if serve.full && missing.first().is_some() => {
-                    self.finish(store, number);
-                    return;
-                }
-                Some(Current { key, step: Step::Send(missing), .. }) => missing
-                    .first()
-                    .map(|(from, to)| changes_between(key, from, to, bytes_max.saturating_sub(serve.bytes))),
-            };
-            match read {
-                Some(query) => {
-                    store.outbox.load(query, LoadPurpose::Serve(number));
-                    return;
-                }
-                None => serve.current = serve.current.take().and_then(Current::next),
-            }
+        let Some(response) = self.in_flight.get_mut(&number) else { return };
+        if let Some(query) = response.next_query(store, open) {
+            store.outbox.load(query, LoadPurpose::Serve(number));
+        } else {
+            self.finish(store, number);
         }
     }
 
+    /// Sends the window.
     fn finish(&mut self, store: &mut Store, number: u64) {
-        let Some(serve) = self.in_flight.remove(&number) else { return };
-        let next = serve.cursor().map(|cursor| cursor.encode());
-        let Serve { session, request, changes, .. } = serve;
-        planted!(store.faults(), ServesLeak, self.in_flight.insert(number, Serve::new(session, request, 0)));
+        let Some(response) = self.in_flight.remove(&number) else { return };
+        let next = response.cursor().map(|cursor| cursor.encode());
+        let RepairResponse { session, request, changes, .. } = response;
+        planted!(store.faults(), ServesLeak, self.in_flight.insert(number, RepairResponse::new(session, request, 0)));
         store.outbox.emit(Effect::Window { session, request, changes, next });
     }
 
-    /// `trimming` is the document that is being trimmed.
+    /// Continues a response with the rows that it has asked for. `trimming` is the document that is being trimmed.
     pub(crate) fn on_loaded<D: Document>(
         &mut self,
         store: &mut Store,
         open: &Documents<D>,
         number: u64,
-        (entries, complete): (&[(Bytes, Bytes)], bool),
+        LoadedRows { entries, complete }: LoadedRows<'_>,
         trimming: Option<DocKey>,
         stats: &mut Stats,
     ) {
-        let Some(serve) = self.in_flight.get_mut(&number) else { return };
-        match &mut serve.current {
+        let Some(response) = self.in_flight.get_mut(&number) else { return };
+        match &mut response.current {
             None => {
-                self.served_range(store, number, entries, complete);
+                self.finish_range(store, number, entries, complete);
                 return;
             }
-            Some(Current { step: Step::Scan(scan), .. }) => {
-                let whole = complete && scan.wants().is_some_and(|(from, _)| from == 0) && scan.found_nothing();
+            Some(CurrentDocument { stage: Stage::Scan(scan), .. }) => {
+                let is_last_piece = complete && scan.next_piece().is_some_and(|(from, _)| from == 0);
+                let holds_all_missing = is_last_piece && scan.found_nothing();
                 sometimes!("piece too large", !complete);
-                if scan.read::<D>(entries, complete, serve.window_bytes).is_err() {
+                if scan.read::<D>(entries, complete, response.window_bytes).is_err() {
                     return self.skip_unreadable(store, open, number, trimming, stats);
-                } else if whole {
-                    // These rows hold all missing changes.
-                    serve.current = serve.current.take().and_then(Current::next);
-                    serve.take(entries);
+                }
+
+                // Send these rows at once, instead of loading them again.
+                if holds_all_missing {
+                    response.end_stage();
+                    response.fill_window(entries);
                 }
             }
-            Some(Current { step: Step::Send(missing), .. }) => {
+            Some(CurrentDocument { stage: Stage::Send(missing), .. }) => {
                 let before = missing.first();
-                serve.take(entries);
-                let missing = serve.current.as_ref().and_then(Current::missing);
-                if !serve.full && missing.and_then(MissingRanges::first) == before {
+                response.fill_window(entries);
+
+                // If the window had room and the rows have added nothing, the wanted ones are corrupt or gone.
+                let missing = response.current.as_ref().and_then(CurrentDocument::missing);
+                if !response.is_full && missing.and_then(MissingRanges::first) == before {
                     return self.skip_unreadable(store, open, number, trimming, stats);
                 }
-                serve.full |= !complete;
+                response.is_full |= !complete;
             }
         }
         self.proceed(store, open, number);
     }
 
+    /// Goes on after rows of the current document were corrupt or missing.
     fn skip_unreadable<D: Document>(
         &mut self,
         store: &mut Store,
@@ -274,13 +328,16 @@ impl Serves {
         trimming: Option<DocKey>,
         stats: &mut Stats,
     ) {
-        let Some(serve) = self.in_flight.get_mut(&number) else { return };
-        let Some(current) = serve.current.take() else { return };
+        let Some(response) = self.in_flight.get_mut(&number) else { return };
+        let Some(current) = response.current.take() else { return };
         let is_trimming = trimming == Some(current.key);
-        match store.index().record(&current.key).filter(|_| !store.is_replacing(&current.key)) {
+        match store.index().record(&current.key) {
+            // Rows that are being replaced are not damaged.
+            Some(_) if store.is_replacing(&current.key) => {}
             // A trim overtook the scan. The peer assumes a complete answer, so send the whole document.
-            Some(record) if matches!(current.step, Step::Scan(_)) && (is_trimming || record.base.changes > 0) => {
-                serve.current = Some(Current { step: Step::Send(MissingRanges::all(record.changes)), ..current });
+            Some(record) if matches!(current.stage, Stage::Scan(_)) && (is_trimming || record.base.changes > 0) => {
+                response.current =
+                    Some(CurrentDocument { stage: Stage::Send(MissingRanges::all(record.changes)), ..current });
             }
             Some(_) => stats.dropped("document unreadable"),
             None => {}
@@ -288,13 +345,17 @@ impl Serves {
         self.proceed(store, open, number);
     }
 
-    fn served_range(&mut self, store: &mut Store, number: u64, entries: &[(Bytes, Bytes)], complete: bool) {
-        let Some(Serve { session, request, window_bytes, .. }) = self.in_flight.remove(&number) else { return };
+    /// Sends the rows of a range request. Its cursor is the key of the last row in the window.
+    fn finish_range(&mut self, store: &mut Store, number: u64, entries: &[(Bytes, Bytes)], complete: bool) {
+        let Some(RepairResponse { session, request, window_bytes, .. }) = self.in_flight.remove(&number) else {
+            return;
+        };
         // The load has counted keys instead of names. The allowance lets ordinary names take all rows that were read.
         let (changes, taken) = by_document(store, entries, window_bytes + window_bytes / 2);
-        let whole = complete && taken == entries.len();
-        sometimes!("range cut", !whole);
-        let next = entries.get(..taken).and_then(<[_]>::last).filter(|_| !whole).map(|(key, _)| key.clone());
+        let has_more = !complete || taken < entries.len();
+        sometimes!("range cut", has_more);
+
+        let next = if has_more { entries[..taken].last().map(|(key, _)| key.clone()) } else { None };
         store.outbox.emit(Effect::Window { session, request, changes, next });
     }
 
@@ -302,7 +363,7 @@ impl Serves {
         self.window_limits.insert(session, bytes.max(1));
     }
 
-    /// The peer asks again.
+    /// Drops the response. The peer asks again.
     pub(crate) fn on_load_failed(&mut self, number: u64) {
         self.in_flight.remove(&number);
     }
@@ -312,73 +373,88 @@ impl Serves {
     }
 
     pub(crate) fn forget_session(&mut self, session: SessionId) {
-        self.in_flight.retain(|_, serve| serve.session != session);
+        self.in_flight.retain(|_, response| response.session != session);
         self.window_limits.remove(&session);
     }
 }
 
-impl Current {
+impl CurrentDocument {
+    /// Moves to the next stage. Returns `None` when the document is done.
     fn next(self) -> Option<Self> {
-        match self.step {
-            Step::Scan(scan) => Some(Self { step: Step::Send(scan.into_missing()), ..self }),
-            Step::Send(_) => None,
+        match self.stage {
+            Stage::Scan(scan) => Some(Self { stage: Stage::Send(scan.into_missing()), ..self }),
+            Stage::Send(_) => None,
         }
     }
 
     fn missing(&self) -> Option<&MissingRanges> {
-        match &self.step {
-            Step::Scan(_) => None,
-            Step::Send(missing) => Some(missing),
+        match &self.stage {
+            Stage::Scan(_) => None,
+            Stage::Send(missing) => Some(missing),
         }
     }
 }
 
-/// `None` if the peer is up to date.
-fn begin(record: DocumentRecord, log: Option<&Log>, asked: RequestedDocument, faults: Faults) -> Option<Current> {
+/// Chooses the first stage for a document. `log` is the one in memory, if any. Returns `None` if the peer is up to
+/// date.
+fn begin(
+    record: DocumentRecord,
+    log: Option<&Log>,
+    asked: RequestedDocument,
+    faults: Faults,
+) -> Option<CurrentDocument> {
     let RequestedDocument { key, id, heads, missing } = asked;
-    // The log may have more than is durable.
-    let known = |log: &Log| {
-        let mut lacking = log.lacking(&heads)?;
-        lacking.retain(|place| *place < record.changes);
-        Some(MissingRanges::of(&lacking))
-    };
     let is_current = record.heads.iter().all(|head| heads.contains(head));
     planted!(faults, AnyHeadServed if record.heads.iter().any(|head| heads.contains(head)), let is_current = true);
-    let step = match missing.filter(|missing| missing.is_valid(record.changes)) {
-        Some(missing) => Step::Send(missing),
-        None if is_current => return None,
-        None if heads.is_empty() => Step::Send(MissingRanges::all(record.changes)),
-        None => match log.and_then(known) {
-            Some(missing) => {
-                sometimes!("log at hand");
-                missing.first()?;
-                Step::Send(missing)
-            }
-            None => {
-                sometimes!("log scanned");
-                Step::Scan(Scan::new(record.changes, heads).trimmed(record.base.changes, record.heads))
-            }
-        },
+
+    let stage = if let Some(missing) = missing
+        && missing.is_valid(record.changes)
+    {
+        // An earlier window has found the missing changes.
+        Stage::Send(missing)
+    } else if is_current {
+        return None;
+    } else if heads.is_empty() {
+        Stage::Send(MissingRanges::all(record.changes))
+    } else if let Some(mut lacking) = log.and_then(|log| log.lacking(&heads)) {
+        sometimes!("log at hand");
+        // The log may have more than is durable.
+        lacking.retain(|order| *order < record.changes);
+        if lacking.is_empty() {
+            return None;
+        }
+        Stage::Send(MissingRanges::from_indexes(&lacking))
+    } else {
+        sometimes!("log scanned");
+        Stage::Scan(LogScan::new(record.changes, heads).trimmed(record.base.changes, record.heads))
     };
-    Some(Current { key, id, step })
+    Some(CurrentDocument { key, id, stage })
 }
 
 /// Groups the leading entries that fit `bytes_max`, at least one. Also returns their number.
 fn by_document(store: &Store, entries: &[(Bytes, Bytes)], bytes_max: usize) -> (Vec<DocumentChanges>, usize) {
-    let (mut grouped, mut last, mut bytes) = (Vec::new(), None, 0);
+    let mut grouped: Vec<DocumentChanges> = Vec::new();
+    let mut last_key = None;
+    let mut bytes = 0;
     for (at, (key, value)) in entries.iter().enumerate() {
         let Some(change) = StoredChange::read(key, value) else { continue };
-        let is_begun = last == Some(change.key);
-        let document = (!is_begun).then(|| store.index().id(&change.key)).flatten();
-        if !is_begun && document.is_none() {
-            continue;
-        }
-        bytes += value.len() + document.as_ref().map_or(0, encoded_name_bytes);
+        let new_document = if last_key == Some(change.key) {
+            None
+        } else {
+            // Only the index knows the name under which a row can be sent.
+            let Some(id) = store.index().id(&change.key) else { continue };
+            Some(id)
+        };
+
+        bytes += value.len() + new_document.as_ref().map_or(0, encoded_name_bytes);
         if at > 0 && bytes > bytes_max {
             return (grouped, at);
         }
-        last = Some(change.key);
-        grouped.extend(document.map(|document| DocumentChanges { document, changes: Vec::new() }));
+
+        last_key = Some(change.key);
+        if let Some(document) = new_document {
+            grouped.push(DocumentChanges { document, changes: Vec::new() });
+        }
         if let Some(group) = grouped.last_mut() {
             group.changes.push(change.chunk);
         }
@@ -386,7 +462,8 @@ fn by_document(store: &Store, entries: &[(Bytes, Bytes)], bytes_max: usize) -> (
     (grouped, entries.len())
 }
 
-/// At least the size on the wire. [`name_bytes`](crate::wire::name_bytes) bounds that in memory, which is larger.
+/// An upper bound of a name's size on the wire. [`name_bytes`](crate::wire::name_bytes) bounds its size in memory,
+/// which is larger.
 fn encoded_name_bytes(id: &DocumentId) -> usize {
     let zone = if let Scope::Zone(zone) = id.scope() { zone.len() } else { 0 };
     PREFIX_BYTES + zone + id.collection().len() + id.key().len()

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 
 use crate::api::{Event, LoadId, ReadError, ReadId, VERSION_BYTES_MAX, VersionView};
-use crate::documents::{Document, DocumentId};
+use crate::documents::{Document, DocumentId, Log};
 use crate::faults::{Faults, planted};
 use crate::identity::ChangeHash;
 use crate::replication::open::Documents;
@@ -15,11 +15,12 @@ use crate::replication::open::update::INLINE_BYTES_MAX;
 use crate::replication::store::Store;
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot, changes_between};
-use crate::replication::store::stored::{Chunks, Stored, extend_log, log_at};
+use crate::replication::store::stored::{Chunks, StoredLog, extend_log, log_at};
 
-/// Allows for keys and concurrent changes.
+/// The most that a read loads. It exceeds the limit of a version, to allow for keys and concurrent changes.
 const ROW_BYTES_MAX: usize = 4 * VERSION_BYTES_MAX;
 
+/// A read in progress. It collects its rows, and is then the job that builds the value.
 #[derive(Debug)]
 pub(crate) struct Version {
     id: ReadId,
@@ -54,19 +55,11 @@ impl Version {
     fn build<D: Document>(&self, rows: &[(Bytes, Bytes)]) -> Result<VersionView, ReadError> {
         let root = D::genesis_hash(&self.genesis);
         let stored =
-            Stored::read::<D>(rows, self.snapshot.as_ref(), &root, self.faults).ok_or(ReadError::Unreadable)?;
+            StoredLog::read::<D>(rows, self.snapshot.as_ref(), &root, self.faults).ok_or(ReadError::Unreadable)?;
         let log = stored.log.as_ref().ok_or(ReadError::Unreadable)?;
-        for head in &self.heads {
-            planted!(self.faults, VersionGuessed if log.index_of(head).is_none(), continue);
-            let index = match log.index_of(head) {
-                Some(index) => index,
-                None if self.is_complete => return Err(ReadError::NoVersion),
-                None => return Err(ReadError::VersionTooLong),
-            };
-            if let Some(why) = log.quarantined(index) {
-                return Err(ReadError::NotApplied(why));
-            }
-        }
+        self.check_heads(log)?;
+
+        // The version consists of the heads and their ancestors.
         let later = log.lacking(&[&self.heads[..], &[root]].concat()).ok_or(ReadError::NoVersion)?;
         let both = stored.changes.iter().cloned().zip(stored.headers.iter().cloned());
         let (changes, headers): (Vec<_>, Vec<_>) =
@@ -74,16 +67,34 @@ impl Version {
         if changes.iter().map(|change| change.chunk.len()).sum::<usize>() > VERSION_BYTES_MAX {
             return Err(ReadError::VersionTooLong);
         }
+
         let start = self.snapshot.as_ref().or(stored.base_snapshot());
-        let then =
+        let earlier_log =
             extend_log::<D>(log_at(&root, start), &changes, &headers, self.faults).ok_or(ReadError::Unreadable)?;
-        let chunks = Chunks::of(changes.iter(), self.record.verified);
+        let chunks = Chunks::new(changes.iter(), self.record.verified);
         let trial = chunks.load::<D>(&self.genesis, self.snapshot.as_ref(), stored.base_snapshot(), &self.image);
         let mut trial = trial.map_err(|_| ReadError::Unreadable)?;
         match trial.refused.first() {
             Some((_, why)) => Err(ReadError::NotApplied(*why)),
-            None => Ok(VersionView { value: trial.document.value(), deleted: then.is_deleted() }),
+            None => Ok(VersionView { value: trial.document.value(), deleted: earlier_log.is_deleted() }),
         }
+    }
+
+    /// Checks that the log has every requested head, outside quarantine.
+    fn check_heads(&self, log: &Log) -> Result<(), ReadError> {
+        for head in &self.heads {
+            planted!(self.faults, VersionGuessed if log.index_of(head).is_none(), continue);
+            let index = match log.index_of(head) {
+                Some(index) => index,
+                None if self.is_complete => return Err(ReadError::NoVersion),
+                // The head may be among the rows that were not loaded.
+                None => return Err(ReadError::VersionTooLong),
+            };
+            if let Some(why) = log.quarantined(index) {
+                return Err(ReadError::NotApplied(why));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -91,7 +102,7 @@ impl Version {
 #[derive(Debug, Default)]
 pub(crate) struct Versions {
     loading: BTreeMap<LoadId, Box<Version>>,
-    /// Includes those in a job.
+    /// The number of reads that are loading or in a job.
     pending: usize,
 }
 
@@ -100,6 +111,7 @@ impl Versions {
         self.pending
     }
 
+    /// Starts a read, whose answer is an [`Event::Version`].
     pub(crate) fn start<D: Document>(
         &mut self,
         store: &mut Store,
@@ -109,30 +121,44 @@ impl Versions {
         heads: Vec<ChangeHash>,
     ) {
         let key = store.index().key(document);
-        let record = if store.is_failed() || store.index().is_hidden(&key) {
-            Err(ReadError::Unreadable)
-        } else if !store.is_started() || self.pending >= store.limits().versions {
-            Err(ReadError::Busy)
-        } else {
-            store.index().record(&key).ok_or(ReadError::NotFound)
-        };
-        let record = match record {
+        let record = match self.admit(store, &key) {
             Ok(record) => record,
             Err(error) => return store.outbox.event(Event::Version(id, Err(error))),
         };
+
         self.pending += 1;
-        let (genesis, faults) = (store.genesis(document), store.faults());
-        let (snapshot, image, rows) = Default::default();
-        let version = Version { id, key, heads, genesis, record, snapshot, image, rows, is_complete: true, faults };
-        let query = match open.may_be_cut(&version.record) {
-            true => Some(Snapshot::with_image(&key)),
-            false => (version.record.base.changes > 0).then(|| Image::query(&key)),
-        };
-        if let Some(query) = query {
-            self.loading.insert(store.outbox.load(query, LoadPurpose::VersionSnapshot), Box::new(version));
+        let version = Box::new(Version {
+            id,
+            key,
+            heads,
+            genesis: store.genesis(document),
+            record,
+            snapshot: None,
+            image: Image::default(),
+            rows: Vec::new(),
+            is_complete: true,
+            faults: store.faults(),
+        });
+
+        let query = if open.may_be_cut(&version.record) {
+            Snapshot::query_with_image(&key)
+        } else if version.record.base.changes > 0 {
+            Image::query(&key)
         } else {
-            self.load_changes(store, Box::new(version), None);
+            return self.load_changes(store, version, None);
+        };
+        self.loading.insert(store.outbox.load(query, LoadPurpose::VersionSnapshot), version);
+    }
+
+    /// Returns the document's record if a read of it may start.
+    fn admit(&self, store: &Store, key: &DocKey) -> Result<DocumentRecord, ReadError> {
+        if store.is_failed() || store.index().is_hidden(key) {
+            return Err(ReadError::Unreadable);
         }
+        if !store.is_started() || self.pending >= store.limits().versions {
+            return Err(ReadError::Busy);
+        }
+        store.index().record(key).ok_or(ReadError::NotFound)
     }
 
     pub(crate) fn on_snapshot_loaded<D: Document>(
@@ -157,7 +183,8 @@ impl Versions {
     /// Returns the job that builds the value.
     pub(crate) fn on_loaded(&mut self, load: LoadId, rows: Vec<(Bytes, Bytes)>, is_complete: bool) -> Box<Version> {
         let mut version = self.end_load(load);
-        (version.rows, version.is_complete) = (rows, is_complete);
+        version.rows = rows;
+        version.is_complete = is_complete;
         version
     }
 
@@ -176,9 +203,11 @@ impl Versions {
         version: Box<Version>,
         answer: Result<VersionView, ReadError>,
     ) {
+        // The version may be older than the snapshot, so try the whole log.
         if answer.is_err() && version.snapshot.is_some() {
             return self.load_changes(store, version, None);
         }
+
         self.pending -= 1;
         planted!(store.faults(), VersionsLeak, self.pending += 1);
         store.outbox.event(Event::Version(version.id, answer));

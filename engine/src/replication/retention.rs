@@ -27,10 +27,10 @@ use self::rounds::{Report, Rounds};
 use self::timeline::Timeline;
 use self::trim::Trim;
 use super::open::Documents;
-use super::store::Store;
 use super::store::meta::{HISTORY, JUMPED, MARKS, PURGED, SOURCES, document_in, meta_removal, meta_write};
 use super::store::outbox::ActorRange;
 use super::store::records::{Corrupt, DocKey, decode};
+use super::store::{Author, Store};
 use crate::documents::{Document, Scope};
 use crate::identity::NodeId;
 use crate::retention::{HistoryStatus, Retention};
@@ -44,19 +44,21 @@ const RENEWING_ROUND: Duration = Duration::from_secs(10);
 /// Rounds stay short this long after a renewal.
 const RENEWING_FOR: Duration = Duration::from_secs(300);
 
+/// The state of the retention part.
 #[derive(Debug)]
 pub(crate) struct Retained<D> {
     pub(crate) first_sync: FirstSync,
-    /// None keeps everything and runs no rounds.
+    /// Without a retention, the node keeps everything and runs no rounds.
     retention: Option<Retention>,
     timeline: Timeline,
     scopes: BTreeMap<Scope, ScopeState>,
-    /// Only documents long enough to trim.
+    /// The marks of the documents that are long enough to trim.
     marks: BTreeMap<DocKey, Marks>,
     /// The index position up to which `marks` is complete.
     marked: u64,
+    /// Whether the sweep must bring `marks` up to the index.
     is_marking: bool,
-    /// One document is trimmed at a time.
+    /// The running trim. One document is trimmed at a time.
     trim: Option<Trim<D>>,
     /// Documents purged by peers, awaiting a local check.
     announced: VecDeque<DocKey>,
@@ -72,6 +74,7 @@ pub(crate) struct Retained<D> {
     purged_documents: u64,
 }
 
+/// What retention knows about one scope that this node replicates.
 #[derive(Debug)]
 pub(crate) struct ScopeState {
     rounds: Rounds,
@@ -110,7 +113,7 @@ pub(crate) struct StoredRetained {
 }
 
 impl StoredRetained {
-    /// Ignores unrelated keys.
+    /// Reads a row of [`Table::Meta`], if it belongs to this part.
     pub(crate) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         if key == HISTORY {
             (self.timeline, self.rounds, self.last_report) = decode(Table::Meta, value)?;
@@ -132,34 +135,27 @@ impl StoredRetained {
         self.timeline.position()
     }
 
-    /// `last_report` is the greatest number among the stored unplaced edits and damage reports.
+    /// Starts the part. `last_report` is the greatest number among the stored unplaced edits and damage reports.
     pub(crate) fn open<D>(mut self, store: &mut Store, last_report: Option<u64>) -> Retained<D> {
         self.timeline.has_reached(store.index().deadlines().last_start_ms());
         if let Some(jumped_ms) = &mut self.jumped_ms {
+            // After a jump, the clock counts again for the deadlines that a later run stores.
             *jumped_ms = self.timeline.clock_ms(Instant::ZERO).saturating_add(1).min(*jumped_ms);
             store.trust_clock_from(*jumped_ms);
         }
-        let author = store.author();
-        let state = |scope: Scope| {
-            let mut purged = self.purged.remove(&scope).unwrap_or_default();
-            purged.take_unsaved();
-            let rounds = self.rounds.remove(&scope).unwrap_or_default();
-            // Earlier releases store no sources. A completed round has fetched from every member.
-            let members = || if rounds.has_begun() { rounds.members().clone() } else { BTreeSet::new() };
-            let state = ScopeState {
-                sources: self.sources.remove(&scope).unwrap_or_else(members),
-                rounds,
-                purged,
-                actors: OwnActors::new(author.node(), author.boot(), &scope),
-                uncompared: BTreeSet::new(),
-                syncs_wanted: last_report.is_some().into(),
-                synced: Synced::default(),
-                sweep: Sweep::default(),
-            };
-            (scope, state)
-        };
+
+        let mut scopes = BTreeMap::new();
+        for scope in store.author().scopes() {
+            let mut state = self.take_scope(store.author(), &scope);
+            // Stored unplaced edits and damage reports wait for a full sync.
+            if last_report.is_some() {
+                state.syncs_wanted = 1;
+            }
+            scopes.insert(scope, state);
+        }
+
         Retained {
-            scopes: author.scopes().map(state).into(),
+            scopes,
             first_sync: self.first_sync,
             retention: None,
             timeline: self.timeline,
@@ -174,6 +170,31 @@ impl StoredRetained {
             jumped_ms: self.jumped_ms,
             trimmed_changes: 0,
             purged_documents: 0,
+        }
+    }
+
+    fn take_scope(&mut self, author: &Author, scope: &Scope) -> ScopeState {
+        let mut purged = self.purged.remove(scope).unwrap_or_default();
+        // These ranges come from storage, so they need no write.
+        purged.take_unsaved();
+
+        let rounds = self.rounds.remove(scope).unwrap_or_default();
+        let sources = match self.sources.remove(scope) {
+            Some(sources) => sources,
+            // Earlier releases store no sources. A completed round has fetched from every member.
+            None if rounds.has_begun() => rounds.members().clone(),
+            None => BTreeSet::new(),
+        };
+
+        ScopeState {
+            rounds,
+            purged,
+            actors: OwnActors::new(author.node(), author.boot(), scope),
+            uncompared: BTreeSet::new(),
+            syncs_wanted: 0,
+            synced: Synced::default(),
+            sources,
+            sweep: Sweep::default(),
         }
     }
 }
@@ -214,13 +235,15 @@ impl<D: Document> Retained<D> {
 
     /// The time between two rounds. `None` without a retention.
     pub(crate) fn round(&self, now: Instant) -> Option<Duration> {
+        let round = self.retention.as_ref()?.round();
         let is_renewing = self.renewed_at.is_some_and(|at| now.since(at) < RENEWING_FOR);
-        Some(self.retention.as_ref()?.round().min(if is_renewing { RENEWING_ROUND } else { Duration::MAX }))
+        Some(if is_renewing { round.min(RENEWING_ROUND) } else { round })
     }
 
-    /// No end that this run or an earlier one has stored counts any more.
+    /// Stops trusting the wall clock for all deadlines that this run or an earlier one has stored.
     pub(crate) fn on_clock_jumped(&mut self, store: &mut Store, now: Instant) {
-        if self.jumped_ms.replace(u64::MAX) != Some(u64::MAX) {
+        if self.jumped_ms != Some(u64::MAX) {
+            self.jumped_ms = Some(u64::MAX);
             store.trust_clock_from(u64::MAX);
             self.save_history(store, now);
         }
@@ -245,18 +268,22 @@ impl<D: Document> Retained<D> {
     }
 
     pub(crate) fn set_members(&mut self, store: &mut Store, scope: &Scope, members: BTreeSet<NodeId>) {
-        // A retired member may keep running and purge documents. New actors mark later edits as unseen by it.
-        if self.scopes.get_mut(scope).is_some_and(|state| state.rounds.set_members(members, store.sequence())) {
+        let Some(state) = self.scopes.get_mut(scope) else { return };
+        let has_retired_member = state.rounds.set_members(members, store.sequence());
+        if has_retired_member {
+            // A retired member may keep running and purge documents. New actors mark later edits as unseen by it.
             store.renew_actors();
         }
     }
 
+    /// Counts a peer's report. This node must hold everything that the peer held when it sent that report.
     pub(crate) fn collect(&mut self, store: &mut Store, scope: &Scope, report: (NodeId, &Report), now: Instant) {
         let Some(ScopeState { rounds, sources, .. }) = self.scopes.get_mut(scope) else { return };
         let has_more = rounds.collect(report, store.author().node(), self.timeline.clock_ms(now));
         if !has_more || rounds.fetched().all(|node| sources.contains(&node)) {
             return;
         }
+
         if sources.len() >= rounds.members().len() + RETIRED_SOURCES_MAX {
             sources.retain(|node| rounds.members().contains(node));
         }
@@ -271,22 +298,28 @@ impl<D: Document> Retained<D> {
         }
     }
 
-    /// Unless `is_settled`, this node may lack data, so it stays in its round.
+    /// Enters the next round in each scope whose members have all reported, and plans its sweep. Unless `is_settled`,
+    /// this node may lack data, so it stays in its round.
     pub(crate) fn advance_rounds(&mut self, store: &mut Store, is_settled: bool, now: Instant) {
         let position = store.index().sequence();
         self.timeline.tick(position, now);
         self.is_marking = D::COMPACTS && self.marked < position;
-        let clock_ms = self.timeline.clock_ms(now);
-        let scopes: Vec<Scope> = self.scopes.keys().filter(|_| is_settled).cloned().collect();
-        for scope in scopes {
-            if self.scopes.get_mut(&scope).is_some_and(|state| state.rounds.advance(position, clock_ms, store.faults()))
-            {
-                self.plan_sweep(store, &scope);
+
+        if is_settled {
+            let clock_ms = self.timeline.clock_ms(now);
+            let scopes: Vec<Scope> = self.scopes.keys().cloned().collect();
+            for scope in scopes {
+                if let Some(state) = self.scopes.get_mut(&scope)
+                    && state.rounds.advance(position, clock_ms, store.faults())
+                {
+                    self.plan_sweep(store, &scope);
+                }
             }
         }
         self.save_history(store, now);
     }
 
+    /// Stores the timeline, the rounds and the sources.
     pub(crate) fn save_history(&mut self, store: &mut Store, now: Instant) {
         if store.is_failed() || self.retention.is_none() {
             return;
@@ -294,7 +327,9 @@ impl<D: Document> Retained<D> {
         self.timeline.tick(store.index().sequence(), now);
         let rounds: BTreeMap<_, _> = self.scopes.iter().map(|(scope, state)| (scope, &state.rounds)).collect();
         store.write(meta_write(HISTORY, &[], Some(&(&self.timeline, rounds, self.last_report))));
-        store.extend(self.jumped_ms.map(|jumped_ms| meta_write(JUMPED, &[], Some(&jumped_ms))));
+        if let Some(jumped_ms) = &self.jumped_ms {
+            store.write(meta_write(JUMPED, &[], Some(jumped_ms)));
+        }
         self.save_sources(store);
     }
 
@@ -303,7 +338,9 @@ impl<D: Document> Retained<D> {
         if [HISTORY, JUMPED, SOURCES].contains(&key) {
             self.save_history(store, now);
         } else if let Some(first) = key.strip_prefix(PURGED).and_then(<[u8]>::last_chunk) {
-            self.scopes.values_mut().for_each(|state| state.purged.save_again([u128::from_be_bytes(*first)]));
+            for state in self.scopes.values_mut() {
+                state.purged.save_again([u128::from_be_bytes(*first)]);
+            }
             self.save_purged(store);
         } else if let Some(document) = document_in(key, MARKS) {
             store.write(meta_write(key, &[], self.marks.get(&document)));
@@ -332,6 +369,7 @@ impl<D: Document> Retained<D> {
         self.last_report
     }
 
+    /// Asks for a full sync that begins after this call.
     pub(crate) fn want_sync(&mut self, scope: &Scope) {
         if let Some(state) = self.scopes.get_mut(scope) {
             state.syncs_wanted += 1;
@@ -339,7 +377,9 @@ impl<D: Document> Retained<D> {
     }
 
     pub(crate) fn want_all_syncs(&mut self) {
-        self.scopes.values_mut().for_each(|state| state.syncs_wanted += 1);
+        for state in self.scopes.values_mut() {
+            state.syncs_wanted += 1;
+        }
     }
 
     pub(crate) fn on_synced(&mut self, scope: &Scope, synced: Synced) {
@@ -348,9 +388,11 @@ impl<D: Document> Retained<D> {
         }
     }
 
-    /// The reports that this node has counted are no longer true of it.
+    /// Forgets the counted reports, because this node may no longer hold what they stand for, and asks for full syncs.
     pub(crate) fn on_data_lost(&mut self) {
-        self.scopes.values_mut().for_each(|state| state.rounds.forget_collected());
+        for state in self.scopes.values_mut() {
+            state.rounds.forget_collected();
+        }
         self.want_all_syncs();
     }
 
@@ -363,11 +405,12 @@ impl<D: Document> Retained<D> {
         self.timeline.clock_ms(now)
     }
 
-    /// Without the figures of the recovery part.
+    /// The figures of this part. The recovery part adds its own.
     pub(crate) fn status(&self, now: Instant) -> HistoryStatus {
         let Self { trimmed_changes, purged_documents, .. } = *self;
         let mut status = HistoryStatus { trimmed_changes, purged_documents, ..HistoryStatus::default() };
         let Some(retention) = &self.retention else { return status };
+
         for ScopeState { rounds, .. } in self.scopes.values() {
             let waited = Duration::from_millis(self.timeline.clock_ms(now).saturating_sub(rounds.entered_ms()));
             // Members enter a round up to one interval apart.
@@ -377,6 +420,7 @@ impl<D: Document> Retained<D> {
                 status.held_back_by.extend(rounds.awaited());
             }
         }
+
         status.held_back_by.sort_unstable();
         status.held_back_by.dedup();
         status

@@ -11,21 +11,25 @@ use crate::documents::{Actor, Log, Scope};
 use crate::identity::{Boot, NodeId};
 use crate::replication::store::outbox::ActorRange;
 
+/// Peers compare their purged actors by hashing the ranges into this many sums.
 pub(crate) const BUCKETS: usize = 64;
-/// Per message.
+/// The most ranges in one message.
 pub(crate) const RANGES_MAX: usize = 8_192;
 
+/// An actor as a number: its first eight bytes, which come from its node's id, and its last eight. `None` for an actor
+/// that names no node.
 pub(crate) fn number_of(actor: &Actor) -> Option<u128> {
     actor.node()?;
-    let (node, suffix) = (actor.0.first_chunk()?, actor.0.last_chunk()?);
-    Some(u128::from(u64::from_be_bytes(*node)) << 64 | u128::from(u64::from_be_bytes(*suffix)))
+    let node = u64::from_be_bytes(*actor.0.first_chunk()?);
+    let suffix = u64::from_be_bytes(*actor.0.last_chunk()?);
+    Some((u128::from(node) << 64) | u128::from(suffix))
 }
 
 /// A number that no actor has. Once it is purged, the changes of `actor` that the cluster lacks will never arrive.
 ///
 /// Purging the actor itself would say so too, but would also remove every copy of its changes without listing them.
 pub(crate) const fn end_of(actor: u128) -> u128 {
-    actor ^ 1 << 63
+    actor ^ (1 << 63)
 }
 
 /// Another number that no actor has. Once it is purged, the document of `actor` is known to record replays.
@@ -33,6 +37,7 @@ pub(crate) const fn flag_of(actor: u128) -> u128 {
     actor ^ u64::MAX as u128
 }
 
+/// Hands out the actors of this run in one scope.
 #[derive(Debug)]
 pub(super) struct OwnActors {
     node: NodeId,
@@ -50,21 +55,25 @@ impl OwnActors {
         Self { node, first, next: first, generation: 0 }
     }
 
+    /// The latest actor of this run and generation that has written to the log.
     pub(super) fn used_in(&mut self, log: &Log, generation: u32) -> Option<Actor> {
         if generation != self.generation {
-            (self.generation, self.first) = (generation, self.next);
+            self.generation = generation;
+            self.first = self.next;
         }
         let usable = self.actor(self.first)..self.actor(self.next);
         log.actors().filter(|actor| actor.node().is_some() && usable.contains(*actor)).max().cloned()
     }
 
-    /// Stable until [`OwnActors::note_used`], so a rejected edit leaves no gap.
+    /// The next new actor. It stays the same until [`OwnActors::note_used`], so a rejected edit leaves no gap.
     pub(super) fn unused(&self) -> Actor {
         self.actor(self.next)
     }
 
     pub(super) fn note_used(&mut self, actor: &Actor) {
-        self.next += u64::from(*actor == self.unused());
+        if *actor == self.unused() {
+            self.next += 1;
+        }
     }
 
     fn actor(&self, suffix: u64) -> Actor {
@@ -72,10 +81,12 @@ impl OwnActors {
     }
 }
 
+/// A set of actor numbers, as ranges.
 #[derive(Debug)]
 pub(crate) struct PurgedActors {
-    /// Ranges neither overlap nor touch, so equal sets have equal ranges.
+    /// The first and the last number of each range. Ranges neither overlap nor touch, so equal sets have equal ranges.
     ranges: BTreeMap<u128, u128>,
+    /// The XOR of the hashes of each bucket's ranges.
     sums: [u64; BUCKETS],
     /// Starts of ranges modified since the last write.
     unsaved: BTreeSet<u128>,
@@ -96,23 +107,28 @@ impl PurgedActors {
         self.ranges.range(..=first).next_back().is_some_and(|(_, end)| *end >= last)
     }
 
-    /// Returns whether the set grew.
+    /// Adds a range, and returns whether the set grew.
     pub(super) fn insert(&mut self, (mut first, mut last): ActorRange) -> bool {
         if self.covers((first, last)) {
             return false;
         }
+
+        // Absorb every range that overlaps or touches the new one.
         while let Some((&start, &end)) = self.ranges.range(..=last.saturating_add(1)).next_back()
             && end.saturating_add(1) >= first
         {
             self.ranges.remove(&start);
             self.note_change((start, end));
-            (first, last) = (first.min(start), last.max(end));
+            first = first.min(start);
+            last = last.max(end);
         }
+
         self.ranges.insert(first, last);
         self.note_change((first, last));
         true
     }
 
+    /// Call for a range that was added or removed. XOR is its own inverse, so it serves both.
     fn note_change(&mut self, range: ActorRange) {
         let (bucket, hash) = hash_of(range);
         self.sums[bucket] ^= hash;
@@ -131,7 +147,9 @@ impl PurgedActors {
     pub(crate) fn missing_from(&self, sums: &[u64], after: Option<u128>) -> (Vec<ActorRange>, Option<u128>) {
         let rest = self.ranges.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
         let mut page: Vec<ActorRange> = rest.take(RANGES_MAX).map(|(first, last)| (*first, *last)).collect();
-        let next = page.last().filter(|_| page.len() == RANGES_MAX).map(|(first, _)| *first);
+        let next = if page.len() == RANGES_MAX { page.last().map(|(first, _)| *first) } else { None };
+
+        // The peer has the ranges of each bucket whose sums are equal.
         page.retain(|range| {
             let (bucket, _) = hash_of(*range);
             sums.get(bucket) != self.sums.get(bucket)
@@ -139,7 +157,7 @@ impl PurgedActors {
         (page, next)
     }
 
-    /// A removed range has no end.
+    /// The first and the last number of each range that needs a write. A removed range has no last number.
     pub(super) fn take_unsaved(&mut self) -> Vec<(u128, Option<u128>)> {
         std::mem::take(&mut self.unsaved).into_iter().map(|first| (first, self.ranges.get(&first).copied())).collect()
     }
@@ -149,6 +167,7 @@ impl PurgedActors {
     }
 }
 
+/// The bucket of a range, and its hash.
 fn hash_of((first, last): ActorRange) -> (usize, u64) {
     let hash = *blake3::hash([first.to_le_bytes(), last.to_le_bytes()].as_flattened()).as_bytes();
     (usize::from(hash[31]) % BUCKETS, leading_u64(&hash))

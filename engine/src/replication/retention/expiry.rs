@@ -1,4 +1,8 @@
 //! Finds stable tombstones and changes past their retention. Each round starts an incremental sweep.
+//!
+//! The rounds and the timeline tell up to which index position history may be dropped. A tombstone has such a position,
+//! but the changes of a log have none. So the sweep *marks* long documents from time to time: it notes how many changes
+//! they had at a position. Once that position is stable and old enough, so are these changes.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Bound, RangeInclusive};
@@ -16,7 +20,9 @@ use crate::replication::store::records::{DocKey, DocumentRecord};
 use crate::retention::Retention;
 use crate::time::Instant;
 
+/// About this many documents get a task in one step of the sweep.
 const OPENED_PER_STEP: usize = 64;
+/// One step looks at this many records for marks, and at as many for a trim.
 const ENTRIES_PER_STEP: usize = 1_024;
 /// The sweep pauses at this write backlog.
 const BUSY_BYTES: usize = 128 << 10;
@@ -27,32 +33,38 @@ const MARKS_MAX: usize = 24;
 const TRIM_SHARE: u32 = 5;
 /// A document that expires keeps its history for its time to live, but for at least this long.
 const RENEWED_AGE_MIN: Duration = Duration::from_secs(60);
+/// Such a document keeps at most this many versions beyond that time.
 const RENEWED_VERSIONS: u32 = 10;
 
+/// The rounds by which all members but the first delay their purges.
+const PURGE_DELAY_ROUNDS: u32 = 3;
+
 /// How much of one document's history stays.
-struct Kept {
+struct KeptHistory {
     age: Duration,
     versions: u32,
     /// A trim must drop more changes than this.
     slack: u32,
 }
 
-impl Kept {
-    fn of(record: &DocumentRecord, retention: &Retention, kept_whole: &BTreeSet<String>) -> Self {
-        let age = retention.of(record.id.collection());
+impl KeptHistory {
+    fn new(record: &DocumentRecord, retention: &Retention, kept_whole: &BTreeSet<String>) -> Self {
+        let collection = record.id.collection();
+        let usual = Self { age: retention.of(collection), versions: retention.versions, slack: 0 };
+        let Some(deadline) = record.deadline() else { return usual };
+        let ttl = Duration::from_millis(deadline.ttl_ms).max(RENEWED_AGE_MIN);
+
         // Anyone who may write a document can give it a deadline, so an operator's own choice comes first.
-        let is_chosen = age == Duration::MAX || retention.collections.contains_key(record.id.collection());
-        match record.deadline().map(|deadline| Duration::from_millis(deadline.ttl_ms).max(RENEWED_AGE_MIN)) {
-            Some(ttl) if ttl < age && !is_chosen && !is_named(kept_whole, record.id.collection()) => {
-                Self { age: ttl, versions: retention.versions.min(RENEWED_VERSIONS), slack: RENEWED_VERSIONS }
-            }
-            Some(_) | None => Self { age, versions: retention.versions, slack: 0 },
+        let is_chosen = usual.age == Duration::MAX || retention.collections.contains_key(collection);
+        if ttl >= usual.age || is_chosen || matches_any(kept_whole, collection) {
+            return usual;
         }
+        Self { age: ttl, versions: retention.versions.min(RENEWED_VERSIONS), slack: RENEWED_VERSIONS }
     }
 }
 
-/// A pattern is a name, or a prefix followed by `*`.
-fn is_named(patterns: &BTreeSet<String>, collection: &str) -> bool {
+/// Whether a pattern matches the collection. A pattern is a name, or a prefix followed by `*`.
+fn matches_any(patterns: &BTreeSet<String>, collection: &str) -> bool {
     let has_prefix = |end| collection.get(..end).is_some_and(|prefix| patterns.contains(&format!("{prefix}*")));
     !patterns.is_empty() && (patterns.contains(collection) || (0..=collection.len()).any(has_prefix))
 }
@@ -60,7 +72,7 @@ fn is_named(patterns: &BTreeSet<String>, collection: &str) -> bool {
 /// A document's change count at earlier index positions.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Marks {
-    /// Position and changes, both ascending.
+    /// Pairs of an index position and the number of changes at it. Both ascend.
     marks: Vec<(u64, u32)>,
     /// The target of the last trim.
     #[serde(skip)]
@@ -71,16 +83,35 @@ pub(super) struct Marks {
 }
 
 impl Marks {
+    /// How many changes the document is known to have had at `position`.
     fn changes_at(&self, position: u64, record: &DocumentRecord) -> u32 {
         let marks = self.marks.iter().copied().chain([(record.sequence, record.changes)]);
         marks.take_while(|(at, _)| *at <= position).last().map_or(0, |(_, changes)| changes)
     }
 
-    /// Adds a mark unless the last is after `due`.
+    /// How many leading changes a trim should drop, if those up to the index `position` have expired. `None` if a trim
+    /// is not worthwhile yet.
+    fn trim_target(&self, record: &DocumentRecord, kept: &KeptHistory, position: u64) -> Option<u32> {
+        let before_kept_versions = record.changes.saturating_sub(kept.versions.max(1));
+        let target = self.changes_at(position, record).min(before_kept_versions);
+
+        // Nothing more expires in a document that is no longer edited, so it gets a last attempt.
+        let backoff = if record.sequence <= position { 1 } else { 2_u32.saturating_pow(self.attempts) };
+        if target.saturating_sub(self.tried) < backoff {
+            return None;
+        }
+
+        let stored = record.changes - record.base.changes;
+        let gain = target.saturating_sub(record.base.changes);
+        (gain > kept.slack.max(stored / TRIM_SHARE)).then_some(target)
+    }
+
+    /// Marks the record's state, unless the last mark is after the position `due`. Returns whether it did.
     fn add(&mut self, record: &DocumentRecord, due: u64) -> bool {
         if self.marks.last().is_some_and(|(last, _)| *last > due || *last == record.sequence) {
             return false;
         }
+
         self.marks.retain(|(_, changes)| *changes > record.base.changes);
         self.marks.push((record.sequence, record.changes));
         if self.marks.len() > MARKS_MAX {
@@ -92,11 +123,13 @@ impl Marks {
     }
 }
 
+/// What is left of one scope's sweep.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
+    /// Collections, each with the index positions at which its tombstones may be purged.
     tombstones: VecDeque<(Arc<str>, RangeInclusive<u64>)>,
-    /// Cursor of the search for expired changes.
-    long: Option<Bound<DocKey>>,
+    /// Where the search for expired changes continues. `None` once it has reached the end.
+    trim_cursor: Option<Bound<DocKey>>,
     /// The previous round's `stable_everywhere`.
     stable_before: u64,
 }
@@ -106,30 +139,37 @@ impl<D: Document> Retained<D> {
         self.kept_whole = patterns;
     }
 
+    /// Starts the sweep of a new round.
     pub(super) fn plan_sweep(&mut self, store: &Store, scope: &Scope) {
         let Self { retention: Some(retention), timeline, scopes, .. } = self else { return };
         let Some(state) = scopes.get_mut(scope) else { return };
         let stable = state.rounds.stable_everywhere();
         let stable_before = std::mem::replace(&mut state.sweep.stable_before, stable).min(stable);
+
         // The first member purges and announces it. The rest wait, to avoid duplicate announcements.
-        let (stable, delay) = if state.rounds.first(store.author().node()) == store.author().node() {
-            (stable, 0)
-        } else {
-            (stable_before, 3)
-        };
-        let expired = |collection: Arc<str>| {
-            let age = retention.of(&collection).saturating_add(retention.round() * delay);
-            (collection, 1..=stable.min(timeline.older_than(age)))
-        };
-        let collections = store.index().with_tombstones(scope).filter(|collection| !store.author().tracks(collection));
-        state.sweep.tombstones = collections.map(expired).collect();
+        let me = store.author().node();
+        let is_first = state.rounds.first(me) == me;
+        let purgeable = if is_first { stable } else { stable_before };
+        let delay = if is_first { Duration::ZERO } else { retention.round() * PURGE_DELAY_ROUNDS };
+
+        state.sweep.tombstones.clear();
+        for collection in store.index().with_tombstones(scope) {
+            // A leaf leaves the purges of synced collections to its cluster.
+            if store.author().tracks(&collection) {
+                continue;
+            }
+            let expired = timeline.older_than(retention.of(&collection).saturating_add(delay));
+            state.sweep.tombstones.push_back((collection, 1..=purgeable.min(expired)));
+        }
+
         if D::COMPACTS {
-            state.sweep.long.get_or_insert(Bound::Unbounded);
+            state.sweep.trim_cursor.get_or_insert(Bound::Unbounded);
         }
     }
 
     pub(crate) fn is_sweeping(&self) -> bool {
-        let has_work = |sweep: &Sweep| !sweep.tombstones.is_empty() || sweep.long.is_some() && self.trim.is_none();
+        let has_work =
+            |sweep: &Sweep| !sweep.tombstones.is_empty() || (sweep.trim_cursor.is_some() && self.trim.is_none());
         self.is_marking || self.scopes.values().any(|state| has_work(&state.sweep)) || !self.announced.is_empty()
     }
 
@@ -139,19 +179,24 @@ impl<D: Document> Retained<D> {
         if is_busy || store.is_backing_off(now) {
             return Vec::new();
         }
+
         let announced = self.announced.len().min(2 * OPENED_PER_STEP);
         let mut tasks: Vec<_> = self.announced.drain(..announced).map(|key| (key, Task::Check)).collect();
         if self.is_marking {
             self.mark_changed(store);
         }
+
         let scopes: Vec<Scope> = self.scopes.keys().cloned().collect();
-        scopes.iter().for_each(|scope| self.find_tombstones(store, scope, &mut tasks));
+        for scope in &scopes {
+            self.find_tombstones(store, scope, &mut tasks);
+        }
         if self.trim.is_none() {
             tasks.extend(scopes.iter().rev().find_map(|scope| self.find_expired_changes(store, scope)));
         }
         tasks
     }
 
+    /// Adds a purge for each of the next expired tombstones. The collections take turns.
     fn find_tombstones(&mut self, store: &Store, scope: &Scope, tasks: &mut Vec<(DocKey, Task)>) {
         let Some(state) = self.scopes.get_mut(scope) else { return };
         while tasks.len() < OPENED_PER_STEP
@@ -165,12 +210,14 @@ impl<D: Document> Retained<D> {
         }
     }
 
+    /// Marks the long documents among the next updated ones.
     fn mark_changed(&mut self, store: &mut Store) {
         let Self { retention: Some(retention), timeline, marks, marked, kept_whole, .. } = self else { return };
-        let (mut changed, mut writes) = (store.index().updated_after(*marked), Vec::new());
+        let mut changed = store.index().updated_after(*marked);
+        let mut writes = Vec::new();
         for (key, record) in changed.by_ref().take(ENTRIES_PER_STEP) {
             *marked = record.sequence;
-            let kept = Kept::of(&record, retention, kept_whole);
+            let kept = KeptHistory::new(&record, retention, kept_whole);
             // A replaced log gets a new position and is marked then.
             if record.changes - record.base.changes <= kept.versions || store.is_replacing(&key) {
                 continue;
@@ -180,32 +227,36 @@ impl<D: Document> Retained<D> {
                 writes.push(meta_write(MARKS, &key.0, Some(marks)));
             }
         }
+
         self.is_marking = changed.next().is_some();
         drop(changed);
         store.extend(writes);
     }
 
+    /// Returns the task that trims the next document for which that is worthwhile.
     fn find_expired_changes(&mut self, store: &Store, scope: &Scope) -> Option<(DocKey, Task)> {
         let Self { retention: Some(retention), timeline, marks, scopes, kept_whole, .. } = self else {
             return None;
         };
         let state = scopes.get_mut(scope)?;
-        let mut long = marks.range((state.sweep.long?, Bound::Unbounded));
+        let mut marked = marks.range((state.sweep.trim_cursor?, Bound::Unbounded));
+
         for _ in 0..ENTRIES_PER_STEP {
-            let next = long.next();
-            state.sweep.long = next.map(|(key, _)| Bound::Excluded(*key));
-            let (key, marks) = next?;
-            let Some(record) = store.index().record(key).filter(|record| record.id.scope() == scope) else { continue };
-            let kept = Kept::of(&record, retention, kept_whole);
+            let Some((key, marks)) = marked.next() else {
+                state.sweep.trim_cursor = None;
+                break;
+            };
+            state.sweep.trim_cursor = Some(Bound::Excluded(*key));
+
+            // Quarantined changes need the whole log, and a leaf leaves the trims of synced documents to its cluster.
+            let Some(record) = store.index().record(key) else { continue };
+            if record.id.scope() != scope || record.quarantined > 0 || store.author().tracks(record.id.collection()) {
+                continue;
+            }
+
+            let kept = KeptHistory::new(&record, retention, kept_whole);
             let position = state.rounds.stable().min(timeline.older_than(kept.age));
-            let latest = record.changes.saturating_sub(kept.versions.max(1));
-            let target = marks.changes_at(position, &record).min(latest);
-            let gain = target.saturating_sub(record.base.changes);
-            // Nothing more expires in a document that is no longer edited, so it gets a last attempt.
-            let backoff = if record.sequence <= position { 1 } else { 2_u32.saturating_pow(marks.attempts) };
-            let may_retry = target.saturating_sub(marks.tried) >= backoff;
-            let may_trim = record.quarantined == 0 && !store.author().tracks(record.id.collection());
-            if may_trim && may_retry && gain > kept.slack.max((record.changes - record.base.changes) / TRIM_SHARE) {
+            if let Some(target) = marks.trim_target(&record, &kept, position) {
                 return Some((*key, Task::StartTrim { target }));
             }
         }

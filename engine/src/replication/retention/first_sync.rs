@@ -1,4 +1,6 @@
 //! Remembers across restarts that a node has not synced with its cluster yet.
+//!
+//! Such a node is a *newcomer*. It must drop no history, or it would purge actors that the cluster still uses.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,11 +12,13 @@ use crate::storage::Table;
 /// Why a node has not synced yet. Stored: only append variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Newcomer {
+    /// It has started without knowing a cluster.
     New,
     /// It was restored from a backup to join a running cluster.
     Replacement,
 }
 
+/// The progress of the first sync. Each field has a row of its own.
 #[derive(Debug, Default)]
 pub(crate) struct FirstSync {
     newcomer: Option<Newcomer>,
@@ -23,7 +27,7 @@ pub(crate) struct FirstSync {
 }
 
 impl FirstSync {
-    /// Ignores unrelated keys.
+    /// Reads a row of [`Table::Meta`], if it is one of these two.
     pub(super) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         match key {
             NEWCOMER => self.newcomer = Some(decode(Table::Meta, value)?),
@@ -36,7 +40,9 @@ impl FirstSync {
     /// Restores a damaged row from memory. Ignores unrelated keys.
     pub(super) fn rewrite(&mut self, store: &mut Store, key: &[u8]) {
         match key {
-            NEWCOMER => drop(store.write(meta_write(key, &[], self.newcomer.as_ref()))),
+            NEWCOMER => {
+                store.write(meta_write(key, &[], self.newcomer.as_ref()));
+            }
             FETCHING => self.set_fetching(store, self.is_fetching),
             _ => {}
         }
@@ -46,7 +52,8 @@ impl FirstSync {
         self.newcomer
     }
 
-    /// `is_new` means that the node knows no cluster. Returns whether the first sync is still to come.
+    /// Makes the node a newcomer if it `is_new`, which means that it knows no cluster. Returns whether the first sync
+    /// is still to come.
     pub(crate) fn begin(&mut self, store: &mut Store, is_new: bool) -> bool {
         if self.newcomer.is_none() && is_new {
             self.newcomer = Some(Newcomer::New);

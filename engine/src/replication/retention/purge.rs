@@ -14,18 +14,18 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::Retained;
 use super::actors::{end_of, flag_of, number_of};
-use crate::documents::{Actor, ChangeHeader, Document, Scope};
+use super::{Retained, ScopeState};
+use crate::documents::{Actor, ChangeHeader, Document, Log, Scope};
 use crate::faults::planted;
-use crate::identity::{ChangeHash, NodeId};
+use crate::identity::NodeId;
 use crate::replication::open::Documents;
 use crate::replication::open::queue::Waiter;
 use crate::replication::store::Store;
-use crate::replication::store::batch::Completion;
+use crate::replication::store::batch::{Completion, RecordRemoval};
 use crate::replication::store::meta::{PURGED, meta_write};
 use crate::replication::store::outbox::{ActorRange, Effect};
-use crate::replication::store::records::{DocKey, scope_tag};
+use crate::replication::store::records::{DocKey, DocumentRecord, scope_tag};
 
 /// Repair finds purged documents beyond this limit.
 const ANNOUNCED_MAX: usize = 65_536;
@@ -34,9 +34,10 @@ const ANNOUNCED_MAX: usize = 65_536;
 #[derive(Debug)]
 #[must_use]
 pub(crate) enum Dropped {
+    /// The whole document was removed.
     Whole,
     /// It may hold edits that the purging node has not seen. It must be rebuilt without these actors.
-    HasNews(BTreeSet<Actor>),
+    NeedsRebuild(BTreeSet<Actor>),
 }
 
 impl<D: Document> Retained<D> {
@@ -44,34 +45,42 @@ impl<D: Document> Retained<D> {
         self.scopes.get(scope).is_some_and(|state| state.purged.contains(actor))
     }
 
-    /// `None` unless this node replicates the scope.
+    /// Whether an actor's number, end or flag is purged. `None` unless this node replicates the scope.
     pub(crate) fn is_number_purged(&self, scope: &Scope, actor: u128) -> Option<bool> {
         self.scopes.get(scope).map(|state| state.purged.covers((actor, actor)))
     }
 
-    /// False if the log is not in memory.
+    /// Whether the document has a change of a purged actor. False if its log is not in memory.
     pub(crate) fn has_purged_actor(&self, open: &Documents<D>, key: &DocKey) -> bool {
         let Some(document) = open.get(key) else { return false };
-        let (Some(log), Some(state)) = (document.log(), self.scopes.get(document.id().scope())) else { return false };
+        let Some(log) = document.log() else { return false };
+        let Some(state) = self.scopes.get(document.id().scope()) else { return false };
         log.actors().any(|actor| state.purged.contains(actor))
     }
 
-    /// Call after a look at the content.
+    /// Flags a tombstone whose content records replays, by purging the [flag](flag_of) of its lowest actor. Call after
+    /// [`Documents::note_replays`].
     pub(crate) fn flag_replays(&mut self, store: &mut Store, open: &Documents<D>, key: DocKey) {
         planted!(store.faults(), ReplaysForgotten, return);
         planted!(store.faults(), CreatorKept, return);
-        let Some((log, id)) = open.get(&key).and_then(|open| Some((open.log()?, open.id()))) else { return };
+        let Some(document) = open.get(&key) else { return };
+        let Some(log) = document.log() else { return };
         if !open.replayed_of_tombstone(&key).is_empty() {
-            self.purge_new_actors(store, id.scope(), log.actors().filter_map(number_of).min().map(flag_of).into_iter());
+            let flag = log.actors().filter_map(number_of).min().map(flag_of);
+            self.purge_new_actors(store, document.id().scope(), flag.into_iter());
         }
     }
 
-    /// Does nothing unless the tombstone is still at the index position `sequence`.
+    /// Removes a tombstone and purges its actors, if it is still at the index position `sequence`. The sweep has found
+    /// that position stable on every member, so none of them can bring the document back.
+    ///
+    /// `replayed` is `None` until the content has been looked at.
     pub(crate) fn purge_tombstone(
         &mut self,
         store: &mut Store,
         open: &mut Documents<D>,
-        (key, sequence): (DocKey, u64),
+        key: DocKey,
+        sequence: u64,
         replayed: Option<Vec<Actor>>,
     ) {
         let Some((log, record)) = open.get(&key).and_then(|open| open.log().zip(open.record())) else { return };
@@ -80,11 +89,15 @@ impl<D: Document> Retained<D> {
         if record.sequence != sequence || !record.deleted || !is_clean {
             return;
         }
-        let (id, mut actors) = (record.id.clone(), log.actors().filter_map(number_of).collect::<Vec<_>>());
+
+        let id = record.id.clone();
+        let mut actors: Vec<u128> = log.actors().filter_map(number_of).collect();
         let is_flagged = |actor: &u128| self.is_number_purged(id.scope(), flag_of(*actor)) == Some(true);
         if replayed.is_none() && actors.iter().any(is_flagged) {
+            // The waiter reads the replayed actors from the content, and queues this purge again.
             return open.push_waiter(key, &id, Waiter::Purge(sequence));
         }
+
         actors.extend(with_ends(&replayed.unwrap_or_default()));
         planted!(store.faults(), PurgeForgotten, return self.remove_purged(store, open, key));
         self.purge_actors(store, id.scope(), actors, Some(key));
@@ -93,18 +106,18 @@ impl<D: Document> Retained<D> {
 
     fn remove_purged(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey) {
         self.clear(store, open, key);
-        open.remove_record(store, key, true);
+        open.remove_record(store, key, RecordRemoval::Purged);
     }
 
     pub(crate) fn count_purged_document(&mut self) {
         self.purged_documents += 1;
     }
 
-    /// Like [`Retained::purge_actors`], but announces only news.
+    /// Like [`Retained::purge_actors`], but skips the actors that are purged already.
     fn purge_new_actors(&mut self, store: &mut Store, scope: &Scope, actors: impl Iterator<Item = u128>) {
-        let news: Vec<u128> = actors.filter(|actor| self.is_number_purged(scope, *actor) == Some(false)).collect();
-        if !news.is_empty() {
-            self.purge_actors(store, scope, news, None);
+        let added: Vec<u128> = actors.filter(|actor| self.is_number_purged(scope, *actor) == Some(false)).collect();
+        if !added.is_empty() {
+            self.purge_actors(store, scope, added, None);
         }
     }
 
@@ -113,11 +126,11 @@ impl<D: Document> Retained<D> {
         planted!(store.faults(), ReplaysForgotten, return);
         planted!(store.faults(), ReplayUnrecorded, return);
         let ends: Vec<u128> =
-            actors.filter(|it| self.is_number_purged(scope, *it) == Some(false)).map(end_of).collect();
+            actors.filter(|actor| self.is_number_purged(scope, *actor) == Some(false)).map(end_of).collect();
         self.purge_new_actors(store, scope, ends.into_iter());
     }
 
-    /// Also announces them to all peers.
+    /// Purges these actors, and announces them to all peers, with the document that they have written.
     pub(crate) fn purge_actors(
         &mut self,
         store: &mut Store,
@@ -131,7 +144,7 @@ impl<D: Document> Retained<D> {
         store.outbox.emit(Effect::Purged { to: None, scope: scope.clone(), ranges, documents });
     }
 
-    /// Queues `documents` for a check and returns the new ranges.
+    /// Adds purged actors, and queues `documents` for a check. Returns the ranges that were new.
     pub(crate) fn learn_purged(
         &mut self,
         store: &Store,
@@ -140,10 +153,16 @@ impl<D: Document> Retained<D> {
         documents: &[DocKey],
     ) -> Vec<ActorRange> {
         let Some(state) = self.scopes.get_mut(scope) else { return Vec::new() };
-        let news = ranges.iter().copied().filter(|range| state.purged.insert(*range)).collect();
+        let mut added = Vec::new();
+        for range in ranges {
+            if state.purged.insert(*range) {
+                added.push(*range);
+            }
+        }
+
         let room = ANNOUNCED_MAX.saturating_sub(self.announced.len());
         self.announced.extend(documents.iter().filter(|key| store.index().contains(key)).take(room));
-        news
+        added
     }
 
     /// Returns the sums to send to the peer. Forgets comparisons with peers that are no longer connected.
@@ -164,7 +183,7 @@ impl<D: Document> Retained<D> {
         self.scopes.get_mut(scope).is_some_and(|state| state.uncompared.remove(&peer))
     }
 
-    /// Purged actors must be durable no later than the removal of their documents.
+    /// Writes the changed ranges. Purged actors must be durable no later than the removal of their documents.
     pub(crate) fn save_purged(&mut self, store: &mut Store) {
         store.save_removals();
         for (scope, state) in &mut self.scopes {
@@ -172,12 +191,14 @@ impl<D: Document> Retained<D> {
             if unsaved.is_empty() {
                 continue;
             }
+
             // Not keyed with the cluster's secret, which changes when an empty node joins.
             let prefix = [PURGED, &scope_tag(&[0; 32], scope)].concat();
             for (first, last) in &unsaved {
                 let range = last.map(|last| (scope, (first, last)));
                 store.write(meta_write(&prefix, &first.to_be_bytes(), range.as_ref()));
             }
+
             let firsts = unsaved.into_iter().map(|(first, _)| first).collect();
             store.then(Completion::Purged { scope: scope.clone(), firsts });
         }
@@ -190,28 +211,59 @@ impl<D: Document> Retained<D> {
         }
     }
 
-    /// The document must [have a purged actor](Retained::has_purged_actor).
+    /// Removes a document that [has a purged actor](Retained::has_purged_actor), unless that could lose an edit.
     pub(crate) fn drop_purged(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey) -> Option<Dropped> {
-        let (log, record) = open.get(&key).and_then(|open| open.log().zip(open.record()))?;
+        let document = open.get(&key)?;
+        let log = document.log()?;
+        let record = document.record()?;
         let state = self.scopes.get(record.id.scope())?;
-        let are_actors_known = log.actors().all(|actor| state.purged.contains(actor));
-        // Another server made these edits and this one found them in a backup, so they are not its to list.
-        let is_inherited = record.sequence <= self.timeline.inherited()
-            && log.actors().all(|actor| actor.node() != Some(store.author().node()));
-        // A purge names only actors that it has seen, so it has seen their first changes.
-        let is_first = |head: &ChangeHash| log.author_of(head).is_some_and(|(_, seq)| seq == 1);
-        let is_seen = state.rounds.is_confirmed(record.sequence) || is_inherited || record.heads.iter().all(is_first);
-        let has_ended = |actor: &Actor| number_of(actor).map(end_of).is_some_and(|end| state.purged.covers((end, end)));
-        let is_own = |actor: &Actor| actor.is_of(store.author().node(), &store.genesis(&record.id));
-        let is_late = log.actors().any(|actor| has_ended(actor) && is_own(actor));
-        let has_no_news = record.deleted || is_seen && !is_late || store.index().is_hidden(&key);
-        if !(are_actors_known && has_no_news) {
-            return Some(Dropped::HasNews(
-                log.actors().filter(|actor| state.purged.contains(actor)).cloned().collect(),
-            ));
+        if !self.may_drop_whole(store, state, &key, log, record) {
+            let purged = log.actors().filter(|actor| state.purged.contains(actor)).cloned().collect();
+            return Some(Dropped::NeedsRebuild(purged));
         }
+
         self.remove_purged(store, open, key);
         Some(Dropped::Whole)
+    }
+
+    /// Whether a purged document has no edit that this node must replay or list.
+    fn may_drop_whole(
+        &self,
+        store: &Store,
+        state: &ScopeState,
+        key: &DocKey,
+        log: &Log,
+        record: &DocumentRecord,
+    ) -> bool {
+        // The purge has not seen an actor that it does not name.
+        if !log.actors().all(|actor| state.purged.contains(actor)) {
+            return false;
+        }
+
+        // Neither a tombstone nor a damaged document has a value that clients can read.
+        if record.deleted || store.index().is_hidden(key) {
+            return true;
+        }
+
+        // The cluster has never held the changes of an actor whose end is purged, so their author must list them.
+        let me = store.author().node();
+        let has_ended = |actor: &Actor| number_of(actor).map(end_of).is_some_and(|end| state.purged.covers((end, end)));
+        if log.actors().any(|actor| has_ended(actor) && actor.is_of(me, &store.genesis(&record.id))) {
+            return false;
+        }
+
+        // Every member has received this state, including the one that has purged the document.
+        if state.rounds.is_confirmed(record.sequence) {
+            return true;
+        }
+
+        // Another server made these edits and this one found them in a backup, so they are not its to list.
+        if record.sequence <= self.timeline.inherited() && log.actors().all(|actor| actor.node() != Some(me)) {
+            return true;
+        }
+
+        // A purge names only actors that it has seen, so it has seen their first changes.
+        record.heads.iter().all(|head| log.author_of(head).is_some_and(|(_, seq)| seq == 1))
     }
 
     /// If the document is deleted, purges actors that began on its dropped history. Otherwise one could repeat a
@@ -232,12 +284,18 @@ impl<D: Document> Retained<D> {
 
     /// The actor for a local edit. `None` without a retention.
     pub(crate) fn numbered_actor(&mut self, store: &Store, open: &Documents<D>, key: &DocKey) -> Option<Actor> {
-        let (retention, document) = (self.retention.as_ref()?, open.get(key)?);
+        let retention = self.retention.as_ref()?;
+        let document = open.get(key)?;
         let actors = &mut self.scopes.get_mut(document.id().scope())?.actors;
-        // A peer may be purging this tombstone now. A new actor shows that the purge did not see this edit.
-        let old = || self.timeline.older_than(retention.of(document.id().collection()) / 2);
-        let may_be_purged = document.record().is_some_and(|record| record.deleted && record.sequence <= old());
-        let used = actors.used_in(document.log()?, store.author().generation()).filter(|_| !may_be_purged);
+        let used = actors.used_in(document.log()?, store.author().generation());
+
+        // A peer may be purging an old tombstone now. A new actor shows that the purge did not see this edit.
+        if let Some(record) = document.record()
+            && record.deleted
+            && record.sequence <= self.timeline.older_than(retention.of(document.id().collection()) / 2)
+        {
+            return Some(actors.unused());
+        }
         Some(used.unwrap_or_else(|| actors.unused()))
     }
 
@@ -248,6 +306,7 @@ impl<D: Document> Retained<D> {
     }
 }
 
+/// The number and the [end](end_of) of each actor.
 fn with_ends(actors: &[Actor]) -> impl Iterator<Item = u128> {
     actors.iter().filter_map(number_of).flat_map(|actor| [actor, end_of(actor)])
 }

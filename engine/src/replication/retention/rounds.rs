@@ -15,6 +15,8 @@
 //!
 //! A report lists the members one by one, or sums them up in a [`Tally`]. Both say the same: the sender holds what those
 //! members held on entering a round.
+//!
+//! A node has *collected* a round from a member once it holds what that member held on entering the round.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -44,15 +46,17 @@ pub(crate) struct Tally {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
     pub(crate) list: RoundList,
-    /// From a child in the tree of rounds: it and its descendants.
+    /// A child in the tree of rounds sends this tally of itself and its descendants.
     pub(crate) subtree: Option<Tally>,
-    /// From the parent: all members that it expects.
+    /// The parent sends this tally of all members that it expects.
     pub(crate) all: Option<Tally>,
 }
 
+/// This node's progress through the rounds of one scope.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Rounds {
     round: u64,
+    /// The uptime at which this node entered the round.
     entered_ms: u64,
     /// Index positions on entering the latest rounds, the latest first.
     positions: VecDeque<u64>,
@@ -61,7 +65,8 @@ pub(crate) struct Rounds {
     members: BTreeSet<NodeId>,
     /// Intervals of positions that were not stable when a member was retired: that member may lack them.
     unconfirmed: VecDeque<(u64, u64)>,
-    /// Not stored: a node that was restored from a backup must hear from its peers before it purges anything.
+    /// The last round that was collected from each member. It is not stored: a node that was restored from a backup
+    /// must hear from its peers before it purges anything.
     #[serde(skip)]
     collected: BTreeMap<NodeId, u64>,
     /// This round is collected from every member, whatever `collected` says.
@@ -76,21 +81,26 @@ pub(crate) struct Rounds {
 }
 
 impl Rounds {
-    /// Returns whether a member was retired.
+    /// Replaces the expected members, at this index position. Returns whether a member was retired.
     pub(super) fn set_members(&mut self, members: BTreeSet<NodeId>, position: u64) -> bool {
         let has_shrunk = !self.members.is_subset(&members);
         self.collected.retain(|node, _| members.contains(node));
         self.subtrees.retain(|node, _| members.contains(node));
-        self.floor = self.floor.filter(|_| members.is_subset(&self.members));
+        if !members.is_subset(&self.members) {
+            // Nothing is collected from a new member yet.
+            self.floor = None;
+        }
         self.members_sum = Some(members.iter().copied().map(number_of).fold(0, u128::wrapping_add));
         self.members = members;
+
         if has_shrunk {
             self.unconfirmed.push_back((self.stable, position));
         }
         if self.unconfirmed.len() > UNCONFIRMED_MAX
-            && let (Some((start, _)), Some(next)) = (self.unconfirmed.pop_front(), self.unconfirmed.front_mut())
+            && let Some((oldest_start, _)) = self.unconfirmed.pop_front()
+            && let Some((next_start, _)) = self.unconfirmed.front_mut()
         {
-            next.0 = start;
+            *next_start = oldest_start;
         }
         has_shrunk
     }
@@ -122,6 +132,7 @@ impl Rounds {
         self.members.first().map_or(me, |first| me.min(*first))
     }
 
+    /// This node's report as a list.
     pub(crate) fn list(&self, me: NodeId) -> RoundList {
         let collected = self.members.iter().filter_map(|node| Some((*node, self.collected_from(node)?)));
         collected.chain([(me, self.round)]).collect()
@@ -129,12 +140,12 @@ impl Rounds {
 
     /// Sums up this node and what it has counted of its children.
     pub(crate) fn subtree(&self, me: NodeId, children: impl Iterator<Item = NodeId>) -> Tally {
-        let add = |sum: Tally, child: &Tally| Tally {
-            members: sum.members.wrapping_add(child.members),
-            round: sum.round.min(child.round),
-        };
-        let own = Tally { members: number_of(me), round: self.round };
-        children.filter_map(|child| self.subtrees.get(&child)).fold(own, add)
+        let mut tally = Tally { members: number_of(me), round: self.round };
+        for child in children.filter_map(|child| self.subtrees.get(&child)) {
+            tally.members = tally.members.wrapping_add(child.members);
+            tally.round = tally.round.min(child.round);
+        }
+        tally
     }
 
     /// The last round that this node has collected from all members.
@@ -145,51 +156,82 @@ impl Rounds {
     /// Whether counting the report is worth a full sync. Unless this node `needs_lists`, a list is worth one only for a
     /// member that it has never fetched from, or if it has been left behind.
     pub(crate) fn is_news(&self, (from, report): (NodeId, &Report), me: NodeId, needs_lists: bool) -> bool {
-        let is_listed_news = |&(node, round): &(NodeId, u64)| {
+        for &(node, round) in &report.list {
             let known = self.collected_from(&node);
-            let is_needed = needs_lists || known.is_none() || self.is_left_behind_by((node, round), me);
-            is_needed && known < Some(round) && self.members.contains(&node)
-        };
-        report.list.iter().any(is_listed_news)
-            || report.subtree.is_some_and(|it| self.members.contains(&from) && self.subtrees.get(&from) != Some(&it))
-            || report.all.is_some_and(|it| self.is_of_all(&it, me) && self.floor < Some(it.round))
+            let is_needed = needs_lists || known.is_none() || self.is_left_behind_by(node, round, me);
+            if is_needed && known < Some(round) && self.members.contains(&node) {
+                return true;
+            }
+        }
+
+        if let Some(subtree) = &report.subtree
+            && self.members.contains(&from)
+            && self.subtrees.get(&from) != Some(subtree)
+        {
+            return true;
+        }
+        report.all.is_some_and(|all| self.is_of_all(&all, me) && self.floor < Some(all.round))
     }
 
     /// This node must hold everything that the peer held when it sent `report`. Returns whether it has now
     /// [fetched](Rounds::fetched) from more members.
     pub(super) fn collect(&mut self, (from, report): (NodeId, &Report), me: NodeId, clock_ms: u64) -> bool {
-        let before = (self.floor.is_some(), self.collected.len());
-        for (node, round) in report.list.iter().filter(|(node, _)| self.members.contains(node)) {
-            let known = self.collected.entry(*node).or_default();
-            *known = (*known).max(*round);
-        }
-        self.subtrees.extend(report.subtree.filter(|_| self.members.contains(&from)).map(|tally| (from, tally)));
-        let all = report.all.filter(|tally| self.is_of_all(tally, me)).map(|tally| tally.round);
-        self.floor = self.floor.max(all);
-        for entry in report.list.iter().copied().chain(all.map(|round| (me, round))) {
-            if self.is_left_behind_by(entry, me) {
-                (self.round, self.entered_ms) = (entry.1, clock_ms);
-                self.positions.clear();
+        let had_fetched_all = self.floor.is_some();
+        let collected_before = self.collected.len();
+
+        for &(node, round) in &report.list {
+            if self.members.contains(&node) {
+                let known = self.collected.entry(node).or_default();
+                *known = round.max(*known);
             }
+            self.catch_up(node, round, me, clock_ms);
         }
-        !before.0 && before != (self.floor.is_some(), self.collected.len())
+        if let Some(subtree) = report.subtree
+            && self.members.contains(&from)
+        {
+            self.subtrees.insert(from, subtree);
+        }
+        if let Some(all) = report.all
+            && self.is_of_all(&all, me)
+        {
+            self.floor = self.floor.max(Some(all.round));
+            self.catch_up(me, all.round, me, clock_ms);
+        }
+
+        !had_fetched_all && (self.floor.is_some() || self.collected.len() > collected_before)
     }
 
+    /// Jumps to a reported round that has left this node behind. No member has waited for its earlier positions, so
+    /// they must not become stable.
+    fn catch_up(&mut self, node: NodeId, round: u64, me: NodeId, clock_ms: u64) {
+        if self.is_left_behind_by(node, round, me) {
+            self.round = round;
+            self.entered_ms = clock_ms;
+            self.positions.clear();
+        }
+    }
+
+    /// The members from which this node has yet to collect the current round.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = NodeId> {
-        let open = (self.floor < Some(self.round)).then_some(&self.members);
-        open.into_iter().flatten().copied().filter(|node| self.collected.get(node) < Some(&self.round))
+        // A floor at this round spares a look at each member.
+        let candidates = (self.floor < Some(self.round)).then_some(&self.members);
+        candidates.into_iter().flatten().copied().filter(|node| self.collected.get(node) < Some(&self.round))
     }
 
+    /// Enters the next round at this index position, unless a member is awaited. Returns whether it did.
     pub(super) fn advance(&mut self, position: u64, clock_ms: u64, faults: Faults) -> bool {
         let awaited = self.awaited().take(2).count();
         planted!(faults, TrimmedEarly, let awaited = awaited.saturating_sub(1));
         if awaited > 0 {
             return false;
         }
-        (self.round, self.entered_ms) = (self.round.saturating_add(1), clock_ms);
+
+        self.round = self.round.saturating_add(1);
+        self.entered_ms = clock_ms;
         self.floor = self.floor.max(Some(self.round - 1));
         self.positions.push_front(position);
         self.positions.truncate(STABLE_EVERYWHERE_AFTER_ROUNDS + 1);
+
         let stable = self.positions.get(STABLE_AFTER_ROUNDS).copied().unwrap_or(0);
         planted!(faults, LateChangeBeforeCut, let stable = position);
         self.stable = self.stable.max(stable);
@@ -217,20 +259,25 @@ impl Rounds {
 
     /// Call after data loss.
     pub(super) fn forget_collected(&mut self) {
-        (self.collected, self.floor, self.subtrees) = Default::default();
+        self.collected.clear();
+        self.floor = None;
+        self.subtrees.clear();
     }
 
     fn collected_from(&self, node: &NodeId) -> Option<u64> {
         self.collected.get(node).copied().max(self.floor)
     }
 
+    /// Whether the tally counts this node and each expected member exactly once.
     fn is_of_all(&self, tally: &Tally, me: NodeId) -> bool {
         self.members_sum.is_some_and(|others| others.wrapping_add(number_of(me)) == tally.members)
     }
 
-    /// No member gets further ahead while it waits for this node. So this node is new, restored or was retired.
-    fn is_left_behind_by(&self, (node, round): (NodeId, u64), me: NodeId) -> bool {
-        round > self.round.saturating_add(u64::from(node != me))
+    /// Whether `node` cannot have reached `round` while this node took part. No member gets more than one round ahead
+    /// while it waits for this node, so this node is then new, restored or was retired.
+    fn is_left_behind_by(&self, node: NodeId, round: u64, me: NodeId) -> bool {
+        let possible_round = if node == me { self.round } else { self.round.saturating_add(1) };
+        round > possible_round
     }
 }
 

@@ -9,31 +9,38 @@ use crate::time::Instant;
 /// Neighbouring samples are at most this fraction of their age apart, so a year takes about 300 samples.
 const PRECISION: u64 = 16;
 
+/// Samples of the index position over time. Older samples are further apart.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Timeline {
     /// Running time at the last tick, over all runs.
     clock_ms: u64,
-    /// Running time and position, both ascending.
+    /// Pairs of a running time and the index position at it. Both ascend.
     samples: Vec<(u64, u64)>,
+    /// When this run last ticked.
     #[serde(skip)]
     ticked: Option<Instant>,
 }
 
 impl Timeline {
+    /// The running time of all runs together.
     pub(super) fn clock_ms(&self, now: Instant) -> u64 {
         self.clock_ms.saturating_add(self.ticked.map_or(0, |ticked| milliseconds(now.since(ticked))))
     }
 
-    /// A crash loses the running time since the last save. Other rows can prove some of it.
+    /// Advances the clock to a time that another row proves. A crash loses the running time since the last save.
     pub(super) fn has_reached(&mut self, clock_ms: u64) {
         self.clock_ms = self.clock_ms.max(clock_ms);
     }
 
+    /// Advances the clock, and adds a sample if the position has moved.
     pub(super) fn tick(&mut self, position: u64, now: Instant) {
-        (self.clock_ms, self.ticked) = (self.clock_ms(now), Some(now));
+        self.clock_ms = self.clock_ms(now);
+        self.ticked = Some(now);
         if self.position() >= position {
             return;
         }
+
+        // Drop each sample whose two neighbours are close enough for their age. That only makes positions look younger.
         let mut kept: Vec<(u64, u64)> = Vec::with_capacity(self.samples.len() + 1);
         for (at_ms, position) in self.samples.drain(..).chain([(self.clock_ms, position)]) {
             if let [.., (before_ms, _), _] = kept[..]

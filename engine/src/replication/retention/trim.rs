@@ -12,7 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 
 use super::Retained;
-use crate::documents::{ChangeHeader, Cut, Document, DocumentId, Log};
+use crate::documents::{ChangeHeader, Cut, Document, DocumentId, Log, Trial};
 use crate::faults::{Faults, planted};
 use crate::identity::ChangeHash;
 use crate::replication::open::Documents;
@@ -26,9 +26,11 @@ use crate::stats::Stats;
 
 const PAGE_BYTES: usize = 128 << 10;
 
+/// The running trim.
 #[derive(Debug)]
 pub(super) struct Trim<D> {
     pub(super) key: DocKey,
+    /// Tells this trim's loads and verdicts from those of an abandoned one.
     number: u64,
     /// The lowest counter that changes appended during the trim build on.
     appended_op: u64,
@@ -36,51 +38,64 @@ pub(super) struct Trim<D> {
     trimmer: Option<Box<Trimmer<D>>>,
 }
 
+/// The part of a trim that goes from job to job.
 #[derive(Debug)]
 pub(crate) struct Trimmer<D> {
     genesis: DocumentId,
+    /// The document's base when the trim began.
     from: Rank,
+    /// The most leading changes that the new base may replace.
     target: u32,
     /// Changes that must stay, and so lower the target.
     pinned: Vec<ChangeHash>,
+    /// The length of the log when the trim began.
     changes: u32,
     verified: u32,
     /// How many changes the first pass has read.
     surveyed: u32,
     /// End and lowest counter of each unapplied page.
     pages: VecDeque<(u32, u64)>,
+    /// The log and the content after the pages that the second pass has applied.
     applied: Option<(Log, D)>,
     found: Option<NextBase>,
     faults: Faults,
 }
 
+/// A base that a job has made, and that waits to be stored.
 #[derive(Debug)]
 struct NextBase {
     base: Base,
     /// The base is valid for changes that build on a higher counter than this.
     limit_op: u64,
-    /// For loads that begin at the base.
+    /// The image for loads that begin at the base.
     image: Option<Image>,
 }
 
 impl<D: Document> Trimmer<D> {
+    /// Processes the next page. Returns `None` if the document cannot be trimmed.
     pub(crate) fn read(mut self: Box<Self>, rows: &[(Bytes, Bytes)]) -> Option<Box<Self>> {
         let work = || if self.surveyed < self.changes { self.survey(rows) } else { self.apply(rows) };
         catch_unwind(AssertUnwindSafe(work)).ok()??;
         Some(self)
     }
 
+    /// The first pass: notes the page's end and lowest counter.
     fn survey(&mut self, rows: &[(Bytes, Bytes)]) -> Option<()> {
         let (changes, headers) = read_from::<D>(rows, self.surveyed)?;
-        changes.iter().all(|change| change.quarantine.is_none()).then_some(())?;
+        if changes.iter().any(|change| change.quarantine.is_some()) {
+            return None;
+        }
         if let Some((first, _)) = changes.iter().zip(&headers).find(|(_, header)| self.pinned.contains(&header.hash)) {
             self.target = self.target.min(first.order);
         }
+
         self.surveyed = changes.last()?.order + 1;
-        self.pages.push_back((self.surveyed, headers.iter().map(|header| header.start_op.saturating_sub(1)).min()?));
+        let lowest_op = headers.iter().map(|header| header.start_op.saturating_sub(1)).min()?;
+        self.pages.push_back((self.surveyed, lowest_op));
         Some(())
     }
 
+    /// The second pass: applies the page, and makes a base as late in the log as the other pages allow.
     fn apply(&mut self, rows: &[(Bytes, Bytes)]) -> Option<()> {
         let root = D::genesis_hash(&self.genesis);
         let (base, rows) = Base::split(rows, &root);
@@ -89,22 +104,29 @@ impl<D: Document> Trimmer<D> {
             Some(applied) => applied,
             None => (log_at(&root, snapshot), content_at::<D>(&self.genesis, snapshot).ok()?),
         };
+
         let (changes, headers) = read_from::<D>(rows, u32::try_from(log.len()).ok()?)?;
         let (end, _) = self.pages.pop_front()?;
-        let mut log =
-            extend_log::<D>(log, &changes, &headers, Faults::default()).filter(|log| log.len() == end as usize)?;
+        let mut log = extend_log::<D>(log, &changes, &headers, Faults::default())?;
+        if log.len() != end as usize {
+            return None;
+        }
+
+        // The cut must stay below all that the later pages build on. Once it can reach the target, they need not be
+        // applied.
         let later_op = self.pages.iter().map(|(_, op)| *op).min().unwrap_or(u64::MAX);
         let (limit, limit_op) = log.below_op(later_op, self.target as usize);
         let cut = log.cut(log.len() - limit);
         if limit == self.target as usize {
             self.pages.clear();
         }
+
         planted!(self.faults, ListTombstoneDropped if self.pages.is_empty(), let changes = before(changes, &cut));
-        let trial = Chunks::of(changes.iter(), self.verified)
-            .apply_to(document)
-            .ok()
-            .filter(|trial| trial.refused.is_empty())?;
-        let mut document = trial.document;
+        let Trial { mut document, refused } = Chunks::new(changes.iter(), self.verified).apply_to(document).ok()?;
+        if !refused.is_empty() {
+            return None;
+        }
+
         if let Some(cut) = cut
             && let Some(kept) = document.compact(&cut)
         {
@@ -112,7 +134,8 @@ impl<D: Document> Trimmer<D> {
             D::resume(&self.genesis, &cut, &kept)?;
             log = log.since(&cut);
             self.found = Base::new(Snapshot { cut, kept }, &log).map(|base| {
-                let image = self.pages.is_empty().then(|| Image::of(&mut document, self.faults)).flatten();
+                let is_last_base = self.pages.is_empty();
+                let image = if is_last_base { Image::from_document(&mut document, self.faults) } else { None };
                 NextBase { base, limit_op, image }
             });
         }
@@ -122,12 +145,16 @@ impl<D: Document> Trimmer<D> {
 }
 
 impl<D: Document> Retained<D> {
+    /// Starts to trim up to `target` leading changes, unless another trim is running.
     pub(crate) fn start_trim(&mut self, store: &mut Store, key: DocKey, target: u32) {
-        let is_free = self.trim.is_none() && !store.index().is_hidden(&key);
-        let (true, Some(record), Some(marks)) = (is_free, store.index().record(&key), self.marks.get_mut(&key)) else {
+        if self.trim.is_some() || store.index().is_hidden(&key) {
             return;
-        };
-        (marks.tried, marks.attempts) = (target, marks.attempts + 1);
+        }
+        let Some(record) = store.index().record(&key) else { return };
+        let Some(marks) = self.marks.get_mut(&key) else { return };
+        marks.tried = target;
+        marks.attempts += 1;
+
         let trimmer = Trimmer {
             genesis: store.genesis(&record.id),
             from: record.base,
@@ -146,6 +173,7 @@ impl<D: Document> Retained<D> {
         self.load_next_page(store);
     }
 
+    /// Loads the next page of the current pass, or ends the trim after the last one.
     fn load_next_page(&mut self, store: &mut Store) {
         let Some(Trim { key, number, trimmer: Some(trimmer), .. }) = &self.trim else { return };
         let query = if trimmer.surveyed < trimmer.changes {
@@ -165,7 +193,7 @@ impl<D: Document> Retained<D> {
         self.trim.as_ref().map(|trim| trim.key)
     }
 
-    /// A base must keep the values that this change refers to.
+    /// Notes a change that arrives during the trim. A base must keep the values that it refers to.
     pub(crate) fn on_appended(&mut self, key: DocKey, header: &ChangeHeader) {
         if let Some(trim) = self.trim.as_mut().filter(|trim| trim.key == key) {
             trim.appended_op = trim.appended_op.min(header.start_op.saturating_sub(1));
@@ -178,6 +206,7 @@ impl<D: Document> Retained<D> {
         Some((trim.key, trim.trimmer.take()?))
     }
 
+    /// Takes the trimmer back from its job. It is `None` if the job has failed.
     pub(crate) fn on_trim_page(
         &mut self,
         store: &mut Store,
@@ -191,7 +220,9 @@ impl<D: Document> Retained<D> {
             stats.dropped("history not trimmed");
             return;
         };
-        let (key, has_base) = (trim.key, trimmer.found.is_some());
+
+        let key = trim.key;
+        let has_base = trimmer.found.is_some();
         self.trim = Some(Trim { trimmer: Some(trimmer), ..trim });
         if has_base {
             open.push_task(key, &id, Task::CommitTrim);
@@ -200,24 +231,31 @@ impl<D: Document> Retained<D> {
         }
     }
 
+    /// Replaces the trimmed changes with the base that was found, unless the log has come to need them.
     pub(crate) fn commit_trim(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey) {
         let Some(trim) = self.trim.as_mut().filter(|trim| trim.key == key) else { return };
         let found = trim.trimmer.as_mut().and_then(|trimmer| trimmer.found.take());
         let Some(NextBase { base, limit_op, image }) = found else { return };
+
+        // A change that has arrived meanwhile may build on what the base drops, and a quarantine needs the whole log.
         let is_valid = trim.appended_op > limit_op;
-        match store.index().record(&key).filter(|record| is_valid && record.quarantined == 0) {
-            Some(record) => open.replace_with_base(store, key, record, (&base, image)),
-            None => self.abandon_trim(),
+        match store.index().record(&key) {
+            Some(record) if is_valid && record.quarantined == 0 => {
+                open.replace_with_base(store, key, record, &base, image)
+            }
+            Some(_) | None => self.abandon_trim(),
         }
     }
 
-    /// The next round retries.
+    /// Ends the running trim without a backoff, so that the next round retries.
     pub(crate) fn abandon_trim(&mut self) {
         if let Some(marks) = self.trim.take().and_then(|trim| self.marks.get_mut(&trim.key)) {
-            (marks.tried, marks.attempts) = (0, 0);
+            marks.tried = 0;
+            marks.attempts = 0;
         }
     }
 
+    /// Enters a durable base into the index, and continues the trim.
     pub(crate) fn on_trimmed(&mut self, store: &mut Store, key: DocKey, base: Rank) {
         self.trimmed_changes += u64::from(store.set_base(&key, base));
         self.marks.entry(key).and_modify(|marks| marks.attempts = 0);

@@ -19,7 +19,7 @@ use super::store::records::{
     DocKey, DocumentRecord, Image, NODE, NodeRecord, SNAPSHOTS, Snapshot, StoredChange, change_key, decode, encode,
     prefix_end,
 };
-use super::store::stored::{Chunks, Stored};
+use super::store::stored::{Chunks, StoredLog};
 use super::store::terms::{Term, Terms};
 use crate::documents::{AutomergeDocument, Document, DocumentId, Scope};
 use crate::faults::Faults;
@@ -28,13 +28,14 @@ use crate::storage::{Query, Table, Write};
 
 const PAGE_BYTES: usize = 1 << 20;
 
+/// A key and its value.
 type Row = (Bytes, Bytes);
 
-/// The encoding is stored in backups: only append variants.
+/// One element of a backup. Its encoding is stored, so only append variants.
 #[derive(Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ArchiveEntry {
-    /// Comes first.
+    /// The cluster of the store. This entry comes first.
     Cluster(ClusterIdentity),
     /// The key and value of a row of [`Table::Meta`], such as a range of purged actors.
     Meta(Bytes, Bytes),
@@ -59,6 +60,7 @@ pub struct ArchivedDocument {
     record: DocumentRecord,
     base: Rank,
     snapshot: Option<Snapshot>,
+    /// The values of the document's rows in [`Table::Changes`]: the parts of its base, then its changes.
     log: Vec<Bytes>,
 }
 
@@ -93,54 +95,29 @@ pub fn salvage<E>(
     doubted_until: Option<u64>,
     found: &mut dyn FnMut(Salvaged) -> Result<(), E>,
 ) -> Result<(), E> {
-    let meta = |prefix| Cursor::new(scan, Table::Meta, prefix);
-    if let Some(Ok(NodeRecord { cluster, secret, .. })) = meta(NODE).seek(&[])?.map(|row| decode(Table::Meta, &row.1)) {
-        found(Salvaged::Certain(ArchiveEntry::Cluster(ClusterIdentity { id: cluster, secret })))?;
+    if let Some((_, value)) = RowCursor::new(scan, Table::Meta, NODE).seek(&[])?
+        && let Ok(node) = decode::<NodeRecord>(Table::Meta, &value)
+    {
+        found(Salvaged::Certain(ArchiveEntry::Cluster(ClusterIdentity { id: node.cluster, secret: node.secret })))?;
     }
-    for mut rows in [TRIMMED, PURGED, UNPLACED].map(meta) {
+
+    for prefix in [TRIMMED, PURGED, UNPLACED] {
+        let mut rows = RowCursor::new(scan, Table::Meta, prefix);
         while let Some((key, value)) = rows.next_if(|_| true)? {
             found(Salvaged::Certain(ArchiveEntry::Meta(key, value)))?;
         }
     }
-    let [mut records, mut changes] = [Table::Documents, Table::Changes].map(|table| Cursor::new(scan, table, &[]));
-    let [mut snapshots, mut damages] = [SNAPSHOTS[0], DAMAGED].map(meta);
-    // A damaged document may be left with only its changes, or only its report.
-    while let Some(key) =
-        [records.peek_document()?, changes.peek_document()?, damages.peek_document()?].into_iter().flatten().min()
-    {
-        let record = records.next_if(|row| row.starts_with(&key.0))?;
-        let mut rows = Vec::new();
-        while let Some(row) = changes.next_if(|row| row.starts_with(&key.0))? {
-            rows.push(row);
+
+    let mut documents = DocumentCursor {
+        records: RowCursor::new(scan, Table::Documents, &[]),
+        changes: RowCursor::new(scan, Table::Changes, &[]),
+        snapshots: RowCursor::new(scan, Table::Meta, SNAPSHOTS[0]),
+        reports: RowCursor::new(scan, Table::Meta, DAMAGED),
+    };
+    while let Some(key) = documents.peek()? {
+        if let Some(salvaged) = documents.take(key, doubted_until)? {
+            found(salvaged)?;
         }
-        let report = damages.next_if(|row| row.starts_with(&key.0))?;
-        if is_lost_commits(&key) {
-            found(Salvaged::LostCommits)?;
-            continue;
-        }
-        let report = report.map(|(_, value)| Damage::read(&value).unwrap_or_default());
-        let is_hidden = report.as_ref().is_some_and(|report| !report.is_readable());
-        let is_doubtful = report.as_ref().is_some_and(Damage::is_only_doubtful);
-        let Some(Ok((_, record))) = record.as_ref().map(|(key, value)| DocumentRecord::read(key, value)) else {
-            if is_hidden || record.is_some() || !rows.is_empty() {
-                found(Salvaged::Certain(ArchiveEntry::Damaged(report.and_then(Damage::into_document))))?;
-            }
-            continue;
-        };
-        let expected = (record.base.rows().start..record.changes).map(|order| change_key(&key, order));
-        if is_hidden && !is_doubtful || !expected.eq(rows.iter().map(|(key, _)| &key[..])) {
-            found(Salvaged::Certain(ArchiveEntry::Damaged(Some(record.id))))?;
-            continue;
-        }
-        let snapshot = Snapshot::read(&key, snapshots.seek(&key.0)?.as_slice()).filter(|found| found.fits(&record));
-        let log = rows.into_iter().map(|(_, value)| value).collect();
-        let is_doubtful = is_doubtful || Some(record.sequence) <= doubted_until;
-        let document = Box::new(ArchivedDocument { base: record.base, record, snapshot, log });
-        found(if is_doubtful {
-            Salvaged::Doubtful(document)
-        } else {
-            Salvaged::Certain(ArchiveEntry::Document(document))
-        })?;
     }
     Ok(())
 }
@@ -170,7 +147,7 @@ impl ArchiveEntry {
         postcard::to_io(self, to).expect("writing to memory cannot fail");
     }
 
-    /// Also returns the remaining bytes.
+    /// Decodes the first entry of `bytes`, and also returns the remaining bytes. `None` if the entry is malformed.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (entry, rest) = postcard::take_from_bytes(bytes).ok()?;
@@ -186,9 +163,12 @@ impl ArchiveEntry {
             Self::Meta(key, value) => vec![Write { table: Table::Meta, key, value: Some(value) }],
             Self::Damaged(_) => Vec::new(),
             Self::Document(mut document) => {
-                let key = DocKey::of(&cluster.secret, document.id());
+                let key = DocKey::new(&cluster.secret, document.id());
                 document.record.base = document.base;
-                (document.record.terms, document.record.expired) = document.expiry().unwrap_or_default();
+                let DerivedExpiry { terms, expired } = document.expiry().unwrap_or_default();
+                document.record.terms = terms;
+                document.record.expired = expired;
+
                 let snapshot = document.snapshot.as_ref().map(|snapshot| snapshot.write(&key, 0));
                 let log =
                     document.rows(key, 0).map(|(key, value)| Write { table: Table::Changes, key, value: Some(value) });
@@ -214,45 +194,59 @@ impl ArchivedDocument {
     /// The time to live that the last write has given the document. `None` unless it expires.
     #[must_use]
     pub fn ttl(&self) -> Option<Duration> {
-        Some(Duration::from_millis(self.expiry()?.0?.deadline()?.ttl_ms))
+        Some(Duration::from_millis(self.expiry()?.terms?.deadline()?.ttl_ms))
     }
 
-    /// `None` if the changes do not lead to the recorded heads.
+    /// The document's value. `None` if the changes do not lead to the recorded heads.
     #[must_use]
     pub fn value<D: Document>(&self) -> Option<Value> {
         let build = |snapshot| catch_unwind(AssertUnwindSafe(|| self.build::<D>(snapshot))).ok().flatten();
-        let snapshot = self.snapshot.as_ref().filter(|snapshot| D::is_complete_snapshot(&snapshot.kept));
-        let snapshot = snapshot.filter(|_| self.record.quarantined == 0);
-        snapshot.and_then(|snapshot| build(Some(snapshot))).or_else(|| build(None))
+
+        // The snapshot only saves time. Quarantined changes need the whole log.
+        if let Some(snapshot) = &self.snapshot
+            && D::is_complete_snapshot(&snapshot.kept)
+            && self.record.quarantined == 0
+            && let Some(value) = build(Some(snapshot))
+        {
+            return Some(value);
+        }
+        build(None)
     }
 
     fn build<D: Document>(&self, snapshot: Option<&Snapshot>) -> Option<Value> {
         let from = snapshot.map_or(0, |snapshot| snapshot.cut.changes());
         let rows: Vec<Row> = self.rows(DocKey(Default::default()), from).collect();
-        let stored = Stored::read::<D>(&rows, snapshot, &D::genesis_hash(self.id()), Faults::default())?;
+        let stored = StoredLog::read::<D>(&rows, snapshot, &D::genesis_hash(self.id()), Faults::default())?;
         let log = stored.log.as_ref().filter(|log| log.heads() == self.record.heads)?;
+
         let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
         // An image never leaves its server.
-        let (chunks, image) = (Chunks::of(applied, self.record.verified), Image::default());
+        let image = Image::default();
+        let chunks = Chunks::new(applied, self.record.verified);
         let trial = chunks.load::<D>(self.id(), snapshot, stored.base_snapshot(), &image);
         Some(trial.ok()?.document.value())
     }
 
-    /// The terms, and whether the document has expired. An archive holds neither. The terms start again, as the uptime
-    /// of a restored store does.
-    fn expiry(&self) -> Option<(Option<Box<Terms>>, bool)> {
+    /// Returns `None` unless a change has a lifetime. The terms start again at zero, as the uptime of a restored store
+    /// does.
+    fn expiry(&self) -> Option<DerivedExpiry> {
         let rows: Vec<Row> = self.rows(DocKey(Default::default()), 0).collect();
         let term = |(key, value): &Row| {
             let chunk = StoredChange::read(key, value)?.chunk;
             let lifetime = AutomergeDocument::lifetime(&chunk)?;
             Some(Term::new(AutomergeDocument::reread(&chunk).ok()?.hash, lifetime, 0))
         };
-        let terms = Some(rows.iter().filter_map(term).collect::<Vec<_>>()).filter(|terms| !terms.is_empty())?;
+        let terms: Vec<Term> = rows.iter().filter_map(term).collect();
+        if terms.is_empty() {
+            return None;
+        }
+
         let root = AutomergeDocument::genesis_hash(self.id());
-        let log = Stored::read::<AutomergeDocument>(&rows, None, &root, Faults::default())?.log?;
-        Some((Terms::of(&log, None, &terms, Some(0)), log.is_expired()))
+        let log = StoredLog::read::<AutomergeDocument>(&rows, None, &root, Faults::default())?.log?;
+        Some(DerivedExpiry { terms: Terms::from_log(&log, None, &terms, Some(0)), expired: log.is_expired() })
     }
 
+    /// The rows of the log from the index `from` on, as they are stored under `key`.
     fn rows(&self, key: DocKey, from: u32) -> impl Iterator<Item = Row> {
         let rows = (self.base.rows().start..self.record.changes).zip(&self.log);
         rows.filter(move |(order, _)| *order >= from)
@@ -266,14 +260,83 @@ impl std::fmt::Debug for ClusterIdentity {
     }
 }
 
-struct Cursor<'a, E> {
+/// The fields of a record that an archive does not hold, and that are derived from the changes again.
+#[derive(Default)]
+struct DerivedExpiry {
+    terms: Option<Box<Terms>>,
+    expired: bool,
+}
+
+/// Reads the four kinds of rows of the documents side by side. All are sorted by [`DocKey`].
+struct DocumentCursor<'a, E> {
+    records: RowCursor<'a, E>,
+    changes: RowCursor<'a, E>,
+    snapshots: RowCursor<'a, E>,
+    /// The damage reports.
+    reports: RowCursor<'a, E>,
+}
+
+impl<E> DocumentCursor<'_, E> {
+    /// The next document. A damaged one may be left with only its changes, or only its report.
+    fn peek(&mut self) -> Result<Option<DocKey>, E> {
+        let keys = [self.records.peek_document()?, self.changes.peek_document()?, self.reports.peek_document()?];
+        Ok(keys.into_iter().flatten().min())
+    }
+
+    /// Takes the rows of the next document, and judges them. Returns `None` if they call for no entry.
+    fn take(&mut self, key: DocKey, doubted_until: Option<u64>) -> Result<Option<Salvaged>, E> {
+        let record_row = self.records.next_if(|row| row.starts_with(&key.0))?;
+        let mut rows = Vec::new();
+        while let Some(row) = self.changes.next_if(|row| row.starts_with(&key.0))? {
+            rows.push(row);
+        }
+        let report_row = self.reports.next_if(|row| row.starts_with(&key.0))?;
+        if is_lost_commits(&key) {
+            return Ok(Some(Salvaged::LostCommits));
+        }
+
+        let report = report_row.map(|(_, value)| Damage::read(&value).unwrap_or_default());
+        let is_hidden = report.as_ref().is_some_and(|report| !report.is_readable());
+        let is_only_doubtful = report.as_ref().is_some_and(Damage::is_only_doubtful);
+
+        // Without a record, only the report can name the document.
+        let Some(Ok((_, record))) = record_row.as_ref().map(|(key, value)| DocumentRecord::read(key, value)) else {
+            if is_hidden || record_row.is_some() || !rows.is_empty() {
+                return Ok(Some(Salvaged::Certain(ArchiveEntry::Damaged(report.and_then(Damage::into_document)))));
+            }
+            return Ok(None);
+        };
+        if (is_hidden && !is_only_doubtful) || !has_all_rows(&key, &record, &rows) {
+            return Ok(Some(Salvaged::Certain(ArchiveEntry::Damaged(Some(record.id)))));
+        }
+
+        let snapshot_row = self.snapshots.seek(&key.0)?;
+        let snapshot = Snapshot::read(&key, snapshot_row.as_slice()).filter(|snapshot| snapshot.fits(&record));
+        let log = rows.into_iter().map(|(_, value)| value).collect();
+        let is_doubtful = is_only_doubtful || doubted_until.is_some_and(|until| record.sequence <= until);
+        let document = Box::new(ArchivedDocument { base: record.base, record, snapshot, log });
+        if is_doubtful {
+            return Ok(Some(Salvaged::Doubtful(document)));
+        }
+        Ok(Some(Salvaged::Certain(ArchiveEntry::Document(document))))
+    }
+}
+
+/// Whether `rows` have exactly the keys that the record calls for.
+fn has_all_rows(key: &DocKey, record: &DocumentRecord, rows: &[Row]) -> bool {
+    let expected = (record.base.rows().start..record.changes).map(|order| change_key(key, order));
+    expected.eq(rows.iter().map(|(key, _)| &key[..]))
+}
+
+/// Reads the rows with one prefix in order, a page at a time. Its methods compare keys without that prefix.
+struct RowCursor<'a, E> {
     scan: &'a dyn Fn(&Query) -> Result<Vec<Row>, E>,
     prefix_bytes: usize,
     next_page: Option<Query>,
     page: VecDeque<Row>,
 }
 
-impl<'a, E> Cursor<'a, E> {
+impl<'a, E> RowCursor<'a, E> {
     fn new(scan: &'a dyn Fn(&Query) -> Result<Vec<Row>, E>, table: Table, prefix: &'static [u8]) -> Self {
         let end = prefix_end(prefix).unwrap_or_default().into();
         let next_page = Some(Query { table, start: prefix.into(), end, bytes_max: PAGE_BYTES });
@@ -282,14 +345,18 @@ impl<'a, E> Cursor<'a, E> {
 
     /// The next key, without the prefix.
     fn peek(&mut self) -> Result<Option<&[u8]>, E> {
-        if let Some(query) = self.next_page.take_if(|_| self.page.is_empty()) {
+        if self.page.is_empty()
+            && let Some(query) = self.next_page.take()
+        {
             self.page = (self.scan)(&query)?.into();
+            // Appending zero gives the next key. An empty page is the end.
             self.next_page =
                 self.page.back().map(|(last, _)| Query { start: [&last[..], &[0]].concat().into(), ..query });
         }
         Ok(self.page.front().and_then(|(key, _)| key.get(self.prefix_bytes..)))
     }
 
+    /// The document to which the next row belongs.
     fn peek_document(&mut self) -> Result<Option<DocKey>, E> {
         Ok(self.peek()?.and_then(<[u8]>::first_chunk).copied().map(DocKey))
     }
@@ -298,6 +365,7 @@ impl<'a, E> Cursor<'a, E> {
         Ok(if self.peek()?.is_some_and(is_wanted) { self.page.pop_front() } else { None })
     }
 
+    /// Skips the rows before `key`, and takes the row with that key if there is one.
     fn seek(&mut self, key: &[u8]) -> Result<Option<Row>, E> {
         while self.next_if(|next| next < key)?.is_some() {}
         self.next_if(|next| next == key)

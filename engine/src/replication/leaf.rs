@@ -1,4 +1,7 @@
 //! Imports and removals for leaves, and a leaf's record of unsent changes.
+//!
+//! A *leaf* is a replica outside the cluster, which syncs some documents on behalf of one user. It takes no part in
+//! push or repair. Instead, one side [`export`]s changes, and the other side stores them with a [`Transfer`].
 
 pub(crate) mod export;
 
@@ -12,7 +15,7 @@ use super::open::Documents;
 use super::open::queue::Cause;
 use super::recovery::{Context, Recovery};
 use super::retention::actors::number_of;
-use super::store::batch::Completion;
+use super::store::batch::{Completion, RecordRemoval};
 use super::store::index::etag;
 use super::store::meta::{UNSENT, document_in, meta_write};
 use super::store::outbox::Ticket;
@@ -24,7 +27,8 @@ use crate::faults::planted;
 use crate::identity::ChangeHash;
 use crate::storage::Table;
 
-/// These bits of a salt count recreations. The others identify the run.
+/// A leaf's actors of one document differ in a number, the *salt*. These bits of it count recreations, and the others
+/// identify the run.
 const RECREATIONS: u64 = 0xffff;
 
 /// A change to one document that comes from outside the cluster's own protocols.
@@ -65,7 +69,7 @@ pub(crate) struct Leaf {
 }
 
 impl Leaf {
-    /// Ignores unrelated keys.
+    /// Reads a row of [`Table::Meta`], if it belongs to this part.
     pub(crate) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         if key.starts_with(UNSENT) {
             let (document, unsent) = decode(Table::Meta, value)?;
@@ -85,17 +89,22 @@ impl Leaf {
         &self.unsent
     }
 
+    /// The document's durable state, for reads on another task.
     pub(crate) fn stored(&self, store: &Store, open: &Documents<impl Document>, id: &DocumentId) -> StoredDocument {
         let key = store.index().key(id);
         let record = store.index().record(&key);
         let staged = open.get(&key).and_then(|open| open.record()).map_or(0, |record| record.changes);
         let in_flight = staged.saturating_sub(record.as_ref().map_or(0, |record| record.changes));
-        let durable = |unsent: &Unsent| Unsent { changes: unsent.changes.saturating_sub(in_flight), ..unsent.clone() };
+        let unsent = self
+            .unsent
+            .get(id)
+            .map(|unsent| Unsent { changes: unsent.changes.saturating_sub(in_flight), ..unsent.clone() });
+
         let may_have_snapshot = record.as_ref().is_some_and(|record| open.may_be_cut(record));
-        StoredDocument { id: id.clone(), unsent: self.unsent.get(id).map(durable), key, record, may_have_snapshot }
+        StoredDocument { id: id.clone(), unsent, key, record, may_have_snapshot }
     }
 
-    /// Call before appending a local change.
+    /// Counts a local change of a synced document as unsent. Call before appending it.
     pub(crate) fn note_unsent(
         &mut self,
         store: &mut Store,
@@ -112,7 +121,10 @@ impl Leaf {
 
     /// Records that the cluster holds all of `stored`.
     pub(crate) fn confirm(&mut self, store: &mut Store, stored: &StoredDocument) {
-        let (Some(sent), Some(known)) = (&stored.unsent, self.unsent.get(&stored.id)) else { return };
+        let Some(sent) = &stored.unsent else { return };
+        let Some(known) = self.unsent.get(&stored.id) else { return };
+
+        // Changes that were written since `stored` was taken stay unsent.
         let changes = known.changes.saturating_sub(sent.changes);
         let rest = (changes > 0).then(|| Unsent { changes, before: stored.heads().to_vec(), last: known.last });
         self.set_unsent(store, stored.key, stored.id.clone(), rest);
@@ -124,24 +136,29 @@ impl Leaf {
         }
     }
 
+    /// Replaces or removes a document's entry, in memory and in the open batch.
     fn set_unsent(&mut self, store: &mut Store, key: DocKey, id: DocumentId, unsent: Option<Unsent>) {
         let entry = unsent.map(|unsent| (id.clone(), unsent));
         store.write(meta_write(UNSENT, &key.0, entry.as_ref()));
         store.then(Completion::Unsent);
+
         let previous = self.unsent.remove(&id);
         self.unsent.extend(entry);
         self.undo.push_back((id, previous));
     }
 
+    /// Call when the oldest pending write is durable.
     pub(crate) fn on_saved(&mut self) {
         self.undo.pop_front();
     }
 
-    /// Call when the disk has refused all pending batches.
+    /// Restores the durable counts. Call when the disk has refused all pending batches.
     pub(crate) fn roll_back(&mut self) {
         while let Some((id, previous)) = self.undo.pop_back() {
-            self.unsent.remove(&id);
-            self.unsent.extend(previous.map(|previous| (id, previous)));
+            match previous {
+                Some(previous) => self.unsent.insert(id, previous),
+                None => self.unsent.remove(&id),
+            };
         }
     }
 
@@ -150,17 +167,23 @@ impl Leaf {
         &mut self,
         cx: &mut Context<'_, impl Document>,
         recovery: &mut Recovery,
-        (key, ticket): (DocKey, Ticket),
+        key: DocKey,
+        ticket: Ticket,
         expected: Option<Etag>,
     ) {
-        let Some(open) = cx.open.get(&key).filter(|_| cx.store.index().heads(&key).map(etag) == expected) else {
+        // With another etag, the document has changes that the caller has not decided to drop.
+        if cx.store.index().heads(&key).map(etag) != expected {
+            return cx.store.outbox.delivered(Some(ticket), 1, false);
+        }
+        let Some(open) = cx.open.get(&key) else {
             return cx.store.outbox.delivered(Some(ticket), 1, false);
         };
+
         self.set_unsent(cx.store, key, open.id().clone(), None);
         // The document may return without this run's latest changes, whose numbers must not be reused.
         cx.store.renew_actors();
         cx.retained.clear(cx.store, cx.open, key);
-        cx.open.remove_record(cx.store, key, true);
+        cx.open.remove_record(cx.store, key, RecordRemoval::Purged);
         recovery.healing.end(cx, key);
         cx.store.then(Completion::Ticket(ticket));
     }
@@ -170,7 +193,8 @@ impl Leaf {
 pub(crate) fn recreate(
     cx: &mut Context<'_, impl Document>,
     recovery: &mut Recovery,
-    (key, ticket): (DocKey, Ticket),
+    key: DocKey,
+    ticket: Ticket,
     creator: &Actor,
 ) {
     let mut others: BTreeSet<Actor> = cx.open.log(&key).into_iter().flat_map(Log::actors).cloned().collect();
@@ -182,16 +206,23 @@ pub(crate) fn recreate(
 }
 
 /// Runs [`Transfer::PurgeCreator`].
-pub(crate) fn purge_creator(cx: &mut Context<'_, impl Document>, (key, ticket): (DocKey, Ticket), creator: &Actor) {
-    let open = cx.open.get(&key).filter(|_| !cx.store.index().is_hidden(&key));
-    let Some((scope, log)) = open.and_then(|open| Some((open.id().scope(), open.log()?))) else {
+pub(crate) fn purge_creator(cx: &mut Context<'_, impl Document>, key: DocKey, ticket: Ticket, creator: &Actor) {
+    // A damaged log cannot prove that the actor is unused.
+    if cx.store.index().is_hidden(&key) {
+        return cx.store.outbox.delivered(Some(ticket), 1, false);
+    }
+    let Some((scope, log)) = cx.open.get(&key).and_then(|open| Some((open.id().scope(), open.log()?))) else {
         return cx.store.outbox.delivered(Some(ticket), 1, false);
     };
+
+    // Purging an actor of this log would drop its changes on every server.
     let is_unused = log.actors().all(|actor| actor != creator);
     planted!(cx.store.faults(), CreatorKept, let is_unused = false);
-    let Some(number) = number_of(creator).filter(|_| is_unused) else {
-        return cx.store.outbox.delivered(Some(ticket), 1, true);
+    let number = match number_of(creator) {
+        Some(number) if is_unused => number,
+        Some(_) | None => return cx.store.outbox.delivered(Some(ticket), 1, true),
     };
+
     cx.retained.purge_actors(cx.store, scope, vec![number], None);
     // A batch needs a write, even if the actor was purged already.
     cx.retained.save_again(scope, vec![number]);
@@ -202,12 +233,20 @@ pub(crate) fn purge_creator(cx: &mut Context<'_, impl Document>, (key, ticket): 
 /// The actor for a leaf's edit of a synced document. A recreation gets a new one, which shows whether a purge has seen
 /// it.
 pub(crate) fn actor(author: &Author, id: &DocumentId, log: Option<&Log>) -> Option<Actor> {
-    let (node, log) = (author.node(), log.filter(|_| author.tracks(id.collection()))?);
-    let run =
-        u64::from_be_bytes(*Actor::new(node, author.boot(), id, author.generation()).0.last_chunk()?) & !RECREATIONS;
-    let used = log.actors().filter_map(Actor::salt).filter(|salt| salt & !RECREATIONS == run).max();
-    let count = used.map_or(0, |salt| (salt & RECREATIONS) + u64::from(log.is_deleted()));
-    Some(Actor::of_leaf(node, id, run | count.min(RECREATIONS)))
+    if !author.tracks(id.collection()) {
+        return None;
+    }
+    let log = log?;
+
+    let hashed = Actor::new(author.node(), author.boot(), id, author.generation());
+    let run = u64::from_be_bytes(*hashed.0.last_chunk()?) & !RECREATIONS;
+    let last_salt = log.actors().filter_map(Actor::salt).filter(|salt| salt & !RECREATIONS == run).max();
+    let recreations = match last_salt {
+        None => 0,
+        Some(salt) if log.is_deleted() => (salt & RECREATIONS) + 1,
+        Some(salt) => salt & RECREATIONS,
+    };
+    Some(Actor::of_leaf(author.node(), id, run | recreations.min(RECREATIONS)))
 }
 
 #[cfg(test)]

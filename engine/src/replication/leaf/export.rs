@@ -1,4 +1,8 @@
 //! Reads a stored log on behalf of a replica outside the cluster. Runs off the engine's task.
+//!
+//! To sync a document, the receiver describes what it has in a [`Holding`], and the sender answers with an [`Export`]
+//! of the rest. A server does not trust a leaf, so it [checks](StoredDocument::check) the leaf's changes before it
+//! stores them.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -10,22 +14,23 @@ use serde_json::Value;
 use super::Unsent;
 use crate::api::Etag;
 use crate::documents::{
-    Actor, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, DeadlineEffect, Document, DocumentId, Editor,
-    JSON_NODES_MAX, Judgement, Log, Malformed, Quarantine, judge,
+    Actor, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, Conflict, DeadlineEffect, Document, DocumentId,
+    Editor, JSON_NODES_MAX, Judgement, Log, Malformed, Quarantine, judge,
 };
 use crate::faults::Faults;
 use crate::identity::{ChangeHash, NodeId};
 use crate::replication::recovery::replay::{Additions, LateChanges, show_losers};
-use crate::replication::store::base::{Fit, Rank};
+use crate::replication::store::base::{Base, Fit, Rank};
 use crate::replication::store::index::etag;
 use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot, StoredChange, changes_between};
-use crate::replication::store::stored::{Chunks, Stored};
+use crate::replication::store::stored::{Chunks, StoredLog};
 use crate::storage::Query;
 
 /// The next edit must be able to depend on all heads.
 const HEADS_MAX: usize = CHANGE_DEPS_MAX * 3 / 4;
 /// Allows for the merge of two full documents.
 const NODES_MAX: usize = 2 * JSON_NODES_MAX;
+/// The most changes that one call checks.
 const CHECKED_MAX: usize = 512;
 
 /// Reads storage; `None` on failure.
@@ -99,6 +104,15 @@ pub enum Rejection {
     Invalid(#[from] Quarantine),
 }
 
+/// A log as it was read from storage.
+struct ScannedLog {
+    /// The snapshot at which it begins. `None` for the whole log.
+    snapshot: Option<Snapshot>,
+    /// The rows. Their log has moved to the next field.
+    stored: StoredLog,
+    log: Log,
+}
+
 impl StoredDocument {
     /// The changes that no other change depends on. Empty if the document is unknown.
     #[must_use]
@@ -128,7 +142,7 @@ impl StoredDocument {
     pub fn is_recreated<D: Document>(&self, scan: Scan<'_>) -> Option<bool> {
         let mut document = self.content::<D>(scan)?;
         let lineage = catch_unwind(AssertUnwindSafe(|| document.lineage())).ok()?;
-        Some(lineage.creations.iter().any(|birth| birth.counter != 0))
+        Some(lineage.creations.iter().any(|creation| creation.counter != 0))
     }
 
     /// The value of the stored log, even if the engine hides the document as damaged. `None` if it cannot be read.
@@ -141,7 +155,7 @@ impl StoredDocument {
     /// Whether some retained change has given the document a deadline, so that the cluster may have deleted it by itself.
     pub fn may_have_expired<D: Document>(&self, scan: Scan<'_>) -> bool {
         self.whole_log::<D>(scan)
-            .is_some_and(|(stored, _)| stored.changes.iter().any(|change| D::lifetime(&change.chunk).is_some()))
+            .is_some_and(|whole| whole.stored.changes.iter().any(|change| D::lifetime(&change.chunk).is_some()))
     }
 
     /// The time to live that the last write has given the document. `None` unless it expires.
@@ -160,10 +174,13 @@ impl StoredDocument {
     /// read.
     pub fn holding<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<Holding> {
         let Some(record) = &self.record else { return Some(Holding::default()) };
-        let (.., log) = self.logs::<D>(scan).next()?;
-        let own = || log.actors().filter(|actor| actor.is_of_leaf(node, &self.id));
-        let actors = [log.actors().find(|actor| !actor.is_of_leaf(node, &self.id)), own().next(), own().last()];
+        let log = self.logs::<D>(scan).next()?.log;
+
+        let is_own = |actor: &&Actor| actor.is_of_leaf(node, &self.id);
+        let foreign = log.actors().find(|actor| !is_own(actor));
+        let actors = [foreign, log.actors().find(is_own), log.actors().filter(is_own).last()];
         let actors = actors.into_iter().flatten().map(|Actor(actor)| actor.clone()).collect();
+
         let mut earlier = log.landmarks();
         earlier.extend(self.unsent.iter().flat_map(|unsent| &unsent.before));
         Some(Holding { heads: record.heads.clone(), earlier, actors, base: record.base })
@@ -171,49 +188,67 @@ impl StoredDocument {
 
     /// The actor of a leaf's first unsent change, if that change creates the document.
     pub fn unsent_creator<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<Actor> {
-        let (before, root) = (&self.unsent.as_ref()?.before, D::genesis_hash(&self.id));
-        let (stored, log) = self.whole_log::<D>(scan)?;
-        let follows = |deps: &[ChangeHash]| match before.as_slice() {
-            [] => deps == [root],
-            heads => heads.iter().all(|head| log.is_delete(head) && deps.contains(head)),
-        };
-        let creates =
-            |header: &ChangeHeader| header.seq == 1 && header.kind == ChangeKind::Edit && follows(&header.deps);
-        let own = stored.headers.into_iter().filter(|header| header.actor.is_of_leaf(node, &self.id));
-        own.filter(creates).map(|header| header.actor).next()
+        let before = &self.unsent.as_ref()?.before;
+        let root = D::genesis_hash(&self.id);
+        let ScannedLog { stored, log, .. } = self.whole_log::<D>(scan)?;
+
+        for header in stored.headers {
+            let is_first_edit = header.seq == 1 && header.kind == ChangeKind::Edit;
+            if !is_first_edit || !header.actor.is_of_leaf(node, &self.id) {
+                continue;
+            }
+
+            // A creation follows the genesis, or else a tombstone.
+            let creates = match before.as_slice() {
+                [] => header.deps == [root],
+                heads => heads.iter().all(|head| log.is_delete(head) && header.deps.contains(head)),
+            };
+            if creates {
+                return Some(header.actor);
+            }
+        }
+        None
     }
 
     /// The authors of the heads that a leaf's unsent changes follow. `None` if the history cannot be read.
     #[doc(hidden)]
     pub fn authors_before_unsent<D: Document>(&self, scan: Scan<'_>) -> Option<Vec<Actor>> {
         let Some(unsent) = &self.unsent else { return Some(Vec::new()) };
-        let (_, log) = self.whole_log::<D>(scan)?;
+        let log = self.whole_log::<D>(scan)?.log;
         unsent.before.iter().map(|head| log.author_of(head).map(|(actor, _)| actor.clone())).collect()
     }
 
     /// Whether none of a leaf's unsent changes says anything about the deadline.
     #[doc(hidden)]
     pub fn unsent_keeps_deadline<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> bool {
-        let Some((unsent, (stored, _))) = self.unsent.as_ref().zip(self.whole_log::<D>(scan)) else { return false };
+        let Some(ScannedLog { stored, .. }) = self.whole_log::<D>(scan) else { return false };
+        let Some(unsent) = &self.unsent else { return false };
+
         let changes = stored.changes.iter().zip(&stored.headers);
         let own = changes.filter(|(_, header)| header.actor.is_of_leaf(node, &self.id));
-        own.rev().take(unsent.changes as usize).all(|(it, _)| D::deadline_effect(&it.chunk) == DeadlineEffect::Keeps)
+        own.rev()
+            .take(unsent.changes as usize)
+            .all(|(change, _)| D::deadline_effect(&change.chunk) == DeadlineEffect::Keeps)
     }
 
     /// What a leaf's unsent changes have added to counters and arrays.
     pub fn unsent_additions<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<Additions> {
-        let (unsent, verified) = (self.unsent.as_ref()?, self.record.as_ref()?.verified);
-        let (mut stored, log) = self.whole_log::<D>(scan)?;
-        // Without earlier heads, the leaf has created the document.
-        let lacking = if unsent.before.is_empty() { None } else { Some(log.lacking(&unsent.before)?) };
-        let is_unsent =
-            |change: &StoredChange| lacking.as_ref().is_none_or(|all| all.binary_search(&change.order).is_ok());
+        let unsent = self.unsent.as_ref()?;
+        let verified = self.record.as_ref()?.verified;
+        let ScannedLog { mut stored, log, .. } = self.whole_log::<D>(scan)?;
+        // Without earlier heads, the leaf has created the document, and every change counts.
+        let since_sync = if unsent.before.is_empty() { None } else { Some(log.lacking(&unsent.before)?) };
         stored.log = Some(log);
+
+        // The unsent changes are the leaf's latest ones since those heads.
         let is_own = |header: &ChangeHeader| header.actor.is_of_leaf(node, &self.id);
-        let changes = stored.changes.iter().zip(&stored.headers);
-        let own = changes.filter(|(change, header)| is_own(header) && is_unsent(change));
-        let latest: Vec<_> = own.rev().take(unsent.changes as usize).map(|(_, header)| header).collect();
-        let (first, late) = (latest.last()?, latest.iter().map(|header| header.hash).collect());
+        let own = stored.changes.iter().zip(&stored.headers).filter(|(change, header)| {
+            is_own(header) && since_sync.as_ref().is_none_or(|orders| orders.binary_search(&change.order).is_ok())
+        });
+        let latest_first: Vec<_> = own.rev().take(unsent.changes as usize).map(|(_, header)| header).collect();
+        let first = latest_first.last()?;
+        let late = latest_first.iter().map(|header| header.hash).collect();
+
         let changes = LateChanges {
             genesis: &self.id,
             stored: &stored,
@@ -237,18 +272,34 @@ impl StoredDocument {
         value: &mut Value,
     ) {
         let Some(record) = &self.record else { return };
-        let Some((stored, log)) = self.whole_log::<D>(scan) else { return };
-        let conflicts_at = |heads: &[ChangeHash]| {
-            let later = log.lacking(heads).filter(|_| !heads.is_empty())?;
-            let is_applied =
-                |order: u32| log.quarantined(order as usize).is_none() && later.binary_search(&order).is_err();
-            let changes = Chunks::of(stored.changes.iter().filter(|change| is_applied(change.order)), record.verified);
-            let mut document = changes.build::<D>(&self.id, stored.base_snapshot()).ok()?.document;
-            catch_unwind(AssertUnwindSafe(|| document.conflicts())).ok()
-        };
-        let own = log.actors().filter(|actor| actor.is_of_leaf(node, &self.id)).filter_map(Actor::node);
-        let (own, conflicts) = (own.map(|node| node.to_string()).collect(), conflicts_at(heads).unwrap_or_default());
-        show_losers(value, &conflicts, &own, || conflicts_at(earlier).unwrap_or_default());
+        let Some(whole) = self.whole_log::<D>(scan) else { return };
+
+        let own_actors = whole.log.actors().filter(|actor| actor.is_of_leaf(node, &self.id));
+        let authors = own_actors.filter_map(Actor::node).map(|node| node.to_string()).collect();
+        let conflicts = self.conflicts_at::<D>(&whole, heads, record.verified).unwrap_or_default();
+        show_losers(value, &conflicts, &authors, || {
+            self.conflicts_at::<D>(&whole, earlier, record.verified).unwrap_or_default()
+        });
+    }
+
+    /// The conflicts that the document had at `heads`. `None` if that version cannot be built.
+    fn conflicts_at<D: Document>(
+        &self,
+        whole: &ScannedLog,
+        heads: &[ChangeHash],
+        verified: u32,
+    ) -> Option<Vec<Conflict>> {
+        if heads.is_empty() {
+            return None;
+        }
+
+        let later = whole.log.lacking(heads)?;
+        let applied = whole.stored.changes.iter().filter(|change| {
+            whole.log.quarantined(change.order as usize).is_none() && later.binary_search(&change.order).is_err()
+        });
+        let mut document =
+            Chunks::new(applied, verified).build::<D>(&self.id, whole.stored.base_snapshot()).ok()?.document;
+        catch_unwind(AssertUnwindSafe(|| document.conflicts())).ok()
     }
 
     /// The sequence number of the actor's latest change, trimmed or not. Zero if it has none.
@@ -256,7 +307,7 @@ impl StoredDocument {
         if self.record.is_none() {
             return Some(0);
         }
-        self.logs::<D>(scan).next().map(|(.., log)| log.greatest_seq(actor))
+        self.logs::<D>(scan).next().map(|scanned| scanned.log.greatest_seq(actor))
     }
 
     /// The changes that the holder lacks: up to `bytes_max`, plus one change.
@@ -267,14 +318,17 @@ impl StoredDocument {
         if holding.heads.is_empty() {
             return self.export_from(scan, 0, bytes_max);
         }
+
         let known = [&holding.heads[..], &holding.earlier].concat();
-        for (_, stored, log) in self.logs::<D>(scan) {
+        for ScannedLog { stored, log, .. } in self.logs::<D>(scan) {
             let is_exact = log.knows_all(&holding.heads);
             if let Some(lacking) = log.lacking(if is_exact { &holding.heads } else { &known }) {
                 let changes = stored.changes.into_iter().filter(|change| lacking.binary_search(&change.order).is_ok());
                 return Some(Export { is_exact, ..window(changes, bytes_max) });
             }
         }
+
+        // No log can tell what the holder lacks, so it gets everything.
         self.export_from(scan, 0, bytes_max)
     }
 
@@ -284,7 +338,8 @@ impl StoredDocument {
         let end = self.changes();
         let rows = scan(&changes_between(&self.key, first.min(end), end, bytes_max))?;
         let rows: Vec<_> = rows.iter().map(|(key, value)| StoredChange::read(key, value)).collect::<Option<_>>()?;
-        let next = Some(rows.last()?.order + 1).filter(|next| *next < end);
+        let after_last = rows.last()?.order + 1;
+        let next = (after_last < end).then_some(after_last);
         Some(Export { next, ..window(rows.into_iter(), usize::MAX) })
     }
 
@@ -306,79 +361,93 @@ impl StoredDocument {
         chunks: &[Bytes],
         (node, user): (NodeId, Option<&Editor>),
     ) -> Result<(usize, Value), Rejection> {
-        let (mut changes, mut ops) = (Vec::new(), 0_u64);
-        for chunk in chunks.iter().take(CHECKED_MAX) {
-            let header = D::header(chunk)?;
-            if !header.actor.is_of_leaf(node, &self.id) || D::editor(chunk).is_some_and(|editor| Some(&editor) != user)
-            {
-                return Err(Rejection::Author);
-            }
-            ops = ops.saturating_add(header.ops);
-            changes.push((chunk.clone(), header));
-            if ops >= CHANGE_OPS_MAX {
-                break;
-            }
-        }
+        let changes = self.leading_changes::<D>(chunks, node, user)?;
+
         let mut rejection = Rejection::Outdated;
-        for (snapshot, stored, log) in self.logs::<D>(scan) {
-            let trial = || self.trial::<D>(scan, snapshot.as_ref(), &stored, log, &changes);
+        for scanned in self.logs::<D>(scan) {
+            let is_whole = scanned.snapshot.is_none();
+            let trial = || self.trial::<D>(scan, scanned, &changes);
             match catch_unwind(AssertUnwindSafe(trial)).unwrap_or(Err(Quarantine::Panic.into())) {
                 Ok(value) => return Ok((changes.len(), value)),
-                Err(why) if snapshot.is_none() => rejection = why,
+                Err(why) if is_whole => rejection = why,
+                // The changes may need history from before the snapshot, so only the whole log can reject them.
                 Err(_) => {}
             }
         }
         Err(rejection)
     }
 
+    /// Decodes as many changes as one check takes. A leaf may write only with its own actors, and name only its user.
+    fn leading_changes<D: Document>(
+        &self,
+        chunks: &[Bytes],
+        leaf: NodeId,
+        user: Option<&Editor>,
+    ) -> Result<Vec<(Bytes, ChangeHeader)>, Rejection> {
+        let mut changes = Vec::new();
+        let mut ops = 0_u64;
+        for chunk in chunks.iter().take(CHECKED_MAX) {
+            let header = D::header(chunk)?;
+            let has_own_actor = header.actor.is_of_leaf(leaf, &self.id);
+            if !has_own_actor || D::editor(chunk).is_some_and(|editor| Some(&editor) != user) {
+                return Err(Rejection::Author);
+            }
+
+            ops = ops.saturating_add(header.ops);
+            changes.push((chunk.clone(), header));
+            if ops >= CHANGE_OPS_MAX {
+                break;
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Checks new changes against one reading of the log, and returns the value after them.
     fn trial<D: Document>(
         &self,
         scan: Scan<'_>,
-        snapshot: Option<&Snapshot>,
-        stored: &Stored,
-        mut log: Log,
+        scanned: ScannedLog,
         changes: &[(Bytes, ChangeHeader)],
     ) -> Result<Value, Rejection> {
-        let held: Vec<_> = stored.changes.iter().filter(|it| log.quarantined(it.order as usize).is_none()).collect();
-        let (applied, verified) = (|| held.iter().copied(), self.record.as_ref().map_or(0, |record| record.verified));
-        let mut chunks = Chunks::of(applied(), verified);
-        for (chunk, header) in changes {
-            let is_late = stored.base.as_ref().is_some_and(|base| base.fit(&log, header) != Fit::Follows);
-            match judge(&log, header) {
-                Judgement::Known => continue,
-                Judgement::Orphan { .. } => return Err(Rejection::Gap),
-                _ if is_late || snapshot.is_some() && !log.suffices_for(header) => return Err(Rejection::Outdated),
-                Judgement::Quarantine(why) => return Err(why.into()),
-                Judgement::Admit if log.displaces(header) => return Err(Quarantine::SequenceGap.into()),
-                Judgement::Admit => log.push(header, None),
-            };
-            chunks.candidates.push(chunk.clone());
-        }
-        if log.heads().len() > HEADS_MAX {
-            return Err(Rejection::Limit);
-        }
-        let snapshot = snapshot.or(stored.base_snapshot());
+        let ScannedLog { snapshot, stored, log } = scanned;
+        let held: Vec<_> =
+            stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none()).collect();
+        let verified = self.record.as_ref().map_or(0, |record| record.verified);
+        let mut chunks = Chunks::new(held.iter().copied(), verified);
+        pass_gate(log, snapshot.as_ref(), stored.base.as_ref(), changes, &mut chunks.candidates)?;
+
         // A base counts as a snapshot here: trying a leaf's changes one by one could take a build for each.
+        let start = snapshot.as_ref().or(stored.base_snapshot());
         let image = self.image(scan);
-        let load = |chunks: &Chunks| chunks.load::<D>(&self.id, snapshot, None, &image);
-        let mut trial = load(&chunks)?;
-        // Merges can pass the limit. Such a document may still change, as long as it does not grow.
-        let is_too_large = |nodes_after| {
-            let before = || load(&Chunks::of(applied(), verified)).ok();
-            nodes_after > NODES_MAX && before().is_none_or(|mut before| nodes_after > nodes(&before.document.value()))
-        };
-        match trial.refused.iter().find(|(hash, _)| changes.iter().any(|(_, header)| header.hash == *hash)) {
-            Some((_, why)) => Err((*why).into()),
-            None => Some(trial.document.value()).filter(|value| !is_too_large(nodes(value))).ok_or(Rejection::Limit),
+        let mut trial = chunks.load::<D>(&self.id, start, None, &image)?;
+        for (hash, why) in &trial.refused {
+            // A stored change can fail its first trial here too, which is not the leaf's fault.
+            if changes.iter().any(|(_, header)| header.hash == *hash) {
+                return Err((*why).into());
+            }
         }
+
+        // Merges can pass the limit. Such a document may still change, as long as it does not grow.
+        let value = trial.document.value();
+        let nodes_after = count_nodes(&value);
+        if nodes_after > NODES_MAX {
+            let before = Chunks::new(held.iter().copied(), verified).load::<D>(&self.id, start, None, &image);
+            let mut before = before.map_err(|_| Rejection::Limit)?;
+            if nodes_after > count_nodes(&before.document.value()) {
+                return Err(Rejection::Limit);
+            }
+        }
+        Ok(value)
     }
 
+    /// Builds the content, from the latest snapshot if that suffices.
     fn content<D: Document>(&self, scan: Scan<'_>) -> Option<D> {
         let verified = self.record.as_ref()?.verified;
         let image = self.image(scan);
-        self.logs::<D>(scan).find_map(|(snapshot, stored, log)| {
+        self.logs::<D>(scan).find_map(|ScannedLog { snapshot, stored, log }| {
             let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
-            let trial = Chunks::of(applied, verified).load(&self.id, snapshot.as_ref(), stored.base_snapshot(), &image);
+            let trial =
+                Chunks::new(applied, verified).load(&self.id, snapshot.as_ref(), stored.base_snapshot(), &image);
             Some(trial.ok()?.document)
         })
     }
@@ -388,28 +457,33 @@ impl StoredDocument {
     }
 
     /// Lazily reads the log after the latest snapshot, then the whole log.
-    fn logs<D: Document>(&self, scan: Scan<'_>) -> impl Iterator<Item = (Option<Snapshot>, Stored, Log)> {
-        let latest = self.record.as_ref().filter(|_| self.may_have_snapshot).and_then(|record| {
-            Snapshot::read(&self.key, &scan(&Snapshot::of(&self.key))?)
-                .filter(|snapshot| snapshot.is_usable::<D>(record))
-        });
-        latest.map(Some).into_iter().chain([None]).filter_map(move |snapshot| {
-            let (stored, log) = self.log_after::<D>(scan, snapshot.as_ref())?;
-            Some((snapshot, stored, log))
-        })
+    fn logs<D: Document>(&self, scan: Scan<'_>) -> impl Iterator<Item = ScannedLog> {
+        let starts = self.latest_snapshot::<D>(scan).map(Some).into_iter().chain([None]);
+        starts.filter_map(move |snapshot| self.log_after::<D>(scan, snapshot))
     }
 
-    fn whole_log<D: Document>(&self, scan: Scan<'_>) -> Option<(Stored, Log)> {
+    fn latest_snapshot<D: Document>(&self, scan: Scan<'_>) -> Option<Snapshot> {
+        if !self.may_have_snapshot {
+            return None;
+        }
+        let record = self.record.as_ref()?;
+        let rows = scan(&Snapshot::query_latest(&self.key))?;
+        Snapshot::read(&self.key, &rows).filter(|snapshot| snapshot.is_usable::<D>(record))
+    }
+
+    fn whole_log<D: Document>(&self, scan: Scan<'_>) -> Option<ScannedLog> {
         self.log_after::<D>(scan, None)
     }
 
-    fn log_after<D: Document>(&self, scan: Scan<'_>, snapshot: Option<&Snapshot>) -> Option<(Stored, Log)> {
-        let first = snapshot.map_or(0, |snapshot| snapshot.cut.changes());
+    /// Reads the log from `snapshot` on. Returns `None` unless it leads to the recorded heads.
+    fn log_after<D: Document>(&self, scan: Scan<'_>, snapshot: Option<Snapshot>) -> Option<ScannedLog> {
+        let first = snapshot.as_ref().map_or(0, |snapshot| snapshot.cut.changes());
         let query = changes_between(&self.key, first, self.changes(), usize::MAX);
         let rows = if first < self.changes() { scan(&query)? } else { Vec::new() };
-        let mut stored = Stored::read::<D>(&rows, snapshot, &D::genesis_hash(&self.id), Faults::default())?;
+
+        let mut stored = StoredLog::read::<D>(&rows, snapshot.as_ref(), &D::genesis_hash(&self.id), Faults::default())?;
         let log = stored.log.take().filter(|log| self.record.is_none() || log.heads() == self.heads())?;
-        Some((stored, log))
+        Some(ScannedLog { snapshot, stored, log })
     }
 
     fn changes(&self) -> u32 {
@@ -417,8 +491,39 @@ impl StoredDocument {
     }
 }
 
+/// Judges a leaf's changes in order, and adds the new ones to `admitted`. `log` begins at `snapshot`, or else at
+/// `base`.
+///
+/// A change that would be quarantined, or would displace another one, is rejected: a leaf must not cause a quarantine.
+fn pass_gate(
+    mut log: Log,
+    snapshot: Option<&Snapshot>,
+    base: Option<&Base>,
+    changes: &[(Bytes, ChangeHeader)],
+    admitted: &mut Vec<Bytes>,
+) -> Result<(), Rejection> {
+    for (chunk, header) in changes {
+        let is_late = base.is_some_and(|base| base.fit(&log, header) != Fit::Follows);
+        match judge(&log, header) {
+            Judgement::Known => {}
+            Judgement::Orphan { .. } => return Err(Rejection::Gap),
+            _ if is_late || (snapshot.is_some() && !log.suffices_for(header)) => return Err(Rejection::Outdated),
+            Judgement::Quarantine(why) => return Err(why.into()),
+            Judgement::Admit if log.displaces(header) => return Err(Quarantine::SequenceGap.into()),
+            Judgement::Admit => {
+                log.push(header, None);
+                admitted.push(chunk.clone());
+            }
+        }
+    }
+
+    if log.heads().len() > HEADS_MAX { Err(Rejection::Limit) } else { Ok(()) }
+}
+
+/// Takes changes until they exceed `bytes_max`.
 fn window(changes: impl Iterator<Item = StoredChange>, bytes_max: usize) -> Export {
-    let (mut export, mut bytes) = (Export::default(), 0);
+    let mut export = Export::default();
+    let mut bytes = 0;
     for change in changes {
         if bytes > bytes_max {
             export.next = Some(change.order);
@@ -430,7 +535,9 @@ fn window(changes: impl Iterator<Item = StoredChange>, bytes_max: usize) -> Expo
     export
 }
 
-fn nodes(value: &Value) -> usize {
+/// Counts a value and all its fields and elements, at any depth.
+fn count_nodes(value: &Value) -> usize {
     let fields = value.as_object().into_iter().flat_map(|fields| fields.values());
-    1 + fields.chain(value.as_array().into_iter().flatten()).map(nodes).sum::<usize>()
+    let elements = value.as_array().into_iter().flatten();
+    1 + fields.chain(elements).map(count_nodes).sum::<usize>()
 }

@@ -42,7 +42,7 @@ use super::open::queue::{Cause, Incoming};
 use super::retention::Retained;
 use super::retention::purge::Dropped;
 use super::store::Store;
-use super::store::batch::Completion;
+use super::store::batch::{Completion, RecordRemoval};
 use super::store::records::{Corrupt, DocKey};
 use crate::api::{Etag, LoadId};
 use crate::causal::Dot;
@@ -162,7 +162,7 @@ impl Recovery {
     pub(crate) fn drop_purged(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
         match cx.retained.drop_purged(cx.store, cx.open, key) {
             Some(Dropped::Whole) => self.healing.end(cx, key),
-            Some(Dropped::HasNews(purged)) => self.rebuilds.start(cx, key, Cause::Purged(purged, None)),
+            Some(Dropped::NeedsRebuild(purged)) => self.rebuilds.start(cx, key, Cause::Purged(purged, None)),
             None => {}
         }
     }
@@ -205,7 +205,9 @@ impl Recovery {
             Cause::Base(..) => {}
         }
         if new.log.is_empty() {
-            cx.open.remove_record(cx.store, key, matches!(cause, Cause::Purged(..)));
+            let removal =
+                if matches!(cause, Cause::Purged(..)) { RecordRemoval::Purged } else { RecordRemoval::Emptied };
+            cx.open.remove_record(cx.store, key, removal);
         } else {
             new.stage(cx, key, id);
         }

@@ -39,7 +39,7 @@ use super::store::base::Rank;
 use super::store::index::Index;
 use super::store::outbox::Effect;
 use super::store::records::DocKey;
-use super::store::{Author, Store};
+use super::store::{Author, Store, StoredPositions};
 use crate::api::EditId;
 use crate::config::Limits;
 use crate::documents::{Document, DocumentId, Editor, Log};
@@ -49,6 +49,7 @@ use crate::retention::Notice;
 use crate::stats::Queue;
 use crate::time::Instant;
 
+/// One node's copy of the documents. It owns the parts, and is all that the rest of the engine sees of them.
 #[derive(Debug)]
 pub(crate) struct Replica<D> {
     store: Store,
@@ -60,16 +61,17 @@ pub(crate) struct Replica<D> {
     awaited: AwaitedDots,
     /// The counter value after each increment, kept until the driver fetches it.
     totals: BTreeMap<EditId, i64>,
-    /// Changes say that they keep the deadline. Earlier releases would not show the editors of such changes.
+    /// Whether a change that keeps the deadline says so. Earlier releases would not show the editor of such a change.
     marks_kept_deadlines: bool,
-    /// On a leaf: its cluster may have a member of an earlier release.
+    /// On a leaf, whether its cluster may have a member of an earlier release.
     is_cluster_earlier: bool,
     /// The jobs, each after the effects that were in the outbox before it.
     outgoing: VecDeque<Outgoing<D>>,
-    /// The engine has left or is fenced.
+    /// Whether the engine has left or is fenced.
     is_closed: bool,
 }
 
+/// What the replica passes to the engine, in the order in which it arose.
 #[derive(Debug)]
 pub(crate) enum Outgoing<D> {
     Effect(Effect),
@@ -79,7 +81,8 @@ pub(crate) enum Outgoing<D> {
 impl<D: Document> Replica<D> {
     pub(crate) fn new(author: Author, secret: [u8; 32], recovered: Recovered, limits: Limits, faults: Faults) -> Self {
         let Recovered { documents, removed, retained, recovery, leaf, rows, .. } = recovered;
-        let mut store = Store::new(author, secret, documents, (removed, retained.position()), limits, faults);
+        let positions = StoredPositions { removed, reached: retained.position() };
+        let mut store = Store::new(author, secret, documents, positions, limits, faults);
         let mut replica = Self {
             open: Documents::new(store.limits(), faults),
             readers: Readers::default(),
@@ -94,6 +97,7 @@ impl<D: Document> Replica<D> {
             outgoing: VecDeque::new(),
             is_closed: false,
         };
+
         let (recovery, mut cx) = replica.recovery();
         recovery.healing.recall(&mut cx, rows);
         replica
@@ -144,7 +148,7 @@ impl<D: Document> Replica<D> {
         self.store.index()
     }
 
-    /// Pending writes count too.
+    /// Whether the replica has neither a document nor a pending write of one.
     pub(crate) fn is_empty(&self) -> bool {
         self.store.is_empty()
     }
@@ -166,11 +170,12 @@ impl<D: Document> Replica<D> {
         self.store.forget_recent(now);
     }
 
+    /// The rank of the document's base, or the default if it has none.
     pub(crate) fn rank(&self, document: &DocumentId) -> Rank {
         self.index().record(&self.index().key(document)).map(|record| record.base).unwrap_or_default()
     }
 
-    /// False if the log is not cached.
+    /// Whether the document's log has all these heads. False if the log is not cached.
     pub(crate) fn knows_all(&self, document: &DocumentId, heads: &[ChangeHash]) -> bool {
         self.open.log(&self.index().key(document)).is_some_and(|log| log.knows_all(heads))
     }
@@ -178,7 +183,8 @@ impl<D: Document> Replica<D> {
     /// Like `knows_all`, but the heads must be durable.
     pub(crate) fn stores_all(&self, document: &DocumentId, heads: &[ChangeHash]) -> bool {
         let key = self.index().key(document);
-        let (Some(log), Some(record)) = (self.open.log(&key), self.index().record(&key)) else { return false };
+        let Some(log) = self.open.log(&key) else { return false };
+        let Some(record) = self.index().record(&key) else { return false };
         heads.iter().all(|head| log.index_of(head).is_some_and(|index| index < record.changes as usize))
     }
 
@@ -195,6 +201,7 @@ impl<D: Document> Replica<D> {
         self.leaf.unsent()
     }
 
+    /// On a leaf, records that the cluster holds all of `stored`.
     pub(crate) fn confirm(&mut self, stored: &StoredDocument) {
         self.leaf.confirm(&mut self.store, stored);
     }
@@ -223,8 +230,8 @@ impl<D: Document> Replica<D> {
         self.open.len()
     }
 
-    /// The repair responses in progress.
+    /// The number of repair responses in progress.
     pub(crate) fn serving(&self) -> usize {
-        self.readers.serves.len()
+        self.readers.responses.len()
     }
 }

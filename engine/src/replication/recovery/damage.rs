@@ -531,7 +531,7 @@ fn scope_of<'a>(cx: &'a Context<'_, impl Document>, key: &DocKey) -> Option<&'a 
 /// Starts the rebuild of a damaged log. Without peers, the snapshot is loaded first: it may replace damaged changes.
 pub(super) fn start_salvage(cx: &mut Context<'_, impl Document>, rebuilds: &mut Rebuilds, key: DocKey) {
     if cx.open.get(&key).is_some() && !has_peers(cx, &key) {
-        cx.store.outbox.load(Snapshot::of(&key), LoadPurpose::Salvage(key));
+        cx.store.outbox.load(Snapshot::query_latest(&key), LoadPurpose::Salvage(key));
         cx.open.begin_rewrite(&key);
     } else {
         rebuilds.start(cx, key, Cause::Damage(None));

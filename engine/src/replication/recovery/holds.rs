@@ -89,11 +89,11 @@ impl Holds {
             Some(_) if hold.paused.is_some() => return true,
             // A full disk refuses the replay, and must not refuse reads.
             Some(Waiter::Read { .. }) if cx.store.is_full() => return false,
-            Some(Waiter::Edit { .. } | Waiter::Read { .. }) => {}
+            Some(Waiter::Edit(_) | Waiter::Read { .. }) => {}
             Some(
                 Waiter::Review { .. }
-                | Waiter::Place(_)
-                | Waiter::Replays
+                | Waiter::Unplaced(_)
+                | Waiter::NoteReplays
                 | Waiter::Correct
                 | Waiter::Purge(_)
                 | Waiter::Scrub,
@@ -105,7 +105,7 @@ impl Holds {
             return true;
         }
         for entry in self.documents.remove(open.id()).into_iter().flat_map(|hold| hold.entries).rev() {
-            cx.open.push_first_waiter(&key, Waiter::Place(entry));
+            cx.open.push_first_waiter(&key, Waiter::Unplaced(entry));
         }
         false
     }

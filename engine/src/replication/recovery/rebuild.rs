@@ -32,7 +32,7 @@ use crate::replication::store::base::{Base, Fit, Rank};
 use crate::replication::store::index::etag;
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, DocumentRecord, Snapshot, StoredChange, change_write, changes_of};
-use crate::replication::store::stored::{Chunks, Stored, content_at, extend_log, log_at};
+use crate::replication::store::stored::{Chunks, StoredLog, content_at, extend_log, log_at};
 use crate::replication::store::terms::{Term, Terms};
 use crate::storage::{Table, Write};
 use crate::time::{Instant, Wall};
@@ -128,7 +128,7 @@ impl Rebuild {
         purged: &BTreeSet<Actor>,
     ) -> Option<Rebuilt> {
         let (base, mut base_document) = base.unzip();
-        let old = Stored::read::<D>(&self.rows, None, root, Faults::default())?;
+        let old = StoredLog::read::<D>(&self.rows, None, root, Faults::default())?;
         let changes = self.record.as_ref().map_or(0, |record| record.changes as usize);
         let log = old.log.as_ref().filter(|log| log.len() == changes)?;
         let mut new = self.admit::<D>(root, base, &old.changes, &old.headers, purged);
@@ -238,7 +238,7 @@ impl Rebuild {
     fn late_deadline<D: Document>(
         &self,
         root: &ChangeHash,
-        old: &Stored,
+        old: &StoredLog,
         is_seen: impl Fn(&ChangeHash) -> bool,
         late: &[(Bytes, ChangeHeader)],
     ) -> (Option<u64>, bool) {
@@ -264,7 +264,7 @@ impl Rebuild {
     }
 
     /// The actors whose replays are recorded only in the `late` changes. `None` means that all changes are dropped.
-    fn lost_replays<D: Document>(&self, old: &Stored, late: Option<&BTreeSet<ChangeHash>>) -> Vec<Actor> {
+    fn lost_replays<D: Document>(&self, old: &StoredLog, late: Option<&BTreeSet<ChangeHash>>) -> Vec<Actor> {
         let replayed = |content: Option<D>| content.map(|document| document.replayed()).unwrap_or_default();
         let all = replayed(self.content(old, |_| true));
         let kept =
@@ -272,13 +272,13 @@ impl Rebuild {
         all.into_iter().filter(|replay| !kept.contains(replay)).map(|(actor, _)| actor).collect()
     }
 
-    fn content<D: Document>(&self, stored: &Stored, is_applied: impl Fn(&ChangeHash) -> bool) -> Option<D> {
+    fn content<D: Document>(&self, stored: &StoredLog, is_applied: impl Fn(&ChangeHash) -> bool) -> Option<D> {
         let log = stored.log.as_ref()?;
         let changes = stored.changes.iter().zip(&stored.headers).filter_map(|(change, header)| {
             (log.quarantined(change.order as usize).is_none() && is_applied(&header.hash)).then_some(change)
         });
         let verified = self.record.as_ref().map_or(0, |record| record.verified);
-        Some(Chunks::of(changes, verified).build::<D>(&self.genesis, stored.base_snapshot()).ok()?.document)
+        Some(Chunks::new(changes, verified).build::<D>(&self.genesis, stored.base_snapshot()).ok()?.document)
     }
 
     fn admit<D: Document>(
@@ -315,7 +315,7 @@ impl Rebuild {
             modified = header.wall;
             terms.extend(D::lifetime(&change.chunk).map(|lifetime| Term::new(header.hash, lifetime, self.uptime_ms)));
         }
-        let terms = Terms::of(
+        let terms = Terms::from_log(
             &log,
             self.record.as_ref().and_then(|record| record.terms.as_deref()),
             &terms,

@@ -40,7 +40,8 @@ use self::slices::SLICE_INCREMENTS;
 use crate::documents::lineage::{ActorBytes, ReplayRecord, Replayed};
 use crate::documents::{Edit, Editor, IdempotencyKey, Lineage, Ttl};
 use crate::faults::{Faults, planted};
-use crate::replication::open::edit::{Attribution, Renewal};
+use crate::replication::open::edit::Attribution;
+use crate::replication::open::renewal::Renewal;
 
 pub(super) const KEEP: Renewal = Renewal::Requested(Ttl::Keep, None);
 

@@ -18,7 +18,7 @@ use crate::replication::open::prepare::Contents;
 use crate::replication::open::queue::{Task, Waiter};
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, DocumentRecord, Image, changes_between};
-use crate::replication::store::stored::{Chunks, Stored};
+use crate::replication::store::stored::{Chunks, StoredLog};
 use crate::retention::Notice;
 use crate::stats::Stats;
 use crate::time::Instant;
@@ -67,10 +67,10 @@ impl Reading {
     /// False also if the rows have changed meanwhile, or are damaged.
     pub(crate) fn differs_from<D: Document>(&self, rows: &[(Bytes, Bytes)]) -> bool {
         let build = || {
-            let stored = Stored::read::<D>(rows, None, &D::genesis_hash(&self.genesis), Faults::default())?;
+            let stored = StoredLog::read::<D>(rows, None, &D::genesis_hash(&self.genesis), Faults::default())?;
             let log = stored.log.as_ref().filter(|log| log.heads() == self.record.heads)?;
             let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
-            let (chunks, base) = (Chunks::of(applied, self.record.verified), stored.base_snapshot());
+            let (chunks, base) = (Chunks::new(applied, self.record.verified), stored.base_snapshot());
             let mut trial = match stored.headers.iter().map(|header| header.ops).sum() {
                 ..=FULL_STATE_OPS_MAX => chunks.build::<D>(&self.genesis, base).ok()?,
                 _ => chunks.load_flat(&self.genesis, base, &Image::default())?,

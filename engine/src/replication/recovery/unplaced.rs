@@ -16,8 +16,8 @@ use super::holds::Holds;
 use super::replay::{Details, KEEP, Outcome, Pause, Progress, Replay, Segment, Target, WHOLE};
 use crate::documents::{Document, DocumentId, exact};
 use crate::faults::{Faults, planted};
-use crate::replication::open::edit::Renewal;
 use crate::replication::open::queue::Waiter;
+use crate::replication::open::renewal::Renewal;
 use crate::replication::retention::actors::number_of;
 use crate::replication::store::Store;
 use crate::replication::store::batch::Completion;
@@ -351,7 +351,7 @@ impl UnplacedEdits {
     pub(crate) fn queue(&mut self, cx: &mut Context<'_, impl Document>, number: u64, document: &DocumentId) -> DocKey {
         let key = cx.store.index().key(document);
         self.holds.expire(document);
-        cx.open.push_waiter(key, document, Waiter::Place(number));
+        cx.open.push_waiter(key, document, Waiter::Unplaced(number));
         key
     }
 
@@ -369,7 +369,7 @@ impl UnplacedEdits {
         due
     }
 
-    /// Serves [`Waiter::Place`]. `None` if nothing is left to replay or compare.
+    /// Serves [`Waiter::Unplaced`]. `None` if nothing is left to replay or compare.
     pub(crate) fn begin_placing(
         &mut self,
         cx: &Context<'_, impl Document>,
@@ -411,9 +411,9 @@ impl UnplacedEdits {
         self.pauses.insert(number, pause);
         self.holds.set_paused(document, None);
         if cx.open.get(&key).is_some() {
-            cx.open.push_first_waiter(&key, Waiter::Place(number));
+            cx.open.push_first_waiter(&key, Waiter::Unplaced(number));
         } else {
-            cx.open.push_waiter(key, document, Waiter::Place(number));
+            cx.open.push_waiter(key, document, Waiter::Unplaced(number));
         }
     }
 

@@ -1,4 +1,8 @@
 //! Describes durable document states for [causal tokens](crate::causal), and checks them.
+//!
+//! A token *covers* a state of a document by naming its etag and its *dots*: the actor and sequence number of each
+//! head. A replica *holds* that state if it has the same etag, or else every dot. Only the log knows the dots, so both
+//! questions may start a load, and the caller then asks again.
 
 use std::collections::BTreeMap;
 
@@ -9,29 +13,34 @@ use crate::documents::{Actor, Document, DocumentId, Log, Scope};
 use crate::replication::open::queue::Task;
 use crate::replication::recovery::dropped::dots_of;
 use crate::replication::retention::actors::{end_of, number_of};
+use crate::replication::store::author::is_system;
 use crate::replication::store::index::etag;
-use crate::replication::store::records::{DocKey, SCOPE_TAG_BYTES};
+use crate::replication::store::records::{DocKey, DocumentRecord, SCOPE_TAG_BYTES};
 use crate::stats::Stats;
 use crate::time::Instant;
 
 /// How far back to look for an edit's own change. Failing that, the current heads cover it.
 const SEARCHED_CHANGES_MAX: usize = 64;
-/// Beyond it, all are forgotten. The tokens that still wait add theirs again.
+/// At this many awaited entries, all are forgotten. The tokens that still wait add theirs again.
 const AWAITED_MAX: usize = 16_384;
 
 /// The dots that tokens wait for. Each is judged as soon as its log has loaded, because a busy cache evicts the log
 /// before the token's next look.
 #[derive(Debug, Default)]
 pub(super) struct AwaitedDots {
-    /// With the index position at which the document held the dot.
+    /// For tokens that are being checked: each document, actor and sequence number that one waits for. Once the dot is
+    /// found, the value is the document's index position at that time.
     sought: BTreeMap<(DocKey, [u8; 16], u64), Option<u64>>,
-    /// For tokens that are being issued: the dots of a document's heads, with its index position.
+    /// For tokens that are being issued: a document's index position and the dots of its heads, once its log has
+    /// loaded.
     heads: BTreeMap<DocKey, Option<(u64, Vec<Dot>)>>,
 }
 
+/// What a token can say about a document.
 enum Covered {
     /// The document is absent or damaged.
     Nothing,
+    /// The dots are unknown until the log has loaded.
     NeedsLog,
     State(Etag, Vec<Dot>),
 }
@@ -65,7 +74,7 @@ impl AwaitedDots {
         }
     }
 
-    fn of(&self, key: DocKey) -> Vec<Dot> {
+    fn sought_in(&self, key: DocKey) -> Vec<Dot> {
         let dots = self.sought.range((key, [0; 16], 0)..=(key, [u8::MAX; 16], u64::MAX));
         dots.map(|(&(_, actor, seq), _)| Dot { actor, seq }).collect()
     }
@@ -74,13 +83,15 @@ impl AwaitedDots {
         self.sought.insert((key, dot.actor, dot.seq), Some(position));
     }
 
+    /// Whether the dot was found while the document was at this index position.
     fn was_held(&self, key: DocKey, dot: &Dot, position: u64) -> bool {
         self.sought.get(&(key, dot.actor, dot.seq)) == Some(&Some(position))
     }
 }
 
 impl<D: Document> Replica<D> {
-    /// Returns false while the log loads.
+    /// Adds a state of the document to the token: the one with the etag `edited` if it can be found, or else the
+    /// current one. Returns false while the log loads.
     pub(crate) fn cover(
         &mut self,
         token: &mut CausalToken,
@@ -99,13 +110,14 @@ impl<D: Document> Replica<D> {
                 return false;
             }
         };
+
         token.replace(CoveredState {
             zone: match id.scope() {
                 Scope::Global => None,
                 Scope::Zone(zone) => Some(zone_tag(zone)),
             },
             name: prefix(&key.0[SCOPE_TAG_BYTES..]),
-            is_system: id.collection().starts_with("knot."),
+            is_system: is_system(id.collection()),
             etag: prefix(&etag.0),
             dots,
         });
@@ -113,20 +125,28 @@ impl<D: Document> Replica<D> {
     }
 
     fn state_to_cover(&self, key: DocKey, edited: Option<Etag>) -> Covered {
-        let (record, log) =
-            (self.index().record(&key).filter(|_| !self.index().is_hidden(&key)), self.cached_log(&key));
+        let record = if self.index().is_hidden(&key) { None } else { self.index().record(&key) };
+        let log = self.cached_log(&key);
+
         // One change takes less room than the heads that concurrent edits have added since.
-        let own = record.as_ref().zip(log).zip(edited).and_then(|((record, log), edited)| {
-            let latest = (0..record.changes as usize).rev().take(SEARCHED_CHANGES_MAX);
-            let hash = latest.filter_map(|at| log.hash(at)).find(|hash| etag(&[**hash]) == edited)?;
-            dots_of(log, &[*hash])
-        });
-        let dots = own.or_else(|| self.recovery.dropped_dots_of(edited?));
-        if let Some((edited, dots)) = edited.zip(dots) {
-            return Covered::State(edited, dots);
+        if let Some(edited) = edited {
+            if let Some(record) = &record
+                && let Some(log) = log
+                && let Some(dots) = dots_of_edit(log, record, edited)
+            {
+                return Covered::State(edited, dots);
+            }
+            // A rebuild may have dropped the change while its request was waiting.
+            if let Some(dots) = self.recovery.dropped_dots_of(edited) {
+                return Covered::State(edited, dots);
+            }
         }
+
         let Some(record) = record else { return Covered::Nothing };
-        let dots = log.map_or_else(|| self.awaited.heads(key, record.sequence), |log| dots_of(log, &record.heads));
+        let dots = match log {
+            Some(log) => dots_of(log, &record.heads),
+            None => self.awaited.heads(key, record.sequence),
+        };
         dots.map_or(Covered::NeedsLog, |dots| Covered::State(etag(&record.heads), dots))
     }
 
@@ -135,8 +155,11 @@ impl<D: Document> Replica<D> {
         let scope = match state.zone {
             None => Scope::Global,
             Some(tag) if tag == zone_tag(self.store.author().zone()) => Scope::Zone(self.store.author().zone().into()),
+            // This node serves no reads of another zone's documents.
             Some(_) => return true,
         };
+
+        // A token has only a prefix of the name hash, which several documents may share.
         let keys: Vec<DocKey> = self.index().range(&scope, &state.name).map(|(key, _)| *key).collect();
         if keys.is_empty() {
             return state.dots.iter().all(|dot| self.is_dot_purged(&scope, dot));
@@ -153,28 +176,45 @@ impl<D: Document> Replica<D> {
         if state.dots.iter().all(|dot| self.awaited.was_held(key, dot, record.sequence)) {
             return true;
         }
-        let holds_all = state.dots.iter().try_fold(true, |all, dot| Some(self.holds_dot(&key, dot)? && all));
-        if holds_all != Some(true) {
-            self.awaited.add(key, &state.dots);
+
+        let mut holds_all = true;
+        for dot in &state.dots {
+            let Some(is_held) = self.holds_dot(&key, dot) else {
+                self.awaited.add(key, &state.dots);
+                self.load_log(key, now, stats);
+                return false;
+            };
+            holds_all &= is_held;
         }
-        match holds_all {
-            None => self.load_log(key, now, stats),
-            Some(false) if self.open.want_replays(key, record.changes as usize) => self.advance(key, now, stats),
-            Some(_) => {}
+        if holds_all {
+            return true;
         }
-        holds_all == Some(true)
+
+        // A change that the log lacks may have been replayed, which only the content records.
+        self.awaited.add(key, &state.dots);
+        if self.open.want_replays(key, record.changes as usize) {
+            self.advance(key, now, stats);
+        }
+        false
     }
 
-    /// Call while the log is in memory. Returns the number of durable changes if a token still misses a dot.
+    /// Notes what waiting tokens need from the log, which must be in memory. Returns the number of durable changes if a
+    /// token still misses a dot.
     pub(super) fn judge_awaited(&mut self, key: DocKey) -> Option<usize> {
         if self.awaited.wants_heads(key)
-            && let Some((record, log)) = self.index().record(&key).zip(self.cached_log(&key))
+            && let Some(record) = self.index().record(&key)
+            && let Some(log) = self.cached_log(&key)
             && let Some(heads) = dots_of(log, &record.heads)
         {
             self.awaited.note_heads(key, record.sequence, heads);
         }
-        let dots = self.awaited.of(key);
-        let (record, mut misses) = (dots.first().and_then(|_| self.index().record(&key))?, false);
+
+        let dots = self.awaited.sought_in(key);
+        if dots.is_empty() {
+            return None;
+        }
+        let record = self.index().record(&key)?;
+        let mut misses = false;
         for dot in dots {
             if self.holds_dot(&key, &dot)? {
                 self.awaited.note_held(key, &dot, record.sequence);
@@ -187,38 +227,52 @@ impl<D: Document> Replica<D> {
 
     /// Whether the change is durable here, was replayed, or is purged. `None` without the log.
     fn holds_dot(&self, key: &DocKey, dot: &Dot) -> Option<bool> {
+        let log = self.cached_log(key)?;
         // A log with a purged actor predates the delete. The check that loads it also drops it.
-        let log = self.cached_log(key).filter(|_| !self.retained.has_purged_actor(&self.open, key))?;
+        if self.retained.has_purged_actor(&self.open, key) {
+            return None;
+        }
+
         let record = self.index().record(key)?;
         let durable = record.changes as usize;
         let is_author = |actor: &Actor| number_of(actor) == Some(u128::from_be_bytes(dot.actor));
-        let is_replayed = |(actor, last): &(Actor, u64)| is_author(actor) && dot.seq <= *last;
-        Some(
-            log.actors().any(|actor| is_author(actor) && log.has_before(actor, dot.seq, durable))
-                || self.is_dot_purged(record.id.scope(), dot)
-                || self.open.replayed(key, durable).iter().any(is_replayed),
-        )
+        let is_durable = log.actors().any(|actor| is_author(actor) && log.has_before(actor, dot.seq, durable));
+        if is_durable || self.is_dot_purged(record.id.scope(), dot) {
+            return Some(true);
+        }
+
+        let replayed = self.open.replayed(key, durable);
+        Some(replayed.iter().any(|(actor, last_seq)| is_author(actor) && dot.seq <= *last_seq))
     }
 
+    /// Whether the dot's actor or its [end](end_of) is purged. The change will then never arrive.
     fn is_dot_purged(&self, scope: &Scope, dot: &Dot) -> bool {
         let actor = u128::from_be_bytes(dot.actor);
         [actor, end_of(actor)].into_iter().any(|number| self.retained.is_number_purged(scope, number) == Some(true))
     }
 
-    /// `None` also while the index does not describe the log's rows.
+    /// The log in memory, unless the document's rows are being replaced and the index does not describe them.
     fn cached_log(&self, key: &DocKey) -> Option<&Log> {
-        self.open.log(key).filter(|_| !self.store.is_replacing(key))
+        if self.store.is_replacing(key) { None } else { self.open.log(key) }
     }
 
-    /// Loads no content.
+    /// Queues a task that loads the log but no content, unless the document has a task already.
     fn load_log(&mut self, key: DocKey, now: Instant, stats: &mut Stats) {
         if self.open.get(&key).is_none_or(|open| !open.has_tasks()) {
-            self.maintain(key, Task::Check, now, stats);
+            self.queue_task_if_stored(key, Task::Check, now, stats);
         }
     }
 }
 
-/// Not keyed, so that a node recognises its zone before it has adopted the cluster's secret.
+/// The dot of the recent durable change that, as the only head, gave the document the etag `edited`.
+fn dots_of_edit(log: &Log, record: &DocumentRecord, edited: Etag) -> Option<Vec<Dot>> {
+    let latest = (0..record.changes as usize).rev().take(SEARCHED_CHANGES_MAX);
+    let hash = latest.filter_map(|order| log.hash(order)).find(|hash| etag(&[**hash]) == edited)?;
+    dots_of(log, &[*hash])
+}
+
+/// Hashes a zone's name. The hash is not keyed, so that a node recognises its zone before it has adopted the cluster's
+/// secret.
 fn zone_tag(zone: &str) -> Tag {
     prefix(blake3::hash(zone.as_bytes()).as_bytes())
 }

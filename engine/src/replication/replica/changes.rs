@@ -1,21 +1,24 @@
 //! The three ways into a log: a peer's change, a client's edit, and a replay. All end in [`Replica::append`].
 
-use bytes::Bytes;
+use std::sync::Arc;
+
 use serde_json::Value;
 
 use super::Replica;
 use super::job::Work;
 use super::values::ValueSource;
-use crate::api::{EditError, EditId, EditOptions, EditRequest, Edited, Etag, Event, Precondition};
+use crate::api::{EditError, EditId, EditRequest, Edited, Etag, Event, Precondition};
 use crate::config::RECENT;
 use crate::documents::{
-    Authored, ChangeHeader, ChangeKind, Document, DocumentId, Edit, Lineage, Plan, Quarantine, Signature,
+    Actor, Authored, ChangeHeader, ChangeKind, Document, DocumentId, Edit, Lineage, Plan, Signature,
 };
 use crate::faults::planted;
 use crate::replication::leaf;
-use crate::replication::open::admit::Admission;
-use crate::replication::open::edit::{Attribution, Made, Renewal};
-use crate::replication::open::queue::{Incoming, Task};
+use crate::replication::open::admit::{Admission, Arrival};
+use crate::replication::open::append::NewChange;
+use crate::replication::open::edit::{Attribution, LocalEdit};
+use crate::replication::open::queue::{Incoming, QueuedEdit, Task};
+use crate::replication::open::renewal::{Renewal, ResolvedRenewal};
 use crate::replication::recovery::late;
 use crate::replication::recovery::replay::{Progress, Target};
 use crate::replication::store::author::is_system;
@@ -24,39 +27,57 @@ use crate::replication::store::batch::{Completion, Origin};
 use crate::replication::store::outbox::{DurableEdit, Ticket};
 use crate::replication::store::records::DocKey;
 use crate::stats::Stats;
-use crate::time::{Instant, Wall};
+use crate::time::Instant;
+
+/// An edit that this node is to write: a client's, a correction, or a step of a replay.
+#[derive(Clone, Copy)]
+pub(super) struct EditInput<'a> {
+    pub(super) key: DocKey,
+    pub(super) document: &'a DocumentId,
+    pub(super) edit: &'a Edit,
+    pub(super) by: Attribution<'a>,
+    /// Where the stored value after the edit's last change can come from.
+    pub(super) source: ValueSource,
+}
 
 impl<D: Document> Replica<D> {
-    /// Only an unconditional overwrite can replace a document that has lost changes.
+    /// Whether the edit replaces a document that has lost changes. Only an unconditional overwrite or delete can,
+    /// because it does not depend on what was lost.
     pub(crate) fn replaces_loss(&self, key: &DocKey, edit: &Edit, precondition: &Precondition) -> bool {
         let replaces = matches!(edit, Edit::Put(_) | Edit::Delete) && *precondition == Precondition::default();
         replaces && self.recovery.healing.is_lost(key)
     }
 
-    /// Returns false if the change must wait for more of the log.
+    /// Stores or refuses a peer's change, or a part of its base. Returns false if the change must wait for more of the
+    /// log.
     pub(super) fn admit(&mut self, key: DocKey, incoming: Incoming, now: Instant, stats: &mut Stats) -> bool {
         if is_part(&incoming.chunk) {
             let (recovery, mut cx) = self.recovery();
             recovery.admit_part(&mut cx, key, &incoming, stats);
             return true;
         }
+
         let Ok(header) = D::header(&incoming.chunk) else {
             stats.dropped("malformed change");
             self.store.outbox.delivered(incoming.ticket, 1, false);
             return true;
         };
         planted!(self.store.faults(), TombstoneDropped if self.skip_delete(&header, incoming.ticket), return true);
+
+        // A change of a purged actor would bring a deleted document back.
         let (recovery, mut cx) = self.recovery();
         if cx.open.get(&key).is_some_and(|open| cx.retained.is_purged(open.id().scope(), &header.actor)) {
             recovery.refuse_purged(&mut cx, key, (&header.actor, &incoming), stats);
             return true;
         }
+
         let may_reuse_name = late::may_reuse_name(&cx, &key, &incoming);
-        match self.open.admit(&mut self.store, key, (header, incoming), may_reuse_name, now, stats) {
+        match self.open.admit(&mut self.store, key, Arrival { header, incoming, may_reuse_name }, now, stats) {
             Admission::Handled => {}
             Admission::Blocked => return false,
             Admission::Store(header, Incoming { chunk, ticket, origin, .. }, quarantine) => {
-                self.append(key, (&header, chunk), quarantine, (origin, ValueSource::Change), now, stats);
+                let change = NewChange { header: &header, chunk, quarantine, origin };
+                self.append(key, change, ValueSource::Change, now, stats);
                 self.open.on_stored(&mut self.store, key, ticket, origin);
             }
         }
@@ -65,125 +86,169 @@ impl<D: Document> Replica<D> {
 
     /// Only for a planted bug: acknowledges a delete without storing it.
     fn skip_delete(&mut self, header: &ChangeHeader, ticket: Option<Ticket>) -> bool {
-        let ticket = ticket.filter(|_| header.kind == ChangeKind::Delete);
+        if header.kind != ChangeKind::Delete {
+            return false;
+        }
         self.store.outbox.delivered(ticket, 1, true);
         ticket.is_some()
     }
 
+    /// Serves a client's edit, whose content is ready. A job may have prepared a `plan` for it.
     pub(super) fn perform_edit(
         &mut self,
         key: DocKey,
-        id: EditId,
-        (request, options, plan): (EditRequest, EditOptions, Option<Plan>),
-        (wall, clock, now): (Wall, Option<Wall>, Instant),
+        queued: QueuedEdit,
+        plan: Option<Plan>,
+        now: Instant,
         stats: &mut Stats,
     ) {
-        let EditRequest { document: name, edit, precondition, replicas, timeout } = request;
-        let EditOptions { editor: by, key: once, ttl, recreates, reports_total } = options;
-        let (faults, once) = (self.store.faults(), plan.as_ref().map_or(once, Plan::key));
+        let QueuedEdit { id, request, options, wall, clock } = queued;
+        let EditRequest { document, edit, precondition, replicas, timeout } = Arc::unwrap_or_clone(request);
+        let idempotency_key = plan.as_ref().map_or(options.key, Plan::key);
+        let faults = self.store.faults();
         planted!(faults, IfMatchIgnored, let precondition = Precondition { if_match: None, ..precondition });
         planted!(faults, PatchCutShort, let edit = without_last_operation(edit));
         planted!(faults, PatchCutShort, let plan = None);
+
         let is_damaged = self.index().is_hidden(&key);
         if is_damaged && !self.replaces_loss(&key, &edit, &precondition) {
             return self.store.outbox.event(Event::Edited(id, Err(EditError::Unreadable)));
         }
+
         let by = Attribution {
             wall,
-            editor: by.as_ref(),
-            key: once,
+            editor: options.editor.as_ref(),
+            key: idempotency_key,
             replays: None,
-            renewal: Renewal::Requested(ttl, clock),
+            renewal: Renewal::Requested(options.ttl, clock),
             plan: plan.as_ref(),
         };
-        let made =
-            self.open.first_attempt(&self.store, &key, &edit, (by.editor, once)).transpose().unwrap_or_else(|| {
-                self.open.check_edit(&self.store, &key, &edit, &precondition, recreates)?;
-                let source = ValueSource::Content { is_recent: self.store.is_recent(&key, now, RECENT) };
-                self.make_edit((key, &name), &edit, by, source, now, stats)
-            });
-        if is_damaged && matches!(made, Ok(_) | Err(EditError::NotFound | EditError::Gone)) {
+        let source = ValueSource::Content { is_recent: self.store.is_recent(&key, now, RECENT) };
+        let input = EditInput { key, document: &document, edit: &edit, by, source };
+        let result = self.make_checked_edit(input, &precondition, options.recreates, now, stats);
+
+        // The client has replaced what was lost, even with a delete that has found nothing to delete.
+        let ends_damage = is_damaged && matches!(result, Ok(_) | Err(EditError::NotFound | EditError::Gone));
+        if ends_damage {
             let (recovery, mut cx) = self.recovery();
             recovery.healing.end(&mut cx, key);
-            self.open.push_task(key, &name, Task::RewriteRecord);
+            self.open.push_task(key, &document, Task::RewriteRecord);
         }
-        match made {
+
+        match result {
             Ok(edited) => {
-                if let (Edit::Increment { pointer, .. }, true) = (&edit, reports_total) {
-                    self.totals.extend(self.open.integer_at(&key, pointer).map(|total| (id, total)));
+                if options.reports_total {
+                    self.keep_total(&key, id, &edit);
                 }
                 let edited = Edited { replicated: replicas == 0, ..edited };
-                self.open.answer_when_durable(
-                    &mut self.store,
-                    &key,
-                    DurableEdit { id, edited, document: name, replicas, timeout },
-                );
+                let durable = DurableEdit { id, edited, document, replicas, timeout };
+                self.open.answer_when_durable(&mut self.store, &key, durable);
             }
-            Err(error @ (EditError::NotFound | EditError::Gone)) if is_damaged => {
-                self.store.then(Completion::Absent { id, error });
-            }
+            Err(error) if ends_damage => self.store.then(Completion::Absent { id, error }),
             Err(error) => self.store.outbox.event(Event::Edited(id, Err(error))),
         }
+
+        // A request that needed a plan is slow to free, too.
         if let Some(plan) = plan {
             self.hand_off(key, Work::Drop(edit, Box::new(plan)));
         }
     }
 
+    /// Writes a client's edit, unless it is a retry or fails its precondition.
+    fn make_checked_edit(
+        &mut self,
+        input: EditInput<'_>,
+        precondition: &Precondition,
+        recreates: bool,
+        now: Instant,
+        stats: &mut Stats,
+    ) -> Result<Edited, EditError> {
+        if let Some(edited) = self.open.answer_to_retry(&self.store, &input.key, input.edit, input.by)? {
+            return Ok(edited);
+        }
+        self.open.check_edit(&self.store, &input.key, input.edit, precondition, recreates)?;
+        self.make_edit(input, now, stats)
+    }
+
+    fn keep_total(&mut self, key: &DocKey, id: EditId, edit: &Edit) {
+        if let Edit::Increment { pointer, .. } = edit
+            && let Some(total) = self.open.integer_at(key, pointer)
+        {
+            self.totals.insert(id, total);
+        }
+    }
+
+    /// The value of the counter after this increment, if the edit has asked for it.
     pub(crate) fn take_total(&mut self, id: EditId) -> Option<i64> {
         self.totals.remove(&id)
     }
 
+    /// Signs an edit, applies it to the content, and appends its changes.
     pub(super) fn make_edit(
         &mut self,
-        (key, name): (DocKey, &DocumentId),
-        edit: &Edit,
-        Attribution { wall, editor, key: once, replays, renewal, plan }: Attribution<'_>,
-        source: ValueSource,
+        input: EditInput<'_>,
         now: Instant,
         stats: &mut Stats,
     ) -> Result<Edited, EditError> {
-        let author = self.store.author();
-        let actor = leaf::actor(author, name, self.open.log(&key))
-            .or_else(|| self.retained.numbered_actor(&self.store, &self.open, &key))
-            .unwrap_or_else(|| author.hashed_actor(name, self.store.faults()));
+        let EditInput { key, document, edit, by, source } = input;
+        let actor = self.choose_actor(&key, document);
         let record = self.open.get(&key).and_then(|open| open.record());
-        let (lifetime, renews) = renewal.resolve(record, self.retained.uptime_ms(now));
-        let editor = author.editor_of(name, editor);
-        let (faults, is_system) = (self.store.faults_of_edits(name), is_system(name.collection()));
-        let keeps_deadline = self.marks_kept_deadlines && !self.is_cluster_earlier && renewal.is_silent() && !is_system;
-        planted!(faults, PatchRemovesDeadline, let keeps_deadline = false);
-        let by = Signature {
+        let ResolvedRenewal { lifetime, renews } = by.renewal.resolve(record, self.retained.uptime_ms(now));
+        let signature = Signature {
             actor: &actor,
-            wall,
-            editor,
-            key: once,
-            replays,
+            wall: by.wall,
+            editor: self.store.author().editor_of(document, by.editor),
+            key: by.key,
+            replays: by.replays,
             lifetime,
             renews,
-            keeps_deadline,
-            plan,
-            faults,
+            keeps_deadline: self.marks_deadline_as_kept(document, by.renewal),
+            plan: by.plan,
+            faults: self.store.faults_of_edits(document),
         };
-        let Made { mut edited, changes, is_applied } = self.open.edit(&key, by, edit, stats)?;
+        let LocalEdit { mut edited, changes, is_applied } = self.open.edit(&key, signature, edit, stats)?;
+
         let mut changes = changes.into_iter().peekable();
         while let Some(Authored { chunk, header }) = changes.next() {
-            let source = if changes.peek().is_none() && is_applied { source } else { ValueSource::Nowhere };
             self.open.check_own(&key, &header, stats)?;
             self.leaf.note_unsent(&mut self.store, &self.open, key, header.hash);
-            edited.etag = self.append(key, (&header, chunk.clone()), None, (Origin::Here, source), now, stats);
+
+            let ends_content = is_applied && changes.peek().is_none();
+            let source = if ends_content { source } else { ValueSource::Nowhere };
+            let change = NewChange { header: &header, chunk: chunk.clone(), quarantine: None, origin: Origin::Here };
+            edited.etag = self.append(key, change, source, now, stats);
+
             if !is_applied {
                 self.open.apply_later(&key, chunk);
             }
-            self.retained.on_actor_used(name.scope(), &actor);
+            self.retained.on_actor_used(document.scope(), &actor);
         }
         Ok(edited)
+    }
+
+    /// The actor for a local edit: a leaf's for a synced document, a numbered one with a retention, or else a hashed
+    /// one.
+    fn choose_actor(&mut self, key: &DocKey, document: &DocumentId) -> Actor {
+        let author = self.store.author();
+        leaf::actor(author, document, self.open.log(key))
+            .or_else(|| self.retained.numbered_actor(&self.store, &self.open, key))
+            .unwrap_or_else(|| author.hashed_actor(document, self.store.faults()))
+    }
+
+    /// Whether the change says that it keeps the deadline. Without that or a lifetime, it removes a concurrent
+    /// deadline.
+    fn marks_deadline_as_kept(&self, document: &DocumentId, renewal: Renewal) -> bool {
+        planted!(self.store.faults(), PatchRemovesDeadline, return false);
+        let is_understood = self.marks_kept_deadlines && !self.is_cluster_earlier;
+        is_understood && renewal.is_silent() && !is_system(document.collection())
     }
 
     /// Replays an unplaced edit, or compares it with the document.
     pub(super) fn place(&mut self, key: DocKey, number: u64, now: Instant, stats: &mut Stats) {
         let (recovery, cx) = self.recovery();
         let Some(placement) = recovery.unplaced.begin_placing(&cx, key, number) else { return };
-        let progress = placement.replay(&mut Replayed { replica: self, key, id: placement.document(), now, stats });
+        let progress = placement.replay(&mut ReplayTarget { replica: self, key, id: placement.document(), now, stats });
+
         let (recovery, mut cx) = self.recovery();
         match progress {
             Progress::Paused(pause) => recovery.unplaced.pause(cx.store, key, &placement, pause),
@@ -191,17 +256,19 @@ impl<D: Document> Replica<D> {
         }
     }
 
+    /// Appends a change, tells every part that must know of it, and stages the record. Returns the new etag.
     fn append(
         &mut self,
         key: DocKey,
-        (header, chunk): (&ChangeHeader, Bytes),
-        quarantine: Option<Quarantine>,
-        (origin, source): (Origin, ValueSource),
+        change: NewChange<'_>,
+        source: ValueSource,
         now: Instant,
         stats: &mut Stats,
     ) -> Etag {
+        let NewChange { header, origin, .. } = change;
         let uptime_ms = self.retained.uptime_ms(now);
-        let appended = self.open.append(&mut self.store, key, (header, chunk), quarantine, (origin, uptime_ms), stats);
+        let appended = self.open.append(&mut self.store, key, change, uptime_ms, stats);
+
         if appended.is_renewal() {
             self.retained.on_renewed(now);
         }
@@ -210,6 +277,7 @@ impl<D: Document> Replica<D> {
             self.open.want_replays_of_tombstone(key, origin);
             self.open.want_correction_if_revived(key);
         }
+
         // A healed document must be unhidden before its record is durable, or the change feed would skip it.
         let (recovery, mut cx) = self.recovery();
         recovery.healing.on_appended(&mut cx, key, &header.hash);
@@ -219,7 +287,7 @@ impl<D: Document> Replica<D> {
 }
 
 /// The document of a replay.
-struct Replayed<'a, D> {
+struct ReplayTarget<'a, D> {
     replica: &'a mut Replica<D>,
     key: DocKey,
     id: &'a DocumentId,
@@ -227,17 +295,22 @@ struct Replayed<'a, D> {
     stats: &'a mut Stats,
 }
 
-impl<D: Document> Target for Replayed<'_, D> {
+impl<D: Document> Target for ReplayTarget<'_, D> {
     fn read(&mut self) -> Option<(Option<Value>, Lineage)> {
         self.replica.open.value(&self.key).zip(self.replica.open.lineage(&self.key))
     }
 
     fn write(&mut self, edit: &Edit, by: Attribution<'_>) -> bool {
         let Self { replica, key, id, now, stats } = self;
-        let first = replica.open.first_attempt(&replica.store, key, edit, (by.editor, by.key));
-        first.is_ok_and(|first| {
-            first.is_some() || replica.make_edit((*key, id), edit, by, ValueSource::Nowhere, *now, stats).is_ok()
-        })
+        match replica.open.answer_to_retry(&replica.store, key, edit, by) {
+            // The document holds this edit already.
+            Ok(Some(_)) => true,
+            Ok(None) => {
+                let input = EditInput { key: *key, document: id, edit, by, source: ValueSource::Nowhere };
+                replica.make_edit(input, *now, stats).is_ok()
+            }
+            Err(_) => false,
+        }
     }
 }
 

@@ -1,25 +1,30 @@
 //! Writes a document's [corrections](Correction) before a request sees it.
 
 use super::Replica;
+use super::changes::EditInput;
 use super::values::ValueSource;
 use crate::documents::{Actor, Correction, Document, Ttl};
 use crate::faults::planted;
-use crate::replication::open::edit::{Attribution, Renewal};
+use crate::replication::open::edit::Attribution;
+use crate::replication::open::renewal::Renewal;
 use crate::replication::store::records::DocKey;
 use crate::stats::Stats;
 use crate::time::Instant;
 
 impl<D: Document> Replica<D> {
-    /// The content must be ready. Returns whether any was due.
+    /// Writes all corrections that are due, and returns whether there were any. The content must be ready.
     pub(super) fn correct(&mut self, key: DocKey, now: Instant, stats: &mut Stats) -> bool {
         planted!(self.store.faults(), RepeatsKept, return false);
         let mut is_due = false;
-        while let Some(Correction { edit, key: once, editor, wall }) = self.next_correction(&key) {
+        while let Some(Correction { edit, key: idempotency_key, editor, wall }) = self.next_correction(&key) {
             let Some(id) = self.open.get(&key).map(|open| open.id().clone()) else { break };
             is_due = true;
-            let (editor, renewal) = (editor.as_ref(), Renewal::Requested(Ttl::Keep, None));
-            let by = Attribution { wall, editor, key: once, replays: None, renewal, plan: None };
-            if self.make_edit((key, &id), &edit, by, ValueSource::Nowhere, now, stats).is_err() {
+
+            let renewal = Renewal::Requested(Ttl::Keep, None);
+            let by =
+                Attribution { wall, editor: editor.as_ref(), key: idempotency_key, replays: None, renewal, plan: None };
+            let input = EditInput { key, document: &id, edit: &edit, by, source: ValueSource::Nowhere };
+            if self.make_edit(input, now, stats).is_err() {
                 stats.dropped("correction refused");
             }
         }
@@ -27,9 +32,13 @@ impl<D: Document> Replica<D> {
     }
 
     fn next_correction(&mut self, key: &DocKey) -> Option<Correction> {
-        let may_write = !self.is_closed && !self.store.is_full() && !self.index().is_hidden(key);
-        let (node, is_leaf) = (self.store.author().node(), self.store.author().is_leaf());
-        let (id, document) = self.open.live_content(key).filter(|_| may_write)?;
+        if self.is_closed || self.store.is_full() || self.index().is_hidden(key) {
+            return None;
+        }
+
+        let node = self.store.author().node();
+        let is_leaf = self.store.author().is_leaf();
+        let (id, document) = self.open.live_content(key)?;
         // A correction names the editor of the corrected change, and a leaf may name only its own user.
         document.correction(&|actor: &Actor| !is_leaf || actor.is_of_leaf(node, id))
     }

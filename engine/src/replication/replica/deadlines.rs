@@ -19,7 +19,7 @@ impl<D: Document> Replica<D> {
     pub(crate) fn expires_in(&self, id: &DocumentId, clock: Option<Wall>, now: Instant) -> Option<Duration> {
         let deadlines = self.index().deadlines();
         let terms = deadlines.terms(&self.index().key(id))?;
-        let by_clock = deadlines.trusted_end(terms).zip(clock).map(|(ends, clock)| until(ends, clock));
+        let by_clock = deadlines.trusted_end(terms).zip(clock).map(|(ends, clock)| ms_until(ends, clock));
         let by_uptime = terms.deadline()?.left_ms(self.retained.uptime_ms(now));
         Some(Duration::from_millis(by_clock.unwrap_or(u64::MAX).min(by_uptime)))
     }
@@ -48,15 +48,20 @@ impl<D: Document> Replica<D> {
         limit: usize,
         now: Instant,
     ) -> BTreeMap<DocumentId, Etag> {
-        let (index, tag) = (self.index(), self.index().scope_tag(scope));
+        let index = self.index();
+        let tag = index.scope_tag(scope);
+
+        // `None` is less than any deadline, so nothing is due without a horizon or a clock.
         let horizon = self.retained.uptime(now).checked_sub(ago);
         let by_uptime = index.deadlines().by_uptime(tag);
         let by_uptime = by_uptime.take_while(|(due_ms, _)| Some(Duration::from_millis(*due_ms)) <= horizon);
         let by_clock = index.deadlines().by_clock(tag).take_while(|(ends, _)| Some(*ends) <= clock);
+
         let keys = by_uptime.map(|(_, key)| key).chain(by_clock.map(|(_, key)| key));
         keys.filter_map(|key| index.summary(&key)).take(limit).map(|summary| (summary.id, summary.etag)).collect()
     }
 
+    /// Whether this update of the feed is an expiry.
     pub(crate) fn has_expired(&self, summary: &Summary) -> bool {
         self.store.has_expired(summary)
     }
@@ -69,6 +74,7 @@ impl<D: Document> Replica<D> {
         self.is_cluster_earlier = is_earlier;
     }
 
+    /// Sets the collections in which documents with a deadline keep the full retention too.
     pub(crate) fn keep_history_of(&mut self, patterns: BTreeSet<String>) {
         planted!(self.store.faults(), LeafHistoryTrimmed, return);
         self.retained.keep_history_of(patterns);
@@ -82,12 +88,13 @@ impl<D: Document> Replica<D> {
         self.index().summary(&self.index().key(id)).is_some_and(|summary| summary.etag == etag)
     }
 
-    /// Only the cluster deletes a leaf's documents.
+    /// Whether this node is a leaf. Only the cluster deletes a leaf's expired documents.
     pub(crate) const fn is_leaf(&self) -> bool {
         self.store.author().is_leaf()
     }
 }
 
-fn until(ends: Wall, clock: Wall) -> u64 {
+/// Returns zero if the end has passed.
+fn ms_until(ends: Wall, clock: Wall) -> u64 {
     ends.0.saturating_sub(clock.0).try_into().unwrap_or(0)
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::api::{HistoryEntry, ReadError, ReadId, VersionView};
 use crate::documents::{Document, Edit, Plan};
 use crate::replication::open::queue::Cause;
-use crate::replication::open::update::{LogRead, Read, Update, Updated};
+use crate::replication::open::update::{DecodeLog, DecodedLog, Update, Updated};
 use crate::replication::readers::history::HistoryPage;
 use crate::replication::readers::version::Version;
 use crate::replication::recovery::rebuild::{NotRebuilt, Rebuild, Rebuilt};
@@ -20,16 +20,24 @@ pub struct Job<D> {
     pub(super) work: Work<D>,
 }
 
+/// The kinds of job.
 #[derive(Debug)]
 pub(super) enum Work<D> {
+    /// Brings a document's content up to its log.
     Update(Box<Update<D>>),
-    Read(Read),
+    /// Decodes loaded rows into a log.
+    DecodeLog(DecodeLog),
+    /// Lists changes.
     History(Box<HistoryPage>),
+    /// Builds an earlier value.
     Version(Box<Version>),
+    /// Processes one page of rows for the trim of this number.
     Trim(u64, Box<Trimmer<D>>, Vec<(Bytes, Bytes)>),
+    /// Builds the log that replaces a document's rows.
     Rebuild(Box<Rebuild>),
+    /// Compares what a read has returned with these stored rows.
     Scrub(Box<Reading>, Vec<(Bytes, Bytes)>),
-    /// Freeing a large request takes as long as comparing it with the document.
+    /// Frees a large request, which takes as long as comparing it with the document.
     Drop(Edit, Box<Plan>),
 }
 
@@ -37,13 +45,14 @@ pub(super) enum Work<D> {
 #[derive(Debug)]
 pub struct Verdict<D> {
     pub(super) key: DocKey,
-    pub(super) found: JobOutput<D>,
+    pub(super) output: JobOutput<D>,
 }
 
+/// The result of each kind of [`Work`].
 #[derive(Debug)]
 pub(super) enum JobOutput<D> {
     Updated(Updated<D>),
-    Read(LogRead),
+    Decoded(DecodedLog),
     History(ReadId, Result<Vec<HistoryEntry>, ReadError>),
     Version(Box<Version>, Result<VersionView, ReadError>),
     Trimmed(u64, Option<Box<Trimmer<D>>>),
@@ -57,9 +66,9 @@ impl<D: Document> Job<D> {
     #[must_use]
     #[inline(never)]
     pub fn run(self) -> Verdict<D> {
-        let found = match self.work {
+        let output = match self.work {
             Work::Update(update) => JobOutput::Updated(update.run()),
-            Work::Read(read) => JobOutput::Read(read.run::<D>()),
+            Work::DecodeLog(decode) => JobOutput::Decoded(decode.run::<D>()),
             Work::History(page) => JobOutput::History(page.id(), page.run::<D>()),
             Work::Version(mut version) => {
                 let answer = version.run::<D>();
@@ -73,7 +82,7 @@ impl<D: Document> Job<D> {
             }
             Work::Rebuild(rebuild) => JobOutput::Rebuilt(Box::new(rebuild.run::<D>())),
         };
-        Verdict { key: self.key, found }
+        Verdict { key: self.key, output }
     }
 }
 
@@ -82,7 +91,7 @@ impl<D: Document> Work<D> {
     pub(super) fn is_small(&self) -> bool {
         match self {
             Self::Update(update) => update.is_small(),
-            Self::Read(read) => read.is_small(),
+            Self::DecodeLog(decode) => decode.is_small(),
             Self::History(page) => page.is_small(),
             Self::Version(version) => version.is_small(),
             Self::Trim(..) | Self::Rebuild(_) | Self::Scrub(..) | Self::Drop(..) => false,

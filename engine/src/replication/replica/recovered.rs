@@ -19,14 +19,15 @@ use crate::storage::{Table, VALUE_PREFIX};
 pub struct Recovered {
     pub(crate) unclean: bool,
     pub(crate) node: Option<NodeRecord>,
-    /// `None` without the row.
+    /// The stored members, or `None` if there is no such row.
     pub(crate) members: Option<Vec<KnownMember>>,
     pub(super) documents: Records,
+    /// The value of the row [`TRIMMED`].
     pub(super) removed: Option<u64>,
     pub(super) retained: StoredRetained,
     pub(super) recovery: Recovery,
     pub(super) leaf: Leaf,
-    /// Only for a salvaged store.
+    /// The rows of changes that each document has. They are counted only for a salvaged store.
     pub(crate) rows: Option<RowCounts>,
 }
 
@@ -71,6 +72,7 @@ impl Recovered {
     /// The half-open key ranges to read. An empty end is unbounded.
     #[must_use]
     pub fn ranges() -> [(Table, Bytes, Bytes); 3] {
+        // Snapshots and stored values are read on demand, so the ranges leave them out.
         let [snapshots, behind] = SNAPSHOTS.map(Bytes::from_static);
         [
             (Table::Meta, Bytes::new(), snapshots),
@@ -93,18 +95,23 @@ impl Recovered {
                 self.recovery.recover(key, value)?;
                 self.leaf.recover(key, value)?;
             }
-            (Table::Changes, _) => {
-                if let (Some(rows), Some(document), Some(order)) = (&mut self.rows, key.first_chunk(), key.last_chunk())
-                {
-                    let (count, end) = rows.entry(DocKey(*document)).or_default();
-                    (*count, *end) = (*count + 1, u32::from_be_bytes(*order).saturating_add(1).max(*end));
-                }
-            }
+            (Table::Changes, _) => self.count_change(key),
             (Table::Documents, _) => {
                 let (key, record) = DocumentRecord::read(key, value)?;
                 self.documents.push(key, &record);
             }
         }
         Ok(())
+    }
+
+    /// In a salvaged store, counts a row of [`Table::Changes`] and notes how far its document's rows reach.
+    fn count_change(&mut self, key: &[u8]) {
+        let Some(rows) = &mut self.rows else { return };
+        let Some(document) = key.first_chunk().copied().map(DocKey) else { return };
+        let Some(order) = key.last_chunk().copied().map(u32::from_be_bytes) else { return };
+
+        let (count, end) = rows.entry(document).or_default();
+        *count += 1;
+        *end = order.saturating_add(1).max(*end);
     }
 }

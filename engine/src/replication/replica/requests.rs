@@ -13,10 +13,11 @@ use crate::documents::{Document, DocumentId, Edit, Log};
 use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId, SessionId};
 use crate::replication::leaf::Transfer;
-use crate::replication::open::queue::{Incoming, Task, Waiter};
+use crate::replication::open::queue::{Incoming, QueuedEdit, Task, Waiter};
 use crate::replication::store::base::is_part;
 use crate::replication::store::batch::Origin;
 use crate::replication::store::outbox::Ticket;
+use crate::replication::store::records::DocKey;
 use crate::sometimes;
 use crate::stats::Stats;
 use crate::time::{Instant, Wall};
@@ -26,6 +27,7 @@ use crate::wire::{DocumentChanges, DocumentHeads, Wanted};
 const OUTSIDE: NodeId = NodeId([0; 16]);
 
 impl<D: Document> Replica<D> {
+    /// Queues a client's edit. `wall` is the time to record, and `clock` the time that most members agree on.
     pub(crate) fn edit(
         &mut self,
         id: EditId,
@@ -37,8 +39,11 @@ impl<D: Document> Replica<D> {
         if let Err(error) = self.admits_edit(&request, now) {
             return self.store.outbox.event(Event::Edited(id, Err(error)));
         }
-        let (key, document) = (self.index().key(&request.document), request.document.clone());
-        self.open.push_waiter(key, &document, Waiter::Edit { id, request: Arc::new(request), options, wall, clock });
+
+        let key = self.index().key(&request.document);
+        let document = request.document.clone();
+        let queued = QueuedEdit { id, request: Arc::new(request), options, wall, clock };
+        self.open.push_waiter(key, &document, Waiter::Edit(queued));
         self.advance(key, now, stats);
     }
 
@@ -49,13 +54,15 @@ impl<D: Document> Replica<D> {
         if self.store.is_failed() {
             return Err(EditError::StorageFailed);
         }
-        if self.store.is_backing_off(now) || self.store.is_short() && request.edit != Edit::Delete {
+        // The store's reserve is only for writes that lead to free space.
+        if self.store.is_backing_off(now) || (self.store.is_short() && request.edit != Edit::Delete) {
             sometimes!("edit refused while full");
             return Err(EditError::DiskFull);
         }
         if !self.store.author().holds(&request.document) {
             return Err(EditError::NotHeldHere);
         }
+
         let crowded = self.store.is_crowded();
         planted!(self.store.faults(), PersistUnbounded, let crowded = false);
         if self.waiting() >= self.store.limits().waiters || crowded {
@@ -65,6 +72,7 @@ impl<D: Document> Replica<D> {
         Ok(())
     }
 
+    /// Queues a client's read. The answer is an [`Event::Read`].
     pub(crate) fn read(
         &mut self,
         id: ReadId,
@@ -76,11 +84,15 @@ impl<D: Document> Replica<D> {
         if let Err(error) = self.admits_read(document) {
             return self.store.outbox.event(Event::Read(id, Err(error)));
         }
-        let (index, key) = (self.index(), self.index().key(document));
+
+        // A document that does not exist need not be opened, unless a replay is about to create it.
+        let index = self.index();
+        let key = index.key(document);
         let is_unknown = !index.contains(&key) && !index.is_hidden(&key) && self.open.get(&key).is_none();
         if is_unknown && !self.recovery.unplaced.is_held(document) {
             return self.store.outbox.event(Event::Read(id, Err(ReadError::NotFound)));
         }
+
         self.open.push_waiter(key, document, Waiter::Read { id, options });
         self.advance(key, now, stats);
     }
@@ -109,6 +121,7 @@ impl<D: Document> Replica<D> {
         }
     }
 
+    /// Queues an operator's review of quarantined changes.
     pub(crate) fn review(
         &mut self,
         id: ReadId,
@@ -118,27 +131,31 @@ impl<D: Document> Replica<D> {
         stats: &mut Stats,
     ) {
         let key = self.index().key(document);
-        let refused = match self.admits_read(document) {
-            Err(ReadError::NotHeldHere) => Some(ReviewError::NotHeldHere),
-            Err(_) => Some(ReviewError::Busy),
-            Ok(()) if self.store.is_failed() => Some(ReviewError::StorageFailed),
-            Ok(()) if self.store.is_backing_off(now) || self.store.is_short() => Some(ReviewError::DiskFull),
-            Ok(()) => (!self.index().contains(&key)).then_some(ReviewError::NotFound),
-        };
-        if let Some(error) = refused {
+        if let Err(error) = self.admits_review(document, &key, now) {
             return self.store.outbox.event(Event::Reviewed(id, Err(error)));
         }
         self.open.push_waiter(key, document, Waiter::Review { id, review, begun: false, tried: Vec::new() });
         self.advance(key, now, stats);
     }
 
+    fn admits_review(&self, document: &DocumentId, key: &DocKey, now: Instant) -> Result<(), ReviewError> {
+        match self.admits_read(document) {
+            Err(ReadError::NotHeldHere) => Err(ReviewError::NotHeldHere),
+            Err(_) => Err(ReviewError::Busy),
+            Ok(()) if self.store.is_failed() => Err(ReviewError::StorageFailed),
+            Ok(()) if self.store.is_backing_off(now) || self.store.is_short() => Err(ReviewError::DiskFull),
+            Ok(()) if !self.index().contains(key) => Err(ReviewError::NotFound),
+            Ok(()) => Ok(()),
+        }
+    }
+
     /// Starts the response to a peer's repair request.
     pub(crate) fn serve(&mut self, session: SessionId, request: u32, wanted: Wanted, stats: &mut Stats) {
-        self.readers.serves.start(&mut self.store, &self.open, (session, request), wanted, stats);
+        self.readers.responses.start(&mut self.store, &self.open, session, request, wanted, stats);
     }
 
     pub(crate) fn limit_windows(&mut self, session: SessionId, bytes: usize) {
-        self.readers.serves.limit_windows(session, bytes);
+        self.readers.responses.limit_windows(session, bytes);
     }
 
     /// Whether only the stored log can tell if this node holds a peer's heads of the document.
@@ -149,15 +166,17 @@ impl<D: Document> Replica<D> {
         has_history && is_intact && self.open.log(&key).is_none_or(Log::is_cut)
     }
 
-    /// Ends in [`Effect::Searched`](crate::replication::Effect::Searched).
+    /// Looks for a peer's heads in the stored log. That ends in
+    /// [`Effect::Searched`](crate::replication::Effect::Searched).
     pub(crate) fn search(&mut self, ticket: Ticket, theirs: DocumentHeads) {
         self.readers.searches.start(&mut self.store, ticket, theirs);
     }
 
     pub(crate) fn forget_session(&mut self, session: SessionId) {
-        self.readers.serves.forget_session(session);
+        self.readers.responses.forget_session(session);
     }
 
+    /// Queues a peer's changes. With a `ticket`, the engine later learns whether all of them have become durable.
     pub(crate) fn receive(
         &mut self,
         from: NodeId,
@@ -172,27 +191,24 @@ impl<D: Document> Replica<D> {
             let parts = changes.iter().map(|document| document.changes.len()).sum::<usize>() + 1;
             self.store.outbox.begin_delivery(ticket, parts);
         }
+
         for DocumentChanges { document, changes } in changes {
-            let held = self.store.author().holds(&document);
-            planted!(self.store.faults(), ForeignTaken, let held = true);
-            let named = document.check().is_ok();
-            planted!(self.store.faults(), NameUnchecked, let named = true);
-            let entitled = named && held;
-            // A delete has no operations, and neither has the change that names its editor.
-            let is_delete = |chunk: &Bytes| D::header(chunk).is_ok_and(|header| header.ops == 0);
-            let room = self.open.incoming_bytes() < self.store.limits().incoming_bytes
-                && !self.store.is_crowded()
-                && !self.store.is_failed()
-                && !self.store.is_backing_off(now)
-                && (!self.store.is_short() || changes.iter().all(is_delete));
-            if !entitled || !room {
-                sometimes!("changes without room", entitled);
-                stats.dropped(if entitled { "changes without room" } else { "changes not held here" });
+            if !self.may_store(&document) {
+                stats.dropped("changes not held here");
+                self.store.outbox.delivered(ticket, changes.len(), false);
+                continue;
+            }
+
+            // Changes that find no room are not acknowledged, and repair fetches them later.
+            if !self.has_room_for(&changes, now) {
+                sometimes!("changes without room");
+                stats.dropped("changes without room");
                 let is_stored = false;
-                planted!(self.store.faults(), RoomlessHeld, let is_stored = entitled);
+                planted!(self.store.faults(), RoomlessHeld, let is_stored = true);
                 self.store.outbox.delivered(ticket, changes.len(), is_stored);
                 continue;
             }
+
             let key = self.index().key(&document);
             let incoming = changes.into_iter().map(|chunk| Incoming { chunk, ticket, from: Some(from), origin });
             self.open.push_incoming(key, &document, incoming);
@@ -201,6 +217,27 @@ impl<D: Document> Replica<D> {
         self.store.outbox.delivered(ticket, 1, true);
     }
 
+    /// Whether a document that a peer names has a valid name, in a scope that this node replicates.
+    fn may_store(&self, document: &DocumentId) -> bool {
+        let is_held = self.store.author().holds(document);
+        planted!(self.store.faults(), ForeignTaken, let is_held = true);
+        let has_valid_name = document.check().is_ok();
+        planted!(self.store.faults(), NameUnchecked, let has_valid_name = true);
+        has_valid_name && is_held
+    }
+
+    /// Whether the queues and the disk can take these changes of a peer.
+    fn has_room_for(&self, changes: &[Bytes], now: Instant) -> bool {
+        let is_queue_full = self.open.incoming_bytes() >= self.store.limits().incoming_bytes;
+        if is_queue_full || self.store.is_crowded() || self.store.is_failed() || self.store.is_backing_off(now) {
+            return false;
+        }
+
+        // The reserve takes only deletes. A delete has no operations, and neither has the change that names its editor.
+        !self.store.is_short() || changes.iter().all(|chunk| D::header(chunk).is_ok_and(|header| header.ops == 0))
+    }
+
+    /// Runs a transfer as a delivery with this ticket.
     pub(crate) fn transfer(
         &mut self,
         ticket: Ticket,
@@ -210,8 +247,11 @@ impl<D: Document> Replica<D> {
         stats: &mut Stats,
     ) {
         self.store.outbox.begin_delivery(ticket, 1);
+        if self.is_closed {
+            return self.store.outbox.delivered(Some(ticket), 1, false);
+        }
+
         let (origin, changes) = match transfer {
-            _ if self.is_closed => return self.store.outbox.delivered(Some(ticket), 1, false),
             Transfer::FromLeaf(changes) => (Origin::Leaf, changes),
             Transfer::FromCluster(changes) => {
                 if changes.first().is_some_and(|chunk| is_part(chunk)) {
@@ -227,6 +267,7 @@ impl<D: Document> Replica<D> {
                 return self.queue_task(&document, Task::PurgeCreator { ticket, creator }, now, stats);
             }
         };
+
         self.receive(OUTSIDE, origin, vec![DocumentChanges { document, changes }], Some(ticket), now, stats);
     }
 }

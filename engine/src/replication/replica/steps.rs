@@ -1,15 +1,13 @@
 //! Works through the queues of one document, until all that is left waits for storage or a job.
 
-use std::sync::Arc;
-
 use super::Replica;
 use super::job::Work;
 use crate::api::{EditError, Event, ReadError, ReviewError};
 use crate::documents::{Document, DocumentId};
 use crate::replication::leaf;
 use crate::replication::open::prepare::Prepared;
-use crate::replication::open::queue::{Task, Waiter};
-use crate::replication::open::{Request, Step};
+use crate::replication::open::queue::{QueuedEdit, Task, Waiter};
+use crate::replication::open::{RequestStep, Step};
 use crate::replication::recovery::Context;
 use crate::replication::store::records::DocKey;
 use crate::stats::Stats;
@@ -19,6 +17,8 @@ impl<D: Document> Replica<D> {
     /// Processes the document's queues. Call after queueing work, and after a load, write or job has finished.
     pub(super) fn advance(&mut self, key: DocKey, now: Instant, stats: &mut Stats) {
         while self.step(key, now, stats) {}
+
+        // A compaction starts only when nothing else waits. It may need a load, and so further steps.
         if let Some(update) = self.open.compact(&mut self.store, key) {
             self.run_job(key, Work::Update(update), stats);
         }
@@ -26,21 +26,21 @@ impl<D: Document> Replica<D> {
         self.open.settle(&self.store, &key);
     }
 
-    /// The document need not exist.
+    /// Queues a task, and advances the document. The document need not exist.
     pub(super) fn queue_task(&mut self, id: &DocumentId, task: Task, now: Instant, stats: &mut Stats) {
         let key = self.index().key(id);
         self.open.push_task(key, id, task);
         self.advance(key, now, stats);
     }
 
-    /// Does nothing unless the document is in the index.
-    pub(super) fn maintain(&mut self, key: DocKey, task: Task, now: Instant, stats: &mut Stats) {
+    /// Like [`Replica::queue_task`], but does nothing unless the document is in the index.
+    pub(super) fn queue_task_if_stored(&mut self, key: DocKey, task: Task, now: Instant, stats: &mut Stats) {
         let Some(id) = self.index().id(&key) else { return };
         self.open.push_task(key, &id, task);
         self.advance(key, now, stats);
     }
 
-    /// Returns false when idle or blocked.
+    /// Takes one step. Returns false if the document is idle or blocked.
     fn step(&mut self, key: DocKey, now: Instant, stats: &mut Stats) -> bool {
         if !self.open.begin_step(&key) {
             return false;
@@ -56,25 +56,29 @@ impl<D: Document> Replica<D> {
         }
     }
 
+    /// Takes one step towards serving the first waiter. Returns false if the document is blocked.
     fn step_request(&mut self, key: DocKey, now: Instant, stats: &mut Stats) -> bool {
+        // A request waits for a damage report that may unhide its document, and for a pending replay.
         let may_be_healed = self.index().is_hidden(&key) && self.recovery.healing.is_saving(&key);
         let (recovery, mut cx) = self.recovery();
         if may_be_healed || recovery.unplaced.holds_back(&mut cx, key, now) {
             // The changes that a replay waits for must not queue behind the request.
             return self.open.yield_to_incoming(&key);
         }
+
         match self.open.next_request(&mut self.store, key) {
-            Request::Blocked => return false,
-            Request::Again => {}
-            Request::Trial(update) => {
+            RequestStep::Blocked => return false,
+            RequestStep::Again => {}
+            RequestStep::Trial(update) => {
                 self.hand_off(key, Work::Update(update));
                 return false;
             }
-            Request::Serve(waiter, prepared) => self.serve_waiter(key, waiter, prepared, now, stats),
+            RequestStep::Serve(waiter, prepared) => self.serve_waiter(key, waiter, prepared, now, stats),
         }
         true
     }
 
+    /// Serves a waiter whose content is ready and current.
     fn serve_waiter(
         &mut self,
         key: DocKey,
@@ -83,36 +87,31 @@ impl<D: Document> Replica<D> {
         now: Instant,
         stats: &mut Stats,
     ) {
-        let (is_failed, is_hidden) = (self.store.is_failed(), self.index().is_hidden(&key));
-        let is_refused = match waiter {
-            // After a storage failure, memory may hold changes that will never be durable.
-            Waiter::Edit { .. } | Waiter::Review { .. } => is_failed,
-            Waiter::Read { .. } | Waiter::Place(_) | Waiter::Replays | Waiter::Correct | Waiter::Purge(_) => {
-                is_failed || is_hidden
-            }
-            Waiter::Scrub => false,
-        };
+        if !self.may_serve(&key, &waiter) {
+            return self.fail_waiter(&waiter, &EditError::StorageFailed, &ReviewError::StorageFailed);
+        }
+
         match waiter {
-            _ if is_refused => self.fail_waiter(&waiter, &EditError::StorageFailed, &ReviewError::StorageFailed),
-            Waiter::Edit { id, request, options, wall, clock } => {
-                let is_corrected = self.correct(key, now, stats);
-                let plan = prepared.filter(|_| !is_corrected).and_then(|prepared| prepared.into_plan(id));
-                let request = (Arc::unwrap_or_clone(request), options, plan);
-                self.perform_edit(key, id, request, (wall, clock, now), stats);
+            Waiter::Edit(queued) => {
+                let prepared = self.correct_before_request(key, prepared, now, stats);
+                let plan = prepared.and_then(|prepared| prepared.into_plan(queued.id));
+                self.perform_edit(key, queued, plan, now, stats);
             }
             Waiter::Read { id, options } => {
-                let is_corrected = self.correct(key, now, stats);
-                let contents = prepared.filter(|_| !is_corrected).and_then(|prepared| prepared.into_contents(id));
-                self.open.read(&mut self.store, key, (id, options), contents, stats);
+                let prepared = self.correct_before_request(key, prepared, now, stats);
+                let contents = prepared.and_then(|prepared| prepared.into_contents(id));
+                self.open.read(&mut self.store, key, id, options, contents, stats);
             }
             Waiter::Review { id, review, tried, .. } => self.open.end_review(&mut self.store, key, id, review, &tried),
-            Waiter::Place(number) => self.place(key, number, now, stats),
-            Waiter::Replays => {
+            Waiter::Unplaced(number) => self.place(key, number, now, stats),
+            Waiter::NoteReplays => {
                 self.open.note_replays(&key);
                 self.retained.flag_replays(&mut self.store, &self.open, key);
                 self.judge_awaited(key);
             }
-            Waiter::Correct => _ = self.correct(key, now, stats),
+            Waiter::Correct => {
+                self.correct(key, now, stats);
+            }
             Waiter::Purge(sequence) => {
                 self.open.note_replays(&key);
                 let replayed = Some(self.open.replayed_of_tombstone(&key));
@@ -125,6 +124,31 @@ impl<D: Document> Replica<D> {
         }
     }
 
+    /// Whether the waiter may use the content. After a storage failure, that may hold changes which will never be
+    /// durable, and a hidden document may lack changes.
+    fn may_serve(&self, key: &DocKey, waiter: &Waiter) -> bool {
+        match waiter {
+            // An edit may replace a hidden document, so it checks for damage itself.
+            Waiter::Edit(_) | Waiter::Review { .. } => !self.store.is_failed(),
+            Waiter::Read { .. } | Waiter::Unplaced(_) | Waiter::NoteReplays | Waiter::Correct | Waiter::Purge(_) => {
+                !self.store.is_failed() && !self.index().is_hidden(key)
+            }
+            Waiter::Scrub => true,
+        }
+    }
+
+    /// Writes the corrections that are due. Returns what a job has prepared, unless they have outdated it.
+    fn correct_before_request(
+        &mut self,
+        key: DocKey,
+        prepared: Option<Box<Prepared>>,
+        now: Instant,
+        stats: &mut Stats,
+    ) -> Option<Box<Prepared>> {
+        let is_corrected = self.correct(key, now, stats);
+        if is_corrected { None } else { prepared }
+    }
+
     /// Whether a task is ready, or the log needs salvage or has purged actors. The last two run before any task.
     pub(super) fn is_maintenance_due(&self, key: &DocKey) -> bool {
         self.open.is_task_ready(key)
@@ -132,24 +156,17 @@ impl<D: Document> Replica<D> {
             || self.retained.has_purged_actor(&self.open, key)
     }
 
-    /// Returns false if blocked.
+    /// Runs the maintenance that is due, once the document is quiet. Returns false if the document is blocked.
     fn step_maintenance(&mut self, key: DocKey, now: Instant) -> bool {
         let is_failed = self.store.is_failed();
         if !self.open.is_quiet(&self.store, &key) && !is_failed {
             return false;
         }
         if is_failed || self.store.is_backing_off(now) {
-            self.cancel_tasks(key);
-            if self.is_maintenance_due(&key) {
-                self.open.drop_incoming(&mut self.store, &key);
-                if is_failed {
-                    self.fail_waiters(key, &EditError::StorageFailed, &ReviewError::Unreadable);
-                } else {
-                    self.answer_while_full(key);
-                }
-            }
+            self.give_up_maintenance(key);
             return true;
         }
+
         let (recovery, mut cx) = self.recovery();
         if recovery.healing.needs_salvage(&key) {
             recovery.start_salvage(&mut cx, key);
@@ -161,13 +178,31 @@ impl<D: Document> Replica<D> {
         true
     }
 
+    /// Empties the queues that wait for maintenance while the disk takes no writes.
+    fn give_up_maintenance(&mut self, key: DocKey) {
+        self.cancel_tasks(key);
+        if !self.is_maintenance_due(&key) {
+            return;
+        }
+
+        // The log is damaged or has purged actors, so nothing may build on it.
+        self.open.drop_incoming(&mut self.store, &key);
+        if self.store.is_failed() {
+            self.fail_waiters(key, &EditError::StorageFailed, &ReviewError::Unreadable);
+        } else {
+            self.answer_while_full(key);
+        }
+    }
+
     /// Answers the requests for a document that a full disk cannot rebuild or remove. A tombstone that only waits for
     /// its purge is still readable.
     fn answer_while_full(&mut self, key: DocKey) {
         let is_intact = !self.index().is_hidden(&key);
         let tombstone = self.index().summary(&key).filter(|summary| summary.deleted && is_intact);
         for waiter in self.open.take_waiters(&key) {
-            if let (Waiter::Read { id, .. }, Some(tombstone)) = (&waiter, &tombstone) {
+            if let Waiter::Read { id, .. } = &waiter
+                && let Some(tombstone) = &tombstone
+            {
                 self.store.outbox.event(Event::Read(*id, Err(ReadError::Gone { etag: tombstone.etag })));
             } else {
                 self.fail_waiter(&waiter, &EditError::DiskFull, &ReviewError::DiskFull);
@@ -185,7 +220,7 @@ impl<D: Document> Replica<D> {
                 }
             }
             Task::Purge { sequence, replayed } => {
-                cx.retained.purge_tombstone(cx.store, cx.open, (key, sequence), replayed);
+                cx.retained.purge_tombstone(cx.store, cx.open, key, sequence, replayed);
             }
             Task::StartTrim { target } => cx.retained.start_trim(cx.store, key, target),
             Task::CommitTrim => cx.retained.commit_trim(cx.store, cx.open, key),
@@ -193,9 +228,9 @@ impl<D: Document> Replica<D> {
             Task::EndHealing => recovery.healing.end_healing(cx, key),
             Task::RewriteRecord => cx.open.rewrite_record(cx.store, key),
             Task::Recompute => recovery.scrub.recompute(cx, key),
-            Task::Forget { ticket, etag } => leaf.forget(cx, recovery, (key, ticket), etag),
-            Task::Recreate { ticket, creator } => leaf::recreate(cx, recovery, (key, ticket), &creator),
-            Task::PurgeCreator { ticket, creator } => leaf::purge_creator(cx, (key, ticket), &creator),
+            Task::Forget { ticket, etag } => leaf.forget(cx, recovery, key, ticket, etag),
+            Task::Recreate { ticket, creator } => leaf::recreate(cx, recovery, key, ticket, &creator),
+            Task::PurgeCreator { ticket, creator } => leaf::purge_creator(cx, key, ticket, &creator),
         }
     }
 
@@ -225,17 +260,20 @@ impl<D: Document> Replica<D> {
     }
 
     pub(super) fn fail_waiters(&mut self, key: DocKey, edit: &EditError, review: &ReviewError) {
-        self.open.take_waiters(&key).iter().for_each(|waiter| self.fail_waiter(waiter, edit, review));
+        for waiter in self.open.take_waiters(&key) {
+            self.fail_waiter(&waiter, edit, review);
+        }
     }
 
+    /// Answers an edit or a review with the given error, and a read as unreadable.
     fn fail_waiter(&mut self, waiter: &Waiter, edit: &EditError, review: &ReviewError) {
         let (recovery, mut cx) = self.recovery();
         match *waiter {
-            Waiter::Edit { id, .. } => cx.store.outbox.event(Event::Edited(id, Err(edit.clone()))),
+            Waiter::Edit(QueuedEdit { id, .. }) => cx.store.outbox.event(Event::Edited(id, Err(edit.clone()))),
             Waiter::Read { id, .. } => cx.store.outbox.event(Event::Read(id, Err(ReadError::Unreadable))),
             Waiter::Review { id, .. } => cx.store.outbox.event(Event::Reviewed(id, Err(review.clone()))),
-            Waiter::Place(number) => recovery.unplaced.retry(&mut cx, number),
-            Waiter::Replays | Waiter::Correct | Waiter::Purge(_) => {}
+            Waiter::Unplaced(number) => recovery.unplaced.retry(&mut cx, number),
+            Waiter::NoteReplays | Waiter::Correct | Waiter::Purge(_) => {}
             Waiter::Scrub => recovery.scrub.skip(),
         }
     }

@@ -5,24 +5,40 @@ use bytes::Bytes;
 use super::job::{Job, JobOutput, Verdict, Work};
 use super::{Outgoing, Replica};
 use crate::api::{BatchId, EditError, Event, LoadId, ReadError, ReadId, ReadOptions, ReviewError};
-use crate::documents::Document;
+use crate::documents::{Document, DocumentId};
 use crate::faults::planted;
 use crate::replication::open::load::{CorruptLog, Unreadable};
 use crate::replication::open::queue::{Cause, Task, Waiter};
+use crate::replication::readers::serve::LoadedRows;
 use crate::replication::recovery::rebuild::{NotRebuilt, Rebuilt};
-use crate::replication::store::batch::{Completion, Flush};
+use crate::replication::store::batch::{Completion, Flush, RecordRemoval};
 use crate::replication::store::meta::{TRIMMED, document_in, meta_removal};
-use crate::replication::store::outbox::{Effect, LoadPurpose};
+use crate::replication::store::outbox::{DurableEdit, Effect, LoadPurpose};
 use crate::replication::store::records::{
-    DOC_KEY_BYTES, DocKey, KnownMember, NodeRecord, SNAPSHOTS, Snapshot, members_write,
+    DOC_KEY_BYTES, DocKey, DocumentRecord, KnownMember, NodeRecord, SNAPSHOTS, Snapshot, members_write,
 };
 use crate::sometimes;
 use crate::stats::Stats;
 use crate::storage::{Table, VALUE_PREFIX};
 use crate::time::Instant;
 
-/// A read whose answer included changes that were then discarded: its document, id, and whether it wants conflicts.
-type DiscardedRead = (DocKey, ReadId, ReadOptions);
+/// A read whose answer included changes that were then discarded.
+struct DiscardedRead {
+    key: DocKey,
+    id: ReadId,
+    options: ReadOptions,
+}
+
+/// What the completions of durable batches leave to do, once the index has caught up with all of them.
+#[derive(Default)]
+struct FollowUps {
+    /// The documents to advance.
+    woken: Vec<DocKey>,
+    /// The changes to push.
+    authored: Vec<(DocumentId, Bytes)>,
+    /// The edits to answer.
+    edits: Vec<DurableEdit>,
+}
 
 impl<D: Document> Replica<D> {
     pub(crate) fn save_node(&mut self, record: &NodeRecord) {
@@ -36,70 +52,96 @@ impl<D: Document> Replica<D> {
         }
     }
 
+    /// Returns the next batch for the driver, with the actors that were purged since the last one.
     pub(crate) fn flush(&mut self) -> Option<Flush> {
-        if !self.store.is_failed() && (!self.store.is_full() || self.store.bytes_waiting() > 0) {
+        // On a full disk, purged actors only go along with other writes.
+        let may_write = !self.store.is_full() || self.store.bytes_waiting() > 0;
+        if !self.store.is_failed() && may_write {
             self.retained.save_purged(&mut self.store);
         }
         self.store.flush()
     }
 
+    /// Completes `batch` and all earlier batches, which are now durable.
     pub(crate) fn persisted(&mut self, batch: BatchId, now: Instant, stats: &mut Stats) {
         stats.batches += 1;
-        let (mut authored, mut edits) = (Vec::new(), Vec::new());
-        // Resume documents only after the index has caught up.
-        let mut woken = Vec::new();
+        let mut follow_ups = FollowUps::default();
         let mut completions = self.store.on_persisted(batch).into_iter().peekable();
         while let Some(done) = completions.next() {
-            let (recovery, mut cx) = self.recovery();
-            match done {
-                Completion::Node => self.start(now, stats),
-                Completion::Update { key, record, authored: chunk, origin } => {
-                    *if chunk.is_some() { &mut stats.changes_authored } else { &mut stats.changes_received } += 1;
-                    authored.extend(chunk.map(|chunk| (record.id.clone(), chunk)));
-                    // An expiry has two changes, and is one event.
-                    let expires = |next: &Completion| matches!(next, Completion::Update { key: of, record, .. } if *of == key && record.expired);
-                    let is_reported =
-                        record.deadline().is_none_or(|it| it.ttl_ms > 0) || !completions.peek().is_some_and(expires);
-                    cx.store.on_updated(key, *record, (origin, is_reported), now);
-                    woken.extend(cx.open.on_updated(cx.store, &key).then_some(key));
-                }
-                Completion::Edit(edit) => edits.push(edit),
-                Completion::Absent { id, error } => cx.store.outbox.event(Event::Edited(id, Err(error))),
-                Completion::Read { id, answer, .. } => cx.store.outbox.event(Event::Read(id, *answer)),
-                Completion::Review { id, answer } => cx.store.outbox.event(Event::Reviewed(id, Ok(answer))),
-                Completion::Ticket(ticket) => cx.store.outbox.delivered(Some(ticket), 1, true),
-                Completion::Removed { key, purged, deleted } => {
-                    cx.open.on_removed(&key);
-                    if cx.store.on_removed(key, purged, deleted.map(|summary| *summary)) && purged {
-                        cx.retained.count_purged_document();
-                    }
-                    woken.push(key);
-                }
-                Completion::Trimmed { key, base } => {
-                    cx.retained.on_trimmed(cx.store, key, base);
-                    woken.push(key);
-                }
-                Completion::Purged { .. } => {}
-                Completion::Unsent => self.leaf.on_saved(),
-                Completion::Unplaced { number } => recovery.unplaced.on_saved(&mut cx, number, now),
-                Completion::Slice { key, number } => {
-                    recovery.unplaced.on_slice_saved(&mut cx, key, number);
-                    woken.push(key);
-                }
-                Completion::Damage { key } => {
-                    recovery.healing.on_saved(&mut cx, key);
-                    woken.push(key);
-                }
-            }
+            self.complete(done, completions.peek(), &mut follow_ups, now, stats);
         }
+
+        let FollowUps { woken, mut authored, mut edits } = follow_ups;
         for key in woken {
             self.advance(key, now, stats);
         }
+
         planted!(self.store.faults(), PushBeforePersist, authored.clear());
         planted!(self.store.faults(), AckBeforePersist, edits.clear());
         self.store.outbox.emit(Effect::Durable { authored, edits });
     }
 
+    /// Passes one completion of a durable batch to its part. `next` is the completion after it.
+    fn complete(
+        &mut self,
+        done: Completion,
+        next: Option<&Completion>,
+        follow_ups: &mut FollowUps,
+        now: Instant,
+        stats: &mut Stats,
+    ) {
+        let (recovery, mut cx) = self.recovery();
+        match done {
+            Completion::Node => self.start(now, stats),
+            Completion::Update { key, record, authored, origin } => {
+                if let Some(chunk) = authored {
+                    stats.changes_authored += 1;
+                    follow_ups.authored.push((record.id.clone(), chunk));
+                } else {
+                    stats.changes_received += 1;
+                }
+
+                let is_reported = !only_announces_expiry(&key, &record, next);
+                cx.store.on_updated(key, *record, origin, now);
+                if is_reported {
+                    cx.store.report_change(&key);
+                }
+                if cx.open.on_updated(cx.store, &key) {
+                    follow_ups.woken.push(key);
+                }
+            }
+            Completion::Edit(edit) => follow_ups.edits.push(edit),
+            Completion::Absent { id, error } => cx.store.outbox.event(Event::Edited(id, Err(error))),
+            Completion::Read { id, answer, .. } => cx.store.outbox.event(Event::Read(id, *answer)),
+            Completion::Review { id, answer } => cx.store.outbox.event(Event::Reviewed(id, Ok(answer))),
+            Completion::Ticket(ticket) => cx.store.outbox.delivered(Some(ticket), 1, true),
+            Completion::Removed { key, removal, deleted } => {
+                cx.open.on_removed(&key);
+                let was_indexed = cx.store.on_removed(key, removal, deleted.map(|summary| *summary));
+                if was_indexed && removal == RecordRemoval::Purged {
+                    cx.retained.count_purged_document();
+                }
+                follow_ups.woken.push(key);
+            }
+            Completion::Trimmed { key, base } => {
+                cx.retained.on_trimmed(cx.store, key, base);
+                follow_ups.woken.push(key);
+            }
+            Completion::Purged { .. } => {}
+            Completion::Unsent => self.leaf.on_saved(),
+            Completion::Unplaced { number } => recovery.unplaced.on_saved(&mut cx, number, now),
+            Completion::Slice { key, number } => {
+                recovery.unplaced.on_slice_saved(&mut cx, key, number);
+                follow_ups.woken.push(key);
+            }
+            Completion::Damage { key } => {
+                recovery.healing.on_saved(&mut cx, key);
+                follow_ups.woken.push(key);
+            }
+        }
+    }
+
+    /// Call when the node record is durable. The first time, that releases the requests that have waited for the start.
     fn start(&mut self, now: Instant, stats: &mut Stats) {
         self.store.outbox.emit(Effect::Started);
         if self.store.start() {
@@ -112,32 +154,40 @@ impl<D: Document> Replica<D> {
         }
     }
 
-    /// The disk is full; no pending batch was written.
+    /// Takes back all pending batches, because the disk is full and has written none of them. Writes resume at `until`.
     pub(crate) fn refused(&mut self, batch: BatchId, until: Instant, now: Instant, stats: &mut Stats) {
         // The first refusal already discarded the whole epoch.
         if !self.store.is_pending(batch) {
             sometimes!("refused in its turn");
             return;
         }
+
         sometimes!("disk full");
         let lost = self.open.with_pending_writes(&self.store);
         let refused = self.store.on_full(until);
         let mut again = self.discard(refused, &EditError::DiskFull, &ReviewError::DiskFull);
+
+        // The discarded changes have used sequence numbers, which must not name other changes.
         let must_renew = true;
         planted!(self.store.faults(), GenerationKept, let must_renew = false);
         if must_renew {
             self.store.renew_actors();
         }
+
+        // Memory is ahead of storage now, so the affected documents load again. Their reads start over.
         self.open.forget_value_rows();
-        lost.iter().for_each(|key| self.open.on_refused(&mut self.store, key));
+        for key in &lost {
+            self.open.on_refused(&mut self.store, key);
+        }
         planted!(self.store.faults(), ReadsLostWhenFull, again.clear());
         sometimes!("read asked again", !again.is_empty());
-        for (key, id, options) in again {
+        for DiscardedRead { key, id, options } in again {
             match self.index().id(&key) {
                 Some(document) => self.open.push_waiter(key, &document, Waiter::Read { id, options }),
                 None => self.store.outbox.event(Event::Read(id, Err(ReadError::NotFound))),
             }
         }
+
         for key in self.open.keys() {
             self.advance(key, now, stats);
         }
@@ -147,7 +197,7 @@ impl<D: Document> Replica<D> {
     pub(crate) fn storage_failed(&mut self) {
         sometimes!("storage failed");
         let refused = self.store.on_failed();
-        for (_, id, _) in self.discard(refused, &EditError::StorageFailed, &ReviewError::StorageFailed) {
+        for DiscardedRead { id, .. } in self.discard(refused, &EditError::StorageFailed, &ReviewError::StorageFailed) {
             self.store.outbox.event(Event::Read(id, Err(ReadError::Unreadable)));
         }
         for key in self.open.keys() {
@@ -157,9 +207,12 @@ impl<D: Document> Replica<D> {
         self.store.outbox.event(Event::StorageFailed);
     }
 
+    /// Tells each part that its writes are lost. Returns the reads that waited for them, which have no answer yet.
     fn discard(&mut self, refused: Vec<Completion>, error: &EditError, review: &ReviewError) -> Vec<DiscardedRead> {
         self.leaf.roll_back();
-        let ((recovery, mut cx), mut reads) = (self.recovery(), Vec::new());
+
+        let mut reads = Vec::new();
+        let (recovery, mut cx) = self.recovery();
         for done in refused {
             match done {
                 Completion::Node => cx.store.outbox.emit(Effect::NodeRefused),
@@ -171,7 +224,7 @@ impl<D: Document> Replica<D> {
                 Completion::Damage { .. } => recovery.healing.on_refused(&mut cx),
                 Completion::Edit(edit) => cx.store.outbox.event(Event::Edited(edit.id, Err(error.clone()))),
                 Completion::Absent { id, .. } => cx.store.outbox.event(Event::Edited(id, Err(error.clone()))),
-                Completion::Read { id, key, options, .. } => reads.push((key, id, options)),
+                Completion::Read { id, key, options, .. } => reads.push(DiscardedRead { key, id, options }),
                 Completion::Review { id, .. } => cx.store.outbox.event(Event::Reviewed(id, Err(review.clone()))),
                 Completion::Ticket(ticket) => {
                     let is_stored = false;
@@ -183,28 +236,39 @@ impl<D: Document> Replica<D> {
         reads
     }
 
-    /// Storage has found a row that fails its checksum.
+    /// Repairs a row that fails its checksum. A cache is removed, a row that memory has a copy of is written again, and
+    /// a change is fetched from peers.
     pub(crate) fn on_damage(&mut self, table: Table, key: &[u8], now: Instant, stats: &mut Stats) {
-        match (table, key.get(..DOC_KEY_BYTES).and_then(DocKey::from_slice)) {
-            _ if self.store.is_failed() => {}
-            (Table::Meta, _) if key == TRIMMED => self.store.write_removals(),
-            (Table::Meta, _) if key.starts_with(SNAPSHOTS[0]) => drop(self.store.write(meta_removal(key, &[]))),
-            (Table::Meta, _) if key.starts_with(VALUE_PREFIX) => {
-                if let Some(document) = document_in(key, VALUE_PREFIX) {
-                    self.open.remove_value(&mut self.store, document);
-                }
-            }
-            (Table::Meta, _) => {
-                self.retained.rewrite(&mut self.store, key, now);
-                self.recovery.rewrite(&mut self.store, key);
-                self.leaf.rewrite(&mut self.store, key);
-            }
+        if self.store.is_failed() {
+            return;
+        }
+
+        let document = key.get(..DOC_KEY_BYTES).and_then(DocKey::from_slice);
+        match (table, document) {
+            (Table::Meta, _) => self.on_damaged_meta(key, now),
             (_, None) => {}
-            (Table::Documents, Some(document)) => self.maintain(document, Task::RewriteRecord, now, stats),
+            (Table::Documents, Some(document)) => self.queue_task_if_stored(document, Task::RewriteRecord, now, stats),
             (Table::Changes, Some(document)) => {
                 self.start_healing(document);
                 self.advance(document, now, stats);
             }
+        }
+    }
+
+    fn on_damaged_meta(&mut self, key: &[u8], now: Instant) {
+        if key == TRIMMED {
+            self.store.write_removals();
+        } else if key.starts_with(SNAPSHOTS[0]) {
+            self.store.write(meta_removal(key, &[]));
+        } else if key.starts_with(VALUE_PREFIX) {
+            if let Some(document) = document_in(key, VALUE_PREFIX) {
+                self.open.remove_value(&mut self.store, document);
+            }
+        } else {
+            // Each part ignores the keys of the others.
+            self.retained.rewrite(&mut self.store, key, now);
+            self.recovery.rewrite(&mut self.store, key);
+            self.leaf.rewrite(&mut self.store, key);
         }
     }
 
@@ -213,6 +277,8 @@ impl<D: Document> Replica<D> {
         recovery.healing.on_corrupt_log(&mut cx, key);
     }
 
+    /// Passes loaded rows to the part that has asked for them. `complete` is false if the load has stopped at its limit
+    /// of bytes.
     pub(crate) fn loaded(
         &mut self,
         load: LoadId,
@@ -225,14 +291,17 @@ impl<D: Document> Replica<D> {
         match purpose {
             LoadPurpose::Snapshot(key) => self.open.on_snapshot_loaded(&mut self.store, key, rows),
             LoadPurpose::Open(key, snapshot) => {
-                if let Some(read) = self.open.on_rows_loaded(&self.store, (key, load), snapshot, rows) {
-                    self.run_job(key, Work::Read(read), stats);
+                if let Some(decode) = self.open.on_rows_loaded(&self.store, key, load, snapshot, rows) {
+                    self.run_job(key, Work::DecodeLog(decode), stats);
                 }
                 self.advance(key, now, stats);
             }
+
+            // The readers.
             LoadPurpose::History(id, key, changes) => {
-                let (asked, trimming) = ((id, key, changes), self.retained.trimming());
-                if let Some(page) = self.readers.histories.on_loaded::<D>(&mut self.store, asked, rows, trimming) {
+                let trimming = self.retained.trimming();
+                let page = self.readers.histories.on_loaded::<D>(&mut self.store, id, key, changes, rows, trimming);
+                if let Some(page) = page {
                     self.run_job(key, Work::History(Box::new(page)), stats);
                 }
             }
@@ -243,11 +312,12 @@ impl<D: Document> Replica<D> {
             }
             LoadPurpose::Serve(number) => {
                 let trimming = self.retained.trimming();
-                self.readers.serves.on_loaded(&mut self.store, &self.open, number, (&rows, complete), trimming, stats);
+                let loaded = LoadedRows { entries: &rows, complete };
+                self.readers.responses.on_loaded(&mut self.store, &self.open, number, loaded, trimming, stats);
             }
-            LoadPurpose::Ancestors => {
-                self.readers.searches.on_loaded::<D>(&mut self.store, load, Some((&rows, complete)))
-            }
+            LoadPurpose::Ancestors => self.readers.searches.on_loaded::<D>(&mut self.store, load, &rows, complete),
+
+            // Retention and recovery, whose jobs are never small.
             LoadPurpose::Trim(number) => {
                 if let Some((key, trimmer)) = self.retained.on_trim_loaded(number) {
                     self.hand_off(key, Work::Trim(number, trimmer, rows));
@@ -283,23 +353,23 @@ impl<D: Document> Replica<D> {
             LoadPurpose::Version | LoadPurpose::VersionSnapshot => {
                 self.readers.versions.on_load_failed(&mut self.store, load)
             }
-            LoadPurpose::Serve(number) => self.readers.serves.on_load_failed(number),
-            LoadPurpose::Ancestors => self.readers.searches.on_loaded::<D>(&mut self.store, load, None),
+            LoadPurpose::Serve(number) => self.readers.responses.on_load_failed(number),
+            LoadPurpose::Ancestors => self.readers.searches.on_load_failed(&mut self.store, load),
             LoadPurpose::Trim(_) => self.retained.abandon_trim(),
             LoadPurpose::Rebuild(key) => {
                 let cause = self.recovery.end_rebuild_load(load);
-                self.on_rebuilt(key, (cause, Err(NotRebuilt::Unusable)), stats);
+                self.on_rebuilt(key, cause, Err(NotRebuilt::Unusable), stats);
             }
             LoadPurpose::Scrub => self.recovery.scrub.skip(),
         }
     }
 
-    /// Runs small work at once.
+    /// Runs small work at once, and hands other work to the driver.
     pub(super) fn run_job(&mut self, key: DocKey, work: Work<D>, stats: &mut Stats) {
         if let Work::Update(update) = &work
             && let Some(updated) = update.run_if_flat()
         {
-            self.on_verdict(Verdict { key, found: JobOutput::Updated(updated) }, stats);
+            self.on_verdict(Verdict { key, output: JobOutput::Updated(updated) }, stats);
         } else if work.is_small() {
             self.on_verdict(Job { key, work }.run(), stats);
         } else {
@@ -307,11 +377,15 @@ impl<D: Document> Replica<D> {
         }
     }
 
+    /// Queues a job for the driver, after the effects that have arisen so far.
     pub(super) fn hand_off(&mut self, key: DocKey, work: Work<D>) {
-        self.outgoing.extend(std::iter::from_fn(|| self.store.outbox.poll_effect()).map(Outgoing::Effect));
+        while let Some(effect) = self.store.outbox.poll_effect() {
+            self.outgoing.push_back(Outgoing::Effect(effect));
+        }
         self.outgoing.push_back(Outgoing::Job(Job { key, work }));
     }
 
+    /// Takes the result of a job that the driver has run, and advances its document.
     pub(crate) fn verdict(&mut self, verdict: Verdict<D>, now: Instant, stats: &mut Stats) {
         let key = verdict.key;
         self.on_verdict(verdict, stats);
@@ -319,9 +393,9 @@ impl<D: Document> Replica<D> {
         self.advance(key, now, stats);
     }
 
-    fn on_verdict(&mut self, Verdict { key, found }: Verdict<D>, stats: &mut Stats) {
-        match found {
-            JobOutput::Read(read) => match self.open.on_log_read(&mut self.store, key, read) {
+    fn on_verdict(&mut self, Verdict { key, output }: Verdict<D>, stats: &mut Stats) {
+        match output {
+            JobOutput::Decoded(decoded) => match self.open.on_log_decoded(&mut self.store, key, decoded) {
                 Ok(Some(update)) => self.run_job(key, Work::Update(update), stats),
                 Ok(None) => {}
                 Err(CorruptLog) => {
@@ -340,7 +414,10 @@ impl<D: Document> Replica<D> {
                 self.retained.on_trim_page(&mut self.store, &mut self.open, number, trimmer, stats);
             }
             JobOutput::Dropped => {}
-            JobOutput::Rebuilt(rebuilt) => self.on_rebuilt(key, *rebuilt, stats),
+            JobOutput::Rebuilt(rebuilt) => {
+                let (cause, result) = *rebuilt;
+                self.on_rebuilt(key, cause, result, stats);
+            }
             JobOutput::Scrubbed { differs } => {
                 let (recovery, mut cx) = self.recovery();
                 recovery.scrub.on_compared(&mut cx, key, differs);
@@ -348,10 +425,13 @@ impl<D: Document> Replica<D> {
         }
     }
 
-    fn on_rebuilt(&mut self, key: DocKey, (cause, new): (Cause, Result<Rebuilt, NotRebuilt>), stats: &mut Stats) {
+    /// Stores a rebuilt log, or fails what has waited for it.
+    fn on_rebuilt(&mut self, key: DocKey, cause: Cause, result: Result<Rebuilt, NotRebuilt>, stats: &mut Stats) {
         let Some(id) = self.open.get(&key).map(|open| open.id().clone()) else { return };
         self.open.end_load(&key);
-        match new.and_then(|new| if self.store.is_failed() { Err(NotRebuilt::Unusable) } else { Ok(new) }) {
+
+        let result = if result.is_ok() && self.store.is_failed() { Err(NotRebuilt::Unusable) } else { result };
+        match result {
             Ok(new) => {
                 if matches!(cause, Cause::Purged(..)) {
                     self.leaf.forget_unsent(&mut self.store, key, &id);
@@ -368,4 +448,11 @@ impl<D: Document> Replica<D> {
             }
         }
     }
+}
+
+/// Whether `record` is the state between the two changes of an expiry, and `next` completes the second. The feed
+/// reports an expiry as one event.
+fn only_announces_expiry(key: &DocKey, record: &DocumentRecord, next: Option<&Completion>) -> bool {
+    let Some(Completion::Update { key: next_key, record: next_record, .. }) = next else { return false };
+    next_key == key && next_record.expired && record.deadline().is_some_and(|deadline| deadline.ttl_ms == 0)
 }

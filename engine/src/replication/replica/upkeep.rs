@@ -19,6 +19,7 @@ use crate::time::Instant;
 
 /// Rounds, trimming and purging.
 impl<D: Document> Replica<D> {
+    /// Enables rounds, trimming and purging.
     pub(crate) fn retain(&mut self, retention: Retention, now: Instant) {
         self.retained.enable(&self.store, retention, now);
     }
@@ -40,7 +41,7 @@ impl<D: Document> Replica<D> {
         self.retained.first_sync.newcomer()
     }
 
-    /// Returns whether the first sync is still to come.
+    /// Makes the node a newcomer if it `is_new`. Returns whether the first sync is still to come.
     pub(crate) fn begin_first_sync(&mut self, is_new: bool) -> bool {
         self.retained.first_sync.begin(&mut self.store, is_new)
     }
@@ -57,20 +58,22 @@ impl<D: Document> Replica<D> {
         self.retained.first_sync.end(&mut self.store);
     }
 
+    /// Sets the other members that the scope's rounds wait for.
     pub(crate) fn set_members(&mut self, scope: &Scope, members: BTreeSet<NodeId>) {
         let was_alone = self.retained.scope(scope).is_some_and(|state| state.rounds().is_alone());
-        // A loss that this node has concluded alone ends with the version of its peers.
+        // A node that was alone may have given damaged documents up as lost. Its new peers may have them.
         if was_alone && !members.is_empty() && self.hides_documents() {
             self.retained.want_sync(scope);
         }
         self.retained.set_members(&mut self.store, scope, members);
     }
 
-    /// This node must hold everything that the peer held when it sent `report`.
+    /// Counts a peer's report. This node must hold everything that the peer held when it sent that report.
     pub(crate) fn collect(&mut self, scope: &Scope, report: (NodeId, &Report), now: Instant) {
         self.retained.collect(&mut self.store, scope, report, now);
     }
 
+    /// Enters the next round where possible. A node that is joining or healing may lack data, and stays in its round.
     pub(crate) fn advance_rounds(&mut self, is_joining: bool, now: Instant) {
         let is_settled = !is_joining && !self.is_healing();
         self.retained.advance_rounds(&mut self.store, is_settled, now);
@@ -84,9 +87,10 @@ impl<D: Document> Replica<D> {
         self.retained.is_sweeping() && !self.store.is_failed() && !self.is_closed
     }
 
+    /// Takes one bounded step of the search for history to drop, and starts the tasks that it finds.
     pub(crate) fn sweep(&mut self, now: Instant, stats: &mut Stats) {
         for (key, task) in self.retained.sweep(&mut self.store, now) {
-            self.maintain(key, task, now, stats);
+            self.queue_task_if_stored(key, task, now, stats);
         }
     }
 
@@ -98,7 +102,7 @@ impl<D: Document> Replica<D> {
         self.retained.is_purged(scope, actor)
     }
 
-    /// Queues `documents` for a check and returns the new ranges.
+    /// Adds actors that a peer has purged, and queues `documents` for a check. Returns the ranges that were new.
     pub(crate) fn learn_purged(
         &mut self,
         scope: &Scope,
@@ -144,6 +148,7 @@ impl<D: Document> Replica<D> {
         self.recovery.is_outranked(&self.store, document)
     }
 
+    /// Whether the document's rows are being replaced, or its requests wait for a replay.
     pub(crate) fn is_replaying(&self, id: &DocumentId) -> bool {
         self.recovery.unplaced.is_held(id) || self.store.is_replacing(&self.index().key(id))
     }
@@ -166,22 +171,28 @@ impl<D: Document> Replica<D> {
 
     /// A [witness](Synced::has_witness) has reported. It can resolve the doubts that earlier syncs have left.
     pub(crate) fn on_witness(&mut self, scope: &Scope) {
-        let is_idle = |state: &ScopeState| state.sync_wanted().is_none() && !state.has_witness();
-        if (self.has_doubts(scope) || self.has_lost_commits(scope)) && self.retained.scope(scope).is_some_and(is_idle) {
+        let Some(state) = self.retained.scope(scope) else { return };
+        if state.sync_wanted().is_some() || state.has_witness() {
+            return;
+        }
+        if self.has_doubts(scope) || self.has_lost_commits(scope) {
             self.retained.want_sync(scope);
         }
     }
 
-    /// Returns whether any rebuild was queued.
+    /// Starts the rebuild of each damaged log that still needs one. Returns whether there was any.
     pub(crate) fn salvage_all(&mut self, now: Instant, stats: &mut Stats) -> bool {
         let keys = self.recovery.healing.unsalvaged(self.store.index());
-        keys.iter().for_each(|key| self.maintain(*key, Task::Check, now, stats));
+        for key in &keys {
+            self.queue_task_if_stored(*key, Task::Check, now, stats);
+        }
         !keys.is_empty()
     }
 
     /// The [wanted](ScopeState::sync_wanted) full sync is complete, so whatever the peers hold is here.
     pub(crate) fn on_synced(&mut self, scope: &Scope, synced: Synced, now: Instant, stats: &mut Stats) {
         self.retained.on_synced(scope, synced);
+
         let (reports, has_more) = self.recovery.healing.reports_of(self.store.index(), scope, synced.has_witness);
         if has_more {
             self.retained.want_sync(scope);
@@ -192,6 +203,7 @@ impl<D: Document> Replica<D> {
                 self.advance(key, now, stats);
             }
         }
+
         // Only its uplink knows when a leaf's document is current.
         if !self.store.author().is_leaf() {
             self.place_where(scope, |id| id.scope() == scope, now, stats);
@@ -219,8 +231,10 @@ impl<D: Document> Replica<D> {
         let due: Vec<_> = due.map(|(number, document)| (number, document.clone())).collect();
         let room = self.room_for_replays();
         if due.len() > room {
+            // The rest get their turn after another sync.
             self.retained.want_sync(scope);
         }
+
         for (number, document) in due.into_iter().take(room) {
             let (recovery, mut cx) = self.recovery();
             let key = recovery.unplaced.queue(&mut cx, number, &document);
@@ -232,26 +246,29 @@ impl<D: Document> Replica<D> {
     pub(crate) fn review_listed(&mut self, now: Instant, stats: &mut Stats) {
         let room = self.room_for_replays();
         for (key, document, number) in self.recovery.unplaced.take_changed(self.store.index(), room) {
-            self.open.push_waiter(key, &document, Waiter::Place(number));
+            self.open.push_waiter(key, &document, Waiter::Unplaced(number));
             self.advance(key, now, stats);
         }
     }
 
-    /// Clients keep at least half of the waiters.
+    /// How many more replays may be queued. Clients keep at least half of the waiters.
     fn room_for_replays(&self) -> usize {
         (self.store.limits().waiters / 2).saturating_sub(self.waiting())
     }
 
+    /// When the next request stops waiting for a replay.
     pub(crate) fn poll_hold_timeout(&self) -> Option<Instant> {
         self.recovery.unplaced.poll_hold_timeout()
     }
 
+    /// Advances the documents whose requests have waited long enough for a replay.
     pub(crate) fn end_holds(&mut self, now: Instant, stats: &mut Stats) {
         while let Some(key) = self.recovery.unplaced.pop_ended_hold(now) {
             self.advance(key, now, stats);
         }
     }
 
+    /// Takes the next step of the scrub, which compares what documents read as with their stored logs.
     pub(crate) fn scrub(&mut self, now: Instant, stats: &mut Stats) {
         if self.is_closed {
             return;
@@ -286,14 +303,17 @@ impl<D: Document> Replica<D> {
         if self.store.is_failed() {
             return false;
         }
-        // The record has the last number, which must not be used again after a restart.
+        // The row of the rounds stores the last number, which must not be used again after a restart.
         self.save_history(now);
         let (recovery, mut cx) = self.recovery();
         if recovery.unplaced.dismiss(cx.store, number) {
             return true;
         }
+
         let Some(keys) = recovery.healing.dismiss(&mut cx, number) else { return false };
-        keys.into_iter().for_each(|key| self.maintain(key, Task::RewriteRecord, now, stats));
+        for key in keys {
+            self.queue_task_if_stored(key, Task::RewriteRecord, now, stats);
+        }
         true
     }
 }

@@ -17,13 +17,14 @@ use crate::time::Instant;
 pub(super) enum ValueSource {
     /// More changes of the same edit or replay may follow, or the content lacks this one.
     Nowhere,
-    /// The content ends with this local change.
+    /// The content ends with this local change. `is_recent` means that the document was pushed a moment ago.
     Content { is_recent: bool },
     /// The change comes from a peer.
     Change,
 }
 
 impl<D: Document> Replica<D> {
+    /// Starts to store values.
     pub(crate) fn keep_values(&mut self) {
         if self.open.keep_values() && !self.store.is_failed() {
             // The start may have found damage.
@@ -38,10 +39,13 @@ impl<D: Document> Replica<D> {
         is_open.then(|| self.index().sequence())
     }
 
+    /// Whether no update after `sequence` can have given the document a conflict.
     pub(crate) fn is_plain_after(&self, id: &DocumentId, sequence: u64) -> bool {
         self.store.is_plain_after(id, sequence)
     }
 
+    /// Stores the value of a loaded document that is not being edited. Returns its size, zero if it is too large, or
+    /// `None` if nothing can be stored now.
     pub(crate) fn store_value(
         &mut self,
         id: &DocumentId,
@@ -49,16 +53,19 @@ impl<D: Document> Replica<D> {
         now: Instant,
         stats: &mut Stats,
     ) -> Option<usize> {
-        let (store, key) = (&self.store, self.index().key(id));
-        let is_quiet = self.open.is_quiet(store, &key) && !store.is_recent(&key, now, RECENT);
-        let may_write = store.has_room_for_caches() && !self.is_closed;
-        (may_write && is_quiet && self.may_have_value(&key) && !self.is_maintenance_due(&key)).then_some(())?;
+        let key = self.index().key(id);
+        let is_quiet = self.open.is_quiet(&self.store, &key) && !self.store.is_recent(&key, now, RECENT);
+        let may_write = self.store.has_room_for_caches() && !self.is_closed;
+        if !may_write || !is_quiet || !self.may_have_value(&key) || self.is_maintenance_due(&key) {
+            return None;
+        }
+
         let bytes = self.open.store_value(&mut self.store, key, bytes_max, stats);
         self.open.settle(&self.store, &key);
         bytes
     }
 
-    /// Call after `chunk` is appended.
+    /// The value to store together with `chunk`, if any. Call after `chunk` is appended.
     pub(super) fn value_with(
         &mut self,
         key: &DocKey,
@@ -66,7 +73,10 @@ impl<D: Document> Replica<D> {
         source: ValueSource,
         stats: &mut Stats,
     ) -> Option<Rendered> {
-        self.may_have_value(key).then_some(())?;
+        if !self.may_have_value(key) {
+            return None;
+        }
+
         match source {
             ValueSource::Nowhere => None,
             ValueSource::Content { is_recent } => self.open.value_after_edit(key, chunk, is_recent, stats),
@@ -78,15 +88,15 @@ impl<D: Document> Replica<D> {
         }
     }
 
-    /// Whether a read of the open document would return its content at once.
+    /// Whether the open document may have a stored value. A driver serves such a value without the engine, so the
+    /// engine must have no reason to refuse or delay a read.
     fn may_have_value(&self, key: &DocKey) -> bool {
-        let record = self.open.get(key).and_then(|open| open.record()).filter(|_| self.open.keeps_values());
-        record.is_some_and(|record| {
-            !record.deleted
-                && !is_system(record.id.collection())
-                && !self.index().is_hidden(key)
-                && !self.recovery.unplaced.is_held(&record.id)
-        })
+        let Some(record) = self.open.get(key).and_then(|open| open.record()) else { return false };
+        self.open.keeps_values()
+            && !record.deleted
+            && !is_system(record.id.collection())
+            && !self.index().is_hidden(key)
+            && !self.recovery.unplaced.is_held(&record.id)
     }
 
     /// Only for a planted bug: trusts a first change.

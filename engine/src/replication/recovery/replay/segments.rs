@@ -19,7 +19,7 @@ use crate::faults::{Faults, planted};
 use crate::identity::ChangeHash;
 use crate::replication::retention::actors::number_of;
 use crate::replication::store::records::StoredChange;
-use crate::replication::store::stored::{Chunks, Stored, log_at};
+use crate::replication::store::stored::{Chunks, StoredLog, log_at};
 use crate::time::Wall;
 
 /// Each segment costs a read and an edit of the document. The last one takes all further changes.
@@ -105,7 +105,7 @@ enum LeftOut {
 /// A log that holds late changes.
 pub(crate) struct LateChanges<'a> {
     pub(crate) genesis: &'a DocumentId,
-    pub(crate) stored: &'a Stored,
+    pub(crate) stored: &'a StoredLog,
     pub(crate) verified: u32,
     pub(crate) late: &'a BTreeSet<ChangeHash>,
     pub(crate) is_own: &'a dyn Fn(&ChangeHeader) -> bool,
@@ -355,8 +355,9 @@ impl LateChanges<'_> {
     fn split<D: Document>(&self, first: &ChangeHash, cuts: &Cuts) -> Option<Vec<Segment>> {
         let entries = self.entries::<D>();
         let first = entries.iter().position(|entry| entry.header.hash == *first)?;
-        let chunks =
-            |range: Range<usize>| Some(Chunks::of(entries.get(range)?.iter().map(|entry| entry.change), self.verified));
+        let chunks = |range: Range<usize>| {
+            Some(Chunks::new(entries.get(range)?.iter().map(|entry| entry.change), self.verified))
+        };
         let mut document = chunks(0..first)?.build::<D>(self.genesis, self.stored.base_snapshot()).ok()?.document;
         let (mut segments, mut applied, initial) = (Vec::<Segment>::new(), first, document.lineage());
         for range in self.ranges::<D>(&entries, first, cuts) {

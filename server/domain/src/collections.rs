@@ -31,7 +31,7 @@ pub const COLLECTION_SETTINGS: &str = "knot.collections";
 /// Indexes of one collection. Concurrent changes can declare more, and the first in order then count.
 pub const INDEXES_MAX: usize = 8;
 const FIELD_BYTES_MAX: usize = 256;
-/// Collections that have settings.
+/// The most collections that can have settings.
 const RECORDS_MAX: usize = 10_000;
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_secs(3_650 * 86_400);
@@ -58,7 +58,7 @@ pub struct Collections {
     schemas: Arc<SchemaCache>,
 }
 
-/// The indexes are an object, so that concurrent declarations merge.
+/// The stored form of [`CollectionSettings`]. The indexes are an object, so that concurrent declarations merge.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct SettingsRecord {
@@ -71,8 +71,10 @@ struct SettingsRecord {
 /// # Errors
 /// With a sentence for the user, if the text is no duration or is out of range.
 pub fn parse_ttl(text: &str) -> Result<Option<Duration>, String> {
+    if text == "never" {
+        return Ok(None);
+    }
     match parse_duration(text) {
-        _ if text == "never" => Ok(None),
         Ok(ttl) if (TTL_MIN..=TTL_MAX).contains(&ttl) => Ok(Some(ttl)),
         Ok(_) | Err(_) => Err("write a duration from 1s to 3650d, such as 30s or 1h30m, or `never`".to_owned()),
     }
@@ -100,30 +102,33 @@ impl Collections {
     pub async fn indexes(&self) -> Result<BTreeMap<String, BTreeSet<String>>, Stopped> {
         self.store.caught_up().await?;
         let directory = self.store.directory();
-        let all =
-            directory.documents(COLLECTION_SETTINGS).iter().map(|(name, value)| (name, settings_of(value).indexes));
-        let is_valid = |name: &str| !name.starts_with(OWN_COLLECTIONS);
-        Ok(all
-            .filter(|(name, fields)| is_valid(name) && !fields.is_empty())
-            .map(|(name, fields)| (name.clone(), fields))
-            .collect())
+
+        let mut indexes = BTreeMap::new();
+        for (name, record) in directory.documents(COLLECTION_SETTINGS).iter() {
+            let fields = settings_of(record).indexes;
+            if !name.starts_with(OWN_COLLECTIONS) && !fields.is_empty() {
+                indexes.insert(name.clone(), fields);
+            }
+        }
+        Ok(indexes)
     }
 
     /// Whether the settings are unknown, because their record is damaged. Cheap enough for every write.
     #[doc(hidden)]
     pub async fn are_damaged(&self, name: &str) -> Result<bool, Stopped> {
-        let is_unset = || self.unset.lock().unwrap_or_else(PoisonError::into_inner).contains(name);
-        if is_unset() || self.store.directory().documents(COLLECTION_SETTINGS).contains_key(name) {
+        let is_unset = self.unset.lock().unwrap_or_else(PoisonError::into_inner).contains(name);
+        if is_unset || self.store.directory().documents(COLLECTION_SETTINGS).contains_key(name) {
             return Ok(false);
         }
         Box::pin(self.find_damage(name)).await
     }
 
-    /// Cheap enough for every write.
+    /// The time to live of a document that is written without one. This is cheap enough for every write.
     pub(crate) async fn default_ttl(&self, name: &str) -> Result<Option<Duration>, Stopped> {
         self.setting(name, ttl_of).await
     }
 
+    /// Reads one setting from the collection's record, without waiting for the latest changes of records.
     async fn setting<T>(&self, name: &str, read: impl FnOnce(&Value) -> Option<T>) -> Result<Option<T>, Stopped> {
         if !self.store.follower().has_loaded_all() {
             // Loading can take seconds, so only a collection with settings waits for it.
@@ -144,12 +149,14 @@ impl Collections {
         if !by.may_edit(name) {
             return Err(Refusal::Unknown("collection").into());
         }
-        let known = self.store.directory().documents(COLLECTION_SETTINGS).contains_key(name);
+
+        let has_record = self.store.directory().documents(COLLECTION_SETTINGS).contains_key(name);
         let is_damaged = self.find_damage(name).await?;
-        if !known && !is_damaged && settings == CollectionSettings::default() {
+        if !has_record && !is_damaged && settings == CollectionSettings::default() {
             return Ok(());
         }
         self.check_room(name)?;
+
         let record = SettingsRecord {
             indexes: settings.indexes.into_iter().map(|field| (field, true)).collect(),
             ttl_ms: settings.ttl.and_then(|ttl| ttl.as_millis().try_into().ok()),
@@ -160,6 +167,7 @@ impl Collections {
         } else {
             self.store.save(Scope::Global, name, &record).await?;
         }
+
         let details = format!("saved the settings of the collection {name}");
         self.audit.record(by, "collection.update", details, &[("collection", name)]).await;
         Ok(self.store.caught_up().await?)
@@ -168,33 +176,42 @@ impl Collections {
     /// Replaces the settings with those of a record from a backup; `None` resets them. Returns whether they differed.
     #[doc(hidden)]
     pub async fn restore(&self, by: &Caller, name: &str, record: Option<&Value>) -> Result<bool, AccountError> {
-        // Other unknown fields may come from a later release.
+        // `ttl` is refused as a mistake for `ttl_ms`. Other unknown fields may come from a later release.
         if record.is_some_and(|record| SettingsRecord::deserialize(record).is_err() || record.get("ttl").is_some()) {
             return Err(Refusal::invalid("value", "settings have the object `indexes` and the number `ttl_ms`").into());
         }
+
         let saved = record.map(settings_of).unwrap_or_default();
-        let schema = record.and_then(|record| record.get(SCHEMA));
-        let schema =
-            schema.map(|it| it.as_str().ok_or_else(|| Refusal::invalid("value", "`schema` is JSON in a string")));
-        let (schema, differs) = (schema.transpose()?, self.find_damage(name).await? || self.get(name).await? != saved);
-        if differs {
+        let schema = match record.and_then(|record| record.get(SCHEMA)) {
+            None => None,
+            Some(Value::String(text)) => Some(text.as_str()),
+            Some(_) => return Err(Refusal::invalid("value", "`schema` is JSON in a string").into()),
+        };
+
+        let settings_differ = self.find_damage(name).await? || self.get(name).await? != saved;
+        if settings_differ {
             self.put(by, name, saved).await?;
         }
-        Ok(self.save_schema(by, name, schema).await? || differs)
+        let schema_differs = self.save_schema(by, name, schema).await?;
+        Ok(settings_differ || schema_differs)
     }
 
+    /// Refuses a further record once [`RECORDS_MAX`] collections have settings.
     fn check_room(&self, name: &str) -> Result<(), Refusal> {
         let directory = self.store.directory();
         let all = directory.documents(COLLECTION_SETTINGS);
-        let has_settings = |it: &&Value| it[SCHEMA].is_string() || settings_of(it) != CollectionSettings::default();
-        if all.len() < RECORDS_MAX || all.contains_key(name) || all.values().filter(has_settings).count() < RECORDS_MAX
-        {
+        if all.len() < RECORDS_MAX || all.contains_key(name) {
+            return Ok(());
+        }
+
+        // A record remains after its settings are reset, and then does not count.
+        if all.values().filter(|record| has_settings(record)).count() < RECORDS_MAX {
             return Ok(());
         }
         Err(Refusal::TooMany { kind: "collections with settings", max: RECORDS_MAX })
     }
 
-    /// Reads the record itself, which the directory lacks while it is damaged.
+    /// Whether the record is damaged. This reads the record itself, because the directory lacks a damaged one.
     async fn find_damage(&self, name: &str) -> Result<bool, Stopped> {
         let Ok(id) = DocumentId::new(Scope::Global, COLLECTION_SETTINGS, name) else { return Ok(false) };
         // Damage can also have taken the record's name.
@@ -202,21 +219,25 @@ impl Collections {
             self.store.handle().query(move |engine, _| engine.heads(&id).is_some() || !engine.damaged(0, 1).is_empty());
         let record =
             if may_exist.await.unwrap_or(false) { self.store.read(COLLECTION_SETTINGS, name).await } else { Ok(None) };
+
         match record {
             Err(RecordError::Read(ReadError::Unreadable)) => return Ok(true),
             Err(RecordError::Stopped) => return Err(Stopped),
             // It may have healed just now.
             Ok(Some(_)) if self.store.follower().has_loaded_all() => self.store.caught_up().await?,
-            Ok(None) => {
-                let mut unset = self.unset.lock().unwrap_or_else(PoisonError::into_inner);
-                if unset.len() >= RECORDS_MAX {
-                    unset.clear();
-                }
-                unset.insert(name.to_owned());
-            }
+            Ok(None) => self.remember_unset(name),
             Ok(Some(_)) | Err(_) => {}
         }
         Ok(false)
+    }
+
+    fn remember_unset(&self, name: &str) {
+        let mut unset = self.unset.lock().unwrap_or_else(PoisonError::into_inner);
+        // The set is only a cache: a forgotten name costs one more lookup.
+        if unset.len() >= RECORDS_MAX {
+            unset.clear();
+        }
+        unset.insert(name.to_owned());
     }
 }
 
@@ -238,11 +259,16 @@ fn check(name: &str, CollectionSettings { indexes, ttl }: &CollectionSettings) -
     }
 }
 
+fn has_settings(record: &Value) -> bool {
+    record[SCHEMA].is_string() || settings_of(record) != CollectionSettings::default()
+}
+
 fn settings_of(record: &Value) -> CollectionSettings {
     let fields = record["indexes"].as_object().into_iter().flatten().map(|(field, _)| field.clone());
     CollectionSettings { indexes: fields.take(INDEXES_MAX).collect(), ttl: ttl_of(record) }
 }
 
 fn ttl_of(record: &Value) -> Option<Duration> {
-    Some(Duration::from_millis(record["ttl_ms"].as_u64()?)).filter(|ttl| *ttl >= TTL_MIN)
+    let ttl = Duration::from_millis(record["ttl_ms"].as_u64()?);
+    (ttl >= TTL_MIN).then_some(ttl)
 }

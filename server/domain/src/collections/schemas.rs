@@ -17,13 +17,15 @@ use crate::accounts::caller::Caller;
 use crate::accounts::error::AccountError;
 use crate::accounts::refusal::Refusal;
 
+/// The field of the settings that holds the schema.
 pub(crate) const SCHEMA: &str = "schema";
+/// The cache is emptied once it holds this many schemas.
 const COMPILED_MAX: usize = 256;
 
-/// The error says why this release cannot use a stored schema.
+/// A compiled schema, or the reason why this release cannot use the stored one.
 pub(crate) type Compiled = Result<Arc<Schema>, String>;
 
-/// By collection.
+/// The last used schema of each collection, by the collection's name.
 #[derive(Debug, Default)]
 pub(super) struct SchemaCache(Mutex<BTreeMap<String, Arc<CachedSchema>>>);
 
@@ -45,30 +47,35 @@ impl Collections {
         self.save_schema(by, name, schema.map(Value::to_string).as_deref()).await.map(drop)
     }
 
-    /// Cheap enough for every write.
+    /// The collection's schema, compiled on first use. This is cheap enough for every write.
     pub(crate) async fn compiled_schema(&self, name: &str) -> Result<Option<Compiled>, Stopped> {
         let find = |record: &Value| Some(self.schemas.entry(name, record[SCHEMA].as_str()?));
         let Some(cached) = self.setting(name, find).await? else { return Ok(None) };
-        Ok(Some(Box::pin(cached.compiled.get_or_try_init(|| self.compile(&cached.text))).await?.clone()))
+        let compiled = Box::pin(cached.compiled.get_or_try_init(|| self.compile(&cached.text))).await?;
+        Ok(Some(compiled.clone()))
     }
 
-    /// Returns whether it differed.
+    /// Replaces or removes the schema. Returns whether the stored one differed.
     pub(super) async fn save_schema(&self, by: &Caller, name: &str, text: Option<&str>) -> Result<bool, AccountError> {
         self.store.refuse_on_leaf()?;
         check(name, &CollectionSettings::default())?;
         if let Some(text) = text {
             self.compile(text).await?.map_err(|why| Refusal::invalid(SCHEMA, why))?;
         }
+
         let (_lock, by) = &self.store.lock_for(by).await?;
         if !by.may_edit(name) {
             return Err(Refusal::Unknown("collection").into());
-        } else if !self.find_damage(name).await? && self.schema_text(name).as_deref() == text {
+        }
+        if !self.find_damage(name).await? && self.schema_text(name).as_deref() == text {
             return Ok(false);
         }
+
         self.check_room(name)?;
         self.store.merge(COLLECTION_SETTINGS, name, json!({ SCHEMA: text })).await?;
-        let details =
-            format!("{} the schema of the collection {name}", if text.is_some() { "saved" } else { "removed" });
+
+        let verb = if text.is_some() { "saved" } else { "removed" };
+        let details = format!("{verb} the schema of the collection {name}");
         self.audit.record(by, "collection.update", details, &[("collection", name)]).await;
         self.store.caught_up().await?;
         Ok(true)
@@ -89,11 +96,14 @@ impl Collections {
 }
 
 impl SchemaCache {
+    /// The collection's entry. An entry with another text is outdated, and is replaced.
     fn entry(&self, name: &str, text: &str) -> Arc<CachedSchema> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(cached) = all.get(name).filter(|cached| cached.text == text) {
             return cached.clone();
-        } else if all.len() >= COMPILED_MAX {
+        }
+
+        if all.len() >= COMPILED_MAX {
             all.clear();
         }
         let cached = Arc::new(CachedSchema { text: text.to_owned(), compiled: OnceCell::new() });

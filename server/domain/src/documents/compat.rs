@@ -11,8 +11,8 @@ use crate::accounts::Caller;
 impl DocumentWriter {
     /// Writes in the caller's name, and sets the document's deadline. It checks no rights: see [`Caller::may_edit`].
     ///
-    /// The audit log gets the edits of sessions and the deletes of users. With a key, a repeated request changes nothing
-    /// and is not audited again.
+    /// The audit log gets the edits of sessions and the deletes of users. With a key, a repeated request changes
+    /// nothing and is not audited again.
     pub async fn edit_with_ttl(
         &self,
         by: &Caller,
@@ -21,10 +21,11 @@ impl DocumentWriter {
         ttl: Ttl,
     ) -> Result<Result<Edited, EditError>, Stopped> {
         let options = WriteOptions { key, deadline: Deadline::Given(ttl), ..WriteOptions::default() };
-        Ok(self.perform(by, vec![request], options).await?.0.await?.pop().expect("each edit has an outcome"))
+        let performed = self.perform(by, vec![request], options).await?;
+        Ok(performed.outcomes.await?.pop().expect("each edit has an outcome"))
     }
 
-    /// An existing document keeps its deadline.
+    /// Like [`DocumentWriter::edit_with_ttl`], but an existing document keeps its deadline.
     #[deprecated(note = "use `edit_with_ttl` and `default_ttl`")]
     pub async fn edit_once_as(
         &self,
@@ -36,7 +37,7 @@ impl DocumentWriter {
         self.edit_with_ttl(by, request, key, ttl).await
     }
 
-    /// An existing document keeps its deadline.
+    /// Like [`DocumentWriter::edit_with_ttl`] without a key, but an existing document keeps its deadline.
     #[deprecated(note = "use `edit_with_ttl` and `default_ttl`")]
     #[expect(deprecated, reason = "both are released variants of one call")]
     pub async fn edit_as(&self, by: &Caller, request: EditRequest) -> Result<Result<Edited, EditError>, Stopped> {

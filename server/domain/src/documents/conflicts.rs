@@ -5,12 +5,14 @@ use knot_engine::ReadError;
 use knot_engine::documents::{Conflict, DocumentId};
 use knot_node::handle::{DocumentJson, Handle, Stopped};
 
+/// Converts the engine's conflict into that of the API.
 pub fn field_conflict(Conflict { pointer, values }: Conflict) -> FieldConflict {
     FieldConflict::new(pointer, values.into_iter().map(|side| ConflictSide::new(side.node, side.value)).collect())
 }
 
-/// Adds its conflicts to a document that has been read. If it can have some, the result may be a later state of it.
-/// The caller holds a value permit.
+/// Looks up the conflicts of a document that has been read. The caller must hold a value permit.
+///
+/// If the document can have conflicts, this reads it again, so the returned document may be a later state.
 pub(super) async fn add(
     handle: &Handle,
     id: &DocumentId,
@@ -20,7 +22,8 @@ pub(super) async fn add(
         return Ok(Ok((document, Vec::new())));
     }
     Ok(handle.read(id.clone(), true).await?.map(|view| {
-        (document.etag, document.modified) = (view.summary.etag, view.summary.modified);
+        document.etag = view.summary.etag;
+        document.modified = view.summary.modified;
         document.json = view.value.to_string().into();
         (document, view.conflicts.into_iter().map(field_conflict).collect())
     }))

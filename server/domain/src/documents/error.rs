@@ -21,7 +21,7 @@ pub enum DocumentError {
     /// Clients and proxies strip these names from paths, even when encoded.
     #[error("a key or collection cannot be `.` or `..`")]
     Unaddressable,
-    /// So the schema and the default time to live are unknown.
+    /// The schema and the default time to live of the collection are unknown.
     #[error("the settings of the collection are damaged on this server")]
     SettingsDamaged,
     /// `urls` are the API addresses of that zone's live servers.
@@ -59,7 +59,7 @@ pub enum DocumentError {
 }
 
 impl DocumentError {
-    /// For a document that the caller may not use.
+    /// The error for a document that the caller may not use.
     pub fn denied(access: &Access) -> Self {
         if access.has_grants() { Self::NotGranted } else { Self::Forbidden }
     }

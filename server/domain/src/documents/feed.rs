@@ -6,8 +6,9 @@
 //!
 //! It also gets `reset` if its grants have changed what it may see, while it reads or since its position.
 //!
-//! With conditions or `conflicts=true`, a change of a document that does not match becomes a `leave`, if the reader may hold it.
-//! With `limit`, so does a document that drops out of the first ones. Such a feed cannot resume, and starts over instead.
+//! A feed with conditions, `conflicts=true` or `limit` is *selective*. A change of a document that does not match
+//! becomes a `leave`, if the reader may hold the document. With `limit`, so does a document that drops out of the first
+//! ones, which are the *window*. A feed with a window cannot resume, and starts over instead.
 //!
 //! The events are produced on demand, so a slow reader holds at most one chunk, one lookup of stored values
 //! and one document.
@@ -36,8 +37,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use knot_api::ExactValue;
 use knot_api::changes::{ChangesQuery, DocumentChange, FeedEvent, FeedProgress, FeedReset};
-use knot_engine::Summary;
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, NameError, Scope, is_label};
+use knot_engine::{NodeId, Summary};
 use knot_node::handle::{
     ChangeStream, DocumentJson, FEED_EVENTS_MAX, Handle, Interrupt, Outbox, Position, Reader, Runs, Stopped,
 };
@@ -59,6 +60,7 @@ use super::list::summary_id;
 use crate::accounts::{Access, KeySet, Permission};
 use crate::documents::search::{Filter, Subject};
 
+/// Documents per page of a snapshot.
 const PAGE: usize = 512;
 /// Live changes queue up while the values of a snapshot's last page are read, so a longer page is never the last.
 const LAST_PAGE_OF_VALUES_MAX: usize = 16;
@@ -66,14 +68,16 @@ const LAST_PAGE_OF_VALUES_MAX: usize = 16;
 const BATCH: usize = 256;
 /// With this many damaged documents, any snapshot counts as incomplete.
 const DAMAGED_MAX: usize = 1_000;
+/// How long a reader should wait before it reconnects.
 const RETRY_MS: u32 = 1_000;
-/// A snapshot whose conditions match nothing would otherwise look like a dead connection.
+/// A snapshot sends a heartbeat after skipping this many documents or bytes. If its conditions match nothing, it would
+/// otherwise look like a dead connection.
 const SILENT_DOCUMENTS_MAX: usize = 20_000;
 const SILENT_BYTES_MAX: usize = 16 << 20;
 
 /// The reader of a feed. Its rights can change while it reads.
 pub trait Subscriber: fmt::Debug + Send + Sync {
-    /// The time by which its right expires, in Unix milliseconds.
+    /// The current time in Unix milliseconds, on the clock by which its right expires.
     fn now(&self) -> i64;
 
     /// What it may read now, and when that right expires. `None` ends the feed.
@@ -88,7 +92,7 @@ pub struct FeedRequest {
     pub since: Since,
     pub subscriber: Box<dyn Subscriber>,
     pub heartbeat: Duration,
-    /// Ends the feed.
+    /// The feed ends once this is true.
     pub stopping: watch::Receiver<bool>,
 }
 
@@ -101,13 +105,14 @@ pub async fn open(
 ) -> Result<Feed, DocumentError> {
     let FeedRequest { ref query, since, .. } = request;
     let filter = Filter::parse(&request.conditions)?.map(Arc::new);
-    let window = Window::of(query, filter.clone())?;
+    let window = Window::from_query(query, filter.clone())?;
     if window.is_some() && since == Since::Now {
         return Err(DocumentError::InvalidQuery("a feed with `limit` always begins with a snapshot".to_owned()));
     }
     if query.collection.as_ref().is_some_and(|name| !is_label(name, COLLECTION_BYTES_MAX)) {
         return Err(NameError::Collection.into());
     }
+
     if !may_follow(&access, query) {
         return Err(DocumentError::denied(&access));
     }
@@ -116,42 +121,27 @@ pub async fn open(
         Some(collection) => holdings.ensure_collection(scope, collection, false).await?,
         None => holdings.ensure_all().await?,
     }
-    let (handle, own) = (holdings.handle(), holdings.handle().clone());
+
+    let handle = holdings.handle();
+    let own = handle.clone();
     let start = handle.query(move |engine, _| (engine.me().record.node, engine.sequence(), own.runs(engine)));
-    let (node, sequence, runs) = start.await?;
+    let (node, present, runs) = start.await?;
+
     let sources = Sources { handle: handle.clone(), indexes: indexes.clone(), dispatcher: dispatcher.clone() };
-    let mut feed = Feed::new(sources, access, runs, request, (filter, window));
+    let mut feed = Feed::new(sources, access, runs, request, filter, window);
     feed.out.buffer().extend_from_slice(format!("retry: {RETRY_MS}\n\n").as_bytes());
     match since {
         Since::Start => {
-            feed.begin_empty(sequence);
-            if let (Some(collection), Some(filter), None) = (&feed.query.collection, &feed.filter, &feed.window) {
-                let keys = readable_keys(&feed.access, &feed.query);
-                let found = indexed::sequences((handle, indexes), collection, &keys, filter).await?;
-                found.into_iter().for_each(|sequences| feed.changes.select(sequences, sequence));
-            }
+            feed.begin_empty(present);
+            feed.narrow_snapshot(present).await?;
         }
-        Since::After(_) if feed.window.is_some() => feed.start_over(sequence, "a feed with `limit` cannot resume"),
-        Since::Now => (feed.began, feed.cursor) = (sequence, sequence),
-        Since::After(EventId { view, .. }) if view != feed.view.tag() => feed.start_over(sequence, OTHER_VIEW),
-        Since::After(EventId { position, within, .. }) if feed.runs.holds(position, sequence) => {
-            (feed.began, feed.cursor) = (position.sequence, within.unwrap_or(position.sequence));
+        Since::Now => {
+            feed.began = present;
+            feed.cursor = present;
         }
-        Since::After(EventId { position: Position { run, sequence: read }, .. }) => {
-            // Older versions used the server id as the run.
-            let is_ours = run.0 == node.0;
-            feed.start_over(
-                sequence,
-                if feed.runs.knows(run) || is_ours && read > sequence {
-                    "the id given is ahead of this server: it was restored"
-                } else if is_ours {
-                    "the id given is of an earlier version of knot, and may be from before this server was restored"
-                } else {
-                    "the id given is another server's, or from before this one lost or restored its data"
-                },
-            );
-        }
+        Since::After(id) => feed.resume(id, node, present),
     }
+
     if feed.window.is_some() {
         // A list that fails now can still fail the request.
         feed.extend_window().await?;
@@ -161,15 +151,17 @@ pub async fn open(
     Ok(feed)
 }
 
-/// Whether the caller may open this feed. `Feed::push_change` checks each document.
+/// Whether the caller may open this feed. `Feed::is_asked` then checks each document.
 pub fn may_follow(access: &Access, query: &ChangesQuery) -> bool {
-    let (caller, collection) = (access.caller(), query.collection.as_deref());
+    let caller = access.caller();
+    let collection = query.collection.as_deref();
     let is_permitted = [Permission::ReadDocuments, Permission::ManageCluster].into_iter().any(|one| caller.may(one))
         && caller.is_within_limits(true, collection)
         && collection.is_none_or(|name| caller.may_read(name));
-    // An empty snapshot would pass for the absence of the forbidden documents.
+
+    // Refuse a feed that no grant reaches: its empty snapshot would suggest that the documents do not exist.
     let is_granted = access.may_list(collection, &query.prefix);
-    is_permitted || is_granted && access.is_within_scopes(true, collection)
+    is_permitted || (is_granted && access.is_within_scopes(true, collection))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,12 +171,29 @@ enum Phase {
     Ended,
 }
 
+/// The parts of the server from which a feed reads.
 struct Sources {
     handle: Handle,
     indexes: Indexes,
     dispatcher: Arc<Dispatcher>,
 }
 
+/// The documents of which a selective feed has sent no event.
+#[derive(Default)]
+struct Skipped {
+    documents: usize,
+    bytes: usize,
+}
+
+/// Whether a live document meets the conditions of a selective feed.
+enum Verdict {
+    /// Holds the document's value, or null if the feed has neither a filter nor a window.
+    Matches(Value),
+    Rejected,
+    Unparsable,
+}
+
+/// An open feed. [`Feed::next`] produces its events.
 pub struct Feed {
     sources: Sources,
     stopping: watch::Receiver<bool>,
@@ -196,10 +205,10 @@ pub struct Feed {
     query: ChangesQuery,
     filter: Option<Arc<Filter>>,
     window: Option<Window>,
-    /// Only kept with a filter, and without a window.
+    /// The documents that the reader holds. Only a selective feed without a window keeps track of them here.
     held: HeldResult,
-    /// The documents and bytes that the filter has rejected since the last heartbeat of the snapshot.
-    silent: (usize, usize),
+    /// What the feed has skipped since the last heartbeat of the snapshot.
+    skipped: Skipped,
     /// Everything up to here has been sent.
     cursor: u64,
     /// Where the snapshot began or resumed. The reader needs no earlier delete.
@@ -209,8 +218,9 @@ pub struct Feed {
     phase: Phase,
     /// The unsent rest of a page of the snapshot, or of what the window has gained.
     page: VecDeque<Summary>,
-    /// The stored values of the first of `page`.
+    /// The stored values of the first documents of `page`.
     stored: VecDeque<Option<DocumentJson>>,
+    /// Whether the snapshot has a page after this one.
     has_more: bool,
     /// The source of the snapshot.
     changes: ChangeStream,
@@ -228,6 +238,7 @@ impl fmt::Debug for Feed {
     }
 }
 
+/// Why a feed ends.
 enum End {
     /// Shutdown, or the reader lost access.
     Closed,
@@ -251,7 +262,8 @@ impl Feed {
         access: Access,
         runs: Arc<Runs>,
         request: FeedRequest,
-        (filter, window): (Option<Arc<Filter>>, Option<Window>),
+        filter: Option<Arc<Filter>>,
+        window: Option<Window>,
     ) -> Self {
         let FeedRequest { query, subscriber, heartbeat, stopping, .. } = request;
         let right = sources.handle.rights().of(access.caller().user());
@@ -270,7 +282,7 @@ impl Feed {
             filter,
             window,
             held: HeldResult::UNKNOWN,
-            silent: (0, 0),
+            skipped: Skipped::default(),
             cursor: 0,
             began: 0,
             feed_start: 0,
@@ -295,15 +307,62 @@ impl Feed {
                 }
             }
         }
+
         // A slow reader may lose its right while it receives one document.
         if self.is_check_due() && self.reauthorize().await.is_err() {
             return None;
         }
+
         let chunk = self.out.next_chunk();
         self.is_sending = !self.out.is_empty();
         Some((chunk, self))
     }
 
+    /// Restricts a full snapshot to the documents that an index offers, if there is one for the conditions.
+    async fn narrow_snapshot(&mut self, present: u64) -> Result<(), Stopped> {
+        // A window gets its documents from a list, which asks the indexes itself.
+        if self.window.is_some() {
+            return Ok(());
+        }
+        let Some(collection) = &self.query.collection else { return Ok(()) };
+        let Some(filter) = &self.filter else { return Ok(()) };
+
+        let Sources { handle, indexes, .. } = &self.sources;
+        let keys = readable_keys(&self.access, &self.query);
+        if let Some(sequences) = indexed::sequences(handle, indexes, collection, &keys, filter).await? {
+            self.changes.select(sequences, present);
+        }
+        Ok(())
+    }
+
+    /// Continues after the reader's last event if that is possible, and otherwise starts over. `node` is this server.
+    fn resume(&mut self, last: EventId, node: NodeId, present: u64) {
+        if self.window.is_some() {
+            self.start_over(present, "a feed with `limit` cannot resume");
+        } else if last.view != self.view.tag() {
+            self.start_over(present, OTHER_VIEW);
+        } else if self.runs.holds(last.position, present) {
+            self.began = last.position.sequence;
+            self.cursor = last.within.unwrap_or(last.position.sequence);
+        } else {
+            let reason = self.explain_unknown_position(last.position, node, present);
+            self.start_over(present, reason);
+        }
+    }
+
+    fn explain_unknown_position(&self, position: Position, node: NodeId, present: u64) -> &'static str {
+        // Older versions used the server id as the run.
+        let is_own_old_id = position.run.0 == node.0;
+        if self.runs.knows(position.run) || (is_own_old_id && position.sequence > present) {
+            "the id given is ahead of this server: it was restored"
+        } else if is_own_old_id {
+            "the id given is of an earlier version of knot, and may be from before this server was restored"
+        } else {
+            "the id given is another server's, or from before this one lost or restored its data"
+        }
+    }
+
+    /// Takes one step of the current phase. A step need not produce an event.
     async fn advance(&mut self) -> Result<(), End> {
         if *self.stopping.borrow() {
             return Err(End::Closed);
@@ -312,8 +371,10 @@ impl Feed {
             self.reauthorize().await?;
         }
         if self.phase == Phase::Ended && !self.out.is_empty() {
+            // The reader has just lost its access, and still gets the `reset`.
             return Ok(());
         }
+
         let has_room = self.window.as_ref().is_some_and(|window| window.has_room() || !self.page.is_empty());
         match self.phase {
             Phase::Snapshot | Phase::Live if has_room => self.fill_window().await,
@@ -324,13 +385,16 @@ impl Feed {
         }
     }
 
+    /// Sends the next part of the snapshot, and fetches a page first if none is left.
     async fn snapshot(&mut self) -> Result<(), End> {
         if self.page.is_empty() && self.has_more {
             let cursor = self.cursor;
             self.changes.seek(cursor);
             self.live.skip_pending();
             let page = self.changes.next_page(PAGE).await?;
-            if cursor.max(self.began) < page.feed_start {
+
+            let may_miss_deletes = cursor.max(self.began) < page.feed_start;
+            if may_miss_deletes {
                 let sequence = self.sources.handle.sequence().await?;
                 self.began = sequence;
                 // An empty reader has missed nothing.
@@ -339,15 +403,19 @@ impl Feed {
                 }
                 return Ok(());
             }
+
             self.set_page(page.changes);
-            self.has_more = page.has_more || self.reads_values() && self.page.len() > LAST_PAGE_OF_VALUES_MAX;
+            self.has_more = page.has_more || (self.reads_values() && self.page.len() > LAST_PAGE_OF_VALUES_MAX);
             self.feed_start = page.feed_start;
         }
+
         self.push_page().await?;
-        if self.page.is_empty() {
-            self.cursor = self.changes.cursor();
+        if !self.page.is_empty() {
+            return Ok(());
         }
-        if self.page.is_empty() && !self.has_more { self.end_snapshot().await } else { Ok(()) }
+
+        self.cursor = self.changes.cursor();
+        if self.has_more { Ok(()) } else { self.end_snapshot().await }
     }
 
     async fn end_snapshot(&mut self) -> Result<(), End> {
@@ -365,6 +433,7 @@ impl Feed {
         self.push_page().await
     }
 
+    /// Puts the documents that belong into the window's free room into `page`.
     async fn extend_window(&mut self) -> Result<(), DocumentError> {
         let Some(window) = &mut self.window else { return Ok(()) };
         if self.phase == Phase::Snapshot {
@@ -377,7 +446,10 @@ impl Feed {
 
     fn set_page(&mut self, changes: Vec<Summary>) {
         self.page = changes.into_iter().filter(|summary| self.is_asked(&summary.id)).collect();
-        self.page.iter().for_each(|summary| self.live.watch(&summary.id));
+        // Watch each document before its value is read, so that no later update is missed.
+        for summary in &self.page {
+            self.live.watch(&summary.id);
+        }
     }
 
     /// Sends documents of the page until a chunk is full.
@@ -388,13 +460,16 @@ impl Feed {
                 let _permit = handle.value_permit().await?;
                 self.stored = handle.stored_json(self.page.iter().map(summary_id)).await?;
             }
-            let (Some(summary), stored) = (self.page.pop_front(), self.stored.pop_front().flatten()) else { break };
+
+            let stored = self.stored.pop_front().flatten();
+            let Some(summary) = self.page.pop_front() else { break };
             // The documents that a window gains are in no order of their updates.
             let position = if self.window.is_some() { self.cursor } else { summary.sequence };
             self.push_change(&summary, stored, position).await?;
-            if self.silent.0 >= SILENT_DOCUMENTS_MAX || self.silent.1 >= SILENT_BYTES_MAX {
-                self.silent = (0, 0);
-                self.push(Some(self.cursor), &FeedEvent::Heartbeat(FeedProgress::new(self.cursor)));
+
+            if self.skipped.documents >= SILENT_DOCUMENTS_MAX || self.skipped.bytes >= SILENT_BYTES_MAX {
+                self.skipped = Skipped::default();
+                self.push_heartbeat();
             }
         }
         Ok(())
@@ -403,6 +478,7 @@ impl Feed {
     /// Whether the server's own state up to the cursor may lack documents that the reader has asked for.
     async fn may_lack_documents(&mut self) -> Result<bool, Stopped> {
         let cursor = self.cursor;
+
         let state = self.sources.handle.query(move |engine, now| {
             let has_caught_up = engine.complete_from(now).is_some_and(|sequence| sequence <= cursor);
             let damaged = engine.damaged(0, DAMAGED_MAX);
@@ -413,9 +489,12 @@ impl Feed {
             (is_unsure, hidden)
         });
         let (is_unsure, hidden) = state.await?;
+
+        // A damaged document whose name is lost may be any document.
         Ok(is_unsure || hidden.iter().any(|id| id.as_ref().is_none_or(|id| self.is_asked(id))))
     }
 
+    /// Waits for a live update, a heartbeat, a change of the reader's rights, or shutdown.
     async fn live(&mut self) -> Result<(), End> {
         let subscriber = &self.subscriber;
         tokio::select! {
@@ -431,31 +510,38 @@ impl Feed {
         }
         self.reauthorize().await?;
         if interrupt == Interrupt::Heartbeat && self.phase == Phase::Live {
+            // Pass over the updates that did not concern this feed.
             self.cursor = self.cursor.max(self.live.passed().unwrap_or(0));
-            self.push(Some(self.cursor), &FeedEvent::Heartbeat(FeedProgress::new(self.cursor)));
+            self.push_heartbeat();
         }
         Ok(())
     }
 
+    /// Whether the reader's rights must be checked again.
     fn is_check_due(&mut self) -> bool {
         let subscriber = &self.subscriber;
         self.reader.right.is_due(|| subscriber.now())
     }
 
+    /// Looks up the reader's current rights, and resets or ends the feed if they have changed.
     async fn reauthorize(&mut self) -> Result<(), End> {
         let check = self.reader.right.begin_check();
         let (access, expires_at) = self.subscriber.reauthorize().await.ok_or(End::Closed)?;
         self.reader.right.confirm(check, expires_at);
-        let (view, may_continue) = (View::new(&access, &self.query), may_follow(&access, &self.query));
+
+        let view = View::new(&access, &self.query);
+        let may_continue = may_follow(&access, &self.query);
         let had_grants = mem::replace(&mut self.access, access).has_grants();
+
         // A reader that loses its last grant also gets the reset, as its last event.
         let is_reset = view.tag() != self.view.tag() && (may_continue || had_grants);
-        if is_reset && self.phase == Phase::Ended {
-            return Err(End::Closed);
-        }
         if is_reset {
+            if self.phase == Phase::Ended {
+                return Err(End::Closed);
+            }
             self.change_view(view).await?;
         }
+
         if !may_continue {
             self.phase = Phase::Ended;
         }
@@ -471,20 +557,27 @@ impl Feed {
             }
             self.out = Outbox::default();
         }
+
         (self.changes, self.live) = self.sources.subscribe(&self.access, &self.query, self.filter.clone());
         self.view = view;
-        (self.phase, self.has_more, self.page, self.stored) = (Phase::Snapshot, true, VecDeque::new(), VecDeque::new());
+        self.phase = Phase::Snapshot;
+        self.has_more = true;
+        self.page = VecDeque::new();
+        self.stored = VecDeque::new();
+
         let present = self.sources.handle.sequence().await?;
         self.start_over(present, OTHER_VIEW);
         Ok(())
     }
 
+    /// Sends a live update, and the pending ones behind it that fit into the batch.
     async fn on_live(&mut self, first: Result<Summary, RecvError>) -> Result<(), End> {
         let mut summary = match first {
             Ok(summary) => summary,
             Err(RecvError::Closed) => return Err(End::Closed),
             Err(RecvError::Lagged(_)) => return Err(TOO_SLOW),
         };
+
         for sent in 1..=BATCH {
             // The snapshot may have covered it.
             if summary.sequence > self.cursor && self.is_asked(&summary.id) {
@@ -511,33 +604,51 @@ impl Feed {
             && self.access.may_read(id)
     }
 
-    /// Moves the cursor to `position`. `stored` is the document's value, if that has been looked up.
+    /// Sends the event for an updated document, if the reader needs one, and moves the cursor to `position`.
+    ///
+    /// `stored` is the document's value, if that has been looked up.
     async fn push_change(&mut self, summary: &Summary, stored: Option<DocumentJson>, position: u64) -> Result<(), End> {
         let mut change = describe(summary, mem::take(&mut self.spare));
         change.expired = self.changes.has_expired(summary);
+
         let needs_value = self.reads_values() && !summary.deleted;
-        let mut document = stored.filter(|_| needs_value);
-        let lacks_conflicts = |stored: &DocumentJson| self.query.conflicts && stored.may_conflict;
-        let must_read = needs_value && document.as_ref().is_none_or(lacks_conflicts);
-        let handle = must_read.then(|| self.sources.handle.clone());
-        let _permit = if let Some(handle) = &handle { Some(handle.value_permit().await?) } else { None };
-        if let Some(handle) = &handle {
-            document = read_value(handle, summary, self.query.conflicts, &mut change).await?;
+        let mut document = if needs_value { stored } else { None };
+        let must_read = match &document {
+            // A stored value does not include the conflicts.
+            Some(stored) => self.query.conflicts && stored.may_conflict,
+            None => needs_value,
+        };
+
+        // The permit accounts for the value's memory, so it lives until the event is written.
+        let handle;
+        let _permit;
+        if must_read {
+            handle = self.sources.handle.clone();
+            _permit = handle.value_permit().await?;
+            document = read_value(&handle, summary, self.query.conflicts, &mut change).await?;
         }
         // The value may be newer than the change.
         if let Some(newer) = document.as_ref().filter(|document| document.etag != summary.etag) {
             change.etag = newer.etag.to_string();
         }
+
         self.cursor = position;
         if let Some(event) = self.event_for(summary, change, document.as_ref()) {
-            let is_shown = self.query.values && matches!(event, FeedEvent::Change(_));
-            let (id, value) = (self.event_id(self.cursor), document.as_ref().filter(|_| is_shown));
-            push(self.out.buffer(), Some(id), &event, value.map(|document| &document.json[..]));
-            if let FeedEvent::Change(change) = event {
-                self.spare = change;
-            }
+            self.push_document_event(event, document.as_ref());
         }
         Ok(())
+    }
+
+    /// Writes a `change` or `leave` at the cursor.
+    fn push_document_event(&mut self, event: FeedEvent, document: Option<&DocumentJson>) {
+        let shows_value = self.query.values && matches!(event, FeedEvent::Change(_));
+        let value = if shows_value { document.map(|document| &document.json[..]) } else { None };
+        let id = self.event_id(self.cursor);
+        push(self.out.buffer(), Some(id), &event, value);
+
+        if let FeedEvent::Change(change) = event {
+            self.spare = change;
+        }
     }
 
     fn reads_values(&self) -> bool {
@@ -549,7 +660,7 @@ impl Feed {
         self.filter.is_some() || self.window.is_some() || self.query.conflicts
     }
 
-    /// `None` if the reader need not hear of the change.
+    /// Decides what a change means for the documents that the reader holds. Returns `None` if it needs no event.
     fn event_for(
         &mut self,
         summary: &Summary,
@@ -559,55 +670,94 @@ impl Feed {
         if !self.is_selective() {
             return Some(FeedEvent::Change(change));
         }
+
         // A damaged document cannot be judged. It returns to the feed when it is healed.
-        let value = if change.deleted { None } else { self.value_if_matching(&change, document?)? };
-        let key = summary.id.key();
-        let matching = value.as_ref().zip(document).map(|(value, it)| Subject { key, modified: it.modified, value });
-        let was_held = match self.window.as_mut().map(|window| window.place(summary, matching)) {
-            Some(Placement::Inside(rank, displaced)) => {
+        let value = if change.deleted {
+            None
+        } else {
+            match self.judge(&change, document?) {
+                Verdict::Matches(value) => Some(value),
+                Verdict::Rejected => None,
+                Verdict::Unparsable => return None,
+            }
+        };
+        let matching = match (&value, document) {
+            (Some(value), Some(document)) => {
+                Some(Subject { key: summary.id.key(), modified: document.modified, value })
+            }
+            _ => None,
+        };
+
+        match self.window.as_mut().map(|window| window.place(summary, matching)) {
+            Some(Placement::Inside { rank, displaced }) => {
                 if let Some(displaced) = displaced {
                     self.live.unwatch(&displaced.id);
                     self.push(Some(self.cursor), &FeedEvent::Leave(describe(&displaced, DocumentChange::default())));
                 }
                 change.rank = Some(rank);
-                return Some(FeedEvent::Change(change));
+                Some(FeedEvent::Change(change))
             }
-            Some(Placement::Outside { was_inside }) => was_inside,
+            Some(Placement::Outside { was_inside }) => self.on_outside(&summary.id, change, document, was_inside),
             None if matching.is_some() => {
                 self.held.insert(&summary.id);
                 if !self.held.is_exact() {
                     self.live.watch_all();
                 }
-                return Some(FeedEvent::Change(change));
+                Some(FeedEvent::Change(change))
             }
-            // Up to where it began, a snapshot meets each document for the first time.
-            None => summary.sequence > self.began && self.held.remove(&summary.id),
-        };
-        self.live.unwatch(&summary.id);
+            None => {
+                // Up to where it began, a snapshot meets each document for the first time.
+                let was_held = summary.sequence > self.began && self.held.remove(&summary.id);
+                self.on_outside(&summary.id, change, document, was_held)
+            }
+        }
+    }
+
+    /// The event for a document that is outside the result now. A reader that did not hold the document needs none.
+    fn on_outside(
+        &mut self,
+        id: &DocumentId,
+        mut change: DocumentChange,
+        document: Option<&DocumentJson>,
+        was_held: bool,
+    ) -> Option<FeedEvent> {
+        self.live.unwatch(id);
         if !was_held {
-            self.silent = (self.silent.0 + 1, self.silent.1 + document.map_or(0, |document| document.json.len()));
+            self.skipped.documents += 1;
+            self.skipped.bytes += document.map_or(0, |document| document.json.len());
             return None;
         }
+
         change.conflicts.clear();
         Some(if change.deleted { FeedEvent::Change(change) } else { FeedEvent::Leave(change) })
     }
 
-    /// The value is null unless something needs it. The outer `None` means that it cannot be parsed.
-    fn value_if_matching(&self, change: &DocumentChange, document: &DocumentJson) -> Option<Option<Value>> {
+    fn judge(&self, change: &DocumentChange, document: &DocumentJson) -> Verdict {
         if self.query.conflicts && change.conflicts.is_empty() {
-            return Some(None);
+            return Verdict::Rejected;
         }
-        let is_needed = self.filter.is_some() || self.window.is_some();
-        let value = if is_needed { ExactValue::parse(&document.json).ok()? } else { Value::Null };
-        Some(Some(value).filter(|value| self.filter.as_ref().is_none_or(|filter| filter.matches(value))))
+        if self.filter.is_none() && self.window.is_none() {
+            return Verdict::Matches(Value::Null);
+        }
+
+        let Ok(value) = ExactValue::parse(&document.json) else { return Verdict::Unparsable };
+        if self.filter.as_ref().is_none_or(|filter| filter.matches(&value)) {
+            Verdict::Matches(value)
+        } else {
+            Verdict::Rejected
+        }
     }
 
+    /// The id with which a reader can resume after the event at `sequence`.
     fn event_id(&self, sequence: u64) -> EventId {
         // A reader with conditions that resumes its snapshot needs no `leave` up to where that began.
         let end = if self.is_selective() { self.began.max(self.feed_start) } else { self.feed_start };
-        let within = Some(sequence).filter(|sequence| (1..end).contains(sequence));
-        let position = self.runs.position(if within.is_some() { self.began } else { sequence });
-        EventId { position, within, view: self.view.tag() }
+        let view = self.view.tag();
+        if (1..end).contains(&sequence) {
+            EventId { position: self.runs.position(self.began), within: Some(sequence), view }
+        } else {
+            EventId { position: self.runs.position(sequence), within: None, view }
+        }
     }
 
     /// Restarts the snapshot. `present` is the last sequence number.
@@ -616,8 +766,11 @@ impl Feed {
         self.push_reset(reason, Some(0));
     }
 
+    /// Prepares a full snapshot for a reader that holds nothing.
     fn begin_empty(&mut self, present: u64) {
-        (self.cursor, self.began, self.held) = (0, present, HeldResult::EMPTY);
+        self.cursor = 0;
+        self.began = present;
+        self.held = HeldResult::EMPTY;
         if let Some(window) = &mut self.window {
             window.reset(readable_keys(&self.access, &self.query));
         }
@@ -626,8 +779,14 @@ impl Feed {
     /// Without `sequence`, the reader keeps its last event id.
     fn push_reset(&mut self, reason: &'static str, sequence: Option<u64>) {
         let mut reset = FeedReset::default();
-        (reset.reason, reset.sequence, reset.buffer) = (reason.to_owned(), self.cursor, FEED_EVENTS_MAX);
+        reset.reason = reason.to_owned();
+        reset.sequence = self.cursor;
+        reset.buffer = FEED_EVENTS_MAX;
         self.push(sequence, &FeedEvent::Reset(reset));
+    }
+
+    fn push_heartbeat(&mut self) {
+        self.push(Some(self.cursor), &FeedEvent::Heartbeat(FeedProgress::new(self.cursor)));
     }
 
     fn push(&mut self, sequence: Option<u64>, event: &FeedEvent) {
@@ -637,14 +796,16 @@ impl Feed {
 }
 
 impl Sources {
-    /// A feed of one collection skips the keys that its caller may not read.
+    /// Opens the sources of the snapshot and of the live updates. A feed of one collection skips the keys that its
+    /// caller may not read.
     fn subscribe(
         &self,
         access: &Access,
         query: &ChangesQuery,
         filter: Option<Arc<Filter>>,
     ) -> (ChangeStream, Subscription) {
-        let (mut changes, keys) = (self.handle.changes(0), readable_keys(access, query));
+        let mut changes = self.handle.changes(0);
+        let keys = readable_keys(access, query);
         if let Some(collection) = &query.collection {
             changes.narrow_to(collection, keys.prefixes());
         }
@@ -653,8 +814,11 @@ impl Sources {
     }
 }
 
-/// Without a collection, it includes keys that the caller may read in none.
+/// The keys that the query asks for and the caller may read. Without a collection, it ignores the caller's rights.
 fn readable_keys(access: &Access, query: &ChangesQuery) -> KeySet {
     let asked = KeySet::starting_with(&query.prefix);
-    query.collection.as_ref().map(|name| access.readable_keys(name).intersection(&asked)).unwrap_or(asked)
+    match &query.collection {
+        Some(name) => access.readable_keys(name).intersection(&asked),
+        None => asked,
+    }
 }

@@ -19,23 +19,23 @@ use crate::accounts::Refusal;
 
 /// A leaf's connection to its cluster.
 pub trait Upstream: Debug + Send + Sync {
-    /// `None` stands for a read of all collections.
+    /// Refuses a collection that the leaf has not fetched. `None` stands for a read of all collections.
     fn ensure_fetched<'a>(&'a self, collection: Option<&'a str>, is_write: bool) -> BoxFuture<'a, Result<(), Refusal>>;
 
     /// Waits while the cluster's version replaces a refused one.
     fn ensure_replaced<'a>(&'a self, id: &'a DocumentId) -> BoxFuture<'a, Result<(), Refusal>>;
 
-    /// Call before a write.
+    /// Prepares to wait for the cluster's confirmation of a write. Call it before the write.
     fn confirmation(self: Arc<Self>) -> Box<dyn Confirmation>;
 }
 
 /// Tells when the cluster holds a leaf's write.
 pub trait Confirmation: Send + Sync {
-    /// False at the deadline.
+    /// Waits until the cluster holds the leaf's changes of the document. Returns false at the deadline.
     fn confirmed<'a>(&'a self, id: &'a DocumentId, deadline: Instant) -> BoxFuture<'a, bool>;
 }
 
-/// Ask it before any access on behalf of a client. Clones are cheap.
+/// The documents that this server can answer for. Ask it before any access on behalf of a client. Clones are cheap.
 #[derive(Clone, Debug)]
 pub struct Holdings {
     handle: Handle,
@@ -73,21 +73,27 @@ impl Holdings {
 
     /// Refuses another zone's scope, and names that zone's servers.
     pub async fn ensure_scope(&self, scope: &Scope) -> Result<(), DocumentError> {
-        let (Scope::Zone(zone), false) = (scope, scope.is_held_in(&self.zone)) else { return Ok(()) };
-        let inside = zone.to_string();
+        let Scope::Zone(zone) = scope else { return Ok(()) };
+        if scope.is_held_in(&self.zone) {
+            return Ok(());
+        }
+
+        let other_zone = zone.to_string();
         let urls = move |engine: &ServerEngine, _| {
-            let members = engine.members().filter(|it| it.status == Status::Alive && it.record.zone == inside);
+            let members =
+                engine.members().filter(|member| member.status == Status::Alive && member.record.zone == other_zone);
             members.map(|member| member.record.url.clone()).filter(|url| !url.is_empty()).collect()
         };
         Err(DocumentError::Elsewhere { zone: zone.to_string(), urls: self.handle.query(urls).await? })
     }
 
-    /// For a read of all collections.
+    /// Checks that this server can answer a read of all collections.
     pub async fn ensure_all(&self) -> Result<(), DocumentError> {
         let Some(Leaf { upstream, .. }) = &self.leaf else { return Ok(()) };
         Ok(upstream.ensure_fetched(None, false).await?)
     }
 
+    /// Checks that this server holds the collection.
     pub async fn ensure_collection(
         &self,
         scope: &Scope,
@@ -95,29 +101,42 @@ impl Holdings {
         is_write: bool,
     ) -> Result<(), DocumentError> {
         self.ensure_scope(scope).await?;
-        let Some(Leaf { upstream, .. }) = self.leaf.as_ref().filter(|_| *scope == Scope::Global) else { return Ok(()) };
-        Ok(upstream.ensure_fetched(Some(collection), is_write).await?)
+        if let Some(leaf) = &self.leaf
+            && *scope == Scope::Global
+        {
+            leaf.upstream.ensure_fetched(Some(collection), is_write).await?;
+        }
+        Ok(())
     }
 
+    /// Checks that this server holds the document. A leaf also waits while it replaces a refused version.
     pub async fn ensure_document(&self, id: &DocumentId, is_write: bool) -> Result<(), DocumentError> {
         self.ensure_collection(id.scope(), id.collection(), is_write).await?;
         let Some(Leaf { upstream, .. }) = &self.leaf else { return Ok(()) };
         Ok(upstream.ensure_replaced(id).await?)
     }
 
-    /// Takes the wait over from requests with equal `w` and `timeout`. `None` if the engine does all the waiting.
+    /// On a leaf, moves the wait for replicas out of the requests, which all have the same `w` and `timeout`. Returns
+    /// `None` if the engine does all the waiting.
     pub(super) fn take_wait(&self, requests: &mut [EditRequest]) -> Option<ClusterWait> {
-        let &EditRequest { replicas, timeout, .. } = requests.first().filter(|request| request.replicas > 0)?;
+        let &EditRequest { replicas, timeout, .. } = requests.first()?;
+        if replicas == 0 {
+            return None;
+        }
         let Leaf { upstream, stopping } = self.leaf.clone()?;
-        requests.iter_mut().for_each(|request| request.replicas = 0);
+
+        for request in requests.iter_mut() {
+            request.replicas = 0;
+        }
         let documents = requests.iter().map(|request| request.document.clone()).collect();
-        let (confirmation, deadline) = (upstream.confirmation(), Instant::now() + timeout);
+        let confirmation = upstream.confirmation();
+        let deadline = Instant::now() + timeout;
         Some(ClusterWait { confirmation, documents, replicas, deadline, stopping })
     }
 }
 
 impl ClusterWait {
-    /// Takes one outcome for each request.
+    /// Waits for the cluster to confirm each successful write, and notes that in its outcome. Each request has one.
     pub(super) async fn finish(mut self, outcomes: &mut [Result<Edited, EditError>]) {
         for (id, outcome) in self.documents.iter().zip(outcomes) {
             let Ok(edited) = outcome else { continue };

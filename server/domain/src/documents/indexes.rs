@@ -21,21 +21,23 @@ use crate::documents::search::{Candidates, Counted, Filter, Index, IndexedField}
 /// A query scans if the follower is further behind, or if this many queries already wait for it.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const WAITING_MAX: usize = 4_096;
-/// For a request that reads all matches. Their keys are in memory.
+/// The most entries that an index offers to a request that reads all matches. The request holds their keys in memory.
 pub(super) const ENTRIES_MAX: usize = 100_000;
 
 /// The indexes of one server. Clones share them. The default has none, so that every query scans.
 #[derive(Clone, Debug, Default)]
 pub struct Indexes {
-    built: Arc<RwLock<BTreeMap<Place, Built>>>,
+    built: Arc<RwLock<BTreeMap<ScopedCollection, BuiltIndex>>>,
+    /// Asks the follower to catch up. It answers on the enclosed channel.
     catch_up: Option<mpsc::Sender<oneshot::Sender<()>>>,
 }
 
 /// A collection in one scope.
-pub(crate) type Place = (Scope, Arc<str>);
+pub(crate) type ScopedCollection = (Scope, Arc<str>);
 
+/// An index, and how far it can be trusted.
 #[derive(Debug)]
-struct Built {
+struct BuiltIndex {
     index: Index,
     state: IndexState,
     /// It may hold documents that were purged before the change stream showed their deletes.
@@ -62,7 +64,7 @@ pub struct IndexStatus {
 }
 
 impl Indexes {
-    /// Also returns the task that builds and updates them until shutdown. `zone` is the server's own.
+    /// Returns the indexes, and the task that builds and updates them until shutdown. `zone` is the server's own.
     pub fn follow(handle: Handle, collections: Collections, zone: &str) -> (Self, impl Future<Output = ()> + use<>) {
         let (catch_up, waiting) = mpsc::channel(WAITING_MAX);
         let indexes = Self { built: Arc::default(), catch_up: Some(catch_up) };
@@ -70,23 +72,31 @@ impl Indexes {
         (indexes, async { _ = follower.run(waiting).await })
     }
 
-    /// Asks a complete index. It may lack the latest writes.
-    pub(crate) fn is_ready(&self, place: &Place, serves: impl FnOnce(&Index) -> bool) -> bool {
-        self.read().get(place).is_some_and(|built| built.state == IndexState::Ready && serves(&built.index))
+    /// Whether the collection has a complete index that `serves` accepts. The index may lack the latest writes.
+    pub(crate) fn is_ready(&self, scoped: &ScopedCollection, serves: impl FnOnce(&Index) -> bool) -> bool {
+        self.read().get(scoped).and_then(BuiltIndex::ready).is_some_and(serves)
     }
 
     /// Searches an index that has every write from before the call. `None` means that the caller must scan.
-    pub(crate) async fn search<T>(&self, place: &Place, search: impl FnOnce(&Index) -> Option<T>) -> Option<T> {
+    pub(crate) async fn search<T>(
+        &self,
+        scoped: &ScopedCollection,
+        search: impl FnOnce(&Index) -> Option<T>,
+    ) -> Option<T> {
         self.caught_up().await?;
-        search(&self.read().get(place).filter(|built| built.state == IndexState::Ready)?.index)
+        search(self.read().get(scoped)?.ready()?)
     }
 
     /// Like [`Indexes::search`] for [`Index::count`].
-    pub(crate) async fn count(&self, place: &Place, filter: &Filter, readable: &KeySet) -> Option<Counted> {
+    pub(crate) async fn count(&self, scoped: &ScopedCollection, filter: &Filter, readable: &KeySet) -> Option<Counted> {
         self.caught_up().await?;
         let all = self.read();
-        let built = all.get(place).filter(|built| built.state == IndexState::Ready && !built.may_hold_purged)?;
-        built.index.count(filter, readable, ENTRIES_MAX)
+        let built = all.get(scoped)?;
+        // A count does not read the proven matches, so it would include purged documents.
+        if built.may_hold_purged {
+            return None;
+        }
+        built.ready()?.count(filter, readable, ENTRIES_MAX)
     }
 
     /// The documents of a collection that may match now, in all scopes. `None` means that the caller must scan.
@@ -96,22 +106,28 @@ impl Indexes {
         filter: &Filter,
         readable: &KeySet,
     ) -> Option<Vec<(Scope, Candidates)>> {
-        let is_its = |place: &Place| *place.1 == *collection;
-        self.read().iter().any(|(place, built)| is_its(place) && built.index.serves(filter)).then_some(())?;
+        let is_served =
+            self.read().iter().any(|((_, name), built)| **name == *collection && built.index.serves(filter));
+        if !is_served {
+            return None;
+        }
         self.caught_up().await?;
-        let found = |(place, built): (&Place, &Built)| {
-            let index = Some(&built.index).filter(|_| built.state == IndexState::Ready)?;
-            Some((place.0.clone(), index.candidates(filter, readable, ENTRIES_MAX)?))
-        };
-        let all: Option<Vec<_>> = self.read().iter().filter(|(place, _)| is_its(place)).map(found).collect();
-        all.filter(|scopes| !scopes.is_empty())
+
+        let mut scopes = Vec::new();
+        for ((scope, name), built) in self.read().iter() {
+            if **name == *collection {
+                let candidates = built.ready()?.candidates(filter, readable, ENTRIES_MAX)?;
+                scopes.push((scope.clone(), candidates));
+            }
+        }
+        if scopes.is_empty() { None } else { Some(scopes) }
     }
 
     /// The indexes of a collection, for each scope that this server holds.
     #[doc(hidden)]
     pub async fn status(&self, collection: &str) -> Vec<IndexStatus> {
         self.caught_up().await;
-        let status = |((scope, _), Built { index, state, .. }): (&Place, &Built)| IndexStatus {
+        let status = |((scope, _), BuiltIndex { index, state, .. }): (&ScopedCollection, &BuiltIndex)| IndexStatus {
             scope: scope.clone(),
             state: state.clone(),
             documents: index.len(),
@@ -126,20 +142,26 @@ impl Indexes {
         self.read().values().map(|built| built.index.bytes()).sum()
     }
 
+    /// Waits until the indexes have every earlier write. Returns `None` if the follower is absent, overloaded or slow.
     async fn caught_up(&self) -> Option<()> {
         let (answer, answered) = oneshot::channel();
         self.catch_up.as_ref()?.try_send(answer).ok()?;
         tokio::time::timeout(CATCH_UP_TIMEOUT, answered).await.ok()?.ok()
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Place, Built>> {
+    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<ScopedCollection, BuiltIndex>> {
         self.built.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Built {
+impl BuiltIndex {
     fn empty(fields: Vec<IndexedField>, state: IndexState) -> Self {
         Self { index: Index::new(fields), state, may_hold_purged: false }
+    }
+
+    /// The index, if its build is complete.
+    fn ready(&self) -> Option<&Index> {
+        (self.state == IndexState::Ready).then_some(&self.index)
     }
 }
 

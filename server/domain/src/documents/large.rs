@@ -28,7 +28,7 @@ use serde_json::{Value, json};
 
 use self::plan::{Plan, fits_one_step};
 
-/// Plans for a document that other writers keep changing.
+/// How often a write starts over on a document that other writers keep changing.
 const ATTEMPTS_MAX: usize = 8;
 /// Interrupted creations on this many servers that had not synced are still recognised as one.
 const CONCURRENT_ATTEMPTS_MAX: u32 = 4;
@@ -42,9 +42,11 @@ pub(super) async fn write(
     let is_create = request.precondition.if_none_match.is_some();
     match handle.edit_with(request.clone(), options.clone()).await? {
         Err(EditError::Refused(EditRefused::TooLarge)) if request.edit != Edit::Delete => {}
+        // The existing document may be an interrupted attempt of this very write.
         Err(EditError::Precondition { .. }) if is_create => {}
         outcome => return Ok(outcome),
     }
+
     let mut created = false;
     for _ in 0..ATTEMPTS_MAX {
         let stored = handle.read(request.document.clone(), false).await?;
@@ -56,6 +58,7 @@ pub(super) async fn write(
             Ok(resolved) => resolved,
             Err(error) => return Ok(Err(error)),
         };
+
         let steps = Steps { handle, options: &options, request: &request };
         match steps.run(current, &target, &mut created).await? {
             Err(EditError::Precondition { .. }) => {}
@@ -68,13 +71,15 @@ pub(super) async fn write(
 /// The value that the engine's own code gives for an edit, on a copy of a document of any size.
 pub(super) fn edit_copy(id: &DocumentId, held: Option<&Value>, edit: &Edit) -> Result<Value, EditError> {
     let apply = || {
-        let (mut copy, actor) = (AutomergeDocument::new(id), Actor(vec![0; 24].into()));
+        let mut copy = AutomergeDocument::new(id);
+        let actor = Actor(vec![0; 24].into());
         if let Some((first, mut plan)) = held.map(Plan::creation) {
             copy.edit(&actor, &Edit::Put(first), true, Wall(0))?;
             while !plan.is_done() {
                 copy.edit(&actor, &Edit::JsonPatch(plan.next_step()), false, Wall(0))?;
             }
         }
+
         copy.edit(&actor, edit, held.is_none(), Wall(0))?;
         Ok(copy.value())
     };
@@ -109,20 +114,23 @@ pub(super) async fn is_interrupted(
     DocumentView { summary, value, .. }: &DocumentView,
     target: &Value,
 ) -> Result<Result<bool, EditError>, Stopped> {
-    let Some((steps, _)) = is_large(target).then(|| Plan::resume(value, target)).flatten() else {
+    if !is_large(target) {
+        return Ok(Ok(false));
+    }
+    let Some((steps, _)) = Plan::resume(value, target) else {
         return Ok(Ok(false));
     };
+
     // The same value results if a user has removed the end of the complete document, but from more changes.
     let first = summary.changes.saturating_sub(steps * CONCURRENT_ATTEMPTS_MAX + 1);
     let Ok(history) = handle.history_part(summary.id.clone(), first..summary.changes).await? else {
         return Ok(Err(EditError::Busy));
     };
     let Some(creation) = creation_within(&history, steps) else { return Ok(Ok(false)) };
-    // It also results from the complete write of a shorter value, whose creation has another key. A retry is answered
-    // before its precondition is checked, and this one never holds, so nothing is written.
-    let precondition = Precondition { if_match: Some(EtagMatch::OneOf(Vec::new())), if_none_match: None };
-    let retry =
-        EditRequest { precondition, ..EditRequest::new(summary.id.clone(), Edit::Put(Plan::creation(target).0)) };
+
+    // It also results from the complete write of a shorter value, whose creation has another key.
+    let (first_value, _) = Plan::creation(target);
+    let retry = only_if_retried(EditRequest::new(summary.id.clone(), Edit::Put(first_value)));
     let options = EditOptions::default().with_key(creation_key(target, creation.deps.clone()));
     Ok(match handle.edit_with(retry, options).await? {
         Ok(_) => Ok(true),
@@ -131,18 +139,34 @@ pub(super) async fn is_interrupted(
     })
 }
 
+/// Turns a request into one that writes nothing, and succeeds only if the document knows its idempotency key.
+///
+/// The engine answers a retry before it checks the precondition, and this precondition never holds.
+pub(super) fn only_if_retried(request: EditRequest) -> EditRequest {
+    let precondition = Precondition { if_match: Some(EtagMatch::OneOf(Vec::new())), if_none_match: None };
+    EditRequest { precondition, ..request }
+}
+
 /// The change that created the document, if no chain of edits from there to the end of the history exceeds `edits`.
 fn creation_within(history: &[HistoryEntry], edits: u32) -> Option<&HistoryEntry> {
-    let (mut lengths, mut heads, mut creation) = (BTreeMap::new(), BTreeMap::new(), None);
+    // For each change, the longest chain of edits that leads to it from a delete or from the document's beginning.
+    let mut lengths = BTreeMap::new();
+    let mut heads = BTreeMap::new();
+    let mut creation = None;
     for entry @ HistoryEntry { hash, deps, kind, .. } in history {
+        // A chain that begins before this part of the history counts as too long.
         let before = deps.iter().map(|dep| lengths.get(dep).copied().unwrap_or(u32::MAX)).max().unwrap_or(0);
         let length = if *kind == "delete" { 0 } else { before.saturating_add(1) };
+
         heads.retain(|head, _| !deps.contains(*head));
         heads.insert(hash, length);
         lengths.insert(hash, length);
-        creation = if length == 1 { Some(entry) } else { creation };
+        if length == 1 {
+            creation = Some(entry);
+        }
     }
-    creation.filter(|_| heads.values().all(|length| *length <= edits))
+
+    if heads.values().all(|length| *length <= edits) { creation } else { None }
 }
 
 /// Names the creation of `target` after the deletes with these hashes.
@@ -171,14 +195,17 @@ fn resolve(
         return Err(EditError::Gone);
     }
     let current = live(stored)?;
-    let (etag, held) = current.as_ref().map(|view| (view.summary.etag, &view.value)).unzip();
+    let etag = current.as_ref().map(|view| view.summary.etag);
+    let held = current.as_ref().map(|view| &view.value);
+
     let holds = |wanted: &EtagMatch| etag.is_some_and(|etag| matches(wanted, etag));
     let Precondition { if_match, if_none_match } = &request.precondition;
-    if if_match.as_ref().is_some_and(|wanted| !holds(wanted))
-        || if_none_match.as_ref().is_some_and(holds) && !may_continue
-    {
+    let fails_if_match = if_match.as_ref().is_some_and(|wanted| !holds(wanted));
+    let fails_if_none_match = if_none_match.as_ref().is_some_and(holds) && !may_continue;
+    if fails_if_match || fails_if_none_match {
         return Err(EditError::Precondition { current: etag });
     }
+
     let target = match &request.edit {
         Edit::Put(value) => value.clone(),
         Edit::MergePatch(patch) => {
@@ -194,6 +221,7 @@ fn resolve(
     Ok((current, target))
 }
 
+/// One attempt to write a request as a series of changes.
 struct Steps<'a> {
     handle: &'a Handle,
     options: &'a EditOptions,
@@ -201,6 +229,8 @@ struct Steps<'a> {
 }
 
 impl Steps<'_> {
+    /// Turns `current` into `target`, and sets `created` if that creates the document.
+    ///
     /// Fails with [`EditError::Precondition`] if another write comes between two steps.
     async fn run(
         &self,
@@ -226,11 +256,13 @@ impl Steps<'_> {
                 }
             }
         };
+
         loop {
             let mut step = conditional(id, Edit::JsonPatch(plan.next_step()), Some(etag));
             if plan.is_done() {
                 // A server that holds the last change holds all.
-                (step.replicas, step.timeout) = (self.request.replicas, self.request.timeout);
+                step.replicas = self.request.replicas;
+                step.timeout = self.request.timeout;
             }
             match self.step(step).await? {
                 Ok(edited) if !plan.is_done() => etag = edited.etag,
@@ -252,6 +284,7 @@ impl Steps<'_> {
         let heads =
             move |engine: &ServerEngine, _| engine.stored(&id).heads().iter().map(ToString::to_string).collect();
         let key = creation_key(target, self.handle.query(heads).await?);
+
         Ok(match self.edit_once(request, key).await? {
             // An equal write has come first.
             Ok(Edited { changed: false, etag, .. }) => Err(EditError::Precondition { current: Some(etag) }),
@@ -259,6 +292,8 @@ impl Steps<'_> {
         })
     }
 
+    /// Writes one step, under an idempotency key that depends only on its patch.
+    ///
     /// An interrupted write may be repeated by any user, on a server that lacks its steps. Equal keys make the elements
     /// that both insert the same elements, instead of two copies.
     async fn step(&self, request: EditRequest) -> Result<Result<Edited, EditError>, Stopped> {
@@ -269,6 +304,7 @@ impl Steps<'_> {
                 return self.handle.edit_with(request, self.options.clone()).await;
             }
         };
+
         let mut earlier = 0;
         loop {
             let key = IdempotencyKey::shared(format!("{earlier} {patch}").as_bytes());

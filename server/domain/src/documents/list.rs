@@ -32,7 +32,7 @@ use self::scan::{Ranking, Scanned, scan};
 pub use self::visible::{VisibleCollection, collections};
 pub use self::walk::named;
 pub(super) use self::walk::summary_id;
-use self::walk::{Head, KeyRange, Omitted, Visited, Walk};
+use self::walk::{KeyRange, Metadata, Omitted, Visited, Walk};
 use super::error::DocumentError;
 use super::holdings::Holdings;
 use super::indexes::Indexes;
@@ -40,7 +40,7 @@ use crate::accounts::{Access, KeySet};
 use crate::documents::search::{Filter, Outline, Projection, SortKey, SortOrder};
 
 pub const LIMIT_DEFAULT: usize = 100;
-/// Soft limit: the last document may exceed it.
+/// A page in key order ends after this many bytes. Its last document may exceed the limit.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 pub const CHUNK_BYTES: usize = 64 << 10;
 /// Names that a query takes from the engine in one call.
@@ -55,7 +55,7 @@ pub struct ListRequest {
     pub query: ListQuery,
     /// The values of `where`.
     pub conditions: Vec<String>,
-    /// Only these keys, unless it is empty.
+    /// If there are any, the list has only the documents with these keys.
     pub keys: Vec<String>,
 }
 
@@ -82,6 +82,7 @@ pub async fn list(
 ) -> Result<Listed, DocumentError> {
     holdings.ensure_collection(&scope, &collection, false).await?;
     let handle = holdings.handle();
+
     let ListQuery { prefix, after, limit, values, order, fields, count, conflicts, .. } = query;
     let limit = limit.unwrap_or(if keys.is_empty() { LIMIT_DEFAULT } else { PAGE_ROWS_MAX });
     if !(1..=PAGE_ROWS_MAX).contains(&limit) {
@@ -91,6 +92,7 @@ pub async fn list(
     let projection = fields.as_deref().map(Projection::parse).transpose()?;
     let warnings = Outline::of(&conditions, order.as_deref()).warnings;
     let order = order.as_deref().map(SortOrder::parse).transpose()?;
+
     let readable = access.readable_keys(&collection).intersection(&KeySet::starting_with(&prefix));
     let whole = KeyRange::new(scope, collection, conflicts);
     let ranges = split(&whole, &readable, &keys);
@@ -99,19 +101,23 @@ pub async fn list(
         end_page(&mut json, None, count.then_some(0), &Omitted::default(), &warnings)?;
         return Ok(Listed { json: PageJson::Whole(json), index: None });
     };
+
     let listing =
         Listing { range, filter, projection, with_values: values.unwrap_or(true), with_count: count, limit, warnings };
     let Listed { json, index } = if let Some(order) = order {
-        ordered::page((handle, indexes), (listing, ranges), &order, after).await?
+        ordered::page(handle, indexes, listing, ranges, &order, after).await?
     } else {
-        by_key((handle, indexes), (listing, ranges), after).await?
+        page_by_key(handle, indexes, listing, ranges, after).await?
     };
+
     // The choice of an index depends on documents that a caller with grants may not know of.
-    let index = index.filter(|_| access.readable_keys(&whole.collection).is_all());
+    if index.is_some() && !access.readable_keys(&whole.collection).is_all() {
+        return Ok(Listed { json, index: None });
+    }
     Ok(Listed { json, index })
 }
 
-/// The documents that a feed follows the first of.
+/// The query of a feed with `limit`, which follows the first matches in an order.
 #[derive(Debug)]
 pub(super) struct OrderedQuery {
     pub(super) scope: Scope,
@@ -124,28 +130,34 @@ pub(super) struct OrderedQuery {
 
 /// Up to `limit` documents that follow `after`, and the position of the last one if more follow.
 pub(super) async fn first(
-    sources: (&Handle, &Indexes),
+    handle: &Handle,
+    indexes: &Indexes,
     query: &OrderedQuery,
     after: Option<SortKey>,
     limit: usize,
 ) -> Result<(Vec<DocumentId>, Option<SortKey>), DocumentError> {
     let whole = KeyRange::new(query.scope.clone(), query.collection.clone(), query.has_conflicts);
-    let (ranges, filter) = (split(&whole, &query.readable, &[]), query.filter.clone());
+    let ranges = split(&whole, &query.readable, &[]);
     let Some(range) = ranges.first().cloned() else { return Ok((Vec::new(), None)) };
+
+    let filter = query.filter.clone();
     let mut listing =
         Listing { range, filter, projection: None, with_values: false, with_count: false, limit, warnings: Vec::new() };
-    let (found, last) = ordered::rank(sources, &mut listing, ranges, (&query.order, after)).await?.ranking.finish();
+    let ranked = ordered::rank(handle, indexes, &mut listing, ranges, &query.order, after).await?;
+    let (found, last) = ranked.ranking.finish();
     Ok((found.into_iter().map(|(id, _)| id).collect(), last))
 }
 
 /// The readable parts of a collection, in key order. If the request names `keys`, only the parts that have some.
 fn split(collection: &KeyRange, readable: &KeySet, keys: &[String]) -> Vec<Arc<KeyRange>> {
-    let part = |prefix: &String| {
+    let mut ranges = Vec::new();
+    for prefix in readable.prefixes() {
         let within: BTreeSet<String> = keys.iter().filter(|key| key.starts_with(prefix)).cloned().collect();
-        (keys.is_empty() || !within.is_empty())
-            .then(|| Arc::new(KeyRange { prefix: prefix.clone(), keys: within, ..collection.clone() }))
-    };
-    readable.prefixes().iter().filter_map(part).collect()
+        if keys.is_empty() || !within.is_empty() {
+            ranges.push(Arc::new(KeyRange { prefix: prefix.clone(), keys: within, ..collection.clone() }));
+        }
+    }
+    ranges
 }
 
 /// Scans the ranges in turn. Each has its own budget.
@@ -155,7 +167,8 @@ async fn scan_all(
     ranges: &[Arc<KeyRange>],
     mut ranking: Option<&mut Ranking<'_>>,
 ) -> Result<Scanned, DocumentError> {
-    let (mut all, current) = (Scanned::default(), listing.range.clone());
+    let mut all = Scanned::default();
+    let current = listing.range.clone();
     for range in ranges {
         listing.range = range.clone();
         let scanned = scan(handle, listing, ranking.as_deref_mut()).await?;
@@ -166,39 +179,29 @@ async fn scan_all(
     Ok(all)
 }
 
-async fn by_key(
-    (handle, indexes): (&Handle, &Indexes),
-    (mut listing, mut ranges): (Listing, Vec<Arc<KeyRange>>),
+/// Begins a page in key order. It is streamed unless it fits into one chunk.
+async fn page_by_key(
+    handle: &Handle,
+    indexes: &Indexes,
+    mut listing: Listing,
+    mut ranges: Vec<Arc<KeyRange>>,
     after: Option<String>,
 ) -> Result<Listed, DocumentError> {
-    let (mut counted, mut index) = (Scanned::default(), None);
+    let mut counted = Scanned::default();
+    let mut index = None;
     if listing.with_count {
-        (counted, index) = count::count((handle, indexes), &mut listing, ranges.clone()).await?;
+        (counted, index) = count::count(handle, indexes, &mut listing, ranges.clone()).await?;
     }
     if let Some(filter) = &listing.filter {
         index = plan::narrow(handle, indexes, &mut ranges, filter, plan::PAGED_ENTRIES_MAX).await?.or(index);
         listing.range = ranges[0].clone();
     }
-    let count = listing.with_count.then_some(counted.count);
-    let (names_max, budget) = if listing.is_selective() {
-        (NAMES_AT_ONCE, PAGE_BUDGET)
-    } else {
-        (listing.limit, Budget { documents: listing.limit, ..PAGE_BUDGET })
-    };
-    let with_values = listing.with_values || listing.is_selective();
-    let (walk, mut damaged) =
-        Walk::begin(handle, (listing.range.clone(), after.clone()), names_max, with_values).await?;
-    damaged.extend(counted.damaged);
-    let later = ranges.into_iter().skip(1).map(|range| (range, after.clone())).collect();
-    let json = PAGE_START.to_vec();
-    let mut page =
-        Page { listing, walk, later, budget, count, damaged, json, entries: 0, bytes: 0, last: None, is_done: false };
+
+    let mut page = Page::begin(handle, listing, ranges, after, counted).await?;
     // An error in the first chunk can still fail the request.
     page.advance().await?;
-    Ok(Listed {
-        json: if page.is_done { PageJson::Whole(page.json) } else { PageJson::Streamed(Box::new(page)) },
-        index,
-    })
+    let json = if page.is_done { PageJson::Whole(page.json) } else { PageJson::Streamed(Box::new(page)) };
+    Ok(Listed { json, index })
 }
 
 /// What a request asks for, apart from its order and position.
@@ -221,13 +224,19 @@ impl Listing {
 
     fn parse_if_matching(&self, json: &[u8]) -> Result<Option<Value>, DocumentError> {
         let value = ExactValue::parse(json).map_err(|_| ReadError::Unreadable)?;
-        Ok(Some(value).filter(|value| self.filter.as_ref().is_none_or(|filter| filter.matches(value))))
+        let is_match = self.filter.as_ref().is_none_or(|filter| filter.matches(&value));
+        Ok(is_match.then_some(value))
     }
 
     /// What an entry shows of a document. `value` is `json`, parsed.
     fn shown(&self, json: Bytes, value: Value) -> Option<Bytes> {
-        let projected = |projection: &Projection| projection.apply(value).to_string().into();
-        self.with_values.then(|| self.projection.as_ref().map_or(json, projected))
+        if !self.with_values {
+            return None;
+        }
+        Some(match &self.projection {
+            Some(projection) => projection.apply(value).to_string().into(),
+            None => json,
+        })
     }
 }
 
@@ -260,11 +269,12 @@ pub struct Page {
     budget: Budget,
     count: Option<usize>,
     damaged: Omitted,
+    /// The text that has not been sent yet.
     json: Vec<u8>,
     entries: usize,
-    /// Of all entries.
+    /// The size of all entries so far.
     bytes: usize,
-    /// Cursor for the next page.
+    /// The last visited document, whose key is the cursor of the next page.
     last: Option<DocumentId>,
     is_done: bool,
 }
@@ -279,33 +289,80 @@ impl Page {
     /// The next chunk of the text, and the page that follows it.
     pub async fn next(mut self: Box<Self>) -> Option<(Bytes, Box<Self>)> {
         if self.json.is_empty() && !self.is_done {
-            // Only fails on an empty page.
+            // This fails only before the page's first document, which the first chunk has passed.
             self.advance().await.ok()?;
         }
         let chunk = Bytes::from(mem::take(&mut self.json));
         (!chunk.is_empty()).then_some((chunk, self))
     }
 
-    /// Writes the next chunk. A failed read ends the page early.
+    /// Starts to walk the first of `ranges`, which is that of `listing`.
+    async fn begin(
+        handle: &Handle,
+        listing: Listing,
+        ranges: Vec<Arc<KeyRange>>,
+        after: Option<String>,
+        counted: Scanned,
+    ) -> Result<Self, DocumentError> {
+        // A page that lists every document needs no more than `limit` of them.
+        let is_selective = listing.is_selective();
+        let names_max = if is_selective { NAMES_AT_ONCE } else { listing.limit };
+        let budget = if is_selective { PAGE_BUDGET } else { Budget { documents: listing.limit, ..PAGE_BUDGET } };
+
+        let with_values = listing.with_values || is_selective;
+        let (walk, mut damaged) =
+            Walk::begin(handle, listing.range.clone(), after.clone(), names_max, with_values).await?;
+        damaged.extend(counted.damaged);
+
+        Ok(Self {
+            count: listing.with_count.then_some(counted.count),
+            listing,
+            walk,
+            later: ranges.into_iter().skip(1).map(|range| (range, after.clone())).collect(),
+            budget,
+            damaged,
+            json: PAGE_START.to_vec(),
+            entries: 0,
+            bytes: 0,
+            last: None,
+            is_done: false,
+        })
+    }
+
+    /// Writes the next chunk.
     async fn advance(&mut self) -> Result<(), DocumentError> {
-        let mut has_failed = false;
         if self.last.is_none() {
             self.skip_finished_ranges().await?;
         }
-        while self.json.len() < CHUNK_BYTES && !self.is_complete() && !has_failed {
+
+        while self.json.len() < CHUNK_BYTES && !self.is_complete() {
             match self.add_next().await {
                 Ok(()) => {}
                 Err(error) if self.last.is_none() => return Err(error),
-                Err(_) => has_failed = true,
+                // The page ends early, and the next one begins with the document that has failed.
+                Err(_) => return self.finish(true),
             }
         }
-        if has_failed || self.is_complete() {
-            let next = self.last.as_ref().filter(|_| has_failed || self.walk.has_more()).map(DocumentId::key);
-            // A count also lacks the damaged documents of the other pages.
-            self.damaged.keys.retain(|key| self.count.is_some() || next.is_none_or(|last| key.as_str() <= last));
-            end_page(&mut self.json, next, self.count, &self.damaged, &self.listing.warnings)?;
-            self.is_done = true;
+
+        if self.is_complete() {
+            self.finish(self.walk.has_more())?;
         }
+        Ok(())
+    }
+
+    /// Writes the end of the page. If the list `has_more`, that includes the cursor.
+    fn finish(&mut self, has_more: bool) -> Result<(), DocumentError> {
+        let next = if has_more { self.last.as_ref().map(DocumentId::key) } else { None };
+
+        // Later pages name their own damaged documents. A count lacks those too, so a page with a count names all.
+        if self.count.is_none()
+            && let Some(last) = next
+        {
+            self.damaged.keys.retain(|key| key.as_str() <= last);
+        }
+
+        end_page(&mut self.json, next, self.count, &self.damaged, &self.listing.warnings)?;
+        self.is_done = true;
         Ok(())
     }
 
@@ -314,46 +371,52 @@ impl Page {
         is_full || self.budget.is_spent() || !self.walk.has_more()
     }
 
+    /// Visits one document, and adds its entry if it matches.
     async fn add_next(&mut self) -> Result<(), DocumentError> {
         let Some((id, visited)) = self.walk.next().await? else { return self.skip_finished_ranges().await };
         self.budget.spend(&visited);
+
         let Listing { filter, projection, .. } = &self.listing;
         match visited {
-            Visited::Live(head, Some(json)) if filter.is_some() || projection.is_some() => {
+            Visited::Live(metadata, Some(json)) if filter.is_some() || projection.is_some() => {
                 if let Some(value) = self.listing.parse_if_matching(&json)? {
-                    self.add(&id, &head, self.listing.shown(json, value));
+                    self.add(&id, &metadata, self.listing.shown(json, value));
                 }
             }
-            Visited::Live(head, json) => self.add(&id, &head, json.filter(|_| self.listing.with_values)),
+            Visited::Live(metadata, json) if self.listing.with_values => self.add(&id, &metadata, json),
+            Visited::Live(metadata, _) => self.add(&id, &metadata, None),
             Visited::Damaged => drop(self.damaged.keys.insert(id.key().to_owned())),
             Visited::Skipped => {}
         }
+
         self.last = Some(id);
         self.skip_finished_ranges().await
     }
 
-    /// Afterwards, the walk has more unless all ranges are finished.
+    /// Moves the walk on to the next range that has documents, unless its own has more.
     async fn skip_finished_ranges(&mut self) -> Result<(), DocumentError> {
         while !self.walk.has_more()
-            && let Some(next) = self.later.pop_front()
+            && let Some((range, after)) = self.later.pop_front()
         {
-            self.damaged.extend(self.walk.continue_with(next).await?);
+            self.damaged.extend(self.walk.continue_with(range, after).await?);
         }
         Ok(())
     }
 
-    fn add(&mut self, id: &DocumentId, head: &Head, value: Option<Bytes>) {
+    fn add(&mut self, id: &DocumentId, metadata: &Metadata, value: Option<Bytes>) {
         if self.entries > 0 {
             self.json.push(b',');
         }
         let start = self.json.len();
-        write_entry(&mut self.json, id.key(), head, value.as_deref());
-        (self.entries, self.bytes) = (self.entries + 1, self.bytes + self.json.len() - start);
+        write_entry(&mut self.json, id.key(), metadata, value.as_deref());
+        self.entries += 1;
+        self.bytes += self.json.len() - start;
     }
 }
 
 const PAGE_START: &[u8] = b"{\"data\":[";
 
+/// Closes the array of entries, and writes the other fields of the page.
 fn end_page(
     json: &mut Vec<u8>,
     next: Option<&str>,
@@ -363,6 +426,7 @@ fn end_page(
 ) -> Result<(), DocumentError> {
     json.extend_from_slice(b"],\"next\":");
     write(json, &next)?;
+
     if !damaged.keys.is_empty() {
         json.extend_from_slice(b",\"damaged\":");
         write(json, &damaged.keys)?;
@@ -378,12 +442,13 @@ fn end_page(
         json.extend_from_slice(b",\"warnings\":");
         write(json, &warnings)?;
     }
+
     json.push(b'}');
     Ok(())
 }
 
 /// Writes a [`ListedDocument`](knot_api::documents::ListedDocument) without parsing its value.
-fn write_entry(json: &mut Vec<u8>, key: &str, Head { etag, modified, conflicts }: &Head, value: Option<&[u8]>) {
+fn write_entry(json: &mut Vec<u8>, key: &str, Metadata { etag, modified, conflicts }: &Metadata, value: Option<&[u8]>) {
     json.extend_from_slice(b"{\"key\":");
     // Writing to memory cannot fail.
     let _ = serde_json::to_writer(&mut *json, key);
@@ -424,10 +489,10 @@ mod tests {
         for (value, conflicts) in [(None, Vec::new()), (Some(json!({"a": [1.5, "\n"]})), vec![conflict])] {
             let mut written = Vec::new();
             let text = value.as_ref().map(ToString::to_string);
-            let head = Head { etag, modified, conflicts };
-            write_entry(&mut written, key, &head, text.as_deref().map(str::as_bytes));
+            let metadata = Metadata { etag, modified, conflicts };
+            write_entry(&mut written, key, &metadata, text.as_deref().map(str::as_bytes));
             let mut typed = ListedDocument::new(key.to_owned(), etag.to_string(), timestamp::rfc3339(modified), value);
-            typed.conflicts = head.conflicts;
+            typed.conflicts = metadata.conflicts;
             assert_eq!(written, serde_json::to_vec(&typed).unwrap());
         }
     }

@@ -21,12 +21,12 @@ use super::write::{Deadline, Mode, WriteOptions, check_right};
 use super::{DocumentWriter, large};
 use crate::accounts::Access;
 
-/// Reads of a document that other writers keep changing.
+/// How often applying starts over on a document that other writers keep changing.
 const ATTEMPTS_MAX: usize = 8;
-/// The skipped entries whose reasons are reported.
+/// The most skipped entries whose reasons are reported.
 const REASONS_MAX: usize = 100;
 
-/// Numbered entries, from the oldest to the newest.
+/// A list of edits. Its entries are numbered from the oldest to the newest.
 pub trait EditList: Sync {
     /// Which entries exist now.
     fn extent(&self) -> impl Future<Output = Result<Extent, DocumentError>> + Send;
@@ -34,7 +34,7 @@ pub trait EditList: Sync {
     /// The first entry with a higher number.
     fn next(&self, after: u64) -> impl Future<Output = Result<Option<ListedEdit>, DocumentError>> + Send;
 
-    /// Precedes the write of an entry's additions.
+    /// Called before an entry's *additions* are written, which are its increments and appends.
     fn begin_additions(&self, _number: u64) -> impl Future<Output = Result<(), DocumentError>> + Send {
         async { Ok(()) }
     }
@@ -42,20 +42,22 @@ pub trait EditList: Sync {
     fn remove(&self, number: u64) -> impl Future<Output = Result<(), DocumentError>> + Send;
 }
 
+/// The entries that a list had at one moment.
 #[derive(Clone, Copy, Debug)]
 pub enum Extent {
-    /// The first so many.
+    /// This many entries from the beginning.
     Count(usize),
-    /// Those up to this number.
+    /// The entries up to this number.
     UpTo(u64),
 }
 
+/// An entry of an [`EditList`]: the result of some edits of one document.
 #[derive(Debug)]
 pub struct ListedEdit {
     pub number: u64,
-    /// Of the document, for messages.
+    /// The document's name, for messages.
     pub name: String,
-    /// The error says why the entry can only be dismissed.
+    /// The document, or the reason why the entry can only be dismissed.
     pub document: Result<DocumentId, DocumentError>,
     /// `None` if the edits deleted the document.
     pub(crate) value: Option<Value>,
@@ -86,6 +88,7 @@ pub enum Resolution {
     Dismiss,
 }
 
+/// The outcome of [`resolve_all`].
 #[derive(Debug, Default)]
 pub struct Resolved {
     pub resolved: u64,
@@ -98,12 +101,13 @@ pub struct Resolved {
 #[derive(Debug)]
 pub struct UnplacedEdits<'a>(pub &'a Handle);
 
-/// `None` if no entry has this number.
+/// The entry with this number, if it exists.
 pub async fn find(list: &impl EditList, number: u64) -> Result<Option<ListedEdit>, DocumentError> {
     let Some(before) = number.checked_sub(1) else { return Ok(None) };
     Ok(list.next(before).await?.filter(|entry| entry.number == number))
 }
 
+/// Applies or dismisses one entry, and then removes it from the list.
 pub async fn resolve(
     writer: &DocumentWriter,
     by: &Access,
@@ -120,7 +124,8 @@ pub async fn resolve(
     list.remove(entry.number).await
 }
 
-/// Goes from oldest to newest, so the latest edit of a field wins. Entries that appear meanwhile were not meant.
+/// Resolves all entries from the oldest to the newest, so the latest edit of a field wins. It leaves the entries that
+/// appear meanwhile, because the operator has not seen them.
 pub async fn resolve_all(
     writer: &DocumentWriter,
     by: &Access,
@@ -131,24 +136,32 @@ pub async fn resolve_all(
         Extent::Count(count) => (count, u64::MAX),
         Extent::UpTo(last) => (usize::MAX, last),
     };
-    let (mut outcome, mut after) = (Resolved::default(), 0);
+
+    let mut outcome = Resolved::default();
+    let mut after = 0;
     for _ in 0..count {
         let Some(entry) = list.next(after).await?.filter(|entry| entry.number <= last) else { break };
         after = entry.number;
+
         let result = match resolution {
             Resolution::Apply if entry.awaits_author => Err(DocumentError::AwaitsAuthor),
             Resolution::Apply | Resolution::Dismiss => resolve(writer, by, list, &entry, resolution).await,
         };
-        let Err(error) = result else {
-            outcome.resolved += 1;
-            continue;
-        };
-        outcome.skipped += 1;
-        if outcome.reasons.len() < REASONS_MAX {
-            outcome.reasons.push((entry.number, entry.name, error));
+        match result {
+            Ok(()) => outcome.resolved += 1,
+            Err(error) => outcome.skip(entry, error),
         }
     }
     Ok(outcome)
+}
+
+impl Resolved {
+    fn skip(&mut self, entry: ListedEdit, error: DocumentError) {
+        self.skipped += 1;
+        if self.reasons.len() < REASONS_MAX {
+            self.reasons.push((entry.number, entry.name, error));
+        }
+    }
 }
 
 impl EditList for UnplacedEdits<'_> {
@@ -171,7 +184,7 @@ impl EditList for UnplacedEdits<'_> {
     }
 
     async fn remove(&self, number: u64) -> Result<(), DocumentError> {
-        self.0.dismiss(number).await?.then_some(()).ok_or(DocumentError::NoEntry)
+        if self.0.dismiss(number).await? { Ok(()) } else { Err(DocumentError::NoEntry) }
     }
 }
 
@@ -186,11 +199,25 @@ impl ListedEdit {
                 let current = current.unwrap_or_else(|| json!({}));
                 let mut value = current.clone();
                 apply_merge_patch(&mut value, ours);
-                nulls.iter().for_each(|nulls| set_nulls(&mut value, nulls));
-                additions.iter().for_each(|additions| additions::leave_out(&mut value, &current, additions));
+                if let Some(nulls) = nulls {
+                    set_nulls(&mut value, nulls);
+                }
+                if let Some(additions) = additions {
+                    additions::leave_out(&mut value, &current, additions);
+                }
                 value
             }
         })
+    }
+
+    /// What applying does to the deadline of a document that `is_new`, or else expires in `time_left`.
+    fn wanted_ttl(&self, is_new: bool, time_left: Option<Duration>) -> Ttl {
+        let Some(ttl) = self.ttl else {
+            return if self.keeps_deadline { Ttl::Keep } else { Ttl::Never };
+        };
+
+        // As with concurrent writes, the later deadline counts, and no deadline is the latest of all.
+        if is_new || time_left.is_some_and(|left| left < ttl) { Ttl::For(ttl) } else { Ttl::Keep }
     }
 }
 
@@ -204,9 +231,11 @@ async fn apply(
     // The reads below come before the write's own checks, and there may be nothing to write.
     check_right(by, id)?;
     writer.holdings.ensure_document(id, true).await?;
+
     let Content::Patch { additions: Some(additions), is_certain, .. } = &entry.content else {
         return rewrite(writer, by, id, entry).await;
     };
+
     additions::ensure_absent(writer.holdings.handle(), id, additions, *is_certain).await?;
     rewrite(writer, by, id, entry).await?;
     list.begin_additions(entry.number).await?;
@@ -228,25 +257,25 @@ async fn rewrite(
             Err(error) => return Err(error.into()),
         };
         let etag = current.as_ref().map(|view| view.summary.etag);
-        // An interrupted attempt has left only a part of the whole document.
+
+        // If an interrupted attempt has left a part of the document, start as if there were no document.
         let is_part = match (&current, entry.wanted(None)) {
             (Some(view), Some(whole)) => large::is_interrupted(handle, view, &whole).await??,
             _ => false,
         };
-        let edit = match entry.wanted(current.map(|view| view.value).filter(|_| !is_part)) {
+        let start = current.map(|view| view.value);
+        let start = if is_part { None } else { start };
+        let is_new = start.is_none();
+        let edit = match entry.wanted(start) {
             Some(value) => Edit::Put(value),
             None if etag.is_some() => Edit::Delete,
             None => return Ok(()),
         };
+
         let own = id.clone();
-        let left = handle.query(move |engine, now| engine.expires_in(&own, now)).await?;
-        let ttl = match (entry.ttl, etag.filter(|_| !is_part)) {
-            (Some(ttl), None) => Ttl::For(ttl),
-            // As with concurrent writes, the later deadline counts, and no deadline is the latest of all.
-            (Some(ttl), Some(_)) => left.filter(|left| *left < ttl).map_or(Ttl::Keep, |_| Ttl::For(ttl)),
-            (None, _) if entry.keeps_deadline => Ttl::Keep,
-            (None, _) => Ttl::Never,
-        };
+        let time_left = handle.query(move |engine, now| engine.expires_in(&own, now)).await?;
+        let ttl = entry.wanted_ttl(is_new, time_left);
+
         let options = WriteOptions { mode: Mode::Restore, deadline: Deadline::Given(ttl), ..WriteOptions::default() };
         match writer.write(by, large::conditional(id, edit, etag), options).await {
             Err(DocumentError::Edit(EditError::Precondition { .. })) => {}
@@ -260,7 +289,9 @@ async fn rewrite(
 fn overlay(mut current: Value, ours: &Value, pointers: &[String]) -> Value {
     for pointer in pointers {
         let Some((parents, field)) = pointer.rsplit_once('/') else { continue };
-        let (mut path, field) = (parents.split('/').skip(1).map(unescape), unescape(field));
+        let mut path = parents.split('/').skip(1).map(unescape);
+        let field = unescape(field);
+
         match ours.pointer(pointer) {
             Some(value) => {
                 let parent =
@@ -278,6 +309,7 @@ fn overlay(mut current: Value, ours: &Value, pointers: &[String]) -> Value {
     current
 }
 
+/// Sets each field to null that is null in `nulls`. A merge patch cannot, because its nulls remove fields.
 fn set_nulls(value: &mut Value, nulls: &Value) {
     let Value::Object(fields) = nulls else {
         *value = Value::Null;
@@ -288,7 +320,7 @@ fn set_nulls(value: &mut Value, nulls: &Value) {
     }
 }
 
-/// Replaces any other value with an empty object first.
+/// The fields of an object. Any other value is replaced with an empty object first.
 fn fields_of(value: &mut Value) -> &mut Map<String, Value> {
     if !value.is_object() {
         *value = Value::Object(Map::new());

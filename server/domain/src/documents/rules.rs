@@ -6,8 +6,11 @@
 //! lock -> read -> compute the result -> schema -> quota -> write -> unlock -> wait for replicas
 //! ```
 //!
+//! The *area* of a quota is the documents that it counts: a collection pattern and a key prefix.
+//!
 //! A `Claim` locks the documents and the areas of their quotas, so the writes of one server cannot together break a
-//! rule. A peer's change can arrive between the read and the write. It is concurrent, and the rules do not cover merges.
+//! rule. A peer's change can arrive between the read and the write. It is concurrent, and the rules do not cover
+//! merges.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -49,7 +52,7 @@ const JOBS_MAX: usize = 2;
 pub enum RuleError {
     #[error("the schema refuses the write: {0}")]
     Schema(Box<Violation>),
-    /// A later release has stored it, or it is damaged.
+    /// A later release has stored the schema, or the collection's settings are damaged.
     #[error("this server cannot use the collection's schema: {0}")]
     UnusableSchema(String),
     /// `unit` is `documents` or `bytes`.
@@ -80,7 +83,7 @@ pub struct Rules {
 pub(crate) struct DocumentRules {
     id: DocumentId,
     schema: Option<Compiled>,
-    /// One of them must have room, unless there is none.
+    /// If there are quotas, one of them must have room for the write.
     quotas: Vec<(Area, Quota)>,
 }
 
@@ -91,12 +94,15 @@ impl Rules {
         if by.user() != Some(user) && !by.may(Permission::ManageUsers) {
             return Err(Refusal::AboveYou(vec![Permission::ManageUsers]).into());
         }
+
         self.store.caught_up().await?;
         let quotas: BTreeSet<(Area, Quota)> = {
             let directory = self.store.directory();
             let grants = directory.user_grants(directory.user(user).ok_or(Refusal::Unknown("user"))?);
-            grants.filter(|grant| grant.quota().is_limited()).map(|it| (Area::of(it, user), it.quota())).collect()
+            let limited = grants.filter(|grant| grant.quota().is_limited());
+            limited.map(|grant| (Area::of(grant, user), grant.quota())).collect()
         };
+
         let mut uses = Vec::new();
         for (area, quota) in quotas {
             uses.push(QuotaUse { used: self.ledger.lock(&area).await?.used(), area, quota });
@@ -119,7 +125,8 @@ impl Rules {
         self.ledger.follow().await
     }
 
-    pub(crate) async fn of(&self, by: &Access, id: &DocumentId) -> Result<DocumentRules, Stopped> {
+    /// The rules that apply when this caller writes the document.
+    pub(crate) async fn for_document(&self, by: &Access, id: &DocumentId) -> Result<DocumentRules, Stopped> {
         let mut schema = self.collections.compiled_schema(id.collection()).await?;
         if schema.is_none() && self.collections.are_damaged(id.collection()).await? {
             schema = Some(Err("its settings are damaged".to_owned()));
@@ -132,10 +139,12 @@ impl Rules {
         Claim::new(&self.ledger, &self.locks, documents).await
     }
 
+    /// Runs a long check on a thread that may block. At most [`JOBS_MAX`] run at once.
     async fn run_job<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> Result<T, Stopped> {
         // The job keeps the permit, because it outlives a cancelled request.
         let permit = self.jobs.clone().acquire_owned().await.map_err(|_| Stopped)?;
-        Ok(self.store.handle().with_storage(|_| (job(), permit)).await?.0)
+        let (output, _permit) = self.store.handle().with_storage(|_| (job(), permit)).await?;
+        Ok(output)
     }
 }
 

@@ -29,7 +29,7 @@ pub(crate) use self::attribute::Subject;
 pub(crate) use self::filter::Filter;
 pub(crate) use self::filter_set::FilterSet;
 pub use self::index::IndexedField;
-pub(crate) use self::index::{Candidates, Counted, Index, Leading};
+pub(crate) use self::index::{Candidates, Counted, Index, Leading, LeadingQuery};
 pub(crate) use self::order::{SortKey, SortOrder};
 pub use self::outline::Outline;
 pub(crate) use self::projection::Projection;

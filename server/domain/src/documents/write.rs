@@ -65,6 +65,7 @@ pub enum Deadline {
     Given(Ttl),
 }
 
+/// The outcome of a successful edit.
 #[derive(Clone, Copy, Debug)]
 pub struct Written {
     pub edited: Edited,
@@ -74,6 +75,13 @@ pub struct Written {
 
 /// One outcome for each edit, in order.
 pub type Outcomes = BoxFuture<'static, Result<Vec<Result<Written, DocumentError>>, Stopped>>;
+
+/// Edits that have been passed to the engine.
+pub(super) struct Performed {
+    pub(super) outcomes: BoxFuture<'static, GroupOutcomes>,
+    /// The counter after each edit that is an increment. This is empty outside [`Mode::Single`].
+    pub(super) totals: Vec<Option<i64>>,
+}
 
 impl WriteOptions<'_> {
     /// The same options, for a part of the edits.
@@ -86,6 +94,11 @@ impl WriteOptions<'_> {
             Mode::DryRun(run) => Mode::DryRun(run),
         };
         WriteOptions { mode, deadline: self.deadline, key: self.key, recreates: self.recreates }
+    }
+
+    /// Whether the write depends on the collection's schema or on its default time to live.
+    fn needs_settings(&self) -> bool {
+        !matches!((&self.mode, self.deadline), (Mode::Backup, Deadline::Given(_)))
     }
 }
 
@@ -131,40 +144,44 @@ impl DocumentWriter {
     ) -> Result<Outcomes, DocumentError> {
         let mut refusals = Vec::with_capacity(requests.len());
         requests.retain(|request| {
-            refusals.push(Self::admit(by, request, &options.mode).err());
-            matches!(refusals.last(), Some(None))
+            let refusal = Self::admit(by, request, &options.mode).err();
+            let is_admitted = refusal.is_none();
+            refusals.push(refusal);
+            is_admitted
         });
+
         for request in &requests {
             self.holdings.ensure_document(&request.document, true).await?;
         }
-        if !matches!((&options.mode, options.deadline), (Mode::Backup, Deadline::Given(_)))
+        if options.needs_settings()
             && let Some(request) = requests.iter().find(|request| request.edit != Edit::Delete)
             && self.collections.are_damaged(request.document.collection()).await?
         {
             return Err(DocumentError::SettingsDamaged);
         }
+
         if !matches!(options.mode, Mode::Backup) && self.has_rules(by, &requests).await? {
-            let mut outcomes = Box::pin(self.write_in_rounds(by, requests, options)).await?.into_iter();
-            let outcome =
-                |refusal: Option<_>| refusal.map_or_else(|| outcomes.next().expect("each edit has an outcome"), Err);
-            return Ok(std::future::ready(Ok(refusals.into_iter().map(outcome).collect())).boxed());
+            let outcomes = Box::pin(self.write_in_rounds(by, requests, options)).await?;
+            let outcomes = merge_outcomes(refusals, &mut outcomes.into_iter());
+            return Ok(std::future::ready(Ok(outcomes)).boxed());
         }
-        let (outcomes, totals) = self.perform(by.caller(), requests, options).await?;
+
+        let Performed { outcomes, totals } = self.perform(by.caller(), requests, options).await?;
         Ok(Box::pin(async move {
-            let (mut outcomes, mut totals) = (outcomes.await?.into_iter(), totals.into_iter());
-            let outcome = |refusal: Option<DocumentError>| {
-                refusal.map_or(Ok(()), Err)?;
+            let outcomes = outcomes.await?;
+            let mut totals = totals.into_iter();
+            let mut written = outcomes.into_iter().map(|edited| -> Result<Written, DocumentError> {
                 let total = totals.next().flatten();
-                Ok(Written { edited: outcomes.next().expect("each edit has an outcome")?, total })
-            };
-            Ok(refusals.into_iter().map(outcome).collect())
+                Ok(Written { edited: edited?, total })
+            });
+            Ok(merge_outcomes(refusals, &mut written))
         }))
     }
 
-    /// Follows the rule for single edits, with one entry for the whole request.
+    /// Writes one audit entry for a whole bulk request, if any of its edits would have had one by itself.
     pub async fn audit_bulk(&self, by: &Caller, scope: &Scope, collection: &str, counts: Counts) {
         let Counts { created, changed, deleted, .. } = counts;
-        if created + changed > 0 && is_audited(by, false) || deleted > 0 && is_audited(by, true) {
+        if (created + changed > 0 && Action::Change.is_audited(by)) || (deleted > 0 && Action::Delete.is_audited(by)) {
             let details =
                 format!("created {created}, changed {changed} and deleted {deleted} documents in {scope}/{collection}");
             self.audit.record_with(by, "document.bulk", details, &[("collection", collection)], is_routine(by)).await;
@@ -184,25 +201,29 @@ impl DocumentWriter {
         Ok(())
     }
 
-    /// Writes admitted edits. Also returns the totals of increments.
+    /// Writes edits that have passed all checks.
     pub(super) async fn perform(
         &self,
         by: &Caller,
         mut requests: Vec<EditRequest>,
         WriteOptions { mode, deadline, key, recreates }: WriteOptions<'_>,
-    ) -> Result<(BoxFuture<'static, GroupOutcomes>, Vec<Option<i64>>), Stopped> {
+    ) -> Result<Performed, Stopped> {
         let mut options = EditOptions::by(by.editor());
-        (options.key, options.recreates) = (key, recreates);
+        options.key = key;
+        options.recreates = recreates;
         options.ttl = match (deadline, requests.first().map(|request| request.document.collection())) {
             (Deadline::Given(ttl), _) => ttl,
             (Deadline::Kept, Some(collection)) => self.default_ttl(collection, false).await?,
             (Deadline::Replaced, Some(collection)) => self.default_ttl(collection, true).await?,
             (Deadline::Kept | Deadline::Replaced, None) => Ttl::Keep,
         };
-        let (handle, mut outcomes, mut totals) = (self.holdings.handle(), Vec::new(), Vec::new());
         let wait = if matches!(mode, Mode::DryRun(_)) { None } else { self.holdings.take_wait(&mut requests) };
+
+        let handle = self.holdings.handle();
+        let mut outcomes = Vec::new();
+        let mut totals = Vec::new();
         let mut pending = None;
-        // Each request allocates this future, so the rare steps have their own.
+        // Each request allocates this function's future. Boxing the rare steps keeps that small.
         match mode {
             Mode::Single => {
                 for request in requests {
@@ -219,6 +240,7 @@ impl DocumentWriter {
             Mode::Bulk { bytes } => pending = Some(Box::pin(edit_group(handle, options, requests, bytes)).await?),
             Mode::DryRun(run) => outcomes = Box::pin(run.predict(handle, requests, options.ttl)).await?,
         }
+
         let outcomes = async move {
             let mut outcomes = if let Some(pending) = pending { pending.await? } else { outcomes };
             if let Some(wait) = wait {
@@ -226,21 +248,24 @@ impl DocumentWriter {
             }
             Ok(outcomes)
         };
-        Ok((outcomes.boxed(), totals))
+        Ok(Performed { outcomes: outcomes.boxed(), totals })
     }
 
+    /// Writes and audits one edit. Also returns the counter after an increment.
     async fn edit_single(
         &self,
         by: &Caller,
         request: EditRequest,
         mut options: EditOptions,
     ) -> Result<(Result<Edited, EditError>, Option<i64>), Stopped> {
-        let (id, is_delete) = (request.document.clone(), request.edit == Edit::Delete);
+        let id = request.document.clone();
+        let action = if request.edit == Edit::Delete { Action::Delete } else { Action::Change };
+
         options.reports_total = true;
         let Submitted { outcome, total, .. } =
             self.holdings.handle().submit(request, Submission::Covered(options)).await?;
-        if outcome.as_ref().is_ok_and(|edited| edited.changed) && is_audited(by, is_delete) {
-            Box::pin(self.audit_edit(by, &id, is_delete)).await;
+        if outcome.as_ref().is_ok_and(|edited| edited.changed) && action.is_audited(by) {
+            Box::pin(self.audit_edit(by, &id, action)).await;
         }
         Ok((outcome, total))
     }
@@ -253,40 +278,74 @@ impl DocumentWriter {
         changes: Vec<Bytes>,
     ) -> Result<bool, Stopped> {
         let handle = self.holdings.handle();
-        // The history cannot name the user for these, so the audit log does.
+        // The history cannot name the user of a change without an editor, so the audit log does.
         let is_anonymous = changes.iter().any(|change| AutomergeDocument::editor(change).is_none());
         if !handle.transfer(before.id.clone(), Transfer::FromLeaf(changes)).await? {
             return Ok(false);
         }
-        let after = handle.summary(before.id.clone()).await?.filter(|after| Some(after.etag) != before.etag());
-        if let Some(after) = after.filter(|after| after.deleted || is_anonymous) {
-            self.audit_edit(by, &before.id, after.deleted).await;
+
+        if let Some(after) = handle.summary(before.id.clone()).await?
+            && Some(after.etag) != before.etag()
+            && (after.deleted || is_anonymous)
+        {
+            let action = if after.deleted { Action::Delete } else { Action::Change };
+            self.audit_edit(by, &before.id, action).await;
         }
         Ok(true)
     }
 
-    async fn audit_edit(&self, by: &Caller, id: &DocumentId, is_delete: bool) {
-        let (event, did) = if is_delete { ("document.delete", "deleted") } else { ("document.change", "changed") };
+    async fn audit_edit(&self, by: &Caller, id: &DocumentId, action: Action) {
+        let (event, did) = match action {
+            Action::Change => ("document.change", "changed"),
+            Action::Delete => ("document.delete", "deleted"),
+        };
         let (zone, within) = match id.scope() {
             Scope::Global => (String::new(), String::new()),
             Scope::Zone(zone) => (zone.to_string(), format!(" of zone {zone}")),
         };
+
         let details = format!("{did} the document {}/{}{within}", id.collection(), id.key());
         let about = [("collection", id.collection()), ("key", id.key()), ("zone", &zone)];
         self.audit.record_with(by, event, details, &about, is_routine(by)).await;
     }
 }
 
-/// Edits by API tokens can be thousands a minute, so they appear only in the document's history.
-fn is_audited(by: &Caller, is_delete: bool) -> bool {
-    by.session().is_some() || is_delete && by.user().is_some()
+/// What an edit did to a document, as far as the audit log cares.
+#[derive(Clone, Copy)]
+enum Action {
+    Change,
+    Delete,
 }
 
-/// An application in a browser writes with a session at every click, so those entries expire.
+impl Action {
+    fn is_audited(self, by: &Caller) -> bool {
+        match self {
+            // Changes by API tokens can be thousands a minute, so they appear only in the document's history.
+            Self::Change => by.session().is_some(),
+            Self::Delete => by.session().is_some() || by.user().is_some(),
+        }
+    }
+}
+
+/// Gives each edit of a request its refusal, or else the next outcome of the `admitted` edits.
+fn merge_outcomes(
+    refusals: Vec<Option<DocumentError>>,
+    admitted: &mut dyn Iterator<Item = Result<Written, DocumentError>>,
+) -> Vec<Result<Written, DocumentError>> {
+    let outcomes = refusals.into_iter().map(|refusal| match refusal {
+        Some(error) => Err(error),
+        None => admitted.next().expect("each edit has an outcome"),
+    });
+    outcomes.collect()
+}
+
+/// Whether the caller's audit entries expire. Those of sessions do: an application in a browser writes at every click.
 fn is_routine(by: &Caller) -> bool {
     by.session().is_some()
 }
 
+/// Submits a group of bulk edits, of which the last may be large.
+///
 /// Finishes a large edit before it returns, so that a later edit of the same document follows all its steps.
 async fn edit_group(
     handle: &Handle,
@@ -297,6 +356,7 @@ async fn edit_group(
     let last = requests.pop_if(|last| large::is_large_edit(&last.edit));
     let outcomes = handle.edit_group(options.clone(), requests, bytes).await?;
     let Some(last) = last else { return Ok(outcomes) };
+
     let mut outcomes = outcomes.await?;
     CausalContext::depend_on(&last.document);
     outcomes.push(large::write(handle, options, last).await?);

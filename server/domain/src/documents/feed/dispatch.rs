@@ -41,6 +41,7 @@ pub struct Dispatcher {
     conditional: Mutex<Weak<Lane>>,
 }
 
+/// A board and the task that fills it. The task ends when the last subscription drops the lane.
 #[derive(Debug)]
 struct Lane {
     board: SharedBoard,
@@ -51,9 +52,10 @@ struct Lane {
 struct SharedBoard(Arc<Mutex<Board>>);
 
 /// Ends the feeds with the task, also after a panic.
-struct Closing(SharedBoard);
+struct CloseOnDrop(SharedBoard);
 
-/// One feed's share of the live updates. It may also get updates from before it began, and of documents that do not match.
+/// One feed's share of the live updates. It may also get updates from before it began, and of documents that do not
+/// match.
 #[derive(Debug)]
 pub(super) struct Subscription {
     lane: Arc<Lane>,
@@ -67,20 +69,26 @@ impl Dispatcher {
         let watches_all = interest.filter.is_none();
         let slot = if watches_all { &self.plain } else { &self.conditional };
         let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
-        let lane = slot.upgrade().unwrap_or_else(|| {
-            let (board, mut task) = (SharedBoard::default(), JoinSet::new());
-            task.spawn(dispatch(handle.clone(), handle.subscribe(), Closing(board.clone())));
-            Arc::new(Lane { board, _task: task })
-        });
+        let lane = slot.upgrade().unwrap_or_else(|| Arc::new(Lane::spawn(handle)));
         *slot = Arc::downgrade(&lane);
+
         let wake = Arc::new(Notify::new());
         let number = lane.board.lock().add(interest, wake.clone());
         Subscription { lane, number, wake, watches_all }
     }
 }
 
+impl Lane {
+    fn spawn(handle: &Handle) -> Self {
+        let board = SharedBoard::default();
+        let mut task = JoinSet::new();
+        task.spawn(dispatch(handle.clone(), handle.subscribe(), CloseOnDrop(board.clone())));
+        Self { board, _task: task }
+    }
+}
+
 impl Subscription {
-    /// Cancel safe.
+    /// Waits for the next update. This is cancel safe.
     pub(super) async fn recv(&mut self) -> Result<Summary, RecvError> {
         loop {
             match self.try_recv() {
@@ -121,7 +129,8 @@ impl Subscription {
 
     /// Watches all documents of the interest from now on.
     pub(super) fn watch_all(&mut self) {
-        if !std::mem::replace(&mut self.watches_all, true) {
+        if !self.watches_all {
+            self.watches_all = true;
             self.board().routes.drop_filter(self.number);
         }
     }
@@ -143,13 +152,14 @@ impl SharedBoard {
     }
 }
 
-impl Drop for Closing {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.lock().close();
     }
 }
 
-async fn dispatch(handle: Handle, mut updates: Receiver<Summary>, closing: Closing) {
+/// The task of a lane: it puts each update on the board, and wakes the feeds that it concerns.
+async fn dispatch(handle: Handle, mut updates: Receiver<Summary>, closing: CloseOnDrop) {
     let board = &closing.0;
     loop {
         let summary = match updates.recv().await {
@@ -160,6 +170,7 @@ async fn dispatch(handle: Handle, mut updates: Receiver<Summary>, closing: Closi
                 continue;
             }
         };
+
         let reading = if summary.deleted {
             Reading::Absent
         } else if board.lock().routes.needs_value(&summary.id) && updates.len() <= BACKLOG_MAX {
@@ -167,16 +178,22 @@ async fn dispatch(handle: Handle, mut updates: Receiver<Summary>, closing: Closi
         } else {
             Reading::Unknown
         };
+
         let concerned = board.lock().push(summary, &reading);
-        concerned.iter().for_each(|wake| wake.notify_one());
+        for wake in concerned {
+            wake.notify_one();
+        }
     }
 }
 
+/// Reads the document's current value. Returns `None` if the read fails.
+///
 /// The value may be newer than the update. A later update then follows, so the last one meets the last value.
 async fn read(handle: &Handle, id: &DocumentId) -> Option<Reading> {
     let _permit = handle.value_permit().await.ok()?;
     match handle.read_json(id.clone()).await.ok()? {
         Ok(document) => ExactValue::parse(&document.json).ok().map(Reading::Value),
-        Err(error) => matches!(error, ReadError::NotFound | ReadError::Gone { .. }).then_some(Reading::Absent),
+        Err(ReadError::NotFound | ReadError::Gone { .. }) => Some(Reading::Absent),
+        Err(_) => None,
     }
 }

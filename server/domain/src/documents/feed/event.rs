@@ -11,7 +11,7 @@ use super::{BUSY, End, EventId};
 use crate::documents::conflicts;
 use crate::documents::list::end_object;
 
-/// Overwrites `change`, so that an event allocates nothing.
+/// Describes an update. It reuses the strings of `change`, so that an event allocates nothing.
 pub(super) fn describe(summary: &Summary, mut change: DocumentChange) -> DocumentChange {
     let set = |text: &mut String, to: &dyn fmt::Display| {
         text.clear();
@@ -21,13 +21,16 @@ pub(super) fn describe(summary: &Summary, mut change: DocumentChange) -> Documen
     set(&mut change.etag, &summary.etag);
     summary.id.collection().clone_into(&mut change.collection);
     summary.id.key().clone_into(&mut change.key);
-    (change.sequence, change.deleted) = (summary.sequence, summary.deleted);
+    change.sequence = summary.sequence;
+    change.deleted = summary.deleted;
+
     change.conflicts.clear();
-    (change.expired, change.rank) = (false, None);
+    change.expired = false;
+    change.rank = None;
     change
 }
 
-/// Marks `change` as a delete if the document is gone by now.
+/// Reads the document's current value, and puts its conflicts into `change`. If it is gone, `change` becomes a delete.
 pub(super) async fn read_value(
     handle: &Handle,
     summary: &Summary,
@@ -38,6 +41,7 @@ pub(super) async fn read_value(
         Ok(document) if with_conflicts => conflicts::add(handle, &summary.id, document).await?,
         read => read.map(|document| (document, Vec::new())),
     };
+
     match read {
         Ok((document, conflicts)) => {
             change.conflicts = conflicts;
@@ -48,7 +52,8 @@ pub(super) async fn read_value(
             let has_expired = move |engine: &ServerEngine, _| {
                 engine.summary(&id).is_some_and(|now| now.etag == etag && engine.has_expired(&now))
             };
-            (change.etag, change.deleted) = (etag.to_string(), true);
+            change.etag = etag.to_string();
+            change.deleted = true;
             change.expired = handle.query(has_expired).await?;
         }
         // Deleted and purged meanwhile.
@@ -60,15 +65,17 @@ pub(super) async fn read_value(
     Ok(None)
 }
 
-/// `value` is compact JSON, and becomes the last field of the event.
+/// Appends a server-sent event to `out`. `value` is compact JSON, and becomes the last field of the event.
 pub(super) fn push(out: &mut Vec<u8>, id: Option<EventId>, event: &FeedEvent, value: Option<&[u8]>) {
     // These writes cannot fail, and compact JSON has no line breaks.
     let _ = writeln!(out, "event: {}", event.name());
     if let Some(id) = id {
         let _ = writeln!(out, "id: {id}");
     }
+
     out.extend_from_slice(b"data: ");
     let _ = serde_json::to_writer(&mut *out, event);
+    // Remove the closing brace, so that the value can be copied in without parsing it.
     out.pop();
     end_object(out, value);
     out.extend_from_slice(b"\n\n");

@@ -14,18 +14,21 @@ const KEYS_AT_ONCE: usize = 512;
 ///
 /// A document that changes meanwhile may be missing. It then has a later number than any from before the call.
 pub(super) async fn sequences(
-    (handle, indexes): (&Handle, &Indexes),
+    handle: &Handle,
+    indexes: &Indexes,
     collection: &str,
     keys: &KeySet,
     filter: &Filter,
 ) -> Result<Option<Vec<u64>>, Stopped> {
     let Some(scopes) = indexes.matching(collection, filter, keys).await else { return Ok(None) };
+
     let mut sequences = Vec::new();
     for (scope, candidates) in scopes {
         let mut left = candidates.keys.into_iter().peekable();
         while left.peek().is_some() {
             let keys: Vec<String> = left.by_ref().take(KEYS_AT_ONCE).collect();
-            let (scope, collection) = (scope.clone(), collection.to_owned());
+            let scope = scope.clone();
+            let collection = collection.to_owned();
             let find = move |engine: &ServerEngine, _| {
                 let found = keys.iter().filter_map(|key| named(engine, &scope, &collection, key));
                 found.map(|summary| summary.sequence).collect::<Vec<u64>>()

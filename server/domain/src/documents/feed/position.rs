@@ -44,7 +44,9 @@ impl EventId {
         let Some((position, within)) = text.split_once('.') else {
             return Some(Self { position: text.parse().ok()?, within: None, view });
         };
-        let (position, within): (Position, u64) = (position.parse().ok()?, within.parse().ok()?);
+
+        let position: Position = position.parse().ok()?;
+        let within: u64 = within.parse().ok()?;
         (within <= position.sequence).then_some(Self { position, within: Some(within), view })
     }
 }
@@ -52,7 +54,12 @@ impl EventId {
 impl fmt::Display for EventId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.position)?;
-        self.within.map_or(Ok(()), |within| write!(f, ".{within}"))?;
-        self.view.map_or(Ok(()), |view| write!(f, "~{view:016x}"))
+        if let Some(within) = self.within {
+            write!(f, ".{within}")?;
+        }
+        if let Some(view) = self.view {
+            write!(f, "~{view:016x}")?;
+        }
+        Ok(())
     }
 }

@@ -1,13 +1,14 @@
 //! What a feed with `where` knows about the documents that its reader holds.
 //!
 //! A reader must hear when a document that it holds stops matching. It need not hear of the others, and a busy
-//! collection has many of those. The feed therefore stays silent only where it is sure that the reader lacks a document.
+//! collection has many of those. The feed therefore stays silent only where it is sure that the reader lacks a
+//! document.
 
 use std::collections::BTreeSet;
 
 use knot_engine::documents::DocumentId;
 
-/// About 350 kB for one feed, with the dispatcher's lists of the same documents.
+/// The most documents that a feed remembers. They take about 350 kB, including the dispatcher's lists of them.
 const KNOWN_MAX: usize = 4_096;
 
 /// A hash of a document's id.
@@ -29,6 +30,7 @@ impl HeldResult {
         matches!(self, Self::Exactly(_))
     }
 
+    /// Notes that the reader now holds the document.
     pub(super) fn insert(&mut self, id: &DocumentId) {
         match self {
             Self::Exactly(held) if held.len() == KNOWN_MAX && !held.contains(&fingerprint(id)) => *self = Self::UNKNOWN,
@@ -38,11 +40,12 @@ impl HeldResult {
         }
     }
 
-    /// Returns whether the reader may have held the document.
+    /// Notes that the reader no longer holds the document. Returns whether it may have held it.
     pub(super) fn remove(&mut self, id: &DocumentId) -> bool {
         match self {
             Self::Exactly(held) => held.remove(&fingerprint(id)),
             Self::AnyExcept(lacked) => {
+                // Forgetting is safe: the reader at most gets a `leave` for a document that it lacks.
                 if lacked.len() == KNOWN_MAX {
                     lacked.clear();
                 }

@@ -22,16 +22,16 @@ impl View {
         let asked =
             Coverage::of([(query.collection.as_deref().unwrap_or("*"), &query.prefix)]).intersection(&Coverage::all());
         let documents = access.readable().intersection(&asked);
+        if documents.covers(&asked) {
+            return Self { documents: asked, tag: None };
+        }
+
         let mut hasher = blake3::Hasher::new();
         for (pattern, prefix) in documents.areas() {
             hasher.update(pattern.as_bytes()).update(&[0]).update(prefix.as_bytes()).update(&[0]);
         }
         let hash = hasher.finalize().as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes);
-        if documents.covers(&asked) {
-            Self { documents: asked, tag: None }
-        } else {
-            Self { documents, tag: Some(hash) }
-        }
+        Self { documents, tag: Some(hash) }
     }
 
     pub(super) fn tag(&self) -> Tag {

@@ -23,15 +23,18 @@ use crate::documents::search::{Filter, SortKey, SortOrder, Subject};
 pub(super) struct Window {
     query: OrderedQuery,
     limit: usize,
+    /// The documents that the reader holds, in order.
     held: BTreeMap<SortKey, Summary>,
+    /// Where each of those documents is in `held`.
     positions: BTreeMap<DocumentId, SortKey>,
     reach: Reach,
 }
 
+/// How far along the order the window knows all matches.
 #[derive(Debug)]
 enum Reach {
     Nothing,
-    /// This position included.
+    /// The reach ends at this position, and includes it.
     UpTo(SortKey),
     Everything,
 }
@@ -39,16 +42,15 @@ enum Reach {
 /// What an update means for the reader.
 #[derive(Debug)]
 pub(super) enum Placement {
-    /// With the document's rank, and the one that it pushes out.
-    Inside(String, Option<Summary>),
-    Outside {
-        was_inside: bool,
-    },
+    /// The reader holds the document at `rank`. To make room for it, `displaced` has left the window.
+    Inside { rank: String, displaced: Option<Summary> },
+    /// The reader must not hold the document.
+    Outside { was_inside: bool },
 }
 
 impl Window {
     /// `None` if the query has no `limit`. The window stays empty until it is [reset](Window::reset).
-    pub(super) fn of(query: &ChangesQuery, filter: Option<Arc<Filter>>) -> Result<Option<Self>, DocumentError> {
+    pub(super) fn from_query(query: &ChangesQuery, filter: Option<Arc<Filter>>) -> Result<Option<Self>, DocumentError> {
         let invalid = |why: &str| Err(DocumentError::InvalidQuery(why.to_owned()));
         let (limit, collection) = match (query.limit, &query.collection) {
             (None, _) if query.order.is_none() && query.zone.is_none() => return Ok(None),
@@ -57,11 +59,14 @@ impl Window {
             (Some(limit @ 1..=PAGE_ROWS_MAX), Some(collection)) => (limit, collection.clone()),
             (Some(_), Some(_)) => return invalid(&format!("limit must be 1 to {PAGE_ROWS_MAX}")),
         };
+
         let scope = match query.zone.as_deref() {
             Some(zone) if !is_label(zone, ZONE_BYTES_MAX) => return Err(NameError::Zone.into()),
             zone => zone.map_or(Scope::Global, |zone| Scope::Zone(zone.into())),
         };
-        let (order, readable) = (SortOrder::parse(query.order.as_deref().unwrap_or("key()"))?, Vec::new().into());
+        let order = SortOrder::parse(query.order.as_deref().unwrap_or("key()"))?;
+
+        let readable = Vec::new().into();
         let query = OrderedQuery { scope, collection, readable, filter, has_conflicts: query.conflicts, order };
         Ok(Some(Self { query, limit, held: BTreeMap::new(), positions: BTreeMap::new(), reach: Reach::Nothing }))
     }
@@ -72,7 +77,9 @@ impl Window {
 
     /// Begins again for a reader that holds nothing.
     pub(super) fn reset(&mut self, readable: KeySet) {
-        (self.held, self.positions, self.reach) = (BTreeMap::new(), BTreeMap::new(), Reach::Nothing);
+        self.held = BTreeMap::new();
+        self.positions = BTreeMap::new();
+        self.reach = Reach::Nothing;
         self.query.readable = readable;
     }
 
@@ -83,29 +90,43 @@ impl Window {
     /// Returns the documents that now belong inside. [Place](Window::place) each before the next call.
     pub(super) async fn extend(&mut self, handle: &Handle, indexes: &Indexes) -> Result<Vec<Summary>, DocumentError> {
         let after = if let Reach::UpTo(last) = &self.reach { Some(last.clone()) } else { None };
-        let (found, last) = list::first((handle, indexes), &self.query, after, self.limit - self.held.len()).await?;
+        let room = self.limit - self.held.len();
+        let (found, last) = list::first(handle, indexes, &self.query, after, room).await?;
         self.reach = last.map_or(Reach::Everything, Reach::UpTo);
+
         let summaries = move |engine: &ServerEngine, _| found.iter().filter_map(|id| engine.summary(id)).collect();
         Ok(handle.query(summaries).await?)
     }
 
-    /// `matching` is the document, unless it is deleted or does not match.
+    /// Moves an updated document into, within or out of the window. `matching` is `None` if it is deleted or no match.
     pub(super) fn place(&mut self, summary: &Summary, matching: Option<Subject<'_>>) -> Placement {
         let was_inside = self.positions.remove(&summary.id).and_then(|old| self.held.remove(&old)).is_some();
         let position = matching.map(|document| self.query.order.key_of(document));
         let Some(position) = position.filter(|position| self.reach.includes(position)) else {
             return Placement::Outside { was_inside };
         };
+
         let rank = position.cursor();
         self.positions.insert(summary.id.clone(), position.clone());
         self.held.insert(position, summary.clone());
-        let excess = (self.held.len() > self.limit).then(|| self.held.pop_last()).flatten();
-        let Some(((_, excess), (last, _))) = excess.zip(self.held.last_key_value()) else {
-            return Placement::Inside(rank, None);
-        };
-        self.positions.remove(&excess.id);
+
+        match self.evict_excess() {
+            Some(evicted) if evicted.id == summary.id => Placement::Outside { was_inside },
+            displaced => Placement::Inside { rank, displaced },
+        }
+    }
+
+    /// If the window holds too many documents, removes the last one and ends the reach before it.
+    fn evict_excess(&mut self) -> Option<Summary> {
+        if self.held.len() <= self.limit {
+            return None;
+        }
+
+        let (_, evicted) = self.held.pop_last()?;
+        let (last, _) = self.held.last_key_value()?;
+        self.positions.remove(&evicted.id);
         self.reach = Reach::UpTo(last.clone());
-        if excess.id == summary.id { Placement::Outside { was_inside } } else { Placement::Inside(rank, Some(excess)) }
+        Some(evicted)
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
-use super::{Built, IndexState, Place};
+use super::{BuiltIndex, IndexState, ScopedCollection};
 use crate::collections::{COLLECTION_SETTINGS, Collections};
 use crate::documents::search::{Index, IndexedField, Subject};
 
@@ -32,7 +32,7 @@ pub(super) struct Follower {
     handle: Handle,
     collections: Collections,
     zone: Scope,
-    built: Arc<RwLock<BTreeMap<Place, Built>>>,
+    built: Arc<RwLock<BTreeMap<ScopedCollection, BuiltIndex>>>,
     /// Documents may have been purged before the stream showed their deletes. Holds the next part to look through.
     sweep: Option<usize>,
 }
@@ -42,7 +42,7 @@ impl Follower {
         handle: Handle,
         collections: Collections,
         zone: Scope,
-        built: Arc<RwLock<BTreeMap<Place, Built>>>,
+        built: Arc<RwLock<BTreeMap<ScopedCollection, BuiltIndex>>>,
     ) -> Self {
         Self { handle, collections, zone, built, sweep: None }
     }
@@ -50,29 +50,48 @@ impl Follower {
     /// Answers each of `waiting` once the indexes have every update from before its arrival.
     pub(super) async fn run(mut self, mut waiting: mpsc::Receiver<oneshot::Sender<()>>) -> Result<(), Stopped> {
         // Without indexes, only a new declaration matters, and other writes must not wake this task.
-        let (mut declarations, mut answers) = (self.handle.system_changes(0), Vec::new());
+        let mut declarations = self.handle.system_changes(0);
+        let mut queries = Vec::new();
         loop {
             let sequence = self.handle.sequence().await?;
             self.declare().await?;
-            let mut changes = self.handle.changes(sequence);
-            while !self.write().is_empty() {
-                answers.extend(std::iter::from_fn(|| waiting.try_recv().ok()));
-                self.catch_up(&mut changes).await?;
-                answer(&mut answers);
-                if !(self.build_step().await? || self.sweep_step().await?) {
-                    let cursor = changes.cursor();
-                    answers.extend(next_reason(&mut waiting, &mut changes, |_| true).await?);
-                    changes.seek(cursor);
-                }
-            }
-            drop(changes);
-            answer(&mut answers);
+            self.follow_while_indexed(sequence, &mut waiting, &mut queries).await?;
+
+            answer(&mut queries);
             let is_declaration = |id: &DocumentId| id.collection() == COLLECTION_SETTINGS;
-            answers.extend(next_reason(&mut waiting, &mut declarations, is_declaration).await?);
+            queries.extend(wait_for_work(&mut waiting, &mut declarations, is_declaration).await?);
         }
     }
 
-    /// Only the last page proves that no update is left: a document that changes again moves to the end.
+    /// Applies the updates after `sequence` until no index is declared. `queries` have left `waiting`, and need
+    /// answers.
+    async fn follow_while_indexed(
+        &mut self,
+        sequence: u64,
+        waiting: &mut mpsc::Receiver<oneshot::Sender<()>>,
+        queries: &mut Vec<oneshot::Sender<()>>,
+    ) -> Result<(), Stopped> {
+        let mut changes = self.handle.changes(sequence);
+        while !self.write().is_empty() {
+            while let Ok(query) = waiting.try_recv() {
+                queries.push(query);
+            }
+            self.catch_up(&mut changes).await?;
+            answer(queries);
+
+            let has_worked = self.build_step().await? || self.sweep_step().await?;
+            if !has_worked {
+                // An update only ends the wait. The next catch-up must still read it.
+                let cursor = changes.cursor();
+                queries.extend(wait_for_work(waiting, &mut changes, |_| true).await?);
+                changes.seek(cursor);
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies all updates after the stream's cursor. Only the last page proves that no update is left, because a
+    /// document that changes again moves to the end.
     async fn catch_up(&mut self, changes: &mut ChangeStream) -> Result<(), Stopped> {
         loop {
             let mut page = changes.next_page(PAGE).await?;
@@ -82,12 +101,8 @@ impl Follower {
             if page.may_miss_deletes {
                 self.set_sweep(Some(0));
             }
-            {
-                let all = self.write();
-                let is_kept =
-                    |id: &DocumentId| all.get(&place_of(id)).is_some_and(|built| built.state != IndexState::TooLarge);
-                page.changes.retain(|summary| !all.is_empty() && is_kept(&summary.id));
-            }
+
+            self.retain_indexed(&mut page.changes);
             self.update(&page.changes).await?;
             if !page.has_more {
                 return Ok(());
@@ -95,40 +110,57 @@ impl Follower {
         }
     }
 
+    /// Keeps only the updates of collections whose index is ready or being built.
+    fn retain_indexed(&self, changes: &mut Vec<Summary>) {
+        let all = self.write();
+        let is_indexed =
+            |id: &DocumentId| all.get(&collection_of(id)).is_some_and(|built| built.state != IndexState::TooLarge);
+        changes.retain(|summary| !all.is_empty() && is_indexed(&summary.id));
+    }
+
     /// Drops the indexes that are no longer declared, and begins those that are new or have other fields.
     async fn declare(&self) -> Result<(), Stopped> {
         let declared = self.collections.indexes().await?;
         let mut all = self.write();
         let mut old = std::mem::take(&mut *all);
+
         for (name, fields) in declared {
             // A later release may know more forms of fields.
             let fields: Vec<IndexedField> = fields.iter().filter_map(|field| IndexedField::parse(field).ok()).collect();
             for scope in [Scope::Global, self.zone.clone()] {
-                let place = (scope, Arc::from(name.as_str()));
-                let is_same = old.get(&place).is_some_and(|built| built.index.fields() == fields);
-                let kept = is_same.then(|| old.remove(&place)).flatten();
-                let new = || Built::empty(fields.clone(), IndexState::Building(None));
-                all.insert(place, kept.unwrap_or_else(new));
+                let scoped = (scope, Arc::from(name.as_str()));
+                let is_same = old.get(&scoped).is_some_and(|built| built.index.fields() == fields);
+                let kept = if is_same { old.remove(&scoped) } else { None };
+                let built = kept.unwrap_or_else(|| BuiltIndex::empty(fields.clone(), IndexState::Building(None)));
+                all.insert(scoped, built);
             }
         }
-        // Freeing a large index takes a while, so queries must not wait for it.
+
+        // Unlock before `old` is dropped: freeing a large index takes a while, and queries must not wait for it.
         drop(all);
         Ok(())
     }
 
-    /// Returns false if no build is left.
+    /// Adds one page of documents to an index that is being built. Returns false if no build is left.
     async fn build_step(&self) -> Result<bool, Stopped> {
-        let next = |(place, built): (&Place, &Built)| match &built.state {
-            IndexState::Building(after) => Some((place.clone(), after.clone())),
+        let next = |(scoped, built): (&ScopedCollection, &BuiltIndex)| match &built.state {
+            IndexState::Building(after) => Some((scoped.clone(), after.clone())),
             IndexState::Ready | IndexState::TooLarge => None,
         };
-        let Some((place, after)) = self.write().iter().find_map(next) else { return Ok(false) };
-        let (scope, name) = place.clone();
+        let Some((scoped, after)) = self.write().iter().find_map(next) else { return Ok(false) };
+
+        let (scope, name) = scoped.clone();
         let page = self.handle.query(move |engine, _| engine.list(&scope, &name, "", after.as_deref(), PAGE)).await?;
         self.update(&page).await?;
-        if let Some(built) = self.write().get_mut(&place).filter(|built| built.state != IndexState::TooLarge) {
-            let last = page.last().filter(|_| page.len() == PAGE).map(|last| last.id.key().to_owned());
-            built.state = last.map_or(IndexState::Ready, |last| IndexState::Building(Some(last)));
+
+        // The update may have dropped the index for its size.
+        if let Some(built) = self.write().get_mut(&scoped)
+            && built.state != IndexState::TooLarge
+        {
+            built.state = match page.last() {
+                Some(last) if page.len() == PAGE => IndexState::Building(Some(last.id.key().to_owned())),
+                Some(_) | None => IndexState::Ready,
+            };
         }
         Ok(true)
     }
@@ -142,18 +174,24 @@ impl Follower {
                 built.index.keys_of_part(part).filter_map(|key| DocumentId::new(scope.clone(), name, key).ok()),
             );
         }
+
         for id in self.handle.purged_among(&documents).await? {
-            self.write().entry(place_of(&id)).and_modify(|built| built.index.remove(id.key()));
+            self.write().entry(collection_of(&id)).and_modify(|built| built.index.remove(id.key()));
         }
-        self.set_sweep(Some(part + 1).filter(|next| *next < Index::PARTS));
+
+        let next = part + 1;
+        self.set_sweep((next < Index::PARTS).then_some(next));
         Ok(true)
     }
 
     fn set_sweep(&mut self, part: Option<usize>) {
         self.sweep = part;
-        self.write().values_mut().for_each(|built| built.may_hold_purged = part.is_some());
+        for built in self.write().values_mut() {
+            built.may_hold_purged = part.is_some();
+        }
     }
 
+    /// Reads the current values of these documents, and indexes them.
     async fn update(&self, mut documents: &[Summary]) -> Result<(), Stopped> {
         while !documents.is_empty() {
             let ids: Vec<&DocumentId> = documents.iter().map(|summary| &summary.id).collect();
@@ -168,20 +206,26 @@ impl Follower {
                     None if summary.deleted => Err(ReadError::NotFound),
                     None => self.load(&summary.id).await?,
                 };
-                let mut all = self.write();
-                let Some(Built { index, .. }) = all.get_mut(&place_of(&summary.id)) else { continue };
-                match value {
-                    Ok((modified, value)) => index.set(Subject { key: summary.id.key(), modified, value: &value }),
-                    Err(ReadError::NotFound | ReadError::Gone { .. }) => index.remove(summary.id.key()),
-                    Err(_) => index.set_unknown(summary.id.key()),
-                }
+                self.index_document(&summary.id, value);
             }
             documents = rest;
         }
+
         self.enforce_limit();
         Ok(())
     }
 
+    fn index_document(&self, id: &DocumentId, read: Result<(Wall, Value), ReadError>) {
+        let mut all = self.write();
+        let Some(BuiltIndex { index, .. }) = all.get_mut(&collection_of(id)) else { return };
+        match read {
+            Ok((modified, value)) => index.set(Subject { key: id.key(), modified, value: &value }),
+            Err(ReadError::NotFound | ReadError::Gone { .. }) => index.remove(id.key()),
+            Err(_) => index.set_unknown(id.key()),
+        }
+    }
+
+    /// Asks the engine for the time of modification and the value of a document that has no stored value.
     async fn load(&self, id: &DocumentId) -> Result<Result<(Wall, Value), ReadError>, Stopped> {
         loop {
             match self.handle.read(id.clone(), false).await? {
@@ -191,29 +235,33 @@ impl Follower {
         }
     }
 
-    /// Gives up the largest index while all together take too much memory.
+    /// Drops the largest index if all together take too much memory.
     fn enforce_limit(&self) {
         let mut all = self.write();
         if all.values().map(|built| built.index.bytes()).sum::<usize>() <= BYTES_MAX {
             return;
         }
+
         let Some(((scope, name), built)) = all.iter_mut().max_by_key(|(_, built)| built.index.bytes()) else { return };
         tracing::warn!(
             "the indexes of {scope}/{name} are dropped, because all indexes would exceed {} GiB",
             BYTES_MAX >> 30
         );
-        let empty = Built::empty(built.index.fields().to_vec(), IndexState::TooLarge);
-        let _freed_last = std::mem::replace(built, empty);
+        let empty = BuiltIndex::empty(built.index.fields().to_vec(), IndexState::TooLarge);
+        let dropped = std::mem::replace(built, empty);
+
+        // Unlock first: freeing a large index takes a while.
         drop(all);
+        drop(dropped);
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<Place, Built>> {
+    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<ScopedCollection, BuiltIndex>> {
         self.built.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Waits for a query, and returns it, or for an update that `matters`.
-async fn next_reason(
+/// Waits for a query, or for an update that `matters`. Returns the query, if one has ended the wait.
+async fn wait_for_work(
     waiting: &mut mpsc::Receiver<oneshot::Sender<()>>,
     changes: &mut ChangeStream,
     matters: fn(&DocumentId) -> bool,
@@ -243,6 +291,6 @@ fn answer(queries: &mut Vec<oneshot::Sender<()>>) {
     }
 }
 
-fn place_of(id: &DocumentId) -> Place {
+fn collection_of(id: &DocumentId) -> ScopedCollection {
     (id.scope().clone(), id.collection().into())
 }

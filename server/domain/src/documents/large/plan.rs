@@ -17,7 +17,7 @@ use serde_json::{Map, Value, json};
 
 /// The estimated size of a step's change. Only a single string exceeds it.
 const STEP_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
-/// The pointers of one step. They repeat long field names, which the change does not.
+/// The bytes of all pointers of one step. They repeat long field names, which the change does not.
 const POINTERS_BYTES_MAX: usize = DOCUMENT_BYTES_MAX;
 
 pub(super) fn fits_one_step(value: &Value) -> bool {
@@ -32,48 +32,55 @@ pub(super) struct Plan<'a> {
 }
 
 struct Operation<'a> {
-    place: Arc<Place>,
+    location: Arc<Location>,
     action: Action<'a>,
 }
 
 enum Action<'a> {
     Remove,
     Add(&'a Value),
+    /// Adds an empty object or array, which later operations fill.
     AddEmpty(Value),
 }
 
 /// A JSON pointer, stored as its last token and a link to its parent, so that siblings share the prefix.
 #[derive(Default)]
-struct Place {
+struct Location {
     parent: Option<Arc<Self>>,
     token: String,
 }
 
 impl<'a> Plan<'a> {
-    /// Both values are objects.
+    /// Plans the way from `held` to `target`. Both values are objects.
     pub(super) fn new(held: &Value, target: &'a Value) -> Self {
         let mut plan = Self::default();
-        plan.differ(&Arc::default(), held, target);
+        plan.diff(&Arc::default(), held, target);
         plan
     }
 
     /// The value with which a new document begins, and the steps that follow.
     pub(super) fn creation(target: &'a Value) -> (Value, Self) {
-        let (mut first, mut plan) = (json!({}), Self::new(&json!({}), target));
+        let mut first = json!({});
+        let mut plan = Self::new(&first, target);
         plan.build_step(&mut first);
         (first, plan)
     }
 
-    /// If `held` is what some but not all steps of a [creation](Plan::creation) write: their number, and the others.
+    /// Recognises `held` as the result of some but not all steps of the [creation](Plan::creation) of `target`. Returns
+    /// the number of those steps, and the plan for the others.
     pub(super) fn resume(held: &Value, target: &'a Value) -> Option<(u32, Self)> {
         let held_nodes = Size::of(held).nodes();
-        let (mut built, mut nodes, mut steps) = (json!({}), 0, 0);
+        let mut built = json!({});
+        let mut nodes = 0;
+        let mut steps = 0;
         let mut plan = Self::new(&json!({}), target);
         while nodes < held_nodes && !plan.is_done() {
             nodes += plan.build_step(&mut built);
             steps += 1;
         }
-        (steps > 0 && !plan.is_done() && built == *held).then_some((steps, plan))
+
+        let is_partial = steps > 0 && !plan.is_done();
+        if is_partial && built == *held { Some((steps, plan)) } else { None }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -92,32 +99,39 @@ impl<'a> Plan<'a> {
 
     /// The operations of the next step, with their pointers.
     fn take_step(&mut self) -> Vec<(String, Operation<'a>)> {
-        let (mut step, mut change_bytes, mut pointers_bytes) = (Vec::new(), 0, 0);
+        let mut step = Vec::new();
+        let mut change_bytes = 0;
+        let mut pointers_bytes = 0;
         while pointers_bytes < POINTERS_BYTES_MAX {
             let queue = if self.shrinking.is_empty() { &mut self.growing } else { &mut self.shrinking };
             change_bytes += queue.front().map_or(0, Operation::change_bytes);
-            let Some(operation) = queue.pop_front_if(|_| step.is_empty() || change_bytes <= STEP_BYTES_MAX) else {
+            // The first operation is taken whatever its size, so that the plan advances.
+            if !step.is_empty() && change_bytes > STEP_BYTES_MAX {
                 break;
-            };
-            let pointer = operation.place.pointer();
+            }
+
+            let Some(operation) = queue.pop_front() else { break };
+            let pointer = operation.location.pointer();
             pointers_bytes += pointer.len();
             step.push((pointer, operation));
         }
         step
     }
 
-    /// Applies the next step of a creation, which only adds fields and appends elements. Returns how many.
+    /// Applies the next step of a creation, which only adds fields and appends elements. Returns the added JSON nodes.
     fn build_step(&mut self, built: &mut Value) -> usize {
         let mut nodes = 0;
-        for (pointer, Operation { place, action }) in self.take_step() {
+        for (pointer, Operation { location, action }) in self.take_step() {
             let value = match action {
                 Action::Add(value) => value.clone(),
                 Action::AddEmpty(value) => value,
                 Action::Remove => unreachable!("a creation removes nothing"),
             };
             nodes += 1 + Size::of(&value).nodes();
-            match built.pointer_mut(&pointer[..pointer.len() - place.token.len() - 1]) {
-                Some(Value::Object(fields)) => drop(fields.insert(unescape(&place.token), value)),
+
+            let parent = &pointer[..pointer.len() - location.token.len() - 1];
+            match built.pointer_mut(parent) {
+                Some(Value::Object(fields)) => drop(fields.insert(unescape(&location.token), value)),
                 Some(Value::Array(elements)) => elements.push(value),
                 _ => unreachable!("a container is added before its content"),
             }
@@ -125,77 +139,95 @@ impl<'a> Plan<'a> {
         nodes
     }
 
-    fn differ(&mut self, place: &Arc<Place>, held: &Value, target: &'a Value) {
+    /// Queues the operations that turn `held` into `target`.
+    fn diff(&mut self, location: &Arc<Location>, held: &Value, target: &'a Value) {
         match (held, target) {
-            (Value::Object(held), Value::Object(target)) => self.differ_fields(place, held, target),
-            (Value::Array(held), Value::Array(target)) => self.differ_elements(place, held, target),
+            (Value::Object(held), Value::Object(target)) => self.diff_fields(location, held, target),
+            (Value::Array(held), Value::Array(target)) => self.diff_elements(location, held, target),
             _ if held == target => {}
-            // This is a field, because paired elements are equal or both objects. So `add` replaces it.
-            _ => match (Size::of(held), Size::of(target)) {
-                (old, new) if new.is_within(old) => add(&mut self.shrinking, place.clone(), target),
-                (old, new) => {
-                    if !old.is_within(new) {
-                        self.remove(place.clone());
-                    }
-                    add(&mut self.growing, place.clone(), target);
-                }
-            },
+            // This is a field, because paired elements are equal or both objects.
+            _ => self.replace_field(location, held, target),
         }
     }
 
-    fn differ_fields(&mut self, place: &Arc<Place>, held: &Map<String, Value>, target: &'a Map<String, Value>) {
+    /// Replaces the value of a field with an `add`, which overwrites the old value.
+    fn replace_field(&mut self, location: &Arc<Location>, held: &Value, target: &'a Value) {
+        let old = Size::of(held);
+        let new = Size::of(target);
+        if new.is_within(old) {
+            add(&mut self.shrinking, location.clone(), target);
+            return;
+        }
+
+        // The value shrinks by one measure and grows by another, so the old one must go before anything grows.
+        if !old.is_within(new) {
+            self.remove(location.clone());
+        }
+        add(&mut self.growing, location.clone(), target);
+    }
+
+    fn diff_fields(&mut self, location: &Arc<Location>, held: &Map<String, Value>, target: &'a Map<String, Value>) {
         for name in held.keys().filter(|name| !target.contains_key(*name)) {
-            self.remove(place.child(name));
+            self.remove(location.child(name));
         }
         for (name, value) in target {
             match held.get(name) {
-                Some(old) => self.differ(&place.child(name), old, value),
-                None => add(&mut self.growing, place.child(name), value),
+                Some(old) => self.diff(&location.child(name), old, value),
+                None => add(&mut self.growing, location.child(name), value),
             }
         }
     }
 
     /// Keeps the same elements at both ends, and replaces those between. Pairing others by position would send a
     /// concurrent edit to the wrong element.
-    fn differ_elements(&mut self, place: &Arc<Place>, held: &[Value], target: &'a [Value]) {
+    fn diff_elements(&mut self, location: &Arc<Location>, held: &[Value], target: &'a [Value]) {
         let is_same = |(old, new): &(&Value, &Value)| {
             old == new || element_identifier(old).is_some_and(|id| element_identifier(new) == Some(id))
         };
         let head = held.iter().zip(target).take_while(is_same).count();
         let tail = held[head..].iter().rev().zip(target[head..].iter().rev()).take_while(is_same).count();
-        let (held_end, target_end) = (held.len() - tail, target.len() - tail);
-        let element = |index: usize| place.child(&index.to_string());
-        (head..held_end).rev().for_each(|index| self.remove(element(index)));
+        let held_end = held.len() - tail;
+        let target_end = target.len() - tail;
+
+        let element = |index: usize| location.child(&index.to_string());
+        for index in (head..held_end).rev() {
+            self.remove(element(index));
+        }
+
         // These indexes hold after the removals and before the insertions.
         let kept = held[..head].iter().zip(target).chain(held[held_end..].iter().zip(&target[target_end..]));
         for (index, (old, new)) in kept.enumerate() {
-            self.differ(&element(index), old, new);
+            self.diff(&element(index), old, new);
         }
+
         for (index, value) in target.iter().enumerate().take(target_end).skip(head) {
             add(&mut self.growing, element(index), value);
         }
     }
 
-    fn remove(&mut self, place: Arc<Place>) {
-        self.shrinking.push_back(Operation { place, action: Action::Remove });
+    fn remove(&mut self, location: Arc<Location>) {
+        self.shrinking.push_back(Operation { location, action: Action::Remove });
     }
 }
 
-fn add<'a>(queue: &mut VecDeque<Operation<'a>>, place: Arc<Place>, value: &'a Value) {
-    let is_divided = place.token.len() + Size::of(value).change_bytes() > STEP_BYTES_MAX;
+/// Queues the addition of `value`. An object or array that exceeds a step is added empty, and then filled.
+fn add<'a>(queue: &mut VecDeque<Operation<'a>>, location: Arc<Location>, value: &'a Value) {
+    let is_divided = location.token.len() + Size::of(value).change_bytes() > STEP_BYTES_MAX;
     match value {
         Value::Object(fields) if is_divided => {
-            queue.push_back(Operation { place: place.clone(), action: Action::AddEmpty(json!({})) });
-            fields.iter().for_each(|(name, field)| add(queue, place.child(name), field));
+            queue.push_back(Operation { location: location.clone(), action: Action::AddEmpty(json!({})) });
+            for (name, field) in fields {
+                add(queue, location.child(name), field);
+            }
         }
         Value::Array(elements) if is_divided => {
-            queue.push_back(Operation { place: place.clone(), action: Action::AddEmpty(json!([])) });
+            queue.push_back(Operation { location: location.clone(), action: Action::AddEmpty(json!([])) });
             for (index, element) in elements.iter().enumerate() {
-                add(queue, place.child(&index.to_string()), element);
+                add(queue, location.child(&index.to_string()), element);
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) | Value::Object(_) => {
-            queue.push_back(Operation { place, action: Action::Add(value) });
+            queue.push_back(Operation { location, action: Action::Add(value) });
         }
     }
 }
@@ -203,11 +235,11 @@ fn add<'a>(queue: &mut VecDeque<Operation<'a>>, place: Arc<Place>, value: &'a Va
 impl Operation<'_> {
     fn change_bytes(&self) -> usize {
         let content = if let Action::Add(value) = self.action { Size::of(value) } else { Size::default() };
-        self.place.token.len() + content.change_bytes()
+        self.location.token.len() + content.change_bytes()
     }
 }
 
-impl Place {
+impl Location {
     fn child(self: &Arc<Self>, name: &str) -> Arc<Self> {
         Arc::new(Self { parent: Some(self.clone()), token: escape(name) })
     }

@@ -11,19 +11,22 @@ use crate::documents::Indexes;
 use crate::documents::error::DocumentError;
 use crate::documents::indexes::ENTRIES_MAX;
 
-/// Also returns the field of the index that it has used.
+/// Counts the matches in `ranges`. Also returns the field of the index that it has used.
 pub(super) async fn count(
-    (handle, indexes): (&Handle, &Indexes),
+    handle: &Handle,
+    indexes: &Indexes,
     listing: &mut Listing,
     mut ranges: Vec<Arc<KeyRange>>,
 ) -> Result<(Scanned, Option<String>), DocumentError> {
     let (proven, index) = match &listing.filter {
-        Some(filter) => match plan::count((handle, indexes), &mut ranges, filter).await? {
+        Some(filter) => match plan::count(handle, indexes, &mut ranges, filter).await? {
             Some((proven, field)) => (proven, Some(field)),
             None => (0, plan::narrow(handle, indexes, &mut ranges, filter, ENTRIES_MAX).await?),
         },
         None => (0, None),
     };
+
+    // The ranges now hold only the documents that no index has counted or ruled out.
     let mut scanned = scan_all(handle, listing, &ranges, None).await?;
     scanned.count += proven;
     Ok((scanned, index))

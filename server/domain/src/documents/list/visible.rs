@@ -36,11 +36,15 @@ async fn count(handle: &Handle, scope: &Scope, collection: &str, keys: &KeySet) 
     for prefix in keys.prefixes() {
         let mut after = Some(String::new());
         while let Some(from) = after.take() {
-            let (scope, collection, prefix) = (scope.clone(), collection.to_owned(), prefix.clone());
+            let scope = scope.clone();
+            let collection = collection.to_owned();
+            let prefix = prefix.clone();
             let list =
                 move |engine: &ServerEngine, _| engine.list(&scope, &collection, &prefix, Some(&from), COUNTED_AT_ONCE);
             let names = handle.query(list).await?;
+
             count += names.len();
+            // Only a full page can have another behind it.
             after = names.get(COUNTED_AT_ONCE - 1).map(|last| last.id.key().to_owned());
         }
     }

@@ -1,6 +1,7 @@
 //! Reads a range of a collection in key order or its reverse, a few documents at a time.
 //!
-//! Stored values are read as they are. The engine reads the documents that have none.
+//! A walk first takes a batch of *names* from the engine: the summaries of documents, without their values. It then
+//! copies their stored values, and asks the engine only for the documents that have none.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -33,11 +34,11 @@ pub(super) struct KeyRange {
     pub(super) scope: Scope,
     pub(super) collection: String,
     pub(super) prefix: String,
-    /// Only these keys, unless it is empty.
+    /// If there are any, the range has only the documents with these keys.
     pub(super) keys: BTreeSet<String>,
-    /// From an index: no other document matches the query.
+    /// The keys that an index has offered. No other document matches the query.
     pub(super) candidates: Option<BTreeSet<String>>,
-    /// Only documents that have conflicts. The walk must read values.
+    /// Whether the range has only the documents with conflicts. The walk must then read values.
     pub(super) has_conflicts: bool,
     /// The walk begins at the greatest key.
     pub(super) is_descending: bool,
@@ -46,16 +47,16 @@ pub(super) struct KeyRange {
 /// What a walk finds under one key.
 #[derive(Debug)]
 pub(super) enum Visited {
-    /// Without a value if the walk reads none.
-    Live(Head, Option<Bytes>),
-    /// Deleted since the walk took its name, or without the conflicts that the range asks for.
+    /// A document with its JSON, unless the walk reads no values.
+    Live(Metadata, Option<Bytes>),
+    /// The document was deleted after the walk took its name, or lacks the conflicts that the range asks for.
     Skipped,
     Damaged,
 }
 
 /// What an entry says beside the key and the value.
 #[derive(Debug)]
-pub(super) struct Head {
+pub(super) struct Metadata {
     pub(super) etag: Etag,
     pub(super) modified: Wall,
     /// Empty unless the range asks for them.
@@ -70,6 +71,7 @@ pub(super) struct Omitted {
     pub(super) has_unnamed: bool,
 }
 
+/// An iterator over the documents of a [`KeyRange`].
 pub(super) struct Walk {
     handle: Handle,
     range: Arc<KeyRange>,
@@ -79,10 +81,11 @@ pub(super) struct Walk {
     /// The last name taken from the engine.
     after: Option<String>,
     has_more_names: bool,
+    /// The names that the walk has taken and not yet visited.
     left: VecDeque<Summary>,
-    /// The stored values of the first of `left`.
+    /// The stored values of the first documents of `left`.
     stored: VecDeque<Option<DocumentJson>>,
-    /// The engine's answers for the first of `left`.
+    /// The engine's answers for the first documents of `left`, which have no stored values.
     loaded: VecDeque<Result<Result<DocumentJson, ReadError>, Stopped>>,
     /// Current read concurrency.
     reads: usize,
@@ -97,23 +100,42 @@ impl Omitted {
 
 impl KeyRange {
     pub(super) fn new(scope: Scope, collection: String, has_conflicts: bool) -> Self {
-        let (prefix, keys) = (String::new(), BTreeSet::new());
-        Self { scope, collection, prefix, keys, candidates: None, has_conflicts, is_descending: false }
+        Self {
+            scope,
+            collection,
+            prefix: String::new(),
+            keys: BTreeSet::new(),
+            candidates: None,
+            has_conflicts,
+            is_descending: false,
+        }
     }
 
+    /// Up to `limit` live documents that follow `after` in the range's direction.
     pub(super) fn names(&self, engine: &ServerEngine, after: Option<&str>, limit: usize) -> Vec<Summary> {
-        let Some(keys) = self.candidates.as_ref().or(Some(&self.keys).filter(|keys| !keys.is_empty())) else {
+        let Some(keys) = self.explicit_keys() else {
             let list = if self.is_descending { ServerEngine::list_backwards } else { ServerEngine::list };
             return list(engine, &self.scope, &self.collection, &self.prefix, after, limit);
         };
-        let (start, end) = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let end = Bound::Unbounded;
         let mut keys = keys.range::<str, _>(if self.is_descending { (end, start) } else { (start, end) });
         let keys = std::iter::from_fn(|| if self.is_descending { keys.next_back() } else { keys.next() });
         let keys = keys.filter(|key| self.has(key, after));
         keys.filter_map(|key| named(engine, &self.scope, &self.collection, key)).take(limit).collect()
     }
 
-    /// The documents that the index hides.
+    /// The keys to look up one by one, if an index or the request has named them.
+    fn explicit_keys(&self) -> Option<&BTreeSet<String>> {
+        match &self.candidates {
+            Some(candidates) => Some(candidates),
+            None if self.keys.is_empty() => None,
+            None => Some(&self.keys),
+        }
+    }
+
+    /// The damaged documents of the range that the engine leaves out of its lists.
     fn damaged(&self, engine: &ServerEngine, after: Option<&str>) -> Omitted {
         let damaged = engine.damaged(0, DAMAGED_MAX + 1);
         let has_unnamed = damaged.len() > DAMAGED_MAX || damaged.iter().any(|entry| entry.document.is_none());
@@ -124,6 +146,7 @@ impl KeyRange {
         Omitted { keys: keys.collect(), has_unnamed }
     }
 
+    /// Whether `key` is in the range, and follows `after` in its direction.
     fn has(&self, key: &str, after: Option<&str>) -> bool {
         let follows = after.is_none_or(|after| if self.is_descending { key < after } else { key > after });
         key.starts_with(&self.prefix) && follows && (self.keys.is_empty() || self.keys.contains(key))
@@ -131,18 +154,21 @@ impl KeyRange {
 }
 
 impl Walk {
-    /// Also returns the keys in the range that are known to be damaged. The walk does not visit them.
+    /// Starts a walk after a key. Also returns the keys that are known to be damaged, which the walk does not visit.
     pub(super) async fn begin(
         handle: &Handle,
-        (range, after): (Arc<KeyRange>, Option<String>),
+        range: Arc<KeyRange>,
+        after: Option<String>,
         names_max: usize,
         with_values: bool,
     ) -> Result<(Self, Omitted), Stopped> {
-        let of = range.clone();
+        let queried = range.clone();
         let first = move |engine: &ServerEngine, _| {
-            (of.names(engine, after.as_deref(), names_max + 1), of.damaged(engine, after.as_deref()))
+            let names = queried.names(engine, after.as_deref(), names_max + 1);
+            (names, queried.damaged(engine, after.as_deref()))
         };
         let (names, damaged) = handle.query(first).await?;
+
         let mut walk = Self {
             handle: handle.clone(),
             range,
@@ -159,9 +185,13 @@ impl Walk {
         Ok((walk, damaged))
     }
 
-    /// Leaves the current range for another one. Returns what [`Walk::begin`] does.
-    pub(super) async fn continue_with(&mut self, next: (Arc<KeyRange>, Option<String>)) -> Result<Omitted, Stopped> {
-        let (walk, damaged) = Self::begin(&self.handle, next, self.names_max, self.with_values).await?;
+    /// Leaves the current range for another one. Returns the keys in it that are known to be damaged.
+    pub(super) async fn continue_with(
+        &mut self,
+        range: Arc<KeyRange>,
+        after: Option<String>,
+    ) -> Result<Omitted, Stopped> {
+        let (walk, damaged) = Self::begin(&self.handle, range, after, self.names_max, self.with_values).await?;
         *self = walk;
         Ok(damaged)
     }
@@ -170,24 +200,28 @@ impl Walk {
         self.has_more_names || !self.left.is_empty()
     }
 
-    /// After an error, the same document is still next.
+    /// Visits the next document. After an error, the same document is still next.
     pub(super) async fn next(&mut self) -> Result<Option<(DocumentId, Visited)>, DocumentError> {
         if self.left.is_empty() && self.has_more_names {
-            let (range, after, limit) = (self.range.clone(), self.after.clone(), self.names_max + 1);
+            let range = self.range.clone();
+            let after = self.after.clone();
+            let limit = self.names_max + 1;
             let names = self.handle.query(move |engine, _| range.names(engine, after.as_deref(), limit)).await?;
             self.take_names(names);
         }
+
         let Some(&Summary { etag, modified, .. }) = self.left.front() else { return Ok(None) };
         if self.with_values && self.left.len().is_multiple_of(VISITS_AT_ONCE) {
             tokio::task::yield_now().await;
         }
-        let head = Head { etag, modified, conflicts: Vec::new() };
-        let visited = if self.with_values { self.read_first().await? } else { Visited::Live(head, None) };
+
+        let metadata = Metadata { etag, modified, conflicts: Vec::new() };
+        let visited = if self.with_values { self.read_first().await? } else { Visited::Live(metadata, None) };
         self.stored.pop_front();
         Ok(self.left.pop_front().map(|summary| (summary.id, visited)))
     }
 
-    /// One extra name shows that more follow.
+    /// Begins a batch. The caller has asked for one extra name, which shows that more follow.
     fn take_names(&mut self, mut names: Vec<Summary>) {
         self.has_more_names = names.len() > self.names_max;
         names.truncate(self.names_max);
@@ -195,6 +229,7 @@ impl Walk {
         self.left = names.into();
     }
 
+    /// Reads the value of the first document of `left`, and its conflicts if the range asks for them.
     async fn read_first(&mut self) -> Result<Visited, DocumentError> {
         if self.stored.is_empty() {
             let _permit = self.handle.value_permit().await?;
@@ -204,6 +239,7 @@ impl Walk {
             Some(document) => Ok(document),
             None => self.load_first().await.inspect_err(|_| self.loaded.clear())?,
         };
+
         let answer = match (answer, self.left.front()) {
             (Ok(document), Some(summary)) if self.range.has_conflicts && document.may_conflict => {
                 let _permit = self.handle.value_permit().await?;
@@ -211,10 +247,11 @@ impl Walk {
             }
             (answer, _) => answer.map(|document| (document, Vec::new())),
         };
+
         match answer {
             Ok((_, conflicts)) if self.range.has_conflicts && conflicts.is_empty() => Ok(Visited::Skipped),
             Ok((DocumentJson { etag, modified, json, .. }, conflicts)) => {
-                Ok(Visited::Live(Head { etag, modified, conflicts }, Some(json)))
+                Ok(Visited::Live(Metadata { etag, modified, conflicts }, Some(json)))
             }
             Err(ReadError::NotFound | ReadError::Gone { .. }) => Ok(Visited::Skipped),
             Err(ReadError::Unreadable) => Ok(Visited::Damaged),
@@ -225,22 +262,31 @@ impl Walk {
         }
     }
 
-    /// Reads the next documents without a stored value concurrently, unless that is done.
+    /// The engine's answer for the first document of `left`, which has no stored value.
     async fn load_first(&mut self) -> Result<Result<DocumentJson, ReadError>, Stopped> {
         if self.loaded.is_empty() {
-            let count = self.stored.iter().take(self.reads).take_while(|stored| stored.is_none()).count();
-            let mut reads = JoinSet::new();
-            for (index, summary) in self.left.iter().take(count).enumerate() {
-                let (handle, id) = (self.handle.clone(), summary.id.clone());
-                reads.spawn(async move { (index, read(&handle, id).await) });
-            }
-            let mut answers = reads.join_all().await;
-            answers.sort_unstable_by_key(|(index, _)| *index);
-            self.loaded = answers.into_iter().map(|(_, answer)| answer).collect();
-            let bytes: usize = self.loaded.iter().flatten().flatten().map(|document| document.json.len()).sum();
-            self.reads = (READS_BYTES / bytes.div_ceil(count).max(1)).clamp(1, READS_MAX);
+            self.load_batch().await;
         }
         self.loaded.pop_front().unwrap_or(Err(Stopped))
+    }
+
+    /// Concurrently reads the next few documents that have no stored value.
+    async fn load_batch(&mut self) {
+        let count = self.stored.iter().take(self.reads).take_while(|stored| stored.is_none()).count();
+        let mut reads = JoinSet::new();
+        for (index, summary) in self.left.iter().take(count).enumerate() {
+            let handle = self.handle.clone();
+            let id = summary.id.clone();
+            reads.spawn(async move { (index, read(&handle, id).await) });
+        }
+
+        let mut answers = reads.join_all().await;
+        answers.sort_unstable_by_key(|(index, _)| *index);
+        self.loaded = answers.into_iter().map(|(_, answer)| answer).collect();
+
+        let bytes: usize = self.loaded.iter().flatten().flatten().map(|document| document.json.len()).sum();
+        let average_bytes = bytes.div_ceil(count).max(1);
+        self.reads = (READS_BYTES / average_bytes).clamp(1, READS_MAX);
     }
 }
 
@@ -249,7 +295,7 @@ pub fn named(engine: &ServerEngine, scope: &Scope, collection: &str, key: &str) 
     engine.list(scope, collection, key, None, 1).pop().filter(|found| found.id.key() == key)
 }
 
-/// A closure in its place would keep the future that holds it from being `Send`.
+/// The id of a summary. A closure in its place would keep the future that holds it from being `Send`.
 pub(in crate::documents) fn summary_id(summary: &Summary) -> &DocumentId {
     &summary.id
 }

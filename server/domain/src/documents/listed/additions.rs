@@ -15,48 +15,69 @@ use crate::documents::DocumentWriter;
 use crate::documents::error::DocumentError;
 use crate::documents::write::{Deadline, Mode, WriteOptions};
 
-/// Of the elements in one change, as JSON. A change spends more on small values than JSON does.
+/// The JSON bytes of the elements that one change appends. A change spends more on small values than JSON does.
 const APPEND_BYTES_MAX: usize = CHANGE_BYTES_MAX / 32;
 
-/// The cluster may have stored a push whose confirmation never reached the leaf.
+/// Fails if the document may already hold some of the additions, which would then count twice. That happens if the
+/// cluster has stored a push whose confirmation never reached the leaf.
 pub(super) async fn ensure_absent(
     handle: &Handle,
     id: &DocumentId,
     additions: &Additions,
     is_certain: bool,
 ) -> Result<(), DocumentError> {
-    let (id, (actor, first)) = (id.clone(), additions.first.clone());
-    let stored = handle.stored(id).await?;
+    let stored = handle.stored(id.clone()).await?;
     if !is_certain && stored.is_live() {
         return Err(DocumentError::PartlyStored);
     }
+
+    let (actor, first) = additions.first.clone();
     let latest = move |scan: Scan<'_>| stored.greatest_seq::<AutomergeDocument>(scan, &Actor(actor.into()));
     let latest = handle.with_scan(latest).await?.ok_or(EditError::Busy)?;
     if latest < first { Ok(()) } else { Err(DocumentError::PartlyStored) }
 }
 
+/// Takes the leaf's additions out of `patched`, so that [`write()`] can add them again.
+///
 /// `patched` is `current` with the entry's values. Each field with an addition gets the value to add to: the current
 /// one if it has the right type, or else the one that the leaf began with.
 pub(super) fn leave_out(patched: &mut Value, current: &Value, additions: &Additions) {
     for (pointer, amount) in &additions.amounts {
-        if *amount == 0 {
-            let value = current.pointer(pointer).or(patched.pointer(pointer)).cloned();
-            set(patched, pointer, value);
-            continue;
-        }
-        let start = || patched.pointer(pointer)?.as_i64()?.checked_sub(*amount).filter(|start| *start != 0);
-        // An increment creates a missing counter, which adds up with one that another server creates.
-        let value = current.pointer(pointer).and_then(Value::as_i64).or_else(start);
-        set(patched, pointer, value.map(Value::from));
+        let start = counter_start(patched.pointer(pointer), current.pointer(pointer), *amount);
+        set(patched, pointer, start);
     }
     for (pointer, elements) in &additions.elements {
-        let start = || patched.pointer(pointer)?.as_array()?.strip_suffix(elements.as_slice());
-        let array = current.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).or_else(start);
-        let array = Value::from(array.unwrap_or_default());
-        set(patched, pointer, Some(array));
+        let start = array_start(patched.pointer(pointer), current.pointer(pointer), elements);
+        let start = Value::from(start.unwrap_or_default());
+        set(patched, pointer, Some(start));
     }
 }
 
+/// The value to which `amount` is added. `None` leaves the field out.
+fn counter_start(on_leaf: Option<&Value>, current: Option<&Value>, amount: i64) -> Option<Value> {
+    // No increment follows, so the field needs no particular type.
+    if amount == 0 {
+        return current.or(on_leaf).cloned();
+    }
+    if let Some(counter) = current.and_then(Value::as_i64) {
+        return Some(counter.into());
+    }
+
+    // An increment creates a missing counter, which adds up with one that another server creates.
+    let start = on_leaf?.as_i64()?.checked_sub(amount)?;
+    if start == 0 { None } else { Some(start.into()) }
+}
+
+/// The array to which `appended` is appended.
+fn array_start<'a>(on_leaf: Option<&'a Value>, current: Option<&'a Value>, appended: &[Value]) -> Option<&'a [Value]> {
+    match current.and_then(Value::as_array) {
+        Some(elements) => Some(elements.as_slice()),
+        None => on_leaf?.as_array()?.strip_suffix(appended),
+    }
+}
+
+/// Writes the additions of the entry `number`. Each edit has an idempotency key, so a second attempt does not repeat
+/// it.
 pub(super) async fn write(
     writer: &DocumentWriter,
     by: &Access,
@@ -67,7 +88,9 @@ pub(super) async fn write(
     let amounts = additions.amounts.iter().filter(|(_, by)| **by != 0);
     let increments = amounts.map(|(pointer, by)| Edit::Increment { pointer: pointer.clone(), by: *by });
     let appends = additions.elements.iter().flat_map(|(pointer, elements)| appends(pointer, elements));
-    for (index, edit) in increments.chain(appends).collect::<Vec<_>>().into_iter().enumerate() {
+    let edits: Vec<Edit> = increments.chain(appends).collect();
+
+    for (index, edit) in edits.into_iter().enumerate() {
         let key = IdempotencyKey::new(json!(["refused", number, additions.first, index]).to_string().as_bytes());
         let options = WriteOptions {
             mode: Mode::Restore,
@@ -80,25 +103,27 @@ pub(super) async fn write(
     Ok(())
 }
 
-/// JSON Patches that each fit into a change.
+/// JSON Patches that append the elements, and that each fit into a change.
 fn appends(pointer: &str, elements: &[Value]) -> Vec<Edit> {
-    let (mut patches, mut bytes): (Vec<Vec<Value>>, usize) = (Vec::new(), 0);
+    let mut patches: Vec<Vec<Value>> = Vec::new();
+    let mut last_patch_bytes = 0;
     for element in elements {
-        let (add, size) =
-            (json!({"op": "add", "path": format!("{pointer}/-"), "value": element}), element.to_string().len());
-        bytes += size;
-        match patches.last_mut().filter(|_| bytes <= APPEND_BYTES_MAX) {
-            Some(patch) => patch.push(add),
-            None => {
-                patches.push(vec![add]);
-                bytes = size;
-            }
+        let add = json!({"op": "add", "path": format!("{pointer}/-"), "value": element});
+        let bytes = element.to_string().len();
+        if last_patch_bytes + bytes <= APPEND_BYTES_MAX
+            && let Some(patch) = patches.last_mut()
+        {
+            patch.push(add);
+            last_patch_bytes += bytes;
+        } else {
+            patches.push(vec![add]);
+            last_patch_bytes = bytes;
         }
     }
     patches.into_iter().map(|patch| Edit::JsonPatch(patch.into())).collect()
 }
 
-/// `None` removes the field.
+/// Sets a field of an existing object. `None` removes the field.
 fn set(document: &mut Value, pointer: &str, value: Option<Value>) {
     let Some((parent, field)) = pointer.rsplit_once('/') else { return };
     if let Some(fields) = document.pointer_mut(parent).and_then(Value::as_object_mut) {

@@ -17,9 +17,10 @@ use crate::defects::planted;
 /// Free locks are dropped once the table has doubled, and has at least this size.
 const SWEEP_LOCKS_MIN: usize = 1_024;
 
+/// Exclusive access to some documents and to the areas of their quotas. Dropping it unlocks them.
 #[derive(Debug, Default)]
 pub(crate) struct Claim {
-    /// Includes the writes that this claim has counted.
+    /// The use of each locked area, including the writes that this claim has counted.
     used: BTreeMap<Area, Used>,
     areas: Vec<OwnedMutexGuard<Tally>>,
     documents: Vec<OwnedMutexGuard<()>>,
@@ -32,25 +33,29 @@ pub(crate) struct Growth {
     pub(crate) bytes: i64,
 }
 
+/// One lock for each document, created on demand.
 #[derive(Debug, Default)]
 pub(super) struct DocumentLocks(Mutex<LockTable>);
 
 #[derive(Debug, Default)]
 struct LockTable {
     locks: BTreeMap<DocumentId, Arc<AsyncMutex<()>>>,
+    /// The size at which the free locks are dropped next.
     sweep_at: usize,
 }
 
 impl Claim {
     /// Fails if none of the document's quotas has room. A number that does not grow may stay above its limit.
     pub(crate) fn check(&self, rules: &DocumentRules, growth: Growth) -> Result<(), RuleError> {
-        let check = |(area, quota): &(Area, Quota)| {
-            let used = self.used[area];
-            planted!(grants, UsageForgotten, let used = Used::default());
-            check_limit("documents", quota.documents, used.documents, growth.documents)?;
-            check_limit("bytes", quota.bytes, used.bytes, growth.bytes)
-        };
-        rules.quotas.iter().map(check).reduce(Result::or).unwrap_or(Ok(()))
+        let verdicts = rules.quotas.iter().map(|(area, quota)| self.check_quota(area, quota, growth));
+        verdicts.reduce(Result::or).unwrap_or(Ok(()))
+    }
+
+    fn check_quota(&self, area: &Area, quota: &Quota, growth: Growth) -> Result<(), RuleError> {
+        let used = self.used[area];
+        planted!(grants, UsageForgotten, let used = Used::default());
+        check_limit("documents", quota.documents, used.documents, growth.documents)?;
+        check_limit("bytes", quota.bytes, used.bytes, growth.bytes)
     }
 
     /// Counts a write for the later checks of this claim.
@@ -65,13 +70,16 @@ impl Claim {
         }
     }
 
+    /// Locks the documents that have rules, and the areas of their quotas.
     pub(super) async fn new(
         ledger: &Ledger,
         locks: &DocumentLocks,
         documents: &[DocumentRules],
     ) -> Result<Self, Stopped> {
         let areas: BTreeSet<&Area> = documents.iter().flat_map(|rules| &rules.quotas).map(|(area, _)| area).collect();
-        let ids: BTreeSet<&DocumentId> = documents.iter().filter(|it| !it.is_empty()).map(|rules| &rules.id).collect();
+        let ids: BTreeSet<&DocumentId> =
+            documents.iter().filter(|rules| !rules.is_empty()).map(|rules| &rules.id).collect();
+
         let mut claim = Self::default();
         for area in areas {
             let tally = ledger.lock(area).await?;
@@ -79,30 +87,32 @@ impl Claim {
             claim.areas.push(tally);
         }
         for id in ids {
-            claim.documents.push(locks.of(id).lock_owned().await);
+            claim.documents.push(locks.lock_for(id).lock_owned().await);
         }
         Ok(claim)
     }
 }
 
 impl Growth {
-    /// Takes the bytes of a document, or `None` where it does not exist.
+    /// The growth from one size of a document to another, in bytes. `None` stands for no document.
     pub(super) fn between(before: Option<u64>, after: Option<u64>) -> Self {
         let documents = i64::from(after.is_some()) - i64::from(before.is_some());
         Self { documents, bytes: after.unwrap_or(0).cast_signed() - before.unwrap_or(0).cast_signed() }
     }
 
+    /// The part of the growth that takes room.
     pub(crate) fn taken(self) -> Self {
         Self { documents: self.documents.max(0), bytes: self.bytes.max(0) }
     }
 
+    /// The part of the growth that frees room.
     pub(crate) fn freed(self) -> Self {
         Self { documents: self.documents.min(0), bytes: self.bytes.min(0) }
     }
 }
 
 impl DocumentLocks {
-    fn of(&self, id: &DocumentId) -> Arc<AsyncMutex<()>> {
+    fn lock_for(&self, id: &DocumentId) -> Arc<AsyncMutex<()>> {
         let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if table.locks.len() >= table.sweep_at {
             table.locks.retain(|_, lock| Arc::strong_count(lock) > 1);
@@ -113,6 +123,11 @@ impl DocumentLocks {
 }
 
 fn check_limit(unit: &'static str, limit: Option<u64>, used: u64, growth: i64) -> Result<(), RuleError> {
-    let exceeded = limit.filter(|limit| growth > 0 && used.saturating_add_signed(growth) > *limit);
-    exceeded.map_or(Ok(()), |limit| Err(RuleError::Quota { unit, limit }))
+    if let Some(limit) = limit
+        && growth > 0
+        && used.saturating_add_signed(growth) > limit
+    {
+        return Err(RuleError::Quota { unit, limit });
+    }
+    Ok(())
 }

@@ -21,25 +21,32 @@ const NAMES_AT_ONCE: usize = 512;
 const PAGE_TIME_MAX: Duration = Duration::from_secs(2);
 
 impl DocumentWriter {
-    /// One page, in key order. The caller must be allowed to read the whole collection.
+    /// Lists one page of invalid documents, in key order. The caller must be allowed to read the whole collection.
     #[doc(hidden)]
     pub async fn invalid(&self, by: &Access, name: &str, query: InvalidQuery) -> Result<InvalidPage, DocumentError> {
         let scope = query.zone.map_or(Scope::Global, |zone| Scope::Zone(zone.into()));
         let limit = query.limit.unwrap_or(LIMIT_DEFAULT);
         if !by.readable_keys(name).is_all() {
             return Err(DocumentError::denied(by));
-        } else if !(1..=PAGE_ROWS_MAX).contains(&limit) {
+        }
+        if !(1..=PAGE_ROWS_MAX).contains(&limit) {
             return Err(DocumentError::InvalidQuery(format!("limit must be 1 to {PAGE_ROWS_MAX}")));
         }
+
         self.holdings.ensure_collection(&scope, name, false).await?;
         if self.collections.are_damaged(name).await? {
             return Err(DocumentError::SettingsDamaged);
-        } else if self.collections.schema(name).await?.is_none() {
+        }
+        if self.collections.schema(name).await?.is_none() {
             return Ok(InvalidPage::default());
         }
-        let (mut page, began) = (build!(InvalidPage { next: query.after }), Instant::now());
+
+        let mut page = build!(InvalidPage { next: query.after });
+        let began = Instant::now();
         loop {
-            let (scope, name, after) = (scope.clone(), name.to_owned(), page.next.take());
+            let scope = scope.clone();
+            let name = name.to_owned();
+            let after = page.next.take();
             let list = move |engine: &ServerEngine, _| engine.list(&scope, &name, "", after.as_deref(), NAMES_AT_ONCE);
             for summary in self.holdings.handle().query(list).await? {
                 page.data.extend(self.find_violation(by, &summary.id).await?);
@@ -48,6 +55,8 @@ impl DocumentWriter {
                     return Ok(page);
                 }
             }
+
+            // The engine has listed no further document.
             if page.next.is_none() {
                 return Ok(page);
             }
@@ -60,8 +69,11 @@ impl DocumentWriter {
             Err(ReadError::NotFound | ReadError::Gone { .. } | ReadError::Unreadable) => return Ok(None),
             read => read?,
         };
-        let (rules, json) = (self.rules.of(by, id).await?, document.json);
-        match self.rules.run_job(move || rules.check_values(None, ExactValue::parse(&json).ok().as_ref())).await? {
+
+        let rules = self.rules.for_document(by, id).await?;
+        let json = document.json;
+        let check = move || rules.check_values(None, ExactValue::parse(&json).ok().as_ref());
+        match self.rules.run_job(check).await? {
             Ok(_) => Ok(None),
             Err(RuleError::Schema(violation)) => Ok(Some(build!(InvalidDocument {
                 key: id.key().to_owned(),

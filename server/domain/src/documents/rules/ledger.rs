@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use knot_engine::ReadError;
 use knot_engine::documents::{DocumentId, Scope};
-use knot_node::handle::{Handle, Stopped};
+use knot_node::handle::{Handle, ServerEngine, Stopped};
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use tokio::time::{Instant, sleep};
 
@@ -18,16 +18,17 @@ use crate::accounts::{Area, OWN_COLLECTIONS};
 
 /// Documents per call into the driver.
 const PAGE: usize = 512;
-/// A write passes over at most the updates of this time.
+/// How often the ledger catches up in the background, so that a write has few updates to catch up with.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(250);
 /// An area is forgotten if nobody has used it between two sweeps.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3_600);
-/// Beyond this, a sweep comes at once.
+/// With more areas than this, a sweep comes at once.
 const AREAS_MAX: usize = 100_000;
 /// An area with more changed documents is counted again.
 const CHANGED_MAX: usize = 100_000;
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
+/// What an area holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Used {
     pub documents: u64,
@@ -40,27 +41,33 @@ pub(super) struct Ledger {
     scopes: [Scope; 2],
     /// The areas know all updates up to this sequence number.
     cursor: AsyncMutex<Option<u64>>,
-    /// By collection pattern, length of the prefix, and prefix. A key then needs one lookup for each length.
     areas: Mutex<Areas>,
+    /// Starts the background task once the first area is used.
     has_areas: Notify,
 }
 
+/// The areas by collection pattern and length of the prefix, and then by prefix. A key needs one lookup for each
+/// length.
 type Areas = BTreeMap<(String, usize), BTreeMap<String, Watched>>;
 
+/// An area whose changes the ledger follows.
 #[derive(Debug, Default)]
 struct Watched {
     tally: Arc<AsyncMutex<Tally>>,
-    /// Since the last use. `None` if they are not known.
+    /// The documents that have changed since the last use. `None` if they are not known.
     changed: Option<BTreeSet<DocumentId>>,
+    /// Whether the area was used since the last sweep.
     is_in_use: bool,
 }
 
-/// A cancelled request leaves its remaining work here.
+/// The count of one area. It also holds the work that is left, so that a cancelled request leaves it to the next one.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     sizes: BTreeMap<DocumentId, u64>,
     bytes: u64,
+    /// Whether the area's documents have been listed into `unmeasured`.
     is_listed: bool,
+    /// The documents whose sizes must be read before the count is current.
     unmeasured: BTreeSet<DocumentId>,
 }
 
@@ -75,17 +82,26 @@ impl Ledger {
         Self { handle, scopes, cursor: AsyncMutex::default(), areas: Mutex::default(), has_areas: Notify::new() }
     }
 
-    /// The tally includes every write that was durable when the lock was taken.
+    /// Locks an area and updates its tally, which then includes every write that was durable when the lock was taken.
     pub(super) async fn lock(&self, area: &Area) -> Result<OwnedMutexGuard<Tally>, Stopped> {
         let mut tally = self.watch(area, |watched| watched.tally.clone()).lock_owned().await;
+
         self.catch_up().await?;
         match self.watch(area, |watched| watched.changed.replace(BTreeSet::new())) {
             Some(changed) => tally.unmeasured.extend(changed),
             None => *tally = Tally::default(),
         }
         if !tally.is_listed {
-            (tally.unmeasured, tally.is_listed) = (self.list(area).await?, true);
+            tally.unmeasured = self.list(area).await?;
+            tally.is_listed = true;
         }
+
+        self.measure(&mut tally).await?;
+        Ok(tally)
+    }
+
+    /// Reads the size of each unmeasured document.
+    async fn measure(&self, tally: &mut Tally) -> Result<(), Stopped> {
         while !tally.unmeasured.is_empty() {
             let values = self.handle.stored_json(tally.unmeasured.iter()).await?;
             for stored in values {
@@ -94,26 +110,26 @@ impl Ledger {
                 tally.set(id, length);
             }
         }
-        Ok(tally)
+        Ok(())
     }
 
+    /// Follows the change stream between writes, and forgets the areas that are no longer used.
     pub(super) async fn follow(&self) -> Result<(), Stopped> {
         self.has_areas.notified().await;
         let mut swept_at = Instant::now();
         loop {
             sleep(FOLLOW_INTERVAL).await;
             self.catch_up().await?;
+
             let mut areas = self.areas();
             if swept_at.elapsed() >= SWEEP_INTERVAL || areas.values().map(BTreeMap::len).sum::<usize>() > AREAS_MAX {
                 swept_at = Instant::now();
-                areas.retain(|_, prefixes| {
-                    prefixes.retain(|_, it| std::mem::take(&mut it.is_in_use) || Arc::strong_count(&it.tally) > 1);
-                    !prefixes.is_empty()
-                });
+                sweep(&mut areas);
             }
         }
     }
 
+    /// Marks the area as used, begins to follow it if it is new, and calls `then` with it.
     fn watch<T>(&self, Area { collection, prefix }: &Area, then: impl FnOnce(&mut Watched) -> T) -> T {
         self.has_areas.notify_one();
         let mut areas = self.areas();
@@ -122,45 +138,63 @@ impl Ledger {
         then(watched)
     }
 
+    /// Tells each area which of its documents have changed since the cursor.
     async fn catch_up(&self) -> Result<(), Stopped> {
         let latest = self.handle.sequence().await?;
         let mut cursor = self.cursor.lock().await;
         let cursor = cursor.get_or_insert(latest);
+
         // Only the last page proves that no update is left, so the cursor moves after it.
-        let (mut changes, mut has_more) = (self.handle.changes(*cursor), *cursor < latest);
+        let mut changes = self.handle.changes(*cursor);
+        let mut has_more = *cursor < latest;
         while has_more {
             let page = changes.next_page(PAGE).await?;
             let mut areas = self.areas();
             if page.may_miss_deletes {
-                areas.values_mut().flat_map(BTreeMap::values_mut).for_each(|watched| watched.changed = None);
+                for watched in areas.values_mut().flat_map(BTreeMap::values_mut) {
+                    watched.changed = None;
+                }
             }
-            page.changes.iter().for_each(|summary| note_change(&mut areas, &summary.id));
+            for summary in &page.changes {
+                note_change(&mut areas, &summary.id);
+            }
             has_more = page.has_more;
         }
         *cursor = changes.cursor();
         Ok(())
     }
 
+    /// All live documents of the area.
     async fn list(&self, area: &Area) -> Result<BTreeSet<DocumentId>, Stopped> {
         let mut ids = BTreeSet::new();
         for scope in &self.scopes {
             for (name, _) in self.handle.collections(scope.clone()).await? {
-                let mut next = is_counted(&area.collection, &name).then_some(None::<String>);
-                while let Some(after) = next {
-                    let (scope, name, prefix) = (scope.clone(), name.clone(), area.prefix.clone());
-                    let page = self
-                        .handle
-                        .query(move |engine, _| engine.list(&scope, &name, &prefix, after.as_deref(), PAGE))
-                        .await?;
-                    next = page.get(PAGE - 1).map(|last| Some(last.id.key().to_owned()));
+                if !is_counted(&area.collection, &name) {
+                    continue;
+                }
+
+                let mut after: Option<String> = None;
+                loop {
+                    let scope = scope.clone();
+                    let name = name.clone();
+                    let prefix = area.prefix.clone();
+                    let list =
+                        move |engine: &ServerEngine, _| engine.list(&scope, &name, &prefix, after.as_deref(), PAGE);
+                    let page = self.handle.query(list).await?;
+
+                    // Only a full page can have another behind it.
+                    after = page.get(PAGE - 1).map(|last| last.id.key().to_owned());
                     ids.extend(page.into_iter().map(|summary| summary.id));
+                    if after.is_none() {
+                        break;
+                    }
                 }
             }
         }
         Ok(ids)
     }
 
-    /// The length of the JSON. A damaged document counts again when it has healed.
+    /// The length of a document's JSON, or `None` if it cannot be read. A damaged one counts again when it has healed.
     async fn load(&self, id: &DocumentId) -> Result<Option<usize>, Stopped> {
         loop {
             match self.handle.read_json(id.clone()).await? {
@@ -190,10 +224,28 @@ impl Tally {
     }
 }
 
+/// Forgets the areas that were not used since the last sweep. The next use of such an area counts it again.
+fn sweep(areas: &mut Areas) {
+    areas.retain(|_, prefixes| {
+        prefixes.retain(|_, watched| {
+            let was_used = std::mem::take(&mut watched.is_in_use);
+            // While a writer holds or awaits the lock, all other writers must find the same lock.
+            was_used || Arc::strong_count(&watched.tally) > 1
+        });
+        !prefixes.is_empty()
+    });
+}
+
+/// Adds the document to the changed ones of each area that contains it.
 fn note_change(areas: &mut Areas, id: &DocumentId) {
     for ((_, length), prefixes) in areas.iter_mut().filter(|((pattern, _), _)| is_counted(pattern, id.collection())) {
-        if let Some(watched) = id.key().get(..*length).and_then(|prefix| prefixes.get_mut(prefix)) {
-            watched.changed.take_if(|changed| changed.insert(id.clone()) && changed.len() > CHANGED_MAX);
+        let Some(prefix) = id.key().get(..*length) else { continue };
+        let Some(watched) = prefixes.get_mut(prefix) else { continue };
+        let Some(changed) = &mut watched.changed else { continue };
+
+        changed.insert(id.clone());
+        if changed.len() > CHANGED_MAX {
+            watched.changed = None;
         }
     }
 }

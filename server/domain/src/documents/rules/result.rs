@@ -22,7 +22,7 @@ const QUICK_BYTES_MAX: usize = 32 << 10;
 const QUICK_STEPS_MAX: usize = 20_000;
 
 impl Rules {
-    /// `before` is the document's JSON, if it exists.
+    /// Checks the result of an edit against the schema, and measures it. `before` is the document's JSON, if it exists.
     pub(super) async fn check_edit(
         &self,
         rules: &DocumentRules,
@@ -30,13 +30,15 @@ impl Rules {
         edit: &Edit,
     ) -> Result<Result<Growth, DocumentError>, Stopped> {
         if is_quick(before.as_ref().map_or(0, Bytes::len), edit) {
-            // Too few steps also give a violation, so the full check confirms each.
+            // Running out of steps also gives a violation, so the full check must confirm each violation.
             match rules.check_edit(before.as_deref(), edit, QUICK_STEPS_MAX) {
                 Err(DocumentError::Rule(RuleError::Schema(_))) => {}
                 verdict => return Ok(verdict),
             }
         }
-        let (rules, edit) = (rules.clone(), edit.clone());
+
+        let rules = rules.clone();
+        let edit = edit.clone();
         self.run_job(move || rules.check_edit(before.as_deref(), &edit, STEPS_MAX)).await
     }
 }
@@ -64,26 +66,35 @@ impl DocumentRules {
         Ok(self.check_within(before.as_ref(), after.as_deref(), steps)?)
     }
 
+    /// Like [`DocumentRules::check_values`], with a limit on the steps of the validator.
     fn check_within(&self, before: Option<&Value>, after: Option<&Value>, steps: usize) -> Result<Growth, RuleError> {
         if let (Some(schema), Some(after)) = (&self.schema, after) {
             let schema = schema.as_ref().map_err(|why| RuleError::UnusableSchema(why.clone()))?;
             planted!(grants, OldValueChecked, let after = before.unwrap_or(after));
             let report = schema.check(after, steps);
+
+            // An invalid document stays editable: the full check refuses only a violation that the write adds.
             let violation = match (report.first(), before) {
                 (Some(_), Some(before)) if steps == STEPS_MAX => report.first_beyond(&schema.check(before, steps)),
                 (first, _) => first,
             };
-            violation.map_or(Ok(()), |violation| Err(RuleError::Schema(Box::new(violation.clone()))))?;
+            if let Some(violation) = violation {
+                return Err(RuleError::Schema(Box::new(violation.clone())));
+            }
         }
+
         let bytes = |value: &Value| document_bytes(&self.id, value.to_string().len());
         Ok(Growth::between(before.map(bytes), after.map(bytes)))
     }
 }
 
+/// Whether the result of the edit is certainly small enough for a check on the task of the request.
 fn is_quick(document_bytes: usize, edit: &Edit) -> bool {
     match edit {
         // Each copy can double the document.
-        Edit::JsonPatch(Value::Array(operations)) if operations.iter().any(|it| it["op"] == "copy") => false,
+        Edit::JsonPatch(Value::Array(operations)) if operations.iter().any(|operation| operation["op"] == "copy") => {
+            false
+        }
         Edit::Put(value) | Edit::MergePatch(value) | Edit::JsonPatch(value) => {
             document_bytes + Size::of(value).change_bytes() <= QUICK_BYTES_MAX
         }

@@ -18,27 +18,30 @@ use tokio::time::Instant;
 use super::{Claim, DocumentRules, Growth};
 use crate::accounts::Access;
 use crate::documents::error::DocumentError;
-use crate::documents::write::{Mode, WriteOptions, Written};
+use crate::documents::write::{Mode, Performed, WriteOptions, Written};
 use crate::documents::{DocumentWriter, large};
 
 type Outcome = Result<Written, DocumentError>;
 /// The etag and the JSON of a document.
 type Current = Result<(Etag, Bytes), ReadError>;
 
+/// A request that is being written.
 struct Rounds<'a, 'm> {
     writer: &'a DocumentWriter,
     by: &'a Access,
     options: WriteOptions<'m>,
+    /// The edits that no round has taken yet.
     waiting: VecDeque<EditRequest>,
     /// All rounds share the request's timeout for replicas.
     began: Instant,
 }
 
+/// The checked edits of one round.
 #[derive(Default)]
 struct Round {
-    /// Those that go to the engine.
+    /// The edits that go to the engine.
     requests: Vec<EditRequest>,
-    /// One for each edit.
+    /// One verdict for each edit, including the refused ones.
     verdicts: Vec<Verdict>,
     has_live_document: bool,
 }
@@ -46,8 +49,8 @@ struct Round {
 enum Verdict {
     Allowed(Growth),
     Refused(DocumentError),
-    /// The edit has an idempotency key, and its first attempt may be why it now breaks a rule. The engine answers a
-    /// retry before it checks the precondition, so it gets the edit with one that never holds.
+    /// The edit has an idempotency key, and its first attempt may be why it now breaks a rule. So the engine gets it in
+    /// a form that [writes nothing](large::only_if_retried).
     RefusedUnlessRetried(DocumentError),
 }
 
@@ -59,6 +62,7 @@ impl DocumentWriter {
         Ok(has_quota || self.collections.compiled_schema(first.document.collection()).await?.is_some())
     }
 
+    /// Checks and writes the edits. Returns one outcome for each, in order.
     pub(in crate::documents) async fn write_in_rounds(
         &self,
         by: &Access,
@@ -75,38 +79,45 @@ impl DocumentWriter {
 }
 
 impl Rounds<'_, '_> {
+    /// Runs one round, which takes at least one of the waiting edits.
     async fn run_next(&mut self) -> Result<Vec<Outcome>, Stopped> {
-        let (ids, is_dry_run) = (self.next_documents(), matches!(self.options.mode, Mode::DryRun(_)));
-        if self.waiting[0].edit == Edit::Delete && !is_dry_run {
-            let mut deletes: Vec<_> = self.waiting.drain(..ids.len()).collect();
-            self.shorten_timeouts(&mut deletes);
-            let (edits, _) = self.writer.perform(self.by.caller(), deletes, self.options.reborrow()).await?;
-            return Ok(edits.await?.into_iter().map(|edited| Ok(Written { edited: edited?, total: None })).collect());
+        let ids = self.next_documents();
+        if self.waiting[0].edit == Edit::Delete && !self.is_dry_run() {
+            return self.write_deletes(ids.len()).await;
         }
+
         let mut rules = Vec::new();
         for id in &ids {
-            rules.push(self.writer.rules.of(self.by, id).await?);
+            rules.push(self.writer.rules.for_document(self.by, id).await?);
         }
         let mut claim = self.writer.rules.claim(&rules).await?;
         if let Mode::DryRun(run) = &self.options.mode {
-            run.growth.iter().for_each(|(grown, growth)| claim.count_where(|area| area == grown, *growth));
+            // The ledger lacks what the earlier records of a dry run would have written.
+            for (grown, growth) in &run.growth {
+                claim.count_where(|area| area == grown, *growth);
+            }
         }
         let Round { mut requests, verdicts, has_live_document } = self.check(&rules, &mut claim).await?;
+
+        // The waits for replicas come after the write, so that an unreachable peer keeps no claim locked.
         self.shorten_timeouts(&mut requests);
-        let on_leaf = if is_dry_run { None } else { self.writer.holdings.take_wait(&mut requests) };
-        let waits: Vec<_> = requests.iter_mut().map(|request| take_wait(request).filter(|_| !is_dry_run)).collect();
+        let cluster_wait = if self.is_dry_run() { None } else { self.writer.holdings.take_wait(&mut requests) };
+        let waits: Vec<_> = requests.iter_mut().map(take_wait).collect();
+
         let mut options = self.options.reborrow();
         // If the document expires meanwhile, the patch alone would become its unchecked value.
         options.recreates &= !has_live_document;
-        let (edits, totals) = self.writer.perform(self.by.caller(), requests, options).await?;
-        let mut edits = edits.await?;
+        let Performed { outcomes, totals } = self.writer.perform(self.by.caller(), requests, options).await?;
+        let mut edits = outcomes.await?;
         drop(claim);
-        if let Some(wait) = on_leaf {
+
+        if let Some(wait) = cluster_wait {
             wait.finish(&mut edits).await;
         }
         let waits: Vec<_> =
             edits.iter_mut().zip(waits).map(|(edited, wait)| self.await_replicas(edited, wait)).collect();
         try_join_all(waits).await?;
+
         let mut totals = totals.into_iter();
         let mut written = edits.into_iter().map(|edited| {
             let total = totals.next().flatten();
@@ -115,14 +126,37 @@ impl Rounds<'_, '_> {
         Ok(verdicts.into_iter().zip(&ids).map(|(verdict, id)| self.outcome(id, verdict, &mut written)).collect())
     }
 
-    /// Those that the next round can take at most.
-    fn next_documents(&self) -> Vec<DocumentId> {
-        let (mut seen, deletes) = (BTreeSet::new(), self.waiting[0].edit == Edit::Delete);
-        let next =
-            self.waiting.iter().take_while(|it| (it.edit == Edit::Delete) == deletes && seen.insert(&it.document));
-        next.map(|request| request.document.clone()).collect()
+    fn is_dry_run(&self) -> bool {
+        matches!(self.options.mode, Mode::DryRun(_))
     }
 
+    /// Writes the next `count` edits, which are deletes. A delete can break neither a schema nor a quota.
+    async fn write_deletes(&mut self, count: usize) -> Result<Vec<Outcome>, Stopped> {
+        let mut deletes: Vec<_> = self.waiting.drain(..count).collect();
+        self.shorten_timeouts(&mut deletes);
+
+        let performed = self.writer.perform(self.by.caller(), deletes, self.options.reborrow()).await?;
+        let edits = performed.outcomes.await?;
+        Ok(edits.into_iter().map(|edited| Ok(Written { edited: edited?, total: None })).collect())
+    }
+
+    /// The documents that the next round can take at most. They are distinct, and it deletes either all or none of
+    /// them.
+    fn next_documents(&self) -> Vec<DocumentId> {
+        let is_round_of_deletes = self.waiting[0].edit == Edit::Delete;
+        let mut seen = BTreeSet::new();
+        let mut ids = Vec::new();
+        for request in &self.waiting {
+            let is_delete = request.edit == Edit::Delete;
+            if is_delete != is_round_of_deletes || !seen.insert(&request.document) {
+                break;
+            }
+            ids.push(request.document.clone());
+        }
+        ids
+    }
+
+    /// Takes waiting edits, and gives each a verdict. `rules` belong to their documents, in order.
     async fn check(&mut self, rules: &[DocumentRules], claim: &mut Claim) -> Result<Round, Stopped> {
         let mut round = Round::default();
         for rules in rules {
@@ -131,35 +165,38 @@ impl Rounds<'_, '_> {
                 Ok(before) => self.writer.rules.check_edit(rules, before, &self.waiting[0].edit).await?,
                 Err(error) => Err(error.into()),
             };
+
+            // The earlier edits of this round may fail or free room, so the next round judges an edit that lacks it.
             let room = growth.as_ref().map_or(Ok(()), |growth| claim.check(rules, *growth));
             if room.is_err() && !round.requests.is_empty() {
                 break;
             }
+
             let request = self.waiting.pop_front().expect("each document has an edit");
-            let verdict = room.map_err(DocumentError::from).and(growth);
+            let checked = room.map_err(DocumentError::from).and(growth);
+            let checked = checked.map_err(|error| failed_precondition(&request, &current).unwrap_or(error));
+            let verdict = match checked {
+                Ok(growth) => {
+                    // The engine may yet refuse the edit, so it frees nothing for this round.
+                    claim.count(&rules.id, growth.taken());
+                    round.requests.push(request);
+                    Verdict::Allowed(growth)
+                }
+                Err(error) if self.options.key.is_some() => {
+                    round.requests.push(large::only_if_retried(request));
+                    Verdict::RefusedUnlessRetried(error)
+                }
+                Err(error) => Verdict::Refused(error),
+            };
+            round.verdicts.push(verdict);
             round.has_live_document |= current.is_ok();
-            round.verdicts.push(
-                match verdict.map_err(|error| failed_precondition(&request, &current).unwrap_or(error)) {
-                    Ok(growth) => {
-                        // The engine may yet refuse the edit, so it frees nothing for this round.
-                        claim.count(&rules.id, growth.taken());
-                        round.requests.push(request);
-                        Verdict::Allowed(growth)
-                    }
-                    Err(error) if self.options.key.is_some() => {
-                        let precondition =
-                            Precondition { if_match: Some(EtagMatch::OneOf(Vec::new())), if_none_match: None };
-                        round.requests.push(EditRequest { precondition, ..request });
-                        Verdict::RefusedUnlessRetried(error)
-                    }
-                    Err(error) => Verdict::Refused(error),
-                },
-            );
+
             tokio::task::consume_budget().await;
         }
         Ok(round)
     }
 
+    /// Reads a document. A dry run sees what its earlier records would have written.
     async fn read(&self, id: &DocumentId) -> Result<Current, Stopped> {
         if let Mode::DryRun(run) = &self.options.mode
             && let Some(current) = run.read(id)
@@ -182,6 +219,7 @@ impl Rounds<'_, '_> {
         }
     }
 
+    /// The outcome of one edit. If the edit went to the engine, this takes the engine's answer from `written`.
     fn outcome(
         &mut self,
         id: &DocumentId,
@@ -191,13 +229,16 @@ impl Rounds<'_, '_> {
         if let Verdict::Refused(error) = verdict {
             return Err(error);
         }
+
         match (written.next().expect("each edit has an outcome"), verdict, &mut self.options.mode) {
             (Err(EditError::Precondition { .. }), Verdict::RefusedUnlessRetried(error), _) => Err(error),
+            // The round has switched `recreates` off, so the client must retry.
             (Err(EditError::Gone), ..) if self.options.recreates => Err(EditError::Busy.into()),
             (Ok(written), Verdict::Allowed(growth), Mode::DryRun(run)) => {
                 for area in self.by.counted_areas(id) {
                     let all = run.growth.entry(area.clone()).or_default();
-                    (all.documents, all.bytes) = (all.documents + growth.documents, all.bytes + growth.bytes);
+                    all.documents += growth.documents;
+                    all.bytes += growth.bytes;
                 }
                 Ok(written)
             }
@@ -206,42 +247,53 @@ impl Rounds<'_, '_> {
     }
 
     fn shorten_timeouts(&self, requests: &mut [EditRequest]) {
-        requests.iter_mut().for_each(|request| request.timeout = request.timeout.saturating_sub(self.began.elapsed()));
+        for request in requests {
+            request.timeout = request.timeout.saturating_sub(self.began.elapsed());
+        }
     }
 
+    /// Performs the wait that [`take_wait`] has taken from a successful edit, and notes its result in `edited`.
     async fn await_replicas(
         &self,
         edited: &mut Result<Edited, EditError>,
         wait: Option<EditRequest>,
     ) -> Result<(), Stopped> {
-        if let (Ok(edited), Some(wait)) = (edited, wait) {
+        if !self.is_dry_run()
+            && let Ok(edited) = edited
+            && let Some(wait) = wait
+        {
             let held = self.writer.holdings.handle().edit_with(wait, EditOptions::default()).await?;
-            (edited.held_by, edited.replicated) = held.map_or((0, false), |held| (held.held_by, held.replicated));
+            edited.held_by = held.as_ref().map_or(0, |held| held.held_by);
+            edited.replicated = held.is_ok_and(|held| held.replicated);
         }
         Ok(())
     }
 }
 
-/// Moves the wait for replicas into an edit that changes nothing, so that an unreachable peer keeps no claim locked.
+/// Moves the wait for replicas out of the request, and into a second edit that changes nothing.
 fn take_wait(request: &mut EditRequest) -> Option<EditRequest> {
-    let (replicas, timeout) = (std::mem::take(&mut request.replicas), request.timeout);
-    (replicas > 0).then(|| EditRequest {
-        replicas,
-        timeout,
-        ..EditRequest::new(request.document.clone(), Edit::JsonPatch(json!([])))
-    })
+    let replicas = std::mem::take(&mut request.replicas);
+    if replicas == 0 {
+        return None;
+    }
+
+    let empty_edit = EditRequest::new(request.document.clone(), Edit::JsonPatch(json!([])));
+    Some(EditRequest { replicas, timeout: request.timeout, ..empty_edit })
 }
 
-/// It takes precedence over a rule, because the client has meant another state of the document.
+/// The error of the request's precondition, if that fails. It takes precedence over a broken rule, because the client
+/// has meant another state of the document.
 fn failed_precondition(request: &EditRequest, current: &Current) -> Option<DocumentError> {
     let current = match current {
         Ok((etag, _)) => Some(*etag),
         Err(ReadError::NotFound | ReadError::Gone { .. }) => None,
         Err(_) => return None,
     };
+
     let holds = |wanted: &EtagMatch| current.is_some_and(|etag| large::matches(wanted, etag));
     let Precondition { if_match, if_none_match } = &request.precondition;
     // A large write may be continuing its own creation.
-    let exists = if_none_match.as_ref().is_some_and(holds) && !large::is_large_edit(&request.edit);
-    (exists || !if_match.as_ref().is_none_or(holds)).then(|| EditError::Precondition { current }.into())
+    let fails_if_none_match = if_none_match.as_ref().is_some_and(holds) && !large::is_large_edit(&request.edit);
+    let fails_if_match = !if_match.as_ref().is_none_or(holds);
+    if fails_if_none_match || fails_if_match { Some(EditError::Precondition { current }.into()) } else { None }
 }

@@ -22,7 +22,7 @@ pub(super) enum Attribute {
 }
 
 impl Attribute {
-    /// The name of a field has no brackets unless it is quoted, so `key()` cannot be one.
+    /// Reads `key()`, `modified()` or a path. The name of a field has no brackets unless it is quoted, so they differ.
     pub(super) fn parse(scanner: &mut Scanner<'_>, is_keyword: impl Fn(&str) -> bool) -> Result<Self, SyntaxError> {
         for (name, attribute) in [("key()", Self::Key), ("modified()", Self::Modified)] {
             if scanner.rest().starts_with(name) {
@@ -33,11 +33,12 @@ impl Attribute {
         scanner.path(is_keyword).map(Self::Field)
     }
 
-    pub(super) fn of<'a>(&self, document: Subject<'a>) -> Scalar<'a> {
+    /// The attribute's value in a document. A missing field counts as null.
+    pub(super) fn value_in<'a>(&self, document: Subject<'a>) -> Scalar<'a> {
         match self {
             Self::Key => Scalar::Text(document.key.into()),
             Self::Modified => Scalar::number(&document.modified.0.into()),
-            Self::Field(path) => path.find(document.value).map_or(Scalar::Null, Scalar::of),
+            Self::Field(path) => path.find(document.value).map_or(Scalar::Null, Scalar::from_json),
         }
     }
 

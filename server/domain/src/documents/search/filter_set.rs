@@ -19,7 +19,9 @@ const TEXT_BYTES_MAX: usize = 128;
 #[derive(Debug, Default)]
 pub(crate) struct FilterSet {
     filters: BTreeMap<u64, Arc<Filter>>,
+    /// For each field, the bytes of a required value with the number of a filter that requires it.
     by_value: BTreeMap<FieldPath, BTreeSet<(Vec<u8>, u64)>>,
+    /// The filters that are tried on every document.
     unlisted: BTreeSet<u64>,
 }
 
@@ -48,15 +50,19 @@ impl FilterSet {
         let Some(filter) = self.filters.remove(&number) else { return };
         let Some((path, values)) = equality(&filter) else { return };
         let Some(listed) = self.by_value.get_mut(path) else { return };
-        values.iter().for_each(|value| _ = listed.remove(&(bytes_of(value), number)));
+
+        for value in values {
+            listed.remove(&(bytes_of(value), number));
+        }
         if listed.is_empty() {
             self.by_value.remove(path);
         }
     }
 
+    /// The numbers of the filters that the document matches.
     pub(crate) fn matching<'a>(&'a self, document: &'a Value) -> impl Iterator<Item = u64> {
         let listed = self.by_value.iter().filter_map(|(path, listed)| {
-            let bytes = bytes_of(&Scalar::of(path.find(document)?));
+            let bytes = bytes_of(&Scalar::from_json(path.find(document)?));
             Some(listed.range((bytes.clone(), 0)..=(bytes, u64::MAX)).map(|(_, number)| *number))
         });
         let tried = listed.flatten().chain(self.unlisted.iter().copied());

@@ -7,6 +7,14 @@
 //! An *entry* is the bytes of a value, followed by the document's key. The bytes sort like the values, and no value's
 //! bytes are a prefix of another's. So a condition is a few [`Span`]s of entries.
 //!
+//! Each document has one entry for each field, its *single value*. An array has further entries for `cs`:
+//!
+//! ```text
+//! single value     field number | value, or NULL_OR_MISSING           | key
+//! array element    field number | ELEMENT | value, or NULL_OR_MISSING | key
+//! long array       field number | LONG_ARRAY                          | key
+//! ```
+//!
 //! Most entries also prove that their document matches. A [count](Index::count) then reads only the other candidates.
 
 mod ordered;
@@ -19,7 +27,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-pub(crate) use self::ordered::Leading;
+pub(crate) use self::ordered::{Leading, LeadingQuery};
 use self::requirement::{Requirement, Requirements};
 use self::spans::{Span, contains, difference};
 use super::attribute::{Attribute, Subject};
@@ -113,42 +121,30 @@ impl Index {
 
     /// Whether some condition of `filter` can use this index.
     pub(crate) fn serves(&self, filter: &Filter) -> bool {
-        !Requirements::of(filter, &self.fields).all.is_empty()
+        !Requirements::new(filter, &self.fields).all.is_empty()
     }
 
-    /// The keys of one of [`Index::PARTS`] parts.
+    /// The keys of one of [`Index::PARTS`] parts. The first part includes the documents with unknown values.
     pub(crate) fn keys_of_part(&self, part: usize) -> impl Iterator<Item = &str> {
-        let unknown = self.unknown.iter().filter(move |_| part == 0);
+        let unknown = if part == 0 { self.unknown.iter() } else { btree_set::Iter::default() };
         self.documents[part].keys().chain(unknown).map(Box::as_ref)
     }
 
+    /// Replaces the document's entries with those of its current value.
     pub(crate) fn set(&mut self, document: Subject<'_>) {
-        let (key, mut entries) = (document.key, Vec::with_capacity(self.fields.len()));
-        for (number, field) in (0..=u8::MAX).zip(&self.fields) {
-            let found = field.attribute.path().and_then(|path| path.find(document.value));
-            let entry = |bytes: Vec<u8>| Entry::from([&bytes, key.as_bytes()].concat());
-            entries.push(entry(bytes_of(&[number], &field.attribute.of(document))));
-            match found.and_then(Value::as_array) {
-                Some(elements) if elements.len() > ELEMENTS_MAX => entries.push(entry(vec![number, LONG_ARRAY])),
-                Some(elements) => {
-                    entries.extend(
-                        elements.iter().map(|element| entry(bytes_of(&[number, ELEMENT], &Scalar::of(element)))),
-                    );
-                }
-                None => {}
-            }
-        }
-        entries.sort_unstable();
-        entries.dedup();
+        let key = document.key;
+        let entries = self.entries_for(document);
         if self.documents[shard(key)].get(key).is_some_and(|known| **known == entries) {
             return;
         }
+
         self.remove(key);
         self.bytes += weight(key, &entries);
         self.entries.extend(entries.iter().cloned());
         self.documents[shard(key)].insert(key.into(), entries.into());
     }
 
+    /// Makes a document whose value cannot be read a candidate for every query.
     pub(crate) fn set_unknown(&mut self, key: &str) {
         self.remove(key);
         self.unknown.insert(key.into());
@@ -158,47 +154,104 @@ impl Index {
         self.unknown.remove(key);
         let Some(entries) = self.documents[shard(key)].remove(key) else { return };
         self.bytes -= weight(key, &entries);
-        entries.iter().for_each(|entry| _ = self.entries.remove(entry));
+        for entry in &entries {
+            self.entries.remove(entry);
+        }
     }
 
+    /// The readable keys that may match the filter.
+    ///
     /// `None` if every condition that can use the index selects more than `entries_max` entries.
     pub(crate) fn candidates(&self, filter: &Filter, readable: &KeySet, entries_max: usize) -> Option<Candidates> {
-        let requirements = Requirements::of(filter, &self.fields).all;
+        let requirements = Requirements::new(filter, &self.fields).all;
         let best = self.most_selective(&requirements, entries_max)?;
-        let meets_all = |key: &&str| requirements.len() == 1 || self.meets(key, &requirements, |it| &it.spans);
+
+        let meets_all = |key: &&str| requirements.len() == 1 || self.may_match(key, &requirements);
         let keys = self.entries_of(&best.spans).map(|entry| key_of(entry)).filter(|key| readable.contains(key));
         let keys = keys.filter(meets_all).map(str::to_owned).chain(self.unknown_among(readable)).collect();
         Some(Candidates { field: self.name_of(best), keys })
     }
 
+    /// Counts the readable documents whose entries prove that they match, and collects the other candidates.
+    ///
     /// `None` unless the index stands for all conditions, and leaves at most `doubtful_max` documents in doubt.
     pub(crate) fn count(&self, filter: &Filter, readable: &KeySet, doubtful_max: usize) -> Option<Counted> {
-        let Requirements { all, are_complete: true } = Requirements::of(filter, &self.fields) else { return None };
+        let Requirements { all, are_complete: true } = Requirements::new(filter, &self.fields) else { return None };
         let best = if let [only] = &all[..] { only } else { self.most_selective(&all, usize::MAX)? };
-        let (mut proven, mut open) = (0, best.spans.clone());
-        if all.len() == 1 && best.is_of_one_value && readable.is_all() {
-            // This reads no entry.
-            (proven, open) = (self.entries_of(&best.proofs).count(), difference(&best.spans, &best.proofs));
+
+        // If each entry of the proofs is another readable match, they can be counted without reading them.
+        let mut proven = 0;
+        let mut open = best.spans.clone();
+        if all.len() == 1 && best.is_single_valued && readable.is_all() {
+            proven = self.entries_of(&best.proofs).count();
+            open = difference(&best.spans, &best.proofs);
         }
-        let (mut keys, mut seen): (BTreeSet<String>, _) = (self.unknown_among(readable).collect(), BTreeSet::new());
+
+        let mut doubtful: BTreeSet<String> = self.unknown_among(readable).collect();
+        let mut seen = BTreeSet::new();
         for key in self.entries_of(&open).map(|entry| key_of(entry)).filter(|key| readable.contains(key)) {
-            if !best.is_of_one_value && !seen.insert(key) {
+            // A document with several entries in the spans counts once.
+            if !best.is_single_valued && !seen.insert(key) {
                 continue;
             }
-            if self.meets(key, &all, |it| &it.proofs) {
+            if self.is_proven_match(key, &all) {
                 proven += 1;
-            } else if self.meets(key, &all, |it| &it.spans) {
-                (keys.len() < doubtful_max).then(|| keys.insert(key.to_owned()))?;
+            } else if self.may_match(key, &all) {
+                if doubtful.len() >= doubtful_max {
+                    return None;
+                }
+                doubtful.insert(key.to_owned());
             }
         }
-        Some(Counted { proven, doubtful: Candidates { field: self.name_of(best), keys } })
+        Some(Counted { proven, doubtful: Candidates { field: self.name_of(best), keys: doubtful } })
     }
 
-    /// Advancing all in turn finds the most selective one at the cost of that one.
+    /// The entries that a document should have, sorted and without duplicates.
+    fn entries_for(&self, document: Subject<'_>) -> Vec<Entry> {
+        let entry = |bytes: Vec<u8>| Entry::from([&bytes, document.key.as_bytes()].concat());
+        let mut entries = Vec::with_capacity(self.fields.len());
+        for (number, field) in (0..=u8::MAX).zip(&self.fields) {
+            entries.push(entry(bytes_of(&[number], &field.attribute.value_in(document))));
+
+            let value = field.attribute.path().and_then(|path| path.find(document.value));
+            let Some(Value::Array(elements)) = value else { continue };
+            if elements.len() > ELEMENTS_MAX {
+                entries.push(entry(vec![number, LONG_ARRAY]));
+            } else {
+                let values = elements.iter().map(Scalar::from_json);
+                entries.extend(values.map(|value| entry(bytes_of(&[number, ELEMENT], &value))));
+            }
+        }
+
+        entries.sort_unstable();
+        entries.dedup();
+        entries
+    }
+
+    /// The requirement with the fewest entries, if it has at most `entries_max`.
     fn most_selective<'a>(&self, requirements: &'a [Requirement], entries_max: usize) -> Option<&'a Requirement> {
+        if requirements.is_empty() {
+            return None;
+        }
+
+        // The walks advance in turn, so none goes further than the shortest.
         let mut walks: Vec<_> = requirements.iter().map(|requirement| self.entries_of(&requirement.spans)).collect();
-        requirements.first()?;
-        requirements.get((0..=entries_max).find_map(|_| walks.iter_mut().position(|walk| walk.next().is_none()))?)
+        for _ in 0..=entries_max {
+            for (requirement, walk) in requirements.iter().zip(&mut walks) {
+                if walk.next().is_none() {
+                    return Some(requirement);
+                }
+            }
+        }
+        None
+    }
+
+    fn may_match(&self, key: &str, requirements: &[Requirement]) -> bool {
+        self.meets(key, requirements, |requirement| &requirement.spans)
+    }
+
+    fn is_proven_match(&self, key: &str, requirements: &[Requirement]) -> bool {
+        self.meets(key, requirements, |requirement| &requirement.proofs)
     }
 
     /// Whether the document has an entry in the chosen `spans` of each requirement.
@@ -224,11 +277,12 @@ impl Index {
     }
 }
 
-/// Each document has exactly one entry in this span.
+/// The span of a field's single values. Each document has exactly one entry in it.
 fn single_values(number: u8) -> Span {
     (vec![number], vec![number, ELEMENT])
 }
 
+/// The beginning of an entry: `prefix`, and then the value.
 fn bytes_of(prefix: &[u8], value: &Scalar<'_>) -> Vec<u8> {
     let mut bytes = prefix.to_vec();
     if !value.write(TEXT_BYTES_MAX, &mut bytes) {
@@ -246,6 +300,7 @@ fn shard(key: &str) -> usize {
     key.bytes().fold(0_usize, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into())) % SHARDS
 }
 
+/// The estimated memory of one document in the index, in bytes.
 fn weight(key: &str, entries: &[Entry]) -> usize {
     DOCUMENT_OVERHEAD + key.len() + entries.iter().map(|entry| ENTRY_OVERHEAD + entry.len()).sum::<usize>()
 }

@@ -43,43 +43,50 @@ impl SortOrder {
     }
 
     pub(super) fn scan(scanner: &mut Scanner<'_>) -> Result<Self, SyntaxError> {
-        let (text, mut fields) = (scanner.rest(), Vec::new());
+        let text = scanner.rest();
+        let mut fields = Vec::new();
         while fields.is_empty() || scanner.take(',') {
             if fields.len() == FIELDS_MAX {
                 let problem = format!("an order has at most {FIELDS_MAX} fields, but another begins");
                 return Err(scanner.error(problem, "documents with equal fields are sorted by key"));
             }
-            let attribute = Attribute::parse(scanner, |word| KEYWORDS.contains(&word))?;
-            let is_descending = !scanner.take_word("asc") && scanner.take_word("desc");
-            let has_nulls_first = scanner.take_word("nullsfirst") || (!scanner.take_word("nullslast") && is_descending);
-            fields.push(SortField { attribute, is_descending, has_nulls_first });
+            fields.push(SortField::scan(scanner)?);
         }
         scanner.end(FORM)?;
+
         // No two documents share a key. Later fields would only move a document's position when they change.
-        fields.truncate(fields.iter().position(|it| it.attribute == Attribute::Key).map_or(FIELDS_MAX, |at| at + 1));
+        if let Some(at) = fields.iter().position(|field| field.attribute == Attribute::Key) {
+            fields.truncate(at + 1);
+        }
+
         let tag = *blake3::hash(text.as_bytes()).as_bytes().first_chunk().expect("a hash is longer than a tag");
         Ok(Self { fields, tag })
     }
 
     pub(crate) fn key_of(&self, document: Subject<'_>) -> SortKey {
         let mut bytes = self.tag.to_vec();
-        self.fields.iter().for_each(|field| field.write(document, &mut bytes));
+        for field in &self.fields {
+            field.write(document, &mut bytes);
+        }
         bytes.extend(document.key.as_bytes());
         SortKey(bytes)
     }
 
-    /// `None` unless `cursor` is from a list with this order.
+    /// Decodes a cursor. Returns `None` unless it is from a list with this order.
     pub(crate) fn resume(&self, cursor: &str) -> Option<SortKey> {
         BASE32HEX_NOPAD.decode(cursor.as_bytes()).ok().filter(|bytes| bytes.starts_with(&self.tag)).map(SortKey)
     }
 
-    /// `Some(is_descending)` if the order begins with the key.
-    pub(crate) fn by_key(&self) -> Option<bool> {
-        let first = self.first_field();
-        (first.attribute == Attribute::Key).then_some(first.is_descending)
+    /// Whether the order begins with the document's key.
+    pub(crate) fn is_by_key(&self) -> bool {
+        self.first_field().attribute == Attribute::Key
     }
 
-    /// The key in a sort key of an order [by key](Self::by_key).
+    pub(crate) fn is_by_descending_key(&self) -> bool {
+        self.is_by_key() && self.first_field().is_descending
+    }
+
+    /// The document's key in a sort key of an order [by key](Self::is_by_key).
     pub(crate) fn key_in(&self, key: &SortKey) -> Option<String> {
         Scalar::written_text(&self.first_value(key)?.0)
     }
@@ -92,13 +99,14 @@ impl SortOrder {
         self.fields.len() == 1
     }
 
-    /// What [`Scalar::write`] wrote for the first field of this key, or nothing for null, and the rest of the key. The
-    /// key may come from a client.
+    /// Splits a sort key into the value of its first field and the rest. The value is what [`Scalar::write`] wrote, and
+    /// is empty for null. Returns `None` for a malformed key, which a client can send.
     pub(super) fn first_value<'a>(&self, SortKey(key): &'a SortKey) -> Option<(Vec<u8>, &'a [u8])> {
         let bytes = key.get(TAG_BYTES..)?;
         if let [u8::MIN | u8::MAX, rest @ ..] = bytes {
             return Some((Vec::new(), rest));
         }
+
         let mask = if self.first_field().is_descending { u8::MAX } else { 0 };
         let mut value: Vec<u8> = bytes.iter().map(|byte| byte ^ mask).collect();
         value.truncate(Scalar::written_length(&value));
@@ -108,15 +116,27 @@ impl SortOrder {
 }
 
 impl SortField {
-    /// No field's bytes are a prefix of another's, so inverting them reverses their order.
+    /// Reads a field with its options. By default null is the greatest value, so it comes first when descending.
+    fn scan(scanner: &mut Scanner<'_>) -> Result<Self, SyntaxError> {
+        let attribute = Attribute::parse(scanner, |word| KEYWORDS.contains(&word))?;
+        let is_descending = !scanner.take_word("asc") && scanner.take_word("desc");
+        let has_nulls_first = scanner.take_word("nullsfirst") || (!scanner.take_word("nullslast") && is_descending);
+        Ok(Self { attribute, is_descending, has_nulls_first })
+    }
+
+    /// Appends this field's part of a document's sort key.
     fn write(&self, document: Subject<'_>, bytes: &mut Vec<u8>) {
         let start = bytes.len();
         let text_bytes_max = if self.attribute == Attribute::Key { KEY_BYTES_MAX } else { TEXT_BYTES_MAX };
-        if !self.attribute.of(document).write(text_bytes_max, bytes) {
-            return bytes.push(if self.has_nulls_first { u8::MIN } else { u8::MAX });
-        }
-        if self.is_descending {
-            bytes[start..].iter_mut().for_each(|byte| *byte = !*byte);
+        let is_null = !self.attribute.value_in(document).write(text_bytes_max, bytes);
+
+        if is_null {
+            bytes.push(if self.has_nulls_first { u8::MIN } else { u8::MAX });
+        } else if self.is_descending {
+            // No value's bytes are a prefix of another's, so inverting them reverses their order.
+            for byte in &mut bytes[start..] {
+                *byte = !*byte;
+            }
         }
     }
 }

@@ -7,13 +7,14 @@ use super::syntax::{FieldPath, Scanner, SyntaxError};
 /// Bounds the work for one document.
 const FIELDS_MAX: usize = 64;
 
-/// Sorted, so that paths with a common start are neighbours and the shortest comes first.
+/// The selected fields. They are sorted, so that paths with a common start are neighbours and the shortest comes first.
 #[derive(Clone, Debug)]
 pub(crate) struct Projection(Vec<FieldPath>);
 
 impl Projection {
     pub(crate) fn parse(text: &str) -> Result<Self, SyntaxError> {
-        let (mut scanner, mut paths) = (Scanner::new("fields", text), Vec::new());
+        let mut scanner = Scanner::new("fields", text);
+        let mut paths = Vec::new();
         while paths.is_empty() || scanner.take(',') {
             if paths.len() == FIELDS_MAX {
                 let problem = format!("a list selects at most {FIELDS_MAX} fields, but another begins");
@@ -22,6 +23,7 @@ impl Projection {
             paths.push(scanner.path(|_| false)?);
         }
         scanner.end("separate fields by commas")?;
+
         paths.sort_unstable();
         Ok(Self(paths))
     }
@@ -32,18 +34,26 @@ impl Projection {
     }
 }
 
-/// The first `depth` names of all `paths` lead to `value`. `None` if it has none of their fields.
+/// The selected part of `value`, to which the first `depth` names of all `paths` lead. `None` if it has no such part.
 fn select(value: Value, paths: &[FieldPath], depth: usize) -> Option<Value> {
+    // A path that ends here selects the whole value.
+    if paths.first()?.0.len() == depth {
+        return Some(value);
+    }
     let mut fields = match value {
-        _ if paths.first()?.0.len() == depth => return Some(value),
         // Leaving out elements would change the positions of the others.
         Value::Array(_) => return Some(value),
         Value::Object(fields) => fields,
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => return None,
     };
-    let selected = paths.chunk_by(|one, next| one.0[depth] == next.0[depth]).filter_map(|paths| {
-        let (name, value) = fields.remove_entry(&paths[0].0[depth])?;
-        Some((name, select(value, paths, depth + 1)?))
-    });
-    Some(selected.collect::<Map<_, _>>()).filter(|fields| !fields.is_empty()).map(Value::Object)
+
+    let mut selected = Map::new();
+    for same_field in paths.chunk_by(|one, next| one.0[depth] == next.0[depth]) {
+        if let Some((name, value)) = fields.remove_entry(&same_field[0].0[depth])
+            && let Some(part) = select(value, same_field, depth + 1)
+        {
+            selected.insert(name, part);
+        }
+    }
+    if selected.is_empty() { None } else { Some(Value::Object(selected)) }
 }

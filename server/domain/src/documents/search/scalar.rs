@@ -5,6 +5,7 @@ use std::mem::discriminant;
 
 use serde_json::{Number, Value};
 
+// The tags with which `Scalar::write` begins a value.
 const BOOL: u8 = 1;
 const NUMBER: u8 = 2;
 const TEXT: u8 = 3;
@@ -24,7 +25,7 @@ pub(super) enum Scalar<'a> {
 }
 
 impl<'a> Scalar<'a> {
-    pub(super) fn of(value: &'a Value) -> Self {
+    pub(super) fn from_json(value: &'a Value) -> Self {
         match value {
             Value::Null => Self::Null,
             Value::Bool(yes) => Self::Bool(*yes),
@@ -40,12 +41,14 @@ impl<'a> Scalar<'a> {
         let nearest = number.as_f64().unwrap_or_default() + 0.0;
         #[expect(clippy::cast_possible_truncation, reason = "the double is a rounded integer of 64 bits")]
         let rest = number.as_i128().map_or(0, |exact| (exact - nearest as i128) as i16);
+
+        // Setting the sign bit puts positive numbers last, and inverting the negative ones reverses their order.
         let bits = nearest.to_bits();
         Self::Number(if bits & SIGN == 0 { bits | SIGN } else { !bits }, rest)
     }
 
-    /// Appends bytes that sort like the value, and that are no prefix of another value's. The first is a tag from 1 to 4.
-    /// A string is cut after `text_bytes_max`. For null it appends nothing and returns false.
+    /// Appends bytes that sort like the value, and that are no prefix of another value's. The first is a tag
+    /// from 1 to 4. A string is cut after `text_bytes_max`. For null it appends nothing and returns false.
     pub(super) fn write(&self, text_bytes_max: usize, bytes: &mut Vec<u8>) -> bool {
         match self {
             Self::Null => return false,

@@ -1,7 +1,7 @@
 //! The latest updates, and which of them each feed has yet to take.
 //!
-//! A feed's pending updates are a range of the board, so a slow reader costs no memory of its own. The range may include
-//! updates that were not offered to it.
+//! A feed's pending updates are a range of the board, so a slow reader costs no memory of its own. The range may
+//! include updates that were not offered to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -17,7 +17,7 @@ use super::routes::{Interest, Reading, Routes};
 #[derive(Debug, Default)]
 pub(super) struct Board {
     pub(super) routes: Routes,
-    /// Up to [`FEED_EVENTS_MAX`].
+    /// The latest updates, oldest first. There are at most [`FEED_EVENTS_MAX`].
     updates: VecDeque<Summary>,
     /// The position after the last update. Positions count all updates, also dropped and missed ones.
     end: u64,
@@ -26,6 +26,7 @@ pub(super) struct Board {
     is_closed: bool,
 }
 
+/// The positions that one feed has yet to take, and the way to wake it.
 #[derive(Debug)]
 struct Inbox {
     pending: Range<u64>,
@@ -46,12 +47,14 @@ impl Board {
         self.feeds.remove(&number);
     }
 
-    /// Returns the feeds to wake.
+    /// Appends an update, and offers it to the feeds that it concerns. Returns the idle ones, which the caller wakes.
     pub(super) fn push(&mut self, summary: Summary, reading: &Reading) -> Vec<Arc<Notify>> {
-        let (position, mut idle) = (self.end..self.end + 1, Vec::new());
+        let position = self.end..self.end + 1;
+        let mut idle = Vec::new();
         self.routes.for_each_concerned(&summary.id, reading, |number| {
             idle.extend(self.feeds.get_mut(&number).and_then(|inbox| inbox.offer(&position)));
         });
+
         if self.updates.len() == FEED_EVENTS_MAX {
             self.updates.pop_front();
         }
@@ -65,40 +68,62 @@ impl Board {
         let positions = self.end..self.end + count;
         self.updates.clear();
         self.end = positions.end;
-        self.feeds.values_mut().filter_map(|inbox| inbox.offer(&positions)).for_each(|wake| wake.notify_one());
+
+        for inbox in self.feeds.values_mut() {
+            if let Some(wake) = inbox.offer(&positions) {
+                wake.notify_one();
+            }
+        }
     }
 
     pub(super) fn close(&mut self) {
         self.is_closed = true;
-        self.feeds.values().for_each(|inbox| inbox.wake.notify_one());
+        for inbox in self.feeds.values() {
+            inbox.wake.notify_one();
+        }
     }
 
+    /// Takes the feed's next pending update. The feed has lagged if the board has dropped that update.
     pub(super) fn take(&mut self, number: u64) -> Result<Summary, TryRecvError> {
         let start = self.end - self.updates.len() as u64;
         let pending = &mut self.feeds.get_mut(&number).ok_or(TryRecvError::Closed)?.pending;
         if !pending.is_empty() && pending.start < start {
             return Err(TryRecvError::Lagged(start - pending.start));
         }
-        let mut updates = pending.filter_map(|position| self.updates.get(usize::try_from(position - start).ok()?));
-        let found = updates.find(|update| self.routes.covers(number, &update.id)).cloned();
-        found.ok_or(if self.is_closed { TryRecvError::Closed } else { TryRecvError::Empty })
+
+        // Iterating consumes the pending positions.
+        for position in pending {
+            if let Ok(index) = usize::try_from(position - start)
+                && let Some(update) = self.updates.get(index)
+                && self.routes.covers(number, &update.id)
+            {
+                return Ok(update.clone());
+            }
+        }
+        Err(if self.is_closed { TryRecvError::Closed } else { TryRecvError::Empty })
     }
 
     pub(super) fn skip_pending(&mut self, number: u64) {
         self.feeds.entry(number).and_modify(|inbox| inbox.pending = 0..0);
     }
 
+    /// The sequence number of the latest update, unless the feed has pending ones.
     pub(super) fn passed(&self, number: u64) -> Option<u64> {
-        self.feeds.get(&number).filter(|inbox| inbox.pending.is_empty())?;
+        if !self.feeds.get(&number)?.pending.is_empty() {
+            return None;
+        }
         self.updates.back().map(|last| last.sequence)
     }
 }
 
 impl Inbox {
-    /// Returns what wakes the feed, if it had nothing to do.
+    /// Extends the pending range over `positions`. Returns what wakes the feed, if it had nothing to do.
     fn offer(&mut self, positions: &Range<u64>) -> Option<Arc<Notify>> {
         let was_idle = self.pending.is_empty();
-        self.pending = if was_idle { positions.start } else { self.pending.start }..positions.end;
+        if was_idle {
+            self.pending.start = positions.start;
+        }
+        self.pending.end = positions.end;
         was_idle.then(|| self.wake.clone())
     }
 }

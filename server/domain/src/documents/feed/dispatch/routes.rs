@@ -11,7 +11,7 @@ use crate::accounts::KeySet;
 use crate::documents::feed::result::{Fingerprint, fingerprint};
 use crate::documents::search::{Filter, FilterSet};
 
-/// No collection has this name.
+/// Feeds of all collections are listed under this name, which no collection has.
 const ANY_COLLECTION: &str = "";
 
 /// The documents that a feed is about, in any scope.
@@ -27,25 +27,28 @@ pub(in crate::documents::feed) struct Interest {
 pub(super) enum Reading {
     Value(Value),
     Absent,
+    /// The value was not read, so it may match any filter.
     Unknown,
 }
 
-/// Feeds are known by their numbers.
+/// The interests of all feeds of a board, which knows each feed by a number.
 #[derive(Debug, Default)]
 pub(super) struct Routes {
     feeds: BTreeMap<u64, Route>,
-    /// By collection and prefix.
+    /// The feeds by collection, and then by key prefix.
     buckets: BTreeMap<String, BTreeMap<Vec<u8>, Bucket>>,
+    /// Each watched document, with the number of a feed that watches it.
     watchers: BTreeSet<(Fingerprint, u64)>,
 }
 
 #[derive(Debug)]
 struct Route {
     interest: Interest,
-    /// Empty without a filter.
+    /// The feed's entries in `watchers`. A feed without a filter has none.
     watched: BTreeSet<Fingerprint>,
 }
 
+/// The feeds of one collection and prefix: those without a filter, and those with one.
 #[derive(Debug, Default)]
 struct Bucket {
     plain: BTreeSet<u64>,
@@ -67,7 +70,10 @@ impl Routes {
 
     pub(super) fn remove(&mut self, number: u64) -> Option<Interest> {
         let Route { interest, watched } = self.feeds.remove(&number)?;
-        watched.into_iter().for_each(|document| _ = self.watchers.remove(&(document, number)));
+        for document in watched {
+            self.watchers.remove(&(document, number));
+        }
+
         let Some(prefixes) = self.buckets.get_mut(interest.collection()) else { return Some(interest) };
         for prefix in interest.keys.prefixes() {
             let Some(bucket) = prefixes.get_mut(prefix.as_bytes()) else { continue };
@@ -83,6 +89,7 @@ impl Routes {
         Some(interest)
     }
 
+    /// Offers the feed all updates of its keys from now on, whatever their values.
     pub(super) fn drop_filter(&mut self, number: u64) {
         if let Some(interest) = self.remove(number) {
             self.add(number, Interest { filter: None, ..interest });
@@ -113,11 +120,12 @@ impl Routes {
         })
     }
 
+    /// Whether some feed of this document has a filter.
     pub(super) fn needs_value(&self, id: &DocumentId) -> bool {
         self.buckets_of(id).any(|bucket| !bucket.filtered.is_empty())
     }
 
-    /// It may name a feed twice.
+    /// Calls `visit` with the number of each feed that needs the update. It may name a feed twice.
     pub(super) fn for_each_concerned(&self, id: &DocumentId, reading: &Reading, mut visit: impl FnMut(u64)) {
         let mut has_filters = false;
         for Bucket { plain, filtered } in self.buckets_of(id) {
@@ -129,9 +137,13 @@ impl Routes {
                 Reading::Absent => {}
             }
         }
+
+        // A feed with a filter also needs to know when a document that its reader holds stops matching.
         if has_filters && !self.watchers.is_empty() {
             let document = fingerprint(id);
-            self.watchers.range((document, 0)..=(document, u64::MAX)).for_each(|(_, number)| visit(*number));
+            for (_, number) in self.watchers.range((document, 0)..=(document, u64::MAX)) {
+                visit(*number);
+            }
         }
     }
 
@@ -147,13 +159,17 @@ impl Interest {
     }
 }
 
-/// The greatest entry up to `key` is a prefix of it, or shows how long a further prefix can be.
+/// The entries whose keys are prefixes of `key`, from the longest to the shortest.
+///
+/// Each step looks at the greatest entry up to a bound, which begins as `key`. That entry is either a prefix, or shows
+/// how long a further prefix can be: if the greatest entry up to `abd` is `abc`, the search continues at `ab`.
 fn at_prefixes_of<'a, T>(key: &'a [u8], entries: &'a BTreeMap<Vec<u8>, T>) -> impl Iterator<Item = &'a T> {
     let mut end = Bound::Included(key);
     std::iter::from_fn(move || {
         loop {
             let (found, entry) = entries.range::<[u8], _>((Bound::Unbounded, end)).next_back()?;
-            let shared = &key[..key.iter().zip(found).take_while(|(one, other)| one == other).count()];
+            let shared_bytes = key.iter().zip(found).take_while(|(one, other)| one == other).count();
+            let shared = &key[..shared_bytes];
             if shared.len() == found.len() {
                 end = Bound::Excluded(shared);
                 return Some(entry);

@@ -6,17 +6,18 @@
 
 use std::cmp::Ordering;
 
-use super::spans::{Span, difference, intersection, under, union};
+use super::spans::{Span, difference, intersection, starting_with, union};
 use super::{ELEMENT, IndexedField, LONG_ARRAY, NULL_OR_MISSING, TEXT_BYTES_MAX, bytes_of, single_values};
 use crate::documents::search::filter::{Check, Condition, Filter, Test};
 use crate::documents::search::scalar::Scalar;
 
+/// What one or more conditions require of a document's entries.
 #[derive(Debug)]
 pub(super) struct Requirement {
     /// The number of a field that it concerns.
     pub(super) field: u8,
     /// Whether it concerns only the single value of that field. A document then has at most one entry in `spans`.
-    pub(super) is_of_one_value: bool,
+    pub(super) is_single_valued: bool,
     /// Every match has an entry here.
     pub(super) spans: Vec<Span>,
     /// A document with an entry here meets the conditions behind this requirement.
@@ -31,24 +32,39 @@ pub(super) struct Requirements {
     pub(super) are_complete: bool,
 }
 
+impl Requirement {
+    fn single_valued(field: u8, spans: Vec<Span>, proofs: Vec<Span>) -> Self {
+        Self { field, is_single_valued: true, spans, proofs }
+    }
+
+    /// Negates a requirement on a single value. What was not proven may now match, and what could not match is proven.
+    fn negated(&self) -> Self {
+        let all = [single_values(self.field)];
+        Self::single_valued(self.field, difference(&all, &self.proofs), difference(&all, &self.spans))
+    }
+}
+
 impl Requirements {
-    pub(super) fn of(filter: &Filter, fields: &[IndexedField]) -> Self {
+    pub(super) fn new(filter: &Filter, fields: &[IndexedField]) -> Self {
         let mut found = Self { all: Vec::new(), are_complete: true };
         for condition in filter.conditions() {
             let requirements = match condition {
-                Condition::Test(test) => of_test(test, fields),
-                Condition::Any(alternatives) => of_alternatives(alternatives, fields).into_iter().collect(),
+                Condition::Test(test) => for_test(test, fields),
+                Condition::Any(alternatives) => for_alternatives(alternatives, fields).into_iter().collect(),
             };
             found.are_complete &= !requirements.is_empty();
-            requirements.into_iter().for_each(|requirement| found.add(requirement));
+            for requirement in requirements {
+                found.add(requirement);
+            }
         }
         found
     }
 
     /// Conditions on the single value of one field become one requirement, because each alone may select most of it.
     fn add(&mut self, new: Requirement) {
-        match self.all.iter_mut().find(|known| known.field == new.field && known.is_of_one_value && new.is_of_one_value)
-        {
+        let can_merge =
+            |known: &Requirement| known.field == new.field && known.is_single_valued && new.is_single_valued;
+        match self.all.iter_mut().find(|known| can_merge(known)) {
             Some(known) => {
                 known.spans = intersection(&known.spans, &new.spans);
                 known.proofs = intersection(&known.proofs, &new.proofs);
@@ -58,64 +74,89 @@ impl Requirements {
     }
 }
 
-/// `None` unless the index narrows each alternative.
-fn of_alternatives(alternatives: &[Filter], fields: &[IndexedField]) -> Option<Requirement> {
+/// The requirement of an `or`: the union of one requirement of each alternative. `None` if an alternative has none.
+fn for_alternatives(alternatives: &[Filter], fields: &[IndexedField]) -> Option<Requirement> {
     let mut chosen = Vec::new();
     for alternative in alternatives {
-        let Requirements { all, are_complete } = Requirements::of(alternative, fields);
+        let Requirements { all, are_complete } = Requirements::new(alternative, fields);
+        // One requirement proves an alternative only if it stands for all its conditions.
         let is_proof = are_complete && all.len() == 1;
         let mut first = all.into_iter().next()?;
-        first.proofs.retain(|_| is_proof);
+        if !is_proof {
+            first.proofs.clear();
+        }
         chosen.push(first);
     }
+
     let field = chosen.first()?.field;
-    let is_of_one_value = chosen.iter().all(|it| it.is_of_one_value && it.field == field);
-    let (spans, proofs): (Vec<_>, Vec<_>) = chosen.into_iter().map(|it| (it.spans, it.proofs)).unzip();
-    Some(Requirement { field, is_of_one_value, spans: union(spans.concat()), proofs: union(proofs.concat()) })
+    let is_single_valued = chosen.iter().all(|part| part.is_single_valued && part.field == field);
+    let (spans, proofs): (Vec<_>, Vec<_>) = chosen.into_iter().map(|part| (part.spans, part.proofs)).unzip();
+    Some(Requirement { field, is_single_valued, spans: union(spans.concat()), proofs: union(proofs.concat()) })
 }
 
-fn of_test(Test { path, check, is_negated }: &Test, fields: &[IndexedField]) -> Vec<Requirement> {
+/// The requirements of one test. There are none if the index cannot narrow it.
+fn for_test(Test { path, check, is_negated }: &Test, fields: &[IndexedField]) -> Vec<Requirement> {
     let Some((field, _)) = (0..=u8::MAX).zip(fields).find(|(_, field)| field.attribute.path() == Some(path)) else {
         return Vec::new();
     };
-    let (spans, proofs) = match check {
-        Check::Contains(values) if !is_negated => return values.iter().map(|it| of_element(field, it)).collect(),
+
+    let nulls = || vec![starting_with(vec![field, NULL_OR_MISSING])];
+    let requirement = match check {
+        Check::Contains(values) if !is_negated => {
+            return values.iter().map(|value| for_element(field, value)).collect();
+        }
         Check::Contains(_) | Check::LikeInAnyCase(_) => return Vec::new(),
-        Check::OneOf(values) => {
-            let span = |value: &Scalar<'_>| under(bytes_of(&[field], value));
-            let proven = values.iter().filter(|value| is_whole(value) && **value != Scalar::Null);
-            (union(values.iter().map(span)), union(proven.map(span)))
-        }
-        Check::Compare(bound, accepts) => of_comparison(field, bound, *accepts),
-        Check::Like(parts) => {
-            let start = Scalar::Text(parts.first().map_or("", String::as_str).into());
-            let mut bytes = bytes_of(&[field], &start);
-            // Without the byte that ends a string, these bytes begin every longer one.
-            bytes.pop();
-            let is_prefix = matches!(&parts[..], [_, rest] if rest.is_empty()) && is_whole(&start);
-            (vec![under(bytes.clone())], is_prefix.then(|| under(bytes)).into_iter().collect())
-        }
-        Check::NullOrMissing => (vec![under(vec![field, NULL_OR_MISSING])], vec![under(vec![field, NULL_OR_MISSING])]),
-        Check::Missing => (vec![under(vec![field, NULL_OR_MISSING])], Vec::new()),
+        Check::OneOf(values) => for_values(field, values),
+        Check::Compare(bound, accepts) => for_comparison(field, bound, *accepts),
+        Check::Like(parts) => for_pattern(field, parts),
+        Check::NullOrMissing => Requirement::single_valued(field, nulls(), nulls()),
+        Check::Missing => Requirement::single_valued(field, nulls(), Vec::new()),
     };
-    let others = |spans: &[Span]| difference(&[single_values(field)], spans);
-    let (spans, proofs) = if *is_negated { (others(&proofs), others(&spans)) } else { (spans, proofs) };
-    vec![Requirement { field, is_of_one_value: true, spans, proofs }]
+    vec![if *is_negated { requirement.negated() } else { requirement }]
 }
 
-fn of_element(field: u8, value: &Scalar<'_>) -> Requirement {
-    let span = under(bytes_of(&[field, ELEMENT], value));
-    let proofs = is_whole(value).then(|| span.clone()).into_iter().collect();
-    Requirement { field, is_of_one_value: false, spans: vec![span, under(vec![field, LONG_ARRAY])], proofs }
+/// The field must equal one of `values`.
+fn for_values(field: u8, values: &[Scalar<'static>]) -> Requirement {
+    let span = |value: &Scalar<'_>| starting_with(bytes_of(&[field], value));
+    // A missing field has the entry of null, but does not equal null.
+    let proven = values.iter().filter(|value| is_whole(value) && **value != Scalar::Null);
+    Requirement::single_valued(field, union(values.iter().map(span)), union(proven.map(span)))
 }
 
-fn of_comparison(field: u8, bound: &Scalar<'_>, accepts: fn(Ordering) -> bool) -> (Vec<Span>, Vec<Span>) {
+/// The field must begin with the text before the first wildcard. That proves only a pattern of the form `text*`.
+fn for_pattern(field: u8, parts: &[String]) -> Requirement {
+    let start = Scalar::Text(parts.first().map_or("", String::as_str).into());
+    let mut bytes = bytes_of(&[field], &start);
+    // Without the byte that ends a string, these bytes begin every longer one.
+    bytes.pop();
+    let spans = vec![starting_with(bytes)];
+
+    let is_prefix = matches!(parts, [_, rest] if rest.is_empty()) && is_whole(&start);
+    let proofs = if is_prefix { spans.clone() } else { Vec::new() };
+    Requirement::single_valued(field, spans, proofs)
+}
+
+/// The field must be an array that contains `value`. Any long array may do so.
+fn for_element(field: u8, value: &Scalar<'_>) -> Requirement {
+    let span = starting_with(bytes_of(&[field, ELEMENT], value));
+    let proofs = if is_whole(value) { vec![span.clone()] } else { Vec::new() };
+    Requirement { field, is_single_valued: false, spans: vec![span, starting_with(vec![field, LONG_ARRAY])], proofs }
+}
+
+/// The field must have the type of `bound`, and lie on the side of it that `accepts` allows.
+fn for_comparison(field: u8, bound: &Scalar<'_>, accepts: fn(Ordering) -> bool) -> Requirement {
     let bytes = bytes_of(&[field], bound);
-    let ((first, last), equal) = (under(bytes[..2].to_vec()), under(bytes));
-    let beyond = if accepts(Ordering::Less) { (first, equal.0.clone()) } else { (equal.1.clone(), last) };
-    let with = |has_equal: bool| union([beyond.clone()].into_iter().chain(has_equal.then(|| equal.clone())));
-    // A shortened string can hide values on either side of the bound.
-    (with(accepts(Ordering::Equal) || !is_whole(bound)), with(accepts(Ordering::Equal) && is_whole(bound)))
+    // The first two bytes are the number of the field and the tag of the type.
+    let (type_start, type_end) = starting_with(bytes[..2].to_vec());
+    let equal = starting_with(bytes);
+    let beyond = if accepts(Ordering::Less) { (type_start, equal.0.clone()) } else { (equal.1.clone(), type_end) };
+
+    if !is_whole(bound) {
+        // A shortened string can hide values on either side of the bound.
+        return Requirement::single_valued(field, union([beyond.clone(), equal]), union([beyond]));
+    }
+    let spans = if accepts(Ordering::Equal) { union([beyond, equal]) } else { union([beyond]) };
+    Requirement::single_valued(field, spans.clone(), spans)
 }
 
 /// Whether no other string has the entry bytes of this value.

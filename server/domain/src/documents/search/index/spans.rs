@@ -4,10 +4,12 @@
 pub(super) type Span = (Vec<u8>, Vec<u8>);
 
 /// All entries that begin with `prefix`, which has a byte below 0xff.
-pub(super) fn under(prefix: Vec<u8>) -> Span {
+pub(super) fn starting_with(prefix: Vec<u8>) -> Span {
     let mut end = prefix.clone();
     while end.pop_if(|last| *last == u8::MAX).is_some() {}
-    end.last_mut().into_iter().for_each(|last| *last += 1);
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
     (prefix, end)
 }
 
@@ -16,10 +18,12 @@ pub(super) fn contains(spans: &[Span], entry: &[u8]) -> bool {
     spans.get(at).is_some_and(|(from, _)| from[..] <= *entry)
 }
 
-/// These spans may be in any order, and may overlap.
+/// Merges spans into a list. They may be in any order, and may overlap.
 pub(super) fn union(spans: impl IntoIterator<Item = Span>) -> Vec<Span> {
     let mut spans: Vec<Span> = spans.into_iter().filter(|(from, to)| from < to).collect();
     spans.sort_unstable();
+
+    // A span that touches the one before it is removed, and extends that one.
     spans.dedup_by(|(from, to), (_, end)| {
         let overlaps = from <= end;
         if overlaps && to > end {
@@ -30,19 +34,26 @@ pub(super) fn union(spans: impl IntoIterator<Item = Span>) -> Vec<Span> {
     spans
 }
 
-pub(super) fn intersection(one: &[Span], other: &[Span]) -> Vec<Span> {
-    let (mut shared, mut one, mut other) = (Vec::new(), one, other);
+pub(super) fn intersection(mut one: &[Span], mut other: &[Span]) -> Vec<Span> {
+    let mut shared = Vec::new();
     while let ([(from, to), rest @ ..], [(other_from, other_to), other_rest @ ..]) = (one, other) {
-        let (start, end) = (from.max(other_from), to.min(other_to));
-        shared.extend((start < end).then(|| (start.clone(), end.clone())));
+        let start = from.max(other_from);
+        let end = to.min(other_to);
+        if start < end {
+            shared.push((start.clone(), end.clone()));
+        }
+
+        // The span that ends first can overlap no further span of the other list.
         if to < other_to { one = rest } else { other = other_rest }
     }
     shared
 }
 
+/// The parts of `one` that lie in the gaps of `other`.
 pub(super) fn difference(one: &[Span], other: &[Span]) -> Vec<Span> {
     let starts = std::iter::once(Vec::new()).chain(other.iter().map(|(_, to)| to.clone()));
-    // An entry begins with the number of its field, which is lower.
+    // The last gap ends at 0xff. Every entry is below that, because it begins with the number of its field.
     let ends = other.iter().map(|(from, _)| from.clone()).chain([vec![u8::MAX]]);
-    intersection(one, &starts.zip(ends).collect::<Vec<_>>())
+    let gaps: Vec<Span> = starts.zip(ends).collect();
+    intersection(one, &gaps)
 }

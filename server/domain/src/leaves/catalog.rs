@@ -1,4 +1,7 @@
 //! Finds the documents that differ, by comparing sums of etags over ever smaller ranges of name hashes.
+//!
+//! A document's *fingerprint* is the first 8 bytes of its etag. The leaf asks for the [`Contents`] of the [`Bucket`] of
+//! all hashes, and then for each child bucket whose sum differs from its own, until the server lists the documents.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -7,13 +10,13 @@ use knot_engine::Etag;
 use knot_engine::documents::DocumentId;
 use serde::{Deserialize, Serialize};
 
-use super::selection::Share;
+use super::selection::SyncSet;
 
 const FANOUT: usize = 16;
 const DEPTH_MAX: u8 = 15;
 /// A bucket with more documents is split.
 const LISTED_MAX: usize = 8;
-/// Applies if the leaf lacks the whole bucket.
+/// Replaces [`LISTED_MAX`] if the leaf lacks the whole bucket, and so needs all its documents anyway.
 const LISTED_NEW_MAX: usize = 1_024;
 
 /// The name hashes that start with `depth` hexadecimal digits. The default covers all.
@@ -36,25 +39,42 @@ pub enum Contents {
 #[derive(Debug, Default)]
 pub(super) struct Catalog(BTreeMap<String, BTreeMap<u128, (DocumentId, u64)>>);
 
+/// What the comparison of one bucket has found.
+#[derive(Default)]
+pub(super) struct Differences {
+    /// The child buckets to compare next.
+    pub(super) buckets: Vec<Bucket>,
+    pub(super) documents: Vec<DocumentId>,
+}
+
 impl Bucket {
+    /// How many leading bits all hashes of the bucket have in common.
     fn bits(self) -> u32 {
         u32::from(self.depth.min(DEPTH_MAX)) * FANOUT.ilog2()
     }
 
     fn range(self) -> RangeInclusive<u128> {
         let first = u128::from(self.digits).unbounded_shl(u128::BITS - self.bits());
-        first..=first | u128::MAX >> self.bits()
+        let last = first | (u128::MAX >> self.bits());
+        first..=last
     }
 
+    fn child(self, digit: usize) -> Self {
+        Self { depth: self.depth + 1, digits: self.digits * FANOUT as u64 + digit as u64 }
+    }
+
+    /// The digit of the child bucket that contains `hash`.
     fn child_of(self, hash: u128) -> usize {
         usize::from((hash << self.bits()).to_be_bytes()[0]) / FANOUT
     }
 }
 
 impl Catalog {
+    /// Sets a document's fingerprint. `None` removes the document.
     pub(super) fn set(&mut self, id: &DocumentId, fingerprint: Option<u64>) {
         let hash = blake3::hash(id.to_string().as_bytes());
         let hash = hash.as_bytes().first_chunk().copied().map_or(0, u128::from_be_bytes);
+
         let documents = self.0.entry(id.collection().to_owned()).or_default();
         match fingerprint {
             Some(fingerprint) => documents.insert(hash, (id.clone(), fingerprint)),
@@ -65,53 +85,56 @@ impl Catalog {
         }
     }
 
-    pub(super) fn is_empty(&self, share: Share<'_>, bucket: Bucket) -> bool {
-        self.within(share, bucket).next().is_none()
+    pub(super) fn is_empty(&self, synced: SyncSet<'_>, bucket: Bucket) -> bool {
+        self.within(synced, bucket).next().is_none()
     }
 
-    pub(super) fn contents(&self, share: Share<'_>, bucket: Bucket, is_new: bool) -> Contents {
+    /// The server's answer for one bucket. `is_new` says that the leaf has no document in it.
+    pub(super) fn contents(&self, synced: SyncSet<'_>, bucket: Bucket, is_new: bool) -> Contents {
         let listed_max = if is_new { LISTED_NEW_MAX } else { LISTED_MAX };
-        if bucket.depth < DEPTH_MAX && self.within(share, bucket).nth(listed_max).is_some() {
-            return Contents::Sums(self.sums(share, bucket));
+        if bucket.depth < DEPTH_MAX && self.within(synced, bucket).nth(listed_max).is_some() {
+            return Contents::Sums(self.sums(synced, bucket));
         }
-        Contents::Documents(self.within(share, bucket).map(|(_, entry)| entry.clone()).collect())
+        Contents::Documents(self.within(synced, bucket).map(|(_, entry)| entry.clone()).collect())
     }
 
-    /// Returns the buckets to compare next, and the documents that differ.
-    pub(super) fn compare(&self, share: Share<'_>, bucket: Bucket, theirs: Contents) -> (Vec<Bucket>, Vec<DocumentId>) {
+    /// Compares one bucket with the server's answer.
+    pub(super) fn compare(&self, synced: SyncSet<'_>, bucket: Bucket, theirs: Contents) -> Differences {
         match theirs {
             Contents::Sums(theirs) => {
-                let ours = self.sums(share, bucket);
+                let ours = self.sums(synced, bucket);
                 let differing = (0..FANOUT).filter(|digit| bucket.depth < DEPTH_MAX && ours[*digit] != theirs[*digit]);
-                let child =
-                    |digit| Bucket { depth: bucket.depth + 1, digits: bucket.digits * FANOUT as u64 + digit as u64 };
-                (differing.map(child).collect(), Vec::new())
+                Differences { buckets: differing.map(|digit| bucket.child(digit)).collect(), ..Differences::default() }
             }
             Contents::Documents(theirs) => {
                 let mut differing = BTreeMap::from_iter(theirs);
-                for (_, (id, ours)) in self.within(share, bucket) {
-                    if differing.insert(id.clone(), *ours) == Some(*ours) {
+                for (_, (id, ours)) in self.within(synced, bucket) {
+                    if differing.get(id) == Some(ours) {
                         differing.remove(id);
+                    } else {
+                        differing.insert(id.clone(), *ours);
                     }
                 }
-                (Vec::new(), differing.into_keys().collect())
+                Differences { documents: differing.into_keys().collect(), ..Differences::default() }
             }
         }
     }
 
-    fn sums(&self, share: Share<'_>, bucket: Bucket) -> [u64; FANOUT] {
+    fn sums(&self, synced: SyncSet<'_>, bucket: Bucket) -> [u64; FANOUT] {
         let mut sums = [0_u64; FANOUT];
-        for (hash, (_, fingerprint)) in self.within(share, bucket) {
+        for (hash, (_, fingerprint)) in self.within(synced, bucket) {
             let sum = &mut sums[bucket.child_of(*hash)];
             *sum = sum.wrapping_add(*fingerprint);
         }
         sums
     }
 
-    fn within(&self, share: Share<'_>, bucket: Bucket) -> impl Iterator<Item = (&u128, &(DocumentId, u64))> {
-        let selected = self.0.iter().filter(move |(collection, _)| share.selection.matches(collection));
+    /// The synced documents of a bucket, each with its name hash and its fingerprint.
+    fn within(&self, synced: SyncSet<'_>, bucket: Bucket) -> impl Iterator<Item = (&u128, &(DocumentId, u64))> {
+        let selected = self.0.iter().filter(move |(collection, _)| synced.selection.matches(collection));
         selected.flat_map(move |(collection, documents)| {
-            let keys = share.readable.keys(collection);
+            let keys = synced.readable.keys(collection);
+            // A collection without readable keys is not walked at all.
             let documents = (!keys.is_empty()).then(|| documents.range(bucket.range())).into_iter().flatten();
             documents.filter(move |(_, (id, _))| keys.contains(id.key()))
         })

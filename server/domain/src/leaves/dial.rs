@@ -11,7 +11,8 @@ use super::{Dial, Problem};
 #[must_use]
 pub fn dial(dialer: Dialer, network: BoxedNetwork) -> Dial {
     Arc::new(move |url| {
-        let (dialer, network) = (dialer.clone(), network.clone());
+        let dialer = dialer.clone();
+        let network = network.clone();
         Box::pin(async move {
             let url = url.parse().map_err(Problem::NotKnot)?;
             Ok(dialer.dial_origin(&network, &url).await?)

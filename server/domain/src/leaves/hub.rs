@@ -1,4 +1,12 @@
 //! The cluster's end of leaf sessions.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`session`] | admits a leaf, follows its rights, and routes its requests |
+//! | [`documents`], [`trial`] | answers pulls and pushes; checks pushed changes |
+//! | [`records`] | selects the system records that a leaf may hold |
+//! | [`feed`] | follows the server's changes, for announcements and comparisons |
+//! | [`budget`] | limits what one user's leaves can cost |
 
 mod budget;
 mod documents;
@@ -48,7 +56,7 @@ impl Hub {
         Arc::new(Self { services: Services::new(parts, allows_leaves), roster })
     }
 
-    /// Spawn it once. Dropping it ends all sessions.
+    /// Follows the server's changes for all sessions. Spawn it once. Dropping it ends all sessions.
     pub async fn run(self: Arc<Self>) {
         let _ = self.services.feed.follow(&self.services.store).await;
     }
@@ -62,7 +70,7 @@ impl Hub {
         }
     }
 
-    /// The sessions on this server.
+    /// The number of sessions on this server.
     pub fn connected(&self) -> usize {
         self.services.budgets.sessions()
     }

@@ -30,14 +30,15 @@ const LENGTH_BYTES: usize = 4;
 /// The layers below keep buffers as large as the largest write.
 const PIECE_BYTES: usize = 8 << 10;
 
+/// One end of a connection between a leaf and a server.
 pub struct Link {
     reader: ReadHalf<BoxedStream>,
     writer: WriteHalf<BoxedStream>,
     incoming: Vec<u8>,
-    /// Silence counts from here. In the future while an unreported message may still be on its way.
+    /// Silence counts from here. Without progress reports, this is in the future while a message may be on its way.
     heard_at: Instant,
     sent_at: Instant,
-    /// A send was cancelled midway.
+    /// Whether a send is unfinished. If it was cancelled, the stream ends within a message, and nothing can follow.
     is_torn: bool,
     /// The unwritten rest of a progress report, which is all zeros.
     owed_bytes: usize,
@@ -69,58 +70,81 @@ impl Link {
         }
     }
 
+    /// Sends one message. After a cancelled or failed send, all later ones fail.
     pub async fn send(&mut self, message: &impl Serialize) -> Result<(), Problem> {
-        if std::mem::replace(&mut self.is_torn, true) {
+        if self.is_torn {
             return Err(closed());
         }
+        self.is_torn = true;
+
+        // The rest of an interrupted progress report precedes the message.
         let start = std::mem::take(&mut self.owed_bytes);
         let mut bytes = postcard::to_extend(message, vec![0; start + LENGTH_BYTES]).map_err(malformed)?;
         let length = u32::try_from(bytes.len() - start - LENGTH_BYTES).map_err(malformed)?;
         bytes[start..start + LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
+
         for piece in bytes.chunks(PIECE_BYTES) {
             self.write(piece).await?;
         }
+
         self.bytes_sent += bytes.len() as u64;
         let transit_us = if self.has_progress { 0 } else { u64::from(length) * BYTE_TIME_US };
-        (self.is_torn, self.sent_at) = (false, Instant::now());
+        self.is_torn = false;
+        self.sent_at = Instant::now();
         self.heard_at = self.sent_at + Duration::from_micros(transit_us);
         Ok(())
     }
 
-    /// Cancel safe. Allocates only as bytes arrive.
+    /// Receives one message. This is cancel safe, and allocates only as bytes arrive.
     pub async fn receive<T: DeserializeOwned>(&mut self, bytes_max: usize) -> Result<T, Problem> {
         decode(&self.receive_bytes(bytes_max).await?)
     }
 
+    /// Like [`Link::receive`], but does not decode the message.
     pub(super) async fn receive_bytes(&mut self, bytes_max: usize) -> Result<Vec<u8>, Problem> {
         loop {
+            // Until the length has arrived, it counts as zero, so that only the length is read.
             let length = self.incoming.first_chunk().map_or(0, |length| u32::from_be_bytes(*length) as usize);
             if length > bytes_max {
                 return Err(Problem::Protocol(format!("a message exceeds {bytes_max} bytes")));
             }
+
             let end = LENGTH_BYTES + length;
             if self.incoming.len() >= end {
-                self.bytes_received += end as u64;
-                let rest = self.incoming.split_off(end);
-                let message = std::mem::replace(&mut self.incoming, rest).split_off(LENGTH_BYTES);
-                if length > 0 || !self.has_progress || self.reports_received >= PROGRESS_REPORTS_MAX {
+                let message = self.take_message(end);
+                let is_report = length == 0 && self.has_progress && self.reports_received < PROGRESS_REPORTS_MAX;
+                if !is_report {
                     self.reports_received = 0;
                     return Ok(message);
                 }
                 self.reports_received += 1;
                 continue;
             }
+
             if self.incoming.len() > LENGTH_BYTES && self.sent_at.elapsed() >= PROGRESS_INTERVAL {
                 self.report_progress().await?;
             }
-            let missing = end - self.incoming.len();
-            self.incoming.reserve(missing.min(PIECE_BYTES));
-            let mut rest = (&mut self.reader).take(missing as u64);
-            if until(self.heard_at + self.silence_max, rest.read_buf(&mut self.incoming)).await? == 0 {
-                return Err(closed());
-            }
-            self.heard_at = self.heard_at.max(Instant::now());
+
+            self.read_some(end - self.incoming.len()).await?;
         }
+    }
+
+    /// Removes the first `end` bytes from `incoming`, and returns the message in them.
+    fn take_message(&mut self, end: usize) -> Vec<u8> {
+        self.bytes_received += end as u64;
+        let rest = self.incoming.split_off(end);
+        std::mem::replace(&mut self.incoming, rest).split_off(LENGTH_BYTES)
+    }
+
+    /// Reads at least one and at most `missing` bytes into `incoming`. This is cancel safe.
+    async fn read_some(&mut self, missing: usize) -> Result<(), Problem> {
+        self.incoming.reserve(missing.min(PIECE_BYTES));
+        let mut rest = (&mut self.reader).take(missing as u64);
+        if until(self.heard_at + self.silence_max, rest.read_buf(&mut self.incoming)).await? == 0 {
+            return Err(closed());
+        }
+        self.heard_at = self.heard_at.max(Instant::now());
+        Ok(())
     }
 
     /// Reports progress while `work` runs. The reports end after [`SILENCE_MAX`], so that a stuck server is replaced.
@@ -141,7 +165,7 @@ impl Link {
         }
     }
 
-    /// Cancel safe: the next write completes the report.
+    /// Sends a progress report. This is cancel safe, because the next write completes the report.
     async fn report_progress(&mut self) -> Result<(), Problem> {
         if !self.has_progress || self.is_torn {
             return Ok(());
@@ -149,6 +173,7 @@ impl Link {
         if self.owed_bytes == 0 {
             self.owed_bytes = LENGTH_BYTES;
         }
+
         let deadline = Instant::now() + self.silence_max;
         while self.owed_bytes > 0 {
             match until(deadline, self.writer.write(&[0; LENGTH_BYTES][..self.owed_bytes])).await? {
@@ -161,6 +186,8 @@ impl Link {
         Ok(())
     }
 
+    /// Writes a piece of a message, and fails after too long without progress.
+    ///
     /// A full send buffer accepts nothing for a long time on a slow link, so incoming bytes also count as progress.
     async fn write(&mut self, piece: &[u8]) -> Result<(), Problem> {
         let Self { reader, writer, incoming, silence_max, .. } = self;
@@ -168,9 +195,11 @@ impl Link {
             writer.write_all(piece).await?;
             writer.flush().await
         });
+
         loop {
             let room = READ_AHEAD_BYTES_MAX.saturating_sub(incoming.len());
             let mut ahead = (&mut *reader).take(room as u64);
+            // A step ends with `None` once the piece is written, or else with the number of bytes that have arrived.
             let step = async {
                 tokio::select! {
                     biased;
@@ -197,7 +226,7 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     postcard::from_bytes(bytes).map_err(malformed)
 }
 
-/// Also decodes what follows the message, unless it is absent or from a later version.
+/// Decodes a message and the extension that follows it, unless that is absent or from a later version.
 pub(super) fn decode_extended<T: DeserializeOwned, E: DeserializeOwned>(
     bytes: &[u8],
 ) -> Result<(T, Option<E>), Problem> {

@@ -28,7 +28,7 @@ pub(crate) fn connect(
     })
 }
 
-/// Weak, so that the accounts do not keep a stopped uplink alive.
+/// The reference is weak, so that the accounts do not keep a stopped uplink alive.
 impl ClusterLogin for Weak<Uplink> {
     fn verify<'a>(
         &'a self,
@@ -66,13 +66,14 @@ async fn follow_password(uplink: &Uplink, logins: &LeafLogins) {
     loop {
         let status = statuses.borrow_and_update().clone();
         if status.signed_out || status.password_mark.is_some() {
-            let current = status.password_mark.as_deref().filter(|_| !status.signed_out);
+            let current = if status.signed_out { None } else { status.password_mark.as_deref() };
             if let Err(error) = logins.revoke_verifiers_except(current).await {
                 tracing::debug!(%error, "cannot revoke the offline login; will retry");
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
         }
+
         let changed =
             statuses.wait_for(|new| new.password_mark != status.password_mark || new.signed_out != status.signed_out);
         if changed.await.is_err() {
@@ -81,12 +82,15 @@ async fn follow_password(uplink: &Uplink, logins: &LeafLogins) {
     }
 }
 
+/// Keeps the spaces in the leaf's report current.
 async fn report_spaces(uplink: &Uplink, handle: &Handle, spaces: &Spaces) {
     let mut changes = handle.subscribe();
     while let Ok(views) = spaces.list(&Caller::machine()).await {
         let describe =
             |view: View| LeafSpace { state: view.state().to_owned(), name: view.record.name, template: view.template };
         uplink.set_spaces(views.here.into_iter().map(describe).collect());
+
+        // Wait until a space may have changed.
         loop {
             match changes.recv().await {
                 Ok(summary) if ![SPACES, SPACE_STATES].contains(&summary.id.collection()) => {}

@@ -31,7 +31,7 @@ pub(crate) const KINDS: &[Kind] =
     &[Kind { index: Index::ByKey, topics: &[Topic::new("leaves", &[])], ..Kind::new(LEAVES) }];
 
 pub(super) const LEAVES_A_USER_MAX: usize = 64;
-/// Entries of one node id.
+/// The most entries of one node id. Each has a *slot* below this number.
 const COPIES_MAX: usize = 4;
 /// The field with the patterns of the leaf's [`Selection`].
 const COLLECTIONS: &str = "collections";
@@ -93,6 +93,7 @@ pub struct Leaf {
 }
 
 impl Report {
+    /// A copy within the limits on spaces and texts, and without control characters.
     pub(super) fn bounded(&self) -> Self {
         let space = |space: &LeafSpace| LeafSpace {
             name: clean(&space.name),
@@ -105,6 +106,7 @@ impl Report {
 }
 
 impl Leaf {
+    /// The key of this leaf's entry in a slot.
     fn key(&self, slot: usize) -> String {
         let key = format!("{}.{}", self.user_id, self.id);
         if slot == 0 { key } else { format!("{key}.{slot}") }
@@ -124,12 +126,20 @@ pub(super) struct Listing {
     store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     pub(super) leaf: Leaf,
-    /// `{server's boot}.{random}`.
+    /// The session's id: `{server's boot}.{random}`.
     session: String,
-    /// `None` for a leaf of release 4847fd2.
+    /// Identifies this start of the leaf. A leaf of release 4847fd2 sends none.
     run: Option<String>,
     collections: Arc<Selection>,
     slot: AtomicUsize,
+}
+
+/// What the list of leaves says about an open session.
+pub(super) struct Review {
+    /// Whether a copy of the leaf is running.
+    pub(super) is_copied: bool,
+    /// Whether the session must write its entry again.
+    pub(super) is_outdated: bool,
 }
 
 impl Listing {
@@ -141,22 +151,32 @@ impl Listing {
         run: Option<&str>,
         collections: Arc<Selection>,
     ) -> Self {
-        let (store, clock) = (store.clone(), clock.clone());
-        Self { store, clock, leaf, session, run: run.map(clean), collections, slot: AtomicUsize::new(0) }
+        Self {
+            store: store.clone(),
+            clock: clock.clone(),
+            leaf,
+            session,
+            run: run.map(clean),
+            collections,
+            slot: AtomicUsize::new(0),
+        }
     }
 
-    /// Returns whether the leaf or its token is new.
+    /// Writes this session's entry. Returns whether the leaf or its token is new.
     pub(super) async fn report(&self, report: Report) -> Result<bool, AccountError> {
-        let (Report { name, version, spaces }, last_contact) = (report, self.clock.now());
-        let (entries, others) = (self.leaf.entries(&self.store), self.other_runs().await?);
-        let own = entries.iter().find(|(_, entry)| self.run.is_some() && entry["run"].as_str() == self.run.as_deref());
-        let free = || (0..COPIES_MAX).find(|slot| others.iter().all(|(taken, _)| taken != slot));
-        self.slot.store(own.map(|(slot, _)| *slot).or_else(free).unwrap_or(0), Ordering::Relaxed);
+        let last_contact = self.clock.now();
+        let entries = self.leaf.entries(&self.store);
+        let others = self.other_runs().await?;
+        self.slot.store(self.choose_slot(&entries, &others), Ordering::Relaxed);
+
+        let Report { name, version, spaces } = report;
         let mut value = json!(Leaf { name, version, spaces, last_contact, ..self.leaf.clone() });
-        (value["session"], value["run"]) = (json!(self.session), json!(self.run));
+        value["session"] = json!(self.session);
+        value["run"] = json!(self.run);
         value[COLLECTIONS] = json!(self.collections.patterns());
         value["beside"] = others.iter().map(|(_, other)| other["session"].clone()).collect();
         let is_new = entries.iter().all(|(_, entry)| entry["token_id"] != self.leaf.token_id);
+
         for key in self.excess() {
             write(&self.store, &key, Edit::Delete).await.ok();
         }
@@ -165,26 +185,38 @@ impl Listing {
         Ok(is_new)
     }
 
-    /// Returns whether a copy of the leaf is running, and whether this session must report again.
-    pub(super) async fn review(&self) -> Result<(bool, bool), AccountError> {
-        let (others, session) = (self.other_runs().await?, json!(self.session));
+    /// The slot that this run already has, or else the first one that no other connected run uses.
+    fn choose_slot(&self, entries: &[(usize, Value)], other_runs: &[(usize, Value)]) -> usize {
+        if let Some(run) = self.run.as_deref()
+            && let Some((slot, _)) = entries.iter().find(|(_, entry)| entry["run"].as_str() == Some(run))
+        {
+            return *slot;
+        }
+        (0..COPIES_MAX).find(|slot| other_runs.iter().all(|(taken, _)| taken != slot)).unwrap_or(0)
+    }
+
+    pub(super) async fn review(&self) -> Result<Review, AccountError> {
+        let others = self.other_runs().await?;
+        let session = json!(self.session);
         let copies: Vec<_> = others.iter().map(|(_, other)| other).filter(|other| is_beside(other, &session)).collect();
         let is_current =
-            |own: &Value| own["session"] == session && copies.iter().all(|it| is_beside(own, &it["session"]));
+            |own: &Value| own["session"] == session && copies.iter().all(|copy| is_beside(own, &copy["session"]));
+
         // A concurrent write on another server may have won. Copies without a run would overwrite each other forever.
         let is_outdated =
             self.run.is_some() && !self.store.directory().documents(LEAVES).get(&self.key()).is_some_and(is_current);
-        Ok((!copies.is_empty(), is_outdated))
+        Ok(Review { is_copied: !copies.is_empty(), is_outdated })
     }
 
     /// The connected entries of this node id that belong to other runs.
     async fn other_runs(&self) -> Result<Vec<(usize, Value)>, AccountError> {
+        let Some(own_run) = self.run.as_deref() else { return Ok(Vec::new()) };
         let mut entries = self.leaf.entries(&self.store);
-        entries
-            .retain(|(_, entry)| self.run.as_deref().zip(entry["run"].as_str()).is_some_and(|(own, run)| own != run));
+        entries.retain(|(_, entry)| entry["run"].as_str().is_some_and(|run| run != own_run));
+
         if !entries.is_empty() {
-            let running = running(&self.store).await?;
-            entries.retain(|(_, entry)| is_connected(entry, &running));
+            let boots = live_boots(&self.store).await?;
+            entries.retain(|(_, entry)| is_connected(entry, &boots));
         }
         Ok(entries)
     }
@@ -193,31 +225,39 @@ impl Listing {
         self.leaf.key(self.slot.load(Ordering::Relaxed))
     }
 
-    pub(super) async fn note_contact(&self, has_ended: bool) {
-        let patch = json!({"last_contact": self.clock.now(), "ended": has_ended.then_some(&self.session)});
-        if self.has("session", &self.session)
+    pub(super) async fn note_contact(&self) {
+        self.write_contact(None).await;
+    }
+
+    pub(super) async fn note_end(&self) {
+        self.write_contact(Some(self.session.as_str())).await;
+    }
+
+    async fn write_contact(&self, ended_session: Option<&str>) {
+        let patch = json!({"last_contact": self.clock.now(), "ended": ended_session});
+        if self.owns_entry()
             && let Err(error) = write(&self.store, &self.key(), Edit::MergePatch(patch)).await
         {
             tracing::debug!(%error, "cannot update the list of leaves");
         }
     }
 
-    fn has(&self, field: &str, text: &str) -> bool {
-        self.store.directory().documents(LEAVES).get(&self.key()).is_some_and(|value| value[field] == text)
+    /// Whether the entry is this session's. A later session of the same leaf may have taken it over.
+    fn owns_entry(&self) -> bool {
+        self.store.directory().documents(LEAVES).get(&self.key()).is_some_and(|entry| entry["session"] == self.session)
     }
 
+    /// The keys of the user's entries beyond [`LEAVES_A_USER_MAX`]: those with the oldest contact, except for this one.
     fn excess(&self) -> Vec<String> {
-        let (directory, user, own) = (self.store.directory(), &self.leaf.user_id, self.key());
+        let directory = self.store.directory();
+        let user = &self.leaf.user_id;
+        let own = self.key();
+
+        // `/` follows `.`, so the range has all keys of this user.
         let entries = directory.documents(LEAVES).range(format!("{user}.")..format!("{user}/"));
         let by_age: BTreeSet<_> = entries.map(|(key, value)| (value["last_contact"].as_i64(), key)).collect();
-        by_age
-            .into_iter()
-            .rev()
-            .map(|(_, key)| key)
-            .filter(|key| **key != own)
-            .skip(LEAVES_A_USER_MAX - 1)
-            .cloned()
-            .collect()
+        let newest_first = by_age.into_iter().rev().map(|(_, key)| key);
+        newest_first.filter(|key| **key != own).skip(LEAVES_A_USER_MAX - 1).cloned().collect()
     }
 }
 
@@ -227,7 +267,7 @@ pub(crate) fn synced_collections(directory: &Directory) -> BTreeSet<String> {
         entry["token_id"].as_str().and_then(|id| directory.token(id)).is_some_and(|token| token.revoked_at.is_none())
     };
     let selections =
-        directory.documents(LEAVES).values().filter(may_return).filter_map(|it| it[COLLECTIONS].as_array());
+        directory.documents(LEAVES).values().filter(may_return).filter_map(|entry| entry[COLLECTIONS].as_array());
     selections.flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
@@ -247,43 +287,28 @@ impl Roster {
 
     pub(super) async fn list(&self) -> Result<Vec<Leaf>, AccountError> {
         self.store.ready().await?;
-        let running = running(&self.store).await?;
-        let (now, directory) = (self.clock.now(), self.store.directory());
-        let entries = directory.documents(LEAVES);
-        let rank = |entry: &Value| (is_connected(entry, &running), entry["connected_at"].as_i64());
-        // An earlier run of the same leaf, unless it has proved to be a copy or has another name.
-        let is_replaced = |entry: &Value, by: &Value| {
-            if is_connected(entry, &running) {
-                let is_unproven = is_beside(by, &entry["session"]) && !is_beside(entry, &by["session"]);
-                is_unproven && is_connected(by, &running) && by["name"] == entry["name"]
-            } else {
-                rank(by) > rank(entry)
-            }
-        };
-        let read = |value: &Value| {
-            let leaf: Leaf = records::read(value);
-            directory.token(&leaf.token_id)?;
-            if (0..COPIES_MAX).filter_map(|slot| entries.get(&leaf.key(slot))).any(|other| is_replaced(value, other)) {
-                return None;
-            }
-            let username = directory.username(directory.user(&leaf.user_id)?).into_owned();
-            let connected = is_connected(value, &running);
-            Some(Leaf { username, connected, last_contact: if connected { now } else { leaf.last_contact }, ..leaf })
-        };
-        Ok(entries.values().filter_map(read).collect())
+        let boots = live_boots(&self.store).await?;
+
+        let now = self.clock.now();
+        let directory = self.store.directory();
+        let entries = directory.documents(LEAVES).values();
+        Ok(entries.filter_map(|entry| describe(&directory, entry, &boots, now)).collect())
     }
 
-    /// Copies of a leaf share its id, so this disconnects all of them.
+    /// Revokes a leaf's token and removes its entries. Copies of a leaf share its id, so this disconnects all of them.
     pub(super) async fn disconnect(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         let is_visible = |leaf: &Leaf| by.user() == Some(&leaf.user_id) || by.may(Permission::ManageUsers);
         let named: Vec<_> = self.list().await?.into_iter().filter(|leaf| leaf.id == id && is_visible(leaf)).collect();
         let leaf = named.iter().max_by_key(|leaf| leaf.last_contact).ok_or(Refusal::Unknown("leaf"))?;
+
         let copies = named.iter().filter(|copy| copy.user_id == leaf.user_id);
         for token_id in copies.map(|copy| copy.token_id.as_str()).collect::<BTreeSet<_>>() {
             self.tokens.revoke(by, token_id).await?;
         }
+
         let details = format!("disconnected the leaf {:?} of {}", leaf.name, leaf.username);
         self.audit.record(by, "leaf.disconnect", details, &[("leaf_id", id), ("token_id", &leaf.token_id)]).await;
+
         for (slot, _) in leaf.entries(&self.store) {
             write(&self.store, &leaf.key(slot), Edit::Delete).await?;
         }
@@ -291,20 +316,47 @@ impl Roster {
     }
 }
 
+/// The leaf that an entry stands for. Returns `None` if its token or user is gone, or another entry has replaced it.
+fn describe(directory: &Directory, entry: &Value, boots: &BTreeSet<String>, now: i64) -> Option<Leaf> {
+    let leaf: Leaf = records::read(entry);
+    directory.token(&leaf.token_id)?;
+
+    let entries = directory.documents(LEAVES);
+    if (0..COPIES_MAX).filter_map(|slot| entries.get(&leaf.key(slot))).any(|other| is_replaced(entry, other, boots)) {
+        return None;
+    }
+
+    let username = directory.username(directory.user(&leaf.user_id)?).into_owned();
+    let connected = is_connected(entry, boots);
+    Some(Leaf { username, connected, last_contact: if connected { now } else { leaf.last_contact }, ..leaf })
+}
+
+/// Whether `entry` is of an earlier run of the leaf behind `other`. Both have the same node id.
+fn is_replaced(entry: &Value, other: &Value, boots: &BTreeSet<String>) -> bool {
+    if !is_connected(entry, boots) {
+        return is_connected(other, boots) || other["connected_at"].as_i64() > entry["connected_at"].as_i64();
+    }
+
+    // The entry's run may have crashed unnoticed, unless it has proved to be a copy or has another name.
+    let is_unproven = is_beside(other, &entry["session"]) && !is_beside(entry, &other["session"]);
+    is_unproven && is_connected(other, boots) && other["name"] == entry["name"]
+}
+
 /// The boot ids of the live servers.
-async fn running(store: &IndexedStore) -> Result<BTreeSet<String>, AccountError> {
-    let running = |engine: &ServerEngine, _| -> BTreeSet<String> {
+async fn live_boots(store: &IndexedStore) -> Result<BTreeSet<String>, AccountError> {
+    let boots = |engine: &ServerEngine, _| -> BTreeSet<String> {
         let alive = engine.members().filter(|member| member.status == Status::Alive);
         alive.map(|member| member.record.boot.to_string()).collect()
     };
-    Ok(store.handle().query(running).await?)
+    Ok(store.handle().query(boots).await?)
 }
 
-fn is_connected(entry: &Value, running: &BTreeSet<String>) -> bool {
+fn is_connected(entry: &Value, boots: &BTreeSet<String>) -> bool {
     let boot = entry["session"].as_str().and_then(|session| session.split_once('.'));
-    boot.is_some_and(|(boot, _)| running.contains(boot)) && entry["ended"] != entry["session"]
+    boot.is_some_and(|(boot, _)| boots.contains(boot)) && entry["ended"] != entry["session"]
 }
 
+/// Whether the entry names `session` as another connected run of its node id.
 fn is_beside(entry: &Value, session: &Value) -> bool {
     entry["beside"].as_array().is_some_and(|sessions| sessions.contains(session))
 }

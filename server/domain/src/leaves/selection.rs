@@ -8,7 +8,7 @@ use crate::templates::{TEMPLATE_VARIABLES, TEMPLATES};
 
 /// The zone of every leaf.
 pub const ZONE: &str = "leaf";
-/// Read-only on a leaf.
+/// The system collections of which a leaf holds read-only copies.
 pub const MIRRORED: [&str; 5] = [ROLES, GROUPS, USERS, TEMPLATE_VARIABLES, TEMPLATES];
 const PATTERNS_MAX: usize = 64;
 
@@ -19,12 +19,12 @@ pub struct Selection(Vec<String>);
 
 /// The documents that a leaf syncs: those of its selection that it may read.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Share<'a> {
+pub(super) struct SyncSet<'a> {
     pub(super) selection: &'a Selection,
     pub(super) readable: &'a Coverage,
 }
 
-impl Share<'_> {
+impl SyncSet<'_> {
     pub(super) fn contains(self, id: &DocumentId) -> bool {
         self.selection.contains(id) && self.readable.contains(id.collection(), id.key())
     }
@@ -78,16 +78,17 @@ impl Selection {
         *id.scope() == Scope::Global && self.matches(id.collection())
     }
 
-    /// Omits the patterns of `other` that exceed the limit.
+    /// The collections that either selects. It omits the patterns of `other` that exceed the limit.
     pub(super) fn union(&self, other: &Self) -> Self {
         let added = other.0.iter().filter(|pattern| !self.covers(pattern));
         Self(self.0.iter().chain(added).take(PATTERNS_MAX).cloned().collect())
     }
 
-    /// Omits the patterns that exceed the limit.
+    /// The collections that both select. It omits the patterns that exceed the limit.
     pub(super) fn intersection(&self, other: &Self) -> Self {
         let ours = Self(self.0.iter().filter(|pattern| other.covers(pattern)).cloned().collect());
-        ours.union(&Self(other.0.iter().filter(|pattern| self.covers(pattern)).cloned().collect()))
+        let theirs = Self(other.0.iter().filter(|pattern| self.covers(pattern)).cloned().collect());
+        ours.union(&theirs)
     }
 
     /// Keeps the patterns in which `new` has no document that `old` lacks.

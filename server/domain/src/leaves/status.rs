@@ -123,6 +123,7 @@ impl Problem {
         self.describe().1
     }
 
+    /// The code and the remedy.
     fn describe(&self) -> (&'static str, &'static str) {
         const NEW_TOKEN: &str =
             "run `knot leaf connect URL` or set a new `token` in [server.origin], then restart the leaf";
@@ -284,7 +285,8 @@ pub struct RefusedEdit {
     /// The fields of the patch that the edits have only added to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub additions: Option<Additions>,
-    /// Once a refused change has a higher number, the document may hold some of the additions without showing it.
+    /// Once any refused change has a higher number than this, the document may hold some of the additions without
+    /// showing it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) certain_until: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

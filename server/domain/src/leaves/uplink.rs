@@ -1,10 +1,18 @@
 //! The leaf's end: connects, fails over and signs out.
+//!
+//! [`Uplink::run`] tries the cluster's servers in turn, and runs a [`session`] with the first that admits the leaf. If
+//! the cluster withdraws the leaf's access, the leaf *signs out*: it removes the cluster's data.
+//!
+//! A cluster that was restored from a backup may have lost changes that it had confirmed. At any sign of a restore, the
+//! leaf is *in doubt* until its next complete sync. Before it removes a document, it then lists even its confirmed
+//! edits as refused, because it may hold their last copy.
 
 mod checkpoint;
 mod connection;
 mod creations;
 mod documents;
 mod mirror;
+mod probe;
 mod reason;
 mod receipt;
 mod resend;
@@ -23,22 +31,23 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub use self::connection::Dial;
 use self::connection::{Connection, Ended};
+pub use self::probe::{Sustained, check, hold, sustain};
 use self::reason::Reason;
 pub use self::receipt::Receipt;
 use self::session::{LoginRequest, UplinkSession};
 use self::store::Store;
-use super::link::{HEARTBEAT, timed_out};
+use super::link::timed_out;
 use super::roster::{LeafSpace, Report};
 use super::selection::Selection;
 use super::status::{Login, LoginError, Problem, RefusedChange, RefusedEdit, Status, Warning};
-use super::wire::{Greeting, Request};
+use super::wire::Greeting;
 use crate::accounts::{AccountError, Refusal, Secret};
 use crate::clock::Clock;
 use crate::records::store::RecordStore;
 
 const BACKOFF_MIN_MS: u64 = 500;
 const BACKOFF_MAX_MS: u64 = 30_000;
-/// Spreads the reconnects of a server's leaves.
+/// Each leaf of the last server adds this to the backoff, so that their reconnects are spread out.
 const BACKOFF_A_LEAF_MS: u64 = 10;
 /// After a failover, the leaf tests the configured server this often.
 const RETURN_INTERVAL: Duration = Duration::from_secs(300);
@@ -77,60 +86,29 @@ pub struct Uplink {
     logins: mpsc::Sender<LoginRequest>,
     /// Held while connected, and by [`Uplink::disconnect`].
     turn: Mutex<mpsc::Receiver<LoginRequest>>,
+    /// Ends the current session or attempt, so that `turn` becomes free.
     interrupt: Notify,
+    /// Ends the pause between two attempts.
     retry: Notify,
 }
 
-/// Tests an address and a token. Returns the user's name.
-pub async fn check(dial: &Dial, server: &str, token: &Secret) -> Result<String, Problem> {
-    let opened = Connection::open(dial, server, token, [0; 32], Selection::default(), None).await;
-    opened.map(|connection| connection.grant.username).map_err(|ended| ended.problem)
+/// How the pause before the next attempt changes.
+enum Backoff {
+    /// No server has worked.
+    Grow,
+    /// The pause starts over. It is spread out for so many leaves, which may all have lost the same server.
+    Reset { leaves: u32 },
 }
 
-/// The outcome of [`sustain`].
-#[doc(hidden)]
-#[derive(Debug)]
-pub enum Sustained {
-    BothWays,
-    /// The origin's release sends nothing back.
-    OnlyUp,
-    Stopped {
-        after_bytes: u64,
-        has_stalled: bool,
-    },
-}
-
-/// Like [`check`], but sends `bytes` to the origin and back.
-#[doc(hidden)]
-pub async fn sustain(dial: &Dial, server: &str, token: &Secret, bytes: u64) -> Result<Sustained, Problem> {
-    let opened = Connection::open(dial, server, token, [0; 32], Selection::default(), None).await;
-    let (mut connection, mut outcome) = (opened.map_err(|ended| ended.problem)?, Sustained::BothWays);
-    for _ in (0..bytes).step_by(super::wire::PADDING.len()) {
-        let after_bytes = connection.link.bytes_sent + connection.link.bytes_received;
-        match timeout(HEARTBEAT, connection.ping_padded()).await {
-            Ok(Ok(true)) => {}
-            Ok(Ok(false)) => outcome = Sustained::OnlyUp,
-            Ok(Err(ended)) => {
-                return Ok(Sustained::Stopped { after_bytes, has_stalled: ended.problem == super::link::timed_out() });
-            }
-            Err(_) => return Ok(Sustained::Stopped { after_bytes, has_stalled: true }),
-        }
+impl Backoff {
+    /// The longest pause that follows one of at most `last_ms`.
+    fn next_ms(&self, last_ms: u64) -> u64 {
+        let next_ms = match self {
+            Self::Grow => last_ms * 3 / 2,
+            Self::Reset { leaves } => BACKOFF_MIN_MS + BACKOFF_A_LEAF_MS * u64::from(*leaves),
+        };
+        next_ms.min(BACKOFF_MAX_MS)
     }
-    Ok(outcome)
-}
-
-/// Like [`check`], but keeps the connection as an idle leaf does. Returns when it was cut, if it was.
-pub async fn hold(dial: &Dial, server: &str, token: &Secret, duration: Duration) -> Result<Option<Duration>, Problem> {
-    let opened = Connection::open(dial, server, token, [0; 32], Selection::default(), None).await;
-    let (mut connection, began) = (opened.map_err(|ended| ended.problem)?, Instant::now());
-    while began.elapsed() < duration {
-        let ended = async { while connection.receive().await.is_ok() {} };
-        let idle = HEARTBEAT.min(duration.saturating_sub(began.elapsed()));
-        if timeout(idle, ended).await.is_ok() || connection.ask(&Request::Ping).await.is_err() {
-            return Ok(Some(began.elapsed()));
-        }
-    }
-    Ok(None)
 }
 
 impl Uplink {
@@ -155,13 +133,14 @@ impl Uplink {
         })
     }
 
-    /// Spawn it once.
+    /// Loads the stored state, and then keeps the leaf in sync. Spawn it once.
     pub async fn run(self: Arc<Self>) {
         let loaded = self.store.load(&self.origin.server, &self.origin.token.digest()).await;
         self.is_ready.send_replace(true);
         if let Err(error) = loaded {
             return self.note_problem(error.into());
         }
+
         tokio::select! {
             biased;
             _ = self.store.monitor.follow_edits() => {}
@@ -217,6 +196,7 @@ impl Uplink {
         if has_fetched || !self.store.state.selection().matches(collection) {
             return Ok(());
         }
+
         let is_withdrawn = is_unreadable || self.store.monitor.status().signed_out;
         if is_withdrawn && !is_write { Ok(()) } else { Err(Refusal::NotFetched(collection.to_owned())) }
     }
@@ -236,7 +216,8 @@ impl Uplink {
     /// Refuses access to a document between the removal of a refused version and the arrival of the cluster's.
     /// That takes one round trip, so it waits while the leaf is online.
     pub async fn ensure_replaced(&self, id: &DocumentId) -> Result<(), Refusal> {
-        let (mut verdicts, deadline) = (self.store.monitor.verdicts(), Instant::now() + REPLACEMENT_TIMEOUT);
+        let mut verdicts = self.store.monitor.verdicts();
+        let deadline = Instant::now() + REPLACEMENT_TIMEOUT;
         while self.store.state.inspect(|saved| saved.replaced.contains(id)) {
             if !self.status().online || !matches!(timeout_at(deadline, verdicts.changed()).await, Ok(Ok(()))) {
                 return Err(Refusal::NotFetched(format!("{}/{}", id.collection(), id.key())));
@@ -274,6 +255,7 @@ impl Uplink {
                 self.retry_now();
                 return None;
             }
+
             let (answer, answered) = oneshot::channel();
             self.logins.send(LoginRequest { name: name.to_owned(), password: password.clone(), answer }).await.ok()?;
             answered.await.ok()
@@ -307,7 +289,7 @@ impl Uplink {
         self.store.refused.amend(number, |entry| entry.certain_until = Some(last)).await
     }
 
-    /// No entry so far has a higher number.
+    /// The highest number that a refused change has had so far.
     pub async fn last_refused(&self) -> u64 {
         self.ready().await;
         self.store.state.inspect(|saved| saved.last_refused)
@@ -322,30 +304,36 @@ impl Uplink {
     /// Removes the cluster's data and signs out until the token changes. Unsent changes become refused changes.
     pub async fn disconnect(&self) -> Result<(), AccountError> {
         self.ready().await;
+        // Queue for the lock before the interrupt, so that no new session comes first.
         let (_turn, ()) = tokio::join!(biased; self.turn.lock(), async { self.interrupt.notify_waiters() });
         self.sign_out(Problem::Disconnected).await
     }
 
+    /// Tries the servers for ever, with a random pause between two attempts.
     async fn stay_connected(&self) {
         let mut random = Random::new(blake3::hash(self.store.records.fresh_id().as_bytes()).as_bytes(), "uplink");
-        let (mut backoff_ms, mut silent) = (BACKOFF_MIN_MS, Vec::new());
+        let mut backoff_ms = BACKOFF_MIN_MS;
+        let mut silent = Vec::new();
         loop {
             let interrupted = self.interrupt.notified();
             let mut logins = self.turn.lock().await;
-            let leaves = tokio::select! {
+            let outcome = tokio::select! {
                 biased;
-                () = interrupted => Some(0),
-                () = self.woken() => Some(0),
-                leaves = Box::pin(self.try_servers(&mut logins, &mut random, &mut silent)) => leaves.unwrap_or_else(|error| {
-                    self.note_problem(error.into());
-                    None
-                }),
+                () = interrupted => Ok(Backoff::Reset { leaves: 0 }),
+                () = self.woken() => Ok(Backoff::Reset { leaves: 0 }),
+                outcome = Box::pin(self.try_servers(&mut logins, &mut random, &mut silent)) => outcome,
             };
+            let backoff = outcome.unwrap_or_else(|error| {
+                self.note_problem(error.into());
+                Backoff::Grow
+            });
+
             self.store.monitor.note_offline().await;
+            // A login whose request is dropped fails as offline.
             while logins.try_recv().is_ok() {}
             drop(logins);
-            let spread = |leaves| BACKOFF_MIN_MS + BACKOFF_A_LEAF_MS * u64::from(leaves);
-            backoff_ms = leaves.map_or(backoff_ms * 3 / 2, spread).min(BACKOFF_MAX_MS);
+
+            backoff_ms = backoff.next_ms(backoff_ms);
             tokio::select! {
                 biased;
                 () = self.retry.notified() => {}
@@ -355,33 +343,35 @@ impl Uplink {
         }
     }
 
-    /// After a working session, returns the number of leaves on its server. `silent` carries the URLs of a server that
-    /// stopped answering to the next call, which tries them last.
+    /// Tries each server once, until a session has worked or the leaf has signed out.
+    ///
+    /// `silent` carries the URLs of a server that stopped answering to the next call, which tries them last.
     async fn try_servers(
         &self,
         logins: &mut mpsc::Receiver<LoginRequest>,
         random: &mut Random,
         silent: &mut Vec<String>,
-    ) -> Result<Option<u32>, AccountError> {
-        let (saved, Origin { server: first, token, .. }) = (self.store.state.get(), &self.origin);
+    ) -> Result<Backoff, AccountError> {
+        let saved = self.store.state.get();
+        let Origin { server: first, token, .. } = &self.origin;
         let is_known_token = saved.token == token.digest();
-        if let Some(why) = saved.signed_out.filter(|_| is_known_token) {
+        if is_known_token && let Some(why) = saved.signed_out {
+            // A crash may have interrupted the sign-out.
             self.sign_out(why.clone()).await?;
-            // A lagging server might still accept the token.
+            // These are final, but a lagging server might still accept the token.
             if matches!(why, Problem::TokenRevoked | Problem::TokenDeleted | Problem::Disconnected) {
-                return Ok(None);
+                return Ok(Backoff::Grow);
             }
         }
-        let mut servers = saved.servers;
-        servers.retain(|url| url != first && (url.starts_with("https://") || first.starts_with("http://")));
-        random.shuffle(&mut servers);
-        servers.insert(0, first.clone());
-        servers.sort_by_key(|url| silent.contains(url));
+
+        let servers = self.order_servers(saved.servers, silent, random);
         silent.clear();
+
         let identify = |engine: &ServerEngine, _| (engine.identity().public, engine.me().record.boot.to_string());
         let (public, run) = self.store.handle().query(identify).await?;
-        let greeting =
-            Greeting { run, token_actor: saved.token_actor.filter(|_| is_known_token), last_push: saved.last_push };
+        let token_actor = if is_known_token { saved.token_actor } else { None };
+        let greeting = Greeting { run, token_actor, last_push: saved.last_push };
+
         for server in &servers {
             let selection = self.store.state.selection();
             let open = Connection::open(&self.dial, server, token, public, selection.clone(), Some(greeting.clone()));
@@ -389,118 +379,178 @@ impl Uplink {
                 biased;
                 opened = Box::pin(open) => opened,
                 // Each server behind a firewall would otherwise prolong the outage by one timeout.
-                () = Box::pin(self.origin_answers()), if server != first => return Ok(Some(0)),
+                () = Box::pin(self.origin_answers()), if server != first => return Ok(Backoff::Reset { leaves: 0 }),
             };
-            let (ended, leaves) = match opened {
+
+            let (ended, backoff) = match opened {
                 Ok(connection) => {
                     let urls: Vec<_> = connection.url.iter().chain([server]).cloned().collect();
-                    let (ended, leaves) = self.run_session(connection, selection, server, logins).await?;
+                    let (ended, backoff) = self.run_session(connection, selection, server, logins).await?;
                     *silent = if ended.problem == timed_out() { urls } else { Vec::new() };
-                    (ended, leaves)
+                    (ended, backoff)
                 }
-                Err(ended) => (ended, None),
+                Err(ended) => (ended, Backoff::Grow),
             };
-            if self.on_ended(ended, server).await? {
-                return Ok(None);
+
+            let has_signed_out = self.on_ended(ended, server).await?;
+            if has_signed_out {
+                return Ok(Backoff::Grow);
             }
             self.store.monitor.note_offline().await;
-            if leaves.is_some() {
-                return Ok(leaves);
+            if matches!(backoff, Backoff::Reset { .. }) {
+                return Ok(backoff);
             }
         }
-        Ok(None)
+        Ok(Backoff::Grow)
     }
 
-    /// Reports why a connection ended. Returns true if the leaf has signed out.
+    /// The configured server and then the announced ones in random order, except that the `silent` ones come last.
+    fn order_servers(&self, mut servers: Vec<String>, silent: &[String], random: &mut Random) -> Vec<String> {
+        let first = &self.origin.server;
+        // A failover must not send the token in plain text, unless the configuration does so too.
+        servers.retain(|url| url != first && (url.starts_with("https://") || first.starts_with("http://")));
+
+        random.shuffle(&mut servers);
+        servers.insert(0, first.clone());
+        servers.sort_by_key(|url| silent.contains(url));
+        servers
+    }
+
+    /// Acts on the reason why a connection has ended. Returns true if the leaf has signed out.
     async fn on_ended(&self, ended: Ended, server: &str) -> Result<bool, AccountError> {
-        let (saved, Ended { problem, cluster, signs_out, is_token_lost, is_push_lost }) =
-            (self.store.state.get(), ended);
+        let Ended { problem, cluster, signs_out, is_token_lost, is_push_lost } = ended;
+        let saved = self.store.state.get();
+
+        // Only the token that the leaf's data came with can cost it that data, and only in the cluster that issued it.
         let is_known_token = saved.token == self.origin.token.digest();
-        let is_unknown = problem == Problem::TokenUnknown && is_known_token;
-        let is_foreign = is_unknown && cluster != saved.cluster;
-        // Only a cluster that was restored from a backup knows the token under another id.
-        let is_renamed = signs_out && is_known_token && saved.cluster.is_some() && cluster != saved.cluster;
+        let is_token_missing = problem == Problem::TokenUnknown && is_known_token;
+        let is_other_cluster = is_token_missing && cluster != saved.cluster;
+        let is_withdrawn = signs_out && is_known_token && !is_other_cluster;
+
         // A cluster that calls a token in daily use unused has forgotten those days.
-        let is_recent = |at: i64| at.abs_diff(self.store.clock.now()) < RECENT_CONTACT_MS;
-        let is_misjudged = problem == Problem::TokenUnused && self.store.monitor.last_contact().is_some_and(is_recent);
-        let is_restored = signs_out && is_known_token && !is_foreign && (is_token_lost || is_misjudged);
-        if saved.signed_out.is_none()
-            && (is_restored || is_foreign || is_renamed || is_push_lost || is_unknown && signs_out)
-        {
+        let is_use_forgotten = problem == Problem::TokenUnused && self.has_recent_contact();
+        let is_restored = is_withdrawn && (is_token_lost || is_use_forgotten);
+
+        // Only a cluster that was restored from a backup knows the token under another cluster id.
+        let has_new_id = saved.cluster.is_some() && cluster != saved.cluster;
+        let may_be_restored =
+            is_restored || is_other_cluster || is_push_lost || (is_withdrawn && (has_new_id || is_token_missing));
+        if may_be_restored && saved.signed_out.is_none() {
             self.store.state.save(|saved| saved.is_in_doubt = true).await?;
         }
+
         if is_restored {
+            // Nobody has chosen to end the leaf's access, so it keeps its data.
             self.store.monitor.set_warning(Warning::Restored, saved.signed_out.is_none());
-        } else if signs_out && is_known_token && !is_foreign {
-            return self.sign_out(problem).await.map(|()| true);
+        } else if is_withdrawn {
+            self.sign_out(problem).await?;
+            return Ok(true);
         }
-        let (problem, status) = (if is_foreign { Problem::OtherCluster } else { problem }, self.status());
-        if status.signed_out {
-            return Ok(false);
-        }
-        if server == self.origin.server || status.online {
-            self.note_problem(problem);
-        } else if !matches!(problem, Problem::Unreachable(_)) && status.problem.as_ref() != Some(&problem) {
-            // One is enough: several would replace each other, and fill the log.
-            if !self.warnings().iter().any(|warning| matches!(warning, Warning::Failover { .. })) {
-                self.store.monitor.set_warning(Warning::Failover { server: server.to_owned(), problem }, true);
-            }
-        }
+        self.report_failure(if is_other_cluster { Problem::OtherCluster } else { problem }, server);
         Ok(false)
     }
 
+    fn has_recent_contact(&self) -> bool {
+        self.store.monitor.last_contact().is_some_and(|at| at.abs_diff(self.store.clock.now()) < RECENT_CONTACT_MS)
+    }
+
+    /// Shows the failure of a session or of the configured server as the problem, and that of a failover as a warning.
+    fn report_failure(&self, problem: Problem, server: &str) {
+        let status = self.status();
+        if status.signed_out {
+            return;
+        }
+        if server == self.origin.server || status.online {
+            self.note_problem(problem);
+            return;
+        }
+
+        let is_news = !matches!(problem, Problem::Unreachable(_)) && status.problem.as_ref() != Some(&problem);
+        // One warning is enough: several would replace each other, and fill the log.
+        if is_news && !self.warnings().iter().any(|warning| matches!(warning, Warning::Failover { .. })) {
+            self.store.monitor.set_warning(Warning::Failover { server: server.to_owned(), problem }, true);
+        }
+    }
+
+    /// Runs a session until it fails, or until the leaf can return to its configured server.
     async fn run_session(
         &self,
         connection: Connection,
         selection: Selection,
         server: &str,
         logins: &mut mpsc::Receiver<LoginRequest>,
-    ) -> Result<(Ended, Option<u32>), AccountError> {
+    ) -> Result<(Ended, Backoff), AccountError> {
         let is_renamed =
             self.store.state.inspect(|saved| saved.cluster.is_some_and(|known| known != connection.grant.cluster));
         self.store.state.save(|saved| saved.is_in_doubt |= connection.is_push_lost || is_renamed).await?;
+
         let saved = self.store.state.get();
         if saved.user.is_some_and(|user| user != connection.grant.user) {
+            // The token is another user's, who must not get the previous user's data.
             mirror::clear(&self.store).await?;
             // A restored cluster may have lost the account too. The sync then lists what it lacks.
             if !(saved.is_in_doubt && connection.grant.may_read) {
-                self.store.removal.hold(Selection::default(), Some(&Reason::OtherUser)).await?;
+                self.store.removal.keep_only(Selection::default(), Some(&Reason::OtherUser)).await?;
             }
         }
-        let (token, origin) = (self.origin.token.digest(), self.origin.server.clone());
-        let token_actor = connection.token_actor.clone().or(saved.token_actor.filter(|_| saved.token == token));
+
+        let token = self.origin.token.digest();
+        let known_actor = if saved.token == token { saved.token_actor } else { None };
+        let token_actor = connection.token_actor.clone().or(known_actor);
         self.store
             .state
             .save(|saved| {
-                (saved.token, saved.token_actor, saved.origin, saved.signed_out) = (token, token_actor, origin, None);
+                saved.token = token;
+                saved.token_actor = token_actor;
+                saved.origin.clone_from(&self.origin.server);
+                saved.signed_out = None;
             })
             .await?;
         self.store.monitor.observed().warnings.retain(|warning| *warning == Warning::Unreadable);
-        let (began, mut session) = (Instant::now(), UplinkSession::new(&self.store, connection, selection).await?);
+
+        let began = Instant::now();
+        let mut session = UplinkSession::new(&self.store, connection, selection).await?;
         let Err(ended) = tokio::select! {
             biased;
             ended = Box::pin(session.run(server, self.report.subscribe(), logins)) => ended,
             () = self.origin_returns(), if server != self.origin.server => Err(Stopped.into()),
         };
+
         let has_worked = ended.problem != Problem::Stalled && (session.has_synced || began.elapsed() > STABLE);
-        Ok((ended, has_worked.then_some(session.leaves)))
+        let backoff = if has_worked { Backoff::Reset { leaves: session.leaves } } else { Backoff::Grow };
+        Ok((ended, backoff))
     }
 
-    /// Idempotent, so that the next attempt completes it after a crash.
+    /// Removes the cluster's data. This is idempotent, so that the next attempt completes it after a crash.
     async fn sign_out(&self, why: Problem) -> Result<(), AccountError> {
-        // A deleted or unknown token may have been revoked: the cluster keeps a revocation for only one day.
-        let is_final = !matches!(why, Problem::TokenExpired | Problem::TokenUnused | Problem::TokenScope);
         let token = self.origin.token.digest();
-        self.store.state.save(|saved| (saved.token, saved.signed_out) = (token, Some(why.clone()))).await?;
+        self.store
+            .state
+            .save(|saved| {
+                saved.token = token;
+                saved.signed_out = Some(why.clone());
+            })
+            .await?;
+
         self.store.monitor.note_offline().await;
-        self.store.monitor.update(|status| (status.signed_out, status.user, status.password_mark) = (true, None, None));
+        self.store.monitor.update(|status| {
+            status.signed_out = true;
+            status.user = None;
+            status.password_mark = None;
+        });
         self.store.monitor.observed().warnings.clear();
         self.note_problem(why.clone());
+
+        // If the user only needs a new token, the documents with unsent changes stay. A deleted or unknown token may
+        // have been revoked, because the cluster keeps a revocation for only one day.
+        let is_final = !matches!(why, Problem::TokenExpired | Problem::TokenUnused | Problem::TokenScope);
+        let reason = is_final.then_some(Reason::SignedOut(why));
         mirror::clear(&self.store).await?;
-        self.store.removal.hold(Selection::default(), is_final.then_some(Reason::SignedOut(why)).as_ref()).await
+        self.store.removal.keep_only(Selection::default(), reason.as_ref()).await
     }
 
     fn note_problem(&self, problem: Problem) {
+        // The leaf has ended the session itself.
         if problem == Stopped.into() {
             return;
         }
@@ -510,6 +560,7 @@ impl Uplink {
         self.store.monitor.update(|status| status.problem = Some(problem));
     }
 
+    /// Returns once the configured server accepts the token.
     async fn origin_answers(&self) {
         loop {
             let _ = timeout(RECHECK_INTERVAL, self.retry.notified()).await;
@@ -519,6 +570,7 @@ impl Uplink {
         }
     }
 
+    /// Returns once the configured server accepts the token, at a time when the session has nothing to transfer.
     async fn origin_returns(&self) {
         loop {
             sleep(RETURN_INTERVAL).await;
@@ -529,6 +581,7 @@ impl Uplink {
         }
     }
 
+    /// Returns when the machine wakes from sleep.
     async fn woken(&self) {
         loop {
             let before = self.store.clock.now();

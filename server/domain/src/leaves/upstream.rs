@@ -55,12 +55,14 @@ impl EditList for RefusedEdits<'_> {
         let Some(entry) = self.uplink.next_refused(after).await? else { return Ok(None) };
         let is_certain = self.uplink.is_certain(&entry).await;
         let RefusedEdit { change, nulls, additions, awaits_author, ttl, keeps_deadline, .. } = entry;
+
         let document = match DocumentId::new(Scope::Global, &change.collection, &change.key) {
             Ok(id) if self.collections.matches(id.collection()) => Ok(id),
             // The write would stay on the leaf, and look as if the cluster had it.
             Ok(_) => Err(DocumentError::NotSelected),
             Err(error) => Err(error.into()),
         };
+
         Ok(Some(ListedEdit {
             number: change.number,
             name: format!("{}/{}/{}", Scope::Global, change.collection, change.key),

@@ -20,11 +20,12 @@ use crate::accounts::Coverage;
 pub const VERSION: u16 = 1;
 /// Documents or buckets per request.
 pub const BATCH_MAX: usize = 128;
-/// Payload per message, plus one item.
+/// The payload of one message, which its last item may exceed.
 pub const WINDOW_BYTES: usize = 256 << 10;
 /// Follows a ping of netcheck, and its pong.
 pub(super) const PADDING: &[u8] = &[0; 8 << 10];
 
+/// A token or a password. `Debug` hides it.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Credential(pub String);
 
@@ -108,6 +109,7 @@ pub(super) enum Addendum {
     Padding(Bytes),
 }
 
+/// A message from the leaf. The hub answers each with one [`Response`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Request {
     Ping,
@@ -143,7 +145,9 @@ pub enum FromHub {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Response {
     Pong {
+        /// The number of leaves that this server serves.
         leaves: u32,
+        /// The URLs for failover, if they have changed since the last pong.
         servers: Option<Vec<String>>,
     },
     Login(Result<Login, LoginError>),
@@ -153,9 +157,9 @@ pub enum Response {
         has_more: bool,
     },
     Compared(Vec<Contents>),
-    /// `is_complete`: this server has the data of all members.
     Pulled {
         documents: Vec<Pulled>,
+        /// Whether this server has the data of all members.
         is_complete: bool,
     },
     Pushed(Vec<Pushed>),
@@ -174,6 +178,7 @@ pub struct Grant {
     pub records: u64,
 }
 
+/// The value of a system record, without its history.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Record {
     pub collection: String,
@@ -182,13 +187,16 @@ pub struct Record {
     pub digest: u64,
 }
 
+/// Asks for the changes of one document that `holding` lacks.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Pull {
     pub id: DocumentId,
     pub holding: Holding,
+    /// The `next` of the previous export, if that was partial.
     pub resume: Option<u32>,
 }
 
+/// The answer to one [`Pull`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Pulled {
     Changes {
@@ -197,11 +205,13 @@ pub enum Pulled {
     },
     /// The leaf holds a purged document.
     Purged {
+        /// Whether the last actor of the leaf's holding is purged too.
         with_latest_actor: bool,
     },
     Retry,
 }
 
+/// The answer to the push of one document.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Pushed {
     /// This many leading changes are durable.

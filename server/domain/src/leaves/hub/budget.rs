@@ -1,4 +1,7 @@
 //! Limits sessions, work and audit entries per user, so that reconnecting gains nothing.
+//!
+//! Each limit on a rate is a [`LeakyBucket`] that is measured in time. An action adds its *cost*, and the bucket drains
+//! in real time. Once it holds more than its *burst*, further actions wait or are skipped.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,17 +27,19 @@ pub(super) struct Budgets {
     users: Mutex<BTreeMap<String, Arc<Usage>>>,
 }
 
+/// What all sessions of one user have used.
 #[derive(Debug)]
 struct Usage {
-    work: Debt,
-    audit: Debt,
-    listing: Debt,
+    work: LeakyBucket,
+    audit: LeakyBucket,
+    /// Counts the writes to the list of leaves.
+    listing: LeakyBucket,
     turn: tokio::sync::Mutex<()>,
 }
 
-/// A leaky bucket: the time at which it is empty.
+/// Holds the time at which the bucket will be empty.
 #[derive(Debug)]
-struct Debt(Mutex<Instant>);
+struct LeakyBucket(Mutex<Instant>);
 
 /// One session's access to its user's budget.
 #[derive(Debug)]
@@ -52,31 +57,47 @@ impl Budgets {
         SESSIONS_MAX - self.sessions.available_permits()
     }
 
+    /// Admits a session, unless the server or the user has too many.
     pub(super) fn admit(&self, user: &str) -> Option<Budget> {
         let session = self.sessions.clone().try_acquire_owned().ok()?;
         let mut users = self.users.lock().unwrap_or_else(PoisonError::into_inner);
         if users.len() >= 2 * SESSIONS_MAX {
+            // Bound the table by forgetting the users who have no session.
             users.retain(|_, usage| Arc::strong_count(usage) > 1);
         }
-        let none = || Debt(Mutex::new(Instant::now()));
-        let fresh =
-            || Arc::new(Usage { work: none(), audit: none(), listing: none(), turn: tokio::sync::Mutex::default() });
-        let usage = users.entry(user.to_owned()).or_insert_with(fresh);
-        (Arc::strong_count(usage) <= LEAVES_A_USER_MAX).then(|| Budget { usage: usage.clone(), _session: session })
+
+        let usage = users.entry(user.to_owned()).or_insert_with(|| Arc::new(Usage::new()));
+        // Each session holds one reference, and so does the table.
+        let open_sessions = Arc::strong_count(usage) - 1;
+        if open_sessions >= LEAVES_A_USER_MAX {
+            return None;
+        }
+        Some(Budget { usage: usage.clone(), _session: session })
+    }
+}
+
+impl Usage {
+    fn new() -> Self {
+        Self {
+            work: LeakyBucket::new(),
+            audit: LeakyBucket::new(),
+            listing: LeakyBucket::new(),
+            turn: tokio::sync::Mutex::default(),
+        }
     }
 }
 
 impl Budget {
-    /// A user's requests run one at a time.
+    /// Waits until no other request of the user runs, and the user's work is within its burst.
     pub(super) async fn turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
         let turn = self.usage.turn.lock().await;
-        if let Some(excess) = self.usage.work.add(Duration::ZERO).checked_sub(WORK_BURST) {
+        if let Some(excess) = self.usage.work.level().checked_sub(WORK_BURST) {
             sleep(excess).await;
         }
         turn
     }
 
-    /// Returns whether the budget is used up.
+    /// Counts work that was done for the user. Returns whether the budget is used up.
     pub(super) fn charge(&self, work: Duration) -> bool {
         self.usage.work.add(work * WORK_FACTOR) > WORK_BURST
     }
@@ -90,16 +111,29 @@ impl Budget {
     }
 }
 
-impl Debt {
+impl LeakyBucket {
+    fn new() -> Self {
+        Self(Mutex::new(Instant::now()))
+    }
+
+    fn level(&self) -> Duration {
+        self.add(Duration::ZERO)
+    }
+
+    /// Adds `cost` if the level is below `burst`, and returns whether it was.
     fn take(&self, cost: Duration, burst: Duration) -> bool {
-        let has_room = self.add(Duration::ZERO) < burst;
-        self.add(cost * u32::from(has_room));
+        let has_room = self.level() < burst;
+        if has_room {
+            self.add(cost);
+        }
         has_room
     }
 
+    /// Adds `cost`, and returns the new level.
     fn add(&self, cost: Duration) -> Duration {
-        let (now, mut paid_at) = (Instant::now(), self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        *paid_at = now.max(*paid_at) + cost;
-        *paid_at - now
+        let now = Instant::now();
+        let mut empty_at = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        *empty_at = now.max(*empty_at) + cost;
+        *empty_at - now
     }
 }

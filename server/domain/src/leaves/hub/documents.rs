@@ -17,17 +17,19 @@ use tokio::time::Instant;
 use super::trial::{Tried, try_changes};
 use crate::accounts::{Access, Caller, Coverage, TOKENS};
 use crate::documents::DocumentWriter;
-use crate::documents::rules::{DocumentRules, RuleError};
+use crate::documents::rules::{Claim, DocumentRules, Growth, RuleError};
 use crate::documents::write::check_right;
-use crate::leaves::selection::{Selection, Share};
+use crate::leaves::selection::{Selection, SyncSet};
 use crate::leaves::wire::{Creation, LastPush, Pull, Pulled, Pushed, Response, WINDOW_BYTES, bytes_of};
 
 /// Threads for all leaves together. A user occupies at most one.
 const JOBS_MAX: usize = 2;
 /// After this time, a response covers no further items.
 pub(super) const SLICE: Duration = Duration::from_millis(100);
+/// The most hashes and actors with which a pull may describe what the leaf holds.
 const HASHES_MAX: usize = 4 * CHANGE_DEPS_MAX;
 const ACTORS_MAX: usize = 3;
+/// The number of cached exports, and the size of each.
 const EXPORTS_MAX: usize = 64;
 const EXPORT_BYTES_MAX: usize = 16 << 10;
 
@@ -39,13 +41,14 @@ pub(super) struct Documents {
     exports: Arc<RecentExports>,
 }
 
-/// After an announcement, all leaves request the same changes.
+/// A cache of small exports. After an announcement, all leaves request the same changes.
 #[derive(Debug, Default)]
 struct RecentExports(Mutex<VecDeque<(ExportKey, Export)>>);
 
 /// The server's etag and the leaf's heads.
 type ExportKey = (Option<Etag>, Vec<ChangeHash>);
 
+/// The leaf behind a request, with its user's current rights.
 #[derive(Clone, Debug)]
 pub(super) struct Requester {
     pub(super) access: Access,
@@ -62,6 +65,30 @@ pub(super) struct Served {
     pub(super) refusal: Option<String>,
 }
 
+/// The changes that a leaf has pushed for one document.
+struct Push {
+    /// The document as this server holds it.
+    stored: StoredDocument,
+    changes: Vec<Bytes>,
+    rules: DocumentRules,
+}
+
+/// The outcome of trying the changes of a [`Push`].
+enum Trial {
+    /// The user may not edit the document, so nothing was tried.
+    Forbidden,
+    Rejected(Rejection),
+    WellFormed(Tried),
+}
+
+/// Gives the pushes of one request their verdicts, and counts the accepted ones against the quotas.
+struct PushJudge {
+    /// Must live until the accepted changes are durable.
+    claim: Claim,
+    has_grants: bool,
+    first_refusal: Option<String>,
+}
+
 impl From<Response> for Served {
     fn from(response: Response) -> Self {
         Self { response, work: Duration::ZERO, refusal: None }
@@ -70,11 +97,23 @@ impl From<Response> for Served {
 
 impl Requester {
     fn may_read(&self, id: &DocumentId) -> bool {
-        Share { selection: &self.selection, readable: &self.readable }.contains(id)
+        SyncSet { selection: &self.selection, readable: &self.readable }.contains(id)
     }
 
     fn may_edit(&self, id: &DocumentId) -> bool {
         self.may_read(id) && check_right(&self.access, id).is_ok()
+    }
+
+    fn try_push(&self, scan: Scan<'_>, push: &Push) -> Trial {
+        if !self.may_edit(&push.stored.id) {
+            return Trial::Forbidden;
+        }
+
+        let editor = self.access.caller().editor();
+        match try_changes(scan, &push.stored, &push.changes, (self.node, editor.as_ref()), &push.rules) {
+            Ok(tried) => Trial::WellFormed(tried),
+            Err(rejection) => Trial::Rejected(rejection),
+        }
     }
 }
 
@@ -83,97 +122,106 @@ impl Documents {
         Self { handle, writer, jobs: Semaphore::new(JOBS_MAX), exports: Arc::default() }
     }
 
+    /// Answers with the changes that the leaf lacks, for as many documents as fit into one window.
     pub(super) async fn pull(&self, by: Requester, pulls: Vec<Pull>) -> Result<Served, Stopped> {
         let forbidden = pulls.iter().find(|pull| !by.may_read(&pull.id));
         let refusal = forbidden.map(|pull| format!("may not read {}", pull.id));
+
         let query = move |engine: &ServerEngine, _| {
             let found: Vec<_> = pulls.into_iter().map(|pull| (find(engine, &by, &pull), pull)).collect();
             (found, is_complete(engine))
         };
         let (found, is_complete) = self.handle.query(query).await?;
-        let (exports, mut bytes) = (self.exports.clone(), 0);
+
+        let exports = self.exports.clone();
+        let mut bytes = 0;
         let export = move |scan: Scan<'_>, (found, pull): (Result<StoredDocument, Pulled>, Pull)| {
-            let room = WINDOW_BYTES.checked_sub(bytes).filter(|room| *room > 0)?;
+            if bytes >= WINDOW_BYTES {
+                return None;
+            }
             let stored = match found {
                 Ok(stored) => stored,
                 Err(answer) => return Some(answer),
             };
+            let room = WINDOW_BYTES - bytes;
             let Some(export) = exports.export(scan, &stored, &pull, room) else { return Some(Pulled::Retry) };
             bytes += bytes_of(&export.changes) + size_of_val(stored.heads());
             Some(Pulled::Changes { heads: stored.heads().to_vec(), export })
         };
+
         let (documents, work) = self.run(found, export).await?;
         Ok(Served { response: Response::Pulled { documents, is_complete }, work, refusal })
     }
 
+    /// Checks the pushed changes against rights, schemas and quotas, and stores those that pass.
     pub(super) async fn push(&self, by: Requester, pushes: Vec<(DocumentId, Vec<Bytes>)>) -> Result<Served, Stopped> {
         let mut rules = Vec::new();
         for (id, _) in &pushes {
-            rules.push(self.writer.rules().of(&by.access, id).await?);
+            rules.push(self.writer.rules().for_document(&by.access, id).await?);
         }
+
         // A leaf must not lock the documents of others.
         let editable = pushes.iter().zip(&rules).filter(|((id, _), _)| by.may_edit(id));
         let editable: Vec<_> = editable.map(|(_, rules)| rules.clone()).collect();
         let mut claim = self.writer.rules().claim(&editable).await?;
-        let query =
-            |engine: &ServerEngine, _| pushes.into_iter().map(|(id, changes)| (engine.stored(&id), changes)).collect();
-        let pushes: Vec<_> = self.handle.query(query).await?;
-        let (caller, has_grants) = (by.access.caller().clone(), by.access.has_grants());
-        let mut seen = BTreeSet::new();
-        let check = move |scan: Scan<'_>, ((stored, changes), rules): ((StoredDocument, Vec<Bytes>), DocumentRules)| {
-            // Two pushes of one document would each be checked without the other.
-            (rules.is_empty() || seen.insert(stored.id.clone())).then_some(())?;
-            let check =
-                || try_changes(scan, &stored, &changes, (by.node, by.access.caller().editor().as_ref()), &rules);
-            let verdict = by.may_edit(&stored.id).then(check);
-            Some((stored, changes, rules, verdict))
-        };
-        let (checked, work) = self.run(pushes.into_iter().zip(rules).collect(), check).await?;
+
+        let caller = by.access.caller().clone();
+        let has_grants = by.access.has_grants();
+        let (trials, work) = self.try_pushes(by, pushes, rules).await?;
+
         // The order of a push is not that of the user's writes, so a delete makes room for all of it.
-        for (stored, .., verdict) in &checked {
-            if let Some(Ok(Tried { growth: Ok(growth), .. })) = verdict {
-                claim.count(&stored.id, growth.freed());
+        for (push, trial) in &trials {
+            if let Trial::WellFormed(Tried { growth: Ok(growth), .. }) = trial {
+                claim.count(&push.stored.id, growth.freed());
             }
         }
-        let (mut refusal, mut imports) = (None, Vec::new());
-        for (stored, mut changes, rules, verdict) in checked {
-            let mut refuse = |why: String| {
-                refusal.get_or_insert_with(|| format!("sent refused changes of {}: {why}", stored.id));
-                Pushed::Refused(why)
-            };
-            let verdict = match verdict {
-                None if has_grants => refuse("the grants do not allow edits of this document".to_owned()),
-                None => refuse("the user may not edit this collection".to_owned()),
-                Some(Ok(Tried { count, growth })) => match growth.and_then(|it| claim.check(&rules, it).map(|()| it)) {
-                    Ok(growth) => {
-                        claim.count(&stored.id, growth.taken());
-                        changes.truncate(count);
-                        Pushed::Stored(count)
-                    }
-                    Err(RuleError::UnusableSchema(_)) => Pushed::Retry,
-                    Err(why) => refuse(why.to_string()),
-                },
-                Some(Err(Rejection::Outdated)) => Pushed::Retry,
-                // A purge since the leaf's pull also causes a gap.
-                Some(Err(why @ Rejection::Gap)) => {
-                    refuse(why.to_string());
-                    Pushed::Retry
-                }
-                Some(Err(why)) => refuse(why.to_string()),
-            };
-            imports.push(self.import(&caller, stored, changes, verdict));
+
+        let mut judge = PushJudge { claim, has_grants, first_refusal: None };
+        let mut imports = Vec::new();
+        for (push, trial) in trials {
+            let verdict = judge.verdict(&push, trial);
+            imports.push(self.import(&caller, push.stored, push.changes, verdict));
         }
-        Ok(Served { response: Response::Pushed(try_join_all(imports).await?), work, refusal })
+        let verdicts = try_join_all(imports).await?;
+        Ok(Served { response: Response::Pushed(verdicts), work, refusal: judge.first_refusal })
     }
 
-    /// Returns false if the leaf must repeat the request. Ignores actors that the leaf could not have pushed.
-    pub(super) async fn purge_creators(&self, by: &Requester, creations: Vec<Creation>) -> Result<bool, Stopped> {
-        let purge = |Creation { id, actor }| {
-            let actor = Actor(actor.into());
-            let may_purge = by.may_edit(&id) && actor.is_of_leaf(by.node, &id);
-            may_purge.then(|| self.handle.transfer(id, Transfer::PurgeCreator(actor)))
+    /// Tries as many pushes as fit into one slice of time, and stores nothing. Also returns the time that it took.
+    async fn try_pushes(
+        &self,
+        by: Requester,
+        pushes: Vec<(DocumentId, Vec<Bytes>)>,
+        rules: Vec<DocumentRules>,
+    ) -> Result<(Vec<(Push, Trial)>, Duration), Stopped> {
+        let query = move |engine: &ServerEngine, _| -> Vec<Push> {
+            let pushes = pushes.into_iter().zip(rules);
+            pushes.map(|((id, changes), rules)| Push { stored: engine.stored(&id), changes, rules }).collect()
         };
-        Ok(try_join_all(creations.into_iter().filter_map(purge)).await?.into_iter().all(|is_done| is_done))
+        let pushes = self.handle.query(query).await?;
+
+        let mut seen = BTreeSet::new();
+        let try_one = move |scan: Scan<'_>, push: Push| {
+            // Two pushes of one document would each be checked without the other.
+            if !push.rules.is_empty() && !seen.insert(push.stored.id.clone()) {
+                return None;
+            }
+            let trial = by.try_push(scan, &push);
+            Some((push, trial))
+        };
+        self.run(pushes, try_one).await
+    }
+
+    /// Purges the actors of creations that the leaf has dropped. Returns false if the leaf must repeat the request.
+    pub(super) async fn purge_creators(&self, by: &Requester, creations: Vec<Creation>) -> Result<bool, Stopped> {
+        let mut purges = Vec::new();
+        for Creation { id, actor } in creations {
+            let actor = Actor(actor.into());
+            // A leaf may purge only an actor whose changes it could have pushed.
+            if by.may_edit(&id) && actor.is_of_leaf(by.node, &id) {
+                purges.push(self.handle.transfer(id, Transfer::PurgeCreator(actor)));
+            }
+        }
+        Ok(try_join_all(purges).await?.into_iter().all(|is_done| is_done))
     }
 
     /// An author of a token's document, by which a later session can tell a purged token from a lost one.
@@ -183,51 +231,56 @@ impl Documents {
         let first = move |scan: Scan<'_>, stored: StoredDocument| {
             Some(stored.holding::<AutomergeDocument>(scan, node)?.actors.first()?.to_vec())
         };
-        Ok(self.run(vec![stored], first).await?.0.pop())
+        let (mut actors, _) = self.run(vec![stored], first).await?;
+        Ok(actors.pop())
     }
 
     /// Whether this server lacks a change without having trimmed or purged it.
     ///
-    /// The user may not read the document. Unless it has changes of this leaf, the answer is as for a missing one.
+    /// The user may lack the right to read the document. So unless it has changes of this leaf, the answer is the same
+    /// as for a missing document.
     pub(super) async fn lacks(&self, push: &LastPush, node: NodeId) -> Result<bool, Stopped> {
-        let (handle, id, actor) = (&self.handle, push.id.clone(), Actor(push.actor.clone().into()));
+        let id = push.id.clone();
+        let actor = Actor(push.actor.clone().into());
         let query = move |engine: &ServerEngine, _| {
             (engine.is_purged(&Scope::Global, &actor), engine.history_start(&id), engine.stored(&id))
         };
-        let (is_purged, start, stored) = handle.query(query).await?;
+        let (is_purged, start, stored) = self.handle.query(query).await?;
         if is_purged {
             return Ok(false);
         }
+
         let change = push.change;
-        let is_in_log = move |scan: Scan<'_>, stored: StoredDocument| {
-            let latest = stored.holding::<AutomergeDocument>(scan, node)?.actors.pop()?;
-            let export = || stored.export::<AutomergeDocument>(scan, &Holding::at(vec![change]), 0);
-            let is_known = || stored.heads().contains(&change) || export().is_some_and(|export| export.is_exact);
-            Actor(latest).is_of_leaf(node, &stored.id).then(is_known)
-        };
-        Ok(match self.run(vec![stored], is_in_log).await?.0.pop() {
+        let search = move |scan: Scan<'_>, stored: StoredDocument| has_change(scan, &stored, node, change);
+        let (mut answers, _) = self.run(vec![stored], search).await?;
+        Ok(match answers.pop() {
             Some(true) => false,
             // Trimming drops the oldest changes. A restore loses the newest.
             Some(false) if start > 0 => {
-                let kept = handle.history_part(push.id.clone(), start..start.saturating_add(1)).await?;
-                !kept.is_ok_and(|kept| kept.iter().all(|oldest| oldest.time >= push.wall_ms))
+                let kept = self.handle.history_part(push.id.clone(), start..start.saturating_add(1)).await?;
+                let is_trimmed = kept.is_ok_and(|kept| kept.iter().all(|oldest| oldest.time >= push.wall_ms));
+                !is_trimmed
             }
             Some(false) | None => true,
         })
     }
 
+    /// Stores the changes that the verdict accepts. Returns the verdict for the leaf.
     async fn import(
         &self,
         by: &Caller,
         before: StoredDocument,
-        changes: Vec<Bytes>,
+        mut changes: Vec<Bytes>,
         verdict: Pushed,
     ) -> Result<Pushed, Stopped> {
-        let must_retry = matches!(verdict, Pushed::Stored(1..)) && !self.writer.accept(by, &before, changes).await?;
-        Ok(if must_retry { Pushed::Retry } else { verdict })
+        let Pushed::Stored(count @ 1..) = verdict else { return Ok(verdict) };
+        changes.truncate(count);
+        let is_stored = self.writer.accept(by, &before, changes).await?;
+        Ok(if is_stored { verdict } else { Pushed::Retry })
     }
 
-    /// Maps items on a storage thread, until `work` returns `None` or the slice ends.
+    /// Maps items on a storage thread, until `work` returns `None` or the slice ends. Also returns the time that it
+    /// took.
     async fn run<I: Send + 'static, T: Send + 'static>(
         &self,
         items: Vec<I>,
@@ -236,23 +289,75 @@ impl Documents {
         let _permit = self.jobs.acquire().await.map_err(|_| Stopped)?;
         let job = move |scan: Scan<'_>| {
             let began = Instant::now();
-            let items = items.into_iter().enumerate().take_while(|(at, _)| *at == 0 || began.elapsed() < SLICE);
-            (items.map_while(|(_, item)| work(scan, item)).collect(), began.elapsed())
+            let mut outputs = Vec::new();
+            for item in items {
+                let Some(output) = work(scan, item) else { break };
+                outputs.push(output);
+                if began.elapsed() >= SLICE {
+                    break;
+                }
+            }
+            (outputs, began.elapsed())
         };
         self.handle.with_scan(job).await
     }
 }
 
+impl PushJudge {
+    fn verdict(&mut self, push: &Push, trial: Trial) -> Pushed {
+        let why = match trial {
+            Trial::WellFormed(Tried { count, growth }) => match self.take_room(push, growth) {
+                Ok(()) => return Pushed::Stored(count),
+                // The fault is this server's, so the leaf keeps its changes.
+                Err(RuleError::UnusableSchema(_)) => return Pushed::Retry,
+                Err(why) => why.to_string(),
+            },
+            Trial::Forbidden if self.has_grants => "the grants do not allow edits of this document".to_owned(),
+            Trial::Forbidden => "the user may not edit this collection".to_owned(),
+            Trial::Rejected(Rejection::Outdated) => return Pushed::Retry,
+            // A gap is audited. But a purge since the leaf's pull also causes one, so the leaf may retry.
+            Trial::Rejected(why @ Rejection::Gap) => {
+                self.note_refusal(push, &why.to_string());
+                return Pushed::Retry;
+            }
+            Trial::Rejected(why) => why.to_string(),
+        };
+
+        self.note_refusal(push, &why);
+        Pushed::Refused(why)
+    }
+
+    /// Counts a push against its quotas, unless it breaks the schema or exceeds them.
+    fn take_room(&mut self, push: &Push, growth: Result<Growth, RuleError>) -> Result<(), RuleError> {
+        let growth = growth?;
+        self.claim.check(&push.rules, growth)?;
+        self.claim.count(&push.stored.id, growth.taken());
+        Ok(())
+    }
+
+    fn note_refusal(&mut self, push: &Push, why: &str) {
+        self.first_refusal.get_or_insert_with(|| format!("sent refused changes of {}: {why}", push.stored.id));
+    }
+}
+
 impl RecentExports {
+    /// The changes that answer a pull. Returns `None` if they cannot be read.
     fn export(&self, scan: Scan<'_>, stored: &StoredDocument, pull: &Pull, bytes_max: usize) -> Option<Export> {
-        if let Some(first) = pull.resume.or(stored.outranks(&pull.holding).then_some(0)) {
+        if let Some(first) = pull.resume {
             return stored.export_from(scan, first, bytes_max);
         }
+        // A leaf that must adopt this server's base gets the whole log.
+        if stored.outranks(&pull.holding) {
+            return stored.export_from(scan, 0, bytes_max);
+        }
+
         let recent = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (stored.etag(), pull.holding.heads.clone());
         if let Some((_, export)) = recent().iter().find(|(known, _)| *known == key) {
             return Some(export.clone());
         }
+
+        // Only a complete export that depends on nothing but the leaf's heads can serve other leaves.
         let export = stored.export::<AutomergeDocument>(scan, &pull.holding, bytes_max)?;
         if export.is_exact && export.next.is_none() && bytes_of(&export.changes) <= EXPORT_BYTES_MAX {
             let mut recent = recent();
@@ -263,12 +368,32 @@ impl RecentExports {
     }
 }
 
+/// Whether the document's log has this change. Returns `None` if the log cannot be read, or has no change of the leaf.
+fn has_change(scan: Scan<'_>, stored: &StoredDocument, leaf: NodeId, change: ChangeHash) -> Option<bool> {
+    let latest = stored.holding::<AutomergeDocument>(scan, leaf)?.actors.pop()?;
+    if !Actor(latest).is_of_leaf(leaf, &stored.id) {
+        return None;
+    }
+    if stored.heads().contains(&change) {
+        return Some(true);
+    }
+
+    // An export is exact if the log knows the receiver's heads.
+    let export = stored.export::<AutomergeDocument>(scan, &Holding::at(vec![change]), 0);
+    Some(export.is_some_and(|export| export.is_exact))
+}
+
+/// The document to export for a pull, or else the answer to the pull.
 fn find(engine: &ServerEngine, by: &Requester, Pull { id, holding, .. }: &Pull) -> Result<StoredDocument, Pulled> {
     let is_oversized = holding.heads.len() + holding.earlier.len() > HASHES_MAX || holding.actors.len() > ACTORS_MAX;
-    // The leaf may hold the same late edits. It must see their replay, or it would make one of its own.
-    if !by.may_read(id) || engine.is_damaged(id) || is_oversized || engine.is_replaying(id) {
+    if !by.may_read(id) || engine.is_damaged(id) || is_oversized {
         return Err(Pulled::Retry);
     }
+    // The leaf may hold the same late edits. It must see their replay, or it would make one of its own.
+    if engine.is_replaying(id) {
+        return Err(Pulled::Retry);
+    }
+
     let is_purged = |actor: &Bytes| engine.is_purged(&Scope::Global, &Actor(actor.clone()));
     if holding.actors.iter().any(is_purged) {
         return Err(Pulled::Purged { with_latest_actor: holding.actors.last().is_some_and(is_purged) });
@@ -276,6 +401,7 @@ fn find(engine: &ServerEngine, by: &Requester, Pull { id, holding, .. }: &Pull) 
     Ok(engine.stored(id))
 }
 
+/// Whether this server has the data of all members, so that the cluster lacks whatever this server lacks.
 pub(super) fn is_complete(engine: &ServerEngine) -> bool {
     let are_all_alive = engine.members().all(|member| !member.is_expected() || member.status == Status::Alive);
     engine.lacks_nothing() && are_all_alive && !engine.is_joining()

@@ -1,11 +1,12 @@
-//! One change stream for all sessions, each of which keeps only a position. It starts with the first leaf.
+//! One change stream for all sessions, each of which keeps only a position. It starts when the first leaf connects.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
+use knot_engine::Summary;
 use knot_engine::documents::{DocumentId, Scope};
-use knot_node::handle::Stopped;
+use knot_node::handle::{Handle, Stopped};
 use knot_node::ordered;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -13,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::accounts::OWN_COLLECTIONS;
 use crate::collections::COLLECTION_SETTINGS;
 use crate::leaves::catalog::{Catalog, fingerprint};
-use crate::leaves::selection::Share;
+use crate::leaves::selection::SyncSet;
 use crate::leaves::wire::{BATCH_MAX, FromHub};
 use crate::records::store::RecordStore;
 use crate::templates::{TEMPLATE_VARIABLES, TEMPLATES};
@@ -22,8 +23,12 @@ const PAGE: usize = 512;
 const RECENT_MAX: usize = 16_384;
 /// Groups changes, because each round wakes every session.
 const ROUND_PAUSE: Duration = Duration::from_millis(25);
-/// The change stream does not report purges. Each tombstone to check adds a millisecond.
+/// The change stream does not report purges, so the feed looks for them this often. Each tombstone to check adds a
+/// millisecond.
 const PURGE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A changed document with its new fingerprint, or with `None` if it was purged.
+type Change = (DocumentId, Option<u64>);
 
 #[derive(Debug, Default)]
 pub(super) struct Feed {
@@ -33,13 +38,25 @@ pub(super) struct Feed {
     is_stopped: watch::Sender<bool>,
 }
 
+/// The latest changes, up to [`RECENT_MAX`].
 #[derive(Debug, Default)]
 pub(super) struct Recent {
-    changes: VecDeque<(DocumentId, Option<u64>)>,
+    changes: VecDeque<Change>,
+    /// The position after the last change. Positions count all changes, also the dropped ones.
     pub(super) end: usize,
+    /// Whether the catalog has all documents.
     is_loaded: bool,
 }
 
+/// The deleted documents of the catalog, which must leave it when they are purged.
+struct Tombstones {
+    ids: BTreeSet<DocumentId>,
+    /// The engine's count of purged documents at the last check.
+    purges_seen: u64,
+    check_at: Instant,
+}
+
+/// Marks the feed as stopped when its task ends or is dropped.
 struct StopGuard<'a>(&'a watch::Sender<bool>);
 
 impl Drop for StopGuard<'_> {
@@ -49,6 +66,7 @@ impl Drop for StopGuard<'_> {
 }
 
 impl Feed {
+    /// Starts the feed if necessary, and waits until the catalog is complete.
     pub(super) async fn subscribe(&self) -> ordered::Receiver<Recent> {
         self.is_wanted.notify_one();
         let mut recent = self.recent.subscribe();
@@ -64,51 +82,50 @@ impl Feed {
         self.catalog.read().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Keeps the catalog and the recent changes current, until the node stops.
     pub(super) async fn follow(&self, store: &RecordStore) -> Result<(), Stopped> {
         let _stop = StopGuard(&self.is_stopped);
         self.is_wanted.notified().await;
+
         let handle = store.handle();
-        let (mut stream, mut tombstones) = (handle.changes(0), BTreeSet::new());
-        let (mut purges_seen, mut purge_at) = (0, Instant::now());
+        let mut stream = handle.changes(0);
+        let mut tombstones = Tombstones { ids: BTreeSet::new(), purges_seen: 0, check_at: Instant::now() };
         loop {
             let purges = handle.history_status().await?.purged_documents;
             let page = stream.next_page(PAGE).await?;
-            let (mut changes, mut affects_records) = (Vec::new(), false);
-            for summary in page.changes.into_iter().filter(|summary| *summary.id.scope() == Scope::Global) {
-                affects_records |=
-                    [TEMPLATES, TEMPLATE_VARIABLES, COLLECTION_SETTINGS].contains(&summary.id.collection());
-                if !summary.id.collection().starts_with(OWN_COLLECTIONS) {
-                    tombstones.remove(&summary.id);
-                    tombstones.extend(summary.deleted.then(|| summary.id.clone()));
-                    changes.push((summary.id, Some(fingerprint(summary.etag))));
-                }
-            }
-            if affects_records {
+            if page.changes.iter().any(affects_records) {
+                // Each session then checks its rights again, and with them the sum of its leaf's records.
                 store.caught_up().await?;
                 handle.rights().note(None);
             }
-            if !page.has_more && purge_at <= Instant::now() {
-                if std::mem::replace(&mut purges_seen, purges) != purges {
-                    for id in handle.purged_among(&Vec::from_iter(tombstones.clone())).await? {
-                        tombstones.remove(&id);
-                        changes.push((id, None));
-                    }
-                }
-                purge_at = Instant::now() + PURGE_INTERVAL + Duration::from_millis(tombstones.len() as u64);
+
+            let mut changes = Vec::new();
+            for summary in page.changes.into_iter().filter(can_be_synced) {
+                tombstones.note(&summary);
+                changes.push((summary.id, Some(fingerprint(summary.etag))));
+            }
+            if !page.has_more && tombstones.check_at <= Instant::now() {
+                let purged = tombstones.take_purged(handle, purges).await?;
+                changes.extend(purged.into_iter().map(|id| (id, None)));
             }
             self.publish(changes, !page.has_more);
+
             if !page.has_more {
                 sleep(ROUND_PAUSE).await;
+                // An update only ends the wait. The next page must still include it.
                 let cursor = stream.cursor();
-                let _ = timeout_at(purge_at, stream.recv()).await;
+                let _ = timeout_at(tombstones.check_at, stream.recv()).await;
                 stream.seek(cursor);
             }
         }
     }
 
-    fn publish(&self, changes: Vec<(DocumentId, Option<u64>)>, is_loaded: bool) {
+    fn publish(&self, changes: Vec<Change>, is_loaded: bool) {
         let mut catalog = self.catalog.write().unwrap_or_else(PoisonError::into_inner);
-        changes.iter().for_each(|(id, fingerprint)| catalog.set(id, *fingerprint));
+        for (id, fingerprint) in &changes {
+            catalog.set(id, *fingerprint);
+        }
+
         self.recent.send_if_modified(|recent| {
             let is_news = !changes.is_empty() || !recent.is_loaded;
             recent.is_loaded |= is_loaded;
@@ -121,14 +138,56 @@ impl Feed {
 }
 
 impl Recent {
-    /// Advances `position` past the announced changes.
-    pub(super) fn announce(&self, position: &mut usize, share: Share<'_>) -> Option<FromHub> {
+    /// The next announcement for a session, if it needs one. Advances `position` past the changes that this covers.
+    pub(super) fn announce(&self, position: &mut usize, synced: SyncSet<'_>) -> Option<FromHub> {
         let Some(first) = self.changes.len().checked_sub(self.end - *position) else {
             *position = self.end;
             return Some(FromHub::Lagged);
         };
-        let unseen = self.changes.range(first..).inspect(|_| *position += 1);
-        let changes: Vec<_> = unseen.filter(|(id, _)| share.contains(id)).take(BATCH_MAX).cloned().collect();
-        (!changes.is_empty()).then_some(FromHub::Changed(changes))
+
+        let mut changes = Vec::new();
+        for (id, fingerprint) in self.changes.range(first..) {
+            *position += 1;
+            if synced.contains(id) {
+                changes.push((id.clone(), *fingerprint));
+            }
+            if changes.len() == BATCH_MAX {
+                break;
+            }
+        }
+        if changes.is_empty() { None } else { Some(FromHub::Changed(changes)) }
     }
+}
+
+impl Tombstones {
+    fn note(&mut self, summary: &Summary) {
+        if summary.deleted {
+            self.ids.insert(summary.id.clone());
+        } else {
+            self.ids.remove(&summary.id);
+        }
+    }
+
+    /// Removes and returns the purged tombstones, and schedules the next check. `purges` is the engine's count.
+    async fn take_purged(&mut self, handle: &Handle, purges: u64) -> Result<Vec<DocumentId>, Stopped> {
+        let mut purged = Vec::new();
+        if purges != self.purges_seen {
+            self.purges_seen = purges;
+            purged = handle.purged_among(&Vec::from_iter(self.ids.clone())).await?;
+            for id in &purged {
+                self.ids.remove(id);
+            }
+        }
+
+        self.check_at = Instant::now() + PURGE_INTERVAL + Duration::from_millis(self.ids.len() as u64);
+        Ok(purged)
+    }
+}
+
+fn affects_records(Summary { id, .. }: &Summary) -> bool {
+    *id.scope() == Scope::Global && [TEMPLATES, TEMPLATE_VARIABLES, COLLECTION_SETTINGS].contains(&id.collection())
+}
+
+fn can_be_synced(Summary { id, .. }: &Summary) -> bool {
+    *id.scope() == Scope::Global && !id.collection().starts_with(OWN_COLLECTIONS)
 }

@@ -28,24 +28,24 @@ use crate::clock::Clock;
 use crate::defects::planted;
 use crate::leaves::link::{Link, decode_extended, malformed, timed_out};
 use crate::leaves::roster::{Leaf, Listing, Report};
-use crate::leaves::selection::Share;
+use crate::leaves::selection::SyncSet;
 use crate::leaves::status::{Login, LoginError, NOT_SYNCED, Problem};
 use crate::leaves::wire::{
     Addendum, BATCH_MAX, Bucket, Contents, DroppedCreations, FromHub, Grant, Greeting, Hello, PADDING, Request,
     Response, VERSION, WINDOW_BYTES,
 };
 
-/// A window, one more change, and names.
+/// Leaves room for a window, one more change, and the names of the documents.
 const REQUEST_BYTES_MAX: usize = 2 * WINDOW_BYTES + CHANGE_BYTES_MAX;
 const HELLO_BYTES_MAX: usize = 8 << 10;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without a hello is closed after this many newer connections.
 const HANDSHAKES_MAX: u64 = 1_024;
 const DENIAL_TIMEOUT: Duration = Duration::from_millis(500);
-/// Records the token's use and the last contact.
+/// How often a session records the token's use and the last contact.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15 * 60);
 const SERVERS_MAX: usize = 16;
-/// Charged to the budget beside the measured time.
+/// These costs are charged to the budget, beside the measured time.
 const REQUEST_COST: Duration = Duration::from_micros(250);
 const WRITE_COST: Duration = Duration::from_micros(500);
 const ACCOUNT_COST: Duration = Duration::from_millis(50);
@@ -63,12 +63,15 @@ pub(super) struct Services {
     leaf_tokens: Arc<LeafTokens>,
     documents: Documents,
     records: Records,
+    /// Counts all connections so far.
     connections: watch::Sender<u64>,
     allows_leaves: bool,
 }
 
+/// The session of an admitted leaf.
 struct HubSession<'a> {
     hub: &'a Services,
+    /// The leaf with its rights at the hello. Requests use [`HubSession::requester`] instead.
     by: Requester,
     from: IpAddr,
     listing: Listing,
@@ -86,17 +89,50 @@ struct Rights {
     token_grants: Option<Grants>,
 }
 
-struct Progress {
+/// The state of a session that its requests change.
+struct Conversation {
     /// What the leaf has been told.
     rights: Rights,
+    /// The URLs for failover that the leaf has been told.
     servers: Vec<String>,
+    /// Whether the leaf has sent a report. Until then it may only ping.
     is_listed: bool,
     report: Report,
-    /// The report waits for the budget.
+    /// Whether the report must be written to the list of leaves, once the budget allows that.
     is_report_due: bool,
-    /// Follows the next response.
+    /// What follows the next response.
     addendum: Option<Addendum>,
+    /// Whether the session has ever exceeded its budget.
     is_throttled: bool,
+}
+
+/// Why a session ends, and what helps the leaf to tell whether the cluster was restored from a backup.
+struct Denial {
+    problem: Problem,
+    /// See [`Greeting::token_actor`].
+    token_actor: Option<Vec<u8>>,
+    /// See [`Addendum::PushLost`].
+    is_push_lost: bool,
+}
+
+impl Conversation {
+    fn new(rights: Rights) -> Self {
+        Self {
+            rights,
+            servers: Vec::new(),
+            is_listed: false,
+            report: Report::default(),
+            is_report_due: false,
+            addendum: None,
+            is_throttled: false,
+        }
+    }
+}
+
+impl Denial {
+    fn new(problem: Problem) -> Self {
+        Self { problem, token_actor: None, is_push_lost: false }
+    }
 }
 
 impl Services {
@@ -117,32 +153,42 @@ impl Services {
         }
     }
 
+    /// Serves one connection, from its hello to the denial with which every session ends.
     pub(super) async fn serve(&self, mut link: Link, from: IpAddr) {
         let (hello, greeting) = match Box::pin(self.receive_hello(&mut link)).await {
             Ok(received) => received,
-            Err(problem) => return self.deny(link, problem, None, false).await,
+            Err(problem) => return self.deny(link, Denial::new(problem)).await,
         };
-        let (node, token_id) = (NodeId::of_public(&hello.public), Secret::new(&hello.token.0).digest());
+
+        let node = NodeId::of_public(&hello.public);
+        let token_id = Secret::new(&hello.token.0).digest();
         let session = match Box::pin(self.accept(hello, greeting.as_ref(), from)).await {
             Ok(session) => session,
-            Err(problem) => return Box::pin(self.deny_hello(link, problem, greeting, (node, &token_id))).await,
+            Err(problem) => {
+                let denial = Box::pin(self.denial_of_hello(problem, greeting, node, &token_id)).await;
+                return self.deny(link, denial).await;
+            }
         };
+
         link.has_progress = greeting.is_some();
         let Err(problem) = tokio::select! {
             biased;
             ended = session.follow_rights() => ended,
             ended = session.converse(&mut link) => ended,
         };
+
         if matches!(problem, Problem::Protocol(_)) {
             session.audit_refusal(&format!("caused a {problem}")).await;
         }
-        self.deny(link, problem, None, false).await;
-        session.listing.note_contact(true).await;
+        self.deny(link, Denial::new(problem)).await;
+        session.listing.note_end().await;
     }
 
     async fn receive_hello(&self, link: &mut Link) -> Result<(Hello, Option<Greeting>), Problem> {
         self.connections.send_modify(|count| *count += 1);
-        let (last, mut connections) = (*self.connections.borrow() + HANDSHAKES_MAX, self.connections.subscribe());
+        let last = *self.connections.borrow() + HANDSHAKES_MAX;
+        let mut connections = self.connections.subscribe();
+
         let bytes = tokio::select! {
             biased;
             bytes = timeout(HELLO_TIMEOUT, link.receive_bytes(HELLO_BYTES_MAX)) => bytes.map_err(|_| timed_out())??,
@@ -151,21 +197,32 @@ impl Services {
         decode_extended(&bytes)
     }
 
-    async fn accept(&self, hello: Hello, greeting: Option<&Greeting>, from: IpAddr) -> Result<HubSession<'_>, Problem> {
+    /// Checks that this server serves leaves now, and speaks this version of the protocol.
+    async fn ensure_serving(&self, version: u16) -> Result<(), Problem> {
         if !self.allows_leaves {
             return Err(Problem::Disabled);
         }
-        if hello.version != VERSION {
+        if version != VERSION {
             return Err(Problem::Version);
         }
+
         // The leaf would take this server's gaps and outdated rights for the cluster's.
         if self.store.handle().query(|engine, now| engine.is_returning() || engine.is_catching_up(now)).await? {
             return Err(Problem::Unreachable(NOT_SYNCED.to_owned()));
         }
+        Ok(())
+    }
+
+    /// Admits a leaf whose token is valid, and whose user has room for another session.
+    async fn accept(&self, hello: Hello, greeting: Option<&Greeting>, from: IpAddr) -> Result<HubSession<'_>, Problem> {
+        self.ensure_serving(hello.version).await?;
         let access = self.leaf_tokens.access(&Secret::new(hello.token.0).digest()).await??;
         let budget = self.budgets.admit(&access.token.user).ok_or(Problem::Busy)?;
+
+        // A hello counts as work, so a user who keeps reconnecting is slowed down.
         drop(budget.turn().await);
         budget.charge(ACCOUNT_COST);
+
         let node = NodeId::of_public(&hello.public);
         let query = move |engine: &ServerEngine, _| {
             (engine.cluster(), engine.me().record.clone(), engine.member(&node).is_some(), live_runs(engine))
@@ -173,6 +230,7 @@ impl Services {
         let (cluster, me, is_member, runs) = self.store.handle().query(query).await?;
         let rights = self.rights(cluster, &access, greeting.is_some());
         let readable = rights.readable.clone();
+
         let leaf = Leaf {
             id: node.to_string(),
             user_id: access.token.user,
@@ -183,6 +241,7 @@ impl Services {
             connected_at: self.clock.now(),
             ..Leaf::default()
         };
+
         let mut welcome = None;
         if greeting.is_some() {
             let token_actor = self.documents.token_actor(&leaf.token_id, node).await?;
@@ -195,11 +254,14 @@ impl Services {
                 readable: readable.clone(),
             });
         }
+
         let session = format!("{}.{}", me.boot, self.store.fresh_id());
-        let (run, selection) = (greeting.map(|greeting| greeting.run.as_str()), Arc::new(hello.collections));
+        let run = greeting.map(|greeting| greeting.run.as_str());
+        let selection = Arc::new(hello.collections);
         let listing = Listing::new(&self.store, &self.clock, leaf, session, run, selection.clone());
         let by = Requester { access: access.documents, readable, node, selection };
         let session = HubSession { hub: self, by, from, listing, budget, rights: watch::Sender::new(rights), welcome };
+
         if is_member {
             session.audit_refusal("claimed the identity of a member").await;
             return Err(Problem::Protocol("the leaf has the node key of a member".to_owned()));
@@ -220,23 +282,27 @@ impl Services {
         Rights { grant, readable, token_grants: access.token_grants.clone() }
     }
 
+    /// Whether this server lacks the last change that the cluster has confirmed to the leaf.
     async fn is_push_lost(&self, greeting: Option<&Greeting>, node: NodeId, budget: &Budget) -> Result<bool, Problem> {
         let Some(push) = greeting.and_then(|greeting| greeting.last_push.as_ref()) else { return Ok(false) };
         push.id.check().map_err(malformed)?;
-        let (_turn, began) = (budget.turn().await, Instant::now());
+
+        let _turn = budget.turn().await;
+        let began = Instant::now();
         let is_lost = self.documents.lacks(push, node).await?;
         budget.charge(ACCOUNT_COST + began.elapsed());
         Ok(is_lost)
     }
 
-    /// A restore can bring back an earlier deactivation, expiry or scope. The leaf must know before it signs out.
-    async fn deny_hello(
+    /// Completes the denial of a hello. A restore can bring back an earlier deactivation, expiry or scope, and the leaf
+    /// must know of the restore before it signs out.
+    async fn denial_of_hello(
         &self,
-        link: Link,
         problem: Problem,
         greeting: Option<Greeting>,
-        (node, token_id): (NodeId, &str),
-    ) {
+        node: NodeId,
+        token_id: &str,
+    ) -> Denial {
         use Problem::{TokenExpired, TokenRevoked, TokenScope, UserInactive};
         let is_push_lost = if matches!(problem, UserInactive | TokenExpired | TokenRevoked | TokenScope) {
             // The denial does not name the user, so the token has a budget of its own.
@@ -247,43 +313,63 @@ impl Services {
         } else {
             Ok(false)
         };
+
         match is_push_lost {
-            Ok(is_lost) => self.deny(link, problem, greeting.and_then(|greeting| greeting.token_actor), is_lost).await,
-            Err(problem) => self.deny(link, problem, None, false).await,
+            Ok(is_push_lost) => {
+                Denial { problem, token_actor: greeting.and_then(|greeting| greeting.token_actor), is_push_lost }
+            }
+            Err(problem) => Denial::new(problem),
         }
     }
 
-    async fn deny(&self, mut link: Link, problem: Problem, token_actor: Option<Vec<u8>>, is_push_lost: bool) {
+    /// Tells the leaf why its session ends, and whether it must sign out.
+    async fn deny(&self, mut link: Link, Denial { problem, token_actor, is_push_lost }: Denial) {
         use Problem::{TokenDeleted, TokenExpired, TokenRevoked, TokenScope, TokenUnknown, TokenUnused, UserInactive};
         tracing::debug!(%problem, "a leaf session ended");
+
         let query = |engine: &ServerEngine, _| {
             let is_purged = token_actor.map(|actor| engine.is_purged(&Scope::Global, &Actor(actor.into())));
             (engine.cluster(), is_complete(engine), is_purged)
         };
         let Ok((cluster, is_complete, is_purged)) = self.store.handle().query(query).await else { return };
+        // If the cluster has purged an author of the token's document, it has deleted the token and not lost it.
         let problem = if problem == TokenUnknown && is_purged == Some(true) { TokenDeleted } else { problem };
-        // A new server knows no members yet, and would count as complete.
+
+        // A sign-out removes the leaf's data, so an unknown token causes one only if no other server can know it. A new
+        // server knows no members yet and would count as complete, but it has no users.
         let has_users = self.store.directory().users().len() > 0;
         let signs_out =
             matches!(problem, TokenDeleted | TokenRevoked | TokenExpired | TokenUnused | TokenScope | UserInactive)
-                || problem == TokenUnknown && is_complete && has_users;
+                || (problem == TokenUnknown && is_complete && has_users);
+
+        // The leaf would take a storage problem for one of its own disk.
         let problem = if matches!(problem, Problem::Storage(_)) { Problem::Busy } else { problem };
-        let addendum = (problem == TokenUnknown && is_purged == Some(false)).then_some(Addendum::TokenLost);
-        let addendum = addendum.or(is_push_lost.then_some(Addendum::PushLost));
+        let addendum = if problem == TokenUnknown && is_purged == Some(false) {
+            Some(Addendum::TokenLost)
+        } else if is_push_lost {
+            Some(Addendum::PushLost)
+        } else {
+            None
+        };
         let _ = timeout(DENIAL_TIMEOUT, link.send(&(FromHub::Denied { problem, cluster, signs_out }, addendum))).await;
     }
 }
 
 impl HubSession<'_> {
+    /// Checks the token again whenever the user's rights may have changed. Returns once the leaf has lost its access.
     async fn follow_rights(&self) -> Result<Infallible, Problem> {
-        let (hub, leaf, cluster) = (self.hub, &self.listing.leaf, self.rights.borrow().grant.cluster);
+        let hub = self.hub;
+        let leaf = &self.listing.leaf;
+        let cluster = self.rights.borrow().grant.cluster;
+
         let mut right = hub.store.handle().rights().of(Some(&leaf.user_id));
         let mut refresh_at = Instant::now() + REFRESH_INTERVAL;
         loop {
             if timeout_at(refresh_at, right.changed(|| hub.clock.now())).await.is_err() {
                 refresh_at = Instant::now() + REFRESH_INTERVAL;
-                self.listing.note_contact(false).await;
+                self.listing.note_contact().await;
             }
+
             let check = right.begin_check();
             let access = Box::pin(hub.leaf_tokens.access(&leaf.token_id)).await??;
             self.rights.send_replace(hub.rights(cluster, &access, self.welcome.is_some()));
@@ -291,43 +377,41 @@ impl HubSession<'_> {
         }
     }
 
+    /// Answers requests, and sends the leaf its new rights and the announcements of changes.
     async fn converse(&self, link: &mut Link) -> Result<Infallible, Problem> {
         // The welcome names the first rights. If they change meanwhile, the receiver reports it.
         let mut rights = self.rights.subscribe();
-        let first = rights.borrow().clone();
+        let mut conversation = Conversation::new(rights.borrow().clone());
         let mut recent = self.hub.feed.subscribe().await;
-        let mut progress = Progress {
-            rights: first,
-            servers: Vec::new(),
-            is_listed: false,
-            report: Report::default(),
-            is_report_due: false,
-            addendum: None,
-            is_throttled: false,
-        };
-        let (mut position, mut may_announce) = (recent.borrow().end, false);
-        link.send(&(FromHub::Grant(progress.rights.grant.clone()), &self.welcome)).await?;
+        let mut position = recent.borrow().end;
+        link.send(&(FromHub::Grant(conversation.rights.grant.clone()), &self.welcome)).await?;
+
+        // At most one announcement follows each request, so that the leaf sets the pace.
+        let mut may_announce = false;
         loop {
             tokio::select! {
                 biased;
                 _ = rights.changed() => {
                     let new = rights.borrow_and_update().clone();
-                    if std::mem::replace(&mut progress.rights, new.clone()) != new {
+                    if new != conversation.rights {
+                        conversation.rights = new.clone();
                         let readable = self.welcome.is_some().then_some(Addendum::Readable(new.readable));
                         link.send(&(FromHub::Grant(new.grant), readable)).await?;
                     }
                 }
                 bytes = link.receive_bytes(REQUEST_BYTES_MAX) => {
-                    let response = link.while_working(Box::pin(self.on_message(bytes?, &mut progress))).await?;
-                    link.send(&(FromHub::Response(response), progress.addendum.take())).await?;
-                    may_announce = progress.is_listed;
+                    let response = link.while_working(Box::pin(self.on_message(bytes?, &mut conversation))).await?;
+                    link.send(&(FromHub::Response(response), conversation.addendum.take())).await?;
+                    may_announce = conversation.is_listed;
                 }
                 _ = recent.changed(), if may_announce => {}
             }
-            if may_announce && let Some(share) = self.share(&self.requester()?, &progress) {
-                let readable = Cow::Borrowed(share.readable);
+
+            if may_announce && let Some(synced) = self.sync_set(&self.requester()?, &conversation) {
+                let readable = Cow::Borrowed(synced.readable);
                 planted!(grants, AllAnnounced, let readable = Cow::Owned(Coverage::all()));
-                let news = recent.borrow_and_update().announce(&mut position, Share { readable: &readable, ..share });
+                let news =
+                    recent.borrow_and_update().announce(&mut position, SyncSet { readable: &readable, ..synced });
                 if let Some(news) = news {
                     link.send(&news).await?;
                     may_announce = false;
@@ -336,8 +420,10 @@ impl HubSession<'_> {
         }
     }
 
+    /// The leaf with the rights that its user has right now.
     fn requester(&self) -> Result<Requester, Problem> {
-        let (tokens, grants) = (&self.hub.leaf_tokens, self.rights.borrow().token_grants.clone());
+        let tokens = &self.hub.leaf_tokens;
+        let grants = self.rights.borrow().token_grants.clone();
         let access = tokens.documents(&self.listing.leaf.user_id, grants.as_ref()).ok_or(Problem::UserInactive)?;
         let readable = holdable(&access, self.welcome.is_some());
         Ok(Requester { access, readable, node: self.by.node, selection: self.by.selection.clone() })
@@ -346,28 +432,36 @@ impl HubSession<'_> {
     /// The documents to compare and announce: those that the leaf was last told it may read. `None` if the user has
     /// lost one of those rights since. Skipping only the affected changes would lose them if the right returned before
     /// the next check.
-    fn share<'a>(&'a self, by: &Requester, progress: &'a Progress) -> Option<Share<'a>> {
-        let readable = &progress.rights.readable;
-        (!readable.is_empty() && by.readable.covers(readable))
-            .then_some(Share { selection: &self.by.selection, readable })
+    fn sync_set<'a>(&'a self, by: &Requester, conversation: &'a Conversation) -> Option<SyncSet<'a>> {
+        let readable = &conversation.rights.readable;
+        if readable.is_empty() || !by.readable.covers(readable) {
+            return None;
+        }
+        Some(SyncSet { selection: &self.by.selection, readable })
     }
 
-    async fn on_message(&self, bytes: Vec<u8>, progress: &mut Progress) -> Result<Response, Problem> {
+    /// Decodes and answers one request, and charges it to the user's budget.
+    async fn on_message(&self, bytes: Vec<u8>, conversation: &mut Conversation) -> Result<Response, Problem> {
         let _turn = self.budget.turn().await;
         self.budget.charge(REQUEST_COST + Duration::from_nanos(BYTE_COST_NS * bytes.len() as u64));
+
         let Served { response, work, refusal } = match decode_extended(&bytes)? {
-            (Request::Ping, Some(dropped)) if progress.is_listed => self.on_dropped(dropped, progress).await?.into(),
+            (Request::Ping, Some(dropped)) if conversation.is_listed => {
+                self.on_dropped(dropped, conversation).await?.into()
+            }
             (Request::Ping, None) if bytes.len() > PADDING.len() => {
-                progress.addendum = Some(Addendum::Padding(PADDING.into()));
+                conversation.addendum = Some(Addendum::Padding(PADDING.into()));
                 Response::Pong { leaves: 0, servers: None }.into()
             }
-            (request, _) => self.on_request(request, progress).await?,
+            (request, _) => self.on_request(request, conversation).await?,
         };
-        if self.budget.charge(work)
-            && !std::mem::replace(&mut progress.is_throttled, true)
-            && self.budget.take_audit_entry()
-        {
-            self.audit("leaf.throttle", "exceeded its user's budget and is slowed down").await;
+
+        let is_over_budget = self.budget.charge(work);
+        if is_over_budget && !conversation.is_throttled {
+            conversation.is_throttled = true;
+            if self.budget.take_audit_entry() {
+                self.audit("leaf.throttle", "exceeded its user's budget and is slowed down").await;
+            }
         }
         if let Some(refusal) = refusal {
             self.audit_refusal(&refusal).await;
@@ -375,27 +469,32 @@ impl HubSession<'_> {
         Ok(response)
     }
 
-    async fn on_request(&self, request: Request, progress: &mut Progress) -> Result<Served, Problem> {
-        let (hub, by, began) = (self.hub, self.requester()?, Instant::now());
+    async fn on_request(&self, request: Request, conversation: &mut Conversation) -> Result<Served, Problem> {
+        let hub = self.hub;
+        let by = self.requester()?;
+        let began = Instant::now();
         let timed = |response: Response| Served { work: began.elapsed(), ..response.into() };
+
         Ok(match request {
             Request::Report(report) => {
-                (progress.report, progress.is_report_due, progress.is_listed) = (report.bounded(), true, true);
-                self.pong(progress).await?.into()
+                conversation.report = report.bounded();
+                conversation.is_report_due = true;
+                conversation.is_listed = true;
+                self.pong(conversation).await?.into()
             }
             // netcheck only pings, and is not listed as a leaf.
-            Request::Ping => self.pong(progress).await?.into(),
-            _ if !progress.is_listed => return Err(malformed("the first request must be a report")),
+            Request::Ping => self.pong(conversation).await?.into(),
+            _ if !conversation.is_listed => return Err(malformed("the first request must be a report")),
             Request::Login { name, password } => {
                 Served { work: ACCOUNT_COST, ..Response::Login(self.login(&name, password.0).await).into() }
             }
             Request::Records(held) => {
                 let records = hub.records.visible_to(&hub.store.directory(), &self.listing.leaf.user_id);
-                progress.rights.grant.records = records::sum(&records);
+                conversation.rights.grant.records = records::sum(&records);
                 timed(records::difference(&records, held))
             }
             Request::Compare(buckets) => {
-                let compared = self.share(&by, progress).map(|share| self.compare(share, &buckets));
+                let compared = self.sync_set(&by, conversation).map(|synced| self.compare(synced, &buckets));
                 timed(Response::Compared(compared.unwrap_or_default()))
             }
             Request::Pull(pulls) => {
@@ -403,23 +502,31 @@ impl HubSession<'_> {
                 hub.documents.pull(by, pulls).await?
             }
             Request::Push(pushes) => {
-                self.budget.charge(WRITE_COST * check_names(pushes.iter().map(|(id, _)| id))?);
+                let count = check_names(pushes.iter().map(|(id, _)| id))?;
+                self.budget.charge(WRITE_COST * count);
                 hub.documents.push(by, pushes).await?
             }
         })
     }
 
-    async fn on_dropped(&self, dropped: DroppedCreations, progress: &mut Progress) -> Result<Response, Problem> {
-        self.budget.charge(WRITE_COST * check_names(dropped.0.iter().map(|creation| &creation.id))?);
+    async fn on_dropped(
+        &self,
+        dropped: DroppedCreations,
+        conversation: &mut Conversation,
+    ) -> Result<Response, Problem> {
+        let count = check_names(dropped.0.iter().map(|creation| &creation.id))?;
+        self.budget.charge(WRITE_COST * count);
+
         let is_done = self.hub.documents.purge_creators(&self.requester()?, dropped.0).await?;
-        progress.addendum = is_done.then_some(Addendum::CreationsPurged);
+        conversation.addendum = is_done.then_some(Addendum::CreationsPurged);
         // The leaf reads only the addendum, so news must wait for its next ping.
         Ok(Response::Pong { leaves: 0, servers: None })
     }
 
+    /// Writes the leaf's entry in the list of leaves, and audits a leaf or token that is new there.
     async fn on_report(&self, report: Report) {
         match self.listing.report(report).await {
-            Ok(true) if self.budget.take_audit_entry() => {
+            Ok(is_new) if is_new && self.budget.take_audit_entry() => {
                 self.audit("leaf.connect", &format!("connected from {}", self.from)).await
             }
             Ok(_) => {}
@@ -427,39 +534,49 @@ impl HubSession<'_> {
         }
     }
 
-    async fn pong(&self, progress: &mut Progress) -> Result<Response, Problem> {
-        let is_earlier = self.hub.store.handle().query(|engine, _| engine.has_earlier_member()).await?;
-        progress.addendum = (self.welcome.is_some() && !is_earlier).then_some(Addendum::KeepsDeadlines);
-        if progress.is_listed {
-            let (is_copied, is_outdated) = self.listing.review().await?;
-            progress.addendum = is_copied.then_some(Addendum::Copied).or(progress.addendum.take());
-            progress.is_report_due |= is_outdated;
+    /// Answers a ping or a report, and keeps the leaf's entry in the list of leaves current.
+    async fn pong(&self, conversation: &mut Conversation) -> Result<Response, Problem> {
+        let has_earlier_member = self.hub.store.handle().query(|engine, _| engine.has_earlier_member()).await?;
+        conversation.addendum = (self.welcome.is_some() && !has_earlier_member).then_some(Addendum::KeepsDeadlines);
+
+        if conversation.is_listed {
+            let review = self.listing.review().await?;
+            if review.is_copied {
+                conversation.addendum = Some(Addendum::Copied);
+            }
+            conversation.is_report_due |= review.is_outdated;
         }
-        if progress.is_report_due && self.budget.take_listing() {
-            progress.is_report_due = false;
-            self.on_report(progress.report.clone()).await;
+        if conversation.is_report_due && self.budget.take_listing() {
+            conversation.is_report_due = false;
+            self.on_report(conversation.report.clone()).await;
         }
+
         let urls = |engine: &ServerEngine, _| {
             let members = engine.members().filter(|member| member.is_expected());
             members.map(|member| member.record.url.clone()).take(SERVERS_MAX).collect()
         };
         let servers: Vec<String> = self.hub.store.handle().query(urls).await?;
-        let is_news = std::mem::replace(&mut progress.servers, servers.clone()) != servers;
+        let is_news = servers != conversation.servers;
+        conversation.servers.clone_from(&servers);
+
         let leaves = u32::try_from(self.hub.budgets.sessions()).unwrap_or(u32::MAX);
         Ok(Response::Pong { leaves, servers: is_news.then_some(servers) })
     }
 
-    fn compare(&self, share: Share<'_>, buckets: &[(Bucket, bool)]) -> Vec<Contents> {
-        let (began, mut compared, mut bytes) = (Instant::now(), Vec::new(), 0);
+    /// Answers for the first buckets, until the response is large or has taken long.
+    fn compare(&self, synced: SyncSet<'_>, buckets: &[(Bucket, bool)]) -> Vec<Contents> {
+        let began = Instant::now();
+        let mut compared = Vec::new();
+        let mut bytes = 0;
         for (bucket, is_new) in buckets.iter().take(BATCH_MAX) {
-            let contents = self.hub.feed.catalog().contents(share, *bucket, *is_new);
+            let contents = self.hub.feed.catalog().contents(synced, *bucket, *is_new);
             if let Contents::Documents(listed) = &contents {
-                bytes += listed
-                    .iter()
-                    .map(|(id, sum)| id.collection().len() + id.key().len() + size_of_val(sum))
-                    .sum::<usize>();
+                for (id, fingerprint) in listed {
+                    bytes += id.collection().len() + id.key().len() + size_of_val(fingerprint);
+                }
             }
             compared.push(contents);
+
             // This runs on the async runtime, so it gets only part of a slice.
             if bytes > WINDOW_BYTES || began.elapsed() > SLICE / 20 {
                 break;
@@ -468,13 +585,16 @@ impl HubSession<'_> {
         compared
     }
 
+    /// Verifies a password that was entered on the leaf. A leaf can test only the password of its own user.
     async fn login(&self, name: &str, password: String) -> Result<Login, LoginError> {
-        let (hub, user) = (self.hub, &self.listing.leaf.user_id);
+        let hub = self.hub;
+        let user = &self.listing.leaf.user_id;
         if password.len() > PASSWORD_BYTES_MAX
             || hub.store.directory().find_user(name).is_none_or(|named| named.id != *user)
         {
             return Err(LoginError::WrongPassword);
         }
+
         let password_mark = hub.leaf_tokens.password_mark(user).await.map_err(|_| LoginError::Offline)?;
         let from = LoginFrom { address: self.from, agent: String::new(), session: None };
         match hub.logins.verify(name, &Secret::new(password), &from).await {
@@ -499,20 +619,22 @@ impl HubSession<'_> {
     }
 }
 
-/// A leaf of release 4847fd2 cannot remove a part of a collection, so it gets all documents or none.
+/// The documents that a leaf may hold. A leaf of release 4847fd2 cannot remove a part of a collection, so it gets all
+/// documents or none.
 fn holdable(access: &Access, knows_grants: bool) -> Coverage {
     let readable = access.readable();
     if knows_grants || readable.is_all() { readable.clone() } else { Coverage::default() }
 }
 
-/// This server's comes first.
+/// The boot ids of the live members, beginning with this server's.
 fn live_runs(engine: &ServerEngine) -> Vec<Boot> {
     let own = engine.me().record.boot;
     let live = engine.members().filter(|member| member.status == Status::Alive).map(|member| member.record.boot);
     [own].into_iter().chain(live.filter(|boot| *boot != own)).take(SERVERS_MAX).collect()
 }
 
-/// Returns their number. Changes of a repeated document would escape a joint check.
+/// Checks that the names of a request are valid, few and distinct, and returns their number. The changes of a repeated
+/// document would escape a joint check.
 fn check_names<'a>(ids: impl Iterator<Item = &'a DocumentId>) -> Result<u32, Problem> {
     let mut seen = BTreeSet::new();
     for id in ids {

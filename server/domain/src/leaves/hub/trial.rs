@@ -10,11 +10,13 @@ use knot_engine::{ChangeHash, NodeId};
 use crate::documents::rules::{DocumentRules, Growth, RuleError};
 
 pub(super) struct Tried {
-    /// So many leading changes are well-formed.
+    /// The number of leading changes that were checked and are well-formed.
     pub(super) count: usize,
+    /// What those changes add under a quota, unless their result breaks the schema.
     pub(super) growth: Result<Growth, RuleError>,
 }
 
+/// Checks changes without storing them. `author` is the leaf and its user.
 pub(super) fn try_changes(
     scan: Scan<'_>,
     stored: &StoredDocument,
@@ -26,15 +28,23 @@ pub(super) fn try_changes(
     if rules.is_empty() {
         return Ok(Tried { count, growth: Ok(Growth::default()) });
     }
-    let after = stays_live(stored, &changes[..count])?.then_some(&after);
-    let before = stored.is_live().then(|| stored.intact_value::<AutomergeDocument>(scan).ok_or(Rejection::Outdated));
-    Ok(Tried { count, growth: rules.check_values(before.transpose()?.as_ref(), after) })
+
+    let after = if stays_live(stored, &changes[..count])? { Some(&after) } else { None };
+    let before = if stored.is_live() {
+        Some(stored.intact_value::<AutomergeDocument>(scan).ok_or(Rejection::Outdated)?)
+    } else {
+        None
+    };
+    Ok(Tried { count, growth: rules.check_values(before.as_ref(), after) })
 }
 
 /// Whether an edit may be among the heads after these changes.
 fn stays_live(stored: &StoredDocument, changes: &[Bytes]) -> Result<bool, Malformed> {
     let headers: Vec<ChangeHeader> = changes.iter().map(AutomergeDocument::reread).collect::<Result<_, _>>()?;
     let followed: BTreeSet<&ChangeHash> = headers.iter().flat_map(|header| &header.deps).collect();
-    let edits = headers.iter().filter(|header| header.kind != ChangeKind::Delete).map(|header| &header.hash);
-    Ok(stored.heads().iter().filter(|_| stored.is_live()).chain(edits).any(|hash| !followed.contains(hash)))
+
+    let keeps_live_head = stored.is_live() && stored.heads().iter().any(|head| !followed.contains(head));
+    let ends_with_edit =
+        headers.iter().any(|header| header.kind != ChangeKind::Delete && !followed.contains(&header.hash));
+    Ok(keeps_live_head || ends_with_edit)
 }

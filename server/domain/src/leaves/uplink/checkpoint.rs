@@ -15,12 +15,13 @@ use super::documents::Backlog;
 pub(super) struct Checkpoint(Option<(Instant, VecDeque<DocumentId>)>);
 
 impl Checkpoint {
-    /// The backlog must have every document that differed at `at`. Does nothing until the last moment is reached.
+    /// Begins to wait for the moment `at`, unless an earlier one is still open. The backlog must have every document
+    /// that differed at `at`.
     pub(super) fn begin(&mut self, at: Instant, backlog: &Backlog<'_>) {
         self.0.get_or_insert_with(|| (at, backlog.iter().cloned().collect()));
     }
 
-    /// Call after each batch, before later edits queue its documents again.
+    /// Returns the moment once its documents are synced. Call it after each batch, before later edits queue them again.
     pub(super) fn take_reached(&mut self, backlog: &Backlog<'_>) -> Option<Instant> {
         let (_, left) = self.0.as_mut()?;
         while left.pop_front_if(|id| !backlog.contains(id)).is_some() {}

@@ -20,18 +20,23 @@ use crate::leaves::wire::{
 };
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
+/// With this many announced documents waiting, the leaf drops further ones and compares instead.
 const CHANGED_MAX: usize = 16_384;
 
 /// Opens a stream to the server with this base URL.
 pub type Dial = Arc<dyn Fn(String) -> BoxedFuture<'static, Result<BoxedStream, Problem>> + Send + Sync>;
 
+/// A link on which the hub has admitted the leaf, and what the hub has said on it.
 pub(super) struct Connection {
     pub(super) link: Link,
     pub(super) grant: Grant,
     /// The documents that `grant` allows.
     pub(super) readable: Coverage,
+    /// Whether the session has yet to apply `grant`.
     pub(super) is_grant_new: bool,
+    /// The announced documents with their fingerprints, until the session takes them.
     pub(super) changed: Vec<(DocumentId, Option<u64>)>,
+    /// Whether documents may differ that are not in `changed`.
     pub(super) must_compare: bool,
     /// The hub announces nothing more before the next request.
     pub(super) owes_request: bool,
@@ -44,9 +49,9 @@ pub(super) struct Connection {
     pub(super) token_actor: Option<Vec<u8>>,
     /// The server's own URL, which may differ from the dialed one.
     pub(super) url: Option<String>,
-    /// As of the last pong.
+    /// Whether the last pong had [`Addendum::Copied`].
     pub(super) is_copied: bool,
-    /// As of the last pong. See [`Addendum::KeepsDeadlines`].
+    /// Whether the last pong had [`Addendum::KeepsDeadlines`].
     pub(super) keeps_deadlines: bool,
     /// See [`Addendum::Welcome`].
     pub(super) is_push_lost: bool,
@@ -54,6 +59,15 @@ pub(super) struct Connection {
     pub(super) runs: Vec<Boot>,
 }
 
+/// A server's answer to [`Connection::is_purged`].
+pub(super) struct PurgeAnswer {
+    /// `None` if the server cannot tell now.
+    pub(super) is_purged: Option<bool>,
+    /// Whether the server has the data of all members.
+    pub(super) is_complete: bool,
+}
+
+/// Why a connection has ended. Only a denial of the hub sets more than `problem`.
 pub(super) struct Ended {
     pub(super) problem: Problem,
     pub(super) cluster: Option<ClusterId>,
@@ -71,6 +85,7 @@ impl<T: Into<Problem>> From<T> for Ended {
 }
 
 impl Connection {
+    /// Dials a server, sends the hello, and waits for the first grant.
     pub(super) async fn open(
         dial: &Dial,
         server: &str,
@@ -83,53 +98,48 @@ impl Connection {
         let open = async {
             let mut link = Link::new(dial(server.to_owned()).await?);
             link.send(&(hello, greeting)).await?;
-            let (grant, addendum) = match receive(&mut link).await? {
-                (FromHub::Grant(grant), addendum) => (grant, addendum),
-                _ => return Err(unexpected()),
-            };
-            let readable = readable(&grant, addendum.as_ref());
-            let (token_actor, url, is_push_lost, runs) = match addendum {
-                Some(Addendum::Welcome { token_actor, url, is_push_lost, runs, .. }) => {
-                    (token_actor, Some(url), is_push_lost, runs)
-                }
-                Some(
-                    Addendum::TokenLost
-                    | Addendum::Copied
-                    | Addendum::PushLost
-                    | Addendum::CreationsPurged
-                    | Addendum::KeepsDeadlines
-                    | Addendum::Padding(_)
-                    | Addendum::Readable(_),
-                )
-                | None => (None, None, false, Vec::new()),
-            };
-            link.has_progress = url.is_some();
-            Ok(Self {
-                link,
-                grant,
-                readable,
-                is_grant_new: true,
-                changed: Vec::new(),
-                must_compare: true,
-                owes_request: false,
-                announced_until: None,
-                asked_at: None,
-                patience: SILENCE_MAX,
-                token_actor,
-                url,
-                is_copied: false,
-                keeps_deadlines: false,
-                is_push_lost,
-                runs,
-            })
+            let (FromHub::Grant(grant), addendum) = receive(&mut link).await? else { return Err(unexpected()) };
+            Ok(Self::new(link, grant, addendum))
         };
         timeout(OPEN_TIMEOUT, open).await.map_err(|_| timed_out())?
+    }
+
+    fn new(link: Link, grant: Grant, addendum: Option<Addendum>) -> Self {
+        let mut connection = Self {
+            link,
+            readable: readable(&grant, addendum.as_ref()),
+            grant,
+            is_grant_new: true,
+            changed: Vec::new(),
+            must_compare: true,
+            owes_request: false,
+            announced_until: None,
+            asked_at: None,
+            patience: SILENCE_MAX,
+            token_actor: None,
+            url: None,
+            is_copied: false,
+            keeps_deadlines: false,
+            is_push_lost: false,
+            runs: Vec::new(),
+        };
+
+        // A server of release 4847fd2 sends no welcome.
+        if let Some(Addendum::Welcome { token_actor, url, is_push_lost, runs, .. }) = addendum {
+            connection.link.has_progress = true;
+            connection.token_actor = token_actor;
+            connection.url = Some(url);
+            connection.is_push_lost = is_push_lost;
+            connection.runs = runs;
+        }
+        connection
     }
 
     pub(super) async fn ask(&mut self, request: &Request) -> Result<Response, Ended> {
         Ok(self.exchange(request).await?.0)
     }
 
+    /// Sends a ping or a report, and notes the addendum of the pong.
     pub(super) async fn ping(&mut self, request: &Request) -> Result<Response, Ended> {
         let (response, addendum) = self.exchange(request).await?;
         self.is_copied = matches!(addendum, Some(Addendum::Copied));
@@ -137,29 +147,29 @@ impl Connection {
         Ok(response)
     }
 
-    /// Whether the cluster has purged one of these actors, unless the server cannot tell now; and whether the server has the data
-    /// of all members.
+    /// Asks whether the cluster has purged one of these actors, with a pull that names only them.
     pub(super) async fn is_purged(
         &mut self,
         id: &DocumentId,
         actors: impl IntoIterator<Item = Actor>,
-    ) -> Result<(Option<bool>, bool), Ended> {
+    ) -> Result<PurgeAnswer, Ended> {
         let mut holding = Holding::default();
         holding.actors.extend(actors.into_iter().map(|actor| actor.0));
         let pull = Request::Pull(vec![Pull { id: id.clone(), holding, resume: None }]);
         let Response::Pulled { documents, is_complete } = self.ask(&pull).await? else { return Err(unexpected()) };
+
         let is_purged = match documents.first() {
             Some(Pulled::Changes { .. }) => Some(false),
             Some(Pulled::Purged { .. }) => Some(true),
             Some(Pulled::Retry) | None => None,
         };
-        Ok((is_purged, is_complete))
+        Ok(PurgeAnswer { is_purged, is_complete })
     }
 
-    /// `None` if the server cannot tell yet.
+    /// Asks whether the cluster has purged each of these actors. Returns `None` if the server cannot tell yet.
     pub(super) async fn are_all_purged(&mut self, id: &DocumentId, actors: &[Actor]) -> Result<Option<bool>, Ended> {
         for actor in actors {
-            let (is_purged, _) = self.is_purged(id, [actor.clone()]).await?;
+            let is_purged = self.is_purged(id, [actor.clone()]).await?.is_purged;
             if is_purged != Some(true) {
                 return Ok(is_purged);
             }
@@ -167,7 +177,7 @@ impl Connection {
         Ok(Some(true))
     }
 
-    /// Returns whether the server has purged their actors. Release 4847fd2 never does.
+    /// Asks the server to purge the actors of these creations, and returns whether it has. Release 4847fd2 never does.
     pub(super) async fn report_dropped(&mut self, creations: Vec<Creation>) -> Result<bool, Ended> {
         let (_, addendum) = self.exchange(&(Request::Ping, Some(DroppedCreations(creations)))).await?;
         Ok(matches!(addendum, Some(Addendum::CreationsPurged)))
@@ -179,21 +189,26 @@ impl Connection {
         Ok(matches!(addendum, Some(Addendum::Padding(_))))
     }
 
+    /// Sends a request and waits for its response. It notes the other messages that arrive meanwhile.
     async fn exchange(&mut self, request: &impl Serialize) -> Result<(Response, Option<Addendum>), Ended> {
         self.link.silence_max = self.patience;
         let asked_at = Instant::now();
         self.link.send(request).await?;
+
         loop {
             if let Some(response) = self.receive().await? {
                 // The hub announces its changes after each response, so they have arrived before the next one.
-                self.announced_until = self.asked_at.replace(asked_at).or(self.announced_until);
-                (self.owes_request, self.link.silence_max) = (false, SILENCE_MAX);
+                if let Some(previous) = self.asked_at.replace(asked_at) {
+                    self.announced_until = Some(previous);
+                }
+                self.owes_request = false;
+                self.link.silence_max = SILENCE_MAX;
                 return Ok(response);
             }
         }
     }
 
-    /// Cancel safe.
+    /// Receives one message. It returns a response, and notes any other message in `self`. This is cancel safe.
     pub(super) async fn receive(&mut self) -> Result<Option<(Response, Option<Addendum>)>, Ended> {
         let (message, addendum) = receive(&mut self.link).await?;
         match message {
@@ -202,20 +217,28 @@ impl Connection {
             FromHub::Grant(grant) => {
                 let readable = readable(&grant, addendum.as_ref());
                 self.must_compare |= readable != self.readable;
-                (self.grant, self.readable, self.is_grant_new) = (grant, readable, true);
+                self.grant = grant;
+                self.readable = readable;
+                self.is_grant_new = true;
             }
             FromHub::Changed(changed) if self.changed.len() < CHANGED_MAX => {
-                self.asked_at = self.asked_at.filter(|_| changed.len() < BATCH_MAX);
+                // A full announcement may have left changes out.
+                if changed.len() >= BATCH_MAX {
+                    self.asked_at = None;
+                }
                 self.changed.extend(changed);
                 self.owes_request = true;
             }
-            FromHub::Changed(_) | FromHub::Lagged => (self.must_compare, self.owes_request) = (true, true),
+            FromHub::Changed(_) | FromHub::Lagged => {
+                self.must_compare = true;
+                self.owes_request = true;
+            }
         }
         Ok(None)
     }
 }
 
-/// Cancel safe. Returns a denial as an error.
+/// Receives one message, and returns a denial as an error. This is cancel safe.
 async fn receive(link: &mut Link) -> Result<(FromHub, Option<Addendum>), Ended> {
     match decode_extended(&link.receive_bytes(MESSAGE_BYTES_MAX).await?)? {
         (FromHub::Denied { problem, cluster, signs_out }, addendum) => {
@@ -227,7 +250,7 @@ async fn receive(link: &mut Link) -> Result<(FromHub, Option<Addendum>), Ended> 
     }
 }
 
-/// A server of release 4847fd2 allows all documents or none.
+/// The documents that a grant allows. A server of release 4847fd2 allows all documents or none.
 fn readable(grant: &Grant, addendum: Option<&Addendum>) -> Coverage {
     match addendum {
         Some(Addendum::Welcome { readable, .. } | Addendum::Readable(readable)) => readable.clone(),

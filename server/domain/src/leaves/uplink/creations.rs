@@ -33,17 +33,25 @@ pub(super) async fn note(
     if documents.is_empty() {
         return Ok(BTreeMap::new());
     }
+
     let find = move |scan: Scan<'_>| -> BTreeMap<_, _> {
-        let creator = |stored: StoredDocument| {
-            stored.unsent_creator::<AutomergeDocument>(scan, node).map(|actor| (stored.id, actor))
-        };
-        documents.into_iter().filter_map(creator).collect()
+        let mut creators = BTreeMap::new();
+        for stored in documents {
+            if let Some(actor) = stored.unsent_creator::<AutomergeDocument>(scan, node) {
+                creators.insert(stored.id, actor);
+            }
+        }
+        creators
     };
     let creators = store.handle().with_scan(find).await?;
+
     let found = creators.iter().map(|(id, actor)| Creation { id: id.clone(), actor: actor.0.to_vec() });
     store
         .state
-        .save(|saved| saved.creations.extend(found.take(NOTED_MAX.saturating_sub(saved.creations.len()))))
+        .save(|saved| {
+            let room = NOTED_MAX.saturating_sub(saved.creations.len());
+            saved.creations.extend(found.take(room));
+        })
         .await?;
     Ok(creators)
 }
@@ -54,21 +62,33 @@ pub(super) async fn report_dropped(store: &Store, connection: &mut Connection) -
     if noted.is_empty() {
         return Ok(());
     }
+
     let documents = store.rows.stored(noted.iter().map(|creation| creation.id.clone()).collect()).await?;
     let find = move |scan: Scan<'_>| -> BTreeSet<Creation> {
-        let is_dropped = |(creation, stored): &(Creation, StoredDocument)| {
-            stored.greatest_seq::<AutomergeDocument>(scan, &Actor(creation.actor.clone().into())) == Some(0)
-        };
-        noted.into_iter().zip(documents).filter(is_dropped).map(|(creation, _)| creation).collect()
+        let mut dropped = BTreeSet::new();
+        for (creation, stored) in noted.into_iter().zip(documents) {
+            let actor = Actor(creation.actor.clone().into());
+            let is_gone_from_log = stored.greatest_seq::<AutomergeDocument>(scan, &actor) == Some(0);
+            if is_gone_from_log {
+                dropped.insert(creation);
+            }
+        }
+        dropped
     };
     let mut dropped = store.handle().with_scan(find).await?;
-    loop {
+
+    while !dropped.is_empty() {
         // A request names each document once.
         let mut batch: Vec<Creation> = dropped.iter().take(BATCH_MAX).cloned().collect();
         batch.dedup_by(|next, earlier| next.id == earlier.id);
-        if batch.is_empty() || !connection.report_dropped(batch.clone()).await? {
-            return Ok(store.state.save(|saved| saved.creations = dropped).await?);
+        if !connection.report_dropped(batch.clone()).await? {
+            break;
         }
-        batch.iter().for_each(|creation| _ = dropped.remove(creation));
+        for creation in &batch {
+            dropped.remove(creation);
+        }
     }
+
+    // Those that the server has not purged stay noted for the next attempt.
+    Ok(store.state.save(|saved| saved.creations = dropped).await?)
 }

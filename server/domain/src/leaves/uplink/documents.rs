@@ -1,4 +1,10 @@
 //! Syncs documents in batches: pull what the leaf lacks, then push what the server's heads do not cover.
+//!
+//! A document in the [`Backlog`] is *queued* for one of the next batches, or *deferred* until a retry. If the cluster
+//! will not take the leaf's version, the leaf *discards* it: it lists its edits as refused, forgets the document, and
+//! pulls the cluster's version.
+//!
+//! A server is *complete* if it has the data of all members. Only then does the cluster lack what that server lacks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -9,12 +15,13 @@ use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edi
 use knot_engine::transfer::{Export, Holding, Scan, StoredDocument, Transfer};
 use knot_engine::{Boot, ChangeHash, EditOptions, EditRequest, EtagMatch, NodeId, Precondition};
 use knot_node::handle::ServerEngine;
+use serde_json::Value;
 use tokio::time::Instant;
 
 use super::connection::{Connection, Ended, unexpected};
 use super::creations;
 use super::reason::Reason;
-use super::store::Store;
+use super::store::{Preserve, Store};
 use crate::leaves::selection::Selection;
 use crate::leaves::status::RefusedEdit;
 use crate::leaves::wire::{BATCH_MAX, LastPush, Pull, Pulled, Pushed, Request, Response, WINDOW_BYTES, bytes_of};
@@ -34,22 +41,27 @@ pub(super) struct Backlog<'a> {
     /// Documents of unfetched collections that have not arrived.
     pub(super) awaited: BTreeSet<DocumentId>,
     queue: VecDeque<DocumentId>,
+    /// The documents of `queue`, for lookups.
     queued: BTreeSet<DocumentId>,
+    /// Where the next pull continues, for each document that has arrived in part.
     resume: BTreeMap<DocumentId, u32>,
+    /// Since when a complete server has lacked changes that the leaf cannot send.
     lacking_since: BTreeMap<DocumentId, Instant>,
     /// The entries of purged documents, until a pull shows whether the cluster has another document of that name.
     purged: BTreeMap<DocumentId, PurgedEntry>,
     deferred: BTreeSet<DocumentId>,
-    /// Refused once, and queued again: the documents behind them may make room in a quota.
+    /// The documents that were refused once and queued again, because those behind them may make room in a quota.
     requeued: BTreeSet<DocumentId>,
-    /// Pushed in part, or to be retried, with the time of the last progress or else of the first attempt.
+    /// The documents whose push is partial or must be retried, with the time of their last progress or first attempt.
     unfinished: BTreeMap<DocumentId, Instant>,
+    /// When the deferred documents are queued again.
     pub(super) retry_at: Option<Instant>,
     backoff: Duration,
     /// When a push last succeeded, or nothing was deferred.
     pub(super) progress_at: Instant,
 }
 
+/// The refused change of a document that the cluster has purged.
 struct PurgedEntry {
     number: u64,
     /// If the entry is a delete, the authors of the version that it deleted.
@@ -58,6 +70,28 @@ struct PurgedEntry {
 
 /// Documents that the leaf has pulled completely, with the server's heads.
 type Current = Vec<(DocumentId, Vec<ChangeHash>)>;
+
+/// A document of which the leaf holds changes of a purged actor.
+struct PurgedDocument {
+    stored: StoredDocument,
+    /// Whether the last actor of the leaf's [`Holding`] is purged too.
+    with_latest_actor: bool,
+}
+
+/// A document whose changes are in a push.
+struct Sent {
+    stored: StoredDocument,
+    /// The number of changes, if they are all that the server lacks.
+    total: Option<usize>,
+    last: Option<LastPush>,
+}
+
+/// A document whose changes the server has refused.
+struct RefusedPush {
+    id: DocumentId,
+    reason: Reason,
+    preserve: Preserve,
+}
 
 impl<'a> Backlog<'a> {
     pub(super) fn new(store: &'a Store, node: NodeId, selection: Selection) -> Self {
@@ -86,7 +120,7 @@ impl<'a> Backlog<'a> {
         }
     }
 
-    /// In the order in which they will be synced.
+    /// All documents, in the order in which they will be synced.
     pub(super) fn iter(&self) -> impl Iterator<Item = &DocumentId> {
         self.queue.iter().chain(&self.deferred)
     }
@@ -95,7 +129,7 @@ impl<'a> Backlog<'a> {
         self.queued.contains(id) || self.deferred.contains(id)
     }
 
-    /// The cluster has purged the document of the refused change `number`.
+    /// Queues a document that the cluster has purged, and whose edits are in the refused change `number`.
     pub(super) fn add_purged(&mut self, id: DocumentId, number: u64, deleted: Option<Vec<Actor>>) {
         self.purged.insert(id.clone(), PurgedEntry { number, deleted });
         self.add(id);
@@ -117,34 +151,36 @@ impl<'a> Backlog<'a> {
         self.retry_at.get_or_insert(Instant::now() + self.backoff);
     }
 
-    /// Returns false if no document is due.
+    /// Syncs one batch. Returns false if no document is due.
     pub(super) async fn advance(&mut self, connection: &mut Connection) -> Result<bool, Ended> {
         if self.retry_at.take_if(|at| *at <= Instant::now()).is_some() {
             self.backoff = RETRY_MAX.min(self.backoff * 2);
-            std::mem::take(&mut self.deferred).into_iter().for_each(|id| self.add(id));
+            for id in std::mem::take(&mut self.deferred) {
+                self.add(id);
+            }
         }
+
         if self.queue.is_empty() {
             self.requeued.clear();
             if self.deferred.is_empty() {
-                (self.retry_at, self.backoff, self.progress_at) = (None, RETRY_MIN, Instant::now());
+                self.retry_at = None;
+                self.backoff = RETRY_MIN;
+                self.progress_at = Instant::now();
             }
             return Ok(false);
         }
+
         let batch: Vec<DocumentId> = self.queue.drain(..self.queue.len().min(BATCH_MAX)).collect();
         for id in &batch {
             self.queued.remove(id);
             self.deferred.remove(id);
         }
+
         let (readable, forbidden): (Vec<_>, Vec<_>) =
             batch.into_iter().partition(|id| connection.readable.contains(id.collection(), id.key()));
         if !forbidden.is_empty() {
             let reason = if connection.grant.may_read { Reason::NotGranted } else { Reason::Unreadable };
-            for stored in self.store.rows.stored(forbidden).await? {
-                self.resume.remove(&stored.id);
-                if stored.unsent.is_some() {
-                    self.store.removal.discard(&stored.id, &reason, false).await?;
-                }
-            }
+            self.discard_forbidden(forbidden, &reason).await?;
         }
         if !readable.is_empty() {
             let (current, is_complete) = self.pull(connection, readable).await?;
@@ -153,12 +189,65 @@ impl<'a> Backlog<'a> {
         Ok(true)
     }
 
+    /// Discards the documents with unsent changes among those that the user may not read. No server would take them.
+    async fn discard_forbidden(&mut self, ids: Vec<DocumentId>, reason: &Reason) -> Result<(), Ended> {
+        for stored in self.store.rows.stored(ids).await? {
+            self.resume.remove(&stored.id);
+            if stored.unsent.is_some() {
+                self.store.removal.discard(&stored.id, reason, Preserve::UnsentEdits).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fetches and stores the changes that the leaf lacks. Also returns whether the server is complete.
     async fn pull(&mut self, connection: &mut Connection, batch: Vec<DocumentId>) -> Result<(Current, bool), Ended> {
-        let (store, node, stored) = (self.store, self.node, self.store.rows.stored(batch).await?);
+        let store = self.store;
+        let (pulls, mut asked) = self.prepare_pulls(batch).await?;
+        let Response::Pulled { documents, is_complete } = connection.ask(&Request::Pull(pulls)).await? else {
+            return Err(unexpected());
+        };
+        for unanswered in asked.drain(documents.len().min(asked.len())..) {
+            self.put_back(unanswered.id);
+        }
+
+        // A creation must be noted before the pull can drop it.
+        let mut at_risk = Vec::new();
+        for (stored, pulled) in asked.iter().zip(&documents) {
+            if stored.unsent.is_some() && may_drop_changes(pulled) {
+                at_risk.push(stored.clone());
+            }
+        }
+        let mut creators = creations::note(store, self.node, at_risk).await?;
+        let has_creations = !creators.is_empty();
+
+        let (current, purged) = self.import(asked, documents, is_complete).await?;
+        store.removal.note_pulled(|id| current.iter().any(|(pulled, _)| pulled == id)).await?;
+        self.settle_purged(connection, &current).await?;
+
+        for document in purged {
+            match creators.remove(&document.stored.id) {
+                Some(creator) => self.on_purged_creation(connection, document.stored.id, creator).await?,
+                None => self.on_purged(connection.runs.first().copied(), document).await?,
+            }
+        }
+        if has_creations {
+            creations::report_dropped(store, connection).await?;
+        }
+        Ok((current, is_complete))
+    }
+
+    /// Describes what the leaf holds of each document, and defers those that it cannot read. The two lists correspond.
+    async fn prepare_pulls(&mut self, batch: Vec<DocumentId>) -> Result<(Vec<Pull>, Vec<StoredDocument>), Ended> {
+        let store = self.store;
+        let node = self.node;
+        let stored = store.rows.stored(batch).await?;
         let describe = move |scan: Scan<'_>| -> Vec<_> {
             stored.into_iter().map(|stored| (stored.holding::<AutomergeDocument>(scan, node), stored)).collect()
         };
-        let (mut pulls, mut asked) = (Vec::new(), Vec::new());
+
+        let mut pulls = Vec::new();
+        let mut asked = Vec::new();
         for (holding, stored) in store.handle().with_scan(describe).await? {
             let Some(holding) = holding else {
                 // The read makes the engine salvage a damaged log.
@@ -169,60 +258,47 @@ impl<'a> Backlog<'a> {
             pulls.push(Pull { id: stored.id.clone(), holding, resume: self.resume.get(&stored.id).copied() });
             asked.push(stored);
         }
-        let Response::Pulled { documents, is_complete } = connection.ask(&Request::Pull(pulls)).await? else {
-            return Err(unexpected());
-        };
-        asked.drain(documents.len().min(asked.len())..).for_each(|stored| self.put_back(stored.id));
-        let may_drop = |(stored, pulled): &(&StoredDocument, &Pulled)| {
-            stored.unsent.is_some()
-                && match pulled {
-                    Pulled::Changes { export, .. } => !export.changes.is_empty(),
-                    Pulled::Purged { .. } => true,
-                    Pulled::Retry => false,
-                }
-        };
-        let at_risk = asked.iter().zip(&documents).filter(may_drop).map(|(stored, _)| stored.clone()).collect();
-        let mut creators = creations::note(store, node, at_risk).await?;
-        let has_creations = !creators.is_empty();
-        let (mut imports, mut imported, mut purged) = (Vec::new(), Vec::new(), Vec::new());
-        for (stored, pulled) in asked.into_iter().zip(documents) {
+        Ok((pulls, asked))
+    }
+
+    /// Stores the answers of a pull. Returns the documents that are now current, and the purged ones. All others return
+    /// to the backlog.
+    async fn import(
+        &mut self,
+        asked: Vec<StoredDocument>,
+        answers: Vec<Pulled>,
+        is_complete: bool,
+    ) -> Result<(Current, Vec<PurgedDocument>), Ended> {
+        let store = self.store;
+        let mut imports = Vec::new();
+        let mut imported = Vec::new();
+        let mut purged = Vec::new();
+        for (stored, pulled) in asked.into_iter().zip(answers) {
             self.resume.remove(&stored.id);
             match pulled {
                 Pulled::Changes { heads, export } => {
                     imports.push(store.handle().transfer(stored.id.clone(), Transfer::FromCluster(export.changes)));
                     imported.push((stored.id, heads, export.next));
                 }
-                Pulled::Purged { with_latest_actor } => purged.push((stored, with_latest_actor)),
+                Pulled::Purged { with_latest_actor } => purged.push(PurgedDocument { stored, with_latest_actor }),
                 Pulled::Retry => self.defer(stored.id),
             }
         }
+
         let mut current = Vec::new();
         for ((id, heads, next), is_stored) in imported.into_iter().zip(try_join_all(imports).await?) {
-            match next {
-                _ if !is_stored => self.on_failed_import(id, is_complete).await?,
-                Some(next) => {
-                    // First in line, because the engine reassembles only a few bases at once.
-                    self.resume.insert(id.clone(), next);
-                    self.add_first(id);
-                }
-                None => {
-                    self.awaited.remove(&id);
-                    current.push((id, heads));
-                }
+            if !is_stored {
+                self.on_failed_import(id, is_complete).await?;
+            } else if let Some(next) = next {
+                // The rest comes first in line, because the engine reassembles only a few bases at once.
+                self.resume.insert(id.clone(), next);
+                self.add_first(id);
+            } else {
+                self.awaited.remove(&id);
+                current.push((id, heads));
             }
         }
-        store.removal.note_pulled(|id| current.iter().any(|(pulled, _)| pulled == id)).await?;
-        self.settle_purged(connection, &current).await?;
-        for (stored, with_latest_actor) in purged {
-            match creators.remove(&stored.id) {
-                Some(creator) => self.on_purged_creation(connection, stored.id, creator).await?,
-                None => self.on_purged(connection.runs.first().copied(), stored, with_latest_actor).await?,
-            }
-        }
-        if has_creations {
-            creations::report_dropped(store, connection).await?;
-        }
-        Ok((current, is_complete))
+        Ok((current, purged))
     }
 
     /// Removes a document that has changes of a purged actor. The purge is of this very document, unless a restore has
@@ -230,27 +306,31 @@ impl<'a> Backlog<'a> {
     async fn on_purged(
         &mut self,
         run: Option<Boot>,
-        stored: StoredDocument,
-        with_latest_actor: bool,
+        PurgedDocument { stored, with_latest_actor }: PurgedDocument,
     ) -> Result<(), Ended> {
-        let (is_in_doubt, may_be_restored) = self
-            .store
-            .state
-            .inspect(|saved| (saved.is_in_doubt, run.is_none_or(|run| !saved.synced_runs.contains(&run))));
+        let is_in_doubt = self.store.state.inspect(|saved| saved.is_in_doubt);
         if stored.is_live() && is_in_doubt {
-            return self.replace(stored.id, &Reason::DeletedOrLost, true, false).await;
+            return self.replace(stored.id, &Reason::DeletedOrLost, Preserve::WholeValue).await;
         }
+
+        // A restore from a copy of the data folder leaves no trace but a new run.
+        let may_be_restored = self.store.state.inspect(|saved| run.is_none_or(|run| !saved.synced_runs.contains(&run)));
         if stored.is_live() && may_be_restored {
             let document = stored.clone();
             let is_recreated = move |scan: Scan<'_>| document.is_recreated::<AutomergeDocument>(scan);
             if self.store.handle().with_scan(is_recreated).await? != Some(false) {
-                return self.replace(stored.id, &Reason::EarlierDeleted, true, false).await;
+                return self.replace(stored.id, &Reason::EarlierDeleted, Preserve::WholeValue).await;
             }
         }
-        // A server may have confirmed edits and then lost them.
-        self.replace(stored.id, &Reason::Deleted, !with_latest_actor && stored.unsent.is_none(), false).await
+
+        // If the purge lacks the leaf's latest actor, a server may have confirmed edits and then lost them.
+        let may_be_lost = !with_latest_actor && stored.unsent.is_none();
+        self.replace(stored.id, &Reason::Deleted, Preserve::whole_if(may_be_lost)).await
     }
 
+    /// Updates the refused changes of purged documents, now that a pull has shown what the cluster has under their
+    /// names.
+    ///
     /// A document under a purged name is usually a later one. It can also be a replay of the one that the user edited.
     ///
     /// A delete is done if the cluster has purged all that it saw. Otherwise a server may still replay those edits.
@@ -274,7 +354,8 @@ impl<'a> Backlog<'a> {
         Ok(())
     }
 
-    /// A cluster that was restored from a backup may never accept the leaf's base.
+    /// Retries a pull that could not be stored. Unless the leaf's disk is full, the cause may last: a cluster that was
+    /// restored from a backup may never accept the leaf's base.
     async fn on_failed_import(&mut self, id: DocumentId, is_complete: bool) -> Result<(), Ended> {
         let is_full = self.store.handle().query(|engine, _| engine.is_disk_full()).await?;
         self.on_lacking(id, is_complete && !is_full).await
@@ -287,8 +368,8 @@ impl<'a> Backlog<'a> {
         id: DocumentId,
         creator: Actor,
     ) -> Result<(), Ended> {
-        match connection.is_purged(&id, [creator.clone()]).await?.0 {
-            Some(true) => return self.replace(id, &Reason::ReceivedBefore, false, false).await,
+        match connection.is_purged(&id, [creator.clone()]).await?.is_purged {
+            Some(true) => return self.replace(id, &Reason::ReceivedBefore, Preserve::UnsentEdits).await,
             Some(false) if self.store.handle().transfer(id.clone(), Transfer::Recreate(creator)).await? => {
                 self.add_first(id);
             }
@@ -297,8 +378,9 @@ impl<'a> Backlog<'a> {
         Ok(())
     }
 
-    /// Discards a document. `is_new` then writes its value as a new document.
-    async fn replace(&mut self, id: DocumentId, reason: &Reason, is_whole: bool, is_new: bool) -> Result<(), Ended> {
+    /// Discards a document, and defers the pull of the cluster's version.
+    async fn replace(&mut self, id: DocumentId, reason: &Reason, preserve: Preserve) -> Result<(), Ended> {
+        // If the leaf has deleted the document, its authors tell later whether that delete is done.
         let handle = self.store.handle();
         let stored = self.store.rows.stored(vec![id.clone()]).await?.swap_remove(0);
         let authors = if stored.is_live() {
@@ -306,42 +388,53 @@ impl<'a> Backlog<'a> {
         } else {
             handle.with_scan(move |scan| stored.authors_before_unsent::<AutomergeDocument>(scan)).await?
         };
-        if let Some(RefusedEdit { change: entry, ttl, .. }) = self.store.removal.discard(&id, reason, is_whole).await? {
-            let is_settled = match entry.value {
-                Some(value) if is_new => {
-                    let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
-                    let request = EditRequest { precondition, ..EditRequest::new(id.clone(), Edit::Put(value)) };
-                    let mut options = EditOptions::default();
-                    options.ttl = ttl.map_or(Ttl::Keep, Ttl::For);
-                    handle.edit_with(request, options).await?.is_ok()
+
+        if let Some(RefusedEdit { change: entry, ttl, .. }) = self.store.removal.discard(&id, reason, preserve).await? {
+            if *reason == Reason::BeforeLeaf {
+                // Only the history cannot be sent. Once the value is in a new document, the entry is redundant.
+                let is_settled = match entry.value {
+                    Some(value) => self.create(&id, value, ttl).await?,
+                    None => true,
+                };
+                if is_settled {
+                    self.store.refused.dismiss(entry.number).await?;
                 }
-                None if is_new => true,
-                Some(_) if *reason != Reason::Deleted => false,
-                value => {
-                    self.add_purged(id.clone(), entry.number, authors.filter(|_| value.is_none()));
-                    false
-                }
-            };
-            if is_settled {
-                self.store.refused.dismiss(entry.number).await?;
+            } else if entry.value.is_none() {
+                self.add_purged(id.clone(), entry.number, authors);
+            } else if *reason == Reason::Deleted {
+                self.add_purged(id.clone(), entry.number, None);
             }
         }
+
         self.defer(id);
         Ok(())
     }
 
+    /// Writes a new document, unless one of this name exists. Returns whether it was written.
+    async fn create(&self, id: &DocumentId, value: Value, ttl: Option<Duration>) -> Result<bool, Ended> {
+        let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
+        let request = EditRequest { precondition, ..EditRequest::new(id.clone(), Edit::Put(value)) };
+        let mut options = EditOptions::default();
+        options.ttl = ttl.map_or(Ttl::Keep, Ttl::For);
+        Ok(self.store.handle().edit_with(request, options).await?.is_ok())
+    }
+
+    /// Sends the changes that the server lacks, and confirms the documents of which it then has all changes.
     async fn push(&mut self, connection: &mut Connection, current: Current, is_complete: bool) -> Result<(), Ended> {
-        let (store, node) = (self.store, self.node);
-        let actor = |chunk: &Bytes| AutomergeDocument::reread(chunk).ok().map(|header| header.actor);
-        let (mut confirmed, mut pushes, mut sent) = (Vec::new(), Vec::new(), Vec::new());
+        let node = self.node;
+        let mut confirmed = Vec::new();
+        let mut pushes = Vec::new();
+        let mut sent = Vec::new();
         for (stored, export) in self.export(current).await? {
             let Some(Export { changes, next, .. }) = export else {
                 self.defer(stored.id);
                 continue;
             };
-            let actors: Vec<_> = changes.iter().filter_map(actor).collect();
+
+            // A leaf may send only the changes that it has written as a leaf.
+            let actors: Vec<_> = changes.iter().filter_map(actor_of).collect();
             if actors.iter().any(|actor| actor.node() == Some(node)) {
-                self.replace(stored.id, &Reason::BeforeLeaf, true, true).await?;
+                self.replace(stored.id, &Reason::BeforeLeaf, Preserve::WholeValue).await?;
                 continue;
             }
             let own = actors.iter().filter(|actor| actor.is_of_leaf(node, &stored.id)).count();
@@ -350,103 +443,128 @@ impl<'a> Backlog<'a> {
                 continue;
             }
             self.lacking_since.remove(&stored.id);
+
             if changes.is_empty() {
                 confirmed.push(stored);
             } else {
                 let total = next.is_none().then_some(changes.len());
                 let last = changes.last().and_then(|chunk| last_push(&stored.id, chunk));
                 pushes.push((stored.id.clone(), changes));
-                sent.push((stored, total, last));
+                sent.push(Sent { stored, total, last });
             }
         }
+
         if !pushes.is_empty() {
             let Response::Pushed(verdicts) = connection.ask(&Request::Push(pushes)).await? else {
                 return Err(unexpected());
             };
-            let (mut verdicts, mut latest, mut refused) = (verdicts.into_iter(), None, Vec::new());
-            for (stored, total, last) in sent {
-                match verdicts.next() {
-                    Some(Pushed::Stored(count)) if Some(count) == total => {
-                        (self.progress_at, latest) = (Instant::now(), last);
-                        confirmed.push(stored);
-                    }
-                    Some(Pushed::Stored(_)) => {
-                        self.progress_at = Instant::now();
-                        self.unfinished.insert(stored.id.clone(), self.progress_at);
-                        self.put_back(stored.id);
-                    }
-                    None => self.put_back(stored.id),
-                    Some(Pushed::Retry) => {
-                        self.unfinished.entry(stored.id.clone()).or_insert_with(Instant::now);
-                        self.defer(stored.id);
-                    }
-                    Some(Pushed::Refused(reason)) => {
-                        // Changes that a server confirmed and then lost do not count as unsent.
-                        let unsent = stored.unsent.map_or(0, |unsent| unsent.changes as usize);
-                        refused.push((stored.id, Reason::Rejected(reason), unsent < total.unwrap_or(1)));
-                    }
-                }
-            }
-            self.on_refused(refused).await?;
-            if latest.is_some() {
-                // A leaf with a full disk must still send its changes.
-                store.state.save(|saved| saved.last_push = latest).await.ok();
-            }
+            self.on_pushed(sent, verdicts, &mut confirmed).await?;
         }
-        store.handle().look(move |engine, _| confirmed.iter().for_each(|stored| engine.confirm(stored))).await?;
-        store.monitor.note_verdict();
+
+        let confirm = move |engine: &mut ServerEngine, _| {
+            for stored in &confirmed {
+                engine.confirm(stored);
+            }
+        };
+        self.store.handle().look(confirm).await?;
+        self.store.monitor.note_verdict();
         Ok(())
     }
 
-    /// A refusal is final only after the other documents, since a delete among them may make room in a quota.
-    async fn on_refused(&mut self, refused: Vec<(DocumentId, Reason, bool)>) -> Result<(), Ended> {
+    /// Acts on the server's verdicts, which may cover only the first documents. Adds the stored ones to `confirmed`.
+    async fn on_pushed(
+        &mut self,
+        sent: Vec<Sent>,
+        verdicts: Vec<Pushed>,
+        confirmed: &mut Vec<StoredDocument>,
+    ) -> Result<(), Ended> {
+        let mut verdicts = verdicts.into_iter();
+        let mut latest = None;
+        let mut refused = Vec::new();
+        for Sent { stored, total, last } in sent {
+            match verdicts.next() {
+                Some(Pushed::Stored(count)) if Some(count) == total => {
+                    self.progress_at = Instant::now();
+                    latest = last;
+                    confirmed.push(stored);
+                }
+                Some(Pushed::Stored(_)) => {
+                    self.progress_at = Instant::now();
+                    self.unfinished.insert(stored.id.clone(), self.progress_at);
+                    self.put_back(stored.id);
+                }
+                None => self.put_back(stored.id),
+                Some(Pushed::Retry) => {
+                    self.unfinished.entry(stored.id.clone()).or_insert_with(Instant::now);
+                    self.defer(stored.id);
+                }
+                Some(Pushed::Refused(reason)) => {
+                    // Changes that a server confirmed and then lost do not count as unsent.
+                    let unsent = stored.unsent.map_or(0, |unsent| unsent.changes as usize);
+                    let preserve = Preserve::whole_if(unsent < total.unwrap_or(1));
+                    refused.push(RefusedPush { id: stored.id, reason: Reason::Rejected(reason), preserve });
+                }
+            }
+        }
+
+        self.on_refused(refused).await?;
+        if latest.is_some() {
+            // A leaf with a full disk must still send its changes.
+            self.store.state.save(|saved| saved.last_push = latest).await.ok();
+        }
+        Ok(())
+    }
+
+    /// Discards refused documents, but only after the others were pushed: a delete among them may make room in a quota.
+    async fn on_refused(&mut self, refused: Vec<RefusedPush>) -> Result<(), Ended> {
         self.unfinished.retain(|id, _| self.queued.contains(id) || self.deferred.contains(id));
         let must_wait = self.unfinished.values().any(|since| since.elapsed() < UNFINISHED_WAIT_MAX);
         let has_more = !self.queue.is_empty();
-        for (id, reason, is_whole) in refused {
+
+        for RefusedPush { id, reason, preserve } in refused {
             if must_wait {
                 self.defer(id);
             } else if has_more && self.requeued.insert(id.clone()) {
                 self.add(id);
             } else {
-                self.store.removal.discard_for_cluster(&id, &reason, is_whole).await?;
+                self.store.removal.discard_for_cluster(&id, &reason, preserve).await?;
                 self.add_first(id);
             }
         }
         Ok(())
     }
 
-    /// Requeues the documents that do not fit the window.
+    /// Reads the changes that the server lacks, or `None` for a document that cannot be read now. It requeues the
+    /// documents that do not fit the window.
     async fn export(&mut self, current: Current) -> Result<Vec<(StoredDocument, Option<Export>)>, Ended> {
         let ids: Vec<DocumentId> = current.iter().map(|(id, _)| id.clone()).collect();
         let look = move |engine: &mut ServerEngine, now| -> Vec<_> {
+            // The documents are current, so the engine can replay their late edits first.
             engine.place(&current.iter().map(|(id, _)| id.clone()).collect(), now);
             // Healing may yet restore unsent changes, which an empty export would confirm.
             let theirs = |id: &DocumentId, heads| (!engine.is_damaged(id)).then(|| Holding::at(heads));
             current.into_iter().map(|(id, heads)| (engine.stored(&id), theirs(&id, heads))).collect()
         };
         let current = self.store.handle().look(look).await?;
-        let export = move |scan: Scan<'_>| -> Vec<_> {
-            let mut bytes = 0;
-            let export = |(stored, theirs): (StoredDocument, Option<Holding>)| {
-                let room = WINDOW_BYTES.checked_sub(bytes).filter(|room| *room > 0)?;
-                let export = theirs.and_then(|theirs| stored.export::<AutomergeDocument>(scan, &theirs, room));
-                bytes += export.as_ref().map_or(0, |export| bytes_of(&export.changes));
-                Some((stored, export))
-            };
-            current.into_iter().map_while(export).collect()
-        };
-        let exports = self.store.handle().with_scan(export).await?;
-        ids.into_iter().skip(exports.len()).for_each(|id| self.put_back(id));
+
+        let exports = self.store.handle().with_scan(move |scan| export_window(scan, current)).await?;
+        for id in ids.into_iter().skip(exports.len()) {
+            self.put_back(id);
+        }
         Ok(exports)
     }
 
     /// The server lacks changes of other authors, which a leaf may not send. Usually its peers deliver them.
     /// Otherwise the leaf may hold the last copy, so it lists the whole value.
     async fn on_lacking(&mut self, id: DocumentId, is_complete: bool) -> Result<(), Ended> {
-        let since = self.lacking_since.remove(&id).filter(|_| is_complete).unwrap_or_else(Instant::now);
+        let since = match self.lacking_since.remove(&id) {
+            Some(since) if is_complete => since,
+            // An incomplete server proves no loss, so the wait starts over.
+            Some(_) | None => Instant::now(),
+        };
+
         if since.elapsed() >= LOST_AFTER {
-            self.store.removal.discard_for_cluster(&id, &Reason::ChangesLost, true).await?;
+            self.store.removal.discard_for_cluster(&id, &Reason::ChangesLost, Preserve::WholeValue).await?;
             self.add_first(id);
         } else {
             self.lacking_since.insert(id.clone(), since);
@@ -454,6 +572,37 @@ impl<'a> Backlog<'a> {
         }
         Ok(())
     }
+}
+
+/// Whether storing this answer can drop changes that the leaf holds.
+fn may_drop_changes(pulled: &Pulled) -> bool {
+    match pulled {
+        Pulled::Changes { export, .. } => !export.changes.is_empty(),
+        Pulled::Purged { .. } => true,
+        Pulled::Retry => false,
+    }
+}
+
+/// Exports the first documents, until a window is full. Each comes with what the server holds of it.
+fn export_window(
+    scan: Scan<'_>,
+    documents: Vec<(StoredDocument, Option<Holding>)>,
+) -> Vec<(StoredDocument, Option<Export>)> {
+    let mut exports = Vec::new();
+    let mut bytes = 0;
+    for (stored, theirs) in documents {
+        if bytes >= WINDOW_BYTES {
+            break;
+        }
+        let export = theirs.and_then(|theirs| stored.export::<AutomergeDocument>(scan, &theirs, WINDOW_BYTES - bytes));
+        bytes += export.as_ref().map_or(0, |export| bytes_of(&export.changes));
+        exports.push((stored, export));
+    }
+    exports
+}
+
+pub(super) fn actor_of(chunk: &Bytes) -> Option<Actor> {
+    AutomergeDocument::reread(chunk).ok().map(|header| header.actor)
 }
 
 pub(super) fn last_push(id: &DocumentId, chunk: &Bytes) -> Option<LastPush> {

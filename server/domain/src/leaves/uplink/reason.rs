@@ -39,7 +39,7 @@ pub(crate) enum Reason {
     OtherUser,
     #[error("{0}")]
     SignedOut(Problem),
-    /// In the server's words.
+    /// The server has refused a push with this message.
     #[error("{0}")]
     Rejected(String),
 }

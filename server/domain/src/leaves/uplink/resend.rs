@@ -5,19 +5,21 @@
 //! repeated attempt adds nothing. If the cluster rejects them, the entry stays listed.
 
 use bytes::Bytes;
-use knot_engine::documents::{Actor, AutomergeDocument, Document};
+use knot_engine::documents::Actor;
 
 use super::connection::{Connection, Ended, unexpected};
-use super::documents::{Backlog, last_push};
+use super::documents::{Backlog, actor_of, last_push};
 use super::reason::Reason;
 use super::store::Store;
 use super::store::kept::{self, Kept};
 use crate::leaves::wire::{Pushed, Request, Response, WINDOW_BYTES};
 
-/// Why the cluster has not stored kept changes.
-enum Unsent {
+/// What has become of kept changes that the leaf has tried to send.
+enum Delivery {
+    Stored,
     /// Another session may succeed.
     Later,
+    /// The cluster has purged their document.
     Purged,
     Refused(Reason),
 }
@@ -50,58 +52,73 @@ impl Resend {
             return Ok(false);
         };
         self.after = number;
+
+        // Release 4847fd2 dismisses an entry without removing its changes.
+        let is_listed = store.refused.is_listed(number).await?;
+        let user = Some(&connection.grant.user);
         let kept = postcard::from_bytes::<Kept>(&bytes).ok();
-        let kept = kept.filter(|kept| kept.user.as_ref() == Some(&connection.grant.user));
-        // Release 4847fd2 dismisses an entry without its changes.
-        let is_listed = store.refused.is_listed(self.after).await?;
-        match kept.filter(|kept| is_listed && store.state.selection().contains(&kept.id)) {
-            Some(kept) => match send(connection, &kept).await? {
-                Ok(()) => {
-                    let last = kept.changes.last().and_then(|chunk| last_push(&kept.id, chunk));
-                    store.state.save(|saved| saved.last_push = last).await?;
-                    store.refused.dismiss(self.after).await?;
-                    backlog.add(kept.id);
-                }
-                Err(Unsent::Purged) => {
-                    store.refused.give_up(self.after, &Reason::Deleted).await?;
-                    backlog.add_purged(kept.id, self.after, None);
-                }
-                Err(Unsent::Refused(reason)) => store.refused.give_up(self.after, &reason).await?,
-                Err(Unsent::Later) => {}
-            },
-            None => kept::forget(&store.rows, self.after).await?,
+        let kept =
+            kept.filter(|kept| is_listed && kept.user.as_ref() == user && store.state.selection().contains(&kept.id));
+        let Some(kept) = kept else {
+            // The entry still lists the edits, unless the user has dismissed it.
+            kept::forget(&store.rows, number).await?;
+            return Ok(true);
+        };
+
+        match send(connection, &kept).await? {
+            Delivery::Stored => {
+                let last = kept.changes.last().and_then(|chunk| last_push(&kept.id, chunk));
+                store.state.save(|saved| saved.last_push = last).await?;
+                store.refused.dismiss(number).await?;
+                backlog.add(kept.id);
+            }
+            Delivery::Purged => {
+                store.refused.give_up(number, &Reason::Deleted).await?;
+                backlog.add_purged(kept.id, number, None);
+            }
+            Delivery::Refused(reason) => store.refused.give_up(number, &reason).await?,
+            Delivery::Later => {}
         }
         Ok(true)
     }
 }
 
-async fn send(connection: &mut Connection, kept: &Kept) -> Result<Result<(), Unsent>, Ended> {
+async fn send(connection: &mut Connection, kept: &Kept) -> Result<Delivery, Ended> {
     let Kept { id, changes, origin, .. } = kept;
     // The cluster may have stored the first changes unconfirmed, and purged the document since.
-    let first = changes.first().and_then(|chunk| AutomergeDocument::reread(chunk).ok()).map(|header| header.actor);
-    let is_complete = match connection.is_purged(id, first.into_iter().chain(origin.clone().map(Actor))).await? {
-        (Some(false), is_complete) => is_complete,
-        (Some(true), _) => return Ok(Err(Unsent::Purged)),
-        (None, _) => return Ok(Err(Unsent::Later)),
-    };
+    let first = changes.first().and_then(actor_of);
+    let answer = connection.is_purged(id, first.into_iter().chain(origin.clone().map(Actor))).await?;
+    match answer.is_purged {
+        Some(false) => {}
+        Some(true) => return Ok(Delivery::Purged),
+        None => return Ok(Delivery::Later),
+    }
+
     let mut rest = changes.as_slice();
     while !rest.is_empty() {
-        let mut bytes = 0;
-        let fits = |chunk: &&Bytes| {
-            let has_room = bytes <= WINDOW_BYTES;
-            bytes += chunk.len();
-            has_room
-        };
-        let push = Request::Push(vec![(id.clone(), rest.iter().take_while(fits).cloned().collect())]);
+        let push = Request::Push(vec![(id.clone(), first_window(rest).to_vec())]);
         let Response::Pushed(verdicts) = connection.ask(&push).await? else { return Err(unexpected()) };
         match verdicts.first() {
             Some(Pushed::Stored(count @ 1..)) => rest = rest.get(*count..).ok_or_else(unexpected)?,
-            Some(Pushed::Refused(reason)) => return Ok(Err(Unsent::Refused(Reason::Rejected(reason.clone())))),
-            Some(Pushed::Stored(_) | Pushed::Retry) | None if is_complete => {
-                return Ok(Err(Unsent::Refused(Reason::HistoryGone)));
+            Some(Pushed::Refused(reason)) => return Ok(Delivery::Refused(Reason::Rejected(reason.clone()))),
+            // The server has the data of all members, so no other server would do better.
+            Some(Pushed::Stored(_) | Pushed::Retry) | None if answer.is_complete => {
+                return Ok(Delivery::Refused(Reason::HistoryGone));
             }
-            Some(Pushed::Stored(_) | Pushed::Retry) | None => return Ok(Err(Unsent::Later)),
+            Some(Pushed::Stored(_) | Pushed::Retry) | None => return Ok(Delivery::Later),
         }
     }
-    Ok(Ok(()))
+    Ok(Delivery::Stored)
+}
+
+/// The leading changes, up to and including the first that exceeds a window.
+fn first_window(changes: &[Bytes]) -> &[Bytes] {
+    let mut bytes = 0;
+    for (index, change) in changes.iter().enumerate() {
+        bytes += change.len();
+        if bytes > WINDOW_BYTES {
+            return &changes[..=index];
+        }
+    }
+    changes
 }

@@ -23,13 +23,13 @@ use crate::accounts::{AccountError, Secret};
 use crate::leaves::catalog::{Bucket, Catalog, fingerprint};
 use crate::leaves::link::HEARTBEAT;
 use crate::leaves::roster::Report;
-use crate::leaves::selection::{Selection, Share};
+use crate::leaves::selection::{Selection, SyncSet};
 use crate::leaves::status::{Login, LoginError, Problem, Warning};
 use crate::leaves::wire::{BATCH_MAX, Credential, Request, Response};
 
 /// After a crash, the stored last contact is at most this old.
 const CONTACT_MS: u64 = 60_000;
-/// Finds differences that no announcement reports, such as local damage.
+/// A periodic comparison finds the differences that no announcement reports, such as local damage.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 const STALLED_AFTER: Duration = Duration::from_secs(90);
@@ -38,6 +38,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(90);
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PATIENCE: Duration = Duration::from_secs(8);
 const EDITED_MAX: usize = 8_192;
+/// The hub answers no comparison while the user has lost a right and the new grant is still on its way.
 const FORBIDDEN_PAUSE: Duration = Duration::from_millis(250);
 
 pub(super) struct LoginRequest {
@@ -46,10 +47,18 @@ pub(super) struct LoginRequest {
     pub(super) answer: oneshot::Sender<Result<Login, LoginError>>,
 }
 
+/// A running comparison of the leaf's documents with the server's.
+struct Comparison {
+    /// The leaf's documents when the comparison began.
+    catalog: Catalog,
+    /// The buckets that are left to compare.
+    buckets: Vec<Bucket>,
+}
+
 pub(super) struct UplinkSession<'a> {
     store: &'a Store,
     connection: Connection,
-    /// As sent in the hello.
+    /// The collections that the hello has named.
     selection: Selection,
     mirror: Mirror,
     resend: Resend,
@@ -58,12 +67,15 @@ pub(super) struct UplinkSession<'a> {
     edits: broadcast::Receiver<Summary>,
     /// Local updates to check for unsent changes. `None` checks all documents.
     edited: Option<Vec<DocumentId>>,
-    comparison: Option<(Catalog, Vec<Bucket>)>,
+    comparison: Option<Comparison>,
+    /// Whether a comparison has finished under the current rights.
     has_compared: bool,
     compare_at: Instant,
     ping_at: Instant,
     count_at: Instant,
+    /// Whether the session has ever run out of work.
     pub(super) has_synced: bool,
+    /// The number of leaves on the server, as of the last pong.
     pub(super) leaves: u32,
 }
 
@@ -100,17 +112,8 @@ impl<'a> UplinkSession<'a> {
         mut reports: watch::Receiver<Report>,
         logins: &mut mpsc::Receiver<LoginRequest>,
     ) -> Result<Infallible, Ended> {
-        // It may be true only of another server.
-        self.store.monitor.observed().confirmed_at = None;
-        self.report(&mut reports).await?;
-        self.apply_grant().await?;
-        creations::report_dropped(self.store, &mut self.connection).await?;
-        self.store.state.get().replaced.into_iter().for_each(|id| self.backlog.add(id));
-        tracing::info!(server, user = self.connection.grant.username, "this leaf is online");
-        self.store.monitor.update(|status| {
-            (status.online, status.offline_since, status.problem) = (true, None, None);
-            server.clone_into(&mut status.server);
-        });
+        self.begin(server, &mut reports).await?;
+
         loop {
             let is_busy = self.step().await?;
             if self.store.state.selection() != self.selection {
@@ -118,10 +121,10 @@ impl<'a> UplinkSession<'a> {
                 self.has_synced = true;
                 return Err(Stopped.into());
             }
-            if !is_busy && self.backlog.progress_at.elapsed() > STALLED_AFTER && self.store.monitor.status().waiting > 0
-            {
+            if !is_busy && self.is_stalled() && self.has_unsent_changes() {
                 return Err(Problem::Stalled.into());
             }
+
             let wake_at = self.backlog.retry_at.map_or(self.ping_at, |at| at.min(self.ping_at));
             tokio::select! {
                 biased;
@@ -138,34 +141,53 @@ impl<'a> UplinkSession<'a> {
         }
     }
 
-    /// Returns whether more work may be due.
+    /// Reports to the server, completes what an earlier session has left, and shows the leaf as online.
+    async fn begin(&mut self, server: &str, reports: &mut watch::Receiver<Report>) -> Result<(), Ended> {
+        // The last confirmation may hold only for another server.
+        self.store.monitor.observed().confirmed_at = None;
+        self.report(reports).await?;
+        self.apply_grant().await?;
+
+        creations::report_dropped(self.store, &mut self.connection).await?;
+        for id in self.store.state.get().replaced {
+            self.backlog.add(id);
+        }
+
+        tracing::info!(server, user = self.connection.grant.username, "this leaf is online");
+        self.store.monitor.update(|status| {
+            status.online = true;
+            status.offline_since = None;
+            status.problem = None;
+            server.clone_into(&mut status.server);
+        });
+        Ok(())
+    }
+
+    /// Does a bounded step of every task. Returns whether more work may be due.
     async fn step(&mut self) -> Result<bool, Ended> {
         if self.connection.is_grant_new {
             self.apply_grant().await?;
         }
-        if self.ping_at <= Instant::now() && self.backlog.retry_at.is_none() && self.store.monitor.status().waiting > 0
-        {
+        if self.ping_at <= Instant::now() && self.backlog.retry_at.is_none() && self.has_unsent_changes() {
             // A full disk may have refused the record of a confirmation. No event reports that.
             self.edited = None;
         }
+
         self.collect().await?;
-        if let Some(at) = self.connection.announced_until.filter(|_| self.knows_all_differences()) {
+        if let Some(at) = self.connection.announced_until
+            && self.knows_all_differences()
+        {
             self.checkpoint.begin(at, &self.backlog);
         }
-        // Documents must not arrive under a grant that is not stored yet.
-        let mut has_worked = self.connection.is_grant_new
-            || self.resend.advance(self.store, &mut self.connection, &mut self.backlog).await?;
-        has_worked |= self.connection.is_grant_new || self.compare().await?;
-        has_worked |= self.connection.is_grant_new || self.backlog.advance(&mut self.connection).await?;
+
+        let has_worked = self.transfer().await?;
         if let Some(at) = self.checkpoint.take_reached(&self.backlog) {
             self.confirm(at).await?;
         }
-        // A hub that is owed no request announces every earlier change before its pong.
-        let probed_at = Some(Instant::now()).filter(|now| self.ping_at <= *now && !self.connection.owes_request);
-        if self.connection.owes_request || probed_at.is_some() {
-            self.ping(&Request::Ping).await?;
-        }
+        let probed_at = self.ping_if_due().await?;
+
         if !has_worked {
+            // List the late edits that cannot be replayed. The others need another pull of their documents.
             for id in self.store.refused.refuse_unplaced(|_| None).await? {
                 self.backlog.defer(id);
             }
@@ -175,16 +197,60 @@ impl<'a> UplinkSession<'a> {
             self.store.monitor.count_waiting().await?;
             self.note_fetched().await?;
         }
-        let Connection { link, is_grant_new, changed, must_compare, .. } = &mut self.connection;
+
+        let Connection { is_grant_new, changed, must_compare, .. } = &self.connection;
         let is_busy = has_worked || *is_grant_new || *must_compare || !changed.is_empty();
-        let (sent, received) = (std::mem::take(&mut link.bytes_sent), std::mem::take(&mut link.bytes_received));
         self.has_synced |= !is_busy;
-        if self.has_synced && link.has_progress {
+        if self.has_synced && self.connection.link.has_progress {
             self.connection.patience = PATIENCE;
         }
-        let is_idle = !is_busy && self.backlog.retry_at.is_none() && self.store.monitor.status().waiting == 0;
-        let is_behind = self.backlog.retry_at.is_some() && self.backlog.progress_at.elapsed() > STALLED_AFTER;
+        self.publish_status(is_busy, probed_at).await?;
+        Ok(is_busy)
+    }
+
+    /// Resends, compares and syncs one batch each. Returns whether there was work.
+    ///
+    /// Any request can bring a new grant. That ends the step, because documents must not arrive under a grant that is
+    /// not stored yet.
+    async fn transfer(&mut self) -> Result<bool, Ended> {
+        if self.connection.is_grant_new {
+            return Ok(true);
+        }
+        let has_resent = self.resend.advance(self.store, &mut self.connection, &mut self.backlog).await?;
+
+        if self.connection.is_grant_new {
+            return Ok(true);
+        }
+        let has_compared = self.compare().await?;
+
+        if self.connection.is_grant_new {
+            return Ok(true);
+        }
+        let has_synced = self.backlog.advance(&mut self.connection).await?;
+        Ok(has_resent || has_compared || has_synced)
+    }
+
+    /// Pings if it is time, or if the hub waits for a request. Returns the time of a ping whose pong proves that all
+    /// earlier changes were announced.
+    async fn ping_if_due(&mut self) -> Result<Option<Instant>, Ended> {
+        let now = Instant::now();
+        // A hub that is owed no request announces every earlier change before its pong.
+        let is_probe = self.ping_at <= now && !self.connection.owes_request;
+        if self.connection.owes_request || is_probe {
+            self.ping(&Request::Ping).await?;
+        }
+        Ok(is_probe.then_some(now))
+    }
+
+    /// Updates the status and the warnings at the end of a step.
+    async fn publish_status(&mut self, is_busy: bool, probed_at: Option<Instant>) -> Result<(), Ended> {
+        let sent = std::mem::take(&mut self.connection.link.bytes_sent);
+        let received = std::mem::take(&mut self.connection.link.bytes_received);
+
+        let is_idle = !is_busy && self.backlog.retry_at.is_none() && !self.has_unsent_changes();
+        let is_behind = self.backlog.retry_at.is_some() && self.is_stalled();
         self.store.monitor.set_warning(Warning::Behind, is_behind);
+
         let is_synced = is_idle && self.on_idle().await?;
         if is_synced && probed_at.is_some() {
             self.store.monitor.observed().agreed_at = probed_at;
@@ -194,7 +260,15 @@ impl<'a> UplinkSession<'a> {
             status.bytes_sent += sent;
             status.bytes_received += received;
         });
-        Ok(is_busy)
+        Ok(())
+    }
+
+    fn has_unsent_changes(&self) -> bool {
+        self.store.monitor.status().waiting > 0
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.backlog.progress_at.elapsed() > STALLED_AFTER
     }
 
     /// Whether the backlog has every document that differs, apart from unannounced ones.
@@ -206,7 +280,8 @@ impl<'a> UplinkSession<'a> {
             && self.selection == *self.store.state.configured()
     }
 
-    /// A late edit is in no backlog until it is replayed or listed as refused.
+    /// Notes that both sides have the writes from before `at`, unless the leaf has had late edits since. A late edit is
+    /// in no backlog until it is replayed or listed as refused.
     async fn confirm(&mut self, at: Instant) -> Result<(), Stopped> {
         let has_late_edits = move |engine: &ServerEngine, now: knot_engine::Instant| {
             let then = now.as_micros().saturating_sub(at.elapsed().as_micros().try_into().unwrap_or(u64::MAX));
@@ -225,20 +300,31 @@ impl<'a> UplinkSession<'a> {
         if !self.connection.grant.may_read {
             return Ok(self.selection.patterns().is_empty());
         }
-        let (was_in_doubt, runs) = (store.state.inspect(|saved| saved.is_in_doubt), self.connection.runs.clone());
-        let outcome = store.state.save(|saved| (saved.is_in_doubt, saved.synced_runs) = (false, runs)).await;
+
+        // The cluster now holds all that the leaf holds, which settles any doubt.
+        let was_in_doubt = store.state.inspect(|saved| saved.is_in_doubt);
+        let runs = self.connection.runs.clone();
+        let outcome = store
+            .state
+            .save(|saved| {
+                saved.is_in_doubt = false;
+                saved.synced_runs = runs;
+            })
+            .await;
         // Outdated runs only make the leaf list more, so a full disk need not end the session for them alone.
         if was_in_doubt {
             outcome?;
         }
+
         if self.selection == *store.state.configured() {
             return Ok(true);
         }
-        store.removal.hold(store.state.configured().clone(), Some(&Reason::Deselected)).await?;
+        // The collections that are no longer configured have no unsent changes left, so their copies can go.
+        store.removal.keep_only(store.state.configured().clone(), Some(&Reason::Deselected)).await?;
         Ok(false)
     }
 
-    /// Opens the collections whose documents have all arrived.
+    /// Allows reads and writes of the collections whose documents have all arrived.
     async fn note_fetched(&mut self) -> Result<(), Ended> {
         if self.has_compared && !self.store.state.inspect(|saved| saved.has_fetched_all(&self.selection)) {
             let incomplete: BTreeSet<&str> = self.backlog.awaited.iter().map(DocumentId::collection).collect();
@@ -247,38 +333,59 @@ impl<'a> UplinkSession<'a> {
         Ok(())
     }
 
+    /// Stores the user's current rights, and adjusts the leaf's documents and records to them.
     async fn apply_grant(&mut self) -> Result<(), Ended> {
         self.connection.is_grant_new = false;
-        let (store, grant) = (self.store, self.connection.grant.clone());
-        let (user, mark) = (Some(grant.user), Some(grant.password_mark));
+        let store = self.store;
+        let grant = self.connection.grant.clone();
+        let user = Some(grant.user);
+        let mark = Some(grant.password_mark);
+
         store
             .state
             .save(|saved| {
-                (saved.cluster, saved.user, saved.password_mark) = (Some(grant.cluster), user.clone(), mark.clone());
+                saved.cluster = Some(grant.cluster);
+                saved.user.clone_from(&user);
+                saved.password_mark.clone_from(&mark);
                 saved.is_unreadable = !grant.may_read;
             })
             .await?;
-        store.state.attribute_edits().await?;
-        store
-            .monitor
-            .set_warning(Warning::Unreadable, !grant.may_read && !store.state.configured().patterns().is_empty());
-        if grant.may_read {
-            let readable = &self.connection.readable;
-            if store.removal.restrict(readable).await? {
-                (self.comparison, self.has_compared, self.compare_at) = (None, false, Instant::now());
-                self.backlog.awaited.retain(|id| readable.contains(id.collection(), id.key()));
-            }
-            store.removal.hold(self.selection.clone(), Some(&Reason::Deselected)).await?;
-        } else {
-            (self.comparison, self.has_compared) = (None, false);
-            self.backlog.awaited.clear();
-            store.removal.hold(Selection::default(), Some(&Reason::Unreadable)).await?;
-        }
+        store.state.configure_engine().await?;
+        let has_selection = !store.state.configured().patterns().is_empty();
+        store.monitor.set_warning(Warning::Unreadable, !grant.may_read && has_selection);
+
+        self.remove_unreadable().await?;
         self.mirror.sync(store, &mut self.connection).await?;
-        store.monitor.update(|status| (status.signed_out, status.user, status.password_mark) = (false, user, mark));
+        store.monitor.update(|status| {
+            status.signed_out = false;
+            status.user = user;
+            status.password_mark = mark;
+        });
         Ok(())
     }
 
+    /// Removes the documents that the grant does not allow. A comparison under other rights no longer counts.
+    async fn remove_unreadable(&mut self) -> Result<(), Ended> {
+        let store = self.store;
+        if self.connection.grant.may_read {
+            let readable = &self.connection.readable;
+            if store.removal.restrict(readable).await? {
+                self.comparison = None;
+                self.has_compared = false;
+                self.compare_at = Instant::now();
+                self.backlog.awaited.retain(|id| readable.contains(id.collection(), id.key()));
+            }
+            store.removal.keep_only(self.selection.clone(), Some(&Reason::Deselected)).await?;
+        } else {
+            self.comparison = None;
+            self.has_compared = false;
+            self.backlog.awaited.clear();
+            store.removal.keep_only(Selection::default(), Some(&Reason::Unreadable)).await?;
+        }
+        Ok(())
+    }
+
+    /// Notes a local update. After missed updates (`None`) or too many, the session checks all documents.
     fn note_edit(&mut self, edit: Option<Summary>) {
         match (edit, &mut self.edited) {
             (Some(summary), Some(edited)) if edited.len() < EDITED_MAX => edited.push(summary.id),
@@ -294,61 +401,59 @@ impl<'a> UplinkSession<'a> {
                 edit => self.note_edit(edit.ok()),
             }
         }
-        let (edited, changed) = (self.edited.replace(Vec::new()), std::mem::take(&mut self.connection.changed));
-        let due = move |engine: &ServerEngine, _| {
-            let mut due = edited.unwrap_or_else(|| engine.unsent().keys().cloned().collect());
-            due.retain(|id| engine.unsent().contains_key(id));
-            let ours = |id: &DocumentId| engine.summary(id).map(|summary| fingerprint(summary.etag));
-            let is_due =
-                |(id, theirs): &(DocumentId, Option<u64>)| ours(id) != *theirs || engine.unsent().contains_key(id);
-            due.extend(changed.into_iter().filter(is_due).map(|(id, _)| id));
-            due
-        };
-        self.store.handle().query(due).await?.into_iter().for_each(|id| self.backlog.add(id));
+
+        let edited = self.edited.replace(Vec::new());
+        let announced = std::mem::take(&mut self.connection.changed);
+        let due = self.store.handle().query(move |engine, _| due_documents(engine, edited, announced)).await?;
+        for id in due {
+            self.backlog.add(id);
+        }
         Ok(())
     }
 
-    /// Returns false if no comparison is running.
+    /// Compares one batch of buckets, and queues the documents that differ. Returns false if no comparison is running.
     async fn compare(&mut self) -> Result<bool, Ended> {
         if std::mem::take(&mut self.connection.must_compare) {
             self.compare_at = Instant::now();
         }
         let readable = self.connection.readable.clone();
-        let share = Share { selection: &self.selection, readable: &readable };
+        let synced = SyncSet { selection: &self.selection, readable: &readable };
         if self.comparison.is_none() && self.compare_at <= Instant::now() {
             self.compare_at = Instant::now() + COMPARE_INTERVAL;
-            let mut catalog = Catalog::default();
-            let add = |summary: Summary| {
-                if share.contains(&summary.id) {
-                    catalog.set(&summary.id, Some(fingerprint(summary.etag)));
-                }
-            };
-            self.store.rows.for_each_document(add).await?;
-            self.comparison = Some((catalog, vec![Bucket::default()]));
+            self.comparison = Some(Comparison::begin(self.store, synced).await?);
         }
-        let Some((catalog, mut buckets)) = self.comparison.take().filter(|_| self.connection.grant.may_read) else {
+
+        let Some(Comparison { catalog, mut buckets }) = self.comparison.take() else { return Ok(false) };
+        if !self.connection.grant.may_read {
             return Ok(false);
-        };
+        }
+
         let mut asked = buckets.split_off(buckets.len().saturating_sub(BATCH_MAX));
         let request =
-            Request::Compare(asked.iter().map(|bucket| (*bucket, catalog.is_empty(share, *bucket))).collect());
+            Request::Compare(asked.iter().map(|bucket| (*bucket, catalog.is_empty(synced, *bucket))).collect());
         let Response::Compared(answers) = self.connection.ask(&request).await? else { return Err(unexpected()) };
         if answers.is_empty() {
             sleep(FORBIDDEN_PAUSE).await;
         }
+
+        // The answers may cover only the first buckets.
         buckets.extend(asked.drain(answers.len().min(asked.len())..));
         for (bucket, theirs) in asked.into_iter().zip(answers) {
-            let (children, documents) = catalog.compare(share, bucket, theirs);
-            buckets.extend(children);
-            for id in documents {
-                if share.contains(&id) && !self.store.state.inspect(|saved| saved.has_fetched(id.collection())) {
+            let differences = catalog.compare(synced, bucket, theirs);
+            buckets.extend(differences.buckets);
+            for id in differences.documents {
+                if synced.contains(&id) && !self.store.state.inspect(|saved| saved.has_fetched(id.collection())) {
                     self.backlog.awaited.insert(id.clone());
                 }
                 self.backlog.add(id);
             }
         }
-        self.has_compared |= buckets.is_empty();
-        self.comparison = (!buckets.is_empty()).then_some((catalog, buckets));
+
+        if buckets.is_empty() {
+            self.has_compared = true;
+        } else {
+            self.comparison = Some(Comparison { catalog, buckets });
+        }
         Ok(true)
     }
 
@@ -357,18 +462,24 @@ impl<'a> UplinkSession<'a> {
         self.ping(&Request::Report(report)).await
     }
 
+    /// Sends a ping or a report, and stores the news of its pong.
     async fn ping(&mut self, request: &Request) -> Result<(), Ended> {
         let Response::Pong { leaves, servers } = self.connection.ping(request).await? else { return Err(unexpected()) };
         let now = self.store.clock.now();
         self.store.monitor.observed().last_contact = Some(now);
         self.store.monitor.set_warning(Warning::Copied, self.connection.is_copied);
+
+        // A pong has only one addendum, so one that reports a copy says nothing about deadlines.
         let keeps_deadlines = self.connection.keeps_deadlines;
         if !self.connection.is_copied && self.store.state.inspect(|saved| saved.keeps_deadlines) != keeps_deadlines {
             self.store.state.save(|saved| saved.keeps_deadlines = keeps_deadlines).await.ok();
-            self.store.state.attribute_edits().await?;
+            self.store.state.configure_engine().await?;
         }
+
         let interval = if self.connection.link.has_progress { PING_INTERVAL } else { HEARTBEAT };
-        (self.leaves, self.ping_at) = (leaves, Instant::now() + interval);
+        self.leaves = leaves;
+        self.ping_at = Instant::now() + interval;
+
         if let Some(servers) = servers {
             self.store.monitor.update(|status| status.servers.clone_from(&servers));
             self.store.state.save(|saved| saved.servers = servers).await?;
@@ -390,4 +501,36 @@ impl<'a> UplinkSession<'a> {
         let _ = answer.send(outcome);
         Ok(())
     }
+}
+
+impl Comparison {
+    async fn begin(store: &Store, synced: SyncSet<'_>) -> Result<Self, Stopped> {
+        let mut catalog = Catalog::default();
+        let add = |summary: Summary| {
+            if synced.contains(&summary.id) {
+                catalog.set(&summary.id, Some(fingerprint(summary.etag)));
+            }
+        };
+        store.rows.for_each_document(add).await?;
+        Ok(Self { catalog, buckets: vec![Bucket::default()] })
+    }
+}
+
+/// The documents to sync: those with unsent changes, and those whose `announced` fingerprints differ from the leaf's.
+/// `edited` names the local updates to check, and `None` stands for all documents.
+fn due_documents(
+    engine: &ServerEngine,
+    edited: Option<Vec<DocumentId>>,
+    announced: Vec<(DocumentId, Option<u64>)>,
+) -> Vec<DocumentId> {
+    let mut due = edited.unwrap_or_else(|| engine.unsent().keys().cloned().collect());
+    due.retain(|id| engine.unsent().contains_key(id));
+
+    for (id, theirs) in announced {
+        let ours = engine.summary(&id).map(|summary| fingerprint(summary.etag));
+        if ours != theirs || engine.unsent().contains_key(&id) {
+            due.push(id);
+        }
+    }
+    due
 }

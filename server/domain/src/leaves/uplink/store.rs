@@ -25,6 +25,7 @@ use knot_node::storage::{LEAF_STATE_KEY, Storage, read_meta};
 use tokio::sync::Notify;
 
 use self::edits::EditReader;
+pub(super) use self::edits::Preserve;
 use self::monitor::Monitor;
 use self::refused::RefusedList;
 use self::removal::{ERASE, Removal};
@@ -80,27 +81,33 @@ impl Store {
             Ok((read_meta(storage, LEAF_STATE_KEY)?, read_meta(storage, ERASE)?, count, last))
         };
         let (state, erase, refused, last) = self.handle().with_storage(read).await?.map_err(failed)?;
+
         let state = state.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         let mut saved: Saved = crate::records::read(&state);
         saved.last_refused = saved.last_refused.max(last);
+        // Release 4847fd2 did not record which collections it had fetched.
         saved.fetched.get_or_insert_with(|| saved.held.clone());
         if saved.origin != origin {
             saved.servers.clear();
         }
+
         if erase.is_some() {
             self.removal.resume_erasing();
         }
         self.monitor.update(|status| {
             status.signed_out = saved.signed_out.is_some() && saved.token == token;
-            status.user = saved.user.clone().filter(|_| saved.signed_out.is_none());
-            status.password_mark = saved.password_mark.clone().filter(|_| saved.signed_out.is_none());
+            let is_signed_in = saved.signed_out.is_none();
+            status.user = if is_signed_in { saved.user.clone() } else { None };
+            status.password_mark = if is_signed_in { saved.password_mark.clone() } else { None };
             status.offline_since = saved.last_contact.or(status.offline_since);
-            (status.servers, status.refused) = (saved.servers.clone(), refused);
+            status.servers.clone_from(&saved.servers);
+            status.refused = refused;
         });
         self.state.restore(saved);
+
         // The next listing tries again, so a full disk need not stop the leaf.
         self.refused.withdraw_interrupted().await.ok();
-        self.state.attribute_edits().await?;
+        self.state.configure_engine().await?;
         Ok(self.monitor.count_waiting().await?)
     }
 }

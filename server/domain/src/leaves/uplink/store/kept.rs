@@ -5,17 +5,18 @@ use std::ops::Range;
 use bytes::Bytes;
 use knot_engine::documents::{AutomergeDocument, Document, DocumentId};
 use knot_engine::transfer::{Holding, Scan, StoredDocument};
-use knot_engine::{Query, Table};
+use knot_engine::{NodeId, Query, Table};
 use serde::{Deserialize, Serialize};
 
 use super::rows::{Rows, failed};
 use crate::accounts::AccountError;
 
-/// Followed by the number of the refused change.
+/// The key of a row is this prefix, followed by the number of the refused change.
 const PREFIX: &[u8] = b"leaf/resend/";
-/// Of one document. Larger changes are only listed.
+/// The most that is kept of one document. Larger changes are only listed.
 const CHANGES_BYTES_MAX: usize = 16 << 20;
 
+/// One user's unsent changes of one document.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Kept {
     pub(crate) user: Option<String>,
@@ -35,20 +36,37 @@ pub(super) async fn keep(
     let stored = stored.clone();
     let node = rows.handle().node_id().await?;
     let export = move |scan: Scan<'_>| {
-        let before = Holding::at(stored.unsent.as_ref()?.before.clone());
-        let export = stored.export::<AutomergeDocument>(scan, &before, CHANGES_BYTES_MAX)?;
-        let mut changes = export.next.is_none().then_some(export.changes)?;
-        changes.retain(|chunk| AutomergeDocument::reread(chunk).is_ok_and(|it| it.actor.is_of_leaf(node, &stored.id)));
+        let changes = unsent_changes(scan, &stored, node)?;
         let origin = stored.holding::<AutomergeDocument>(scan, node)?.actors.into_iter().next();
-        let kept = (!changes.is_empty()).then_some(Kept { user, id: stored.id, changes, origin })?;
+        if changes.is_empty() {
+            return None;
+        }
+        let kept = Kept { user, id: stored.id, changes, origin };
         postcard::to_extend(&kept, Vec::new()).ok()
     };
+
     match rows.handle().with_scan(export).await? {
         Some(bytes) => rows.write_bytes(key(number), Some(bytes.into())).await,
         None => Ok(()),
     }
 }
 
+/// The leaf's own unsent changes of a document. Returns `None` if they are too large, or cannot be read.
+fn unsent_changes(scan: Scan<'_>, stored: &StoredDocument, node: NodeId) -> Option<Vec<Bytes>> {
+    let before = Holding::at(stored.unsent.as_ref()?.before.clone());
+    let export = stored.export::<AutomergeDocument>(scan, &before, CHANGES_BYTES_MAX)?;
+    if export.next.is_some() {
+        return None;
+    }
+
+    // The export also has the changes that the leaf has pulled since.
+    let mut changes = export.changes;
+    changes
+        .retain(|chunk| AutomergeDocument::reread(chunk).is_ok_and(|header| header.actor.is_of_leaf(node, &stored.id)));
+    Some(changes)
+}
+
+/// Deletes the changes that are kept beside the refused change `number`, if there are any.
 pub(crate) async fn forget(rows: &Rows, number: u64) -> Result<(), AccountError> {
     let is_kept = first_of(rows, number..number.saturating_add(1)).await?.is_some();
     if is_kept { rows.write_bytes(key(number), None).await } else { Ok(()) }

@@ -87,7 +87,7 @@ impl Monitor {
         }
     }
 
-    /// Unix milliseconds.
+    /// The time of the last pong in this or an earlier run, in Unix milliseconds.
     pub(crate) fn last_contact(&self) -> Option<i64> {
         let stored = self.state.inspect(|saved| saved.last_contact);
         self.observed().last_contact.or(stored)
@@ -95,14 +95,19 @@ impl Monitor {
 
     pub(crate) async fn note_offline(&self) {
         if self.status.borrow().online {
-            // Not the current time: the machine may have slept for days.
+            // The leaf is offline since its last contact, not since now: the machine may have slept for days.
             let since = self.last_contact();
             self.set_warning(Warning::Copied, false);
-            self.update(|status| (status.online, status.synced, status.offline_since) = (false, false, since));
+            self.update(|status| {
+                status.online = false;
+                status.synced = false;
+                status.offline_since = since;
+            });
             self.state.save(|saved| saved.last_contact = since).await.ok();
         }
     }
 
+    /// Counts the unsent changes again after local updates, at most once in [`COUNT_PAUSE`].
     pub(crate) async fn follow_edits(&self) -> Result<(), Stopped> {
         loop {
             let mut changes = self.handle.subscribe();
@@ -112,8 +117,10 @@ impl Monitor {
         }
     }
 
+    /// Updates the status with the number of unsent changes and unplaced edits.
     pub(crate) async fn count_waiting(&self) -> Result<(), Stopped> {
-        let (selection, status) = (self.state.selection(), self.status.clone());
+        let selection = self.state.selection();
+        let status = self.status.clone();
         let count = move |engine: &ServerEngine, now| {
             let unsent = engine.unsent().iter().filter(|(id, _)| selection.contains(id));
             let waiting = unsent.map(|(_, unsent)| u64::from(unsent.changes)).sum::<u64>()

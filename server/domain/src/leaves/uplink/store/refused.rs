@@ -1,7 +1,6 @@
 //! The list of refused changes: edits that the cluster will not store, and that wait for the user.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use knot_engine::documents::DocumentId;
@@ -9,7 +8,7 @@ use knot_engine::{ReadError, Table, UnplacedReason};
 use knot_node::storage::{Query, Storage, StorageError, for_each_row};
 use serde_json::json;
 
-use super::edits::{Edits, unplaced_fields};
+use super::edits::{DeadlineEdit, Edits, unplaced_fields};
 use super::kept;
 use super::monitor::Monitor;
 use super::rows::{Rows, failed};
@@ -20,7 +19,7 @@ use crate::leaves::status::{RefusedChange, RefusedEdit};
 use crate::leaves::uplink::reason::Reason;
 use crate::leaves::wire::WINDOW_BYTES;
 
-/// Followed by the number of the entry.
+/// The key of a row is this prefix, followed by the number of the entry.
 const REFUSED: &[u8] = b"leaf/refused/";
 
 /// Adds, lists and dismisses the entries. Their numbers only rise.
@@ -44,6 +43,7 @@ impl RefusedList {
         }
     }
 
+    /// Up to `limit` entries with numbers above `after`.
     pub(crate) async fn list(&self, after: u64, limit: usize) -> Result<Vec<RefusedEdit>, AccountError> {
         let mut entries: Vec<RefusedEdit> = Vec::new();
         while entries.len() < limit {
@@ -64,6 +64,7 @@ impl RefusedList {
         Ok(self.list(number.saturating_sub(1), 1).await?.iter().any(|entry| entry.change.number == number))
     }
 
+    /// Deletes an entry, and the changes that are kept beside it. Returns whether it existed.
     pub(crate) async fn dismiss(&self, number: u64) -> Result<bool, AccountError> {
         let _turn = self.dismissing.lock().await;
         let exists = self.is_listed(number).await?;
@@ -90,14 +91,16 @@ impl RefusedList {
         self.rows.write(refused_key(number), Some(json!(entry))).await
     }
 
-    /// Lists the engine's unplaced edits as refused. Returns the documents of pending edits, for which `reason` has
-    /// none.
+    /// Moves the engine's unplaced edits into this list. An edit that may yet be replayed stays, unless `reason` gives
+    /// one for its document. Returns the documents of the edits that stay.
     pub(crate) async fn refuse_unplaced<'a>(
         &self,
         reason: impl Fn(&DocumentId) -> Option<&'a Reason>,
     ) -> Result<Vec<DocumentId>, AccountError> {
         self.withdraw_interrupted().await?;
-        let (mut pending, mut after) = (Vec::new(), 0);
+
+        let mut pending = Vec::new();
+        let mut after = 0;
         while let Some(entry) = self.rows.handle().next_unplaced(after).await? {
             after = entry.number;
             let why = match reason(&entry.document) {
@@ -110,38 +113,49 @@ impl RefusedList {
                     continue;
                 }
             };
-            let deadline = (entry.ttl, entry.keeps_deadline);
+
+            // The engine drops the edit only once its entry here is durable.
+            let deadline = DeadlineEdit { ttl: entry.ttl, keeps_deadline: entry.keeps_deadline };
             self.refuse(&entry.document, Source::Unplaced(after), why, unplaced_fields(&entry), deadline).await?;
             self.rows.handle().dismiss(after).await?;
         }
         Ok(pending)
     }
 
+    /// Adds an entry. `edits` is `None` for a delete. The caller must then remove the edits from their `source`.
     pub(super) async fn refuse(
         &self,
         id: &DocumentId,
         source: Source,
         reason: &Reason,
         edits: Option<Edits>,
-        (ttl, keeps_deadline): (Option<Duration>, bool),
+        DeadlineEdit { ttl, keeps_deadline }: DeadlineEdit,
     ) -> Result<RefusedEdit, AccountError> {
+        // The source is durable before the entry, so that `withdraw_interrupted` can act after a crash.
         self.state
-            .save(|saved| (saved.last_refused, saved.last_source) = (saved.last_refused + 1, Some(source)))
+            .save(|saved| {
+                saved.last_refused += 1;
+                saved.last_source = Some(source);
+            })
             .await?;
-        let (collection, key) = (id.collection().to_owned(), id.key().to_owned());
-        let (value, nulls, additions) =
-            edits.map_or((None, None, None), |edits| (Some(edits.patch), edits.nulls, edits.additions));
+
+        let (value, nulls, additions) = match edits {
+            Some(edits) => (Some(edits.patch), edits.nulls, edits.additions),
+            None => (None, None, None),
+        };
         let change = RefusedChange {
             number: self.state.get().last_refused,
-            collection,
-            key,
+            collection: id.collection().to_owned(),
+            key: id.key().to_owned(),
             reason: reason.to_string(),
             at: self.clock.now(),
             value,
         };
+        // If the cluster has received the document before, it may hold the additions already.
         let certain_until = (*reason == Reason::ReceivedBefore).then_some(0);
         let awaits_author = *reason == Reason::OfAnotherAuthor;
         let stored = RefusedEdit { change, nulls, additions, certain_until, awaits_author, ttl, keeps_deadline };
+
         self.rows.write(refused_key(stored.change.number), Some(json!(stored))).await?;
         tracing::warn!(document = id.to_string(), reason = stored.change.reason, "a change is listed as refused");
         self.monitor.update(|status| status.refused += 1);
@@ -153,30 +167,35 @@ impl RefusedList {
     /// listed again or sent, and applying the entry would count an increment twice.
     pub(super) async fn withdraw_interrupted(&self) -> Result<(), AccountError> {
         let (source, entry) = self.state.inspect(|saved| (saved.last_source.clone(), saved.last_refused));
-        let is_there = match source {
-            None => return Ok(()),
-            Some(Source::Document { id, etag }) => {
-                self.rows.stored(vec![id]).await?[0].etag().is_some_and(|held| held.to_string() == etag)
-            }
-            Some(Source::Unplaced(number)) => self
-                .rows
-                .handle()
-                .next_unplaced(number.saturating_sub(1))
-                .await?
-                .is_some_and(|next| next.number == number),
-        };
-        if is_there {
+        let Some(source) = source else { return Ok(()) };
+
+        if self.still_has_edits(source).await? {
             self.dismiss(entry).await?;
         }
         self.state.save(|saved| saved.last_source = None).await
     }
+
+    async fn still_has_edits(&self, source: Source) -> Result<bool, AccountError> {
+        match source {
+            Source::Document { id, etag } => {
+                let stored = self.rows.stored(vec![id]).await?;
+                Ok(stored[0].etag().is_some_and(|held| held.to_string() == etag))
+            }
+            Source::Unplaced(number) => {
+                let next = self.rows.handle().next_unplaced(number.saturating_sub(1)).await?;
+                Ok(next.is_some_and(|next| next.number == number))
+            }
+        }
+    }
 }
 
-/// The number of stored entries, and the number of the last one.
+/// How many entries are stored, and the number of the last one.
 pub(super) fn count(storage: &dyn Storage) -> Result<(u64, u64), StorageError> {
-    let (mut count, mut last) = (0, 0);
+    let mut count = 0;
+    let mut last = 0;
     for_each_row(storage, (Table::Meta, refused_key(0), refused_key(u64::MAX)), |key, _| {
-        (count, last) = (count + 1, key.last_chunk().copied().map_or(0, u64::from_be_bytes));
+        count += 1;
+        last = key.last_chunk().copied().map_or(0, u64::from_be_bytes);
         Ok::<_, StorageError>(())
     })?;
     Ok((count, last))

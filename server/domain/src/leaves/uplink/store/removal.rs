@@ -9,13 +9,13 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, DocumentId};
 use knot_engine::transfer::{Scan, StoredDocument, Transfer};
-use knot_engine::{EditError, ReadError};
+use knot_engine::{EditError, Etag, ReadError, Summary};
 use knot_node::handle::Stopped;
 use serde_json::Value;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 use tokio::time::sleep;
 
-use super::edits::EditReader;
+use super::edits::{EditReader, Preserve};
 use super::kept;
 use super::monitor::Monitor;
 use super::refused::RefusedList;
@@ -28,10 +28,10 @@ use crate::leaves::status::{Problem, RefusedEdit};
 use crate::leaves::uplink::reason::Reason;
 use crate::leaves::wire::BATCH_MAX;
 
-/// Present while the files may hold removed rows.
+/// The key of a row that exists while the files may still hold removed rows.
 pub(super) const ERASE: &[u8] = b"leaf/erase";
 const ERASE_PAUSE: Duration = Duration::from_secs(5);
-/// A concurrent edit makes a removal fail.
+/// How often a removal is tried. A concurrent edit makes it fail.
 const REMOVAL_TRIES: usize = 16;
 /// Replaced documents are pulled first, so only failing pulls let them exceed one batch.
 const REPLACED_MAX: usize = 8 * BATCH_MAX;
@@ -80,25 +80,31 @@ impl Removal {
         self.has_removed.notify_one();
     }
 
-    /// Removes the cluster's documents outside `kept`. Without a reason, documents with unsent changes stay.
-    pub(crate) async fn hold(&self, kept: Selection, reason: Option<&Reason>) -> Result<(), AccountError> {
+    /// Removes the cluster's documents outside `kept`, and lists their unsent changes as refused for `reason`. Without
+    /// a reason, the documents with unsent changes stay.
+    pub(crate) async fn keep_only(&self, kept: Selection, reason: Option<&Reason>) -> Result<(), AccountError> {
         let held = self.state.get().held;
         if held == kept {
             return Ok(());
         }
+
+        // The collections count as unfetched first, so that no request takes a removed document for an absent one.
         self.state
             .save(|saved| {
                 saved.fetched = saved.fetched.as_ref().map(|fetched| fetched.intersection(&kept));
-                saved.last_push.take_if(|_| kept.patterns().is_empty());
+                if kept.patterns().is_empty() {
+                    saved.last_push = None;
+                }
             })
             .await?;
         self.note_pulled(|id| !kept.contains(id)).await?;
+
         let is_lost = |id: &DocumentId| held.contains(id) && !kept.contains(id);
-        let mut lost = Vec::new();
-        self.rows.for_each_document(|summary| lost.extend(Some(summary.id).filter(is_lost))).await?;
+        let lost = self.find_documents(&is_lost).await?;
         self.remove(lost, reason).await?;
-        if reason.is_some() {
-            self.refused.refuse_unplaced(|id| reason.filter(|_| is_lost(id))).await?;
+
+        if let Some(reason) = reason {
+            self.refused.refuse_unplaced(|id| is_lost(id).then_some(reason)).await?;
             self.state.save(|saved| saved.held = kept).await?;
         }
         Ok(self.monitor.count_waiting().await?)
@@ -112,25 +118,27 @@ impl Removal {
         if old == *readable {
             return Ok(false);
         }
+
         let has = |coverage: &Coverage, id: &DocumentId| coverage.contains(id.collection(), id.key());
         let is_lost = |id: &DocumentId| held.contains(id) && has(&old, id) && !has(readable, id);
         self.note_pulled(is_lost).await?;
-        let mut lost = Vec::new();
-        self.rows.for_each_document(|summary| lost.extend(Some(summary.id).filter(is_lost))).await?;
+        let lost = self.find_documents(&is_lost).await?;
         planted!(grants, LostDocumentsKept, let lost = Vec::new());
         self.remove(lost, Some(&Reason::NotGranted)).await?;
         self.refused.refuse_unplaced(|id| is_lost(id).then_some(&Reason::NotGranted)).await?;
+
         self.state
             .save(|saved| {
                 saved.fetched = saved.fetched.as_ref().map(|fetched| fetched.without_gains(&old, readable));
-                saved.readable = (!readable.is_all()).then(|| readable.clone());
+                saved.readable = if readable.is_all() { None } else { Some(readable.clone()) };
             })
             .await?;
         self.monitor.count_waiting().await?;
         Ok(true)
     }
 
-    /// Also erases the documents from the files. While the cluster is in doubt, confirmed edits count as unsent.
+    /// Removes documents, and has them erased from the files. Those with unsent changes are discarded for `reason`, and
+    /// stay if there is none. While the leaf is in doubt, its confirmed edits count as unsent.
     pub(crate) async fn remove(&self, ids: Vec<DocumentId>, reason: Option<&Reason>) -> Result<(), AccountError> {
         let mut has_removed = false;
         for batch in ids.chunks(BATCH_MAX) {
@@ -138,16 +146,21 @@ impl Removal {
             let doubtful = self.doubtful(&batch).await?;
             let is_clean = |stored: &StoredDocument| stored.unsent.is_none() && !doubtful.contains(&stored.id);
             batch.retain(|stored| reason.is_some() || is_clean(stored));
-            if !batch.is_empty() && !std::mem::replace(&mut has_removed, true) {
+            if !batch.is_empty() && !has_removed {
+                has_removed = true;
                 self.note_removal().await?;
             }
+
+            // A clean document has no edits to list, unless one arrives meanwhile. Forgetting it then fails.
             let (clean, edited): (Vec<_>, Vec<_>) = batch.into_iter().partition(is_clean);
             let forgotten = try_join_all(clean.iter().map(|stored| self.forget(stored))).await?;
             let rest = clean.into_iter().zip(forgotten).filter(|(_, is_done)| !is_done).map(|(stored, _)| stored);
             for stored in rest.chain(edited).collect::<Vec<_>>() {
-                self.discard(&stored.id, reason.ok_or(EditError::Busy)?, doubtful.contains(&stored.id)).await?;
+                let preserve = Preserve::whole_if(doubtful.contains(&stored.id));
+                self.discard(&stored.id, reason.ok_or(EditError::Busy)?, preserve).await?;
             }
         }
+
         if has_removed {
             self.note_removal().await?;
             self.has_removed.notify_one();
@@ -155,39 +168,26 @@ impl Removal {
         Ok(())
     }
 
-    /// Forgets a document and returns the entry for its edits. `is_whole` lists the whole value, even without
-    /// unsent changes.
+    /// Lists a document's edits as refused, and then forgets the document. Returns the entry, if there was one to add.
     pub(crate) async fn discard(
         &self,
         id: &DocumentId,
         reason: &Reason,
-        is_whole: bool,
+        preserve: Preserve,
     ) -> Result<Option<RefusedEdit>, AccountError> {
         let _turn = self.discarding.lock().await;
         self.refused.withdraw_interrupted().await?;
+
+        let is_whole = preserve == Preserve::WholeValue;
         for _ in 0..REMOVAL_TRIES {
             let stored = self.rows.stored(vec![id.clone()]).await?.swap_remove(0);
-            let mut entry = None;
-            if let Some(etag) = stored.etag().filter(|_| is_whole || stored.unsent.is_some()) {
-                // Nobody has chosen to delete a document that has expired, and this is its last copy.
-                let is_last_copy = matches!(reason, Reason::Deleted | Reason::NameReused)
-                    && self.reader.may_have_expired(&stored).await?;
-                let (edits, reason) = match self.reader.edits(&stored, is_whole || is_last_copy).await {
-                    Err(AccountError::Read(ReadError::Unreadable)) => {
-                        (self.reader.intact_edits(stored.clone()).await?, Reason::Damaged(Box::new(reason.clone())))
-                    }
-                    edits => (edits?, reason.clone()),
-                };
-                let source = Source::Document { id: id.clone(), etag: etag.to_string() };
-                let listed = self
-                    .refused
-                    .refuse(id, source, &reason, edits, self.reader.deadline_of(stored.clone()).await?)
-                    .await?;
-                if !is_whole && self.state.inspect(|saved| saved.signed_out == Some(Problem::UserInactive)) {
-                    kept::keep(&self.rows, listed.change.number, self.state.get().user, &stored).await?;
+            let entry = match stored.etag() {
+                Some(etag) if is_whole || stored.unsent.is_some() => {
+                    Some(self.list_edits(&stored, etag, reason, preserve).await?)
                 }
-                entry = Some(listed);
-            }
+                Some(_) | None => None,
+            };
+
             if self.forget(&stored).await? {
                 self.state
                     .save(|saved| {
@@ -198,6 +198,8 @@ impl Removal {
                     .await?;
                 return Ok(entry);
             }
+
+            // The document is still there with its edits, so the next attempt lists them again.
             if let Some(entry) = entry {
                 self.refused.dismiss(entry.change.number).await?;
             }
@@ -205,19 +207,52 @@ impl Removal {
         Err(EditError::Busy.into())
     }
 
+    /// Adds the refused change for a document that is about to be forgotten.
+    async fn list_edits(
+        &self,
+        stored: &StoredDocument,
+        etag: Etag,
+        reason: &Reason,
+        preserve: Preserve,
+    ) -> Result<RefusedEdit, AccountError> {
+        // Nobody has chosen to delete a document that has expired, and this is its last copy.
+        let is_last_copy =
+            matches!(reason, Reason::Deleted | Reason::NameReused) && self.reader.may_have_expired(stored).await?;
+        let extent = if is_last_copy { Preserve::WholeValue } else { preserve };
+        let (edits, reason) = match self.reader.edits(stored, extent).await {
+            Err(AccountError::Read(ReadError::Unreadable)) => {
+                (self.reader.intact_edits(stored.clone()).await?, Reason::Damaged(Box::new(reason.clone())))
+            }
+            edits => (edits?, reason.clone()),
+        };
+
+        let source = Source::Document { id: stored.id.clone(), etag: etag.to_string() };
+        let deadline = self.reader.deadline_of(stored.clone()).await?;
+        let entry = self.refused.refuse(&stored.id, source, &reason, edits, deadline).await?;
+
+        // If the user is activated again, the leaf resends the changes themselves.
+        if preserve == Preserve::UnsentEdits
+            && self.state.inspect(|saved| saved.signed_out == Some(Problem::UserInactive))
+        {
+            kept::keep(&self.rows, entry.change.number, self.state.get().user, stored).await?;
+        }
+        Ok(entry)
+    }
+
     /// Discards a document that the cluster may hold. It counts as unfetched until [`Removal::note_pulled`].
     pub(crate) async fn discard_for_cluster(
         &self,
         id: &DocumentId,
         reason: &Reason,
-        is_whole: bool,
+        preserve: Preserve,
     ) -> Result<(), AccountError> {
         if self.state.inspect(|saved| saved.replaced.len() < REPLACED_MAX) {
             self.state.save(|saved| saved.replaced.extend([id.clone()])).await?;
         }
-        self.discard(id, reason, is_whole).await.map(drop)
+        self.discard(id, reason, preserve).await.map(drop)
     }
 
+    /// Ends the wait for the cluster's version of these discarded documents, and wakes the requests that need them.
     pub(crate) async fn note_pulled(&self, is_pulled: impl Fn(&DocumentId) -> bool) -> Result<(), AccountError> {
         if self.state.inspect(|saved| saved.replaced.iter().any(&is_pulled)) {
             self.state.save(|saved| saved.replaced.retain(|id| !is_pulled(id))).await?;
@@ -226,11 +261,13 @@ impl Removal {
         Ok(())
     }
 
+    /// Erases removed rows from the files after each removal, until the node stops.
     pub(crate) async fn erase_removed(&self) -> Result<(), Stopped> {
         loop {
             self.has_removed.notified().await;
             let removals = self.removals.load(Ordering::Relaxed);
             match self.rows.handle().with_storage(|storage| storage.erase_removed()).await? {
+                // More rows were removed meanwhile, so the mark stays for the next pass.
                 Ok(()) if removals != self.removals.load(Ordering::Relaxed) => {}
                 Ok(()) => drop(self.rows.write(ERASE.into(), None).await),
                 Err(error) => tracing::warn!(%error, "cannot erase removed data; the next start retries"),
@@ -239,12 +276,28 @@ impl Removal {
         }
     }
 
+    async fn find_documents(
+        &self,
+        is_wanted: &(dyn Fn(&DocumentId) -> bool + Sync),
+    ) -> Result<Vec<DocumentId>, Stopped> {
+        let mut found = Vec::new();
+        let visit = |summary: Summary| {
+            if is_wanted(&summary.id) {
+                found.push(summary.id);
+            }
+        };
+        self.rows.for_each_document(visit).await?;
+        Ok(found)
+    }
+
     /// The documents that this leaf has edited, if the cluster may have lost those edits.
     async fn doubtful(&self, batch: &[StoredDocument]) -> Result<BTreeSet<DocumentId>, Stopped> {
         if !self.state.inspect(|saved| saved.is_in_doubt) {
             return Ok(BTreeSet::new());
         }
-        let (batch, node) = (batch.to_vec(), self.rows.handle().node_id().await?);
+
+        let batch = batch.to_vec();
+        let node = self.rows.handle().node_id().await?;
         let find = move |scan: Scan<'_>| {
             let is_edited = |stored: &StoredDocument| {
                 let latest = stored.holding::<AutomergeDocument>(scan, node).and_then(|mut held| held.actors.pop());
@@ -255,11 +308,13 @@ impl Removal {
         self.rows.handle().with_scan(find).await
     }
 
+    /// Marks durably that the files need erasing, so that the next start does it after a crash.
     async fn note_removal(&self) -> Result<(), AccountError> {
         self.removals.fetch_add(1, Ordering::Relaxed);
         self.rows.write(ERASE.into(), Some(Value::Null)).await
     }
 
+    /// Removes a document without a tombstone, unless it has changed since it was read. Returns whether it is gone.
     async fn forget(&self, stored: &StoredDocument) -> Result<bool, Stopped> {
         self.rows.handle().transfer(stored.id.clone(), Transfer::Forget(stored.etag())).await
     }

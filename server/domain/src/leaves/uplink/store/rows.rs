@@ -29,7 +29,7 @@ impl Rows {
         self.0.query(move |engine, _| ids.iter().map(|id| engine.stored(id)).collect()).await
     }
 
-    /// Includes tombstones.
+    /// Visits all documents, including the tombstones.
     pub(crate) async fn for_each_document(&self, mut visit: impl FnMut(Summary)) -> Result<(), Stopped> {
         let mut after = Some(0);
         while let Some(sequence) = after {
@@ -40,7 +40,9 @@ impl Rows {
                 (page, next)
             };
             let (page, next) = self.0.query(read).await?;
-            page.into_iter().for_each(&mut visit);
+            for summary in page {
+                visit(summary);
+            }
             after = next;
         }
         Ok(())

@@ -23,10 +23,11 @@ pub(crate) struct Saved {
     pub(crate) origin: String,
     pub(crate) servers: Vec<String>,
     pub(crate) cluster: Option<ClusterId>,
-    /// A digest.
+    /// The digest of the token of the last session or sign-out.
     pub(crate) token: String,
     pub(crate) user: Option<String>,
     pub(crate) password_mark: Option<String>,
+    /// Why the leaf has signed out, if it has.
     pub(crate) signed_out: Option<Problem>,
     pub(crate) last_contact: Option<i64>,
     /// The collections that may contain cluster data.
@@ -50,6 +51,7 @@ pub(crate) struct Saved {
     pub(crate) keeps_deadlines: bool,
     pub(crate) token_actor: Option<Vec<u8>>,
     pub(crate) last_push: Option<LastPush>,
+    /// The highest number that a refused change has had.
     pub(crate) last_refused: u64,
     /// Where the edits of the entry `last_refused` come from, as long as they may still be there.
     pub(super) last_source: Option<Source>,
@@ -111,7 +113,7 @@ impl SavedState {
         self.inspect(|saved| self.configured.union(&saved.held))
     }
 
-    /// Calls must not overlap.
+    /// Applies `change`, and writes the result if it differs. Calls must not overlap.
     pub(crate) async fn save(&self, change: impl FnOnce(&mut Saved)) -> Result<(), AccountError> {
         let mut saved = self.get();
         change(&mut saved);
@@ -128,15 +130,20 @@ impl SavedState {
         selection: &Selection,
         incomplete: BTreeSet<String>,
     ) -> Result<(), AccountError> {
-        self.save(|saved| (saved.fetched, saved.incomplete) = (Some(selection.clone()), incomplete)).await
+        self.save(|saved| {
+            saved.fetched = Some(selection.clone());
+            saved.incomplete = incomplete;
+        })
+        .await
     }
 
-    pub(crate) async fn attribute_edits(&self) -> Result<(), Stopped> {
+    /// Tells the engine in whose name it writes changes, and whether the cluster has members of an earlier release.
+    pub(crate) async fn configure_engine(&self) -> Result<(), Stopped> {
         let Saved { user, keeps_deadlines, .. } = self.get();
-        let attribute = move |engine: &mut ServerEngine, _| {
+        let configure = move |engine: &mut ServerEngine, _| {
             engine.become_leaf(user.as_deref().and_then(Editor::new));
             engine.note_earlier_cluster(!keeps_deadlines);
         };
-        self.rows.handle().look(attribute).await
+        self.rows.handle().look(configure).await
     }
 }

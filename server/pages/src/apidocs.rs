@@ -13,137 +13,180 @@ use serde_json::Value;
 use super::page::{LOGIN, PageError, Shell, show};
 use super::route::{Page, get, page};
 
-/// Maximum `$ref` chain length.
+/// The longest chain of `$ref`s that the page follows.
 const DEPTH_MAX: usize = 4;
 
 pub(crate) fn pages() -> Vec<Page> {
-    vec![page("/api-docs", LOGIN, get(docs)), page("/api-docs/{tag}", LOGIN, get(part))]
+    vec![page("/api-docs", LOGIN, get(overview)), page("/api-docs/{tag}", LOGIN, get(show_tag))]
 }
 
-struct Field {
+/// A parameter of a route, or a field of its request or response.
+struct ApiField {
     name: String,
     kind: String,
     is_required: bool,
     help: String,
 }
 
+/// One method of one route. `body` describes its request, and `answer` its successful response.
 #[derive(Default)]
 struct Operation {
     method: String,
     path: String,
     summary: String,
     help: String,
-    parameters: Vec<Field>,
-    body: Vec<Field>,
+    parameters: Vec<ApiField>,
+    body: Vec<ApiField>,
     body_kind: String,
-    answer: Vec<Field>,
+    answer: Vec<ApiField>,
     answer_kind: String,
 }
 
-struct Group {
+/// The operations that share an OpenAPI tag.
+struct TagGroup {
     tag: String,
     operations: Vec<Operation>,
 }
 
 #[derive(Template)]
 #[template(path = "apidocs.html")]
-struct Docs {
+struct ApiDocsPage {
     shell: Shell,
-    groups: Vec<Group>,
-    /// Show one tag in detail.
+    groups: Vec<TagGroup>,
+    /// Whether the page shows one tag in detail, instead of an overview of all tags.
     is_part: bool,
 }
 
-async fn docs(State(api): State<Shared>, Extension(shell): Extension<Shell>) -> Response {
-    show(&Docs { shell, groups: groups(api.openapi()), is_part: false })
+async fn overview(State(api): State<Shared>, Extension(shell): Extension<Shell>) -> Response {
+    show(&ApiDocsPage { shell, groups: groups(api.openapi()), is_part: false })
 }
 
-async fn part(
+async fn show_tag(
     State(api): State<Shared>,
     Extension(shell): Extension<Shell>,
     Path(tag): Path<String>,
 ) -> Result<Response, PageError> {
-    let groups: Vec<Group> = groups(api.openapi()).into_iter().filter(|group| group.tag == tag).collect();
-    if groups.is_empty() { Err(ApiError::NoRoute.into()) } else { Ok(show(&Docs { shell, groups, is_part: true })) }
+    let groups: Vec<TagGroup> = groups(api.openapi()).into_iter().filter(|group| group.tag == tag).collect();
+    if groups.is_empty() {
+        return Err(ApiError::NoRoute.into());
+    }
+    Ok(show(&ApiDocsPage { shell, groups, is_part: true }))
 }
 
+/// The string in the field `name`, or an empty one.
 fn text(value: &Value, name: &str) -> String {
     value.get(name).and_then(Value::as_str).unwrap_or_default().to_owned()
 }
 
-fn list<'a>(value: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> {
+/// The elements of the array in the field `name`, if there is one.
+fn elements<'a>(value: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> {
     value.get(name).and_then(Value::as_array).into_iter().flatten()
 }
 
-fn members<'a>(value: &'a Value, name: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
+/// The entries of the object in the field `name`, if there is one.
+fn entries<'a>(value: &'a Value, name: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
     value.get(name).and_then(Value::as_object).into_iter().flatten()
 }
 
-fn groups(openapi: &Value) -> Vec<Group> {
+/// Groups all operations by their first tag.
+fn groups(openapi: &Value) -> Vec<TagGroup> {
     let mut groups: BTreeMap<String, Vec<Operation>> = BTreeMap::new();
-    for (path, methods) in members(openapi, "paths") {
+    for (path, methods) in entries(openapi, "paths") {
         for (method, operation) in methods.as_object().into_iter().flatten() {
-            let tag = list(operation, "tags").next().and_then(Value::as_str).unwrap_or_default().to_owned();
+            let tag = elements(operation, "tags").next().and_then(Value::as_str).unwrap_or_default().to_owned();
             groups.entry(tag).or_default().push(describe(openapi, path, method, operation));
         }
     }
-    groups.into_iter().map(|(tag, operations)| Group { tag, operations }).collect()
+    groups.into_iter().map(|(tag, operations)| TagGroup { tag, operations }).collect()
 }
 
 fn describe(openapi: &Value, path: &str, method: &str, operation: &Value) -> Operation {
-    // The tables of a zone's route would repeat those of the global one, and double the size of the page.
-    let global = path.strip_prefix("/api/zones/{zone}").map(|rest| format!("/api{rest}"));
-    if let Some(global) = global.filter(|global| openapi["paths"][global].get(method).is_some()) {
-        let (method, path, summary) = (method.to_uppercase(), path.to_owned(), text(operation, "summary"));
-        let help = format!("The same as {method} {global}, for the documents of one zone.");
-        return Operation { method, path, summary, help, ..Operation::default() };
-    }
-    let parameter = |parameter: &Value| Field {
-        name: text(parameter, "name"),
-        kind: format!("{}, {}", text(parameter, "in"), kind(openapi, parameter.get("schema").unwrap_or(&Value::Null))),
-        is_required: parameter.get("required").and_then(Value::as_bool).unwrap_or(false),
-        help: text(parameter, "description"),
-    };
-    let (body_kind, body) = content(openapi, operation.get("requestBody").unwrap_or(&Value::Null));
-    let good = members(operation, "responses").find(|(status, _)| status.starts_with('2'));
-    let (answer_kind, answer) = good.map(|(_, answer)| content(openapi, answer)).unwrap_or_default();
-    Operation {
+    let heading = Operation {
         method: method.to_uppercase(),
         path: path.to_owned(),
         summary: text(operation, "summary"),
+        ..Operation::default()
+    };
+
+    // The tables of a zone's route would repeat those of the global one, and double the size of the page.
+    if let Some(global) = global_path(path)
+        && openapi["paths"][&global].get(method).is_some()
+    {
+        let help = format!("The same as {} {global}, for the documents of one zone.", heading.method);
+        return Operation { help, ..heading };
+    }
+
+    let request = describe_body(openapi, &operation["requestBody"]);
+    let success = entries(operation, "responses").find(|(status, _)| status.starts_with('2'));
+    let response = success.map(|(_, response)| describe_body(openapi, response)).unwrap_or_default();
+    Operation {
         help: text(operation, "description"),
-        parameters: list(operation, "parameters").map(parameter).collect(),
-        body,
-        body_kind,
-        answer,
-        answer_kind,
+        parameters: elements(operation, "parameters").map(|parameter| describe_parameter(openapi, parameter)).collect(),
+        body: request.fields,
+        body_kind: request.kind,
+        answer: response.fields,
+        answer_kind: response.kind,
+        ..heading
     }
 }
 
-fn content(openapi: &Value, body: &Value) -> (String, Vec<Field>) {
-    let contents: Vec<(&String, &Value)> = members(body, "content").collect();
-    let schema_of = |content: &Value| content.get("schema").cloned().unwrap_or_default();
-    let description =
-        contents.iter().map(|(media, content)| format!("{}, as {media}", kind(openapi, &schema_of(content))));
-    let description = description.collect::<Vec<_>>().join("; or ");
-    // List fields only for a single media type.
-    let [(_, content)] = &contents[..] else { return (description, Vec::new()) };
-    let schema = &schema_of(content);
+/// The path of the same route for global documents, if `path` is one for a zone.
+fn global_path(path: &str) -> Option<String> {
+    path.strip_prefix("/api/zones/{zone}").map(|rest| format!("/api{rest}"))
+}
+
+fn describe_parameter(openapi: &Value, parameter: &Value) -> ApiField {
+    ApiField {
+        name: text(parameter, "name"),
+        kind: format!("{}, {}", text(parameter, "in"), type_name(openapi, &parameter["schema"])),
+        is_required: parameter.get("required").and_then(Value::as_bool).unwrap_or(false),
+        help: text(parameter, "description"),
+    }
+}
+
+/// The body of a request or response.
+#[derive(Default)]
+struct BodyDescription {
+    /// The types and media types, such as "object, as application/json".
+    kind: String,
+    /// Empty unless the body has exactly one media type.
+    fields: Vec<ApiField>,
+}
+
+fn describe_body(openapi: &Value, body: &Value) -> BodyDescription {
+    let contents: Vec<(&String, &Value)> = entries(body, "content").collect();
+    let kinds: Vec<String> = contents
+        .iter()
+        .map(|(media, content)| format!("{}, as {media}", type_name(openapi, &content["schema"])))
+        .collect();
+
+    let fields = match &contents[..] {
+        [(_, content)] => describe_fields(openapi, &content["schema"]),
+        _ => Vec::new(),
+    };
+    BodyDescription { kind: kinds.join("; or "), fields }
+}
+
+/// Lists the fields of an object's schema. For an array, it lists those of the elements.
+fn describe_fields(openapi: &Value, schema: &Value) -> Vec<ApiField> {
     let mut resolved = resolve(openapi, schema);
     if let Some(items) = resolved.get("items") {
         resolved = resolve(openapi, items);
     }
+
     let required: Vec<&str> =
-        list(resolved, "required").chain(list(schema, "required")).filter_map(Value::as_str).collect();
-    let field = |(name, schema): (&String, &Value)| Field {
-        kind: kind(openapi, schema),
-        is_required: required.contains(&name.as_str()),
-        help: text(schema, "description"),
-        name: name.clone(),
-    };
-    (description, members(resolved, "properties").map(field).collect())
+        elements(resolved, "required").chain(elements(schema, "required")).filter_map(Value::as_str).collect();
+    entries(resolved, "properties")
+        .map(|(name, property)| ApiField {
+            kind: type_name(openapi, property),
+            is_required: required.contains(&name.as_str()),
+            help: text(property, "description"),
+            name: name.clone(),
+        })
+        .collect()
 }
 
+/// Follows `$ref`s to the schema that they name.
 fn resolve<'a>(openapi: &'a Value, schema: &'a Value) -> &'a Value {
     let mut found = schema;
     for _ in 0..DEPTH_MAX {
@@ -154,10 +197,11 @@ fn resolve<'a>(openapi: &'a Value, schema: &'a Value) -> &'a Value {
     found
 }
 
-fn kind(openapi: &Value, schema: &Value) -> String {
+/// Names a schema's type in words, such as "list of string".
+fn type_name(openapi: &Value, schema: &Value) -> String {
     let resolved = resolve(openapi, schema);
     if let Some(items) = resolved.get("items") {
-        return format!("list of {}", kind(openapi, items));
+        return format!("list of {}", type_name(openapi, items));
     }
     match resolved.get("type") {
         Some(Value::String(one)) => one.clone(),
@@ -187,11 +231,11 @@ mod tests {
             }}},
         });
         let groups = groups(&openapi);
-        let [Group { tag, operations }] = &groups[..] else { panic!("one group") };
+        let [TagGroup { tag, operations }] = &groups[..] else { panic!("one group") };
         let [created] = &operations[..] else { panic!("one operation") };
         assert_eq!((tag.as_str(), created.method.as_str(), created.path.as_str()), ("Things", "POST", "/api/things"));
         assert_eq!(created.parameters[0].kind, "query, integer");
-        let shown = |field: &Field| (field.name.clone(), field.kind.clone(), field.is_required);
+        let shown = |field: &ApiField| (field.name.clone(), field.kind.clone(), field.is_required);
         let body: Vec<_> = created.body.iter().map(shown).collect();
         assert_eq!(body[0], ("name".to_owned(), "string".to_owned(), true));
         assert_eq!(body[1], ("tags".to_owned(), "list of string".to_owned(), false));

@@ -6,9 +6,10 @@ use axum::extract::Path;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 
+/// A file that is compiled into the binary.
 struct Asset {
     name: &'static str,
-    kind: &'static str,
+    media_type: &'static str,
     text: &'static str,
 }
 
@@ -17,25 +18,26 @@ const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Every page loads these.
 const SHARED: [Asset; 5] = [
-    Asset { name: "knot.css", kind: STYLE, text: include_str!("../static/knot.css") },
-    Asset { name: "knot.js", kind: SCRIPT, text: include_str!("../static/knot.js") },
-    Asset { name: "drafts.js", kind: SCRIPT, text: include_str!("../static/drafts.js") },
-    Asset { name: "htmx.js", kind: SCRIPT, text: include_str!("../static/htmx.js") },
-    Asset { name: "icon.svg", kind: "image/svg+xml", text: include_str!("../static/icon.svg") },
+    Asset { name: "knot.css", media_type: STYLE, text: include_str!("../static/knot.css") },
+    Asset { name: "knot.js", media_type: SCRIPT, text: include_str!("../static/knot.js") },
+    Asset { name: "drafts.js", media_type: SCRIPT, text: include_str!("../static/drafts.js") },
+    Asset { name: "htmx.js", media_type: SCRIPT, text: include_str!("../static/htmx.js") },
+    Asset { name: "icon.svg", media_type: "image/svg+xml", text: include_str!("../static/icon.svg") },
 ];
 
 /// Only a space's page and its terminal load these.
-const OF_SPACES: [Asset; 6] = [
-    Asset { name: "stream.js", kind: SCRIPT, text: include_str!("../static/stream.js") },
-    Asset { name: "log.js", kind: SCRIPT, text: include_str!("../static/log.js") },
-    Asset { name: "terminal.js", kind: SCRIPT, text: include_str!("../static/terminal.js") },
-    Asset { name: "xterm.js", kind: SCRIPT, text: include_str!("../static/xterm.js") },
-    Asset { name: "xterm-fit.js", kind: SCRIPT, text: include_str!("../static/xterm-fit.js") },
-    Asset { name: "xterm.css", kind: STYLE, text: include_str!("../static/xterm.css") },
+const SPACE_ASSETS: [Asset; 6] = [
+    Asset { name: "stream.js", media_type: SCRIPT, text: include_str!("../static/stream.js") },
+    Asset { name: "log.js", media_type: SCRIPT, text: include_str!("../static/log.js") },
+    Asset { name: "terminal.js", media_type: SCRIPT, text: include_str!("../static/terminal.js") },
+    Asset { name: "xterm.js", media_type: SCRIPT, text: include_str!("../static/xterm.js") },
+    Asset { name: "xterm-fit.js", media_type: SCRIPT, text: include_str!("../static/xterm-fit.js") },
+    Asset { name: "xterm.css", media_type: STYLE, text: include_str!("../static/xterm.css") },
 ];
 
+/// The URL of each asset, with its version.
 #[derive(Debug)]
-pub(crate) struct Addresses {
+pub(crate) struct AssetUrls {
     pub(crate) style: String,
     pub(crate) script: String,
     pub(crate) drafts: String,
@@ -49,13 +51,13 @@ pub(crate) struct Addresses {
     pub(crate) xterm_style: String,
 }
 
-pub(crate) static ADDRESSES: LazyLock<Addresses> = LazyLock::new(|| {
-    let [style, script, drafts, htmx, icon] = SHARED.each_ref().map(address);
-    let [stream, log, terminal, xterm, xterm_fit, xterm_style] = OF_SPACES.each_ref().map(address);
-    Addresses { style, script, drafts, htmx, icon, stream, log, terminal, xterm, xterm_fit, xterm_style }
+pub(crate) static ASSET_URLS: LazyLock<AssetUrls> = LazyLock::new(|| {
+    let [style, script, drafts, htmx, icon] = SHARED.each_ref().map(url);
+    let [stream, log, terminal, xterm, xterm_fit, xterm_style] = SPACE_ASSETS.each_ref().map(url);
+    AssetUrls { style, script, drafts, htmx, icon, stream, log, terminal, xterm, xterm_fit, xterm_style }
 });
 
-fn address(asset: &Asset) -> String {
+fn url(asset: &Asset) -> String {
     format!("/static/{}?v={}", asset.name, version(asset))
 }
 
@@ -64,13 +66,14 @@ fn version(asset: &Asset) -> String {
 }
 
 pub(crate) async fn serve(Path(name): Path<String>, uri: Uri) -> Response {
-    let Some(asset) = SHARED.iter().chain(&OF_SPACES).find(|asset| asset.name == name) else {
+    let Some(asset) = SHARED.iter().chain(&SPACE_ASSETS).find(|asset| asset.name == name) else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    // During a rolling upgrade, a page may request another version.
-    let is_same = uri.query().and_then(|query| query.strip_prefix("v=")) == Some(version(asset).as_str());
-    let kept = if is_same { "public, max-age=31536000, immutable" } else { "no-cache" };
-    ([(header::CONTENT_TYPE, asset.kind), (header::CACHE_CONTROL, kept)], asset.text).into_response()
+
+    // During a rolling upgrade, a page may request another version. The browser must not keep ours under that URL.
+    let is_current_version = uri.query().and_then(|query| query.strip_prefix("v=")) == Some(version(asset).as_str());
+    let caching = if is_current_version { "public, max-age=31536000, immutable" } else { "no-cache" };
+    ([(header::CONTENT_TYPE, asset.media_type), (header::CACHE_CONTROL, caching)], asset.text).into_response()
 }
 
 #[cfg(test)]
@@ -90,7 +93,7 @@ mod tests {
     fn assets_have_no_external_urls() {
         // Licences and XML namespaces contain URLs.
         let is_exempt = |name: &str| name.starts_with("xterm") || ["htmx.js", "icon.svg"].contains(&name);
-        for asset in SHARED.iter().chain(&OF_SPACES).filter(|asset| !is_exempt(asset.name)) {
+        for asset in SHARED.iter().chain(&SPACE_ASSETS).filter(|asset| !is_exempt(asset.name)) {
             assert!(!asset.text.contains("://"), "{}", asset.name);
         }
     }

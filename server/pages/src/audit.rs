@@ -15,13 +15,14 @@ use super::moment::Moment;
 use super::page::{PageError, Shell, show};
 use super::route::{Page, get, page};
 
-const LINES: usize = 100;
+const PAGE_ENTRIES: usize = 100;
 
 pub(crate) fn pages() -> Vec<Page> {
     vec![page("/audit", Needs::OneOf(&[Permission::ViewAuditLogs]), get(log))]
 }
 
-pub(crate) struct Line {
+/// An audit entry as the log and the dashboard show it.
+pub(crate) struct AuditLine {
     pub(crate) when: Moment,
     pub(crate) actor: String,
     actor_type: String,
@@ -30,49 +31,58 @@ pub(crate) struct Line {
     zone: String,
 }
 
-impl Line {
-    pub(crate) fn of(entry: AuditEntry, now: i64) -> Self {
+impl AuditLine {
+    pub(crate) fn new(entry: AuditEntry, now: i64) -> Self {
         let AuditEntry { when, actor, actor_type, event, details, zone, id: _, properties: _ } = entry;
-        Self { when: Moment::of(when, now), actor, actor_type, event, details, zone }
+        Self { when: Moment::new(when, now), actor, actor_type, event, details, zone }
     }
 }
 
 #[derive(Template)]
 #[template(path = "audit.html")]
-struct Log {
+struct AuditLogPage {
     shell: Shell,
-    lines: Vec<Line>,
+    lines: Vec<AuditLine>,
     text: String,
     actor: String,
     event: String,
+    /// The URL of this page.
     here: String,
-    /// URL of the first page.
+    /// The URL of the first page, which has the latest entries.
     latest: String,
     next: Option<String>,
     is_first: bool,
 }
 
 async fn log(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri: Uri) -> Result<Response, PageError> {
-    let fields = Fields::of(&uri);
-    let wanted = |name: &str| Some(fields.text(name)).filter(|text| !text.is_empty());
-    let filter =
-        AuditFilter { text: wanted("text"), actor: wanted("actor"), event: wanted("event"), after: wanted("after") };
-    let (entries, next) = api.accounts.audit_log(&filter, LINES).await?;
+    let fields = Fields::from_query(&uri);
+    let filter = AuditFilter {
+        text: fields.optional_text("text"),
+        actor: fields.optional_text("actor"),
+        event: fields.optional_text("event"),
+        after: fields.optional_text("after"),
+    };
+    let (entries, next) = api.accounts.audit_log(&filter, PAGE_ENTRIES).await?;
     let now = api.accounts.now();
-    let (text, actor, event) = (fields.text("text"), fields.text("actor"), fields.text("event"));
-    let query = format!("/audit?text={}&actor={}&event={}", encode(&text), encode(&actor), encode(&event));
-    let is_first = filter.after.is_none();
+
+    let text = fields.text("text");
+    let actor = fields.text("actor");
+    let event = fields.text("event");
+    let latest = format!("/audit?text={}&actor={}&event={}", encode(&text), encode(&actor), encode(&event));
+    let page_after = |cursor: &str| format!("{latest}&after={}", encode(cursor));
+
     // Entries are immutable, so only the first page changes.
+    let is_first = filter.after.is_none();
     let shell = shell.watching(&[("watch", if is_first { "audit" } else { "nothing" })]);
-    Ok(show(&Log {
+    Ok(show(&AuditLogPage {
         shell,
-        lines: entries.into_iter().map(|entry| Line::of(entry, now)).collect(),
+        lines: entries.into_iter().map(|entry| AuditLine::new(entry, now)).collect(),
         text,
         actor,
         event,
-        here: filter.after.map_or_else(|| query.clone(), |after| format!("{query}&after={}", encode(&after))),
-        next: next.map(|after| format!("{query}&after={}", encode(&after))),
+        here: filter.after.as_deref().map_or_else(|| latest.clone(), page_after),
+        next: next.as_deref().map(page_after),
         is_first,
-        latest: query,
+        latest,
     }))
 }

@@ -12,7 +12,7 @@ use knot_routes::api::operation::Needs;
 use knot_routes::api::path::encode;
 use knot_routes::api::state::{Api, Shared};
 
-use super::listing::{Column, Key, Listing};
+use super::listing::{Column, Listing, SortKey};
 use super::moment::Moment;
 use super::page::{Shell, show};
 use super::route::{Page, get, page};
@@ -29,25 +29,44 @@ pub(crate) fn pages() -> Vec<Page> {
     vec![page("/conflicts", Needs::OneOf(&[Permission::ReadDocuments]), get(list)).applying_grants()]
 }
 
-struct Row {
+struct ConflictRow {
     href: String,
     key: String,
     collection: String,
     zone: Option<String>,
+    /// The number of fields that have a conflict.
     places: usize,
     modified: Moment,
 }
 
+impl ConflictRow {
+    fn new(document: &Conflicted, now: i64) -> Self {
+        let id = &document.id;
+        Self {
+            href: href(id.scope(), id.collection(), id.key()),
+            key: id.key().to_owned(),
+            collection: id.collection().to_owned(),
+            zone: match id.scope() {
+                Scope::Global => None,
+                Scope::Zone(zone) => Some(zone.to_string()),
+            },
+            places: document.places,
+            modified: Moment::new(document.modified, now),
+        }
+    }
+}
+
 #[derive(Template)]
 #[template(path = "conflicts.html")]
-struct List {
+struct ConflictsPage {
     shell: Shell,
     list: Listing,
-    rows: Vec<Row>,
+    rows: Vec<ConflictRow>,
     /// Whether the startup scan has finished.
     is_complete: bool,
 }
 
+/// The URL of a document's page.
 pub(crate) fn href(scope: &Scope, collection: &str, key: &str) -> String {
     let scope = match scope {
         Scope::Global => "global",
@@ -58,14 +77,19 @@ pub(crate) fn href(scope: &Scope, collection: &str, key: &str) -> String {
 
 /// Counts the readable documents with conflicts in the collections that `is_wanted` accepts.
 pub(crate) fn count(api: &Api, access: &Access, is_wanted: impl Fn(&Scope, &str) -> bool) -> usize {
-    let keys = |scope: &Scope, collection: &str| {
-        (scope.is_held_in(&api.zone) && is_wanted(scope, collection)).then(|| access.readable_keys(collection))
-    };
+    let is_counted = |scope: &Scope, collection: &str| scope.is_held_in(&api.zone) && is_wanted(scope, collection);
     let conflicts = api.handle.conflicts();
-    let in_part =
-        conflicts.list(|scope, name| keys(scope, name).is_some_and(|keys| !keys.is_empty() && !keys.is_all()));
-    conflicts.count(|scope, name| keys(scope, name).is_some_and(|keys| keys.is_all()))
-        + in_part.iter().filter(|found| access.may_read(&found.id)).count()
+
+    // If the caller may read only some keys of a collection, each document needs a check.
+    let to_check = conflicts.list(|scope, name| is_counted(scope, name) && is_partly_readable(access, name));
+    let in_readable_collections =
+        conflicts.count(|scope, name| is_counted(scope, name) && access.readable_keys(name).is_all());
+    in_readable_collections + to_check.iter().filter(|document| access.may_read(&document.id)).count()
+}
+
+fn is_partly_readable(access: &Access, collection: &str) -> bool {
+    let keys = access.readable_keys(collection);
+    !keys.is_empty() && !keys.is_all()
 }
 
 async fn list(
@@ -80,25 +104,16 @@ async fn list(
         conflicts.list(|scope, collection| scope.is_held_in(&api.zone) && !access.readable_keys(collection).is_empty());
     let found = found.into_iter().filter(|found| access.may_read(&found.id));
     let found = found.filter(|found| list.matches(&[found.id.key(), found.id.collection()])).collect();
+
     let now = api.accounts.now();
     let rows = list.arrange(found, |found, column| match column {
-        "collection" => Key::text(found.id.collection()),
-        "places" => Key::count(found.places),
-        "modified" => Key::Number(found.modified),
-        _ => Key::text(found.id.key()),
+        "collection" => SortKey::text(found.id.collection()),
+        "places" => SortKey::count(found.places),
+        "modified" => SortKey::Number(found.modified),
+        _ => SortKey::text(found.id.key()),
     });
-    let row = |found: Conflicted| Row {
-        href: href(found.id.scope(), found.id.collection(), found.id.key()),
-        key: found.id.key().to_owned(),
-        collection: found.id.collection().to_owned(),
-        zone: match found.id.scope() {
-            Scope::Global => None,
-            Scope::Zone(zone) => Some(zone.to_string()),
-        },
-        places: found.places,
-        modified: Moment::of(found.modified, now),
-    };
-    let rows = rows.into_iter().map(row).collect();
+    let rows = rows.iter().map(|document| ConflictRow::new(document, now)).collect();
+
     let is_complete = conflicts.is_complete();
-    show(&List { shell: shell.watching(&[("watch", "documents")]), list, rows, is_complete })
+    show(&ConflictsPage { shell: shell.watching(&[("watch", "documents")]), list, rows, is_complete })
 }

@@ -1,4 +1,6 @@
 //! Pages for browsing and creating documents.
+//!
+//! The `{scope}` in a page's path is `global`, or `zone` for the zone of this server.
 
 mod collection;
 mod document;
@@ -21,18 +23,20 @@ use knot_domain::documents::list::{self, VisibleCollection};
 use knot_domain::documents::write::WriteOptions;
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, Edit, Scope, is_label};
 use knot_engine::{EditRequest, EtagMatch, Precondition};
+use knot_node::handle::CollectionSizes;
 use knot_routes::api::error::ApiError;
 use knot_routes::api::grants;
 use knot_routes::api::operation::Needs;
 use knot_routes::api::path::encode;
 use knot_routes::api::state::Shared;
 
-use super::cluster::format_bytes;
 use super::conflicts;
 use super::form::Fields;
 use super::page::{PageError, Problem, Shell, show, show_as};
 use super::route::{Page, get, page};
+use super::size::format_bytes;
 
+/// If measuring the collections takes longer, the page shows earlier sizes.
 const SIZES_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(crate) fn pages() -> Vec<Page> {
@@ -40,16 +44,19 @@ pub(crate) fn pages() -> Vec<Page> {
     const EDITS: Needs = Needs::OneOf(&[Permission::EditDocuments]);
     let pages = [
         page("/documents", READS, get(collections)),
-        page("/documents/new", EDITS, get(form_new).post(create)).keeping_text(),
+        page("/documents/new", EDITS, get(form_new).post(create)).preserving_input(),
         page("/documents/{scope}/{collection}", READS, get(collection::read)),
         page("/documents/{scope}/{collection}/{*key}", READS, get(document::read).post(document::change))
-            .keeping_text(),
+            .preserving_input(),
     ];
+
+    // These pages concern a whole collection, and admit no caller that has only grants.
     let settings = page("/collections/{collection}", EDITS, get(settings::read).post(settings::change));
     let invalid = page("/collections/{collection}/invalid/{scope}", READS, get(invalid::read));
     pages.map(Page::applying_grants).into_iter().chain([settings, invalid]).collect()
 }
 
+/// Parses the `{scope}` of a path.
 fn scope_of(api: &Shared, name: &str) -> Result<Scope, ApiError> {
     match name {
         "global" => Ok(Scope::Global),
@@ -62,12 +69,13 @@ fn ensure_readable(access: &Access, collection: &str, key: &str) -> Result<(), A
     if access.readable_keys(collection).contains(key) { Ok(()) } else { Err(grants::refusal(access)) }
 }
 
+/// Makes the page refresh when the document changes. An empty `key` watches the whole collection.
 fn watching(shell: Shell, api: &Shared, scope: &str, collection: &str, key: &str) -> Shell {
     let zone = if scope == "zone" { &*api.zone } else { "" };
     shell.watching(&[("watch", "documents"), ("zone", zone), ("collection", collection), ("key", key)])
 }
 
-struct Collection {
+struct CollectionRow {
     href: String,
     name: String,
     count: usize,
@@ -75,17 +83,18 @@ struct Collection {
     conflicts: usize,
 }
 
-struct Group {
+/// The collections under one heading.
+struct CollectionGroup {
     title: String,
     help: &'static str,
-    collections: Vec<Collection>,
+    collections: Vec<CollectionRow>,
 }
 
 #[derive(Template)]
 #[template(path = "collections.html")]
-struct Collections {
+struct CollectionsPage {
     shell: Shell,
-    groups: Vec<Group>,
+    groups: Vec<CollectionGroup>,
     may_edit: bool,
 }
 
@@ -95,56 +104,70 @@ async fn collections(
     Extension(access): Extension<Access>,
 ) -> Result<Response, PageError> {
     let global = list::collections(&api.handle, &access, &Scope::Global).await?;
-    let zone = list::collections(&api.handle, &access, &scope_of(&api, "zone")?).await?;
+    let own_zone = scope_of(&api, "zone")?;
+    let zone = list::collections(&api.handle, &access, &own_zone).await?;
     let sizes = api.handle.collection_sizes(SIZES_TIMEOUT).await?;
-    let size = |at: &str, name: &str| sizes.bytes(&scope_of(&api, at).ok()?, name).map(format_bytes);
-    let conflicts = |at: &str, name: &str| {
-        let is_match =
-            |scope: &Scope, collection: &str| (*scope == Scope::Global) == (at == "global") && collection == name;
-        conflicts::count(&api, &access, is_match)
-    };
-    let readable = |scope: &str, all: &[VisibleCollection], own: bool| {
-        let wanted = all.iter().filter(|found| found.name.starts_with(OWN_COLLECTIONS) == own);
-        let collection = |VisibleCollection { name, documents, is_whole }: &VisibleCollection| Collection {
-            href: format!("/documents/{scope}/{}", encode(name)),
-            name: name.clone(),
-            count: *documents,
-            size: if *is_whole {
-                size(scope, name).unwrap_or_else(|| "not measured yet".to_owned())
-            } else {
-                String::new()
-            },
-            conflicts: conflicts(scope, name),
-        };
-        wanted.map(collection).collect::<Vec<_>>()
-    };
+
+    let builder = CollectionRowBuilder { api: &api, access: &access, sizes: &sizes };
+    let (system, global): (Vec<_>, Vec<_>) = global.into_iter().partition(is_system);
+    let zone: Vec<_> = zone.into_iter().filter(|collection| !is_system(collection)).collect();
+    let is_leaf = api.accounts.is_leaf();
     let groups = vec![
-        Group {
+        CollectionGroup {
             title: "Global".to_owned(),
-            help: if api.accounts.is_leaf() {
-                "Selected collections sync with the cluster."
-            } else {
-                "Replicated to every server."
-            },
-            collections: readable("global", &global, false),
+            help: if is_leaf { "Selected collections sync with the cluster." } else { "Replicated to every server." },
+            collections: builder.rows(&Scope::Global, &global),
         },
-        Group {
+        CollectionGroup {
             title: format!("In zone {}", api.zone),
-            help: if api.accounts.is_leaf() {
-                "Stored only on this leaf."
-            } else {
-                "Replicated only within this zone."
-            },
-            collections: readable("zone", &zone, false),
+            help: if is_leaf { "Stored only on this leaf." } else { "Replicated only within this zone." },
+            collections: builder.rows(&own_zone, &zone),
         },
-        Group {
+        CollectionGroup {
             title: "System".to_owned(),
             help: "Read-only here. Edit these records on their own pages.",
-            collections: readable("global", &global, true),
+            collections: builder.rows(&Scope::Global, &system),
         },
     ];
+
     let may_edit = !access.writable().is_empty();
-    Ok(show(&Collections { shell: shell.watching(&[("watch", "documents")]), groups, may_edit }))
+    Ok(show(&CollectionsPage { shell: shell.watching(&[("watch", "documents")]), groups, may_edit }))
+}
+
+fn is_system(collection: &VisibleCollection) -> bool {
+    collection.name.starts_with(OWN_COLLECTIONS)
+}
+
+/// Describes collections as one caller may see them.
+struct CollectionRowBuilder<'a> {
+    api: &'a Shared,
+    access: &'a Access,
+    sizes: &'a CollectionSizes,
+}
+
+impl CollectionRowBuilder<'_> {
+    fn rows(&self, scope: &Scope, collections: &[VisibleCollection]) -> Vec<CollectionRow> {
+        collections.iter().map(|collection| self.row(scope, collection)).collect()
+    }
+
+    fn row(&self, scope: &Scope, collection: &VisibleCollection) -> CollectionRow {
+        let scope_name = if *scope == Scope::Global { "global" } else { "zone" };
+        CollectionRow {
+            href: format!("/documents/{scope_name}/{}", encode(&collection.name)),
+            name: collection.name.clone(),
+            count: collection.documents,
+            size: self.size(scope, collection),
+            conflicts: conflicts::count(self.api, self.access, |other, name| other == scope && name == collection.name),
+        }
+    }
+
+    fn size(&self, scope: &Scope, collection: &VisibleCollection) -> String {
+        // The size would include documents that the caller may not read.
+        if !collection.is_whole {
+            return String::new();
+        }
+        self.sizes.bytes(scope, &collection.name).map_or_else(|| "not measured yet".to_owned(), format_bytes)
+    }
 }
 
 #[derive(Template)]
@@ -168,8 +191,10 @@ async fn form_new(
     if access.writable().is_empty() {
         return Err(grants::refusal(&access).into());
     }
-    let fields = Fields::of(&uri);
-    let (scope, collection) = (fields.text("scope"), fields.text("collection"));
+
+    let fields = Fields::from_query(&uri);
+    let scope = fields.text("scope");
+    let collection = fields.text("collection");
     let zone = api.zone.to_string();
     let key = access.writable().keys(&collection).common_prefix().to_owned();
     Ok(show(&DocumentForm { shell, problem: None, zone, scope, collection, key, text: "{\n  \n}".to_owned() }))
@@ -190,30 +215,31 @@ async fn create(
         scope: fields.text("scope"),
         collection: fields.text("collection"),
         key: fields.get("key").to_owned(),
-        text: fields.get("text").replace('\r', ""),
+        text: fields.multiline("text"),
     };
     if fields.is_resumed() {
         return Ok(show(&DocumentForm { problem: Some(Problem::resumed()), ..form }));
     }
-    let problem = match put_new(&api, &access, &form).await {
-        Ok(()) => {
-            let (collection, key) = (encode(&form.collection), encode(&form.key));
-            let to = format!("/documents/{}/{collection}/{key}?done=document-saved", form.scope);
-            return Ok(Redirect::to(&to).into_response());
-        }
-        Err(problem) => problem,
-    };
-    Ok(show_as(problem.status, &DocumentForm { problem: Some(problem), ..form }))
+
+    if let Err(problem) = put_new(&api, &access, &form).await {
+        return Ok(show_as(problem.status, &DocumentForm { problem: Some(problem), ..form }));
+    }
+    let path = format!("/documents/{}/{}/{}", form.scope, encode(&form.collection), encode(&form.key));
+    Ok(Redirect::to(&format!("{path}?done=document-saved")).into_response())
 }
 
+/// Creates the document, unless its key is taken.
 async fn put_new(api: &Shared, access: &Access, form: &DocumentForm) -> Result<(), Problem> {
-    let refuse = |error: ApiError| Problem::of(&error);
+    let refuse = |error: ApiError| Problem::from_error(&error);
     let scope = scope_of(api, &form.scope).map_err(refuse)?;
+
+    // An invalid collection name fails below, with a message that says what is wrong with it.
     if is_label(&form.collection, COLLECTION_BYTES_MAX) && !access.writable().contains(&form.collection, &form.key) {
         return Err(refuse(grants::refusal(access)));
     }
     let id = DocumentId::new(scope, &form.collection, &form.key).map_err(|error| refuse(error.into()))?;
     let value = save::parse(&form.text)?;
+
     let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
     let request = EditRequest { precondition, ..EditRequest::new(id, Edit::Put(value)) };
     match api.documents.write(access, request, WriteOptions::default()).await {

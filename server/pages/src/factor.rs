@@ -1,4 +1,7 @@
 //! The pages on which a user sets up or removes a second factor.
+//!
+//! Enrolment needs no session, because a role can refuse every login without a factor. Its form asks for the password
+//! instead, and starts a session if it succeeds.
 
 use askama::Template;
 use axum::Extension;
@@ -58,10 +61,15 @@ async fn form(
     headers: HeaderMap,
     uri: Uri,
 ) -> Result<Response, PageError> {
-    let query = Fields::of(&uri);
-    let name = shell.who.clone().filter(|_| !query.has("name")).unwrap_or_else(|| query.text("name"));
+    let query = Fields::from_query(&uri);
+    let name = match &shell.who {
+        Some(username) if !query.has("name") => username.clone(),
+        Some(_) | None => query.text("name"),
+    };
     let offer = api.accounts.factors().offer(&name, &login_from(&api, peer.as_deref(), &headers))?;
-    let (is_required, replaces) = (query.has("required"), query.has("replace"));
+
+    let is_required = query.has("required");
+    let replaces = query.has("replace");
     Ok(show(&EnrolForm { shell: shell.anonymous(), problem: None, name, offer, is_required, replaces }))
 }
 
@@ -72,22 +80,29 @@ async fn enrol(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, PageError> {
-    let (fields, shell) = (Fields::read(&api, &headers, body).await?, shell.anonymous());
-    let (name, from) = (fields.text("name"), login_from(&api, peer.as_deref(), &headers));
+    let fields = Fields::read(&api, &headers, body).await?;
+    let shell = shell.anonymous();
+    let name = fields.text("name");
+    let from = login_from(&api, peer.as_deref(), &headers);
+
     let login =
         LoginAttempt { name: name.clone(), password: fields.secret("password"), code: Some(fields.secret("current")) };
-    let wanted = Enrolment { login, key: fields.secret("key"), code: fields.secret("code") };
-    let error: ApiError = match api.accounts.factors().enrol(&wanted, &from).await {
+    let enrolment = Enrolment { login, key: fields.secret("key"), code: fields.secret("code") };
+    let error: ApiError = match api.accounts.factors().enrol(&enrolment, &from).await {
         Ok((key, codes)) => return Ok(logged_in(&key, &headers, show(&RecoveryCodes { shell, codes }))),
         Err(error) => error.into(),
     };
+
+    // The form shows the offer again, which counts as a login attempt.
     api.accounts.factors().check_offer(&from)?;
     // The key stays, because the user has scanned it.
-    let (offer, problem) = (FactorOffer::of(wanted.key, &name), Problem::of(&error));
+    let offer = FactorOffer::of(enrolment.key, &name);
+    let problem = Problem::from_error(&error);
     let replaces = fields.has("current") || matches!(error, ApiError::Refused(Refusal::NeedsCode(_)));
     Ok(show_as(problem.status, &EnrolForm { shell, problem: Some(problem), name, offer, is_required: false, replaces }))
 }
 
+/// Removes the caller's own factor, which takes the password and a code.
 async fn turn_off(
     Extension(by): Extension<Caller>,
     State(api): State<Shared>,
@@ -95,11 +110,13 @@ async fn turn_off(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, PageError> {
-    let (fields, from) = (Fields::read(&api, &headers, body).await?, login_from(&api, peer.as_deref(), &headers));
+    let fields = Fields::read(&api, &headers, body).await?;
+    let from = login_from(&api, peer.as_deref(), &headers);
     api.accounts.factors().turn_off(&by, &fields.secret("present"), &fields.secret("code"), &from).await?;
     Ok(Redirect::to("/profile?done=factor-removed").into_response())
 }
 
+/// Removes a user's factor on behalf of a manager of users.
 async fn reset(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,

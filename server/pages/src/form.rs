@@ -21,7 +21,7 @@ use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-/// Allows a checkbox per permission, role and group.
+/// The most fields in a form. It allows a checkbox for each permission, role and group.
 const FIELDS_MAX: usize = 4_096;
 /// The largest document encodes to about 12 MiB: three bytes per non-ASCII byte, six per line break.
 pub(crate) const FORM_BYTES_MAX: usize = 16 << 20;
@@ -33,9 +33,12 @@ const LONG_FORMS_KIB_MAX: usize = 64 << 10;
 /// The field with a carried form's target path.
 pub(crate) const RESUME: &str = "resume";
 const CARRIED_PREFIX: &str = "kept:";
+/// A carried form and an error page omit these fields.
 const SECRETS: [&str; 5] = ["password", "again", "present", "code", "ticket"];
+/// The user does not type these fields, so an error page does not list them as unsaved input.
 const INTERNAL_FIELDS: [&str; 7] = ["action", "base", "etag", "was", "template", "next", "kind"];
 
+/// Limits the memory that long forms take together. One permit stands for one KiB.
 #[derive(Clone, Debug)]
 pub(crate) struct FormBudget(Arc<Semaphore>);
 
@@ -52,10 +55,11 @@ impl FormBudget {
         headers: &HeaderMap,
         limit: Duration,
     ) -> Result<Option<OwnedSemaphorePermit>, ApiError> {
-        let length = length(headers);
+        let length = announced_length(headers);
         if length <= BODY_BYTES_MAX {
             return Ok(None);
         }
+
         let kib = u32::try_from(length.min(FORM_BYTES_MAX) >> 10).unwrap_or(u32::MAX);
         match timeout(limit, self.0.clone().acquire_many_owned(kib)).await {
             Ok(Ok(permit)) => Ok(Some(permit)),
@@ -64,27 +68,30 @@ impl FormBudget {
     }
 }
 
-/// Assumes the maximum for chunked bodies.
-fn length(headers: &HeaderMap) -> usize {
+/// The length of the body according to the headers. It assumes the maximum for a chunked body.
+fn announced_length(headers: &HeaderMap) -> usize {
     let announced = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     let is_chunked = headers.contains_key(header::TRANSFER_ENCODING);
     announced.unwrap_or(if is_chunked { FORM_BYTES_MAX } else { 0 })
 }
 
-pub(crate) async fn collect(api: &Api, headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
+/// Reads a form's body, within the limits on time and size.
+pub(crate) async fn read_body(api: &Api, headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
     // Scale the timeout to require the same minimum rate as the API.
-    let shares = u32::try_from(length(headers) / BODY_BYTES_MAX).unwrap_or_default().saturating_add(1);
-    let limit = api.limits.body_timeout.saturating_mul(shares);
-    match timeout(limit, whole(body)).await {
+    let factor = u32::try_from(announced_length(headers) / BODY_BYTES_MAX).unwrap_or_default().saturating_add(1);
+    let limit = api.limits.body_timeout.saturating_mul(factor);
+    match timeout(limit, read_bounded(body)).await {
         Ok(result) => result,
         Err(_) => Err(RequestError::BodyTimeout(limit).into()),
     }
 }
 
-async fn whole(mut body: Body) -> Result<Bytes, ApiError> {
+/// Reads at most [`FORM_BYTES_MAX`]. It drains a longer body before it fails, so that the browser shows the error.
+async fn read_bounded(mut body: Body) -> Result<Bytes, ApiError> {
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let mut bytes = BytesMut::with_capacity(announced.min(FORM_BYTES_MAX));
     let mut length = 0_usize;
+
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame.map_err(|_| RequestError::BodyBroken)?.into_data() else { continue };
         length = length.saturating_add(data.len());
@@ -93,12 +100,18 @@ async fn whole(mut body: Body) -> Result<Bytes, ApiError> {
         } else if length > DISCARD_BYTES_MAX {
             break;
         } else {
+            // The form will be refused, so free its memory while the rest arrives.
             bytes = BytesMut::new();
         }
     }
-    if length > FORM_BYTES_MAX { Err(RequestError::BodyTooLong(FORM_BYTES_MAX).into()) } else { Ok(bytes.freeze()) }
+
+    if length > FORM_BYTES_MAX {
+        return Err(RequestError::BodyTooLong(FORM_BYTES_MAX).into());
+    }
+    Ok(bytes.freeze())
 }
 
+/// The names and values of a form or query, in their order. A name can repeat.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fields {
     pairs: Vec<(String, String)>,
@@ -108,12 +121,12 @@ pub(crate) struct Fields {
 impl Fields {
     /// Reads a form, unwrapping carried fields.
     pub(crate) async fn read(api: &Api, headers: &HeaderMap, body: Body) -> Result<Self, ApiError> {
-        Ok(Self::parse_bytes(&collect(api, headers, body).await?)?.resumed())
+        Ok(Self::parse_bytes(&read_body(api, headers, body).await?)?.resumed())
     }
 
-    /// Leaves carried fields prefixed.
+    /// Reads the login form, in which carried fields keep their prefix.
     pub(crate) async fn read_login(api: &Api, headers: &HeaderMap, body: Body) -> Result<Self, ApiError> {
-        Self::parse_bytes(&collect(api, headers, body).await?)
+        Self::parse_bytes(&read_body(api, headers, body).await?)
     }
 
     pub(crate) fn parse_bytes(bytes: &[u8]) -> Result<Self, ApiError> {
@@ -122,7 +135,7 @@ impl Fields {
     }
 
     /// Parses the query. A malformed query is empty.
-    pub(crate) fn of(uri: &Uri) -> Self {
+    pub(crate) fn from_query(uri: &Uri) -> Self {
         uri.query().and_then(|query| Self::parse(query).ok()).unwrap_or_default()
     }
 
@@ -131,6 +144,7 @@ impl Fields {
         if pairs.clone().count() > FIELDS_MAX {
             return Err(RequestError::BadPath("the form has more than 4,096 fields").into());
         }
+
         let fields = pairs.map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             Ok((path::decode(&name.replace('+', " "))?, path::decode(&value.replace('+', " "))?))
@@ -139,6 +153,7 @@ impl Fields {
         Ok(Self { pairs, is_resumed: false })
     }
 
+    /// If this is a login form that carries another form, returns that other form.
     fn resumed(self) -> Self {
         if !self.has(RESUME) {
             return self;
@@ -162,21 +177,24 @@ impl Fields {
         fields.map(|(name, value)| (format!("{CARRIED_PREFIX}{name}"), value.replace('\r', ""))).collect()
     }
 
+    /// The fields that a login form carries, with their prefix.
     pub(crate) fn carried(&self) -> Vec<(String, String)> {
         self.pairs.iter().filter(|(name, _)| name.starts_with(CARRIED_PREFIX)).cloned().collect()
     }
 
-    /// User input, without secrets or internal fields.
+    /// The user's input, without secrets or internal fields. An error page shows it, so that it is not lost.
     pub(crate) fn typed(&self) -> Vec<(String, String)> {
-        let is_typed = |(name, value): &&(String, String)| {
-            !value.trim().is_empty()
-                && !self.is_secret(name)
-                && !name.starts_with("was:")
-                && !INTERNAL_FIELDS.contains(&name.as_str())
-        };
-        self.pairs.iter().filter(is_typed).map(|(name, value)| (name.clone(), value.replace('\r', ""))).collect()
+        let mut typed = Vec::new();
+        for (name, value) in &self.pairs {
+            let is_internal = name.starts_with("was:") || INTERNAL_FIELDS.contains(&name.as_str());
+            if !value.trim().is_empty() && !self.is_secret(name) && !is_internal {
+                typed.push((name.clone(), value.replace('\r', "")));
+            }
+        }
+        typed
     }
 
+    /// Whether the field holds a credential, or the value of a protected template variable.
     fn is_secret(&self, name: &str) -> bool {
         SECRETS.contains(&name) || (name == "value" && self.has("protected"))
     }
@@ -191,29 +209,48 @@ impl Fields {
         self.get(name).trim().to_owned()
     }
 
+    /// Like `text`, but `None` if the field is blank or absent.
+    pub(crate) fn optional_text(&self, name: &str) -> Option<String> {
+        let text = self.text(name);
+        if text.is_empty() { None } else { Some(text) }
+    }
+
+    /// Like `get`, but without the carriage returns that browsers add to line breaks.
+    pub(crate) fn multiline(&self, name: &str) -> String {
+        self.get(name).replace('\r', "")
+    }
+
     pub(crate) fn secret(&self, name: &str) -> Secret {
         Secret::new(self.get(name))
     }
 
+    /// Like `secret`, but `None` if the field is empty or absent.
+    pub(crate) fn optional_secret(&self, name: &str) -> Option<Secret> {
+        let secret = self.secret(name);
+        if secret.is_empty() { None } else { Some(secret) }
+    }
+
     /// The current password with which users confirm a change of their own account, if they have entered it.
-    pub(crate) fn present_password(&self) -> Option<Secret> {
-        Some(self.secret("present")).filter(|password| !password.is_empty())
+    pub(crate) fn current_password(&self) -> Option<Secret> {
+        self.optional_secret("present")
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {
         self.pairs.iter().any(|(found, _)| found == name)
     }
 
+    /// The distinct values of a repeated field, such as a group of checkboxes.
     pub(crate) fn all(&self, name: &str) -> BTreeSet<String> {
         self.pairs.iter().filter(|(found, _)| found == name).map(|(_, value)| value.clone()).collect()
     }
 
+    /// The values of a repeated field in their order, such as a column of inputs.
     pub(crate) fn list(&self, name: &str) -> Vec<&str> {
         self.pairs.iter().filter(|(found, _)| found == name).map(|(_, value)| value.as_str()).collect()
     }
 
     /// Fields starting with `prefix`, which is stripped.
-    pub(crate) fn below(&self, prefix: &str) -> Vec<(&str, &str)> {
+    pub(crate) fn with_prefix(&self, prefix: &str) -> Vec<(&str, &str)> {
         let fields = self.pairs.iter().filter_map(|(name, value)| Some((name.strip_prefix(prefix)?, value.as_str())));
         fields.collect()
     }

@@ -1,10 +1,13 @@
 //! The rows of a form that edit grants. A form holds each grant in its text form, so that edits merge by grant.
+//!
+//! An example of that text is `write+documents=100:notes/ann-`: the access, optional quotas, the collection and an
+//! optional key prefix.
 
 use knot_domain::accounts::{Grant, Grants, Refusal};
 
 use super::form::Fields;
 
-/// Rows for new grants. Saving the form gives more.
+/// The number of empty rows for new grants. Saving the form gives more.
 const BLANK_ROWS: usize = 2;
 
 #[derive(Debug, Default)]
@@ -16,43 +19,64 @@ pub(crate) struct GrantRow {
     pub(crate) bytes: String,
 }
 
-/// The submitted grants, which may be invalid. Prefixes are not trimmed: that would widen them.
-pub(crate) fn filled(fields: &Fields) -> Vec<String> {
-    let columns = fields.list("grant_collection").into_iter().zip(fields.list("grant_prefix"));
-    let limits = [("documents", fields.list("grant_documents")), ("bytes", fields.list("grant_bytes"))];
-    let quota = |row: usize| -> String {
-        let filled = limits.iter().filter_map(|(name, column)| Some((name, column.get(row)?.trim())));
-        filled.filter(|(_, limit)| !limit.is_empty()).flat_map(|(name, limit)| ["+", name, "=", limit]).collect()
-    };
-    let text = |(row, ((collection, prefix), access)): (usize, ((&str, &str), &str))| match (collection.trim(), prefix)
-    {
-        _ if access == "remove" => None,
-        ("", "") => None,
-        (collection, "") => Some(format!("{access}{}:{collection}", quota(row))),
-        (collection, prefix) => Some(format!("{access}{}:{collection}/{prefix}", quota(row))),
-    };
-    // Edits merge by text, and a size has several spellings.
-    let canonical = |text: String| text.parse().map_or(text, |grant: Grant| grant.to_string());
-    columns.zip(fields.list("grant_access")).enumerate().filter_map(text).map(canonical).collect()
-}
-
-pub(crate) fn parse(texts: &[String]) -> Result<Grants, Refusal> {
-    texts.iter().map(|text| text.parse()).collect()
-}
-
-pub(crate) fn rows(texts: &[String]) -> Vec<GrantRow> {
-    let row = |text: &String| {
+impl GrantRow {
+    /// Splits a grant's text without validating it, so that the form can show invalid input again.
+    fn from_text(text: &str) -> Self {
         let (access, rest) = text.split_once(':').unwrap_or_default();
         let (collection, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let (access, bytes) = access.split_once("+bytes=").unwrap_or((access, ""));
         let (access, documents) = access.split_once("+documents=").unwrap_or((access, ""));
-        GrantRow {
+        Self {
             access: access.to_owned(),
             collection: collection.to_owned(),
             prefix: prefix.to_owned(),
             documents: documents.to_owned(),
             bytes: bytes.to_owned(),
         }
-    };
-    texts.iter().map(row).chain(std::iter::repeat_with(GrantRow::default).take(BLANK_ROWS)).collect()
+    }
+}
+
+/// The submitted grants, which may be invalid. Prefixes are not trimmed: that would widen them.
+pub(crate) fn submitted(fields: &Fields) -> Vec<String> {
+    let targets = fields.list("grant_collection").into_iter().zip(fields.list("grant_prefix"));
+    let document_limits = fields.list("grant_documents");
+    let byte_limits = fields.list("grant_bytes");
+
+    let mut grants = Vec::new();
+    for (row, ((collection, prefix), access)) in targets.zip(fields.list("grant_access")).enumerate() {
+        let collection = collection.trim();
+        let is_blank = collection.is_empty() && prefix.is_empty();
+        if is_blank || access == "remove" {
+            continue;
+        }
+
+        let documents = quota_text("documents", document_limits.get(row).copied());
+        let bytes = quota_text("bytes", byte_limits.get(row).copied());
+        let slash = if prefix.is_empty() { "" } else { "/" };
+        grants.push(canonical(format!("{access}{documents}{bytes}:{collection}{slash}{prefix}")));
+    }
+    grants
+}
+
+fn quota_text(name: &str, limit: Option<&str>) -> String {
+    let limit = limit.unwrap_or_default().trim();
+    if limit.is_empty() { String::new() } else { format!("+{name}={limit}") }
+}
+
+/// Normalizes a valid grant, because edits merge by text and a size has several spellings.
+fn canonical(text: String) -> String {
+    match text.parse::<Grant>() {
+        Ok(grant) => grant.to_string(),
+        Err(_) => text,
+    }
+}
+
+pub(crate) fn parse(texts: &[String]) -> Result<Grants, Refusal> {
+    texts.iter().map(|text| text.parse()).collect()
+}
+
+/// A row for each grant, followed by the blank rows.
+pub(crate) fn rows(texts: &[String]) -> Vec<GrantRow> {
+    let blank = std::iter::repeat_with(GrantRow::default).take(BLANK_ROWS);
+    texts.iter().map(|text| GrantRow::from_text(text)).chain(blank).collect()
 }

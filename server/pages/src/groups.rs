@@ -12,19 +12,19 @@ use knot_routes::api::state::Shared;
 use serde_json::json;
 
 use super::form::Fields;
-use super::listing::{Column, Key, Listing};
+use super::listing::{Column, Listing, SortKey};
 use super::merge::{Values, to_values};
 use super::page::{PageError, Problem, Shell, show};
 use super::record::{self, Draft, Record};
 use super::route::{Page, get, page, post};
-use super::users::tally;
+use super::users::count_users;
 
 pub(crate) fn pages() -> Vec<Page> {
     const GROUPS: Needs = Needs::OneOf(&[Permission::ManageGroups]);
     vec![
-        page("/groups", GROUPS, get(list).post(record::create::<Group>)).keeping_text(),
+        page("/groups", GROUPS, get(list).post(record::create::<Group>)).preserving_input(),
         page("/groups/new", GROUPS, get(record::form_new::<Group>)),
-        page("/groups/{id}", GROUPS, get(record::form_of::<Group>).post(record::change::<Group>)).keeping_text(),
+        page("/groups/{id}", GROUPS, get(record::form_edit::<Group>).post(record::change::<Group>)).preserving_input(),
         page("/groups/{id}/delete", GROUPS, post(record::remove::<Group>)),
     ]
 }
@@ -37,7 +37,7 @@ const COLUMNS: &[Column] = &[
     ("storage", "Storage units"),
 ];
 
-struct Row {
+struct GroupRow {
     group: Group,
     name: String,
     users: usize,
@@ -45,10 +45,10 @@ struct Row {
 
 #[derive(Template)]
 #[template(path = "groups.html")]
-struct List {
+struct GroupsPage {
     shell: Shell,
     list: Listing,
-    rows: Vec<Row>,
+    rows: Vec<GroupRow>,
 }
 
 #[derive(Template)]
@@ -62,25 +62,27 @@ struct GroupForm {
 
 async fn list(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri: Uri) -> Result<Response, PageError> {
     api.accounts.ready().await?;
+
     let mut list = Listing::new("/groups", &uri, COLUMNS);
     let rows = {
         let directory = api.accounts.directory();
-        let users = tally(&directory, |user| &user.groups);
-        let row = |group: &Group| Row {
+        let users = count_users(&directory, |user| &user.groups);
+        let row = |group: &Group| GroupRow {
             name: directory.group_name(group).into_owned(),
             users: users.get(&group.id).copied().unwrap_or_default(),
             group: group.clone(),
         };
+
         let found = directory.groups().filter(|group| list.matches(&[&group.name])).map(row).collect();
         list.arrange(found, |row, column| match column {
-            "users" => Key::count(row.users),
-            "spaces" => Key::count(row.group.max_spaces),
-            "compute" => Key::count(row.group.compute_units),
-            "storage" => Key::count(row.group.storage_units),
-            _ => Key::text(&row.name),
+            "users" => SortKey::count(row.users),
+            "spaces" => SortKey::count(row.group.max_spaces),
+            "compute" => SortKey::count(row.group.compute_units),
+            "storage" => SortKey::count(row.group.storage_units),
+            _ => SortKey::text(&row.name),
         })
     };
-    Ok(show(&List { shell: shell.watching(&[("watch", "accounts")]), list, rows }))
+    Ok(show(&GroupsPage { shell: shell.watching(&[("watch", "accounts")]), list, rows }))
 }
 
 impl Record for Group {
@@ -91,7 +93,7 @@ impl Record for Group {
         directory.group(id).cloned()
     }
 
-    fn filled(fields: &Fields) -> Values {
+    fn submitted(fields: &Fields) -> Values {
         to_values(&json!({
             "name": fields.text("name"),
             "max_spaces": fields.count("max_spaces"),

@@ -18,21 +18,23 @@ use knot_routes::api::state::Shared;
 use knot_routes::api::usage::Turn;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::form::{Fields, FormBudget, collect};
+use super::form::{Fields, FormBudget, read_body};
 use super::page::{PageError, Shell};
 use super::route::Page;
 use super::{causal, home, login};
 
+/// The content security policy of all pages.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-/// Separate, so anonymous clients cannot starve users.
+/// The memory for long forms. Anonymous clients have a budget of their own, so that they cannot starve users.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FormBudgets {
     users: FormBudget,
     anonymous: FormBudget,
 }
 
+/// The state of the middleware [`admit`] for one page.
 #[derive(Clone)]
 pub(crate) struct Gate {
     pub(crate) api: Shared,
@@ -43,33 +45,40 @@ pub(crate) struct Gate {
 /// Runs the handler, or responds with an error or login page.
 pub(crate) async fn admit(State(gate): State<Gate>, mut request: Request, next: Next) -> Response {
     let context = CausalContext::default();
-    let (is_write, is_https) = (!is_safe(request.method()), causal::is_https(request.headers()));
+    let is_write = !is_safe(request.method());
+    let is_https = causal::is_https(request.headers());
+
     let admitted = Box::pin(authorize(&gate.api, &gate.page, &context, &mut request)).await;
-    let is_behind = matches!(admitted, Err(Refused(ApiError::PageBehind, _)));
+    let is_behind = matches!(admitted, Err(Refused { error: ApiError::PageBehind, .. }));
+
+    // Even a refused request has its form read, so that the error or login page can preserve the input.
     let form = match &admitted {
         // Never read cross-site forms.
-        Err(Refused(ApiError::CrossSite, _)) => Ok(BufferedForm::default()),
+        Err(Refused { error: ApiError::CrossSite, .. }) => Ok(BufferedForm::default()),
         Ok(_) | Err(_) => BufferedForm::take(&gate, &mut request).await,
     };
+
     let mut response = match (admitted, form) {
-        (Ok(Some((shell, turn))), Ok(form)) => {
+        (Ok(Some(Admitted { shell, turn })), Ok(form)) => {
             let mut response = run(&context, turn, request, next).await;
             match response.extensions_mut().remove::<PageError>() {
                 Some(PageError(error)) => shell.refuse(&error, form.fields()),
                 None => response,
             }
         }
-        (Ok(Some((shell, _))), Err(error)) => shell.refuse(&error, Fields::default()),
-        (Ok(None), Ok(form)) if form.is_kept => {
+        (Ok(Some(Admitted { shell, .. })), Err(error)) => shell.refuse(&error, Fields::default()),
+        // The page needs a login, and the request has no valid session.
+        (Ok(None), Ok(form)) if form.preserves_input => {
             let shell = Shell::bare(&gate.api, request.headers());
             login::ask_again(&gate.api, shell, request.uri().path(), &form.fields())
         }
         (Ok(None), _) => to_login(request.method(), request.uri(), request.headers()),
-        (Err(Refused(error, shell)), form) => {
+        (Err(Refused { error, shell }), form) => {
             let shell = shell.unwrap_or_else(|| Shell::bare(&gate.api, request.headers()));
             shell.refuse(&error, form.map(|form| form.fields()).unwrap_or_default())
         }
     };
+
     if is_behind {
         causal::forget(is_https, &mut response);
     } else if is_write {
@@ -79,10 +88,12 @@ pub(crate) async fn admit(State(gate): State<Gate>, mut request: Request, next: 
     response
 }
 
+/// The guard's copy of a submitted form.
 #[derive(Debug, Default)]
 struct BufferedForm {
     bytes: Bytes,
-    is_kept: bool,
+    /// Whether an error or login page should preserve the input.
+    preserves_input: bool,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -90,32 +101,46 @@ impl BufferedForm {
     /// Buffers the body, leaving a copy in `request`.
     async fn take(gate: &Gate, request: &mut Request) -> Result<Self, ApiError> {
         let headers = request.headers().clone();
-        let is_known = request.extensions().get::<Caller>().is_some();
-        if is_safe(request.method()) || (!is_known && !is_same_origin(&headers)) {
+        let is_authenticated = request.extensions().get::<Caller>().is_some();
+        if is_safe(request.method()) || (!is_authenticated && !is_same_origin(&headers)) {
             return Ok(Self::default());
         }
+
         // Only authenticated users may queue for memory.
-        let permit = if is_known {
+        let permit = if is_authenticated {
             gate.budgets.users.take(&headers, gate.api.limits.body_timeout).await?
         } else {
             gate.budgets.anonymous.take(&headers, Duration::ZERO).await?
         };
-        let bytes = collect(&gate.api, &headers, std::mem::take(request.body_mut())).await?;
+
+        let bytes = read_body(&gate.api, &headers, std::mem::take(request.body_mut())).await?;
         *request.body_mut() = Body::from(bytes.clone());
-        let is_kept = gate.page.keeps_text && !headers.contains_key("hx-request");
-        Ok(Self { bytes, is_kept, _permit: permit })
+        let preserves_input = gate.page.preserves_input && !headers.contains_key("hx-request");
+        Ok(Self { bytes, preserves_input, _permit: permit })
     }
 
     fn fields(&self) -> Fields {
-        if self.is_kept { Fields::parse_bytes(&self.bytes).unwrap_or_default() } else { Fields::default() }
+        if self.preserves_input { Fields::parse_bytes(&self.bytes).unwrap_or_default() } else { Fields::default() }
     }
 }
 
-struct Refused(ApiError, Option<Shell>);
+/// A request that may reach its handler.
+struct Admitted {
+    shell: Shell,
+    /// The request's place within the user's limits.
+    turn: Turn,
+}
+
+/// A request that gets an error page instead.
+struct Refused {
+    error: ApiError,
+    /// `None` if the request failed before its layout was built.
+    shell: Option<Shell>,
+}
 
 impl From<ApiError> for Refused {
     fn from(error: ApiError) -> Self {
-        Self(error, None)
+        Self { error, shell: None }
     }
 }
 
@@ -125,31 +150,38 @@ async fn authorize(
     page: &Page,
     context: &CausalContext,
     request: &mut Request,
-) -> Result<Option<(Shell, Turn)>, Refused> {
-    let (method, uri) = (request.method().clone(), request.uri().clone());
+) -> Result<Option<Admitted>, Refused> {
+    let method = request.method().clone();
+    let uri = request.uri().clone();
     let headers = request.headers().clone();
     causal::wait(api, context, &headers).await?;
-    // The pages of documents count and sort.
+
+    // The pages of documents count and sort, so reading them counts against the user's limit on queries.
     let is_query = page.applies_grants && is_safe(&method);
     let (access, turn) = identify_in_turn(api, &method, &headers, is_query).await?.unzip();
     let turn = turn.unwrap_or_default();
     let shell = Shell::new(api, access.as_ref(), &headers, &uri).await?;
     request.extensions_mut().insert(shell.clone());
+
+    // A public page needs no login, but its form must come from this site. That prevents login CSRF.
     if page.needs == Needs::Nothing {
         if !is_safe(&method) && !is_same_origin(&headers) {
-            return Err(Refused(ApiError::CrossSite, Some(shell)));
+            return Err(Refused { error: ApiError::CrossSite, shell: Some(shell) });
         }
-        return Ok(Some((shell, turn)));
+        return Ok(Some(Admitted { shell, turn }));
     }
+
     let Some(access) = access else { return Ok(None) };
     let checked = check(access.caller(), page.needs, &method, &uri);
     let is_granted = page.applies_grants && access.has_grants() && !access.readable().is_empty();
     request.extensions_mut().insert(access.caller().clone());
     request.extensions_mut().insert(access);
+
     match checked {
-        Err(ApiError::Forbidden(_)) if is_granted => Ok(Some((shell, turn))),
-        Ok(()) => Ok(Some((shell, turn))),
-        Err(error) => Err(Refused(error, Some(shell))),
+        // Grants replace the missing permission, because the handler of such a page checks each document.
+        Err(ApiError::Forbidden(_)) if is_granted => Ok(Some(Admitted { shell, turn })),
+        Ok(()) => Ok(Some(Admitted { shell, turn })),
+        Err(error) => Err(Refused { error, shell: Some(shell) }),
     }
 }
 
@@ -161,44 +193,60 @@ pub(crate) async fn wrong_method(State(api): State<Shared>, request: Request) ->
     home::error_page(&api, request.uri(), request.headers(), ApiError::WrongMethod).await
 }
 
+/// The page that has the form with the action `path`. It is usually the parent path.
 fn page_of_form(path: &str) -> &str {
-    // These lists have no detail pages.
-    let list = ["/api-tokens", "/profile", "/shares", "/invitations"].into_iter().find(|list| path.starts_with(list));
-    let above = path.rsplit_once('/').map(|(above, _)| above).filter(|above| !above.is_empty());
-    list.or(above).unwrap_or("/")
+    const LISTS_WITHOUT_DETAIL_PAGES: [&str; 4] = ["/api-tokens", "/profile", "/shares", "/invitations"];
+    if let Some(list) = LISTS_WITHOUT_DETAIL_PAGES.into_iter().find(|list| path.starts_with(list)) {
+        return list;
+    }
+
+    match path.rsplit_once('/') {
+        Some(("", _)) | None => "/",
+        Some((parent, _)) => parent,
+    }
 }
 
+/// Redirects to the login page, which returns the user to the current page afterwards.
 fn to_login(method: &Method, uri: &Uri, headers: &HeaderMap) -> Response {
     let is_htmx = headers.contains_key("hx-request");
-    let here = uri.path_and_query().map_or("/", |path| path.as_str());
-    let shown = headers.get("hx-current-url").and_then(|url| url.to_str().ok()).and_then(path_of);
-    let back = if is_htmx { shown.unwrap_or("/") } else { here };
-    let back = if is_safe(method) || is_htmx { back } else { uri.path() };
+    let back = if is_htmx {
+        // The request is for a fragment, so return to the page that contains it.
+        headers.get("hx-current-url").and_then(|url| url.to_str().ok()).and_then(path_of).unwrap_or("/")
+    } else if is_safe(method) {
+        uri.path_and_query().map_or("/", |path| path.as_str())
+    } else {
+        uri.path()
+    };
+
     let login = if back == "/" { "/login".to_owned() } else { format!("/login?next={}", encode(back)) };
     if !is_htmx {
         return Redirect::to(&login).into_response();
     }
+
     // Redirect the whole page, not the htmx fragment.
     let location = HeaderValue::from_str(&login).unwrap_or(HeaderValue::from_static("/login"));
     (StatusCode::UNAUTHORIZED, [("hx-redirect", location)]).into_response()
 }
 
+/// The path and query of an absolute URL.
 fn path_of(url: &str) -> Option<&str> {
     let (_, rest) = url.split_once("://")?;
     local_path(rest.find('/').and_then(|at| rest.get(at..)).unwrap_or("/"))
 }
 
-/// Prevents open redirects. Browsers treat backslashes as slashes and strip control characters.
+/// Returns `path` if it stays on this server, which prevents open redirects. Browsers treat backslashes as slashes and
+/// strip control characters.
 pub(crate) fn local_path(path: &str) -> Option<&str> {
     let leads_elsewhere = path.starts_with("//") || path.contains('\\') || path.chars().any(char::is_control);
     (path.starts_with('/') && !leads_elsewhere).then_some(path)
 }
 
+/// The middleware that adds the security headers to every response.
 pub(crate) async fn secure(request: Request, next: Next) -> Response {
-    secured(next.run(request).await)
+    with_security_headers(next.run(request).await)
 }
 
-pub(crate) fn secured(mut response: Response) -> Response {
+pub(crate) fn with_security_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

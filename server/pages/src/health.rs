@@ -12,6 +12,12 @@ pub(crate) struct MemberSummary {
     pub(crate) is_me: bool,
 }
 
+impl MemberSummary {
+    fn has_departed(&self) -> bool {
+        matches!(self.state, "left" | EVICTED)
+    }
+}
+
 pub(crate) fn summaries(engine: &ServerEngine) -> Vec<MemberSummary> {
     let me = engine.me().record.node;
     let summary = |member: knot_engine::membership::Member| {
@@ -22,7 +28,7 @@ pub(crate) fn summaries(engine: &ServerEngine) -> Vec<MemberSummary> {
     engine.members().map(summary).collect()
 }
 
-/// Excludes left and evicted servers.
+/// The size of the cluster, without the servers that have left or are evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemberCounts {
     pub(crate) known: usize,
@@ -31,10 +37,11 @@ pub(crate) struct MemberCounts {
 }
 
 impl MemberCounts {
-    pub(crate) fn of(summaries: &[MemberSummary]) -> Self {
-        let here = || summaries.iter().filter(|summary| !matches!(summary.state, "left" | EVICTED));
-        let alive = here().filter(|summary| summary.state == "alive").count();
-        Self { known: here().count(), alive, zones: here().map(|summary| &summary.zone).collect::<BTreeSet<_>>().len() }
+    pub(crate) fn new(summaries: &[MemberSummary]) -> Self {
+        let members = || summaries.iter().filter(|summary| !summary.has_departed());
+        let alive = members().filter(|summary| summary.state == "alive").count();
+        let zones: BTreeSet<&String> = members().map(|summary| &summary.zone).collect();
+        Self { known: members().count(), alive, zones: zones.len() }
     }
 
     pub(crate) fn all_alive(&self) -> bool {
@@ -44,18 +51,21 @@ impl MemberCounts {
 
 /// Returns a warning unless this server is part of a majority.
 pub(crate) fn partition_warning(summaries: &[MemberSummary]) -> Option<String> {
-    let others: Vec<&MemberSummary> =
-        summaries.iter().filter(|summary| !summary.is_me && !matches!(summary.state, "left" | EVICTED)).collect();
-    // A suspect may still refute.
-    let seen = others.iter().filter(|summary| matches!(summary.state, "alive" | "suspect")).count();
-    let warning = match (seen, others.len()) {
-        (_, 0) => return None,
+    let others = || summaries.iter().filter(|summary| !summary.is_me && !summary.has_departed());
+    let all = others().count();
+    // A suspect may still refute the suspicion.
+    let reachable = others().filter(|summary| matches!(summary.state, "alive" | "suspect")).count();
+
+    // This server counts too.
+    let has_majority = (reachable + 1) * 2 > all + 1;
+    if has_majority {
+        return None;
+    }
+
+    let warning = match (reachable, all) {
         (0, 1) => "This server cannot reach the other server".to_owned(),
-        (0, all) => format!("This server can reach none of the {all} other servers"),
-        (seen, all) if (seen + 1) * 2 <= all + 1 => {
-            format!("This server can reach only {seen} of the {all} other servers")
-        }
-        _ => return None,
+        (0, _) => format!("This server can reach none of the {all} other servers"),
+        _ => format!("This server can reach only {reachable} of the {all} other servers"),
     };
     Some(format!("{warning}. You can keep working: changes are saved here and will sync when the servers reconnect."))
 }
@@ -93,7 +103,7 @@ mod tests {
 
     #[test]
     fn departed_members_are_not_counted() {
-        let tally = MemberCounts::of(&seen(&["alive", "alive", "failed", "left", "evicted"]));
+        let tally = MemberCounts::new(&seen(&["alive", "alive", "failed", "left", "evicted"]));
         assert_eq!(tally, MemberCounts { known: 3, alive: 2, zones: 1 });
         assert!(!tally.all_alive());
     }

@@ -10,21 +10,23 @@ use knot_domain::documents::rules::QuotaUse;
 use knot_routes::api::error::ApiError;
 use knot_routes::api::state::Shared;
 
-use super::audit::Line;
-use super::cluster::format_bytes;
+use super::audit::AuditLine;
 use super::form::Fields;
 use super::health::{self, MemberCounts};
 use super::moment::format_duration;
 use super::page::{LOGIN, PageError, Shell, show};
 use super::route::{Page, get, page};
+use super::size::format_bytes;
 use super::spaces::OwnSpaces;
 
-const LAST: usize = 8;
+/// The dashboard shows this many of the latest audit entries.
+const AUDIT_LINES: usize = 8;
 
 pub(crate) fn pages() -> Vec<Page> {
     vec![page("/", LOGIN, get(home))]
 }
 
+/// The permissions under one heading.
 pub(crate) struct PermissionGroup {
     pub(crate) group: &'static str,
     pub(crate) permissions: Vec<Permission>,
@@ -44,15 +46,21 @@ struct Home {
     is_disk_full: bool,
     quarantined: u64,
     tally: Option<MemberCounts>,
-    audit: Option<Vec<Line>>,
+    audit: Option<Vec<AuditLine>>,
 }
 
 impl Home {
+    /// The bytes in use, and their limit if there is one.
     fn size(QuotaUse { quota, used, .. }: &QuotaUse) -> String {
-        [used.bytes].into_iter().chain(quota.bytes).map(format_bytes).collect::<Vec<_>>().join(" of ")
+        let used = format_bytes(used.bytes);
+        match quota.bytes {
+            Some(limit) => format!("{used} of {}", format_bytes(limit)),
+            None => used,
+        }
     }
 }
 
+/// Groups consecutive permissions that have the same heading.
 pub(crate) fn grouped(permissions: impl Iterator<Item = Permission>) -> Vec<PermissionGroup> {
     let mut groups: Vec<PermissionGroup> = Vec::new();
     for permission in permissions {
@@ -76,15 +84,10 @@ async fn home(
             (documents, engine.is_disk_full(), engine.quarantined_changes(), health::summaries(engine))
         })
         .await?;
-    let may_see = by.may(Permission::ClusterInfo) || by.may(Permission::ManageCluster);
-    let audit = if by.may(Permission::ViewAuditLogs) {
-        let (entries, _) = api.accounts.audit_log(&AuditFilter::default(), LAST).await.map_err(ApiError::from)?;
-        let now = api.accounts.now();
-        Some(entries.into_iter().map(|entry| Line::of(entry, now)).collect())
-    } else {
-        None
-    };
-    let spaces = OwnSpaces::of(&api, &by).await?;
+    let may_see_cluster = by.may(Permission::ClusterInfo) || by.may(Permission::ManageCluster);
+
+    let audit = latest_audit_lines(&api, &by).await?;
+    let spaces = OwnSpaces::new(&api, &by).await?;
     let topics = match (&spaces, &audit) {
         (Some(_), Some(_)) => "spaces,audit",
         (Some(_), None) => "spaces",
@@ -92,15 +95,14 @@ async fn home(
         (None, None) => "nothing",
     };
     let shell = shell.watching(&[("watch", topics)]);
-    let grants: Grants = {
-        let directory = api.accounts.directory();
-        let user = by.user().and_then(|id| directory.user(id));
-        user.into_iter().flat_map(|user| directory.user_grants(user)).cloned().collect()
+
+    let grants = grants_of(&api, &by);
+    let has_quotas = grants.iter().any(|grant| grant.quota().is_limited());
+    let quotas = match by.user() {
+        Some(user) if has_quotas => api.documents.rules().quotas(&by, user).await.map_err(ApiError::from)?,
+        Some(_) | None => Vec::new(),
     };
-    let quotas = match by.user().filter(|_| grants.iter().any(|grant| grant.quota().is_limited())) {
-        Some(user) => api.documents.rules().quotas(&by, user).await.map_err(ApiError::from)?,
-        None => Vec::new(),
-    };
+
     Ok(show(&Home {
         shell,
         spaces,
@@ -112,15 +114,33 @@ async fn home(
         documents,
         is_disk_full,
         quarantined,
-        tally: (api.is_clustered && may_see).then(|| MemberCounts::of(&summaries)),
+        tally: (api.is_clustered && may_see_cluster).then(|| MemberCounts::new(&summaries)),
         audit,
     }))
 }
 
+/// Returns `None` if the caller may not view the audit log.
+async fn latest_audit_lines(api: &Shared, by: &Caller) -> Result<Option<Vec<AuditLine>>, ApiError> {
+    if !by.may(Permission::ViewAuditLogs) {
+        return Ok(None);
+    }
+    let (entries, _) = api.accounts.audit_log(&AuditFilter::default(), AUDIT_LINES).await?;
+    let now = api.accounts.now();
+    Ok(Some(entries.into_iter().map(|entry| AuditLine::new(entry, now)).collect()))
+}
+
+/// The grants of all of the caller's roles.
+fn grants_of(api: &Shared, by: &Caller) -> Grants {
+    let directory = api.accounts.directory();
+    let user = by.user().and_then(|id| directory.user(id));
+    user.into_iter().flat_map(|user| directory.user_grants(user)).cloned().collect()
+}
+
+/// Renders the error of a request that reaches no page's handler, such as one with the wrong method.
 pub(crate) async fn error_page(api: &Shared, uri: &Uri, headers: &HeaderMap, error: ApiError) -> Response {
     let access = knot_routes::api::guard::identify(api, &axum::http::Method::GET, headers).await.ok().flatten();
     match Shell::new(api, access.as_ref(), headers, uri).await {
-        Ok(shell) => super::guard::secured(shell.refuse(&error, Fields::default())),
+        Ok(shell) => super::guard::with_security_headers(shell.refuse(&error, Fields::default())),
         Err(error) => error.into_response(),
     }
 }

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
 use knot_api::build;
 use knot_api::invitations::InvitationRequest;
-use knot_domain::accounts::{Caller, Invitation, Permission, User};
+use knot_domain::accounts::{Caller, Directory, Invitation, Permission};
 use knot_routes::api::error::ApiError;
 use knot_routes::api::invitations::invite;
 use knot_routes::api::operation::Needs;
@@ -18,14 +18,14 @@ use super::form::Fields;
 use super::moment::Moment;
 use super::page::{PageError, Problem, Shell, show_as};
 use super::route::{Page, get, page, post};
-use super::users::{Choice, choices};
+use super::users::{Checkbox, group_choices, role_choices};
 
 pub(crate) fn pages() -> Vec<Page> {
     const USERS: Needs = Needs::OneOf(&[Permission::ManageUsers]);
     vec![page("/invitations", USERS, get(list).post(create)), page("/invitations/{id}/revoke", USERS, post(revoke))]
 }
 
-struct Row {
+struct InvitationRow {
     id: String,
     note: String,
     /// The names of its roles and groups.
@@ -33,43 +33,55 @@ struct Row {
     expires: Moment,
 }
 
+impl InvitationRow {
+    fn new(directory: &Directory, invitation: Invitation, now: i64) -> Self {
+        let mut names = Vec::new();
+        for role in invitation.roles.iter().filter_map(|id| directory.role(id)) {
+            names.push(directory.role_name(&role).into_owned());
+        }
+        for group in invitation.groups.iter().filter_map(|id| directory.group(id)) {
+            names.push(directory.group_name(group).into_owned());
+        }
+
+        let expires = Moment::new(invitation.expires_at, now);
+        Self { id: invitation.id, note: invitation.note, gives: names.join(", "), expires }
+    }
+}
+
 #[derive(Template)]
 #[template(path = "invitations.html")]
 struct InvitationsPage {
     shell: Shell,
     problem: Option<Problem>,
-    /// Of the invitation that was just created.
+    /// The sign-up link of the invitation that was just created.
     link: Option<String>,
     note: String,
-    roles: Vec<Choice>,
-    groups: Vec<Choice>,
-    rows: Vec<Row>,
+    roles: Vec<Checkbox>,
+    groups: Vec<Checkbox>,
+    rows: Vec<InvitationRow>,
 }
 
 impl InvitationsPage {
+    /// Lists the open invitations, and fills the form with `typed`.
     async fn new(api: &Api, shell: Shell, typed: InvitationRequest) -> Result<Self, ApiError> {
         api.accounts.ready().await?;
         let invitations = api.accounts.sign_up().invitations().list().await?;
-        let (directory, now) = (api.accounts.directory(), api.accounts.now());
-        let row = |Invitation { id, note, roles, groups, expires_at, .. }| {
-            let roles =
-                roles.iter().filter_map(|id| Some(directory.role_name(directory.role(id)?.as_ref()).into_owned()));
-            let groups = groups.iter().filter_map(|id| Some(directory.group_name(directory.group(id)?).into_owned()));
-            Row {
-                id,
-                note,
-                gives: roles.chain(groups).collect::<Vec<_>>().join(", "),
-                expires: Moment::of(expires_at, now),
-            }
-        };
-        let (roles, groups) =
-            choices(&directory, &User { roles: typed.roles, groups: typed.groups, ..User::default() });
-        let (shell, rows) = (shell.watching(&[("watch", "accounts")]), invitations.into_iter().map(row).collect());
-        Ok(Self { shell, problem: None, link: None, note: typed.note, roles, groups, rows })
+
+        let directory = api.accounts.directory();
+        let now = api.accounts.now();
+        Ok(Self {
+            shell: shell.watching(&[("watch", "accounts")]),
+            problem: None,
+            link: None,
+            note: typed.note,
+            roles: role_choices(&directory, &typed.roles),
+            groups: group_choices(&directory, &typed.groups),
+            rows: invitations.into_iter().map(|invitation| InvitationRow::new(&directory, invitation, now)).collect(),
+        })
     }
 
     fn refused(self, error: &ApiError) -> Response {
-        let problem = Problem::of(error);
+        let problem = Problem::from_error(error);
         show_as(problem.status, &Self { problem: Some(problem), ..self })
     }
 }
@@ -88,6 +100,7 @@ async fn create(
     let fields = Fields::read(&api, &headers, body).await?;
     let request =
         build!(InvitationRequest { note: fields.text("note"), roles: fields.all("role"), groups: fields.all("group") });
+
     match invite(&api, &by, request.clone()).await {
         Ok(created) => {
             let page = InvitationsPage::new(&api, shell, InvitationRequest::default()).await?;

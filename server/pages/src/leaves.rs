@@ -14,14 +14,14 @@ use knot_routes::api::leaves::{apply_refused, dismiss_refused, refused_page, res
 use knot_routes::api::state::{Api, Shared};
 
 use super::form::Fields;
-use super::listing::{Column, Key, Listing};
+use super::listing::{Column, Listing, SortKey};
 use super::moment::Moment;
 use super::page::{LOGIN, PageError, Shell, sentence, show};
 use super::route::{Page, get, page, post};
 
-/// Rows on Cluster Info and the profile.
+/// The most leaves that Cluster Info and the profile list.
 const SECTION_ROWS_MAX: usize = 20;
-/// The export has the whole value.
+/// The page shortens the value of a refused change to this length. The export has the whole value.
 const VALUE_BYTES_MAX: usize = 2_000;
 const COLUMNS: &[Column] = &[
     ("name", "Name"),
@@ -59,6 +59,7 @@ pub(crate) struct LeafTable {
 }
 
 impl LeafTable {
+    /// The short table for another page: the leaves that `by` may see, or only those of the user `owner`.
     pub(crate) async fn section(api: &Api, by: &Caller, owner: Option<&str>) -> Result<Self, ApiError> {
         let mut leaves = visible(api, by).await?;
         leaves.retain(|leaf| owner.is_none_or(|owner| owner == leaf.user_id));
@@ -70,7 +71,7 @@ impl LeafTable {
     fn new(api: &Api, by: &Caller, leaves: Vec<Leaf>, total: usize) -> Self {
         let now = api.accounts.now();
         let row = |leaf: Leaf| LeafRow {
-            contact: Moment::of(leaf.last_contact, now),
+            contact: Moment::new(leaf.last_contact, now),
             may_disconnect: by.may(Permission::ManageUsers) || by.user() == Some(&leaf.user_id),
             leaf,
         };
@@ -92,19 +93,22 @@ async fn list(
     Extension(by): Extension<Caller>,
     uri: Uri,
 ) -> Result<Response, PageError> {
+    // A leaf has no leaves of its own, so this fails there.
     api.leaf_role.hub()?;
+
     let mut list = Listing::new("/leaves", &uri, COLUMNS);
     let mut leaves = visible(&api, &by).await?;
     let total = leaves.len();
     leaves.retain(|leaf| list.matches(&[&leaf.name, &leaf.username]));
     let leaves = list.arrange(leaves, |leaf, column| match column {
-        "user" => Key::text(&leaf.username),
+        "user" => SortKey::text(&leaf.username),
         "state" => leaf.connected.into(),
-        "contact" => Key::Number(leaf.last_contact),
-        "server" => Key::text(&leaf.server),
-        "version" => Key::text(&leaf.version),
-        _ => Key::text(&leaf.name),
+        "contact" => SortKey::Number(leaf.last_contact),
+        "server" => SortKey::text(&leaf.server),
+        "version" => SortKey::text(&leaf.version),
+        _ => SortKey::text(&leaf.name),
     });
+
     let leaves = LeafTable::new(&api, &by, leaves, total);
     Ok(show(&LeavesPage { shell: shell.watching(&[("watch", "leaves")]), list, leaves }))
 }
@@ -118,6 +122,7 @@ async fn disconnect(
     Ok(Redirect::to("/leaves?done=leaf-disconnected"))
 }
 
+/// A change of this leaf that the cluster has refused.
 struct RefusedRow {
     number: u64,
     document: String,
@@ -141,15 +146,16 @@ async fn this_leaf(
     Extension(shell): Extension<Shell>,
     uri: Uri,
 ) -> Result<Response, PageError> {
-    let after = Fields::of(&uri).get("after").parse().unwrap_or(0);
+    let after = Fields::from_query(&uri).get("after").parse().unwrap_or(0);
     let RefusedPage { data, next, .. } = refused_page(&api, after).await?;
     api.leaf_role.uplink()?.refresh().await?;
     let status = status_of(&api).ok_or(Refusal::NotALeaf)?;
+
     let row = |change: RefusedChange| RefusedRow {
         number: change.number,
         document: format!("{}/{}", change.collection, change.key),
         reason: sentence(&change.reason),
-        at: Moment::of(change.at, api.accounts.now()),
+        at: Moment::new(change.at, api.accounts.now()),
         value: change.value.map(|value| shortened(value.to_string())),
     };
     Ok(show(&LeafPage { shell, status, rows: data.into_iter().map(row).collect(), after, next }))
@@ -190,6 +196,7 @@ async fn dismiss_all(State(api): State<Shared>, Extension(by): Extension<Caller>
     resolve_all(&api, &by, Resolution::Dismiss, "/leaf?done=unplaced-all-dismissed").await
 }
 
+/// Resolves all refused changes, and redirects to the URL `done` unless some were skipped.
 async fn resolve_all(api: &Api, by: &Caller, resolution: Resolution, done: &str) -> Result<Redirect, PageError> {
     let is_complete = resolve_all_refused(api, by, resolution).await?.skipped == 0;
     Ok(Redirect::to(if is_complete { done } else { "/leaf?done=unplaced-skipped" }))

@@ -3,6 +3,11 @@
 //! Pages are server-rendered and share one guard. They work without JavaScript, which adds live updates, and load
 //! nothing from other hosts.
 //!
+//! A module declares its paths in a function `pages`. A request passes the `guard`, which gives the handler the caller
+//! (`by`) and the layout (`Shell`). The handler fills a struct, whose fields and methods its askama template in
+//! `templates/` reads. A form that succeeds redirects with `?done=KEY`, which selects a flash message. A form that
+//! fails is shown again with a `Problem`.
+//!
 //! This crate is internal, and any release can change it. What programs may rely on is re-exported by `knot-http`.
 
 #![deny(missing_docs)]
@@ -37,6 +42,7 @@ mod setup;
 mod shares;
 mod sign_on;
 mod signup;
+mod size;
 mod spaces;
 mod templates;
 mod tokens;
@@ -56,7 +62,7 @@ use knot_routes::api::state::Shared;
 pub use self::conflicts::follow as follow_conflicts;
 use self::route::Page;
 
-/// For the router of the API.
+/// The routes and the error page of the web interface, which the router of the API takes.
 pub const PAGES: Pages =
     Pages { router, error_page: |api, uri, headers, error| Box::pin(home::error_page(api, uri, headers, error)) };
 
@@ -91,11 +97,13 @@ fn pages() -> Vec<Page> {
 }
 
 fn router(api: &Shared) -> Router<Shared> {
-    let statics = Router::new().route("/static/{name}", get(assets::serve));
+    let mut router: Router<Shared> = Router::new().route("/static/{name}", get(assets::serve));
+
     let budgets = guard::FormBudgets::default();
-    let pages = pages().into_iter().map(Arc::new).fold(statics, |router, page| {
+    for page in pages().into_iter().map(Arc::new) {
         let gate = guard::Gate { api: Arc::clone(api), page: Arc::clone(&page), budgets: budgets.clone() };
-        router.route(page.path, page.handler.clone().layer(from_fn_with_state(gate, guard::admit)))
-    });
-    pages.method_not_allowed_fallback(guard::wrong_method).layer(from_fn(guard::secure))
+        router = router.route(page.path, page.handler.clone().layer(from_fn_with_state(gate, guard::admit)));
+    }
+
+    router.method_not_allowed_fallback(guard::wrong_method).layer(from_fn(guard::secure))
 }

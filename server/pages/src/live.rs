@@ -1,7 +1,8 @@
 //! Server-sent events that tell open pages to refresh. They carry no data, so each page's guard still controls access.
 //!
 //! The events are `page` (watched data changed), `cluster` (membership or uplink changed) and `gone` (access lost). The
-//! parameters `run`, `since` and `seen` identify the rendered state.
+//! parameters `run`, `since` and `seen` identify the rendered state: the server's boot, the position in its change
+//! stream, and the number of membership transitions.
 
 use std::time::Duration;
 
@@ -30,8 +31,8 @@ use super::route::{Page, get, page};
 
 /// Changes within this interval are coalesced.
 const DEBOUNCE: Duration = Duration::from_millis(50);
-/// A page that is further behind always refreshes.
-const CAUGHT_UP_MAX: usize = 256;
+/// A page that has missed more changes than this always refreshes.
+const MISSED_CHANGES_MAX: usize = 256;
 /// A page names its topics in `watch`, separated by commas.
 const TOPICS_MAX: usize = 4;
 const EVICTIONS: &str = "knot.evicted";
@@ -45,6 +46,7 @@ pub(crate) fn address(engine: &ServerEngine, seen: u64) -> String {
     format!("/live?run={}&since={}&seen={seen}", engine.me().record.boot, engine.sequence())
 }
 
+/// The data that a page shows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Watched {
     Nothing,
@@ -58,7 +60,7 @@ enum Watched {
 }
 
 impl Watched {
-    fn of(fields: &Fields) -> Self {
+    fn from_query(fields: &Fields) -> Self {
         let scope = || match fields.get("zone") {
             "" => Scope::Global,
             zone => Scope::Zone(zone.into()),
@@ -78,6 +80,7 @@ impl Watched {
         registry::topic(name).map_or(Self::Nothing, Self::Topic)
     }
 
+    /// Whether the caller may read the watched data.
     fn is_open_to(&self, access: &Access) -> bool {
         let caller = access.caller();
         let is_open = match self {
@@ -91,8 +94,13 @@ impl Watched {
         is_open && caller.is_within_limits(true, None)
     }
 
+    /// Whether a change concerns the page. It checks the caller's rights, because even an event without data tells that
+    /// something has changed.
     fn is_about(&self, summary: &Summary, access: &Access) -> bool {
-        let (caller, collection, key) = (access.caller(), summary.id.collection(), summary.id.key());
+        let caller = access.caller();
+        let collection = summary.id.collection();
+        let key = summary.id.key();
+
         match self {
             Self::Nothing => false,
             Self::Topic(topic) => {
@@ -117,7 +125,7 @@ async fn live(
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    let fields = Fields::of(&uri);
+    let fields = Fields::from_query(&uri);
     let feed = Feed::new(api, access, headers, &fields);
     let pieces = stream::unfold(feed, |feed| Box::pin(feed.next()));
     let headers = [
@@ -128,6 +136,7 @@ async fn live(
     (headers, Body::from_stream(pieces)).into_response()
 }
 
+/// The events that the stream sends next.
 #[derive(Clone, Copy, Debug, Default)]
 struct Events {
     page: bool,
@@ -137,18 +146,32 @@ struct Events {
 }
 
 impl Events {
+    fn needs_refresh(self) -> bool {
+        self.page || self.cluster
+    }
+
+    /// Encodes the events for the stream.
     fn text(self) -> String {
-        let events = [(self.page, "page"), (self.cluster, "cluster"), (self.gone, "gone")];
-        let pending = events.into_iter().filter(|(is_set, _)| *is_set);
-        let keepalive = if self.keepalive { ":\n\n" } else { "" };
-        pending.map(|(_, name)| format!("event: {name}\ndata:\n\n")).chain([keepalive.to_owned()]).collect()
+        let mut text = String::new();
+        for (is_set, name) in [(self.page, "page"), (self.cluster, "cluster"), (self.gone, "gone")] {
+            if is_set {
+                text.extend(["event: ", name, "\ndata:\n\n"]);
+            }
+        }
+        // A keepalive is an empty comment, which browsers ignore.
+        if self.keepalive {
+            text.push_str(":\n\n");
+        }
+        text
     }
 }
 
-/// Follows the part of a leaf's status that pages show.
+/// Follows the part of a leaf's status that pages show, and holds the status seen last. It is `None` on a cluster
+/// server.
 struct UplinkWatch(Option<(watch::Receiver<Status>, Status)>);
 
 impl UplinkWatch {
+    /// Waits for a change of more than the traffic counters. Returns `None` at once on a cluster server.
     async fn changed(&mut self) -> Option<()> {
         let (statuses, seen) = self.0.as_mut()?;
         let shown = |status: &Status| Status { bytes_sent: 0, bytes_received: 0, ..status.clone() };
@@ -157,16 +180,20 @@ impl UplinkWatch {
     }
 }
 
+/// The event stream of one open page.
 struct Feed {
     api: Shared,
     access: Access,
+    /// The request's headers, with which the feed authenticates again.
     credentials: HeaderMap,
     reader: Reader,
     watched: Watched,
     run: String,
     seen: u64,
+    /// Whether the feed has yet to check what the page has missed since it was rendered.
     is_new: bool,
     has_ended: bool,
+    /// The feed delays the next refresh until this time.
     quiet_until: Instant,
     changes: ChangeStream,
     transitions: watch::Receiver<u64>,
@@ -188,7 +215,7 @@ impl Feed {
             ),
             access,
             credentials,
-            watched: Watched::of(fields),
+            watched: Watched::from_query(fields),
             run: fields.get("run").to_owned(),
             seen: fields.get("seen").parse().unwrap_or(0),
             is_new: true,
@@ -198,10 +225,12 @@ impl Feed {
         }
     }
 
+    /// Waits for the next piece of the response. `None` ends the stream.
     async fn next(mut self) -> Option<(Result<Bytes, std::convert::Infallible>, Self)> {
         if self.has_ended {
             return None;
         }
+
         let events = if std::mem::take(&mut self.is_new) { self.catch_up().await? } else { self.wait().await? };
         if events.page {
             // The refresh must see these changes in the directory.
@@ -211,24 +240,31 @@ impl Feed {
                 caught_up = self.api.accounts.caught_up() => caught_up.ok()?,
             }
         }
+
         self.has_ended = events.gone;
         self.quiet_until = Instant::now() + DEBOUNCE;
         Some((Ok(events.text().into()), self))
     }
 
-    /// A page always refreshes if it is from another run or may have missed a purged delete.
+    /// Reports what has changed between the rendering of the page and the start of the stream.
     async fn catch_up(&mut self) -> Option<Events> {
         let run = self.api.handle.query(|engine, _| engine.me().record.boot).await.ok()?;
-        let missed = self.changes.next_page(CAUGHT_UP_MAX).await.ok()?;
+        let missed = self.changes.next_page(MISSED_CHANGES_MAX).await.ok()?;
         self.changes.seek(missed.latest);
+
+        // A page always refreshes if it is from another run or may have missed a purged delete.
         let is_old = self.run != run.to_string() || missed.may_miss_deletes;
         let page = is_old
             || missed.has_more
             || missed.changes.iter().any(|change| self.watched.is_about(change, &self.access));
-        let cluster = is_old || *self.transitions.borrow_and_update() != self.seen || self.uplink.0.is_some();
+
+        // The URL does not say which status of the uplink the page shows, so on a leaf it always refreshes.
+        let is_leaf = self.uplink.0.is_some();
+        let cluster = is_old || *self.transitions.borrow_and_update() != self.seen || is_leaf;
         Some(Events { page, cluster, gone: false, keepalive: true })
     }
 
+    /// Waits until there is an event to send. Returns `None` if the server stops.
     async fn wait(&mut self) -> Option<Events> {
         loop {
             let mut events = Events::default();
@@ -253,16 +289,19 @@ impl Feed {
                     Err(RecvError::Closed) => return None,
                 },
             }
-            if events.page || events.cluster {
+
+            // One refresh covers all changes that arrive during the pause.
+            if events.needs_refresh() {
                 sleep_until(self.quiet_until).await;
             }
             self.drain(&mut events);
-            if events.page || events.cluster || events.gone || events.keepalive {
+            if events.needs_refresh() || events.gone || events.keepalive {
                 return Some(events);
             }
         }
     }
 
+    /// Takes the changes that are already queued.
     fn drain(&mut self, events: &mut Events) {
         for _ in 0..knot_node::handle::FEED_EVENTS_MAX {
             match self.changes.try_recv() {
@@ -278,6 +317,8 @@ impl Feed {
         events.cluster |= summary.id.collection() == EVICTIONS;
     }
 
+    /// Authenticates again. The stream ends if the caller has lost access, and the page refreshes if its rights have
+    /// changed.
     async fn reauthorize(&mut self, events: &mut Events) {
         let check = self.reader.right.begin_check();
         // On an error the next check is due soon.
@@ -288,12 +329,17 @@ impl Feed {
         };
         let Ok(expires_at) = self.api.accounts.right_expires_at(access.caller()).await else { return };
         self.reader.right.confirm(check, expires_at);
+
         events.gone = self.watched.is_open_to(&self.access) && !self.watched.is_open_to(&access);
-        let (old, new) = (&self.access, &access);
-        events.page |= new.caller().permissions != old.caller().permissions
-            || (new.readable(), new.writable()) != (old.readable(), old.writable());
+        events.page |= rights_differ(&self.access, &access);
         self.access = access;
     }
+}
+
+fn rights_differ(old: &Access, new: &Access) -> bool {
+    new.caller().permissions != old.caller().permissions
+        || new.readable() != old.readable()
+        || new.writable() != old.writable()
 }
 
 #[cfg(test)]
@@ -319,7 +365,7 @@ mod tests {
     }
 
     fn watched(query: &str) -> Watched {
-        Watched::of(&Fields::of(&format!("/live?{query}").parse().unwrap()))
+        Watched::from_query(&Fields::from_query(&format!("/live?{query}").parse().unwrap()))
     }
 
     #[test]

@@ -38,9 +38,11 @@ struct LoginForm {
     /// Set once the password was right, and the form asks for a code.
     ticket: Option<Secret>,
     email: String,
+    /// The page to show after the login.
     next: String,
-    /// Target path of the carried form.
+    /// The target path of a form that was submitted without a session. The login posts `kept` there.
     resume: String,
+    /// The fields of that form.
     kept: Vec<(String, String)>,
 }
 
@@ -67,7 +69,7 @@ impl LoginForm {
 }
 
 async fn form(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri: Uri) -> Result<Response, PageError> {
-    let next = Fields::of(&uri).text("next");
+    let next = Fields::from_query(&uri).text("next");
     if shell.who.is_some() {
         return Ok(Redirect::to(local_path(&next).unwrap_or("/")).into_response());
     }
@@ -94,31 +96,38 @@ async fn log_in(
     body: Body,
 ) -> Result<Response, PageError> {
     let fields = Fields::read_login(&api, &headers, body).await?;
-    let (email, next, resume) = (fields.text("email"), fields.text("next"), fields.text(RESUME));
+    let email = fields.text("email");
+    let next = fields.text("next");
+    let resume = fields.text(RESUME);
     let from = login_from(&api, peer.as_deref(), &headers);
-    let ticket = Some(fields.secret("ticket")).filter(|ticket| !ticket.is_empty());
+
+    // With a second factor, a login has two steps. The password earns a ticket, which the code then redeems.
+    let ticket = fields.optional_secret("ticket");
     let outcome = match &ticket {
         Some(ticket) => api.accounts.resume_login(ticket, &fields.secret("code"), &from).await,
         None => api.accounts.login(&email, &fields.secret("password"), from).await,
     };
     let (ticket, error) = match outcome {
-        Ok(key) => {
-            // A 307 makes the browser repost the carried fields.
-            let resumed = local_path(&resume).map(Redirect::temporary);
-            return Ok(logged_in(
-                &key,
-                &headers,
-                resumed.unwrap_or_else(|| Redirect::to(local_path(&next).unwrap_or("/"))),
-            ));
-        }
+        Ok(key) => return Ok(logged_in(&key, &headers, redirect_after_login(&resume, &next))),
         Err(AccountError::Refused(Refusal::NeedsEnrolment)) => return Ok(to_enrolment(&email)),
         Err(AccountError::Refused(Refusal::NeedsCode(ticket))) => (Some(ticket), None),
-        Err(error) => (ticket.filter(|_| error != Refusal::LoginOver.into()), Some(error)),
+        // The ticket is no longer valid, so the form asks for the password again.
+        Err(error @ AccountError::Refused(Refusal::LoginOver)) => (None, Some(error)),
+        Err(error) => (ticket, Some(error)),
     };
-    let problem = error.map(|error| Problem::of(&error.into()));
+
+    let problem = error.map(|error| Problem::from_error(&error.into()));
     let status = problem.as_ref().map_or(StatusCode::UNAUTHORIZED, |problem| problem.status);
     let page = LoginForm::new(&api, shell.anonymous());
     Ok(show_as(status, &LoginForm { email, next, resume, kept: fields.carried(), ticket, problem, ..page }))
+}
+
+fn redirect_after_login(resume: &str, next: &str) -> Redirect {
+    match local_path(resume) {
+        // A 307 makes the browser repost the carried fields.
+        Some(path) => Redirect::temporary(path),
+        None => Redirect::to(local_path(next).unwrap_or("/")),
+    }
 }
 
 /// Shows the login page with the reason why a login has failed.
@@ -126,16 +135,19 @@ pub(crate) fn refused(api: &Api, shell: Shell, problem: Problem) -> Response {
     show_as(problem.status, &LoginForm { problem: Some(problem), ..LoginForm::new(api, shell.anonymous()) })
 }
 
-/// Answers a form.
+/// Adds the cookies of a new session to the response to a form. The form's `Origin` tells whether the browser uses TLS.
 pub(crate) fn logged_in(key: &SessionKey, headers: &HeaderMap, to: impl IntoResponse) -> Response {
     let is_plain = headers.get(header::ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"http://"));
     with_session(key, headers, is_plain, to.into_response())
 }
 
-/// `is_plain` says that the browser uses no TLS.
+/// Adds the cookies of a new session to a response. `is_plain` says that the browser uses no TLS.
 pub(crate) fn with_session(key: &SessionKey, headers: &HeaderMap, is_plain: bool, to: Response) -> Response {
-    let plain = (is_plain && is_loopback(headers)).then(|| loopback_cookie(key.text().reveal(), SESSION_MS / 1_000));
-    let cookies = [Some(cookie(key)), plain].into_iter().flatten().map(|cookie| (header::SET_COOKIE, cookie));
+    let mut cookies = vec![(header::SET_COOKIE, cookie(key))];
+    // Safari drops a `Secure` cookie over plain HTTP, even on loopback.
+    if is_plain && is_loopback(headers) {
+        cookies.push((header::SET_COOKIE, loopback_cookie(key.text().reveal(), SESSION_MS / 1_000)));
+    }
     (AppendHeaders(cookies), to).into_response()
 }
 

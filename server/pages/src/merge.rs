@@ -2,6 +2,15 @@
 //!
 //! A form carries its baseline: a hash per field, or the entries of a string list. Only fields that the user changed
 //! are written. Concurrent changes to a field are disputes, except in string lists, which merge by entry.
+//!
+//! The three sides are `was` (the baseline), `mine` (the user's input) and `theirs` (what is stored now):
+//!
+//! | `was` | `mine` | `theirs` | Result |
+//! |---|---|---|---|
+//! | 1 | 1 | 3 | nothing is written |
+//! | 1 | 2 | 1 | 2 is written |
+//! | 1 | 2 | 3 | a dispute: the user must choose |
+//! | a, b | a, c | a, b, d | a, d, c is written |
 
 use std::collections::HashSet;
 
@@ -12,25 +21,28 @@ use serde_json::{Map, Value};
 
 use super::form::Fields;
 
+/// The fields of a record or form, by name.
 pub(crate) type Values = Map<String, Value>;
 
 /// The form field that holds the [`Baseline`].
 const WAS: &str = "was";
 /// Prefix of fields that choose `mine` or `theirs`.
 pub(crate) const CHOICE: &str = "choice:";
-/// Long enough to avoid accidental collisions.
+/// The length of a field's hash, which is enough to avoid accidental collisions.
 const HASH_CHARS: usize = 16;
 
+/// What a form showed when it was rendered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Baseline(Values);
 
 impl Baseline {
-    pub(crate) fn of(shown: &Values) -> Self {
-        let hash = |(name, value): (&String, &Value)| {
-            let hash = if texts(value).is_some() { value.clone() } else { hash(value).into() };
-            (name.clone(), hash)
-        };
-        Self(shown.iter().map(hash).collect())
+    pub(crate) fn new(shown: &Values) -> Self {
+        let mut baseline = Values::new();
+        for (name, value) in shown {
+            let entry = if as_string_list(value).is_some() { value.clone() } else { hash(value).into() };
+            baseline.insert(name.clone(), entry);
+        }
+        Self(baseline)
     }
 
     pub(crate) fn read(fields: &Fields) -> Option<Self> {
@@ -39,6 +51,29 @@ impl Baseline {
 
     pub(crate) fn text(&self) -> String {
         Value::from(self.0.clone()).to_string()
+    }
+}
+
+/// The input of a submitted form, with its baseline.
+pub(crate) struct Submission {
+    was: Baseline,
+    mine: Values,
+}
+
+impl Submission {
+    /// Drops the input of each field for which the user has chosen "theirs" after a dispute.
+    pub(crate) fn new(was: Baseline, mut mine: Values, fields: &Fields) -> Self {
+        for (name, choice) in fields.with_prefix(CHOICE) {
+            if choice == "theirs" {
+                mine.remove(name);
+            }
+        }
+        Self { was, mine }
+    }
+
+    /// Merges the input into `stored`, as [`Merged::new`] does.
+    pub(crate) fn merge(&self, shown: &Values, stored: &Values) -> Merged {
+        Merged::new(&self.was, &self.mine, shown, stored)
     }
 }
 
@@ -58,42 +93,46 @@ impl Merged {
             // Ignore fields absent from the baseline.
             let Some(was) = was.0.get(name) else { continue };
             let stored = stored.get(name).unwrap_or(&Value::Null);
-            match (texts(was), texts(mine), texts(stored)) {
+            match (as_string_list(was), as_string_list(mine), as_string_list(stored)) {
                 (Some(was), Some(mine), Some(stored)) => {
                     if let Some(list) = merged_list(&was, &mine, &stored) {
                         merged.changed.insert(name.clone(), list.into());
                     }
                 }
-                _ => merged.take(name, was, mine, shown.get(name).unwrap_or(&Value::Null)),
+                _ => merged.merge_field(name, was, mine, shown.get(name).unwrap_or(&Value::Null)),
             }
         }
         merged
     }
 
+    /// The fields to write. Fails if any field is disputed.
     pub(crate) fn undisputed(self) -> Result<Values, Refusal> {
         if self.disputed.is_empty() { Ok(self.changed) } else { Err(Refusal::Disputed(self.disputed)) }
     }
 
-    fn take(&mut self, name: &str, was: &Value, mine: &Value, theirs: &Value) {
+    /// Picks the stored values of the disputed fields, which the form offers as "theirs".
+    pub(crate) fn theirs(&self, shown: Values) -> Values {
+        shown.into_iter().filter(|(name, _)| self.disputed.contains(name)).collect()
+    }
+
+    /// Merges a field that is not a string list.
+    fn merge_field(&mut self, name: &str, was: &Value, mine: &Value, theirs: &Value) {
         // An empty list of rows looks like a string list, so it was not hashed.
         let was = was.as_str().map_or_else(|| hash(was), str::to_owned);
-        let (my_hash, their_hash) = (hash(mine), hash(theirs));
+        let my_hash = hash(mine);
+        let their_hash = hash(theirs);
+
+        // The user has left the field alone, or has entered what is stored already.
         if was == my_hash || my_hash == their_hash {
             return;
         }
+
+        // A disputed field counts as changed too, so that the form shows the user's input again.
         if was != their_hash {
             self.disputed.push(name.to_owned());
         }
         self.changed.insert(name.to_owned(), mine.clone());
     }
-}
-
-/// Drops the fields for which the user chose "theirs".
-pub(crate) fn chosen(mut mine: Values, fields: &Fields) -> Values {
-    for (name, _) in fields.below(CHOICE).into_iter().filter(|(_, choice)| *choice == "theirs") {
-        mine.remove(name);
-    }
-    mine
 }
 
 pub(crate) fn to_values(record: &impl Serialize) -> Values {
@@ -104,13 +143,16 @@ pub(crate) fn to_values(record: &impl Serialize) -> Values {
 }
 
 /// Overlays `changed` on `record`. Fails on a type mismatch.
-pub(crate) fn with<T: Serialize + DeserializeOwned>(record: &T, changed: Values) -> Result<T, serde_json::Error> {
+pub(crate) fn with_changes<T: Serialize + DeserializeOwned>(
+    record: &T,
+    changed: Values,
+) -> Result<T, serde_json::Error> {
     let mut fields = to_values(record);
     fields.extend(changed);
     T::deserialize(Value::from(fields))
 }
 
-fn texts(value: &Value) -> Option<Vec<&str>> {
+fn as_string_list(value: &Value) -> Option<Vec<&str>> {
     value.as_array()?.iter().map(Value::as_str).collect()
 }
 
@@ -118,9 +160,12 @@ fn texts(value: &Value) -> Option<Vec<&str>> {
 fn merged_list(was: &[&str], mine: &[&str], stored: &[&str]) -> Option<Vec<String>> {
     // The client controls the list sizes, so avoid quadratic time.
     let [in_was, in_mine, in_stored] = [was, mine, stored].map(|list| list.iter().copied().collect::<HashSet<&str>>());
-    let is_kept = |entry: &&&str| in_mine.contains(**entry) || !in_was.contains(**entry);
-    let is_added = |entry: &&&str| !in_was.contains(**entry) && !in_stored.contains(**entry);
-    let list: Vec<&str> = stored.iter().filter(is_kept).chain(mine.iter().filter(is_added)).copied().collect();
+    let is_removed = |entry: &str| in_was.contains(entry) && !in_mine.contains(entry);
+    let is_added = |entry: &str| !in_was.contains(entry) && !in_stored.contains(entry);
+
+    let kept = stored.iter().copied().filter(|entry| !is_removed(entry));
+    let added = mine.iter().copied().filter(|entry| is_added(entry));
+    let list: Vec<&str> = kept.chain(added).collect();
     (list != stored).then(|| list.into_iter().map(str::to_owned).collect())
 }
 
@@ -155,7 +200,7 @@ mod tests {
 
     fn merged(was: Value, mine: Value, theirs: Value) -> (Value, Vec<String>) {
         let theirs = values(theirs);
-        let Merged { changed, disputed } = Merged::new(&Baseline::of(&values(was)), &values(mine), &theirs, &theirs);
+        let Merged { changed, disputed } = Merged::new(&Baseline::new(&values(was)), &values(mine), &theirs, &theirs);
         (changed.into(), disputed)
     }
 
@@ -195,7 +240,7 @@ mod tests {
         }
         // Entries hidden from the form survive.
         let (shown, stored) = (values(json!({"l": ["1"]})), values(json!({"l": ["1", "4711"]})));
-        let found = Merged::new(&Baseline::of(&shown), &values(json!({"l": []})), &shown, &stored);
+        let found = Merged::new(&Baseline::new(&shown), &values(json!({"l": []})), &shown, &stored);
         assert_eq!(Value::from(found.changed), json!({"l": ["4711"]}));
     }
 
@@ -219,10 +264,10 @@ mod tests {
 
     #[test]
     fn baseline_round_trips() {
-        let baseline = Baseline::of(&values(json!({"name": "a", "zones": ["!gb"]})));
+        let baseline = Baseline::new(&values(json!({"name": "a", "zones": ["!gb"]})));
         assert!(!baseline.text().contains("\"a\"") && baseline.text().contains("!gb"));
         let sent = format!("/x?was={}", knot_routes::api::path::encode(&baseline.text()));
-        assert_eq!(Baseline::read(&Fields::of(&sent.parse().unwrap())), Some(baseline));
+        assert_eq!(Baseline::read(&Fields::from_query(&sent.parse().unwrap())), Some(baseline));
         assert_eq!(Baseline::read(&Fields::default()), None);
     }
 }

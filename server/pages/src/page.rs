@@ -1,4 +1,7 @@
-//! The shared layout, flash messages and error pages.
+//! The shared layout and error pages.
+
+pub(crate) mod flash;
+mod menu;
 
 use std::sync::Arc;
 
@@ -6,90 +9,26 @@ use askama::Template;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Response};
 use knot_api::leaves::LeafStatus;
-use knot_domain::accounts::{Access, Permission, Refusal, Who};
+use knot_domain::accounts::{Access, Refusal, Who};
 use knot_domain::leaves::Selection;
 use knot_node::handle::ServerEngine;
 use knot_routes::api::error::ApiError;
-use knot_routes::api::leaves::{self, SEES_ALL};
+use knot_routes::api::leaves;
 use knot_routes::api::operation::Needs;
 use knot_routes::api::path::encode;
 use knot_routes::api::state::{Api, Shared};
 use knot_routes::leaf_role::LeafRole;
 
-use super::assets::{ADDRESSES, Addresses};
+use self::menu::{MenuEntry, menu};
+use super::assets::{ASSET_URLS, AssetUrls};
 use super::form::Fields;
 use super::moment::Moment;
 use super::{conflicts, health, live};
 
-/// These notices hold only in some states, which the space's page checks.
-pub(crate) const SPACE_STARTING: &str = "The space is starting.";
-pub(crate) const SPACE_STOPPING: &str = "The space is stopping.";
-
-/// Flash messages by `?done=` key.
-const FLASH_MESSAGES: &[(&str, &str)] = &[
-    ("welcome", "Welcome. Your admin account is ready."),
-    ("signed-up", "Welcome. Your account is ready."),
-    ("share-created", "Documents shared."),
-    ("share-revoked", "Share revoked."),
-    ("invitation-revoked", "Invitation revoked."),
-    ("token-revoked", "Token revoked."),
-    ("leaf-disconnected", "Leaf disconnected and its token revoked."),
-    ("user-created", "User created."),
-    ("user-changed", "User updated."),
-    ("user-deleted", "User deleted. Their sessions and tokens have been revoked."),
-    ("group-created", "Group created."),
-    ("group-changed", "Group updated."),
-    ("group-deleted", "Group deleted."),
-    ("role-created", "Role created."),
-    ("role-changed", "Role updated."),
-    ("role-deleted", "Role deleted."),
-    ("template-created", "Template created."),
-    ("template-changed", "Template updated."),
-    ("template-deleted", "Template deleted. Existing spaces are kept."),
-    ("variable-created", "Variable created."),
-    ("variable-changed", "Variable updated."),
-    ("variable-deleted", "Variable deleted."),
-    ("server-evicted", "Server evicted. Unreachable servers will apply the eviction when they reconnect."),
-    ("server-readmitted", "Server readmitted."),
-    ("profile-changed", "Profile updated."),
-    ("password-changed", "Password changed. Your other sessions have been logged out."),
-    ("factor-removed", "Second factor removed."),
-    ("session-ended", "Session revoked."),
-    ("space-created", "Space created."),
-    ("space-started", SPACE_STARTING),
-    ("space-stopped", SPACE_STOPPING),
-    ("space-changed", "Space updated."),
-    ("space-deleted", "Space deleted. Its container and volumes go with it."),
-    ("space-postponed", "Stop postponed."),
-    ("space-given", "Space transferred."),
-    ("space-shared", "Sharing updated."),
-    ("unplaced-applied", "Edit applied."),
-    ("unplaced-all-applied", "All edits applied."),
-    ("unplaced-all-dismissed", "All entries dismissed."),
-    ("unplaced-skipped", "Some edits were skipped and are still listed. Apply one to see why."),
-    ("server-left", "Server removed from the cluster."),
-    ("entry-dismissed", "Entry dismissed."),
-    ("document-saved", "Document saved."),
-    ("document-merged", "Document saved and merged with a concurrent change to other fields."),
-    ("document-restored", "Version restored as a new change."),
-    ("document-deleted", "Document deleted."),
-    ("nothing-changed", "Their version was kept. Your changes were discarded."),
-];
-
-#[derive(Clone, Debug)]
-pub(crate) struct Entry {
-    /// The heading, which neighbouring entries share. Empty for none.
-    pub(crate) group: &'static str,
-    pub(crate) href: &'static str,
-    pub(crate) title: &'static str,
-    /// Badge count.
-    pub(crate) count: usize,
-    pub(crate) is_current: bool,
-}
-
-/// These show records that only the cluster can change.
+/// These pages show records that only the cluster can change.
 const READ_ONLY_ON_LEAF: [&str; 6] = ["/templates", "/variables", "/users", "/groups", "/roles", "/profile"];
 
+/// What every page of a leaf says about its connection to the cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct LeafBanner {
     pub(crate) status: LeafStatus,
@@ -103,13 +42,16 @@ impl LeafBanner {
         self.selection.matches(collection)
     }
 
-    fn of(api: &Api) -> Option<Arc<Self>> {
+    /// Returns `None` on a cluster server.
+    fn new(api: &Api) -> Option<Arc<Self>> {
         let LeafRole::Leaf { uplink, collections } = &api.leaf_role else { return None };
         let status = uplink.status();
-        let offline_since = status.offline_since.map(|at| Moment::of(at, api.accounts.now()));
+        let offline_since = status.offline_since.map(|at| Moment::new(at, api.accounts.now()));
         let status = leaves::describe(api, uplink, collections, status);
+
         let problems = status.problem.iter().chain(&status.warnings);
-        let sentences: Vec<_> = problems.flat_map(|it| [sentence(&it.error), sentence(&it.hint)]).collect();
+        let sentences: Vec<_> =
+            problems.flat_map(|problem| [sentence(&problem.error), sentence(&problem.hint)]).collect();
         Some(Arc::new(Self { status, offline_since, problem: sentences.join(" "), selection: collections.clone() }))
     }
 }
@@ -122,16 +64,18 @@ pub(crate) struct Shell {
     pub(crate) version: Arc<str>,
     /// `light`, `dark`, or empty for the browser default.
     pub(crate) theme: &'static str,
+    /// The caller's name, or `None` for an anonymous visitor.
     pub(crate) who: Option<String>,
-    pub(crate) menu: Vec<Entry>,
+    pub(crate) menu: Vec<MenuEntry>,
     /// URL of the live update stream.
     pub(crate) live: Option<String>,
     /// The notice of a form that has succeeded. Empty if the notice no longer holds.
     pub(crate) done: Option<&'static str>,
+    /// The warning that this server cannot reach a majority.
     pub(crate) banner: Option<String>,
     pub(crate) leaf: Option<Arc<LeafBanner>>,
     pub(crate) is_read_only: bool,
-    pub(crate) assets: &'static Addresses,
+    pub(crate) assets: &'static AssetUrls,
 }
 
 impl Shell {
@@ -143,6 +87,7 @@ impl Shell {
     ) -> Result<Self, ApiError> {
         let mut shell = Self::bare(api, headers);
         let Some(access) = access else { return Ok(shell) };
+
         // Read the position before the content, so no update is missed.
         let seen = *api.handle.transitions().watch().borrow();
         let query = move |engine: &ServerEngine, _| {
@@ -151,6 +96,7 @@ impl Shell {
         let (live, banner) = api.handle.query(query).await?;
         shell.live = Some(live);
         shell.banner = banner;
+
         shell.who = Some(match &access.caller().who {
             Who::Machine => "this machine".to_owned(),
             Who::User { username, .. } => username.clone(),
@@ -161,8 +107,8 @@ impl Shell {
         for entry in shell.menu.iter_mut().filter(|entry| entry.href == "/conflicts") {
             entry.count = conflicts::count(api, access, |_, _| true);
         }
-        let word = Fields::of(uri);
-        shell.done = FLASH_MESSAGES.iter().find(|(name, _)| *name == word.get("done")).map(|(_, text)| *text);
+
+        shell.done = flash::message(Fields::from_query(uri).get("done"));
         Ok(shell)
     }
 
@@ -178,9 +124,9 @@ impl Shell {
             live: None,
             done: None,
             banner: None,
-            leaf: LeafBanner::of(api),
+            leaf: LeafBanner::new(api),
             is_read_only: false,
-            assets: &ADDRESSES,
+            assets: &ASSET_URLS,
         }
     }
 
@@ -189,7 +135,7 @@ impl Shell {
         Self { who: None, live: None, ..self }
     }
 
-    /// Subscribes to topics defined in `web/live.rs`.
+    /// Makes the page refresh when its data changes. `what` has the query parameters of the [`live`] stream.
     pub(crate) fn watching(mut self, what: &[(&str, &str)]) -> Self {
         if let Some(live) = &mut self.live {
             for (name, value) in what {
@@ -199,76 +145,40 @@ impl Shell {
         self
     }
 
-    pub(crate) fn menu_groups(&self) -> impl Iterator<Item = &[Entry]> {
+    pub(crate) fn menu_groups(&self) -> impl Iterator<Item = &[MenuEntry]> {
         self.menu.chunk_by(|one, next| one.group == next.group)
     }
 
+    /// The first letter of the caller's name, in upper case.
     pub(crate) fn initial(&self) -> String {
         self.who.iter().flat_map(|who| who.chars().next()).flat_map(char::to_uppercase).collect()
     }
 
     /// Renders an error page with the unsaved input.
     pub(crate) fn refuse(self, error: &ApiError, form: Fields) -> Response {
-        let problem = Problem::of(error);
+        let problem = Problem::from_error(error);
         let mut response = show_as(problem.status, &ErrorPage { shell: self, problem, typed: form.typed() });
-        response.headers_mut().extend(error.wait_s().map(|wait_s| (header::RETRY_AFTER, wait_s.into())));
+        if let Some(wait_s) = error.wait_s() {
+            response.headers_mut().insert(header::RETRY_AFTER, wait_s.into());
+        }
         response
     }
 }
 
-fn menu(access: &Access, is_clustered: bool, is_leaf: bool, path: &str) -> Vec<Entry> {
-    const CLUSTER: &[Permission] = &[Permission::ClusterInfo, Permission::ManageCluster];
-    const DOCUMENTS: &[Permission] = &[Permission::ReadDocuments];
-    const TEMPLATES: &[Permission] = &[Permission::UseSpaces, Permission::ManageTemplates];
-    let entries: [(&str, &str, &str, &[Permission]); _] = [
-        ("", "/", "Dashboard", &[]),
-        ("Data", "/documents", "Documents", DOCUMENTS),
-        ("Data", "/conflicts", "Conflicts", DOCUMENTS),
-        ("Data", "/shares", "Shares", &[]),
-        ("Data", "/api-docs", "API", &[]),
-        ("Development", "/spaces", "Spaces", &[Permission::UseSpaces, Permission::ManageSpaces]),
-        ("Development", "/templates", "Templates", TEMPLATES),
-        ("Development", "/variables", "Variables", &[Permission::ManageVariables]),
-        ("Servers", "/cluster-info", "Cluster Info", CLUSTER),
-        if is_leaf { ("Servers", "/leaf", "This leaf", &[]) } else { ("Servers", "/leaves", "Leaves", SEES_ALL) },
-        ("Access", "/users", "Users", &[Permission::ManageUsers]),
-        ("Access", "/groups", "Groups", &[Permission::ManageGroups]),
-        ("Access", "/roles", "Roles", &[Permission::ManageRoles]),
-        ("Access", "/api-tokens", "API Tokens", &[Permission::UseTokens]),
-        ("Access", "/audit", "Audit log", &[Permission::ViewAuditLogs]),
-    ];
-    let holds = |permission: &Permission| {
-        access.caller().may(*permission) || *permission == Permission::ReadDocuments && !access.readable().is_empty()
-    };
-    let is_allowed = |(_, href, _, permissions): &(&str, &str, &str, &[Permission])| {
-        let applies = match *href {
-            "/cluster-info" => is_clustered,
-            "/shares" => access.may_receive_shares() && !is_leaf,
-            _ => true,
-        };
-        applies && (permissions.is_empty() || permissions.iter().any(holds))
-    };
-    let is_current = |href: &str| match path.strip_prefix(href) {
-        Some(rest) => rest.is_empty() || (href != "/" && rest.starts_with('/')),
-        None => false,
-    };
-    let entry = |(group, href, title, _)| Entry { group, href, title, count: 0, is_current: is_current(href) };
-    entries.into_iter().filter(is_allowed).map(entry).collect()
-}
-
-/// Read on the server to avoid a flash of the wrong theme.
+/// The theme in the browser's cookie. The server applies it, which avoids a flash of the wrong theme.
 fn theme(headers: &HeaderMap) -> &'static str {
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let mut pairs = cookies.flat_map(|cookies| cookies.split(';')).map(str::trim);
-    pairs
-        .find_map(|pair| match pair {
-            "knot-theme=dark" => Some("dark"),
-            "knot-theme=light" => Some("light"),
-            _ => None,
-        })
-        .unwrap_or("")
+    for pair in cookies.flat_map(|cookies| cookies.split(';')) {
+        match pair.trim() {
+            "knot-theme=dark" => return "dark",
+            "knot-theme=light" => return "light",
+            _ => {}
+        }
+    }
+    ""
 }
 
+/// An error as a page shows it: what went wrong, and what the user can do.
 #[derive(Clone, Debug)]
 pub(crate) struct Problem {
     pub(crate) status: StatusCode,
@@ -277,7 +187,7 @@ pub(crate) struct Problem {
 }
 
 impl Problem {
-    pub(crate) fn of(error: &ApiError) -> Self {
+    pub(crate) fn from_error(error: &ApiError) -> Self {
         let (status, message, hint) = error.parts();
         let hint = if matches!(error, ApiError::Refused(Refusal::Disputed(_))) {
             "Nothing was saved. Choose a value for each conflicting field and save again.".to_owned()
@@ -335,6 +245,7 @@ impl<E: Into<ApiError>> From<E> for PageError {
 }
 
 impl IntoResponse for PageError {
+    /// Returns a placeholder that carries the error to the guard, which has the layout and the submitted form.
     fn into_response(self) -> Response {
         let mut response = StatusCode::INTERNAL_SERVER_ERROR.into_response();
         response.extensions_mut().insert(self);

@@ -16,35 +16,49 @@ use knot_routes::api::state::Shared;
 
 use super::form::Fields;
 use super::leaves::LeafTable;
-use super::listing::{Column, Key, Listing};
-use super::merge::{Baseline, Merged, Values, chosen, to_values, with};
+use super::listing::{Column, Listing, SortKey};
+use super::merge::{Baseline, Submission, Values, to_values, with_changes};
 use super::moment::Moment;
 use super::page::{LOGIN, PageError, Problem, Shell, show_as};
-use super::record::{invalid_field, plain};
+use super::record::{invalid_field, plain_text};
 use super::route::{Page, get, page, post};
 use super::setup::password_mismatch;
 use super::users::change_of;
 
 const COLUMNS: &[Column] =
     &[("agent", "Browser"), ("address", "Address"), ("began", "Started"), ("ends", "Expires"), ("", "Actions")];
-/// They stay unchanged if a form lacks them, as that of an earlier release does.
-const OPTIONAL: [&str; 3] = ["preferred_shell", "github_username", "ssh_public_key"];
+/// These fields stay unchanged if a form lacks them, as the form of an earlier release does.
+const OPTIONAL_FIELDS: [&str; 3] = ["preferred_shell", "github_username", "ssh_public_key"];
 
 pub(crate) fn pages() -> Vec<Page> {
     vec![
-        page("/profile", LOGIN, get(profile).post(change)).keeping_text(),
+        page("/profile", LOGIN, get(profile).post(change)).preserving_input(),
         page("/profile/password", LOGIN, post(change_password)),
         page("/profile/sessions/{id}/end", LOGIN, post(end_session)),
     ]
 }
 
-struct Row {
+struct SessionRow {
     id: String,
     address: String,
     agent: String,
     began: Moment,
     ends: Moment,
+    /// Whether the request uses this session.
     is_this: bool,
+}
+
+impl SessionRow {
+    fn new(session: Session, by: &Caller, now: i64) -> Self {
+        Self {
+            is_this: by.session() == Some(&session.id),
+            id: session.id,
+            address: session.address,
+            agent: browser(&session.agent).to_owned(),
+            began: Moment::new(session.created_at, now),
+            ends: Moment::new(session.expires_at, now),
+        }
+    }
 }
 
 #[derive(Template)]
@@ -56,7 +70,7 @@ struct Profile {
     user: User,
     roles: Vec<String>,
     list: Listing,
-    rows: Vec<Row>,
+    rows: Vec<SessionRow>,
     leaves: LeafTable,
     password_min: usize,
     /// `None` for a user without a password, and on a leaf.
@@ -78,38 +92,43 @@ impl Profile {
             let roles = roles.map(|role| directory.role_name(&role).into_owned()).collect();
             (directory.username(&user).into_owned(), user, roles)
         };
+
         let now = api.accounts.now();
-        let row = |session: Session| Row {
-            is_this: by.session() == Some(&session.id),
-            id: session.id,
-            address: session.address,
-            agent: browser(&session.agent).to_owned(),
-            began: Moment::of(session.created_at, now),
-            ends: Moment::of(session.expires_at, now),
-        };
         let mut list = Listing::new("/profile", uri, COLUMNS);
-        let rows = list.arrange(api.accounts.sessions(id).await?, |session, column| match column {
-            "address" => Key::text(&session.address),
-            "began" => Key::Number(session.created_at),
-            "ends" => Key::Number(session.expires_at),
-            _ => Key::text(browser(&session.agent)),
+        let sessions = list.arrange(api.accounts.sessions(id).await?, |session, column| match column {
+            "address" => SortKey::text(&session.address),
+            "began" => SortKey::Number(session.created_at),
+            "ends" => SortKey::Number(session.expires_at),
+            _ => SortKey::text(browser(&session.agent)),
         });
-        let rows = rows.into_iter().map(row).collect();
-        let shell = shell.watching(&[("watch", "own")]);
+        let rows = sessions.into_iter().map(|session| SessionRow::new(session, by, now)).collect();
+
         let leaves = LeafTable::section(api, by, Some(id)).await?;
-        let was = Baseline::of(&shown(&user)).text();
-        let (password_min, theirs) = (PASSWORD_CHARS_MIN, Values::new());
         let has_password = !api.accounts.is_leaf() && !api.accounts.directory().uses_sign_on(id);
         let factor = if has_password { Some(api.accounts.factors().status(id).await?) } else { None };
-        Ok(Self { shell, problem: None, username, user, roles, list, rows, leaves, password_min, factor, was, theirs })
+
+        Ok(Self {
+            shell: shell.watching(&[("watch", "own")]),
+            problem: None,
+            was: Baseline::new(&shown(&user)).text(),
+            username,
+            user,
+            roles,
+            list,
+            rows,
+            leaves,
+            password_min: PASSWORD_CHARS_MIN,
+            factor,
+            theirs: Values::new(),
+        })
     }
 
     fn mine(&self, field: &str) -> String {
-        to_values(&self.user).get(field).map(plain).unwrap_or_default()
+        to_values(&self.user).get(field).map(plain_text).unwrap_or_default()
     }
 
     fn theirs(&self, field: &str) -> Option<String> {
-        self.theirs.get(field).map(plain)
+        self.theirs.get(field).map(plain_text)
     }
 
     fn time_zones() -> impl Iterator<Item = &'static str> {
@@ -121,7 +140,7 @@ impl Profile {
     }
 }
 
-/// Order matters: user agents also name other browsers.
+/// Names the browser of a `User-Agent` header. The order matters, because user agents also name other browsers.
 fn browser(agent: &str) -> &str {
     const NAMES: [(&str, &str); 6] = [
         ("Edg/", "Edge"),
@@ -153,37 +172,45 @@ async fn change(
 ) -> Result<Response, PageError> {
     let fields = Fields::read(&api, &headers, body).await?;
     let was = Baseline::read(&fields).ok_or(error::RequestError::NoBaseline)?;
-    let mine = chosen(filled(&fields), &fields);
-    let merged = |stored: &User| Merged::new(&was, &mine, &shown(stored), &to_values(stored));
+    let submission = Submission::new(was, submitted(&fields), &fields);
     let id = by.user().ok_or(Refusal::Unknown("user"))?;
-    let change = |_: &Directory, stored: &User| change_of(merged(stored).undisputed()?);
+
     let problem = if fields.is_resumed() {
         Problem::resumed()
     } else {
-        let (present, from) = (fields.present_password(), login_from(&api, peer.as_deref(), &headers));
-        let Err(error) = api.accounts.change_user_confirmed(&by, id, present.as_ref().zip(Some(&from)), change).await
-        else {
-            return Ok(Redirect::to("/profile?done=profile-changed").into_response());
+        let current_password = fields.current_password();
+        let from = login_from(&api, peer.as_deref(), &headers);
+        let confirmation = current_password.as_ref().map(|password| (password, &from));
+        let change = |_: &Directory, stored: &User| {
+            let merged = submission.merge(&shown(stored), &to_values(stored));
+            change_of(merged.undisputed()?)
         };
-        Problem::of(&error.into())
+        match api.accounts.change_user_confirmed(&by, id, confirmation, change).await {
+            Ok(()) => return Ok(Redirect::to("/profile?done=profile-changed").into_response()),
+            Err(error) => Problem::from_error(&error.into()),
+        }
     };
+
+    // Nothing was saved. Show the input on top of what is stored now.
     let page = Profile::new(&api, shell, &by, &Uri::default()).await?;
-    let Merged { changed, disputed } = merged(&page.user);
-    let theirs = shown(&page.user).into_iter().filter(|(name, _)| disputed.contains(name)).collect();
-    let user = with(&page.user, changed).map_err(invalid_field)?;
+    let shown = shown(&page.user);
+    let merged = submission.merge(&shown, &to_values(&page.user));
+    let theirs = merged.theirs(shown);
+    let user = with_changes(&page.user, merged.changed).map_err(invalid_field)?;
     Ok(Profile { user, theirs, ..page }.refused(problem))
 }
 
-fn filled(fields: &Fields) -> Values {
-    let sent = OPTIONAL.into_iter().filter(|name| fields.has(name));
+fn submitted(fields: &Fields) -> Values {
+    let sent = OPTIONAL_FIELDS.into_iter().filter(|name| fields.has(name));
     let names = ["email", "timezone"].into_iter().chain(sent);
     names.map(|name| (name.to_owned(), fields.text(name).replace('\r', "").into())).collect()
 }
 
+/// The stored values that the form can change.
 fn shown(user: &User) -> Values {
-    let on_form = filled(&Fields::default());
-    let is_match = |name: &str| on_form.contains_key(name) || OPTIONAL.contains(&name);
-    to_values(user).into_iter().filter(|(name, _)| is_match(name)).collect()
+    let on_form = submitted(&Fields::default());
+    let is_editable = |name: &str| on_form.contains_key(name) || OPTIONAL_FIELDS.contains(&name);
+    to_values(user).into_iter().filter(|(name, _)| is_editable(name)).collect()
 }
 
 async fn change_password(
@@ -200,11 +227,13 @@ async fn change_password(
     if password != fields.secret("again") {
         return Ok(page.refused(password_mismatch()));
     }
-    let (present, from) = (fields.secret("present"), login_from(&api, peer.as_deref(), &headers));
+
+    let current_password = fields.secret("present");
+    let from = login_from(&api, peer.as_deref(), &headers);
     let change = |_: &Directory, _: &User| Ok(UserChange { password: Some(password), ..UserChange::default() });
-    match api.accounts.change_user_confirmed(&by, &page.user.id, Some((&present, &from)), change).await {
+    match api.accounts.change_user_confirmed(&by, &page.user.id, Some((&current_password, &from)), change).await {
         Ok(()) => Ok(Redirect::to("/profile?done=password-changed").into_response()),
-        Err(error) => Ok(page.refused(Problem::of(&error.into()))),
+        Err(error) => Ok(page.refused(Problem::from_error(&error.into()))),
     }
 }
 
@@ -217,7 +246,9 @@ async fn end_session(
     let user = by.user().ok_or(Refusal::Unknown("user"))?;
     match api.accounts.revoke_session(&by, user, &id).await {
         Ok(()) => Ok(Redirect::to("/profile?done=session-ended").into_response()),
-        Err(error) => Ok(Profile::new(&api, shell, &by, &Uri::default()).await?.refused(Problem::of(&error.into()))),
+        Err(error) => {
+            Ok(Profile::new(&api, shell, &by, &Uri::default()).await?.refused(Problem::from_error(&error.into())))
+        }
     }
 }
 

@@ -20,20 +20,20 @@ use serde_json::json;
 use super::form::Fields;
 use super::grants::{self, GrantRow};
 use super::home::{PermissionGroup, grouped};
-use super::listing::{Column, Key, Listing};
+use super::listing::{Column, Listing, SortKey};
 use super::merge::{Values, to_values};
 use super::page::{PageError, Problem, Shell, show};
 use super::record::{self, Draft, Record};
 use super::route::{Page, get, page, post};
-use super::users::tally;
+use super::users::count_users;
 
 pub(crate) fn pages() -> Vec<Page> {
     const ROLES: Needs = Needs::OneOf(&[Permission::ManageRoles]);
     vec![
-        page("/roles", ROLES, get(list).post(record::create::<RoleRecord>)).keeping_text(),
+        page("/roles", ROLES, get(list).post(record::create::<RoleRecord>)).preserving_input(),
         page("/roles/new", ROLES, get(record::form_new::<RoleRecord>)),
-        page("/roles/{id}", ROLES, get(record::form_of::<RoleRecord>).post(record::change::<RoleRecord>))
-            .keeping_text(),
+        page("/roles/{id}", ROLES, get(record::form_edit::<RoleRecord>).post(record::change::<RoleRecord>))
+            .preserving_input(),
         page("/roles/{id}/delete", ROLES, post(record::remove::<RoleRecord>)),
     ]
 }
@@ -49,7 +49,7 @@ struct RoleRecord {
     second_factor: bool,
 }
 
-struct Row {
+struct RoleRow {
     id: String,
     name: String,
     users: usize,
@@ -58,10 +58,10 @@ struct Row {
 
 #[derive(Template)]
 #[template(path = "roles.html")]
-struct List {
+struct RolesPage {
     shell: Shell,
     list: Listing,
-    rows: Vec<Row>,
+    rows: Vec<RoleRow>,
 }
 
 #[derive(Template)]
@@ -79,36 +79,41 @@ struct RoleForm {
 
 async fn list(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri: Uri) -> Result<Response, PageError> {
     api.accounts.ready().await?;
+
     let mut list = Listing::new("/roles", &uri, COLUMNS);
     let rows = {
         let directory = api.accounts.directory();
-        let users = tally(&directory, |user| &user.roles);
-        let row = |role: Cow<'_, Role>| Row {
+        let users = count_users(&directory, |user| &user.roles);
+        let row = |role: Cow<'_, Role>| RoleRow {
             name: directory.role_name(&role).into_owned(),
             users: users.get(&role.id).copied().unwrap_or_default(),
-            titles: match role.id == ADMINISTRATOR {
-                true => "All permissions".to_owned(),
-                false => {
-                    let titles = role.allows().iter().map(|permission| permission.title().to_owned());
-                    titles
-                        .chain(directory.role_grants(&role.id).iter().map(Grant::to_string))
-                        .collect::<Vec<_>>()
-                        .join(", ")
-                }
-            },
+            titles: describe_rights(&directory, &role),
             id: role.id.clone(),
         };
+
         let found = directory.roles().filter(|role| list.matches(&[&role.name])).map(row).collect();
         list.arrange(found, |row, column| match column {
-            "users" => Key::count(row.users),
-            "allows" => Key::text(&row.titles),
-            _ => Key::text(&row.name),
+            "users" => SortKey::count(row.users),
+            "allows" => SortKey::text(&row.titles),
+            _ => SortKey::text(&row.name),
         })
     };
-    Ok(show(&List { shell: shell.watching(&[("watch", "accounts")]), list, rows }))
+    Ok(show(&RolesPage { shell: shell.watching(&[("watch", "accounts")]), list, rows }))
+}
+
+/// Lists a role's permissions and grants in one line.
+fn describe_rights(directory: &Directory, role: &Role) -> String {
+    if role.id == ADMINISTRATOR {
+        return "All permissions".to_owned();
+    }
+
+    let mut titles: Vec<String> = role.allows().iter().map(|permission| permission.title().to_owned()).collect();
+    titles.extend(directory.role_grants(&role.id).iter().map(Grant::to_string));
+    titles.join(", ")
 }
 
 impl RoleForm {
+    /// Whether `grant_rows.html` offers sharing and quotas.
     const ALLOWS_SHARING: bool = true;
 
     fn has(&self, permission: &Permission) -> bool {
@@ -134,15 +139,17 @@ impl Record for RoleRecord {
         Some(Self::new(directory.role(id)?.into_owned(), directory.role_grants(id)))
     }
 
-    fn filled(fields: &Fields) -> Values {
-        let chosen: Vec<String> = fields.all("permission").into_iter().filter(|id| is_known(id)).collect();
-        let (name, grants, second_factor) = (fields.text("name"), grants::filled(fields), fields.has("second_factor"));
+    fn submitted(fields: &Fields) -> Values {
+        let chosen: Vec<String> = fields.all("permission").into_iter().filter(|id| is_known_permission(id)).collect();
+        let name = fields.text("name");
+        let grants = grants::submitted(fields);
+        let second_factor = fields.has("second_factor");
         to_values(&json!({"name": name, "permissions": chosen, "grants": grants, "second_factor": second_factor}))
     }
 
     /// Omits permissions unknown to this version.
     fn shown(&self) -> Values {
-        let permissions: Vec<&String> = self.role.permissions.iter().filter(|id| is_known(id)).collect();
+        let permissions: Vec<&String> = self.role.permissions.iter().filter(|id| is_known_permission(id)).collect();
         let Self { role: Role { name, .. }, grants, second_factor } = self;
         to_values(&json!({"name": name, "permissions": permissions, "grants": grants, "second_factor": second_factor}))
     }
@@ -179,6 +186,6 @@ impl Record for RoleRecord {
     }
 }
 
-fn is_known(id: &str) -> bool {
+fn is_known_permission(id: &str) -> bool {
     id.parse().ok().and_then(Permission::of).is_some()
 }

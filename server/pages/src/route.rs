@@ -11,14 +11,14 @@ pub(crate) struct Page {
     pub(crate) path: &'static str,
     pub(crate) needs: Needs,
     pub(crate) handler: MethodRouter<Shared>,
-    pub(crate) keeps_text: bool,
+    pub(crate) preserves_input: bool,
     pub(crate) applies_grants: bool,
 }
 
 impl Page {
     /// Preserves form input across logins and error pages. The handler must check `Fields::is_resumed`.
-    pub(crate) fn keeping_text(self) -> Self {
-        Self { keeps_text: true, ..self }
+    pub(crate) fn preserving_input(self) -> Self {
+        Self { preserves_input: true, ..self }
     }
 
     /// Also admits a caller that has only grants. The handler must check each document against its `Access`.
@@ -28,7 +28,7 @@ impl Page {
 }
 
 pub(crate) fn page(path: &'static str, needs: Needs, methods: Methods) -> Page {
-    Page { path, needs, handler: methods.0, keeps_text: false, applies_grants: false }
+    Page { path, needs, handler: methods.0, preserves_input: false, applies_grants: false }
 }
 
 /// The handlers of one path.

@@ -27,6 +27,7 @@ pub(crate) fn pages() -> Vec<Page> {
 struct SetupForm {
     shell: Shell,
     problem: Option<Problem>,
+    /// Whether the server accepts the setup code. If not, the page has no form.
     is_open: bool,
     code: String,
     username: String,
@@ -38,8 +39,15 @@ impl SetupForm {
     async fn new(api: &Shared, shell: Shell, code: &Secret) -> Result<Self, PageError> {
         let is_open = api.accounts.accepts_setup_code(code).await?;
         let code = if is_open { code.reveal().to_owned() } else { String::new() };
-        let (username, email) = (String::new(), String::new());
-        Ok(Self { shell, problem: None, is_open, code, username, email, password_min: PASSWORD_CHARS_MIN })
+        Ok(Self {
+            shell,
+            problem: None,
+            is_open,
+            code,
+            username: String::new(),
+            email: String::new(),
+            password_min: PASSWORD_CHARS_MIN,
+        })
     }
 
     fn show(&self) -> Response {
@@ -54,7 +62,7 @@ impl SetupForm {
 
 async fn form(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri: Uri) -> Result<Response, PageError> {
     api.accounts.ready().await?;
-    Ok(SetupForm::new(&api, shell, &Fields::of(&uri).secret("code")).await?.show())
+    Ok(SetupForm::new(&api, shell, &Fields::from_query(&uri).secret("code")).await?.show())
 }
 
 async fn set_up(
@@ -65,23 +73,26 @@ async fn set_up(
     body: Body,
 ) -> Result<Response, PageError> {
     let fields = Fields::read(&api, &headers, body).await?;
-    let (code, password) = (fields.secret("code"), fields.secret("password"));
-    let (username, email) = (fields.text("username"), fields.text("email"));
-    let answer = if password == fields.secret("again") {
+    let code = fields.secret("code");
+    let password = fields.secret("password");
+    let username = fields.text("username");
+    let email = fields.text("email");
+
+    let problem = if password == fields.secret("again") {
         let new = NewUser { username: username.clone(), email: email.clone(), password, ..NewUser::default() };
         let from = login_from(&api, peer.as_deref(), &headers);
-        api.accounts.set_up(&code, new, from).await.map_err(|error| Problem::of(&ApiError::from(error)))
-    } else {
-        Err(password_mismatch())
-    };
-    match answer {
-        Ok(key) => Ok(logged_in(&key, &headers, Redirect::to("/?done=welcome"))),
-        Err(problem) => {
-            let form = SetupForm::new(&api, shell, &code).await?;
-            let problem = Some(problem).filter(|_| form.is_open);
-            Ok(SetupForm { problem, username, email, ..form }.show())
+        match api.accounts.set_up(&code, new, from).await {
+            Ok(key) => return Ok(logged_in(&key, &headers, Redirect::to("/?done=welcome"))),
+            Err(error) => Problem::from_error(&ApiError::from(error)),
         }
-    }
+    } else {
+        password_mismatch()
+    };
+
+    // With an invalid code, the response is 403 whatever else was wrong.
+    let form = SetupForm::new(&api, shell, &code).await?;
+    let problem = if form.is_open { Some(problem) } else { None };
+    Ok(SetupForm { problem, username, email, ..form }.show())
 }
 
 pub(crate) fn password_mismatch() -> Problem {

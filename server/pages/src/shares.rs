@@ -43,6 +43,7 @@ impl SharesPage {
     }
 }
 
+/// Renders the page. Without `typed` input, the form suggests the first grant that the user may share.
 async fn show(
     api: &Api,
     shell: Shell,
@@ -57,16 +58,16 @@ async fn show(
         let grants = directory.user(id).into_iter().flat_map(|user| directory.user_grants(user));
         grants.filter(|grant| grant.allows_sharing()).cloned().collect()
     };
-    let suggested = |grant: &Grant| {
-        build!(ShareRequest {
-            collection: grant.collection().trim_end_matches('*').to_owned(),
-            prefix: grant.prefix().to_owned()
-        })
-    };
-    let typed = typed.or_else(|| shareable.first().map(suggested)).unwrap_or_default();
-    let problem = error.as_ref().map(Problem::of);
+
+    let typed = typed.or_else(|| shareable.first().map(suggested_share)).unwrap_or_default();
+    let problem = error.as_ref().map(Problem::from_error);
     let status = problem.as_ref().map_or(StatusCode::OK, |problem| problem.status);
     Ok(show_as(status, &SharesPage { shell, problem, shares, shareable, typed }))
+}
+
+fn suggested_share(grant: &Grant) -> ShareRequest {
+    let collection = grant.collection().trim_end_matches('*').to_owned();
+    build!(ShareRequest { collection, prefix: grant.prefix().to_owned() })
 }
 
 async fn list(
@@ -90,10 +91,11 @@ async fn create(
         user: (!is_group).then(|| fields.text("receiver")),
         group: is_group.then(|| fields.text("receiver")),
         collection: fields.text("collection"),
-        // Trimming would widen it.
+        // Trimming would widen the share.
         prefix: fields.get("prefix").to_owned(),
         access: fields.get("access").into(),
     });
+
     match share(&api, &by, &request).await {
         Ok(_) => Ok(Redirect::to("/shares?done=share-created").into_response()),
         Err(error) => show(&api, shell, &by, Some(request), Some(error)).await,

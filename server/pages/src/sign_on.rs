@@ -1,4 +1,8 @@
 //! The browser steps of logins without a password: single sign-on, and the link of a leaf.
+//!
+//! [`begin`] puts a secret into a cookie, and sends the browser to the identity provider. The provider sends it back to
+//! [`callback`] with a `code`, and with a `state` that has the secret's digest and the login's destination. The
+//! callback finishes a login for the pages, and passes any other code on to its application or command.
 
 use askama::Template;
 use axum::Extension;
@@ -32,6 +36,7 @@ pub(crate) fn pages() -> Vec<Page> {
     ]
 }
 
+/// Asks the user before the code goes to the command line.
 #[derive(Template)]
 #[template(path = "sign_on_command.html")]
 struct CommandConsent {
@@ -40,7 +45,7 @@ struct CommandConsent {
     code: String,
 }
 
-/// A form, because a preview of the link must not spend it.
+/// The page of a leaf's login link. It is a form, because a preview of the link must not spend the code.
 #[derive(Template)]
 #[template(path = "login_link.html")]
 struct LinkForm {
@@ -60,6 +65,15 @@ impl LoginCookie {
         Self { name: format!("{}knot-sso-{digest:.2}", if is_https { "__Host-" } else { "" }), is_https }
     }
 
+    /// Returns the secret if it has this digest, which proves that this browser has begun the login.
+    fn secret(&self, headers: &HeaderMap, digest: &str) -> Option<Secret> {
+        cookie(headers, &self.name).map(Secret::new).filter(|secret| secret.digest() == digest)
+    }
+
+    fn clear(&self, response: Response) -> Response {
+        self.set("", 0, response)
+    }
+
     fn set(&self, value: &str, seconds: u32, response: impl IntoResponse) -> Response {
         let secure = if self.is_https { "; Secure" } else { "" };
         let text = format!("{}={value}; Path=/; HttpOnly; SameSite=Lax; Max-Age={seconds}{secure}", self.name);
@@ -73,17 +87,20 @@ async fn begin(
     headers: HeaderMap,
     uri: Uri,
 ) -> Result<Response, PageError> {
-    let (sign_on, query) = (api.accounts.sign_on(), Fields::of(&uri));
+    let sign_on = api.accounts.sign_on();
+    let query = Fields::from_query(&uri);
     let origin = &sign_on.settings()?.url;
     let next = local_path(query.get("next")).filter(|next| next.len() <= Destination::BYTES_MAX).unwrap_or("/");
+
     // The cookie must belong to the host of the callback. A proxy may rewrite `Host`, so this happens only once.
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
     if host != origin.split("://").nth(1) && !query.has("moved") {
         return Ok(Redirect::to(&format!("{origin}/login/sso?moved&next={}", encode(next))).into_response());
     }
+
     let begun = sign_on.begin(next, &login_from(&api, peer.as_deref(), &headers)).await?;
-    let kept = LoginCookie::new(origin, &begun.secret.digest());
-    Ok(kept.set(begun.secret.reveal(), LOGIN_SECONDS, Redirect::to(&begun.url)))
+    let login_cookie = LoginCookie::new(origin, &begun.secret.digest());
+    Ok(login_cookie.set(begun.secret.reveal(), LOGIN_SECONDS, Redirect::to(&begun.url)))
 }
 
 async fn callback(
@@ -93,8 +110,10 @@ async fn callback(
     headers: HeaderMap,
     uri: Uri,
 ) -> Result<Response, PageError> {
-    let (sign_on, query) = (api.accounts.sign_on(), Fields::of(&uri));
+    let sign_on = api.accounts.sign_on();
+    let query = Fields::from_query(&uri);
     let (digest, destination) = sign_on.read_state(query.get("state"))?;
+
     let outcome = if query.has("code") { "code" } else { "error" };
     let passed_on = format!("{outcome}={}&state={}", encode(query.get(outcome)), encode(query.get("state")));
     let next = match destination {
@@ -107,29 +126,35 @@ async fn callback(
         Destination::Command(url) => return Ok(Redirect::to(&format!("{url}?{passed_on}")).into_response()),
         Destination::Page(next) => next,
     };
-    let kept = LoginCookie::new(&sign_on.settings()?.url, digest);
-    let secret = cookie(&headers, &kept.name).map(Secret::new).filter(|secret| secret.digest() == digest);
-    let secret = secret.ok_or(Refusal::LoginOver)?;
+
+    let login_cookie = LoginCookie::new(&sign_on.settings()?.url, digest);
+    let secret = login_cookie.secret(&headers, digest).ok_or(Refusal::LoginOver)?;
     if !query.has("code") {
-        let hint = format!("{:.100} {:.300}", query.get("error"), query.get("error_description"));
-        let problem = Problem::new("The identity provider has refused the login.", &hint);
-        return Ok(kept.set("", 0, refused(&api, shell, Problem { status: StatusCode::FORBIDDEN, ..problem })));
+        return Ok(login_cookie.clear(refused(&api, shell, provider_refusal(&query))));
     }
+
     // The guard records only the writes of forms, and the next page may come from another server.
-    let (context, from) = (CausalContext::default(), login_from(&api, peer.as_deref(), &headers));
+    let context = CausalContext::default();
+    let from = login_from(&api, peer.as_deref(), &headers);
     let mut response = match context.clone().scope(sign_on.finish(&secret, &query.secret("code"), &from)).await {
         Ok(key) => {
             let onward = Redirect::to(local_path(&next).unwrap_or("/")).into_response();
-            with_session(&key, &headers, !kept.is_https, onward)
+            with_session(&key, &headers, !login_cookie.is_https, onward)
         }
-        Err(error) => refused(&api, shell, Problem::of(&error.into())),
+        Err(error) => refused(&api, shell, Problem::from_error(&error.into())),
     };
-    causal::remember(&api, &context, kept.is_https, &mut response).await;
-    Ok(kept.set("", 0, response))
+    causal::remember(&api, &context, login_cookie.is_https, &mut response).await;
+    Ok(login_cookie.clear(response))
+}
+
+/// Quotes the provider's error, shortened to a bounded length.
+fn provider_refusal(query: &Fields) -> Problem {
+    let hint = format!("{:.100} {:.300}", query.get("error"), query.get("error_description"));
+    Problem { status: StatusCode::FORBIDDEN, error: "The identity provider has refused the login.".to_owned(), hint }
 }
 
 async fn link_form(Extension(shell): Extension<Shell>, uri: Uri) -> Response {
-    show(&LinkForm { shell: shell.anonymous(), code: Fields::of(&uri).text("code") })
+    show(&LinkForm { shell: shell.anonymous(), code: Fields::from_query(&uri).text("code") })
 }
 
 async fn redeem_link(
@@ -138,6 +163,8 @@ async fn redeem_link(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, PageError> {
-    let (fields, from) = (Fields::read(&api, &headers, body).await?, login_from(&api, peer.as_deref(), &headers));
-    Ok(logged_in(&api.accounts.redeem_login_link(&fields.secret("code"), &from).await?, &headers, Redirect::to("/")))
+    let fields = Fields::read(&api, &headers, body).await?;
+    let from = login_from(&api, peer.as_deref(), &headers);
+    let key = api.accounts.redeem_login_link(&fields.secret("code"), &from).await?;
+    Ok(logged_in(&key, &headers, Redirect::to("/")))
 }

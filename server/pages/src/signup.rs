@@ -28,7 +28,9 @@ pub(crate) fn pages() -> Vec<Page> {
 struct SignUpForm {
     shell: Shell,
     problem: Option<Problem>,
+    /// Whether this visitor may sign up. If not, the page shows only the reason.
     is_open: bool,
+    /// The code of the invitation, if any.
     code: String,
     username: String,
     email: String,
@@ -36,7 +38,7 @@ struct SignUpForm {
 }
 
 async fn form(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri: Uri) -> Response {
-    show(&api, shell, &Fields::of(&uri), None).await
+    show(&api, shell, &Fields::from_query(&uri), None).await
 }
 
 async fn sign_up(
@@ -47,20 +49,23 @@ async fn sign_up(
     body: Body,
 ) -> Result<Response, PageError> {
     let fields = Fields::read(&api, &headers, body).await?;
-    let (username, email, password) = (fields.text("username"), fields.text("email"), fields.secret("password"));
+    let username = fields.text("username");
+    let email = fields.text("email");
+    let password = fields.secret("password");
     if password != fields.secret("again") {
         return Ok(show(&api, shell, &fields, Some(password_mismatch())).await);
     }
+
     let visitor = Visitor { username, email, password, invitation: invitation(&fields) };
     Ok(match api.accounts.sign_up().sign_up(visitor, login_from(&api, peer.as_deref(), &headers)).await {
         Ok(key) => logged_in(&key, &headers, Redirect::to("/?done=signed-up")),
         Err(AccountError::Refused(Refusal::NeedsEnrolment)) => to_enrolment(&fields.text("username")),
-        Err(error) => show(&api, shell, &fields, Some(Problem::of(&error.into()))).await,
+        Err(error) => show(&api, shell, &fields, Some(Problem::from_error(&error.into()))).await,
     })
 }
 
 fn invitation(fields: &Fields) -> Option<Secret> {
-    Some(fields.secret("code")).filter(|code| !code.is_empty())
+    fields.optional_secret("code")
 }
 
 async fn show(api: &Api, shell: Shell, fields: &Fields, problem: Option<Problem>) -> Response {
@@ -69,7 +74,7 @@ async fn show(api: &Api, shell: Shell, fields: &Fields, problem: Option<Problem>
         // A visitor who is logged in gets the same form, for a second account.
         shell: shell.anonymous(),
         is_open: closed.is_none(),
-        problem: closed.map(|error| Problem::of(&error.into())).or(problem),
+        problem: closed.map(|error| Problem::from_error(&error.into())).or(problem),
         code: fields.text("code"),
         username: fields.text("username"),
         email: fields.text("email"),

@@ -1,6 +1,7 @@
 //! Template pages.
 
 mod editor;
+mod form;
 mod preview;
 
 use axum::Extension;
@@ -17,8 +18,8 @@ use knot_routes::api::state::Shared;
 use self::editor::{DAY_NAMES, Editor, Outcome};
 use self::preview::Preview;
 use super::form::Fields;
-use super::listing::{Column, Key, Listing};
-use super::merge::with;
+use super::listing::{Column, Listing, SortKey};
+use super::merge::with_changes;
 use super::page::{PageError, Shell, show};
 use super::record::{self, Draft, Record, invalid_field};
 use super::route::{Page, get, page, post};
@@ -28,10 +29,10 @@ pub(crate) fn pages() -> Vec<Page> {
     const MANAGE: Needs = Needs::OneOf(&[Permission::ManageTemplates]);
     vec![
         page("/templates", VIEW, get(list)),
-        page("/templates", MANAGE, post(create)).keeping_text(),
+        page("/templates", MANAGE, post(create)).preserving_input(),
         page("/templates/new", MANAGE, get(record::form_new::<Definition>)),
         page("/templates/{id}", VIEW, get(show_one)),
-        page("/templates/{id}", MANAGE, post(change)).keeping_text(),
+        page("/templates/{id}", MANAGE, post(change)).preserving_input(),
         page("/templates/{id}/delete", MANAGE, post(record::remove::<Definition>)),
     ]
 }
@@ -45,18 +46,29 @@ const COLUMNS: &[Column] = &[
     ("active", "Active"),
 ];
 
-struct Row {
+struct TemplateRow {
     template: Template,
     zones: String,
     groups: String,
 }
 
+impl TemplateRow {
+    fn new(directory: &Directory, template: &Template) -> Self {
+        let groups: Vec<String> = template.groups.iter().map(|group| group_name(directory, group)).collect();
+        Self {
+            template: directory.named_template(template),
+            zones: template.zones.join(", "),
+            groups: groups.join(", "),
+        }
+    }
+}
+
 #[derive(askama::Template)]
 #[template(path = "templates.html")]
-struct List {
+struct TemplatesPage {
     shell: Shell,
     list: Listing,
-    rows: Vec<Row>,
+    rows: Vec<TemplateRow>,
     may_manage: bool,
 }
 
@@ -67,49 +79,52 @@ async fn list(
     uri: Uri,
 ) -> Result<Response, PageError> {
     api.accounts.ready().await?;
+
     let mut list = Listing::new("/templates", &uri, COLUMNS);
     let rows = {
         let directory = api.accounts.directory();
-        let is_found = |template: &&Template| {
-            directory.may_see(&by, template, &api.zone) && list.matches(&[&template.name, &template.description])
-        };
-        let row = |template: &Template| Row {
-            template: directory.named_template(template),
-            zones: template.zones.join(", "),
-            groups: template.groups.iter().map(|named| group_name(&directory, named)).collect::<Vec<_>>().join(", "),
-        };
-        let found = directory.templates().filter(is_found).map(row).collect();
+        let found = directory
+            .templates()
+            .filter(|template| directory.may_see(&by, template, &api.zone))
+            .filter(|template| list.matches(&[&template.name, &template.description]))
+            .map(|template| TemplateRow::new(&directory, template))
+            .collect();
         list.arrange(found, |row, column| match column {
-            "description" => Key::text(&row.template.description),
-            "zones" => Key::text(&row.zones),
-            "platform" => Key::text(&row.template.platform),
-            "groups" => Key::text(&row.groups),
+            "description" => SortKey::text(&row.template.description),
+            "zones" => SortKey::text(&row.zones),
+            "platform" => SortKey::text(&row.template.platform),
+            "groups" => SortKey::text(&row.groups),
             "active" => row.template.active.into(),
-            _ => Key::text(&row.template.name),
+            _ => SortKey::text(&row.template.name),
         })
     };
+
     let may_manage = by.may(Permission::ManageTemplates);
-    Ok(show(&List { shell: shell.watching(&[("watch", "templates")]), list, rows, may_manage }))
+    Ok(show(&TemplatesPage { shell: shell.watching(&[("watch", "templates")]), list, rows, may_manage }))
 }
 
 /// A template lists a group by name or by id.
-fn group_name(directory: &Directory, named: &str) -> String {
-    directory.group(named).map_or_else(|| named.to_owned(), |group| directory.group_name(group).into_owned())
+fn group_name(directory: &Directory, id_or_name: &str) -> String {
+    directory.group(id_or_name).map_or_else(|| id_or_name.to_owned(), |group| directory.group_name(group).into_owned())
 }
 
 #[derive(askama::Template)]
 #[template(path = "template_view.html")]
-struct View {
+struct ReadOnlyPage {
     shell: Shell,
     template: Definition,
 }
 
-impl View {
-    /// The enabled days of an enabled schedule.
+impl ReadOnlyPage {
+    /// Describes the hours of each enabled day, if the schedule is enabled.
     fn periods(&self) -> Vec<String> {
+        if !self.template.schedule_enabled {
+            return Vec::new();
+        }
+
         let time = |text: &str| if text.is_empty() { "midnight".to_owned() } else { text.to_owned() };
         let days = DAY_NAMES.iter().zip(&self.template.schedule);
-        let enabled = days.filter(|(_, day)| self.template.schedule_enabled && day.enabled);
+        let enabled = days.filter(|(_, day)| day.enabled);
         enabled.map(|(name, day)| format!("{name}, {} to {}", time(&day.from), time(&day.to))).collect()
     }
 }
@@ -124,16 +139,18 @@ async fn show_one(
 ) -> Result<Response, PageError> {
     let template = record::load::<Definition>(&api, &id).await?;
     if by.may(Permission::ManageTemplates) {
-        let mut editor = Editor::new(&api, shell, Draft::of(Some(id), template)).await?;
-        editor.was_opened_with(Fields::of(&uri).get("opened"));
+        let mut editor = Editor::new(&api, shell, Draft::new(Some(id), template)).await?;
+        editor.was_opened_with(Fields::from_query(&uri).get("opened"));
         return Ok(editor.show());
     }
+
+    // A template that the caller may not see gets the same error as one that does not exist.
     let directory = api.accounts.directory();
     if !directory.may_see(&by, &template, &api.zone) {
         return Err(Refusal::Unknown(Definition::KIND).into());
     }
     let template = directory.definition(directory.template_for(&by, &template));
-    Ok(show(&View { shell: shell.watching(&[("watch", "templates")]), template }))
+    Ok(show(&ReadOnlyPage { shell: shell.watching(&[("watch", "templates")]), template }))
 }
 
 async fn create(
@@ -171,14 +188,13 @@ async fn act(
     if matches!(action, "" | "save") {
         return record::save::<Definition>(api, shell, by, id, fields).await;
     }
+
     // Nothing is saved, so keep the submitted baseline.
-    let stored = match &id {
-        None => Definition::default(),
-        Some(id) => record::load::<Definition>(api, id).await?,
-    };
-    let template = with(&stored, Definition::filled(fields)).map_err(invalid_field)?;
-    let draft = Draft { was: fields.get("was").to_owned(), ..Draft::of(id, template.clone()) };
-    let complaints = if matches!(action, "check" | "preview") { complaints(api, &template) } else { Vec::new() };
+    let stored = record::load_or_default::<Definition>(api, id.as_deref()).await?;
+    let template = with_changes(&stored, Definition::submitted(fields)).map_err(invalid_field)?;
+    let draft = Draft { was: fields.get("was").to_owned(), ..Draft::new(id, template.clone()) };
+
+    let complaints = if matches!(action, "check" | "preview") { validate(api, &template) } else { Vec::new() };
     let (complaints, outcome) = match action {
         "preview" if complaints.is_empty() => match Preview::new(api, by, &template).await? {
             Ok(preview) => (complaints, Outcome::Preview(preview)),
@@ -187,13 +203,15 @@ async fn act(
         "check" | "preview" => (complaints, Outcome::Checked),
         _ => (complaints, Outcome::None),
     };
+
     let mut editor = Editor::new(api, shell, Draft { complaints, ..draft }).await?;
     editor.outcome = outcome;
     editor.add_rows(fields);
     Ok(editor.show())
 }
 
-fn complaints(api: &Shared, template: &Definition) -> Vec<Complaint> {
+/// Validates a template without saving it.
+fn validate(api: &Shared, template: &Definition) -> Vec<Complaint> {
     let mut complaints = api.accounts.library().complaints(template);
     if api.accounts.directory().check_template_name(template).is_err() {
         complaints.push(Complaint::of("name", "is already in use", "choose another name"));

@@ -9,7 +9,9 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use knot_api::build;
-use knot_domain::accounts::{Caller, Grants, NewToken, Permission, Secret, TOKEN_NAME_BYTES_MAX, Token};
+use knot_domain::accounts::{
+    AccountError, Caller, Grants, LoginFrom, NewToken, Permission, Secret, TOKEN_NAME_BYTES_MAX, Token,
+};
 use knot_routes::api::auth::login_from;
 use knot_routes::api::error::ApiError;
 use knot_routes::api::guard::Peer;
@@ -19,7 +21,7 @@ use serde::Deserialize;
 
 use super::form::Fields;
 use super::grants::{self, GrantRow};
-use super::listing::{Column, Key, Listing};
+use super::listing::{Column, Listing, SortKey};
 use super::moment::Moment;
 use super::page::{PageError, Problem, Shell, show, show_as};
 use super::record::invalid_field;
@@ -48,14 +50,14 @@ const COLUMNS: &[Column] = &[
 pub(crate) fn pages() -> Vec<Page> {
     const TOKENS: Needs = Needs::OneOf(&[Permission::UseTokens]);
     vec![
-        page("/api-tokens", TOKENS, get(list).post(create)).keeping_text(),
+        page("/api-tokens", TOKENS, get(list).post(create)).preserving_input(),
         page("/api-tokens/new", TOKENS, get(form)),
         page("/api-tokens/{id}/revoke", TOKENS, post(revoke)),
         page("/api-tokens/{id}/reveal", TOKENS, post(reveal)),
     ]
 }
 
-struct Row {
+struct TokenRow {
     id: String,
     name: String,
     scopes: Vec<String>,
@@ -66,15 +68,30 @@ struct Row {
     revealable: bool,
 }
 
-struct Shown {
+impl TokenRow {
+    fn sort_key(&self, column: &str) -> SortKey {
+        let time = |moment: Option<&Moment>| SortKey::Text(moment.map(|at| at.iso.clone()).unwrap_or_default());
+        match column {
+            "may" => SortKey::text(&self.scopes.join(" ")),
+            "created" => time(Some(&self.created)),
+            "used" => time(self.used.as_ref()),
+            "expires" => time(self.expires.as_ref()),
+            _ => SortKey::text(&self.name),
+        }
+    }
+}
+
+/// A token whose secret the page shows, because the user has just created or revealed it.
+struct RevealedToken {
     name: String,
     secret: String,
+    /// Whether the server stores the secret encrypted, so that the user can reveal it again.
     is_kept: bool,
     /// This server's URL, if the token can connect a leaf.
     origin: Option<String>,
 }
 
-impl Shown {
+impl RevealedToken {
     async fn new(api: &Shared, token: Token, secret: &Secret, is_kept: bool) -> Self {
         let is_unlimited = token.scopes.is_empty() && api.accounts.directory().token_grants(&token.id).is_none();
         let connects_leaf = api.leaf_role.hub().is_ok() && (is_unlimited || token.scopes.contains("leaf"));
@@ -86,14 +103,14 @@ impl Shown {
 
 #[derive(Template)]
 #[template(path = "tokens.html")]
-struct List {
+struct TokensPage {
     shell: Shell,
     problem: Option<Problem>,
-    shown: Option<Shown>,
+    shown: Option<RevealedToken>,
     /// Whether `reveal_tokens` is enabled.
     reveals: bool,
     list: Listing,
-    rows: Vec<Row>,
+    rows: Vec<TokenRow>,
 }
 
 #[derive(Template)]
@@ -107,6 +124,7 @@ struct TokenForm {
     connects_leaf: bool,
     collections: String,
     grant_rows: Vec<GrantRow>,
+    /// The chosen lifetime in seconds, or 0 for no limit.
     expiry: u32,
     expiries: [(u32, &'static str); 5],
     reveals: bool,
@@ -118,55 +136,52 @@ async fn list(
     Extension(by): Extension<Caller>,
     uri: Uri,
 ) -> Result<Response, PageError> {
-    Ok(show(&List::new(&api, shell, &by, &uri).await?))
+    Ok(show(&TokensPage::new(&api, shell, &by, &uri).await?))
 }
 
-impl List {
+impl TokensPage {
     async fn new(api: &Shared, shell: Shell, by: &Caller, uri: &Uri) -> Result<Self, ApiError> {
         api.accounts.caught_up().await?;
         let user = by.user().unwrap_or_default();
         let mut list = Listing::new("/api-tokens", uri, COLUMNS);
         let tokens: Vec<Token> = api.accounts.directory().tokens_of(user).cloned().collect();
         let revealable = api.accounts.revealable(user, &tokens).await?;
+
         let now = api.accounts.now();
         let mut rows = Vec::new();
         for token in tokens {
-            let used = api.accounts.last_use(&token.id).await?.map(|at| used(at, now));
-            rows.push(Row {
+            let used = api.accounts.last_use(&token.id).await?.map(|at| last_used(at, now));
+            rows.push(TokenRow {
                 used,
                 grants: api.accounts.directory().token_grants(&token.id).cloned(),
                 revealable: revealable.contains(&token.id),
                 id: token.id,
                 name: token.name,
                 scopes: token.scopes.into_iter().collect(),
-                created: Moment::of(token.created_at, now),
-                expires: token.expires_at.map(|at| Moment::of(at, now)),
+                created: Moment::new(token.created_at, now),
+                expires: token.expires_at.map(|at| Moment::new(at, now)),
             });
         }
-        let time = |moment: &Option<Moment>| Key::Text(moment.as_ref().map(|at| at.iso.clone()).unwrap_or_default());
-        let rows = list.arrange(rows, |row, column| match column {
-            "may" => Key::text(&row.scopes.join(" ")),
-            "created" => Key::Text(row.created.iso.clone()),
-            "used" => time(&row.used),
-            "expires" => time(&row.expires),
-            _ => Key::text(&row.name),
-        });
-        let (shell, reveals) = (shell.watching(&[("watch", "own")]), api.accounts.reveals_tokens());
+        let rows = list.arrange(rows, TokenRow::sort_key);
+
+        let shell = shell.watching(&[("watch", "own")]);
+        let reveals = api.accounts.reveals_tokens();
         Ok(Self { shell, problem: None, shown: None, reveals, list, rows })
     }
 }
 
 /// Last use is only accurate to one hour.
-fn used(at: i64, now: i64) -> Moment {
-    let moment = Moment::of(at, now);
+fn last_used(at: i64, now: i64) -> Moment {
+    let moment = Moment::new(at, now);
     if now.saturating_sub(at) < HOUR_MS { Moment { ago: "in the last hour".to_owned(), ..moment } } else { moment }
 }
 
 async fn form(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri: Uri) -> Response {
-    show(&TokenForm { connects_leaf: Fields::of(&uri).has("leaf"), ..TokenForm::new(&api, shell) })
+    show(&TokenForm { connects_leaf: Fields::from_query(&uri).has("leaf"), ..TokenForm::new(&api, shell) })
 }
 
 impl TokenForm {
+    /// Whether `grant_rows.html` offers sharing and quotas.
     const ALLOWS_SHARING: bool = false;
 
     fn new(api: &Shared, shell: Shell) -> Self {
@@ -184,6 +199,18 @@ impl TokenForm {
             reveals: api.accounts.reveals_tokens(),
         }
     }
+
+    fn scopes(&self) -> BTreeSet<String> {
+        let collections = self.collections.split([' ', ',']).filter(|name| !name.is_empty());
+        let mut scopes: BTreeSet<String> = collections.map(|name| format!("documents:{name}")).collect();
+        if self.reads {
+            scopes.insert("read".to_owned());
+        }
+        if self.connects_leaf {
+            scopes.insert("leaf".to_owned());
+        }
+        scopes
+    }
 }
 
 async fn create(
@@ -196,7 +223,7 @@ async fn create(
 ) -> Result<Response, PageError> {
     let from = login_from(&api, peer.as_deref(), &headers);
     let fields = Fields::read(&api, &headers, body).await?;
-    let granted = grants::filled(&fields);
+    let granted = grants::submitted(&fields);
     let form = TokenForm {
         grant_rows: grants::rows(&granted),
         name: fields.text("name"),
@@ -209,35 +236,41 @@ async fn create(
     if fields.is_resumed() {
         return Ok(show(&TokenForm { problem: Some(Problem::resumed()), ..form }));
     }
-    let now = api.accounts.now();
-    let expires_at = (form.expiry > 0).then(|| now.saturating_add(i64::from(form.expiry) * 1_000));
-    let (password, name, scopes) = (fields.secret("password"), form.name.clone(), form.scopes());
-    let is_kept = !password.is_empty();
-    let made = async {
-        let grants = Some(grants::parse(&granted)?).filter(|grants| !grants.is_empty());
-        let new = build!(NewToken { name, scopes, grants, expires_at });
-        api.accounts.issue_token(&by, new, is_kept.then_some((&password, &from))).await
-    };
-    match made.await {
+
+    // With the user's password, the server keeps the token so that it can be revealed later.
+    let password = fields.optional_secret("password");
+    let is_kept = password.is_some();
+    let confirmation = password.as_ref().map(|password| (password, &from));
+    match issue(&api, &by, &form, &granted, confirmation).await {
         Ok((token, secret)) => {
-            let list = List::new(&api, shell, &by, &Uri::default()).await?;
-            let shown = Some(Shown::new(&api, token, &secret, is_kept).await);
-            Ok(show_as(StatusCode::CREATED, &List { shown, ..list }))
+            let list = TokensPage::new(&api, shell, &by, &Uri::default()).await?;
+            let shown = Some(RevealedToken::new(&api, token, &secret, is_kept).await);
+            Ok(show_as(StatusCode::CREATED, &TokensPage { shown, ..list }))
         }
         Err(error) => {
-            let problem = Problem::of(&error.into());
+            let problem = Problem::from_error(&error.into());
             Ok(show_as(problem.status, &TokenForm { problem: Some(problem), ..form }))
         }
     }
 }
 
-impl TokenForm {
-    fn scopes(&self) -> BTreeSet<String> {
-        let marked =
-            self.reads.then(|| "read".to_owned()).into_iter().chain(self.connects_leaf.then(|| "leaf".to_owned()));
-        let names = self.collections.split([' ', ',']).filter(|name| !name.is_empty());
-        marked.chain(names.map(|name| format!("documents:{name}"))).collect()
-    }
+/// Creates the token that `form` and the grants in `granted` describe.
+async fn issue(
+    api: &Shared,
+    by: &Caller,
+    form: &TokenForm,
+    granted: &[String],
+    password: Option<(&Secret, &LoginFrom)>,
+) -> Result<(Token, Secret), AccountError> {
+    let now = api.accounts.now();
+    let expires_at = (form.expiry > 0).then(|| now.saturating_add(i64::from(form.expiry) * 1_000));
+
+    // A form without grants asks for no such limit, while an empty set would allow no document.
+    let grants = grants::parse(granted)?;
+    let grants = if grants.is_empty() { None } else { Some(grants) };
+
+    let new = build!(NewToken { name: form.name.clone(), scopes: form.scopes(), grants, expires_at });
+    api.accounts.issue_token(by, new, password).await
 }
 
 async fn reveal(
@@ -252,15 +285,16 @@ async fn reveal(
     let from = login_from(&api, peer.as_deref(), &headers);
     let password = Fields::read(&api, &headers, body).await?.secret("password");
     let revealed = api.accounts.reveal_token(&by, &id, &password, &from).await;
-    let list = List::new(&api, shell, &by, &Uri::default()).await?;
+
+    let list = TokensPage::new(&api, shell, &by, &Uri::default()).await?;
     Ok(match revealed {
         Ok((token, secret)) => {
-            let shown = Some(Shown::new(&api, token, &secret, true).await);
-            show(&List { shown, ..list })
+            let shown = Some(RevealedToken::new(&api, token, &secret, true).await);
+            show(&TokensPage { shown, ..list })
         }
         Err(error) => {
-            let problem = Problem::of(&error.into());
-            show_as(problem.status, &List { problem: Some(problem), ..list })
+            let problem = Problem::from_error(&error.into());
+            show_as(problem.status, &TokensPage { problem: Some(problem), ..list })
         }
     })
 }
@@ -274,9 +308,9 @@ async fn revoke(
     match api.accounts.revoke_token(&by, &id).await {
         Ok(()) => Ok(Redirect::to("/api-tokens?done=token-revoked").into_response()),
         Err(error) => {
-            let problem = Problem::of(&error.into());
-            let list = List::new(&api, shell, &by, &Uri::default()).await?;
-            Ok(show_as(problem.status, &List { problem: Some(problem), ..list }))
+            let problem = Problem::from_error(&error.into());
+            let list = TokensPage::new(&api, shell, &by, &Uri::default()).await?;
+            Ok(show_as(problem.status, &TokensPage { problem: Some(problem), ..list }))
         }
     }
 }

@@ -20,8 +20,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::form::Fields;
-use super::listing::{Column, Key, Listing};
-use super::merge::{Baseline, Merged, Values, chosen, to_values, with};
+use super::listing::{Column, Listing, SortKey};
+use super::merge::{Baseline, Submission, Values, to_values, with_changes};
 use super::moment::Moment;
 use super::page::{PageError, Problem, Shell, show, show_as};
 use super::record::{Draft, invalid_field};
@@ -39,14 +39,14 @@ const COLUMNS: &[Column] = &[
 pub(crate) fn pages() -> Vec<Page> {
     const USERS: Needs = Needs::OneOf(&[Permission::ManageUsers]);
     vec![
-        page("/users", USERS, get(list).post(create)).keeping_text(),
+        page("/users", USERS, get(list).post(create)).preserving_input(),
         page("/users/new", USERS, get(form_new)),
-        page("/users/{id}", USERS, get(form_of).post(change)).keeping_text(),
+        page("/users/{id}", USERS, get(form_edit).post(change)).preserving_input(),
         page("/users/{id}/delete", USERS, post(remove)),
     ]
 }
 
-struct Row {
+struct UserRow {
     id: String,
     username: String,
     email: String,
@@ -57,16 +57,31 @@ struct Row {
     created: Moment,
 }
 
-#[derive(Template)]
-#[template(path = "users.html")]
-struct List {
-    shell: Shell,
-    list: Listing,
-    rows: Vec<Row>,
+impl UserRow {
+    fn new(directory: &Directory, user: &User, by: &Caller, now: i64) -> Self {
+        Self {
+            id: user.id.clone(),
+            username: directory.username(user).into_owned(),
+            email: user.email.clone(),
+            roles: role_names(directory, user),
+            groups: group_names(directory, user),
+            is_active: user.active,
+            is_me: by.user() == Some(&user.id),
+            created: Moment::new(user.created_at, now),
+        }
+    }
 }
 
-/// A checkbox.
-pub(crate) struct Choice {
+#[derive(Template)]
+#[template(path = "users.html")]
+struct UsersPage {
+    shell: Shell,
+    list: Listing,
+    rows: Vec<UserRow>,
+}
+
+/// A checkbox for a role or group.
+pub(crate) struct Checkbox {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) is_chosen: bool,
@@ -78,31 +93,33 @@ struct UserForm {
     shell: Shell,
     problem: Option<Problem>,
     draft: Draft<User>,
-    roles: Vec<Choice>,
-    groups: Vec<Choice>,
+    roles: Vec<Checkbox>,
+    groups: Vec<Checkbox>,
     password_min: usize,
     uses_sign_on: bool,
     has_factor: bool,
     is_me: bool,
 }
 
-impl UserForm {
-    fn time_zones() -> impl Iterator<Item = &'static str> {
-        time_zones()
-    }
-}
-
 /// Counts users per role or group id.
-pub(crate) fn tally(directory: &Directory, ids: impl Fn(&User) -> &BTreeSet<String>) -> BTreeMap<String, usize> {
-    let mut tally = BTreeMap::new();
+pub(crate) fn count_users(directory: &Directory, ids: impl Fn(&User) -> &BTreeSet<String>) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
     for id in directory.users().flat_map(ids) {
-        *tally.entry(id.clone()).or_default() += 1;
+        *counts.entry(id.clone()).or_default() += 1;
     }
-    tally
+    counts
 }
 
-fn names<'a>(names: impl Iterator<Item = std::borrow::Cow<'a, str>>) -> String {
-    let mut names: Vec<_> = names.collect();
+fn role_names(directory: &Directory, user: &User) -> String {
+    let roles = user.roles.iter().filter_map(|id| directory.role(id));
+    let mut names: Vec<_> = roles.map(|role| directory.role_name(&role).into_owned()).collect();
+    names.sort();
+    names.join(", ")
+}
+
+fn group_names(directory: &Directory, user: &User) -> String {
+    let groups = user.groups.iter().filter_map(|id| directory.group(id));
+    let mut names: Vec<_> = groups.map(|group| directory.group_name(group)).collect();
     names.sort();
     names.join(", ")
 }
@@ -116,43 +133,27 @@ async fn list(
     api.accounts.ready().await?;
     let mut list = Listing::new("/users", &uri, COLUMNS);
     let now = api.accounts.now();
+
     let rows = {
         let directory = api.accounts.directory();
-        let roles = |user: &User| {
-            let roles = user.roles.iter().filter_map(|id| directory.role(id));
-            names(roles.map(|role| directory.role_name(&role).into_owned().into()))
-        };
-        let groups = |user: &User| {
-            let groups = user.groups.iter().filter_map(|id| directory.group(id));
-            names(groups.map(|group| directory.group_name(group)))
-        };
         let found = directory.users().filter(|user| list.matches(&[&user.username, &user.email])).collect();
         let users = list.arrange(found, |user, column| match column {
-            "email" => Key::text(&user.email),
-            "roles" => Key::text(&roles(user)),
-            "groups" => Key::text(&groups(user)),
+            "email" => SortKey::text(&user.email),
+            "roles" => SortKey::text(&role_names(&directory, user)),
+            "groups" => SortKey::text(&group_names(&directory, user)),
             "active" => user.active.into(),
-            "created" => Key::Number(user.created_at),
-            _ => Key::text(&user.username),
+            "created" => SortKey::Number(user.created_at),
+            _ => SortKey::text(&user.username),
         });
-        let row = |user: &User| Row {
-            id: user.id.clone(),
-            username: directory.username(user).into_owned(),
-            email: user.email.clone(),
-            roles: roles(user),
-            groups: groups(user),
-            is_active: user.active,
-            is_me: by.user() == Some(&user.id),
-            created: Moment::of(user.created_at, now),
-        };
-        users.into_iter().map(row).collect()
+        users.into_iter().map(|user| UserRow::new(&directory, user, &by, now)).collect()
     };
-    Ok(show(&List { shell: shell.watching(&[("watch", "accounts")]), list, rows }))
+    Ok(show(&UsersPage { shell: shell.watching(&[("watch", "accounts")]), list, rows }))
 }
 
 impl UserForm {
     fn new(directory: &Directory, shell: Shell, draft: Draft<User>, is_me: bool) -> Self {
-        let (roles, groups) = choices(directory, &draft.record);
+        let roles = role_choices(directory, &draft.record.roles);
+        let groups = group_choices(directory, &draft.record.groups);
         Self {
             uses_sign_on: directory.uses_sign_on(&draft.record.id),
             has_factor: false,
@@ -166,31 +167,41 @@ impl UserForm {
         }
     }
 
+    fn time_zones() -> impl Iterator<Item = &'static str> {
+        time_zones()
+    }
+
     fn show(&self) -> Response {
         show_as(self.problem.as_ref().map_or(StatusCode::OK, |problem| problem.status), self)
     }
 }
 
-/// All roles and all groups, with those of `user` chosen.
-pub(crate) fn choices(directory: &Directory, user: &User) -> (Vec<Choice>, Vec<Choice>) {
-    let role = |role: std::borrow::Cow<'_, knot_domain::accounts::Role>| Choice {
+/// A checkbox for each role. The roles whose ids are in `chosen` are checked.
+pub(crate) fn role_choices(directory: &Directory, chosen: &BTreeSet<String>) -> Vec<Checkbox> {
+    let choices = directory.roles().map(|role| Checkbox {
         name: directory.role_name(&role).into_owned(),
-        is_chosen: user.roles.contains(&role.id),
+        is_chosen: chosen.contains(&role.id),
         id: role.id.clone(),
-    };
-    let group = |group: &knot_domain::accounts::Group| Choice {
-        name: directory.group_name(group).into_owned(),
-        is_chosen: user.groups.contains(&group.id),
-        id: group.id.clone(),
-    };
-    let mut roles: Vec<Choice> = directory.roles().map(role).collect();
-    let mut groups: Vec<Choice> = directory.groups().map(group).collect();
-    roles.sort_by_cached_key(|choice| choice.name.to_lowercase());
-    groups.sort_by_cached_key(|choice| choice.name.to_lowercase());
-    (roles, groups)
+    });
+    sorted_by_name(choices.collect())
 }
 
-fn filled(fields: &Fields) -> Values {
+/// A checkbox for each group. The groups whose ids are in `chosen` are checked.
+pub(crate) fn group_choices(directory: &Directory, chosen: &BTreeSet<String>) -> Vec<Checkbox> {
+    let choices = directory.groups().map(|group| Checkbox {
+        name: directory.group_name(group).into_owned(),
+        is_chosen: chosen.contains(&group.id),
+        id: group.id.clone(),
+    });
+    sorted_by_name(choices.collect())
+}
+
+fn sorted_by_name(mut choices: Vec<Checkbox>) -> Vec<Checkbox> {
+    choices.sort_by_cached_key(|choice| choice.name.to_lowercase());
+    choices
+}
+
+fn submitted(fields: &Fields) -> Values {
     to_values(&json!({
         "username": fields.text("username"),
         "email": fields.text("email"),
@@ -205,9 +216,10 @@ fn filled(fields: &Fields) -> Values {
     }))
 }
 
-/// Omits roles and groups unknown to this server.
+/// The stored values that the form can change. Roles and groups that this server does not know have no checkbox, and
+/// are omitted so that a save does not remove them.
 fn shown(directory: &Directory, user: &User) -> Values {
-    let on_form = filled(&Fields::default());
+    let on_form = submitted(&Fields::default());
     let known = User {
         roles: user.roles.iter().filter(|id| directory.role(id).is_some()).cloned().collect(),
         groups: user.groups.iter().filter(|id| directory.group(id).is_some()).cloned().collect(),
@@ -217,7 +229,7 @@ fn shown(directory: &Directory, user: &User) -> Values {
 }
 
 fn draft(directory: &Directory, id: Option<String>, user: User) -> Draft<User> {
-    let was = Baseline::of(&shown(directory, &user)).text();
+    let was = Baseline::new(&shown(directory, &user)).text();
     Draft { id, record: user, was, problem: None, theirs: Values::new(), complaints: Vec::new() }
 }
 
@@ -228,7 +240,7 @@ async fn form_new(State(api): State<Shared>, Extension(shell): Extension<Shell>)
     Ok(UserForm::new(&directory, shell, draft(&directory, None, user), false).show())
 }
 
-async fn form_of(
+async fn form_edit(
     State(api): State<Shared>,
     Extension(shell): Extension<Shell>,
     Extension(by): Extension<Caller>,
@@ -250,8 +262,10 @@ async fn create(
     body: Body,
 ) -> Result<Response, PageError> {
     let fields = Fields::read(&api, &headers, body).await?;
-    let values = filled(&fields);
-    let user = with(&User::default(), values.clone()).map_err(invalid_field)?;
+    let values = submitted(&fields);
+    let user = with_changes(&User::default(), values.clone()).map_err(invalid_field)?;
+
+    // `NewUser` has fields of its own for these four values.
     let rest = UserChange { username: None, email: None, active: None, roles: None, ..change_of(values)? };
     let new = NewUser {
         username: user.username.clone(),
@@ -261,14 +275,16 @@ async fn create(
         active: user.active,
         rest,
     };
+
     let problem = if fields.is_resumed() {
         Problem::resumed()
     } else {
         let Err(error) = api.accounts.create_user(&by, new).await else {
             return Ok(Redirect::to("/users?done=user-created").into_response());
         };
-        Problem::of(&error.into())
+        Problem::from_error(&error.into())
     };
+
     let directory = api.accounts.directory();
     let draft = Draft { problem: Some(problem), ..draft(&directory, None, user) };
     Ok(UserForm::new(&directory, shell, draft, false).show())
@@ -289,28 +305,36 @@ async fn change(
 ) -> Result<Response, PageError> {
     let fields = Fields::read(&api, &headers, body).await?;
     let was = Baseline::read(&fields).ok_or(error::RequestError::NoBaseline)?;
-    let mine = chosen(filled(&fields), &fields);
-    let merged =
-        |directory: &Directory, stored: &User| Merged::new(&was, &mine, &shown(directory, stored), &to_values(stored));
-    let password = Some(fields.secret("password")).filter(|password| !password.is_empty());
-    let change = |directory: &Directory, stored: &User| {
-        Ok(UserChange { password, ..change_of(merged(directory, stored).undisputed()?)? })
-    };
+    let submission = Submission::new(was, submitted(&fields), &fields);
+
     let problem = if fields.is_resumed() {
         Problem::resumed()
     } else {
-        let (present, from) = (fields.present_password(), login_from(&api, peer.as_deref(), &headers));
-        let Err(error) = api.accounts.change_user_confirmed(&by, &id, present.as_ref().zip(Some(&from)), change).await
-        else {
-            return Ok(Redirect::to("/users?done=user-changed").into_response());
+        let password = fields.optional_secret("password");
+        let change = |directory: &Directory, stored: &User| {
+            let changed = submission.merge(&shown(directory, stored), &to_values(stored)).undisputed()?;
+            Ok(UserChange { password, ..change_of(changed)? })
         };
-        Problem::of(&error.into())
+
+        // Callers need their current password only to change their own password, names or keys.
+        let current_password = fields.current_password();
+        let from = login_from(&api, peer.as_deref(), &headers);
+        let confirmation = current_password.as_ref().map(|password| (password, &from));
+        match api.accounts.change_user_confirmed(&by, &id, confirmation, change).await {
+            Ok(()) => return Ok(Redirect::to("/users?done=user-changed").into_response()),
+            Err(error) => Problem::from_error(&error.into()),
+        }
     };
+
+    // Nothing was saved. Show the input on top of what is stored now.
     let directory = api.accounts.directory();
     let stored = directory.user(&id).ok_or(Refusal::Unknown("user"))?.clone();
-    let Merged { changed, disputed } = merged(&directory, &stored);
-    let theirs = shown(&directory, &stored).into_iter().filter(|(name, _)| disputed.contains(name)).collect();
-    let (record, is_me) = (with(&stored, changed).map_err(invalid_field)?, by.user() == Some(&id));
+    let shown = shown(&directory, &stored);
+    let merged = submission.merge(&shown, &to_values(&stored));
+    let theirs = merged.theirs(shown);
+    let record = with_changes(&stored, merged.changed).map_err(invalid_field)?;
+
+    let is_me = by.user() == Some(&id);
     let draft = Draft { record, problem: Some(problem), theirs, ..draft(&directory, Some(id), stored) };
     Ok(UserForm::new(&directory, shell, draft, is_me).show())
 }
@@ -327,6 +351,6 @@ async fn remove(
     };
     let directory = api.accounts.directory();
     let Some(user) = directory.user(&id).cloned() else { return Err(error.into()) };
-    let draft = Draft { problem: Some(Problem::of(&error.into())), ..draft(&directory, Some(id), user) };
+    let draft = Draft { problem: Some(Problem::from_error(&error.into())), ..draft(&directory, Some(id), user) };
     Ok(UserForm::new(&directory, shell, draft, is_me).show())
 }

@@ -13,7 +13,7 @@ use knot_routes::api::state::Shared;
 use serde_json::json;
 
 use super::form::Fields;
-use super::listing::{Column, Key, Listing};
+use super::listing::{Column, Listing, SortKey};
 use super::merge::{Values, to_values};
 use super::page::{PageError, Problem, Shell, sentence, show};
 use super::record::{self, Draft, Record};
@@ -23,21 +23,21 @@ use super::zones::{ZonePreview, entries};
 pub(crate) fn pages() -> Vec<Page> {
     const VARIABLES: Needs = Needs::OneOf(&[Permission::ManageVariables]);
     vec![
-        page("/variables", VARIABLES, get(list).post(record::create::<TemplateVariable>)).keeping_text(),
+        page("/variables", VARIABLES, get(list).post(record::create::<TemplateVariable>)).preserving_input(),
         page("/variables/new", VARIABLES, get(record::form_new::<TemplateVariable>)),
         page(
             "/variables/{id}",
             VARIABLES,
-            get(record::form_of::<TemplateVariable>).post(record::change::<TemplateVariable>),
+            get(record::form_edit::<TemplateVariable>).post(record::change::<TemplateVariable>),
         )
-        .keeping_text(),
+        .preserving_input(),
         page("/variables/{id}/delete", VARIABLES, post(record::remove::<TemplateVariable>)),
     ]
 }
 
 const COLUMNS: &[Column] = &[("name", "Name"), ("zones", "Zones"), ("protected", "Protected")];
 
-struct Row {
+struct VariableRow {
     id: String,
     name: String,
     zones: String,
@@ -46,10 +46,10 @@ struct Row {
 
 #[derive(Template)]
 #[template(path = "variables.html")]
-struct List {
+struct VariablesPage {
     shell: Shell,
     list: Listing,
-    rows: Vec<Row>,
+    rows: Vec<VariableRow>,
 }
 
 #[derive(Template)]
@@ -60,40 +60,44 @@ struct VariableForm {
     draft: Draft<TemplateVariable>,
     zone_preview: ZonePreview,
     name_max: usize,
-    /// The stored value is protected.
+    /// Whether the stored value is protected, so that a blank input keeps it.
     keeps_value: bool,
 }
 
 async fn list(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri: Uri) -> Result<Response, PageError> {
     api.accounts.ready().await?;
+
     let mut list = Listing::new("/variables", &uri, COLUMNS);
     let rows = {
         let directory = api.accounts.directory();
-        let row = |variable: &TemplateVariable| Row {
+        let row = |variable: &TemplateVariable| VariableRow {
             id: variable.id.clone(),
             name: variable.name.clone(),
             zones: variable.zones.join(", "),
             is_protected: variable.protected,
         };
+
         let found = directory.variables().filter(|variable| list.matches(&[&variable.name])).map(row).collect();
         list.arrange(found, |row, column| match column {
-            "zones" => Key::text(&row.zones),
+            "zones" => SortKey::text(&row.zones),
             "protected" => row.is_protected.into(),
-            _ => Key::text(&row.name),
+            _ => SortKey::text(&row.name),
         })
     };
-    Ok(show(&List { shell: shell.watching(&[("watch", "templates")]), list, rows }))
+    Ok(show(&VariablesPage { shell: shell.watching(&[("watch", "templates")]), list, rows }))
 }
 
 impl VariableForm {
+    /// The errors of a field, including those of its entries, such as `zones[1]`.
     fn errors(&self, field: &str) -> Vec<String> {
-        let complaints = self.draft.complaints.iter();
-        let here = complaints.filter(|complaint| complaint.field.split('[').next() == Some(field));
-        here.map(|complaint| {
-            let hint = complaint.hint.as_deref().map(sentence).unwrap_or_default();
-            format!("{} {hint}", sentence(&complaint.message))
-        })
-        .collect()
+        let mut errors = Vec::new();
+        for complaint in &self.draft.complaints {
+            if complaint.field.split('[').next() == Some(field) {
+                let hint = complaint.hint.as_deref().map(sentence).unwrap_or_default();
+                errors.push(format!("{} {hint}", sentence(&complaint.message)));
+            }
+        }
+        errors
     }
 }
 
@@ -105,11 +109,11 @@ impl Record for TemplateVariable {
         directory.variable(id).cloned()
     }
 
-    fn filled(fields: &Fields) -> Values {
+    fn submitted(fields: &Fields) -> Values {
         to_values(&json!({
             "name": fields.text("name"),
             "zones": entries(fields.get("zones")),
-            "value": fields.get("value").replace('\r', ""),
+            "value": fields.multiline("value"),
             "protected": fields.has("protected"),
         }))
     }

@@ -9,7 +9,7 @@ use axum::response::Response;
 use knot_domain::accounts::Permission;
 use knot_domain::{leaves, zones};
 use knot_engine::membership::Status;
-use knot_node::handle::Stopped;
+use knot_node::handle::{ServerEngine, Stopped};
 use knot_routes::api::operation::Needs;
 use knot_routes::api::state::Shared;
 
@@ -22,30 +22,27 @@ pub(crate) fn pages() -> Vec<Page> {
     vec![page("/zones", WRITES, get(preview))]
 }
 
-pub(crate) struct Zone {
+pub(crate) struct PreviewedZone {
     pub(crate) name: String,
     pub(crate) is_allowed: bool,
+    /// Whether this server is in the zone.
     pub(crate) is_here: bool,
 }
 
+/// What a zone list, such as `!gb, us`, means for each known zone.
 pub(crate) struct ZonePreview {
     pub(crate) text: String,
-    pub(crate) zones: Vec<Zone>,
+    pub(crate) zones: Vec<PreviewedZone>,
     pub(crate) warnings: Vec<String>,
 }
 
 impl ZonePreview {
     pub(crate) async fn new(api: &Shared, list: &[String]) -> Result<Self, Stopped> {
-        let known = api.handle.query(|engine, _| {
-            let is_here = |member: &knot_engine::membership::Member| {
-                member.status != Status::Left && !engine.evicted().contains(&member.record.node)
-            };
-            engine.members().filter(is_here).map(|member| member.record.zone.clone()).collect::<BTreeSet<String>>()
-        });
-        let mut known = known.await?;
+        let mut known = api.handle.query(|engine, _| member_zones(engine)).await?;
         known.insert(leaves::ZONE.to_owned());
         let known: Vec<String> = known.into_iter().collect();
-        let zone = |name: &String| Zone {
+
+        let zone = |name: &String| PreviewedZone {
             is_allowed: zones::allows(list, name),
             is_here: **name == *api.zone,
             name: name.clone(),
@@ -56,6 +53,16 @@ impl ZonePreview {
     }
 }
 
+/// The zones of the members that have neither left nor been evicted.
+fn member_zones(engine: &ServerEngine) -> BTreeSet<String> {
+    engine
+        .members()
+        .filter(|member| member.status != Status::Left && !engine.evicted().contains(&member.record.node))
+        .map(|member| member.record.zone.clone())
+        .collect()
+}
+
+/// Splits a typed zone list at commas and whitespace.
 pub(crate) fn entries(text: &str) -> Vec<String> {
     text.split([',', ' ', '\t', '\n', '\r']).filter(|entry| !entry.is_empty()).map(str::to_owned).collect()
 }
@@ -67,7 +74,7 @@ struct PreviewFragment {
 }
 
 async fn preview(State(api): State<Shared>, uri: Uri) -> Result<Response, PageError> {
-    let list = entries(Fields::of(&uri).get("zones"));
+    let list = entries(Fields::from_query(&uri).get("zones"));
     Ok(show(&PreviewFragment { zone_preview: ZonePreview::new(&api, &list).await? }))
 }
 

@@ -19,6 +19,7 @@ use crate::page::{PageError, Shell, show};
 
 const DISMISSED: &str = "/cluster-info?done=entry-dismissed";
 
+/// The progress of trimming, and the first page of each list that an operator must resolve.
 pub(super) struct HistorySection {
     pub(super) trimming: Trimming,
     pub(super) unplaced: EntryPage<UnplacedEntry>,
@@ -37,12 +38,15 @@ impl HistorySection {
     }
 
     pub(super) fn retention(&self) -> String {
-        let limited = |seconds| format!("for at least {}", format_duration(Duration::from_secs(seconds)));
-        self.trimming.retention_s.map_or_else(|| "forever".to_owned(), limited)
+        match self.trimming.retention_s {
+            Some(seconds) => format!("for at least {}", format_duration(Duration::from_secs(seconds))),
+            None => "forever".to_owned(),
+        }
     }
 
+    /// When trimming began to wait for `server`.
     pub(super) fn since(&self, server: &Awaited) -> Moment {
-        Moment::of(server.since.0, self.now_ms)
+        Moment::new(server.since.0, self.now_ms)
     }
 }
 
@@ -51,6 +55,7 @@ impl HistorySection {
 struct UnplacedPage {
     shell: Shell,
     row: UnplacedEntry,
+    /// This server's former version of the document, or `None` for a deletion.
     text: Option<String>,
 }
 
@@ -96,6 +101,7 @@ pub(super) async fn dismiss_all_unplaced(
     resolve_all(&api, &by, Resolution::Dismiss, "/cluster-info?done=unplaced-all-dismissed").await
 }
 
+/// Resolves all unplaced edits, and redirects to the URL `done` unless some were skipped.
 async fn resolve_all(api: &Shared, by: &Caller, resolution: Resolution, done: &str) -> Result<Redirect, PageError> {
     let is_complete = recovery::resolve_all(api, by, resolution).await?.skipped == 0;
     Ok(Redirect::to(if is_complete { done } else { "/cluster-info?done=unplaced-skipped" }))

@@ -7,7 +7,9 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
 use knot_domain::accounts::{Caller, Permission};
-use knot_engine::NodeId;
+use knot_engine::{Instant, NodeId};
+use knot_node::handle::ServerEngine;
+use knot_node::links::Links;
 use knot_node::transitions::Transition;
 use knot_routes::api::cluster::{MemberSelector, force_leave_member};
 use knot_routes::api::error::{ApiError, MemberError};
@@ -15,13 +17,15 @@ use knot_routes::api::eviction;
 use knot_routes::api::member_status::{EVICTED, status_name};
 use knot_routes::api::state::Shared;
 
-use super::{Row, path_to};
+use super::row::{ServerRow, path_to};
 use crate::form::Fields;
 use crate::moment::{Moment, format_duration, milliseconds};
 use crate::page::{PageError, Problem, Shell, show_as};
 
-struct Details {
-    row: Row,
+/// What the engine knows about a server.
+#[derive(Default)]
+struct ServerDetails {
+    row: ServerRow,
     url: String,
     addresses: Vec<String>,
     incarnation: String,
@@ -31,27 +35,44 @@ struct Details {
     is_last_of_zone: bool,
 }
 
-impl Details {
-    /// An evicted server without a member record.
-    fn unknown_evicted(node: &NodeId) -> Self {
-        Self {
-            row: Row::unknown_evicted(node),
-            url: String::new(),
-            addresses: Vec::new(),
-            incarnation: String::new(),
-            path: String::new(),
-            last_seen: None,
-            is_expected: false,
-            is_last_of_zone: false,
-        }
+impl ServerDetails {
+    /// Returns `None` if the server is neither a member nor evicted.
+    fn read(engine: &ServerEngine, node: &NodeId, links: &Links, now: Instant) -> Option<Self> {
+        let Some(member) = engine.member(node) else {
+            let is_evicted = engine.evicted().contains(node);
+            return is_evicted.then(|| Self { row: ServerRow::unknown_evicted(node), ..Self::default() });
+        };
+
+        Some(Self {
+            row: ServerRow::new(engine, &member, links, now),
+            url: member.record.url.clone(),
+            addresses: member.record.addresses.iter().map(ToString::to_string).collect(),
+            incarnation: member.record.incarnation.to_string(),
+            path: path_to(engine, &member, links),
+            last_seen: member.last_seen.map(|seen| now.since(seen)),
+            is_expected: member.is_expected(),
+            is_last_of_zone: engine.is_last_of_zone(&member.record),
+        })
     }
 }
 
-struct Step {
+/// One change of the server's status.
+struct TransitionRow {
     from: &'static str,
     to: &'static str,
     at: Moment,
     why: String,
+}
+
+impl TransitionRow {
+    fn new(transition: &Transition, now: i64) -> Self {
+        Self {
+            from: transition.from.map_or("unknown", status_name),
+            to: status_name(transition.to),
+            at: Moment::new(transition.at.0, now),
+            why: transition.why(),
+        }
+    }
 }
 
 #[derive(Template)]
@@ -59,12 +80,12 @@ struct Step {
 struct ServerPage {
     shell: Shell,
     problem: Option<Problem>,
-    details: Details,
-    steps: Vec<Step>,
+    details: ServerDetails,
+    steps: Vec<TransitionRow>,
     uptime: String,
     documents: u64,
     may_manage: bool,
-    /// Eviction reason.
+    /// Why the server was evicted.
     reason: Option<String>,
 }
 
@@ -72,45 +93,31 @@ impl ServerPage {
     async fn new(api: &Shared, shell: Shell, by: &Caller, id: &str) -> Result<Self, ApiError> {
         let node: NodeId = id.parse().map_err(|_| MemberError::Unknown)?;
         let links = api.handle.links().clone();
-        let looked = api.handle.query(move |engine, now| {
-            let documents = engine.scopes().iter().map(|scope| scope.documents).sum();
-            let Some(member) = engine.member(&node) else {
-                let is_evicted = engine.evicted().contains(&node);
-                return is_evicted.then(|| (Details::unknown_evicted(&node), documents)).ok_or(MemberError::Unknown);
-            };
-            let details = Details {
-                row: Row::of(engine, &member, &links, now),
-                url: member.record.url.clone(),
-                addresses: member.record.addresses.iter().map(ToString::to_string).collect(),
-                incarnation: member.record.incarnation.to_string(),
-                path: path_to(engine, &member, &links),
-                last_seen: member.last_seen.map(|seen| now.since(seen)),
-                is_expected: member.is_expected(),
-                is_last_of_zone: engine.is_last_of_zone(&member.record),
-            };
-            Ok((details, documents))
+        let query = api.handle.query(move |engine, now| {
+            let documents: u64 = engine.scopes().iter().map(|scope| scope.documents).sum();
+            (ServerDetails::read(engine, &node, &links, now), documents)
         });
-        let (mut details, documents) = looked.await??;
-        details.row = details.row.with(&api.spaces.places().await?, (api.wall)().0);
-        let mut reason = None;
-        if details.row.state == EVICTED {
-            reason = eviction::reason_of(api, &node).await?;
-        }
+        let (details, documents) = query.await?;
+        let mut details = details.ok_or(MemberError::Unknown)?;
+        details.row = details.row.with_report(&api.spaces.places().await?, (api.wall)().0);
+
+        let reason = if details.row.state == EVICTED { eviction::reason_of(api, &node).await? } else { None };
         if details.row.name.is_empty() {
             details.row.name = eviction::name_of(api, &node).await?.unwrap_or_else(|| details.row.id.clone());
         }
+
         let now = (api.wall)().0;
-        let step = |transition: Transition| Step {
-            from: transition.from.map_or("unknown", status_name),
-            to: status_name(transition.to),
-            at: Moment::of(transition.at.0, now),
-            why: transition.why(),
-        };
         Ok(Self {
             shell: shell.watching(&[("watch", "cluster")]),
             problem: None,
             details,
-            steps: api.handle.transitions().of(node).into_iter().map(step).collect(),
+            steps: api
+                .handle
+                .transitions()
+                .of(node)
+                .iter()
+                .map(|transition| TransitionRow::new(transition, now))
+                .collect(),
             uptime: format_duration(api.started.elapsed()),
             documents,
             may_manage: by.may(Permission::ManageCluster),
@@ -123,7 +130,7 @@ impl ServerPage {
     }
 
     fn last_seen(&self) -> String {
-        self.details.last_seen.map(|long| format!("{} ago", format_duration(long))).unwrap_or_default()
+        self.details.last_seen.map(|age| format!("{} ago", format_duration(age))).unwrap_or_default()
     }
 }
 
@@ -144,7 +151,7 @@ enum Action {
 }
 
 impl Action {
-    fn named(name: &str) -> Option<Self> {
+    fn from_name(name: &str) -> Option<Self> {
         match name {
             "leave" => Some(Self::Leave),
             "evict" => Some(Self::Evict),
@@ -164,7 +171,7 @@ impl Action {
                 Ok("server-left")
             }
             Self::Evict => {
-                let reason = Some(fields.text("reason")).filter(|reason| !reason.is_empty());
+                let reason = fields.optional_text("reason");
                 eviction::evict_member(api, MemberSelector::Id(node), reason).await?;
                 Ok("server-evicted")
             }
@@ -185,14 +192,15 @@ pub(super) async fn act(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, PageError> {
-    let act = Action::named(&act).ok_or(ApiError::NoRoute)?;
+    let act = Action::from_name(&act).ok_or(ApiError::NoRoute)?;
     let fields = Fields::read(&api, &headers, body).await?;
     let page = ServerPage::new(&api, shell, &by, &id).await?;
     let node: NodeId = id.parse().map_err(|_| MemberError::Unknown)?;
+
     let problem = if fields.text("name") == page.details.row.name {
         match act.run(&api, node, &fields).await {
             Ok(done) => return Ok(Redirect::to(&format!("/cluster-info?done={done}")).into_response()),
-            Err(error) => Problem::of(&error),
+            Err(error) => Problem::from_error(&error),
         }
     } else {
         Problem::new("The server name does not match.", "Nothing was changed. Type the name exactly as shown.")

@@ -1,4 +1,8 @@
 //! The document page: content, history, conflicts and editor.
+//!
+//! The page shows two kinds of disagreement. A *conflict* is stored in the document: servers have concurrently written
+//! different values to a field. A *dispute* exists only in the editor: the user's unsaved text changes a field that
+//! another write has changed since the editor opened.
 
 use askama::Template;
 use axum::Extension;
@@ -9,7 +13,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use knot_domain::accounts::Access;
 use knot_engine::documents::{Conflict, DocumentId, Edit};
 use knot_engine::{DocumentView, HistoryEntry, NodeId, ReadError, Summary};
-use knot_formats::three_way::{Dispute as Disputed, Merged, merge, whole};
+use knot_formats::three_way::{Dispute, Merged, merge, whole};
 use knot_node::handle::ServerEngine;
 use knot_routes::api::error::ApiError;
 use knot_routes::api::grants;
@@ -17,7 +21,7 @@ use knot_routes::api::path::encode;
 use knot_routes::api::state::Shared;
 use serde_json::{Value, json};
 
-use super::save::{Refused, changed, edit, restore, save, version};
+use super::save::{SaveError, UnmergedInput, changed_meanwhile, edit, restore, save, version};
 use super::{ensure_readable, scope_of, versions, watching};
 use crate::form::Fields;
 use crate::merge::CHOICE;
@@ -25,33 +29,38 @@ use crate::moment::Moment;
 use crate::page::{PageError, Problem, Shell, show_as};
 
 /// History entries per page.
-const SHOWN_MAX: u32 = 100;
+const HISTORY_LINES_MAX: u32 = 100;
 /// Digits of an abbreviated hash.
-const SHORT: usize = 12;
+const SHORT_HASH_CHARS: usize = 12;
 
-/// Scope, collection and key.
+/// The scope, collection and key from the page's path.
 pub(super) type DocumentPath = (String, String, String);
 
-struct Side {
+/// One of the values of a conflict. The winner has index 0.
+struct ConflictSide {
     index: usize,
     text: String,
+    /// The name of the server that wrote it.
     by: String,
 }
 
-struct Dispute {
+/// A conflict, from whose sides the user can pick one.
+struct ConflictBox {
     pointer: String,
     /// The first side removed the field or element.
     is_removed: bool,
-    sides: Vec<Side>,
+    sides: Vec<ConflictSide>,
 }
 
-struct Line {
+/// One change in the document's history.
+struct HistoryLine {
     at: Moment,
     user: Option<String>,
     /// The authoring server.
     by: String,
     kind: &'static str,
     bytes: usize,
+    /// The abbreviated hash.
     short: String,
     hash: String,
     /// The parent version, unless trimmed.
@@ -60,7 +69,7 @@ struct Line {
 }
 
 /// A field that the user and a concurrent save both changed.
-struct Choice {
+struct DisputedField {
     pointer: String,
     mine: Option<String>,
     theirs: Option<String>,
@@ -70,7 +79,7 @@ struct Choice {
 
 #[derive(Template)]
 #[template(path = "document.html")]
-struct Document {
+struct DocumentPage {
     shell: Shell,
     problem: Option<Problem>,
     scope: String,
@@ -78,32 +87,35 @@ struct Document {
     collection_href: String,
     key: String,
     path: String,
-    /// `None` if deleted.
+    /// The stored value, or `None` if the document is deleted.
     value: Option<Value>,
     text: Option<String>,
+    /// The text in the editor.
     draft: String,
-    choices: Vec<Choice>,
+    choices: Vec<DisputedField>,
     /// The ETag when the editor opened.
     opened: String,
     etag: String,
-    /// Heads matching `etag`. Empty if unknown.
+    /// The heads of the version that `etag` names, separated by commas. It is empty if they are unknown.
     base: String,
     is_revived: bool,
     changes: u32,
     modified: Moment,
-    disputes: Vec<Dispute>,
-    lines: Vec<Line>,
+    disputes: Vec<ConflictBox>,
+    lines: Vec<HistoryLine>,
     /// Number of changes before `lines`.
     earlier: u32,
     /// Number of trimmed changes.
     start: u32,
-    /// History cursor.
+    /// The history cursor: `lines` end before the change with this number.
     before: Option<u32>,
     may_edit: bool,
+    /// Whether the editor is expanded.
     is_open: bool,
 }
 
-struct Current {
+/// What the server holds of a document, with one page of its history. The fields are as in [`DocumentPage`].
+struct StoredDocument {
     /// `None` if deleted.
     read: Option<DocumentView>,
     summary: Summary,
@@ -113,26 +125,67 @@ struct Current {
     base: String,
 }
 
-impl Current {
-    async fn of(api: &Shared, id: &DocumentId, before: Option<u32>) -> Result<Self, ApiError> {
+impl StoredDocument {
+    async fn load(api: &Shared, id: &DocumentId, before: Option<u32>) -> Result<Self, ApiError> {
         let read = match api.handle.read(id.clone(), true).await? {
             Ok(view) => Some(view),
             Err(ReadError::Gone { .. }) => None,
             Err(error) => return Err(error.into()),
         };
-        let looked = id.clone();
-        let latest = move |engine: &ServerEngine, _| {
-            let heads = engine.heads(&looked).unwrap_or_default().iter().map(ToString::to_string).collect::<Vec<_>>();
-            engine.summary(&looked).map(|summary| (summary, heads, engine.history_start(&looked)))
+
+        let queried_id = id.clone();
+        let query = move |engine: &ServerEngine, _| {
+            let heads: Vec<String> =
+                engine.heads(&queried_id).unwrap_or_default().iter().map(ToString::to_string).collect();
+            engine.summary(&queried_id).map(|summary| (summary, heads, engine.history_start(&queried_id)))
         };
-        let (now, heads, start) = api.handle.query(latest).await?.ok_or(ReadError::NotFound)?;
-        let end = before.unwrap_or(now.changes).min(now.changes).max(start);
-        let earlier = end.saturating_sub(SHOWN_MAX).max(start);
+        let (latest, heads, start) = api.handle.query(query).await?.ok_or(ReadError::NotFound)?;
+
+        // The history has the changes `start..latest.changes`, of which the page shows `earlier..end`.
+        let end = before.unwrap_or(latest.changes).min(latest.changes).max(start);
+        let earlier = end.saturating_sub(HISTORY_LINES_MAX).max(start);
         let history = api.handle.history_part(id.clone(), earlier..end).await??;
-        let summary = read.as_ref().map_or_else(|| now.clone(), |view| view.summary.clone());
+
+        let summary = read.as_ref().map_or_else(|| latest.clone(), |view| view.summary.clone());
         // A write between the two reads invalidates the heads.
-        let base = if now.etag == summary.etag { heads.join(",") } else { String::new() };
+        let base = if latest.etag == summary.etag { heads.join(",") } else { String::new() };
         Ok(Self { read, summary, history, earlier, start, base })
+    }
+}
+
+/// The id and name of each member of the cluster.
+struct ServerNames(Vec<(NodeId, String)>);
+
+impl ServerNames {
+    fn new(engine: &ServerEngine) -> Self {
+        Self(engine.members().map(|member| (member.record.node, member.record.name.clone())).collect())
+    }
+
+    /// The name of the server with this id, or the start of the id if it is no member.
+    fn get(&self, id: &str) -> String {
+        if let Ok(node) = id.parse::<NodeId>()
+            && let Some((_, name)) = self.0.iter().find(|(member, _)| *member == node)
+        {
+            return name.clone();
+        }
+        id.chars().take(8).collect()
+    }
+}
+
+impl HistoryLine {
+    fn new(api: &Shared, entry: HistoryEntry, before: Option<String>, servers: &ServerNames, now: i64) -> Self {
+        let editor = if entry.is_expiry() { None } else { entry.editor.as_ref() };
+        Self {
+            at: Moment::new(entry.time, now),
+            user: editor.map(|editor| api.accounts.editor_name(editor)),
+            by: servers.get(&entry.node),
+            kind: if entry.is_expiry() { "expiry" } else { entry.kind },
+            bytes: entry.bytes,
+            short: entry.hash.chars().take(SHORT_HASH_CHARS).collect(),
+            hash: entry.hash,
+            before,
+            quarantine: entry.quarantine,
+        }
     }
 }
 
@@ -140,7 +193,7 @@ pub(super) fn pretty(value: &Value) -> String {
     serde_json::to_string_pretty(value).unwrap_or_default()
 }
 
-impl Document {
+impl DocumentPage {
     async fn new(
         api: &Shared,
         shell: Shell,
@@ -151,29 +204,21 @@ impl Document {
         ensure_readable(access, &collection, &key)?;
         let id = DocumentId::new(scope_of(api, &scope)?, &collection, &key)?;
         api.documents.holdings().ensure_document(&id, false).await?;
-        let Current { read, summary, history, earlier, start, base } = Current::of(api, &id, shown_before).await?;
-        let names = api.handle.query(|engine, _| {
-            engine.members().map(|member| (member.record.node, member.record.name.clone())).collect::<Vec<_>>()
-        });
-        let names = names.await?;
-        let name = |node: &str| {
-            let found = node.parse::<NodeId>().ok().and_then(|node| names.iter().find(|(known, _)| *known == node));
-            found.map_or_else(|| node.chars().take(8).collect(), |(_, name)| name.clone())
-        };
+
+        let StoredDocument { read, summary, history, earlier, start, base } =
+            StoredDocument::load(api, &id, shown_before).await?;
+        let servers = api.handle.query(|engine, _| ServerNames::new(engine)).await?;
         let now = api.accounts.now();
+
+        // On the oldest page of a trimmed history, a parent that is not on the page has been trimmed.
+        let reaches_trimmed = start > 0 && earlier == start;
         let shown: Vec<String> = history.iter().map(|entry| entry.hash.clone()).collect();
-        let is_kept = |hash: &String| start == 0 || earlier > start || shown.contains(hash);
-        let line = |entry: HistoryEntry| Line {
-            at: Moment::of(entry.time, now),
-            user: entry.editor.as_ref().filter(|_| !entry.is_expiry()).map(|editor| api.accounts.editor_name(editor)),
-            by: name(&entry.node),
-            kind: if entry.is_expiry() { "expiry" } else { entry.kind },
-            bytes: entry.bytes,
-            short: entry.hash.chars().take(SHORT).collect(),
-            hash: entry.hash,
-            before: entry.deps.iter().all(is_kept).then(|| before(&entry.deps)),
-            quarantine: entry.quarantine,
-        };
+        let lines = history.into_iter().rev().map(|entry| {
+            let has_parents = !reaches_trimmed || entry.deps.iter().all(|parent| shown.contains(parent));
+            let before = has_parents.then(|| parent_version(&entry.deps));
+            HistoryLine::new(api, entry, before, &servers, now)
+        });
+
         let text = read.as_ref().map(|view| pretty(&view.value));
         let etag = summary.etag.to_string();
         let path = format!("/documents/{scope}/{}/{}", encode(&collection), encode(&key));
@@ -191,9 +236,9 @@ impl Document {
             etag,
             is_revived: summary.revived,
             changes: summary.changes,
-            modified: Moment::of(summary.modified.0, now),
-            disputes: read.map(|view| disputes(view, &name)).unwrap_or_default(),
-            lines: history.into_iter().rev().map(line).collect(),
+            modified: Moment::new(summary.modified.0, now),
+            disputes: read.map(|view| conflict_boxes(view, &servers)).unwrap_or_default(),
+            lines: lines.collect(),
             earlier,
             start,
             before: shown_before,
@@ -208,8 +253,13 @@ impl Document {
     /// Merges the user's input with the current value.
     fn with_typed(self, typed: &Value, base: Option<&Value>) -> Self {
         let Some(theirs) = &self.value else { return Self { draft: pretty(typed), is_open: true, ..self } };
-        let Merged { value, disputes } = base.map_or_else(|| whole(typed, theirs), |base| merge(base, typed, theirs));
-        let choice = |Disputed { pointer, mine, theirs }: Disputed| Choice {
+        let Merged { value, disputes } = match base {
+            Some(base) => merge(base, typed, theirs),
+            // Without a base, the user can only choose between the two whole documents.
+            None => whole(typed, theirs),
+        };
+
+        let choice = |Dispute { pointer, mine, theirs }: Dispute| DisputedField {
             pointer,
             mine: mine.as_ref().map(pretty),
             theirs: theirs.as_ref().map(pretty),
@@ -219,46 +269,60 @@ impl Document {
         Self { draft: pretty(&value), choices, is_open: true, ..self }
     }
 
+    /// Shows the submitted text verbatim, since it may be invalid JSON, and keeps the version that it is based on.
+    fn with_submitted_text(self, fields: &Fields, choices: Vec<DisputedField>) -> Self {
+        Self {
+            choices,
+            draft: fields.multiline("text"),
+            is_open: true,
+            etag: fields.text("etag"),
+            opened: fields.text("etag"),
+            base: fields.text("base"),
+            ..self
+        }
+    }
+
     /// A delete and a quarantined change have no value, and the current version needs no restore.
-    fn may_restore(&self, line: &Line) -> bool {
+    fn may_restore(&self, line: &HistoryLine) -> bool {
         self.may_edit && line.kind == "edit" && line.quarantine.is_none() && line.hash != self.base
     }
 
+    /// Whether the document has changed since the editor opened.
     fn is_stale(&self) -> bool {
         self.opened != self.etag
     }
 }
 
-fn disputes(view: DocumentView, name: &impl Fn(&str) -> String) -> Vec<Dispute> {
-    let side = |(index, value): (usize, knot_engine::documents::ConflictValue)| Side {
-        index,
-        text: pretty(&value.value),
-        by: name(&value.node),
-    };
-    let dispute = |Conflict { pointer, values }: Conflict| Dispute {
-        is_removed: view.value.pointer(&pointer).is_none(),
-        pointer,
-        sides: values.into_iter().enumerate().map(side).collect(),
-    };
-    view.conflicts.into_iter().map(dispute).collect()
+fn conflict_boxes(view: DocumentView, servers: &ServerNames) -> Vec<ConflictBox> {
+    let mut boxes = Vec::new();
+    for Conflict { pointer, values } in view.conflicts {
+        let is_removed = view.value.pointer(&pointer).is_none();
+        let sides = values.into_iter().enumerate().map(|(index, side)| ConflictSide {
+            index,
+            text: pretty(&side.value),
+            by: servers.get(&side.node),
+        });
+        boxes.push(ConflictBox { pointer, is_removed, sides: sides.collect() });
+    }
+    boxes
 }
 
 pub(super) async fn read(
     State(api): State<Shared>,
     Extension(shell): Extension<Shell>,
     Extension(access): Extension<Access>,
-    Path(place): Path<DocumentPath>,
+    Path(path): Path<DocumentPath>,
     uri: Uri,
 ) -> Result<Response, PageError> {
-    let fields = Fields::of(&uri);
+    let fields = Fields::from_query(&uri);
     if fields.has("from") && fields.has("to") {
-        return versions::compare(&api, shell, &access, place, (fields.text("from"), fields.text("to"))).await;
+        return versions::compare(&api, shell, &access, path, &fields.text("from"), &fields.text("to")).await;
     }
+
     let before = fields.text("before").parse().ok();
-    let mut page = Document::new(&api, shell, &access, place, before).await?;
+    let mut page = DocumentPage::new(&api, shell, &access, path, before).await?;
     // Live refreshes send the editor's original ETag.
-    let opened = fields.text("etag");
-    if !opened.is_empty() {
+    if let Some(opened) = fields.optional_text("etag") {
         page.opened = opened;
     }
     Ok(show_as(StatusCode::OK, &page))
@@ -268,27 +332,21 @@ pub(super) async fn change(
     State(api): State<Shared>,
     Extension(shell): Extension<Shell>,
     Extension(access): Extension<Access>,
-    Path(place): Path<DocumentPath>,
+    Path(path): Path<DocumentPath>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, PageError> {
     let fields = Fields::read(&api, &headers, body).await?;
-    let (scope, collection, key) = place.clone();
-    // The editor merges with the stored value, and shows it.
+    let (scope, collection, key) = path.clone();
+
+    // Write access alone is not enough: the editor merges with the stored value, and shows it.
     ensure_readable(&access, &collection, &key)?;
     if !access.writable().contains(&collection, &key) {
         return Err(grants::refusal(&access).into());
     }
-    let by = &access;
     let id = DocumentId::new(scope_of(&api, &scope)?, &collection, &key).map_err(ApiError::from)?;
-    let changed = match fields.get("action") {
-        _ if fields.is_resumed() => Err(Refused::from(Problem::resumed())),
-        "delete" => edit(&api, by, &id, Edit::Delete, fields.get("etag")).await.map(|_| "document-deleted"),
-        "pick" => pick(&api, by, &id, &fields).await.map(|()| "document-saved"),
-        "restore" => restore(&api, by, &id, &fields).await.map(|()| "document-restored"),
-        _ => save(&api, by, &id, &fields).await,
-    };
-    let refused = match changed {
+
+    let SaveError { problem, unmerged } = match run_action(&api, &access, &id, &fields).await {
         Ok(done @ "document-deleted") => {
             let to = format!("/documents/{scope}/{}?done={done}", encode(&collection));
             return Ok(Redirect::to(&to).into_response());
@@ -299,30 +357,37 @@ pub(super) async fn change(
         }
         Err(refused) => refused,
     };
-    let page = Document::new(&api, shell, &access, place, None).await?;
-    let Refused { problem, merging } = refused;
-    let page = match merging {
-        Some((typed, base)) => page.with_typed(&typed, base.as_ref()),
-        // Preserve invalid JSON verbatim, with its base version.
-        None if fields.has("text") => Document {
-            choices: decided(&api, &id, &fields).await,
-            draft: fields.get("text").replace('\r', ""),
-            is_open: true,
-            etag: fields.text("etag"),
-            opened: fields.text("etag"),
-            base: fields.text("base"),
-            ..page
-        },
+
+    let page = DocumentPage::new(&api, shell, &access, path, None).await?;
+    let page = match unmerged {
+        Some(UnmergedInput { typed, base }) => page.with_typed(&typed, base.as_ref()),
+        None if fields.has("text") => {
+            let choices = submitted_choices(&api, &id, &fields).await;
+            page.with_submitted_text(&fields, choices)
+        }
         None => page,
     };
-    Ok(show_as(problem.status, &Document { problem: Some(problem), ..page }))
+    Ok(show_as(problem.status, &DocumentPage { problem: Some(problem), ..page }))
 }
 
-/// Preserves conflict choices while the user fixes the text.
-async fn decided(api: &Shared, id: &DocumentId, fields: &Fields) -> Vec<Choice> {
-    let asked = fields.below(CHOICE);
+/// Does what the submit button asks for. Returns the flash message key.
+async fn run_action(api: &Shared, by: &Access, id: &DocumentId, fields: &Fields) -> Result<&'static str, SaveError> {
+    if fields.is_resumed() {
+        return Err(Problem::resumed().into());
+    }
+    match fields.get("action") {
+        "delete" => edit(api, by, id, Edit::Delete, fields.get("etag")).await.map(|_| "document-deleted"),
+        "pick" => resolve_conflict(api, by, id, fields).await.map(|()| "document-saved"),
+        "restore" => restore(api, by, id, fields).await.map(|()| "document-restored"),
+        _ => save(api, by, id, fields).await,
+    }
+}
+
+/// Preserves the user's choices for disputed fields while the user fixes the text.
+async fn submitted_choices(api: &Shared, id: &DocumentId, fields: &Fields) -> Vec<DisputedField> {
+    let asked = fields.with_prefix(CHOICE);
     let theirs = if asked.is_empty() { None } else { version(api, id, fields.get("base")).await };
-    let choice = |(pointer, decided): (&str, &str)| Choice {
+    let choice = |(pointer, decided): (&str, &str)| DisputedField {
         pointer: pointer.to_owned(),
         mine: Some("see the editor below".to_owned()),
         theirs: theirs.as_ref().and_then(|theirs| theirs.pointer(pointer)).map(pretty),
@@ -332,14 +397,17 @@ async fn decided(api: &Shared, id: &DocumentId, fields: &Fields) -> Vec<Choice> 
 }
 
 /// Resolves a conflict with the chosen value.
-async fn pick(api: &Shared, by: &Access, id: &DocumentId, fields: &Fields) -> Result<(), Refused> {
+async fn resolve_conflict(api: &Shared, by: &Access, id: &DocumentId, fields: &Fields) -> Result<(), SaveError> {
     let view = api.handle.read(id.clone(), true).await??;
-    let number = |name: &str| fields.get(name).parse::<usize>().ok();
-    // The conflicts of removed elements share a pointer.
-    let mut conflicts = view.conflicts.iter().skip(number("conflict").unwrap_or(0));
-    let conflict = conflicts.find(|conflict| conflict.pointer == fields.get("pointer"));
-    let patch = conflict.zip(number("index")).and_then(|(conflict, index)| resolution(&view.value, conflict, index));
-    edit(api, by, id, Edit::JsonPatch(patch.ok_or_else(changed)?), fields.get("etag")).await?;
+
+    // The conflicts of removed elements share a pointer, so the form also names the conflict's position.
+    let position: usize = fields.get("conflict").parse().unwrap_or(0);
+    let conflict = view.conflicts.iter().skip(position).find(|conflict| conflict.pointer == fields.get("pointer"));
+    let conflict = conflict.ok_or_else(changed_meanwhile)?;
+    let index: usize = fields.get("index").parse().map_err(|_| changed_meanwhile())?;
+
+    let patch = resolution(&view.value, conflict, index).ok_or_else(changed_meanwhile)?;
+    edit(api, by, id, Edit::JsonPatch(patch), fields.get("etag")).await?;
     Ok(())
 }
 
@@ -349,23 +417,29 @@ fn resolution(document: &Value, Conflict { pointer, values }: &Conflict, index: 
     if document.pointer(pointer).is_some() {
         return Some(json!([{"op": "replace", "path": pointer, "value": chosen}]));
     }
-    // Restoring a removed value resolves its conflict, even if the same patch removes it again.
-    let mut patch = vec![json!({"op": "add", "path": pointer, "value": values.get(1)?.value})];
+
+    // The winner has removed the value. Restoring it resolves the conflict, even if the same patch removes it again.
+    let add = json!({"op": "add", "path": pointer, "value": values.get(1)?.value});
     let (parent, _) = pointer.rsplit_once('/')?;
-    let array = document.pointer(parent)?.as_array();
-    let added = array.map_or_else(|| pointer.clone(), |array| format!("{parent}/{}", array.len()));
-    patch.push(match index {
+    let added = match document.pointer(parent)?.as_array() {
+        Some(array) => format!("{parent}/{}", array.len()),
+        None => pointer.clone(),
+    };
+
+    let apply_choice = match index {
         0 => json!({"op": "remove", "path": added}),
         _ => json!({"op": "replace", "path": added, "value": chosen}),
-    });
-    Some(patch.into())
+    };
+    Some(Value::Array(vec![add, apply_choice]))
 }
 
 /// The parent version as a query value. Multiple hashes are abbreviated to fit the URL limit.
-fn before(deps: &[String]) -> String {
+fn parent_version(deps: &[String]) -> String {
     match deps {
         [] => versions::START.to_owned(),
         [one] => one.clone(),
-        several => several.iter().map(|hash| hash.get(..SHORT).unwrap_or(hash)).collect::<Vec<_>>().join(","),
+        several => {
+            several.iter().map(|hash| hash.get(..SHORT_HASH_CHARS).unwrap_or(hash)).collect::<Vec<_>>().join(",")
+        }
     }
 }

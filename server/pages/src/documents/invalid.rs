@@ -32,8 +32,10 @@ pub(super) async fn read(
     Path((name, scope)): Path<(String, String)>,
     uri: Uri,
 ) -> Result<Response, PageError> {
-    let (name, Query(mut query)) = (label(&name)?, Query::<InvalidQuery>::try_from_uri(&uri).unwrap_or_default());
+    let name = label(&name)?;
+    let Query(mut query) = Query::<InvalidQuery>::try_from_uri(&uri).unwrap_or_default();
     query.zone = (scope_of(&api, &scope)? != Scope::Global).then(|| api.zone.to_string());
+
     let page = api.documents.invalid(&api.access(&by), &name, query).await.map_err(ApiError::from)?;
     Ok(show(&InvalidDocumentsPage { shell, name, scope, page }))
 }

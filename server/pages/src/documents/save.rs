@@ -1,4 +1,8 @@
 //! Saves editor input, merging concurrent changes, and restores earlier versions.
+//!
+//! The form names the version that the editor has shown, its *base*, twice: by the ETag in `etag`, and by the heads in
+//! `base`. If the ETag still matches, a save writes the user's text. Otherwise it merges the text with the stored value
+//! against the base. A field that both have changed is *disputed*, and goes back to the user for a choice.
 
 use axum::http::StatusCode;
 use knot_domain::accounts::Access;
@@ -17,26 +21,33 @@ use crate::form::Fields;
 use crate::merge::CHOICE;
 use crate::page::{Problem, sentence};
 
-/// Merge attempts when racing other writers.
+/// How often a save merges again because another writer was faster.
 const MERGES_MAX: usize = 8;
 
-pub(super) struct Refused {
+/// Why nothing was saved.
+pub(super) struct SaveError {
     pub(super) problem: Problem,
-    /// Input that still needs merging, and its base if known.
-    pub(super) merging: Option<(Value, Option<Value>)>,
+    pub(super) unmerged: Option<UnmergedInput>,
 }
 
-impl From<Problem> for Refused {
+/// Input that the page must merge with the stored value before it shows the editor again.
+pub(super) struct UnmergedInput {
+    pub(super) typed: Value,
+    /// The version that the user has edited, if it is known.
+    pub(super) base: Option<Value>,
+}
+
+impl From<Problem> for SaveError {
     fn from(problem: Problem) -> Self {
-        Self { problem, merging: None }
+        Self { problem, unmerged: None }
     }
 }
 
 macro_rules! from_errors {
     ($($error:ty),+) => {
-        $(impl From<$error> for Refused {
+        $(impl From<$error> for SaveError {
             fn from(error: $error) -> Self {
-                Problem::of(&error.into()).into()
+                Problem::from_error(&error.into()).into()
             }
         })+
     };
@@ -50,92 +61,112 @@ pub(super) fn parse(text: &str) -> Result<Value, Problem> {
     })
 }
 
-/// Returns the flash message key.
-pub(super) async fn save(api: &Shared, by: &Access, id: &DocumentId, fields: &Fields) -> Result<&'static str, Refused> {
+/// Saves the editor's text. Returns the flash message key.
+pub(super) async fn save(
+    api: &Shared,
+    by: &Access,
+    id: &DocumentId,
+    fields: &Fields,
+) -> Result<&'static str, SaveError> {
     let mut typed = parse(fields.get("text"))?;
     let base = version(api, id, fields.get("base")).await;
-    let theirs = fields.below(CHOICE).into_iter().filter(|(_, choice)| *choice == "theirs");
-    for (pointer, _) in theirs {
-        // "Their" values come from the form's base version.
-        let value = base.as_ref().and_then(|base| base.pointer(pointer));
+
+    // After a dispute, the form is based on the other writer's version. So "their" values come from the base.
+    for (pointer, choice) in fields.with_prefix(CHOICE) {
+        if choice != "theirs" {
+            continue;
+        }
+        // An empty pointer is the whole document, so the user has chosen to discard the whole text.
         if pointer.is_empty() {
             return Ok("nothing-changed");
         }
+        let value = base.as_ref().and_then(|base| base.pointer(pointer));
         if !put(&mut typed, pointer, value) {
             let error = format!("Cannot apply their value: {pointer} no longer exists in your text.");
             return Err(Problem::new(&error, "Nothing was saved. Keep your value, or restore the field.").into());
         }
     }
-    match try_edit(api, by, id, Edit::Put(typed.clone()), fields.get("etag")).await {
-        Ok(_) => return Ok("document-saved"),
-        Err(DocumentError::Edit(EditError::Precondition { .. })) => {}
-        Err(error) => return Err(error.into()),
+
+    let opened = fields.get("etag");
+    match try_edit(api, by, id, Edit::Put(typed.clone()), opened).await {
+        Ok(_) => Ok("document-saved"),
+        Err(DocumentError::Edit(EditError::Precondition { .. })) => {
+            merge_and_save(api, by, id, UnmergedInput { typed, base }, opened).await
+        }
+        Err(error) => Err(error.into()),
     }
+}
+
+/// Saves a document that has changed since the editor opened with the ETag `opened`. Returns the flash message key.
+async fn merge_and_save(
+    api: &Shared,
+    by: &Access,
+    id: &DocumentId,
+    input: UnmergedInput,
+    opened: &str,
+) -> Result<&'static str, SaveError> {
     for _ in 0..MERGES_MAX {
-        let now = match api.handle.read(id.clone(), false).await? {
+        let current = match api.handle.read(id.clone(), false).await? {
             Ok(view) => view,
-            Err(ReadError::Gone { etag }) => return create_again(api, by, id, typed, (etag, fields.get("etag"))).await,
+            // The editor opened after the deletion, so the user means to recreate the document.
+            Err(ReadError::Gone { etag }) if opened.parse() == Ok(etag) => {
+                recreate(api, by, id, input.typed).await?;
+                return Ok("document-saved");
+            }
+            Err(ReadError::Gone { .. }) => {
+                let input = UnmergedInput { typed: input.typed, base: None };
+                return Err(SaveError { problem: deleted_meanwhile(), unmerged: Some(input) });
+            }
             Err(error) => return Err(error.into()),
         };
-        let merged = base.as_ref().map(|base| merge(base, &typed, &now.value));
-        let Some(merged) = merged.filter(|merged| merged.disputes.is_empty()) else {
-            return Err(Refused { problem: disputed(), merging: Some((typed, base)) });
+
+        let merged = match input.base.as_ref().map(|base| merge(base, &input.typed, &current.value)) {
+            Some(merged) if merged.disputes.is_empty() => merged,
+            Some(_) | None => return Err(SaveError { problem: disputed(), unmerged: Some(input) }),
         };
-        match try_edit(api, by, id, Edit::Put(merged.value), &now.summary.etag.to_string()).await {
+
+        match try_edit(api, by, id, Edit::Put(merged.value), &current.summary.etag.to_string()).await {
             Ok(_) => return Ok("document-merged"),
             Err(DocumentError::Edit(EditError::Precondition { .. })) => {}
             Err(error) => return Err(error.into()),
         }
     }
-    Err(Refused { problem: changed(), merging: Some((typed, base)) })
+    Err(SaveError { problem: changed_meanwhile(), unmerged: Some(input) })
 }
 
 /// Writes an earlier version as a new change, unless the document has changed since the page opened.
-pub(super) async fn restore(api: &Shared, by: &Access, id: &DocumentId, fields: &Fields) -> Result<(), Refused> {
+pub(super) async fn restore(api: &Shared, by: &Access, id: &DocumentId, fields: &Fields) -> Result<(), SaveError> {
     let heads = heads(api, id, fields.get("version")).await?;
     let version = api.handle.version(id.clone(), heads).await??;
     if version.deleted {
         return Err(ApiError::VersionDeleted.into());
     }
-    let shown = fields.get("etag");
+
+    let opened = fields.get("etag");
     match api.handle.read(id.clone(), false).await? {
-        Ok(_) => edit(api, by, id, Edit::Put(version.value), shown).await.map(drop),
-        Err(ReadError::Gone { etag }) if shown.parse() == Ok(etag) => {
-            create_again(api, by, id, version.value, (etag, shown)).await.map(drop)
-        }
-        Err(ReadError::Gone { .. }) => Err(changed().into()),
+        Ok(_) => edit(api, by, id, Edit::Put(version.value), opened).await.map(drop),
+        Err(ReadError::Gone { etag }) if opened.parse() == Ok(etag) => recreate(api, by, id, version.value).await,
+        Err(ReadError::Gone { .. }) => Err(changed_meanwhile().into()),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Recreates a document only if the editor opened after the deletion.
-async fn create_again(
-    api: &Shared,
-    by: &Access,
-    id: &DocumentId,
-    typed: Value,
-    (deleted, opened): (Etag, &str),
-) -> Result<&'static str, Refused> {
-    if opened.parse() != Ok(deleted) {
-        let problem = Problem {
-            status: StatusCode::PRECONDITION_FAILED,
-            error: "This document was deleted while you were editing.".to_owned(),
-            hint: "Nothing was saved. Save again to recreate it with your content.".to_owned(),
-        };
-        return Err(Refused { problem, merging: Some((typed, None)) });
-    }
+/// Creates a deleted document again. Fails if another writer has done so first.
+async fn recreate(api: &Shared, by: &Access, id: &DocumentId, value: Value) -> Result<(), SaveError> {
     let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
-    let request = EditRequest { precondition, ..EditRequest::new(id.clone(), Edit::Put(typed)) };
+    let request = EditRequest { precondition, ..EditRequest::new(id.clone(), Edit::Put(value)) };
     api.documents.write(by, request, WriteOptions::default()).await?;
-    Ok("document-saved")
+    Ok(())
 }
 
+/// The document's value at the heads `base`. Returns `None` if that version is deleted or cannot be read.
 pub(super) async fn version(api: &Shared, id: &DocumentId, base: &str) -> Option<Value> {
     let heads = heads(api, id, base).await.ok()?;
     let view = api.handle.version(id.clone(), heads).await.ok()?.ok()?;
-    (!view.deleted).then_some(view.value)
+    if view.deleted { None } else { Some(view.value) }
 }
 
+/// Edits only if `etag` still matches. A malformed ETag counts as a mismatch.
 async fn try_edit(api: &Shared, by: &Access, id: &DocumentId, edit: Edit, etag: &str) -> Result<Etag, DocumentError> {
     let expected: Etag = etag.parse().map_err(|_| EditError::Precondition { current: None })?;
     let precondition = Precondition { if_match: Some(EtagMatch::OneOf(vec![expected])), ..Precondition::default() };
@@ -143,19 +174,33 @@ async fn try_edit(api: &Shared, by: &Access, id: &DocumentId, edit: Edit, etag: 
     Ok(api.documents.write(by, request, WriteOptions::default()).await?.edited.etag)
 }
 
-/// Edits only if `etag` still matches.
-pub(super) async fn edit(api: &Shared, by: &Access, id: &DocumentId, edit: Edit, etag: &str) -> Result<Etag, Refused> {
+/// Like [`try_edit`], with a message for the user if `etag` does not match.
+pub(super) async fn edit(
+    api: &Shared,
+    by: &Access,
+    id: &DocumentId,
+    edit: Edit,
+    etag: &str,
+) -> Result<Etag, SaveError> {
     match try_edit(api, by, id, edit, etag).await {
-        Err(DocumentError::Edit(EditError::Precondition { .. })) => Err(changed().into()),
+        Err(DocumentError::Edit(EditError::Precondition { .. })) => Err(changed_meanwhile().into()),
         outcome => Ok(outcome?),
     }
 }
 
-pub(super) fn changed() -> Problem {
+pub(super) fn changed_meanwhile() -> Problem {
     Problem {
         status: StatusCode::PRECONDITION_FAILED,
         error: "The document has changed since you opened this page.".to_owned(),
         hint: "Nothing was saved. Review the current version and try again.".to_owned(),
+    }
+}
+
+fn deleted_meanwhile() -> Problem {
+    Problem {
+        status: StatusCode::PRECONDITION_FAILED,
+        error: "This document was deleted while you were editing.".to_owned(),
+        hint: "Nothing was saved. Save again to recreate it with your content.".to_owned(),
     }
 }
 

@@ -15,7 +15,7 @@ use super::document::{DocumentPath, pretty};
 use super::{ensure_readable, scope_of};
 use crate::page::{PageError, Shell, show};
 
-struct Row {
+struct DifferenceRow {
     pointer: String,
     kind: &'static str,
     before: Option<String>,
@@ -24,7 +24,7 @@ struct Row {
 
 #[derive(Template)]
 #[template(path = "versions.html")]
-struct Versions {
+struct VersionsPage {
     shell: Shell,
     collection: String,
     collection_href: String,
@@ -32,10 +32,12 @@ struct Versions {
     path: String,
     from: String,
     to: String,
-    /// A note if the version is absent or deleted.
+    /// A note if the document did not exist, or was deleted, in the version `from`.
     was: Option<&'static str>,
+    /// The same note for the version `to`.
     is: Option<&'static str>,
-    rows: Vec<Row>,
+    rows: Vec<DifferenceRow>,
+    /// The number of differences beyond `rows`.
     more: usize,
 }
 
@@ -44,29 +46,32 @@ pub(super) async fn compare(
     shell: Shell,
     access: &Access,
     (scope, collection, key): DocumentPath,
-    (from, to): (String, String),
+    from: &str,
+    to: &str,
 ) -> Result<Response, PageError> {
     ensure_readable(access, &collection, &key)?;
     let id = DocumentId::new(scope_of(api, &scope)?, &collection, &key).map_err(ApiError::from)?;
-    let (before, was) = version(api, &id, &from).await?;
-    let (after, is) = version(api, &id, &to).await?;
-    let found = Differences::between(&before, &after);
-    let row = |Difference { pointer, kind, before, after }: Difference| Row {
+
+    let old = Version::read(api, &id, from).await?;
+    let new = Version::read(api, &id, to).await?;
+    let found = Differences::between(&old.value, &new.value);
+
+    let row = |Difference { pointer, kind, before, after }: Difference| DifferenceRow {
         pointer: if pointer.is_empty() { "the whole document".to_owned() } else { pointer },
         kind: kind.word(),
         before: before.as_ref().map(pretty),
         after: after.as_ref().map(pretty),
     };
-    Ok(show(&Versions {
+    Ok(show(&VersionsPage {
         shell,
         collection_href: format!("/documents/{scope}/{}", encode(&collection)),
         path: format!("/documents/{scope}/{}/{}", encode(&collection), encode(&key)),
         collection,
         key,
-        from: short(&from),
-        to: short(&to),
-        was,
-        is,
+        from: abbreviate(from),
+        to: abbreviate(to),
+        was: old.note,
+        is: new.note,
         more: found.more,
         rows: found.shown.into_iter().map(row).collect(),
     }))
@@ -75,16 +80,30 @@ pub(super) async fn compare(
 /// The version before the first change.
 pub(super) const START: &str = "start";
 
-async fn version(api: &Shared, id: &DocumentId, name: &str) -> Result<(Value, Option<&'static str>), ApiError> {
-    if name == START {
-        return Ok((json!({}), Some("The document did not exist yet.")));
-    }
-    let heads = heads(api, id, name).await?;
-    let view = api.handle.version(id.clone(), heads).await??;
-    Ok(if view.deleted { (json!({}), Some("The document was deleted.")) } else { (view.value, None) })
+/// One side of the comparison.
+struct Version {
+    value: Value,
+    /// Why the document has no value in this version. It then compares as an empty object.
+    note: Option<&'static str>,
 }
 
-fn short(name: &str) -> String {
-    let each = name.split(',').map(|hash| hash.chars().take(12).collect::<String>());
-    each.collect::<Vec<_>>().join(", ")
+impl Version {
+    /// Reads the version `name`, which is [`START`] or a list of change hashes.
+    async fn read(api: &Shared, id: &DocumentId, name: &str) -> Result<Self, ApiError> {
+        if name == START {
+            return Ok(Self { value: json!({}), note: Some("The document did not exist yet.") });
+        }
+
+        let heads = heads(api, id, name).await?;
+        let view = api.handle.version(id.clone(), heads).await??;
+        if view.deleted {
+            return Ok(Self { value: json!({}), note: Some("The document was deleted.") });
+        }
+        Ok(Self { value: view.value, note: None })
+    }
+}
+
+fn abbreviate(name: &str) -> String {
+    let hashes = name.split(',').map(|hash| hash.chars().take(12).collect::<String>());
+    hashes.collect::<Vec<_>>().join(", ")
 }

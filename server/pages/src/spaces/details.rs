@@ -15,13 +15,14 @@ use knot_domain::templates::Template as SpaceTemplate;
 use knot_routes::api::state::Shared;
 use serde_json::Value;
 
-use super::status::{LastFailure, Status};
-use super::{FIELD, Field, Row, fields_of, has_runtime, is_web};
+use super::status::{LastFailure, SpaceStatus};
+use super::{CustomInput, FIELD, SpaceRow, custom_inputs, has_runtime, is_http_url};
 use crate::form::Fields;
-use crate::merge::{Baseline, Merged, Values, chosen};
+use crate::merge::{Baseline, Submission, Values};
 use crate::moment::Moment;
-use crate::page::{PageError, Problem, SPACE_STARTING, SPACE_STOPPING, Shell, show, show_as};
-use crate::record::plain;
+use crate::page::flash::{SPACE_STARTING, SPACE_STOPPING};
+use crate::page::{PageError, Problem, Shell, show, show_as};
+use crate::record::plain_text;
 
 #[derive(Template)]
 #[template(path = "space.html")]
@@ -30,13 +31,14 @@ struct SpacePage {
     problem: Option<Problem>,
     /// Whether the problem is about the current state, and so ends with it.
     is_problem_of_state: bool,
-    row: Row,
-    status: Status,
+    row: SpaceRow,
+    status: SpaceStatus,
     guests_may_enter: bool,
     created: Moment,
-    fields: Vec<Field>,
+    fields: Vec<CustomInput>,
     /// Servers that can run the space.
     nodes: Vec<String>,
+    /// The values in the form's inputs.
     draft: Values,
     /// Stored values of disputed fields.
     theirs: Values,
@@ -49,7 +51,7 @@ struct SpacePage {
 /// A space resident in another zone.
 #[derive(Template)]
 #[template(path = "space_away.html")]
-struct Away {
+struct RemoteSpacePage {
     shell: Shell,
     id: String,
     zone: String,
@@ -59,34 +61,28 @@ struct Away {
 impl SpacePage {
     async fn new(api: &Shared, mut shell: Shell, by: &Caller, id: &str) -> Result<Self, AccountError> {
         let view = api.spaces.read(by, id).await?;
-        let is_outdated = match shell.done {
-            Some(SPACE_STARTING) => !matches!(view.state(), "pending" | "starting"),
-            Some(SPACE_STOPPING) => view.state() != "stopping",
-            Some(_) | None => false,
-        };
-        if is_outdated {
+        if is_flash_outdated(shell.done, view.state()) {
             shell.done = Some("");
         }
-        // A space that is being deleted has no inside.
+
+        // This fails for a space that is being deleted, which no user may enter.
         let access = api.spaces.access(by, id).await.unwrap_or_default();
         let places = api.spaces.places().await?;
-        let able =
+        let candidates =
             places.values().filter(|place| place.zone == view.record.zone && place.is_alive && has_runtime(place));
-        let nodes = able.map(|place| place.name.clone()).collect();
+        let nodes = candidates.map(|place| place.name.clone()).collect();
+
         let template = api.accounts.directory().template(&view.record.template_id).cloned().unwrap_or_default();
-        let filled = |name: &str| {
-            let given = view.record.custom_fields.iter().find(|field| field.name == name);
-            given.map(|field| field.value.clone()).unwrap_or_default()
-        };
-        let fields = fields_of(&template, filled);
+        let fields = custom_inputs(&template, |name| custom_value(&view.record, name));
         let now = api.accounts.now();
         let draft = shown(&view.record, &template);
+
         let may = |permission| view.may_change && (by.may(permission) || by.may(Permission::ManageSpaces));
         Ok(Self {
             shell: shell.watching(&[("watch", "spaces")]),
             problem: None,
             is_problem_of_state: false,
-            created: Moment::of(view.record.created_at, now),
+            created: Moment::new(view.record.created_at, now),
             fields,
             nodes,
             draft,
@@ -95,9 +91,9 @@ impl SpacePage {
             may_transfer: may(Permission::TransferSpaces),
             name_max: NAME_BYTES_MAX,
             text_max: DESCRIPTION_BYTES_MAX,
-            status: Status::of(&api.spaces, &view, now),
+            status: SpaceStatus::new(&api.spaces, &view, now),
             guests_may_enter: access.guests_may_enter,
-            row: Row { may_enter: access.may_enter, ..Row::of(api, view, by) },
+            row: SpaceRow { may_enter: access.may_enter, ..SpaceRow::new(api, view, by) },
         })
     }
 
@@ -106,11 +102,11 @@ impl SpacePage {
     }
 
     fn mine(&self, field: &str) -> String {
-        self.draft.get(field).map(plain).unwrap_or_default()
+        self.draft.get(field).map(plain_text).unwrap_or_default()
     }
 
     fn theirs(&self, field: &str) -> Option<String> {
-        self.theirs.get(field).map(plain)
+        self.theirs.get(field).map(plain_text)
     }
 
     /// Whether the failure is the cause of the space's state.
@@ -118,18 +114,28 @@ impl SpacePage {
         self.row.state == "failed" && self.status.reason.as_ref() == Some(&failure.reason)
     }
 
-    /// The choices for a web port, with their labels.
-    fn audiences(&self, present: &Audience) -> Vec<(Audience, &'static str)> {
+    /// The choices for a web port, with their labels. A user who may not share can only keep the audience or make the
+    /// port private.
+    fn audiences(&self, current: &Audience) -> Vec<(Audience, &'static str)> {
         let labels =
             ["Users who may enter the space", "Users it is shared with", "All users", "Anyone, without a login"];
         let all = Audience::ALL.into_iter().zip(labels);
-        all.filter(|(it, _)| self.may_share || it == present || *it == Audience::Private).collect()
+        all.filter(|(audience, _)| self.may_share || audience == current || *audience == Audience::Private).collect()
     }
 
     fn may_start(&self) -> bool {
         // With a reason, the server responds and only its runtime does not. The space cannot leave a live server.
         let is_server_lost = self.row.state == "unreachable" && self.status.reason.is_none();
         is_server_lost || matches!(self.row.state, "stopped" | "failed" | "stopping")
+    }
+}
+
+/// Whether the flash message announces a start or stop that is over.
+fn is_flash_outdated(message: Option<&str>, state: &str) -> bool {
+    match message {
+        Some(SPACE_STARTING) => !matches!(state, "pending" | "starting"),
+        Some(SPACE_STOPPING) => state != "stopping",
+        Some(_) | None => false,
     }
 }
 
@@ -142,13 +148,14 @@ pub(super) async fn show_one(
     match SpacePage::new(&api, shell.clone(), &by, &id).await {
         Ok(page) => Ok(show(&page)),
         Err(AccountError::Elsewhere { zone, mut urls }) => {
-            urls.retain(|url| is_web(url));
-            Ok(show_as(StatusCode::MISDIRECTED_REQUEST, &Away { shell, id, zone, urls }))
+            urls.retain(|url| is_http_url(url));
+            Ok(show_as(StatusCode::MISDIRECTED_REQUEST, &RemoteSpacePage { shell, id, zone, urls }))
         }
         Err(error) => Err(error.into()),
     }
 }
 
+/// Shows the space's page with the reason why an action has failed.
 pub(super) async fn refuse(
     api: &Shared,
     shell: Shell,
@@ -160,49 +167,70 @@ pub(super) async fn refuse(
     Ok(show_as(problem.status, &SpacePage { problem: Some(problem), is_problem_of_state: true, ..page }))
 }
 
-async fn done(
+/// Answers an action with the space's page, which shows the flash message `flash_key` or the error.
+async fn respond(
     api: &Shared,
     shell: Shell,
     by: &Caller,
     id: &str,
-    word: &str,
+    flash_key: &str,
     outcome: Result<(), AccountError>,
 ) -> Result<Response, PageError> {
     match outcome {
-        Ok(()) => Ok(Redirect::to(&format!("/spaces/{id}?done={word}")).into_response()),
-        Err(error) => refuse(api, shell, by, id, Problem::of(&error.into())).await,
+        Ok(()) => Ok(Redirect::to(&format!("/spaces/{id}?done={flash_key}")).into_response()),
+        Err(error) => refuse(api, shell, by, id, Problem::from_error(&error.into())).await,
     }
 }
 
-/// Like [`done`], for an action that other pages offer too. They name themselves in `back`, and show the new state.
-async fn done_from(
+/// Like [`respond`], for an action that other pages offer too. They name themselves in `back`, and show the new state.
+async fn respond_or_go_back(
     api: &Shared,
     shell: Shell,
     by: &Caller,
-    (id, uri): (&str, &Uri),
-    word: &str,
+    id: &str,
+    uri: &Uri,
+    flash_key: &str,
     outcome: Result<(), AccountError>,
 ) -> Result<Response, PageError> {
-    let back = match Fields::of(uri).get("back") {
+    let back = match Fields::from_query(uri).get("back") {
         "dashboard" => Some("/".to_owned()),
         "list" => Some("/spaces".to_owned()),
         "terminal" => Some(format!("/spaces/{id}/terminal")),
         _ => None,
     };
-    match back.filter(|_| outcome.is_ok()) {
-        Some(back) => Ok(Redirect::to(&back).into_response()),
-        None => done(api, shell, by, id, word, outcome).await,
+    match back {
+        Some(back) if outcome.is_ok() => Ok(Redirect::to(&back).into_response()),
+        Some(_) | None => respond(api, shell, by, id, flash_key, outcome).await,
     }
 }
 
+/// The stored values that the form can change, by the names of their inputs.
 fn shown(record: &SpaceRecord, template: &SpaceTemplate) -> Values {
-    let texts = [("name", &record.name), ("description", &record.description), ("note", &record.note)];
-    let texts = texts.map(|(name, text)| (name.to_owned(), text.clone()));
-    let custom = template.custom_fields.iter().map(|field| {
-        let stored = record.custom_fields.iter().find(|stored| stored.name == field.name);
-        (format!("{FIELD}{}", field.name), stored.map(|stored| stored.value.clone()).unwrap_or_default())
-    });
-    texts.into_iter().chain(custom).map(|(name, text)| (name, text.into())).collect()
+    let mut values = Values::new();
+    for (name, text) in [("name", &record.name), ("description", &record.description), ("note", &record.note)] {
+        values.insert(name.to_owned(), text.clone().into());
+    }
+    for field in &template.custom_fields {
+        values.insert(format!("{FIELD}{}", field.name), custom_value(record, &field.name).into());
+    }
+    values
+}
+
+/// The stored value of a custom field, or an empty string.
+fn custom_value(record: &SpaceRecord, name: &str) -> String {
+    let stored = record.custom_fields.iter().find(|field| field.name == name);
+    stored.map(|field| field.value.clone()).unwrap_or_default()
+}
+
+/// Reads the input for each field of `stored`. This form carries its baseline as plain text, in `was:NAME` inputs.
+fn read_submission(fields: &Fields, stored: &Values) -> Submission {
+    let mut was = Values::new();
+    let mut mine = Values::new();
+    for name in stored.keys() {
+        was.insert(name.clone(), fields.multiline(&format!("was:{name}")).into());
+        mine.insert(name.clone(), fields.multiline(name).into());
+    }
+    Submission::new(Baseline::new(&was), mine, fields)
 }
 
 pub(super) async fn change(
@@ -216,13 +244,12 @@ pub(super) async fn change(
     let fields = Fields::read(&api, &headers, body).await?;
     let record = api.spaces.read(&by, &id).await?.record;
     let template: SpaceTemplate = api.accounts.directory().template(&record.template_id).cloned().unwrap_or_default();
+
     let stored = shown(&record, &template);
-    let text = |text: &str| Value::from(text.replace('\r', ""));
-    let sent =
-        |prefix: &str| stored.keys().map(|name| (name.clone(), text(fields.get(&format!("{prefix}{name}"))))).collect();
-    let merged = Merged::new(&Baseline::of(&sent("was:")), &chosen(sent(""), &fields), &stored, &stored);
+    let merged = read_submission(&fields, &stored).merge(&stored, &stored);
     let draft: Values = stored.clone().into_iter().chain(merged.changed.clone()).collect();
-    let theirs = stored.into_iter().filter(|(name, _)| merged.disputed.contains(name)).collect();
+    let theirs = merged.theirs(stored);
+
     let problem = if fields.is_resumed() {
         Problem::resumed()
     } else {
@@ -233,8 +260,9 @@ pub(super) async fn change(
         let Err(error) = outcome else {
             return Ok(Redirect::to(&format!("/spaces/{id}?done=space-changed")).into_response());
         };
-        Problem::of(&error.into())
+        Problem::from_error(&error.into())
     };
+
     let page = SpacePage::new(&api, shell, &by, &id).await?;
     Ok(show_as(problem.status, &SpacePage { problem: Some(problem), draft, theirs, ..page }))
 }
@@ -242,7 +270,8 @@ pub(super) async fn change(
 fn change_of(changed: &Values) -> SpaceChange {
     let text = |name: &str| changed.get(name).and_then(Value::as_str).map(str::to_owned);
     let custom = changed.iter().filter_map(|(name, value)| {
-        let (name, value) = (name.strip_prefix(FIELD)?.to_owned(), value.as_str()?.to_owned());
+        let name = name.strip_prefix(FIELD)?.to_owned();
+        let value = value.as_str()?.to_owned();
         Some(CustomValue { name, value })
     });
     SpaceChange {
@@ -265,7 +294,7 @@ pub(super) async fn start(
     let node = Fields::read(&api, &headers, body).await?.text("node");
     let start = if node.is_empty() { Start::Somewhere } else { Start::On(&node) };
     let outcome = api.spaces.start(&by, &id, start).await;
-    done_from(&api, shell, &by, (&id, &uri), "space-started", outcome).await
+    respond_or_go_back(&api, shell, &by, &id, &uri, "space-started", outcome).await
 }
 
 pub(super) async fn restart(
@@ -275,7 +304,7 @@ pub(super) async fn restart(
     Path(id): Path<String>,
 ) -> Result<Response, PageError> {
     let outcome = api.spaces.start(&by, &id, Start::Again).await;
-    done(&api, shell, &by, &id, "space-started", outcome).await
+    respond(&api, shell, &by, &id, "space-started", outcome).await
 }
 
 pub(super) async fn stop(
@@ -286,7 +315,7 @@ pub(super) async fn stop(
     uri: Uri,
 ) -> Result<Response, PageError> {
     let outcome = api.spaces.stop(&by, &id).await;
-    done_from(&api, shell, &by, (&id, &uri), "space-stopped", outcome).await
+    respond_or_go_back(&api, shell, &by, &id, &uri, "space-stopped", outcome).await
 }
 
 pub(super) async fn share(
@@ -299,7 +328,7 @@ pub(super) async fn share(
 ) -> Result<Response, PageError> {
     let user = Fields::read(&api, &headers, body).await?.text("user");
     let outcome = api.spaces.share(&by, &id, &user).await;
-    done(&api, shell, &by, &id, "space-shared", outcome).await
+    respond(&api, shell, &by, &id, "space-shared", outcome).await
 }
 
 pub(super) async fn unshare(
@@ -312,7 +341,7 @@ pub(super) async fn unshare(
 ) -> Result<Response, PageError> {
     let user = Fields::read(&api, &headers, body).await?.text("user");
     let outcome = api.spaces.unshare(&by, &id, Some(&user)).await;
-    done(&api, shell, &by, &id, "space-shared", outcome).await
+    respond(&api, shell, &by, &id, "space-shared", outcome).await
 }
 
 pub(super) async fn set_access(
@@ -325,7 +354,7 @@ pub(super) async fn set_access(
 ) -> Result<Response, PageError> {
     let admits = Fields::read(&api, &headers, body).await?.get("guests") == "allow";
     let outcome = api.spaces.admit_guests(&by, &id, admits).await;
-    done(&api, shell, &by, &id, "space-shared", outcome).await
+    respond(&api, shell, &by, &id, "space-shared", outcome).await
 }
 
 pub(super) async fn postpone(
@@ -335,7 +364,7 @@ pub(super) async fn postpone(
     Path(id): Path<String>,
 ) -> Result<Response, PageError> {
     let outcome = api.spaces.postpone(&by, &id, Duration::from_hours(1)).await;
-    done(&api, shell, &by, &id, "space-postponed", outcome.map(drop)).await
+    respond(&api, shell, &by, &id, "space-postponed", outcome.map(drop)).await
 }
 
 pub(super) async fn set_audience(
@@ -347,9 +376,10 @@ pub(super) async fn set_audience(
     body: Body,
 ) -> Result<Response, PageError> {
     let fields = Fields::read(&api, &headers, body).await?;
-    let (port, audience) = (fields.get("port").parse(), Audience::named(fields.get("audience")));
-    let outcome = api.spaces.set_audience(&by, &id, port.unwrap_or_default(), audience.unwrap_or_default()).await;
-    done(&api, shell, &by, &id, "space-shared", outcome).await
+    let port = fields.get("port").parse().unwrap_or_default();
+    let audience = Audience::named(fields.get("audience")).unwrap_or_default();
+    let outcome = api.spaces.set_audience(&by, &id, port, audience).await;
+    respond(&api, shell, &by, &id, "space-shared", outcome).await
 }
 
 pub(super) async fn transfer(
@@ -364,7 +394,7 @@ pub(super) async fn transfer(
     match api.spaces.transfer(&by, &id, &user).await {
         // The previous owner may have lost access.
         Ok(()) => Ok(Redirect::to("/spaces?done=space-given").into_response()),
-        Err(error) => refuse(&api, shell, &by, &id, Problem::of(&error.into())).await,
+        Err(error) => refuse(&api, shell, &by, &id, Problem::from_error(&error.into())).await,
     }
 }
 
@@ -376,6 +406,6 @@ pub(super) async fn remove(
 ) -> Result<Response, PageError> {
     match api.spaces.delete(&by, &id).await {
         Ok(()) => Ok(Redirect::to("/spaces?done=space-deleted").into_response()),
-        Err(error) => refuse(&api, shell, &by, &id, Problem::of(&error.into())).await,
+        Err(error) => refuse(&api, shell, &by, &id, Problem::from_error(&error.into())).await,
     }
 }

@@ -6,11 +6,11 @@ use knot_domain::spaces::{Condition, OpenPort, Spaces, View};
 use crate::moment::Moment;
 use crate::page::sentence;
 
-pub(super) struct Status {
+pub(super) struct SpaceStatus {
     pub(super) reason: Option<String>,
     pub(super) ports: Vec<OpenPort>,
     pub(super) web_ports: Vec<WebPort>,
-    /// The time and the cause.
+    /// When and why the server will stop the space.
     pub(super) auto_stop: Option<(Moment, &'static str)>,
     pub(super) failure: Option<LastFailure>,
 }
@@ -18,14 +18,15 @@ pub(super) struct Status {
 pub(super) struct LastFailure {
     pub(super) when: Moment,
     pub(super) reason: String,
+    /// The end of the container's log.
     pub(super) lines: String,
 }
 
-impl Status {
-    pub(super) fn of(spaces: &Spaces, view: &View, now: i64) -> Self {
+impl SpaceStatus {
+    pub(super) fn new(spaces: &Spaces, view: &View, now: i64) -> Self {
         let Condition { reason, ports, last_failure, auto_stop, .. } = spaces.condition(view);
         let failure = last_failure.map(|failure| LastFailure {
-            when: Moment::of(failure.at, now),
+            when: Moment::new(failure.at, now),
             reason: sentence(&failure.reason),
             lines: failure.lines,
         });
@@ -33,7 +34,7 @@ impl Status {
             reason: reason.as_deref().map(sentence),
             ports,
             web_ports: spaces.web_ports().of(&view.record),
-            auto_stop: auto_stop.map(|stop| (Moment::of(stop.at, now), stop.cause.words())),
+            auto_stop: auto_stop.map(|stop| (Moment::new(stop.at, now), stop.cause.words())),
             failure,
         }
     }

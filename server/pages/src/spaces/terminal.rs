@@ -8,14 +8,14 @@ use knot_domain::accounts::{AccountError, Caller};
 use knot_routes::api::path::encode;
 use knot_routes::api::state::Shared;
 
-use super::Row;
+use super::SpaceRow;
 use crate::page::{PageError, Shell, show};
 
 #[derive(Template)]
 #[template(path = "space_terminal.html")]
 struct TerminalPage {
     shell: Shell,
-    row: Row,
+    row: SpaceRow,
 }
 
 pub(super) async fn open(
@@ -29,7 +29,7 @@ pub(super) async fn open(
         Err(AccountError::Elsewhere { .. }) => {
             return Ok(Redirect::to(&format!("/spaces/{}", encode(&id))).into_response());
         }
-        view => Row::of(&api, view?, &by),
+        view => SpaceRow::new(&api, view?, &by),
     };
     api.spaces.check_entry(&by, &id).await?;
     Ok(show(&TerminalPage { shell: shell.watching(&[("watch", "spaces")]), row }))

@@ -14,10 +14,11 @@ use knot_routes::api::web_ports::LOGIN_PATH;
 use crate::form::Fields;
 use crate::page::{PageError, Shell, show};
 
-/// A redirect would not do: after the login form, the policy of the pages forbids one to another origin.
+/// A page that forwards the browser to `url`. A redirect would not do: after the login form, the content security
+/// policy forbids one to another origin.
 #[derive(Template)]
 #[template(path = "space_web_login.html")]
-struct Onward {
+struct ForwardingPage {
     shell: Shell,
     url: String,
 }
@@ -29,9 +30,14 @@ pub(super) async fn issue(
     Path((space_id, port)): Path<(String, String)>,
     uri: Uri,
 ) -> Result<Response, PageError> {
-    let (ports, query) = (api.spaces.web_ports(), Fields::of(&uri));
+    let ports = api.spaces.web_ports();
+    let query = Fields::from_query(&uri);
     let address = WebAddress { space_id, port: port.parse().unwrap_or_default() };
     let origin = ports.origin(&address).ok_or(Refusal::Unknown("web port"))?;
+
     let ticket = ports.ticket(&by, &address, query.get("nonce")).await?;
-    Ok(show(&Onward { shell, url: format!("{origin}{LOGIN_PATH}?ticket={ticket}&to={}", encode(query.get("to"))) }))
+    Ok(show(&ForwardingPage {
+        shell,
+        url: format!("{origin}{LOGIN_PATH}?ticket={ticket}&to={}", encode(query.get("to"))),
+    }))
 }

@@ -1,10 +1,12 @@
 //! Previews a template's container with example values.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use knot_domain::accounts::{Caller, Permission};
+use knot_domain::accounts::{Caller, Directory, Permission};
 use knot_domain::spaces::spec::{ContainerSpec, Options, container_with_options};
-use knot_domain::templates::{Complaint, Facts, Platform, Protocol, Template, TemplateVariable, effective, names_in};
+use knot_domain::templates::{
+    Bind, Complaint, Facts, Platform, PortMapping, Protocol, Template, TemplateVariable, effective, names_in,
+};
 use knot_routes::api::error::ApiError;
 use knot_routes::api::state::Shared;
 
@@ -18,6 +20,7 @@ pub(super) struct Preview {
     /// Substituted variables.
     pub(super) facts: Vec<(String, String)>,
     pub(super) zone: String,
+    /// Whether the value of any variable is redacted.
     pub(super) has_hidden: bool,
 }
 
@@ -29,31 +32,32 @@ impl Preview {
         template: &Template,
     ) -> Result<Result<Self, Vec<Complaint>>, ApiError> {
         let url = api.handle.own_record().await?.url.clone();
-        let (facts, has_hidden) = example(api, by, template, url);
+        let facts = example_facts(api, by, template, url);
         let zone = api.zone.to_string();
         if matches!(template.platform(), Some(Platform::Manual) | None) {
             return Ok(Ok(Self { parts: Vec::new(), facts: Vec::new(), zone, has_hidden: false }));
         }
-        let made = container_with_options(template, &facts);
-        Ok(made.map(|(spec, options)| Self { parts: parts(&spec, &options), facts: named(&facts), zone, has_hidden }))
+
+        let has_hidden = facts.variables.values().any(|value| value == HIDDEN);
+        let container = container_with_options(template, &facts);
+        Ok(container.map(|(spec, options)| Self {
+            parts: parts(&spec, &options),
+            facts: list_facts(&facts),
+            zone,
+            has_hidden,
+        }))
     }
 }
 
-/// Also returns whether any value was redacted.
-fn example(api: &Shared, by: &Caller, template: &Template, server_url: String) -> (Facts, bool) {
+/// The values that a space of the caller would get on this server, with examples for those that are unknown.
+fn example_facts(api: &Shared, by: &Caller, template: &Template, server_url: String) -> Facts {
     let directory = api.accounts.directory();
     let user = by.user().and_then(|id| directory.user(id)).cloned().unwrap_or_default();
-    let or_example = |text: &str| if text.is_empty() { EXAMPLE.to_owned() } else { text.to_owned() };
-    let may_see = by.may(Permission::ManageVariables);
-    let used: BTreeSet<&str> = [&template.job, &template.volumes].into_iter().flat_map(|text| names_in(text)).collect();
-    let is_used = |variable: &&TemplateVariable| used.contains(format!("var.{}", variable.name).as_str());
-    let variables = directory.variables().filter(is_used);
-    let all: Vec<TemplateVariable> = variables.map(|variable| shown(variable, may_see)).collect();
-    let variables = effective(&all, &api.zone);
-    let has_hidden = variables.values().any(|value| value == HIDDEN);
+    let variables = used_variables(&directory, by, template, &api.zone);
     let server = api.spaces.server_variables();
     let user_timezone = if user.timezone.is_empty() { server.timezone.clone() } else { user.timezone };
-    let facts = Facts {
+
+    Facts {
         space_id: EXAMPLE_ID.to_owned(),
         space_name: EXAMPLE.to_owned(),
         is_first_boot: true,
@@ -70,39 +74,54 @@ fn example(api: &Shared, by: &Caller, template: &Template, server_url: String) -
         zone: api.zone.to_string(),
         custom: template.custom_fields.iter().map(|field| (field.name.clone(), EXAMPLE.to_owned())).collect(),
         variables,
-    };
-    (facts, has_hidden)
+    }
 }
 
+fn or_example(text: &str) -> String {
+    if text.is_empty() { EXAMPLE.to_owned() } else { text.to_owned() }
+}
+
+/// The variables that the template refers to, with their values in `zone` as the caller may see them.
+fn used_variables(directory: &Directory, by: &Caller, template: &Template, zone: &str) -> BTreeMap<String, String> {
+    let may_see = by.may(Permission::ManageVariables);
+    let used: BTreeSet<&str> = [&template.job, &template.volumes].into_iter().flat_map(|text| names_in(text)).collect();
+    let variables: Vec<TemplateVariable> = directory
+        .variables()
+        .filter(|variable| used.contains(format!("var.{}", variable.name).as_str()))
+        .map(|variable| shown(variable, may_see))
+        .collect();
+    effective(&variables, zone)
+}
+
+/// Redacts the value if it is protected, or if the caller may not see variables. This precedes the substitution, so the
+/// value cannot appear anywhere in the preview.
 fn shown(variable: &TemplateVariable, may_see: bool) -> TemplateVariable {
     let is_shown = may_see && !variable.protected;
     TemplateVariable { value: if is_shown { variable.value.clone() } else { HIDDEN.to_owned() }, ..variable.clone() }
 }
 
-fn named(facts: &Facts) -> Vec<(String, String)> {
+/// Lists the values that are not empty, each under the name by which a template refers to it.
+fn list_facts(facts: &Facts) -> Vec<(String, String)> {
     let custom = facts.custom.keys().map(|name| format!("custom.{name}"));
     let variables = facts.variables.keys().map(|name| format!("var.{name}"));
     let names = knot_domain::templates::NAMES.iter().map(|&name| name.to_owned()).chain(custom).chain(variables);
-    let fact = |name: String| {
-        let value = facts.get(&name)?.to_owned();
-        (!value.is_empty()).then(|| (format!(".{name}"), value))
-    };
-    names.filter_map(fact).collect()
+
+    let mut listed = Vec::new();
+    for name in names {
+        if let Some(value) = facts.get(&name)
+            && !value.is_empty()
+        {
+            listed.push((format!(".{name}"), value.to_owned()));
+        }
+    }
+    listed
 }
 
+/// Lists the settings that the container has, each with its label and its lines.
 fn parts(spec: &ContainerSpec, options: &Options) -> Vec<(&'static str, Vec<String>)> {
     let text = |text: &str| if text.is_empty() { Vec::new() } else { vec![text.to_owned()] };
-    let port = |port: &knot_domain::templates::PortMapping| {
-        let protocol = match port.protocol {
-            Protocol::Tcp => "",
-            Protocol::Udp => "/udp",
-        };
-        format!("host {} to container {}{protocol}", port.host, port.container)
-    };
-    let bind = |bind: &knot_domain::templates::Bind| {
-        let options = bind.options.as_ref().map(|options| format!(" ({options})")).unwrap_or_default();
-        format!("{} at {}{options}", bind.source, bind.target)
-    };
+    let ports = spec.ports.iter().map(describe_port).chain(options.ports.iter().map(ToString::to_string));
+
     let all = [
         ("Image", text(&spec.image)),
         ("Registry user", spec.registry.iter().map(|login| login.username.clone()).collect()),
@@ -116,8 +135,8 @@ fn parts(spec: &ContainerSpec, options: &Options) -> Vec<(&'static str, Vec<Stri
         ("Init process", text(options.has_init.map_or("", |has_init| if has_init { "yes" } else { "no" }))),
         ("Stop signal", text(&options.stop_signal)),
         ("Environment", spec.environment.clone()),
-        ("Ports", spec.ports.iter().map(port).chain(options.ports.iter().map(ToString::to_string)).collect()),
-        ("Mounts", spec.binds.iter().map(bind).collect()),
+        ("Ports", ports.collect()),
+        ("Mounts", spec.binds.iter().map(describe_bind).collect()),
         ("Persistent volumes", spec.volumes.clone()),
         ("Devices", spec.devices.iter().map(|device| format!("{} at {}", device.host, device.container)).collect()),
         ("Network", text(&spec.network)),
@@ -130,9 +149,24 @@ fn parts(spec: &ContainerSpec, options: &Options) -> Vec<(&'static str, Vec<Stri
         ("Dropped capabilities", spec.cap_drop.clone()),
         ("Privileged", text(if spec.is_privileged { "yes: full access to the host" } else { "" })),
     ];
+
     all.into_iter().filter(|(_, entries)| !entries.is_empty()).collect()
 }
 
+fn describe_port(port: &PortMapping) -> String {
+    let protocol = match port.protocol {
+        Protocol::Tcp => "",
+        Protocol::Udp => "/udp",
+    };
+    format!("host {} to container {}{protocol}", port.host, port.container)
+}
+
+fn describe_bind(bind: &Bind) -> String {
+    let options = bind.options.as_ref().map(|options| format!(" ({options})")).unwrap_or_default();
+    format!("{} at {}{options}", bind.source, bind.target)
+}
+
+/// Writes billionths of a CPU as a decimal number without trailing zeros.
 fn cores(nano: i64) -> String {
     let text = format!("{}.{:09}", nano / 1_000_000_000, nano % 1_000_000_000);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()

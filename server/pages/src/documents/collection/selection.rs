@@ -21,8 +21,16 @@ pub(super) struct Selection {
     pub(super) collection: String,
     pub(super) prefix: String,
     pub(super) conditions: Vec<String>,
-    /// As in the API. Empty for the order of the keys.
+    /// The parameter `order` of the API's list. It is empty for the order of the keys.
     pub(super) order: String,
+}
+
+/// Which part of a selection to read.
+pub(super) struct PageRequest<'a> {
+    /// The cursor that the previous page has returned.
+    pub(super) after: Option<&'a str>,
+    pub(super) limit: usize,
+    pub(super) with_values: bool,
 }
 
 impl Selection {
@@ -32,27 +40,31 @@ impl Selection {
         Self { scope, collection, prefix: fields.text("prefix"), conditions, order: fields.text("order") }
     }
 
-    /// What the API would answer to this caller.
+    /// Calls the API's list handler as this caller, so that the same grants and limits apply.
     pub(super) async fn page(
         &self,
         api: &Shared,
         access: &Access,
-        (after, limit): (Option<&str>, usize),
-        with_values: bool,
+        request: PageRequest<'_>,
     ) -> Result<DocumentPage<Box<RawValue>>, ApiError> {
+        let uri = self.api_url(request).parse().map_err(|_| RequestError::UriTooLong)?;
+        let response = list::list(State(api.clone()), Extension(access.clone()), uri).await?;
+        let body = response.into_body().collect().await.map_err(|_| ReadError::Unreadable)?;
+        Ok(serde_json::from_slice(&body.to_bytes()).map_err(|_| ReadError::Unreadable)?)
+    }
+
+    fn api_url(&self, PageRequest { after, limit, with_values }: PageRequest<'_>) -> String {
         let zone = match &self.scope {
             Scope::Global => String::new(),
             Scope::Zone(zone) => format!("/zones/{zone}"),
         };
         let mut url = format!("/api{zone}/documents/{}?limit={limit}&values={with_values}", encode(&self.collection));
+
         let texts = [("prefix", self.prefix.as_str()), ("order", &self.order), ("after", after.unwrap_or_default())];
         let conditions = self.conditions.iter().map(|condition| ("where", condition.as_str()));
         for (name, text) in texts.into_iter().chain(conditions).filter(|(_, text)| !text.is_empty()) {
             url.extend(["&", name, "=", &encode(text)]);
         }
-        let uri = url.parse().map_err(|_| RequestError::UriTooLong)?;
-        let response = list::list(State(api.clone()), Extension(access.clone()), uri).await?;
-        let body = response.into_body().collect().await.map_err(|_| ReadError::Unreadable)?;
-        Ok(serde_json::from_slice(&body.to_bytes()).map_err(|_| ReadError::Unreadable)?)
+        url
     }
 }

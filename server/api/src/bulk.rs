@@ -151,5 +151,6 @@ impl<T> BulkRecord<T> {
 pub fn parse_response(body: &[u8]) -> serde_json::Result<(Vec<RecordResult>, BulkSummary)> {
     let mut lines = body.trim_ascii_end().split(|byte| *byte == b'\n');
     let summary = serde_json::from_slice(lines.next_back().unwrap_or_default())?;
-    Ok((lines.map(serde_json::from_slice).collect::<Result<_, _>>()?, summary))
+    let results = lines.map(serde_json::from_slice).collect::<Result<_, _>>()?;
+    Ok((results, summary))
 }

@@ -365,7 +365,7 @@ pub struct SyncQuery {
 }
 
 impl SyncQuery {
-    /// The most ids of `connect` that count.
+    /// The server ignores the ids in `connect` beyond this number.
     pub const CONNECT_MAX: usize = 128;
 }
 

@@ -384,7 +384,7 @@ impl Increment {
 }
 
 impl<T> ConflictView<T> {
-    /// Takes every field.
+    /// A document with these conflicts. `revived` says that a concurrent edit overrode a delete.
     #[must_use]
     pub fn new(value: T, conflicts: Vec<FieldConflict>, revived: bool) -> Self {
         Self { conflicts, revived, value }
@@ -392,7 +392,7 @@ impl<T> ConflictView<T> {
 }
 
 impl FieldConflict {
-    /// Takes every field.
+    /// A conflict at `pointer` between `values`, of which the first is the winner.
     #[must_use]
     pub fn new(pointer: String, values: Vec<ConflictSide>) -> Self {
         Self { pointer, values }
@@ -400,7 +400,7 @@ impl FieldConflict {
 }
 
 impl ConflictSide {
-    /// Takes every field.
+    /// The `value` that the server with the id `node` has written.
     #[must_use]
     pub fn new(node: String, value: Value) -> Self {
         Self { node, value }

@@ -104,11 +104,13 @@ fn auth_failure_of_earlier_release(message: &str) -> Option<AuthFailure> {
     }
 }
 
+/// Lists the values that a server sends. A derived schema would also list `Unknown`.
 fn auth_schema(_: &mut SchemaGenerator) -> Schema {
     use AuthFailure::{CodeRequired, FactorRequired, Joining, Required, WrongCode, WrongPassword};
     json_schema!({"enum": [Required, WrongPassword, Joining, CodeRequired, WrongCode, FactorRequired]})
 }
 
+/// Lists the values that a server sends, which excludes `Unknown`.
 fn causal_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"enum": [CausalRefusal::Invalid, CausalRefusal::Behind, CausalRefusal::Busy]})
 }

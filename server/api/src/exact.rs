@@ -36,6 +36,7 @@ impl ExactValue {
         Ok(Option::<Self>::deserialize(from)?.map(Value::from))
     }
 
+    /// Like [`ExactValue::optional`], but accepts only an object or null.
     pub(crate) fn optional_object<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Map<String, Value>>, D::Error> {
         let fields = Option::<std::collections::BTreeMap<String, Self>>::deserialize(from)?;
         Ok(fields.map(|fields| fields.into_iter().map(|(name, value)| (name, value.0)).collect()))

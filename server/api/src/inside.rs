@@ -175,9 +175,9 @@ pub enum Event {
     },
     /// The request has failed, or the server has ended it.
     Error {
-        /// For programs.
+        /// The kind of failure, on which a program can match.
         reason: Reason,
-        /// For people. It is plain text, and may quote the container.
+        /// A description for people. It is plain text, and may quote the container.
         message: String,
     },
     /// Only for [`Open::Session`], after [`Event::Ready`].

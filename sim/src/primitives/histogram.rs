@@ -37,7 +37,7 @@ pub struct Histogram {
 /// A bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Class {
-    /// Inclusive; `None` for the overflow bucket.
+    /// The inclusive upper bound; `None` for the overflow bucket.
     pub up_to_us: Option<u64>,
     /// The samples above the previous bucket's bound and within this one's.
     pub count: u64,
@@ -67,12 +67,14 @@ impl Histogram {
     #[must_use]
     pub fn percentile_us(&self, percent: u64) -> Option<u64> {
         let rank = (self.count() * percent).div_ceil(100).max(1);
-        let mut below = 0;
-        let holds = self.classes().find(|class| {
-            below += class.count;
-            below >= rank
-        })?;
-        Some(holds.up_to_us.map_or(self.max_us, |end| end.min(self.max_us)))
+        let mut samples = 0;
+        for class in self.classes() {
+            samples += class.count;
+            if samples >= rank {
+                return Some(class.up_to_us.map_or(self.max_us, |end| end.min(self.max_us)));
+            }
+        }
+        None
     }
 
     /// All buckets, ascending.

@@ -4,8 +4,8 @@ use std::ops::{ControlFlow, Range};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Distributes `numbers` in order until `work` breaks. Started work finishes, so the lowest breaking number always
-/// runs.
+/// Calls `work` for each number on `jobs` threads, until a call breaks. The threads take the numbers in order and
+/// finish what they have started, so the lowest number that breaks always runs.
 pub(crate) fn each(numbers: Range<u64>, jobs: usize, work: impl Fn(u64) -> ControlFlow<()> + Sync) {
     let next = AtomicU64::new(numbers.start);
     let stop = AtomicBool::new(false);
@@ -26,11 +26,12 @@ pub(crate) fn each(numbers: Range<u64>, jobs: usize, work: impl Fn(u64) -> Contr
     });
 }
 
-/// Ignores poisoning.
+/// Locks a mutex, even if a thread has panicked while holding it.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Takes the results out of a mutex once all threads have finished. Ignores poisoning.
 pub(crate) fn gathered<T>(mutex: Mutex<T>) -> T {
     mutex.into_inner().unwrap_or_else(PoisonError::into_inner)
 }

@@ -12,10 +12,10 @@ use crate::scenario::Scenario;
 pub(crate) fn hush_automerge() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let usual = take_hook();
+        let previous_hook = take_hook();
         set_hook(Box::new(move |info| {
             if !info.location().is_some_and(|location| location.file().contains("/automerge-")) {
-                usual(info);
+                previous_hook(info);
             }
         }));
     });
@@ -23,8 +23,10 @@ pub(crate) fn hush_automerge() {
 
 /// Runs a scenario, converting a panic into a violation.
 pub(crate) fn caught(scenario: Scenario, run: impl FnOnce(Scenario) -> Report) -> Report {
-    let (seed, nodes) = (scenario.seed, scenario.nodes.len());
+    let seed = scenario.seed;
+    let nodes = scenario.nodes.len();
     hush_automerge();
+
     // Discard marks from this thread's previous run.
     let _ = marks::take();
     let report = catch_unwind(AssertUnwindSafe(|| run(scenario)));

@@ -1,4 +1,8 @@
 //! Records a run for its page.
+//!
+//! A [`Recording`] observes a run, and pairs up the events that belong together: a message with its arrival, an
+//! operation with its answer, and the start of a process, pause or fault with its end. A stream's *end* is its number
+//! and a side, 0 or 1.
 
 mod messages;
 
@@ -19,16 +23,22 @@ pub use crate::search::recorder::record;
 /// Only the last log lines are kept.
 const LINES_MAX: usize = 400;
 
+/// What became of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
+    /// It is still in flight.
     UnderWay,
     Arrived(Instant),
     Lost,
+    /// A partition dropped it.
     Blocked,
+    /// It arrived while the server had no process.
     ReceiverDown(Instant),
+    /// Its stream closed before it arrived.
     StreamEnded(Instant),
 }
 
+/// A datagram or a frame.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Message {
     pub(crate) sent: Instant,
@@ -46,6 +56,7 @@ pub(crate) struct Life {
     pub(crate) ends: Option<(Instant, End)>,
 }
 
+/// A client's operation that reached its server.
 #[derive(Clone, Debug)]
 pub(crate) struct Asked {
     pub(crate) at: Instant,
@@ -55,7 +66,7 @@ pub(crate) struct Asked {
 
 /// One occurrence of a fault.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Disturbed {
+pub(crate) struct FaultSpan {
     pub(crate) fault: usize,
     pub(crate) begins: Instant,
     pub(crate) ends: Option<Instant>,
@@ -65,23 +76,29 @@ pub(crate) struct Disturbed {
 #[derive(Clone, Default)]
 pub struct Recording {
     pub(crate) messages: Messages,
+    /// The processes of each server, oldest first.
     pub(crate) lives: BTreeMap<usize, Vec<Life>>,
+    /// The start and end of each pause, by server.
     pub(crate) pauses: BTreeMap<usize, Vec<(Instant, Option<Instant>)>>,
-    pub(crate) faults: Vec<Disturbed>,
+    pub(crate) faults: Vec<FaultSpan>,
     pub(crate) operations: Vec<Asked>,
     /// Application commands by operation id.
     pub(crate) commands: BTreeMap<u32, String>,
-    /// By server and scope.
+    /// Each change of a scope's status, by server and scope.
     pub(crate) scopes: BTreeMap<(usize, Scope), Vec<(Instant, ScopeStatus)>>,
+    /// Each change in a membership view: time, observer, subject and new status.
     pub(crate) beliefs: Vec<(Instant, usize, usize, Status)>,
+    /// Each start of a repair: time, server and scope.
     pub(crate) repairs: Vec<(Instant, usize, Scope)>,
     pub(crate) spread: Spread,
     pub(crate) state: Vec<NodeState>,
     pub(crate) lines: VecDeque<String>,
+    /// The time of the latest event.
     last: Instant,
+    /// Positions in `operations`, by operation id.
     asked: BTreeMap<u32, usize>,
-    /// Frames in flight, by stream and end.
-    under_way: BTreeMap<(u64, usize), VecDeque<usize>>,
+    /// The numbers of the frames in flight, by receiving end.
+    in_flight: BTreeMap<(u64, usize), VecDeque<usize>>,
 }
 
 impl fmt::Debug for Recording {
@@ -94,43 +111,33 @@ impl Observer for Recording {
     fn observe(&mut self, now: Instant, what: Observed) {
         self.last = now;
         self.spread.observe(now, &what);
+
         match what {
             Observed::Starts { node } => self.lives.entry(node).or_default().push(Life { starts: now, ends: None }),
             Observed::Ends { node, how } => self.on_end(now, node, how),
             Observed::Pauses { node, on } => self.on_pause(now, node, on),
-            Observed::FaultBegins(fault) => self.faults.push(Disturbed { fault, begins: now, ends: None }),
-            Observed::FaultEnds(fault) => {
-                let open = self.faults.iter_mut().find(|open| open.fault == fault && open.ends.is_none());
-                if let Some(open) = open {
-                    open.ends = Some(now);
-                }
-            }
+            Observed::FaultBegins(fault) => self.faults.push(FaultSpan { fault, begins: now, ends: None }),
+            Observed::FaultEnds(fault) => self.on_fault_end(now, fault),
+
             Observed::Asked(operation) => {
                 self.asked.insert(operation.id, self.operations.len());
                 self.operations.push(Asked { at: now, operation, answer: None });
             }
-            Observed::Answered { write, answer } => {
-                let asked = self.asked.get(&write).and_then(|at| self.operations.get_mut(*at));
-                if let Some(asked) = asked {
-                    asked.answer = Some((now, answer));
-                }
-            }
+            Observed::Answered { write, answer } => self.on_answer(now, write, answer),
+
             Observed::Datagram { from, to, bytes, arrives, blocked } => {
+                // This fate applies only if no copy arrives.
                 let fate = if blocked { Fate::Blocked } else { Fate::Lost };
-                let (kind, bytes) = (Kind::of_datagram(&bytes), bytes.len());
-                self.send(Message { sent: now, from, to, kind, bytes, fate }, &arrives);
+                let kind = Kind::of_datagram(&bytes);
+                self.send(Message { sent: now, from, to, kind, bytes: bytes.len(), fate }, &arrives);
             }
             Observed::Frame { end, from, to, bytes } => {
-                let (kind, bytes) = (Kind::of_frame(&bytes), bytes.len());
-                self.send_on(end, Message { sent: now, from, to, kind, bytes, fate: Fate::UnderWay });
+                let kind = Kind::of_frame(&bytes);
+                self.send_on(end, Message { sent: now, from, to, kind, bytes: bytes.len(), fate: Fate::UnderWay });
             }
-            Observed::FrameArrives { end } => {
-                let first = self.under_way.get_mut(&end).and_then(VecDeque::pop_front);
-                if let Some(message) = first.and_then(|at| self.messages.get_mut(at)) {
-                    message.fate = Fate::Arrived(now);
-                }
-            }
+            Observed::FrameArrives { end } => self.on_frame_arrival(now, end),
             Observed::StreamEnds { end } => self.on_stream_end(now, end),
+
             Observed::Member { observer, subject, status } => self.beliefs.push((now, observer, subject, status)),
             Observed::Scopes { node, scopes } => {
                 for scope in scopes {
@@ -167,9 +174,10 @@ impl Recording {
         }
     }
 
+    /// Records a frame that is in flight to `end`.
     pub(crate) fn send_on(&mut self, end: (u64, usize), message: Message) {
         let number = self.messages.push(message);
-        self.under_way.entry(end).or_default().push_back(number);
+        self.in_flight.entry(end).or_default().push_back(number);
     }
 
     pub(crate) fn add_line(&mut self, line: &str) {
@@ -179,31 +187,56 @@ impl Recording {
         self.lines.push_back(line.to_owned());
     }
 
+    fn on_fault_end(&mut self, now: Instant, fault: usize) {
+        let active = self.faults.iter_mut().find(|span| span.fault == fault && span.ends.is_none());
+        if let Some(active) = active {
+            active.ends = Some(now);
+        }
+    }
+
+    fn on_answer(&mut self, now: Instant, write: u32, answer: Answer) {
+        let asked = self.asked.get(&write).and_then(|at| self.operations.get_mut(*at));
+        if let Some(asked) = asked {
+            asked.answer = Some((now, answer));
+        }
+    }
+
+    fn on_frame_arrival(&mut self, now: Instant, end: (u64, usize)) {
+        let oldest = self.in_flight.get_mut(&end).and_then(VecDeque::pop_front);
+        if let Some(message) = oldest.and_then(|number| self.messages.get_mut(number)) {
+            message.fate = Fate::Arrived(now);
+        }
+    }
+
+    /// Records the end of a process, and the loss of the frames in flight to it.
     fn on_end(&mut self, now: Instant, node: usize, how: End) {
         if let Some(life) = self.lives.get_mut(&node).and_then(|lives| lives.last_mut()) {
             life.ends = Some((now, how));
         }
-        let messages = &self.messages;
-        let is_theirs = |end: &&(u64, usize)| {
-            let first = self.under_way.get(*end).and_then(VecDeque::front).and_then(|at| messages.get(*at));
-            first.is_some_and(|message| message.to == node)
-        };
-        let ends: Vec<(u64, usize)> = self.under_way.keys().filter(is_theirs).copied().collect();
+
+        let ends: Vec<_> = self.in_flight.keys().copied().filter(|end| self.receiver_at(*end) == Some(node)).collect();
         for end in ends {
-            self.give_up(now, end);
-            self.under_way.remove(&end);
+            self.lose_frames_to(now, end);
+            self.in_flight.remove(&end);
         }
+    }
+
+    /// The server at a stream's end, as the oldest frame in flight names it.
+    fn receiver_at(&self, end: (u64, usize)) -> Option<usize> {
+        let oldest = *self.in_flight.get(&end)?.front()?;
+        Some(self.messages.get(oldest)?.to)
     }
 
     /// Marks frames in both directions as lost. Outgoing frames may still arrive.
     fn on_stream_end(&mut self, now: Instant, (stream, side): (u64, usize)) {
-        self.give_up(now, (stream, side));
-        self.under_way.remove(&(stream, side));
-        self.give_up(now, (stream, 1 - side));
+        self.lose_frames_to(now, (stream, side));
+        self.in_flight.remove(&(stream, side));
+        self.lose_frames_to(now, (stream, 1 - side));
     }
 
-    fn give_up(&mut self, now: Instant, end: (u64, usize)) {
-        for at in self.under_way.get(&end).into_iter().flatten() {
+    /// Marks the frames in flight to `end` as lost with their stream.
+    fn lose_frames_to(&mut self, now: Instant, end: (u64, usize)) {
+        for at in self.in_flight.get(&end).into_iter().flatten() {
             if let Some(message) = self.messages.get_mut(*at)
                 && message.fate == Fate::UnderWay
             {
@@ -214,43 +247,46 @@ impl Recording {
 
     fn on_pause(&mut self, now: Instant, node: usize, on: bool) {
         let pauses = self.pauses.entry(node).or_default();
-        let is_open = pauses.last().is_some_and(|(_, ends)| ends.is_none());
-        match (on, is_open) {
-            (true, false) => pauses.push((now, None)),
-            (false, true) => {
-                if let Some((_, ends)) = pauses.last_mut() {
-                    *ends = Some(now);
-                }
-            }
-            (true, true) | (false, false) => {}
+        let is_paused = pauses.last().is_some_and(|(_, ends)| ends.is_none());
+        if on == is_paused {
+            return;
+        }
+
+        if on {
+            pauses.push((now, None));
+        } else if let Some((_, ends)) = pauses.last_mut() {
+            *ends = Some(now);
         }
     }
 
+    /// Records a scope's status if it has changed, or is the first since a restart.
     fn on_scope(&mut self, now: Instant, node: usize, status: ScopeStatus) {
-        let since = self.lives.get(&node).and_then(|lives| lives.last()).map(|life| life.starts);
+        let started_at = self.lives.get(&node).and_then(|lives| lives.last()).map(|life| life.starts);
         let roots = self.scopes.entry((node, status.scope.clone())).or_default();
-        if roots.last().is_none_or(|(at, known)| *known != status || Some(*at) < since) {
+        if roots.last().is_none_or(|(at, known)| *known != status || Some(*at) < started_at) {
             roots.push((now, status));
         }
     }
 
+    /// Ends the recording. A datagram's arrival is predicted when it is sent, so this corrects those that never
+    /// happened.
     fn finish(&mut self, now: Instant, state: Vec<NodeState>) {
         self.state = state;
-        let lives = &self.lives;
         for message in self.messages.iter_mut() {
-            if let Fate::Arrived(at) = message.fate {
-                message.fate = match at {
-                    at if at > now => Fate::UnderWay,
-                    at if !runs(lives, message.to, at) => Fate::ReceiverDown(at),
-                    at => Fate::Arrived(at),
-                };
+            let Fate::Arrived(at) = message.fate else { continue };
+            if at > now {
+                message.fate = Fate::UnderWay;
+            } else if !was_running(&self.lives, message.to, at) {
+                message.fate = Fate::ReceiverDown(at);
             }
         }
     }
 }
 
-fn runs(lives: &BTreeMap<usize, Vec<Life>>, node: usize, at: Instant) -> bool {
-    let lives = lives.get(&node).map(Vec::as_slice).unwrap_or_default();
-    let life = lives.partition_point(|life| life.starts <= at).checked_sub(1).and_then(|last| lives.get(last));
-    life.is_some_and(|life| life.ends.is_none_or(|(ends, _)| at <= ends))
+/// Whether a server had a process at a given time.
+fn was_running(lives: &BTreeMap<usize, Vec<Life>>, node: usize, at: Instant) -> bool {
+    let Some(lives) = lives.get(&node) else { return false };
+    let started = lives.partition_point(|life| life.starts <= at);
+    let Some(latest) = lives[..started].last() else { return false };
+    latest.ends.is_none_or(|(ends, _)| at <= ends)
 }

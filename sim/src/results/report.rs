@@ -46,6 +46,7 @@ pub struct Counts {
 }
 
 impl Counts {
+    /// Adds one engine's counts of dropped input.
     pub(crate) fn add_drops(&mut self, stats: &Stats) {
         for (reason, count) in &stats.drops {
             *self.drops.entry((*reason).to_owned()).or_default() += count;
@@ -61,6 +62,7 @@ impl Counts {
         }
     }
 
+    /// Adds the totals of another run.
     pub(crate) fn add(&mut self, other: &Self) {
         let Self {
             events,
@@ -78,6 +80,7 @@ impl Counts {
             drops,
             costs,
         } = other;
+
         self.costs.add_all(costs);
         self.events += events;
         self.datagrams += datagrams;
@@ -127,11 +130,13 @@ pub struct Report {
 }
 
 impl Report {
+    /// The report of a run that panicked. The panic's message is its only violation.
     pub(crate) fn panicked(seed: u64, nodes: usize, panic: &(dyn Any + Send)) -> Self {
         let message =
             panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
         let detail = message.unwrap_or("panic without a message").to_owned();
         let violation = Violation { invariant: Invariant::NoPanic, at_us: 0, node: 0, detail };
+
         Self {
             seed,
             nodes,

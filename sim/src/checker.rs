@@ -5,6 +5,9 @@
 //!
 //! Some checkers enforce performance budgets: traffic (`amplification`, `idle`, `needless_repair`), latency (`spread`,
 //! `propagation`, `connected`, `refutation`, `fenced`, `convergence`) and memory (`queues`).
+//!
+//! Throughout this module, `node` is a server's index in the scenario and `id` is the id of a write. A *target* is the
+//! document of an operation. The *ledger* lists the clients' writes, and the *tap* lists the changes on each disk.
 
 #![cfg_attr(not(feature = "l2"), expect(dead_code, reason = "some checks concern only whole servers"))]
 

@@ -7,10 +7,14 @@
 //! | `clients`, `roaming`, `evictions`, `upgrades`, `retention`, `strangers` | workloads, each with its state and its checks |
 //! | `accuracy`, `connectivity`, `detection`, `duplicates`, `health`, `pairs`, `propagation`, `routes`, `spread` | look at the engines, and tell a [checker] what they see |
 //! | `disks`, `observe` | keep the facts and the observer up to date |
-//! | this file, `inputs`, `outputs`, `faults` | `World`, which passes each event to the modules above |
+//! | this file, `inputs`, `outputs`, `events`, `faults`, `lifecycle` | `World`, which passes each event to the modules above |
 //! | `settle`, `audit`, `versions`, `idle`, `unchanged`, `scale` | advance a world, and question it |
 //!
 //! A workload that asks an engine returns its process, and `World` then executes the engine's outputs.
+//!
+//! A run has four phases. It executes the scenario's operations and faults, waits until the cluster has *settled*,
+//! *audits* every replica, and measures the idle traffic. If the scenario names a *core*, only those servers are healed
+//! after the first phase, and only they must settle.
 
 mod accuracy;
 mod audit;
@@ -23,11 +27,13 @@ mod connectivity;
 mod detection;
 mod disks;
 mod duplicates;
+mod events;
 mod evictions;
 mod faults;
 mod health;
 mod idle;
 mod inputs;
+mod lifecycle;
 mod observe;
 mod outputs;
 mod pairs;
@@ -81,7 +87,7 @@ use crate::results::recording::Recording;
 use crate::results::report::Report;
 use crate::scenario::{DiskFaults, DocumentKind, Scenario};
 
-/// Pairwise checks are too expensive in larger clusters.
+/// The largest cluster with pairwise checks, which are too expensive beyond it.
 const SERVERS_MAX: usize = 64;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const MEMBERSHIP_CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -102,6 +108,7 @@ pub(crate) fn play(
     }
 }
 
+/// One run: the cluster, its workloads and its checkers.
 struct World<D: Document> {
     cluster: Cluster<D>,
     backlogs: Backlogs<D>,
@@ -109,8 +116,10 @@ struct World<D: Document> {
     disk_faults: DiskFaults,
     /// Peer identities for stream ends that have not opened yet.
     introductions: BTreeMap<(u64, usize), PeerIdentity>,
+    /// Draws how long each trial of a change takes, up to `trial_max_us`.
     verdicts: Draw,
     trial_max_us: u64,
+    /// Draws how long a process survives a storage failure.
     exits: Draw,
 
     clients: Clients,
@@ -127,6 +136,7 @@ struct World<D: Document> {
     busy_at: Instant,
     /// Whether any write waits for replicas.
     waits_for_peers: bool,
+    /// When the caller wants the run to stop early.
     until: Option<Instant>,
 }
 
@@ -143,16 +153,12 @@ struct Checkers {
 
 impl<D: Document> World<D> {
     fn new(scenario: Scenario, planted: Faults, watch: Watch, application: Option<Box<dyn Application>>) -> Self {
-        let (until, cluster) = (watch.until, Cluster::new(scenario.expanded(), planted, watch));
-        let Cluster { scenario, nodes, .. } = &cluster;
-        let machines = Machines::new(nodes.iter().map(|node| node.key.node_id()).collect());
-        let mut facts = Facts::new(scenario, Tap::new(|bytes| D::header(bytes).ok(), nodes.len()), machines);
-        for target in scenario.operations.iter().map(|operation| &operation.target).collect::<BTreeSet<_>>() {
-            facts.expect_document(D::genesis_hash(&target.id()));
-        }
+        let until = watch.until;
+        let cluster = Cluster::<D>::new(scenario.expanded(), planted, watch);
+        let mut facts = initial_facts(&cluster);
         facts.values_are_own = application.is_none();
-        facts.counters_add_up = scenario.document == DocumentKind::Automerge;
-        facts.tap.trims = facts.trimmed.is_some();
+
+        let Cluster { scenario, nodes, .. } = &cluster;
         let mut verdicts = Draw::new(scenario.seed, "verdicts");
         let mut world = Self {
             backlogs: Backlogs::new(nodes.len()),
@@ -180,27 +186,31 @@ impl<D: Document> World<D> {
         world
     }
 
+    /// Queues the scenario's starts, faults and operations, and the first periodic checks.
     fn schedule_scenario(&mut self) {
         let millis = |at_ms: u64| Instant::from_micros(at_ms.saturating_mul(1_000));
         for index in 0..self.cluster.nodes.len() {
             let at = millis(self.cluster.nodes[index].spec.start_at_ms);
-            self.cluster.insert(at, SimEvent::Start(index));
+            self.cluster.schedule(at, SimEvent::Start(index));
         }
+
         for index in 0..self.cluster.scenario.faults.len() {
             let fault = self.cluster.scenario.faults[index].clone();
             for begins_ms in fault.begins_at_ms() {
-                self.cluster.insert(millis(begins_ms), SimEvent::FaultBegins(index));
+                self.cluster.schedule(millis(begins_ms), SimEvent::FaultBegins(index));
                 if let Some(lasting_ms) = fault.for_ms {
-                    self.cluster.insert(millis(begins_ms.saturating_add(lasting_ms)), SimEvent::FaultEnds(index));
+                    self.cluster.schedule(millis(begins_ms.saturating_add(lasting_ms)), SimEvent::FaultEnds(index));
                 }
             }
         }
+
         for index in 0..self.cluster.scenario.operations.len() {
             let at = Instant::from_micros(self.cluster.scenario.operations[index].at_us);
-            self.cluster.insert(at, SimEvent::Operation(index));
+            self.cluster.schedule(at, SimEvent::Operation(index));
         }
-        self.cluster.insert(Instant::ZERO + CHECK_EVERY, SimEvent::PeriodicCheck);
-        self.cluster.insert(Instant::ZERO + MEMBERSHIP_CHECK_EVERY, SimEvent::MembershipCheck);
+
+        self.cluster.schedule(Instant::ZERO + CHECK_EVERY, SimEvent::PeriodicCheck);
+        self.cluster.schedule(Instant::ZERO + MEMBERSHIP_CHECK_EVERY, SimEvent::MembershipCheck);
     }
 
     /// Runs until the first violation or the end of the final audit.
@@ -213,16 +223,17 @@ impl<D: Document> World<D> {
         if self.cluster.scenario.canary {
             self.referee.at(self.cluster.now).report(Invariant::Canary, 0, || "deliberate failure".to_owned());
         }
+
         let settled = settle::settle(&mut self);
         if let Some(took) = settled {
             let within_ms = self.cluster.scenario.promises.settled_within_ms;
-            checker::promised::check_promised(&mut self.referee.at(self.cluster.now), 0, within_ms, took, || {
-                "converged".to_owned()
-            });
+            let cx = &mut self.referee.at(self.cluster.now);
+            checker::promised::check_promised(cx, 0, within_ms, took, || "converged".to_owned());
             audit::audit(&mut self);
-            idle::idle(&mut self);
+            idle::measure_idle(&mut self);
             routes::await_direct_routes(&mut self);
         }
+
         observe::observe_state(&mut self.cluster);
         self.report(settled)
     }
@@ -231,6 +242,7 @@ impl<D: Document> World<D> {
         for running in self.cluster.nodes.iter().filter_map(|node| node.running.as_ref()) {
             self.cluster.counts.add_drops(running.engine.stats());
         }
+
         let mut counts = self.cluster.counts;
         for write in self.referee.facts.ledger.writes() {
             match write.outcome {
@@ -245,6 +257,7 @@ impl<D: Document> World<D> {
         counts.frames = self.cluster.links.counts.frames;
         counts.connects = self.cluster.links.counts.connects;
         counts.changes = self.referee.facts.tap.changes().count() as u64;
+
         let account = self.clients.accounting.account(&self.referee.facts, |_| true);
         Report {
             seed: self.cluster.scenario.seed,
@@ -269,30 +282,32 @@ impl<D: Document> World<D> {
     fn run_until(&mut self, end: Instant) {
         let end = self.until.map_or(end, |until| until.min(end));
         while !self.is_over()
-            && let Some(what) = self.cluster.next_before(end)
+            && let Some(event) = self.cluster.next_before(end)
         {
-            self.dispatch(what);
+            self.dispatch(event);
         }
         if !self.is_over() {
             self.cluster.now = end;
         }
     }
 
-    fn dispatch(&mut self, what: SimEvent<D>) {
-        if let Some(node) = backlogs::node_of(&self.cluster, &what)
-            && self.backlogs.is_suspended(&mut self.cluster, node)
+    /// Handles an event, or defers it if its process is paused or busy.
+    fn dispatch(&mut self, event: SimEvent<D>) {
+        if let Some(node) = backlogs::node_of(&self.cluster, &event)
+            && !self.backlogs.try_begin_event(&mut self.cluster, node)
         {
-            self.backlogs.defer(&mut self.cluster, node, what);
+            self.backlogs.defer(&mut self.cluster, node, event);
             return;
         }
-        self.perform_now(what);
+        self.handle(event);
     }
 
-    fn perform_now(&mut self, what: SimEvent<D>) {
-        if !what.is_routine() {
+    fn handle(&mut self, event: SimEvent<D>) {
+        if !event.is_routine() {
             self.busy_at = self.cluster.now;
         }
-        match what {
+
+        match event {
             SimEvent::Network(delivery) => self.on_delivery(delivery),
             SimEvent::Circuit(process, session, event) => self.on_circuit_event(process, session, event),
             SimEvent::Wake(process, at) => self.on_wake(process, at),
@@ -307,27 +322,30 @@ impl<D: Document> World<D> {
                 self.cluster.trace.add(self.cluster.now, process.node, "verdict", &[]);
                 self.call_engine(process, |engine, now| engine.handle_verdict(*verdict, now));
             }
+
             SimEvent::Operation(index) => {
                 let asked = clients::on_operation(&mut self.cluster, &mut self.referee, index);
-                self.drain_some(asked);
+                self.drain_if_asked(asked);
             }
             SimEvent::ForgedRead(node, target) => {
                 let asked = strangers::on_forged_read(&mut self.cluster, &mut self.hostile, node, &target);
-                self.drain_some(asked);
+                self.drain_if_asked(asked);
             }
             SimEvent::Arrives(node, carried) => {
                 let asked = roaming::on_arrival(&mut self.cluster, node, *carried);
-                self.drain_some(asked);
+                self.drain_if_asked(asked);
             }
+
             SimEvent::FaultBegins(index) => self.on_fault_begins(index),
             SimEvent::FaultEnds(index) => self.on_fault_ends(index),
             SimEvent::Start(node) => self.start(node),
             SimEvent::Exit(process) => self.on_exit(process),
             SimEvent::Turn(node) => {
-                if let Some(what) = self.backlogs.on_turn(&mut self.cluster, node) {
-                    self.perform_now(what);
+                if let Some(event) = self.backlogs.on_turn(&mut self.cluster, node) {
+                    self.handle(event);
                 }
             }
+
             SimEvent::Spread(change) => {
                 spread::on_spread_due(&self.cluster, &mut self.referee.at(self.cluster.now), &change)
             }
@@ -342,13 +360,15 @@ impl<D: Document> World<D> {
 
     fn on_membership_check(&mut self) {
         if self.cluster.has_other_faults() {
-            self.cluster.timeline.on_trouble(self.cluster.now);
+            self.cluster.timeline.on_other_fault(self.cluster.now);
         }
         self.checkers.propagation.check_propagation(&self.cluster, &mut self.referee.at(self.cluster.now));
-        self.cluster.insert(self.cluster.now + self.unless_idle(MEMBERSHIP_CHECK_EVERY), SimEvent::MembershipCheck);
+        self.cluster
+            .schedule(self.cluster.now + self.check_interval(MEMBERSHIP_CHECK_EVERY), SimEvent::MembershipCheck);
     }
 
-    fn unless_idle(&self, every: Duration) -> Duration {
+    /// The interval of a periodic check, which grows while the cluster is idle.
+    fn check_interval(&self, every: Duration) -> Duration {
         let is_idle = self.cluster.now.since(self.busy_at) >= IDLE_SINCE;
         if is_idle { every * IDLE_SLOWDOWN } else { every }
     }
@@ -359,32 +379,38 @@ impl<D: Document> World<D> {
         self.retry_releases();
         retention::note_late_join(&self.cluster, &mut self.referee);
         self.force_leave_absent();
+
         // A fault's effect on streams outlasts the fault.
         if self.cluster.streams.are_disturbed(8 * RETRANSMIT, self.cluster.now) {
             self.cluster.calm.interrupt(self.cluster.now);
         }
+
         let cx = &mut self.referee.at(self.cluster.now);
         health::check_engines(&self.cluster, cx);
         self.checkers.pairs.check_pairs(&self.cluster, cx, &self.hostile);
         self.checkers.connectivity.check_connectivity(&self.cluster, cx);
         duplicates::check_duplicates(&self.cluster, cx);
-        self.cluster.insert(self.cluster.now + self.unless_idle(CHECK_EVERY), SimEvent::PeriodicCheck);
+
+        self.cluster.schedule(self.cluster.now + self.check_interval(CHECK_EVERY), SimEvent::PeriodicCheck);
     }
 
+    /// Deletes each lifted eviction that some server still holds.
     fn retry_readmissions(&mut self) {
         for id in self.evictions.readmissions() {
             let asked = self.evictions.retry_readmission(&mut self.cluster, &mut self.referee, id);
-            self.drain_some(asked);
+            self.drain_if_asked(asked);
         }
     }
 
+    /// Asks the servers to release the changes that an earlier version quarantined.
     fn retry_releases(&mut self) {
         for (node, document) in self.upgrades.unreleased(&self.cluster) {
             let asked = upgrades::ask_release(&mut self.cluster, node, document);
-            self.drain_some(asked);
+            self.drain_if_asked(asked);
         }
     }
 
+    /// Force-leaves the members that prevent trimming.
     fn force_leave_absent(&mut self) {
         for process in retention::force_leavers(&self.cluster, &self.referee.facts) {
             for id in retention::choose_absent(&mut self.cluster, &mut self.referee, process.node) {
@@ -392,4 +418,20 @@ impl<D: Document> World<D> {
             }
         }
     }
+}
+
+/// The facts of a run before its first event.
+fn initial_facts<D: Document>(cluster: &Cluster<D>) -> Facts {
+    let Cluster { scenario, nodes, .. } = cluster;
+    let machines = Machines::new(nodes.iter().map(|node| node.key.node_id()).collect());
+    let tap = Tap::new(|bytes| D::header(bytes).ok(), nodes.len());
+    let mut facts = Facts::new(scenario, tap, machines);
+    facts.counters_add_up = scenario.document == DocumentKind::Automerge;
+    facts.tap.trims = facts.trimmed.is_some();
+
+    let targets: BTreeSet<_> = scenario.operations.iter().map(|operation| &operation.target).collect();
+    for target in targets {
+        facts.expect_document(D::genesis_hash(&target.id()));
+    }
+    facts
 }

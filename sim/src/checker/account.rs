@@ -56,10 +56,10 @@ impl Account {
 /// Follows each acknowledged write through the reads and the disks.
 #[derive(Debug, Default)]
 pub(crate) struct Accounting {
-    /// Whether the latest read contained each write.
-    last: BTreeMap<u32, bool>,
+    /// Whether the latest read contained each write. A write without an entry is unconfirmed.
+    in_latest_read: BTreeMap<u32, bool>,
     /// When the latest read that lacked each write started.
-    lacked: BTreeMap<u32, Instant>,
+    missed_at: BTreeMap<u32, Instant>,
     spread: Spread,
     everywhere: Histogram,
 }
@@ -67,76 +67,92 @@ pub(crate) struct Accounting {
 impl Accounting {
     /// Records a client's read of a grow-only document.
     pub(crate) fn count_read(&mut self, facts: &Facts, target: &Target, shown: &BTreeSet<u32>, asked: Instant) {
-        let before = |write: &&Write| {
-            write.operation.action != Action::Increment && acknowledged_at(write).is_some_and(|at| at <= asked)
-        };
-        for write in facts.ledger.writes_to(target).filter(before) {
+        for write in facts.ledger.writes_to(target) {
+            // An increment has no field of its own that a read could show.
+            let is_expected =
+                write.operation.action != Action::Increment && acknowledged_at(write).is_some_and(|at| at <= asked);
+            if !is_expected {
+                continue;
+            }
+
             let id = write.operation.id;
             if shown.contains(&id) {
-                self.last.insert(id, true);
+                self.in_latest_read.insert(id, true);
             } else {
                 // Another server may have it; only the final reads prove a loss.
-                self.last.remove(&id);
-                self.lacked.insert(id, asked);
+                self.in_latest_read.remove(&id);
+                self.missed_at.insert(id, asked);
             }
         }
     }
 
+    /// Records the final reads of a document, and checks the scenario's time limit for reaching all replicas.
     pub(super) fn count_last_reads(&mut self, cx: &mut Context<'_>, target: &Target, replicas: &[(usize, Seen)]) {
         if replicas.is_empty() {
             return;
         }
+
         let nodes: Vec<usize> = replicas.iter().map(|(node, _)| *node).collect();
         let mut slowest = None;
         for write in cx.facts.ledger.writes_to(target) {
-            let (id, Some(at)) = (write.operation.id, acknowledged_at(write)) else { continue };
-            self.last.insert(id, replicas.iter().all(|(_, seen)| seen.history.contains(&id)));
+            let Some(at) = acknowledged_at(write) else { continue };
+            let id = write.operation.id;
+            self.in_latest_read.insert(id, replicas.iter().all(|(_, seen)| seen.history.contains(&id)));
             if let Some(took_us) = self.spread.took_us_since(at, id, &nodes, nodes.len()) {
                 self.everywhere.add(took_us);
                 slowest = slowest.max(Some((took_us, id)));
             }
         }
+
         if let Some((took_us, id)) = slowest {
-            let (node, write) = (nodes[0], cx.facts.describe(id));
-            let (within_ms, took) = (cx.facts.promises.everywhere_within_ms, Duration::from_micros(took_us));
-            promised::check_promised(cx, node, within_ms, took, || format!("{write} reached all replicas"));
+            let write = cx.facts.describe(id);
+            let within_ms = cx.facts.promises.everywhere_within_ms;
+            let took = Duration::from_micros(took_us);
+            promised::check_promised(cx, nodes[0], within_ms, took, || format!("{write} reached all replicas"));
         }
     }
 
     /// Records whether the final state has each write.
     pub(super) fn note_kept(&mut self, kept: Vec<(u32, bool)>) {
-        self.last.extend(kept);
+        self.in_latest_read.extend(kept);
     }
 
-    /// The changes have become durable on this server.
+    /// Records that changes have become durable on a server.
     pub(crate) fn hold(&mut self, cx: &mut Context<'_>, node: usize, changes: &[ChangeNo]) {
         for write in changes.iter().filter_map(|&number| cx.facts.tap.change(number).write) {
             self.spread.hold(write, node, cx.now);
         }
     }
 
+    /// Sums up the acknowledged writes. `can_tell` selects those that the run's reads can confirm.
     pub(crate) fn account(&self, facts: &Facts, can_tell: impl Fn(&Write) -> bool) -> Account {
         let mut account = Account { everywhere: self.everywhere.clone(), ..Account::default() };
         for write in facts.ledger.writes().filter(|write| can_tell(write)) {
-            let (id, Some(at)) = (write.operation.id, acknowledged_at(write)) else { continue };
+            let Some(at) = acknowledged_at(write) else { continue };
+            let id = write.operation.id;
             account.acknowledged += 1;
-            let last = self.last.get(&id);
-            *match last {
-                _ if write.excused => &mut account.excused,
-                Some(true) => &mut account.kept,
-                Some(false) => &mut account.lost,
-                None => &mut account.never_read,
-            } += 1;
-            if let Some(lacked) = self.lacked.get(&id).filter(|_| last == Some(&true)) {
+
+            let is_kept = self.in_latest_read.get(&id).copied();
+            match is_kept {
+                _ if write.excused => account.excused += 1,
+                Some(true) => account.kept += 1,
+                Some(false) => account.lost += 1,
+                None => account.never_read += 1,
+            }
+
+            if is_kept == Some(true)
+                && let Some(missed_at) = self.missed_at.get(&id)
+            {
                 account.stale += 1;
-                let after = lacked.as_micros() - at.as_micros();
-                account.stalest_us = account.stalest_us.max(after);
+                let stale_for_us = missed_at.as_micros() - at.as_micros();
+                account.stalest_us = account.stalest_us.max(stale_for_us);
             }
         }
         account
     }
 }
 
+/// When a write was acknowledged; `None` for a no-op and for any other outcome.
 fn acknowledged_at(write: &Write) -> Option<Instant> {
     match write.outcome {
         Outcome::Acknowledged { at, changed: true } => Some(at),

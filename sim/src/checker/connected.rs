@@ -15,6 +15,7 @@ pub const RECONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// Time to find a relay: a connect timeout, the longest backoff, another attempt and one unresponsive relay.
 const RELAYED_WITHIN: Duration = Duration::from_secs(25);
 
+/// Two partitioned servers must find a relay. `lacking` is how long they have had one available but no stream.
 pub(crate) fn check_relayed(cx: &mut Context<'_>, node: usize, other: usize, lacking: Duration) {
     if lacking >= RELAYED_WITHIN {
         cx.report(Invariant::Connected, node, || {
@@ -32,6 +33,7 @@ pub(crate) fn check_direct(cx: &mut Context<'_>, node: usize, other: usize, retr
     }
 }
 
+/// A restarted server must reconnect. It has `waited` this long without a stream to `other`.
 pub(crate) fn check_reconnected(cx: &mut Context<'_>, node: usize, other: usize, waited: Duration) {
     if waited >= RECONNECT_WITHIN {
         cx.report(Invariant::Connected, node, || format!("no stream to reachable n{other} {waited:?} after a restart"));

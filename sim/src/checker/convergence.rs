@@ -21,7 +21,7 @@ const SUSPICION: Duration = Duration::from_secs(24);
 const REPAIR: Duration = Duration::from_secs(20);
 
 /// How long a lagging replica may stay inactive in a healthy cluster.
-pub(crate) const REST: Duration = REPAIR;
+pub(crate) const STALL_MAX: Duration = REPAIR;
 
 /// The time allowed to settle: a retry on each side, a freeze, a suspicion, two probe rounds and a repair.
 #[must_use]
@@ -31,8 +31,23 @@ pub fn settle_bound(nodes: usize) -> Duration {
     2 * RETRY + FREEZE + decades * SUSPICION + 2 * count * Duration::from_secs(1) + REPAIR
 }
 
+/// A reason why the cluster has not settled yet. It becomes a violation if it outlasts [`settle_bound`].
 #[derive(Debug)]
-pub(crate) struct Replica {
+pub(crate) struct Gap {
+    pub(crate) invariant: Invariant,
+    pub(crate) node: usize,
+    pub(crate) detail: String,
+}
+
+impl Gap {
+    pub(crate) fn report(self, cx: &mut Context<'_>) {
+        cx.report(self.invariant, self.node, || self.detail);
+    }
+}
+
+/// What a running server says about itself and its scopes.
+#[derive(Debug)]
+pub(crate) struct ReplicaStatus {
     pub(crate) node: usize,
     pub(crate) me: Member,
     pub(crate) scopes: Vec<ScopeStatus>,
@@ -45,7 +60,7 @@ pub(crate) struct Seen {
     pub(crate) etag: Option<Etag>,
     /// `None` if it is absent or deleted.
     pub(crate) value: Option<Value>,
-    /// Write ids.
+    /// The ids of the writes in its history.
     pub(crate) history: Vec<u32>,
     /// All changes, with the reason for any quarantine.
     pub(crate) changes: BTreeMap<ChangeHash, Option<String>>,
@@ -54,71 +69,95 @@ pub(crate) struct Seen {
     pub(crate) revived: bool,
 }
 
+/// The reads at the end of a run: for each document, every replica's index and what it returned.
+pub(crate) type FinalReads = BTreeMap<Target, Vec<(usize, Seen)>>;
+
 /// The first error in a server's membership view. `live` is sorted by index.
-pub(crate) fn view_gap(
-    facts: &Facts,
-    node: usize,
-    members: &[Member],
-    live: &[Replica],
-) -> Option<(Invariant, usize, String)> {
-    let gap = |detail: String| Some((Invariant::MembershipComplete, node, detail));
-    let mut seen: Vec<Option<&Member>> = vec![None; facts.zones.len()];
+pub(crate) fn view_gap(facts: &Facts, node: usize, members: &[Member], live: &[ReplicaStatus]) -> Option<Gap> {
+    let detail = view_error(facts, members, live)?;
+    Some(Gap { invariant: Invariant::MembershipComplete, node, detail })
+}
+
+fn view_error(facts: &Facts, members: &[Member], live: &[ReplicaStatus]) -> Option<String> {
+    let mut by_node: Vec<Option<&Member>> = vec![None; facts.zones.len()];
     for member in members {
         if let Some(node) = facts.machines.former(member.record.node) {
             if member.status <= Status::Suspect {
-                return gap(format!("the machine that was n{node} is gone and is not seen as failed"));
+                return Some(format!("the machine that was n{node} is gone and is not seen as failed"));
             }
-        } else if let Some(place) = facts.machines.node_of(member.record.node).and_then(|node| seen.get_mut(node)) {
-            *place = Some(member);
+        } else if let Some(node) = facts.machines.node_of(member.record.node)
+            && let Some(entry) = by_node.get_mut(node)
+        {
+            *entry = Some(member);
         }
     }
+
     let mut live = live.iter().peekable();
-    for (node, seen) in seen.into_iter().enumerate().filter(|(node, _)| !facts.outside.contains(node)) {
-        match (live.next_if(|other| other.node == node), seen) {
-            (Some(_), None) => return gap(format!("n{node} is running but unknown")),
-            (Some(other), Some(member)) => {
-                if member.status != Status::Alive {
-                    return gap(format!("n{node} is running but seen as {:?}", member.status));
-                }
-                if member.record.boot != other.me.record.boot || member.record.addresses != other.me.record.addresses {
-                    let (has, actual) = (member.record.incarnation, other.me.record.incarnation);
-                    return gap(format!("n{node} has a stale record (incarnation {has}, actually {actual})"));
-                }
-            }
-            (None, Some(member)) if member.status <= Status::Suspect => {
-                return gap(format!("n{node} is dead and is seen as {:?}", member.status));
-            }
-            (None, _) => {}
+    for (node, seen) in by_node.into_iter().enumerate() {
+        if facts.outside.contains(&node) {
+            continue;
+        }
+        let error = match live.next_if(|replica| replica.node == node) {
+            Some(replica) => error_about_running(node, seen, &replica.me),
+            None => error_about_dead(node, seen),
+        };
+        if error.is_some() {
+            return error;
         }
     }
     None
 }
 
-/// A server that has neither repaired nor stored for [`REST`] must be up to date.
-pub(crate) fn check_rest(cx: &mut Context<'_>, node: usize, running: &[usize]) {
+/// A view must list a running server as alive, with the record of its current process.
+fn error_about_running(node: usize, seen: Option<&Member>, actual: &Member) -> Option<String> {
+    let Some(seen) = seen else { return Some(format!("n{node} is running but unknown")) };
+    if seen.status != Status::Alive {
+        return Some(format!("n{node} is running but seen as {:?}", seen.status));
+    }
+
+    if seen.record.boot != actual.record.boot || seen.record.addresses != actual.record.addresses {
+        let stale = seen.record.incarnation;
+        let current = actual.record.incarnation;
+        return Some(format!("n{node} has a stale record (incarnation {stale}, actually {current})"));
+    }
+    None
+}
+
+/// A view must list a dead server as failed or left, or not at all.
+fn error_about_dead(node: usize, seen: Option<&Member>) -> Option<String> {
+    let status = seen?.status;
+    if status <= Status::Suspect { Some(format!("n{node} is dead and is seen as {status:?}")) } else { None }
+}
+
+/// A server that has neither repaired nor stored for [`STALL_MAX`] must be up to date.
+pub(crate) fn check_stalled(cx: &mut Context<'_>, node: usize, running: &[usize]) {
     // A server never receives the changes that its peers have dropped.
     if cx.facts.trimmed.is_some() {
         return;
     }
-    let zone = cx.facts.zones[node].as_str();
-    let may_have = |id: u32| {
-        let write = cx.facts.ledger.get(id);
-        write.is_some_and(|write| write.operation.target.is_held_in(zone) && cx.now.since(write.asked) >= REST)
-    };
-    let held = &cx.facts.tap.nodes[node].durable;
-    let lacks = |other: usize| {
-        let mut changes =
-            cx.facts.tap.nodes[other].durable.difference(held).filter_map(|&no| cx.facts.tap.change(no).write);
-        changes.find(|id| may_have(*id)).map(|id| (other, id))
-    };
-    if let Some((other, id)) = running.iter().find_map(|&other| lacks(other)) {
-        let write = cx.facts.describe(id);
-        cx.report(Invariant::Convergence, node, || {
-            format!("it lacks {write}, which n{other} has, and has not repaired for {REST:?}")
-        });
+
+    for &other in running {
+        if let Some(id) = overdue_write(cx, node, other) {
+            let write = cx.facts.describe(id);
+            cx.report(Invariant::Convergence, node, || {
+                format!("it lacks {write}, which n{other} has, and has not repaired for {STALL_MAX:?}")
+            });
+            return;
+        }
     }
 }
 
+/// A write that `other` has stored, and that `node` should have received by now.
+fn overdue_write(cx: &Context<'_>, node: usize, other: usize) -> Option<u32> {
+    let Facts { tap, ledger, zones, .. } = cx.facts;
+    let missing = tap.nodes[other].durable.difference(&tap.nodes[node].durable);
+    missing.filter_map(|&number| tap.change(number).write).find(|&id| {
+        let Some(write) = ledger.get(id) else { return false };
+        write.operation.target.is_held_in(&zones[node]) && cx.now.since(write.asked) >= STALL_MAX
+    })
+}
+
+/// Checks that two servers, each given with its read, agree on a document.
 pub(super) fn check_equal(
     cx: &mut Context<'_>,
     target: &Target,
@@ -131,6 +170,7 @@ pub(super) fn check_equal(
             format!("conflicts of {} are {} here and {} on n{first}", target.id(), shown(other), shown(one))
         });
     }
+
     if one.etag != other.etag || one.value != other.value {
         cx.report(Invariant::Convergence, node, || {
             format!(
@@ -145,23 +185,29 @@ pub(super) fn check_equal(
     }
 }
 
-/// The first difference between replicas. Document counts are compared only if `all_tried`, because invalid changes are
-/// detected on read.
-pub(crate) fn root_gap(replicas: &[Replica], all_tried: bool) -> Option<(Invariant, usize, String)> {
+/// The first difference between replicas. Document counts are compared only if `all_verified`, because a server detects
+/// some forged changes only when it reads their document.
+pub(crate) fn root_gap(replicas: &[ReplicaStatus], all_verified: bool) -> Option<Gap> {
     let mut first: BTreeMap<&Scope, (usize, &ScopeStatus)> = BTreeMap::new();
     for replica in replicas {
         for scope in &replica.scopes {
             let (node, known) = *first.entry(&scope.scope).or_insert((replica.node, scope));
-            let alike = if all_tried { known == scope } else { known.root == scope.root };
-            if !alike {
-                let detail = format!("{}: {} here, and {} on n{node}", scope.scope, held(scope), held(known));
-                return Some((Invariant::Convergence, replica.node, detail));
+            let is_equal = if all_verified { known == scope } else { known.root == scope.root };
+            if !is_equal {
+                let detail = format!(
+                    "{}: {} here, and {} on n{node}",
+                    scope.scope,
+                    describe_scope(scope),
+                    describe_scope(known)
+                );
+                return Some(Gap { invariant: Invariant::Convergence, node: replica.node, detail });
             }
         }
     }
     None
 }
 
-pub(super) fn held(scope: &ScopeStatus) -> String {
+/// Describes a scope for a report.
+pub(super) fn describe_scope(scope: &ScopeStatus) -> String {
     format!("{} documents, {} deleted, root {:.8}", scope.documents, scope.deleted, scope.root)
 }

@@ -5,16 +5,21 @@ use knot_engine::Stats;
 use super::{Context, Invariant};
 use crate::models::node::Tally;
 
-pub(crate) fn check_disk(cx: &mut Context<'_>, node: usize, reported: bool, is: bool) {
-    if reported != is {
-        let full = |is: bool| if is { "full" } else { "not full" };
-        let detail = || format!("reports its disk as {}, but it is {}", full(reported), full(is));
-        cx.report(Invariant::ViewsAgree, node, detail);
+/// Checks that an engine knows whether its disk is full.
+pub(crate) fn check_disk(cx: &mut Context<'_>, node: usize, reports_full: bool, is_full: bool) {
+    if reports_full != is_full {
+        let describe = |full: bool| if full { "full" } else { "not full" };
+        cx.report(Invariant::ViewsAgree, node, || {
+            format!("reports its disk as {}, but it is {}", describe(reports_full), describe(is_full))
+        });
     }
 }
 
-pub(crate) fn check_counted(cx: &mut Context<'_>, node: usize, stats: &Stats, seen: Tally, has_denied: bool) {
-    let refutations = if has_denied { stats.refutations.max(1) } else { 0 };
+/// Compares an engine's statistics with the simulator's own tally.
+pub(crate) fn check_counted(cx: &mut Context<'_>, node: usize, stats: &Stats, seen: Tally, has_refuted: bool) {
+    // The simulator knows only whether the server has refuted a suspicion, not how often.
+    let refutations = if has_refuted { stats.refutations.max(1) } else { 0 };
+
     for (what, counted, happened) in [
         ("edits", stats.edits, seen.edits),
         ("reads", stats.reads, seen.reads),

@@ -14,6 +14,8 @@ pub(super) fn existing(facts: &Facts, node: usize) -> BTreeSet<Target> {
     // Forged changes never apply to honest clients' documents.
     let changes = || held.iter().map(|&number| facts.tap.change(number)).filter(|change| !change.is_forged);
     let deps: BTreeSet<ChangeHash> = changes().flat_map(|change| change.deps.iter().copied()).collect();
+
+    // A head is a change on which no other change depends.
     changes()
         .filter(|change| !change.is_delete && !deps.contains(&change.hash))
         .filter_map(|change| facts.ledger.get(change.write?))
@@ -21,6 +23,7 @@ pub(super) fn existing(facts: &Facts, node: usize) -> BTreeSet<Target> {
         .collect()
 }
 
+/// Checks that a read has a value exactly if the document `exists` according to [`existing`].
 pub(super) fn check_deleted(cx: &mut Context<'_>, node: usize, target: &Target, seen: &Seen, exists: bool) {
     if exists != seen.value.is_some() {
         let state = if exists { "exists" } else { "does not exist" };

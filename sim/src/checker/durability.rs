@@ -8,39 +8,45 @@ use super::{Context, Facts, Invariant, phantom};
 use crate::models::tap::ChangeNo;
 use crate::models::wire;
 
-/// The tap must not have recorded yet that the server stores these changes.
+/// Checks the changes that a server submits to its disk. Call it before the tap records them for that server.
 pub(crate) fn check_stored(cx: &mut Context<'_>, identity: &mut Identity, node: usize, changes: &[ChangeNo]) {
     for &number in changes {
         identity.check_identity(cx, node, number);
-        phantom::check_traces(cx, node, number);
-        check_author_had_it(cx, node, number);
+        phantom::check_requested(cx, node, number);
+        check_durable_at_author(cx, node, number);
     }
 }
 
-fn check_author_had_it(cx: &mut Context<'_>, node: usize, number: ChangeNo) {
-    let change = cx.facts.tap.change(number);
+/// A change may reach another server's disk only after it was durable at its author.
+fn check_durable_at_author(cx: &mut Context<'_>, node: usize, number: ChangeNo) {
+    let Facts { tap, machines, .. } = cx.facts;
+    let change = tap.change(number);
     if change.is_forged {
         return;
     }
-    let (author, hash) = (change.author, change.hash);
-    let Some(author) = author.and_then(|id| cx.facts.machines.node_of(id)) else {
+    let Some(author) = change.author.and_then(|id| machines.node_of(id)) else { return };
+
+    let is_author = |id: &NodeId| machines.node_of(*id) == Some(author);
+    if is_author(&machines.server_on(node)) {
         return;
-    };
-    let had_it = |machine: usize| cx.facts.tap.nodes[machine].ever_durable.contains(&number);
-    let is_author = |id: &NodeId| cx.facts.machines.node_of(*id) == Some(author);
-    let is_own = is_author(&cx.facts.machines.server_on(node));
-    if !is_own && !had_it(author) && !cx.facts.machines.ever_had(&cx.facts.tap, number).iter().any(is_author) {
+    }
+
+    // The author may have used a disk that has since been replaced, or a copy on another machine.
+    let was_durable =
+        tap.nodes[author].ever_durable.contains(&number) || machines.ever_had(tap, number).iter().any(is_author);
+    if !was_durable {
         cx.report(Invariant::DurableBeforeSent, author, || {
-            format!("n{node} stores {hash}, which is not durable at its author n{author}")
+            format!("n{node} stores {}, which is not durable at its author n{author}", change.hash)
         });
     }
 }
 
+/// A server must submit a change's dependencies no later than the change. A genesis change need not be stored.
 pub(crate) fn check_dependencies(cx: &mut Context<'_>, node: usize, number: ChangeNo) {
     let change = cx.facts.tap.change(number);
     let missing = change.deps.iter().copied().find(|dep| {
         let held = cx.facts.tap.number_of(dep);
-        !cx.facts.genesis.contains(dep) && held.is_none_or(|dep| !cx.facts.tap.nodes[node].asked.contains(&dep))
+        !cx.facts.genesis.contains(dep) && held.is_none_or(|dep| !cx.facts.tap.nodes[node].submitted.contains(&dep))
     });
     if let Some(missing) = missing {
         let hash = change.hash;
@@ -48,12 +54,15 @@ pub(crate) fn check_dependencies(cx: &mut Context<'_>, node: usize, number: Chan
     }
 }
 
+/// A frame must not contain a change that is still on its way to the sender's disk.
 pub(crate) fn check_sent(cx: &mut Context<'_>, node: usize, frame: &Bytes) {
     let held = &cx.facts.tap.nodes[node];
-    // A server passes on the push of another author at once. That author has been checked.
-    let (is_push, here) = (matches!(wire::frame(frame), "push" | "relay"), cx.facts.machines.server_on(node));
+    let is_push = matches!(wire::frame(frame), "push" | "relay");
+    let here = cx.facts.machines.server_on(node);
+
     let early = held.in_flight.keys().copied().find(|&number| {
         let change = cx.facts.tap.change(number);
+        // A server passes on the push of another author at once. That author has been checked.
         let is_passed_on = is_push && (change.is_forged || change.author != Some(here));
         !is_passed_on && change.bytes.len() <= frame.len() && contains(frame, &change.bytes)
     });
@@ -68,12 +77,13 @@ pub(crate) fn check_acknowledged(cx: &mut Context<'_>, node: usize, id: u32, edi
     if !edited.changed {
         return;
     }
-    let here = change_of_write(cx.facts, node, id);
-    let Some(number) = here else {
+
+    let Some(number) = change_of_write(cx.facts, node, id) else {
         let write = cx.facts.describe(id);
         cx.report(Invariant::DurableBeforeAcknowledged, node, || format!("{write} is not durable here"));
         return;
     };
+
     let here = cx.facts.machines.server_on(node);
     let peers = cx.facts.machines.ever_had(&cx.facts.tap, number).into_iter().filter(|peer| *peer != here).count();
     let asked = cx.facts.ledger.get(id).map_or(0, |write| write.operation.replicas);
@@ -86,12 +96,14 @@ pub(crate) fn check_acknowledged(cx: &mut Context<'_>, node: usize, id: u32, edi
     }
 }
 
+/// The change of write `id`, if it is durable on this server.
 fn change_of_write(facts: &Facts, node: usize, id: u32) -> Option<ChangeNo> {
     // Search the newest changes first.
-    let durable = facts.tap.nodes[node].durable.iter().rev().copied();
-    durable.into_iter().find(|&number| facts.tap.change(number).write == Some(id))
+    let mut durable = facts.tap.nodes[node].durable.iter().rev().copied();
+    durable.find(|&number| facts.tap.change(number).write == Some(id))
 }
 
-pub(super) fn contains(hay: &[u8], needle: &[u8]) -> bool {
-    memchr::memmem::find(hay, needle).is_some()
+/// Whether `needle` occurs in `haystack`.
+pub(super) fn contains(haystack: &[u8], needle: &[u8]) -> bool {
+    memchr::memmem::find(haystack, needle).is_some()
 }

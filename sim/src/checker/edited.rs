@@ -2,6 +2,9 @@
 //!
 //! The dependencies of the resulting change must match `If-Match`. [`crate::models::edits`] predicts the new value. An
 //! etag must denote the same value at any time on any server. [`super::laws`] judges the merges of Automerge documents.
+//!
+//! The checker keeps the state that each etag denotes. It learns a state from the prediction for an applied edit, or
+//! else from the first read. Two edits of the same state are *siblings*; for simple cases it predicts their merge too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,17 +21,22 @@ use crate::scenario::{DocumentKind, Target};
 /// Values in reports are truncated to this many characters.
 const SHOWN_MAX: usize = 600;
 
+/// Checks the answers to drawn edits, and the reads of their documents.
 #[derive(Debug, Default)]
 pub(crate) struct Edits {
+    /// The documents whose reads are checked.
     targets: BTreeSet<Target>,
+    /// The unanswered edits, by write id.
     asked: BTreeMap<u32, PendingEdit>,
-    states: BTreeMap<Etag, State>,
+    states: BTreeMap<Etag, KnownState>,
+    /// The applied edits, by the etag of the state that they edited.
     children: BTreeMap<Etag, Vec<Child>>,
     /// Merges of two concurrent edits of a model document that no read has verified yet.
     pairs: BTreeMap<Etag, Pair>,
     pub(crate) laws: Laws,
 }
 
+/// An unanswered edit, with the state from which its client drew it.
 #[derive(Debug)]
 struct PendingEdit {
     base: Base,
@@ -36,21 +44,26 @@ struct PendingEdit {
     document: DocumentKind,
 }
 
+/// What an etag denotes. `revived` and `conflicts` are `None` while they are unknown.
 #[derive(Clone, Debug, PartialEq)]
-struct State {
+struct KnownState {
     /// `None` if deleted.
     value: Option<Value>,
     revived: Option<bool>,
     conflicts: Option<Vec<Conflict>>,
 }
 
+/// An applied edit and the value that it gave.
 #[derive(Debug)]
 struct Child {
     change: ChangeHash,
     value: Option<Value>,
     /// Whether it is an increment; concurrent increments add up.
-    counts: bool,
+    is_increment: bool,
 }
+
+/// The invariant that an answer breaks, and an explanation.
+type WrongAnswer = (Invariant, String);
 
 /// The result of a read.
 #[derive(Clone, Copy, Debug)]
@@ -85,13 +98,17 @@ impl Edits {
             let mut heads = [sibling.change, child.change];
             heads.sort_unstable();
             let etag = etag_of(&heads);
+
             match (&sibling.value, &child.value) {
-                (Some(one), Some(other)) if document == DocumentKind::Model && !sibling.counts && !child.counts => {
+                (Some(one), Some(other))
+                    if document == DocumentKind::Model && !sibling.is_increment && !child.is_increment =>
+                {
                     let pair = Pair { base: base.clone(), one: one.clone(), other: other.clone(), deep: false };
                     self.pairs.insert(etag, pair);
                 }
                 (Some(value), None) | (None, Some(value)) => {
-                    let state = State { value: Some(value.clone()), revived: Some(true), conflicts: None };
+                    // An edit wins over a concurrent delete.
+                    let state = KnownState { value: Some(value.clone()), revived: Some(true), conflicts: None };
                     self.states.insert(etag, state);
                 }
                 (Some(_), Some(_)) | (None, None) => {}
@@ -100,17 +117,11 @@ impl Edits {
         siblings.push(child);
     }
 
+    /// Compares a read with all that is known about its etag.
     fn compare(&mut self, shown: Shown<'_>) -> Result<(), String> {
-        if let (Some(value), Some(conflicts)) = (shown.value, shown.conflicts) {
-            conflicts.iter().try_for_each(|conflict| check_conflict(value, conflict))?;
-            if let Some(pair) = self.pairs.remove(&shown.etag) {
-                pair.check(value, conflicts)?;
-                if shown.revived == Some(true) {
-                    return Err("marked as revived but never deleted".to_owned());
-                }
-            }
-        }
-        let state = self.states.entry(shown.etag).or_insert_with(|| State {
+        self.check_merge(shown)?;
+
+        let state = self.states.entry(shown.etag).or_insert_with(|| KnownState {
             value: shown.value.cloned(),
             revived: shown.revived,
             conflicts: None,
@@ -118,10 +129,10 @@ impl Edits {
         if state.value.as_ref() != shown.value {
             return Err(format!("that state is {:?}", state.value.as_ref().map(short)));
         }
-        let (known, revived) = (state.revived, shown.revived);
-        if known.is_some() && revived.is_some() && known != revived {
-            return Err(format!("revived is {revived:?}, expected {known:?}"));
+        if state.revived.is_some() && shown.revived.is_some() && state.revived != shown.revived {
+            return Err(format!("revived is {:?}, expected {:?}", shown.revived, state.revived));
         }
+
         if let Some(conflicts) = shown.conflicts {
             let known = state.conflicts.get_or_insert_with(|| conflicts.to_vec());
             if known != conflicts {
@@ -131,6 +142,24 @@ impl Edits {
         Ok(())
     }
 
+    /// Checks a read's conflicts against its value, and both against the predicted merge, if there is one.
+    fn check_merge(&mut self, shown: Shown<'_>) -> Result<(), String> {
+        let Some(value) = shown.value else { return Ok(()) };
+        let Some(conflicts) = shown.conflicts else { return Ok(()) };
+        for conflict in conflicts {
+            check_conflict(value, conflict)?;
+        }
+
+        if let Some(pair) = self.pairs.remove(&shown.etag) {
+            pair.check(value, conflicts)?;
+            if shown.revived == Some(true) {
+                return Err("marked as revived but never deleted".to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    /// Records an edit that a client has submitted.
     pub(crate) fn ask_edit(&mut self, id: u32, base: Base, drawn: Drawn, document: DocumentKind) {
         if document == DocumentKind::Automerge {
             self.laws.on_asked(id, &drawn);
@@ -139,11 +168,11 @@ impl Edits {
     }
 
     /// Changes that gave the same value as one that `is_present` selects. Replaying them changes nothing.
-    pub(super) fn twins_of(&self, is_present: impl Fn(&ChangeHash) -> bool) -> Vec<&ChangeHash> {
-        let edits = self.children.values().flatten().filter(|child| child.value.is_some() && !child.counts);
+    pub(super) fn equivalent_changes(&self, is_present: impl Fn(&ChangeHash) -> bool) -> Vec<&ChangeHash> {
+        let edits = self.children.values().flatten().filter(|child| child.value.is_some() && !child.is_increment);
         let (present, absent): (Vec<&Child>, Vec<&Child>) = edits.partition(|child| is_present(&child.change));
-        let twins = absent.into_iter().filter(|child| present.iter().any(|other| other.value == child.value));
-        twins.map(|child| &child.change).collect()
+        let equivalent = absent.into_iter().filter(|child| present.iter().any(|other| other.value == child.value));
+        equivalent.map(|child| &child.change).collect()
     }
 
     /// Whether a change left its document without fields.
@@ -154,9 +183,13 @@ impl Edits {
 
     /// The target of a pending checked edit.
     pub(crate) fn target_of(&self, facts: &Facts, id: u32) -> Option<Target> {
-        self.asked.contains_key(&id).then(|| facts.ledger.get(id).map(|write| write.operation.target.clone()))?
+        if !self.asked.contains_key(&id) {
+            return None;
+        }
+        facts.ledger.get(id).map(|write| write.operation.target.clone())
     }
 
+    /// Compares the answer to write `id` with the prediction for it.
     pub(crate) fn check_edit(
         &mut self,
         cx: &mut Context<'_>,
@@ -168,6 +201,7 @@ impl Edits {
         if let Ok(edited) = answer {
             self.laws.on_answer(id, *edited);
         }
+
         let checked = match answer {
             Ok(edited) if edited.changed => self.check_applied(cx.facts, id, &asked, edited),
             Ok(edited) => asked.check_unchanged(edited),
@@ -180,55 +214,48 @@ impl Edits {
         }
     }
 
+    /// Checks an answer that reports a new change, and records the state that its etag must denote.
     fn check_applied(
         &mut self,
         facts: &Facts,
         id: u32,
         asked: &PendingEdit,
         edited: &Edited,
-    ) -> Result<(), (Invariant, String)> {
+    ) -> Result<(), WrongAnswer> {
         // Another checker reports a missing change.
         let Some((hash, change)) = facts.change_of(id, Some(edited)) else { return Ok(()) };
+
+        // The change's dependencies show which state the server has really edited.
         let heads = facts.heads_of(&change.deps);
         let parent = etag_of(&heads);
         let existed = heads.iter().any(|head| facts.past(head).is_some_and(|past| !past.is_delete));
-        let precondition = &asked.drawn.precondition;
-        let held = match (&precondition.if_match, &precondition.if_none_match) {
-            (Some(EtagMatch::OneOf(etags)), _) => existed && etags.contains(&parent),
-            (_, Some(_)) => !existed,
-            (Some(EtagMatch::Any) | None, None) => true,
-        };
-        if !held {
-            let why = format!("applied to state {parent} (exists: {existed}) despite {precondition:?}");
-            return Err((Invariant::PreconditionHeld, why));
-        }
+        asked.check_precondition(parent, existed)?;
+
         let wrong = |why: String| Err((Invariant::EditedAsAsked, why));
         if edited.etag != etag_of(&[hash]) || edited.created == existed {
             return wrong(format!("the answer is {edited:?} for {hash}; the document existed: {existed}"));
         }
-        let base = match &asked.base {
-            Base::Present(etag, value) => Some((*etag, value.clone())),
-            Base::Nothing if heads.iter().all(|head| facts.genesis.contains(head)) => {
-                Some((parent, Value::Object(Map::new())))
-            }
-            Base::Nothing | Base::Deleted(_) => None,
-        };
+
         let value = match &asked.drawn.expected {
             Expected::Value(value) => Some(value.clone()),
             Expected::Deleted => None,
             Expected::Refused(refusal) => return wrong(format!("applied, but expected a refusal: {refusal:?}")),
             Expected::Stale => return Ok(()),
         };
-        // A patch of an Automerge document may resolve a conflict, or remove and add equal values.
-        let may_record = asked.document == DocumentKind::Automerge && !matches!(asked.drawn.edit, Edit::Put(_));
-        if !may_record && matches!((&asked.base, &value), (Base::Present(_, base), Some(value)) if base == value) {
+        if asked.must_be_noop(value.as_ref()) {
             return wrong("a no-op edit created a change".to_owned());
         }
-        let state = State { value: value.clone(), revived: value.is_some().then_some(false), conflicts: None };
-        self.states.insert(edited.etag, state);
-        if let Some((parent, base)) = base {
-            let counts = matches!(asked.drawn.edit, Edit::Increment { .. });
-            self.add_child(parent, &base, Child { change: hash, value, counts }, asked.document);
+
+        let revived = if value.is_some() { Some(false) } else { None };
+        self.states.insert(edited.etag, KnownState { value: value.clone(), revived, conflicts: None });
+
+        let child = Child { change: hash, value, is_increment: matches!(asked.drawn.edit, Edit::Increment { .. }) };
+        match &asked.base {
+            Base::Present(etag, base) => self.add_child(*etag, base, child, asked.document),
+            Base::Nothing if heads.iter().all(|head| facts.genesis.contains(head)) => {
+                self.add_child(parent, &Value::Object(Map::new()), child, asked.document);
+            }
+            Base::Nothing | Base::Deleted(_) => {}
         }
         Ok(())
     }
@@ -247,13 +274,39 @@ impl Edits {
         }
     }
 
+    /// Starts checking the reads of a document.
     pub(crate) fn watch_edits(&mut self, target: &Target) {
         self.targets.insert(target.clone());
     }
 }
 
 impl PendingEdit {
-    fn check_unchanged(&self, edited: &Edited) -> Result<(), (Invariant, String)> {
+    /// Checks that the precondition held in `parent`, the state to which the edit was applied.
+    fn check_precondition(&self, parent: Etag, existed: bool) -> Result<(), WrongAnswer> {
+        let precondition = &self.drawn.precondition;
+        let held = match (&precondition.if_match, &precondition.if_none_match) {
+            (Some(EtagMatch::OneOf(etags)), _) => existed && etags.contains(&parent),
+            (_, Some(_)) => !existed,
+            (Some(EtagMatch::Any) | None, None) => true,
+        };
+        if !held {
+            let why = format!("applied to state {parent} (exists: {existed}) despite {precondition:?}");
+            return Err((Invariant::PreconditionHeld, why));
+        }
+        Ok(())
+    }
+
+    /// Whether an edit that results in `value` must not create a change.
+    fn must_be_noop(&self, value: Option<&Value>) -> bool {
+        // A patch of an Automerge document may resolve a conflict, or remove and add equal values.
+        if self.document == DocumentKind::Automerge && !matches!(self.drawn.edit, Edit::Put(_)) {
+            return false;
+        }
+        matches!(&self.base, Base::Present(_, base) if value == Some(base))
+    }
+
+    /// Checks an answer that reports a no-op.
+    fn check_unchanged(&self, edited: &Edited) -> Result<(), WrongAnswer> {
         let (etag, present) = match &self.base {
             Base::Present(etag, value) => (Some(*etag), value.clone()),
             Base::Nothing | Base::Deleted(_) => (None, Value::Object(Map::new())),
@@ -263,18 +316,23 @@ impl PendingEdit {
         {
             return Err((Invariant::PreconditionHeld, format!("reported as unchanged at {}", edited.etag)));
         }
+
+        // The prediction covers only the state that the client read.
         let as_expected = self.drawn.expected == Expected::Value(present);
         if as_expected || etag.is_some_and(|etag| etag != edited.etag) {
             return Ok(());
         }
+
         let expected = short(&self.drawn.expected);
         Err((Invariant::EditedAsAsked, format!("reported as unchanged; expected {expected}")))
     }
 
-    fn check_refused(&self, error: &EditError) -> Result<(), (Invariant, String)> {
+    /// Checks that a refusal was predicted, or has a cause that no prediction covers.
+    fn check_refused(&self, error: &EditError) -> Result<(), WrongAnswer> {
         if let EditError::Precondition { current } = error {
-            return self.check_stale(*current);
+            return self.check_precondition_error(*current);
         }
+
         // Other errors are unrelated to the edit's content.
         let is_about_edit = matches!(error, EditError::Refused(_) | EditError::NotFound | EditError::Gone);
         let is_expected = matches!(&self.drawn.expected, Expected::Refused(refusal) if refusal.is_said_by(error));
@@ -283,12 +341,13 @@ impl PendingEdit {
         if is_expected || has_gone || !is_about_edit {
             return Ok(());
         }
+
         let expected = short(&self.drawn.expected);
         Err((Invariant::EditedAsAsked, format!("it is refused, {error}; expected {expected}")))
     }
 
     /// A precondition error must be justified by the etag that it reports.
-    fn check_stale(&self, current: Option<Etag>) -> Result<(), (Invariant, String)> {
+    fn check_precondition_error(&self, current: Option<Etag>) -> Result<(), WrongAnswer> {
         let precondition = &self.drawn.precondition;
         let holds = match (&precondition.if_match, current) {
             (Some(EtagMatch::OneOf(etags)), Some(current)) => etags.contains(&current),
@@ -307,14 +366,15 @@ impl PendingEdit {
 fn check_conflict(value: &Value, conflict: &Conflict) -> Result<(), String> {
     let shown = value.pointer(&conflict.pointer).unwrap_or(&Value::Null);
     let [first, others @ ..] = &conflict.values[..] else { return Err(format!("{conflict:?} holds nothing")) };
-    let named = conflict.values.iter().all(|held| held.node.parse::<knot_engine::NodeId>().is_ok());
-    if first.value == *shown && !others.is_empty() && named {
+    let has_valid_authors = conflict.values.iter().all(|held| held.node.parse::<knot_engine::NodeId>().is_ok());
+    if first.value == *shown && !others.is_empty() && has_valid_authors {
         Ok(())
     } else {
         Err(format!("it shows {} where there is {}", short(shown), short(conflict)))
     }
 }
 
+/// Formats a value for a report, truncated to [`SHOWN_MAX`] characters.
 fn short(value: &(impl std::fmt::Debug + ?Sized)) -> String {
     format!("{value:?}").chars().take(SHOWN_MAX).collect()
 }

@@ -12,10 +12,11 @@ use crate::models::ledger::Ledger;
 use crate::models::tap::{ChangeNo, Tap};
 use crate::scenario::{Promises, Scenario, Target};
 
-/// See docs/protocol.md.
+/// The context of the hash that gives an etag, as docs/protocol.md defines it.
 const ETAG_CONTEXT: &str = "knot 2026 etag";
 const EPOCH: u32 = 0;
 
+/// The ground truth of a run.
 #[derive(Debug)]
 pub(crate) struct Facts {
     /// The changes on each disk.
@@ -31,18 +32,21 @@ pub(crate) struct Facts {
     pub(crate) counters_add_up: bool,
     /// None unless the run has a retention.
     pub(crate) trimmed: Option<Trimmed>,
+    /// The zone of each server.
     pub(super) zones: Vec<String>,
     pub(super) promises: Promises,
+    /// The genesis change of each known document: the implicit root of its change graph.
     pub(super) genesis: BTreeSet<ChangeHash>,
-    told: Told,
+    reported: ReportedGraph,
 }
 
 /// The change graph as history responses show it, at levels 2 and 3. Level 1 uses the tap instead.
 ///
 /// The etag in an edit's answer identifies its change, which is the only head of that state.
 #[derive(Debug, Default)]
-struct Told {
+struct ReportedGraph {
     pasts: BTreeMap<ChangeHash, Past>,
+    /// Each change, by the etag of the state in which it is the only head.
     changes: BTreeMap<Etag, ChangeHash>,
     /// Acknowledged writes by etag.
     writes: BTreeMap<Etag, u32>,
@@ -66,24 +70,25 @@ impl Facts {
             outside: BTreeSet::new(),
             values_are_own: true,
             counters_add_up: false,
-            trimmed: Trimmed::of(scenario),
+            trimmed: Trimmed::from_scenario(scenario),
             zones: scenario.nodes.iter().map(|node| node.zone.clone()).collect(),
             promises: scenario.promises.clone(),
             genesis: BTreeSet::new(),
-            told: Told::default(),
+            reported: ReportedGraph::default(),
         }
     }
 
-    /// Allows the changes of a document.
+    /// Registers a document's genesis change, so that other changes may depend on it.
     pub(crate) fn expect_document(&mut self, genesis: ChangeHash) {
         self.genesis.insert(genesis);
     }
 
     /// The acknowledged write that made a change of a history.
     pub(super) fn write_of(&self, change: ChangeHash) -> Option<u32> {
-        self.told.writes.get(&etag_of(&[change])).copied()
+        self.reported.writes.get(&etag_of(&[change])).copied()
     }
 
+    /// Describes a write for a report.
     pub(super) fn describe(&self, id: u32) -> String {
         match self.ledger.get(id) {
             Some(write) => {
@@ -108,17 +113,20 @@ impl Facts {
         }
     }
 
+    /// Registers all that the hostile member has forged so far.
     pub(crate) fn on_forged(&mut self, hostile: &Hostile) {
         self.genesis.extend(hostile.genesis());
         self.tap.on_forged(hostile.hashes());
     }
 
+    /// Whether the run trims history while some server takes no part in the stability rounds.
     pub(crate) fn has_outsider(&self) -> bool {
         self.trimmed.as_ref().is_some_and(|trimmed| trimmed.has_outsider)
     }
 
+    /// Records the etag with which a write was acknowledged.
     pub(crate) fn tell_of_write(&mut self, id: u32, etag: Etag) {
-        self.told.writes.insert(etag, id);
+        self.reported.writes.insert(etag, id);
     }
 
     /// Records a history. Histories omit the genesis change.
@@ -130,23 +138,25 @@ impl Facts {
             if past.deps.is_empty() {
                 past.deps.push(genesis);
             }
-            self.told.pasts.insert(*hash, past);
-            self.told.changes.insert(etag_of(&[*hash]), *hash);
+            self.reported.pasts.insert(*hash, past);
+            self.reported.changes.insert(etag_of(&[*hash]), *hash);
         }
     }
 
+    /// The change that a write created. It is found in the tap, or else by the etag of the write's answer.
     pub(super) fn change_of(&self, id: u32, edited: Option<&Edited>) -> Option<(ChangeHash, Past)> {
-        let tapped = self.tap.number_of_write(id).map(|number| self.tap.change(number).hash);
-        let hash = tapped.or_else(|| self.told.changes.get(&edited?.etag).copied())?;
+        let hash = match self.tap.number_of_write(id) {
+            Some(number) => self.tap.change(number).hash,
+            None => *self.reported.changes.get(&edited?.etag)?,
+        };
         Some((hash, self.past(&hash)?))
     }
 
+    /// A change's position in the graph, from the tap or else from a history response.
     pub(super) fn past(&self, hash: &ChangeHash) -> Option<Past> {
-        let tapped = self.tap.number_of(hash).map(|number| {
-            let change = self.tap.change(number);
-            Past { deps: change.deps.clone(), is_delete: change.is_delete }
-        });
-        tapped.or_else(|| self.told.pasts.get(hash).cloned())
+        let Some(number) = self.tap.number_of(hash) else { return self.reported.pasts.get(hash).cloned() };
+        let change = self.tap.change(number);
+        Some(Past { deps: change.deps.clone(), is_delete: change.is_delete })
     }
 
     /// Filters out dependencies that were not heads: a change also depends on its author's previous change.
@@ -154,14 +164,14 @@ impl Facts {
         let parents = |hash: &ChangeHash| self.past(hash).map(|past| past.deps).unwrap_or_default();
         let mut heads = deps.to_vec();
         if deps.len() > 1 {
-            let mut seen = BTreeSet::new();
-            let mut open: Vec<ChangeHash> = deps.iter().flat_map(parents).collect();
-            while let Some(hash) = open.pop() {
-                if seen.insert(hash) {
-                    open.extend(parents(&hash));
+            let mut ancestors = BTreeSet::new();
+            let mut stack: Vec<ChangeHash> = deps.iter().flat_map(parents).collect();
+            while let Some(hash) = stack.pop() {
+                if ancestors.insert(hash) {
+                    stack.extend(parents(&hash));
                 }
             }
-            heads.retain(|head| !seen.contains(head));
+            heads.retain(|head| !ancestors.contains(head));
         }
         heads.sort_unstable();
         heads
@@ -169,10 +179,13 @@ impl Facts {
 
     /// These changes and their ancestors. Ascending numbers are a causal order.
     pub(super) fn ancestry<'a>(&'a self, heads: impl IntoIterator<Item = &'a ChangeHash>) -> BTreeSet<ChangeNo> {
-        let (mut open, mut found): (Vec<_>, _) = (heads.into_iter().collect(), BTreeSet::new());
-        while let Some(hash) = open.pop() {
-            if let Some(number) = self.tap.number_of(hash).filter(|number| found.insert(*number)) {
-                open.extend(&self.tap.change(number).deps);
+        let mut stack: Vec<_> = heads.into_iter().collect();
+        let mut found = BTreeSet::new();
+        while let Some(hash) = stack.pop() {
+            if let Some(number) = self.tap.number_of(hash)
+                && found.insert(number)
+            {
+                stack.extend(&self.tap.change(number).deps);
             }
         }
         found
@@ -180,12 +193,13 @@ impl Facts {
 
     /// Whether each of the last `count` changes descends from all earlier ones. Concurrent changes can prevent a trim.
     pub(crate) fn ends_in_chain(&self, heads: &[ChangeHash], count: usize) -> bool {
+        // A change descends from all earlier ones if it has as many ancestors as there are earlier changes.
         let mut latest = self.ancestry(heads).into_iter().enumerate().rev().take(count);
         latest.all(|(earlier, number)| self.ancestry(&self.tap.change(number).deps).len() == earlier)
     }
 }
 
-/// `heads` must be sorted.
+/// The etag of a state, computed without the engine. `heads` must be sorted.
 pub(crate) fn etag_of(heads: &[ChangeHash]) -> Etag {
     let mut hasher = blake3::Hasher::new_derive_key(ETAG_CONTEXT);
     hasher.update(&EPOCH.to_le_bytes());

@@ -7,23 +7,31 @@ use knot_engine::Instant;
 use super::{Context, Invariant};
 
 /// How often a process must see its duplicate outbid its incarnation before it believes the duplicate is alive.
-const RISES: u32 = 4;
+const OUTBID_COUNT: u32 = 4;
 /// Peers treat each duplicate's stream as a restart and close the other's. Reconnecting takes the longest backoff, a
 /// handshake and a table sync.
 const RECONNECT: Duration = Duration::from_secs(5 + 1);
 
 /// How long duplicates may coexist in an otherwise healthy cluster.
-pub const FENCED_WITHIN: Duration = RECONNECT.saturating_mul(RISES);
+pub const FENCED_WITHIN: Duration = RECONNECT.saturating_mul(OUTBID_COUNT);
 
+/// Reports a process that was fenced although it had no duplicate.
 pub(crate) fn report_lone(cx: &mut Context<'_>, node: usize) {
     cx.report(Invariant::NotFenced, node, || "it is the only process of its server".to_owned());
 }
 
-pub(crate) fn report_both_fenced(cx: &mut Context<'_>, [node, duplicate]: [usize; 2]) {
+pub(crate) fn report_both_fenced(cx: &mut Context<'_>, node: usize, duplicate: usize) {
     cx.report(Invariant::OneStepsBack, node, || format!("n{duplicate}, its duplicate, is already fenced"));
 }
 
-pub(crate) fn check_doubles(cx: &mut Context<'_>, [node, duplicate]: [usize; 2], fenced: usize, healthy_for: Duration) {
+/// Checks that exactly one of two duplicates is fenced in time. `fenced` is how many are.
+pub(crate) fn check_one_fenced(
+    cx: &mut Context<'_>,
+    node: usize,
+    duplicate: usize,
+    fenced: usize,
+    healthy_for: Duration,
+) {
     if fenced != 1 && healthy_for >= FENCED_WITHIN {
         cx.report(Invariant::OneStepsBack, node, || {
             format!("n{duplicate} is the same server; after {healthy_for:?} {fenced} of the two are fenced")
@@ -33,8 +41,8 @@ pub(crate) fn check_doubles(cx: &mut Context<'_>, [node, duplicate]: [usize; 2],
 
 /// An acknowledged write must have been submitted before the fencing.
 pub(crate) fn check_not_fenced(cx: &mut Context<'_>, node: usize, id: u32, fenced: Option<Instant>) {
-    let is_late = |fenced: Instant| cx.facts.ledger.get(id).is_some_and(|write| write.asked > fenced);
-    if let Some(fenced) = fenced.filter(|fenced| is_late(*fenced)) {
+    let Some(fenced) = fenced else { return };
+    if cx.facts.ledger.get(id).is_some_and(|write| write.asked > fenced) {
         let write = cx.facts.describe(id);
         cx.report(Invariant::FencedTakesNone, node, || format!("was fenced at {fenced} but acknowledges {write}"));
     }

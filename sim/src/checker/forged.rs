@@ -1,56 +1,61 @@
 //! The gate's rules alone decide which forged changes apply.
+//!
+//! The *gate* is the engine's validation of changes. The test kit implements its rules a second time, and *condemns*
+//! the changes that a server must quarantine.
 
-use knot_engine::ChangeHash;
 use knot_engine::documents::DocumentId;
 use knot_testkit::forge::value_of;
 
 use super::convergence::Seen;
 use super::{Context, Facts, Invariant, convergence};
+use crate::models::hostile::Hostile;
 use crate::models::hostile::rules::{Changes, Why, condemned};
-use crate::models::hostile::{Content, Hostile};
 use crate::scenario::Target;
 
 /// Every server must quarantine exactly the changes that the rules reject. The value is checked too if only the
 /// hostile member writes the document.
 pub(crate) fn check_forged(cx: &mut Context<'_>, hostile: &Hostile, target: &Target, replicas: &[(usize, Seen)]) {
-    let own = hostile.own().any(|own| own == target);
-    let fails =
-        |hash: &ChangeHash| hostile.forged(hash).is_some_and(|forged| matches!(forged.content, Content::Into(..)));
+    let has_only_forged = hostile.own().any(|own| own == target);
     for (node, seen) in replicas {
         let changes = changes_of(cx.facts, seen);
-        let condemned = condemned(&changes, fails);
+        let condemned = condemned(&changes, |hash| hostile.fails_trial(hash));
+
         for (hash, header) in &changes {
             let actual = seen.changes.get(hash).cloned().flatten();
             let expected = condemned.get(hash);
-            let right = match (&actual, expected) {
-                (None, None) => true,
-                (Some(actual), Some(Why::Itself(why))) => *actual == why.to_string(),
-                (Some(_), Some(Why::Others)) => true,
-                (Some(_), None) | (None, Some(_)) => false,
-            };
-            if !right {
-                let target = target.id();
+            if !is_expected_verdict(actual.as_deref(), expected) {
                 cx.report(Invariant::ForgedJudged, *node, || {
-                    format!("{hash} of {target} is {actual:?}, expected {expected:?}: {header:?}")
+                    format!("{hash} of {} is {actual:?}, expected {expected:?}: {header:?}", target.id())
                 });
                 return;
             }
         }
-        if own {
+
+        if has_only_forged {
             let live: Changes = changes.into_iter().filter(|(hash, _)| !condemned.contains_key(hash)).collect();
             let expected = value_of(hostile.kind(), &live, |hash| Some(&hostile.forged(hash)?.content));
             if expected != seen.value {
-                let (target, shown) = (target.id(), &seen.value);
                 cx.report(Invariant::ForgedJudged, *node, || {
-                    format!("{target} shows {shown:?}, expected {expected:?}")
+                    format!("{} shows {:?}, expected {expected:?}", target.id(), seen.value)
                 });
             }
         }
     }
-    if let Some(((first, one), others)) = replicas.split_first() {
+
+    if let Some(((first, reference), others)) = replicas.split_first() {
         for (node, other) in others {
-            convergence::check_equal(cx, target, (*first, one), (*node, other));
+            convergence::check_equal(cx, target, (*first, reference), (*node, other));
         }
+    }
+}
+
+/// Compares a server's reason for a quarantine with that of the rules. `None` means that the change applies.
+fn is_expected_verdict(actual: Option<&str>, expected: Option<&Why>) -> bool {
+    match expected {
+        None => actual.is_none(),
+        Some(Why::Itself(why)) => actual == Some(why.to_string().as_str()),
+        // The reported reason depends on the order of arrival.
+        Some(Why::Others) => actual.is_some(),
     }
 }
 
@@ -64,6 +69,7 @@ pub(crate) fn check_quarantine(cx: &mut Context<'_>, node: usize, counted: u64, 
     }
 }
 
+/// The headers of the changes in a replica's history.
 fn changes_of(facts: &Facts, seen: &Seen) -> Changes {
     let numbers = seen.changes.keys().filter_map(|hash| facts.tap.number_of(hash));
     let headers = numbers.filter_map(|number| facts.tap.header(&facts.tap.change(number).bytes));

@@ -9,23 +9,23 @@ use crate::scenario::Target;
 
 /// A final history contains all acknowledged writes, and otherwise only unanswered ones.
 pub(crate) fn check_history(cx: &mut Context<'_>, node: usize, target: &Target, changes: &[(ChangeHash, Past)]) {
-    let written = |(hash, _): &(ChangeHash, Past)| cx.facts.write_of(*hash);
-    let (known, unknown): (Vec<_>, Vec<_>) = changes.iter().map(written).partition(Option::is_some);
-    let lost = cx
-        .facts
-        .ledger
-        .writes_to(target)
-        .find(|write| must_be_kept(write) && !known.contains(&Some(write.operation.id)));
-    if let Some(lost) = lost.map(|write| write.operation.id) {
-        let write = cx.facts.describe(lost);
+    let facts = cx.facts;
+    let acknowledged: Vec<u32> = changes.iter().filter_map(|(hash, _)| facts.write_of(*hash)).collect();
+
+    let lost =
+        facts.ledger.writes_to(target).find(|write| must_be_kept(write) && !acknowledged.contains(&write.operation.id));
+    if let Some(lost) = lost {
+        let write = facts.describe(lost.operation.id);
         cx.report(Invariant::AcknowledgedKept, node, || format!("{write} is not in the history here"));
     }
-    let may_be = |outcome: &Outcome| matches!(outcome, Outcome::Pending | Outcome::Unknown);
-    let unanswered = cx.facts.ledger.writes_to(target).filter(|write| may_be(&write.outcome)).count();
-    if unknown.len() > unanswered {
+
+    // Only an answer identifies a write's change, so the other changes can only be counted.
+    let unidentified = changes.len() - acknowledged.len();
+    let writes = facts.ledger.writes_to(target);
+    let unanswered = writes.filter(|write| matches!(write.outcome, Outcome::Pending | Outcome::Unknown)).count();
+    if unidentified > unanswered {
         cx.report(Invariant::NoPhantom, node, || {
-            let count = unknown.len();
-            format!("the history of {} has {count} changes of {unanswered} unanswered writes", target.id())
+            format!("the history of {} has {unidentified} changes of {unanswered} unanswered writes", target.id())
         });
     }
 }

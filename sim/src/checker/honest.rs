@@ -6,21 +6,29 @@ use super::{Context, Invariant};
 
 /// Drop reasons that must never occur.
 const DISHONEST: [&str; 2] = ["claim that its subject disowns", "malformed datagram"];
-/// Allowed only with a hostile member.
+/// A drop reason that may occur only with a hostile member.
 const MALFORMED: &str = "malformed frame";
 /// The engine's drop reasons for caught panics.
 const PANICS: [&str; 2] = ["edit panicked", "read panicked"];
 
+/// Checks an engine's counts of dropped messages. `all_honest` is false if the run has a hostile member.
 pub(crate) fn check_honest(cx: &mut Context<'_>, node: usize, stats: &Stats, all_honest: bool) {
-    for what in DISHONEST.into_iter().chain(all_honest.then_some(MALFORMED)) {
-        let heard = stats.drops.get(what).copied().unwrap_or_default();
-        if heard > 0 {
-            let detail = || format!("dropped {heard} honest messages as: {what}");
-            cx.report(Invariant::HonestBelieved, node, detail);
-        }
+    for reason in DISHONEST {
+        check_never_dropped(cx, node, stats, reason);
+    }
+    if all_honest {
+        check_never_dropped(cx, node, stats, MALFORMED);
     }
 }
 
+fn check_never_dropped(cx: &mut Context<'_>, node: usize, stats: &Stats, reason: &'static str) {
+    let count = stats.drops.get(reason).copied().unwrap_or_default();
+    if count > 0 {
+        cx.report(Invariant::HonestBelieved, node, || format!("dropped {count} honest messages as: {reason}"));
+    }
+}
+
+/// A panic is a violation even if the engine catches it.
 pub(crate) fn check_panics(cx: &mut Context<'_>, node: usize, stats: &Stats) {
     for what in PANICS {
         if stats.drops.get(what).is_some_and(|count| *count > 0) {

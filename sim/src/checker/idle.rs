@@ -8,9 +8,9 @@ use super::{Context, Invariant};
 pub const IDLE_AFTER: Duration = Duration::from_secs(10);
 /// The measurement window.
 pub const IDLE_FOR: Duration = Duration::from_secs(10);
-/// Without a full mesh, unused streams close after a minute.
+/// The wait without a full mesh, where unused streams close after a minute.
 pub(crate) const IDLE_AFTER_LARGE: Duration = Duration::from_secs(90);
-/// Large clusters probe unevenly and contact a seed once a minute.
+/// The window for large clusters, which probe unevenly and contact a seed once a minute.
 pub(crate) const IDLE_FOR_LARGE: Duration = Duration::from_secs(60);
 /// Minimum datagram bytes per second: a server with peers keeps probing.
 pub const IDLE_DATAGRAM_BYTES_MIN: u64 = 40;
@@ -21,6 +21,7 @@ pub const KNOCKS_BYTES_MAX: u64 = 200;
 /// Maximum frame bytes per second.
 pub const IDLE_FRAME_BYTES_MAX: u64 = 300;
 
+/// What one server has sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sent {
     pub(crate) datagram_bytes: u64,
@@ -29,6 +30,7 @@ pub(crate) struct Sent {
 }
 
 impl Sent {
+    /// The traffic since an earlier sample.
     pub(crate) fn since(self, before: Self) -> Self {
         Self {
             datagram_bytes: self.datagram_bytes - before.datagram_bytes,
@@ -38,21 +40,27 @@ impl Sent {
     }
 }
 
-pub(crate) fn check_idle(
-    cx: &mut Context<'_>,
-    node: usize,
-    sent: Sent,
-    lasting: Duration,
-    (some_failed, active): (bool, usize),
-) {
-    let seconds = lasting.as_secs();
-    let (datagrams, frames) = (sent.datagram_bytes / seconds, sent.frame_bytes / seconds);
-    let datagrams_max = IDLE_DATAGRAM_BYTES_MAX + if some_failed { KNOCKS_BYTES_MAX } else { 0 };
-    if active > 1 && datagrams < IDLE_DATAGRAM_BYTES_MIN {
+/// The conditions under which idle traffic was measured.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct IdleWindow {
+    pub(crate) length: Duration,
+    pub(crate) running_servers: usize,
+    pub(crate) has_failed_members: bool,
+}
+
+/// Checks that a server has sent enough to probe its peers, and no more than its budget.
+pub(crate) fn check_idle(cx: &mut Context<'_>, node: usize, sent: Sent, window: IdleWindow) {
+    let seconds = window.length.as_secs();
+    let datagrams = sent.datagram_bytes / seconds;
+    let frames = sent.frame_bytes / seconds;
+
+    if window.running_servers > 1 && datagrams < IDLE_DATAGRAM_BYTES_MIN {
         cx.report(Invariant::HeardInTime, node, || {
             format!("sends {datagrams} B/s of datagrams, too little for probing")
         });
     }
+
+    let datagrams_max = IDLE_DATAGRAM_BYTES_MAX + if window.has_failed_members { KNOCKS_BYTES_MAX } else { 0 };
     if datagrams > datagrams_max || frames > IDLE_FRAME_BYTES_MAX || sent.repairs > 0 {
         let repairs = sent.repairs;
         cx.report(Invariant::Idle, node, || {

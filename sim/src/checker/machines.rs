@@ -1,4 +1,6 @@
 //! Which server runs on which machine. Replacements and copied disks change that during a run.
+//!
+//! A *machine* is an index in the scenario. A *server* is a node id, which belongs to a data folder.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,6 +10,7 @@ use crate::models::tap::{ChangeNo, Tap};
 
 #[derive(Debug, Default)]
 pub(crate) struct Machines {
+    /// The id of each machine's own server.
     ids: Vec<NodeId>,
     by_id: BTreeMap<NodeId, usize>,
     /// Ids of replaced machines.
@@ -23,20 +26,22 @@ impl Machines {
         Self { by_id: ids.iter().copied().zip(0..).collect(), ids, ..Self::default() }
     }
 
-    /// Resolves current and former ids.
+    /// The machine of a current or former server.
     pub(crate) fn node_of(&self, id: NodeId) -> Option<usize> {
         self.present(id).or_else(|| self.former(id))
     }
 
-    /// Resolves current ids only.
+    /// The machine of a server that has not been replaced.
     pub(crate) fn present(&self, id: NodeId) -> Option<usize> {
         self.by_id.get(&id).copied()
     }
 
+    /// The machine on which a replaced server ran.
     pub(super) fn former(&self, id: NodeId) -> Option<usize> {
         self.former_ids.get(&id).copied()
     }
 
+    /// Gives a machine an empty disk and a new id.
     pub(crate) fn replace(&mut self, tap: &mut Tap, node: usize, id: NodeId) {
         self.detach_disk(tap, node);
         let former = std::mem::replace(&mut self.ids[node], id);
@@ -54,6 +59,7 @@ impl Machines {
         };
     }
 
+    /// The server that a machine runs now, which may be a copy.
     pub(super) fn server_on(&self, machine: usize) -> NodeId {
         self.copies.get(&machine).copied().unwrap_or(self.ids[machine])
     }
@@ -65,6 +71,7 @@ impl Machines {
         in_use.chain(detached).filter(|(_, held)| held.contains(&number)).map(|(id, _)| id).collect()
     }
 
+    /// Whether any machine has been replaced.
     pub(crate) fn has_replaced(&self) -> bool {
         !self.former_ids.is_empty()
     }

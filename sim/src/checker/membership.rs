@@ -18,7 +18,7 @@ pub(crate) struct Observation {
     pub(crate) observer: usize,
     pub(crate) subject: usize,
     pub(crate) to: Status,
-    /// `None` during a fault.
+    /// How long no fault has kept the two from reaching each other; `None` during such a fault.
     pub(crate) calm_for: Option<Duration>,
     /// The subject's uptime; `None` if it is down.
     pub(crate) up_for: Option<Duration>,
@@ -26,14 +26,19 @@ pub(crate) struct Observation {
     pub(crate) is_echo: bool,
 }
 
+/// Checks a report that a member has failed or left.
 pub(crate) fn check_accuracy(cx: &mut Context<'_>, seen: &Observation) {
-    let lasted = |time: Option<Duration>| time.is_some_and(|time| time >= ACCURACY_GRACE);
-    let gone = matches!(seen.to, Status::Failed | Status::Left);
-    if gone && !seen.is_echo && lasted(seen.calm_for) && lasted(seen.up_for) {
-        let (subject, to) = (seen.subject, seen.to);
-        let calm = seen.calm_for.unwrap_or_default();
-        cx.report(Invariant::MembershipAccurate, seen.observer, || {
-            format!("n{subject} is declared {to:?} although healthy, after {calm:?} without faults")
+    let Observation { observer, subject, to, calm_for, up_for, is_echo } = *seen;
+    // An echo is judged on the server that reported it first.
+    if is_echo || !matches!(to, Status::Failed | Status::Left) {
+        return;
+    }
+
+    let Some(calm_for) = calm_for else { return };
+    let Some(up_for) = up_for else { return };
+    if calm_for >= ACCURACY_GRACE && up_for >= ACCURACY_GRACE {
+        cx.report(Invariant::MembershipAccurate, observer, || {
+            format!("n{subject} is declared {to:?} although healthy, after {calm_for:?} without faults")
         });
     }
 }

@@ -16,22 +16,28 @@ const NEEDLESS_MAX: u32 = 1;
 
 /// The shared root and the count of consecutive needless repairs, by server, peer and scope.
 #[derive(Debug, Default)]
-pub(crate) struct Needless(BTreeMap<(usize, usize, Scope), (RootHash, u32)>);
+pub(crate) struct NeedlessRepairs(BTreeMap<(usize, usize, Scope), (RootHash, u32)>);
 
-impl Needless {
+impl NeedlessRepairs {
+    /// Counts a repair that `node` has started although `peer` has the same `root`.
     pub(crate) fn check_needless(
         &mut self,
         cx: &mut Context<'_>,
-        (node, peer): (usize, usize),
+        node: usize,
+        peer: usize,
         scope: &Scope,
         root: RootHash,
     ) {
-        let entry = self.0.entry((node, peer, scope.clone())).or_insert((root, 0));
-        let again = if entry.0 == root { entry.1 + 1 } else { 1 };
-        *entry = (root, again);
-        if again > NEEDLESS_MAX {
+        let (last_root, count) = self.0.entry((node, peer, scope.clone())).or_insert((root, 0));
+        if *last_root != root {
+            *last_root = root;
+            *count = 0;
+        }
+        *count += 1;
+
+        if *count > NEEDLESS_MAX {
             cx.report(Invariant::RepairsNeeded, node, || {
-                format!("it repairs {scope} with n{peer}, which has the same root, {again} times in a row")
+                format!("it repairs {scope} with n{peer}, which has the same root, {count} times in a row")
             });
         }
     }

@@ -1,4 +1,4 @@
-//! Every value traces to an attempted write.
+//! Every value traces to an attempted write. A *phantom* is a change or a field that does not.
 
 use serde_json::Value;
 
@@ -7,7 +7,8 @@ use super::{Context, Invariant};
 use crate::models::tap::ChangeNo;
 use crate::scenario::Target;
 
-pub(super) fn check_traces(cx: &mut Context<'_>, node: usize, number: ChangeNo) {
+/// A stored change must come from a client's write, or from the hostile member.
+pub(super) fn check_requested(cx: &mut Context<'_>, node: usize, number: ChangeNo) {
     let change = cx.facts.tap.change(number);
     let known = change.is_forged || change.write.is_some_and(|id| cx.facts.ledger.get(id).is_some());
     if !known {
@@ -16,6 +17,7 @@ pub(super) fn check_traces(cx: &mut Context<'_>, node: usize, number: ChangeNo) 
     }
 }
 
+/// Checks the history and the value of a final read.
 pub(super) fn check_phantoms(cx: &mut Context<'_>, node: usize, target: &Target, seen: &Seen) {
     for &id in &seen.history {
         if cx.facts.ledger.get(id).is_none_or(|write| !write.may_show_in(target)) {

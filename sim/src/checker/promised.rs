@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{Context, Invariant};
 
+/// Reports `what` if it took longer than `within_ms`. A scenario without that limit always passes.
 pub(crate) fn check_promised(
     cx: &mut Context<'_>,
     node: usize,
@@ -11,7 +12,8 @@ pub(crate) fn check_promised(
     took: Duration,
     what: impl FnOnce() -> String,
 ) {
-    if let Some(within) = within_ms.map(Duration::from_millis).filter(|within| took > *within) {
+    let Some(within) = within_ms.map(Duration::from_millis) else { return };
+    if took > within {
         cx.report(Invariant::Promised, node, || format!("{} after {took:?}; the scenario allows {within:?}", what()));
     }
 }

@@ -14,7 +14,7 @@ use super::{Context, Invariant};
 
 /// Allowance for local work, such as a commit.
 const LOCAL_WORK: Duration = Duration::from_millis(300);
-/// Connect, handshake and table sync.
+/// The round trips to connect, shake hands and sync the member tables.
 const MEET_ROUND_TRIPS: u32 = 6;
 /// Extra gossip rounds for servers that random selection missed.
 const LAST_ROUNDS: u32 = 6;
@@ -46,7 +46,7 @@ impl Timing {
     }
 
     /// Extra time for a server that gossip missed to notice that its view differs.
-    pub(crate) fn left_out(&self) -> Duration {
+    pub(crate) fn missed_gossip(&self) -> Duration {
         if self.nodes <= self.config.gossip_fanout + 1 {
             return Duration::ZERO;
         }
@@ -55,16 +55,16 @@ impl Timing {
 
     /// Time to learn of a start, including one failed attempt to reach a seed.
     pub(crate) fn start(&self) -> Duration {
-        self.config.seed_retry + self.config.connect_timeout + self.start_among_others()
+        self.config.seed_retry + self.config.connect_timeout + self.start_with_running_seed()
     }
 
-    /// The same if a seed is already running.
-    pub(crate) fn start_among_others(&self) -> Duration {
+    /// Time to learn of a start if a seed is already running.
+    pub(crate) fn start_with_running_seed(&self) -> Duration {
         self.round_trip * MEET_ROUND_TRIPS + self.spread() + LOCAL_WORK
     }
 
     /// Time to learn of a graceful leave.
-    pub(crate) fn goodbye(&self) -> Duration {
+    pub(crate) fn leave(&self) -> Duration {
         self.round_trip + self.spread() + LOCAL_WORK
     }
 
@@ -94,7 +94,7 @@ impl Timing {
 
 /// The status that a member should have by now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Due {
+pub(crate) enum ExpectedStatus {
     Runs,
     Left,
     Failed,
@@ -102,7 +102,7 @@ pub(crate) enum Due {
     Forgotten,
 }
 
-impl fmt::Display for Due {
+impl fmt::Display for ExpectedStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Runs => "runs",
@@ -113,6 +113,7 @@ impl fmt::Display for Due {
     }
 }
 
+/// All servers must have the same view hash after `quiet` without faults. `views` pairs each server with its hash.
 pub(crate) fn check_views(cx: &mut Context<'_>, views: &[(usize, u64)], quiet: Duration) {
     let Some(((first, view), others)) = views.split_first() else { return };
     if let Some((node, other)) = others.iter().find(|(_, other)| other != view) {
@@ -123,7 +124,7 @@ pub(crate) fn check_views(cx: &mut Context<'_>, views: &[(usize, u64)], quiet: D
 }
 
 /// Membership events must agree with the member list.
-pub(crate) fn check_told(
+pub(crate) fn check_member_events(
     cx: &mut Context<'_>,
     node: usize,
     reported: &BTreeMap<NodeId, Status>,
@@ -139,14 +140,19 @@ pub(crate) fn check_told(
     }
 }
 
-pub(crate) fn report_unknown(
-    cx: &mut Context<'_>,
-    (node, subject): (usize, usize),
-    due: Due,
-    knows: &str,
-    quiet: Duration,
-) {
-    cx.report(Invariant::KnownInTime, node, || {
-        format!("n{subject} {due}, but after {quiet:?} without faults it is seen as {knows}")
+/// An entry of a membership view that is still wrong after its deadline.
+#[derive(Debug)]
+pub(crate) struct StaleEntry {
+    pub(crate) observer: usize,
+    pub(crate) subject: usize,
+    pub(crate) due: ExpectedStatus,
+    /// A description of the entry.
+    pub(crate) seen_as: String,
+}
+
+pub(crate) fn report_stale(cx: &mut Context<'_>, entry: StaleEntry, quiet: Duration) {
+    let StaleEntry { observer, subject, due, seen_as } = entry;
+    cx.report(Invariant::KnownInTime, observer, || {
+        format!("n{subject} {due}, but after {quiet:?} without faults it is seen as {seen_as}")
     });
 }

@@ -12,7 +12,9 @@ use super::{Context, Invariant};
 pub(crate) struct PendingPushes(BTreeMap<(usize, usize, u64), Vec<Bytes>>);
 
 impl PendingPushes {
-    pub(crate) fn check_held(&mut self, cx: &mut Context<'_>, (from, to): (usize, usize), frame: &Bytes) {
+    /// Inspects a frame. It remembers a push that asks for an acknowledgement, and checks an acknowledgement against
+    /// its sender's disk.
+    pub(crate) fn check_held(&mut self, cx: &mut Context<'_>, from: usize, to: usize, frame: &Bytes) {
         match Frame::decode(frame) {
             Ok(Some(Frame::Push { seq, ack: true, changes } | Frame::Relay { seq, ack: true, changes, .. })) => {
                 let changes = changes.into_iter().flat_map(|document| document.changes).collect();

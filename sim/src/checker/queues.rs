@@ -10,6 +10,7 @@ const OVERSHOOT_BYTES: usize = 64 << 10;
 /// Peer queues also take a push, repair answers in progress and unthrottled frames.
 const OVERSHOOT_PEER_BYTES: usize = 4 << 20;
 
+/// The queue of batches that wait for the disk.
 const PERSIST: &str = "persist_bytes";
 
 /// Queues that must drain. Streams, circuits, orphans and repairs with a dead peer may remain.
@@ -20,6 +21,7 @@ pub(crate) fn is_persist_full(queues: &[Queue]) -> bool {
     queues.iter().any(|queue| queue.name == PERSIST && queue.depth >= queue.limit)
 }
 
+/// The greatest depth that a queue may reach, given its configured limit.
 pub(crate) fn queue_max(name: &str, limit: usize) -> usize {
     let overshoot = match name {
         "orphan_bytes" => 0,
@@ -30,11 +32,12 @@ pub(crate) fn queue_max(name: &str, limit: usize) -> usize {
     limit + overshoot
 }
 
+/// Whether a queue must be empty on an idle server.
 pub(crate) fn is_emptied(name: &str) -> bool {
     MUST_DRAIN.contains(&name)
 }
 
-/// A stream drops oversized frames.
+/// Checks the size of a frame, because a stream drops oversized ones.
 pub(crate) fn check_length(cx: &mut Context<'_>, node: usize, frame: &[u8]) {
     if frame.len() > FRAME_BYTES_MAX {
         cx.report(Invariant::QueuesBounded, node, || {
@@ -43,12 +46,13 @@ pub(crate) fn check_length(cx: &mut Context<'_>, node: usize, frame: &[u8]) {
     }
 }
 
+/// Reports a write that the engine should have refused for lack of room.
 pub(crate) fn report_over_admission(cx: &mut Context<'_>, node: usize, id: u32) {
     let write = cx.facts.describe(id);
     cx.report(Invariant::QueuesBounded, node, || format!("{write} was accepted although {PERSIST} was full"));
 }
 
-/// `least` is each queue's minimum depth over several samples after settling.
+/// Checks that queues have drained. `least` is each queue's minimum depth over several samples after settling.
 pub(crate) fn check_emptied(cx: &mut Context<'_>, node: usize, least: &[Queue]) {
     for queue in least.iter().filter(|queue| is_emptied(queue.name) && queue.depth > 0) {
         cx.report(Invariant::QueuesBounded, node, || format!("{} holds {} while idle", queue.name, queue.depth));

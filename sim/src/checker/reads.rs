@@ -12,11 +12,13 @@ use crate::models::ledger::{Outcome, Write};
 use crate::models::workload;
 use crate::scenario::{Action, Target};
 
-/// `asked` is when the read started; `since` is when the disk was last restored.
+/// Checks a client's read of a value. `asked` is when the read started; `since` is when the server's disk was last
+/// restored.
 pub(crate) fn check_read(
     cx: &mut Context<'_>,
     accounting: &mut Accounting,
-    (node, since): (usize, Instant),
+    node: usize,
+    since: Instant,
     target: &Target,
     value: Option<&Value>,
     asked: Instant,
@@ -25,6 +27,8 @@ pub(crate) fn check_read(
         phantom::check_fields(cx, node, target, value);
         check_durable(cx, node, target, value);
     }
+
+    // In other documents, a later write may have removed a field.
     if !target.only_grows() {
         return;
     }
@@ -34,10 +38,11 @@ pub(crate) fn check_read(
     check_own_writes(cx, (node, since), target, &shown, asked);
 }
 
-/// A history must also be in causal order.
+/// Checks a client's read of a history like [`check_read`]. A history must also be in causal order.
 pub(crate) fn check_read_history(
     cx: &mut Context<'_>,
-    (node, since): (usize, Instant),
+    node: usize,
+    since: Instant,
     target: &Target,
     history: &[HistoryEntry],
     asked: Instant,
@@ -51,6 +56,7 @@ pub(crate) fn check_read_history(
                 format!("the history of {} has {hash}, which is not durable here", target.id())
             });
         }
+
         if let Some(cause) = deps.iter().find(|cause| !listed.contains(cause)) {
             cx.report(Invariant::CausalReads, node, || {
                 format!("the history of {} has {hash} before its dependency {cause}", target.id())
@@ -58,10 +64,13 @@ pub(crate) fn check_read_history(
         }
         listed.insert(hash);
     }
+
     let writes = history.iter().filter_map(|entry| workload::write_of(Wall(entry.time))).collect();
     check_own_writes(cx, (node, since), target, &writes, asked);
 }
 
+/// A read must show the writes that its server acknowledged before it started at `asked`. Writes up to `since` are
+/// exempt, because a restore may have removed them.
 pub(crate) fn check_own_writes(
     cx: &mut Context<'_>,
     (node, since): (usize, Instant),
@@ -74,15 +83,16 @@ pub(crate) fn check_own_writes(
             && write.operation.action != Action::Increment
             && matches!(write.outcome, Outcome::Acknowledged { at, changed: true } if at > since && at <= asked)
     };
-    let mut writes = cx.facts.ledger.writes_to(target).filter(acknowledged).map(|write| write.operation.id);
-    let missing = writes.find(|id| !shown.contains(id));
-    drop(writes);
+
+    let missing =
+        cx.facts.ledger.writes_to(target).filter(acknowledged).find(|write| !shown.contains(&write.operation.id));
     if let Some(missing) = missing {
-        let write = cx.facts.describe(missing);
+        let write = cx.facts.describe(missing.operation.id);
         cx.report(Invariant::ReadsOwnWrites, node, || format!("a read started at {asked} does not show {write}"));
     }
 }
 
+/// Every write that a value shows must be durable on the server that returns it.
 fn check_durable(cx: &mut Context<'_>, node: usize, target: &Target, value: &Value) {
     let durable = cx.facts.tap.nodes[node].durable.iter();
     let durable: BTreeSet<u32> = durable.filter_map(|&number| cx.facts.tap.change(number).write).collect();

@@ -8,13 +8,14 @@ use super::{Invariant, Violation};
 /// A run stops at its first violation but keeps a few simultaneous ones.
 const VIOLATIONS_MAX: usize = 8;
 
+/// Owns the facts of a run, and the violations found so far.
 #[derive(Debug)]
 pub(crate) struct Referee {
     pub(crate) facts: Facts,
     pub(crate) violations: Vec<Violation>,
 }
 
-/// What every check gets.
+/// A checker's access to the run: it may read the facts and report violations.
 #[derive(Debug)]
 pub(crate) struct Context<'a> {
     pub(crate) facts: &'a Facts,
@@ -23,12 +24,14 @@ pub(crate) struct Context<'a> {
 }
 
 impl Referee {
+    /// The context for checks at this time.
     pub(crate) const fn at(&mut self, now: Instant) -> Context<'_> {
         Context { facts: &self.facts, now, violations: &mut self.violations }
     }
 }
 
 impl Context<'_> {
+    /// Records a violation, unless the run's retention turns its invariant off or enough are recorded.
     pub(crate) fn report(&mut self, invariant: Invariant, node: usize, detail: impl FnOnce() -> String) {
         let is_off = self.facts.trimmed.as_ref().is_some_and(|trimmed| trimmed.turns_off(invariant));
         if self.violations.len() < VIOLATIONS_MAX && !is_off {

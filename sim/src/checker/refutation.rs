@@ -13,7 +13,9 @@ fn heard_within(accused: usize) -> Duration {
     PING_INTERVAL * u32::try_from(accused).unwrap_or(u32::MAX) + ROUND_TRIP
 }
 
-pub(crate) fn check_denial(cx: &mut Context<'_>, (node, subject): (usize, usize), lasting: Duration, accused: usize) {
+/// Checks an accusation that `node` has kept for `lasting` since `subject` refuted it. `accused` is the most members
+/// that `node` has accused at once in that time.
+pub(crate) fn check_refutation(cx: &mut Context<'_>, node: usize, subject: usize, lasting: Duration, accused: usize) {
     if lasting > heard_within(accused) {
         cx.report(Invariant::DenialHeard, node, || {
             format!("still accuses n{subject} {lasting:?} after its refutation")

@@ -2,16 +2,16 @@
 
 use knot_engine::ScopeStatus;
 
-use super::convergence::held;
+use super::convergence::describe_scope;
 use super::{Context, Invariant};
 
 pub(crate) fn check_replay(cx: &mut Context<'_>, node: usize, shown: &[ScopeStatus], replayed: &[ScopeStatus]) {
     for scope in shown {
-        let again = replayed.iter().find(|other| other.scope == scope.scope);
-        if again != Some(scope) {
+        let on_disk = replayed.iter().find(|other| other.scope == scope.scope);
+        if on_disk != Some(scope) {
             cx.report(Invariant::ReplayEqual, node, || {
-                let again = again.map_or_else(|| "nothing".to_owned(), held);
-                format!("{}: the server shows {}, and its disk has {again}", scope.scope, held(scope))
+                let on_disk = on_disk.map_or_else(|| "nothing".to_owned(), describe_scope);
+                format!("{}: the server shows {}, and its disk has {on_disk}", scope.scope, describe_scope(scope))
             });
         }
     }

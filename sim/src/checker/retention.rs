@@ -1,4 +1,8 @@
 //! What a short retention changes for the other checkers.
+//!
+//! Servers agree in *stability rounds* on the history that they may drop. A *trim* replaces old changes with a *base*,
+//! and a *purge* removes a tombstone. An *outsider* misses some rounds, so its changes may arrive after the history on
+//! which they build is gone.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +18,7 @@ const OFF_WITH_RETENTION: [Invariant; 3] =
 const OFF_WITH_OUTSIDER: [Invariant; 4] =
     [Invariant::LogClosed, Invariant::DurableBeforeShown, Invariant::CausalReads, Invariant::ReadsOwnWrites];
 
+/// The additional facts of a run with a retention.
 #[derive(Debug)]
 pub(crate) struct Trimmed {
     /// Whether some server is outside the stability rounds for a while: it joins late, is restored or was force-left.
@@ -24,10 +29,11 @@ pub(crate) struct Trimmed {
 
 impl Trimmed {
     /// None if the scenario has no retention.
-    pub(crate) fn of(scenario: &Scenario) -> Option<Self> {
+    pub(crate) fn from_scenario(scenario: &Scenario) -> Option<Self> {
         scenario.bounds.history_ms.map(|_| Self { has_outsider: scenario.has_outsider(), purged: BTreeMap::new() })
     }
 
+    /// Whether an invariant cannot be checked in this run.
     pub(super) fn turns_off(&self, invariant: Invariant) -> bool {
         OFF_WITH_RETENTION.contains(&invariant) || self.has_outsider && OFF_WITH_OUTSIDER.contains(&invariant)
     }

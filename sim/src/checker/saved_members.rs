@@ -4,19 +4,26 @@ use knot_engine::membership::{Member, Status};
 
 use super::{Context, Invariant};
 
-/// Compares `members` with an engine restarted from the disk. Flagged members never answered this process, so the
-/// disk may keep their earlier status.
+/// An entry of a running server's member table.
+#[derive(Debug)]
+pub(crate) struct KnownMember {
+    pub(crate) member: Member,
+    /// The member is failed only because it never answered this process. The disk may keep its earlier status.
+    pub(crate) never_answered: bool,
+}
+
+/// Compares `members` with an engine restarted from the disk, in which `restored` looks a member up.
 pub(crate) fn check_saved_members(
     cx: &mut Context<'_>,
     node: usize,
-    members: &[(Member, bool)],
-    recalled: impl Fn(&Member) -> Option<Member>,
+    members: &[KnownMember],
+    restored: impl Fn(&Member) -> Option<Member>,
 ) {
-    for (member, given_up) in members {
-        let recalled = recalled(member);
-        if recalled.as_ref().is_none_or(|recalled| !is_recalled(member, recalled, *given_up)) {
+    for KnownMember { member, never_answered } in members {
+        let restored = restored(member);
+        if restored.as_ref().is_none_or(|restored| !is_restored_correctly(member, restored, *never_answered)) {
             cx.report(Invariant::MembersRemembered, node, || {
-                format!("it knows {member:?}, and its disk says {recalled:?}")
+                format!("it knows {member:?}, and its disk says {restored:?}")
             });
             return;
         }
@@ -24,8 +31,8 @@ pub(crate) fn check_saved_members(
 }
 
 /// A restored member is at best suspect until it answers.
-fn is_recalled(member: &Member, recalled: &Member, given_up: bool) -> bool {
+fn is_restored_correctly(member: &Member, restored: &Member, never_answered: bool) -> bool {
     let status = member.status.max(Status::Suspect);
-    let as_known = recalled.status == status || given_up && recalled.status == Status::Suspect;
-    as_known && recalled.record == member.record && recalled.durable == member.durable
+    let has_expected_status = restored.status == status || never_answered && restored.status == Status::Suspect;
+    has_expected_status && restored.record == member.record && restored.durable == member.durable
 }

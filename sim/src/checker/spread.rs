@@ -10,22 +10,28 @@ use crate::models::tap::ChangeNo;
 
 /// Allowance for other requests.
 const LOCAL_WORK: Duration = Duration::from_millis(250);
-/// Per server: a commit in progress and the write's own.
+/// The commits that a write awaits on each server: one in progress, and its own.
 const COMMITS: u32 = 2;
 /// Fanout of the push tree.
 const FANOUT: usize = 6;
 /// Each hop may have to open a stream.
-const STEP_ROUND_TRIPS: u32 = 3;
+const HOP_ROUND_TRIPS: u32 = 3;
 
 /// Without a full mesh, an idle stream may close under a push. Neighbours then repair the gap.
 const NEIGHBOUR_REPAIR: Duration = Duration::from_secs(2);
 
+/// The time for a push to become durable on all replicas. `commit` is the longest commit.
 pub(crate) fn spread_within(timing: &Timing, commit: Duration, full_mesh: bool) -> Duration {
-    let (steps, missed) =
-        if full_mesh { (1, Duration::ZERO) } else { (2 + timing.nodes.max(2).ilog(FANOUT), NEIGHBOUR_REPAIR) };
-    (timing.round_trip * STEP_ROUND_TRIPS + commit * COMMITS) * steps + LOCAL_WORK + missed
+    let hop = timing.round_trip * HOP_ROUND_TRIPS + commit * COMMITS;
+    if full_mesh {
+        return hop + LOCAL_WORK;
+    }
+
+    let hops = 2 + timing.nodes.max(2).ilog(FANOUT);
+    hop * hops + LOCAL_WORK + NEIGHBOUR_REPAIR
 }
 
+/// Checks that a change is durable on a server once its deadline has passed. The write was made `ago`.
 pub(crate) fn check_spread(cx: &mut Context<'_>, node: usize, number: ChangeNo, ago: Duration) {
     if !cx.facts.tap.nodes[node].durable.contains(&number) {
         let write = cx.facts.tap.change(number).write.map(|id| cx.facts.describe(id));

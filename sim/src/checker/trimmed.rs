@@ -1,4 +1,8 @@
 //! Invariants under trimming and purging. The reference is the tap, which keeps every change.
+//!
+//! A change is *late* if it builds on history that the cluster has dropped. Its author then *repeats* the edit in a new
+//! change, or lists it as *unplaced*. So an acknowledged write can be kept although its own change is gone. `retention`
+//! defines the other terms.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +22,7 @@ use crate::scenario::{Action, Operation, Target};
 
 /// The engine's name for a change that it refuses as late.
 const LATE: &str = "change on trimmed history";
+
 /// Only an outsider's changes can be late.
 pub(crate) fn check_not_late(cx: &mut Context<'_>, node: usize, stats: &Stats) {
     if !cx.facts.has_outsider() && stats.drops.contains_key(LATE) {
@@ -32,9 +37,11 @@ pub(crate) fn check_full_history<D: Document>(
     heads: &[ChangeHash],
     shown: Shown<'_>,
 ) {
+    // The document may have changed since the read.
     if etag_of(heads) != shown.etag {
         return;
     }
+
     let changes: Vec<_> =
         cx.facts.ancestry(heads).iter().map(|number| cx.facts.tap.change(*number).bytes.clone()).collect();
     let mut full = D::new(id);
@@ -42,6 +49,7 @@ pub(crate) fn check_full_history<D: Document>(
     let exists =
         heads.iter().filter_map(|head| cx.facts.tap.number_of(head)).any(|no| !cx.facts.tap.change(no).is_delete);
     let value = exists.then(|| full.value());
+
     let has_other_conflicts = shown.conflicts.is_some_and(|conflicts| conflicts != full.conflicts());
     if applied.is_err() || value.as_ref() != shown.value || has_other_conflicts {
         cx.report(Invariant::ReplayEqual, node, || {
@@ -55,90 +63,38 @@ pub(crate) fn audit_trimmed(
     cx: &mut Context<'_>,
     edits: &mut Edits,
     accounting: &mut Accounting,
-    (target, replicas): (&Target, &[(usize, Seen)]),
+    target: &Target,
+    replicas: &[(usize, Seen)],
     heads: &[ChangeHash],
     unplaced: &[Unplaced],
 ) {
-    let Some((first, one)) = replicas.first() else { return };
+    let Some((first, reference)) = replicas.first() else { return };
     for (node, other) in replicas {
         phantom::check_phantoms(cx, *node, target, other);
         acknowledged::check_seen(cx, edits, *node, target, other);
-        convergence::check_equal(cx, target, (*first, one), (*node, other));
+        convergence::check_equal(cx, target, (*first, reference), (*node, other));
     }
-    let (id, present) = (target.id(), cx.facts.ancestry(heads));
-    let purged_by = |(node, _): &(usize, Seen)| cx.facts.trimmed.as_ref()?.purged.get(node);
-    let purged = cx.facts.ancestry(replicas.iter().filter_map(purged_by).flatten());
-    let fields: Vec<u32> = one.value.iter().flat_map(written_fields).collect();
-    let shown = fields.iter().filter_map(|write| cx.facts.tap.number_of_write(*write));
-    let back = shown.chain(present.iter().copied()).find(|number| purged.contains(number));
-    if let Some(write) = back.and_then(|number| cx.facts.tap.change(number).write) {
-        let write = cx.facts.describe(write);
+
+    let facts = cx.facts;
+    let document = FinalDocument::new(facts, edits, target, reference, heads, unplaced);
+    if let Some(write) = document.resurrected_write(replicas) {
+        let write = facts.describe(write);
         cx.report(Invariant::DeletedStaysDeleted, *first, || format!("{write} was purged and is back"));
     }
 
-    let changes = cx.facts.tap.changes().filter_map(|(number, change)| {
-        let operation = &cx.facts.ledger.get(change.write?)?.operation;
-        (operation.target == *target).then_some((number, change, operation))
-    });
-    let changes: Vec<_> = changes.collect();
-    let overwrites = changes.iter().filter(|(_, change, asked)| change.is_delete || asked.action == Action::Put);
-    let repeats = changes.iter().filter(|(number, _, asked)| cx.facts.tap.number_of_write(asked.id) != Some(*number));
-    let twins = edits.twins_of(|hash| cx.facts.tap.number_of(hash).is_some_and(|number| present.contains(&number)));
-    let fate = Fate {
-        overwritten: cx.facts.ancestry(overwrites.flat_map(|(_, change, _)| &change.deps).chain(twins)),
-        edits: changes.iter().filter(|(_, change, _)| !change.is_delete).map(|(number, ..)| *number).collect(),
-        repeats: repeats.map(|(number, ..)| *number).collect(),
-        unplaced: unplaced.iter().filter(|entry| entry.document == id).collect(),
-        present,
-        fields,
-    };
-    let acknowledged = cx.facts.ledger.writes_to(target).filter(|write| must_be_kept(write));
+    let acknowledged = facts.ledger.writes_to(target).filter(|write| must_be_kept(write));
     let kept: Vec<_> =
-        acknowledged.map(|write| (write.operation.id, is_kept(cx.facts, edits, &write.operation, &fate))).collect();
+        acknowledged.map(|write| (write.operation.id, document.keeps(edits, &write.operation))).collect();
     if let Some((write, _)) = kept.iter().find(|(_, is_kept)| !is_kept) {
-        let write = cx.facts.describe(*write);
+        let write = facts.describe(*write);
         cx.report(Invariant::AcknowledgedKept, *first, || format!("{write} is neither kept nor listed"));
     }
     accounting.note_kept(kept);
 }
 
-fn is_kept(facts: &Facts, edits: &Edits, write: &Operation, fate: &Fate<'_>) -> bool {
-    let Some(number) = facts.tap.number_of_write(write.id) else { return false };
-    let has_field = !matches!(write.action, Action::Patch | Action::Increment | Action::Delete);
-    let survives = |number: &ChangeNo| {
-        let is_hidden = has_field && write.target.only_grows() && !fate.fields.contains(&write.id);
-        fate.present.contains(number) && !is_hidden || fate.overwritten.contains(number)
-    };
-    if survives(&number) {
-        return true;
-    }
-    let change = facts.tap.change(number);
-    let past = facts.ancestry(&change.deps);
-    if change.is_delete && past.is_disjoint(&fate.present) {
-        return true;
-    }
-    // An empty creation adds nothing to a document that the cluster has created too.
-    let mut parents = change.deps.iter().filter_map(|dep| facts.tap.number_of(dep));
-    let is_creation = !change.is_delete && parents.all(|parent| facts.tap.change(parent).is_delete);
-    let has_rival = || fate.edits.iter().any(|edit| *edit != number && !past.contains(edit));
-    if is_creation && edits.is_empty_after(change.hash) && has_rival() {
-        return true;
-    }
-    // A member's change is replaced only if it builds on a tombstone that a peer purges at that moment.
-    if !facts.has_outsider() && !past.iter().any(|earlier| facts.tap.change(*earlier).is_delete) {
-        return false;
-    }
-    let mut repeats = fate.repeats.iter().filter(|repeat| **repeat > number && survives(repeat));
-    if !has_field {
-        // No value identifies this write, so any repeat or entry of its document counts.
-        return repeats.next().is_some() || !fate.unplaced.is_empty();
-    }
-    let mut listed = fate.unplaced.iter().flat_map(|entry| &entry.value).flat_map(written_fields);
-    listed.any(|id| id == write.id)
-        || repeats.any(|repeat| contains(&facts.tap.change(*repeat).bytes, field(write.id).as_bytes()))
-}
-
-struct Fate<'a> {
+/// What has become of a document's changes by the end of the run.
+struct FinalDocument<'a> {
+    facts: &'a Facts,
     /// The changes of its final state.
     present: BTreeSet<ChangeNo>,
     /// The writes visible in its final value.
@@ -146,8 +102,126 @@ struct Fate<'a> {
     /// The changes that a later put or delete has seen, or that led to a value that the cluster also wrote.
     overwritten: BTreeSet<ChangeNo>,
     /// All its changes but the deletes.
-    edits: Vec<ChangeNo>,
+    non_deletes: Vec<ChangeNo>,
     /// The changes in which a server repeated earlier edits.
     repeats: Vec<ChangeNo>,
     unplaced: Vec<&'a Unplaced>,
+}
+
+impl<'a> FinalDocument<'a> {
+    fn new(
+        facts: &'a Facts,
+        edits: &Edits,
+        target: &Target,
+        seen: &Seen,
+        heads: &[ChangeHash],
+        unplaced: &'a [Unplaced],
+    ) -> Self {
+        let present = facts.ancestry(heads);
+        let mut overwritten_heads =
+            edits.equivalent_changes(|hash| facts.tap.number_of(hash).is_some_and(|number| present.contains(&number)));
+
+        let mut non_deletes = Vec::new();
+        let mut repeats = Vec::new();
+        for (number, change) in facts.tap.changes() {
+            let Some(write) = change.write.and_then(|id| facts.ledger.get(id)) else { continue };
+            if write.operation.target != *target {
+                continue;
+            }
+
+            if change.is_delete || write.operation.action == Action::Put {
+                overwritten_heads.extend(&change.deps);
+            }
+            if !change.is_delete {
+                non_deletes.push(number);
+            }
+            if facts.tap.number_of_write(write.operation.id) != Some(number) {
+                repeats.push(number);
+            }
+        }
+
+        let id = target.id();
+        Self {
+            facts,
+            present,
+            fields: seen.value.iter().flat_map(written_fields).collect(),
+            overwritten: facts.ancestry(overwritten_heads),
+            non_deletes,
+            repeats,
+            unplaced: unplaced.iter().filter(|entry| entry.document == id).collect(),
+        }
+    }
+
+    /// A write that one of the replicas has purged, but that is in the final value or history.
+    fn resurrected_write(&self, replicas: &[(usize, Seen)]) -> Option<u32> {
+        let trimmed = self.facts.trimmed.as_ref()?;
+        let purged_heads = replicas.iter().filter_map(|(node, _)| trimmed.purged.get(node)).flatten();
+        let purged = self.facts.ancestry(purged_heads);
+
+        let shown = self.fields.iter().filter_map(|write| self.facts.tap.number_of_write(*write));
+        let resurrected = shown.chain(self.present.iter().copied()).find(|number| purged.contains(number))?;
+        self.facts.tap.change(resurrected).write
+    }
+
+    /// Whether an acknowledged write is accounted for.
+    fn keeps(&self, edits: &Edits, write: &Operation) -> bool {
+        let tap = &self.facts.tap;
+        let Some(number) = tap.number_of_write(write.id) else { return false };
+        if self.survives(write, number) {
+            return true;
+        }
+
+        // A delete has done its job if nothing that it deleted is left.
+        let change = tap.change(number);
+        let ancestors = self.facts.ancestry(&change.deps);
+        if change.is_delete && ancestors.is_disjoint(&self.present) {
+            return true;
+        }
+        if self.is_redundant_creation(edits, number, &ancestors) {
+            return true;
+        }
+
+        // A member's change is replaced only if it builds on a tombstone that a peer purges at that moment.
+        let may_be_late = self.facts.has_outsider() || ancestors.iter().any(|earlier| tap.change(*earlier).is_delete);
+        may_be_late && self.is_repeated_or_listed(write, number)
+    }
+
+    /// Whether a change that carries `write` is in the final state, or was rightly overwritten.
+    fn survives(&self, write: &Operation, number: ChangeNo) -> bool {
+        let lacks_field = has_field(write) && write.target.only_grows() && !self.fields.contains(&write.id);
+        let is_present = self.present.contains(&number) && !lacks_field;
+        is_present || self.overwritten.contains(&number)
+    }
+
+    /// An empty creation adds nothing to a document that the cluster has created too.
+    fn is_redundant_creation(&self, edits: &Edits, number: ChangeNo, ancestors: &BTreeSet<ChangeNo>) -> bool {
+        let tap = &self.facts.tap;
+        let change = tap.change(number);
+        let mut parents = change.deps.iter().filter_map(|dep| tap.number_of(dep));
+        let is_creation = !change.is_delete && parents.all(|parent| tap.change(parent).is_delete);
+        if !is_creation || !edits.is_empty_after(change.hash) {
+            return false;
+        }
+
+        self.non_deletes.iter().any(|other| *other != number && !ancestors.contains(other))
+    }
+
+    /// Whether a surviving repeat or an unplaced edit carries `write`, whose own change is `number`.
+    fn is_repeated_or_listed(&self, write: &Operation, number: ChangeNo) -> bool {
+        let mut repeats =
+            self.repeats.iter().copied().filter(|&repeat| repeat > number && self.survives(write, repeat));
+        if !has_field(write) {
+            // No value identifies this write, so any repeat or entry of its document counts.
+            return repeats.next().is_some() || !self.unplaced.is_empty();
+        }
+
+        let mut listed = self.unplaced.iter().flat_map(|entry| &entry.value).flat_map(written_fields);
+        listed.any(|id| id == write.id)
+            || repeats.any(|repeat| contains(&self.facts.tap.change(repeat).bytes, field(write.id).as_bytes()))
+    }
+}
+
+/// Whether a write sets a field that is named after its id.
+fn has_field(write: &Operation) -> bool {
+    !matches!(write.action, Action::Patch | Action::Increment | Action::Delete)
 }

@@ -7,29 +7,34 @@ use knot_engine::{ClusterId, Queue};
 
 use super::{Context, Invariant};
 
-const PAGE: usize = 3;
-/// Streams stay open, and an orphan's dependencies may never arrive.
+const PAGE_KEYS: usize = 3;
+/// The queues that need not drain: streams stay open, and an orphan's dependencies may never arrive.
 const NEVER_EMPTY: [&str; 3] = ["sessions", "orphans", "orphan_bytes"];
 
-/// Checks the full, paged and prefix listings.
+/// Checks that the full, paged and prefix listings give `keys`. `list` takes a prefix, the key after which to start,
+/// and a limit.
 pub(crate) fn check_list(
     cx: &mut Context<'_>,
-    (node, collection): (usize, &str),
+    node: usize,
+    collection: &str,
     keys: &BTreeSet<&str>,
     list: impl Fn(&str, Option<&str>, usize) -> Vec<String>,
 ) {
     let expected: Vec<&str> = keys.iter().copied().collect();
+
     let mut paged: Vec<String> = Vec::new();
     loop {
-        let page = list("", paged.last().map(String::as_str), PAGE);
-        let is_last = page.len() < PAGE;
+        let page = list("", paged.last().map(String::as_str), PAGE_KEYS);
+        let is_last = page.len() < PAGE_KEYS;
         paged.extend(page);
         if is_last || paged.len() > expected.len() {
             break;
         }
     }
+
     let prefix = expected.last().map(|key| &key[..key.len().min(2)]).unwrap_or_default();
     let with_prefix: Vec<&str> = expected.iter().copied().filter(|key| key.starts_with(prefix)).collect();
+
     for (what, listed, expected) in [
         ("at once", list("", None, usize::MAX), &expected),
         ("in pages", paged, &expected),
@@ -43,10 +48,12 @@ pub(crate) fn check_list(
     }
 }
 
-/// Empty collections must not be listed.
+/// Compares a collection's reported size with the documents that reads have `shown`. An empty collection must not be
+/// listed.
 pub(crate) fn check_collection(
     cx: &mut Context<'_>,
-    (node, collection): (usize, &str),
+    node: usize,
+    collection: &str,
     shown: usize,
     counted: Option<usize>,
 ) {
@@ -57,6 +64,7 @@ pub(crate) fn check_collection(
     }
 }
 
+/// All servers must have the same cluster id.
 pub(crate) fn check_clusters(cx: &mut Context<'_>, clusters: &[(usize, ClusterId)]) {
     let Some(((first, cluster), others)) = clusters.split_first() else { return };
     if let Some((node, other)) = others.iter().find(|(_, other)| other != cluster) {
@@ -66,21 +74,34 @@ pub(crate) fn check_clusters(cx: &mut Context<'_>, clusters: &[(usize, ClusterId
     }
 }
 
-pub(crate) fn report_out_of_step(cx: &mut Context<'_>, node: usize, behind: Option<usize>) {
+/// Reports a server that does not see its peers as in sync. `behind` is one such peer, if known.
+pub(crate) fn report_out_of_sync(cx: &mut Context<'_>, node: usize, behind: Option<usize>) {
     cx.report(Invariant::ViewsAgree, node, || match behind {
         Some(other) => format!("does not see n{other} as in sync"),
         None => "does not see all peers as in sync".to_owned(),
     });
 }
 
-/// Equal member tables must have equal hashes.
-pub(crate) fn check_beliefs(cx: &mut Context<'_>, beliefs: &[(usize, Vec<Member>, u64)]) {
-    let Some(((first, members, hash), others)) = beliefs.split_first() else { return };
-    for (node, other, other_hash) in others {
-        let same = members.len() == other.len() && members.iter().zip(other).all(|(one, other)| is_same(one, other));
-        if same && (hash != other_hash || *hash == 0) {
-            cx.report(Invariant::ViewsAgree, *node, || {
-                format!("has the same member table as n{first}, but their hashes are {other_hash:x} and {hash:x}")
+/// One server's member table, sorted by id, and its hash.
+#[derive(Debug)]
+pub(crate) struct MemberTable {
+    pub(crate) node: usize,
+    pub(crate) members: Vec<Member>,
+    pub(crate) hash: u64,
+}
+
+/// Equal member tables must have equal hashes, which are not zero.
+pub(crate) fn check_view_hashes(cx: &mut Context<'_>, tables: &[MemberTable]) {
+    let Some((first, others)) = tables.split_first() else { return };
+    for table in others {
+        let is_equal = first.members.len() == table.members.len()
+            && first.members.iter().zip(&table.members).all(|(one, other)| is_same(one, other));
+        if is_equal && (first.hash != table.hash || first.hash == 0) {
+            cx.report(Invariant::ViewsAgree, table.node, || {
+                format!(
+                    "has the same member table as n{}, but their hashes are {:x} and {:x}",
+                    first.node, table.hash, first.hash
+                )
             });
         }
     }
@@ -98,9 +119,9 @@ pub(crate) fn check_at_rest(cx: &mut Context<'_>, node: usize, queues: &[Queue],
 
 /// Suspects never compare equal: a restarted server leaves members that it only restored out of its hash.
 fn is_same(one: &Member, other: &Member) -> bool {
-    let belief = |member: &Member| {
+    let compared_fields = |member: &Member| {
         let record = &member.record;
         (record.node, record.boot, record.incarnation, member.status, member.durable)
     };
-    one.status != Status::Suspect && belief(one) == belief(other)
+    one.status != Status::Suspect && compared_fields(one) == compared_fields(other)
 }

@@ -1,11 +1,14 @@
 //! Reads and judges every server once the cluster has settled.
+//!
+//! Reads take simulated time, in which a server outside the healed core may still deliver a change. So the audit
+//! compares the servers' feed positions before and after its reads, and starts again if they differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use knot_engine::documents::Document;
-use knot_engine::membership::{Member, Status};
-use knot_engine::{Engine, Etag, Instant, Queue, Wall};
+use knot_engine::membership::{ClockOffset, Member, Status};
+use knot_engine::{ChangeHash, Etag, Instant, Queue, Wall};
 
 use super::cluster::Cluster;
 use super::pairs::Pairs;
@@ -13,34 +16,37 @@ use super::settle::Answers;
 use super::{World, retention, settle, versions};
 use crate::checker;
 use crate::checker::amplification::TrafficUse;
-use crate::checker::clocks::Clocks;
-use crate::checker::convergence::{Seen, root_gap};
+use crate::checker::clocks::TrueOffset;
+use crate::checker::convergence::{FinalReads, Seen, root_gap};
+use crate::checker::saved_members::KnownMember;
+use crate::checker::views::MemberTable;
 use crate::checker::{Context, Facts, Invariant};
 use crate::models::hostile::Hostile;
 use crate::models::network::Process;
-use crate::models::node::{ReadFor, Running};
+use crate::models::node::ReadFor;
 use crate::models::workload;
 use crate::scenario::{FaultKind, Target};
 
 /// Earlier versions are audited for one document in this many.
 const VERSIONS_OF_EVERY: usize = 4;
-const LOOK_AT_QUEUES_EVERY: Duration = Duration::from_millis(100);
-const QUEUE_LOOKS: usize = 5;
-/// An audit restarts if changes arrive during it.
+const SAMPLE_QUEUES_EVERY: Duration = Duration::from_millis(100);
+const QUEUE_SAMPLES: usize = 5;
+/// How often an audit is attempted while changes keep arriving.
 const AUDITS_MAX: usize = 10;
 /// The member table's save interval, per [`MEMBERS_SAVED_AT_ONCE`] members.
-const MEMBERS_SAVED: Duration = Duration::from_secs(1);
+const MEMBERS_SAVED_EVERY: Duration = Duration::from_secs(1);
 const MEMBERS_SAVED_AT_ONCE: usize = 32;
-const SAVE: Duration = Duration::from_millis(100);
+/// The allowance for writing the member table.
+const SAVE_WITHIN: Duration = Duration::from_millis(100);
 const READ_WITHIN: Duration = Duration::from_secs(5);
 
 /// Reads every replica of every document. Retries while unhealed servers still deliver changes.
 pub(super) fn audit<D: Document>(world: &mut World<D>) {
     for _ in 0..AUDITS_MAX {
         let before = world.cluster.sequences();
-        let Some(all) = read_all(world) else { return };
-        if world.cluster.sequences() == before && audit_forged(world, &all, &before) {
-            judge(world, &all);
+        let Some(reads) = read_all(world) else { return };
+        if world.cluster.sequences() == before && audit_forged(world, &reads, &before) {
+            judge(world, &reads);
             audit_saved_members(world);
             audit_queues(world);
             return;
@@ -52,29 +58,32 @@ pub(super) fn audit<D: Document>(world: &mut World<D>) {
 }
 
 /// The checks that take no simulated time.
-fn judge<D: Document>(world: &mut World<D>, all: &BTreeMap<Target, Vec<(usize, Seen)>>) {
+fn judge<D: Document>(world: &mut World<D>, reads: &FinalReads) {
     let World { cluster, referee, clients, checkers, hostile, .. } = world;
     let cx = &mut referee.at(cluster.now);
+
     if cx.facts.trimmed.is_some() {
-        retention::audit_trimmed(cluster, cx, &mut clients.edits, &mut clients.accounting, all);
+        retention::audit_trimmed(cluster, cx, &mut clients.edits, &mut clients.accounting, reads);
     } else {
-        checker::acknowledged::audit(cx, &mut clients.edits, &mut clients.accounting, all);
+        checker::acknowledged::audit(cx, &mut clients.edits, &mut clients.accounting, reads);
     }
     for line in clients.edits.laws.audit_laws(cx) {
         cluster.trace.log(cluster.now, 0, || line);
     }
+
     audit_feeds(cluster, cx);
-    audit_lists(cluster, cx, all);
+    audit_lists(cluster, cx, reads);
     audit_members(cluster, cx);
     audit_clocks(cluster, cx);
-    clients.check_application(cx, all);
+    clients.check_application(cx, reads);
     replay_logs(cluster, cx);
     check_traffic(cluster, cx, &checkers.pairs, hostile);
 }
 
-fn read_all<D: Document>(world: &mut World<D>) -> Option<BTreeMap<Target, Vec<(usize, Seen)>>> {
+/// Reads every written document on all its replicas; `None` if the run ends meanwhile.
+fn read_all<D: Document>(world: &mut World<D>) -> Option<FinalReads> {
     let targets: Vec<Target> = world.referee.facts.ledger.targets().map(|(target, _)| target.clone()).collect();
-    let mut all = BTreeMap::new();
+    let mut reads = BTreeMap::new();
     for (at, target) in targets.into_iter().enumerate() {
         let before = world.cluster.sequences();
         let seen = read_replicas(world, &target);
@@ -82,27 +91,25 @@ fn read_all<D: Document>(world: &mut World<D>) -> Option<BTreeMap<Target, Vec<(u
         if at % VERSIONS_OF_EVERY == 0 && world.cluster.sequences() == before && world.referee.facts.trimmed.is_none() {
             versions::audit_versions(world, &target);
         }
-        all.insert(target, seen);
+        reads.insert(target, seen);
         if world.is_over() {
             return None;
         }
     }
-    Some(all)
+    Some(reads)
 }
 
-/// Returns false if a forged change arrived during the audit.
-fn audit_forged<D: Document>(
-    world: &mut World<D>,
-    all: &BTreeMap<Target, Vec<(usize, Seen)>>,
-    before: &[Option<u64>],
-) -> bool {
+/// Checks the documents with forged changes. Returns false if a change has arrived since the feed positions `before`,
+/// so that the audit must restart.
+fn audit_forged<D: Document>(world: &mut World<D>, reads: &FinalReads, before: &[Option<u64>]) -> bool {
     if !world.hostile.has_forged() {
         return true;
     }
+
     let own: Vec<Target> = world.hostile.own().cloned().collect();
-    let spoiled = world.hostile.spoiled();
-    let spoiled: Vec<Target> = all.keys().filter(|target| spoiled.contains(&target.id())).cloned().collect();
-    for target in spoiled.iter().chain(&own) {
+    let tampered = world.hostile.tampered();
+    let tampered: Vec<Target> = reads.keys().filter(|target| tampered.contains(&target.id())).cloned().collect();
+    for target in tampered.iter().chain(&own) {
         // The first read triggers the trial; the second sees its result.
         read_replicas(world, target);
         let seen = read_replicas(world, target);
@@ -114,9 +121,10 @@ fn audit_forged<D: Document>(
             return true;
         }
     }
+
     check_confined(&world.cluster, &mut world.referee.at(world.cluster.now), &own);
-    if let Some((invariant, node, detail)) = root_gap(&settle::replicas(&world.cluster, &world.referee.facts), true) {
-        world.referee.at(world.cluster.now).report(invariant, node, || detail);
+    if let Some(gap) = root_gap(&settle::replicas(&world.cluster, &world.referee.facts), true) {
+        gap.report(&mut world.referee.at(world.cluster.now));
     }
     true
 }
@@ -125,14 +133,15 @@ fn audit_forged<D: Document>(
 fn check_confined<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, own: &[Target]) {
     for node in &cluster.nodes {
         let Some(running) = &node.running else { continue };
-        let outside = own.iter().filter(|target| !target.is_held_in(&node.spec.zone));
-        if let Some(target) = outside.into_iter().find(|target| running.engine.summary(&target.id()).is_some()) {
+        let mut outside = own.iter().filter(|target| !target.is_held_in(&node.spec.zone));
+        if let Some(target) = outside.find(|target| running.engine.summary(&target.id()).is_some()) {
             let detail = || format!("accepted {} from a hostile member", target.id());
             cx.report(Invariant::ScopeEntitlement, node.index, detail);
         }
     }
 }
 
+/// Checks each server's change feed, and its count of quarantined changes.
 fn audit_feeds<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>) {
     for node in &cluster.nodes {
         let Some(running) = &node.running else { continue };
@@ -144,14 +153,18 @@ fn audit_feeds<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>) {
             feed.retain(|summary| !summary.deleted || running.engine.heads(&summary.id).is_some());
         }
         checker::feed::check_feed(cx, node.index, documents, &feed);
-        let (counted, listed) = (running.engine.quarantined_changes(), running.engine.quarantined());
+
+        let counted = running.engine.quarantined_changes();
+        let listed = running.engine.quarantined();
         checker::forged::check_quarantine(cx, node.index, counted, &listed);
     }
 }
 
-fn audit_lists<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, all: &BTreeMap<Target, Vec<(usize, Seen)>>) {
+/// Each server's listings must have exactly the documents that it returned to the reads.
+fn audit_lists<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, reads: &FinalReads) {
+    // The keys of the live documents, by server, zone and collection.
     let mut shown: BTreeMap<(usize, &Option<String>, &str), BTreeSet<&str>> = BTreeMap::new();
-    for (target, replicas) in all {
+    for (target, replicas) in reads {
         for (node, seen) in replicas {
             let keys = shown.entry((*node, &target.zone, &target.collection)).or_default();
             if seen.value.is_some() {
@@ -159,70 +172,90 @@ fn audit_lists<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, all: &BT
             }
         }
     }
+
     for ((node, zone, collection), keys) in shown {
         let Some(running) = &cluster.nodes[node].running else { continue };
         let scope = Target { zone: zone.clone(), collection: collection.to_owned(), key: String::new() }.scope();
         let collections = running.engine.collections(&scope);
         let counted = collections.iter().find(|(name, _)| **name == *collection).map(|(_, count)| *count);
-        checker::views::check_collection(cx, (node, collection), keys.len(), counted);
+        checker::views::check_collection(cx, node, collection, keys.len(), counted);
+
         let list = |prefix: &str, after: Option<&str>, limit: usize| -> Vec<String> {
             let page = running.engine.list(&scope, collection, prefix, after, limit);
             page.into_iter().map(|summary| summary.id.key().to_owned()).collect()
         };
-        checker::views::check_list(cx, (node, collection), &keys, list);
+        checker::views::check_list(cx, node, collection, &keys, list);
     }
 }
 
+/// The servers must agree on their view hashes and their cluster id.
 fn audit_members<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>) {
-    let believes = |(node, engine): (usize, &Engine<D>)| {
+    let mut tables = Vec::new();
+    for (node, engine) in cluster.core_engines(cx.facts) {
         let mut members: Vec<_> = engine.members().collect();
         members.sort_unstable_by_key(|member| member.record.node);
-        (node, members, engine.view_hash())
-    };
-    let beliefs: Vec<_> = cluster.promised(cx.facts).map(believes).collect();
-    checker::views::check_beliefs(cx, &beliefs);
-    let clusters: Vec<_> = cluster.promised(cx.facts).map(|(node, engine)| (node, engine.cluster())).collect();
+        tables.push(MemberTable { node, members, hash: engine.view_hash() });
+    }
+    checker::views::check_view_hashes(cx, &tables);
+
+    let clusters: Vec<_> = cluster.core_engines(cx.facts).map(|(node, engine)| (node, engine.cluster())).collect();
     checker::views::check_clusters(cx, &clusters);
 }
 
+/// Checks each server's estimates of its peers' clocks.
 fn audit_clocks<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>) {
     // A duplicate uses another machine's clock.
     if cluster.scenario.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Clone { .. })) {
         return;
     }
-    let mut found = Vec::new();
-    for (node, engine) in cluster.promised(cx.facts) {
-        let clock = &cluster.nodes[node].clock;
+
+    let facts = cx.facts;
+    for (node, engine) in cluster.core_engines(facts) {
         for member in engine.members() {
-            let Some(seen) = member.clock else { continue };
-            let is_it = |process: &Running<D>| process.engine.me().record.boot == member.record.boot;
-            let mut nodes = cluster.nodes.iter().filter(|node| node.running.as_ref().is_some_and(is_it));
-            let Some(other) = nodes.next().map(|node| &node.clock) else { continue };
-            // The sample may date from any point in the round trip.
-            let round_trip = (seen.within * 2).as_micros();
-            let asked = seen.at.as_micros().saturating_sub(u64::try_from(round_trip).unwrap_or(u64::MAX));
-            let since = clock.shows_at(Instant::from_micros(asked));
-            if clock.set_at.max(other.set_at) < since {
-                let ahead_ms = other.wall(cluster.now).0 - clock.wall(cluster.now).0;
-                let drift = clock.drift_from(other, cluster.now.since(since));
-                found.push((node, member, seen, Clocks { ahead_ms, drift }));
+            if let Some(estimate) = member.clock
+                && let Some(actual) = true_offset(cluster, node, &member, estimate)
+            {
+                checker::clocks::check_clocks(cx, node, &member, estimate, actual);
             }
         }
     }
-    for (node, member, seen, shown) in found {
-        checker::clocks::check_clocks(cx, node, &member, seen, shown);
+}
+
+/// How far a member's clock is ahead of that of `node`. `None` if the estimate is obsolete, because the member's
+/// process has ended or either clock has been set.
+fn true_offset<D: Document>(
+    cluster: &Cluster<D>,
+    node: usize,
+    member: &Member,
+    estimate: ClockOffset,
+) -> Option<TrueOffset> {
+    let clock = &cluster.nodes[node].clock;
+    let peer = cluster.nodes.iter().find(|peer| {
+        peer.running.as_ref().is_some_and(|running| running.engine.me().record.boot == member.record.boot)
+    })?;
+
+    // The sample may date from any point in the round trip.
+    let round_trip_us = u64::try_from((estimate.within * 2).as_micros()).unwrap_or(u64::MAX);
+    let probed_at = clock.shows_at(Instant::from_micros(estimate.at.as_micros().saturating_sub(round_trip_us)));
+    if clock.set_at.max(peer.clock.set_at) >= probed_at {
+        return None;
     }
+
+    let ahead_ms = peer.clock.wall(cluster.now).0 - clock.wall(cluster.now).0;
+    let drift = clock.drift_from(&peer.clock, cluster.now.since(probed_at));
+    Some(TrueOffset { ahead_ms, drift })
 }
 
 /// Compares each engine with one recovered from its idle disk.
 fn replay_logs<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>) {
-    for node in 0..cluster.nodes.len() {
-        let Some(running) = cluster.nodes[node].running.as_ref().filter(|_| cluster.nodes[node].disk.is_idle()) else {
-            continue;
-        };
-        let shown = running.engine.scopes();
-        let replayed = cluster.nodes[node].recover_engine(cluster.planted, cluster.now).scopes();
-        checker::replay::check_replay(cx, node, &shown, &replayed);
+    for node in &cluster.nodes {
+        if let Some(running) = &node.running
+            && node.disk.is_idle()
+        {
+            let shown = running.engine.scopes();
+            let replayed = node.recover_engine(cluster.planted, cluster.now).scopes();
+            checker::replay::check_replay(cx, node.index, &shown, &replayed);
+        }
     }
 }
 
@@ -230,30 +263,35 @@ fn replay_logs<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>) {
 fn audit_saved_members<D: Document>(world: &mut World<D>) {
     let before: Vec<_> =
         (0..world.cluster.nodes.len()).map(|node| members_of(&world.cluster, &world.referee.facts, node)).collect();
-    let pause = world.cluster.nodes.len() / MEMBERS_SAVED_AT_ONCE + 1;
-    let next = world.cluster.now + MEMBERS_SAVED * u32::try_from(pause).unwrap_or(u32::MAX) + SAVE;
+    let intervals = world.cluster.nodes.len() / MEMBERS_SAVED_AT_ONCE + 1;
+    let next = world.cluster.now + MEMBERS_SAVED_EVERY * u32::try_from(intervals).unwrap_or(u32::MAX) + SAVE_WITHIN;
     world.run_until(next);
     if world.is_over() {
         return;
     }
+
     for (node, before) in before.into_iter().enumerate() {
-        let same = |(one, other): (&(Member, bool), &(Member, bool))| {
-            one.0.record == other.0.record && one.0.status == other.0.status && one.0.durable == other.0.durable
-        };
+        // A table that has changed during the wait need not be saved yet.
         let members = members_of(&world.cluster, &world.referee.facts, node);
-        let lasts = before.len() == members.len() && before.iter().zip(&members).all(same);
-        if lasts && !members.is_empty() {
-            let recalled = world.cluster.nodes[node].recover_engine(world.cluster.planted, world.cluster.now);
-            checker::saved_members::check_saved_members(
-                &mut world.referee.at(world.cluster.now),
-                node,
-                &members,
-                |member| recalled.member(&member.record.node),
-            );
+        if members.is_empty() || !is_same_table(&before, &members) {
+            continue;
         }
+
+        let restarted = world.cluster.nodes[node].recover_engine(world.cluster.planted, world.cluster.now);
+        let cx = &mut world.referee.at(world.cluster.now);
+        checker::saved_members::check_saved_members(cx, node, &members, |member| restarted.member(&member.record.node));
     }
 }
 
+/// Whether two member tables agree in all that is saved.
+fn is_same_table(before: &[KnownMember], after: &[KnownMember]) -> bool {
+    let is_same = |one: &Member, other: &Member| {
+        one.record == other.record && one.status == other.status && one.durable == other.durable
+    };
+    before.len() == after.len() && before.iter().zip(after).all(|(one, other)| is_same(&one.member, &other.member))
+}
+
+/// The queues of a settled cluster must drain.
 fn audit_queues<D: Document>(world: &mut World<D>) {
     for (node, least) in min_queue_depths(world).iter().enumerate() {
         checker::queues::check_emptied(&mut world.referee.at(world.cluster.now), node, least);
@@ -263,79 +301,92 @@ fn audit_queues<D: Document>(world: &mut World<D>) {
 /// Each queue's minimum depth over several samples.
 pub(super) fn min_queue_depths<D: Document>(world: &mut World<D>) -> Vec<Vec<Queue>> {
     let mut least: Vec<_> = (0..world.cluster.nodes.len()).map(|node| queues_of(&world.cluster, node)).collect();
-    for _ in 0..QUEUE_LOOKS {
-        world.run_until(world.cluster.now + LOOK_AT_QUEUES_EVERY);
+    for _ in 0..QUEUE_SAMPLES {
+        world.run_until(world.cluster.now + SAMPLE_QUEUES_EVERY);
         for (node, least) in least.iter_mut().enumerate() {
             let queues = queues_of(&world.cluster, node);
             least.truncate(queues.len());
-            least.iter_mut().zip(&queues).for_each(|(least, queue)| least.depth = least.depth.min(queue.depth));
+            for (least, queue) in least.iter_mut().zip(&queues) {
+                least.depth = least.depth.min(queue.depth);
+            }
         }
     }
     least
 }
 
-/// Empty if storage is unavailable or only a core was healed.
+/// A server's queues. Empty if they need not drain: its storage is unavailable, or only a core was healed.
 fn queues_of<D: Document>(cluster: &Cluster<D>, node: usize) -> Vec<Queue> {
-    let here = cluster.active(node).filter(|_| cluster.scenario.core.is_empty());
-    let here = here.filter(|here| !here.engine.is_disk_full() && !here.engine.is_storage_failed());
-    here.map(|here| here.engine.queues()).unwrap_or_default()
-}
-
-/// A server's peers, flagged if failed without an accusation. Empty if its disk may be out of date.
-fn members_of<D: Document>(cluster: &Cluster<D>, facts: &Facts, node: usize) -> Vec<(Member, bool)> {
-    let Some(here) = cluster.active(node).filter(|_| !facts.outside.contains(&node)) else {
-        return Vec::new();
-    };
-    if here.engine.is_disk_full() || here.engine.is_storage_failed() {
+    let Some(here) = cluster.active(node) else { return Vec::new() };
+    if !cluster.scenario.core.is_empty() || here.engine.is_disk_full() || here.engine.is_storage_failed() {
         return Vec::new();
     }
+    here.engine.queues()
+}
+
+/// A server's peers, sorted by id. Empty if its disk may be out of date.
+fn members_of<D: Document>(cluster: &Cluster<D>, facts: &Facts, node: usize) -> Vec<KnownMember> {
+    let Some(here) = cluster.active(node) else { return Vec::new() };
+    if facts.outside.contains(&node) || here.engine.is_disk_full() || here.engine.is_storage_failed() {
+        return Vec::new();
+    }
+
     let me = here.engine.me().record.node;
-    let others = here.engine.members().filter(|member| member.record.node != me);
-    let given_up = |member: &Member| {
-        member.status == Status::Failed && here.engine.accusation(&member.record.node) == (None, false)
-    };
-    let mut members: Vec<_> = others.map(|member| (member.clone(), given_up(&member))).collect();
-    members.sort_unstable_by_key(|(member, _)| member.record.node);
+    let mut members = Vec::new();
+    for member in here.engine.members().filter(|member| member.record.node != me) {
+        let (accuser, refused) = here.engine.accusation(&member.record.node);
+        let never_answered = member.status == Status::Failed && accuser.is_none() && !refused;
+        members.push(KnownMember { member, never_answered });
+    }
+    members.sort_unstable_by_key(|known| known.member.record.node);
     members
 }
 
 /// Checks the traffic budget of a fault-free run.
 fn check_traffic<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, pairs: &Pairs, hostile: &Hostile) {
-    let usual = &cluster.scenario.network;
-    let lossy = usual.loss_per_mille_most() > 0 || usual.links.iter().any(|link| link.bytes_per_s.is_some());
-    if hostile.has_forged()
-            || cluster.counts.faults > 0
-            || lossy
-            // Each small window adds an envelope.
-            || cluster.scenario.bounds.has_small_windows()
-            || !cluster.scenario.bounds.takes_all()
-    {
+    if hostile.has_forged() || !has_ideal_conditions(cluster) {
         return;
     }
+
     // One of two simultaneous streams closes, and its frames are resent.
     let sent = cluster.sent();
     let frame_bytes: u64 = sent.values().map(|sent| sent.frame_bytes).sum();
     let frame_bytes = frame_bytes.saturating_sub(cluster.links.counts.unread_bytes);
     let repairs = sent.values().map(|sent| sent.repairs).sum();
-    let spent = TrafficUse { frame_bytes, repairs, rests: pairs.rests(), ..checker::amplification::needed(cx.facts) };
+    let spent = TrafficUse {
+        frame_bytes,
+        repairs,
+        write_pauses: pairs.write_pauses(),
+        ..checker::amplification::needed(cx.facts)
+    };
     checker::amplification::check_amplification(cx, spent);
 }
 
+/// Whether nothing in the run has forced servers to send more than the budget assumes.
+fn has_ideal_conditions<D: Document>(cluster: &Cluster<D>) -> bool {
+    let network = &cluster.scenario.network;
+    let is_lossy = network.loss_per_mille_most() > 0 || network.links.iter().any(|link| link.bytes_per_s.is_some());
+    // Each small window adds an envelope.
+    let has_tight_limits = cluster.scenario.bounds.has_small_windows() || !cluster.scenario.bounds.takes_all();
+    cluster.counts.faults == 0 && !is_lossy && !has_tight_limits
+}
+
+/// Reads a document's value and history on each of its running replicas in the healed core.
 fn read_replicas<D: Document>(world: &mut World<D>, target: &Target) -> Vec<(usize, Seen)> {
     let id = target.id();
-    let now = world.cluster.now;
     let holders: Vec<usize> = (0..world.cluster.nodes.len())
         .filter(|&node| target.is_held_in(&world.cluster.nodes[node].spec.zone))
         .filter(|&node| world.cluster.nodes[node].running.is_some() && !world.referee.facts.outside.contains(&node))
         .collect();
+
     world.answers = Answers::default();
-    let mut etags: BTreeMap<usize, Option<Etag>> = BTreeMap::new();
+    let mut etags = BTreeMap::new();
     for &node in &holders {
-        let local = world.cluster.nodes[node].clock.read(now);
-        let Some(running) = &mut world.cluster.nodes[node].running else {
-            continue;
-        };
-        etags.insert(node, running.engine.summary(&id).map(|summary| summary.etag));
+        let local = world.cluster.nodes[node].clock.read(world.cluster.now);
+        let Some(running) = &mut world.cluster.nodes[node].running else { continue };
+        if let Some(summary) = running.engine.summary(&id) {
+            etags.insert(node, summary.etag);
+        }
+
         let value = running.engine.read(&id, true, local);
         running.expect(value, ReadFor::AuditValue);
         let history = running.engine.history(&id, local);
@@ -343,40 +394,42 @@ fn read_replicas<D: Document>(world: &mut World<D>, target: &Target) -> Vec<(usi
         let process = Process { node, start: running.start };
         world.drain(process);
     }
+
     let count = holders.len();
-    await_answers(world, |audit| audit.values.len() >= count && audit.histories.len() >= count);
-    let audit = &world.answers;
-    holders
-        .into_iter()
-        .map(|node| {
-            let entries = audit.histories.get(&node).map(Vec::as_slice).unwrap_or_default();
-            let entries = entries.iter().filter_map(|entry| Some((entry.hash.parse().ok()?, entry)));
-            let honest = entries.clone().filter(|(hash, _)| !world.referee.facts.tap.is_forged(hash));
-            let view = audit.values.get(&node).and_then(|answer| answer.clone().ok());
-            let seen = Seen {
-                etag: etags.get(&node).copied().flatten(),
-                history: honest.filter_map(|(_, entry)| workload::write_of(Wall(entry.time))).collect(),
-                changes: entries.map(|(hash, entry)| (hash, entry.quarantine.clone())).collect(),
-                revived: view.as_ref().is_some_and(|view| view.summary.revived),
-                conflicts: view.as_ref().map(|view| view.conflicts.clone()).unwrap_or_default(),
-                value: view.map(|view| view.value),
-            };
-            (node, seen)
-        })
-        .collect()
+    await_answers(world, |answers| answers.values.len() >= count && answers.histories.len() >= count);
+    let facts = &world.referee.facts;
+    holders.into_iter().map(|node| (node, seen_by(node, etags.get(&node).copied(), &world.answers, facts))).collect()
 }
 
-pub(super) fn await_answers<D: Document>(world: &mut World<D>, are_all: impl Fn(&Answers) -> bool) {
+/// Combines one server's answers about a document.
+fn seen_by(node: usize, etag: Option<Etag>, answers: &Answers, facts: &Facts) -> Seen {
+    let mut seen = Seen { etag, ..Seen::default() };
+    for entry in answers.histories.get(&node).into_iter().flatten() {
+        let Ok(hash) = entry.hash.parse::<ChangeHash>() else { continue };
+        seen.changes.insert(hash, entry.quarantine.clone());
+        if !facts.tap.is_forged(&hash) {
+            seen.history.extend(workload::write_of(Wall(entry.time)));
+        }
+    }
+
+    if let Some(Ok(view)) = answers.values.get(&node) {
+        seen.value = Some(view.value.clone());
+        seen.conflicts = view.conflicts.clone();
+        seen.revived = view.summary.revived;
+    }
+    seen
+}
+
+/// Runs the world until the answers are complete. Reports a violation after [`READ_WITHIN`].
+pub(super) fn await_answers<D: Document>(world: &mut World<D>, are_complete: impl Fn(&Answers) -> bool) {
     let end = world.cluster.now + READ_WITHIN;
-    while !are_all(&world.answers) {
+    while !are_complete(&world.answers) {
         if world.is_over() {
             return;
         }
         if world.cluster.now >= end {
-            world
-                .referee
-                .at(world.cluster.now)
-                .report(Invariant::Answered, 0, || "a read of the audit has no answer".to_owned());
+            let cx = &mut world.referee.at(world.cluster.now);
+            cx.report(Invariant::Answered, 0, || "a read of the audit has no answer".to_owned());
             return;
         }
         let next = world.cluster.now + Duration::from_millis(1);

@@ -1,4 +1,7 @@
 //! The events that wait for paused or busy processes.
+//!
+//! A paused process handles nothing until it resumes. A process with a slow CPU works through its backlog in *turns*:
+//! it handles one event, and is then busy for a while.
 
 use std::collections::VecDeque;
 
@@ -12,6 +15,7 @@ use crate::models::network::Delivery;
 /// The socket buffer of a paused process.
 const SOCKET_DATAGRAMS_MAX: usize = 256;
 
+/// The waiting events of each server, oldest first.
 pub(super) struct Backlogs<D: Document>(Vec<VecDeque<SimEvent<D>>>);
 
 impl<D: Document> Backlogs<D> {
@@ -19,78 +23,86 @@ impl<D: Document> Backlogs<D> {
         Self((0..nodes).map(|_| VecDeque::new()).collect())
     }
 
-    /// Whether the process is paused or busy. If not, charges it the CPU time of one event.
-    pub(super) fn is_suspended(&mut self, cluster: &mut Cluster<D>, node: usize) -> bool {
-        let (now, waits) = (cluster.now, !self.0[node].is_empty());
+    /// Charges the process the CPU time of one event. Returns false instead if it is paused or busy.
+    pub(super) fn try_begin_event(&mut self, cluster: &mut Cluster<D>, node: usize) -> bool {
+        let now = cluster.now;
+        let has_backlog = !self.0[node].is_empty();
         let node = &mut cluster.nodes[node];
-        let busy = !node.slow.is_empty() && (waits || now < node.busy_until);
-        if node.paused == 0 && !busy {
-            node.busy_until = now + node.slow.iter().sum();
+        let is_busy = !node.slow.is_empty() && (has_backlog || now < node.busy_until);
+        if node.paused > 0 || is_busy {
+            return false;
         }
-        node.paused > 0 || busy
+
+        node.busy_until = now + node.slow.iter().sum();
+        true
     }
 
-    pub(super) fn defer(&mut self, cluster: &mut Cluster<D>, node: usize, what: SimEvent<D>) {
+    /// Appends an event to the backlog. A datagram is dropped if the socket buffer is full.
+    pub(super) fn defer(&mut self, cluster: &mut Cluster<D>, node: usize, event: SimEvent<D>) {
         let backlog = &mut self.0[node];
-        let is_datagram = |what: &SimEvent<D>| matches!(what, SimEvent::Network(Delivery::Datagram { .. }));
+        let is_datagram = |event: &SimEvent<D>| matches!(event, SimEvent::Network(Delivery::Datagram { .. }));
         let full =
-            is_datagram(&what) && backlog.iter().filter(|what| is_datagram(what)).count() >= SOCKET_DATAGRAMS_MAX;
+            is_datagram(&event) && backlog.iter().filter(|event| is_datagram(event)).count() >= SOCKET_DATAGRAMS_MAX;
         if full {
             return;
         }
-        backlog.push_back(what);
+
+        backlog.push_back(event);
         if cluster.nodes[node].paused == 0 {
             self.schedule_turn(cluster, node, cluster.nodes[node].busy_until);
         }
     }
 
-    /// At most one turn is scheduled.
+    /// Schedules the next turn, unless one is already scheduled.
     fn schedule_turn(&mut self, cluster: &mut Cluster<D>, node: usize, at: Instant) {
         if !std::mem::replace(&mut cluster.nodes[node].has_turn, true) {
-            cluster.insert(at, SimEvent::Turn(node));
+            cluster.schedule(at, SimEvent::Turn(node));
         }
     }
 
-    /// The oldest event in the backlog.
+    /// Takes the oldest event of the backlog, and charges its CPU time.
     pub(super) fn on_turn(&mut self, cluster: &mut Cluster<D>, node: usize) -> Option<SimEvent<D>> {
         cluster.nodes[node].has_turn = false;
         if cluster.nodes[node].paused > 0 {
             return None;
         }
-        let what = self.0[node].pop_front()?;
-        let free = cluster.now + cluster.nodes[node].slow.iter().sum();
-        cluster.nodes[node].busy_until = free;
+
+        let event = self.0[node].pop_front()?;
+        let free_at = cluster.now + cluster.nodes[node].slow.iter().sum();
+        cluster.nodes[node].busy_until = free_at;
         if !self.0[node].is_empty() {
-            self.schedule_turn(cluster, node, free);
+            self.schedule_turn(cluster, node, free_at);
         }
-        Some(what)
+        Some(event)
     }
 
     /// Drops the backlog of a process that has ended. Pending connection attempts must still fail.
     pub(super) fn process_ended(&mut self, cluster: &mut Cluster<D>, node: usize) {
         let attempts = std::mem::take(&mut self.0[node]).into_iter();
-        for attempt in attempts.filter(|what| matches!(what, SimEvent::Network(Delivery::Connect(_)))) {
-            cluster.insert(cluster.now, attempt);
+        for attempt in attempts.filter(|event| matches!(event, SimEvent::Network(Delivery::Connect(_)))) {
+            cluster.schedule(cluster.now, attempt);
         }
     }
 
     /// Releases the backlog, one event at a time if the CPU is still slow.
     pub(super) fn resume(&mut self, cluster: &mut Cluster<D>, node: usize) {
-        if cluster.nodes[node].paused > 0 || !cluster.nodes[node].slow.is_empty() {
-            if cluster.nodes[node].paused == 0 && !self.0[node].is_empty() {
-                self.schedule_turn(cluster, node, cluster.now);
-            }
+        if cluster.nodes[node].paused > 0 {
             return;
         }
-        for what in std::mem::take(&mut self.0[node]) {
-            cluster.insert(cluster.now, what);
+
+        if cluster.nodes[node].slow.is_empty() {
+            for event in std::mem::take(&mut self.0[node]) {
+                cluster.schedule(cluster.now, event);
+            }
+        } else if !self.0[node].is_empty() {
+            self.schedule_turn(cluster, node, cluster.now);
         }
     }
 }
 
 /// The server that processes an event.
-pub(super) fn node_of<D: Document>(cluster: &Cluster<D>, what: &SimEvent<D>) -> Option<usize> {
-    match what {
+pub(super) fn node_of<D: Document>(cluster: &Cluster<D>, event: &SimEvent<D>) -> Option<usize> {
+    match event {
         SimEvent::Network(delivery) => match delivery {
             Delivery::Datagram { to, .. } => Some(*to),
             Delivery::Session { to, .. } => Some(to.node),

@@ -1,4 +1,7 @@
 //! Which faults are active, and since when the cluster has been undisturbed. Deadlines count from then.
+//!
+//! A *disturbance* is a fault that excuses a false failure declaration. The cluster is *calm* while there is none.
+//! Light loss and a single short pause are no disturbances, because membership must tolerate them.
 
 use knot_engine::Instant;
 
@@ -21,17 +24,25 @@ pub(super) struct Calm {
 }
 
 impl Calm {
-    /// A `hasty` cluster tolerates no pause.
+    /// Records the start of a fault. A `hasty` cluster has short timeouts, and tolerates no pause.
     pub(super) fn fault_begins(&mut self, index: usize, fault: &Fault, hasty: bool, now: Instant) {
-        self.active.extend(fault.for_ms.map(|_| index));
+        if fault.for_ms.is_some() {
+            self.active.push(index);
+        }
         self.changed_at = now;
-        let is_short = fault.for_ms.is_some_and(|for_ms| u128::from(for_ms) <= PAUSE_ENVELOPE.as_millis());
-        let is_rested = self.pause.is_none() && self.pause_ended.is_none_or(|at| now.since(at) >= ACCURACY_GRACE);
-        if matches!(fault.kind, FaultKind::Pause { .. }) && is_short && is_rested && !hasty {
+
+        if !hasty && self.is_tolerated_pause(fault, now) {
             self.pause = Some(index);
         } else if disturbs(fault) {
             self.disturbances += 1;
         }
+    }
+
+    /// Whether a fault is a short pause that begins long enough after the previous one.
+    fn is_tolerated_pause(&self, fault: &Fault, now: Instant) -> bool {
+        let is_short = fault.for_ms.is_some_and(|for_ms| u128::from(for_ms) <= PAUSE_ENVELOPE.as_millis());
+        let has_recovered = self.pause.is_none() && self.pause_ended.is_none_or(|at| now.since(at) >= ACCURACY_GRACE);
+        matches!(fault.kind, FaultKind::Pause { .. }) && is_short && has_recovered
     }
 
     pub(super) fn fault_ends(&mut self, index: usize, fault: &Fault, now: Instant) {
@@ -39,10 +50,13 @@ impl Calm {
             self.active.remove(at);
         }
         self.changed_at = now;
+
         if self.pause == Some(index) {
-            (self.pause, self.pause_ended) = (None, Some(now));
+            self.pause = None;
+            self.pause_ended = Some(now);
         } else if disturbs(fault) {
-            (self.disturbances, self.since) = (self.disturbances.saturating_sub(1), now);
+            self.disturbances = self.disturbances.saturating_sub(1);
+            self.since = now;
         }
     }
 
@@ -53,7 +67,8 @@ impl Calm {
 
     /// The cluster stays disturbed for the rest of the run.
     pub(super) const fn end(&mut self, now: Instant) {
-        (self.disturbances, self.since) = (self.disturbances + 1, now);
+        self.disturbances += 1;
+        self.since = now;
     }
 
     pub(super) fn active(&self) -> &[usize] {
@@ -64,16 +79,17 @@ impl Calm {
         self.changed_at
     }
 
-    /// `None` during a disturbance. Tolerated pauses do not count.
+    /// Since when the cluster has been calm; `None` during a disturbance. Tolerated pauses do not count.
     pub(super) fn since(&self) -> Option<Instant> {
         (self.disturbances == 0).then_some(self.since)
     }
 
-    /// Includes tolerated pauses.
+    /// When the last disturbance or tolerated pause ended.
     pub(super) fn last_disturbance(&self) -> Instant {
         self.since.max(self.pause_ended.unwrap_or(Instant::ZERO))
     }
 
+    /// Whether a disturbance or a tolerated pause is in progress.
     pub(super) const fn is_disturbed(&self) -> bool {
         self.disturbances > 0 || self.pause.is_some()
     }

@@ -1,5 +1,9 @@
 //! Relayed streams with real sessions, as in the server's driver. Unlike the driver, closing drops unsent data
 //! immediately.
+//!
+//! A *circuit* carries an encrypted session through a third server. The engine routes its *steps*, and this module runs
+//! the session at each end. A sender spends *credit* on each piece of data, and the receiver returns it with a `Room`
+//! step.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,16 +23,19 @@ use crate::draw::Draw;
 use crate::models::network::{Plan, Process};
 use crate::models::node::CLUSTER_KEY;
 
+/// The open ends of all circuits.
 #[derive(Debug)]
 pub(super) struct Circuits {
     ends: BTreeMap<(Process, SessionId), End>,
     randoms: Draw,
 }
 
+/// One process's side of a circuit.
 #[derive(Debug)]
 struct End {
     session: Session,
-    far: Option<NodeId>,
+    /// The peer, once the handshake has authenticated it.
+    peer_id: Option<NodeId>,
     /// Output waiting for flow-control credit.
     waiting: VecDeque<Bytes>,
     /// Remaining credit in bytes.
@@ -36,6 +43,7 @@ struct End {
 }
 
 impl End {
+    /// The next piece of output, if there is enough credit.
     fn next_piece(&mut self) -> Option<Step> {
         if let Some(bytes) = self.session.poll_transmit() {
             self.waiting.push_back(bytes);
@@ -44,6 +52,7 @@ impl End {
         if self.credit < CIRCUIT_STEP_BYTES_MIN {
             return None;
         }
+
         let piece = Step::Bytes(first.split_to(first.len().min(self.credit).min(CIRCUIT_PIECE_BYTES)));
         self.credit -= piece.weight();
         if !first.has_remaining() {
@@ -67,14 +76,15 @@ impl Circuits {
     }
 
     /// The authenticated peer.
-    pub(super) fn far(&self, process: Process, session: SessionId) -> Option<NodeId> {
-        self.ends.get(&(process, session))?.far
+    pub(super) fn peer_id(&self, process: Process, session: SessionId) -> Option<NodeId> {
+        self.ends.get(&(process, session))?.peer_id
     }
 
     pub(super) fn process_died(&mut self, process: Process) {
-        self.ends.retain(|(of, _), _| *of != process);
+        self.ends.retain(|(owner, _), _| *owner != process);
     }
 
+    /// Creates an end. It starts the handshake if it `opens` the circuit.
     pub(super) fn open_circuit<D: Document>(
         &mut self,
         cluster: &mut Cluster<D>,
@@ -91,13 +101,15 @@ impl Circuits {
             node_key: node.key.clone(),
             compression: true,
         };
+
         let role = if opens { Role::Initiator } else { Role::Responder };
         let machine = Session::new(role, config, self.randoms.bytes());
-        let end = End { session: machine, far: None, waiting: VecDeque::new(), credit: CIRCUIT_WINDOW_BYTES };
+        let end = End { session: machine, peer_id: None, waiting: VecDeque::new(), credit: CIRCUIT_WINDOW_BYTES };
         self.ends.insert((process, session), end);
         self.pump_circuit(cluster, process, session);
     }
 
+    /// Handles a step from the other end.
     pub(super) fn on_circuit<D: Document>(
         &mut self,
         cluster: &mut Cluster<D>,
@@ -136,11 +148,13 @@ impl Circuits {
             self.end_circuit(cluster, process, session, Closed::Local);
             return;
         }
+
         self.pump_circuit(cluster, process, session);
         let queued = self.ends.get(&(process, session)).map_or(0, End::queued);
         queue_circuit_event(cluster, process, session, SessionEvent::Writable { queued });
     }
 
+    /// Closes an end at its engine's request, after sending what the credit allows.
     pub(super) fn close_circuit<D: Document>(
         &mut self,
         cluster: &mut Cluster<D>,
@@ -153,6 +167,7 @@ impl Circuits {
         }
     }
 
+    /// Closes an end after an error or the peer's close, and tells its engine.
     fn end_circuit<D: Document>(
         &mut self,
         cluster: &mut Cluster<D>,
@@ -167,30 +182,30 @@ impl Circuits {
 
     /// Forwards the session's events and output.
     fn pump_circuit<D: Document>(&mut self, cluster: &mut Cluster<D>, process: Process, session: SessionId) {
-        let mut reports = Vec::new();
-        if let Some(end) = self.ends.get_mut(&(process, session)) {
-            while let Some(event) = end.session.poll_event() {
-                reports.push(match event {
-                    session::SessionEvent::Established(peer) => {
-                        end.far = Some(peer.node());
-                        SessionEvent::Opened(peer)
-                    }
-                    session::SessionEvent::Frame(frame) => SessionEvent::Frame(frame),
-                });
-            }
-            let before = reports.len();
-            while let Some(piece) = end.next_piece() {
-                reports.push(SessionEvent::Circuit(piece));
-            }
-            if reports.len() > before {
-                reports.push(SessionEvent::Writable { queued: end.queued() });
-            }
+        let Some(end) = self.ends.get_mut(&(process, session)) else { return };
+        while let Some(event) = end.session.poll_event() {
+            let event = match event {
+                session::SessionEvent::Established(peer) => {
+                    end.peer_id = Some(peer.node());
+                    SessionEvent::Opened(peer)
+                }
+                session::SessionEvent::Frame(frame) => SessionEvent::Frame(frame),
+            };
+            queue_circuit_event(cluster, process, session, event);
         }
-        reports.into_iter().for_each(|event| queue_circuit_event(cluster, process, session, event));
+
+        let mut has_sent = false;
+        while let Some(piece) = end.next_piece() {
+            queue_circuit_event(cluster, process, session, SessionEvent::Circuit(piece));
+            has_sent = true;
+        }
+        if has_sent {
+            queue_circuit_event(cluster, process, session, SessionEvent::Writable { queued: end.queued() });
+        }
     }
 
-    /// Sends a frame without checking it.
-    pub(super) fn put<D: Document>(
+    /// Sends a frame on a direct or relayed stream, without checking it.
+    pub(super) fn send<D: Document>(
         &mut self,
         cluster: &mut Cluster<D>,
         (process, session): (Process, SessionId),
@@ -204,7 +219,7 @@ impl Circuits {
         }
     }
 
-    /// Covers direct and relayed streams.
+    /// The server at the other end of a direct or relayed stream.
     pub(super) fn peer_of<D: Document>(
         &self,
         cluster: &Cluster<D>,
@@ -212,8 +227,8 @@ impl Circuits {
         process: Process,
         session: SessionId,
     ) -> Option<usize> {
-        let far = || facts.machines.present(self.far(process, session)?);
-        cluster.streams.peer_of(process, session).or_else(far)
+        let peer_id = || facts.machines.present(self.peer_id(process, session)?);
+        cluster.streams.peer_of(process, session).or_else(peer_id)
     }
 }
 
@@ -224,5 +239,5 @@ fn queue_circuit_event<D: Document>(
     session: SessionId,
     event: SessionEvent,
 ) {
-    cluster.insert(cluster.now, SimEvent::Circuit(process, session, event));
+    cluster.schedule(cluster.now, SimEvent::Circuit(process, session, event));
 }

@@ -1,4 +1,7 @@
 //! The clients that carry out a scenario's operations, and their checkers.
+//!
+//! Most operations are one request. A patch and an application's command take two: the client reads the document, and
+//! derives its edit from the answer.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +13,7 @@ use super::cluster::Cluster;
 use super::{retention, spread};
 use crate::checker;
 use crate::checker::account::Accounting;
-use crate::checker::convergence::Seen;
+use crate::checker::convergence::FinalReads;
 use crate::checker::edited::{Edits, Shown};
 use crate::checker::queues::is_persist_full;
 use crate::checker::{Context, Invariant, Referee};
@@ -57,17 +60,20 @@ impl Clients {
         };
         self.edits.watch_edits(&operation.target);
         self.check_shown(cluster, &mut referee.at(cluster.now), process, &operation.target, answer, true);
+
         let document = cluster.scenario.document;
         let drawn = edits::of_operation(&cluster.scenario, &operation, &base, document);
         cluster.trace.log(cluster.now, process.node, || {
             let edit: String = format!("{:?}", drawn.edit).chars().take(1_000).collect();
             format!("asked w{}: {edit}", operation.id)
         });
+
         let request = edits::request(&drawn, &operation);
         self.edits.ask_edit(operation.id, base, drawn, document);
         submit_edit(cluster, referee, &operation, request);
     }
 
+    /// Checks a read against the state that its etag denotes, and against the full history if that is trimmed.
     pub(super) fn check_shown<D: Document>(
         &mut self,
         cluster: &Cluster<D>,
@@ -82,25 +88,33 @@ impl Clients {
             Err(ReadError::Gone { etag }) => Shown::deleted(*etag),
             Err(_) => return,
         };
-        let running = cluster.nodes[process.node].running.as_ref().filter(|_| with_conflicts);
-        if let Some(heads) = running.and_then(|running| running.engine.heads(&target.id())) {
-            self.edits.laws.tell_of_heads(heads);
+
+        if with_conflicts
+            && let Some(running) = &cluster.nodes[process.node].running
+            && let Some(heads) = running.engine.heads(&target.id())
+        {
+            self.edits.laws.record_heads(heads);
         }
         retention::check_trimmed_read(cluster, cx, &mut self.edits, process.node, target, shown);
         self.edits.check_state(cx, process.node, target, shown);
     }
 
-    pub(super) fn check_application(&self, cx: &mut Context<'_>, all: &BTreeMap<Target, Vec<(usize, Seen)>>) {
+    /// Runs the application's own checks on the final documents.
+    pub(super) fn check_application(&self, cx: &mut Context<'_>, reads: &FinalReads) {
         let Some(application) = &self.application else {
             return;
         };
+
         let mut documents: BTreeMap<usize, BTreeMap<DocumentId, Value>> = BTreeMap::new();
-        for (target, replicas) in all {
+        for (target, replicas) in reads {
             for (node, seen) in replicas {
                 let shown = documents.entry(*node).or_default();
-                shown.extend(seen.value.clone().map(|value| (target.id(), value)));
+                if let Some(value) = &seen.value {
+                    shown.insert(target.id(), value.clone());
+                }
             }
         }
+
         let ledger = &cx.facts.ledger;
         let checked = application.check(&|id| ledger.get(id).map_or(custom::Outcome::NotAsked, outcome), documents);
         if let Err(why) = checked {
@@ -108,27 +122,31 @@ impl Clients {
         }
     }
 
-    /// `id` is that of the write.
+    /// Checks the answer to write `id`, which the engine knows as `edit`, and records it in the ledger.
     pub(super) fn on_answer<D: Document>(
         &mut self,
         cluster: &mut Cluster<D>,
         referee: &mut Referee,
         process: Process,
-        (edit, id): (EditId, u32),
+        edit: EditId,
+        id: u32,
         answer: Result<Edited, EditError>,
     ) {
         let Some(running) = &mut cluster.nodes[process.node].running else { return };
-        let (now, fenced) = (cluster.now, running.fenced);
+        let now = cluster.now;
+        let fenced = running.fenced;
         let cx = &mut referee.at(now);
-        if running.crowded.remove(&edit) && answer.as_ref().is_ok_and(|edited| edited.changed) {
+        if running.edits_over_limit.remove(&edit) && answer.as_ref().is_ok_and(|edited| edited.changed) {
             checker::queues::report_over_admission(cx, process.node, id);
         }
+
         cluster.trace.log(now, process.node, || format!("answers w{id}: {answer:?}"));
         cluster.trace.add(now, process.node, "answer", &[u8::from(answer.is_ok())]);
         if let Some(target) = self.edits.target_of(cx.facts, id) {
             self.edits.check_edit(cx, process.node, id, &answer);
             read_edited(cluster, process, target);
         }
+
         let outcome = match answer {
             Ok(edited) => {
                 checker::durability::check_acknowledged(cx, process.node, id, &edited);
@@ -145,6 +163,7 @@ impl Clients {
         referee.facts.ledger.settle(id, outcome);
     }
 
+    /// Lets the application decide its edit from the value that was read, and submits it.
     pub(super) fn on_application_read<D: Document>(
         &mut self,
         cluster: &mut Cluster<D>,
@@ -161,14 +180,17 @@ impl Clients {
             referee.facts.ledger.settle(operation.id, Outcome::Acknowledged { at: cluster.now, changed: false });
             return;
         };
+
         let request = EditRequest::new(operation.target.id(), edit);
         let clock = &cluster.nodes[process.node].clock;
-        let (local, wall) = (clock.read(cluster.now), clock.wall_of(operation.id));
+        let local = clock.read(cluster.now);
+        let wall = clock.wall_of(operation.id);
         if let Some(running) = &mut cluster.nodes[process.node].running {
             running.ask(request, operation.id, wall, local);
         }
     }
 
+    /// Checks the answer to a plain read that started at `asked`.
     pub(super) fn on_client_read<D: Document>(
         &mut self,
         cluster: &Cluster<D>,
@@ -180,10 +202,11 @@ impl Clients {
     ) {
         let Some(value) = shown(answer) else { return };
         let since = cluster.nodes[node].restored;
-        checker::reads::check_read(cx, &mut self.accounting, (node, since), target, value, asked);
+        checker::reads::check_read(cx, &mut self.accounting, node, since, target, value, asked);
     }
 }
 
+/// Reads a document after an edit, so that the predicted state is verified.
 fn read_edited<D: Document>(cluster: &mut Cluster<D>, process: Process, target: Target) {
     let node = &mut cluster.nodes[process.node];
     let local = node.clock.read(cluster.now);
@@ -203,7 +226,7 @@ fn check_held_here<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, node
     }
 }
 
-/// Returns the process that was asked.
+/// Submits an operation's first request. Returns the process that was asked, or `None` if the server is down.
 pub(super) fn on_operation<D: Document>(
     cluster: &mut Cluster<D>,
     referee: &mut Referee,
@@ -216,12 +239,13 @@ pub(super) fn on_operation<D: Document>(
     let running = cluster.nodes[node].running.as_mut()?;
     let process = Process { node, start: running.start };
     cluster.trace.observe(now, || Observed::Asked(operation.clone()));
+
     match workload::request(&operation) {
+        Some(request) => submit_edit(cluster, referee, &operation, request),
         None if operation.action.is_own() => {
             let read = running.engine.read(&operation.target.id(), false, local);
             running.expect(read, ReadFor::Application(index));
         }
-        Some(request) => submit_edit(cluster, referee, &operation, request),
         None if operation.action == Action::Patch => {
             let read = running.engine.read(&operation.target.id(), true, local);
             running.expect(read, ReadFor::Patch(index));
@@ -235,6 +259,7 @@ pub(super) fn on_operation<D: Document>(
             }
         }
     }
+
     cluster.trace.add(now, node, "operation", &operation.id.to_le_bytes());
     cluster.trace.log(now, node, || {
         let target = operation.target.id();
@@ -243,22 +268,28 @@ pub(super) fn on_operation<D: Document>(
     Some(process)
 }
 
+/// Records a write in the ledger and passes it to the engine, if its server is running.
 pub(super) fn submit_edit<D: Document>(
     cluster: &mut Cluster<D>,
     referee: &mut Referee,
     operation: &Operation,
     request: EditRequest,
 ) {
-    let clock = &mut cluster.nodes[operation.node].clock;
-    let (local, wall) = (clock.read(cluster.now), clock.wall_of(operation.id));
+    let clock = &cluster.nodes[operation.node].clock;
+    let local = clock.read(cluster.now);
+    let wall = clock.wall_of(operation.id);
     let Some(running) = &mut cluster.nodes[operation.node].running else { return };
     referee.facts.ledger.ask(operation, cluster.now);
-    let crowded = is_persist_full(&running.engine.queues());
+
+    // The engine must not accept a change while its storage queue is full. `on_answer` checks that.
+    let is_over_limit = is_persist_full(&running.engine.queues());
     let edit = running.ask(request, operation.id, wall, local);
-    running.crowded.extend(crowded.then_some(edit));
+    if is_over_limit {
+        running.edits_over_limit.insert(edit);
+    }
 }
 
-/// `Some(None)` if the document is absent; `None` for other errors.
+/// The value that a read shows: `Some(None)` if the document is absent, and `None` for other errors.
 fn shown(answer: &Result<DocumentView, ReadError>) -> Option<Option<&Value>> {
     match answer {
         Ok(view) => Some(Some(&view.value)),
@@ -267,6 +298,7 @@ fn shown(answer: &Result<DocumentView, ReadError>) -> Option<Option<&Value>> {
     }
 }
 
+/// A write's outcome, as an application sees it.
 fn outcome(write: &Write) -> custom::Outcome {
     match &write.outcome {
         _ if write.excused => custom::Outcome::Unknown,

@@ -1,4 +1,7 @@
 //! The simulated machines and their network, at one instant. Checkers read it, and workloads ask its engines.
+//!
+//! Many methods tell whether the conditions for some deadline hold. In a *full mesh*, each server keeps a stream to
+//! every other. A server is *active* if it runs and has neither left nor been fenced.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,18 +13,17 @@ use knot_engine::{Address, Engine, Faults, Instant, NodeId};
 
 use super::calm::Calm;
 use super::queue::{Queue, SimEvent};
-use super::timeline::{Timeline, is_end};
+use super::timeline::{Timeline, is_crash_or_leave};
 use crate::checker::Facts;
 use crate::checker::idle::Sent;
 use crate::checker::propagation::Timing;
-use crate::models::network::{Links, Plan, Process, Streams, named_by};
+use crate::models::network::{Links, Plan, Process, Streams, parse_address};
 use crate::models::node::{Node, Running};
 use crate::observation::state::{NodeState, ProcessState};
 use crate::observation::trace::Trace;
 use crate::observation::watch::Watch;
 use crate::results::report::Counts;
-use crate::scenario::SEEDS;
-use crate::scenario::{FaultKind, Scenario};
+use crate::scenario::{FaultKind, SEEDS, Scenario};
 
 /// Helpers per indirect probe.
 const HELPERS: usize = 3;
@@ -30,6 +32,7 @@ const DATAGRAM: &str = "datagram";
 
 pub(super) struct Cluster<D: Document> {
     pub(super) scenario: Scenario,
+    /// The bugs planted in every engine.
     pub(super) planted: Faults,
     pub(super) now: Instant,
     pub(super) nodes: Vec<Node<D>>,
@@ -70,9 +73,9 @@ impl<D: Document> Cluster<D> {
 
     /// Advances to the next event before `end`.
     pub(super) fn next_before(&mut self, end: Instant) -> Option<SimEvent<D>> {
-        let (at, what) = self.queue.pop_before(end)?;
+        let (at, event) = self.queue.pop_before(end)?;
         self.now = at;
-        Some(what)
+        Some(event)
     }
 
     pub(super) fn is_fenced(&self, node: usize) -> bool {
@@ -94,90 +97,107 @@ impl<D: Document> Cluster<D> {
     }
 
     /// Whether all active faults match.
-    pub(super) fn has_only_faults(&self, is_such: impl Fn(&FaultKind) -> bool) -> bool {
-        self.calm.active().iter().all(|index| is_such(&self.scenario.faults[*index].kind))
+    pub(super) fn has_only_faults(&self, is_allowed: impl Fn(&FaultKind) -> bool) -> bool {
+        self.calm.active().iter().all(|index| is_allowed(&self.scenario.faults[*index].kind))
     }
 
     /// Whether datagrams are reliable and timely in a full mesh; streams may stall.
     pub(super) fn datagrams_pass(&self) -> bool {
-        let usual = &self.scenario.network;
-        let narrow = usual.links.iter().any(|link| link.bytes_per_s.is_some());
+        let network = &self.scenario.network;
+        let is_rate_limited = network.links.iter().any(|link| link.bytes_per_s.is_some());
         self.has_only_faults(|kind| matches!(kind, FaultKind::StreamsStall { .. }))
             && self.scenario.core.is_empty()
-            && usual.loss_per_mille_most() == 0
-            && !narrow
+            && network.loss_per_mille_most() == 0
+            && !is_rate_limited
             && self.is_full_mesh()
     }
 
+    /// Whether the cluster is a full mesh on a reliable network, without active faults.
     pub(super) fn is_healthy(&self) -> bool {
         self.calm.active().is_empty() && self.datagrams_pass()
     }
 
-    /// Leaves a margin for replaced machines, which stay in the member table.
+    /// Whether the cluster is small enough for a full mesh. Leaves a margin for replaced machines, which stay in the
+    /// member table.
     pub(super) fn is_full_mesh(&self) -> bool {
         2 * self.nodes.len() <= self.scenario.bounds.full_mesh
     }
 
-    /// Like [`Self::joined_for`], if the cluster is so small that indirect probes use every helper.
-    pub(super) fn reached_for(&self, observer: usize, subject: usize) -> Option<Duration> {
-        let all_help = self.nodes.len() <= HELPERS + 2;
-        self.joined_for(observer, subject).filter(|_| all_help)
+    /// Like [`Self::relay_available_for`], if the cluster is so small that indirect probes use every helper.
+    pub(super) fn reachable_for(&self, observer: usize, subject: usize) -> Option<Duration> {
+        if self.nodes.len() > HELPERS + 2 {
+            return None;
+        }
+        self.relay_available_for(observer, subject)
     }
 
     /// How long a relay has been available, if two-way partitions are the only faults.
-    pub(super) fn joined_for(&self, observer: usize, subject: usize) -> Option<Duration> {
-        let cuts_alone = self.has_only_faults(|kind| matches!(kind, FaultKind::Partition { one_way: false, .. }));
-        if !cuts_alone || !self.is_full_mesh() || !self.scenario.core.is_empty() {
+    pub(super) fn relay_available_for(&self, observer: usize, subject: usize) -> Option<Duration> {
+        let only_partitions = self.has_only_faults(|kind| matches!(kind, FaultKind::Partition { one_way: false, .. }));
+        if !only_partitions || !self.is_full_mesh() || !self.scenario.core.is_empty() {
             return None;
         }
-        let helps = |helper: &usize| {
-            let reaches = |node: usize| !self.links.is_blocked(*helper, node) && !self.links.is_blocked(node, *helper);
-            *helper != observer && *helper != subject && reaches(observer) && reaches(subject)
-        };
-        let ran = |helper: usize| Some(self.active(helper)?.since);
-        let helped = (0..self.nodes.len()).filter(helps).filter_map(ran).min()?;
-        Some(self.now.since(helped.max(self.calm.changed_at())))
+
+        let relays =
+            (0..self.nodes.len()).filter(|&relay| self.are_linked(relay, observer) && self.are_linked(relay, subject));
+        let first_started = relays.filter_map(|relay| self.active(relay)).map(|running| running.since).min()?;
+        Some(self.now.since(first_started.max(self.calm.changed_at())))
+    }
+
+    /// Whether these are two different servers, and no partition blocks either direction between them.
+    fn are_linked(&self, one: usize, other: usize) -> bool {
+        one != other && !self.links.is_blocked(one, other) && !self.links.is_blocked(other, one)
     }
 
     /// The running engines in the healed core.
-    pub(super) fn promised(&self, facts: &Facts) -> impl Iterator<Item = (usize, &Engine<D>)> {
-        let promised = self.nodes.iter().filter(|node| !facts.outside.contains(&node.index));
-        promised.filter_map(|node| Some((node.index, &node.running.as_ref()?.engine)))
+    pub(super) fn core_engines(&self, facts: &Facts) -> impl Iterator<Item = (usize, &Engine<D>)> {
+        let core = self.nodes.iter().filter(|node| !facts.outside.contains(&node.index));
+        core.filter_map(|node| Some((node.index, &node.running.as_ref()?.engine)))
     }
 
+    /// The position of each running server's change feed.
     pub(super) fn sequences(&self) -> Vec<Option<u64>> {
         self.nodes.iter().map(|node| Some(node.running.as_ref()?.engine.sequence())).collect()
     }
 
+    /// What each running server has sent since its start.
     pub(super) fn sent(&self) -> BTreeMap<usize, Sent> {
-        let running = self.nodes.iter().filter_map(|node| Some((node.index, node.running.as_ref()?.engine.stats())));
-        running
-            .map(|(node, stats)| {
-                let bytes = |datagrams: bool| {
-                    let kinds = stats.sent.iter().filter(|(kind, _)| (**kind == DATAGRAM) == datagrams);
-                    kinds.map(|(_, traffic)| traffic.bytes).sum()
-                };
-                let sent = Sent { datagram_bytes: bytes(true), frame_bytes: bytes(false), repairs: stats.repairs };
-                (node, sent)
-            })
-            .collect()
+        let mut by_node = BTreeMap::new();
+        for node in &self.nodes {
+            let Some(running) = &node.running else { continue };
+            let stats = running.engine.stats();
+
+            let mut sent = Sent { repairs: stats.repairs, ..Sent::default() };
+            for (kind, traffic) in &stats.sent {
+                if *kind == DATAGRAM {
+                    sent.datagram_bytes += traffic.bytes;
+                } else {
+                    sent.frame_bytes += traffic.bytes;
+                }
+            }
+            by_node.insert(node.index, sent);
+        }
+        by_node
     }
 
-    /// The current quiet time, if timing bounds apply.
+    /// The time since the last fault, start or stop, and the timing bounds. `None` if those do not apply.
     pub(super) fn quiet(&self) -> Option<(Duration, Arc<Timing>)> {
-        self.timeline.quiet(self.now).filter(|_| !self.has_other_faults())
+        let quiet = self.timeline.quiet(self.now)?;
+        if self.has_other_faults() { None } else { Some(quiet) }
     }
 
+    /// Whether a fault other than a crash or a leave is active.
     pub(super) fn has_other_faults(&self) -> bool {
-        !self.has_only_faults(is_end) || self.nodes.iter().any(|node| node.duplicate.is_some())
+        !self.has_only_faults(is_crash_or_leave) || self.nodes.iter().any(|node| node.duplicate.is_some())
     }
 
     pub(super) fn active_seeds(&self) -> usize {
         (0..self.nodes.len().min(SEEDS)).filter(|seed| self.active(*seed).is_some()).count()
     }
 
+    /// The server at an address; `None` if there is none, or it has moved away.
     pub(super) fn resolve(&self, address: &Address) -> Option<usize> {
-        let (node, moves) = named_by(address)?;
+        let (node, moves) = parse_address(address)?;
         let known = self.nodes.get(node)?;
         moves.is_none_or(|moves| moves == known.moves).then_some(node)
     }
@@ -187,24 +207,26 @@ impl<D: Document> Cluster<D> {
             let mut state = NodeState::down(node.index, &node.spec.name, &node.spec.zone);
             if let Some(running) = &node.running {
                 state.process = if node.paused > 0 { ProcessState::Paused } else { ProcessState::Running };
-                state.look_into(&running.engine, self.now);
+                state.fill_from(&running.engine, self.now);
             }
             state
         });
         nodes.collect()
     }
 
+    /// Lets stalled streams resume if their links have recovered.
     pub(super) fn links_changed(&mut self) {
         let mut plan = Plan::new();
         self.streams.on_links_changed(&self.links, self.now, &mut plan);
-        self.insert_plan(plan);
+        self.schedule_plan(plan);
     }
 
-    /// Once the core is healed, the remaining faults are frozen.
+    /// Whether the core has been healed. From then on, no fault begins or ends.
     pub(super) fn is_past_healing(&self) -> bool {
         !self.scenario.core.is_empty() && self.now >= self.scenario.quiet_at()
     }
 
+    /// Prevents a server from starting until a matching [`Self::release`].
     pub(super) fn hold_down(&mut self, node: usize) {
         self.nodes[node].held_down += 1;
     }
@@ -214,26 +236,28 @@ impl<D: Document> Cluster<D> {
         let held = &mut self.nodes[node].held_down;
         *held = held.saturating_sub(1);
         if *held == 0 {
-            self.insert(self.now + wait, SimEvent::Start(node));
+            self.schedule(self.now + wait, SimEvent::Start(node));
         }
     }
 
-    pub(super) fn insert(&mut self, at: Instant, what: SimEvent<D>) {
-        self.queue.insert(at.max(self.now), what);
+    /// Schedules an event. A time in the past counts as now.
+    pub(super) fn schedule(&mut self, at: Instant, event: SimEvent<D>) {
+        self.queue.insert(at.max(self.now), event);
     }
 
-    /// Reuses the previous plan's allocation.
+    /// An empty plan that reuses the previous plan's allocation.
     pub(super) fn plan(&mut self) -> Plan {
         std::mem::take(&mut self.spare_plan)
     }
 
-    pub(super) fn insert_plan(&mut self, mut plan: Plan) {
+    pub(super) fn schedule_plan(&mut self, mut plan: Plan) {
         for (at, delivery) in plan.drain(..) {
-            self.insert(at, SimEvent::Network(delivery));
+            self.schedule(at, SimEvent::Network(delivery));
         }
         self.spare_plan = plan;
     }
 
+    /// Whether this process is still the server's current one.
     pub(super) fn runs(&self, process: Process) -> bool {
         let running = self.nodes[process.node].running.as_ref();
         running.is_some_and(|running| running.start == process.start)
@@ -255,10 +279,11 @@ impl<D: Document> Cluster<D> {
         let Some((at, _)) = running.engine.poll_deadline() else {
             return;
         };
+
         let at = node.clock.shows_at(at).max(now);
         if running.wake_at.is_none_or(|earlier| at < earlier) {
             running.wake_at = Some(at);
-            self.insert(at, SimEvent::Wake(process, at));
+            self.schedule(at, SimEvent::Wake(process, at));
         }
     }
 }

@@ -10,7 +10,6 @@ use super::cluster::Cluster;
 use crate::checker;
 use crate::checker::Context;
 use crate::checker::connectivity::STREAMS_MIN;
-use crate::models::node::Running;
 
 /// The smallest zone that monitors itself.
 const ZONE_MIN: usize = 3;
@@ -23,18 +22,28 @@ pub(super) struct Connectivity {
     short_of_streams: BTreeMap<usize, Instant>,
 }
 
+/// The streams of one active server.
+struct ServerStreams {
+    node: usize,
+    /// The active servers to which it has a stream.
+    peers: Vec<usize>,
+    /// The engine's own count of its streams.
+    reported: usize,
+}
+
 impl Connectivity {
     pub(super) fn check_connectivity<D: Document>(&mut self, cluster: &Cluster<D>, cx: &mut Context<'_>) {
-        let quiet = cluster.quiet();
-        let looks =
-            quiet.as_ref().is_some_and(|(quiet, timing)| *quiet >= timing.stream()) && cluster.active_seeds() > 1;
-        if !looks {
+        let Some((quiet, timing)) = cluster.quiet() else {
+            self.short_of_streams.clear();
+            return;
+        };
+
+        if quiet >= timing.stream() && cluster.active_seeds() > 1 {
+            self.check_stream_graph(cluster, cx, timing.stream());
+        } else {
             self.short_of_streams.clear();
         }
-        let Some((quiet, timing)) = quiet else { return };
-        if looks {
-            self.check_stream_graph(cluster, cx, timing.stream());
-        }
+
         let round = timing.round() + timing.config.cross_zone_timeout_max;
         if quiet >= round * ROUNDS {
             for node in 0..cluster.nodes.len() {
@@ -44,45 +53,38 @@ impl Connectivity {
     }
 
     /// Expects a full mesh in small clusters and a connected graph in large ones.
-    fn check_stream_graph<D: Document>(&mut self, cluster: &Cluster<D>, cx: &mut Context<'_>, takes: Duration) {
-        let active: Vec<usize> = (0..cluster.nodes.len()).filter(|node| cluster.active(*node).is_some()).collect();
-        let most = cluster.scenario.bounds.full_mesh;
-        let with = |node: usize| -> Vec<usize> {
-            let Some(here) = cluster.active(node) else { return Vec::new() };
-            let open = |other: &usize| *other != node && here.engine.stream_to(cluster.id_of(*other)).is_some();
-            active.iter().copied().filter(open).collect()
-        };
-        let streams: Vec<(usize, Vec<usize>, usize)> = active
-            .iter()
-            .filter_map(|node| Some((*node, with(*node), cluster.active(*node)?.engine.streams())))
-            .collect();
-        let (quiet, now) = (cluster.now.since(cluster.timeline.changed_at()), cluster.now);
-        let disconnected = disconnected(&streams);
-        let is_short =
-            |(node, with, _): &&(usize, Vec<usize>, usize)| with.len() < STREAMS_MIN || disconnected == Some(*node);
-        let short = streams.iter().filter(is_short).map(|(node, ..)| *node);
-        let short: BTreeMap<usize, Instant> =
-            short.map(|node| (node, self.short_of_streams.get(&node).copied().unwrap_or(now))).collect();
-        // Allow time to reopen a stream that the peer closed as unneeded.
-        let lasts = |node: &usize| short.get(node).is_some_and(|since| now.since(*since) >= takes);
+    fn check_stream_graph<D: Document>(&mut self, cluster: &Cluster<D>, cx: &mut Context<'_>, reopen_within: Duration) {
+        let now = cluster.now;
+        let graph = stream_graph(cluster);
+        let disconnected = disconnected(&graph);
+        self.track_shortages(&graph, disconnected, now);
+
         if cluster.is_full_mesh() {
-            for (node, with, reported) in &streams {
-                if let Some(other) = active.iter().find(|other| *other != node && !with.contains(other)) {
-                    checker::connectivity::report_unconnected(cx, (*node, *other), quiet);
-                }
-                if active.len() > ZONE_MIN {
-                    checker::connectivity::check_streams(cx, *node, with, *reported, false);
-                }
+            check_full_mesh(cx, &graph, now.since(cluster.timeline.changed_at()));
+        } else if graph.len() > cluster.scenario.bounds.full_mesh {
+            // Allow time to reopen a stream that the peer closed as unneeded.
+            let is_overdue =
+                |node: usize| self.short_of_streams.get(&node).is_some_and(|since| now.since(*since) >= reopen_within);
+            for ServerStreams { node, peers, reported } in &graph {
+                checker::connectivity::check_streams(cx, *node, peers, *reported, is_overdue(*node));
             }
-        } else if active.len() > most {
-            for (node, with, reported) in &streams {
-                checker::connectivity::check_streams(cx, *node, with, *reported, lasts(node));
-            }
-            if let Some(disconnected) = disconnected.filter(lasts) {
-                checker::connectivity::report_disconnected(cx, disconnected);
+            if let Some(node) = disconnected
+                && is_overdue(node)
+            {
+                checker::connectivity::report_disconnected(cx, node);
             }
         }
-        self.short_of_streams = short;
+    }
+
+    /// Notes which servers lack streams now, and forgets the others.
+    fn track_shortages(&mut self, graph: &[ServerStreams], disconnected: Option<usize>, now: Instant) {
+        let before = std::mem::take(&mut self.short_of_streams);
+        for server in graph {
+            if server.peers.len() < STREAMS_MIN || disconnected == Some(server.node) {
+                let since = before.get(&server.node).copied().unwrap_or(now);
+                self.short_of_streams.insert(server.node, since);
+            }
+        }
     }
 }
 
@@ -96,39 +98,61 @@ fn check_probes<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, node: u
     if in_zone.len() < ZONE_MIN {
         return;
     }
-    let heard: Vec<_> =
-        in_zone.into_iter().filter(|other| *other != node).map(|other| heard(cluster, here, other)).collect();
-    for (other, ago, rtt) in heard {
+
+    for other in in_zone.into_iter().filter(|other| *other != node) {
+        let member = here.engine.member(&cluster.id_of(other));
+        let ago = member.as_ref().and_then(|member| member.last_seen).map(|at| cluster.now.since(at));
         if ago.is_none_or(|ago| ago > round) {
-            checker::connectivity::report_unheard(cx, (node, other), ago);
+            checker::connectivity::report_unheard(cx, node, other, ago);
         }
-        if cluster.timeline.is_untroubled() {
+
+        if cluster.timeline.had_only_crashes_and_leaves() {
             let base = cluster.links.base_latency(node, other) + cluster.links.base_latency(other, node);
             let jitter = u32::try_from(cluster.scenario.network.jitter_percent).unwrap_or(100);
             let most = base * (100 + jitter) / 100 + Duration::from_millis(1);
-            checker::connectivity::check_round_trip(cx, (node, other), rtt, (base, most));
+            let rtt = member.and_then(|member| member.rtt);
+            checker::connectivity::check_round_trip(cx, node, other, rtt, base..=most);
         }
     }
 }
 
-fn heard<D: Document>(
-    cluster: &Cluster<D>,
-    here: &Running<D>,
-    other: usize,
-) -> (usize, Option<Duration>, Option<Duration>) {
-    let member = here.engine.member(&cluster.id_of(other));
-    let ago = member.as_ref().and_then(|member| Some(cluster.now.since(member.last_seen?)));
-    (other, ago, member.and_then(|member| member.rtt))
+/// Every active server must have a stream to every other.
+fn check_full_mesh(cx: &mut Context<'_>, graph: &[ServerStreams], quiet: Duration) {
+    for ServerStreams { node, peers, reported } in graph {
+        if let Some(other) = graph.iter().find(|other| other.node != *node && !peers.contains(&other.node)) {
+            checker::connectivity::report_missing_stream(cx, *node, other.node, quiet);
+        }
+        if graph.len() > ZONE_MIN {
+            checker::connectivity::check_streams(cx, *node, peers, *reported, false);
+        }
+    }
+}
+
+/// The streams between all active servers.
+fn stream_graph<D: Document>(cluster: &Cluster<D>) -> Vec<ServerStreams> {
+    let active: Vec<_> = (0..cluster.nodes.len()).filter_map(|node| Some((node, cluster.active(node)?))).collect();
+    let mut graph = Vec::new();
+    for &(node, here) in &active {
+        let others = active.iter().map(|(other, _)| *other).filter(|other| *other != node);
+        let peers = others.filter(|other| here.engine.stream_to(cluster.id_of(*other)).is_some()).collect();
+        graph.push(ServerStreams { node, peers, reported: here.engine.streams() });
+    }
+    graph
 }
 
 /// A server unreachable from the first over streams.
-fn disconnected(streams: &[(usize, Vec<usize>, usize)]) -> Option<usize> {
-    let (first, ..) = streams.first()?;
-    let mut reached = BTreeSet::from([*first]);
-    let mut next = vec![*first];
-    while let Some(node) = next.pop() {
-        let with = streams.iter().filter(|(at, ..)| *at == node).flat_map(|(_, with, _)| with);
-        next.extend(with.copied().filter(|other| reached.insert(*other)));
+fn disconnected(graph: &[ServerStreams]) -> Option<usize> {
+    let first = graph.first()?.node;
+    let mut reached = BTreeSet::from([first]);
+    let mut stack = vec![first];
+    while let Some(node) = stack.pop() {
+        let Some(server) = graph.iter().find(|server| server.node == node) else { continue };
+        for &peer in &server.peers {
+            if reached.insert(peer) {
+                stack.push(peer);
+            }
+        }
     }
-    streams.iter().map(|(node, ..)| *node).find(|node| !reached.contains(node))
+
+    graph.iter().map(|server| server.node).find(|node| !reached.contains(node))
 }

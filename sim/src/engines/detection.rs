@@ -1,4 +1,4 @@
-//! Checks a scenario's `noticed_within_ms`.
+//! Checks a scenario's `noticed_within_ms`: how soon every server must detect a crash.
 
 use knot_engine::documents::Document;
 use knot_engine::membership::Status;
@@ -7,11 +7,12 @@ use super::cluster::Cluster;
 use crate::checker;
 use crate::checker::Context;
 
+/// Checks for how long `observer` has been running without detecting the crash of `subject`.
 fn check_noticed<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, observer: usize, subject: usize) {
+    let Some(died) = cluster.timeline.died_at(subject) else { return };
+    let Some(here) = &cluster.nodes[observer].running else { return };
+
     let within_ms = cluster.scenario.promises.noticed_within_ms;
-    let (Some(died), Some(here)) = (cluster.timeline.died_at(subject), &cluster.nodes[observer].running) else {
-        return;
-    };
     let took = cluster.now.since(died.max(here.since));
     let name = &cluster.nodes[subject].spec.name;
     checker::promised::check_promised(cx, observer, within_ms, took, || {
@@ -19,6 +20,7 @@ fn check_noticed<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, observ
     });
 }
 
+/// Checks the delay when `observer` declares `subject` failed.
 pub(super) fn on_noticed<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, observer: usize, subject: usize) {
     if cluster.scenario.promises.noticed_within_ms.is_some() && cluster.nodes[subject].running.is_none() {
         check_noticed(cluster, cx, observer, subject);
@@ -30,6 +32,7 @@ pub(super) fn check_undetected_crash<D: Document>(cluster: &Cluster<D>, cx: &mut
     if cluster.scenario.promises.noticed_within_ms.is_none() {
         return;
     }
+
     let id = cluster.id_of(subject);
     for observer in 0..cluster.nodes.len() {
         let here = cluster.nodes[observer].running.as_ref();

@@ -8,7 +8,7 @@ use super::cluster::Cluster;
 use crate::checker::Referee;
 use crate::models::tap::ChangeNo;
 
-/// Accounts for writes that only the previous disk held.
+/// Accounts for writes that only the previous disk held. `before` has the changes that were durable on it.
 pub(super) fn disk_changed<D: Document>(
     cluster: &mut Cluster<D>,
     referee: &mut Referee,

@@ -1,4 +1,6 @@
 //! Plays the operator for evictions and checks traffic to evicted servers.
+//!
+//! An eviction is a replicated document. The operator puts it to evict a server, and deletes it to readmit the server.
 
 use std::collections::BTreeSet;
 
@@ -21,11 +23,12 @@ pub(super) struct Evictions {
     /// Nodes due for readmission.
     readmitted: BTreeSet<NodeId>,
     /// The number of operator writes.
-    asked: u32,
+    writes: u32,
 }
 
 impl Evictions {
-    /// Falls back to the first running server if `by` is down.
+    /// Evicts `node` through the server `by`, or through the first running one if `by` is down. Returns the process
+    /// that was asked.
     pub(super) fn evict<D: Document>(
         &mut self,
         cluster: &mut Cluster<D>,
@@ -40,7 +43,7 @@ impl Evictions {
         self.change_eviction(cluster, referee, by, id, Action::Put)
     }
 
-    /// Retried until no server holds the eviction.
+    /// Marks a server for readmission, which is retried until no server holds the eviction.
     pub(super) fn readmit<D: Document>(&mut self, cluster: &Cluster<D>, node: usize) {
         let id = cluster.id_of(node);
         self.readmitted.insert(id);
@@ -50,6 +53,7 @@ impl Evictions {
         self.readmitted.clone()
     }
 
+    /// Deletes the eviction of `id` on the first other server that still holds it.
     pub(super) fn retry_readmission<D: Document>(
         &mut self,
         cluster: &mut Cluster<D>,
@@ -65,6 +69,7 @@ impl Evictions {
         self.change_eviction(cluster, referee, by, id, Action::Delete)
     }
 
+    /// Submits a put or a delete of an eviction, like a client's write.
     fn change_eviction<D: Document>(
         &mut self,
         cluster: &mut Cluster<D>,
@@ -77,10 +82,13 @@ impl Evictions {
         referee.facts.expect_document(D::genesis_hash(&document));
         let target =
             Target { zone: None, collection: document.collection().to_owned(), key: document.key().to_owned() };
+
+        // The operator's write ids follow those of the scenario.
         let last = cluster.scenario.operations.iter().map(|operation| operation.id).max().unwrap_or(0);
-        self.asked += 1;
+        self.writes += 1;
         let operation =
-            Operation { id: last + self.asked, at_us: cluster.now.as_micros(), node, action, replicas: 0, target };
+            Operation { id: last + self.writes, at_us: cluster.now.as_micros(), node, action, replicas: 0, target };
+
         let process = cluster.process_of(node)?;
         clients::submit_edit(cluster, referee, &operation, workload::request(&operation)?);
         Some(process)
@@ -94,6 +102,7 @@ impl Evictions {
         }
     }
 
+    /// Updates what a server knows, if the changed document is an eviction.
     pub(super) fn on_eviction(&mut self, node: usize, summary: &Summary) {
         if summary.id.collection() != EVICTED {
             return;
@@ -106,7 +115,8 @@ impl Evictions {
         }
     }
 
-    /// `frame` is `None` for a datagram.
+    /// Checks that a message does not go to a server that its sender knows to be evicted. `frame` is `None` for a
+    /// datagram.
     pub(super) fn check_eviction<D: Document>(
         &mut self,
         cluster: &Cluster<D>,
@@ -115,12 +125,13 @@ impl Evictions {
         to: usize,
         frame: Option<&[u8]>,
     ) {
-        let is_farewell = frame.is_some_and(|frame| frame == Frame::Evicted.encode());
+        let is_eviction_notice = frame.is_some_and(|frame| frame == Frame::Evicted.encode());
         let to_id = cluster.id_of(to);
         // The datagram may be a probe for the replaced server at this address.
         let is_for_another = frame.is_none() && cx.facts.machines.is_replaced(to);
-        if !is_farewell && !is_for_another && self.known.contains(&(from, to_id)) {
-            checker::eviction::report_sent_to_evicted(cx, from, to, frame.map_or("a datagram", |_| "a frame"));
+        if !is_eviction_notice && !is_for_another && self.known.contains(&(from, to_id)) {
+            let what = if frame.is_some() { "a frame" } else { "a datagram" };
+            checker::eviction::report_sent_to_evicted(cx, from, to, what);
         }
     }
 }

@@ -11,11 +11,13 @@ use super::settle::CHECK_EVERY;
 use super::{World, audit, routes, unchanged};
 use crate::checker;
 use crate::checker::Facts;
-use crate::checker::idle::{IDLE_AFTER, IDLE_AFTER_LARGE, IDLE_DATAGRAM_BYTES_MIN, IDLE_FOR, IDLE_FOR_LARGE, Sent};
+use crate::checker::idle::{
+    IDLE_AFTER, IDLE_AFTER_LARGE, IDLE_DATAGRAM_BYTES_MIN, IDLE_FOR, IDLE_FOR_LARGE, IdleWindow, Sent,
+};
 use crate::models::network::RETRANSMIT;
 
 /// Samples of the sync status.
-const STEP_LOOKS: usize = 4;
+const SYNC_SAMPLES: usize = 4;
 /// The longest retransmission backoff plus a keepalive.
 const STREAMS_RECOVER: Duration = Duration::from_secs(60);
 /// Idle budgets apply up to this loss, per thousand.
@@ -23,18 +25,52 @@ const IDLE_LOSS_MAX: u64 = 1;
 /// How long poor local health may slow probing after a partition.
 const HEALTH_RECOVERS: Duration = Duration::from_secs(60);
 
-/// Measures idle traffic.
-pub(super) fn idle<D: Document>(world: &mut World<D>) {
-    // Loss and partly reachable servers cause extra probes.
-    let loses = world.cluster.scenario.network.loss_per_mille_most() > IDLE_LOSS_MAX;
-    if loses
-        || world.cluster.scenario.hasty
-        || world.referee.facts.trimmed.is_some()
-        || !world.referee.facts.outside.is_empty()
-    {
+/// Measures idle traffic, and checks what else must hold in an idle cluster.
+pub(super) fn measure_idle<D: Document>(world: &mut World<D>) {
+    if !has_idle_budget(&world.cluster, &world.referee.facts) {
         return;
     }
-    // Let delayed stream data drain first.
+    await_stream_recovery(world);
+
+    let is_large = world.cluster.nodes.len() > world.cluster.scenario.bounds.full_mesh;
+    let wait = if is_large { IDLE_AFTER_LARGE } else { IDLE_AFTER };
+    let length = if is_large { IDLE_FOR_LARGE } else { IDLE_FOR };
+    let mut before = run_window(world, wait, length);
+
+    // A server with poor local health probes slowly, so it gets time to recover and a second measurement.
+    let running_servers = world.cluster.nodes.iter().filter(|node| node.running.is_some()).count();
+    let probes_enough = |sent: &Sent| sent.datagram_bytes >= IDLE_DATAGRAM_BYTES_MIN * length.as_secs();
+    if running_servers > 1 && !sent_since(&world.cluster, &before).values().all(probes_enough) {
+        before = run_window(world, HEALTH_RECOVERS, length);
+    }
+    if world.is_over() {
+        return;
+    }
+
+    let has_failed_members =
+        world.referee.facts.machines.has_replaced() || world.cluster.nodes.iter().any(|node| node.running.is_none());
+    let window = IdleWindow { length, running_servers, has_failed_members };
+    let sent = sent_since(&world.cluster, &before);
+    audit_idle(world);
+    for (node, sent) in sent {
+        checker::idle::check_idle(&mut world.referee.at(world.cluster.now), node, sent, window);
+    }
+    unchanged::audit_noop_edits(world);
+}
+
+/// Whether the idle budgets apply to this run.
+fn has_idle_budget<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> bool {
+    // Loss and partly reachable servers cause extra probes.
+    if cluster.scenario.network.loss_per_mille_most() > IDLE_LOSS_MAX || !facts.outside.is_empty() {
+        return false;
+    }
+
+    // Short membership timers and the rounds of a short retention add traffic too.
+    !cluster.scenario.hasty && facts.trimmed.is_none()
+}
+
+/// Lets delayed stream data drain.
+fn await_stream_recovery<D: Document>(world: &mut World<D>) {
     let deadline = world.cluster.now + STREAMS_RECOVER;
     while world.cluster.streams.are_disturbed(RETRANSMIT, world.cluster.now)
         && world.cluster.now < deadline
@@ -42,30 +78,14 @@ pub(super) fn idle<D: Document>(world: &mut World<D>) {
     {
         world.run_until(world.cluster.now + CHECK_EVERY);
     }
-    let is_large = world.cluster.nodes.len() > world.cluster.scenario.bounds.full_mesh;
-    let (after, lasting) = if is_large { (IDLE_AFTER_LARGE, IDLE_FOR_LARGE) } else { (IDLE_AFTER, IDLE_FOR) };
-    let begins = world.cluster.now + after;
-    world.run_until(begins);
-    let mut before = world.cluster.sent();
-    world.run_until(begins + lasting);
-    let all_probe = |sent: Sent| sent.datagram_bytes >= IDLE_DATAGRAM_BYTES_MIN * lasting.as_secs();
-    let active = world.cluster.nodes.iter().filter(|node| node.running.is_some()).count();
-    if active > 1 && !sent_since(&world.cluster, &before).values().copied().all(all_probe) {
-        world.run_until(world.cluster.now + HEALTH_RECOVERS);
-        before = world.cluster.sent();
-        world.run_until(world.cluster.now + lasting);
-    }
-    if world.is_over() {
-        return;
-    }
-    let some_failed =
-        world.referee.facts.machines.has_replaced() || world.cluster.nodes.iter().any(|node| node.running.is_none());
-    let sent = sent_since(&world.cluster, &before);
-    audit_idle(world);
-    for (node, sent) in sent {
-        checker::idle::check_idle(&mut world.referee.at(world.cluster.now), node, sent, lasting, (some_failed, active));
-    }
-    unchanged::audit_noop_edits(world);
+}
+
+/// Runs the world for `wait`, and then for a window of `length`. Returns the traffic counters at the window's start.
+fn run_window<D: Document>(world: &mut World<D>, wait: Duration, length: Duration) -> BTreeMap<usize, Sent> {
+    world.run_until(world.cluster.now + wait);
+    let before = world.cluster.sent();
+    world.run_until(world.cluster.now + length);
+    before
 }
 
 fn sent_since<D: Document>(cluster: &Cluster<D>, before: &BTreeMap<usize, Sent>) -> BTreeMap<usize, Sent> {
@@ -73,54 +93,60 @@ fn sent_since<D: Document>(cluster: &Cluster<D>, before: &BTreeMap<usize, Sent>)
     cluster.sent().into_iter().map(|(node, sent)| (node, sent.since(earlier(&node)))).collect()
 }
 
+/// Checks the queues, caches and sync status of every server.
 fn audit_idle<D: Document>(world: &mut World<D>) {
-    let circuits = routes::has_relayed_streams(&world.cluster);
+    let uses_circuits = routes::has_relayed_streams(&world.cluster);
     // A single sample could catch a stream that is just opening.
     for (node, mut queues) in audit::min_queue_depths(world).into_iter().enumerate() {
         let Some(running) = &world.cluster.nodes[node].running else { continue };
+        let engine = &running.engine;
         // The only server in a zone has no replica for its zone's documents.
-        let zone = &world.cluster.nodes[node].spec.zone;
-        let alone = !world
-            .cluster
-            .nodes
-            .iter()
-            .any(|other| other.index != node && other.spec.zone == *zone && other.running.is_some());
-        let held = alone || running.engine.is_held_elsewhere();
-        queues.retain(|queue| !(circuits && queue.name.starts_with("circuits")));
-        checker::views::check_at_rest(&mut world.referee.at(world.cluster.now), node, &queues, held);
-        checker::queues::check_caches(
-            &mut world.referee.at(world.cluster.now),
-            node,
-            &running.engine.caches(),
-            running.engine.cached_documents(),
-        );
+        let is_replicated = !has_zone_peer(&world.cluster, node) || engine.is_held_elsewhere();
+        if uses_circuits {
+            queues.retain(|queue| !queue.name.starts_with("circuits"));
+        }
+
+        let cx = &mut world.referee.at(world.cluster.now);
+        checker::views::check_at_rest(cx, node, &queues, is_replicated);
+        checker::queues::check_caches(cx, node, &engine.caches(), engine.cached_documents());
     }
+
     let all_run = world.cluster.nodes.iter().all(|node| node.running.is_some());
     if all_run && world.cluster.is_full_mesh() && !world.hostile.has_forged() {
         audit_sync_status(world);
     }
 }
 
+/// Whether another server of the same zone is running.
+fn has_zone_peer<D: Document>(cluster: &Cluster<D>, node: usize) -> bool {
+    let zone = &cluster.nodes[node].spec.zone;
+    cluster.nodes.iter().any(|other| other.index != node && other.spec.zone == *zone && other.running.is_some())
+}
+
 /// In a full mesh, all peers must be in sync. Retries, because switching to a better route resets that status.
 fn audit_sync_status<D: Document>(world: &mut World<D>) {
-    for _ in 0..STEP_LOOKS {
-        if out_of_step(&world.cluster, &world.referee.facts).is_none() {
+    for _ in 0..SYNC_SAMPLES {
+        if out_of_sync(&world.cluster, &world.referee.facts).is_none() {
             return;
         }
         world.run_until(world.cluster.now + CHECK_EVERY);
     }
-    if let Some((node, behind)) = out_of_step(&world.cluster, &world.referee.facts) {
-        checker::views::report_out_of_step(&mut world.referee.at(world.cluster.now), node, behind);
+    if let Some((node, behind)) = out_of_sync(&world.cluster, &world.referee.facts) {
+        checker::views::report_out_of_sync(&mut world.referee.at(world.cluster.now), node, behind);
     }
 }
 
 /// A server that is not in sync, and the peer concerned, if any.
-fn out_of_step<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Option<(usize, Option<usize>)> {
-    (0..cluster.nodes.len()).find_map(|node| {
-        let here = cluster.active(node)?;
+fn out_of_sync<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Option<(usize, Option<usize>)> {
+    for node in 0..cluster.nodes.len() {
+        let Some(here) = cluster.active(node) else { continue };
         let mut others = (0..cluster.nodes.len()).filter(|other| *other != node);
         let behind = others.find(|other| here.engine.in_sync_with(cluster.id_of(*other)) != Some(InSync::Yes));
+        // A replaced server stays in the member table, but holds nothing.
         let held_by_all = facts.machines.has_replaced() || here.engine.is_held_by_all();
-        (behind.is_some() || !held_by_all).then_some((node, behind))
-    })
+        if behind.is_some() || !held_by_all {
+            return Some((node, behind));
+        }
+    }
+    None
 }

@@ -13,12 +13,13 @@ use crate::models::network::{Plan, Process, arrivals};
 use crate::models::tap::ChangeNo;
 use crate::observation::watch::Observed;
 
+/// Reports a start, with the writes and scopes that the process has found on its disk.
 pub(super) fn observe_start<D: Document>(cluster: &mut Cluster<D>, facts: &Facts, node: usize) {
     if !cluster.trace.is_observed() {
         return;
     }
     cluster.trace.observe(cluster.now, || Observed::Starts { node });
-    let held: Vec<ChangeNo> = facts.tap.nodes[node].asked.iter().copied().collect();
+    let held: Vec<ChangeNo> = facts.tap.nodes[node].submitted.iter().copied().collect();
     observe_held(cluster, facts, node, &held);
     observe_scopes(cluster, node);
 }
@@ -47,27 +48,31 @@ pub(super) fn observe_scopes<D: Document>(cluster: &mut Cluster<D>, node: usize)
     }
 }
 
-/// Events about a lost machine count for its index until the replacement starts.
+/// Reports a change in a membership view, and checks how soon a crash was detected.
 pub(super) fn observe_member<D: Document>(
     cluster: &mut Cluster<D>,
     cx: &mut Context<'_>,
     observer: usize,
     change: &MemberChange,
 ) {
-    let is_lost = cx.facts.machines.present(change.node).is_none();
-    let subject = cx.facts.machines.node_of(change.node);
-    if let Some(subject) = subject.filter(|subject| !is_lost || cluster.nodes[*subject].running.is_none()) {
-        cluster.trace.observe(cluster.now, || Observed::Member { observer, subject, status: change.to });
-        if change.to == Status::Failed {
-            detection::on_noticed(cluster, cx, observer, subject);
-        }
+    let Some(subject) = cx.facts.machines.node_of(change.node) else { return };
+    // Events about a replaced server count for its index only while the replacement is not running.
+    let is_replaced = cx.facts.machines.present(change.node).is_none();
+    if is_replaced && cluster.nodes[subject].running.is_some() {
+        return;
+    }
+
+    cluster.trace.observe(cluster.now, || Observed::Member { observer, subject, status: change.to });
+    if change.to == Status::Failed {
+        detection::on_noticed(cluster, cx, observer, subject);
     }
 }
 
-/// `plan` must contain only this datagram's deliveries.
+/// Reports a datagram. `plan` must contain only this datagram's deliveries.
 pub(super) fn observe_datagram<D: Document>(
     cluster: &mut Cluster<D>,
-    (from, to): (usize, usize),
+    from: usize,
+    to: usize,
     bytes: &Bytes,
     plan: &Plan,
 ) {
@@ -79,9 +84,11 @@ pub(super) fn observe_datagram<D: Document>(
     });
 }
 
+/// Reports a frame on a direct stream. A relayed frame appears as the circuit frames that carry it.
 pub(super) fn observe_frame<D: Document>(
     cluster: &mut Cluster<D>,
-    (process, session): (Process, SessionId),
+    process: Process,
+    session: SessionId,
     to: usize,
     frame: &Bytes,
 ) {
@@ -91,6 +98,7 @@ pub(super) fn observe_frame<D: Document>(
     }
 }
 
+/// Reports the final state of all servers.
 pub(super) fn observe_state<D: Document>(cluster: &mut Cluster<D>) {
     if cluster.trace.is_observed() {
         let state = cluster.state();

@@ -1,19 +1,22 @@
 //! Periodic checks on pairs of servers.
+//!
+//! A lagging server must repair, but not without need. A restarted server must reconnect, and a refuted accusation must
+//! be dropped. In each check, `here` is the process of `node`, and `there` is that of its peer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use knot_engine::documents::{Document, Scope};
-use knot_engine::membership::{Record, Status};
-use knot_engine::{Engine, Instant, NodeId, SessionId};
+use knot_engine::membership::Status;
+use knot_engine::{Instant, NodeId, RootHash, SessionId};
 
 use super::cluster::Cluster;
 use super::routes::Routes;
 use super::{SERVERS_MAX, settle};
 use crate::checker;
 use crate::checker::amplification::ANNOUNCE_AFTER;
-use crate::checker::convergence::{REST, root_gap};
-use crate::checker::needless_repair::{NEEDLESS_AFTER, Needless};
+use crate::checker::convergence::{Gap, STALL_MAX, root_gap};
+use crate::checker::needless_repair::{NEEDLESS_AFTER, NeedlessRepairs};
 use crate::checker::{Context, Facts, Invariant};
 use crate::models::hostile::Hostile;
 use crate::models::network::Process;
@@ -31,38 +34,50 @@ pub(super) struct Pairs {
     stored_at: BTreeMap<usize, Instant>,
     last_stored_at: Instant,
     /// Write pauses long enough to trigger root announcements.
-    rests: u64,
+    write_pauses: u64,
     /// The stream for which `Opened` is being delivered.
     opening: Option<(Process, SessionId)>,
     /// Since when some peer has known each member's address.
-    met_at: BTreeMap<NodeId, Instant>,
+    discoverable_since: BTreeMap<NodeId, Instant>,
     /// When a dead process's stream last opened late.
     late_at: BTreeMap<[usize; 2], Instant>,
+    /// When a stream last opened between each two servers.
     opened_at: BTreeMap<[usize; 2], Instant>,
-    /// Refuted accusations: since when, and the peak number of accused members.
-    accused: BTreeMap<(usize, usize), (Instant, usize)>,
-    needless: Needless,
+    /// The refuted accusations, by the server that still holds one and its subject.
+    accused: BTreeMap<(usize, usize), RefutedAccusation>,
+    needless: NeedlessRepairs,
     routes: Routes,
 }
 
+/// An accusation that a server still holds, although its subject has refuted it.
+#[derive(Debug)]
+struct RefutedAccusation {
+    since: Instant,
+    /// The most members that the server has accused at once since then. It pings them in turn.
+    accused_max: usize,
+}
+
 impl Pairs {
-    pub(super) fn opens(&mut self, opening: Option<(Process, SessionId)>) {
+    pub(super) fn set_opening(&mut self, opening: Option<(Process, SessionId)>) {
         self.opening = opening;
     }
 
-    pub(super) fn rests(&self) -> u64 {
-        self.rests
+    pub(super) fn write_pauses(&self) -> u64 {
+        self.write_pauses
     }
 
-    pub(super) fn moves(&mut self, node: usize, now: Instant) {
+    pub(super) fn on_progress(&mut self, node: usize, now: Instant) {
         self.progress_at.insert(node, now);
     }
 
-    pub(super) fn stores(&mut self, node: usize, now: Instant) {
-        self.rests += u64::from(now.since(self.last_stored_at) >= ANNOUNCE_AFTER);
+    /// Records that a server has stored a change.
+    pub(super) fn on_stored(&mut self, node: usize, now: Instant) {
+        if now.since(self.last_stored_at) >= ANNOUNCE_AFTER {
+            self.write_pauses += 1;
+        }
         self.last_stored_at = now;
         self.stored_at.insert(node, now);
-        self.moves(node, now);
+        self.on_progress(node, now);
     }
 
     pub(super) fn check_pairs<D: Document>(&mut self, cluster: &Cluster<D>, cx: &mut Context<'_>, hostile: &Hostile) {
@@ -72,15 +87,17 @@ impl Pairs {
         self.check_repair_progress(cluster, cx, hostile);
         self.track_discovery(cluster);
         self.routes.check_routes(cluster, cx);
+
+        // The remaining deadlines assume reliable datagrams.
         if !cluster.datagrams_pass() {
             self.accused.clear();
             return;
         }
         for node in 0..cluster.nodes.len() {
             if cluster.calm.active().is_empty() {
-                (0..cluster.nodes.len())
-                    .filter(|other| *other != node)
-                    .for_each(|other| self.check_reconnect(cluster, cx, node, other));
+                for other in (0..cluster.nodes.len()).filter(|other| *other != node) {
+                    self.check_reconnect(cluster, cx, node, other);
+                }
             }
             self.check_accusations(cluster, cx, node);
         }
@@ -89,18 +106,22 @@ impl Pairs {
     /// A lagging replica must make progress.
     fn check_repair_progress<D: Document>(&mut self, cluster: &Cluster<D>, cx: &mut Context<'_>, hostile: &Hostile) {
         let since = cluster.calm.changed_at().max(cluster.calm.last_disturbance());
-        if cluster.calm.is_disturbed() || !cluster.calm.active().is_empty() || cluster.now.since(since) < REST {
+        if cluster.calm.is_disturbed() || !cluster.calm.active().is_empty() || cluster.now.since(since) < STALL_MAX {
             return;
         }
-        let moved = |node: &usize| self.progress_at.get(node).copied().unwrap_or_default();
-        let rests = |node: &usize| cluster.active(*node).is_some() && cluster.now.since(moved(node)) >= REST;
-        let resting: Vec<usize> = (0..cluster.nodes.len()).filter(rests).collect();
-        if resting.is_empty() || root_gap(&settle::replicas(cluster, cx.facts), !hostile.has_forged()).is_none() {
+
+        let is_stalled = |node: &usize| {
+            let progress_at = self.progress_at.get(node).copied().unwrap_or_default();
+            cluster.active(*node).is_some() && cluster.now.since(progress_at) >= STALL_MAX
+        };
+        let stalled: Vec<usize> = (0..cluster.nodes.len()).filter(is_stalled).collect();
+        if stalled.is_empty() || root_gap(&settle::replicas(cluster, cx.facts), !hostile.has_forged()).is_none() {
             return;
         }
+
         let running: Vec<usize> = (0..cluster.nodes.len()).filter(|node| cluster.active(*node).is_some()).collect();
-        for node in resting {
-            checker::convergence::check_rest(cx, node, &running);
+        for node in stalled {
+            checker::convergence::check_stalled(cx, node, &running);
         }
     }
 
@@ -109,15 +130,24 @@ impl Pairs {
     fn track_discovery<D: Document>(&mut self, cluster: &Cluster<D>) {
         for node in 0..cluster.nodes.len() {
             let Some(there) = cluster.active(node) else { continue };
-            let (id, theirs) = (cluster.id_of(node), &there.engine.me().record);
-            let others = cluster.nodes.iter().filter(|other| other.key.node_id() != id);
-            let others = others.filter_map(|other| other.running.as_ref()?.engine.record_and_status(&id));
-            let is_found = |known: &Record| known.boot == theirs.boot || known.addresses == theirs.addresses;
-            let known: Vec<bool> = others.map(|(known, _)| is_found(known)).collect();
-            if known.contains(&true) {
-                self.met_at.entry(id).or_insert(cluster.now);
-            } else if !known.is_empty() || node >= SEEDS {
-                self.met_at.remove(&id);
+            let id = cluster.id_of(node);
+            let actual = &there.engine.me().record;
+
+            let mut is_known = false;
+            let mut is_discoverable = false;
+            for other in cluster.nodes.iter().filter(|other| other.key.node_id() != id) {
+                if let Some(running) = &other.running
+                    && let Some((known, _)) = running.engine.record_and_status(&id)
+                {
+                    is_known = true;
+                    is_discoverable |= known.boot == actual.boot || known.addresses == actual.addresses;
+                }
+            }
+
+            if is_discoverable {
+                self.discoverable_since.entry(id).or_insert(cluster.now);
+            } else if is_known || node >= SEEDS {
+                self.discoverable_since.remove(&id);
             }
         }
     }
@@ -127,12 +157,18 @@ impl Pairs {
         if cluster.scenario.nodes[node].hostile || cluster.scenario.nodes[other].hostile {
             return;
         }
-        let (Some(here), Some(there)) = (cluster.active(node), cluster.active(other)) else { return };
-        let Some(met_at) = self.met_at.get(&cluster.id_of(other)) else { return };
-        let again = here.start > 1 && there.since <= here.since && cluster.calm.changed_at() <= here.since;
-        if again && here.engine.stream_to(cluster.id_of(other)).is_none() && !self.is_opening(cluster, node, other) {
+        let Some(here) = cluster.active(node) else { return };
+        let Some(there) = cluster.active(other) else { return };
+        let Some(discoverable_since) = self.discoverable_since.get(&cluster.id_of(other)) else { return };
+
+        // The deadline applies only if the peer has not restarted, and no fault has changed, since this restart.
+        let must_reconnect = here.start > 1 && there.since <= here.since && cluster.calm.changed_at() <= here.since;
+        if must_reconnect
+            && here.engine.stream_to(cluster.id_of(other)).is_none()
+            && !self.is_opening(cluster, node, other)
+        {
             let late_at = self.late_at.get(&pair(node, other)).copied().unwrap_or_default();
-            let waited = cluster.now.since(here.since.max(*met_at).max(late_at));
+            let waited = cluster.now.since(here.since.max(*discoverable_since).max(late_at));
             checker::connected::check_reconnected(cx, node, other, waited);
         }
     }
@@ -140,17 +176,18 @@ impl Pairs {
     /// Whether the peer has just opened a stream, perhaps replacing one.
     fn is_opening<D: Document>(&self, cluster: &Cluster<D>, node: usize, other: usize) -> bool {
         let opened_at = self.opened_at.get(&pair(node, other));
-        let Some(there) =
-            cluster.active(other).filter(|_| opened_at.is_some_and(|at| cluster.now.since(*at) < OPENING))
-        else {
+        if opened_at.is_none_or(|at| cluster.now.since(*at) >= OPENING) {
             return false;
-        };
-        let theirs = there.engine.stream_to(cluster.id_of(node)).zip(cluster.process_of(other));
-        let peer = theirs.and_then(|(session, process)| cluster.streams.peer_process(process, session));
-        peer.is_some_and(|peer| peer.node == node && cluster.runs(peer))
+        }
+
+        let Some(there) = cluster.active(other) else { return false };
+        let Some(session) = there.engine.stream_to(cluster.id_of(node)) else { return false };
+        let far_end = cluster.streams.peer_process(Process { node: other, start: there.start }, session);
+        far_end.is_some_and(|process| process.node == node && cluster.runs(process))
     }
 
-    /// A late stream from a dead process or a duplicate displaces the current one and forces a reconnect.
+    /// Records that a stream to `server` opens. A late stream from a dead process or a duplicate displaces the current
+    /// one and forces a reconnect.
     pub(super) fn on_opening<D: Document>(
         &mut self,
         cluster: &Cluster<D>,
@@ -167,24 +204,26 @@ impl Pairs {
         }
     }
 
+    /// Checks for how long `node` has kept each accusation that its subject has refuted.
     fn check_accusations<D: Document>(&mut self, cluster: &Cluster<D>, cx: &mut Context<'_>, node: usize) {
         let now = cluster.now;
         let Some(here) = cluster.active(node) else { return };
         if self.accused.is_empty() && !here.reported.values().copied().any(is_accused) {
             return;
         }
+
         let accused = here.engine.members().filter(|member| is_accused(member.status)).count();
         let refuted: Vec<usize> = (0..cluster.nodes.len()).filter(|other| is_refuted(cluster, here, *other)).collect();
-        let healthy_for: BTreeMap<usize, Duration> = refuted
-            .iter()
-            .filter_map(|other| Some((*other, cluster.both_healthy_for(here, cluster.active(*other)?))))
-            .collect();
-        self.accused.retain(|(of, other), _| *of != node || refuted.contains(other));
-        for (other, healthy_for) in healthy_for {
-            let (since, most) = self.accused.entry((node, other)).or_insert((now, accused));
-            *most = accused.max(*most);
-            let (lasting, most) = (now.since(*since).min(healthy_for), *most);
-            checker::refutation::check_denial(cx, (node, other), lasting, most);
+        self.accused.retain(|(holder, other), _| *holder != node || refuted.contains(other));
+
+        for other in refuted {
+            let Some(there) = cluster.active(other) else { continue };
+            let accusation =
+                self.accused.entry((node, other)).or_insert(RefutedAccusation { since: now, accused_max: accused });
+            accusation.accused_max = accusation.accused_max.max(accused);
+
+            let lasting = now.since(accusation.since).min(cluster.both_healthy_for(here, there));
+            checker::refutation::check_refutation(cx, node, other, lasting, accusation.accused_max);
         }
     }
 
@@ -203,10 +242,14 @@ impl Pairs {
         let Some(closed) = cluster.streams.peer_process(from, session).filter(|closed| cluster.runs(*closed)) else {
             return;
         };
+
         let Some(running) = cluster.nodes[from.node].running.as_ref() else { return };
         let kept = running.engine.stream_to(cluster.id_of(closed.node));
         let kept = kept.and_then(|kept| cluster.streams.peer_process(from, kept));
-        if let Some(kept) = kept.filter(|kept| kept.node == closed.node && kept.start < closed.start) {
+        if let Some(kept) = kept
+            && kept.node == closed.node
+            && kept.start < closed.start
+        {
             cx.report(Invariant::Connected, from.node, || {
                 let Process { node, start } = closed;
                 format!(
@@ -217,6 +260,7 @@ impl Pairs {
         }
     }
 
+    /// Counts a repair as progress, and checks that it was needed.
     pub(super) fn on_repair<D: Document>(
         &mut self,
         cluster: &Cluster<D>,
@@ -225,23 +269,30 @@ impl Pairs {
         peer: NodeId,
         scope: &Scope,
     ) {
-        self.moves(node, cluster.now);
-        let calm = !cluster.calm.is_disturbed() && cluster.now.since(cluster.calm.last_disturbance()) >= NEEDLESS_AFTER;
-        let Some(peer) = cx.facts.machines.present(peer).filter(|_| calm) else { return };
+        self.on_progress(node, cluster.now);
+
+        // Soon after a fault or a write on the peer, an outdated root may still trigger a repair.
+        if cluster.calm.is_disturbed() || cluster.now.since(cluster.calm.last_disturbance()) < NEEDLESS_AFTER {
+            return;
+        }
+        let Some(peer) = cx.facts.machines.present(peer) else { return };
         let stored_at = self.stored_at.get(&peer).copied().unwrap_or_default();
         if cluster.now.since(stored_at) < NEEDLESS_AFTER {
             return;
         }
-        let root = |node: usize| {
-            let scopes = cluster.nodes[node].running.as_ref()?.engine.scopes();
-            scopes.into_iter().find(|known| known.scope == *scope).map(|known| known.root)
-        };
-        if let (Some(here), Some(there)) = (root(node), root(peer))
-            && here == there
+
+        if let Some(root) = root_of(cluster, node, scope)
+            && root_of(cluster, peer, scope) == Some(root)
         {
-            self.needless.check_needless(cx, (node, peer), scope, here);
+            self.needless.check_needless(cx, node, peer, scope, root);
         }
     }
+}
+
+/// The root of a scope on a server, if it is running and holds that scope.
+fn root_of<D: Document>(cluster: &Cluster<D>, node: usize, scope: &Scope) -> Option<RootHash> {
+    let scopes = cluster.nodes[node].running.as_ref()?.engine.scopes();
+    scopes.into_iter().find(|status| status.scope == *scope).map(|status| status.root)
 }
 
 /// Whether `other` has refuted the accusation that `here` holds.
@@ -253,21 +304,26 @@ fn is_refuted<D: Document>(cluster: &Cluster<D>, here: &Running<D>, other: usize
 }
 
 /// The first stream missing from a full mesh.
-pub(super) fn stream_gap<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Option<(Invariant, usize, String)> {
+pub(super) fn stream_gap<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Option<Gap> {
     if !cluster.is_full_mesh() {
         return None;
     }
-    let inside: Vec<usize> = (0..cluster.nodes.len()).filter(|node| !facts.outside.contains(node)).collect();
-    let lacks = |engine: &Engine<D>, other: usize| {
-        cluster.active(other).is_some() && engine.stream_to(cluster.id_of(other)).is_none()
-    };
-    inside.iter().find_map(|&node| {
-        let engine = &cluster.active(node)?.engine;
-        let other = inside.iter().copied().find(|&other| other != node && lacks(engine, other))?;
-        Some((Invariant::Connected, node, format!("it has no stream with n{other}")))
-    })
+
+    let core: Vec<usize> = (0..cluster.nodes.len()).filter(|node| !facts.outside.contains(node)).collect();
+    for &node in &core {
+        let Some(here) = cluster.active(node) else { continue };
+        for &other in &core {
+            let needs_stream = other != node && cluster.active(other).is_some();
+            if needs_stream && here.engine.stream_to(cluster.id_of(other)).is_none() {
+                let detail = format!("it has no stream with n{other}");
+                return Some(Gap { invariant: Invariant::Connected, node, detail });
+            }
+        }
+    }
+    None
 }
 
+/// The key of two servers, in either order.
 fn pair(one: usize, other: usize) -> [usize; 2] {
     [one.min(other), one.max(other)]
 }

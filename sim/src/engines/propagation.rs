@@ -1,4 +1,8 @@
 //! Checks membership propagation deadlines during quiet periods.
+//!
+//! `quiet` is the time since the last fault, start or stop. Once it exceeds the bound for an event, each *observer*
+//! must have the right entry for the *subject* of that event. `here` is the observer's process, and `there` is the
+//! subject's.
 
 use std::time::Duration;
 
@@ -7,9 +11,10 @@ use knot_engine::membership::{Member, Record, Status};
 use knot_engine::{Engine, Instant};
 
 use super::cluster::Cluster;
+use super::timeline::ProcessEnd;
 use crate::checker;
 use crate::checker::Context;
-use crate::checker::propagation::{Due, Timing};
+use crate::checker::propagation::{ExpectedStatus, StaleEntry, Timing};
 use crate::models::node::Running;
 use crate::observation::watch::End;
 use crate::scenario::SEEDS;
@@ -19,13 +24,15 @@ const SETTLED: Duration = Duration::from_secs(20);
 /// The resolution of gossiped ages.
 const AGE_STEP: Duration = Duration::from_secs(1);
 /// With this many servers down, the survivors may assume that they are partitioned.
-const MANY: usize = 3;
+const MANY_DOWN: usize = 3;
 
-/// (Observer, subject), expected status, actual status.
-type Late = ((usize, usize), Due, String);
-
-/// Start count, last move and view hash.
-type ViewKey = (u32, Instant, u64);
+/// Identifies one server's state, as far as this check depends on it.
+#[derive(Debug, PartialEq, Eq)]
+struct ViewKey {
+    start: u32,
+    moved_at: Instant,
+    view_hash: u64,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Propagation {
@@ -34,94 +41,106 @@ pub(super) struct Propagation {
 }
 
 impl Propagation {
+    /// Makes the next check run even if no view has changed.
     pub(super) fn forget_complete(&mut self) {
         self.complete = None;
     }
 
     pub(super) fn check_propagation<D: Document>(&mut self, cluster: &Cluster<D>, cx: &mut Context<'_>) {
         let Some((quiet, timing)) = cluster.quiet() else { return };
-        if quiet < timing.goodbye() {
+        if quiet < timing.leave() {
             return;
         }
         let view_keys = view_keys(cluster);
         if view_keys.is_some() && view_keys == self.complete {
             return;
         }
-        let mut late = overdue(cluster, quiet, &timing);
-        let is_one = |late: &[Late]| late.windows(2).all(|pair| pair[0].0.0 == pair[1].0.0);
-        if !late.is_empty() && is_one(&late) {
-            late = overdue(cluster, quiet.saturating_sub(timing.left_out()), &timing);
+
+        // Gossip may miss a single server, which then gets extra time to notice that its view differs.
+        let mut stale = overdue(cluster, quiet, &timing);
+        let is_one_observer = stale.windows(2).all(|pair| pair[0].observer == pair[1].observer);
+        if !stale.is_empty() && is_one_observer {
+            stale = overdue(cluster, quiet.saturating_sub(timing.missed_gossip()), &timing);
         }
-        if late.is_empty() && quiet >= timing.start() + timing.silence() {
+
+        if stale.is_empty() && quiet >= timing.start() + timing.silence() {
             let views: Vec<(usize, u64)> = (0..cluster.nodes.len())
                 .filter_map(|node| Some((node, cluster.active(node)?.engine.view_hash())))
                 .collect();
             checker::propagation::check_views(cx, &views, quiet);
             self.complete = view_keys;
         }
-        for (pair, due, known) in late {
-            checker::propagation::report_unknown(cx, pair, due, &known, quiet);
+        for entry in stale {
+            checker::propagation::report_stale(cx, entry, quiet);
         }
     }
 }
 
-/// `None` unless all servers are running.
+/// The key of each server; `None` unless all are active.
 fn view_keys<D: Document>(cluster: &Cluster<D>) -> Option<Vec<ViewKey>> {
     let view_key = |node: usize| {
         let here = cluster.active(node)?;
-        Some((here.start, cluster.nodes[node].moved_at, here.engine.view_hash()))
+        Some(ViewKey { start: here.start, moved_at: cluster.nodes[node].moved_at, view_hash: here.engine.view_hash() })
     };
     (0..cluster.nodes.len()).map(view_key).collect()
 }
 
-fn overdue<D: Document>(cluster: &Cluster<D>, quiet: Duration, timing: &Timing) -> Vec<Late> {
-    let all = 0..cluster.nodes.len();
-    let pairs = all.clone().flat_map(|observer| all.clone().map(move |subject| (observer, subject)));
-    let late = pairs.filter(|(observer, subject)| observer != subject).filter_map(|(observer, subject)| {
-        let (due, known) = unknown(cluster, cluster.active(observer)?, subject, quiet, timing)?;
-        Some(((observer, subject), due, known))
-    });
-    late.collect()
+/// All entries of all views that have missed their deadline.
+fn overdue<D: Document>(cluster: &Cluster<D>, quiet: Duration, timing: &Timing) -> Vec<StaleEntry> {
+    let mut stale = Vec::new();
+    for observer in 0..cluster.nodes.len() {
+        let Some(here) = cluster.active(observer) else { continue };
+        for subject in 0..cluster.nodes.len() {
+            if subject == observer || knows_all_of(cluster, here, subject) {
+                continue;
+            }
+
+            let member = here.engine.member(&cluster.id_of(subject));
+            let missed = match &cluster.nodes[subject].running {
+                Some(there) => missed_start(cluster, here, there, member.as_ref(), quiet, timing),
+                None => member.as_ref().and_then(|member| missed_end(cluster, member, subject, quiet, timing)),
+            };
+            if let Some(due) = missed {
+                let seen_as = member.as_ref().map_or_else(|| "not known".to_owned(), describe);
+                stale.push(StaleEntry { observer, subject, due, seen_as });
+            }
+        }
+    }
+    stale
 }
 
-/// The expected and actual status, if a view is overdue.
-fn unknown<D: Document>(
+/// Judges an observer that lacks some news of a running subject. Returns the expected status if that news is overdue.
+fn missed_start<D: Document>(
     cluster: &Cluster<D>,
     here: &Running<D>,
-    subject: usize,
+    there: &Running<D>,
+    member: Option<&Member>,
     quiet: Duration,
     timing: &Timing,
-) -> Option<(Due, String)> {
-    if knows_all_of(cluster, here, subject) {
+) -> Option<ExpectedStatus> {
+    let can_meet = !there.engine.has_left() && cluster.active_seeds() > 1;
+    if !can_meet {
         return None;
     }
-    let member = here.engine.member(&cluster.id_of(subject));
-    let (due, is_known) = match &cluster.nodes[subject].running {
-        Some(there) if !there.engine.has_left() => {
-            let met = cluster.timeline.quiet_before() >= SETTLED && has_old_seed(cluster, here.since.max(there.since));
-            let bound = if met { timing.start_among_others() } else { timing.start() };
-            let can_meet = cluster.active_seeds() > 1;
-            if quiet < bound || !can_meet {
-                return None;
-            }
-            // A server that only just met the subject need not report its move.
-            let is_known = |member: &Member| is_up_to_date((&member.record, member.status), &there.engine);
-            (Due::Runs, !met && member.as_ref().is_some_and(is_known))
-        }
-        Some(_) => return None,
-        None if is_due_to_be_forgotten(cluster, subject, quiet, timing) => (Due::Forgotten, member.is_none()),
-        None => is_known_gone(cluster, member.as_ref()?, subject, quiet, timing)?,
-    };
-    let known = || member.as_ref().map_or_else(|| "not known".to_owned(), describe);
-    (!is_known).then(|| (due, known()))
+
+    let was_settled = cluster.timeline.quiet_before() >= SETTLED && has_old_seed(cluster, here.since.max(there.since));
+    let bound = if was_settled { timing.start_with_running_seed() } else { timing.start() };
+    if quiet < bound {
+        return None;
+    }
+
+    // A server that only just met the subject need not report its move.
+    if !was_settled && member.is_some_and(|member| is_up_to_date(&member.record, member.status, &there.engine)) {
+        return None;
+    }
+    Some(ExpectedStatus::Runs)
 }
 
-/// The fast path, which avoids computing bounds.
+/// Whether the observer's entry for a running subject is current, and it has reported the subject's last move.
 fn knows_all_of<D: Document>(cluster: &Cluster<D>, here: &Running<D>, subject: usize) -> bool {
-    let there = cluster.nodes[subject].running.as_ref();
-    there.zip(here.engine.record_and_status(&cluster.id_of(subject))).is_some_and(|(there, known)| {
-        is_up_to_date(known, &there.engine) && has_reported_move(cluster, here, subject, known.0)
-    })
+    let Some(there) = &cluster.nodes[subject].running else { return false };
+    let Some((known, status)) = here.engine.record_and_status(&cluster.id_of(subject)) else { return false };
+    is_up_to_date(known, status, &there.engine) && has_reported_move(cluster, here, subject, known)
 }
 
 /// A long-running observer must report an address change.
@@ -129,55 +148,79 @@ fn has_reported_move<D: Document>(cluster: &Cluster<D>, here: &Running<D>, subje
     cluster.nodes[subject].moved_at.since(here.since) < SETTLED || here.moved.get(&known.node) == Some(&known.addresses)
 }
 
-fn is_known_gone<D: Document>(
+/// Judges an entry for a subject that is down. Returns the expected status if the entry has missed its deadline.
+fn missed_end<D: Document>(
     cluster: &Cluster<D>,
     member: &Member,
     subject: usize,
     quiet: Duration,
     timing: &Timing,
-) -> Option<(Due, bool)> {
-    let (due, end, at) = *cluster.timeline.end_of(subject)?;
-    let settled = cluster.timeline.quiet_before() >= SETTLED;
-    let bound = match (due, end) {
-        (Due::Left, _) => timing.goodbye(),
-        _ if !settled || many_are_down(cluster) => return None,
-        (_, End::Power) => timing.silence(),
-        (_, End::Clean | End::Killed) => timing.refusal(),
-    };
-    if quiet < bound || !settled {
+) -> Option<ExpectedStatus> {
+    let end = cluster.timeline.end_of(subject)?;
+    if is_due_to_be_forgotten(cluster, end, quiet, timing) {
+        return Some(ExpectedStatus::Forgotten);
+    }
+    if quiet < detection_bound(cluster, end, timing)? {
         return None;
     }
-    let is_known = match due {
-        Due::Left => member.status == Status::Left,
-        Due::Failed | Due::Runs | Due::Forgotten => member.status == Status::Failed,
+
+    let (status, due) = if end.left_gracefully {
+        (Status::Left, ExpectedStatus::Left)
+    } else {
+        (Status::Failed, ExpectedStatus::Failed)
     };
-    // Gossiped ages are whole seconds.
-    Some((due, is_known && member.since + AGE_STEP >= at))
+    // The status must date from this end, not an earlier one. Gossiped ages are whole seconds.
+    let is_known = member.status == status && member.since + AGE_STEP >= end.at;
+    if is_known { None } else { Some(due) }
+}
+
+/// How soon all servers must know that a process has ended; `None` if no bound applies.
+fn detection_bound<D: Document>(cluster: &Cluster<D>, end: ProcessEnd, timing: &Timing) -> Option<Duration> {
+    if cluster.timeline.quiet_before() < SETTLED {
+        return None;
+    }
+    if end.left_gracefully {
+        return Some(timing.leave());
+    }
+    if many_are_down(cluster) {
+        return None;
+    }
+
+    match end.how {
+        End::Power => Some(timing.silence()),
+        End::Clean | End::Killed => Some(timing.refusal()),
+    }
 }
 
 fn many_are_down<D: Document>(cluster: &Cluster<D>) -> bool {
-    cluster.nodes.iter().filter(|node| node.running.is_none()).count() >= MANY
+    cluster.nodes.iter().filter(|node| node.running.is_none()).count() >= MANY_DOWN
 }
 
 /// A restart resets a server's expiry timer, so expiry is due only if some server has run since before the crash.
-fn is_due_to_be_forgotten<D: Document>(cluster: &Cluster<D>, subject: usize, quiet: Duration, timing: &Timing) -> bool {
-    let Some((due, _, at)) = cluster.timeline.end_of(subject) else { return false };
-    let retention = if *due == Due::Left { timing.config.left_retention } else { timing.config.failed_retention };
+fn is_due_to_be_forgotten<D: Document>(
+    cluster: &Cluster<D>,
+    end: ProcessEnd,
+    quiet: Duration,
+    timing: &Timing,
+) -> bool {
+    let retention = if end.left_gracefully { timing.config.left_retention } else { timing.config.failed_retention };
     let noticed = timing.silence() + timing.spread() + AGE_STEP;
-    let reported = timing.start_among_others() + timing.round();
-    let remembers = |node: usize| cluster.active(node).is_some_and(|here| here.since + SETTLED <= *at);
+    let reported = timing.start_with_running_seed() + timing.round();
+    let remembers = |node: usize| cluster.active(node).is_some_and(|here| here.since + SETTLED <= end.at);
     !many_are_down(cluster)
         && quiet >= reported
-        && cluster.now.since(*at) >= retention + noticed + reported
+        && cluster.now.since(end.at) >= retention + noticed + reported
         && (0..cluster.nodes.len()).any(remembers)
 }
 
+/// Whether some active seed had already run for [`SETTLED`] at the time `by`.
 fn has_old_seed<D: Document>(cluster: &Cluster<D>, by: Instant) -> bool {
     let is_old = |seed: usize| cluster.active(seed).is_some_and(|seed| by.since(seed.since) >= SETTLED);
     (0..cluster.nodes.len().min(SEEDS)).any(is_old)
 }
 
-fn is_up_to_date<D: Document>((known, status): (&Record, Status), there: &Engine<D>) -> bool {
+/// Whether an entry shows a server as alive, with its current process and addresses.
+fn is_up_to_date<D: Document>(known: &Record, status: Status, there: &Engine<D>) -> bool {
     let theirs = &there.me().record;
     status == Status::Alive && known.boot == theirs.boot && known.addresses == theirs.addresses
 }

@@ -1,16 +1,18 @@
 //! Observes trims and purges, and force-leaves members that hold them back.
+//!
+//! A *trim* drops a document's old changes, and a *purge* drops its tombstone. Both wait for all members, so the
+//! simulated operator *force-leaves* those that stay away. Nothing here applies to a run without a retention.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use knot_engine::documents::Document;
 use knot_engine::membership::Status;
-use knot_engine::{NodeId, Summary, UnplacedReason};
+use knot_engine::{Engine, NodeId, Summary, UnplacedReason};
 
 use super::cluster::Cluster;
 use crate::checker;
 use crate::checker::account::Accounting;
-use crate::checker::convergence::Seen;
+use crate::checker::convergence::{FinalReads, Gap};
 use crate::checker::edited::{Edits, Shown};
 use crate::checker::{Context, Facts, Invariant, Referee};
 use crate::models::network::Process;
@@ -18,19 +20,26 @@ use crate::scenario::Target;
 
 /// Remembers the heads of a tombstone, which the engine forgets when it purges the document.
 pub(super) fn note_tombstone<D: Document>(cluster: &mut Cluster<D>, facts: &Facts, node: usize, summary: &Summary) {
-    let (Some(_), Some(running)) = (&facts.trimmed, &mut cluster.nodes[node].running) else { return };
-    match running.engine.heads(&summary.id).filter(|_| summary.deleted) {
-        Some(heads) => running.tombstones.insert(summary.id.clone(), heads.to_vec()),
-        None => running.tombstones.remove(&summary.id),
-    };
+    if facts.trimmed.is_none() {
+        return;
+    }
+    let Some(running) = &mut cluster.nodes[node].running else { return };
+
+    if summary.deleted
+        && let Some(heads) = running.engine.heads(&summary.id)
+    {
+        running.tombstones.insert(summary.id.clone(), heads.to_vec());
+    } else {
+        running.tombstones.remove(&summary.id);
+    }
 }
 
 /// Records what a server has trimmed and purged since its last storage event.
 pub(super) fn note_expired<D: Document>(cluster: &mut Cluster<D>, referee: &mut Referee, node: usize) {
     let local = cluster.nodes[node].clock.read(cluster.now);
-    let (Some(trimmed), Some(running)) = (&mut referee.facts.trimmed, &mut cluster.nodes[node].running) else {
-        return;
-    };
+    let Some(trimmed) = &mut referee.facts.trimmed else { return };
+    let Some(running) = &mut cluster.nodes[node].running else { return };
+
     let before = std::mem::replace(&mut running.history, running.engine.history_status(local));
     let changes = running.history.trimmed_changes - before.trimmed_changes;
     let documents = running.history.purged_documents - before.purged_documents;
@@ -38,6 +47,8 @@ pub(super) fn note_expired<D: Document>(cluster: &mut Cluster<D>, referee: &mut 
     if changes > 0 {
         cluster.trace.log(cluster.now, node, || format!("has trimmed {changes} changes"));
     }
+
+    // The status only counts the purges. They hit the tombstones that the engine no longer knows.
     if documents > 0 {
         running.tombstones.retain(|id, heads| {
             let is_held = running.engine.heads(id).is_some();
@@ -48,6 +59,7 @@ pub(super) fn note_expired<D: Document>(cluster: &mut Cluster<D>, referee: &mut 
             is_held
         });
     }
+
     while let Some(notice) = running.engine.poll_notice() {
         cluster.trace.log(cluster.now, node, || notice.to_string());
     }
@@ -59,20 +71,26 @@ pub(super) fn note_expired<D: Document>(cluster: &mut Cluster<D>, referee: &mut 
 
 /// A server that has not met all peers when the first changes expire joins late.
 pub(super) fn note_late_join<D: Document>(cluster: &Cluster<D>, referee: &mut Referee) {
-    let (Some(trimmed), Some(history_ms)) = (&mut referee.facts.trimmed, cluster.scenario.bounds.history_ms) else {
-        return;
-    };
-    if cluster.now.as_micros() / 1_000_000 == (history_ms / 1_000).max(1) {
+    let Some(trimmed) = &mut referee.facts.trimmed else { return };
+    let Some(history_ms) = cluster.scenario.bounds.history_ms else { return };
+
+    let now_s = cluster.now.as_micros() / 1_000_000;
+    let first_expiry_s = (history_ms / 1_000).max(1);
+    if now_s == first_expiry_s {
         let mut running = cluster.nodes.iter().filter_map(|node| node.running.as_ref());
         trimmed.has_outsider |= running.any(|running| running.engine.members().count() < cluster.nodes.len());
     }
 }
 
-/// While faults last, the operator uses the first running server. Afterwards it uses every server.
+/// The processes on which the operator force-leaves members: the first running one while faults last, and afterwards
+/// all.
 pub(super) fn force_leavers<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Vec<Process> {
+    if facts.trimmed.is_none() {
+        return Vec::new();
+    }
+
     let count = if cluster.now >= cluster.scenario.quiet_at() { usize::MAX } else { 1 };
-    let nodes = (0..cluster.nodes.len()).filter(|_| facts.trimmed.is_some());
-    nodes.filter_map(|node| cluster.process_of(node)).take(count).collect()
+    (0..cluster.nodes.len()).filter_map(|node| cluster.process_of(node)).take(count).collect()
 }
 
 /// The members to force-leave on a server. While faults last, these are the unreachable members that hold trimming
@@ -80,44 +98,61 @@ pub(super) fn force_leavers<D: Document>(cluster: &Cluster<D>, facts: &Facts) ->
 pub(super) fn choose_absent<D: Document>(cluster: &mut Cluster<D>, referee: &mut Referee, by: usize) -> Vec<NodeId> {
     let is_quiet = cluster.now >= cluster.scenario.quiet_at();
     let after = cluster.scenario.bounds.force_leave_after_ms.map(Duration::from_millis);
+
     // A server takes requests once its start is durable.
     let Some(here) = cluster.active(by).filter(|here| here.tally.batches > 0) else { return Vec::new() };
     let status = here.engine.history_status(cluster.nodes[by].clock.read(cluster.now));
     let is_overdue = !is_quiet && after.is_some_and(|after| status.held_back >= after);
     let mut absent = status.held_back_by;
     absent.retain(|id| here.engine.member(id).is_none_or(|member| member.status != Status::Alive));
-    absent.retain(|id| {
-        let is_gone =
-            referee.facts.machines.present(*id).is_none_or(|node| is_quiet && cluster.nodes[node].held_down > 0);
-        if is_gone || is_overdue {
-            referee.facts.trimmed.iter_mut().for_each(|trimmed| trimmed.has_outsider |= !is_gone);
-            cluster.trace.log(cluster.now, by, || format!("force-leaves {id}"));
-            cluster.timeline.on_change(cluster.now);
-            cluster.calm.interrupt(cluster.now);
+
+    let mut chosen = Vec::new();
+    for id in absent {
+        let never_returns =
+            referee.facts.machines.present(id).is_none_or(|node| is_quiet && cluster.nodes[node].held_down > 0);
+        if !never_returns && !is_overdue {
+            continue;
         }
-        is_gone || is_overdue
-    });
-    absent
+
+        // A member that returns has missed stability rounds, so its changes may be late.
+        if !never_returns && let Some(trimmed) = &mut referee.facts.trimmed {
+            trimmed.has_outsider = true;
+        }
+        cluster.trace.log(cluster.now, by, || format!("force-leaves {id}"));
+        cluster.timeline.on_change(cluster.now);
+        cluster.calm.interrupt(cluster.now);
+        chosen.push(id);
+    }
+    chosen
 }
 
 /// The first overdue purge, trim or unplaced edit.
-pub(super) fn retention_gap<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Option<(Invariant, usize, String)> {
+pub(super) fn retention_gap<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Option<Gap> {
     let versions = cluster.scenario.bounds.retention()?.versions;
-    cluster.promised(facts).find_map(|(node, engine)| {
-        let is_overdue = |summary: &Summary| {
-            let Some(heads) = engine.heads(&summary.id) else { return false };
-            let is_long = D::COMPACTS && summary.changes - engine.history_start(&summary.id) > 2 * versions + 2;
-            summary.deleted || is_long && facts.ends_in_chain(heads, versions as usize + 2)
-        };
-        let overdue = engine.changes_since(0, usize::MAX).into_iter().find(is_overdue).map(|summary| {
-            let Summary { id, changes, deleted, .. } = summary;
+    for (node, engine) in cluster.core_engines(facts) {
+        let feed = engine.changes_since(0, usize::MAX);
+        let overdue = feed.into_iter().find(|summary| keeps_too_much(engine, facts, summary, versions));
+        if let Some(Summary { id, changes, deleted, .. }) = overdue {
             let status = engine.history_status(cluster.nodes[node].clock.read(cluster.now));
-            format!("{id} keeps changes {}..{changes}, deleted: {deleted}; {status:?}", engine.history_start(&id))
-        });
+            let detail =
+                format!("{id} keeps changes {}..{changes}, deleted: {deleted}; {status:?}", engine.history_start(&id));
+            return Some(Gap { invariant: Invariant::HistoryBounded, node, detail });
+        }
+
         let pending = engine.unplaced(0, usize::MAX).into_iter().find(|edit| edit.reason == UnplacedReason::Pending);
-        let detail = overdue.or(pending.map(|edit| format!("edits of {} are still pending", edit.document)))?;
-        Some((Invariant::HistoryBounded, node, detail))
-    })
+        if let Some(edit) = pending {
+            let detail = format!("edits of {} are still pending", edit.document);
+            return Some(Gap { invariant: Invariant::HistoryBounded, node, detail });
+        }
+    }
+    None
+}
+
+/// Whether a server has yet to purge or trim a document, if it is to keep `versions` versions.
+fn keeps_too_much<D: Document>(engine: &Engine<D>, facts: &Facts, summary: &Summary, versions: u32) -> bool {
+    let Some(heads) = engine.heads(&summary.id) else { return false };
+    let is_long = D::COMPACTS && summary.changes - engine.history_start(&summary.id) > 2 * versions + 2;
+    summary.deleted || (is_long && facts.ends_in_chain(heads, versions as usize + 2))
 }
 
 /// Compares a read of a trimmed document with the full history.
@@ -129,30 +164,40 @@ pub(super) fn check_trimmed_read<D: Document>(
     target: &Target,
     shown: Shown<'_>,
 ) {
-    let (Some(_), Some(running)) = (&cx.facts.trimmed, &cluster.nodes[node].running) else { return };
+    if cx.facts.trimmed.is_none() {
+        return;
+    }
+    let Some(running) = &cluster.nodes[node].running else { return };
     edits.watch_edits(target);
+
     let id = target.id();
-    if let Some(heads) = running.engine.heads(&id).filter(|_| running.engine.history_start(&id) > 0) {
+    if let Some(heads) = running.engine.heads(&id)
+        && running.engine.history_start(&id) > 0
+    {
         checker::trimmed::check_full_history::<D>(cx, (node, &id), heads, shown);
     }
 }
 
+/// Judges the final reads of a run with a retention.
 pub(super) fn audit_trimmed<D: Document>(
     cluster: &Cluster<D>,
     cx: &mut Context<'_>,
     edits: &mut Edits,
     accounting: &mut Accounting,
-    all: &BTreeMap<Target, Vec<(usize, Seen)>>,
+    reads: &FinalReads,
 ) {
-    let unplaced: Vec<_> = cluster.promised(cx.facts).flat_map(|(_, engine)| engine.unplaced(0, usize::MAX)).collect();
-    for (target, replicas) in all {
+    let unplaced: Vec<_> =
+        cluster.core_engines(cx.facts).flat_map(|(_, engine)| engine.unplaced(0, usize::MAX)).collect();
+    for (target, replicas) in reads {
         let Some((node, seen)) = replicas.first() else { continue };
-        let (Some(running), id) = (&cluster.nodes[*node].running, target.id()) else { continue };
+        let Some(running) = &cluster.nodes[*node].running else { continue };
+        let id = target.id();
         let heads = running.engine.heads(&id).unwrap_or_default();
+
         if let Some(etag) = seen.etag {
             let shown = Shown { etag, value: seen.value.as_ref(), revived: None, conflicts: Some(&seen.conflicts) };
             checker::trimmed::check_full_history::<D>(cx, (*node, &id), heads, shown);
         }
-        checker::trimmed::audit_trimmed(cx, edits, accounting, (target, replicas), heads, &unplaced);
+        checker::trimmed::audit_trimmed(cx, edits, accounting, target, replicas, heads, &unplaced);
     }
 }

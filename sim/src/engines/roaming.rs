@@ -1,4 +1,7 @@
 //! Clients that take heads to another server, which must either report them as missing or have all their ancestors.
+//!
+//! A client reads a history on one server, and asks a second server for the version at its heads. If that server
+//! returns the version, the client reads the history there too, and compares the two.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +11,7 @@ use knot_engine::{HistoryEntry, ReadError, VersionView};
 
 use super::cluster::Cluster;
 use super::queue::SimEvent;
-use super::versions::{counted, heads};
+use super::versions::{applied, heads};
 use crate::checker::{Context, Invariant};
 use crate::draw::Draw;
 use crate::models::network::Process;
@@ -17,7 +20,8 @@ use crate::scenario::Target;
 
 /// The share of history reads that continue on another server.
 const TRAVEL_PER_MILLE: u64 = 300;
-const TAKES_MAX_US: u64 = 500_000;
+/// The longest time until a client reaches the other server.
+const TRAVEL_MAX_US: u64 = 500_000;
 
 #[derive(Debug)]
 pub(super) struct Roaming {
@@ -29,6 +33,7 @@ impl Roaming {
         Self { travels: Draw::new(seed, "travels") }
     }
 
+    /// Sometimes sends a client that has read `history` on to another replica.
     pub(super) fn travel<D: Document>(
         &mut self,
         cluster: &mut Cluster<D>,
@@ -39,19 +44,22 @@ impl Roaming {
         if !self.travels.chance(TRAVEL_PER_MILLE) {
             return;
         }
+
         let holds = |node: &usize| *node != from && target.is_held_in(&cluster.nodes[*node].spec.zone);
         let others: Vec<usize> = (0..cluster.nodes.len()).filter(holds).collect();
         let heads = heads(history);
         if others.is_empty() || heads.is_empty() {
             return;
         }
+
         let to = *self.travels.pick(&others);
-        let at = cluster.now + Duration::from_micros(self.travels.between(0, TAKES_MAX_US));
-        let past = counted(history).map(|entry| entry.hash.clone()).collect();
-        cluster.insert(at, SimEvent::Arrives(to, Box::new(Carried { target, heads, past })));
+        let at = cluster.now + Duration::from_micros(self.travels.between(0, TRAVEL_MAX_US));
+        let past = applied(history).map(|entry| entry.hash.clone()).collect();
+        cluster.schedule(at, SimEvent::Arrives(to, Box::new(Carried { target, heads, past })));
     }
 }
 
+/// Asks the second server for the version. Returns its process, unless it is down.
 pub(super) fn on_arrival<D: Document>(cluster: &mut Cluster<D>, node: usize, carried: Carried) -> Option<Process> {
     let local = cluster.nodes[node].clock.read(cluster.now);
     let running = cluster.nodes[node].running.as_mut()?;
@@ -60,6 +68,7 @@ pub(super) fn on_arrival<D: Document>(cluster: &mut Cluster<D>, node: usize, car
     Some(Process { node, start: running.start })
 }
 
+/// Asks for the history, if the server has returned the version.
 pub(super) fn on_carried_version<D: Document>(
     cluster: &mut Cluster<D>,
     process: Process,
@@ -75,6 +84,7 @@ pub(super) fn on_carried_version<D: Document>(
     }
 }
 
+/// The second server's history must contain all that the client saw on the first.
 pub(super) fn check_carried(cx: &mut Context<'_>, node: usize, carried: &Carried, history: &[HistoryEntry]) {
     let held: BTreeSet<&str> = history.iter().map(|entry| entry.hash.as_str()).collect();
     if let Some(missing) = carried.past.iter().find(|hash| !held.contains(hash.as_str())) {

@@ -20,51 +20,56 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Routes {
     /// Since when a pair with an available relay has lacked a stream.
-    lacks: BTreeMap<(usize, usize), Instant>,
+    unconnected_since: BTreeMap<(usize, usize), Instant>,
 }
 
 impl Routes {
     pub(super) fn check_routes<D: Document>(&mut self, cluster: &Cluster<D>, cx: &mut Context<'_>) {
-        let direct = cluster.is_healthy();
+        let is_healthy = cluster.is_healthy();
         for node in 0..cluster.nodes.len() {
             for other in (0..cluster.nodes.len()).filter(|other| *other != node) {
                 self.expect_relay(cluster, cx, node, other);
-                if direct {
+                if is_healthy {
                     expect_direct(cluster, cx, node, other);
                 }
             }
         }
     }
 
-    /// Skipped if queues are too small for relaying.
+    /// Checks for how long `node` has lacked a stream to `other` although a relay was available.
     fn expect_relay<D: Document>(&mut self, cluster: &Cluster<D>, cx: &mut Context<'_>, node: usize, other: usize) {
         let pair = (node, other);
-        let cut = cluster.links.is_blocked(node, other) && cluster.links.is_blocked(other, node);
-        let peer = cluster.id_of(other);
-        let lacks = |here: &Running<D>| {
-            let is_live = here.engine.record_and_status(&peer).is_some_and(|(_, status)| status <= Status::Suspect);
-            is_live && here.engine.stream_to(peer).is_none()
-        };
-        let both = cluster.active(node).zip(cluster.active(other));
-        let needs_relay = cut && cluster.scenario.bounds.takes_all() && both.is_some_and(|(here, _)| lacks(here));
-        let joined = needs_relay.then(|| cluster.joined_for(node, other)).flatten();
-        let Some(joined) = joined else {
-            self.lacks.remove(&pair);
+        let available_for =
+            if needs_relay(cluster, node, other) { cluster.relay_available_for(node, other) } else { None };
+        let Some(available_for) = available_for else {
+            self.unconnected_since.remove(&pair);
             return;
         };
-        let since = *self.lacks.entry(pair).or_insert(cluster.now);
+
+        let since = *self.unconnected_since.entry(pair).or_insert(cluster.now);
         if !cluster.scenario.nodes.iter().any(|node| node.hostile) {
-            checker::connected::check_relayed(cx, node, other, cluster.now.since(since).min(joined));
+            checker::connected::check_relayed(cx, node, other, cluster.now.since(since).min(available_for));
         }
     }
 }
 
+/// Whether `node` is partitioned from a peer that it considers live, and has no stream to it.
+fn needs_relay<D: Document>(cluster: &Cluster<D>, node: usize, other: usize) -> bool {
+    let is_partitioned = cluster.links.is_blocked(node, other) && cluster.links.is_blocked(other, node);
+    // Reduced queues may be too small for relaying.
+    if !is_partitioned || !cluster.scenario.bounds.takes_all() || cluster.active(other).is_none() {
+        return false;
+    }
+
+    let Some(here) = cluster.active(node) else { return false };
+    let peer = cluster.id_of(other);
+    let is_live = here.engine.record_and_status(&peer).is_some_and(|(_, status)| status <= Status::Suspect);
+    is_live && here.engine.stream_to(peer).is_none()
+}
+
 pub(super) fn has_relayed_streams<D: Document>(cluster: &Cluster<D>) -> bool {
-    let uses_relay = |node: usize| {
-        let others = 0..cluster.nodes.len();
-        cluster.active(node).is_some_and(|here| others.into_iter().any(|other| is_relayed(cluster, here, other)))
-    };
-    (0..cluster.nodes.len()).any(uses_relay)
+    let mut active = (0..cluster.nodes.len()).filter_map(|node| cluster.active(node));
+    active.any(|here| (0..cluster.nodes.len()).any(|other| is_relayed(cluster, here, other)))
 }
 
 /// Extends the run while streams are still relayed.
@@ -84,8 +89,10 @@ fn is_relayed<D: Document>(cluster: &Cluster<D>, here: &Running<D>, other: usize
     here.engine.stream_to(peer).is_some() && !here.engine.is_direct_to(peer)
 }
 
+/// Checks for how long a stream has stayed relayed in a healthy cluster.
 fn expect_direct<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, node: usize, other: usize) {
-    let Some((here, there)) = cluster.active(node).zip(cluster.active(other)) else { return };
+    let Some(here) = cluster.active(node) else { return };
+    let Some(there) = cluster.active(other) else { return };
     if is_relayed(cluster, here, other) {
         let healthy_for = cluster.both_healthy_for(here, there);
         let retry = cluster.nodes[node].membership().better_retry;

@@ -14,6 +14,7 @@ use crate::models::network::Process;
 use crate::observation::watch::{End, Watch};
 use crate::scenario::Scenario;
 
+/// A world that its caller advances step by step. It has no final audit.
 pub(crate) struct Manual<D: Document>(World<D>);
 
 impl<D: Document> Manual<D> {
@@ -37,7 +38,7 @@ impl<D: Document> Manual<D> {
         self.0.cluster.links.counts.frames
     }
 
-    /// Returns false after a violation.
+    /// Runs the world for `time`. Returns false after a violation.
     pub(crate) fn advance(&mut self, time: Duration) -> bool {
         let end = self.0.cluster.now + time;
         self.0.run_until(end);
@@ -48,6 +49,7 @@ impl<D: Document> Manual<D> {
         self.0.cluster.now
     }
 
+    /// The first violation, if any.
     pub(crate) fn broken(&self) -> Option<String> {
         self.0.referee.violations.first().map(ToString::to_string)
     }
@@ -60,8 +62,9 @@ impl<D: Document> Manual<D> {
         self.0.cluster.nodes.iter().filter_map(|node| Some((node.index, &node.running.as_ref()?.engine)))
     }
 
+    /// Schedules a server's start for now.
     pub(crate) fn begin(&mut self, node: usize) {
-        self.0.cluster.insert(self.0.cluster.now, SimEvent::Start(node));
+        self.0.cluster.schedule(self.0.cluster.now, SimEvent::Start(node));
     }
 
     /// Kills a server's process; its host refuses connections.
@@ -80,26 +83,30 @@ impl<D: Document> Manual<D> {
         self.advance(Duration::from_micros(1));
         let mut records: Vec<_> = self.engines().map(|(_, engine)| engine.me().record.clone()).collect();
         records.sort_by_key(|record| record.node);
+
         for node in 0..self.0.cluster.nodes.len() {
-            if let Some(running) = &mut self.0.cluster.nodes[node].running {
-                running.engine.introduce(&records, self.0.cluster.now);
-                // An introduction emits no events, and only small clusters are checked for those.
-                let others = records.iter().filter(|it| it.node != running.engine.me().record.node);
-                running
-                    .reported
-                    .extend(others.filter(|_| records.len() <= SERVERS_MAX).map(|it| (it.node, Status::Alive)));
-                let process = Process { node, start: running.start };
-                self.0.drain(process);
+            let Some(running) = &mut self.0.cluster.nodes[node].running else { continue };
+            running.engine.introduce(&records, self.0.cluster.now);
+
+            // An introduction emits no events, and only small clusters are checked for those.
+            if records.len() <= SERVERS_MAX {
+                let me = running.engine.me().record.node;
+                let others = records.iter().filter(|record| record.node != me);
+                running.reported.extend(others.map(|record| (record.node, Status::Alive)));
             }
+
+            let process = Process { node, start: running.start };
+            self.0.drain(process);
         }
     }
 
     /// Runs the scenario's operation with this index now.
     pub(crate) fn operate(&mut self, index: usize) {
         let asked = clients::on_operation(&mut self.0.cluster, &mut self.0.referee, index);
-        self.0.drain_some(asked);
+        self.0.drain_if_asked(asked);
     }
 
+    /// The entry for `node` in the member table of `observer`.
     pub(crate) fn seen(&self, observer: &Engine<D>, node: usize) -> Option<(Status, Member)> {
         let member = observer.member(&self.0.cluster.nodes[node].key.node_id())?;
         Some((member.status, member))

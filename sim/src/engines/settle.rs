@@ -1,4 +1,7 @@
-//! The end of a run: waits for convergence, audits every server and measures idle traffic.
+//! Waits for the cluster to settle after the faults have stopped.
+//!
+//! A cluster has *settled* when no [`Gap`] is left: views and replicas agree, all requests are answered, all streams
+//! are open, and expired history is dropped.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,11 +10,11 @@ use knot_engine::documents::Document;
 use knot_engine::{DocumentView, Engine, HistoryEntry, ReadError, VersionView};
 
 use super::cluster::Cluster;
-use super::unchanged::Asked;
+use super::unchanged::NoopEdit;
 use super::upgrades::Upgrades;
 use super::{World, pairs, retention};
 use crate::checker;
-use crate::checker::convergence::{Replica, root_gap, settle_bound};
+use crate::checker::convergence::{Gap, ReplicaStatus, root_gap, settle_bound};
 use crate::checker::{Facts, Invariant, Referee};
 use crate::models::hostile::Hostile;
 use crate::models::ledger::Outcome;
@@ -20,13 +23,16 @@ pub(super) const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// The longest restart after the last fault.
 const STARTS_WITHIN: Duration = Duration::from_secs(3);
 
+/// The answers to the audit's own requests, by server.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
     pub(super) values: BTreeMap<usize, Result<DocumentView, ReadError>>,
     pub(super) histories: BTreeMap<usize, Vec<HistoryEntry>>,
+    /// `None` stands for a failure that a fault excuses.
     pub(super) versions: BTreeMap<usize, Option<Result<VersionView, ReadError>>>,
     pub(super) versions_asked: usize,
-    pub(super) unchanged: Option<Asked>,
+    /// The current no-op edit.
+    pub(super) unchanged: Option<NoopEdit>,
 }
 
 impl Answers {
@@ -39,26 +45,27 @@ impl Answers {
     }
 }
 
-/// Returns the time from the last fault to convergence.
+/// Runs the world until it has settled, and returns the time from the last fault. `None` if the run ends first.
 pub(super) fn settle<D: Document>(world: &mut World<D>) -> Option<Duration> {
-    let quiet = world.cluster.now;
-    world.run_until(quiet + STARTS_WITHIN);
+    let faults_ended = world.cluster.now;
+    world.run_until(faults_ended + STARTS_WITHIN);
     write_off_dead_disks(&world.cluster, &mut world.referee);
+
+    // The deadline counts from when the data that faults have delayed has arrived.
     let outside = &world.referee.facts.outside;
-    let lines_are_clear = world.cluster.streams.clear_at(|node| !outside.contains(&node));
-    let since = world.cluster.calm.last_disturbance().max(quiet).max(lines_are_clear);
+    let streams_clear_at = world.cluster.streams.clear_at(|node| !outside.contains(&node));
+    let since = world.cluster.calm.last_disturbance().max(faults_ended).max(streams_clear_at);
     let end = since + settle_bound(world.cluster.nodes.len());
+
     loop {
         if world.is_over() {
             return None;
         }
-        let Some((invariant, node, detail)) =
-            difference(&world.cluster, &world.referee.facts, &world.hostile, &world.upgrades)
-        else {
+        let Some(gap) = first_gap(&world.cluster, &world.referee.facts, &world.hostile, &world.upgrades) else {
             return Some(world.cluster.now.since(since));
         };
         if world.cluster.now >= end {
-            world.referee.at(world.cluster.now).report(invariant, node, || detail);
+            gap.report(&mut world.referee.at(world.cluster.now));
             return None;
         }
         let next = world.cluster.now + CHECK_EVERY;
@@ -77,19 +84,14 @@ fn write_off_dead_disks<D: Document>(cluster: &Cluster<D>, referee: &mut Referee
 }
 
 /// The first reason why the cluster has not settled. Stops early, because comparing all views is quadratic.
-fn difference<D: Document>(
-    cluster: &Cluster<D>,
-    facts: &Facts,
-    hostile: &Hostile,
-    upgrades: &Upgrades,
-) -> Option<(Invariant, usize, String)> {
+fn first_gap<D: Document>(cluster: &Cluster<D>, facts: &Facts, hostile: &Hostile, upgrades: &Upgrades) -> Option<Gap> {
     let replicas = replicas(cluster, facts);
     let gap = |(node, engine): (usize, &Engine<D>)| {
         let members: Vec<_> = engine.members().collect();
         checker::convergence::view_gap(facts, node, &members, &replicas)
     };
     cluster
-        .promised(facts)
+        .core_engines(facts)
         .find_map(gap)
         .or_else(|| root_gap(&replicas, !hostile.has_forged()))
         .or_else(|| unanswered(cluster, facts))
@@ -98,25 +100,25 @@ fn difference<D: Document>(
         .or_else(|| retention::retention_gap(cluster, facts))
 }
 
-pub(super) fn replicas<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Vec<Replica> {
-    let replica = |(node, engine): (usize, &Engine<D>)| {
-        let (me, scopes) = (engine.me().clone(), engine.scopes());
-        Replica { node, me, scopes }
-    };
-    cluster.promised(facts).map(replica).collect()
+/// The status of each running server in the healed core.
+pub(super) fn replicas<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Vec<ReplicaStatus> {
+    let engines = cluster.core_engines(facts);
+    engines.map(|(node, engine)| ReplicaStatus { node, me: engine.me().clone(), scopes: engine.scopes() }).collect()
 }
 
-fn unanswered<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Option<(Invariant, usize, String)> {
-    let outside = |node: &usize| facts.outside.contains(node);
-    let asked = cluster.nodes.iter().filter(|node| !outside(&node.index));
-    let mut reads = asked.filter_map(|node| Some((node.index, node.running.as_ref()?.reads.values().next()?)));
-    if let Some((node, read)) = reads.next() {
-        return Some((Invariant::Answered, node, format!("a read has no answer: {read:?}")));
+/// The first read or write that a server in the healed core has not answered.
+fn unanswered<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Option<Gap> {
+    for node in cluster.nodes.iter().filter(|node| !facts.outside.contains(&node.index)) {
+        if let Some(running) = &node.running
+            && let Some(read) = running.reads.values().next()
+        {
+            let detail = format!("a read has no answer: {read:?}");
+            return Some(Gap { invariant: Invariant::Answered, node: node.index, detail });
+        }
     }
-    let pending = |outcome: &Outcome| *outcome == Outcome::Pending;
-    let mut writes = facts.ledger.writes().filter(|write| !outside(&write.operation.node));
-    let write = writes.find(|write| pending(&write.outcome))?;
-    let node = write.operation.node;
+
+    let mut writes = facts.ledger.writes().filter(|write| !facts.outside.contains(&write.operation.node));
+    let write = writes.find(|write| write.outcome == Outcome::Pending)?;
     let detail = format!("w{} was asked at {}", write.operation.id, write.asked);
-    Some((Invariant::Answered, node, detail))
+    Some(Gap { invariant: Invariant::Answered, node: write.operation.node, detail })
 }

@@ -8,7 +8,7 @@ use super::circuits::Circuits;
 use super::cluster::Cluster;
 use super::queue::SimEvent;
 use crate::checker::Referee;
-use crate::models::hostile::{Between, Hostile};
+use crate::models::hostile::{Endpoints, Hostile};
 use crate::models::later::Later;
 use crate::models::network::{Plan, Process};
 use crate::models::node::ReadFor;
@@ -30,23 +30,26 @@ pub(super) fn send_forged<D: Document>(
         return;
     }
     let Some(to) = circuits.peer_of(cluster, &referee.facts, process, session) else { return };
-    let everybody: Vec<NodeId> = cluster.nodes.iter().map(|node| node.key.node_id()).collect();
-    let between = Between {
+
+    let members: Vec<NodeId> = cluster.nodes.iter().map(|node| node.key.node_id()).collect();
+    let endpoints = Endpoints {
         me: node.key.node_id(),
         my_zone: &node.spec.zone,
         their_zone: &cluster.nodes[to].spec.zone,
-        everybody: &everybody,
+        members: &members,
     };
-    let frames = hostile.frames(between, sent);
+    let frames = hostile.frames(endpoints, sent);
     if !frames.is_empty() {
         referee.facts.on_forged(hostile);
     }
+
     for frame in frames {
         cluster.trace.log(cluster.now, process.node, || format!("sends n{to} a forged frame of {} bytes", frame.len()));
-        circuits.put(cluster, end, frame, plan);
+        circuits.send(cluster, end, frame, plan);
     }
-    if let Some(target) = hostile.read_by_others() {
-        cluster.insert(cluster.now, SimEvent::ForgedRead(to, target));
+
+    if let Some(target) = hostile.draw_read() {
+        cluster.schedule(cluster.now, SimEvent::ForgedRead(to, target));
     }
 }
 
@@ -62,7 +65,7 @@ pub(super) fn on_forged_read<D: Document>(
     if let Some(running) = &mut cluster.nodes[node].running {
         let read = running.engine.read(&target.id(), false, local);
         running.expect(read, ReadFor::ForgedRead);
-        if let Some((document, review)) = hostile.reviewed_by_others(target) {
+        if let Some((document, review)) = hostile.draw_review(target) {
             cluster.trace.log(cluster.now, node, || format!("reviews {document}: {review:?}"));
             let asked = running.engine.review(&document, review, local);
             running.expect(asked, ReadFor::Review);
@@ -71,6 +74,7 @@ pub(super) fn on_forged_read<D: Document>(
     Some(process)
 }
 
+/// Lets a server of a later version follow a real datagram with an unknown one.
 pub(super) fn send_unknown<D: Document>(cluster: &mut Cluster<D>, later: &mut Later, node: usize, to: usize) {
     let to = cluster.nodes[to].key.node_id();
     if is_later(cluster, node)
@@ -81,7 +85,7 @@ pub(super) fn send_unknown<D: Document>(cluster: &mut Cluster<D>, later: &mut La
     }
 }
 
-/// Unknown messages stop with the faults, so that idle budgets apply.
+/// Whether a server sends unknown messages now. They stop with the faults, so that idle budgets apply.
 pub(super) fn is_later<D: Document>(cluster: &Cluster<D>, node: usize) -> bool {
     cluster.nodes[node].spec.later_version && cluster.now < cluster.scenario.quiet_at()
 }

@@ -8,12 +8,13 @@ use knot_engine::Instant;
 use knot_engine::membership::Config;
 
 use super::SERVERS_MAX;
-use crate::checker::propagation::{Due, Timing};
+use crate::checker::propagation::Timing;
 use crate::observation::watch::End;
-use crate::scenario::{FaultKind, NodeSpec, Scenario, Spread};
+use crate::scenario::{FaultKind, Scenario, Spread};
 
 /// Events this close count as one, such as a leave and the following exit.
 const AT_ONCE: Duration = Duration::from_secs(3);
+/// How long streams may still suffer from a fault that has ended.
 const STREAMS_RECOVER: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -25,9 +26,18 @@ pub(super) struct Timeline {
     /// The quiet time before `changed_at`.
     quiet_before: Duration,
     /// The last fault other than a crash or leave.
-    wrong_at: Option<Instant>,
+    other_fault_at: Option<Instant>,
     /// How each server's process last ended, and when.
-    ended: BTreeMap<usize, (Due, End, Instant)>,
+    ended: BTreeMap<usize, ProcessEnd>,
+}
+
+/// How and when a process ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ProcessEnd {
+    /// Whether it announced its leave, so that peers should see it as left instead of failed.
+    pub(super) left_gracefully: bool,
+    pub(super) how: End,
+    pub(super) at: Instant,
 }
 
 impl Timeline {
@@ -35,6 +45,7 @@ impl Timeline {
         Self { timing: timing(scenario, config).map(Arc::new), ..Self::default() }
     }
 
+    /// Records a start, a stop or another event that restarts the deadlines.
     pub(super) fn on_change(&mut self, now: Instant) {
         let quiet = now.since(self.changed_at);
         if quiet > AT_ONCE {
@@ -45,75 +56,104 @@ impl Timeline {
 
     /// A fault begins or ends.
     pub(super) fn on_fault(&mut self, kind: &FaultKind, now: Instant) {
-        if !is_end(kind) {
-            self.wrong_at = Some(now);
+        if !is_crash_or_leave(kind) {
+            self.other_fault_at = Some(now);
         }
         self.on_change(now);
     }
 
-    pub(super) const fn on_trouble(&mut self, now: Instant) {
-        self.wrong_at = Some(now);
+    /// Records that a fault other than a crash or leave is still active.
+    pub(super) const fn on_other_fault(&mut self, now: Instant) {
+        self.other_fault_at = Some(now);
     }
 
     /// The time since the last change, if timing bounds apply and the streams have recovered from other faults.
     pub(super) fn quiet(&self, now: Instant) -> Option<(Duration, Arc<Timing>)> {
-        let is_recovered = self.wrong_at.is_none_or(|at| now.since(at) >= STREAMS_RECOVER);
-        Some((now.since(self.changed_at), Arc::clone(self.timing.as_ref().filter(|_| is_recovered)?)))
+        if self.other_fault_at.is_some_and(|at| now.since(at) < STREAMS_RECOVER) {
+            return None;
+        }
+        let timing = self.timing.as_ref()?;
+        Some((now.since(self.changed_at), Arc::clone(timing)))
     }
 
     pub(super) const fn quiet_before(&self) -> Duration {
         self.quiet_before
     }
 
-    pub(super) fn end_of(&self, node: usize) -> Option<&(Due, End, Instant)> {
-        self.ended.get(&node)
+    pub(super) fn end_of(&self, node: usize) -> Option<ProcessEnd> {
+        self.ended.get(&node).copied()
     }
 
     pub(super) fn changed_at(&self) -> Instant {
         self.changed_at
     }
 
-    /// `None` after a graceful leave.
+    /// When a server's process last ended; `None` if it never has, or left gracefully.
     pub(super) fn died_at(&self, node: usize) -> Option<Instant> {
-        self.ended.get(&node).filter(|(due, ..)| *due == Due::Failed).map(|(.., at)| *at)
+        let end = self.end_of(node)?;
+        if end.left_gracefully { None } else { Some(end.at) }
     }
 
     /// Whether crashes and leaves were the only faults.
-    pub(super) fn is_untroubled(&self) -> bool {
-        self.wrong_at.is_none()
+    pub(super) fn had_only_crashes_and_leaves(&self) -> bool {
+        self.other_fault_at.is_none()
     }
 
-    pub(super) fn ends(&mut self, node: usize, left: bool, end: End, now: Instant) {
-        self.ended.insert(node, (if left { Due::Left } else { Due::Failed }, end, now));
+    pub(super) fn on_process_end(&mut self, node: usize, left_gracefully: bool, how: End, now: Instant) {
+        self.ended.insert(node, ProcessEnd { left_gracefully, how, at: now });
         self.on_change(now);
     }
 }
 
-pub(super) fn is_end(kind: &FaultKind) -> bool {
+pub(super) fn is_crash_or_leave(kind: &FaultKind) -> bool {
     matches!(kind, FaultKind::Crash { .. } | FaultKind::Stop { .. })
 }
 
-/// Timing bounds need a reliable network, accurate clocks and honest servers.
+/// The parameters of the scenario's timing bounds; `None` if no bounds apply.
 fn timing(scenario: &Scenario, config: Config) -> Option<Timing> {
-    let (usual, nodes) = (&scenario.network, &scenario.nodes);
-    let is_odd = |node: &NodeSpec| node.hostile || node.clock_drift_ppm != 0;
-    let is_punctual = usual.loss_per_mille_most() == 0
-        && usual.reorder_per_mille == 0
-        && !usual.links.iter().any(|link| link.bytes_per_s.is_some())
-        && matches!(usual.spread, Spread::Even)
-        && scenario.core.is_empty()
-        && nodes.len() <= SERVERS_MAX
-        && !nodes.iter().any(is_odd);
-    if !is_punctual {
+    let nodes = scenario.nodes.len();
+    if nodes > SERVERS_MAX || !has_predictable_timing(scenario) {
         return None;
     }
-    let zones = scenario.zones();
-    let of = |zone: &&str| nodes.iter().filter(|node| node.zone == **zone).count();
-    let most = zones.iter().map(of).max().unwrap_or(0);
-    let in_small: usize = zones.iter().map(of).filter(|count| *count < 4).sum();
-    let way = usual.links.iter().flat_map(|link| [Some(link.one_way_us), link.back_us]).flatten();
-    let zoned = if zones.len() > 1 { usual.far_us } else { 0 };
-    let latency_us = way.chain([usual.near_us, zoned]).max().unwrap_or(0);
-    let micros = 2 * latency_us * (100 + usual.jitter_percent) / 100 + scenario.disk.commit_max_us;
-    Some(Timing { config, nodes: nodes.len(), watched: most.max(in_small), round_trip: Duration::from_micros(micros) })
+    Some(Timing { config, nodes, watched: monitored_max(scenario), round_trip: round_trip_max(scenario) })
+}
+
+/// Timing bounds need a reliable network, accurate clocks and honest servers.
+fn has_predictable_timing(scenario: &Scenario) -> bool {
+    let network = &scenario.network;
+    let is_reliable = network.loss_per_mille_most() == 0
+        && network.reorder_per_mille == 0
+        && network.links.iter().all(|link| link.bytes_per_s.is_none())
+        && matches!(network.spread, Spread::Even);
+    let has_ordinary_servers = scenario.nodes.iter().all(|node| !node.hostile && node.clock_drift_ppm == 0);
+    is_reliable && has_ordinary_servers && scenario.core.is_empty()
+}
+
+/// The most members that one server monitors: the largest zone, or all small zones together.
+fn monitored_max(scenario: &Scenario) -> usize {
+    let mut largest_zone = 0;
+    let mut in_small_zones = 0;
+    for zone in scenario.zones() {
+        let size = scenario.nodes.iter().filter(|node| node.zone == zone).count();
+        largest_zone = size.max(largest_zone);
+        if size < 4 {
+            in_small_zones += size;
+        }
+    }
+    largest_zone.max(in_small_zones)
+}
+
+/// The longest round trip with full jitter, plus the longest commit.
+fn round_trip_max(scenario: &Scenario) -> Duration {
+    let network = &scenario.network;
+    let mut latency_us = network.near_us;
+    if scenario.zones().len() > 1 {
+        latency_us = latency_us.max(network.far_us);
+    }
+    for link in &network.links {
+        latency_us = latency_us.max(link.one_way_us).max(link.back_us.unwrap_or(0));
+    }
+
+    let round_trip_us = 2 * latency_us * (100 + network.jitter_percent) / 100;
+    Duration::from_micros(round_trip_us + scenario.disk.commit_max_us)
 }

@@ -1,7 +1,9 @@
 //! A simulated disk that loses unsynced data.
 //!
-//! `tail` overlays the durable image: a restart reads it, but a power cut discards it. Queued batches commit together,
-//! atomically and in order.
+//! The disk has two layers. The *durable image* holds the synced rows. The *tail* holds rows that were written but not
+//! synced, like a page cache. It overlays the image: a restart reads it, but a power cut discards it.
+//!
+//! Queued batches commit together, each atomically and all in order.
 
 #[cfg(test)]
 mod tests;
@@ -16,54 +18,68 @@ use knot_engine::{BatchId, LoadId, Query, StorageEvent, Table, Write};
 use crate::draw::Draw;
 use crate::scenario::DiskSpec;
 
+/// Writes that an engine asks to store atomically.
 #[derive(Clone, Debug)]
 pub(crate) struct Batch {
     pub(crate) id: BatchId,
+    /// Once a full disk has refused a batch, it refuses all batches up to that epoch.
     pub(crate) epoch: u32,
+    /// Whether the batch also makes the tail durable.
     pub(crate) rewrite_tail: bool,
     pub(crate) writes: Vec<Write>,
 }
 
+/// The result of one commit.
 #[derive(Debug)]
 pub(crate) struct Commit {
+    /// The engine's answer for each batch.
     pub(crate) events: Vec<StorageEvent>,
     pub(crate) durable: Vec<Batch>,
+    /// The batches that a full disk refused.
     pub(crate) refused: Vec<Batch>,
     /// Whether the commit also made the tail durable.
     pub(crate) tail_written: bool,
 }
 
 /// Offset of the quarantine reason in a stored change, 0 for none. The change follows it.
-const REASON: usize = 1;
+const REASON_OFFSET: usize = 1;
+/// The quarantine reason that [`Disk::quarantine`] writes.
 const DOES_NOT_APPLY: u8 = 7;
 /// The key of a change begins with the key of its document.
-const PLACE_BYTES: usize = 24;
+const DOCUMENT_KEY_BYTES: usize = 24;
 
 pub(crate) type Key = (Table, Bytes);
+/// The rows of all tables.
 pub(crate) type Image = BTreeMap<Key, Bytes>;
 
 /// Disk contents that can move between machines.
 #[derive(Debug, Default)]
-pub(crate) struct Folder {
+pub(crate) struct DiskContents {
     durable: Image,
     tail: BTreeMap<Key, Option<Bytes>>,
     backup: Option<Image>,
 }
 
+/// One server's disk, with its active faults.
 #[derive(Debug)]
 pub(crate) struct Disk {
     spec: DiskSpec,
     draw: Draw,
     durable: Image,
+    /// The unsynced rows; `None` is a removal.
     tail: BTreeMap<Key, Option<Bytes>>,
+    /// The batches for later commits.
     waiting: VecDeque<Batch>,
+    /// The batches of the current commit.
     in_flight: Vec<Batch>,
+    /// The highest epoch that has met a full disk.
     refused_epoch: Option<u32>,
     backup: Option<Image>,
     /// Extra latency per operation.
     pub(crate) slow: Option<Duration>,
     pub(crate) full: bool,
     pub(crate) reads_fail: bool,
+    /// Whether the sync of the next commit fails.
     pub(crate) fails_next: bool,
     /// After a failed sync, nothing is written until a restart.
     failed: bool,
@@ -94,12 +110,13 @@ impl Disk {
         self.begin_commit()
     }
 
+    /// Starts a commit if batches wait and none is running. Returns its duration.
     fn begin_commit(&mut self) -> Option<Duration> {
         if self.waiting.is_empty() || !self.in_flight.is_empty() {
             return None;
         }
-        let most = if self.spec.batches_max == 0 { usize::MAX } else { self.spec.batches_max };
-        self.in_flight = self.waiting.drain(..self.waiting.len().min(most)).collect();
+        let batches_max = if self.spec.batches_max == 0 { usize::MAX } else { self.spec.batches_max };
+        self.in_flight = self.waiting.drain(..self.waiting.len().min(batches_max)).collect();
         Some(self.latency())
     }
 
@@ -110,10 +127,11 @@ impl Disk {
         self.slow.map_or(drawn, |slow| drawn + slow)
     }
 
-    /// Also returns the duration of the next commit, if batches are queued.
+    /// Completes the current commit. If more batches wait, starts the next commit and returns its duration too.
     pub(crate) fn finish_commit(&mut self) -> (Commit, Option<Duration>) {
         let mut commit = Commit { events: Vec::new(), durable: Vec::new(), refused: Vec::new(), tail_written: false };
         let fails = std::mem::take(&mut self.fails_next);
+
         for batch in std::mem::take(&mut self.in_flight) {
             if self.failed {
                 commit.events.push(StorageEvent::Failed(batch.id));
@@ -131,10 +149,12 @@ impl Disk {
             }
         }
         self.failed |= fails;
+
         let next = self.begin_commit();
         (commit, next)
     }
 
+    /// Whether a batch is refused: the disk is full, or has already refused this epoch.
     fn refuses(&mut self, epoch: u32) -> bool {
         if self.full {
             self.refused_epoch = self.refused_epoch.max(Some(epoch));
@@ -162,15 +182,16 @@ impl Disk {
     }
 
     /// Drops queued batches. A random prefix of the current commit survives, either synced or in the tail.
-    pub(crate) fn crash(&mut self, power: bool) {
+    pub(crate) fn crash(&mut self, is_power_cut: bool) {
         self.waiting.clear();
         let mut in_flight = std::mem::take(&mut self.in_flight);
         if std::mem::take(&mut self.failed) {
             in_flight.clear();
         }
+
         let kept = self.draw.index(in_flight.len() + 1);
         let synced = self.draw.chance(500);
-        if power {
+        if is_power_cut {
             self.tail.clear();
         }
         for batch in in_flight.into_iter().take(kept) {
@@ -179,7 +200,7 @@ impl Disk {
             }
             if synced {
                 self.make_durable(&batch);
-            } else if !power {
+            } else if !is_power_cut {
                 self.keep_in_tail(batch);
             }
         }
@@ -192,38 +213,45 @@ impl Disk {
     }
 
     /// Quarantines the matching changes and returns their count.
-    pub(crate) fn refuse(&mut self, mut is_refused: impl FnMut(&Bytes) -> bool) -> usize {
-        let tail = &self.tail;
-        let changes = self.durable.iter_mut().filter(|(key, _)| key.0 == Table::Changes && !tail.contains_key(key));
-        let mut refused = Vec::new();
-        for ((_, key), stored) in changes {
-            if stored.get(REASON) == Some(&0) && is_refused(&stored.slice(REASON + 1..)) {
+    pub(crate) fn quarantine(&mut self, mut is_refused: impl FnMut(&Bytes) -> bool) -> usize {
+        let mut documents = Vec::new();
+        for (row, stored) in &mut self.durable {
+            let (table, key) = row;
+            if *table != Table::Changes || self.tail.contains_key(row) {
+                continue;
+            }
+            if stored.get(REASON_OFFSET) == Some(&0) && is_refused(&stored.slice(REASON_OFFSET + 1..)) {
                 let mut bytes = stored.to_vec();
-                bytes[REASON] = DOES_NOT_APPLY;
+                bytes[REASON_OFFSET] = DOES_NOT_APPLY;
                 *stored = bytes.into();
-                refused.push(key.slice(..PLACE_BYTES));
+                documents.push(key.slice(..DOCUMENT_KEY_BYTES));
             }
         }
+
         // The release that refused them stored no values.
-        for place in &refused {
-            let value = (Table::Meta, [VALUE_PREFIX, place].concat().into());
+        for document in &documents {
+            let value = (Table::Meta, [VALUE_PREFIX, document].concat().into());
             self.durable.remove(&value);
             self.tail.remove(&value);
         }
-        refused.len()
+        documents.len()
     }
 
     /// Clears all faults.
-    pub(crate) fn mend(&mut self) {
-        (self.slow, self.full, self.reads_fail, self.fails_next) = (None, false, false, false);
+    pub(crate) fn clear_faults(&mut self) {
+        self.slow = None;
+        self.full = false;
+        self.reads_fail = false;
+        self.fails_next = false;
     }
 
-    pub(crate) fn lose(&mut self) {
+    /// Erases all rows.
+    pub(crate) fn erase(&mut self) {
         self.durable.clear();
         self.tail.clear();
     }
 
-    /// False if there is no backup.
+    /// Replaces the contents with the backup. Returns false if there is none.
     pub(crate) fn restore(&mut self) -> bool {
         let Some(backup) = self.backup.take() else {
             return false;
@@ -233,20 +261,22 @@ impl Disk {
         true
     }
 
-    pub(crate) fn copy(&self) -> Folder {
-        Folder { durable: self.visible(), ..Folder::default() }
+    /// What a copy of the data folder would contain.
+    pub(crate) fn copy(&self) -> DiskContents {
+        DiskContents { durable: self.visible(), ..DiskContents::default() }
     }
 
     /// Swaps the contents; active faults remain.
-    pub(crate) fn exchange(&mut self, folder: Folder) -> Folder {
-        let Folder { durable, tail, backup } = folder;
-        Folder {
+    pub(crate) fn exchange(&mut self, folder: DiskContents) -> DiskContents {
+        let DiskContents { durable, tail, backup } = folder;
+        DiskContents {
             durable: std::mem::replace(&mut self.durable, durable),
             tail: std::mem::replace(&mut self.tail, tail),
             backup: std::mem::replace(&mut self.backup, backup),
         }
     }
 
+    /// Whether no batch is pending and all rows are durable.
     pub(crate) fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.in_flight.is_empty() && self.tail.is_empty()
     }
@@ -264,49 +294,48 @@ impl Disk {
         image
     }
 
+    /// Answers a range query. The last row may take the answer past `bytes_max`.
     pub(crate) fn load(&self, load: LoadId, query: &Query) -> StorageEvent {
         if self.reads_fail {
             return StorageEvent::LoadFailed(load);
         }
-        let start = (query.table, query.start.clone());
-        let within = |key: &Key| key.0 == query.table && (query.end.is_empty() || key.1 < query.end);
+
         let mut bytes = 0;
-        let mut complete = true;
         let mut entries = Vec::new();
-        let mut durable = self.durable.range(start.clone()..).peekable();
-        let mut tail = self.tail.range(start..).peekable();
-        loop {
-            let next_durable = durable.peek().map(|(key, _)| *key);
-            let next_tail = tail.peek().map(|(key, _)| *key);
-            let (key, value) = match (next_durable, next_tail) {
-                (None, None) => break,
-                (Some(key), other) if other.is_none_or(|other| key < other) => {
-                    let value = durable.next().map(|(_, value)| value.clone());
-                    (key, value)
-                }
-                (under, Some(key)) => {
-                    if under == Some(key) {
-                        durable.next();
-                    }
-                    (key, tail.next().and_then(|(_, value)| value.clone()))
-                }
-                (Some(_), None) => break,
-            };
-            if !within(key) {
+        for ((table, key), value) in self.rows_from((query.table, query.start.clone())) {
+            let is_in_range = *table == query.table && (query.end.is_empty() || *key < query.end);
+            if !is_in_range {
                 break;
             }
             let Some(value) = value else { continue };
             if bytes >= query.bytes_max {
-                complete = false;
-                break;
+                return StorageEvent::Loaded { load, entries, complete: false };
             }
-            bytes += key.1.len() + value.len();
-            entries.push((key.1.clone(), value));
+            bytes += key.len() + value.len();
+            entries.push((key.clone(), value.clone()));
         }
-        StorageEvent::Loaded { load, entries, complete }
+        StorageEvent::Loaded { load, entries, complete: true }
+    }
+
+    /// Merges the image and the tail in key order. A row that the tail removes has no value.
+    fn rows_from(&self, start: Key) -> impl Iterator<Item = (&Key, Option<&Bytes>)> {
+        let mut durable = self.durable.range(start.clone()..).peekable();
+        let mut tail = self.tail.range(start..).peekable();
+        std::iter::from_fn(move || {
+            let next_in_tail = tail.peek().map(|(key, _)| *key);
+            if let Some((key, value)) = durable.next_if(|(key, _)| next_in_tail.is_none_or(|next| *key < next)) {
+                return Some((key, Some(value)));
+            }
+
+            // A row of the tail hides the durable row with the same key.
+            let (key, value) = tail.next()?;
+            durable.next_if(|(hidden, _)| *hidden == key);
+            Some((key, value.as_ref()))
+        })
     }
 }
 
+/// Writes a row, or removes it if `value` is `None`.
 fn set(image: &mut Image, key: Key, value: Option<Bytes>) {
     match value {
         Some(value) => image.insert(key, value),

@@ -7,10 +7,11 @@ use crate::draw::Draw;
 
 /// The chance that an unknown message follows a real one.
 const UNKNOWN_PER_MILLE: u64 = 100;
-/// Safely above all assigned types.
+/// The lowest type tag of an unknown message, safely above all assigned tags.
 const KIND_MIN: u8 = 100;
 const FRAME_BYTES_MAX: usize = 2_000;
 
+/// Draws the messages of a later release.
 #[derive(Debug)]
 pub(crate) struct Later(Draw);
 
@@ -19,10 +20,12 @@ impl Later {
         Self(draw)
     }
 
+    /// Sometimes returns an unknown frame to send after a real one.
     pub(crate) fn frame(&mut self) -> Option<Bytes> {
         self.maybe_message(FRAME_BYTES_MAX)
     }
 
+    /// Sometimes returns an unknown datagram to send after a real one.
     pub(crate) fn datagram(&mut self) -> Option<Bytes> {
         self.maybe_message(membership::DATAGRAM_BYTES_MAX)
     }
@@ -31,6 +34,7 @@ impl Later {
         if !self.0.chance(UNKNOWN_PER_MILLE) {
             return None;
         }
+
         let bytes = 1 + self.0.index(bytes_max - 1);
         let drawn = self.0.bytes();
         let kind = KIND_MIN + drawn[0] % (u8::MAX - KIND_MIN);

@@ -6,6 +6,7 @@ use knot_engine::Instant;
 
 use crate::scenario::{Operation, Target};
 
+/// What a client has learned about its write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Pending,
@@ -19,9 +20,11 @@ pub(crate) enum Outcome {
     Unknown,
 }
 
+/// A client's write.
 #[derive(Clone, Debug)]
 pub(crate) struct Write {
     pub operation: Operation,
+    /// When it reached its server.
     pub asked: Instant,
     pub outcome: Outcome,
     /// The write is allowed to be missing.
@@ -31,11 +34,13 @@ pub(crate) struct Write {
 }
 
 impl Write {
+    /// Whether reads of `target` may show this write. Only a refusal proves that it was not applied.
     pub(crate) fn may_show_in(&self, target: &Target) -> bool {
         self.operation.target == *target && !matches!(self.outcome, Outcome::Refused(_))
     }
 }
 
+/// The writes of a run, by operation id.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ledger {
     /// Whether a write may be lost with the only disk that holds it.
@@ -45,6 +50,7 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
+    /// Records a write as pending.
     pub(crate) fn ask(&mut self, operation: &Operation, now: Instant) {
         self.by_target.entry(operation.target.clone()).or_default().insert(operation.id);
         let operation = operation.clone();
@@ -52,15 +58,18 @@ impl Ledger {
         self.writes.insert(write.operation.id, write);
     }
 
+    /// Records the outcome of a write.
     pub(crate) fn settle(&mut self, id: u32, outcome: Outcome) {
         if let Some(write) = self.writes.get_mut(&id) {
             write.outcome = outcome;
         }
     }
 
+    /// Records that a write's only copy is gone. That excuses the write only if the scenario allows such a loss.
     pub(crate) fn lose_disk_of(&mut self, id: u32) {
         if let Some(write) = self.writes.get_mut(&id) {
-            (write.excused, write.only_disk_lost) = (self.loss_allowed, true);
+            write.only_disk_lost = true;
+            write.excused = self.loss_allowed;
         }
     }
 
@@ -81,6 +90,7 @@ impl Ledger {
         self.writes.values()
     }
 
+    /// Each written document, with the ids of its writes.
     pub(crate) fn targets(&self) -> impl Iterator<Item = (&Target, &BTreeSet<u32>)> {
         self.by_target.iter()
     }

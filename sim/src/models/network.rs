@@ -2,6 +2,10 @@
 //!
 //! A link is one direction between two servers. A blocked link drops datagrams and stalls streams. Retransmission backs
 //! off, so a stream resumes some time after its link does.
+//!
+//! A packet meets three sets of conditions: the *uplink* of each server, the *path* between their zones, and the faults
+//! of the link itself. The network has no event loop. Its methods append future events to a [`Plan`], which the caller
+//! schedules.
 
 mod faults;
 mod stream;
@@ -15,7 +19,7 @@ use bytes::Bytes;
 use knot_engine::membership::Closed;
 use knot_engine::{Address, Instant, SessionEvent, SessionId};
 
-use self::faults::Weather;
+use self::faults::PacketFaults;
 pub(crate) use self::stream::Streams;
 use crate::draw::Draw;
 use crate::scenario::{NetworkSpec, NodeSpec, Spread};
@@ -38,53 +42,34 @@ const LOSS_MAX: u64 = 950;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Process {
     pub(crate) node: usize,
+    /// How often the server has started, including this time.
     pub(crate) start: u32,
 }
 
 /// A scheduled network event.
 #[derive(Debug)]
 pub(crate) enum Delivery {
-    Datagram {
-        to: usize,
-        bytes: Bytes,
-    },
-    Session {
-        to: Process,
-        session: SessionId,
-        event: SessionEvent,
-    },
+    /// A datagram reaches a server.
+    Datagram { to: usize, bytes: Bytes },
+    /// A process learns that its connection attempt has failed.
+    Session { to: Process, session: SessionId, event: SessionEvent },
+    /// A connection attempt reaches its target.
     Connect(Attempt),
-    Opened {
-        stream: u64,
-        side: usize,
-    },
-    Arrive {
-        stream: u64,
-        side: usize,
-        frame: Bytes,
-    },
-    Departed {
-        stream: u64,
-        side: usize,
-        bytes: usize,
-    },
-    Break {
-        stream: u64,
-        side: usize,
-        why: Closed,
-    },
+    /// One side learns that its stream is open.
+    Opened { stream: u64, side: usize },
+    /// A frame reaches `side`.
+    Arrive { stream: u64, side: usize, frame: Bytes },
+    /// A frame has left the send queue of `side`.
+    Departed { stream: u64, side: usize, bytes: usize },
+    /// One side learns that its stream is closed.
+    Break { stream: u64, side: usize, why: Closed },
     /// Retransmits on a stream that has stalled `since`.
-    Retry {
-        stream: u64,
-        since: Instant,
-    },
+    Retry { stream: u64, since: Instant },
     /// Times the stream out if it is still stalled.
-    GiveUp {
-        stream: u64,
-        since: Instant,
-    },
+    GiveUp { stream: u64, since: Instant },
 }
 
+/// An attempt to open a stream.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Attempt {
     pub(crate) from: Process,
@@ -102,12 +87,15 @@ pub(crate) fn arrivals(plan: &Plan) -> Vec<Instant> {
     copies.map(|(at, _)| *at).collect()
 }
 
+/// A machine. If it is up but has no process, it refuses connections.
 #[derive(Clone, Copy, Debug, Default)]
 struct Host {
     up: bool,
+    /// The start count of the running process.
     process: Option<u32>,
 }
 
+/// The traffic of a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) datagrams: u64,
@@ -118,13 +106,14 @@ pub(crate) struct Counts {
     pub(crate) unread_bytes: u64,
 }
 
+/// The faults and the random draws of one direction between two servers.
 #[derive(Debug)]
 struct Link {
     /// The number of active faults that block the link.
     blocked: u32,
     datagrams_blocked: u32,
     lag: Duration,
-    faults: Weather,
+    faults: PacketFaults,
     datagrams: Draw,
     streams: Box<Draw>,
     /// When a rate-limited link is free again.
@@ -136,7 +125,8 @@ struct Link {
 struct Limits(Vec<u64>);
 
 impl Limits {
-    fn add(&mut self, limit: u64, on: bool) {
+    /// Applies a limit, or lifts it if `on` is false.
+    fn set(&mut self, limit: u64, on: bool) {
         if on {
             self.0.push(limit);
         } else if let Some(at) = self.0.iter().position(|known| *known == limit) {
@@ -151,12 +141,17 @@ impl Limits {
 
 /// Faults on one server's uplink.
 #[derive(Clone, Debug, Default)]
-struct Access {
+struct Uplink {
     lag: Duration,
+    /// Limits on the bytes sent per second.
     rates: Limits,
+    /// Limits on the bytes that wait to be sent.
     queues: Limits,
+    /// Limits on the size of a datagram.
     mtus: Limits,
+    /// Limits on the bytes read from a stream per second.
     reads: Limits,
+    /// The number of active faults that stall its streams.
     streams_stalled: u32,
     busy_until: Instant,
 }
@@ -169,19 +164,21 @@ struct Path {
     bytes_per_s: Option<u64>,
 }
 
+/// The hosts, and the conditions between each two of them.
 #[derive(Debug)]
 pub(crate) struct Links {
     spec: NetworkSpec,
+    /// The zone index of each server.
     zones: Vec<usize>,
     /// Indexed by source zone, then destination zone.
     paths: Vec<Vec<Path>>,
     hosts: Vec<Host>,
-    /// Indexed by sender; created on first use.
+    /// The links by sender and receiver, each created on first use.
     links: Vec<BTreeMap<usize, Link>>,
     seed: u64,
-    access: Vec<Access>,
-    /// Applies to all links.
-    faults: Weather,
+    uplinks: Vec<Uplink>,
+    /// The faults that apply to all links.
+    faults: PacketFaults,
     pub(crate) counts: Counts,
 }
 
@@ -196,21 +193,22 @@ impl Links {
             hosts: vec![Host::default(); nodes.len()],
             links: nodes.iter().map(|_| BTreeMap::new()).collect(),
             seed,
-            access: vec![Access::default(); nodes.len()],
-            faults: Weather::default(),
+            uplinks: vec![Uplink::default(); nodes.len()],
+            faults: PacketFaults::default(),
             counts: Counts::default(),
         }
     }
 
     fn link(&mut self, from: usize, to: usize) -> &mut Link {
-        let (seed, hosts) = (self.seed, self.hosts.len());
+        let seed = self.seed;
+        let hosts = self.hosts.len();
         self.links[from].entry(to).or_insert_with(|| {
             let pair = from * hosts + to;
             Link {
                 blocked: 0,
                 datagrams_blocked: 0,
                 lag: Duration::ZERO,
-                faults: Weather::default(),
+                faults: PacketFaults::default(),
                 datagrams: Draw::new(seed, &format!("datagrams {pair}")),
                 streams: Box::new(Draw::new(seed, &format!("streams {pair}"))),
                 busy_until: Instant::ZERO,
@@ -218,7 +216,8 @@ impl Links {
         })
     }
 
-    fn has(&self, from: usize, to: usize) -> Option<&Link> {
+    /// The link, if it has been used. An unused link has no faults of its own.
+    fn existing_link(&self, from: usize, to: usize) -> Option<&Link> {
         self.links[from].get(&to)
     }
 
@@ -227,11 +226,12 @@ impl Links {
     }
 
     pub(crate) fn is_blocked(&self, from: usize, to: usize) -> bool {
-        self.has(from, to).is_some_and(|link| link.blocked > 0)
+        self.existing_link(from, to).is_some_and(|link| link.blocked > 0)
     }
 
+    /// Whether streams between two servers stall. A stream needs both directions.
     fn stalls(&self, one: usize, other: usize) -> bool {
-        let stalled = |node: usize| self.access[node].streams_stalled > 0;
+        let stalled = |node: usize| self.uplinks[node].streams_stalled > 0;
         self.is_blocked(one, other) || self.is_blocked(other, one) || stalled(one) || stalled(other)
     }
 
@@ -249,15 +249,16 @@ impl Links {
 
     /// One-way latency without jitter.
     pub(crate) fn base_latency(&self, from: usize, to: usize) -> Duration {
-        let lag = self.has(from, to).map_or(Duration::ZERO, |link| link.lag);
-        self.path(from, to).latency + self.access[from].lag + self.access[to].lag + lag
+        let lag = self.existing_link(from, to).map_or(Duration::ZERO, |link| link.lag);
+        self.path(from, to).latency + self.uplinks[from].lag + self.uplinks[to].lag + lag
     }
 
-    fn faults(&self, from: usize, to: usize) -> Weather {
-        self.has(from, to).map_or(self.faults, |link| link.faults.and(self.faults))
+    fn faults(&self, from: usize, to: usize) -> PacketFaults {
+        self.existing_link(from, to).map_or(self.faults, |link| link.faults.and(self.faults))
     }
 
-    fn loss_in(&self, faults: Weather, from: usize, to: usize) -> u64 {
+    /// The combined loss of the network, the path and `faults`, per thousand.
+    fn loss_in(&self, faults: PacketFaults, from: usize, to: usize) -> u64 {
         (self.spec.loss_per_mille + self.path(from, to).loss + faults.loss).min(LOSS_MAX)
     }
 
@@ -274,15 +275,17 @@ impl Links {
         })
     }
 
-    /// When a packet's last byte leaves, given the rate limits.
+    /// Queues a packet behind the rate limits of the uplink and the path. Returns when its last byte leaves.
     fn departs(&mut self, from: usize, to: usize, bytes: usize, now: Instant) -> Instant {
         let takes = |rate: u64| Duration::from_micros((bytes as u64).saturating_mul(1_000_000) / rate.max(1));
         let mut at = now;
-        let access = &mut self.access[from];
-        if let Some(rate) = access.rates.least() {
-            at = access.busy_until.max(at) + takes(rate);
-            access.busy_until = at;
+
+        let uplink = &mut self.uplinks[from];
+        if let Some(rate) = uplink.rates.least() {
+            at = uplink.busy_until.max(at) + takes(rate);
+            uplink.busy_until = at;
         }
+
         if let Some(rate) = self.path(from, to).bytes_per_s {
             let link = self.link(from, to);
             at = link.busy_until.max(at) + takes(rate);
@@ -291,28 +294,36 @@ impl Links {
         at
     }
 
+    /// Whether a packet would overflow the queue of a rate-limited uplink or path.
     fn is_queue_full(&self, from: usize, to: usize, bytes: usize, now: Instant) -> bool {
-        let waits = |busy_until: Instant, rate: u64| {
+        let queued_bytes = |busy_until: Instant, rate: u64| {
             let micros = u64::try_from(busy_until.since(now).as_micros()).unwrap_or(u64::MAX);
             micros.saturating_mul(rate) / 1_000_000 + bytes as u64
         };
-        let access = &self.access[from];
-        let own = access.rates.least().map(|rate| waits(access.busy_until, rate));
-        let busy_until = self.has(from, to).map_or(Instant::ZERO, |link| link.busy_until);
-        let shared = self.path(from, to).bytes_per_s.map(|rate| waits(busy_until, rate));
-        own.is_some_and(|waiting| waiting > access.queues.least().unwrap_or(LINK_QUEUE_BYTES))
-            || shared.is_some_and(|waiting| waiting > LINK_QUEUE_BYTES)
+
+        let uplink = &self.uplinks[from];
+        if let Some(rate) = uplink.rates.least()
+            && queued_bytes(uplink.busy_until, rate) > uplink.queues.least().unwrap_or(LINK_QUEUE_BYTES)
+        {
+            return true;
+        }
+
+        let Some(rate) = self.path(from, to).bytes_per_s else { return false };
+        let busy_until = self.existing_link(from, to).map_or(Instant::ZERO, |link| link.busy_until);
+        queued_bytes(busy_until, rate) > LINK_QUEUE_BYTES
     }
 
+    /// Whether a datagram is certain to be dropped: it is blocked, exceeds an MTU or meets a full queue.
     fn drops(&self, from: usize, to: usize, bytes: usize, now: Instant) -> bool {
         let is_blocked = |link: &Link| link.blocked > 0 || link.datagrams_blocked > 0;
-        let too_long = |node: usize| self.access[node].mtus.least().is_some_and(|most| bytes as u64 > most);
-        self.has(from, to).is_some_and(is_blocked)
+        let too_long = |node: usize| self.uplinks[node].mtus.least().is_some_and(|mtu| bytes as u64 > mtu);
+        self.existing_link(from, to).is_some_and(is_blocked)
             || too_long(from)
             || too_long(to)
             || self.is_queue_full(from, to, bytes, now)
     }
 
+    /// Plans the arrivals of a datagram: none if it is lost, and two if it is duplicated.
     pub(crate) fn send_datagram(&mut self, (from, to): (usize, usize), bytes: &Bytes, now: Instant, plan: &mut Plan) {
         self.counts.datagrams += 1;
         if from == to {
@@ -320,9 +331,12 @@ impl Links {
             plan.push((now + LOOPBACK, Delivery::Datagram { to, bytes }));
             return;
         }
+
+        // The generator is copied and written back, because the steps between borrow `self`.
         let mut draw = self.link(from, to).datagrams.clone();
         let faults = self.faults(from, to);
         let lost = draw.chance(self.loss_in(faults, from, to));
+
         if lost || self.drops(from, to, bytes.len(), now) {
             self.counts.lost += 1;
         } else {
@@ -344,25 +358,30 @@ impl Links {
     /// When a real TCP segment arrives, or `None` if it is lost. The kernel retransmits.
     #[cfg(feature = "l3")]
     pub(crate) fn carry_segment(&mut self, (from, to): (usize, usize), bytes: usize, now: Instant) -> Option<Instant> {
-        let stalled = |node: usize| self.access[node].streams_stalled > 0;
+        let stalled = |node: usize| self.uplinks[node].streams_stalled > 0;
         let dropped = self.is_blocked(from, to) || stalled(from) || stalled(to);
+
         let mut draw = Draw::clone(&self.link(from, to).streams);
         let lost = draw.chance(self.loss_between(from, to));
-        let arrives = (!lost && !dropped && !self.is_queue_full(from, to, bytes, now)).then(|| {
+        let arrives = if lost || dropped || self.is_queue_full(from, to, bytes, now) {
+            None
+        } else {
             let departs = self.departs(from, to, bytes, now);
-            departs + self.with_jitter(self.base_latency(from, to), &mut draw)
-        });
+            Some(departs + self.with_jitter(self.base_latency(from, to), &mut draw))
+        };
         *self.link(from, to).streams = draw;
         arrives
     }
 
-    /// Includes retransmissions.
+    /// Draws the one-way latency of stream data, including retransmissions.
     fn stream_latency(&mut self, from: usize, to: usize) -> Duration {
         if from == to {
             return LOOPBACK;
         }
+
         let mut draw = Draw::clone(&self.link(from, to).streams);
         let mut wait = self.with_jitter(self.base_latency(from, to), &mut draw);
+
         let loss = self.loss_between(from, to);
         let mut penalty = RETRANSMIT;
         while draw.chance(loss) && penalty < STREAM_TIMEOUT {
@@ -375,24 +394,26 @@ impl Links {
 }
 
 fn paths(spec: &NetworkSpec, zones: &[&str]) -> Vec<Vec<Path>> {
-    let path = |from: &str, to: &str| {
-        let usual = if from == to { spec.near_us } else { spec.far_us };
-        let mut path = Path { latency: Duration::from_micros(usual), loss: 0, bytes_per_s: None };
-        for link in &spec.links {
-            let [one, other] = &link.between;
-            let forth = one == from && other == to;
-            if forth || (one == to && other == from) {
-                let micros = if forth { link.one_way_us } else { link.back_us.unwrap_or(link.one_way_us) };
-                path = Path {
-                    latency: Duration::from_micros(micros),
-                    loss: link.loss_per_mille,
-                    bytes_per_s: link.bytes_per_s,
-                };
-            }
-        }
-        path
-    };
-    zones.iter().map(|from| zones.iter().map(|to| path(from, to)).collect()).collect()
+    zones.iter().map(|from| zones.iter().map(|to| path_between(spec, from, to)).collect()).collect()
+}
+
+/// The conditions between two zones. The last of the scenario's links that names both overrides the defaults.
+fn path_between(spec: &NetworkSpec, from: &str, to: &str) -> Path {
+    for link in spec.links.iter().rev() {
+        let [one, other] = &link.between;
+        let latency_us = if one == from && other == to {
+            link.one_way_us
+        } else if one == to && other == from {
+            link.back_us.unwrap_or(link.one_way_us)
+        } else {
+            continue;
+        };
+        let latency = Duration::from_micros(latency_us);
+        return Path { latency, loss: link.loss_per_mille, bytes_per_s: link.bytes_per_s };
+    }
+
+    let latency_us = if from == to { spec.near_us } else { spec.far_us };
+    Path { latency: Duration::from_micros(latency_us), loss: 0, bytes_per_s: None }
 }
 
 /// Flips one bit.
@@ -418,7 +439,7 @@ pub(crate) fn own_address(node: usize, moves: u32) -> Address {
 }
 
 /// Parses an address into a server and, for an IP address, its move count.
-pub(crate) fn named_by(address: &Address) -> Option<(usize, Option<u32>)> {
+pub(crate) fn parse_address(address: &Address) -> Option<(usize, Option<u32>)> {
     let host = address.0.strip_suffix(":7000")?;
     if let Some(node) = host.strip_prefix('n').and_then(|host| host.strip_suffix(".sim")) {
         return Some((node.parse().ok()?, None));

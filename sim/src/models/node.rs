@@ -1,5 +1,7 @@
 //! One simulated server: its clock, disk and engine process.
 
+mod clock;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -11,10 +13,10 @@ use knot_engine::{
     NodeKey, ReadId, Recovered, Seed, SessionId, Table, Wall,
 };
 
+use self::clock::Clock;
 use crate::draw::Draw;
-use crate::models::disk::{Disk, Folder, Image};
+use crate::models::disk::{Disk, DiskContents, Image};
 use crate::models::network::{own_address, seed_address};
-use crate::models::workload;
 use crate::scenario::{Bounds, NodeSpec, SEEDS, Scenario, Target};
 
 /// The cluster key: it seals datagrams and authenticates streams that other servers relay.
@@ -26,76 +28,19 @@ const EDGE_PER_MILLE: u64 = 200;
 const EDGES: [[usize; 8]; 2] =
     [[33, 169, 255, 297, 349, 374, 444, 448], [464, 792, 821, 840, 1_029, 1_090, 1_127, 1_146]];
 
-#[derive(Clone, Debug)]
-pub(crate) struct Clock {
-    drift_ppm: i64,
-    offset_s: i64,
-    /// When the wall clock was last set.
-    pub(crate) set_at: Instant,
-}
-
-const MILLION: i64 = 1_000_000;
-
-impl Clock {
-    fn new(spec: &NodeSpec) -> Self {
-        Self { drift_ppm: spec.clock_drift_ppm, offset_s: spec.clock_offset_s, set_at: Instant::ZERO }
-    }
-
-    /// The local monotonic time.
-    pub(crate) fn read(&self, now: Instant) -> Instant {
-        if self.drift_ppm == 0 {
-            return now;
-        }
-        Instant::from_micros(scale(now.as_micros(), MILLION + self.drift_ppm, MILLION))
-    }
-
-    pub(crate) fn wall(&self, now: Instant) -> Wall {
-        let since_ms = i64::try_from(self.read(now).as_micros() / 1_000).unwrap_or(i64::MAX);
-        Wall(workload::WALL_ORIGIN_MS + since_ms + self.offset_s * 1_000)
-    }
-
-    /// The maximum relative drift over `time`.
-    pub(crate) fn drift_from(&self, other: &Self, time: Duration) -> Duration {
-        let ppm = self.drift_ppm.unsigned_abs() + other.drift_ppm.unsigned_abs();
-        let micros = time.as_micros() * u128::from(ppm) / u128::from(MILLION.unsigned_abs());
-        Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
-    }
-
-    /// The timestamp that identifies write `id`.
-    pub(crate) fn wall_of(&self, id: u32) -> Wall {
-        workload::wall(id, self.offset_s)
-    }
-
-    /// The inverse of [`Self::read`], rounded up.
-    pub(crate) fn shows_at(&self, local: Instant) -> Instant {
-        if self.drift_ppm == 0 {
-            return local;
-        }
-        let mut at = Instant::from_micros(scale(local.as_micros(), MILLION, MILLION + self.drift_ppm));
-        while self.read(at) < local {
-            at = at + Duration::from_micros(1);
-        }
-        at
-    }
-}
-
-fn scale(micros: u64, by: i64, of: i64) -> u64 {
-    let scaled = i128::from(micros) * i128::from(by) / i128::from(of);
-    u64::try_from(scaled).unwrap_or(u64::MAX)
-}
-
 /// What a run's drivers do about stored values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ValueUse {
-    /// As a driver that was written before them.
+    /// They store none, like a driver of an earlier release.
     Never,
+    /// They store the values that come with changes.
     WithChanges,
-    /// Also after each read, as the server does.
+    /// They also store a value after each read, as the server does.
     AfterReads,
 }
 
 impl ValueUse {
-    fn of(seed: u64) -> Self {
+    fn from_seed(seed: u64) -> Self {
         match Draw::new(seed, "stored values").index(8) {
             0 => Self::Never,
             1 | 2 => Self::AfterReads,
@@ -104,7 +49,7 @@ impl ValueUse {
     }
 }
 
-/// A version that a client has seen.
+/// A version that a client has seen, and carries to another server.
 #[derive(Clone, Debug)]
 pub(crate) struct Carried {
     pub(crate) target: Target,
@@ -125,8 +70,9 @@ pub(crate) struct Tally {
 /// The purpose of a pending read.
 #[derive(Clone, Debug)]
 pub(crate) enum ReadFor {
-    /// With its start time.
+    /// A client reads a value, starting at this time.
     Client(Target, Instant),
+    /// A client reads a history, starting at this time.
     History(Target, Instant),
     /// Precedes the application edit with this operation index.
     Application(usize),
@@ -134,6 +80,7 @@ pub(crate) enum ReadFor {
     Patch(usize),
     /// Verifies a patch.
     Edited(Target),
+    /// The final audit reads a value.
     AuditValue,
     /// Triggers the trial of forged changes.
     ForgedRead,
@@ -143,25 +90,33 @@ pub(crate) enum ReadFor {
     Release(DocumentId),
     /// Requests a version seen on another server.
     Carried(Box<Carried>),
+    /// Verifies that the server has the ancestors of that version.
     CarriedHistory(Box<Carried>),
+    /// The final audit reads a history.
     AuditHistory,
+    /// The final audit reads a version.
     AuditVersion,
 }
 
+/// A server's process: its engine, and the bookkeeping that ends with it.
 #[derive(Debug)]
 pub(crate) struct Running<D: Document> {
     pub(crate) engine: Engine<D>,
+    /// How often the server has started, including this time.
     pub(crate) start: u32,
+    /// When the process started.
     pub(crate) since: Instant,
+    /// The write id of each unanswered edit.
     pub(crate) edits: BTreeMap<EditId, u32>,
     /// Edits submitted while the storage queue was full.
-    pub(crate) crowded: BTreeSet<EditId>,
+    pub(crate) edits_over_limit: BTreeSet<EditId>,
+    /// The purpose of each unanswered read.
     pub(crate) reads: BTreeMap<ReadId, ReadFor>,
-    latest: Option<ReadId>,
+    latest_read: Option<ReadId>,
     pub(crate) tally: Tally,
     /// The earliest scheduled wake.
     pub(crate) wake_at: Option<Instant>,
-    /// Accepted sessions get odd ids.
+    /// The number of sessions accepted so far.
     accepted: u64,
     /// Consecutive wakes that left a timer due.
     pub(crate) idle_wakes: u32,
@@ -169,18 +124,22 @@ pub(crate) struct Running<D: Document> {
     pub(crate) reported: BTreeMap<NodeId, membership::Status>,
     /// Each member's last reported addresses.
     pub(crate) moved: BTreeMap<NodeId, Vec<Address>>,
+    /// When the process gave way to a duplicate of itself.
     pub(crate) fenced: Option<Instant>,
     /// With a retention: the status after the last storage event.
     pub(crate) history: HistoryStatus,
+    /// With a retention: the heads of each deleted document that is not purged yet.
     pub(crate) tombstones: BTreeMap<DocumentId, Vec<ChangeHash>>,
 }
 
 impl<D: Document> Running<D> {
+    /// Allocates the id of an incoming session. These ids are odd.
     pub(crate) fn accept(&mut self) -> SessionId {
         self.accepted += 1;
         SessionId(2 * self.accepted - 1)
     }
 
+    /// Submits the edit of a client's operation, and registers it as pending.
     pub(crate) fn ask(&mut self, request: EditRequest, operation: u32, wall: Wall, local: Instant) -> EditId {
         let edit = self.engine.edit_with(request, EditOptions::default(), wall, local);
         self.tally.edits += 1;
@@ -190,13 +149,34 @@ impl<D: Document> Running<D> {
 
     /// Registers a pending read.
     pub(crate) fn expect(&mut self, read: ReadId, why: ReadFor) {
-        assert!(self.latest.is_none_or(|latest| latest < read), "{read:?} has been given before");
-        self.latest = Some(read);
-        self.tally.reads += u64::from(!matches!(why, ReadFor::Review | ReadFor::Release(_)));
+        assert!(self.latest_read.is_none_or(|latest_read| latest_read < read), "{read:?} has been given before");
+        self.latest_read = Some(read);
+
+        // The engine does not count a review as a read.
+        if !matches!(why, ReadFor::Review | ReadFor::Release(_)) {
+            self.tally.reads += 1;
+        }
         self.reads.insert(read, why);
     }
 }
 
+/// A crash that a fault has set for a later storage operation.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PendingCrash {
+    /// The storage operations until the crash, including the fatal one.
+    pub(crate) operations_left: u64,
+    pub(crate) is_power_cut: bool,
+}
+
+/// A machine's own data and identity.
+#[derive(Debug)]
+struct OriginalServer {
+    contents: DiskContents,
+    key: NodeKey,
+    clean: bool,
+}
+
+/// A server's machine, which outlives its processes.
 #[derive(Debug)]
 pub(crate) struct Node<D: Document> {
     pub(crate) index: usize,
@@ -210,6 +190,7 @@ pub(crate) struct Node<D: Document> {
     pub(crate) paused: u32,
     /// The number of faults that keep it down.
     pub(crate) held_down: u32,
+    /// How often its IP address has changed.
     pub(crate) moves: u32,
     pub(crate) moved_at: Instant,
     pub(crate) clock: Clock,
@@ -219,10 +200,10 @@ pub(crate) struct Node<D: Document> {
     pub(crate) has_turn: bool,
     /// The time per event of each active slow-CPU fault.
     pub(crate) slow: Vec<Duration>,
-    /// Storage operations left until a crash, and whether it is a power cut.
-    pub(crate) fuse: Option<(u64, bool)>,
+    /// A crash that waits for a storage operation.
+    pub(crate) pending_crash: Option<PendingCrash>,
     /// Triggered storage crashes with a fault that is still active.
-    pub(crate) blown: u32,
+    pub(crate) storage_crashes: u32,
     sealed: bool,
     hasty: bool,
     compacts: bool,
@@ -233,10 +214,12 @@ pub(crate) struct Node<D: Document> {
     pub(crate) restored: Instant,
     /// The machine that runs a duplicate of this server.
     pub(crate) duplicate: Option<usize>,
+    /// When the process of its duplicate last ended.
     pub(crate) duplicate_ended: Option<Instant>,
-    /// The original folder, key and clean flag while it runs a copy.
-    own: Option<(Folder, NodeKey, bool)>,
+    /// What the machine has set aside while it runs a copy of another server.
+    original: Option<OriginalServer>,
     starts: u32,
+    /// Whether the last process shut down cleanly.
     clean: bool,
     keys: Draw,
     draw: Draw,
@@ -246,10 +229,12 @@ impl<D: Document> Node<D> {
     pub(crate) fn new(index: usize, scenario: &Scenario, records: &Records) -> Self {
         let seed = scenario.seed;
         let mut keys = Draw::new(seed, &format!("key {index}"));
+        let at_an_edge = Draw::new(seed, &format!("edge {index}")).chance(EDGE_PER_MILLE);
+
         Self {
             index,
             spec: scenario.nodes[index].clone(),
-            key: first_key(index, &mut keys, Draw::new(seed, &format!("edge {index}")).chance(EDGE_PER_MILLE)),
+            key: first_key(index, &mut keys, at_an_edge),
             keys,
             bounds: scenario.bounds.clone(),
             records: records.clone(),
@@ -263,17 +248,17 @@ impl<D: Document> Node<D> {
             busy_until: Instant::ZERO,
             has_turn: false,
             slow: Vec::new(),
-            fuse: None,
-            blown: 0,
+            pending_crash: None,
+            storage_crashes: 0,
             sealed: scenario.sealed,
             hasty: scenario.hasty,
             compacts: scenario.compacts_early(),
-            values: ValueUse::of(seed),
+            values: ValueUse::from_seed(seed),
             mixes_versions: Draw::new(seed, "versions").chance(300),
             restored: Instant::ZERO,
             duplicate: None,
             duplicate_ended: None,
-            own: None,
+            original: None,
             starts: 0,
             clean: true,
             draw: Draw::new(seed, &format!("process {index}")),
@@ -290,11 +275,13 @@ impl<D: Document> Node<D> {
     /// If one is running, or the engine rejects its own data.
     pub(crate) fn start(&mut self, nodes: usize, faults: Faults, now: Instant) -> Image {
         assert!(self.running.is_none(), "one process at a time");
+
         let image = self.disk.visible();
         let seed = self.draw.bytes();
         let mut engine = self.engine(&image, seed, faults, now);
         engine.join(self.seeds(nodes), self.clock.read(now));
         engine.set_wall(self.clock.wall(now), self.clock.read(now));
+
         self.starts += 1;
         self.clean = false;
         let reported = engine.members().map(|member| (member.record.node, member.status)).collect();
@@ -303,10 +290,10 @@ impl<D: Document> Node<D> {
             start: self.starts,
             since: now,
             edits: BTreeMap::new(),
-            crowded: BTreeSet::new(),
+            edits_over_limit: BTreeSet::new(),
             reads: BTreeMap::new(),
             tally: Tally::default(),
-            latest: None,
+            latest_read: None,
             wake_at: None,
             accepted: 0,
             idle_wakes: 0,
@@ -319,17 +306,19 @@ impl<D: Document> Node<D> {
         image
     }
 
+    /// Shifts the wall clock, and tells the engine.
     pub(crate) fn set_clock(&mut self, by_s: i64, now: Instant) {
-        self.clock.offset_s += by_s;
-        self.clock.set_at = now;
+        self.clock.shift(by_s, now);
         if let Some(running) = &mut self.running {
             running.engine.set_wall(self.clock.wall(now), self.clock.read(now));
         }
     }
 
+    /// Recovers an engine from a disk image, with the settings of this run.
     fn engine(&self, image: &Image, seed: Seed, faults: Faults, now: Instant) -> Engine<D> {
         let faults = faults.with_mixed_versions(self.mixes_versions);
         let mut engine = Engine::new(self.config(), recovered(image, !self.clean), seed, faults, self.clock.read(now));
+
         if let Some(retention) = self.bounds.retention() {
             engine.retain(retention, self.clock.read(now));
         }
@@ -350,30 +339,40 @@ impl<D: Document> Node<D> {
     /// Replaces the machine: new key, empty disk.
     pub(crate) fn replace(&mut self) {
         self.key = NodeKey::from_bytes(self.keys.bytes());
-        self.disk.lose();
+        self.disk.erase();
         self.clean = true;
     }
 
-    pub(crate) fn wear(&mut self, folder: Folder, key: NodeKey) {
-        let own = (self.disk.exchange(folder), std::mem::replace(&mut self.key, key), self.clean);
-        self.own = Some(own);
+    /// Sets the machine's own data aside, so that its next process duplicates another server.
+    pub(crate) fn install_copy(&mut self, contents: DiskContents, key: NodeKey) {
+        self.original = Some(OriginalServer {
+            contents: self.disk.exchange(contents),
+            key: std::mem::replace(&mut self.key, key),
+            clean: self.clean,
+        });
         self.clean = false;
     }
 
-    pub(crate) fn take_off(&mut self) {
-        if let Some((folder, key, clean)) = self.own.take() {
-            self.disk.exchange(folder);
-            (self.key, self.clean) = (key, clean);
+    /// Undoes [`Self::install_copy`].
+    pub(crate) fn discard_copy(&mut self) {
+        if let Some(OriginalServer { contents, key, clean }) = self.original.take() {
+            self.disk.exchange(contents);
+            self.key = key;
+            self.clean = clean;
         }
     }
 
-    /// Counts a storage operation. Returns `Some(power_cut)` if the process crashes now.
-    pub(crate) fn count_storage_operation(&mut self) -> Option<bool> {
-        let (left, power) = self.fuse?;
-        self.fuse = (left > 1).then_some((left - 1, power));
-        (left <= 1).then_some(power)
+    /// Counts a storage operation. Returns the pending crash if it is due now.
+    pub(crate) fn count_storage_operation(&mut self) -> Option<PendingCrash> {
+        let crash = self.pending_crash.as_mut()?;
+        if crash.operations_left > 1 {
+            crash.operations_left -= 1;
+            return None;
+        }
+        self.pending_crash.take()
     }
 
+    /// Ends the process and returns it, if there is one.
     pub(crate) fn stop(&mut self, clean: bool) -> Option<Running<D>> {
         self.clean = clean;
         self.running.take()
@@ -395,31 +394,37 @@ impl<D: Document> Node<D> {
     }
 
     pub(crate) fn membership(&self) -> membership::Config {
-        let usual = if self.hasty { hasty() } else { membership::Config::default() };
-        membership::Config { records: self.records.clone(), ..self.bounds.membership(usual) }
+        let defaults = if self.hasty { hasty() } else { membership::Config::default() };
+        membership::Config { records: self.records.clone(), ..self.bounds.membership(defaults) }
     }
 
+    /// The addresses through which the server joins a cluster of `nodes` servers.
     fn seeds(&self, nodes: usize) -> Vec<Address> {
         (0..nodes.min(SEEDS)).filter(|&seed| self.spec.own_seed || seed != self.index).map(seed_address).collect()
     }
 }
 
+/// Reads the rows that an engine needs at startup.
 pub(crate) fn recovered(image: &Image, unclean: bool) -> Recovered {
     let mut recovered = Recovered::new(unclean);
     for table in [Table::Meta, Table::Documents] {
-        for ((_, key), value) in image.iter().filter(|((of, _), _)| *of == table) {
+        for ((_, key), value) in image.iter().filter(|((row_table, _), _)| *row_table == table) {
             recovered.push(table, key, value).expect("an engine reads what it wrote");
         }
     }
     recovered
 }
 
+/// A server's initial key. Only the servers for which [`EDGES`] has a number can be at an edge.
 fn first_key(index: usize, keys: &mut Draw, at_an_edge: bool) -> NodeKey {
-    let usual = keys.bytes();
-    let edge = at_an_edge.then(|| keys.pick(&EDGES).get(index)).flatten();
-    edge.map_or_else(|| NodeKey::from_bytes(usual), |number| edge_key(*number))
+    let secret = keys.bytes();
+    if at_an_edge && let Some(number) = keys.pick(&EDGES).get(index) {
+        return edge_key(*number);
+    }
+    NodeKey::from_bytes(secret)
 }
 
+/// The key that a number of [`EDGES`] stands for.
 fn edge_key(number: usize) -> NodeKey {
     let mut draw = Draw::new(0, "edges");
     let secret = std::iter::repeat_with(|| draw.bytes()).nth(number).expect("draws have no end");
@@ -430,23 +435,23 @@ fn edge_key(number: usize) -> NodeKey {
 
 /// Membership timers at about a fifth of their defaults. Round-trip timeouts are unchanged.
 pub(crate) fn hasty() -> membership::Config {
-    let usual = membership::Config::default();
+    let defaults = membership::Config::default();
     membership::Config {
-        probe_interval: usual.probe_interval / 5,
-        gossip_interval: usual.gossip_interval / 4,
-        suspicion_min: usual.suspicion_min / 4,
-        cut_off_hold: usual.cut_off_hold / 5,
-        seed_retry: usual.seed_retry / 5,
-        seed_retry_slow: usual.seed_retry_slow / 5,
-        seed_refresh: usual.seed_refresh / 5,
-        connect_retry_min: usual.connect_retry_min / 5,
-        connect_retry_max: usual.connect_retry_max / 5,
-        better_retry: usual.better_retry / 5,
-        connect_courtesy: usual.connect_courtesy / 5,
-        failed_retry: usual.failed_retry / 5,
-        failed_patience: usual.failed_patience / 5,
-        failed_probe: usual.failed_probe / 5,
-        restored_grace: usual.restored_grace / 5,
-        ..usual
+        probe_interval: defaults.probe_interval / 5,
+        gossip_interval: defaults.gossip_interval / 4,
+        suspicion_min: defaults.suspicion_min / 4,
+        cut_off_hold: defaults.cut_off_hold / 5,
+        seed_retry: defaults.seed_retry / 5,
+        seed_retry_slow: defaults.seed_retry_slow / 5,
+        seed_refresh: defaults.seed_refresh / 5,
+        connect_retry_min: defaults.connect_retry_min / 5,
+        connect_retry_max: defaults.connect_retry_max / 5,
+        better_retry: defaults.better_retry / 5,
+        connect_courtesy: defaults.connect_courtesy / 5,
+        failed_retry: defaults.failed_retry / 5,
+        failed_patience: defaults.failed_patience / 5,
+        failed_probe: defaults.failed_probe / 5,
+        restored_grace: defaults.restored_grace / 5,
+        ..defaults
     }
 }

@@ -1,4 +1,7 @@
 //! Tracks the changes on each disk by reading all batches, independently of the engine's index.
+//!
+//! The *tap* sits between the engines and their disks. It keeps every change that it has ever seen, so checkers can
+//! compare a server's claims with what it has really stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +15,7 @@ use crate::models::workload;
 /// Numbers changes in the order in which they first reach a disk.
 pub(crate) type ChangeNo = u32;
 
+/// A change that some server has submitted to its disk.
 #[derive(Debug)]
 pub(crate) struct ChangeInfo {
     pub(crate) hash: ChangeHash,
@@ -29,17 +33,19 @@ pub(crate) struct ChangeInfo {
 /// Which changes one server has.
 #[derive(Debug, Default)]
 pub(crate) struct Held {
-    /// Submitted to the disk, or read from it at startup.
-    pub(crate) asked: BTreeSet<ChangeNo>,
+    /// The changes submitted to the disk, or read from it at startup.
+    pub(crate) submitted: BTreeSet<ChangeNo>,
     pub(crate) durable: BTreeSet<ChangeNo>,
-    /// Includes changes lost in a restore.
+    /// The changes that were durable at any time, including those lost in a restore.
     pub(crate) ever_durable: BTreeSet<ChangeNo>,
-    /// Not yet durable, with the number of batches that contain each.
+    /// The changes that are not durable yet, with the number of batches that contain each.
     pub(crate) in_flight: BTreeMap<ChangeNo, u32>,
 }
 
+/// Parses the header of a change, in the run's document format.
 pub(crate) type ReadHeader = fn(&Bytes) -> Option<ChangeHeader>;
 
+/// All changes of a run, and which servers hold them.
 #[derive(Debug)]
 pub(crate) struct Tap {
     read: ReadHeader,
@@ -88,6 +94,7 @@ impl Tap {
         (0..).zip(&self.changes)
     }
 
+    /// Marks changes as forged. Call it before any server stores them.
     pub(crate) fn on_forged(&mut self, hashes: impl IntoIterator<Item = ChangeHash>) {
         self.forged.extend(hashes);
     }
@@ -100,25 +107,30 @@ impl Tap {
         (self.read)(bytes)
     }
 
+    /// The numbers of the changes among `writes`. Registers those that are new.
     pub(crate) fn read(&mut self, writes: &[Write]) -> Vec<ChangeNo> {
         let entries = writes.iter().filter(|write| write.table == Table::Changes);
-        entries.filter_map(|write| self.number(write.value.as_ref()?)).collect()
+        entries.filter_map(|write| self.register(write.value.as_ref()?)).collect()
     }
 
-    fn number(&mut self, stored: &Bytes) -> Option<ChangeNo> {
+    /// The number of the change in a row, which is assigned on first sight. `None` if the row does not parse.
+    fn register(&mut self, stored: &Bytes) -> Option<ChangeNo> {
         let bytes = change_in(stored);
         if let Some(&number) = self.by_bytes.get(&bytes) {
             return Some(number);
         }
+
         let header = (self.read)(&bytes)?;
         let number = ChangeNo::try_from(self.changes.len()).ok()?;
         self.by_bytes.insert(bytes.clone(), number);
         self.by_hash.insert(header.hash, number);
+
         let is_forged = self.forged.contains(&header.hash);
         let write = workload::write_of(header.wall).filter(|_| !is_forged);
         if let Some(write) = write {
             self.by_write.entry(write).or_insert(number);
         }
+
         self.changes.push(ChangeInfo {
             hash: header.hash,
             deps: header.deps,
@@ -133,15 +145,17 @@ impl Tap {
         Some(number)
     }
 
+    /// Records that a server has submitted changes to its disk.
     pub(crate) fn on_persist(&mut self, node: usize, changes: &[ChangeNo]) {
         let held = &mut self.nodes[node];
-        held.asked.extend(changes);
+        held.submitted.extend(changes);
         // A durable change may be rewritten with new metadata.
         for number in changes.iter().filter(|number| !held.durable.contains(number)) {
             *held.in_flight.entry(*number).or_default() += 1;
         }
     }
 
+    /// Records that batches are durable, and returns their changes.
     pub(crate) fn on_durable(&mut self, node: usize, batches: &[Batch]) -> Vec<ChangeNo> {
         let changes: Vec<ChangeNo> = batches.iter().flat_map(|batch| self.read(&batch.writes)).collect();
         let held = &mut self.nodes[node];
@@ -153,7 +167,7 @@ impl Tap {
         changes
     }
 
-    /// A change stays in flight if a later batch also contains it.
+    /// Records that a full disk has refused batches. A change stays in flight if a later batch also contains it.
     pub(crate) fn on_refused(&mut self, node: usize, batches: &[Batch]) {
         for batch in batches {
             for number in self.read(&batch.writes) {
@@ -162,7 +176,7 @@ impl Tap {
                 if left > 0 {
                     held.in_flight.insert(number, left);
                 } else if !held.durable.contains(&number) {
-                    held.asked.remove(&number);
+                    held.submitted.remove(&number);
                 }
             }
         }
@@ -170,12 +184,12 @@ impl Tap {
 
     /// Resets the state from the disk image.
     pub(crate) fn on_disk_read(&mut self, node: usize, visible: &Image, durable: &Image) {
-        let asked = self.numbers_in(node, visible);
+        let submitted = self.numbers_in(node, visible);
         let durable = self.numbers_in(node, durable);
         let held = &mut self.nodes[node];
-        held.in_flight = asked.difference(&durable).map(|number| (*number, 1)).collect();
+        held.in_flight = submitted.difference(&durable).map(|number| (*number, 1)).collect();
         held.ever_durable.extend(&durable);
-        held.asked = asked;
+        held.submitted = submitted;
         held.durable = durable;
     }
 
@@ -190,16 +204,18 @@ impl Tap {
         tail
     }
 
+    /// The changes in a disk image, plus those that the server may have trimmed from it.
     fn numbers_in(&mut self, node: usize, image: &Image) -> BTreeSet<ChangeNo> {
         let earlier = if self.trims { self.nodes[node].durable.clone() } else { BTreeSet::new() };
         let entries = image.iter().filter(|((table, _), _)| *table == Table::Changes);
-        entries.filter_map(|(_, value)| self.number(value)).chain(earlier).collect()
+        entries.filter_map(|(_, value)| self.register(value)).chain(earlier).collect()
     }
 }
 
 /// The layout and quarantine bytes.
 const ENTRY_HEADER_BYTES: usize = 2;
 
+/// The change in a stored row.
 fn change_in(stored: &Bytes) -> Bytes {
     stored.slice(ENTRY_HEADER_BYTES.min(stored.len())..)
 }

@@ -20,14 +20,18 @@ const FRAMES: [&str; 13] = [
 ];
 pub(crate) const WINDOW: &str = "window";
 
+/// The name of a frame's type.
 pub(crate) fn frame(bytes: &[u8]) -> &'static str {
     match bytes {
-        [1, message, ..] => message_named(*message),
-        [kind, ..] => usize::from(*kind).checked_sub(2).and_then(|place| FRAMES.get(place)).unwrap_or(&"unknown frame"),
+        [1, message, ..] => message_name(*message),
+        [tag, ..] => {
+            let index = usize::from(*tag).checked_sub(2);
+            index.and_then(|index| FRAMES.get(index)).copied().unwrap_or("unknown frame")
+        }
         [] => "nothing",
     }
 }
 
-fn message_named(number: u8) -> &'static str {
-    MESSAGES.get(usize::from(number)).unwrap_or(&"unknown message")
+fn message_name(tag: u8) -> &'static str {
+    MESSAGES.get(usize::from(tag)).unwrap_or(&"unknown message")
 }

@@ -40,12 +40,13 @@ pub(crate) fn field(id: u32) -> String {
     format!("w{id}")
 }
 
+/// The amount that write `id` adds to a counter.
 #[must_use]
 pub(crate) fn increment_of(id: u32) -> i64 {
     1 + i64::from(id % 7)
 }
 
-/// `None` for actions that start with a read.
+/// The engine request for an operation; `None` for actions that start with a read.
 #[must_use]
 pub(crate) fn request(operation: &Operation) -> Option<EditRequest> {
     let own = json!({ field(operation.id): operation.id });
@@ -61,6 +62,7 @@ pub(crate) fn request(operation: &Operation) -> Option<EditRequest> {
         Action::Delete => Edit::Delete,
         Action::Patch | Action::Read | Action::Own => return None,
     };
+
     let mut request = EditRequest::new(operation.target.id(), edit);
     if matches!(operation.action, Action::Create | Action::CreateNested) {
         request.precondition = Precondition { if_match: None, if_none_match: Some(EtagMatch::Any) };
@@ -70,6 +72,7 @@ pub(crate) fn request(operation: &Operation) -> Option<EditRequest> {
     Some(request)
 }
 
+/// The value of a put: the write's own field, a field on which all puts conflict, and the marker of a zone's document.
 fn put_value(id: u32, own: Value, mark: Option<String>) -> Value {
     let mut value = own;
     value["v"] = id.into();

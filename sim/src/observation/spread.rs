@@ -6,10 +6,12 @@ use knot_engine::Instant;
 
 use crate::observation::watch::{Answer, Observed};
 
+/// The replication times of a run's writes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Spread {
-    /// Excludes no-ops.
+    /// When each write was acknowledged, by write id. No-ops are left out.
     acknowledged: BTreeMap<u32, Instant>,
+    /// When each write first became durable, by write id and server.
     held: BTreeMap<u32, BTreeMap<usize, Instant>>,
 }
 
@@ -22,6 +24,7 @@ impl Spread {
         }
     }
 
+    /// Records that a write is durable on a server. Only the first time counts.
     pub(crate) fn hold(&mut self, write: u32, node: usize, now: Instant) {
         self.held.entry(write).or_default().entry(node).or_insert(now);
     }
@@ -35,11 +38,12 @@ impl Spread {
         Some(reached.max(since).as_micros() - since.as_micros())
     }
 
-    /// The same, measured from the acknowledgement.
+    /// Time from the acknowledgement until `count` of `nodes` had the write, if they do.
     pub(crate) fn took_us(&self, write: u32, nodes: &[usize], count: usize) -> Option<u64> {
         self.took_us_since(*self.acknowledged.get(&write)?, write, nodes, count)
     }
 
+    /// The ids of the acknowledged writes.
     pub(crate) fn writes(&self) -> impl Iterator<Item = u32> + '_ {
         self.acknowledged.keys().copied()
     }

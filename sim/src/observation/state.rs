@@ -7,6 +7,7 @@ use knot_engine::membership::{Member, Status};
 use knot_engine::{Engine, Queue, ScopeStatus};
 use serde::Serialize;
 
+/// The most documents that a snapshot lists for one server.
 const DOCUMENTS_MAX: usize = 10_000;
 
 /// Whether a server's process is executing.
@@ -32,7 +33,7 @@ pub struct NodeState {
     pub zone: String,
     /// Whether it is running.
     pub process: ProcessState,
-    /// Sorted by name.
+    /// Its member table, sorted by name.
     pub members: Vec<MemberState>,
     /// The counts and root of each scope that it holds.
     pub scopes: Vec<ScopeStatus>,
@@ -67,6 +68,7 @@ pub fn status_name(status: Status) -> &'static str {
 }
 
 impl NodeState {
+    /// The state of a server that has no process.
     pub(crate) fn down(node: usize, name: &str, zone: &str) -> Self {
         Self {
             node,
@@ -80,7 +82,8 @@ impl NodeState {
         }
     }
 
-    pub(crate) fn look_into<D: Document>(&mut self, engine: &Engine<D>, now: knot_engine::Instant) {
+    /// Fills the lists from a running engine.
+    pub(crate) fn fill_from<D: Document>(&mut self, engine: &Engine<D>, now: knot_engine::Instant) {
         let member = |member: Member| MemberState {
             name: member.record.name.clone(),
             status: status_name(member.status),
@@ -89,6 +92,7 @@ impl NodeState {
         };
         self.members = engine.members().map(member).collect();
         self.members.sort_by(|one, other| one.name.cmp(&other.name));
+
         self.scopes = engine.scopes();
         let documents = engine.changes_since(0, DOCUMENTS_MAX);
         self.documents = documents.iter().map(|summary| (summary.id.to_string(), summary.etag.to_string())).collect();

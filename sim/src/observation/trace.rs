@@ -6,10 +6,13 @@ use knot_engine::Instant;
 
 use crate::observation::watch::{Observed, Observer, Sink, Watch};
 
+/// Events are collected up to this size, and then hashed together.
 const BUFFER_BYTES: usize = 8_192;
 
+/// The three outputs of a run's events: the hash, the log and the observer. Only [`Trace::add`] affects the hash.
 pub(crate) struct Trace {
     hasher: blake3::Hasher,
+    /// Encoded events that are not hashed yet.
     buffer: Vec<u8>,
     events: u64,
     log: Option<Sink>,
@@ -31,6 +34,7 @@ impl Trace {
         Self { hasher: blake3::Hasher::new(), buffer, events: 0, log, every_event, observer }
     }
 
+    /// Adds an event to the hash.
     pub(crate) fn add(&mut self, now: Instant, node: usize, what: &str, content: &[u8]) {
         self.events += 1;
         self.buffer.extend_from_slice(&now.as_micros().to_le_bytes());
@@ -38,10 +42,12 @@ impl Trace {
         self.buffer.extend_from_slice(what.as_bytes());
         self.buffer.extend_from_slice(&(content.len() as u64).to_le_bytes());
         self.buffer.extend_from_slice(content);
+
         if self.buffer.len() >= BUFFER_BYTES {
             self.hasher.update(&self.buffer);
             self.buffer.clear();
         }
+
         if self.every_event {
             self.log(now, node, || event_line(what, content));
         }
@@ -54,6 +60,7 @@ impl Trace {
         }
     }
 
+    /// Passes an event to the observer. Calls `what` only if there is one.
     pub(crate) fn observe(&mut self, now: Instant, what: impl FnOnce() -> Observed) {
         if let Some(observer) = &mut self.observer {
             observer.observe(now, what());
@@ -70,6 +77,7 @@ impl Trace {
         self.events
     }
 
+    /// The hash of all events so far.
     #[must_use]
     pub(crate) fn hash(&self) -> [u8; 32] {
         let mut hasher = self.hasher.clone();

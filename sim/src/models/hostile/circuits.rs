@@ -6,12 +6,14 @@ use knot_engine::{CIRCUIT_PIECE_BYTES, CIRCUIT_ROOM_BYTES, CIRCUIT_WINDOW_BYTES,
 
 use crate::draw::Draw;
 
-/// Few, so that steps hit existing circuits.
+/// How many circuit numbers are in use. They are few, so that steps hit existing circuits.
 const NUMBERS: u64 = 3;
 
+/// A frame with a random step of a random circuit, which `me` need not have opened.
 pub(super) fn step(draw: &mut Draw, me: NodeId, nodes: &[NodeId]) -> Bytes {
-    let any_node = |draw: &mut Draw| *draw.pick(nodes);
-    let (one, other) = if draw.chance(600) { (me, any_node(draw)) } else { (any_node(draw), any_node(draw)) };
+    let opener = if draw.chance(600) { me } else { *draw.pick(nodes) };
+    let target = *draw.pick(nodes);
+
     let step = match draw.index(8) {
         0..4 => Step::Open,
         4 | 5 => Step::Bytes(vec![0; 1 + draw.index(CIRCUIT_PIECE_BYTES)].into()),
@@ -21,6 +23,7 @@ pub(super) fn step(draw: &mut Draw, me: NodeId, nodes: &[NodeId]) -> Bytes {
         }
         _ => Step::End,
     };
-    let circuit = CircuitId { opener: one, target: other, number: draw.between(0, NUMBERS) };
+
+    let circuit = CircuitId { opener, target, number: draw.between(0, NUMBERS) };
     Frame::Circuit { circuit, step }.encode()
 }

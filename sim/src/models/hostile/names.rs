@@ -8,9 +8,10 @@ use crate::draw::Draw;
 const LABEL_BYTES_MAX: usize = 64;
 const KEY_BYTES_MAX: usize = 512;
 
-/// Deserializing bypasses the constructor's validation.
-pub(super) fn drawn(draw: &mut Draw, zone: &str) -> Option<DocumentId> {
-    let (label, key) = ("hostile".to_owned(), "h".to_owned());
+/// Draws an id with one flaw in its collection or key.
+pub(super) fn draw_invalid_id(draw: &mut Draw, zone: &str) -> Option<DocumentId> {
+    let label = "hostile".to_owned();
+    let key = "h".to_owned();
     let (collection, key) = match draw.index(7) {
         0 => (String::new(), key),
         1 => ("no label".to_owned(), key),
@@ -21,14 +22,18 @@ pub(super) fn drawn(draw: &mut Draw, zone: &str) -> Option<DocumentId> {
         _ => ("coll\u{e9}ction".to_owned(), key),
     };
     let scope = if draw.chance(700) { json!("Global") } else { json!({ "Zone": zone }) };
+
+    // Deserializing bypasses the constructor's validation.
     serde_json::from_value(json!({ "scope": scope, "collection": collection, "key": key })).ok()
 }
 
-pub(crate) fn is_name(document: &DocumentId) -> bool {
-    let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    let (collection, key) = (document.collection(), document.key());
+/// Whether an id is valid. This shares no code with the engine's check.
+pub(crate) fn is_valid_id(document: &DocumentId) -> bool {
+    let is_label_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    let collection = document.collection();
+    let key = document.key();
     (1..=LABEL_BYTES_MAX).contains(&collection.len())
-        && collection.bytes().all(is_letter)
+        && collection.bytes().all(is_label_byte)
         && (1..=KEY_BYTES_MAX).contains(&key.len())
         && !key.chars().any(char::is_control)
 }
@@ -43,9 +48,9 @@ mod tests {
     fn drawn_ids_are_invalid() {
         let mut draw = Draw::new(1, "names");
         for _ in 0..100 {
-            let document = drawn(&mut draw, "eu").expect("it can be written down");
-            assert!(!is_name(&document) && document.check().is_err(), "{document:?}");
+            let document = draw_invalid_id(&mut draw, "eu").expect("it can be written down");
+            assert!(!is_valid_id(&document) && document.check().is_err(), "{document:?}");
         }
-        assert!(is_name(&DocumentId::new(Scope::Global, "notes", "k1").expect("a name")));
+        assert!(is_valid_id(&DocumentId::new(Scope::Global, "notes", "k1").expect("a name")));
     }
 }

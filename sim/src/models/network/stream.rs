@@ -1,4 +1,10 @@
-//! Streams between processes.
+//! Streams between processes, which behave like TCP connections.
+//!
+//! A stream has a number and two *ends*. Side 0 opened it and side 1 accepted it, so `1 - side` is the peer.
+//!
+//! A stream *stalls* when a frame meets a blocked link, and then keeps its frames. If the link recovers, the next
+//! retransmission delivers them in order. Otherwise the stream breaks after [`STREAM_TIMEOUT`]. Each end learns of a
+//! break separately, and the stream is removed once both are closed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -9,8 +15,10 @@ use knot_engine::{Instant, SessionEvent, SessionId};
 
 use super::{Attempt, CONNECT_TIMEOUT, Delivery, KEEPALIVE, Links, Plan, Process, RETRANSMIT, STREAM_TIMEOUT};
 
+/// How fast an end sends without a rate limit.
 const BYTES_PER_MICRO: u64 = 50;
 
+/// One process's side of a stream.
 #[derive(Debug)]
 struct End {
     process: Process,
@@ -20,7 +28,9 @@ struct End {
     held: VecDeque<Bytes>,
     /// Incoming frames that were in flight when the stream stalled.
     undelivered: VecDeque<Bytes>,
+    /// The size of the send queue, which the engine sees as backpressure.
     queued_bytes: usize,
+    /// When this end's last packet departs.
     busy_until: Instant,
     /// When this end's last packet arrives.
     arrives_last: Instant,
@@ -67,15 +77,18 @@ impl Stream {
     }
 }
 
+/// All streams that have an open end.
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
     streams: BTreeMap<u64, Stream>,
+    /// The stream number and side of each open session.
     by_session: BTreeMap<(Process, SessionId), (u64, usize)>,
+    /// The number of streams ever opened.
     opened: u64,
 }
 
 impl Streams {
-    /// `to` is `None` if no server has the address.
+    /// Starts a connection attempt. `to` is `None` if no server has the address.
     pub(crate) fn connect(
         &mut self,
         links: &mut Links,
@@ -86,7 +99,7 @@ impl Streams {
     ) {
         links.counts.connects += 1;
         let Some(to) = to else {
-            fail(from, session, Closed::Timeout, now + CONNECT_TIMEOUT, plan);
+            fail_attempt(from, session, Closed::Timeout, now + CONNECT_TIMEOUT, plan);
             return;
         };
         let attempt = Attempt { from, session, to, begun: now };
@@ -94,24 +107,25 @@ impl Streams {
         plan.push((arrives, Delivery::Connect(attempt)));
     }
 
-    /// Returns the accepting process, if any.
+    /// Handles an attempt that reaches its target. Returns the accepting process, if any.
     pub(crate) fn on_connect(links: &mut Links, attempt: &Attempt, now: Instant, plan: &mut Plan) -> Option<Process> {
         let Attempt { from, session, to, .. } = *attempt;
         let host = links.hosts[to];
         if links.stalls(from.node, to) || !host.up {
             let at = (attempt.begun + CONNECT_TIMEOUT).max(now);
-            fail(from, session, Closed::Timeout, at, plan);
+            fail_attempt(from, session, Closed::Timeout, at, plan);
             return None;
         }
+
         let Some(start) = host.process else {
             let at = now + links.stream_latency(to, from.node);
-            fail(from, session, Closed::Refused, at, plan);
+            fail_attempt(from, session, Closed::Refused, at, plan);
             return None;
         };
         links.runs(from).then_some(Process { node: to, start })
     }
 
-    /// Returns the stream's number. The opener, side 0, is notified first.
+    /// Opens a stream and returns its number. The opener, side 0, is notified first.
     pub(crate) fn open(
         &mut self,
         links: &mut Links,
@@ -121,17 +135,19 @@ impl Streams {
         plan: &mut Plan,
     ) -> u64 {
         let opener_hears = now + links.stream_latency(acceptor.0.node, opener.0.node);
-        let taker_hears = opener_hears + links.stream_latency(opener.0.node, acceptor.0.node);
+        let acceptor_hears = opener_hears + links.stream_latency(opener.0.node, acceptor.0.node);
+
         self.opened += 1;
         let number = self.opened;
         let mut ends = [End::new(opener.0, opener.1, now), End::new(acceptor.0, acceptor.1, now)];
-        ends[0].arrives_last = taker_hears;
+        ends[0].arrives_last = acceptor_hears;
         ends[1].arrives_last = opener_hears;
         self.streams.insert(number, Stream { ends, stalled_since: None, forgotten: false });
         self.by_session.insert(opener, (number, 0));
         self.by_session.insert(acceptor, (number, 1));
+
         plan.push((opener_hears, Delivery::Opened { stream: number, side: 0 }));
-        plan.push((taker_hears, Delivery::Opened { stream: number, side: 1 }));
+        plan.push((acceptor_hears, Delivery::Opened { stream: number, side: 1 }));
         number
     }
 
@@ -141,7 +157,7 @@ impl Streams {
         end.open.then_some((end.process, end.session))
     }
 
-    /// A closed session drops the frame.
+    /// Sends a frame, or holds it while the stream is stalled. A closed session drops the frame.
     pub(crate) fn send(
         &mut self,
         links: &mut Links,
@@ -156,11 +172,14 @@ impl Streams {
         let Some(stream) = self.streams.get_mut(&number) else {
             return;
         };
+
         links.counts.frames += 1;
         stream.ends[side].queued_bytes += frame.len();
+
         let blocked = stream.is_blocked(links);
         let peer_gone = !stream.ends[1 - side].open;
         if peer_gone && !blocked && links.hosts[stream.ends[1 - side].process.node].up {
+            // The peer's host answers data for a closed socket with a reset.
             links.counts.unread_bytes += frame.len() as u64;
             let back = links.stream_latency(stream.ends[1 - side].process.node, from.node);
             break_at(number, side, Closed::Reset, now + back * 2, plan);
@@ -188,6 +207,7 @@ impl Streams {
         Some(self.streams.get(&number)?.ends[1 - side].process)
     }
 
+    /// The stream number and the peer's side of a session.
     pub(crate) fn far_end(&self, process: Process, session: SessionId) -> Option<(u64, usize)> {
         let &(number, side) = self.by_session.get(&(process, session))?;
         Some((number, 1 - side))
@@ -206,11 +226,14 @@ impl Streams {
             links.counts.unread_bytes += frame.len() as u64;
             return None;
         };
+
+        // A frame must not overtake earlier ones that await retransmission.
         if stream.is_blocked(links) || !stream.ends[side].undelivered.is_empty() {
             stream.ends[side].undelivered.push_back(frame);
             stall(number, stream, now, plan);
             return None;
         }
+
         let end = &stream.ends[side];
         Some((end.process, end.session, frame))
     }
@@ -227,7 +250,8 @@ impl Streams {
         end.open.then_some((end.process, end.session, end.queued_bytes))
     }
 
-    /// Ends with unacknowledged data time out now; idle ends wait for the keepalive.
+    /// Breaks a stream that has been stalled ever `since`. Ends with unacknowledged data time out now; idle ends wait
+    /// for the keepalive.
     pub(crate) fn on_give_up(&mut self, number: u64, since: Instant, now: Instant, plan: &mut Plan) {
         let Some(stream) = self.streams.get_mut(&number) else {
             return;
@@ -252,7 +276,7 @@ impl Streams {
         }
     }
 
-    /// The peer sees the close after all earlier frames.
+    /// Closes a session. The peer sees the close after all earlier frames.
     pub(crate) fn close(
         &mut self,
         links: &mut Links,
@@ -268,35 +292,31 @@ impl Streams {
 
     /// Resets the process's streams where the peer is reachable.
     pub(crate) fn process_died(&mut self, links: &mut Links, process: Process, now: Instant, plan: &mut Plan) {
-        let (first, last) = (SessionId(0), SessionId(u64::MAX));
-        let theirs: Vec<_> =
-            self.by_session.range((process, first)..=(process, last)).map(|(key, end)| (*key, *end)).collect();
+        let sessions = (process, SessionId(0))..=(process, SessionId(u64::MAX));
+        let theirs: Vec<_> = self.by_session.range(sessions).map(|(key, end)| (*key, *end)).collect();
         for (key, end) in theirs {
             self.by_session.remove(&key);
             self.close_end(links, end, Closed::Reset, now, plan);
         }
     }
 
+    /// Resets both ends of every stream of a server.
     pub(crate) fn reset_all(&self, node: usize, now: Instant, plan: &mut Plan) {
-        let theirs: Vec<u64> = self
-            .streams
-            .iter()
-            .filter(|(_, stream)| stream.ends.iter().any(|end| end.process.node == node))
-            .map(|(number, _)| *number)
-            .collect();
-        for number in theirs {
-            for side in [0, 1] {
-                break_at(number, side, Closed::Reset, now, plan);
+        for (&number, stream) in &self.streams {
+            if stream.nodes().contains(&node) {
+                for side in [0, 1] {
+                    break_at(number, side, Closed::Reset, now, plan);
+                }
             }
         }
     }
 
     /// Whether any stream is stalled, half-open or delayed by more than `usual`.
     pub(crate) fn are_disturbed(&self, usual: Duration, now: Instant) -> bool {
-        let is_late = |end: &End| end.arrives_last > now + usual;
-        let disturbed =
-            |stream: &Stream| stream.forgotten || stream.stalled_since.is_some() || stream.ends.iter().any(is_late);
-        self.streams.values().any(disturbed)
+        self.streams.values().any(|stream| {
+            let is_delayed = stream.ends.iter().any(|end| end.arrives_last > now + usual);
+            stream.forgotten || stream.stalled_since.is_some() || is_delayed
+        })
     }
 
     /// When all data in flight has arrived. Data sent under a throttle keeps its slow schedule.
@@ -306,7 +326,7 @@ impl Streams {
         ends.map(|end| end.arrives_last).max().unwrap_or(Instant::ZERO)
     }
 
-    /// Unblocked streams resume at their next retransmission.
+    /// Schedules the next retransmission of each stalled stream that is no longer blocked.
     pub(crate) fn on_links_changed(&self, links: &Links, now: Instant, plan: &mut Plan) {
         for (&number, stream) in &self.streams {
             if let Some(since) = stream.stalled_since
@@ -317,6 +337,7 @@ impl Streams {
         }
     }
 
+    /// Resumes a stream that has been stalled ever `since`, if its peers can reach each other again.
     pub(crate) fn on_retry(
         &mut self,
         links: &mut Links,
@@ -331,16 +352,20 @@ impl Streams {
         if stream.is_blocked(links) || nodes.iter().any(|&node| !links.hosts[node].up) {
             return;
         }
+
+        // If one end has closed meanwhile, its host answers the retransmission with a reset.
         if let Some(gone) = stream.ends.iter().position(|end| !end.open) {
             let back = links.stream_latency(nodes[gone], nodes[1 - gone]);
             break_at(number, 1 - gone, Closed::Reset, now + back, plan);
             return;
         }
+
+        // The frames that were in flight are older than the held ones, so they go first.
         stream.stalled_since = None;
         for side in [0, 1] {
-            let again = std::mem::take(&mut stream.ends[side].undelivered);
+            let undelivered = std::mem::take(&mut stream.ends[side].undelivered);
             let sender = 1 - side;
-            for frame in again {
+            for frame in undelivered {
                 arrive(links, number, stream, sender, frame, now, plan);
             }
         }
@@ -352,6 +377,7 @@ impl Streams {
         }
     }
 
+    /// Closes one end, and plans when the other end finds out.
     fn close_end(
         &mut self,
         links: &mut Links,
@@ -363,29 +389,34 @@ impl Streams {
         let Some(stream) = self.streams.get_mut(&number) else {
             return;
         };
-        let (here, there) = (stream.ends[side].process.node, stream.ends[1 - side].process.node);
+        let here = stream.ends[side].process.node;
+        let there = stream.ends[1 - side].process.node;
         stream.ends[side].open = false;
         if !stream.ends[1 - side].open {
             self.streams.remove(&number);
             return;
         }
+
         if !stream.is_blocked(links) && links.hosts[here].up {
             let at = (now + links.stream_latency(here, there)).max(stream.ends[side].arrives_last);
             break_at(number, 1 - side, why, at, plan);
             return;
         }
+
+        // The close cannot reach the peer, which has to time out.
         break_at(number, 1 - side, Closed::Timeout, now + KEEPALIVE, plan);
         if !stream.ends[1 - side].held.is_empty() {
             stall(number, stream, now, plan);
         }
     }
 
-    /// Returns the end to notify.
+    /// Closes one end. Returns the session to notify, unless it was already closed.
     pub(crate) fn on_break(&mut self, number: u64, side: usize) -> Option<(Process, SessionId)> {
         let stream = self.streams.get_mut(&number)?;
         let end = &mut stream.ends[side];
         let notified = end.open.then_some((end.process, end.session));
         end.open = false;
+
         if stream.ends.iter().all(|end| !end.open) {
             self.streams.remove(&number);
         }
@@ -400,11 +431,13 @@ fn break_at(stream: u64, side: usize, why: Closed, at: Instant, plan: &mut Plan)
     plan.push((at, Delivery::Break { stream, side, why }));
 }
 
-fn fail(to: Process, session: SessionId, why: Closed, at: Instant, plan: &mut Plan) {
+/// Plans the failure of a connection attempt.
+fn fail_attempt(to: Process, session: SessionId, why: Closed, at: Instant, plan: &mut Plan) {
     let event = SessionEvent::Closed(why);
     plan.push((at, Delivery::Session { to, session, event }));
 }
 
+/// Marks a stream as stalled and starts its timeout, unless it is already stalled.
 fn stall(number: u64, stream: &mut Stream, now: Instant, plan: &mut Plan) {
     if stream.stalled_since.is_none() {
         stream.stalled_since = Some(now);
@@ -413,7 +446,7 @@ fn stall(number: u64, stream: &mut Stream, now: Instant, plan: &mut Plan) {
     }
 }
 
-/// Exponential backoff, counted from `since`.
+/// The first retransmission after `now`. The delay doubles from `since` on.
 fn next_retry(since: Instant, now: Instant) -> Instant {
     let mut wait = RETRANSMIT;
     let mut at = since + wait;
@@ -424,6 +457,7 @@ fn next_retry(since: Instant, now: Instant) -> Instant {
     at
 }
 
+/// Plans when a frame leaves the send queue of `side`, and when it arrives.
 fn depart(
     links: &mut Links,
     number: u64,
@@ -434,16 +468,19 @@ fn depart(
     plan: &mut Plan,
 ) {
     let bytes = frame.len();
-    let [here, there] = [side, 1 - side].map(|side| stream.ends[side].process.node);
+    let here = stream.ends[side].process.node;
+    let there = stream.ends[1 - side].process.node;
     let takes = Duration::from_micros(1 + bytes as u64 / BYTES_PER_MICRO);
     let departs = links.departs(here, there, bytes, stream.ends[side].busy_until.max(now) + takes);
     stream.ends[side].busy_until = departs;
+
     let arrives = arrive(links, number, stream, side, frame, departs, plan);
     // A slow reader applies backpressure.
-    let leaves = if links.access[there].reads.least().is_some() { arrives } else { departs };
+    let leaves = if links.uplinks[there].reads.least().is_some() { arrives } else { departs };
     plan.push((leaves, Delivery::Departed { stream: number, side, bytes }));
 }
 
+/// Plans a frame's arrival after all earlier frames of its sender, and returns that time.
 fn arrive(
     links: &mut Links,
     number: u64,
@@ -453,16 +490,20 @@ fn arrive(
     departs: Instant,
     plan: &mut Plan,
 ) -> Instant {
-    let [here, there] = [sender, 1 - sender].map(|side| stream.ends[side].process.node);
+    let here = stream.ends[sender].process.node;
+    let there = stream.ends[1 - sender].process.node;
     let mut at = (departs + links.stream_latency(here, there)).max(stream.ends[sender].arrives_last);
     stream.ends[sender].arrives_last = at;
+
+    // A slow reader takes the frames one after another.
     let side = 1 - sender;
-    if let Some(rate) = links.access[there].reads.least() {
+    if let Some(rate) = links.uplinks[there].reads.least() {
         let takes = Duration::from_micros(frame.len() as u64 * 1_000_000 / rate.max(1));
         at = stream.ends[side].reads_until.max(at) + takes;
         stream.ends[side].reads_until = at;
         stream.ends[sender].arrives_last = at;
     }
+
     plan.push((at, Delivery::Arrive { stream: number, side, frame }));
     at
 }

@@ -5,9 +5,12 @@ use std::collections::BTreeMap;
 use knot_engine::documents::{DocumentId, Edit};
 use serde_json::Value;
 
+/// Decides the edits of a run, and judges its result.
 pub(crate) trait Application {
+    /// The edit that command `id` makes to the value just read; `None` if there is nothing to do.
     fn edit(&self, id: u32, document: Option<&Value>) -> Option<Edit>;
 
+    /// Judges the final documents of each server, given the outcome of each command.
     fn check(
         &self,
         outcomes: &dyn Fn(u32) -> Outcome,

@@ -45,7 +45,7 @@ pub enum DocumentKind {
 }
 
 impl DocumentKind {
-    /// As files and `--document` spell it.
+    /// The name in scenario files and for `--document`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -124,20 +124,15 @@ impl Scenario {
 
     /// Whether a server joins late or returns after the cluster stopped waiting for it. Its changes may be late.
     pub(crate) fn has_outsider(&self) -> bool {
-        let returns = |fault: &Fault| {
-            let delays_join = fault.at_ms < generate::FAULTS_BEGIN_MS;
-            delays_join
-                || fault.for_ms.is_some() && fault.takes_disk_away()
-                || matches!(fault.kind, FaultKind::Evict { .. })
-        };
-        self.nodes.iter().any(|node| node.start_at_ms >= JOINS_LATE_MS) || self.faults.iter().any(returns)
+        let has_late_joiner = self.nodes.iter().any(|node| node.start_at_ms >= JOINS_LATE_MS);
+        has_late_joiner || self.faults.iter().any(makes_outsider)
     }
 
     /// Whether servers compact after only a few changes, as in half of the Automerge runs.
     pub(crate) fn compacts_early(&self) -> bool {
         // With a retention, the lowest bit already selects the faults.
-        let turn = self.seed >> u8::from(self.bounds.history_ms.is_some());
-        self.document == DocumentKind::Automerge && turn % 2 == 1
+        let unused_bits = if self.bounds.history_ms.is_some() { self.seed >> 1 } else { self.seed };
+        self.document == DocumentKind::Automerge && unused_bits % 2 == 1
     }
 
     pub(crate) fn quiet_at(&self) -> Instant {
@@ -145,11 +140,19 @@ impl Scenario {
     }
 }
 
+/// Whether the fault can make a server join late, or return after the cluster stopped waiting for it.
+fn makes_outsider(fault: &Fault) -> bool {
+    let delays_join = fault.at_ms < generate::FAULTS_BEGIN_MS;
+    let returns_without_its_data = fault.for_ms.is_some() && fault.takes_disk_away();
+    let is_eviction = matches!(fault.kind, FaultKind::Evict { .. });
+    delays_join || returns_without_its_data || is_eviction
+}
+
 /// One server of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeSpec {
-    /// For reports and logs.
+    /// The server's name in reports and logs.
     pub name: String,
     /// Selects its zone documents and its latencies to other servers.
     pub zone: String,
@@ -165,7 +168,7 @@ pub struct NodeSpec {
     /// Added to its wall clock.
     #[serde(default, skip_serializing_if = "is_default")]
     pub clock_offset_s: i64,
-    /// Positive values run fast.
+    /// How much faster than true time its clock runs. A negative value slows it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub clock_drift_ppm: i64,
     /// Also sends message types that this version does not know.
@@ -193,14 +196,16 @@ impl NodeSpec {
         }
     }
 
-    /// A separately created server must stay empty until it has joined.
+    /// Whether clients may use the server at this time. A separately created server must stay empty until it has
+    /// joined.
     fn takes_writes_at(&self, at_us: u64) -> bool {
         !self.own_cluster || at_us > (self.start_at_ms + JOINS_WITHIN_MS) * 1_000
     }
 
     /// Removes settings that void the timing bounds.
     fn remove_noise(&mut self) {
-        (self.clock_drift_ppm, self.hostile) = (0, false);
+        self.clock_drift_ppm = 0;
+        self.hostile = false;
     }
 }
 
@@ -308,7 +313,7 @@ impl Target {
 
 /// The suffix of grow-only collections.
 pub const GROWING: &str = "notes";
-/// The collection for these edits. Elsewhere, each write has its own field and is never overwritten.
+/// The collection that the generated [`Action::Patch`] operations edit, apart from those on [`BOARDS`].
 pub(crate) const LISTS: &str = "lists";
 
 /// The collection in which an operation's id selects its edit.
@@ -324,6 +329,7 @@ pub(crate) const OPERATOR: &str = "operator";
 // No other name or value may contain it.
 pub const ZONE_MARK: &str = "only-in-";
 
+/// The prefix of the collections that belong to `zone`; see [`ZONE_MARK`].
 pub(crate) fn zone_mark(zone: &str) -> String {
     format!("{ZONE_MARK}{zone}.")
 }
@@ -334,7 +340,7 @@ pub(crate) fn zone_mark(zone: &str) -> String {
 pub enum Action {
     /// Put an object if the document is absent.
     Create,
-    /// The same with a nested object.
+    /// Put an object that contains another, if the document is absent.
     CreateNested,
     /// Replace the whole document.
     Put,
@@ -356,6 +362,7 @@ pub enum Action {
 }
 
 impl Action {
+    /// Whether this is the command of an application under test.
     pub(crate) fn is_own(self) -> bool {
         self == Self::Own
     }

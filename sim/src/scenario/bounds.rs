@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::draw::Draw;
 
+/// A value of [`Bounds::full_mesh`] that gives a small cluster the topology of a large one.
 const FULL_MESH_SMALL: usize = 4;
 
 /// Engine limits; most mirror [`Limits`]. Some runs shrink them to exercise overflow paths.
@@ -79,40 +80,40 @@ impl Bounds {
         Self { peer_queue_bytes: NARROW_QUEUE_BYTES, ..Self::default() }
     }
 
-    /// Each limit is either the default or small enough to be hit constantly.
+    /// Draws the limits of a seed. Each is either the default, or small enough to be hit constantly.
     pub(super) fn generate(seed: u64) -> Self {
-        let mut draw = Draw::new(seed, "bounds");
-        let narrow = Draw::new(seed, "peer queue").chance(100);
-        let default = Self::default();
-        let mut pick = |usual: usize, small: usize| if draw.chance(500) { usual } else { small };
-        let window_bytes = pick(default.window_bytes, 1_500);
-        let document_cache_bytes = pick(default.document_cache_bytes, 20_000);
-        let log_cache_bytes = pick(default.log_cache_bytes, 20_000);
-        let orphans = pick(default.orphans, 4);
-        // Limits that reject many requests are small less often.
-        let mut pick = |usual: usize, small: usize| if draw.chance(750) { usual } else { small };
-        Self {
-            window_bytes,
-            document_cache_bytes,
-            log_cache_bytes,
-            orphans,
-            orphan_bytes: pick(default.orphan_bytes, 1_500),
-            persist_bytes: pick(default.persist_bytes, 4_000),
-            waiters: pick(default.waiters, 24),
-            incoming_bytes: pick(default.incoming_bytes, 16_000),
-            serves_per_peer: pick(default.serves_per_peer, 2),
-            peer_queue_bytes: if narrow { NARROW_QUEUE_BYTES } else { default.peer_queue_bytes },
-            full_mesh: full_mesh(seed),
-            ..default
+        let mut bounds = Self { full_mesh: full_mesh(seed), ..Self::default() };
+        if Draw::new(seed, "peer queue").chance(100) {
+            bounds.peer_queue_bytes = NARROW_QUEUE_BYTES;
         }
+
+        let mut draw = Draw::new(seed, "bounds");
+        for (limit, small, default_per_mille) in [
+            (&mut bounds.window_bytes, 1_500, 500),
+            (&mut bounds.document_cache_bytes, 20_000, 500),
+            (&mut bounds.log_cache_bytes, 20_000, 500),
+            (&mut bounds.orphans, 4, 500),
+            // Limits that reject many requests keep their default more often.
+            (&mut bounds.orphan_bytes, 1_500, 750),
+            (&mut bounds.persist_bytes, 4_000, 750),
+            (&mut bounds.waiters, 24, 750),
+            (&mut bounds.incoming_bytes, 16_000, 750),
+            (&mut bounds.serves_per_peer, 2, 750),
+        ] {
+            if !draw.chance(default_per_mille) {
+                *limit = small;
+            }
+        }
+        bounds
     }
 
-    /// How many documents replicate in half a minute.
-    pub(super) fn bulk(&self) -> Option<u64> {
-        let default = Self::default();
-        let takes = self.takes_all() && self.serves_per_peer == default.serves_per_peer;
-        let count = if self.has_small_windows() { 2_500 } else { 4_500 };
-        takes.then_some(count)
+    /// The documents of a large bulk load: as many as replicate in half a minute. `None` if the limits are too small
+    /// for such a load.
+    pub(super) fn large_load_documents(&self) -> Option<u64> {
+        if !self.takes_all() || self.serves_per_peer != Self::default().serves_per_peer {
+            return None;
+        }
+        Some(if self.has_small_windows() { 2_500 } else { 4_500 })
     }
 
     pub(crate) fn has_small_windows(&self) -> bool {
@@ -122,11 +123,13 @@ impl Bounds {
     /// Whether repair runs at production speed.
     pub(crate) fn repairs_soon(&self) -> bool {
         let default = Self::default();
-        Self { peer_queue_bytes: default.peer_queue_bytes, ..self.clone() }.takes_all()
+        self.incoming_bytes == default.incoming_bytes
+            && self.persist_bytes == default.persist_bytes
             && !self.has_small_windows()
             && self.serves_per_peer == default.serves_per_peer
     }
 
+    /// Whether servers have the usual room for orphans, which are changes that arrive before their dependencies.
     pub(crate) fn keeps_orphans(&self) -> bool {
         let default = Self::default();
         self.orphans == default.orphans && self.orphan_bytes == default.orphan_bytes
@@ -140,6 +143,7 @@ impl Bounds {
             && self.peer_queue_bytes == default.peer_queue_bytes
     }
 
+    /// Applies these bounds to the `usual` membership settings.
     pub(crate) fn membership(&self, usual: membership::Config) -> membership::Config {
         let retention = Duration::from_secs(self.retention_s);
         membership::Config {
@@ -150,6 +154,7 @@ impl Bounds {
         }
     }
 
+    /// How much history servers keep, or `None` if they keep all of it.
     pub(crate) fn retention(&self) -> Option<Retention> {
         let mut retention = Retention::new(Duration::from_millis(self.history_ms?));
         retention.versions = self.versions.unwrap_or(retention.versions);

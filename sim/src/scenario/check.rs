@@ -2,11 +2,11 @@
 
 use std::fmt::Display;
 
-use knot_engine::documents::{KEY_BYTES_MAX, is_label};
+use knot_engine::documents::{DocumentId, KEY_BYTES_MAX, is_label};
 
 use super::{
-    Action, Bounds, ClientSpec, DiskSpec, FORMAT, Fault, FaultKind, LinkSpec, NetworkSpec, NodeSpec, Packets, Scenario,
-    Target,
+    Action, Bounds, ClientSpec, DiskSpec, FORMAT, Fault, FaultKind, GROWING, LinkSpec, NetworkSpec, NodeSpec, Packets,
+    Scenario, Target,
 };
 
 pub(super) const NODES_MAX: usize = 1_000;
@@ -17,9 +17,11 @@ const LENGTH_MAX_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 const OPERATIONS_MAX: u32 = 1 << 20;
 /// The time of the first convergence check.
 const SETTLES_MIN_MS: u64 = 3_000;
+/// How often one fault may recur.
 const TIMES_MAX: u64 = 10_000;
+/// How many bits one fault may flip.
 const BITS_MAX: u64 = 10_000;
-/// Just over a century.
+/// The largest offset of a clock: just over a century.
 const CLOCK_MAX_S: u64 = 3_200_000_000;
 const DRIFT_MAX_PPM: u64 = 100_000;
 
@@ -30,7 +32,7 @@ const LOSS_MAX_PER_MILLE: u64 = 500;
 const DELAY_MAX_MS: u64 = 60_000;
 const COMMIT_MAX_MS: u64 = 5_000;
 const NAME_BYTES_MAX: usize = 64;
-/// One datagram.
+/// The queue of a throttled server must hold one datagram.
 const QUEUE_BYTES_MIN: u64 = 1_200;
 /// The final audit issues two reads at once.
 const WAITERS_MIN: usize = 2;
@@ -38,7 +40,25 @@ const WAITERS_MIN: usize = 2;
 const HISTORY_MAX_MS: u64 = 30_000;
 
 impl Scenario {
+    /// Validates the scenario section by section, and returns the first problem.
     pub(crate) fn check(&self) -> Result<(), String> {
+        self.check_format_and_size()?;
+        self.check_nodes()?;
+        self.network.check().map_err(within("[network]"))?;
+        self.check_links().map_err(within("[[network.links]]"))?;
+        self.disk.check().map_err(within("[disk]"))?;
+        self.bounds.check().map_err(within("[bounds]"))?;
+        self.check_retention().map_err(within("[bounds]"))?;
+        self.check_promises().map_err(within("[promises]"))?;
+
+        for (index, fault) in self.faults.iter().enumerate() {
+            self.check_fault(index, fault).map_err(within(format!("[[faults]] number {index}")))?;
+        }
+        self.check_clients()?;
+        self.check_operations()
+    }
+
+    fn check_format_and_size(&self) -> Result<(), String> {
         if self.format != FORMAT {
             return Err(format!("format is {}; this version reads {FORMAT}", self.format));
         }
@@ -49,43 +69,33 @@ impl Scenario {
         if self.quiet_at_ms > LENGTH_MAX_MS {
             return Err(format!("quiet_at_ms is {}; the maximum is {LENGTH_MAX_MS}", self.quiet_at_ms));
         }
-        self.check_nodes()?;
-        self.network.check().map_err(within("[network]"))?;
-        let (zones, latency_max_us) = (self.zones(), self.network.latency_max_us());
-        let mut links = self.network.links.iter();
-        links.try_for_each(|link| link.check(&zones, latency_max_us)).map_err(within("[[network.links]]"))?;
-        self.disk.check().map_err(within("[disk]"))?;
-        self.bounds.check().map_err(within("[bounds]"))?;
-        self.check_retention().map_err(within("[bounds]"))?;
+        Ok(())
+    }
+
+    fn check_links(&self) -> Result<(), String> {
+        let zones = self.zones();
+        let latency_max_us = self.network.latency_max_us();
+        self.network.links.iter().try_for_each(|link| link.check(&zones, latency_max_us))
+    }
+
+    fn check_promises(&self) -> Result<(), String> {
         if self.promises.settled_within_ms.is_some_and(|within_ms| within_ms < SETTLES_MIN_MS) {
-            return Err(format!(
-                "[promises]: settled_within_ms must be at least {SETTLES_MIN_MS}, the time of the first check"
-            ));
+            return Err(format!("settled_within_ms must be at least {SETTLES_MIN_MS}, the time of the first check"));
         }
-        let mut promises = self.promises.each().into_iter();
-        promises
-            .try_for_each(|(key, within_ms)| at_most(key, within_ms.unwrap_or_default(), LENGTH_MAX_MS))
-            .map_err(within("[promises]"))?;
-        self.faults.iter().enumerate().try_for_each(|(index, fault)| {
-            let checked = self
-                .check_fault(fault)
-                .and_then(|()| self.check_clone(index, fault))
-                .and_then(|()| self.check_evict(fault));
-            checked.map_err(within(format!("[[faults]] number {index}")))
-        })?;
-        self.check_clients()?;
-        self.check_operations()
+        for (key, within_ms) in self.promises.each() {
+            at_most(key, within_ms.unwrap_or_default(), LENGTH_MAX_MS)?;
+        }
+        Ok(())
     }
 
     fn check_retention(&self) -> Result<(), String> {
         let Some(history_ms) = self.bounds.history_ms else {
-            let is_unused = self.bounds.versions.is_some() || self.bounds.force_leave_after_ms.is_some();
-            return if is_unused {
-                Err("versions and force_leave_after_ms need history_ms".to_owned())
-            } else {
-                Ok(())
-            };
+            if self.bounds.versions.is_some() || self.bounds.force_leave_after_ms.is_some() {
+                return Err("versions and force_leave_after_ms need history_ms".to_owned());
+            }
+            return Ok(());
         };
+
         if !self.core.is_empty() || self.nodes.iter().any(|node| node.hostile) {
             return Err("history_ms cannot be combined with a core or a hostile server".to_owned());
         }
@@ -93,7 +103,7 @@ impl Scenario {
         at_most("history_ms", history_ms, HISTORY_MAX_MS)
     }
 
-    fn known(&self, node: usize) -> Result<(), String> {
+    fn check_node_exists(&self, node: usize) -> Result<(), String> {
         let count = self.nodes.len();
         if node < count { Ok(()) } else { Err(format!("there is no node {node}, only 0 to {}", count - 1)) }
     }
@@ -106,7 +116,7 @@ impl Scenario {
             }
             self.check_node(node).map_err(within(format!("[[nodes]] {name:?}")))?;
         }
-        self.core.iter().try_for_each(|&node| self.known(node)).map_err(within("core"))
+        self.core.iter().try_for_each(|&node| self.check_node_exists(node)).map_err(within("core"))
     }
 
     fn check_node(&self, node: &NodeSpec) -> Result<(), String> {
@@ -122,15 +132,30 @@ impl Scenario {
         at_most("clock_drift_ppm", node.clock_drift_ppm.unsigned_abs(), DRIFT_MAX_PPM)
     }
 
-    fn check_fault(&self, fault: &Fault) -> Result<(), String> {
-        fault.kind.nodes().into_iter().try_for_each(|node| self.known(node))?;
-        let may_last = matches!(fault.kind, FaultKind::Crash { .. } | FaultKind::Stop { .. });
-        if fault.for_ms.is_none() && !may_last && self.core.is_empty() {
+    fn check_fault(&self, index: usize, fault: &Fault) -> Result<(), String> {
+        for node in fault.kind.nodes() {
+            self.check_node_exists(node)?;
+        }
+        self.check_fault_times(fault)?;
+
+        if matches!(fault.kind, FaultKind::Corrupt(_)) && !self.sealed {
+            return Err("corruption is detected only in sealed datagrams: add sealed = true at the top".to_owned());
+        }
+        fault.kind.check()?;
+        self.check_clone(index, fault)?;
+        self.check_evict(fault)
+    }
+
+    fn check_fault_times(&self, fault: &Fault) -> Result<(), String> {
+        // With a core, only its servers are healed, so any fault may outlast `quiet_at_ms`.
+        let may_be_permanent = matches!(fault.kind, FaultKind::Crash { .. } | FaultKind::Stop { .. });
+        if fault.for_ms.is_none() && !may_be_permanent && self.core.is_empty() {
             return Err("for_ms is missing; only a crash or a stop may last for ever".to_owned());
         }
         if fault.ends_at_ms().unwrap_or(fault.at_ms) > self.quiet_at_ms && self.core.is_empty() {
             return Err(format!("it ends after quiet_at_ms, {}", self.quiet_at_ms));
         }
+
         at_most("times", fault.times, TIMES_MAX)?;
         at_most("every_ms", fault.every_ms, LENGTH_MAX_MS)?;
         if fault.every_ms > 0 && fault.for_ms.is_none_or(|lasting| lasting > fault.every_ms) {
@@ -139,10 +164,7 @@ impl Scenario {
         if fault.every_ms == 0 && fault.times > 1 {
             return Err("times requires every_ms".to_owned());
         }
-        if matches!(fault.kind, FaultKind::Corrupt(_)) && !self.sealed {
-            return Err("corruption is detected only in sealed datagrams: add sealed = true at the top".to_owned());
-        }
-        fault.kind.check()
+        Ok(())
     }
 
     fn check_evict(&self, fault: &Fault) -> Result<(), String> {
@@ -167,17 +189,20 @@ impl Scenario {
         if !self.core.is_empty() {
             return Err("clone cannot be combined with core".to_owned());
         }
-        let mut others = self.faults.iter().enumerate().filter(|(other, _)| *other != index);
-        match others.find(|(_, other)| fault.contends_with(other)) {
-            Some((other, _)) => Err(format!("number {other} replaces one of these disks at the same time")),
-            None => Ok(()),
+
+        for (other_index, other) in self.faults.iter().enumerate() {
+            if other_index != index && fault.contends_with(other) {
+                return Err(format!("number {other_index} replaces one of these disks at the same time"));
+            }
         }
+        Ok(())
     }
 
     fn check_clients(&self) -> Result<(), String> {
         let mut operations = self.operations.len() as u64;
         for (index, client) in self.clients.iter().enumerate() {
             self.check_client(client).map_err(within(format!("[[clients]] number {index}")))?;
+            // The shortest gap between two requests is half of `every_ms`.
             operations += 2 * self.quiet_at_ms / client.every_ms;
         }
         if operations > u64::from(OPERATIONS_MAX) {
@@ -187,17 +212,21 @@ impl Scenario {
     }
 
     fn check_client(&self, client: &ClientSpec) -> Result<(), String> {
-        client.nodes.iter().try_for_each(|&node| self.known(node))?;
+        client.nodes.iter().try_for_each(|&node| self.check_node_exists(node))?;
         at_most("every_ms", client.every_ms, LENGTH_MAX_MS)?;
         at_most("key_bytes", client.key_bytes as u64, KEY_BYTES_MAX as u64)?;
         if client.every_ms == 0 || client.actions.is_empty() {
             return Err("every_ms must be at least 1, and actions must not be empty".to_owned());
         }
+
         let until_ms = client.until_ms.unwrap_or(self.quiet_at_ms);
         if client.from_ms > until_ms || until_ms > self.quiet_at_ms {
             return Err("expected from_ms <= until_ms <= quiet_at_ms".to_owned());
         }
-        client.zone.as_deref().map_or(Ok(()), |zone| check_zone(zone, &self.zones()))?;
+
+        if let Some(zone) = &client.zone {
+            check_zone(zone, &self.zones())?;
+        }
         let target = Target { zone: client.zone.clone(), collection: client.collection.clone(), key: "k0".to_owned() };
         check_target(&target, &client.actions)
     }
@@ -206,8 +235,9 @@ impl Scenario {
         let mut ids = std::collections::BTreeSet::new();
         for operation in &self.operations {
             let what = format!("[[operations]] with id {}", operation.id);
-            self.known(operation.node).map_err(|why| format!("{what}: {why}"))?;
-            check_target(&operation.target, &[operation.action]).map_err(|why| format!("{what}: {why}"))?;
+            self.check_node_exists(operation.node).map_err(within(&what))?;
+            check_target(&operation.target, &[operation.action]).map_err(within(&what))?;
+
             if !ids.insert(operation.id) {
                 return Err(format!("{what}: duplicate id"));
             }
@@ -279,6 +309,7 @@ impl FaultKind {
         {
             return Err("left and right must name at least one server each, and none on both sides".to_owned());
         }
+
         match *self {
             Self::Loss(Packets { per_mille, .. })
             | Self::Duplicate(Packets { per_mille, .. })
@@ -344,14 +375,12 @@ fn check_zone(zone: &str, zones: &[&str]) -> Result<(), String> {
 
 fn check_target(target: &Target, actions: &[Action]) -> Result<(), String> {
     if target.only_grows() {
-        let shrinks = |action: &&Action| matches!(action, Action::Put | Action::Delete | Action::Patch);
-        if let Some(action) = actions.iter().find(shrinks) {
-            return Err(format!(
-                "collections ending in {:?} are grow-only and do not allow {action:?}",
-                super::GROWING
-            ));
+        let removal = actions.iter().find(|action| matches!(action, Action::Put | Action::Delete | Action::Patch));
+        if let Some(action) = removal {
+            return Err(format!("collections ending in {GROWING:?} are grow-only and do not allow {action:?}"));
         }
     }
-    let id = knot_engine::documents::DocumentId::new(target.scope(), &target.collection, &target.key);
+
+    let id = DocumentId::new(target.scope(), &target.collection, &target.key);
     id.map(drop).map_err(|error| error.to_string())
 }

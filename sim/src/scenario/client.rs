@@ -57,9 +57,9 @@ impl Scenario {
     #[must_use]
     pub fn expanded(mut self) -> Self {
         for (index, client) in std::mem::take(&mut self.clients).into_iter().enumerate() {
-            let free = self.operations.iter().map(|operation| operation.id + 1).max().unwrap_or_default();
+            let first_id = self.operations.iter().map(|operation| operation.id + 1).max().unwrap_or_default();
             let draw = Draw::new(self.seed, &format!("client {index}"));
-            let operations = client.operations(draw, self.nodes.len(), self.quiet_at_ms, free);
+            let operations = client.operations(draw, self.nodes.len(), self.quiet_at_ms, first_id);
             self.operations.extend(operations);
         }
         self.operations.sort_by_key(|operation| operation.at_us);
@@ -68,11 +68,13 @@ impl Scenario {
 }
 
 impl ClientSpec {
-    fn operations(&self, mut draw: Draw, count: usize, quiet_at_ms: u64, first_id: u32) -> Vec<Operation> {
-        let all: Vec<usize> = (0..count).collect();
+    /// Draws this client's requests, and numbers them from `first_id`.
+    fn operations(&self, mut draw: Draw, node_count: usize, quiet_at_ms: u64, first_id: u32) -> Vec<Operation> {
+        let all: Vec<usize> = (0..node_count).collect();
         let nodes = if self.nodes.is_empty() { &all } else { &self.nodes };
         let until_us = self.until_ms.unwrap_or(quiet_at_ms) * 1_000;
         let gap_us = self.every_ms * 1_000;
+
         let mut at_us = self.from_ms * 1_000;
         let mut operations = Vec::new();
         for id in first_id.. {
@@ -80,7 +82,10 @@ impl ClientSpec {
             if at_us >= until_us {
                 break;
             }
-            let key = format!("k{:0>1$}", draw.between(0, self.keys.max(1)), self.key_bytes.saturating_sub(1));
+
+            let key_number = draw.between(0, self.keys.max(1));
+            let digits = self.key_bytes.saturating_sub(1);
+            let key = format!("k{key_number:0>digits$}");
             operations.push(Operation {
                 id,
                 at_us,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{Fault, FaultKind};
 
+/// The combined effect of all active faults on one disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DiskCondition {
     pub(crate) full: bool,
@@ -26,12 +27,13 @@ impl DiskFaults {
         } else {
             self.0.remove(&index);
         }
+
         let mut condition = DiskCondition::default();
         for fault in self.0.iter().filter_map(|index| faults.get(*index)) {
             match fault.kind {
-                FaultKind::DiskFull { node: of } if of == node => condition.full = true,
-                FaultKind::ReadFails { node: of } if of == node => condition.reads_fail = true,
-                FaultKind::SlowDisk { node: of, commit_ms } if of == node => {
+                FaultKind::DiskFull { node: affected } if affected == node => condition.full = true,
+                FaultKind::ReadFails { node: affected } if affected == node => condition.reads_fail = true,
+                FaultKind::SlowDisk { node: affected, commit_ms } if affected == node => {
                     condition.slow = condition.slow.max(Some(Duration::from_millis(commit_ms)));
                 }
                 _ => {}

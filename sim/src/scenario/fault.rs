@@ -266,7 +266,7 @@ impl Fault {
     /// The end of the last occurrence.
     #[must_use]
     pub fn ends_at_ms(&self) -> Option<u64> {
-        self.for_ms.map(|lasting| self.begins_last_ms().saturating_add(lasting))
+        self.for_ms.map(|lasting| self.last_start_ms().saturating_add(lasting))
     }
 
     /// Whether stored data may become permanently unavailable.
@@ -286,21 +286,31 @@ impl Fault {
     /// Whether a clone overlaps another fault that replaces the same disk.
     #[must_use]
     pub(crate) fn contends_with(&self, other: &Self) -> bool {
-        let is_clone = |fault: &Self| matches!(fault.kind, FaultKind::Clone { .. });
-        let takes_disk = |fault: &Self| {
-            is_clone(fault) || matches!(fault.kind, FaultKind::Restore { .. } | FaultKind::DiskLost { .. })
-        };
-        let ends_ms = |fault: &Self| fault.ends_at_ms().unwrap_or(u64::MAX);
-        let (ours, theirs) = (self.kind.nodes(), other.kind.nodes());
-        (is_clone(self) || is_clone(other))
-            && takes_disk(self)
-            && takes_disk(other)
-            && ours.iter().any(|node| theirs.contains(node))
-            && self.at_ms <= ends_ms(other)
-            && other.at_ms <= ends_ms(self)
+        if !self.is_clone() && !other.is_clone() {
+            return false;
+        }
+        self.replaces_disk() && other.replaces_disk() && self.shares_server_with(other) && self.overlaps(other)
     }
 
-    fn begins_last_ms(&self) -> u64 {
+    fn is_clone(&self) -> bool {
+        matches!(self.kind, FaultKind::Clone { .. })
+    }
+
+    fn replaces_disk(&self) -> bool {
+        matches!(self.kind, FaultKind::Clone { .. } | FaultKind::Restore { .. } | FaultKind::DiskLost { .. })
+    }
+
+    fn shares_server_with(&self, other: &Self) -> bool {
+        let theirs = other.kind.nodes();
+        self.kind.nodes().iter().any(|node| theirs.contains(node))
+    }
+
+    /// Whether each of the two faults begins before the other has ended for the last time.
+    fn overlaps(&self, other: &Self) -> bool {
+        self.at_ms <= other.ends_at_ms().unwrap_or(u64::MAX) && other.at_ms <= self.ends_at_ms().unwrap_or(u64::MAX)
+    }
+
+    fn last_start_ms(&self) -> u64 {
         self.at_ms.saturating_add(self.every_ms.saturating_mul(self.times.saturating_sub(1)))
     }
 
@@ -312,7 +322,7 @@ impl Fault {
 }
 
 impl FaultKind {
-    /// Level 3 cannot control the kernel, clock, disk or CPU.
+    /// Whether level 3 can inject the fault. It cannot control the kernel, clock, disk or CPU.
     pub(crate) const fn suits_processes(&self) -> bool {
         match self {
             Self::Partition { .. }
@@ -392,63 +402,70 @@ impl FaultKind {
 
     /// Keys that serialization omits at their defaults.
     pub(super) fn optional_keys(&self) -> &'static [&'static str] {
-        let is_of_packets = matches!(self, Self::Loss(_) | Self::Duplicate(_) | Self::Reorder(_) | Self::Corrupt(_));
-        if is_of_packets { &["left", "right", "one_way"] } else { &[] }
+        let has_packets = matches!(self, Self::Loss(_) | Self::Duplicate(_) | Self::Reorder(_) | Self::Corrupt(_));
+        if has_packets { &["left", "right", "one_way"] } else { &[] }
     }
 
     /// The servers involved.
     #[must_use]
     pub fn nodes(&self) -> Vec<usize> {
-        match self.clone().place() {
-            Place::Everywhere => Vec::new(),
-            Place::Server(node) => vec![*node],
-            Place::Servers(nodes) => nodes.into_iter().map(|node| *node).collect(),
-            Place::Between([left, right]) => left.iter().chain(right.iter()).copied().collect(),
+        match self.clone().affected_mut() {
+            Affected::Everywhere => Vec::new(),
+            Affected::Server(node) => vec![*node],
+            Affected::Servers(nodes) => nodes.into_iter().map(|node| *node).collect(),
+            Affected::Between([left, right]) => left.iter().chain(right.iter()).copied().collect(),
         }
     }
 
+    /// The two groups of servers, if the fault affects the links between them.
     #[must_use]
     pub(crate) fn sides(&self) -> Option<[Vec<usize>; 2]> {
-        match self.clone().place() {
-            Place::Between(sides) => Some(sides.map(std::mem::take)),
-            Place::Everywhere | Place::Server(_) | Place::Servers(_) => None,
+        match self.clone().affected_mut() {
+            Affected::Between(sides) => Some(sides.map(std::mem::take)),
+            Affected::Everywhere | Affected::Server(_) | Affected::Servers(_) => None,
         }
     }
 
     /// Removes server `gone` and renumbers the rest. False if the fault no longer applies.
     #[must_use]
-    pub(crate) fn without(&mut self, gone: usize) -> bool {
+    pub(crate) fn remove_server(&mut self, gone: usize) -> bool {
         let renumber = |node: &mut usize| *node -= usize::from(*node > gone);
-        match self.place() {
-            Place::Everywhere => true,
-            Place::Server(node) => {
-                let stays = *node != gone;
+        match self.affected_mut() {
+            Affected::Everywhere => true,
+            Affected::Server(node) => {
+                let still_applies = *node != gone;
                 renumber(node);
-                stays
+                still_applies
             }
-            Place::Servers(nodes) => nodes.into_iter().fold(true, |stays, node| {
-                let is_other = *node != gone;
-                renumber(node);
-                stays && is_other
-            }),
-            Place::Between(sides) => sides.into_iter().all(|side| {
-                side.retain(|node| *node != gone);
-                side.iter_mut().for_each(renumber);
-                !side.is_empty()
-            }),
+            Affected::Servers([one, other]) => {
+                let still_applies = *one != gone && *other != gone;
+                renumber(one);
+                renumber(other);
+                still_applies
+            }
+            Affected::Between(sides) => {
+                for side in sides {
+                    side.retain(|node| *node != gone);
+                    if side.is_empty() {
+                        return false;
+                    }
+                    side.iter_mut().for_each(renumber);
+                }
+                true
+            }
         }
     }
 
-    fn place(&mut self) -> Place<'_> {
+    fn affected_mut(&mut self) -> Affected<'_> {
         match self {
             Self::Partition { left, right, .. }
             | Self::DatagramsBlocked { left, right }
-            | Self::Gray { left, right, .. } => Place::Between([left, right]),
+            | Self::Gray { left, right, .. } => Affected::Between([left, right]),
             Self::Loss(packets) | Self::Duplicate(packets) | Self::Reorder(packets) | Self::Corrupt(packets) => {
                 if packets.is_everywhere() {
-                    Place::Everywhere
+                    Affected::Everywhere
                 } else {
-                    Place::Between([&mut packets.left, &mut packets.right])
+                    Affected::Between([&mut packets.left, &mut packets.right])
                 }
             }
             Self::Lag { node, .. }
@@ -471,16 +488,19 @@ impl FaultKind {
             | Self::DiskFull { node }
             | Self::SlowDisk { node, .. }
             | Self::BitRot { node, .. }
-            | Self::MisdirectedWrite { node } => Place::Server(node),
-            Self::Clone { node, to } | Self::Evict { node, by: to } => Place::Servers([node, to]),
+            | Self::MisdirectedWrite { node } => Affected::Server(node),
+            Self::Clone { node, to } | Self::Evict { node, by: to } => Affected::Servers([node, to]),
         }
     }
 }
 
-enum Place<'a> {
+/// The fields of a fault that name servers. They are mutable, so that shrinking can renumber the servers.
+enum Affected<'a> {
+    /// The fault affects all links.
     Everywhere,
     Server(&'a mut usize),
     Servers([&'a mut usize; 2]),
+    /// The fault affects the links between two groups of servers.
     Between([&'a mut Vec<usize>; 2]),
 }
 
@@ -492,7 +512,7 @@ mod tests {
     fn clone_needs_both_machines() {
         let without = |gone| {
             let mut kind = FaultKind::Clone { node: 3, to: 1 };
-            (kind.without(gone), kind.nodes())
+            (kind.remove_server(gone), kind.nodes())
         };
         assert_eq!(without(2), (true, vec![2, 1]));
         assert!(!without(3).0 && !without(1).0);

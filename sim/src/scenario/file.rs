@@ -25,7 +25,7 @@ impl Scenario {
         Ok(scenario)
     }
 
-    /// Checks only the keys.
+    /// Parses a scenario and rejects unknown keys, but does not validate the values.
     pub(crate) fn parse(text: &str) -> Result<Self, ScenarioError> {
         let expanded = with_groups_expanded(text).map_err(ScenarioError::Invalid)?;
         let mut scenario: Self = toml::from_str(expanded.as_deref().unwrap_or(text)).map_err(Box::new)?;
@@ -43,44 +43,61 @@ impl Scenario {
     }
 }
 
-/// Replaces a node that has a `count` with that many, whose names end with their numbers. `None` if there is none, so
-/// that errors keep their lines.
+/// Rewrites the text so that each node with a `count` becomes that many nodes. Returns `None` if no node has one: the
+/// caller then parses the original text, and errors keep their line numbers.
 fn with_groups_expanded(text: &str) -> Result<Option<String>, String> {
     let mut file: toml::Table = text.parse().unwrap_or_default();
     let Some(toml::Value::Array(nodes)) = file.get_mut("nodes") else { return Ok(None) };
     if nodes.iter().all(|node| node.get("count").is_none()) {
         return Ok(None);
     }
+
     for (index, mut node) in std::mem::take(nodes).into_iter().enumerate() {
         let Some(count) = node.as_table_mut().and_then(|node| node.remove("count")) else {
             nodes.push(node);
             continue;
         };
-        let count = count.as_integer().and_then(|count| usize::try_from(count).ok());
         let room = NODES_MAX.saturating_sub(nodes.len());
-        let (Some(count), Some(name)) = (count.filter(|count| (1..=room).contains(count)), node.get("name")) else {
+        let Some(group) = expand_group(&node, &count, room) else {
             return Err(format!("[[nodes]] number {index}: count needs a name, and is 1 to {NODES_MAX} in all"));
         };
-        for number in 0..count {
-            let mut one = node.clone();
-            one["name"] = name.as_str().map_or_else(|| name.clone(), |name| format!("{name}{number}").into());
-            nodes.push(one);
-        }
+        nodes.extend(group);
     }
     Ok(Some(file.to_string()))
 }
 
+/// Returns `count` numbered copies of `template`, or `None` if it has no name or `count` is not within `1..=room`.
+fn expand_group(template: &toml::Value, count: &toml::Value, room: usize) -> Option<Vec<toml::Value>> {
+    let name = template.get("name")?;
+    let count = usize::try_from(count.as_integer()?).ok()?;
+    if !(1..=room).contains(&count) {
+        return None;
+    }
+
+    let mut group = vec![template.clone(); count];
+    // A name of another type stays as it is, and serde reports it later.
+    if let Some(name) = name.as_str() {
+        for (number, node) in group.iter_mut().enumerate() {
+            node["name"] = format!("{name}{number}").into();
+        }
+    }
+    Some(group)
+}
+
 /// Rejects unknown fault keys, which serde cannot do for a flattened enum.
 fn check_keys(text: &str, faults: &[Fault]) -> Result<(), String> {
-    const EVERYWHERE: [&str; 5] = ["at_ms", "for_ms", "every_ms", "times", "kind"];
+    const COMMON_KEYS: [&str; 5] = ["at_ms", "for_ms", "every_ms", "times", "kind"];
+
     let file: toml::Table = text.parse().unwrap_or_default();
-    let written = file.get("faults").and_then(toml::Value::as_array).into_iter().flatten();
-    for (index, (written, fault)) in written.zip(faults).enumerate() {
-        let Ok(toml::Value::Table(own)) = toml::Value::try_from(&fault.kind) else { continue };
-        let mut known = EVERYWHERE.to_vec();
-        known.extend(own.keys().map(String::as_str).filter(|key| *key != "kind"));
-        known.extend(fault.kind.optional_keys().iter().filter(|key| !own.contains_key(**key)));
-        let mut keys = written.as_table().into_iter().flat_map(toml::Table::keys);
+    let entries = file.get("faults").and_then(toml::Value::as_array).into_iter().flatten();
+    for (index, (entry, fault)) in entries.zip(faults).enumerate() {
+        // Serializing the parsed fault shows which keys its kind has.
+        let Ok(toml::Value::Table(serialized)) = toml::Value::try_from(&fault.kind) else { continue };
+        let mut known = COMMON_KEYS.to_vec();
+        known.extend(serialized.keys().map(String::as_str).filter(|key| *key != "kind"));
+        known.extend(fault.kind.optional_keys().iter().filter(|key| !serialized.contains_key(**key)));
+
+        let mut keys = entry.as_table().into_iter().flat_map(toml::Table::keys);
         if let Some(unknown) = keys.find(|key| !known.contains(&key.as_str())) {
             let kind = fault.kind.name();
             return Err(format!("[[faults]] number {index}: unknown key `{unknown}`; {kind} has {}", known.join(", ")));

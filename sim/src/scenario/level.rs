@@ -29,7 +29,7 @@ impl Level {
         }
     }
 
-    /// Level 2 needs the feature `l2`; level 3 needs `l3` and Linux.
+    /// Whether this build includes the level. Level 2 needs the feature `l2`; level 3 needs `l3` and Linux.
     #[must_use]
     pub fn is_built(self) -> bool {
         match self {
@@ -42,75 +42,97 @@ impl Level {
     /// The scenario's keys and fault kinds that this level does not support.
     #[must_use]
     pub fn cannot_play(self, scenario: &Scenario) -> Vec<&'static str> {
-        let is_played = |kind: &FaultKind| match self {
-            // Level 1 disks are key-value maps, not files.
-            Self::Engines => !matches!(kind, FaultKind::BitRot { .. } | FaultKind::MisdirectedWrite { .. }),
-            // turmoil advances all hosts together, and a duplicate process would run its spaces twice.
-            Self::Servers => {
-                let is_twice = matches!(kind, FaultKind::Clone { .. });
-                !(matches!(kind, FaultKind::Pause { .. } | FaultKind::SlowCpu { .. }) || is_twice && scenario.tenants)
+        let mut missing = self.unsupported_settings(scenario);
+        for fault in &scenario.faults {
+            if !self.supports_fault(&fault.kind, scenario) {
+                missing.push(fault.kind.name());
             }
-            Self::Processes => kind.suits_processes(),
-        };
-        let faults = scenario.faults.iter().map(|fault| &fault.kind);
-        let mut missing: Vec<&str> = faults.filter(|kind| !is_played(kind)).map(FaultKind::name).collect();
-        let (not_simulated, not_engines) = (self == Self::Processes, self != Self::Engines);
-        let any = |is_so: fn(&NodeSpec) -> bool| scenario.nodes.iter().any(is_so);
-        let knobs = [
-            ("bounds", not_simulated && scenario.bounds != Bounds::default()),
-            ("hasty", not_simulated && scenario.hasty),
-            ("more than 250 nodes", not_simulated && scenario.nodes.len() > 250),
-            ("core", not_simulated && !scenario.core.is_empty()),
-            ("clock_offset_s", not_simulated && any(|node| node.clock_offset_s != 0)),
-            ("clock_drift_ppm", not_engines && any(|node| node.clock_drift_ppm != 0)),
-            ("everywhere_within_ms", not_engines && scenario.promises.everywhere_within_ms.is_some()),
-            ("noticed_within_ms", not_engines && scenario.promises.noticed_within_ms.is_some()),
-            ("administrators", self != Self::Servers && scenario.administrators),
-            ("tenants", self != Self::Servers && scenario.tenants),
-            ("later_version", not_simulated && any(|node| node.later_version)),
-            ("batches_max", not_engines && scenario.disk.batches_max != 0),
-            ("hostile", not_engines && any(|node| node.hostile)),
-            ("own_cluster", not_engines && !whole_servers_join(scenario)),
-        ];
-        missing.extend(knobs.into_iter().filter(|(_, used)| *used).map(|(name, _)| name));
+        }
         missing.sort_unstable();
         missing.dedup();
         missing
     }
 
-    /// Removes unsupported features.
+    fn supports_fault(self, kind: &FaultKind, scenario: &Scenario) -> bool {
+        match self {
+            // Level 1 disks are key-value maps, not files.
+            Self::Engines => !matches!(kind, FaultKind::BitRot { .. } | FaultKind::MisdirectedWrite { .. }),
+            // A duplicate process would run its spaces twice.
+            Self::Servers if matches!(kind, FaultKind::Clone { .. }) => !scenario.tenants,
+            // turmoil advances all hosts together.
+            Self::Servers => !matches!(kind, FaultKind::Pause { .. } | FaultKind::SlowCpu { .. }),
+            Self::Processes => kind.suits_processes(),
+        }
+    }
+
+    /// The settings that the scenario uses and this level lacks.
+    fn unsupported_settings(self, scenario: &Scenario) -> Vec<&'static str> {
+        let at_level_3 = self == Self::Processes;
+        let above_level_1 = self != Self::Engines;
+        let any_node = |predicate: fn(&NodeSpec) -> bool| scenario.nodes.iter().any(predicate);
+
+        let settings = [
+            ("bounds", at_level_3 && scenario.bounds != Bounds::default()),
+            ("hasty", at_level_3 && scenario.hasty),
+            ("more than 250 nodes", at_level_3 && scenario.nodes.len() > 250),
+            ("core", at_level_3 && !scenario.core.is_empty()),
+            ("clock_offset_s", at_level_3 && any_node(|node| node.clock_offset_s != 0)),
+            ("clock_drift_ppm", above_level_1 && any_node(|node| node.clock_drift_ppm != 0)),
+            ("everywhere_within_ms", above_level_1 && scenario.promises.everywhere_within_ms.is_some()),
+            ("noticed_within_ms", above_level_1 && scenario.promises.noticed_within_ms.is_some()),
+            ("administrators", self != Self::Servers && scenario.administrators),
+            ("tenants", self != Self::Servers && scenario.tenants),
+            ("later_version", at_level_3 && any_node(|node| node.later_version)),
+            ("batches_max", above_level_1 && scenario.disk.batches_max != 0),
+            ("hostile", above_level_1 && any_node(|node| node.hostile)),
+            ("own_cluster", above_level_1 && !can_join_separate_clusters(scenario)),
+        ];
+        settings.into_iter().filter(|(_, is_unsupported)| *is_unsupported).map(|(name, _)| name).collect()
+    }
+
+    /// Adapts a generated scenario to this level: removes unsupported features, and may add the workloads of level 2.
     pub(crate) fn cut_to_size(self, mut scenario: Scenario) -> Scenario {
         if self == Self::Processes {
-            (scenario.bounds, scenario.hasty) = (Bounds::default(), false);
+            scenario.bounds = Bounds::default();
+            scenario.hasty = false;
             scenario.core.clear();
             for fault in &mut scenario.faults {
                 if let FaultKind::Crash { moves, .. } | FaultKind::Stop { moves, .. } = &mut fault.kind {
                     *moves = false;
                 }
             }
-            scenario.nodes.iter_mut().for_each(|node| node.clock_offset_s = 0);
+            for node in &mut scenario.nodes {
+                node.clock_offset_s = 0;
+            }
         }
+
         scenario.administrators = self == Self::Servers && Draw::new(scenario.seed, "administrators come").chance(500);
         scenario.tenants = self == Self::Servers && Draw::new(scenario.seed, "tenants come").chance(300);
         if self != Self::Engines {
             scenario.disk.batches_max = 0;
         }
+
+        // This must follow the choice of workloads, because tenants rule out clones.
         let missing = self.cannot_play(&scenario);
         scenario.faults.retain(|fault| !missing.contains(&fault.kind.name()));
+
         for node in &mut scenario.nodes {
-            (node.clock_drift_ppm, node.hostile) = (0, false);
+            node.clock_drift_ppm = 0;
+            node.hostile = false;
             node.later_version &= self == Self::Servers;
         }
-        if self != Self::Engines && !whole_servers_join(&scenario) {
-            scenario.nodes.iter_mut().for_each(|node| node.own_cluster = false);
+        if self != Self::Engines && !can_join_separate_clusters(&scenario) {
+            for node in &mut scenario.nodes {
+                node.own_cluster = false;
+            }
         }
         scenario
     }
 }
 
-/// At most one separately created server can join, because peers have only one extra key. Administrators and tenants
-/// would write data that prevents the join.
-fn whole_servers_join(scenario: &Scenario) -> bool {
+/// Whether the servers with `own_cluster` can join at levels 2 and 3. At most one can, because peers have only one
+/// extra key. Administrators and tenants would write data that prevents the join.
+fn can_join_separate_clusters(scenario: &Scenario) -> bool {
     match scenario.nodes.iter().filter(|node| node.own_cluster).count() {
         0 => true,
         1 => !(scenario.administrators || scenario.tenants),

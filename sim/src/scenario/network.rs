@@ -43,9 +43,12 @@ impl Default for NetworkSpec {
 impl NetworkSpec {
     /// Removes settings that void the timing bounds.
     pub(super) fn remove_noise(&mut self) {
-        (self.loss_per_mille, self.reorder_per_mille, self.spread) = (0, 0, Spread::Even);
+        self.loss_per_mille = 0;
+        self.reorder_per_mille = 0;
+        self.spread = Spread::Even;
         for link in &mut self.links {
-            (link.loss_per_mille, link.bytes_per_s) = (0, None);
+            link.loss_per_mille = 0;
+            link.bytes_per_s = None;
         }
     }
 

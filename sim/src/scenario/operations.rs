@@ -1,4 +1,7 @@
 //! Draws the operations of the built-in workload.
+//!
+//! The workload has up to four parts: steady requests on a few keys, a bulk load of new documents, read-modify-write
+//! patches, and the edits of [`boards`].
 
 pub(super) mod boards;
 
@@ -15,6 +18,7 @@ const BULK_MAX: u64 = 500;
 
 /// The share of seeds with rare requests.
 const SPARSE_PER_MILLE: u64 = 120;
+/// The mean gap between two requests of those seeds.
 const SPARSE_US: u64 = 1_500_000;
 
 /// Ordinary requests per group of patches.
@@ -26,35 +30,42 @@ const PATCHED_LARGE_PER_MILLE: u64 = 8;
 
 /// The size of a bulk load.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Bulk {
+pub(crate) enum BulkLoad {
     /// A few hundred documents.
     Small,
-    /// Occasionally this many, so that a repair must split a range again.
-    Now(u64),
-    /// This many, at the start.
-    First(u64),
+    /// Usually a few hundred documents, but occasionally this many, so that a repair must split a range again.
+    SometimesLarge(u64),
+    /// This many documents, on server 0 and at the start. Unlike the other kinds, this load is never skipped.
+    AtStart(u64),
 }
 
+/// Draws the operations of a run, in time order. `bulk` is the kind of bulk load that the run may have.
 #[must_use]
 pub(crate) fn generate(
     seed: u64,
     document: DocumentKind,
     nodes: &[NodeSpec],
     time_ms: Range<u64>,
-    bulk: Option<Bulk>,
+    bulk: Option<BulkLoad>,
 ) -> Vec<Operation> {
     let draw = Draw::new(seed, "workload");
     let sparse = Draw::new(seed, "sparse").chance(SPARSE_PER_MILLE);
     let mut generator = Generator { draw, document, nodes, zones: zones(nodes), sparse, operations: Vec::new() };
-    let (begin_us, until_us) = (time_ms.start * 1_000, time_ms.end * 1_000);
-    let gap_us = generator.steady(begin_us, until_us);
-    let loads = generator.draw.chance(250);
-    if let Some(bulk) = bulk.filter(|bulk| loads || matches!(bulk, Bulk::First(_))) {
-        generator.bulk(begin_us, until_us, bulk);
+    let begin_us = time_ms.start * 1_000;
+    let until_us = time_ms.end * 1_000;
+
+    let gap_us = generator.add_steady(begin_us, until_us);
+    let wants_bulk_load = generator.draw.chance(250);
+    if let Some(bulk) = bulk
+        && (wants_bulk_load || matches!(bulk, BulkLoad::AtStart(_)))
+    {
+        generator.add_bulk_load(begin_us, until_us, bulk);
     }
     if !sparse {
-        generator.patches(Draw::new(seed, "patches"), begin_us, until_us, PATCH_ONE_IN * gap_us);
+        generator.draw = Draw::new(seed, "patches");
+        generator.add_patches(begin_us, until_us, PATCH_ONE_IN * gap_us);
     }
+
     let mut operations = generator.operations;
     operations.sort_by_key(|operation| operation.at_us);
     if document == DocumentKind::Automerge && !sparse {
@@ -63,6 +74,7 @@ pub(crate) fn generate(
     operations
 }
 
+/// Collects the operations of one run.
 struct Generator<'a> {
     draw: Draw,
     document: DocumentKind,
@@ -74,74 +86,81 @@ struct Generator<'a> {
 }
 
 impl Generator<'_> {
-    /// Returns the mean interval.
-    fn steady(&mut self, begin_us: u64, until_us: u64) -> u64 {
+    /// Adds requests at a steady rate, and returns the mean gap between them in microseconds.
+    fn add_steady(&mut self, begin_us: u64, until_us: u64) -> u64 {
         let busy_us = *self.draw.pick(&[20_000, 60_000, 150_000]);
         let gap_us = if self.sparse { SPARSE_US } else { busy_us };
         let keys = 2 + self.draw.index(5);
+
         let mut at_us = begin_us;
         while at_us < until_us {
             let target = self.target(keys, at_us);
             match self.draw.between(0, 10) {
-                // Concurrent writes to one document.
-                0 => self.burst(at_us, &target),
-                _ => self.one(at_us, target),
+                0 => self.add_burst(at_us, &target),
+                _ => self.add_single(at_us, target),
             }
             at_us += self.draw.between(1_000, 2 * gap_us);
         }
         gap_us
     }
 
-    fn one(&mut self, at_us: u64, target: Target) {
-        let node = self.server_of(&target);
+    fn add_single(&mut self, at_us: u64, target: Target) {
+        let node = self.server_for(&target);
         let action = self.action(&target);
         self.push(at_us, node, target, action);
     }
 
-    fn burst(&mut self, at_us: u64, target: &Target) {
+    /// Adds concurrent requests for one document.
+    fn add_burst(&mut self, at_us: u64, target: &Target) {
         for _ in 0..self.draw.between(2, 5) {
-            let node = self.server_of(target);
+            let node = self.server_for(target);
             let action = self.action(target);
             let at_us = at_us + self.draw.between(0, 3_000);
             self.push(at_us, node, target.clone(), action);
         }
     }
 
-    fn bulk(&mut self, begin_us: u64, until_us: u64, bulk: Bulk) {
-        let drawn = self.draw.index(self.nodes.len());
-        let at_us = self.draw.between(begin_us, until_us.max(begin_us + 1));
-        let few = self.draw.between(BULK_MIN, BULK_MAX);
-        let (node, mut at_us, count, gap_us) = match bulk {
-            Bulk::First(many) => (0, begin_us, many, 400),
-            Bulk::Now(many) if self.draw.chance(60) => (drawn, at_us, many, 400),
-            Bulk::Now(_) | Bulk::Small => (drawn, at_us, few, 2_000),
+    /// Adds many new documents, which one server creates in quick succession.
+    fn add_bulk_load(&mut self, begin_us: u64, until_us: u64, bulk: BulkLoad) {
+        let mut node = self.draw.index(self.nodes.len());
+        let mut at_us = self.draw.between(begin_us, until_us.max(begin_us + 1));
+        let small_count = self.draw.between(BULK_MIN, BULK_MAX);
+
+        let large_count = match bulk {
+            BulkLoad::AtStart(count) => {
+                node = 0;
+                at_us = begin_us;
+                Some(count)
+            }
+            BulkLoad::SometimesLarge(count) if self.draw.chance(60) => Some(count),
+            BulkLoad::SometimesLarge(_) | BulkLoad::Small => None,
         };
-        for index in 0..count {
+        let gap_max_us = if large_count.is_some() { 400 } else { 2_000 };
+
+        for index in 0..large_count.unwrap_or(small_count) {
             let target = Target { zone: None, collection: "bulk".to_owned(), key: format!("b{index}") };
             self.push(at_us, node, target, Action::Put);
-            at_us += self.draw.between(10, gap_us);
+            at_us += self.draw.between(10, gap_max_us);
         }
     }
 
-    /// Read-modify-write clients, often concurrent.
-    fn patches(&mut self, mut draw: Draw, begin_us: u64, until_us: u64, every_us: u64) {
-        std::mem::swap(&mut self.draw, &mut draw);
+    /// Adds read-modify-write requests, which are often concurrent.
+    fn add_patches(&mut self, begin_us: u64, until_us: u64, every_us: u64) {
         let mut at_us = begin_us + self.draw.between(0, every_us);
         while at_us < until_us {
-            let target = self.patched(at_us);
+            let target = self.patch_target(at_us);
             let count = *self.draw.pick(&[1, 1, 1, 2, 2, 3]);
             for _ in 0..count {
-                let node = self.server_of(&target);
+                let node = self.server_for(&target);
                 let at_us = at_us + self.draw.between(0, 3_000);
                 self.push(at_us, node, target.clone(), Action::Patch);
             }
             at_us += self.draw.between(1_000, 2 * every_us);
         }
-        std::mem::swap(&mut self.draw, &mut draw);
     }
 
-    /// Uses few documents, so that edits collide.
-    fn patched(&mut self, at_us: u64) -> Target {
+    /// Draws the document for a patch. There are few of them, so that edits collide.
+    fn patch_target(&mut self, at_us: u64) -> Target {
         let zone = self.draw.chance(250).then(|| *self.draw.pick(&self.zones));
         let age = at_us / PATCHED_AGE_US;
         let key = match self.draw.between(0, 1_000) {
@@ -149,10 +168,10 @@ impl Generator<'_> {
             PATCHED_LARGE_PER_MILLE..500 => format!("l{age}"),
             _ => "l".to_owned(),
         };
-        let collection = zone.map_or_else(|| LISTS.to_owned(), |zone| format!("{}{LISTS}", zone_mark(zone)));
-        Target { zone: zone.map(str::to_owned), collection, key }
+        target_in(zone, LISTS, key)
     }
 
+    /// Appends an operation with the next id. Some writes wait for replicas.
     fn push(&mut self, at_us: u64, node: usize, target: Target, action: Action) {
         let id = u32::try_from(self.operations.len()).unwrap_or(u32::MAX);
         let waits = action != Action::Read && self.draw.chance(150);
@@ -162,7 +181,8 @@ impl Generator<'_> {
 
     fn target(&mut self, keys: usize, at_us: u64) -> Target {
         let zone = self.draw.chance(350).then(|| *self.draw.pick(&self.zones));
-        let kind = if self.draw.chance(500) { GROWING } else { "users" };
+        let collection = if self.draw.chance(500) { GROWING } else { "users" };
+
         // Rotate keys, so that documents are created throughout the run.
         let age = at_us / 4_000_000;
         let key = if self.draw.chance(400) {
@@ -170,18 +190,11 @@ impl Generator<'_> {
         } else {
             format!("k{}", self.draw.index(keys))
         };
-        Target {
-            zone: zone.map(str::to_owned),
-            collection: match zone {
-                Some(zone) => format!("{}{kind}", zone_mark(zone)),
-                None => kind.to_owned(),
-            },
-            key,
-        }
+        target_in(zone, collection, key)
     }
 
-    /// Usually a replica; occasionally a server that must refuse.
-    fn server_of(&mut self, target: &Target) -> usize {
+    /// Draws the server for a request: usually a replica, but occasionally any server, which may have to refuse.
+    fn server_for(&mut self, target: &Target) -> usize {
         let holders: Vec<usize> =
             (0..self.nodes.len()).filter(|&index| target.is_held_in(&self.nodes[index].zone)).collect();
         if holders.is_empty() || self.draw.chance(20) {
@@ -205,7 +218,7 @@ impl Generator<'_> {
         }
     }
 
-    /// Only Automerge merges below the top level.
+    /// Maps a number below 100 to an action that removes nothing. Only Automerge merges below the top level.
     fn growing_action(&self, drawn: u64) -> Action {
         let merges_deeply = self.document == DocumentKind::Automerge;
         match drawn {
@@ -217,4 +230,13 @@ impl Generator<'_> {
             _ => Action::Read,
         }
     }
+}
+
+/// A document of `zone`, or a global one. The name of a zone's collection begins with its [`zone_mark`].
+fn target_in(zone: Option<&str>, collection: &str, key: String) -> Target {
+    let collection = match zone {
+        Some(zone) => format!("{}{collection}", zone_mark(zone)),
+        None => collection.to_owned(),
+    };
+    Target { zone: zone.map(str::to_owned), collection, key }
 }

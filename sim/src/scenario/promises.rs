@@ -18,6 +18,7 @@ pub struct Promises {
 }
 
 impl Promises {
+    /// Every limit, with its key in scenario files.
     pub(crate) fn each(&self) -> [(&'static str, Option<u64>); 3] {
         [
             ("settled_within_ms", self.settled_within_ms),

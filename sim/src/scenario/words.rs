@@ -2,10 +2,11 @@
 
 use super::{Action, Fault, FaultKind, NodeSpec, Packets};
 
+/// Describes a fault and how often it recurs, such as "the disk of n1 is full; 3 times, every 2 s".
 #[must_use]
 pub(crate) fn fault(fault: &Fault, nodes: &[NodeSpec]) -> String {
-    let words = Words(nodes);
-    let text = words.kind(&fault.kind);
+    let describer = Describer { nodes };
+    let text = describer.kind(&fault.kind);
     match (fault.every_ms, fault.times) {
         (0, _) => text,
         (every, times) => format!("{text}; {times} times, every {}", millis(every)),
@@ -19,12 +20,15 @@ pub(crate) fn action(action: Action) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-struct Words<'a>(&'a [NodeSpec]);
+/// Describes faults with the names of their servers.
+struct Describer<'a> {
+    nodes: &'a [NodeSpec],
+}
 
-impl Words<'_> {
+impl Describer<'_> {
     fn kind(&self, kind: &FaultKind) -> String {
-        let back = |moves: bool| if moves { ", and restarts at a new address" } else { "" };
         match kind {
+            // Faults of packets.
             FaultKind::Partition { left, right, one_way: true } => {
                 format!("nothing passes from {} to {}", self.side(left), self.side(right))
             }
@@ -35,8 +39,9 @@ impl Words<'_> {
                 format!("no datagram passes between {}", self.between(left, right))
             }
             FaultKind::Gray { left, right, one_way, extra_ms, loss_per_mille } => {
-                let between = self.ways(left, right, *one_way);
-                let (extra, lost) = (millis(*extra_ms), percent(*loss_per_mille));
+                let between = self.directions(left, right, *one_way);
+                let extra = millis(*extra_ms);
+                let lost = percent(*loss_per_mille);
                 format!("packets {between} take {extra} longer, and {lost} of them are lost")
             }
             FaultKind::Loss(packets) => format!("{} are lost", self.packets(packets, "packets")),
@@ -54,6 +59,8 @@ impl Words<'_> {
             FaultKind::Mtu { node, bytes } => {
                 format!("datagrams of {} longer than {bytes} B are dropped", self.name(*node))
             }
+
+            // Faults of streams.
             FaultKind::Reset { node } => format!("every stream of {} is reset", self.name(*node)),
             FaultKind::HalfOpen { node } => {
                 format!("every stream of {} becomes half-open", self.name(*node))
@@ -64,16 +71,20 @@ impl Words<'_> {
             FaultKind::SlowReader { node, bytes_per_s } => {
                 format!("{} reads its streams at {bytes_per_s} B/s", self.name(*node))
             }
+
+            // Faults of processes and machines.
             FaultKind::Crash { node, power: true, moves } => {
-                format!("{} loses power and unsynced data{}", self.name(*node), back(*moves))
+                format!("{} loses power and unsynced data{}", self.name(*node), restart_suffix(*moves))
             }
             FaultKind::Crash { node, power: false, moves } => {
-                format!("{} is killed{}", self.name(*node), back(*moves))
+                format!("{} is killed{}", self.name(*node), restart_suffix(*moves))
             }
             FaultKind::CrashAtStorage { node, operation, .. } => {
                 format!("{} dies at its storage operation number {operation}", self.name(*node))
             }
-            FaultKind::Stop { node, moves } => format!("{} shuts down gracefully{}", self.name(*node), back(*moves)),
+            FaultKind::Stop { node, moves } => {
+                format!("{} shuts down gracefully{}", self.name(*node), restart_suffix(*moves))
+            }
             FaultKind::Restore { node, down_ms } => format!(
                 "the disk of {} is copied; at the end it is down for {} and starts from that copy",
                 self.name(*node),
@@ -95,6 +106,8 @@ impl Words<'_> {
             FaultKind::Clock { node, offset_s } => {
                 format!("the wall clock of {} is off by {offset_s} s", self.name(*node))
             }
+
+            // Faults of disks.
             FaultKind::FsyncFails { node, power } => {
                 let after = if *power { "; at the end it loses power" } else { "" };
                 format!("a sync of {} fails, and it restarts{after}", self.name(*node))
@@ -114,20 +127,25 @@ impl Words<'_> {
     }
 
     fn name(&self, node: usize) -> String {
-        self.0.get(node).map_or_else(|| format!("n{node}"), |spec| spec.name.clone())
+        self.nodes.get(node).map_or_else(|| format!("n{node}"), |spec| spec.name.clone())
     }
 
     /// Names a whole zone as such; otherwise lists the servers.
     fn side(&self, side: &[usize]) -> String {
-        let zone = side.first().and_then(|node| self.0.get(*node)).map(|node| node.zone.as_str());
-        let of_zone = |(index, node): (usize, &NodeSpec)| (Some(node.zone.as_str()) == zone).then_some(index);
-        let whole: Vec<usize> = self.0.iter().enumerate().filter_map(of_zone).collect();
+        if let Some(zone) = self.whole_zone(side) {
+            return format!("zone {zone}");
+        }
+        let names: Vec<String> = side.iter().map(|node| self.name(*node)).collect();
+        names.join(", ")
+    }
+
+    /// The zone that consists of exactly these servers, if there is one.
+    fn whole_zone(&self, side: &[usize]) -> Option<&str> {
+        let zone = self.nodes.get(*side.first()?)?.zone.as_str();
+        let members: Vec<usize> = (0..self.nodes.len()).filter(|node| self.nodes[*node].zone == zone).collect();
         let mut sorted = side.to_vec();
         sorted.sort_unstable();
-        match zone {
-            Some(zone) if sorted == whole => format!("zone {zone}"),
-            Some(_) | None => side.iter().map(|node| self.name(*node)).collect::<Vec<String>>().join(", "),
-        }
+        (sorted == members).then_some(zone)
     }
 
     fn packets(&self, packets: &Packets, what: &str) -> String {
@@ -135,11 +153,11 @@ impl Words<'_> {
         if packets.is_everywhere() {
             format!("{some} more of all {what}")
         } else {
-            format!("{some} more of the {what} {}", self.ways(&packets.left, &packets.right, packets.one_way))
+            format!("{some} more of the {what} {}", self.directions(&packets.left, &packets.right, packets.one_way))
         }
     }
 
-    fn ways(&self, left: &[usize], right: &[usize], one_way: bool) -> String {
+    fn directions(&self, left: &[usize], right: &[usize], one_way: bool) -> String {
         if one_way {
             format!("from {} to {}", self.side(left), self.side(right))
         } else {
@@ -152,6 +170,12 @@ impl Words<'_> {
     }
 }
 
+/// The end of a sentence about a server that restarts.
+fn restart_suffix(moves: bool) -> &'static str {
+    if moves { ", and restarts at a new address" } else { "" }
+}
+
+/// Formats a share as a percentage, such as "30.5 %".
 #[must_use]
 pub(crate) fn percent(per_mille: u64) -> String {
     match (per_mille / 10, per_mille % 10) {
@@ -160,6 +184,7 @@ pub(crate) fn percent(per_mille: u64) -> String {
     }
 }
 
+/// Formats a duration, such as "900 ms" or "1.25 s".
 #[must_use]
 pub(crate) fn millis(millis: u64) -> String {
     if millis < 1_000 {

@@ -6,7 +6,6 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
-use clap::builder::PossibleValue;
 use knot_engine::{ExpiryFault, Fault, Faults, PromiseFault, ReturnFault, ValueFault, marks};
 use knot_measure::percentile;
 use serde::Serialize;
@@ -51,17 +50,19 @@ pub fn replay_line(seed: u64, shape: &Shape, planted: Faults) -> String {
 /// The command-line options for `shape`, each with a leading space.
 pub(crate) fn options(shape: &Shape) -> String {
     let mut line = String::new();
-    let profile = shape.profile.to_possible_value().filter(|_| shape.profile != Profile::Mixed);
-    let length = shape.length.and_then(|length| length.to_possible_value());
-    let [profile, length] = [&profile, &length].map(|value| value.as_ref().map(PossibleValue::get_name));
-    let document = (shape.document != DocumentKind::Model).then(|| shape.document.name());
-    let nodes = shape.nodes.map(|nodes| nodes.to_string());
-    for (option, value) in
-        [("--profile", profile), ("--length", length), ("--document", document), ("--nodes", nodes.as_deref())]
+    if shape.profile != Profile::Mixed
+        && let Some(profile) = shape.profile.to_possible_value()
     {
-        if let Some(value) = value {
-            line.push_str(&format!(" {option} {value}"));
-        }
+        line.push_str(&format!(" --profile {}", profile.get_name()));
+    }
+    if let Some(length) = shape.length.and_then(|length| length.to_possible_value()) {
+        line.push_str(&format!(" --length {}", length.get_name()));
+    }
+    if shape.document != DocumentKind::Model {
+        line.push_str(&format!(" --document {}", shape.document.name()));
+    }
+    if let Some(nodes) = shape.nodes {
+        line.push_str(&format!(" --nodes {nodes}"));
     }
     if shape.canary {
         line.push_str(" --canary");
@@ -69,15 +70,16 @@ pub(crate) fn options(shape: &Shape) -> String {
     line
 }
 
+/// The `--plant` option for these bugs, with a leading space. It is empty if there are none.
 pub(crate) fn plant_option(planted: Faults) -> String {
-    let names: Vec<&str> =
-        named_bugs().filter(|(_, bug)| planted.union(*bug) == planted).map(|(name, _)| name).collect();
+    let is_planted = |bug: Faults| planted.union(bug) == planted;
+    let names: Vec<&str> = named_bugs().filter(|(_, bug)| is_planted(*bug)).map(|(name, _)| name).collect();
     if names.is_empty() { String::new() } else { format!(" --plant {}", names.join(",")) }
 }
 
 /// Every bug that `--plant` takes.
 pub(crate) fn named_bugs() -> impl Iterator<Item = (&'static str, Faults)> {
-    let of_servers: [(&str, Faults); 7] = [
+    let server_bugs: [(&str, Faults); 7] = [
         ("joiner_trims", ReturnFault::JoinerTrims.into()),
         ("replay_unawaited", ReturnFault::ReplayUnawaited.into()),
         ("replay_unrecorded", ReturnFault::ReplayUnrecorded.into()),
@@ -86,9 +88,10 @@ pub(crate) fn named_bugs() -> impl Iterator<Item = (&'static str, Faults)> {
         ("own_clock_trusted", ExpiryFault::OwnClockTrusted.into()),
         ("minority_expires", ExpiryFault::MinorityExpires.into()),
     ];
-    let of_values = ValueFault::ALL.iter().map(|bug| (bug.name(), Faults::from(*bug)));
-    let of_promises = PromiseFault::NAMED.iter().map(|(name, bug)| (*name, Faults::from(*bug)));
-    Fault::ALL.iter().map(|bug| (bug.name(), Faults::from(*bug))).chain(of_values).chain(of_servers).chain(of_promises)
+    let value_bugs = ValueFault::ALL.iter().map(|bug| (bug.name(), Faults::from(*bug)));
+    let promise_bugs = PromiseFault::NAMED.iter().map(|(name, bug)| (*name, Faults::from(*bug)));
+    let engine_bugs = Fault::ALL.iter().map(|bug| (bug.name(), Faults::from(*bug)));
+    engine_bugs.chain(value_bugs).chain(server_bugs).chain(promise_bugs)
 }
 
 /// A range of seeds and how to run them.
@@ -178,7 +181,7 @@ pub struct Progress {
 pub struct Summary {
     /// Finished runs, including failed ones.
     pub runs: u64,
-    /// Sorted by seed.
+    /// The reports of the failed runs, sorted by seed.
     pub failures: Vec<Report>,
     /// The sum over all runs.
     pub simulated_s: f64,
@@ -208,9 +211,11 @@ impl Summary {
     }
 }
 
+/// The results so far, which the worker threads share.
 #[derive(Default)]
 struct Totals {
     summary: Summary,
+    /// The seconds that each run took to settle.
     settled: Vec<f64>,
 }
 
@@ -220,13 +225,14 @@ struct Totals {
 /// If a seed cannot be run. `listener` has already received any earlier failures.
 pub fn run(campaign: &Campaign, listener: &dyn Listener) -> Result<Summary, NotRun> {
     let begun = Instant::now();
-    let gathered = Mutex::new(Totals::default());
+    let totals = Mutex::new(Totals::default());
     let not_run = Mutex::new(None);
-    let is_late = || campaign.lasting.is_some_and(|lasting| begun.elapsed() >= lasting);
+
     jobs::each(campaign.seeds.clone(), campaign.jobs, |seed| {
-        if is_late() {
+        if campaign.lasting.is_some_and(|lasting| begun.elapsed() >= lasting) {
             return ControlFlow::Break(());
         }
+
         let clock = CpuClock::start();
         let report = match campaign.level.run(campaign.scenario(seed), campaign.planted) {
             Ok(report) => report,
@@ -236,16 +242,18 @@ pub fn run(campaign: &Campaign, listener: &dyn Listener) -> Result<Summary, NotR
             }
         };
         let cpu = clock.elapsed();
+
         if !report.violations.is_empty() {
             listener.on_failure(&report);
         }
-        let progress = jobs::lock(&gathered).add(report, cpu).progress(campaign, begun.elapsed());
+        let progress = jobs::lock(&totals).add(report, cpu).progress(campaign, begun.elapsed());
         listener.on_progress(&progress);
         if progress.failures >= FAILURES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
+
     match jobs::gathered(not_run) {
         Some(why) => Err(why),
-        None => Ok(jobs::gathered(gathered).finish()),
+        None => Ok(jobs::gathered(totals).finish()),
     }
 }
 
@@ -260,6 +268,7 @@ impl Totals {
         for mark in &report.marks {
             *summary.marks.entry(mark).or_default() += 1;
         }
+
         if let Some(settled) = report.settled_us {
             self.settled.push(Duration::from_micros(settled).as_secs_f64());
         }
@@ -285,6 +294,7 @@ impl Totals {
 
     fn finish(mut self) -> Summary {
         self.summary.settled_s = [50, 100].map(|percent| percentile(&mut self.settled, percent).unwrap_or_default());
+        // List the marks that no run reached too, with a count of zero.
         for mark in marks::MARKS {
             self.summary.marks.entry(mark.name).or_default();
         }
@@ -312,6 +322,7 @@ impl CpuClock {
     }
 }
 
+/// The processor time that this thread has used. Only Linux reports it.
 fn thread_cpu() -> Option<Duration> {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     let nanos = text.split_whitespace().next()?.parse().ok()?;

@@ -31,7 +31,7 @@ pub struct Detection {
     pub invariant: Option<Invariant>,
     /// The text of that violation.
     pub detail: Option<String>,
-    /// Set if shrinking was requested.
+    /// The size of the minimized failure, if shrinking was requested.
     pub least: Option<Least>,
 }
 
@@ -55,7 +55,7 @@ pub struct Least {
 }
 
 /// The bugs that show only with a short retention.
-const IN_TRIMMING: [Fault; 6] = [
+const TRIMMING_BUGS: [Fault; 6] = [
     Fault::TrimmedEarly,
     Fault::DownMemberForgotten,
     Fault::LateChangeBeforeCut,
@@ -64,13 +64,14 @@ const IN_TRIMMING: [Fault; 6] = [
     Fault::UnplacedDropped,
 ];
 
+/// The kind of scenario in which the planted bug can show.
 fn shape_for(fault: Fault, length: Option<Length>) -> Shape {
-    if IN_TRIMMING.contains(&fault) {
+    if TRIMMING_BUGS.contains(&fault) {
         return Shape { profile: Profile::Trimming, document: DocumentKind::Automerge, length, ..Shape::default() };
     }
     // Only Automerge derives the first change of a document from more than its name.
-    let automerge = fault == Fault::GenesisUnshared;
-    let document = if automerge { DocumentKind::Automerge } else { DocumentKind::Model };
+    let needs_automerge = fault == Fault::GenesisUnshared;
+    let document = if needs_automerge { DocumentKind::Automerge } else { DocumentKind::Model };
     Shape { document, length, ..Shape::default() }
 }
 
@@ -82,6 +83,7 @@ pub fn detect(fault: Fault, length: Option<Length>, first: u64, seeds_max: u64, 
     jobs::each(first..first.saturating_add(seeds_max), jobs, |seed| {
         let report = run_seed(seed, &shape, fault.into(), None);
         let Some(violation) = report.violations.into_iter().next() else { return ControlFlow::Continue(()) };
+
         // A seed that also fails without the bug proves nothing.
         if !run_seed(seed, &shape, Faults::default(), None).violations.is_empty() {
             return ControlFlow::Continue(());
@@ -89,6 +91,7 @@ pub fn detect(fault: Fault, length: Option<Length>, first: u64, seeds_max: u64, 
         jobs::lock(&found).insert(seed, violation);
         ControlFlow::Break(())
     });
+
     let (seed, violation) = jobs::gathered(found).pop_first().unzip();
     Detection {
         area: fault.area().name(),
@@ -129,13 +132,13 @@ pub struct Totals {
 pub const EVENTS_FEW: usize = 10;
 
 impl Totals {
-    /// Percentiles count only the bugs that were found.
+    /// Summarizes the searches. Percentiles count only the bugs that were found.
     #[must_use]
     pub fn of(detections: &[Detection]) -> Self {
         let mut seeds: Vec<u64> = detections.iter().filter_map(|detection| detection.seeds).collect();
         let [median, p95] = [50, 95].map(|percent| percentile(&mut seeds, percent));
-        let few = |detection: &&Detection| detection.least.is_some_and(|least| least.events <= EVENTS_FEW);
-        let small = detections.iter().filter(few).count();
+        let is_small = |detection: &&Detection| detection.least.is_some_and(|least| least.events <= EVENTS_FEW);
+        let small = detections.iter().filter(is_small).count();
         Self { planted: detections.len(), found: seeds.len(), median, p95, small }
     }
 }

@@ -25,23 +25,29 @@ pub fn record(
     record_with(watch, |watch| run_watched(scenario, planted, watch))
 }
 
+/// Calls `run` with a watch that records all events and log lines. The log of `watch` still gets every line, but its
+/// observer is replaced.
 pub(crate) fn record_with(mut watch: Watch, run: impl FnOnce(Watch) -> Report) -> Report {
     let recording = Rc::new(RefCell::new(Recording::default()));
-    let lines = Rc::clone(&recording);
+    let log_recording = Rc::clone(&recording);
     let mut log = watch.log.take();
-    let gather: Sink = Box::new(move |line| {
+    let tee: Sink = Box::new(move |line| {
         if let Some(log) = &mut log {
             log(line);
         }
-        lines.borrow_mut().add_line(line);
+        log_recording.borrow_mut().add_line(line);
     });
+
     let observer: Box<dyn Observer> = Box::new(Rc::clone(&recording));
-    let mut report = run(Watch { log: Some(gather), observer: Some(observer), ..watch });
+    let mut report = run(Watch { log: Some(tee), observer: Some(observer), ..watch });
     let mut recording = Rc::unwrap_or_clone(recording).into_inner();
-    // The report of a panic has no time.
+
+    // The report of a panic has no time, so take it from the recording.
     if report.violations.iter().any(|violation| violation.invariant == Invariant::NoPanic) {
         report.simulated_us = recording.break_off().as_micros();
-        report.violations.iter_mut().for_each(|violation| violation.at_us = report.simulated_us);
+        for violation in &mut report.violations {
+            violation.at_us = report.simulated_us;
+        }
     }
     Report { recording, ..report }
 }

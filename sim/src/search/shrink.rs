@@ -12,21 +12,21 @@ use knot_engine::Faults;
 
 use crate::checker::{Invariant, Violation};
 use crate::results::report::Report;
-use crate::scenario::{Action, Bounds, DiskSpec, NetworkSpec, NodeSpec, OPERATOR, Scenario, Target};
+use crate::scenario::{Action, Bounds, DiskSpec, NetworkSpec, NodeSpec, OPERATOR, Operation, Scenario, Target};
 use crate::search::campaign::run_scenario;
 
 /// The default run budget.
 pub const REPLAYS_MAX: usize = 200;
 
 /// Coarse cuts are skipped at or below this many operations.
-const FOCUSED: usize = 16;
+const OPERATIONS_FEW: usize = 16;
 /// How many documents are tried in isolation.
 const TARGETS_TRIED: usize = 4;
 /// Windows before the violation that may contain its cause.
 const RECENT: [Duration; 3] = [Duration::from_millis(500), Duration::from_secs(3), Duration::from_secs(20)];
 
 /// Limits that can safely be lowered.
-const TIGHTENED: [fn(&mut Bounds) -> &mut usize; 8] = [
+const LOWERED_LIMITS: [fn(&mut Bounds) -> &mut usize; 8] = [
     |bounds| &mut bounds.window_bytes,
     |bounds| &mut bounds.document_cache_bytes,
     |bounds| &mut bounds.log_cache_bytes,
@@ -81,79 +81,105 @@ pub(crate) fn shrink_with<E>(
     let scenario = scenario.expanded();
     let report = run(scenario.clone())?;
     let Some(violation) = report.violations.first().cloned() else { return Ok(None) };
+
     let best = Shrunk { scenario, violation, report, replays: 1 };
-    let mut shrinker = Shrinker { best, run, not_run: None, replays_max, progress };
-    loop {
-        let before = shrinker.best.scenario.clone();
-        shrinker.truncate_at_violation();
-        shrinker.focus();
-        shrinker.drop_servers();
-        shrinker.tighten();
-        shrinker.drop_entries(|scenario| &mut scenario.faults);
-        shrinker.drop_entries(|scenario| &mut scenario.operations);
-        shrinker.simplify();
-        if shrinker.best.scenario == before || shrinker.is_spent() {
-            return shrinker.not_run.map_or(Ok(Some(shrinker.best)), Err);
-        }
+    let mut shrinker = Shrinker { best, run, error: None, replays_max, progress };
+    shrinker.minimize();
+    match shrinker.error {
+        Some(error) => Err(error),
+        None => Ok(Some(shrinker.best)),
     }
 }
 
-/// The invariant, and the promise that a swarm's violation begins with.
-fn kind(violation: &Violation) -> (Invariant, Option<&str>) {
-    (violation.invariant, violation.detail.strip_prefix('[').and_then(|rest| rest.split(']').next()))
+/// What two violations must share to count as the same failure: the invariant, and for a swarm the promise, which
+/// stands in brackets at the start of the detail.
+fn signature(violation: &Violation) -> (Invariant, Option<&str>) {
+    let promise = violation.detail.strip_prefix('[').and_then(|rest| rest.split(']').next());
+    (violation.invariant, promise)
 }
 
+/// The state of one search.
 struct Shrinker<'a, E> {
+    /// The smallest failure so far.
     best: Shrunk,
     run: &'a dyn Fn(Scenario) -> Result<Report, E>,
     /// An error that ends the search.
-    not_run: Option<E>,
+    error: Option<E>,
     replays_max: usize,
     progress: &'a dyn Fn(usize, usize),
 }
 
 impl<E> Shrinker<'_, E> {
-    fn is_spent(&self) -> bool {
-        self.best.replays >= self.replays_max || self.not_run.is_some()
+    /// Repeats all reductions until none of them helps, or the search must stop.
+    fn minimize(&mut self) {
+        loop {
+            let before = self.best.scenario.clone();
+            self.truncate_at_violation();
+            self.cut_coarsely();
+            self.drop_servers();
+            self.lower_limits();
+            self.drop_entries(|scenario| &mut scenario.faults);
+            self.drop_entries(|scenario| &mut scenario.operations);
+            self.reset_settings();
+            self.shorten_faults();
+
+            if self.best.scenario == before || self.must_stop() {
+                return;
+            }
+        }
     }
 
-    /// Keeps `change` if the result violates the same invariant.
+    fn must_stop(&self) -> bool {
+        self.best.replays >= self.replays_max || self.error.is_some()
+    }
+
+    /// Applies `change` to the best scenario and runs the result. Keeps it and returns true if it fails in the same
+    /// way.
     fn attempt(&mut self, change: impl FnOnce(&mut Scenario)) -> bool {
         let mut scenario = self.best.scenario.clone();
         change(&mut scenario);
-        if self.is_spent() || scenario == self.best.scenario || scenario.check().is_err() {
+        if self.must_stop() || scenario == self.best.scenario || scenario.check().is_err() {
             return false;
         }
+
         self.best.replays += 1;
         let mut report = match (self.run)(scenario.clone()) {
             Ok(report) => report,
             Err(why) => {
-                self.not_run = Some(why);
+                self.error = Some(why);
                 return false;
             }
         };
-        let found =
-            report.violations.first().cloned().filter(|violation| kind(violation) == kind(&self.best.violation));
-        let fails = found.is_some();
+
+        let found = report
+            .violations
+            .first()
+            .cloned()
+            .filter(|violation| signature(violation) == signature(&self.best.violation));
+        let still_fails = found.is_some();
         if let Some(violation) = found {
             self.best.violation = violation;
             self.best.scenario = scenario;
             std::mem::swap(&mut self.best.report, &mut report);
         }
+
+        // `report` is now the run that was rejected or superseded, so its server data is no longer needed. Cleanup is
+        // best effort.
         if let Some(folder) = report.left_behind {
-            // Cleanup is best effort.
             let _ = std::fs::remove_dir_all(folder);
         }
         (self.progress)(self.best.replays, self.best.events());
-        fails
+        still_fails
     }
 
+    /// Removes the events that follow the violation.
     fn truncate_at_violation(&mut self) {
         let at_us = self.best.violation.at_us;
         self.attempt(|scenario| {
             scenario.operations.retain(|operation| operation.at_us <= at_us);
             scenario.faults.retain(|fault| fault.at_ms * 1_000 <= at_us);
         });
+
         // End the fault phase at the last event.
         self.attempt(|scenario| {
             let operations = scenario.operations.iter().map(|operation| operation.at_us / 1_000 + 1);
@@ -164,70 +190,91 @@ impl<E> Shrinker<'_, E> {
     }
 
     /// Tries coarse cuts: no reads, one document, only recent operations.
-    fn focus(&mut self) {
-        if self.best.scenario.operations.len() <= FOCUSED {
+    fn cut_coarsely(&mut self) {
+        if self.best.scenario.operations.len() <= OPERATIONS_FEW {
             return;
         }
         self.attempt(|scenario| scenario.operations.retain(|operation| operation.action != Action::Read));
-        let mut counts: BTreeMap<Target, usize> = BTreeMap::new();
-        for operation in &self.best.scenario.operations {
-            *counts.entry(operation.target.clone()).or_default() += 1;
-        }
-        let is_general = |target: &Target| target.collection == OPERATOR;
-        let mut targets: Vec<(Target, usize)> = counts.into_iter().filter(|(it, _)| !is_general(it)).collect();
-        let detail = self.best.violation.detail.clone();
-        let is_named = |target: &Target| detail.contains(&target.id().to_string());
-        targets.sort_by_key(|(target, count)| Reverse((is_named(target), *count)));
-        for (target, _) in targets.into_iter().take(TARGETS_TRIED) {
-            if self.attempt(|scenario| scenario.operations.retain(|it| it.target == target || is_general(&it.target))) {
+        self.keep_one_document();
+        self.keep_recent_operations();
+    }
+
+    fn keep_one_document(&mut self) {
+        for target in self.suspect_documents() {
+            // An operator's actions name no document, so they stay.
+            let is_kept = |operation: &Operation| operation.target == target || operation.target.collection == OPERATOR;
+            if self.attempt(|scenario| scenario.operations.retain(is_kept)) {
                 break;
             }
         }
-        let end = self.best.violation.at_us;
+    }
+
+    /// The documents that most likely cause the violation: those that it names, and then the busiest.
+    fn suspect_documents(&self) -> Vec<Target> {
+        let mut counts: BTreeMap<Target, usize> = BTreeMap::new();
+        for operation in &self.best.scenario.operations {
+            if operation.target.collection != OPERATOR {
+                *counts.entry(operation.target.clone()).or_default() += 1;
+            }
+        }
+
+        let mut targets: Vec<(Target, usize)> = counts.into_iter().collect();
+        targets.sort_by_key(|(target, count)| {
+            let is_named = self.best.violation.detail.contains(&target.id().to_string());
+            Reverse((is_named, *count))
+        });
+        targets.into_iter().take(TARGETS_TRIED).map(|(target, _)| target).collect()
+    }
+
+    fn keep_recent_operations(&mut self) {
+        let end_us = self.best.violation.at_us;
         for window in RECENT {
-            let begins = end.saturating_sub(u64::try_from(window.as_micros()).unwrap_or(u64::MAX));
-            if self.attempt(|scenario| scenario.operations.retain(|operation| operation.at_us >= begins)) {
+            let begin_us = end_us.saturating_sub(u64::try_from(window.as_micros()).unwrap_or(u64::MAX));
+            if self.attempt(|scenario| scenario.operations.retain(|operation| operation.at_us >= begin_us)) {
                 break;
             }
         }
     }
 
     /// Lowers small limits further, so that fewer events reach them.
-    fn tighten(&mut self) {
-        for bound in TIGHTENED {
-            let is_small = *bound(&mut self.best.scenario.bounds) < *bound(&mut Bounds::default());
-            if is_small
-                && self.attempt(|scenario| *bound(&mut scenario.bounds) = (*bound(&mut scenario.bounds) / 4).max(1))
-            {
+    fn lower_limits(&mut self) {
+        for bound in LOWERED_LIMITS {
+            let current = *bound(&mut self.best.scenario.bounds);
+            let is_small = current < *bound(&mut Bounds::default());
+            let lowered = (current / 4).max(1);
+            if is_small && self.attempt(|scenario| *bound(&mut scenario.bounds) = lowered) {
                 self.truncate_at_violation();
             }
         }
     }
 
-    /// Removes chunks of decreasing size.
+    /// Removes chunks of decreasing size from the scenario's `list`.
     fn drop_entries<T>(&mut self, list: impl Fn(&mut Scenario) -> &mut Vec<T>) {
-        let mut piece = list(&mut self.best.scenario).len();
-        while piece > 0 && !self.is_spent() {
+        let mut chunk_len = list(&mut self.best.scenario).len();
+        while chunk_len > 0 && !self.must_stop() {
             let mut start = 0;
             while start < list(&mut self.best.scenario).len() {
-                let end = (start + piece).min(list(&mut self.best.scenario).len());
-                let fails = self.attempt(|scenario| drop(list(scenario).drain(start..end)));
-                start = if fails { start } else { end };
+                let end = (start + chunk_len).min(list(&mut self.best.scenario).len());
+                let still_fails = self.attempt(|scenario| drop(list(scenario).drain(start..end)));
+                // After a removal, the next chunk has moved to `start`.
+                if !still_fails {
+                    start = end;
+                }
             }
-            piece = if piece == 1 { 0 } else { piece.div_ceil(2) };
+            chunk_len = if chunk_len == 1 { 0 } else { chunk_len.div_ceil(2) };
         }
     }
 
     fn drop_servers(&mut self) {
         for node in (0..self.best.scenario.nodes.len()).rev() {
             if self.best.scenario.nodes.len() > 2 {
-                self.attempt(|scenario| without_server(scenario, node));
+                self.attempt(|scenario| remove_server(scenario, node));
             }
         }
     }
 
-    /// Resets settings to their defaults and shortens faults.
-    fn simplify(&mut self) {
+    /// Resets settings to their defaults, one group at a time.
+    fn reset_settings(&mut self) {
         self.attempt(|scenario| {
             scenario.network.loss_per_mille = 0;
             scenario.network.duplicate_per_mille = 0;
@@ -239,39 +286,55 @@ impl<E> Shrinker<'_, E> {
         self.attempt(|scenario| scenario.bounds = Bounds::default());
         self.attempt(|scenario| scenario.disk = DiskSpec::default());
         self.attempt(|scenario| {
-            let start = |node: &mut NodeSpec| *node = NodeSpec::new(&node.name, &node.zone);
-            scenario.nodes.iter_mut().for_each(start);
+            for node in &mut scenario.nodes {
+                *node = NodeSpec::new(&node.name, &node.zone);
+            }
         });
-        self.attempt(|scenario| scenario.operations.iter_mut().for_each(|operation| operation.replicas = 0));
+        self.attempt(|scenario| {
+            for operation in &mut scenario.operations {
+                operation.replicas = 0;
+            }
+        });
+    }
+
+    /// Halves the duration of each fault for as long as the failure remains.
+    fn shorten_faults(&mut self) {
         for index in 0..self.best.scenario.faults.len() {
-            let halve = |scenario: &mut Scenario| {
-                let fault = &mut scenario.faults[index];
-                fault.for_ms = fault.for_ms.map(|lasting| lasting / 2);
-            };
-            while self.best.scenario.faults[index].for_ms.is_some_and(|lasting| lasting > 1) && self.attempt(halve) {}
+            while let Some(lasting_ms) = self.best.scenario.faults[index].for_ms
+                && lasting_ms > 1
+            {
+                if !self.attempt(|scenario| scenario.faults[index].for_ms = Some(lasting_ms / 2)) {
+                    break;
+                }
+            }
         }
     }
 }
 
-fn without_server(scenario: &mut Scenario, gone: usize) {
-    let zones: Vec<String> = scenario.zones().into_iter().map(str::to_owned).collect();
+/// Removes server `gone` with its operations and faults, and renumbers the servers after it.
+fn remove_server(scenario: &mut Scenario, gone: usize) {
     // Logs and violations call a server by its index. Generated names do too, and must follow it.
-    let by_index = |index: usize| format!("n{index}");
-    let is_generated = scenario.nodes.iter().enumerate().all(|(index, node)| node.name == by_index(index));
-    scenario.nodes.remove(gone);
-    if is_generated {
-        scenario.nodes.iter_mut().enumerate().for_each(|(index, node)| node.name = by_index(index));
-    }
-    scenario.operations.retain(|operation| operation.node != gone);
-    let renumber = |node: &mut usize| *node -= usize::from(*node > gone);
-    scenario.operations.iter_mut().for_each(|operation| renumber(&mut operation.node));
-    scenario.faults.retain_mut(|fault| fault.kind.without(gone));
-    scenario.core.retain(|node| *node != gone);
-    scenario.core.iter_mut().for_each(renumber);
-    for zone in zones {
-        if !scenario.nodes.iter().any(|node| node.zone == zone) {
-            scenario.network.links.retain(|link| !link.between.contains(&zone));
-            scenario.operations.retain(|operation| operation.target.zone.as_ref() != Some(&zone));
+    let has_generated_names = scenario.nodes.iter().enumerate().all(|(index, node)| node.name == format!("n{index}"));
+    let zone = scenario.nodes.remove(gone).zone;
+    if has_generated_names {
+        for (index, node) in scenario.nodes.iter_mut().enumerate() {
+            node.name = format!("n{index}");
         }
+    }
+
+    scenario.faults.retain_mut(|fault| fault.kind.remove_server(gone));
+    scenario.operations.retain(|operation| operation.node != gone);
+    scenario.core.retain(|node| *node != gone);
+    let asked_nodes = scenario.operations.iter_mut().map(|operation| &mut operation.node);
+    for node in asked_nodes.chain(&mut scenario.core) {
+        if *node > gone {
+            *node -= 1;
+        }
+    }
+
+    // A zone disappears with its last server.
+    if !scenario.nodes.iter().any(|node| node.zone == zone) {
+        scenario.network.links.retain(|link| !link.between.contains(&zone));
+        scenario.operations.retain(|operation| operation.target.zone.as_ref() != Some(&zone));
     }
 }

@@ -9,7 +9,7 @@ use crate::scenario::{Action, Scenario, words};
 /// The output of `knot-sim explain`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Explanation {
-    /// Sorted by name. Their order also labels `latencies_ms`.
+    /// The zones, sorted by name. Their order also labels `latencies_ms`.
     pub zones: Vec<Zone>,
     /// One-way latency without jitter, from the row's zone to the column's.
     pub latencies_ms: Vec<Vec<f64>>,
@@ -17,7 +17,7 @@ pub struct Explanation {
     pub conditions: Vec<String>,
     /// Sentences that summarize the requests.
     pub clients: Vec<String>,
-    /// In time order.
+    /// The faults and late starts, in time order.
     pub events: Vec<Event>,
     /// Sentences that say what the run must guarantee.
     pub promises: Vec<String>,
@@ -37,7 +37,7 @@ pub struct Zone {
 pub struct Event {
     /// Time since the start of the run.
     pub at_ms: u64,
-    /// `None` if permanent.
+    /// How long it lasts; `None` if it is permanent.
     pub for_ms: Option<u64>,
     /// What happens, with servers by name.
     pub text: String,
@@ -54,6 +54,7 @@ impl Explanation {
             text: words::fault(fault, &scenario.nodes),
         }));
         events.sort_by_key(|event| event.at_ms);
+
         Self {
             zones: zones(scenario),
             latencies_ms: latencies(scenario),
@@ -67,24 +68,31 @@ impl Explanation {
 
 fn zones(scenario: &Scenario) -> Vec<Zone> {
     let servers = |zone: &str| {
-        let of_zone = scenario.nodes.iter().filter(|node| node.zone == zone);
-        of_zone.map(|node| node.name.clone()).collect()
+        let members = scenario.nodes.iter().filter(|node| node.zone == zone);
+        members.map(|node| node.name.clone()).collect()
     };
     scenario.zones().into_iter().map(|zone| Zone { zone: zone.to_owned(), servers: servers(zone) }).collect()
 }
 
+/// The one-way latency in milliseconds for each pair of zones.
 fn latencies(scenario: &Scenario) -> Vec<Vec<f64>> {
+    // Measure from a zone's first server to a zone's last, so that the diagonal shows the latency within the zone.
+    let mut senders: Vec<usize> = Vec::new();
+    let mut receivers: Vec<usize> = Vec::new();
+    for zone in scenario.zones() {
+        senders.extend(scenario.nodes.iter().position(|node| node.zone == zone));
+        receivers.extend(scenario.nodes.iter().rposition(|node| node.zone == zone));
+    }
+
     let links = Links::new(scenario.seed, &scenario.network, &scenario.nodes);
-    // Use a zone's first and last server, so that the diagonal shows the latency within the zone.
-    let of_zone = |zone: &str| {
-        let first = scenario.nodes.iter().position(|node| node.zone == zone);
-        first.zip(scenario.nodes.iter().rposition(|node| node.zone == zone))
-    };
-    let ends: Vec<(usize, usize)> = scenario.zones().into_iter().filter_map(of_zone).collect();
-    let millis = |from: usize, to: usize| links.base_latency(from, to).as_secs_f64() * 1e3;
-    ends.iter().map(|(from, _)| ends.iter().map(|(_, to)| millis(*from, *to)).collect()).collect()
+    let mut rows: Vec<Vec<f64>> = Vec::new();
+    for from in senders {
+        rows.push(receivers.iter().map(|to| links.base_latency(from, *to).as_secs_f64() * 1e3).collect());
+    }
+    rows
 }
 
+/// Describes what holds throughout the run: the network, the disks and unusual servers.
 fn conditions(scenario: &Scenario) -> Vec<String> {
     let network = &scenario.network;
     let mut conditions = vec![format!("Jitter adds up to {} %.", network.jitter_percent)];
@@ -97,8 +105,11 @@ fn conditions(scenario: &Scenario) -> Vec<String> {
             conditions.push(format!("Throughout, {} of datagrams {what}.", words::percent(per_mille)));
         }
     }
-    let [least, most] = [scenario.disk.commit_min_us, scenario.disk.commit_max_us].map(micros);
+
+    let least = micros(scenario.disk.commit_min_us);
+    let most = micros(scenario.disk.commit_max_us);
     conditions.push(format!("A commit to disk takes {least} to {most}."));
+
     for node in &scenario.nodes {
         if node.clock_offset_s != 0 {
             conditions.push(format!("The wall clock of {} is off by {} s.", node.name, node.clock_offset_s));
@@ -129,10 +140,12 @@ fn clients(scenario: &Scenario) -> Vec<String> {
     let Some((first, last)) = operations.first().zip(operations.last()) else {
         return vec!["No requests.".to_owned()];
     };
+
     let reads = operations.iter().filter(|operation| operation.action == Action::Read).count();
     let zoned = operations.iter().filter(|operation| operation.target.zone.is_some()).count();
     let waiting = operations.iter().filter(|operation| operation.replicas > 0).count();
     let documents: std::collections::BTreeSet<_> = operations.iter().map(|operation| &operation.target).collect();
+
     let mut sentences = vec![format!(
         "Between {} and {} clients make {} writes and {reads} reads of {} documents.",
         micros(first.at_us),
@@ -159,6 +172,7 @@ fn late_starts(scenario: &Scenario) -> Vec<Event> {
     .collect()
 }
 
+/// Describes what every run must guarantee, and then the scenario's own deadlines.
 fn promises(scenario: &Scenario) -> Vec<String> {
     let bound = settle_bound(scenario.nodes.len()).as_secs();
     let quiet = words::millis(scenario.quiet_at_ms);
@@ -171,6 +185,7 @@ fn promises(scenario: &Scenario) -> Vec<String> {
         }
     };
     let kept = if scenario.loss_allowed { " unless the only disk that held it is gone" } else { "" };
+
     let mut promises = vec![
         format!(
             "Always: no write is acknowledged or sent before it is durable, none is lost once it is acknowledged{kept}, \
@@ -183,11 +198,16 @@ fn promises(scenario: &Scenario) -> Vec<String> {
         ),
         "Then the cluster must send only probes.".to_owned(),
     ];
-    let own = [
+
+    let deadlines = [
         (scenario.promises.settled_within_ms, "after the last fault all servers must have converged"),
         (scenario.promises.everywhere_within_ms, "after its acknowledgement each write must be everywhere"),
         (scenario.promises.noticed_within_ms, "after a crash all running servers must have detected it"),
     ];
-    promises.extend(own.into_iter().filter_map(|(within, what)| Some(format!("{} {what}.", words::millis(within?)))));
+    for (within_ms, what) in deadlines {
+        if let Some(within_ms) = within_ms {
+            promises.push(format!("{} {what}.", words::millis(within_ms)));
+        }
+    }
     promises
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use knot_engine::Faults;
 
-use self::data::{Data, Share};
+use self::data::{Budget, Data};
 use crate::analysis::plan::Plan;
 use crate::results::report::Report;
 use crate::scenario::Scenario;
@@ -21,10 +21,12 @@ const STYLE: &str = include_str!("page/page.css");
 const SCRIPT: &str =
     concat!(include_str!("page/model.js"), include_str!("page/lanes.js"), include_str!("page/page.js"));
 
+/// Where the pages of failures go unless the user names a folder.
 pub(crate) fn default_folder() -> PathBuf {
     std::env::temp_dir().join("knot-sim-failures")
 }
 
+/// The file name of a run's page, such as `knot-sim-seed-17.html` for "seed 17".
 pub(crate) fn file_name(run: &str) -> String {
     let words = run.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
     format!("knot-sim-{}.html", words.collect::<Vec<_>>().join("-"))
@@ -55,23 +57,16 @@ impl Page<'_> {
     /// Renders the page, sampling events to fit [`BYTES_MAX`].
     #[must_use]
     pub fn html(&self) -> String {
-        let room = BYTES_MAX.saturating_sub(TEMPLATE.len() + STYLE.len() + SCRIPT.len() + 4 * self.name.len());
-        let mut share = Share::default();
-        let mut data = json(&Data::new(self, share));
-        while data.len() > room
-            && let Some(smaller) = share.smaller()
-        {
-            share = smaller;
-            data = json(&Data::new(self, share));
-        }
-        // One pass in template order, so that inserted text is never expanded.
+        let data = self.json_that_fits();
+
+        // Fill the template in one pass, in template order, so that inserted text is never expanded.
         let mut rest = TEMPLATE;
         let mut page = String::with_capacity(BYTES_MAX);
-        let title = escaped(self.name);
-        for (mark, content) in
+        let title = escape_html(self.name);
+        for (placeholder, content) in
             [("{{title}}", title.as_str()), ("{{style}}", STYLE), ("{{data}}", &data), ("{{script}}", SCRIPT)]
         {
-            let (before, after) = rest.split_once(mark).unwrap_or((rest, ""));
+            let (before, after) = rest.split_once(placeholder).unwrap_or((rest, ""));
             page.push_str(before);
             page.push_str(content);
             rest = after;
@@ -79,14 +74,28 @@ impl Page<'_> {
         page.push_str(rest);
         page
     }
+
+    /// Serializes the run with ever fewer events, until it fits into the page or too few would remain.
+    fn json_that_fits(&self) -> String {
+        let room = BYTES_MAX.saturating_sub(TEMPLATE.len() + STYLE.len() + SCRIPT.len() + 4 * self.name.len());
+        let mut budget = Budget::default();
+        let mut data = json(&Data::new(self, budget));
+        while data.len() > room
+            && let Some(smaller) = budget.smaller()
+        {
+            budget = smaller;
+            data = json(&Data::new(self, budget));
+        }
+        data
+    }
 }
 
-/// Escapes `<`, so that no name can close the script element.
+/// Serializes the data and escapes `<`, so that no name can close the script element.
 fn json(data: &Data<'_>) -> String {
     // Cannot fail: all map keys are strings or numbers.
     serde_json::to_string(data).unwrap_or_default().replace('<', "\\u003c")
 }
 
-fn escaped(text: &str) -> String {
+fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;")
 }

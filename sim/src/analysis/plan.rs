@@ -11,7 +11,7 @@ use std::time::Duration;
 use knot_measure::percentile;
 use serde::Serialize;
 
-use self::gauge::{Carried, Gauge, Meters};
+use self::gauge::{Crash, Gauge, Meters, Volume, WriteLatency};
 pub use self::rows::Row;
 use crate::checker::Violation;
 use crate::primitives::jobs;
@@ -33,7 +33,7 @@ pub struct Times {
 }
 
 impl Times {
-    fn of(mut micros: Vec<u64>) -> Self {
+    fn from_micros(mut micros: Vec<u64>) -> Self {
         let [p50, p95, p99, max] = [50, 95, 99, 100].map(|percent| {
             let micros = percentile(&mut micros, percent).unwrap_or_default();
             Duration::from_micros(micros).as_secs_f64() * 1e3
@@ -49,7 +49,7 @@ pub struct Convergence {
     pub writer_zone: String,
     /// From the acknowledgement until a majority of replicas has the write.
     pub most_ms: Times,
-    /// Until all replicas have it.
+    /// From the acknowledgement until all replicas have the write.
     pub all_ms: Times,
     /// Writes that missed a replica. Permanently stopped servers are ignored.
     pub never: usize,
@@ -66,7 +66,7 @@ pub struct Traffic {
     pub bytes: u64,
     /// The mean over all simulated time.
     pub bytes_per_s: u64,
-    /// In the busiest second of any run.
+    /// The bytes in the busiest second of any run.
     pub peak_bytes_per_s: u64,
     /// The replication part of `bytes`.
     pub document_bytes: u64,
@@ -79,9 +79,9 @@ pub struct Detection {
     pub crashes: usize,
     /// Crashed servers that restarted before detection.
     pub back_first: usize,
-    /// Until the first server declares the failure.
+    /// From the crash until the first server declares the failure.
     pub first_ms: Times,
-    /// Until the last declaration.
+    /// From the crash until the last server declares it.
     pub last_ms: Times,
 }
 
@@ -110,80 +110,86 @@ pub struct Plan {
 #[must_use]
 pub fn plan(scenario: &Scenario, seeds: u64, jobs: usize) -> Plan {
     let gauges: Mutex<BTreeMap<u64, Gauge>> = Mutex::default();
-    jobs::each(0..seeds, jobs, |turn| {
-        let seed = scenario.seed.wrapping_add(turn);
+    jobs::each(0..seeds, jobs, |offset| {
+        let seed = scenario.seed.wrapping_add(offset);
         let gauge = gauge::measure(Scenario { seed, ..scenario.clone() });
-        jobs::lock(&gauges).insert(turn, gauge);
+        jobs::lock(&gauges).insert(offset, gauge);
         ControlFlow::Continue(())
     });
     summary(scenario, jobs::gathered(gauges).into_values().collect())
 }
 
+/// Combines the measurements of all runs.
 fn summary(scenario: &Scenario, gauges: Vec<Gauge>) -> Plan {
-    let simulated_us: u64 = gauges.iter().map(|gauge| gauge.simulated_us).sum();
-    let simulated_s = Duration::from_micros(simulated_us).as_secs_f64();
-    let convergence = convergence(scenario, &gauges);
-    let (zones, busiest) = traffic(scenario, &gauges, simulated_us);
-    let mut detection = Detection { crashes: 0, back_first: 0, first_ms: Times::default(), last_ms: Times::default() };
-    let (mut first, mut last) = (Vec::new(), Vec::new());
-    for crash in gauges.iter().flat_map(Gauge::crashes) {
-        detection.crashes += 1;
-        match crash.noticed_after_us {
-            Some([one, all]) => {
-                first.push(one);
-                last.push(all);
-            }
-            None => detection.back_first += 1,
-        }
-    }
-    (detection.first_ms, detection.last_ms) = (Times::of(first), Times::of(last));
+    let simulated_us = simulated_us(&gauges);
     Plan {
         runs: gauges.len() as u64,
-        simulated_s,
-        convergence,
-        zones,
-        busiest,
-        detection,
-        settled_ms: Times::of(gauges.iter().filter_map(|gauge| gauge.settled_us).collect()),
+        simulated_s: Duration::from_micros(simulated_us).as_secs_f64(),
+        convergence: scenario.zones().into_iter().map(|zone| convergence(scenario, &gauges, zone)).collect(),
+        zones: zone_traffic(scenario, &gauges),
+        busiest: busiest_link(scenario, &gauges),
+        detection: detection(&gauges),
+        settled_ms: Times::from_micros(gauges.iter().filter_map(|gauge| gauge.settled_us).collect()),
         broken: gauges.into_iter().filter_map(|gauge| Some((gauge.seed, gauge.violation?))).collect(),
     }
 }
 
-fn convergence(scenario: &Scenario, gauges: &[Gauge]) -> Vec<Convergence> {
-    let of_zone = |zone: &str| {
-        let spreads: Vec<[Option<u64>; 2]> =
-            gauges.iter().flat_map(|gauge| gauge.spread_from(scenario, zone)).collect();
-        let took = |which: usize| Times::of(spreads.iter().filter_map(|spread| spread[which]).collect());
-        let never = spreads.iter().filter(|[_, all]| all.is_none()).count();
-        Convergence { writer_zone: zone.to_owned(), most_ms: took(0), all_ms: took(1), never }
-    };
-    scenario.zones().into_iter().map(of_zone).collect()
+fn simulated_us(gauges: &[Gauge]) -> u64 {
+    gauges.iter().map(|gauge| gauge.simulated_us).sum()
 }
 
-fn traffic(scenario: &Scenario, gauges: &[Gauge], simulated_us: u64) -> (Vec<Traffic>, Option<Traffic>) {
+fn detection(gauges: &[Gauge]) -> Detection {
+    let crashes: Vec<Crash> = gauges.iter().flat_map(Gauge::crashes).collect();
+    Detection {
+        crashes: crashes.len(),
+        back_first: crashes.iter().filter(|crash| crash.first_detection_us.is_none()).count(),
+        first_ms: Times::from_micros(crashes.iter().filter_map(|crash| crash.first_detection_us).collect()),
+        last_ms: Times::from_micros(crashes.iter().filter_map(|crash| crash.last_detection_us).collect()),
+    }
+}
+
+fn convergence(scenario: &Scenario, gauges: &[Gauge], zone: &str) -> Convergence {
+    let writes: Vec<WriteLatency> = gauges.iter().flat_map(|gauge| gauge.write_latencies(scenario, zone)).collect();
+    Convergence {
+        writer_zone: zone.to_owned(),
+        most_ms: Times::from_micros(writes.iter().filter_map(|write| write.majority_us).collect()),
+        all_ms: Times::from_micros(writes.iter().filter_map(|write| write.all_us).collect()),
+        never: writes.iter().filter(|write| write.all_us.is_none()).count(),
+    }
+}
+
+fn zone_traffic(scenario: &Scenario, gauges: &[Gauge]) -> Vec<Traffic> {
+    let zones = scenario.zones();
+    let name = |zone: usize| zones.get(zone).map_or_else(String::new, |name| (*name).to_owned());
+    let totals = sum(gauges.iter().map(|gauge| &gauge.zones));
+    totals.into_iter().map(|((from, to), total)| mean_traffic(name(from), name(to), total, gauges)).collect()
+}
+
+fn busiest_link(scenario: &Scenario, gauges: &[Gauge]) -> Option<Traffic> {
+    let name = |node: usize| scenario.nodes.get(node).map_or_else(String::new, |node| node.name.clone());
+    let totals = sum(gauges.iter().map(|gauge| &gauge.links));
+    let ((from, to), total) = totals.into_iter().max_by_key(|(_, total)| total.bytes)?;
+    Some(mean_traffic(name(from), name(to), total, gauges))
+}
+
+/// Turns the `total` of all runs into means per run and per second.
+fn mean_traffic(from: String, to: String, total: Volume, gauges: &[Gauge]) -> Traffic {
     let runs = gauges.len().max(1) as u64;
-    let entry = |(from, to): (String, String), carried: Carried| Traffic {
+    Traffic {
         from,
         to,
-        bytes: carried.bytes / runs,
-        bytes_per_s: carried.bytes.saturating_mul(1_000_000) / simulated_us.max(1),
-        peak_bytes_per_s: carried.peak,
-        document_bytes: carried.document_bytes / runs,
-    };
-    let zone_names = scenario.zones();
-    let zone = |zone: usize| zone_names.get(zone).map_or_else(String::new, |name| (*name).to_owned());
-    let zones = sum(gauges.iter().map(|gauge| &gauge.zones));
-    let zones = zones.into_iter().map(|((from, to), carried)| entry((zone(from), zone(to)), carried)).collect();
-    let server = |node: usize| scenario.nodes.get(node).map_or_else(String::new, |node| node.name.clone());
-    let links = sum(gauges.iter().map(|gauge| &gauge.links));
-    let busiest = links.into_iter().max_by_key(|(_, carried)| carried.bytes);
-    (zones, busiest.map(|((from, to), carried)| entry((server(from), server(to)), carried)))
+        bytes: total.bytes / runs,
+        bytes_per_s: total.bytes.saturating_mul(1_000_000) / simulated_us(gauges).max(1),
+        peak_bytes_per_s: total.peak_bytes_per_s,
+        document_bytes: total.document_bytes / runs,
+    }
 }
 
-fn sum<'a>(meters: impl Iterator<Item = &'a Meters>) -> BTreeMap<(usize, usize), Carried> {
-    let mut all: BTreeMap<(usize, usize), Carried> = BTreeMap::new();
-    for (pair, carried) in meters.flat_map(Meters::carried) {
-        all.entry(pair).or_default().add(&carried);
+/// Adds up the traffic of several runs, by sender and receiver.
+fn sum<'a>(meters: impl Iterator<Item = &'a Meters>) -> BTreeMap<(usize, usize), Volume> {
+    let mut all: BTreeMap<(usize, usize), Volume> = BTreeMap::new();
+    for (pair, volume) in meters.flat_map(Meters::volume) {
+        all.entry(pair).or_default().add(&volume);
     }
     all
 }
@@ -194,9 +200,9 @@ mod tests {
 
     #[test]
     fn times_are_in_milliseconds() {
-        let times = Times::of((1..=100).map(|millis| millis * 1_000).collect());
+        let times = Times::from_micros((1..=100).map(|millis| millis * 1_000).collect());
         assert_eq!(times, Times { count: 100, p50: 50.0, p95: 95.0, p99: 99.0, max: 100.0 });
-        assert_eq!(Times::of(vec![7_000]), Times { count: 1, p50: 7.0, p95: 7.0, p99: 7.0, max: 7.0 });
-        assert_eq!(Times::of(Vec::new()), Times::default());
+        assert_eq!(Times::from_micros(vec![7_000]), Times { count: 1, p50: 7.0, p95: 7.0, p99: 7.0, max: 7.0 });
+        assert_eq!(Times::from_micros(Vec::new()), Times::default());
     }
 }

@@ -22,53 +22,85 @@ const TAILS: [Duration; 8] = [
     Duration::from_millis(250),
 ];
 
+/// How the messages of a page were sampled.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(super) struct Rule {
+pub(super) struct SamplingRule {
+    /// The number of messages in the run.
     pub(super) sent: usize,
+    /// The number of messages on the page.
     pub(super) drawn: usize,
     /// Sampling stops at this time, in microseconds.
     pub(super) all_from: u64,
-    /// The sampling interval for replication messages.
+    /// One in this many replication messages is kept.
     pub(super) documents: usize,
-    /// The interval for other messages.
+    /// One in this many other messages is kept.
     pub(super) rest: usize,
 }
 
-/// Keeps about `most` messages, in order.
-pub(super) fn messages(messages: &[Message], most: usize, end: Instant) -> (Vec<Message>, Rule) {
+/// Keeps about `most` of the messages, which must be sorted by the time of sending.
+pub(super) fn messages(messages: &[Message], most: usize, end: Instant) -> (Vec<Message>, SamplingRule) {
     let rule = rule(messages, most, end);
-    let mut seen = [0; 2];
-    let drawn: Vec<Message> = messages
-        .iter()
-        .filter(|message| {
-            if message.sent.as_micros() >= rule.all_from {
-                return true;
-            }
-            let class = usize::from(!is_about_documents(message));
-            seen[class] += 1;
-            seen[class] % [rule.documents, rule.rest][class] == 0
-        })
-        .copied()
-        .collect();
-    let rule = Rule { drawn: drawn.len(), ..rule };
+    let mut documents_seen: usize = 0;
+    let mut rest_seen: usize = 0;
+    let mut drawn = Vec::new();
+    for message in messages {
+        let is_kept = if message.sent.as_micros() >= rule.all_from {
+            true
+        } else if is_about_documents(message) {
+            documents_seen += 1;
+            documents_seen.is_multiple_of(rule.documents)
+        } else {
+            rest_seen += 1;
+            rest_seen.is_multiple_of(rule.rest)
+        };
+        if is_kept {
+            drawn.push(*message);
+        }
+    }
+
+    let rule = SamplingRule { drawn: drawn.len(), ..rule };
     (drawn, rule)
 }
 
-fn rule(messages: &[Message], most: usize, end: Instant) -> Rule {
+/// Chooses how to reduce `messages` to about `most`.
+fn rule(messages: &[Message], most: usize, end: Instant) -> SamplingRule {
     let sent = messages.len();
     if sent <= most {
-        return Rule { sent, drawn: sent, all_from: 0, documents: 1, rest: 1 };
+        return SamplingRule { sent, drawn: sent, all_from: 0, documents: 1, rest: 1 };
     }
-    let from = |moment: Duration| end.as_micros().saturating_sub(u64::try_from(moment.as_micros()).unwrap_or(u64::MAX));
-    let since = |from: u64| sent - messages.partition_point(|message| message.sent.as_micros() < from);
-    let all_from = TAILS.into_iter().map(from).find(|from| since(*from) <= most / 2).unwrap_or_else(|| end.as_micros());
-    let before = &messages[..sent - since(all_from)];
-    let about_documents = before.iter().filter(|message| is_about_documents(message)).count();
-    let room = most - since(all_from).min(most);
-    let one_of = |count: usize, room: usize| count.div_ceil(room.max(1)).max(1);
-    let documents = one_of(about_documents, room * 2 / 3);
-    let rest = one_of(before.len() - about_documents, room - (about_documents / documents).min(room));
-    Rule { sent, drawn: 0, all_from, documents, rest }
+
+    // The unsampled end gets up to half of the budget.
+    let all_from = tail_start_us(messages, most / 2, end);
+    let tail_count = count_since(messages, all_from);
+    let earlier = &messages[..sent - tail_count];
+    let room = most.saturating_sub(tail_count);
+
+    // Replication gets up to two thirds of the remainder, and the other messages what it leaves.
+    let about_documents = earlier.iter().filter(|message| is_about_documents(message)).count();
+    let documents = sampling_interval(about_documents, room * 2 / 3);
+    let room_left = room.saturating_sub(about_documents / documents);
+    let rest = sampling_interval(earlier.len() - about_documents, room_left);
+    SamplingRule { sent, drawn: 0, all_from, documents, rest }
+}
+
+/// The start of the longest of the [`TAILS`] that has at most `most` messages, or `end` if none is short enough.
+fn tail_start_us(messages: &[Message], most: usize, end: Instant) -> u64 {
+    for tail in TAILS {
+        let start_us = end.as_micros().saturating_sub(u64::try_from(tail.as_micros()).unwrap_or(u64::MAX));
+        if count_since(messages, start_us) <= most {
+            return start_us;
+        }
+    }
+    end.as_micros()
+}
+
+fn count_since(messages: &[Message], start_us: u64) -> usize {
+    messages.len() - messages.partition_point(|message| message.sent.as_micros() < start_us)
+}
+
+/// Returns an n such that every n-th of `count` messages fits into `room`.
+fn sampling_interval(count: usize, room: usize) -> usize {
+    count.div_ceil(room.max(1)).max(1)
 }
 
 fn is_about_documents(message: &Message) -> bool {
@@ -76,7 +108,7 @@ fn is_about_documents(message: &Message) -> bool {
 }
 
 /// The smallest time step at which [`kept_at`] keeps about `most` points.
-pub(super) fn steps<T>(series: &[&[(Instant, T)]], most: usize, all_from: u64) -> u64 {
+pub(super) fn sampling_step_us<T>(series: &[&[(Instant, T)]], most: usize, all_from: u64) -> u64 {
     let count = |step: u64| -> usize {
         let kept = series.iter().map(|times| kept_at(times, step, all_from).len());
         kept.sum()
@@ -90,10 +122,13 @@ pub(super) fn steps<T>(series: &[&[(Instant, T)]], most: usize, all_from: u64) -
 
 /// Indices of the last point in each step and of all points from `all_from` on.
 pub(super) fn kept_at<T>(series: &[(Instant, T)], step: u64, all_from: u64) -> Vec<usize> {
-    let slot = |at: usize| series.get(at).map(|(time, _)| time.as_micros() / step);
-    let stays = |at: &usize| {
-        let from = series.get(*at).map_or(0, |(time, _)| time.as_micros());
-        from >= all_from || slot(*at) != slot(*at + 1)
-    };
-    (0..series.len()).filter(stays).collect()
+    let mut kept = Vec::new();
+    for (index, (time, _)) in series.iter().enumerate() {
+        let at_us = time.as_micros();
+        let is_last_in_step = series.get(index + 1).is_none_or(|(next, _)| next.as_micros() / step != at_us / step);
+        if at_us >= all_from || is_last_in_step {
+            kept.push(index);
+        }
+    }
+    kept
 }

@@ -13,29 +13,34 @@ use crate::observation::watch::{End, Kind, Observed, Observer, Watch};
 use crate::scenario::{Scenario, Target};
 use crate::search::campaign::run_watched;
 
+/// The traffic from one sender to one receiver.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Carried {
+pub(super) struct Volume {
     pub(super) bytes: u64,
+    /// The part of `bytes` that replication caused.
     pub(super) document_bytes: u64,
-    /// In the busiest second.
-    pub(super) peak: u64,
+    /// The bytes in the busiest second.
+    pub(super) peak_bytes_per_s: u64,
 }
 
-impl Carried {
+impl Volume {
     pub(super) fn add(&mut self, other: &Self) {
         self.bytes += other.bytes;
         self.document_bytes += other.document_bytes;
-        self.peak = self.peak.max(other.peak);
+        self.peak_bytes_per_s = self.peak_bytes_per_s.max(other.peak_bytes_per_s);
     }
 }
 
+/// Counts traffic second by second, to find its peak.
 #[derive(Clone, Copy, Debug, Default)]
 struct Meter {
-    carried: Carried,
+    volume: Volume,
+    /// The second of the latest message.
     second: u64,
-    this_second: u64,
+    bytes_this_second: u64,
 }
 
+/// One meter for each sender and receiver, which are the indices of either servers or zones.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Meters(BTreeMap<(usize, usize), Meter>);
 
@@ -44,32 +49,43 @@ impl Meters {
         let meter = self.0.entry(pair).or_default();
         let second = now.as_micros() / 1_000_000;
         if meter.second != second {
-            (meter.second, meter.this_second) = (second, 0);
+            meter.second = second;
+            meter.bytes_this_second = 0;
         }
+
         let bytes = bytes as u64;
-        meter.this_second += bytes;
-        meter.carried.bytes += bytes;
-        meter.carried.peak = meter.carried.peak.max(meter.this_second);
+        meter.bytes_this_second += bytes;
+        meter.volume.bytes += bytes;
+        meter.volume.peak_bytes_per_s = meter.volume.peak_bytes_per_s.max(meter.bytes_this_second);
         if kind.is_replication() {
-            meter.carried.document_bytes += bytes;
+            meter.volume.document_bytes += bytes;
         }
     }
 
-    pub(super) fn carried(&self) -> BTreeMap<(usize, usize), Carried> {
-        self.0.iter().map(|(pair, meter)| (*pair, meter.carried)).collect()
+    pub(super) fn volume(&self) -> BTreeMap<(usize, usize), Volume> {
+        self.0.iter().map(|(pair, meter)| (*pair, meter.volume)).collect()
     }
 }
 
+/// A crash, and how soon the other servers detected it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Crash {
     node: usize,
     at: Instant,
-    /// Whether the server has restarted.
-    over: bool,
-    /// Time to the first and last failure declaration.
-    pub(super) noticed_after_us: Option<[u64; 2]>,
+    has_restarted: bool,
+    /// The time until the first server declared the failure.
+    pub(super) first_detection_us: Option<u64>,
+    /// The time until the last server did so, before the restart.
+    pub(super) last_detection_us: Option<u64>,
 }
 
+/// How long a write took from its acknowledgement to its replicas. `None` means that it never got that far.
+pub(super) struct WriteLatency {
+    pub(super) majority_us: Option<u64>,
+    pub(super) all_us: Option<u64>,
+}
+
+/// The measurements of one run.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Gauge {
     pub(super) seed: u64,
@@ -82,16 +98,20 @@ pub(super) struct Gauge {
     /// Each write's server and document.
     writes: BTreeMap<u32, (usize, Target)>,
     crashes: Vec<Crash>,
+    /// The index of each server's zone.
     zone_of: Vec<usize>,
 }
 
+/// Runs the scenario at level 1 and measures it.
 pub(super) fn measure(scenario: Scenario) -> Gauge {
     let zones = scenario.zones();
     let zone_of = scenario.nodes.iter().map(|node| zones.iter().position(|zone| *zone == node.zone));
     let zone_of = zone_of.map(Option::unwrap_or_default).collect();
+
     let gauge = Rc::new(RefCell::new(Gauge { seed: scenario.seed, zone_of, ..Gauge::default() }));
     let observer: Box<dyn Observer> = Box::new(Rc::clone(&gauge));
     let report = run_watched(scenario, Faults::default(), Watch { observer: Some(observer), ..Watch::default() });
+
     let mut gauge = Rc::unwrap_or_clone(gauge).into_inner();
     gauge.simulated_us = report.simulated_us;
     gauge.settled_us = report.settled_us;
@@ -107,15 +127,24 @@ impl Observer for Gauge {
                 self.writes.insert(operation.id, (operation.node, operation.target));
             }
             Observed::Datagram { from, to, bytes, .. } => {
-                self.carry(now, (from, to), Kind::of_datagram(&bytes), &bytes)
+                self.count_message(now, (from, to), Kind::of_datagram(&bytes), &bytes)
             }
-            Observed::Frame { from, to, bytes, .. } => self.carry(now, (from, to), Kind::of_frame(&bytes), &bytes),
+            Observed::Frame { from, to, bytes, .. } => {
+                self.count_message(now, (from, to), Kind::of_frame(&bytes), &bytes)
+            }
             Observed::Ends { node, how } if how != End::Clean => {
-                self.crashes.push(Crash { node, at: now, over: false, noticed_after_us: None });
+                self.crashes.push(Crash {
+                    node,
+                    at: now,
+                    has_restarted: false,
+                    first_detection_us: None,
+                    last_detection_us: None,
+                });
             }
             Observed::Starts { node } => {
-                let theirs = self.crashes.iter_mut().filter(|crash| crash.node == node);
-                theirs.for_each(|crash| crash.over = true);
+                for crash in self.crashes.iter_mut().filter(|crash| crash.node == node) {
+                    crash.has_restarted = true;
+                }
             }
             Observed::Member { subject, status: Status::Failed, .. } => self.on_failed(now, subject),
             Observed::Ends { .. }
@@ -135,8 +164,8 @@ impl Observer for Gauge {
 }
 
 impl Gauge {
-    /// Ignores loopback traffic.
-    fn carry(&mut self, now: Instant, (from, to): (usize, usize), kind: Kind, bytes: &[u8]) {
+    /// Counts a message for its link and its pair of zones, unless a server sent it to itself.
+    fn count_message(&mut self, now: Instant, (from, to): (usize, usize), kind: Kind, bytes: &[u8]) {
         if from == to {
             return;
         }
@@ -146,11 +175,13 @@ impl Gauge {
         }
     }
 
+    /// Records that some server has declared `subject` failed.
     fn on_failed(&mut self, now: Instant, subject: usize) {
-        let crash = self.crashes.iter_mut().rfind(|crash| crash.node == subject && !crash.over);
+        let crash = self.crashes.iter_mut().rfind(|crash| crash.node == subject && !crash.has_restarted);
         if let Some(crash) = crash {
-            let after = now.as_micros() - crash.at.as_micros();
-            crash.noticed_after_us = Some([crash.noticed_after_us.map_or(after, |[first, _]| first), after]);
+            let after_us = now.as_micros() - crash.at.as_micros();
+            crash.first_detection_us.get_or_insert(after_us);
+            crash.last_detection_us = Some(after_us);
         }
     }
 
@@ -158,24 +189,30 @@ impl Gauge {
         self.crashes.iter().copied()
     }
 
-    /// For each acknowledged write from `zone`, the time to reach a majority and all replicas.
-    pub(super) fn spread_from<'a>(
-        &'a self,
-        scenario: &'a Scenario,
-        zone: &'a str,
-    ) -> impl Iterator<Item = [Option<u64>; 2]> + 'a {
-        let gone = |node: usize| {
-            scenario.faults.iter().any(|fault| fault.for_ms.is_none() && fault.kind.nodes().contains(&node))
-        };
-        let servers: Vec<usize> = (0..scenario.nodes.len()).filter(|node| !gone(*node)).collect();
-        self.spread.writes().filter_map(move |write| {
-            let (writer, target) = self.writes.get(&write)?;
-            let zone_of = |node: usize| scenario.nodes.get(node).map(|node| node.zone.as_str());
-            let holds = |node: &usize| zone_of(*node).is_some_and(|zone| target.is_held_in(zone));
-            let entitled: Vec<usize> = servers.iter().copied().filter(holds).collect();
-            let most = entitled.len() / 2 + 1;
-            let took = |count: usize| self.spread.took_us(write, &entitled, count);
-            (zone_of(*writer) == Some(zone)).then(|| [took(most.min(entitled.len())), took(entitled.len())])
-        })
+    /// The latency of each write that a server of `zone` acknowledged.
+    pub(super) fn write_latencies(&self, scenario: &Scenario, zone: &str) -> Vec<WriteLatency> {
+        let nodes = &scenario.nodes;
+        let survivors: Vec<usize> = (0..nodes.len()).filter(|node| !has_permanent_fault(scenario, *node)).collect();
+
+        let mut latencies = Vec::new();
+        for write in self.spread.writes() {
+            let Some((writer, target)) = self.writes.get(&write) else { continue };
+            if nodes.get(*writer).is_none_or(|writer| writer.zone != zone) {
+                continue;
+            }
+
+            let replicas: Vec<usize> =
+                survivors.iter().copied().filter(|node| target.is_held_in(&nodes[*node].zone)).collect();
+            let majority = (replicas.len() / 2 + 1).min(replicas.len());
+            latencies.push(WriteLatency {
+                majority_us: self.spread.took_us(write, &replicas, majority),
+                all_us: self.spread.took_us(write, &replicas, replicas.len()),
+            });
+        }
+        latencies
     }
+}
+
+fn has_permanent_fault(scenario: &Scenario, node: usize) -> bool {
+    scenario.faults.iter().any(|fault| fault.for_ms.is_none() && fault.kind.nodes().contains(&node))
 }

@@ -9,14 +9,15 @@ use knot_engine::documents::ModelDocument;
 use knot_engine::{Instant, Retention};
 use serde::Serialize;
 
-use super::{CALM_MET, IDLE, NEVER_MS, STEP, millis, scenario, target};
+use super::{IDLE, NEVER_MS, STEP, WARM_UP_INTRODUCED, millis, scenario, target};
 use crate::engines::Manual;
 use crate::scenario::{Action, Operation, Target};
 
 /// Each phase takes whole rounds: at least this many, and at least [`IDLE`].
 const ROUNDS_MIN: u32 = 2;
-/// A round times out after this many of its intervals, and this time.
-const ROUND_TIMEOUT: (u32, Duration) = (4, Duration::from_secs(60));
+/// A round times out after this many of its intervals plus [`ROUND_TIMEOUT_EXTRA`].
+const ROUND_TIMEOUT_INTERVALS: u32 = 4;
+const ROUND_TIMEOUT_EXTRA: Duration = Duration::from_secs(60);
 /// The load ends early after this many writes.
 const WRITES_MAX: u32 = 2_000;
 /// Lets the last writes and roots arrive.
@@ -34,17 +35,17 @@ pub struct ReplicationRow {
     pub interval_ms: u64,
     /// The mean duration of a round without writes.
     pub round_ms: Option<u64>,
-    /// The same under the load.
+    /// The mean duration of a round under the write load.
     pub loaded_round_ms: Option<u64>,
     /// The frames that a server sends in a round without writes, for both of its scopes.
     pub round_frames: u64,
-    /// Their bytes.
+    /// The bytes of those frames.
     pub round_bytes: u64,
     /// The number of writes. Each creates a small global document, and the servers take turns.
     pub writes: u32,
     /// The bytes that all servers together send within their zones for one write.
     pub write_bytes_within: u64,
-    /// The same between zones.
+    /// The bytes that all servers together send to other zones for one write.
     pub write_bytes_between: u64,
     /// A violation, or writes that have not reached every server.
     pub broken: Option<String>,
@@ -52,14 +53,17 @@ pub struct ReplicationRow {
 
 /// What all servers have sent on their sessions.
 #[derive(Clone, Copy)]
-struct Traffic {
+struct TrafficSnapshot {
     at: Instant,
     frames: u64,
+    /// The bytes to servers of the sender's zone.
     within: u64,
+    /// The bytes to servers of other zones.
     between: u64,
 }
 
-struct Run {
+/// A cluster that advances by whole stability rounds.
+struct ReplicationRun {
     world: Manual<ModelDocument>,
     round_timeout: Duration,
 }
@@ -67,18 +71,17 @@ struct Run {
 /// Measures a cluster of `nodes` servers in `zones` zones, which keeps its history for `history`.
 #[must_use]
 pub fn measure(nodes: usize, zones: usize, seed: u64, history: Duration, writes_per_second: u32) -> ReplicationRow {
-    let (zones, interval) = (zones.clamp(1, nodes.max(1)), Retention::new(history).round());
-    let mut scenario = scenario(nodes, zones, seed);
-    scenario.bounds.history_ms = Some(millis(history));
-    scenario.nodes.iter_mut().for_each(|node| node.start_at_ms = 0);
-    scenario.operations = (0..WRITES_MAX).map(|number| write(number, nodes)).collect();
-    // Introduced servers connect only to neighbours, so those of a full mesh must join.
-    let world = if nodes > scenario.bounds.full_mesh { Manual::introduced(scenario) } else { Manual::new(scenario) };
-    let mut run = Run { world, round_timeout: interval * ROUND_TIMEOUT.0 + ROUND_TIMEOUT.1 };
+    let zones = zones.clamp(1, nodes.max(1));
+    let interval = Retention::new(history).round();
+    let round_timeout = interval * ROUND_TIMEOUT_INTERVALS + ROUND_TIMEOUT_EXTRA;
+    let mut run = ReplicationRun { world: cluster(nodes, zones, seed, history), round_timeout };
     let mut row = ReplicationRow { nodes, zones, interval_ms: millis(interval), ..ReplicationRow::default() };
-    run.world.advance(STEP);
-    run.rounds(CALM_MET, &mut |_| {});
 
+    // Warm up.
+    run.world.advance(STEP);
+    run.rounds(WARM_UP_INTRODUCED, &mut |_| {});
+
+    // Measure rounds without writes.
     let start = run.traffic();
     let rounds = run.rounds(IDLE, &mut |_| {});
     let idle = run.traffic();
@@ -87,6 +90,7 @@ pub fn measure(nodes: usize, zones: usize, seed: u64, history: Duration, writes_
     row.round_frames = (idle.frames - start.frames) / server_rounds;
     row.round_bytes = (idle.within + idle.between - start.within - start.between) / server_rounds;
 
+    // Measure rounds under the write load.
     let rounds = run.rounds(IDLE, &mut |world| {
         let due = millis(world.now().since(idle.at)) * u64::from(writes_per_second) / 1_000;
         while u64::from(row.writes) < due.min(WRITES_MAX.into()) {
@@ -97,45 +101,80 @@ pub fn measure(nodes: usize, zones: usize, seed: u64, history: Duration, writes_
     row.loaded_round_ms = rounds.map(|rounds| millis(run.world.now().since(idle.at) / rounds));
     run.world.advance(DRAIN);
     let end = run.traffic();
-    let per_write = |bytes: fn(Traffic) -> u64| {
-        let (loaded_ms, idle_ms) = (millis(end.at.since(idle.at)), millis(idle.at.since(start.at)));
-        let usual = (bytes(idle) - bytes(start)) * loaded_ms / idle_ms.max(1);
-        (bytes(end) - bytes(idle)).saturating_sub(usual).checked_div(row.writes.into()).unwrap_or(0)
+
+    // The writes have caused whatever exceeds the idle rate.
+    let idle_ms = millis(idle.at.since(start.at));
+    let loaded_ms = millis(end.at.since(idle.at));
+    let writes = u64::from(row.writes);
+    let per_write = |idle_bytes: u64, loaded_bytes: u64| {
+        let background_bytes = idle_bytes * loaded_ms / idle_ms.max(1);
+        loaded_bytes.saturating_sub(background_bytes).checked_div(writes).unwrap_or(0)
     };
-    (row.write_bytes_within, row.write_bytes_between) = (per_write(|it| it.within), per_write(|it| it.between));
-    let lacking = run.world.engines().filter(|(_, engine)| engine.scopes()[0].documents < row.writes.into()).count();
-    row.broken = run.world.broken().or((lacking > 0).then(|| format!("{lacking} servers lack writes")));
+    row.write_bytes_within = per_write(idle.within - start.within, end.within - idle.within);
+    row.write_bytes_between = per_write(idle.between - start.between, end.between - idle.between);
+
+    row.broken = run.problem(writes);
     row
 }
 
-impl Run {
-    /// Runs until the slowest server enters a round after `at_least`. Returns the number of rounds, unless one times out.
+/// A cluster whose servers all start at once, and whose writes wait for a manual trigger.
+fn cluster(nodes: usize, zones: usize, seed: u64, history: Duration) -> Manual<ModelDocument> {
+    let mut scenario = scenario(nodes, zones, seed);
+    scenario.bounds.history_ms = Some(millis(history));
+    for node in &mut scenario.nodes {
+        node.start_at_ms = 0;
+    }
+    scenario.operations = (0..WRITES_MAX).map(|number| write(number, nodes)).collect();
+
+    // Introduced servers connect only to neighbours, so those of a full mesh must join.
+    if nodes > scenario.bounds.full_mesh { Manual::introduced(scenario) } else { Manual::new(scenario) }
+}
+
+impl ReplicationRun {
+    /// Runs until the slowest server enters a round after `at_least`. Returns the number of rounds, or `None` if one
+    /// times out.
     fn rounds(&mut self, at_least: Duration, each_step: &mut impl FnMut(&mut Manual<ModelDocument>)) -> Option<u32> {
-        let (begun, mut rounds) = (self.world.now(), 0);
+        let begun = self.world.now();
+        let mut rounds = 0;
         while rounds < ROUNDS_MIN || self.world.now().since(begun) < at_least {
             let round = self.world.engines().map(|(_, engine)| engine.stability_round()).min()?;
             let deadline = self.world.now() + self.round_timeout;
             while self.world.engines().any(|(_, engine)| engine.stability_round() <= round) {
                 each_step(&mut self.world);
-                (self.world.now() < deadline && self.world.advance(STEP)).then_some(())?;
+                if self.world.now() >= deadline || !self.world.advance(STEP) {
+                    return None;
+                }
             }
             rounds += 1;
         }
         Some(rounds)
     }
 
-    fn traffic(&self) -> Traffic {
-        let mut total = Traffic { at: self.world.now(), frames: self.world.frames(), within: 0, between: 0 };
+    fn traffic(&self) -> TrafficSnapshot {
+        let mut total = TrafficSnapshot { at: self.world.now(), frames: self.world.frames(), within: 0, between: 0 };
         for (_, engine) in self.world.engines() {
             for bytes in engine.bytes_by_zone() {
-                *(if bytes.zone == engine.me().record.zone { &mut total.within } else { &mut total.between }) +=
-                    bytes.sent;
+                if bytes.zone == engine.me().record.zone {
+                    total.within += bytes.sent;
+                } else {
+                    total.between += bytes.sent;
+                }
             }
         }
         total
     }
+
+    /// Why the measurement is invalid: a violation, or servers that hold fewer than `writes` documents.
+    fn problem(&self, writes: u64) -> Option<String> {
+        if let Some(violation) = self.world.broken() {
+            return Some(violation);
+        }
+        let lacking = self.world.engines().filter(|(_, engine)| engine.scopes()[0].documents < writes).count();
+        (lacking > 0).then(|| format!("{lacking} servers lack writes"))
+    }
 }
 
+/// One write of the load. Each creates a document, and the servers take turns.
 fn write(number: u32, nodes: usize) -> Operation {
     let target = Target { key: format!("k{number}"), ..target() };
     Operation {

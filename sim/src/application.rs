@@ -13,7 +13,7 @@ use std::time::Duration;
 use knot_engine::documents::{DocumentId, Edit};
 use serde_json::Value;
 
-pub(crate) use self::bound::Bound;
+pub(crate) use self::bound::BoundWorkload;
 pub use self::rehearsal::{Rehearsal, SEED_VARIABLE, rehearse};
 use crate::draw::Draw;
 pub use crate::models::workload::custom::Outcome;
@@ -62,7 +62,7 @@ pub struct Cluster {
 /// One simulated server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// As failure reports spell it, such as `n0`.
+    /// The name in failure reports, such as `n0`.
     pub name: String,
     /// Only servers of this zone hold its documents.
     pub zone: String,
@@ -108,7 +108,7 @@ pub struct Done<C> {
 /// The final state of a run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Finished<C> {
-    /// In time order.
+    /// All commands, in time order.
     pub commands: Vec<Done<C>>,
     /// Live documents by server. The replicas are already verified to be equal.
     pub documents: BTreeMap<usize, BTreeMap<DocumentId, Value>>,

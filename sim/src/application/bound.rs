@@ -13,33 +13,31 @@ use crate::models::workload::custom::Application;
 use crate::scenario::{Action, Operation, Scenario, Target};
 
 /// A workload and the commands of one run.
-pub(crate) struct Bound<W: Workload> {
+pub(crate) struct BoundWorkload<W: Workload> {
     workload: Rc<W>,
+    /// The commands, by the id of the operation that stands for each.
     commands: Rc<BTreeMap<u32, Planned<W::Command>>>,
 }
 
-impl<W: Workload> Clone for Bound<W> {
+impl<W: Workload> Clone for BoundWorkload<W> {
     fn clone(&self) -> Self {
         Self { workload: Rc::clone(&self.workload), commands: Rc::clone(&self.commands) }
     }
 }
 
-impl<W: Workload> Bound<W> {
+impl<W: Workload> BoundWorkload<W> {
     /// Replaces the scenario's operations with the workload's commands.
     pub(crate) fn new(workload: Rc<W>, scenario: &mut Scenario) -> Self {
-        let cluster = Cluster {
-            servers: scenario
-                .nodes
-                .iter()
-                .map(|node| Server { name: node.name.clone(), zone: node.zone.clone() })
-                .collect(),
-            until: Duration::from_millis(scenario.quiet_at_ms),
-        };
+        let servers = scenario.nodes.iter().map(|node| Server { name: node.name.clone(), zone: node.zone.clone() });
+        let cluster = Cluster { servers: servers.collect(), until: Duration::from_millis(scenario.quiet_at_ms) };
         let mut draws = Draws::new(Draw::new(scenario.seed, "application"));
         let mut planned = workload.generate(&mut draws, &cluster);
+
+        // Drop the commands that cannot run: their server does not exist, or they come after writes have stopped.
         planned.retain(|planned| planned.server < cluster.servers.len() && planned.at < cluster.until);
         planned.sort_by_key(|planned| planned.at);
         let commands: BTreeMap<u32, Planned<W::Command>> = (0..).zip(planned).collect();
+
         scenario.operations = commands
             .iter()
             .map(|(id, planned)| Operation {
@@ -54,10 +52,12 @@ impl<W: Workload> Bound<W> {
         Self { workload, commands: Rc::new(commands) }
     }
 
-    pub(crate) fn described(&self) -> BTreeMap<u32, String> {
+    /// The text of every command, by the id of its operation.
+    pub(crate) fn describe_all(&self) -> BTreeMap<u32, String> {
         self.commands.keys().map(|id| (*id, self.describe(*id))).collect()
     }
 
+    /// The text of one command, for a failure report.
     pub(crate) fn describe(&self, id: u32) -> String {
         self.commands.get(&id).map(|planned| format!("{:?}", planned.command)).unwrap_or_default()
     }
@@ -74,7 +74,7 @@ fn target(document: &DocumentId) -> Target {
     }
 }
 
-impl<W: Workload> Application for Bound<W> {
+impl<W: Workload> Application for BoundWorkload<W> {
     fn edit(&self, id: u32, document: Option<&Value>) -> Option<Edit> {
         self.workload.apply(&self.commands.get(&id)?.command, document)
     }
@@ -84,9 +84,11 @@ impl<W: Workload> Application for Bound<W> {
         outcomes: &dyn Fn(u32) -> Outcome,
         documents: BTreeMap<usize, BTreeMap<DocumentId, Value>>,
     ) -> Result<(), String> {
-        let done =
-            |(id, planned): (&u32, &Planned<W::Command>)| Done { planned: planned.clone(), outcome: outcomes(*id) };
-        let commands = self.commands.iter().map(done).collect();
+        let commands = self
+            .commands
+            .iter()
+            .map(|(id, planned)| Done { planned: planned.clone(), outcome: outcomes(*id) })
+            .collect();
         self.workload.check(&Finished { commands, documents })
     }
 }

@@ -9,7 +9,7 @@ use std::{fs, io};
 
 use knot_engine::Faults;
 
-use super::{Bound, Workload};
+use super::{BoundWorkload, Workload};
 use crate::analysis::page::{Page, default_folder, file_name};
 use crate::engines::play;
 use crate::observation::watch::Watch;
@@ -93,7 +93,7 @@ pub fn rehearse<W: Workload + 'static>(workload: W) -> Rehearsal<W> {
 }
 
 impl<W: Workload + 'static> Rehearsal<W> {
-    /// Defaults to `0..100`.
+    /// Sets the seeds to run. Defaults to `0..100`.
     pub fn seeds(mut self, seeds: Range<u64>) -> Self {
         self.seeds = seeds;
         self
@@ -105,7 +105,7 @@ impl<W: Workload + 'static> Rehearsal<W> {
         self
     }
 
-    /// Defaults to [`Profile::Mixed`].
+    /// Sets which kinds of faults occur. Defaults to [`Profile::Mixed`].
     pub fn faults(mut self, profile: Profile) -> Self {
         self.shape.profile = profile;
         self
@@ -128,13 +128,11 @@ impl<W: Workload + 'static> Rehearsal<W> {
     /// # Panics
     /// At the first failing seed, with the violation, a minimal reproduction and the replay command.
     pub fn run(self) {
-        let one = std::env::var(SEED_VARIABLE).ok().map(|text| {
-            let seed = text.parse();
-            seed.unwrap_or_else(|_| panic!("{SEED_VARIABLE} is {text:?}; expected a seed number"))
-        });
-        let seeds = one.map_or(self.seeds.clone(), |seed| seed..seed + 1);
+        let selected = seed_from_environment();
+        let seeds = selected.map_or(self.seeds.clone(), |seed| seed..seed + 1);
+        let prints_log = selected.is_some();
         for seed in seeds {
-            if let Some(failure) = self.failure(seed, one.is_some()) {
+            if let Some(failure) = self.failure(seed, prints_log) {
                 panic!("{failure}");
             }
         }
@@ -144,28 +142,33 @@ impl<W: Workload + 'static> Rehearsal<W> {
     #[must_use]
     pub fn failure(&self, seed: u64, log: bool) -> Option<String> {
         let mut scenario = self.scenario(seed);
-        let bound = Bound::new(Rc::clone(&self.workload), &mut scenario);
+        let bound = BoundWorkload::new(Rc::clone(&self.workload), &mut scenario);
         let watch = if log {
             Watch { log: Some(Box::new(|line| eprintln!("{line}"))), ..Watch::default() }
         } else {
             Watch::default()
         };
         let violation = self.run_scenario(scenario.clone(), &bound, watch).violations.into_iter().next()?;
+
         let run = |scenario: Scenario| Ok::<_, Infallible>(self.run_scenario(scenario, &bound, Watch::default()));
         let Ok(shrunk) = shrink_with(scenario.clone(), &run, REPLAYS_MAX, &|_, _| {});
         let reproduction = shrunk.as_ref().map(|shrunk| reproduction(shrunk, &bound)).unwrap_or_default();
-        let again = format!("{SEED_VARIABLE}={seed} cargo test <this test> -- --nocapture");
-        let page = match self.write_page(seed, shrunk.map_or(scenario, |shrunk| shrunk.scenario), &bound, &again) {
+        let smallest = shrunk.map_or(scenario, |shrunk| shrunk.scenario);
+
+        let replay = format!("{SEED_VARIABLE}={seed} cargo test <this test> -- --nocapture");
+        let page = match self.write_page(seed, smallest, &bound, &replay) {
             Ok(path) => format!("See it in a browser:\n    {}", path.display()),
             Err(error) => format!("Cannot write the page: {error}"),
         };
-        Some(format!("seed {seed} failed: {violation}\n{reproduction}\n{page}\nReplay it with a log:\n    {again}"))
+        Some(format!("seed {seed} failed: {violation}\n{reproduction}\n{page}\nReplay it with a log:\n    {replay}"))
     }
 
-    fn write_page(&self, seed: u64, scenario: Scenario, bound: &Bound<W>, again: &str) -> io::Result<PathBuf> {
+    /// Runs the scenario again with a recorder, writes its page, and returns the path.
+    fn write_page(&self, seed: u64, scenario: Scenario, bound: &BoundWorkload<W>, replay: &str) -> io::Result<PathBuf> {
         let run = |watch| self.run_scenario(scenario.clone(), bound, watch);
         let mut report = record_with(Watch::default(), run);
-        report.recording.commands = bound.described();
+        report.recording.commands = bound.describe_all();
+
         // A scenario file cannot express application commands.
         let scenario = Scenario { operations: Vec::new(), ..scenario };
         let name = format!("{}, seed {seed}", type_name::<W>());
@@ -176,9 +179,10 @@ impl<W: Workload + 'static> Rehearsal<W> {
             planted: self.planted,
             report: &report,
             plan: None,
-            replay: again,
+            replay,
             shrink: None,
         };
+
         let folder = default_folder();
         fs::create_dir_all(&folder)?;
         let path = folder.join(file_name(&name));
@@ -195,24 +199,32 @@ impl<W: Workload + 'static> Rehearsal<W> {
         Scenario::generate(seed, &Shape { nodes, ..self.shape })
     }
 
-    fn run_scenario(&self, scenario: Scenario, bound: &Bound<W>, watch: Watch) -> Report {
+    fn run_scenario(&self, scenario: Scenario, bound: &BoundWorkload<W>, watch: Watch) -> Report {
         play(scenario, self.planted, watch, Some(Box::new(bound.clone())))
     }
 }
 
-fn reproduction<W: Workload>(shrunk: &Shrunk, bound: &Bound<W>) -> String {
+/// The seed that [`SEED_VARIABLE`] selects, if the variable is set.
+fn seed_from_environment() -> Option<u64> {
+    let text = std::env::var(SEED_VARIABLE).ok()?;
+    let Ok(seed) = text.parse::<u64>() else { panic!("{SEED_VARIABLE} is {text:?}; expected a seed number") };
+    Some(seed)
+}
+
+/// Lists the faults and commands of a minimized failure in time order, and then its violation.
+fn reproduction<W: Workload>(shrunk: &Shrunk, bound: &BoundWorkload<W>) -> String {
     let scenario = &shrunk.scenario;
-    let mut lines = vec![format!("Minimal reproduction with {} servers:", scenario.nodes.len())];
-    let mut events: Vec<(u64, String)> = scenario
-        .faults
-        .iter()
-        .map(|fault| (fault.at_ms * 1_000, format!("{:?} for {} ms", fault.kind, fault.for_ms.unwrap_or_default())))
-        .collect();
-    events.extend(scenario.operations.iter().map(|operation| {
+    let mut events: Vec<(u64, String)> = Vec::new();
+    for fault in &scenario.faults {
+        events.push((fault.at_ms * 1_000, format!("{:?} for {} ms", fault.kind, fault.for_ms.unwrap_or_default())));
+    }
+    for operation in &scenario.operations {
         let server = &scenario.nodes[operation.node].name;
-        (operation.at_us, format!("{server} receives {}", bound.describe(operation.id)))
-    }));
+        events.push((operation.at_us, format!("{server} receives {}", bound.describe(operation.id))));
+    }
     events.sort();
+
+    let mut lines = vec![format!("Minimal reproduction with {} servers:", scenario.nodes.len())];
     for (at_us, event) in events {
         lines.push(format!("    {:>10.3} s  {event}", std::time::Duration::from_micros(at_us).as_secs_f64()));
     }

@@ -22,15 +22,17 @@ impl Costs {
 
     /// Adds every counter of `other`.
     pub fn add_all(&mut self, other: &Self) {
-        other.iter().for_each(|(name, amount)| self.add(name, amount));
+        for (name, amount) in other.iter() {
+            self.add(name, amount);
+        }
     }
 
-    /// In the order of the names.
+    /// Lists the counters in the order of their names.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
         self.0.iter().map(|(name, amount)| (name.as_str(), *amount))
     }
 
-    /// Zero for an unknown name.
+    /// The amount of one counter, or zero for an unknown name.
     #[must_use]
     pub fn of(&self, name: &str) -> u64 {
         self.0.get(name).copied().unwrap_or(0)

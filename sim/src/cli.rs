@@ -19,6 +19,7 @@ mod replay;
 mod run;
 mod scale;
 mod scenario;
+mod selection;
 mod shrink;
 #[cfg(feature = "l2")]
 mod swarm;
@@ -34,22 +35,25 @@ use self::output::print;
 use crate::scenario::ScenarioError;
 use crate::search::level::NotRun;
 
+/// Stands in for the path in a [`CliError::Write`] that concerns standard output.
 const STDOUT: &str = "to stdout";
 
+/// The exit code of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 enum Exit {
-    Held = 0,
+    Passed = 0,
     /// An invariant was violated, or a search found nothing.
-    Broke = 1,
+    Failed = 1,
+    /// An argument or a file is invalid, or output cannot be written.
     Usage = 2,
     /// This machine cannot run the requested level.
     Unready = 3,
 }
 
 impl Exit {
-    fn held(held: bool) -> Self {
-        if held { Self::Held } else { Self::Broke }
+    fn passed_if(has_passed: bool) -> Self {
+        if has_passed { Self::Passed } else { Self::Failed }
     }
 }
 
@@ -59,6 +63,7 @@ impl From<Exit> for ExitCode {
     }
 }
 
+/// Why a command could not do its work. A violated invariant is a result, not an error.
 #[derive(Debug, thiserror::Error)]
 enum CliError {
     #[error("{0}")]
@@ -80,13 +85,16 @@ enum CliError {
 }
 
 impl CliError {
+    /// What the user can do about the error.
     fn hint(&self) -> Option<String> {
         match self {
             Self::NoScenario { source, .. } if source.kind() == ErrorKind::InvalidData => {
                 Some("scenario files are TOML text".to_owned())
             }
-            Self::NoScenario { what, .. } => Some(match arguments::like(what) {
-                _ if what.parse::<u64>().is_ok() => format!("to run a seed, use --seed {what}"),
+            Self::NoScenario { what, .. } if what.parse::<u64>().is_ok() => {
+                Some(format!("to run a seed, use --seed {what}"))
+            }
+            Self::NoScenario { what, .. } => Some(match arguments::similar_scenario_name(what) {
                 Some(name) => format!("did you mean {name}? `knot-sim list` shows every name"),
                 None => "`knot-sim list` shows every name; a seed is a number".to_owned(),
             }),
@@ -101,7 +109,7 @@ impl CliError {
     }
 
     /// Whether the reader closed stdout.
-    fn is_unread(&self) -> bool {
+    fn is_stdout_closed(&self) -> bool {
         matches!(self, Self::Write { what, source } if what == STDOUT && source.kind() == ErrorKind::BrokenPipe)
     }
 
@@ -213,14 +221,15 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => {
             // clap reports `--help` and `--version` as errors too.
-            let exit = if error.use_stderr() { Exit::Usage } else { Exit::Held };
+            let exit = if error.use_stderr() { Exit::Usage } else { Exit::Passed };
             let _ = error.print();
             return exit.into();
         }
     };
+
     match perform(cli.command) {
         Ok(exit) => exit.into(),
-        Err(error) if error.is_unread() => Exit::Held.into(),
+        Err(error) if error.is_stdout_closed() => Exit::Passed.into(),
         Err(error) => {
             eprintln!("error: {error}");
             if let Some(hint) = error.hint() {
@@ -262,7 +271,7 @@ fn perform(command: Command) -> Result<Exit, CliError> {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "knot-sim", &mut script);
             print(String::from_utf8_lossy(&script).trim_end())?;
-            Ok(Exit::Held)
+            Ok(Exit::Passed)
         }
     }
 }

@@ -1,17 +1,16 @@
 //! Formats the write statistics of `run` and `replay`.
 
-use std::iter::once;
-
 use crate::checker::Account;
 use crate::primitives::histogram::{Class, Histogram};
 use crate::scenario::words::millis;
 
 const BAR_CHARACTERS: u64 = 40;
 
-/// Labels are padded to `width`.
+/// Reports what became of the acknowledged writes, and how fast they spread. Labels are padded to `width`.
 pub(super) fn lines(account: &Account, width: usize) -> Vec<String> {
     let Account { acknowledged, kept, lost, never_read, excused, stale, stalest_us, everywhere } = account;
     let line = |name: &str, text: String| format!("{name:<width$} {text}");
+
     let mut lines = vec![line(
         "writes",
         format!(
@@ -23,28 +22,33 @@ pub(super) fn lines(account: &Account, width: usize) -> Vec<String> {
         let longest = micros(*stalest_us);
         lines.push(line("stale", format!("{stale} of them missing from an earlier read, for {longest} at most")));
     }
+
     let times = [50, 95, 100].map(|percent| everywhere.percentile_us(percent).map(micros));
     if let [Some(half), Some(most), Some(all)] = times {
         let text = format!("to all replicas: 50 % within {half}, 95 % within {most}, all within {all}");
-        lines.extend(once(line("spread", text)).chain(bars(everywhere).map(|bar| line("", bar))));
+        lines.push(line("spread", text));
+        for bar in bars(everywhere) {
+            lines.push(line("", bar));
+        }
     }
     lines
 }
 
-/// One bar per bucket, without leading and trailing empty buckets.
-fn bars(times: &Histogram) -> impl Iterator<Item = String> {
-    let classes: Vec<_> = times.classes().collect();
-    let greatest = classes.iter().map(|class| class.count).max().unwrap_or_default().max(1);
-    let full = |at: &usize| classes[*at].count > 0;
-    let first = (0..classes.len()).find(full).unwrap_or_default();
-    let last = (0..classes.len()).rfind(full).unwrap_or_default();
-    let bar = move |class: &Class| {
-        let ends = class.up_to_us.map_or("more".to_owned(), |end| format!("to {}", micros(end)));
-        let length = (class.count * BAR_CHARACTERS).div_ceil(greatest);
-        let bar = "#".repeat(usize::try_from(length).unwrap_or_default());
-        format!("{ends:>10} {:>8} {bar}", class.count).trim_end().to_owned()
-    };
-    classes[first..=last].iter().map(bar).collect::<Vec<String>>().into_iter()
+/// Draws one bar for each bucket, without the empty buckets at either end.
+fn bars(times: &Histogram) -> Vec<String> {
+    let classes: Vec<Class> = times.classes().collect();
+    let count_max = classes.iter().map(|class| class.count).max().unwrap_or_default().max(1);
+    let first = classes.iter().position(|class| class.count > 0).unwrap_or_default();
+    let last = classes.iter().rposition(|class| class.count > 0).unwrap_or_default();
+    classes[first..=last].iter().map(|class| bar(class, count_max)).collect()
+}
+
+/// Draws one bucket. A count of `count_max` gets the full width.
+fn bar(class: &Class, count_max: u64) -> String {
+    let label = class.up_to_us.map_or("more".to_owned(), |end| format!("to {}", micros(end)));
+    let length = (class.count * BAR_CHARACTERS).div_ceil(count_max);
+    let bar = "#".repeat(usize::try_from(length).unwrap_or_default());
+    format!("{label:>10} {:>8} {bar}", class.count).trim_end().to_owned()
 }
 
 fn micros(micros: u64) -> String {

@@ -8,13 +8,10 @@ use clap::Args;
 use knot_engine::{Fault, Faults};
 
 use super::CliError;
-use crate::library::{LIBRARY, about, named};
-use crate::results::report::Report;
-use crate::scenario::{DocumentKind, Length, NodeSpec, Profile, Scenario, Shape};
-use crate::search::campaign::{named_bugs, options, plant_option};
+use crate::library::LIBRARY;
+use crate::scenario::{DocumentKind, Length, Profile, Shape};
+use crate::search::campaign::{named_bugs, options};
 use crate::search::level::{Level, NotRun};
-#[cfg(feature = "l2")]
-use crate::swarm::{outcome::Outcome, scenario::Swarm};
 
 #[derive(Clone, Copy, Debug, Args)]
 #[command(next_help_heading = "Scenario generation")]
@@ -84,268 +81,15 @@ impl LevelArgs {
     }
 }
 
-pub(super) fn check_played(level: Level, name: &str, scenario: &Scenario) -> Result<(), CliError> {
-    let missing = level.cannot_play(scenario);
-    if missing.is_empty() {
-        return Ok(());
-    }
-    let why = NotRun::NotPlayed { level: level.number(), missing };
-    Err(CliError::NotPlayed { what: name.to_owned(), why })
-}
-
-/// Selects a run.
-#[derive(Clone, Debug, Args)]
-pub(super) struct RunOf {
-    /// A seed, a built-in scenario or a scenario file
-    #[arg(value_name = "SEED|SCENARIO|FILE", required_unless_present = "seed")]
-    what: Option<String>,
-    /// Override the scenario's seed
-    #[arg(long, value_name = "SEED")]
-    seed: Option<u64>,
-    /// Plant the named bug
-    #[arg(long, value_name = "BUG", value_parser = planted_by_name)]
-    plant: Option<Faults>,
-    /// The seed is one of `knot-sim swarm`
-    #[cfg(feature = "l2")]
-    #[arg(long)]
-    swarm: bool,
-    #[command(flatten)]
-    level: LevelArgs,
-    #[command(flatten)]
-    shape: ShapeArgs,
-}
-
-impl RunOf {
-    pub(super) fn pick(&self) -> Result<Selection, CliError> {
-        let planted = self.plant.unwrap_or_default();
-        let how = RunOptions { planted, level: self.level.playable(planted)? };
-        #[cfg(feature = "l2")]
-        if self.swarm || seed_of(self.what.as_deref(), self.seed)?.is_none() {
-            ShapeArgs::check_unused(&self.shape.shape())?;
-            return self.pick_swarm_or_file(how);
-        }
-        pick(self.what.as_deref(), self.seed, &self.shape.shape(), how)
-    }
-
-    /// Reads a file only once, because it may be a pipe.
-    #[cfg(feature = "l2")]
-    fn pick_swarm_or_file(&self, how: RunOptions) -> Result<Selection, CliError> {
-        if let Some(seed) = seed_of(self.what.as_deref(), self.seed)? {
-            return Selection::of_swarm_seed(seed, how);
-        }
-        let what = self.what.as_deref().unwrap_or_default();
-        let text = read_text(what)?;
-        match Swarm::from_toml(&text).map_err(|source| CliError::BadScenario { what: what.to_owned(), source })? {
-            Some(mut swarm) => {
-                swarm.stage.seed = self.seed.unwrap_or(swarm.stage.seed);
-                Selection::of_swarm(swarm, name_and_arguments(what, self.seed), how)
-            }
-            None if self.swarm => Err(CliError::Usage(format!("{what} has no table [swarm]; remove --swarm"))),
-            None => pick_text(what, &text, self.seed, how),
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct RunOptions {
-    pub(super) planted: Faults,
-    pub(super) level: Level,
-}
-
-impl RunOptions {
-    pub(super) fn options(self) -> String {
-        let plant = plant_option(self.planted);
-        if self.level == Level::Engines { plant } else { format!("{plant} --level {}", self.level.number()) }
-    }
-}
-
-/// A run selected on the command line.
-#[derive(Clone, Debug)]
-pub(super) struct Selection {
-    pub(super) name: String,
-    pub(super) about: Option<String>,
-    pub(super) scenario: Scenario,
-    pub(super) planted: Faults,
-    pub(super) level: Level,
-    /// The arguments that select it again, without its [options](Self::options).
-    arguments: String,
-    /// If set, `scenario` is its outline.
-    #[cfg(feature = "l2")]
-    swarm: Option<Swarm>,
-}
-
-impl Selection {
-    fn new(scenario: Scenario, (name, arguments): (String, String), how: RunOptions) -> Self {
-        Self {
-            name,
-            about: None,
-            scenario,
-            planted: how.planted,
-            level: how.level,
-            arguments,
-            #[cfg(feature = "l2")]
-            swarm: None,
-        }
-    }
-
-    #[cfg(feature = "l2")]
-    pub(super) fn of_swarm_seed(seed: u64, how: RunOptions) -> Result<Self, CliError> {
-        let swarm = super::swarm::draw(seed, how.level)?;
-        Self::of_swarm(swarm, (format!("swarm seed {seed}"), format!("{seed} --swarm")), how)
-    }
-
-    /// Writes the swarm's scenario file into the folder, and selects that.
-    #[cfg(feature = "l2")]
-    pub(super) fn saved(
-        swarm: Swarm,
-        (name, folder): (&str, &std::path::Path),
-        how: RunOptions,
-    ) -> Result<Self, CliError> {
-        let path = folder.join(name.replace(' ', "-")).with_extension("toml");
-        super::output::write_file(&path, &swarm.to_toml()?)?;
-        Self::of_swarm(swarm, (name.to_owned(), quoted(&path.to_string_lossy())), how)
-    }
-
-    #[cfg(feature = "l2")]
-    fn of_swarm(swarm: Swarm, names: (String, String), how: RunOptions) -> Result<Self, CliError> {
-        let level = if how.level == Level::Processes { how.level } else { Level::Servers };
-        let missing = super::swarm::cannot_play(&swarm, level);
-        if !missing.is_empty() {
-            return Err(CliError::NotPlayed {
-                what: names.0,
-                why: NotRun::NotPlayed { level: level.number(), missing },
-            });
-        }
-        let picked = Self::new(swarm.outline(), names, RunOptions { level, ..how });
-        Ok(Self { swarm: Some(swarm), ..picked })
-    }
-
-    /// `None` unless it is a swarm.
-    #[cfg(feature = "l2")]
-    pub(super) fn run_swarm(&self, scenario: Scenario) -> Option<Result<Outcome, NotRun>> {
-        Some(super::swarm::run(&self.swarm.as_ref()?.cut_to(scenario), self.level, self.planted))
-    }
-
-    pub(super) fn is_swarm(&self) -> bool {
-        #[cfg(feature = "l2")]
-        return self.swarm.is_some();
-        #[cfg(not(feature = "l2"))]
-        false
-    }
-
-    /// Runs the selected scenario, or a part of it.
-    pub(super) fn run(&self, scenario: Scenario) -> Result<Report, NotRun> {
-        #[cfg(feature = "l2")]
-        if let Some(outcome) = self.run_swarm(scenario.clone()) {
-            return Ok(outcome?.report);
-        }
-        self.level.run(scenario, self.planted)
-    }
-
-    /// The file of the selected scenario, or of a part of it.
-    pub(super) fn to_toml(&self, scenario: &Scenario) -> Result<String, toml::ser::Error> {
-        #[cfg(feature = "l2")]
-        if let Some(swarm) = &self.swarm {
-            return swarm.cut_to(scenario.clone()).to_toml();
-        }
-        scenario.to_toml()
-    }
-
-    /// Maps log indices to server names, if they differ.
-    pub(super) fn servers(&self) -> Option<String> {
-        let own = |(index, node): (usize, &NodeSpec)| node.name != format!("n{index}");
-        let nodes = self.scenario.nodes.iter().enumerate();
-        let names = nodes.clone().map(|(index, node)| format!("n{index} is {}", node.name));
-        nodes.clone().any(own).then(|| names.collect::<Vec<_>>().join(", "))
-    }
-
-    /// The command line that applies `command` to this run.
-    pub(super) fn line(&self, command: &str) -> String {
-        format!("knot-sim {command} {}{}", self.arguments, self.options())
-    }
-
-    /// What a file of this run needs on the command line. A swarm implies its level.
-    pub(super) fn options(&self) -> String {
-        let level = if self.is_swarm() && self.level == Level::Servers { Level::default() } else { self.level };
-        RunOptions { planted: self.planted, level }.options()
-    }
-}
-
-pub(super) fn pick(
-    what: Option<&str>,
-    seed: Option<u64>,
-    shape: &Shape,
-    how: RunOptions,
-) -> Result<Selection, CliError> {
-    if let Some(drawn) = seed_of(what, seed)? {
-        let names = (format!("seed {drawn}"), format!("{drawn}{}", options(shape)));
-        return Ok(Selection::new(how.level.generate(drawn, shape), names, how));
-    }
-    let what = what.unwrap_or_default();
-    ShapeArgs::check_unused(shape)?;
-    pick_text(what, &read_text(what)?, seed, how)
-}
-
-fn pick_text(what: &str, text: &str, seed: Option<u64>, how: RunOptions) -> Result<Selection, CliError> {
-    let (mut scenario, about) = parse_scenario(what, text)?;
-    scenario.seed = seed.unwrap_or(scenario.seed);
-    let picked = Selection { about, ..Selection::new(scenario, name_and_arguments(what, seed), how) };
-    check_played(how.level, &picked.name, &picked.scenario)?;
-    Ok(picked)
-}
-
-/// `None` if `what` names a scenario.
-fn seed_of(what: Option<&str>, seed: Option<u64>) -> Result<Option<u64>, CliError> {
-    match (what, what.map_or(seed, |what| what.parse().ok())) {
-        (Some(what), Some(_)) if seed.is_some() => {
-            Err(CliError::Usage(format!("{what} is already a seed; remove --seed")))
-        }
-        (_, drawn) => Ok(drawn),
-    }
-}
-
-/// How reports and command lines name a scenario.
-fn name_and_arguments(what: &str, seed: Option<u64>) -> (String, String) {
-    let stem = std::path::Path::new(what).file_stem().map(|stem| stem.to_string_lossy().into_owned());
-    let (name, arguments) = (stem.unwrap_or_else(|| what.to_owned()), quoted(what));
-    match seed {
-        Some(seed) => (format!("{name}, seed {seed}"), format!("{arguments} --seed {seed}")),
-        None => (name, arguments),
-    }
-}
-
-/// Quotes for a shell.
-fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./~+:@".contains(c);
-    if word.chars().all(plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
-}
-
-/// Loads a built-in scenario or a file, with its description.
-pub(super) fn read_scenario(what: &str) -> Result<(Scenario, Option<String>), CliError> {
-    parse_scenario(what, &read_text(what)?)
-}
-
-fn parse_scenario(what: &str, text: &str) -> Result<(Scenario, Option<String>), CliError> {
-    let scenario =
-        Scenario::from_toml(text).map_err(|source| CliError::BadScenario { what: what.to_owned(), source })?;
-    let about = Some(about(text)).filter(|about| !about.is_empty());
-    Ok((scenario, about))
-}
-
-fn read_text(what: &str) -> Result<String, CliError> {
-    match named(what) {
-        Some(known) => Ok(known.text.to_owned()),
-        None => std::fs::read_to_string(what).map_err(|source| CliError::NoScenario { what: what.to_owned(), source }),
-    }
-}
-
 /// The closest built-in name, for typos.
-pub(super) fn like(what: &str) -> Option<&'static str> {
+pub(super) fn similar_scenario_name(what: &str) -> Option<&'static str> {
     let distance = |name: &str| strsim::osa_distance(what, name);
     let nearest = LIBRARY.iter().min_by_key(|known| distance(known.name))?;
-    (distance(nearest.name) <= 1 + nearest.name.len() / 3).then_some(nearest.name)
+    let is_close = distance(nearest.name) <= 1 + nearest.name.len() / 3;
+    is_close.then_some(nearest.name)
 }
 
+/// A range of seeds that is not empty, written as `A..B`.
 #[derive(Clone, Debug)]
 pub(super) struct Seeds(pub(super) Range<u64>);
 
@@ -385,19 +129,24 @@ impl FromStr for Moment {
             "m" => 60.0,
             _ => return Err(NotAMoment),
         };
+
         let number: f64 = number.parse().map_err(|_| NotAMoment)?;
         let after = Duration::try_from_secs_f64(number * unit_s).map_err(|_| NotAMoment)?;
         Ok(Self(knot_engine::Instant::ZERO + after))
     }
 }
 
-/// Commas separate several bugs.
+/// Parses the value of `--plant`, in which commas separate several bugs.
 pub(super) fn planted_by_name(names: &str) -> Result<Faults, String> {
-    let named = |name: &str| named_bugs().find(|(known, _)| *known == name).map(|(_, bug)| bug);
-    names.split(',').try_fold(Faults::default(), |bugs, name| Some(bugs.union(named(name)?))).ok_or_else(|| {
-        let names: Vec<&str> = named_bugs().map(|(name, _)| name).collect();
-        format!("unknown bug; expected one of {}", names.join(", "))
-    })
+    let mut planted = Faults::default();
+    for name in names.split(',') {
+        let Some((_, bug)) = named_bugs().find(|(known, _)| *known == name) else {
+            let known: Vec<&str> = named_bugs().map(|(name, _)| name).collect();
+            return Err(format!("unknown bug; expected one of {}", known.join(", ")));
+        };
+        planted = planted.union(bug);
+    }
+    Ok(planted)
 }
 
 pub(super) fn fault_by_name(name: &str) -> Result<Fault, String> {
@@ -407,11 +156,12 @@ pub(super) fn fault_by_name(name: &str) -> Result<Fault, String> {
     })
 }
 
+/// The number of parallel runs: what the user asked for, or else the number of CPUs.
 pub(super) fn jobs(asked: Option<usize>) -> usize {
     asked.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from))
 }
 
-pub(super) fn jobs_by_number(text: &str) -> Result<usize, String> {
+pub(super) fn parse_jobs(text: &str) -> Result<usize, String> {
     const JOBS_MAX: usize = 1_024;
     let jobs = text.parse().ok().filter(|jobs| (1..=JOBS_MAX).contains(jobs));
     jobs.ok_or_else(|| format!("expected a number from 1 to {JOBS_MAX}"))
@@ -434,13 +184,7 @@ mod tests {
 
     #[test]
     fn suggests_similar_names() {
-        assert_eq!(like("region-los"), Some("region-lost"));
-        assert_eq!(like("nothing of the kind"), None);
-    }
-
-    #[test]
-    fn quotes_paths() {
-        assert_eq!(quoted("a/b.toml"), "a/b.toml");
-        assert_eq!(quoted("it's here.toml"), "'it'\\''s here.toml'");
+        assert_eq!(similar_scenario_name("region-los"), Some("region-lost"));
+        assert_eq!(similar_scenario_name("nothing of the kind"), None);
     }
 }

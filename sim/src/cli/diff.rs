@@ -7,8 +7,9 @@ use clap::Args;
 use knot_engine::Faults;
 use serde::Serialize;
 
-use super::arguments::{RunOptions, Selection, ShapeArgs, pick, planted_by_name};
+use super::arguments::{ShapeArgs, planted_by_name};
 use super::output::{print, print_json};
+use super::selection::{RunOptions, Selection, pick};
 use super::{CliError, Exit};
 use crate::observation::watch::Sink;
 use crate::observation::watch::Watch;
@@ -49,46 +50,57 @@ pub(super) struct DiffArgs {
     shape: ShapeArgs,
 }
 
+/// Where the logs of two runs first differ.
 #[derive(Debug, Serialize)]
 struct Divergence {
-    /// The first differing event, counted from 1.
+    /// The first differing event, counted from 1. `None` if the runs are identical.
     event: Option<u64>,
+    /// The number of equal lines before the difference.
     alike: u64,
+    /// The last of those lines, as context.
     before: VecDeque<String>,
-    /// Lines from the difference on; empty if the run has ended.
+    /// The first run's lines from the difference on; empty if that run has ended.
     one: Vec<String>,
+    /// The second run's lines from the difference on.
     other: Vec<String>,
 }
 
 pub(super) fn perform(args: &DiffArgs) -> Result<Exit, CliError> {
     let shape = args.shape.shape();
-    let engines =
+    let at_level_1 =
         |planted: Option<Faults>| RunOptions { planted: planted.unwrap_or_default(), ..RunOptions::default() };
-    let one = pick(Some(&args.one), None, &shape, engines(args.plant_a))?;
-    let other = pick(Some(args.other.as_deref().unwrap_or(&args.one)), None, &shape, engines(args.plant_b))?;
-    let names = [one.line("replay"), other.line("replay")];
+    let one = pick(Some(&args.one), None, &shape, at_level_1(args.plant_a))?;
+    let other = pick(Some(args.other.as_deref().unwrap_or(&args.one)), None, &shape, at_level_1(args.plant_b))?;
+    let names = [one.command_line("replay"), other.command_line("replay")];
+
     let divergence = first_difference(one, other, args.context);
     if args.json {
         print_json(&divergence)?;
     } else {
         print(text(&divergence, &names))?;
     }
-    Ok(Exit::held(divergence.event.is_none()))
+    Ok(Exit::passed_if(divergence.event.is_none()))
 }
 
+/// Runs both scenarios side by side, and compares their logs line by line.
 fn first_difference(one: Selection, other: Selection, context: usize) -> Divergence {
-    let (lines_one, lines_other) = (lines_of(one), lines_of(other));
+    let lines_one = stream_log(one);
+    let lines_other = stream_log(other);
     let mut divergence =
         Divergence { event: None, alike: 0, before: VecDeque::new(), one: Vec::new(), other: Vec::new() };
+
     loop {
-        let (first, second) = (lines_one.recv().ok(), lines_other.recv().ok());
+        let first = lines_one.recv().ok();
+        let second = lines_other.recv().ok();
         if first != second {
             divergence.event = Some(divergence.alike + 1);
             divergence.one = first.into_iter().chain(lines_one.iter().take(context)).collect();
             divergence.other = second.into_iter().chain(lines_other.iter().take(context)).collect();
             return divergence;
         }
+
         let Some(line) = first else {
+            // Both runs have ended.
             return divergence;
         };
         divergence.alike += 1;
@@ -100,10 +112,10 @@ fn first_difference(one: Selection, other: Selection, context: usize) -> Diverge
 }
 
 /// Streams a run's log from a new thread.
-fn lines_of(picked: Selection) -> Receiver<String> {
+fn stream_log(selection: Selection) -> Receiver<String> {
     let (sender, receiver) = sync_channel(LINES_AHEAD);
     std::thread::spawn(move || {
-        let report = run_watched(picked.scenario, picked.planted, watch(sender.clone()));
+        let report = run_watched(selection.scenario, selection.planted, watch(sender.clone()));
         for violation in report.violations {
             // The receiver is gone if the runs have already diverged.
             let _ = sender.send(format!("BROKEN {violation}"));
@@ -123,6 +135,7 @@ fn text(divergence: &Divergence, names: &[String; 2]) -> String {
     let Some(event) = divergence.event else {
         return format!("identical in all {} lines", divergence.alike);
     };
+
     let mut lines = vec![format!("identical for {} lines; line {event} differs", divergence.alike), String::new()];
     lines.extend(divergence.before.iter().map(|line| format!("  {line}")));
     for (mark, name, after) in [('-', &names[0], &divergence.one), ('+', &names[1], &divergence.other)] {

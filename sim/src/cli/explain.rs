@@ -4,8 +4,8 @@ use clap::Args;
 use comfy_table::Cell;
 use serde_json::json;
 
-use super::arguments::{RunOf, Selection};
-use super::output::{number, print, print_json, table, text_of};
+use super::output::{number, print, print_json, render_table, table};
+use super::selection::{Selection, SelectionArgs};
 use super::{CliError, Exit};
 use crate::analysis::explanation::{Event, Explanation};
 use crate::scenario::words::millis;
@@ -19,31 +19,32 @@ EXAMPLES:
 #[derive(Debug, Args)]
 pub(super) struct ExplainArgs {
     #[command(flatten)]
-    run: RunOf,
+    run: SelectionArgs,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 pub(super) fn perform(args: &ExplainArgs) -> Result<Exit, CliError> {
-    let picked = args.run.pick()?;
-    let explanation = Explanation::of(&picked.scenario);
+    let selection = args.run.pick()?;
+    let explanation = Explanation::of(&selection.scenario);
     if args.json {
-        let Selection { name, about, .. } = &picked;
+        let Selection { name, about, .. } = &selection;
         print_json(&json!({ "name": name, "about": about, "explanation": explanation }))?;
     } else {
-        print(text(&picked, &explanation))?;
+        print(text(&selection, &explanation))?;
     }
-    Ok(Exit::Held)
+    Ok(Exit::Passed)
 }
 
-fn text(picked: &Selection, explanation: &Explanation) -> String {
-    let title = match &picked.about {
-        Some(about) => format!("{}: {about}", picked.name),
-        None => picked.name.clone(),
+fn text(selection: &Selection, explanation: &Explanation) -> String {
+    let title = match &selection.about {
+        Some(about) => format!("{}: {about}", selection.name),
+        None => selection.name.clone(),
     };
     let events: Vec<String> = explanation.events.iter().map(sentence).collect();
     let events = if events.is_empty() { "  None.".to_owned() } else { events.join("\n") };
+
     let mut parts = vec![title, servers(explanation)];
     if explanation.zones.len() > 1 {
         parts.push(latencies(explanation));
@@ -65,7 +66,7 @@ fn servers(explanation: &Explanation) -> String {
     for zone in &explanation.zones {
         table.add_row([zone.zone.as_str(), &zone.servers.join(" ")]);
     }
-    text_of(table)
+    render_table(table)
 }
 
 fn latencies(explanation: &Explanation) -> String {
@@ -75,7 +76,7 @@ fn latencies(explanation: &Explanation) -> String {
     for (zone, row) in names.iter().zip(&explanation.latencies_ms) {
         table.add_row(std::iter::once(Cell::new(zone)).chain(row.iter().map(|time| number(format!("{time:.1}")))));
     }
-    text_of(table)
+    render_table(table)
 }
 
 fn sentence(event: &Event) -> String {

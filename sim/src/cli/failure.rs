@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use knot_engine::Faults;
 
 use super::CliError;
-use super::arguments::Selection;
 use super::output::write_file;
+use super::selection::Selection;
 use crate::analysis::page::{Page, file_name};
 use crate::analysis::plan::Plan;
 use crate::results::recording::record;
@@ -15,22 +15,24 @@ use crate::results::report::Report;
 use crate::scenario::Scenario;
 use crate::search::level::Level;
 
-/// Includes the level, because a seed differs between levels.
-pub(super) fn page_path(picked: &Selection, folder: &Path) -> PathBuf {
-    let level = match picked.level {
+/// The path of a run's page. It includes the level, because a seed stands for another run at each level.
+pub(super) fn page_path(selection: &Selection, folder: &Path) -> PathBuf {
+    let level = match selection.level {
         Level::Engines => String::new(),
-        Level::Servers | Level::Processes => format!(" level {}", picked.level.number()),
+        Level::Servers | Level::Processes => format!(" level {}", selection.level.number()),
     };
-    folder.join(file_name(&format!("{}{level}", picked.name)))
+    folder.join(file_name(&format!("{}{level}", selection.name)))
 }
 
-pub(super) fn write_page(picked: &Selection, report: &Report, folder: &Path) -> Result<PathBuf, CliError> {
-    let path = page_path(picked, folder);
-    draw(picked, &recorded(picked.level, &picked.scenario, picked.planted, report), None, &path)?;
+/// Writes the page of a failed run into `folder`, and returns its path.
+pub(super) fn write_page(selection: &Selection, report: &Report, folder: &Path) -> Result<PathBuf, CliError> {
+    let path = page_path(selection, folder);
+    let report = recorded(selection.level, &selection.scenario, selection.planted, report);
+    render_page(selection, &report, None, &path)?;
     Ok(path)
 }
 
-/// Level 1 is replayed with a recorder; the other levels always record.
+/// Returns the report with a recording. Level 1 is replayed with a recorder; the other levels always record.
 pub(super) fn recorded<'a>(level: Level, scenario: &Scenario, planted: Faults, report: &'a Report) -> Cow<'a, Report> {
     match level {
         Level::Engines => Cow::Owned(record(scenario.clone(), planted, None, None, false)),
@@ -38,13 +40,20 @@ pub(super) fn recorded<'a>(level: Level, scenario: &Scenario, planted: Faults, r
     }
 }
 
-pub(super) fn draw(picked: &Selection, report: &Report, plan: Option<&Plan>, path: &Path) -> Result<(), CliError> {
-    let (replay, shrink) = (picked.line("replay"), picked.line("shrink"));
+/// Writes the page of a report that already has its recording.
+pub(super) fn render_page(
+    selection: &Selection,
+    report: &Report,
+    plan: Option<&Plan>,
+    path: &Path,
+) -> Result<(), CliError> {
+    let replay = selection.command_line("replay");
+    let shrink = selection.command_line("shrink");
     let page = Page {
-        name: &picked.name,
-        level: picked.level,
-        scenario: &picked.scenario,
-        planted: picked.planted,
+        name: &selection.name,
+        level: selection.level,
+        scenario: &selection.scenario,
+        planted: selection.planted,
         report,
         plan,
         replay: &replay,
@@ -53,22 +62,29 @@ pub(super) fn draw(picked: &Selection, report: &Report, plan: Option<&Plan>, pat
     write_file(path, &page.html())
 }
 
-pub(super) fn lines(picked: &Selection, report: &Report, page: Result<PathBuf, CliError>) -> String {
-    let mut lines = vec![format!("{} FAILED", picked.name)];
+/// The text that reports a failure: its violations, followed by the [`hints`].
+pub(super) fn lines(selection: &Selection, report: &Report, page: Result<PathBuf, CliError>) -> String {
+    let mut lines = vec![format!("{} FAILED", selection.name)];
     lines.extend(report.violations.iter().map(|violation| format!("  {violation}")));
-    lines.push(hints(picked, report, page));
+    lines.push(hints(selection, report, page));
     lines.join("\n")
 }
 
 /// How to look into a failure.
-pub(super) fn hints(picked: &Selection, report: &Report, page: Result<PathBuf, CliError>) -> String {
-    let mut lines: Vec<String> = picked.servers().map(|servers| format!("  {servers}")).into_iter().collect();
+pub(super) fn hints(selection: &Selection, report: &Report, page: Result<PathBuf, CliError>) -> String {
+    let mut lines = Vec::new();
+    if let Some(legend) = selection.server_legend() {
+        lines.push(format!("  {legend}"));
+    }
     match page {
         Ok(path) => lines.push(format!("  page:   {}", path.display())),
         Err(error) => lines.push(format!("  page:   {error}")),
     }
-    lines.extend(report.left_behind.iter().map(|folder| format!("  left:   {}", folder.display())));
-    lines.push(format!("  replay: {}", picked.line("replay")));
-    lines.push(format!("  shrink: {}", picked.line("shrink")));
+    if let Some(folder) = &report.left_behind {
+        lines.push(format!("  left:   {}", folder.display()));
+    }
+
+    lines.push(format!("  replay: {}", selection.command_line("replay")));
+    lines.push(format!("  shrink: {}", selection.command_line("shrink")));
     lines.join("\n")
 }

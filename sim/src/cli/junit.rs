@@ -27,7 +27,7 @@ impl JunitFile {
     /// campaign does not leave the result of an earlier one.
     pub(super) fn create(path: &Path, suite: &str) -> Result<Self, CliError> {
         let file = Self { path: path.to_owned(), suite: suite.to_owned(), begun: Instant::now() };
-        file.write(&[Case { name: "campaign".to_owned(), outcome: Outcome::Unfinished, text: String::new() }])?;
+        file.write(&[Case { name: "campaign".to_owned(), result: CaseResult::Unfinished, text: String::new() }])?;
         Ok(file)
     }
 
@@ -39,23 +39,31 @@ impl JunitFile {
     }
 
     fn xml(&self, cases: &[Case]) -> io::Result<String> {
-        let count = |wanted: fn(&Outcome) -> bool| cases.iter().filter(|case| wanted(&case.outcome)).count();
-        let suite = legal(&self.suite);
-        let attributes = [
-            ("name", suite.clone()),
-            ("tests", cases.len().to_string()),
-            ("failures", count(|outcome| matches!(outcome, Outcome::Failed { .. })).to_string()),
-            ("errors", count(|outcome| matches!(outcome, Outcome::Unfinished)).to_string()),
-            ("time", format!("{:.3}", self.begun.elapsed().as_secs_f64())),
-        ];
-        let attributes = || attributes.iter().map(|(name, value)| (*name, value.as_str()));
+        let suite = sanitize(&self.suite);
+        let summary = self.suite_attributes(cases);
+        let attributes = || summary.iter().map(|(name, value)| (*name, value.as_str()));
+
         let mut writer = Writer::new_with_indent(Vec::new(), ' ', 2);
         writer.write_event(Event::Decl(BytesDecl::new("1.0", Some("UTF-8"), None)))?;
         writer.create_element("testsuites").with_attributes(attributes()).write_inner_content(|writer| {
             let element = writer.create_element("testsuite").with_attributes(attributes());
-            element.write_inner_content(|writer| cases.iter().try_for_each(|case| case.write(&suite, writer))).map(drop)
+            element.write_inner_content(|writer| cases.iter().try_for_each(|case| case.write(&suite, writer)))?;
+            Ok(())
         })?;
         Ok(format!("{}\n", String::from_utf8_lossy(&writer.into_inner())))
+    }
+
+    /// The attributes that `<testsuites>` and its only `<testsuite>` share.
+    fn suite_attributes(&self, cases: &[Case]) -> [(&'static str, String); 5] {
+        let failures = cases.iter().filter(|case| matches!(case.result, CaseResult::Failed { .. })).count();
+        let errors = cases.iter().filter(|case| matches!(case.result, CaseResult::Unfinished)).count();
+        [
+            ("name", sanitize(&self.suite)),
+            ("tests", cases.len().to_string()),
+            ("failures", failures.to_string()),
+            ("errors", errors.to_string()),
+            ("time", format!("{:.3}", self.begun.elapsed().as_secs_f64())),
+        ]
     }
 }
 
@@ -63,12 +71,12 @@ impl JunitFile {
 #[derive(Debug)]
 pub(super) struct Case {
     name: String,
-    outcome: Outcome,
+    result: CaseResult,
     text: String,
 }
 
 #[derive(Debug)]
-enum Outcome {
+enum CaseResult {
     Passed,
     Failed { message: String },
     Unfinished,
@@ -80,38 +88,39 @@ impl Case {
         (count > 0).then(|| Self::passed("passing seeds", format!("{count} passed")))
     }
 
-    /// `text` is what the command printed about the failure.
+    /// The case of a seed that failed. `text` is what the command printed about the failure.
     pub(super) fn failed_seed(report: &Report, text: String) -> Self {
         let message = report.violations.first().map(|violation| violation.invariant.to_string());
         Self::failed(&format!("seed {}", report.seed), &message.unwrap_or_default(), text)
     }
 
     pub(super) fn passed(name: &str, text: String) -> Self {
-        Self { name: name.to_owned(), outcome: Outcome::Passed, text }
+        Self { name: name.to_owned(), result: CaseResult::Passed, text }
     }
 
     pub(super) fn failed(name: &str, message: &str, text: String) -> Self {
-        Self { name: name.to_owned(), outcome: Outcome::Failed { message: message.to_owned() }, text }
+        Self { name: name.to_owned(), result: CaseResult::Failed { message: message.to_owned() }, text }
     }
 
     fn write(&self, suite: &str, writer: &mut Writer<Vec<u8>>) -> io::Result<()> {
-        let (tag, message) = match &self.outcome {
-            Outcome::Passed => ("system-out", None),
-            Outcome::Failed { message } => ("failure", Some(legal(message))),
-            Outcome::Unfinished => ("error", Some("the campaign did not finish".to_owned())),
+        let (tag, message) = match &self.result {
+            CaseResult::Passed => ("system-out", None),
+            CaseResult::Failed { message } => ("failure", Some(sanitize(message))),
+            CaseResult::Unfinished => ("error", Some("the campaign did not finish".to_owned())),
         };
-        let name = legal(&self.name);
+
+        let name = sanitize(&self.name);
         let case = writer.create_element("testcase").with_attributes([("name", name.as_str()), ("classname", suite)]);
         case.write_inner_content(|writer| {
             let element = writer.create_element(tag).with_attributes(message.as_deref().map(|text| ("message", text)));
-            element.write_text_content(BytesText::new(&legal(&self.text))).map(drop)
+            element.write_text_content(BytesText::new(&sanitize(&self.text))).map(drop)
         })?;
         Ok(())
     }
 }
 
 /// Replaces the characters that XML 1.0 forbids even when they are escaped.
-fn legal(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     let is_legal = |c: char| matches!(c, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..);
     text.chars().map(|c| if is_legal(c) { c } else { char::REPLACEMENT_CHARACTER }).collect()
 }

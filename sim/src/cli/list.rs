@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::json;
 
-use super::output::{print, print_json, table, text_of};
+use super::output::{print, print_json, render_table, table};
 use super::{CliError, Exit};
 use crate::library::LIBRARY;
 
@@ -28,7 +28,7 @@ pub(super) fn perform(args: &ListArgs) -> Result<Exit, CliError> {
         for known in LIBRARY {
             table.add_row([known.name, &known.about()]);
         }
-        print(text_of(table))?;
+        print(render_table(table))?;
     }
-    Ok(Exit::Held)
+    Ok(Exit::Passed)
 }

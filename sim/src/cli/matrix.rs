@@ -3,8 +3,8 @@
 use clap::Args;
 use knot_engine::{Area, Fault};
 
-use super::arguments::{fault_by_name, jobs, jobs_by_number};
-use super::output::{print, print_json, print_to_reader};
+use super::arguments::{fault_by_name, jobs, parse_jobs};
+use super::output::{print, print_json, print_or_fail};
 use super::{CliError, Exit};
 use crate::scenario::Length;
 use crate::search::matrix::{Detection, EVENTS_FEW, Least, Totals, detect, least};
@@ -37,13 +37,21 @@ pub(super) struct MatrixArgs {
     #[arg(long)]
     shrink: bool,
     /// Parallel runs (default: number of CPUs)
-    #[arg(long, value_parser = jobs_by_number)]
+    #[arg(long, value_parser = parse_jobs)]
     jobs: Option<usize>,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
+impl MatrixArgs {
+    /// Whether the bug passes both `--only` and `--area`.
+    fn selects(&self, fault: Fault) -> bool {
+        self.only.is_none_or(|only| only == fault) && self.area.is_none_or(|area| area == fault.area())
+    }
+}
+
+/// The output of `--json`.
 #[derive(Debug, serde::Serialize)]
 struct Matrix {
     bugs: Vec<Detection>,
@@ -60,23 +68,26 @@ fn area_by_name(name: &str) -> Result<Area, String> {
 pub(super) fn perform(args: &MatrixArgs) -> Result<Exit, CliError> {
     // Panics count as detections and appear in the report.
     std::panic::set_hook(Box::new(|_| {}));
-    let wanted = |fault: &Fault| {
-        args.only.is_none_or(|only| only == *fault) && args.area.is_none_or(|area| area == fault.area())
-    };
-    if !Fault::ALL.iter().any(wanted) {
+
+    let selected: Vec<Fault> = Fault::ALL.iter().copied().filter(|fault| args.selects(*fault)).collect();
+    if selected.is_empty() {
         return Err(CliError::Usage("the --only bug is not in --area; remove one of the options".to_owned()));
     }
+
     let mut bugs: Vec<Detection> = Vec::new();
-    for fault in Fault::ALL.iter().copied().filter(wanted) {
+    for fault in selected {
         let mut detection = detect(fault, args.length, args.first, args.seeds_max, jobs(args.jobs));
-        if let Some(seed) = detection.seed.filter(|_| args.shrink) {
+        if args.shrink
+            && let Some(seed) = detection.seed
+        {
             detection.least = least(fault, args.length, seed, REPLAYS_MAX);
         }
         if !args.json {
-            print_to_reader(detection_text(&detection))?;
+            print_or_fail(detection_text(&detection))?;
         }
         bugs.push(detection);
     }
+
     let totals = Totals::of(&bugs);
     let all_found = totals.found == totals.planted;
     if args.json {
@@ -84,7 +95,7 @@ pub(super) fn perform(args: &MatrixArgs) -> Result<Exit, CliError> {
     } else {
         print(totals_text(&totals, args))?;
     }
-    Ok(Exit::held(all_found))
+    Ok(Exit::passed_if(all_found))
 }
 
 fn detection_text(detection: &Detection) -> String {
@@ -101,8 +112,10 @@ fn detection_text(detection: &Detection) -> String {
 fn totals_text(totals: &Totals, args: &MatrixArgs) -> String {
     let Totals { planted, found, median, p95, small } = totals;
     let seeds = |seeds: &Option<u64>| seeds.map_or("-".to_owned(), |seeds| seeds.to_string());
-    let (most, median, p95) = (args.seeds_max, seeds(median), seeds(p95));
-    let mut text = format!("{found} of {planted} found within {most} seeds: median {median}, p95 {p95}");
+    let median = seeds(median);
+    let p95 = seeds(p95);
+
+    let mut text = format!("{found} of {planted} found within {} seeds: median {median}, p95 {p95}", args.seeds_max);
     if args.shrink {
         text.push_str(&format!("\n{small} of {found} shrink to {EVENTS_FEW} events or fewer"));
     }

@@ -3,11 +3,12 @@
 use clap::Args;
 use comfy_table::Cell;
 
-use super::arguments::{jobs, jobs_by_number};
-use super::output::{number, print, table, text_of};
+use super::arguments::{jobs, parse_jobs};
+use super::output::{number, print, render_table, table};
 use super::{CliError, Exit};
-use crate::search::netcheck::{Tally, campaign};
+use crate::search::netcheck::campaign;
 
+/// The command fails if fewer diagnoses name the right cause first.
 const RIGHT_PERCENT_MIN: u64 = 95;
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
@@ -22,7 +23,7 @@ pub(super) struct NetcheckArgs {
     #[arg(long)]
     quick: bool,
     /// Parallel runs (default: number of CPUs)
-    #[arg(long, value_name = "J", value_parser = jobs_by_number)]
+    #[arg(long, value_name = "J", value_parser = parse_jobs)]
     jobs: Option<usize>,
 }
 
@@ -33,10 +34,13 @@ pub(super) fn perform(args: &NetcheckArgs) -> Result<Exit, CliError> {
         let causes: Vec<_> = tally.first_causes.iter().map(|(cause, count)| format!("{cause} {count}")).collect();
         rows.add_row([Cell::new(fault), number(tally.runs), number(tally.right), Cell::new(causes.join(", "))]);
     }
-    let total = |count: fn(&Tally) -> u64| tallies.values().map(count).sum::<u64>();
-    let (right, falsely_healthy) = (total(|tally| tally.right), total(|tally| tally.falsely_healthy));
-    let wrong_side = total(|tally| tally.wrong_side);
-    print(text_of(rows))?;
+
+    let right: u64 = tallies.values().map(|tally| tally.right).sum();
+    let falsely_healthy: u64 = tallies.values().map(|tally| tally.falsely_healthy).sum();
+    let wrong_side: u64 = tallies.values().map(|tally| tally.wrong_side).sum();
+    print(render_table(rows))?;
     print(format!("\n{right} of {} right, {falsely_healthy} falsely well, {wrong_side} on the wrong side", args.runs))?;
-    Ok(Exit::held(right * 100 >= args.runs * RIGHT_PERCENT_MIN && falsely_healthy == 0 && wrong_side == 0))
+
+    let is_accurate = right * 100 >= args.runs * RIGHT_PERCENT_MIN;
+    Ok(Exit::passed_if(is_accurate && falsely_healthy == 0 && wrong_side == 0))
 }

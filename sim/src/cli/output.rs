@@ -6,29 +6,29 @@ use std::path::Path;
 
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
 
-use super::arguments::Selection;
+use super::selection::Selection;
 use super::{CliError, STDOUT, account};
 use crate::observation::watch::Sink;
-use crate::results::report::Report;
+use crate::results::report::{Counts, Report};
 use crate::scenario::Scenario;
 
-/// Ignores a closed pipe, so that the exit code still reports the result.
+/// Prints a line. It ignores a closed pipe, so that the exit code still reports the result.
 pub(super) fn print(line: impl Display) -> Result<(), CliError> {
-    match print_to_reader(line) {
-        Err(error) if error.is_unread() => Ok(()),
+    match print_or_fail(line) {
+        Err(error) if error.is_stdout_closed() => Ok(()),
         printed => printed,
     }
 }
 
-/// Fails on a closed pipe, to stop long commands early.
-pub(super) fn print_to_reader(line: impl Display) -> Result<(), CliError> {
+/// Prints a line. It fails on a closed pipe, to stop long commands early.
+pub(super) fn print_or_fail(line: impl Display) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
     let written = writeln!(out, "{line}").and_then(|()| out.flush());
     written.map_err(|source| CliError::Write { what: STDOUT.to_owned(), source })
 }
 
-pub(super) fn print_scenario(picked: &Selection, scenario: &Scenario) -> Result<(), CliError> {
-    print(picked.to_toml(scenario)?.trim_end())
+pub(super) fn print_scenario(selection: &Selection, scenario: &Scenario) -> Result<(), CliError> {
+    print(selection.to_toml(scenario)?.trim_end())
 }
 
 pub(super) fn print_json(value: &impl serde::Serialize) -> Result<(), CliError> {
@@ -38,8 +38,12 @@ pub(super) fn print_json(value: &impl serde::Serialize) -> Result<(), CliError> 
 /// Logs to stdout. The run continues if the pipe closes.
 pub(super) fn printing_log() -> Sink {
     let mut out = std::io::BufWriter::new(std::io::stdout());
-    let mut is_read = true;
-    Box::new(move |line| is_read = is_read && writeln!(out, "{line}").is_ok())
+    let mut is_open = true;
+    Box::new(move |line| {
+        if is_open {
+            is_open = writeln!(out, "{line}").is_ok();
+        }
+    })
 }
 
 /// A borderless table that never wraps.
@@ -52,7 +56,8 @@ pub(super) fn table(header: &[&str]) -> Table {
     table
 }
 
-pub(super) fn text_of(mut table: Table) -> String {
+/// Renders a table with two spaces between its columns.
+pub(super) fn render_table(mut table: Table) -> String {
     table.discover_columns();
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
@@ -60,32 +65,56 @@ pub(super) fn text_of(mut table: Table) -> String {
     table.trim_fmt()
 }
 
+/// A cell that is aligned to the right.
 pub(super) fn number(text: impl Display) -> Cell {
     Cell::new(text).set_alignment(CellAlignment::Right)
 }
 
-/// Also creates parent folders.
+/// Writes a file, and creates its parent folders if they are missing.
 pub(super) fn write_file(path: &Path, content: &str) -> Result<(), CliError> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let made = folder.map_or(Ok(()), std::fs::create_dir_all);
-    let written = made.and_then(|()| std::fs::write(path, content));
-    written.map_err(|source| CliError::Write { what: path.display().to_string(), source })
+    let write_error = |source: std::io::Error| CliError::Write { what: path.display().to_string(), source };
+    if let Some(folder) = path.parent()
+        && !folder.as_os_str().is_empty()
+    {
+        std::fs::create_dir_all(folder).map_err(write_error)?;
+    }
+    std::fs::write(path, content).map_err(write_error)
 }
 
-/// Omits write statistics if the run was `stopped` early.
-pub(super) fn print_report(picked: &Selection, report: &Report, stopped: bool) -> Result<(), CliError> {
+/// Prints the result of one run. It omits the write statistics if the run was `stopped` early.
+pub(super) fn print_report(selection: &Selection, report: &Report, stopped: bool) -> Result<(), CliError> {
     let verdict = match (report.violations.is_empty(), stopped) {
         (true, false) => "ok",
         (true, true) => "no violation yet",
         (false, _) => "FAILED",
     };
-    let name = &picked.name;
+    let name = &selection.name;
     let trace = if report.trace.is_empty() { String::new() } else { format!(", trace {}", report.trace) };
     let mut lines = vec![format!("{name}: {verdict}, {} servers{trace}", report.nodes)];
+
     lines.extend(report.violations.iter().map(|violation| format!("  {violation}")));
-    lines.extend(picked.servers().filter(|_| !report.violations.is_empty()).map(|servers| format!("  {servers}")));
-    let counts = &report.counts;
-    let counts: Vec<String> = [
+    if !report.violations.is_empty()
+        && let Some(legend) = selection.server_legend()
+    {
+        lines.push(format!("  {legend}"));
+    }
+
+    let counts = nonzero_counts(&report.counts);
+    if !counts.is_empty() {
+        lines.push(format!("  {}", counts.join(", ")));
+    }
+    if !stopped && !selection.is_swarm() {
+        lines.extend(account::lines(&report.account, 8).into_iter().map(|line| format!("  {line}")));
+    }
+    if let Some(folder) = &report.left_behind {
+        lines.push(format!("  server data and logs are in {}", folder.display()));
+    }
+    print(lines.join("\n"))
+}
+
+/// Describes each count that is not zero, such as "3 crashes".
+fn nonzero_counts(counts: &Counts) -> Vec<String> {
+    let named = [
         (counts.events, "events"),
         (counts.datagrams, "datagrams"),
         (counts.frames, "frames"),
@@ -96,16 +125,6 @@ pub(super) fn print_report(picked: &Selection, report: &Report, stopped: bool) -
         (counts.faults, "faults"),
         (counts.crashes, "crashes"),
         (counts.repairs, "repairs"),
-    ]
-    .into_iter()
-    .filter(|(count, _)| *count > 0)
-    .map(|(count, what)| format!("{count} {what}"))
-    .collect();
-    lines.extend((!counts.is_empty()).then(|| format!("  {}", counts.join(", "))));
-    if !stopped && !picked.is_swarm() {
-        lines.extend(account::lines(&report.account, 8).into_iter().map(|line| format!("  {line}")));
-    }
-    let left = report.left_behind.iter().map(|folder| format!("  server data and logs are in {}", folder.display()));
-    lines.extend(left);
-    print(lines.join("\n"))
+    ];
+    named.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")).collect()
 }

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use clap::Args;
 use comfy_table::Cell;
 
-use super::arguments::{RunOptions, Selection, ShapeArgs, jobs, jobs_by_number, pick};
-use super::output::{number, print, print_json, table, text_of};
+use super::arguments::{ShapeArgs, jobs, parse_jobs};
+use super::output::{number, print, print_json, render_table, table};
+use super::selection::{RunOptions, Selection, pick};
 use super::{CliError, Exit, failure};
 use crate::analysis::plan::{Plan, Row, plan};
 use crate::results::recording::record;
@@ -29,7 +30,7 @@ pub(super) struct PlanArgs {
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     /// Parallel runs (default: number of CPUs)
-    #[arg(long, value_name = "J", value_parser = jobs_by_number)]
+    #[arg(long, value_name = "J", value_parser = parse_jobs)]
     jobs: Option<usize>,
     /// Also write an HTML page with the results and the first run
     #[arg(long, value_name = "FILE")]
@@ -42,26 +43,27 @@ pub(super) struct PlanArgs {
 }
 
 pub(super) fn perform(args: &PlanArgs) -> Result<Exit, CliError> {
-    let picked = pick(Some(&args.scenario), None, &args.shape.shape(), RunOptions::default())?;
-    let plan = plan(&picked.scenario, args.seeds, jobs(args.jobs));
+    let selection = pick(Some(&args.scenario), None, &args.shape.shape(), RunOptions::default())?;
+    let plan = plan(&selection.scenario, args.seeds, jobs(args.jobs));
+
     if let Some(path) = &args.page {
-        let report = record(picked.scenario.clone(), picked.planted, None, None, false);
-        failure::draw(&picked, &report, Some(&plan), path)?;
+        let report = record(selection.scenario.clone(), selection.planted, None, None, false);
+        failure::render_page(&selection, &report, Some(&plan), path)?;
         eprintln!("wrote {}", path.display());
     }
     if args.json {
         print_json(&plan)?;
     } else {
-        print(text(&picked, &plan))?;
+        print(text(&selection, &plan))?;
     }
-    Ok(Exit::held(plan.broken.is_empty()))
+    Ok(Exit::passed_if(plan.broken.is_empty()))
 }
 
-fn text(picked: &Selection, plan: &Plan) -> String {
+fn text(selection: &Selection, plan: &Plan) -> String {
     let title = format!(
         "{}: {} servers, {} runs, {:.0} s simulated",
-        picked.name,
-        picked.scenario.nodes.len(),
+        selection.name,
+        selection.scenario.nodes.len(),
         plan.runs,
         plan.simulated_s
     );
@@ -70,6 +72,7 @@ fn text(picked: &Selection, plan: &Plan) -> String {
         rows(&["TIMES, MS", "COUNT", "P50", "P95", "P99", "MAX", ""], plan.times()),
         rows(&["TRAFFIC", "KB/RUN", "B/S", "PEAK B/S", "DOCUMENTS"], plan.traffic()),
     ];
+
     let broken: Vec<String> =
         plan.broken.iter().map(|(seed, violation)| format!("seed {seed} FAILED\n  {violation}")).collect();
     if !broken.is_empty() {
@@ -81,7 +84,10 @@ fn text(picked: &Selection, plan: &Plan) -> String {
 fn rows(header: &[&str], rows: Vec<Row>) -> String {
     let mut table = table(header);
     for Row { name, numbers, note } in rows {
-        table.add_row(std::iter::once(Cell::new(name)).chain(numbers.into_iter().map(number)).chain([Cell::new(note)]));
+        let mut cells = vec![Cell::new(name)];
+        cells.extend(numbers.into_iter().map(number));
+        cells.push(Cell::new(note));
+        table.add_row(cells);
     }
-    text_of(table)
+    render_table(table)
 }

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use clap::{Args, ValueEnum};
 use knot_engine::{Faults, PromiseFault};
 use serde_json::{Value, json};
 
-use super::arguments::{RunOptions, Seeds, Selection, jobs, jobs_by_number};
+use super::arguments::{Seeds, jobs, parse_jobs};
 use super::junit::{Case, JunitFile};
-use super::output::{print, print_to_reader};
+use super::output::{print, print_or_fail};
+use super::selection::{RunOptions, Selection};
 use super::{CliError, Exit, failure};
 use crate::analysis::page;
 use crate::primitives::jobs::{each, gathered, lock};
@@ -21,7 +22,7 @@ use crate::search::level::Level;
 use crate::servers::swarm::report_of_preset;
 use crate::servers::{away, expiry, grants, leaves};
 use crate::swarm::draw::Preset;
-use crate::swarm::scenario::Mistake;
+use crate::swarm::scenario::{Mistake, Swarm};
 
 pub(super) const LEAVES_EXAMPLES: &str = "\
 EXAMPLES:
@@ -52,7 +53,7 @@ pub(super) struct PresetArgs<S: ValueEnum + Send + Sync + 'static> {
     #[arg(long, value_name = "A..B", default_value = "0..20")]
     seeds: Seeds,
     /// Parallel runs (default: number of CPUs)
-    #[arg(long, value_name = "J", value_parser = jobs_by_number)]
+    #[arg(long, value_name = "J", value_parser = parse_jobs)]
     jobs: Option<usize>,
     /// Plant the named mistake
     #[arg(long, value_name = "BUG", value_enum)]
@@ -78,19 +79,19 @@ pub(super) enum RetryBug {
 }
 
 pub(super) fn leaves(args: &PresetArgs<leaves::Sabotage>) -> Result<Exit, CliError> {
-    perform(("leaves", Preset::Leaves), args, leaves::Sabotage::planted, |seed| json!(leaves::scenario(seed).faults))
+    perform("leaves", Preset::Leaves, args, leaves::Sabotage::planted, |seed| json!(leaves::scenario(seed).faults))
 }
 
 pub(super) fn away(args: &PresetArgs<away::Sabotage>) -> Result<Exit, CliError> {
-    perform(("away", Preset::Away), args, away::Sabotage::planted, |seed| json!(away::absences(seed)))
+    perform("away", Preset::Away, args, away::Sabotage::planted, |seed| json!(away::absences(seed)))
 }
 
 pub(super) fn grants(args: &PresetArgs<grants::Sabotage>) -> Result<Exit, CliError> {
-    perform(("grants", Preset::Grants), args, grants::Sabotage::planted, |seed| json!(grants::scenario(seed).faults))
+    perform("grants", Preset::Grants, args, grants::Sabotage::planted, |seed| json!(grants::scenario(seed).faults))
 }
 
 pub(super) fn expiry(args: &PresetArgs<expiry::Sabotage>) -> Result<Exit, CliError> {
-    perform(("expiry", Preset::Expiry), args, expiry::Sabotage::planted, |seed| json!(expiry::scenario(seed).faults))
+    perform("expiry", Preset::Expiry, args, expiry::Sabotage::planted, |seed| json!(expiry::scenario(seed).faults))
 }
 
 pub(super) fn retries(args: &PresetArgs<RetryBug>) -> Result<Exit, CliError> {
@@ -98,62 +99,89 @@ pub(super) fn retries(args: &PresetArgs<RetryBug>) -> Result<Exit, CliError> {
         RetryBug::RepeatsKept => (PromiseFault::RepeatsKept.into(), None),
         RetryBug::ReplayUnkeyed => (PromiseFault::ReplayUnkeyed.into(), None),
     };
-    perform(("retries", Preset::Retries), args, planted, |seed| json!(Preset::Retries.draw(seed).played().faults))
+    perform("retries", Preset::Retries, args, planted, |seed| json!(Preset::Retries.draw(seed).played().faults))
 }
 
+/// The results so far, which the worker threads share.
+#[derive(Default)]
+struct PresetTotals {
+    runs: u64,
+    /// The test case of each failed seed.
+    failures: BTreeMap<u64, Case>,
+    /// Why the latest result could not be printed.
+    print_error: Option<CliError>,
+}
+
+/// Runs a preset under many seeds.
+///
+/// `resolve_bug` translates the value of `--plant`, and `faults_json` describes a seed's faults for `--json`.
 fn perform<S: ValueEnum + Copy + Send + Sync>(
-    (command, preset): (&str, Preset),
+    command: &str,
+    preset: Preset,
     args: &PresetArgs<S>,
-    planted: fn(S) -> (Faults, Option<Mistake>),
-    faults: fn(u64) -> Value,
+    resolve_bug: fn(S) -> (Faults, Option<Mistake>),
+    faults_json: fn(u64) -> Value,
 ) -> Result<Exit, CliError> {
     let junit = args.junit.as_deref().map(|path| JunitFile::create(path, command)).transpose()?;
-    let ((planted, mistake), out) =
-        (args.plant.map(planted).unwrap_or_default(), args.out.clone().unwrap_or_else(page::default_folder));
-    let totals = Mutex::new((0, BTreeMap::new(), Ok(())));
+    let (planted, mistake) = args.plant.map(resolve_bug).unwrap_or_default();
+    let out = args.out.clone().unwrap_or_else(page::default_folder);
+
+    let totals = Mutex::new(PresetTotals::default());
     each(args.seeds.0.clone(), jobs(args.jobs), |seed| {
         let mut swarm = preset.draw(seed);
         swarm.settings.mistake = mistake;
         let report = report_of_preset(swarm.clone(), (planted, mistake));
+
+        let has_failed = !report.violations.is_empty();
         let mut lines = text(&report);
-        if !report.violations.is_empty() {
-            match Selection::saved(
-                swarm,
-                (&format!("{command} seed {seed}"), &out),
-                RunOptions { planted, level: Level::Servers },
-            ) {
-                Ok(picked) => {
-                    lines +=
-                        &format!("\n{}", failure::hints(&picked, &report, failure::write_page(&picked, &report, &out)))
-                }
-                Err(error) => lines += &format!("\n  {error}"),
-            }
+        if has_failed {
+            lines.push('\n');
+            lines.push_str(&save_failure(&format!("{command} seed {seed}"), swarm, planted, &report, &out));
         }
-        let json = || json!({ "report": report, "faults": faults(seed) }).to_string();
-        let (runs, failures, printed) = &mut *lock(&totals);
-        *runs += 1;
-        if !report.violations.is_empty() {
-            failures.insert(seed, Case::failed_seed(&report, lines.clone()));
+
+        let mut totals = lock(&totals);
+        totals.runs += 1;
+        if has_failed {
+            totals.failures.insert(seed, Case::failed_seed(&report, lines.clone()));
         }
-        *printed = print_to_reader(if args.json { json() } else { lines });
-        if failures.len() >= FAILURES_MAX || printed.is_err() {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
+        let output =
+            if args.json { json!({ "report": report, "faults": faults_json(seed) }).to_string() } else { lines };
+        totals.print_error = print_or_fail(output).err();
+
+        let must_stop = totals.failures.len() >= FAILURES_MAX || totals.print_error.is_some();
+        if must_stop { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
-    let (runs, failures, printed) = gathered(totals);
+
+    let PresetTotals { runs, failures, print_error } = gathered(totals);
     let failed = failures.len() as u64;
-    if failed == 0 {
-        printed?;
+    // The error of a closed stdout ends the process with exit code 0, so it must not hide a failure.
+    if failed == 0
+        && let Some(error) = print_error
+    {
+        return Err(error);
     }
+
     if !args.json {
         print(format!("{runs} runs, {failed} failed"))?;
     }
     if let Some(junit) = junit {
-        junit.write(&failures.into_values().chain(Case::passing_seeds(runs - failed)).collect::<Vec<_>>())?;
+        let mut cases: Vec<Case> = failures.into_values().collect();
+        cases.extend(Case::passing_seeds(runs - failed));
+        junit.write(&cases)?;
     }
-    Ok(Exit::held(failed == 0))
+    Ok(Exit::passed_if(failed == 0))
+}
+
+/// Writes the scenario file and the page of a failed seed into `out`. Returns the hints for the user, or else the text
+/// of the error.
+fn save_failure(name: &str, swarm: Swarm, planted: Faults, report: &Report, out: &Path) -> String {
+    match Selection::save_swarm(swarm, name, out, RunOptions { planted, level: Level::Servers }) {
+        Ok(selection) => {
+            let page = failure::write_page(&selection, report, out);
+            failure::hints(&selection, report, page)
+        }
+        Err(error) => format!("  {error}"),
+    }
 }
 
 fn text(Report { seed, violations, counts, trace, .. }: &Report) -> String {

@@ -13,40 +13,46 @@ const PLAIN_EVERY: Duration = Duration::from_secs(10);
 const LIVE_EVERY: Duration = Duration::from_millis(100);
 const CLEAR_LINE: &str = "\r\x1b[2K";
 
+/// Writes the progress of a campaign to stderr.
 #[derive(Debug)]
 pub(super) struct ProgressLine {
+    /// Whether stderr is a terminal, on which each update overwrites the previous one.
     is_live: bool,
-    shown: Mutex<Option<Instant>>,
+    /// When the progress was last written. The lock also keeps other lines out of an update.
+    shown_at: Mutex<Option<Instant>>,
 }
 
 impl ProgressLine {
     pub(super) fn new() -> Self {
-        Self { is_live: std::io::stderr().is_terminal(), shown: Mutex::new(None) }
+        Self { is_live: std::io::stderr().is_terminal(), shown_at: Mutex::new(None) }
     }
 
+    /// Writes the progress, unless the previous update is too recent. The last of a known number of runs is always
+    /// shown.
     pub(super) fn show(&self, progress: &Progress) {
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown_at = self.shown_at.lock().unwrap_or_else(PoisonError::into_inner);
         let every = if self.is_live { LIVE_EVERY } else { PLAIN_EVERY };
         let is_last = progress.of == Some(progress.runs);
         // Delay the first plain line by one interval.
-        let last = *shown.get_or_insert_with(|| if self.is_live { Instant::now() - every } else { Instant::now() });
+        let last = *shown_at.get_or_insert_with(|| if self.is_live { Instant::now() - every } else { Instant::now() });
         if last.elapsed() < every && !is_last {
             return;
         }
-        *shown = Some(Instant::now());
+        *shown_at = Some(Instant::now());
+
         let line = text(progress);
-        let mut err = std::io::stderr().lock();
+        let mut stderr = std::io::stderr().lock();
         // A closed stderr must not stop the campaign.
         let _ = if self.is_live {
-            write!(err, "{CLEAR_LINE}{line}").and_then(|()| err.flush())
+            write!(stderr, "{CLEAR_LINE}{line}").and_then(|()| stderr.flush())
         } else {
-            writeln!(err, "{line}")
+            writeln!(stderr, "{line}")
         };
     }
 
     /// Writes lines above the progress.
-    pub(super) fn say(&self, lines: &str) {
-        let _shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(super) fn print_above(&self, lines: &str) {
+        let _guard = self.shown_at.lock().unwrap_or_else(PoisonError::into_inner);
         self.clear();
         eprintln!("{lines}");
     }
@@ -66,6 +72,7 @@ fn text(progress: &Progress) -> String {
         }
         (None, None) => format!("{} seeds", progress.runs),
     };
+
     let per_second = progress.simulated.as_secs_f64() / progress.elapsed.as_secs_f64().max(0.001);
     // Writing to a string does not fail.
     let _ = write!(line, " | {} simulated, {per_second:.0}x", time(progress.simulated));

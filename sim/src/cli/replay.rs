@@ -1,12 +1,15 @@
 //! `knot-sim replay`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
+use comfy_table::Cell;
 use serde::Serialize;
 
-use super::arguments::{Moment, RunOf, Selection};
-use super::output::{number, print, print_json, print_report, printing_log, table, text_of};
+use super::arguments::Moment;
+use super::output::{number, print, print_json, print_report, printing_log, render_table, table};
+use super::selection::{Selection, SelectionArgs};
 use super::{CliError, Exit, failure};
 use crate::observation::state::{Disagreement, MemberState, NodeState, ProcessState, disagreements};
 use crate::results::recording::record;
@@ -27,7 +30,7 @@ EXAMPLES:
 #[derive(Debug, Args)]
 pub(super) struct ReplayArgs {
     #[command(flatten)]
-    run: RunOf,
+    run: SelectionArgs,
     /// Stop at this time, such as 12.5s or 350ms, and show each server's state
     #[arg(long, value_name = "T")]
     until: Option<Moment>,
@@ -45,87 +48,93 @@ pub(super) struct ReplayArgs {
     json: bool,
 }
 
+/// The output of `--json`.
 #[derive(Serialize)]
-struct Outcome<'a> {
+struct ReplayJson<'a> {
     #[serde(flatten)]
     report: &'a Report,
     #[serde(skip_serializing_if = "Option::is_none")]
-    state: Option<Stopped<'a>>,
+    state: Option<ClusterState<'a>>,
 }
 
+/// The state of the cluster at the time of `--until`.
 #[derive(Serialize)]
-struct Stopped<'a> {
+struct ClusterState<'a> {
     nodes: &'a [NodeState],
     /// Documents that servers show in different states.
     different: std::collections::BTreeMap<String, Disagreement>,
 }
 
 pub(super) fn perform(args: &ReplayArgs) -> Result<Exit, CliError> {
-    let picked = args.run.pick()?;
-    if picked.level != Level::Engines {
-        return servers(args, &picked);
-    }
-    let until = args.until.map(|moment| moment.0);
-    let log = (args.log || args.trace).then(printing_log);
-    let report = record(picked.scenario.clone(), picked.planted, until, log, args.trace);
-    // The run may have ended earlier.
-    let stopped = until.is_some_and(|until| report.simulated_us >= until.as_micros());
-    if args.json {
-        let nodes = report.recording.state();
-        let state = args.until.map(|_| Stopped { nodes, different: disagreements(nodes) });
-        print_json(&Outcome { report: &report, state })?;
-    } else {
-        if args.until.is_some() {
-            print(text(&report, report.recording.state()))?;
-        }
-        print_report(&picked, &report, stopped)?;
-    }
-    finish(args, &picked, &report)
-}
+    let selection = args.run.pick()?;
+    let report = match selection.level {
+        Level::Engines => replay_engines(args, &selection)?,
+        Level::Servers | Level::Processes => replay_servers(args, &selection)?,
+    };
 
-/// Replays at level 2 or 3.
-fn servers(args: &ReplayArgs, picked: &Selection) -> Result<Exit, CliError> {
-    if args.until.is_some() || args.log && !picked.is_swarm() || args.trace {
-        let all = "--until, --log and --trace need level 1; remove them or remove --level";
-        return Err(CliError::Usage(all.to_owned()));
-    }
-    let report = picked.run(picked.scenario.clone())?;
-    report.recording.lines.iter().filter(|_| args.log).try_for_each(print)?;
-    if args.json {
-        print_json(&Outcome { report: &report, state: None })?;
-    } else {
-        print_report(picked, &report, false)?;
-    }
-    finish(args, picked, &report)
-}
-
-fn finish(args: &ReplayArgs, picked: &Selection, report: &Report) -> Result<Exit, CliError> {
     if let Some(path) = &args.page {
-        failure::draw(picked, report, None, path)?;
+        failure::render_page(&selection, &report, None, path)?;
         eprintln!("wrote {}", path.display());
     }
-    Ok(Exit::held(report.violations.is_empty()))
+    Ok(Exit::passed_if(report.violations.is_empty()))
 }
 
-fn text(report: &Report, nodes: &[NodeState]) -> String {
+/// Replays at level 1, and prints the result.
+fn replay_engines(args: &ReplayArgs, selection: &Selection) -> Result<Report, CliError> {
+    let until = args.until.map(|moment| moment.0);
+    let log = (args.log || args.trace).then(printing_log);
+    let report = record(selection.scenario.clone(), selection.planted, until, log, args.trace);
+    // The run may have ended earlier.
+    let stopped = until.is_some_and(|until| report.simulated_us >= until.as_micros());
+
+    if args.json {
+        let nodes = report.recording.state();
+        let state = args.until.map(|_| ClusterState { nodes, different: disagreements(nodes) });
+        print_json(&ReplayJson { report: &report, state })?;
+    } else {
+        if args.until.is_some() {
+            print(state_text(&report, report.recording.state()))?;
+        }
+        print_report(selection, &report, stopped)?;
+    }
+    Ok(report)
+}
+
+/// Replays at level 2 or 3, and prints the result.
+fn replay_servers(args: &ReplayArgs, selection: &Selection) -> Result<Report, CliError> {
+    let needs_level_1 = args.until.is_some() || args.trace || (args.log && !selection.is_swarm());
+    if needs_level_1 {
+        let why = "--until, --log and --trace need level 1; remove them or remove --level";
+        return Err(CliError::Usage(why.to_owned()));
+    }
+
+    let report = selection.run(selection.scenario.clone())?;
+    if args.log {
+        for line in &report.recording.lines {
+            print(line)?;
+        }
+    }
+    if args.json {
+        print_json(&ReplayJson { report: &report, state: None })?;
+    } else {
+        print_report(selection, &report, false)?;
+    }
+    Ok(report)
+}
+
+/// Describes the state of all servers at the moment when the run stopped.
+fn state_text(report: &Report, nodes: &[NodeState]) -> String {
     let at = knot_engine::Instant::from_micros(report.simulated_us);
-    let mut parts = vec![format!("at {at}"), scopes(nodes)];
-    let beliefs = beliefs(nodes);
-    let runs = nodes.iter().any(|node| node.process != ProcessState::Down);
-    parts.push(match beliefs.is_empty() {
-        true if runs => "every server sees every other alive".to_owned(),
-        true => "no server runs".to_owned(),
-        false => beliefs,
-    });
+    let mut parts = vec![format!("at {at}"), scopes(nodes), views(nodes)];
     let different = disagreements(nodes);
     if !different.is_empty() {
         parts.push(documents(&different));
     }
-    let queues = queues(nodes);
-    parts.push(if queues.is_empty() { "all queues are empty".to_owned() } else { queues });
+    parts.push(queues(nodes));
     parts.join("\n\n")
 }
 
+/// Lists each server with the document counts and the root digest of its scopes.
 fn scopes(nodes: &[NodeState]) -> String {
     let mut table = table(&["SERVER", "ZONE", "PROCESS", "SCOPE", "DOCUMENTS", "DELETED", "ROOT"]);
     for node in nodes {
@@ -134,51 +143,67 @@ fn scopes(nodes: &[NodeState]) -> String {
             ProcessState::Paused => "paused",
             ProcessState::Down => "down",
         };
-        let own = [node.name.as_str(), node.zone.as_str(), process];
+        let server = [node.name.as_str(), node.zone.as_str(), process];
         if node.scopes.is_empty() {
-            table.add_row(own);
+            table.add_row(server);
         }
+
         for (index, scope) in node.scopes.iter().enumerate() {
-            let mut row: Vec<comfy_table::Cell> =
-                own.iter().map(|cell| comfy_table::Cell::new(if index == 0 { cell } else { "" })).collect();
-            row.push(comfy_table::Cell::new(&scope.scope));
+            // Only a server's first row names it.
+            let labels = if index == 0 { server } else { [""; 3] };
+            let mut row: Vec<Cell> = labels.into_iter().map(Cell::new).collect();
+            row.push(Cell::new(&scope.scope));
             row.extend([number(scope.documents), number(scope.deleted)]);
-            row.push(comfy_table::Cell::new(format!("{:.12}", scope.root)));
+            row.push(Cell::new(format!("{:.12}", scope.root)));
             table.add_row(row);
         }
     }
-    text_of(table)
+    render_table(table)
 }
 
 /// Lists the members that each server does not see as alive.
-fn beliefs(nodes: &[NodeState]) -> String {
+fn views(nodes: &[NodeState]) -> String {
+    if nodes.iter().all(|node| node.process == ProcessState::Down) {
+        return "no server runs".to_owned();
+    }
+
     let mut table = table(&["SERVER", "SEES", "AS", "INCARNATION", "FOR"]);
-    let seconds =
-        |member: &MemberState| format!("{:.1} s", std::time::Duration::from_millis(member.for_ms).as_secs_f64());
     let mut is_empty = true;
     for node in nodes.iter().filter(|node| node.process != ProcessState::Down) {
-        let known = |other: &&NodeState| !node.members.iter().any(|member| member.name == other.name);
         for member in node.members.iter().filter(|member| member.status != "alive") {
-            // A replacement machine reuses the name with a new id.
-            let is_former = |other: &MemberState| other.name == member.name && other.status == "alive";
-            let former = member.name == node.name || node.members.iter().any(is_former);
-            let name = if former { format!("{} (replaced)", member.name) } else { member.name.clone() };
-            let cells = [&node.name, &name, member.status, &member.incarnation];
-            let mut row: Vec<comfy_table::Cell> = cells.into_iter().map(comfy_table::Cell::new).collect();
-            row.push(number(seconds(member)));
-            table.add_row(row);
+            table.add_row(member_row(node, member));
             is_empty = false;
         }
-        for unknown in nodes.iter().filter(known) {
-            table.add_row([node.name.as_str(), unknown.name.as_str(), "unknown", "", ""]);
-            is_empty = false;
+        for other in nodes {
+            let is_known = node.members.iter().any(|member| member.name == other.name);
+            if !is_known {
+                table.add_row([node.name.as_str(), other.name.as_str(), "unknown", "", ""]);
+                is_empty = false;
+            }
         }
     }
-    if is_empty { String::new() } else { text_of(table) }
+    if is_empty { "every server sees every other alive".to_owned() } else { render_table(table) }
+}
+
+/// The row for a member that `observer` does not see as alive.
+fn member_row(observer: &NodeState, member: &MemberState) -> [Cell; 5] {
+    // A replacement machine reuses the name with a new id.
+    let is_replaced = member.name == observer.name
+        || observer.members.iter().any(|other| other.name == member.name && other.status == "alive");
+    let name = if is_replaced { format!("{} (replaced)", member.name) } else { member.name.clone() };
+    let seconds = Duration::from_millis(member.for_ms).as_secs_f64();
+    [
+        Cell::new(&observer.name),
+        Cell::new(name),
+        Cell::new(member.status),
+        Cell::new(&member.incarnation),
+        number(format!("{seconds:.1} s")),
+    ]
 }
 
 const DOCUMENTS_MAX: usize = 20;
 
+/// Lists the documents on which servers disagree, and which servers have each state.
 fn documents(different: &std::collections::BTreeMap<String, Disagreement>) -> String {
     let mut table = table(&["DIFFERENT DOCUMENT", "STATE", "ON"]);
     for (document, states) in different.iter().take(DOCUMENTS_MAX) {
@@ -188,20 +213,22 @@ fn documents(different: &std::collections::BTreeMap<String, Disagreement>) -> St
             table.add_row([document, &etag, &servers.join(" ")]);
         }
     }
+
     let more = different.len().saturating_sub(DOCUMENTS_MAX);
     let rest = if more > 0 { format!("\nand {more} more documents") } else { String::new() };
-    text_of(table) + &rest
+    render_table(table) + &rest
 }
 
 fn queues(nodes: &[NodeState]) -> String {
+    if nodes.iter().all(|node| node.queues.is_empty()) {
+        return "all queues are empty".to_owned();
+    }
+
     let mut table = table(&["SERVER", "QUEUE", "DEPTH", "LIMIT"]);
-    let mut is_empty = true;
     for node in nodes {
         for queue in &node.queues {
-            let name = [comfy_table::Cell::new(&node.name), comfy_table::Cell::new(queue.name)];
-            table.add_row(name.into_iter().chain([number(queue.depth), number(queue.limit)]));
-            is_empty = false;
+            table.add_row([Cell::new(&node.name), Cell::new(queue.name), number(queue.depth), number(queue.limit)]);
         }
     }
-    if is_empty { String::new() } else { text_of(table) }
+    render_table(table)
 }

@@ -1,6 +1,7 @@
 //! `knot-sim run`.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -8,13 +9,11 @@ use std::time::Duration;
 use clap::Args;
 use knot_engine::Faults;
 
-use super::arguments::{
-    LevelArgs, RunOptions, Seeds, Selection, ShapeArgs, check_played, jobs, jobs_by_number, pick, planted_by_name,
-    read_scenario,
-};
+use super::arguments::{LevelArgs, Seeds, ShapeArgs, jobs, parse_jobs, planted_by_name};
 use super::junit::{Case, JunitFile};
 use super::output::{print, print_json};
 use super::progress::ProgressLine;
+use super::selection::{RunOptions, Selection, check_supported, pick, read_scenario};
 use super::{CliError, Exit, account, failure};
 use crate::analysis::page;
 use crate::primitives::jobs::{gathered, lock};
@@ -58,7 +57,7 @@ pub(super) struct RunArgs {
     #[command(flatten)]
     level: LevelArgs,
     /// Parallel runs (default: number of CPUs)
-    #[arg(long, value_name = "J", value_parser = jobs_by_number)]
+    #[arg(long, value_name = "J", value_parser = parse_jobs)]
     jobs: Option<usize>,
     /// Fail if a coverage mark is not reached; see `engine/src/marks.rs`
     #[arg(long, conflicts_with_all = ["seed", "scenario"])]
@@ -82,6 +81,7 @@ pub(super) struct RunArgs {
     shape: ShapeArgs,
 }
 
+/// Parses `A..B`, or `A..` for a range without an end.
 fn seeds(text: &str) -> Result<Seeds, String> {
     let whole = if text.ends_with("..") { format!("{text}{}", u64::MAX) } else { text.to_owned() };
     whole.parse().map_err(|error: super::arguments::NotARange| error.to_string())
@@ -100,49 +100,63 @@ impl RunArgs {
         if self.require_marks && level != Level::Engines {
             return Err(CliError::Usage("--require-marks needs level 1; remove it or remove --level".to_owned()));
         }
-        let scenario = self.scenario.as_deref().map(read_scenario).transpose()?.map(|(scenario, _)| scenario);
-        if let (Some(name), Some(scenario)) = (&self.scenario, &scenario) {
-            ShapeArgs::check_unused(&self.shape.shape())?;
-            check_played(level, name, scenario)?;
-        }
-        let one = |seed: u64| seed..seed.saturating_add(1);
-        let own = scenario.as_ref().filter(|_| self.minutes.is_none()).map(|scenario| one(scenario.seed));
-        let given = self.seeds.clone().map(|seeds| seeds.0).or(self.seed.map(one));
-        let seeds = match (given, self.minutes) {
-            (Some(given), None) if given.end == u64::MAX => {
+
+        let runs = self.runs(level)?;
+        let seeds = self.seed_range(&runs, level)?;
+        // Parallel runs would distort the timing of real processes.
+        let jobs = if level == Level::Processes { self.jobs.unwrap_or(1) } else { jobs(self.jobs) };
+        Ok(Campaign { seeds, lasting: self.minutes, level, runs, planted, jobs })
+    }
+
+    /// Loads the scenario of `--scenario`. Without that option, each seed generates its own.
+    fn runs(&self, level: Level) -> Result<Runs, CliError> {
+        let shape = self.shape.shape();
+        let Some(name) = &self.scenario else { return Ok(Runs::Drawn(shape)) };
+
+        let (scenario, _) = read_scenario(name)?;
+        ShapeArgs::check_unused(&shape)?;
+        check_supported(level, name, &scenario)?;
+        Ok(Runs::Of(Box::new(scenario)))
+    }
+
+    /// The seeds that the user asked for, or else the default for this kind of campaign.
+    fn seed_range(&self, runs: &Runs, level: Level) -> Result<Range<u64>, CliError> {
+        let only = |seed: u64| seed..seed.saturating_add(1);
+        let given = self.seeds.clone().map(|seeds| seeds.0).or(self.seed.map(only));
+        if let Some(given) = given {
+            if given.end == u64::MAX && self.minutes.is_none() {
                 return Err(CliError::Usage("an open seed range needs --minutes".to_owned()));
             }
-            (Some(given), _) => given,
-            (None, Some(_)) => 0..u64::MAX,
-            (None, None) => own.unwrap_or(if level == Level::Processes { 0..3 } else { 0..100 }),
-        };
-        Ok(Campaign {
-            seeds,
-            lasting: self.minutes,
-            level,
-            runs: scenario.map_or_else(|| Runs::Drawn(self.shape.shape()), |scenario| Runs::Of(Box::new(scenario))),
-            planted,
-            // Parallel runs would distort the timing of real processes.
-            jobs: if level == Level::Processes { self.jobs.unwrap_or(1) } else { jobs(self.jobs) },
+            return Ok(given);
+        }
+
+        if self.minutes.is_some() {
+            return Ok(0..u64::MAX);
+        }
+        Ok(match runs {
+            Runs::Of(scenario) => only(scenario.seed),
+            Runs::Drawn(_) if level == Level::Processes => 0..3,
+            Runs::Drawn(_) => 0..100,
         })
     }
 }
 
+/// Shows the progress of a campaign, and reports each failure as soon as it occurs.
 struct Reporter<'a> {
     line: ProgressLine,
     scenario: Option<&'a str>,
     shape: Shape,
-    how: RunOptions,
+    run_options: RunOptions,
     out: PathBuf,
     /// Sends failures to stderr, keeping stdout for JSON.
     json: bool,
-    /// By seed. The campaign ends at [`FAILURES_MAX`] of them.
+    /// The test case of each failed seed. The campaign ends at [`FAILURES_MAX`] of them.
     failed: Mutex<BTreeMap<u64, Case>>,
 }
 
 impl Reporter<'_> {
-    fn picked(&self, seed: u64) -> Result<Selection, CliError> {
-        pick(self.scenario, Some(seed), &self.shape, self.how)
+    fn selection(&self, seed: u64) -> Result<Selection, CliError> {
+        pick(self.scenario, Some(seed), &self.shape, self.run_options)
     }
 }
 
@@ -152,14 +166,15 @@ impl Listener for Reporter<'_> {
     }
 
     fn on_failure(&self, report: &Report) {
-        let lines = match self.picked(report.seed) {
-            Ok(picked) => failure::lines(&picked, report, failure::write_page(&picked, report, &self.out)),
+        let lines = match self.selection(report.seed) {
+            Ok(selection) => failure::lines(&selection, report, failure::write_page(&selection, report, &self.out)),
             // The scenario file has changed during the campaign.
             Err(error) => format!("seed {} FAILED, and has no page: {error}", report.seed),
         };
         lock(&self.failed).insert(report.seed, Case::failed_seed(report, lines.clone()));
+
         if self.json {
-            self.line.say(&lines);
+            self.line.print_above(&lines);
         } else {
             self.line.clear();
             // The exit code reports the failure even if stdout is closed.
@@ -174,35 +189,40 @@ pub(super) fn perform(args: &RunArgs) -> Result<Exit, CliError> {
         line: ProgressLine::new(),
         scenario: args.scenario.as_deref(),
         shape: args.shape.shape(),
-        how: RunOptions { planted: campaign.planted, level: campaign.level },
+        run_options: RunOptions { planted: campaign.planted, level: campaign.level },
         out: args.out.clone().unwrap_or_else(page::default_folder),
         json: args.json,
         failed: Mutex::default(),
     };
+
     // Fail now, not hours into the campaign.
     if reporter.out.exists() && !reporter.out.is_dir() {
         return Err(CliError::Usage(format!("{} is not a folder; choose another with --out", reporter.out.display())));
     }
     let suite = args.scenario.as_deref().unwrap_or("generated scenarios");
     let junit = args.junit.as_deref().map(|path| JunitFile::create(path, suite)).transpose()?;
+
     let summary = campaign::run(&campaign, &reporter);
     reporter.line.clear();
     let summary = summary?;
     if summary.runs == 0 {
         return Err(CliError::Usage("no seed started in time; increase --minutes".to_owned()));
     }
+
     if args.json {
-        print_json(&with_lines(&summary, &reporter)?)?;
+        print_json(&summary_json(&summary, &reporter)?)?;
     } else {
         print(text(&summary, args, campaign.level))?;
     }
     if let Some(junit) = junit {
         let mut cases: Vec<Case> = gathered(reporter.failed).into_values().collect();
         cases.extend(Case::passing_seeds(summary.runs - summary.failures.len() as u64));
-        cases.extend(args.require_marks.then(|| marks_case(&summary)));
+        if args.require_marks {
+            cases.push(marks_case(&summary));
+        }
         junit.write(&cases)?;
     }
-    Ok(Exit::held(problems(&summary, args.require_marks).is_empty()))
+    Ok(Exit::passed_if(problems(&summary, args.require_marks).is_empty()))
 }
 
 /// Why the campaign fails. Empty if it passes.
@@ -232,25 +252,25 @@ fn marks_case(summary: &Summary) -> Case {
     if summary.marks_missed().is_empty() { Case::passed(NAME, text) } else { Case::failed(NAME, MARKS_MISSED, text) }
 }
 
-/// Adds the page and the replay and shrink commands to each failure.
-fn with_lines(summary: &Summary, reporter: &Reporter<'_>) -> Result<serde_json::Value, CliError> {
+/// The summary as JSON, in which each failure also has its page and its replay and shrink commands.
+fn summary_json(summary: &Summary, reporter: &Reporter<'_>) -> Result<serde_json::Value, CliError> {
     let mut value = serde_json::to_value(summary)?;
     let failures = value.get_mut("failures").and_then(serde_json::Value::as_array_mut);
     for (failure, report) in failures.into_iter().flatten().zip(&summary.failures) {
-        let picked = reporter.picked(report.seed)?;
-        failure["replay"] = picked.line("replay").into();
-        failure["shrink"] = picked.line("shrink").into();
-        failure["page"] = failure::page_path(&picked, &reporter.out).display().to_string().into();
+        let selection = reporter.selection(report.seed)?;
+        failure["replay"] = selection.command_line("replay").into();
+        failure["shrink"] = selection.command_line("shrink").into();
+        failure["page"] = failure::page_path(&selection, &reporter.out).display().to_string().into();
     }
     Ok(value)
 }
 
 fn text(summary: &Summary, args: &RunArgs, level: Level) -> String {
     let counts = &summary.counts;
-    let [middle, most] = summary.settled_s;
-    let enough = if summary.failures.len() >= FAILURES_MAX { "; remaining seeds skipped" } else { "" };
+    let [median, maximum] = summary.settled_s;
+    let skipped = if summary.failures.len() >= FAILURES_MAX { "; remaining seeds skipped" } else { "" };
     let rows: [(&str, String); 9] = [
-        ("runs", format!("{}, {} failed{enough}", summary.runs, summary.failures.len())),
+        ("runs", format!("{}, {} failed{skipped}", summary.runs, summary.failures.len())),
         ("simulated", format!("{:.0} s, {:.0} s per CPU second", summary.simulated_s, summary.speed())),
         ("events", counts.events.to_string()),
         ("datagrams", format!("{}, {} lost", counts.datagrams, counts.datagrams_lost)),
@@ -261,9 +281,10 @@ fn text(summary: &Summary, args: &RunArgs, level: Level) -> String {
         ),
         ("faults", format!("{}, {} crashes", counts.faults, counts.crashes)),
         ("repairs", counts.repairs.to_string()),
-        ("settled", format!("median {middle:.1} s, maximum {most:.1} s")),
+        ("settled", format!("median {median:.1} s, maximum {maximum:.1} s")),
     ];
     let mut lines: Vec<String> = rows.iter().map(|(name, value)| format!("{name:<10} {value}")).collect();
+
     lines.extend(account::lines(&summary.account, 10));
     if args.drops {
         lines.extend(counts.drops.iter().map(|(reason, count)| format!("dropped    {count:>8}  {reason}")));
@@ -276,12 +297,16 @@ fn text(summary: &Summary, args: &RunArgs, level: Level) -> String {
     lines.join("\n")
 }
 
-fn marks(summary: &Summary, all: bool) -> Vec<String> {
+/// Counts the coverage marks that were reached. It lists the others if they are few, or if `lists_all` is set.
+fn marks(summary: &Summary, lists_all: bool) -> Vec<String> {
     let missed = summary.marks_missed();
-    let is_long = missed.len() > MARKS_LISTED_MAX && !all;
-    let rest = if is_long { "; --json lists them" } else { "" };
+    let omits_list = missed.len() > MARKS_LISTED_MAX && !lists_all;
+    let rest = if omits_list { "; --json lists them" } else { "" };
     let reached = summary.marks.len() - missed.len();
+
     let mut lines = vec![format!("marks      {reached} of {} reached{rest}", summary.marks.len())];
-    lines.extend(missed.iter().filter(|_| !is_long).map(|mark| format!("           not reached: {mark}")));
+    if !omits_list {
+        lines.extend(missed.iter().map(|mark| format!("           not reached: {mark}")));
+    }
     lines
 }

@@ -8,7 +8,7 @@ use knot_engine::membership::MEMBERS_MAX;
 use knot_measure::Counters;
 
 use super::arguments::Moment;
-use super::output::{number, print, print_json, table, text_of};
+use super::output::{number, print, print_json, render_table, table};
 use super::{CliError, Exit};
 use crate::analysis::scale::replication::{self, ReplicationRow};
 use crate::analysis::scale::{JOIN_MAX, Meter, Row, measure};
@@ -47,36 +47,54 @@ pub(super) fn perform(args: &ScaleArgs) -> Result<Exit, CliError> {
         let message = format!("a cluster must have {NODES_MIN} to {MEMBERS_MAX} servers, not {nodes}");
         return Err(CliError::Usage(message));
     }
-    if let Some(zones) = args.zones.filter(|zones| *zones == 0 || args.nodes.iter().any(|nodes| zones > nodes)) {
+    if let Some(zones) = args.zones
+        && (zones == 0 || args.nodes.iter().any(|nodes| zones > *nodes))
+    {
         return Err(CliError::Usage(format!("{zones} zones: expected at least one zone and one server per zone")));
     }
-    if args.writes.is_none() && args.history.is_none() {
-        let rows = each_size(args, |nodes, zones| measure(nodes, zones, args.seed, &Process));
-        if args.json { print_json(&rows) } else { print_table(&rows) }?;
-        return Ok(Exit::held(rows.iter().all(|row| row.broken.is_none())));
+
+    if args.writes.is_some() || args.history.is_some() { measure_replication(args) } else { measure_membership(args) }
+}
+
+fn measure_membership(args: &ScaleArgs) -> Result<Exit, CliError> {
+    let rows = each_size(args, |nodes, zones| measure(nodes, zones, args.seed, &ProcessMeter));
+    if args.json {
+        print_json(&rows)?;
+    } else {
+        print_membership(&rows)?;
     }
+    Ok(Exit::passed_if(rows.iter().all(|row| row.broken.is_none())))
+}
+
+fn measure_replication(args: &ScaleArgs) -> Result<Exit, CliError> {
     let history = args.history.map_or(HISTORY, |Moment(after)| after.since(Instant::ZERO));
     let writes = args.writes.unwrap_or(WRITES_PER_SECOND);
     let rows = each_size(args, |nodes, zones| replication::measure(nodes, zones, args.seed, history, writes));
-    if args.json { print_json(&rows) } else { print_replication(&rows) }?;
-    Ok(Exit::held(rows.iter().all(|row| row.broken.is_none())))
+    if args.json {
+        print_json(&rows)?;
+    } else {
+        print_replication(&rows)?;
+    }
+    Ok(Exit::passed_if(rows.iter().all(|row| row.broken.is_none())))
 }
 
 const NODES_MIN: usize = 4;
-/// A round then costs as much as with the default retention of a server, and takes less simulated time.
+/// The default of `--history`. A round then costs as much as with the default retention of a server, and takes less
+/// simulated time.
 const HISTORY: Duration = Duration::from_secs(80);
 const WRITES_PER_SECOND: u32 = 10;
 
+/// Calls `measure` with the number of servers and of zones, for each cluster size.
 fn each_size<R>(args: &ScaleArgs, measure: impl Fn(usize, usize) -> R) -> Vec<R> {
-    let row = |&nodes: &usize| {
-        let row = measure(nodes, args.zones.unwrap_or_else(|| zones_of(nodes)));
+    let mut rows = Vec::new();
+    for &nodes in &args.nodes {
+        rows.push(measure(nodes, args.zones.unwrap_or_else(|| default_zones(nodes))));
         eprintln!("measured {nodes} servers");
-        row
-    };
-    args.nodes.iter().map(row).collect()
+    }
+    rows
 }
 
-fn zones_of(nodes: usize) -> usize {
+fn default_zones(nodes: usize) -> usize {
     match nodes {
         0..=10 => 3,
         11..=30 => 4,
@@ -88,13 +106,13 @@ fn zones_of(nodes: usize) -> usize {
     }
 }
 
-const HEADS: [&str; 14] = [
+const MEMBERSHIP_HEADER: [&str; 14] = [
     "nodes", "zones", "join all", "join one", "crash", "record", "push", "false", "B/s", "most", "frames", "streams",
     "kB/node", "CPU/s",
 ];
 
-fn print_table(rows: &[Row]) -> Result<(), CliError> {
-    let mut lines = table(&HEADS);
+fn print_membership(rows: &[Row]) -> Result<(), CliError> {
+    let mut lines = table(&MEMBERSHIP_HEADER);
     for row in rows {
         let join = if row.nodes > JOIN_MAX { "met".to_owned() } else { time(row.join_all_ms) };
         let cells = [
@@ -115,9 +133,12 @@ fn print_table(rows: &[Row]) -> Result<(), CliError> {
         ];
         lines.add_row(cells.map(number));
     }
-    print(text_of(lines))?;
-    rows.iter().try_for_each(|row| print_broken(row.nodes, row.broken.as_deref()))?;
-    print(NOTES)
+    print(render_table(lines))?;
+
+    for row in rows {
+        print_broken(row.nodes, row.broken.as_deref())?;
+    }
+    print(MEMBERSHIP_NOTES)
 }
 
 fn print_replication(rows: &[ReplicationRow]) -> Result<(), CliError> {
@@ -138,13 +159,17 @@ fn print_replication(rows: &[ReplicationRow]) -> Result<(), CliError> {
         ];
         lines.add_row(cells.map(number));
     }
-    print(text_of(lines))?;
-    rows.iter().try_for_each(|row| print_broken(row.nodes, row.broken.as_deref()))?;
+    print(render_table(lines))?;
+
+    for row in rows {
+        print_broken(row.nodes, row.broken.as_deref())?;
+    }
     print(REPLICATION_NOTES)
 }
 
 fn print_broken(nodes: usize, broken: Option<&str>) -> Result<(), CliError> {
-    broken.map_or(Ok(()), |broken| print(format!("{nodes} servers violated an invariant: {broken}")))
+    let Some(broken) = broken else { return Ok(()) };
+    print(format!("{nodes} servers violated an invariant: {broken}"))
 }
 
 fn time(ms: Option<u64>) -> String {
@@ -158,7 +183,7 @@ Times are simulated, with a resolution of 10 ms. Bytes are those of frames, befo
   frames    what one server sends in a round without writes (bytes: their size)
   within    bytes that all servers send for one write within their zones (between: to other zones)";
 
-const NOTES: &str = "\
+const MEMBERSHIP_NOTES: &str = "\
 Times are simulated, with a resolution of 10 ms.
   join all  from a simultaneous start to complete views (met: the servers started with complete views)
   join one  until one more server has joined
@@ -171,9 +196,9 @@ Times are simulated, with a resolution of 10 ms.
   CPU/s     CPU time per idle simulated second";
 
 /// Measures this process through Linux's `/proc`.
-struct Process;
+struct ProcessMeter;
 
-impl Meter for Process {
+impl Meter for ProcessMeter {
     fn cpu(&self) -> Duration {
         Duration::from_millis(Counters::OWN.cpu_ms().unwrap_or(0))
     }

@@ -2,8 +2,8 @@
 
 use clap::Args;
 
-use super::arguments::RunOf;
 use super::output::{print_json, print_scenario};
+use super::selection::SelectionArgs;
 use super::{CliError, Exit};
 
 pub(super) const EXAMPLES: &str = "\
@@ -14,20 +14,22 @@ EXAMPLES:
 #[derive(Debug, Args)]
 pub(super) struct ScenarioArgs {
     #[command(flatten)]
-    run: RunOf,
+    run: SelectionArgs,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 pub(super) fn perform(args: &ScenarioArgs) -> Result<Exit, CliError> {
-    let picked = args.run.pick()?;
-    if args.json && picked.is_swarm() {
-        print_json(&picked.to_toml(&picked.scenario)?.parse::<toml::Table>().unwrap_or_default())?;
+    let selection = args.run.pick()?;
+    if args.json && selection.is_swarm() {
+        // The selected scenario is only the swarm's outline, so convert its file instead.
+        let file: toml::Table = selection.to_toml(&selection.scenario)?.parse().unwrap_or_default();
+        print_json(&file)?;
     } else if args.json {
-        print_json(&picked.scenario)?;
+        print_json(&selection.scenario)?;
     } else {
-        print_scenario(&picked, &picked.scenario)?;
+        print_scenario(&selection, &selection.scenario)?;
     }
-    Ok(Exit::Held)
+    Ok(Exit::Passed)
 }

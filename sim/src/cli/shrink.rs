@@ -1,11 +1,11 @@
 //! `knot-sim shrink`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::arguments::RunOf;
 use super::output::{print, print_scenario, write_file};
+use super::selection::{Selection, SelectionArgs};
 use super::{CliError, Exit, failure};
 use crate::analysis::page::Page;
 use crate::search::shrink::{REPLAYS_MAX, Shrunk, shrink_with};
@@ -21,7 +21,7 @@ The exit code is 0 if a failure was minimized and 1 if nothing fails.";
 #[derive(Debug, Args)]
 pub(super) struct ShrinkArgs {
     #[command(flatten)]
-    run: RunOf,
+    run: SelectionArgs,
     /// Stop after this many runs
     #[arg(long, default_value_t = REPLAYS_MAX)]
     replays: usize,
@@ -31,44 +31,53 @@ pub(super) struct ShrinkArgs {
 }
 
 pub(super) fn perform(args: &ShrinkArgs) -> Result<Exit, CliError> {
-    let picked = args.run.pick()?;
-    let progress = |replays: usize, events: usize| {
-        if replays.is_multiple_of(20) {
-            eprintln!("{replays} runs, {events} events left");
-        }
+    let selection = args.run.pick()?;
+    let run = |scenario| selection.run(scenario);
+    let Some(shrunk) = shrink_with(selection.scenario.clone(), &run, args.replays, &print_progress)? else {
+        eprintln!("nothing fails in {}", selection.name);
+        return Ok(Exit::Failed);
     };
-    let run = |scenario| picked.run(scenario);
-    let Some(shrunk) = shrink_with(picked.scenario.clone(), &run, args.replays, &progress)? else {
-        eprintln!("nothing fails in {}", picked.name);
-        return Ok(Exit::Broke);
-    };
+
     eprintln!("{} events on {} servers after {} runs", shrunk.events(), shrunk.scenario.nodes.len(), shrunk.replays);
     if let Some(folder) = &shrunk.report.left_behind {
         eprintln!("server data and logs are in {}", folder.display());
     }
-    let how = picked.options();
+
     if let Some(path) = &args.page {
-        let report = failure::recorded(picked.level, &shrunk.scenario, picked.planted, &shrunk.report);
-        let page = Page {
-            name: &format!("{}, shrunk", picked.name),
-            level: picked.level,
-            scenario: &shrunk.scenario,
-            planted: picked.planted,
-            report: &report,
-            plan: None,
-            replay: &format!("{} > small.toml; knot-sim replay small.toml{how}", picked.line("shrink")),
-            shrink: None,
-        };
-        write_file(path, &page.html())?;
+        write_page(&selection, &shrunk, path)?;
         eprintln!("wrote {}", path.display());
     }
-    print(comment(&shrunk, &how))?;
-    print_scenario(&picked, &shrunk.scenario)?;
-    Ok(Exit::Held)
+    print(comment(&shrunk, &selection.options()))?;
+    print_scenario(&selection, &shrunk.scenario)?;
+    Ok(Exit::Passed)
 }
 
-fn comment(shrunk: &Shrunk, how: &str) -> String {
-    let why = shrunk.violation.to_string().replace('\n', "\n# ");
-    let only = if how.is_empty() { String::new() } else { format!("\n# It fails with{how}.") };
-    format!("# {why}{only}")
+fn print_progress(replays: usize, events: usize) {
+    if replays.is_multiple_of(20) {
+        eprintln!("{replays} runs, {events} events left");
+    }
+}
+
+/// Writes the page of the minimized run.
+fn write_page(selection: &Selection, shrunk: &Shrunk, path: &Path) -> Result<(), CliError> {
+    let options = selection.options();
+    let report = failure::recorded(selection.level, &shrunk.scenario, selection.planted, &shrunk.report);
+    let page = Page {
+        name: &format!("{}, shrunk", selection.name),
+        level: selection.level,
+        scenario: &shrunk.scenario,
+        planted: selection.planted,
+        report: &report,
+        plan: None,
+        replay: &format!("{} > small.toml; knot-sim replay small.toml{options}", selection.command_line("shrink")),
+        shrink: None,
+    };
+    write_file(path, &page.html())
+}
+
+/// The comment at the top of the minimized file: the violation, and the `options` that reproduce it.
+fn comment(shrunk: &Shrunk, options: &str) -> String {
+    let violation = shrunk.violation.to_string().replace('\n', "\n# ");
+    let condition = if options.is_empty() { String::new() } else { format!("\n# It fails with{options}.") };
+    format!("# {violation}{condition}")
 }

@@ -8,14 +8,16 @@ use std::sync::Mutex;
 use clap::Args;
 use comfy_table::Cell;
 use knot_engine::Faults;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::arguments::{LevelArgs, RunOptions, Seeds, Selection, jobs, jobs_by_number, planted_by_name};
+use super::arguments::{LevelArgs, Seeds, jobs, parse_jobs, planted_by_name};
 use super::junit::{Case, JunitFile};
-use super::output::{number, print, print_json, table, text_of};
+use super::output::{number, print, print_json, render_table, table};
+use super::selection::{RunOptions, Selection};
 use super::{CliError, Exit, failure};
 use crate::analysis::page;
 use crate::primitives::jobs::{each, gathered, lock};
+use crate::results::report::Report;
 use crate::search::campaign::FAILURES_MAX;
 use crate::search::level::{Level, NotRun};
 use crate::swarm::checkers::{Cases, Promise};
@@ -35,7 +37,7 @@ EXAMPLES:
 
 The campaign stops after ten failures.";
 
-/// A few seeds can excuse a promise more often than they check it by chance.
+/// Excuses fail only a campaign of at least this many runs. In a shorter one, they can outnumber the checks by chance.
 const EXCUSES_JUDGED_FROM: u64 = 50;
 const VIOLATIONS_SHOWN_MAX: usize = 4;
 
@@ -45,7 +47,7 @@ pub(super) struct SwarmArgs {
     #[arg(long, value_name = "A..B", default_value = "0..20")]
     seeds: Seeds,
     /// Parallel runs (default: number of CPUs)
-    #[arg(long, value_name = "J", value_parser = jobs_by_number)]
+    #[arg(long, value_name = "J", value_parser = parse_jobs)]
     jobs: Option<usize>,
     /// Plant the named bug, or several that commas separate
     #[arg(long, value_name = "BUG", value_parser = planted_by_name)]
@@ -66,82 +68,105 @@ pub(super) struct SwarmArgs {
     junit: Option<PathBuf>,
 }
 
+/// The results so far, which the worker threads share.
 #[derive(Default)]
-struct Totals {
+struct SwarmTotals {
     runs: u64,
     /// Why a seed could not run.
     error: Option<CliError>,
+    /// The test case of each failed seed.
     failures: BTreeMap<u64, Case>,
+    /// How often each promise held, broke or was excused.
     cases: BTreeMap<Promise, Cases>,
+    /// In how many runs each pair of features occurred together.
     pairs: BTreeMap<Pair, u64>,
+}
+
+/// What one seed adds to the [`SwarmTotals`].
+struct SeedResult {
+    failure: Option<Case>,
+    cases: BTreeMap<Promise, Cases>,
+    pairs: BTreeSet<Pair>,
 }
 
 pub(super) fn perform(args: &SwarmArgs) -> Result<Exit, CliError> {
     let junit = args.junit.as_deref().map(|path| JunitFile::create(path, "swarm")).transpose()?;
-    let (planted, out) = (args.plant.unwrap_or_default(), args.out.clone().unwrap_or_else(page::default_folder));
-    let (how, totals) = (RunOptions { planted, level: args.level.playable(planted)? }, Mutex::new(Totals::default()));
-    // Real processes run in real time, so they should not compete for processors.
-    let jobs = jobs(args.jobs.or((how.level == Level::Processes).then_some(1)));
-    each(args.seeds.0.clone(), jobs, |seed| {
-        let ran = Selection::of_swarm_seed(seed, how).and_then(|picked| {
-            let outcome = picked.run_swarm(picked.scenario.clone()).expect("a swarm was picked")?;
-            Ok((picked, outcome))
-        });
-        let (picked, Outcome { mut report, cases, pairs, .. }) = match ran {
-            Ok(ran) => ran,
-            Err(error) => {
-                lock(&totals).error = Some(error);
-                return ControlFlow::Break(());
-            }
-        };
-        let failure = (!report.violations.is_empty()).then(|| {
-            let page = failure::write_page(&picked, &report, &out);
-            report.violations.truncate(VIOLATIONS_SHOWN_MAX);
-            let lines = failure::lines(&picked, &report, page);
-            // The exit code reports the failure even if stdout is closed.
-            if args.json {
-                eprintln!("{lines}")
-            } else {
-                drop(print(&lines))
-            }
-            (seed, Case::failed_seed(&report, lines))
-        });
-        let totals = &mut *lock(&totals);
-        totals.runs += 1;
-        totals.failures.extend(failure);
-        cases.iter().for_each(|(promise, cases)| totals.cases.entry(*promise).or_default().add(cases));
-        pairs.into_iter().for_each(|pair| *totals.pairs.entry(pair).or_default() += 1);
-        if totals.failures.len() >= FAILURES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    });
-    let mut totals = gathered(totals);
-    totals.error.take().map_or(Ok(()), Err)?;
+    let totals = run_campaign(args)?;
+
     let problems = totals.problems();
     if args.json {
-        let pairs: Vec<_> = totals.pairs.iter().map(|((one, other), runs)| json!([one, other, runs])).collect();
-        let failed: Vec<_> = totals.failures.keys().collect();
-        print_json(
-            &json!({ "runs": totals.runs, "failed": failed, "promises": totals.cases, "pairs": pairs, "problems": problems }),
-        )?;
+        print_json(&totals.to_json(&problems))?;
     } else {
-        print(totals.promises())?;
+        print(totals.promises_table())?;
         if args.pairs {
-            print(format!("\n{}\n", totals.pairs()))?;
+            print(format!("\n{}\n", totals.pairs_table()))?;
         }
         print(match problems.as_slice() {
             [] => format!("PASSED  {} runs, and none broke a promise", totals.runs),
             _ => format!("FAILED  {} runs; {}", totals.runs, problems.join("; ")),
         })?;
     }
+
     if let Some(junit) = junit {
-        let (passed, excused) = (totals.runs - totals.failures.len() as u64, totals.excused_too_often());
-        let excused = excused.into_iter().map(|problem| Case::failed("excuses", &problem, problem.clone()));
-        junit.write(
-            &totals.failures.into_values().chain(excused).chain(Case::passing_seeds(passed)).collect::<Vec<_>>(),
-        )?;
+        junit.write(&totals.into_junit_cases())?;
     }
-    Ok(Exit::held(problems.is_empty()))
+    Ok(Exit::passed_if(problems.is_empty()))
 }
 
+/// Runs the seeds in parallel. It stops early if a seed cannot run, or after [`FAILURES_MAX`] failures.
+fn run_campaign(args: &SwarmArgs) -> Result<SwarmTotals, CliError> {
+    let planted = args.plant.unwrap_or_default();
+    let run_options = RunOptions { planted, level: args.level.playable(planted)? };
+    // Real processes run in real time, so they should not compete for processors.
+    let jobs = if run_options.level == Level::Processes { args.jobs.unwrap_or(1) } else { jobs(args.jobs) };
+
+    let totals = Mutex::new(SwarmTotals::default());
+    each(args.seeds.0.clone(), jobs, |seed| {
+        let result = run_seed(args, seed, run_options);
+        let mut totals = lock(&totals);
+        match result {
+            Ok(result) => totals.add(seed, result),
+            Err(error) => {
+                totals.error = Some(error);
+                return ControlFlow::Break(());
+            }
+        }
+        if totals.failures.len() >= FAILURES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+
+    let mut totals = gathered(totals);
+    match totals.error.take() {
+        Some(error) => Err(error),
+        None => Ok(totals),
+    }
+}
+
+/// Runs one seed, and reports its failure at once.
+fn run_seed(args: &SwarmArgs, seed: u64, run_options: RunOptions) -> Result<SeedResult, CliError> {
+    let selection = Selection::from_swarm_seed(seed, run_options)?;
+    let Outcome { report, cases, pairs, .. } =
+        selection.run_swarm(selection.scenario.clone()).expect("a swarm was picked")?;
+    let failure = if report.violations.is_empty() { None } else { Some(report_failure(args, &selection, report)) };
+    Ok(SeedResult { failure, cases, pairs })
+}
+
+/// Writes the page of a failed run, prints its first violations, and returns its test case.
+fn report_failure(args: &SwarmArgs, selection: &Selection, mut report: Report) -> Case {
+    let out = args.out.clone().unwrap_or_else(page::default_folder);
+    let page = failure::write_page(selection, &report, &out);
+
+    report.violations.truncate(VIOLATIONS_SHOWN_MAX);
+    let lines = failure::lines(selection, &report, page);
+    if args.json {
+        eprintln!("{lines}");
+    } else {
+        // The exit code reports the failure even if stdout is closed.
+        let _ = print(&lines);
+    }
+    Case::failed_seed(&report, lines)
+}
+
+/// Draws the swarm of a seed, and adapts it to the level.
 pub(super) fn draw(seed: u64, level: Level) -> Result<Swarm, NotRun> {
     let swarm = Preset::Mixed.draw(seed);
     #[cfg(all(feature = "l3", target_os = "linux"))]
@@ -151,26 +176,31 @@ pub(super) fn draw(seed: u64, level: Level) -> Result<Swarm, NotRun> {
     if level.is_built() { Ok(swarm) } else { Err(NotRun::NotBuilt(level.number())) }
 }
 
-/// What the level does not support.
+/// The swarm's settings and fault kinds that the level does not support.
 pub(super) fn cannot_play(swarm: &Swarm, level: Level) -> Vec<&'static str> {
-    let (mut stage, is_real) = (swarm.stage.clone(), level == Level::Processes);
-    (stage.bounds.history_ms, stage.bounds.force_leave_after_ms) = (None, None);
+    // Level 3 rejects all other bounds, but supports these two in a swarm.
+    let mut stage = swarm.stage.clone();
+    stage.bounds.history_ms = None;
+    stage.bounds.force_leave_after_ms = None;
+
+    let at_level_3 = level == Level::Processes;
     let settings = [
-        ("earlier", !is_real && !swarm.settings.earlier.is_empty()),
-        ("nodes_max", is_real && swarm.settings.nodes_max.is_some()),
-        ("slice_increments", is_real && swarm.settings.slice_increments.is_some()),
-        ("mixed_forms", is_real && swarm.settings.mixed_forms),
-        ("mixed_versions", is_real && swarm.settings.mixed_versions),
-        ("capped", is_real && swarm.settings.capped),
-        ("retires", is_real && swarm.settings.retires),
-        ("all_prepared", is_real && swarm.settings.all_prepared),
-        ("sign_on", is_real && swarm.has_step(|verb| verb == Verb::SignOn)),
-        ("mistake", is_real && swarm.settings.mistake.is_some()),
+        ("earlier", !at_level_3 && !swarm.settings.earlier.is_empty()),
+        ("nodes_max", at_level_3 && swarm.settings.nodes_max.is_some()),
+        ("slice_increments", at_level_3 && swarm.settings.slice_increments.is_some()),
+        ("mixed_forms", at_level_3 && swarm.settings.mixed_forms),
+        ("mixed_versions", at_level_3 && swarm.settings.mixed_versions),
+        ("capped", at_level_3 && swarm.settings.capped),
+        ("retires", at_level_3 && swarm.settings.retires),
+        ("all_prepared", at_level_3 && swarm.settings.all_prepared),
+        ("sign_on", at_level_3 && swarm.has_step(|verb| verb == Verb::SignOn)),
+        ("mistake", at_level_3 && swarm.settings.mistake.is_some()),
     ];
-    let settings = settings.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name);
+    let settings = settings.into_iter().filter(|(_, is_unsupported)| *is_unsupported).map(|(name, _)| name);
     level.cannot_play(&stage).into_iter().chain(settings).collect()
 }
 
+/// Runs a swarm at level 3 if asked to, and otherwise at level 2.
 pub(super) fn run(swarm: &Swarm, level: Level, planted: Faults) -> Result<Outcome, NotRun> {
     match level {
         Level::Engines | Level::Servers => Ok(crate::servers::swarm::run(swarm, planted)),
@@ -181,44 +211,94 @@ pub(super) fn run(swarm: &Swarm, level: Level, planted: Faults) -> Result<Outcom
     }
 }
 
-impl Totals {
+impl SwarmTotals {
+    fn add(&mut self, seed: u64, result: SeedResult) {
+        self.runs += 1;
+        if let Some(failure) = result.failure {
+            self.failures.insert(seed, failure);
+        }
+        for (promise, cases) in &result.cases {
+            self.cases.entry(*promise).or_default().add(cases);
+        }
+        for pair in result.pairs {
+            *self.pairs.entry(pair).or_default() += 1;
+        }
+    }
+
+    /// Why the campaign fails. Empty if it passes.
     fn problems(&self) -> Vec<String> {
-        let seeds: Vec<String> = self.failures.keys().map(u64::to_string).collect();
-        let failed = (!seeds.is_empty()).then(|| format!("these seeds broke a promise: {}", seeds.join(", ")));
-        failed.into_iter().chain(self.excused_too_often()).collect()
+        let mut problems = Vec::new();
+        if !self.failures.is_empty() {
+            let seeds: Vec<String> = self.failures.keys().map(u64::to_string).collect();
+            problems.push(format!("these seeds broke a promise: {}", seeds.join(", ")));
+        }
+        problems.extend(self.excused_too_often());
+        problems
     }
 
+    /// One problem for each promise that the campaign has hardly tested, because most of its cases were excused.
     fn excused_too_often(&self) -> Vec<String> {
-        let cases =
-            self.cases.iter().filter(|(_, it)| self.runs >= EXCUSES_JUDGED_FROM && it.excuses() > it.held + it.broken);
-        cases
-            .map(|(promise, _)| format!("\"{}\" was excused more often than checked", <&str>::from(*promise)))
-            .collect()
+        if self.runs < EXCUSES_JUDGED_FROM {
+            return Vec::new();
+        }
+
+        let mut problems = Vec::new();
+        for (promise, cases) in &self.cases {
+            if cases.excuses() > cases.held + cases.broken {
+                problems.push(format!("\"{}\" was excused more often than checked", <&str>::from(*promise)));
+            }
+        }
+        problems
     }
 
-    fn promises(&self) -> String {
+    fn to_json(&self, problems: &[String]) -> Value {
+        let pairs: Vec<_> = self.pairs.iter().map(|((one, other), runs)| json!([one, other, runs])).collect();
+        let failed: Vec<_> = self.failures.keys().collect();
+        json!({ "runs": self.runs, "failed": failed, "promises": self.cases, "pairs": pairs, "problems": problems })
+    }
+
+    fn into_junit_cases(self) -> Vec<Case> {
+        let passed = self.runs - self.failures.len() as u64;
+        let excused = self.excused_too_often();
+
+        let mut cases: Vec<Case> = self.failures.into_values().collect();
+        for problem in excused {
+            cases.push(Case::failed("excuses", &problem, problem.clone()));
+        }
+        cases.extend(Case::passing_seeds(passed));
+        cases
+    }
+
+    fn promises_table(&self) -> String {
         let mut table = table(&["PROMISE", "HELD", "BROKEN", "EXCUSED", "BECAUSE"]);
         for (promise, cases) in &self.cases {
             let reasons: Vec<String> = cases.excused.iter().map(|(why, count)| format!("{why} ({count})")).collect();
-            let counts = [cases.held, cases.broken, cases.excuses()].map(number);
-            table.add_row(
-                [Cell::new(<&str>::from(*promise))].into_iter().chain(counts).chain([Cell::new(reasons.join(", "))]),
-            );
+            table.add_row([
+                Cell::new(<&str>::from(*promise)),
+                number(cases.held),
+                number(cases.broken),
+                number(cases.excuses()),
+                Cell::new(reasons.join(", ")),
+            ]);
         }
-        text_of(table)
+        render_table(table)
     }
 
-    /// A triangle. Rows are numbered, and each column has the number of a row.
-    fn pairs(&self) -> String {
+    /// A triangular table of the runs in which two features occurred together. Each row has a number and a feature, and
+    /// the columns refer to features by those numbers.
+    fn pairs_table(&self) -> String {
         let features: BTreeSet<&str> = self.pairs.keys().map(|(one, _)| *one).collect();
         let mut table = table(&[]);
         table.add_row([Cell::new("RUNS")].into_iter().chain((1..=features.len()).map(number)));
+
         for (row, feature) in (1..).zip(&features) {
-            let met = |other: &&'static str| number(self.pairs.get(&(*other, *feature)).copied().unwrap_or_default());
-            table.add_row(
-                [Cell::new(format!("{row:>2} {feature}"))].into_iter().chain(features.iter().take(row).map(met)),
-            );
+            let mut cells = vec![Cell::new(format!("{row:>2} {feature}"))];
+            for other in features.iter().take(row) {
+                let runs = self.pairs.get(&(*other, *feature)).copied().unwrap_or_default();
+                cells.push(number(runs));
+            }
+            table.add_row(cells);
         }
-        text_of(table)
+        render_table(table)
     }
 }

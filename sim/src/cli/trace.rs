@@ -2,8 +2,8 @@
 
 use clap::Args;
 
-use super::arguments::RunOf;
 use super::output::{print, print_json};
+use super::selection::SelectionArgs;
 use super::{CliError, Exit};
 
 pub(super) const EXAMPLES: &str = "\
@@ -14,19 +14,19 @@ EXAMPLES:
 #[derive(Debug, Args)]
 pub(super) struct TraceArgs {
     #[command(flatten)]
-    run: RunOf,
+    run: SelectionArgs,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 pub(super) fn perform(args: &TraceArgs) -> Result<Exit, CliError> {
-    let picked = args.run.pick()?;
-    let report = picked.run(picked.scenario.clone())?;
+    let selection = args.run.pick()?;
+    let report = selection.run(selection.scenario.clone())?;
     if args.json {
         print_json(&serde_json::json!({ "trace": report.trace, "events": report.counts.events }))?;
     } else {
         print(&report.trace)?;
     }
-    Ok(Exit::held(report.violations.is_empty()))
+    Ok(Exit::passed_if(report.violations.is_empty()))
 }

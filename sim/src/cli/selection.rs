@@ -1,0 +1,317 @@
+//! Turns the arguments that name a run into a [`Selection`].
+//!
+//! A user names a run by a seed, a built-in scenario or a file. A seed or a file can also stand for a swarm. The
+//! selection hides these differences from the commands, and can print the command line that selects it again.
+
+use std::path::Path;
+
+use clap::Args;
+use knot_engine::Faults;
+
+use super::CliError;
+use super::arguments::{LevelArgs, ShapeArgs, planted_by_name};
+use crate::library::{about, named};
+use crate::results::report::Report;
+use crate::scenario::{Scenario, Shape};
+use crate::search::campaign::{options, plant_option};
+use crate::search::level::{Level, NotRun};
+#[cfg(feature = "l2")]
+use crate::swarm::{outcome::Outcome, scenario::Swarm};
+
+/// Fails if the level does not support the scenario.
+pub(super) fn check_supported(level: Level, name: &str, scenario: &Scenario) -> Result<(), CliError> {
+    let missing = level.cannot_play(scenario);
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let why = NotRun::NotPlayed { level: level.number(), missing };
+    Err(CliError::NotPlayed { what: name.to_owned(), why })
+}
+
+/// Selects a run.
+#[derive(Clone, Debug, Args)]
+pub(super) struct SelectionArgs {
+    /// A seed, a built-in scenario or a scenario file
+    #[arg(value_name = "SEED|SCENARIO|FILE", required_unless_present = "seed")]
+    what: Option<String>,
+    /// Override the scenario's seed
+    #[arg(long, value_name = "SEED")]
+    seed: Option<u64>,
+    /// Plant the named bug
+    #[arg(long, value_name = "BUG", value_parser = planted_by_name)]
+    plant: Option<Faults>,
+    /// The seed is one of `knot-sim swarm`
+    #[cfg(feature = "l2")]
+    #[arg(long)]
+    swarm: bool,
+    #[command(flatten)]
+    level: LevelArgs,
+    #[command(flatten)]
+    shape: ShapeArgs,
+}
+
+impl SelectionArgs {
+    /// Generates or loads the run that the arguments name.
+    pub(super) fn pick(&self) -> Result<Selection, CliError> {
+        let planted = self.plant.unwrap_or_default();
+        let run_options = RunOptions { planted, level: self.level.playable(planted)? };
+        #[cfg(feature = "l2")]
+        if self.swarm || generator_seed(self.what.as_deref(), self.seed)?.is_none() {
+            ShapeArgs::check_unused(&self.shape.shape())?;
+            return self.pick_swarm_or_file(run_options);
+        }
+        pick(self.what.as_deref(), self.seed, &self.shape.shape(), run_options)
+    }
+
+    /// Selects a swarm seed, or a file that holds either a swarm or a scenario. It reads the file only once, because it
+    /// may be a pipe.
+    #[cfg(feature = "l2")]
+    fn pick_swarm_or_file(&self, run_options: RunOptions) -> Result<Selection, CliError> {
+        if let Some(seed) = generator_seed(self.what.as_deref(), self.seed)? {
+            return Selection::from_swarm_seed(seed, run_options);
+        }
+
+        let what = self.what.as_deref().unwrap_or_default();
+        let text = read_text(what)?;
+        match Swarm::from_toml(&text).map_err(|source| CliError::BadScenario { what: what.to_owned(), source })? {
+            Some(mut swarm) => {
+                swarm.stage.seed = self.seed.unwrap_or(swarm.stage.seed);
+                Selection::from_swarm(swarm, RunLabel::from_scenario(what, self.seed), run_options)
+            }
+            None if self.swarm => Err(CliError::Usage(format!("{what} has no table [swarm]; remove --swarm"))),
+            None => pick_text(what, &text, self.seed, run_options),
+        }
+    }
+}
+
+/// How to run a scenario: the settings that a scenario file does not contain.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RunOptions {
+    pub(super) planted: Faults,
+    pub(super) level: Level,
+}
+
+impl RunOptions {
+    /// These settings as command-line options, each with a leading space.
+    pub(super) fn options(self) -> String {
+        let plant = plant_option(self.planted);
+        if self.level == Level::Engines { plant } else { format!("{plant} --level {}", self.level.number()) }
+    }
+}
+
+/// A run selected on the command line.
+#[derive(Clone, Debug)]
+pub(super) struct Selection {
+    pub(super) name: String,
+    /// The leading comment of the scenario file.
+    pub(super) about: Option<String>,
+    pub(super) scenario: Scenario,
+    pub(super) planted: Faults,
+    pub(super) level: Level,
+    /// The arguments that select it again, without its [options](Self::options).
+    arguments: String,
+    /// The swarm, if the run is one. `scenario` is then its outline, which shrinking can reduce.
+    #[cfg(feature = "l2")]
+    swarm: Option<Swarm>,
+}
+
+impl Selection {
+    fn new(scenario: Scenario, label: RunLabel, run_options: RunOptions) -> Self {
+        let RunLabel { name, arguments } = label;
+        Self {
+            name,
+            about: None,
+            scenario,
+            planted: run_options.planted,
+            level: run_options.level,
+            arguments,
+            #[cfg(feature = "l2")]
+            swarm: None,
+        }
+    }
+
+    #[cfg(feature = "l2")]
+    pub(super) fn from_swarm_seed(seed: u64, run_options: RunOptions) -> Result<Self, CliError> {
+        let swarm = super::swarm::draw(seed, run_options.level)?;
+        let label = RunLabel { name: format!("swarm seed {seed}"), arguments: format!("{seed} --swarm") };
+        Self::from_swarm(swarm, label, run_options)
+    }
+
+    /// Writes the swarm's scenario file into the folder, and selects that.
+    #[cfg(feature = "l2")]
+    pub(super) fn save_swarm(
+        swarm: Swarm,
+        name: &str,
+        folder: &Path,
+        run_options: RunOptions,
+    ) -> Result<Self, CliError> {
+        let path = folder.join(name.replace(' ', "-")).with_extension("toml");
+        super::output::write_file(&path, &swarm.to_toml()?)?;
+        let label = RunLabel { name: name.to_owned(), arguments: quoted(&path.to_string_lossy()) };
+        Self::from_swarm(swarm, label, run_options)
+    }
+
+    #[cfg(feature = "l2")]
+    fn from_swarm(swarm: Swarm, label: RunLabel, run_options: RunOptions) -> Result<Self, CliError> {
+        // A swarm needs whole servers, so level 1 means level 2.
+        let level = if run_options.level == Level::Processes { run_options.level } else { Level::Servers };
+        let missing = super::swarm::cannot_play(&swarm, level);
+        if !missing.is_empty() {
+            return Err(CliError::NotPlayed {
+                what: label.name,
+                why: NotRun::NotPlayed { level: level.number(), missing },
+            });
+        }
+
+        let selection = Self::new(swarm.outline(), label, RunOptions { level, ..run_options });
+        Ok(Self { swarm: Some(swarm), ..selection })
+    }
+
+    /// Runs the part of the swarm that `scenario` outlines. Returns `None` if the selected run is not a swarm.
+    #[cfg(feature = "l2")]
+    pub(super) fn run_swarm(&self, scenario: Scenario) -> Option<Result<Outcome, NotRun>> {
+        let swarm = self.swarm.as_ref()?.cut_to(scenario);
+        Some(super::swarm::run(&swarm, self.level, self.planted))
+    }
+
+    pub(super) fn is_swarm(&self) -> bool {
+        #[cfg(feature = "l2")]
+        return self.swarm.is_some();
+        #[cfg(not(feature = "l2"))]
+        false
+    }
+
+    /// Runs the selected scenario, or a part of it.
+    pub(super) fn run(&self, scenario: Scenario) -> Result<Report, NotRun> {
+        #[cfg(feature = "l2")]
+        if let Some(outcome) = self.run_swarm(scenario.clone()) {
+            return Ok(outcome?.report);
+        }
+        self.level.run(scenario, self.planted)
+    }
+
+    /// The file of the selected scenario, or of a part of it.
+    pub(super) fn to_toml(&self, scenario: &Scenario) -> Result<String, toml::ser::Error> {
+        #[cfg(feature = "l2")]
+        if let Some(swarm) = &self.swarm {
+            return swarm.cut_to(scenario.clone()).to_toml();
+        }
+        scenario.to_toml()
+    }
+
+    /// Maps log indices to server names, if they differ.
+    pub(super) fn server_legend(&self) -> Option<String> {
+        let nodes = &self.scenario.nodes;
+        if nodes.iter().enumerate().all(|(index, node)| node.name == format!("n{index}")) {
+            return None;
+        }
+        let names: Vec<String> =
+            nodes.iter().enumerate().map(|(index, node)| format!("n{index} is {}", node.name)).collect();
+        Some(names.join(", "))
+    }
+
+    /// The command line that applies `command` to this run.
+    pub(super) fn command_line(&self, command: &str) -> String {
+        format!("knot-sim {command} {}{}", self.arguments, self.options())
+    }
+
+    /// What a file of this run needs on the command line. A swarm implies its level.
+    pub(super) fn options(&self) -> String {
+        let level = if self.is_swarm() && self.level == Level::Servers { Level::default() } else { self.level };
+        RunOptions { planted: self.planted, level }.options()
+    }
+}
+
+/// Selects a run that is not a swarm. `what` is a seed, the name of a built-in scenario, or a path.
+pub(super) fn pick(
+    what: Option<&str>,
+    seed: Option<u64>,
+    shape: &Shape,
+    run_options: RunOptions,
+) -> Result<Selection, CliError> {
+    if let Some(drawn) = generator_seed(what, seed)? {
+        let label = RunLabel { name: format!("seed {drawn}"), arguments: format!("{drawn}{}", options(shape)) };
+        return Ok(Selection::new(run_options.level.generate(drawn, shape), label, run_options));
+    }
+
+    let what = what.unwrap_or_default();
+    ShapeArgs::check_unused(shape)?;
+    pick_text(what, &read_text(what)?, seed, run_options)
+}
+
+/// Selects the scenario in `text`, which was read from `what`.
+fn pick_text(what: &str, text: &str, seed: Option<u64>, run_options: RunOptions) -> Result<Selection, CliError> {
+    let (mut scenario, about) = parse_scenario(what, text)?;
+    scenario.seed = seed.unwrap_or(scenario.seed);
+    let selection = Selection { about, ..Selection::new(scenario, RunLabel::from_scenario(what, seed), run_options) };
+    check_supported(run_options.level, &selection.name, &selection.scenario)?;
+    Ok(selection)
+}
+
+/// The seed from which to generate a scenario, or `None` if `what` names a built-in scenario or a file.
+fn generator_seed(what: Option<&str>, seed: Option<u64>) -> Result<Option<u64>, CliError> {
+    let Some(what) = what else { return Ok(seed) };
+    let Ok(number) = what.parse::<u64>() else { return Ok(None) };
+    if seed.is_some() {
+        return Err(CliError::Usage(format!("{what} is already a seed; remove --seed")));
+    }
+    Ok(Some(number))
+}
+
+/// How reports and command lines refer to a run.
+struct RunLabel {
+    name: String,
+    arguments: String,
+}
+
+impl RunLabel {
+    /// The label of a built-in scenario or a file, whose own seed may be overridden.
+    fn from_scenario(what: &str, seed: Option<u64>) -> Self {
+        let stem = Path::new(what).file_stem().map(|stem| stem.to_string_lossy().into_owned());
+        let name = stem.unwrap_or_else(|| what.to_owned());
+        let arguments = quoted(what);
+        match seed {
+            Some(seed) => {
+                Self { name: format!("{name}, seed {seed}"), arguments: format!("{arguments} --seed {seed}") }
+            }
+            None => Self { name, arguments },
+        }
+    }
+}
+
+/// Quotes for a shell.
+fn quoted(word: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./~+:@".contains(c);
+    if word.chars().all(plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
+}
+
+/// Loads a built-in scenario or a file, with its description.
+pub(super) fn read_scenario(what: &str) -> Result<(Scenario, Option<String>), CliError> {
+    parse_scenario(what, &read_text(what)?)
+}
+
+fn parse_scenario(what: &str, text: &str) -> Result<(Scenario, Option<String>), CliError> {
+    let scenario =
+        Scenario::from_toml(text).map_err(|source| CliError::BadScenario { what: what.to_owned(), source })?;
+    let about = Some(about(text)).filter(|about| !about.is_empty());
+    Ok((scenario, about))
+}
+
+/// The text of the built-in scenario with this name, or else of the file at this path.
+fn read_text(what: &str) -> Result<String, CliError> {
+    match named(what) {
+        Some(known) => Ok(known.text.to_owned()),
+        None => std::fs::read_to_string(what).map_err(|source| CliError::NoScenario { what: what.to_owned(), source }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quotes_paths() {
+        assert_eq!(quoted("a/b.toml"), "a/b.toml");
+        assert_eq!(quoted("it's here.toml"), "'it'\\''s here.toml'");
+    }
+}

@@ -1,5 +1,8 @@
 //! Mutation testing of the engine against the simulator.
 //!
+//! A *mutant* is the engine with one small change, and the *campaign* is the test `sim/tests/mutation.rs`. A mutant is
+//! *caught* if the campaign fails with it, and otherwise *survives*.
+//!
 //! cargo-mutants lists the mutants but rebuilds for each, which takes far longer than the campaign. This tool compiles
 //! the whole sample into one binary, where `KNOT_MUTANT=7` selects the seventh. Mutants that cannot be switched at run
 //! time are built separately.
@@ -8,10 +11,11 @@ mod build;
 mod mutant;
 mod past;
 mod switch;
+mod switched_build;
 mod tree;
 mod trial;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -19,8 +23,9 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use crate::build::Build;
-use crate::mutant::{Mutant, drawn};
-use crate::past::Past;
+use crate::mutant::{Mutant, sample_mutants};
+use crate::past::PastResults;
+use crate::switched_build::build_switched;
 use crate::tree::Tree;
 use crate::trial::Trial;
 
@@ -64,6 +69,19 @@ struct Options {
     list: bool,
 }
 
+impl Options {
+    /// Draws the sample from the mutants that pass `--of` and `--again`.
+    fn draw_sample<'a>(&self, known: &'a [Mutant], past: &PastResults) -> Vec<&'a Mutant> {
+        let is_selected = |name: &str| {
+            let has_text = self.of.as_deref().is_none_or(|text| name.contains(text));
+            let has_survived = past.caught(name) == Some(false);
+            has_text && (has_survived || !self.again)
+        };
+        let count = if self.again { usize::MAX } else { self.sample };
+        sample_mutants(known, self.seed, is_selected, count)
+    }
+}
+
 fn main() -> ExitCode {
     match run(&Options::parse()) {
         Ok(()) => ExitCode::SUCCESS,
@@ -76,92 +94,47 @@ fn main() -> ExitCode {
 
 fn run(options: &Options) -> Result<(), Failed> {
     let workspace = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize()?;
-    let known = mutant::listed(&workspace)?;
+    let known = mutant::list(&workspace)?;
     let tree = Tree::new(&workspace)?;
-    let past = Past::read(&tree.notes()?)?;
-    let is_selected = |name: &str| {
-        options.of.as_deref().is_none_or(|text| name.contains(text))
-            && (!options.again || past.noticed(name) == Some(false))
-    };
-    let mut sample = drawn(&known, options.seed, is_selected, if options.again { usize::MAX } else { options.sample });
-    let size = sample.len();
-    sample.retain(|mutant| !options.rest || past.noticed(&mutant.to_string()) != Some(true));
-    let before = size - sample.len();
+    let past = PastResults::read(&tree.notes()?)?;
+
+    let mut sample = options.draw_sample(&known, &past);
+    let full_size = sample.len();
+    if options.rest {
+        sample.retain(|mutant| past.caught(&mutant.to_string()) != Some(true));
+    }
+    let caught_before = full_size - sample.len();
     if options.list {
-        sample.iter().for_each(|mutant| println!("{mutant}"));
+        for mutant in &sample {
+            println!("{mutant}");
+        }
         return Ok(());
     }
+
     let (switched, alone): (Vec<&Mutant>, Vec<&Mutant>) = sample.iter().partition(|mutant| mutant.is_switchable());
     println!("{} of {} mutants: {} behind switches, {} alone", sample.len(), known.len(), switched.len(), alone.len());
-    let mut trial = Trial::new(options.jobs, options.patience, tree.notes()?, past, before);
+    let mut trial = Trial::new(options.jobs, options.patience, tree.notes()?, past, caught_before);
 
     let build = build_switched(&tree, switched)?;
     println!("{} do not compile; the others are built", build.invalid.len());
-    let took = trial.unchanged(&build.binary)?;
+    let took = trial.run_baseline(&build.binary)?;
     println!("the campaign takes {took:.1?} without mutants");
-    trial.all(&build.binary, &build.switched)?;
+    trial.test_switched(&build.binary, &build.switched)?;
     // Repeat the baseline: a machine problem, such as a full disk, would look like caught mutants.
-    trial.unchanged(&build.binary)?;
+    trial.run_baseline(&build.binary)?;
+
+    // Each of the remaining mutants needs a build of its own.
     let mut invalid = build.invalid;
     for mutant in alone.into_iter().chain(build.unswitchable) {
         let text = tree.original(&mutant.file)?;
-        let changed = mutant.changed(text, 0..text.len());
-        tree.lay(&BTreeMap::from([(mutant.file.clone(), changed)]))?;
+        let changed = mutant.apply(text, 0..text.len());
+        tree.write(&BTreeMap::from([(mutant.file.clone(), changed)]))?;
         match build::campaign(&tree)? {
-            Build::Done(binary) => trial.alone(&binary, mutant)?,
+            Build::Done(binary) => trial.test_alone(&binary, mutant)?,
             Build::Failed(_) => invalid.push(mutant),
         }
     }
+
     trial.report(&invalid);
     Ok(())
-}
-
-struct SwitchedBuild<'a> {
-    binary: PathBuf,
-    switched: Vec<&'a Mutant>,
-    invalid: Vec<&'a Mutant>,
-    /// Used by constants, which cannot read the switch.
-    unswitchable: Vec<&'a Mutant>,
-}
-
-/// Drops mutants that do not compile until the build succeeds, and caches them.
-fn build_switched<'a>(tree: &Tree, mutants: Vec<&'a Mutant>) -> Result<SwitchedBuild<'a>, Failed> {
-    // Keyed by file digest: the mutant may compile once the file changes.
-    let line = |mutant: &Mutant| Ok::<_, Failed>(format!("{} {mutant}", tree.digest(&mutant.file)?));
-    let notes = tree.notes()?.join("invalid.txt");
-    let known = std::fs::read_to_string(&notes).unwrap_or_default();
-    let mut known: BTreeSet<String> = known.lines().map(str::to_owned).collect();
-    let (mut invalid, mut switched) = (Vec::new(), Vec::new());
-    for mutant in mutants {
-        if known.contains(&line(mutant)?) { invalid.push(mutant) } else { switched.push(mutant) }
-    }
-    let mut unswitchable = Vec::new();
-    loop {
-        let arms = switch::lay(tree, &switched)?;
-        let errors = match build::campaign(tree)? {
-            Build::Done(binary) => return Ok(SwitchedBuild { binary, switched, invalid, unswitchable }),
-            Build::Failed(errors) => errors,
-        };
-        let (mut broken, mut constant) = (BTreeSet::new(), BTreeSet::new());
-        for error in &errors {
-            let named = switched.iter().filter(|mutant| error.wants_constant(mutant.function_name()));
-            let named: Vec<usize> = named.map(|mutant| mutant.number).collect();
-            if named.is_empty() {
-                let arm = arms.iter().find(|arm| error.is_in(&arm.file, &arm.lines));
-                broken.extend(arm.map(|arm| arm.mutant));
-            }
-            constant.extend(named);
-        }
-        if broken.is_empty() && constant.is_empty() {
-            return Err(format!("the switched engine does not compile:\n{}", errors[0].rendered).into());
-        }
-        println!("{} do not compile, {} are used by constants; rebuilding", broken.len(), constant.len());
-        invalid.extend(switched.iter().copied().filter(|mutant| broken.contains(&mutant.number)));
-        unswitchable.extend(switched.iter().copied().filter(|mutant| constant.contains(&mutant.number)));
-        switched.retain(|mutant| !broken.contains(&mutant.number) && !constant.contains(&mutant.number));
-        for mutant in &invalid {
-            known.insert(line(mutant)?);
-        }
-        std::fs::write(&notes, known.iter().map(|line| format!("{line}\n")).collect::<String>())?;
-    }
 }

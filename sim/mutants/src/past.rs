@@ -5,32 +5,40 @@ use std::path::{Path, PathBuf};
 
 use crate::Failed;
 
+/// The latest result of each mutant. The file has a line `noticed NAME` or `missed NAME` for each.
 #[derive(Debug)]
-pub(crate) struct Past {
+pub(crate) struct PastResults {
     file: PathBuf,
-    noticed: BTreeMap<String, bool>,
+    caught: BTreeMap<String, bool>,
 }
 
-impl Past {
+impl PastResults {
     pub(crate) fn read(notes: &Path) -> Result<Self, Failed> {
         let file = notes.join("tried.txt");
         let text = if file.exists() { std::fs::read_to_string(&file)? } else { String::new() };
-        let line = |line: &str| line.split_once(' ').map(|(noticed, name)| (name.to_owned(), noticed == "noticed"));
-        let noticed = text.lines().filter_map(line).collect();
-        Ok(Self { file, noticed })
+
+        let mut caught = BTreeMap::new();
+        for (verdict, name) in text.lines().filter_map(|line| line.split_once(' ')) {
+            caught.insert(name.to_owned(), verdict == "noticed");
+        }
+        Ok(Self { file, caught })
     }
 
-    /// `None` if the mutant was never tested.
-    pub(crate) fn noticed(&self, name: &str) -> Option<bool> {
-        self.noticed.get(name).copied()
+    /// Whether the campaign caught the mutant, or `None` if it was never tested.
+    pub(crate) fn caught(&self, name: &str) -> Option<bool> {
+        self.caught.get(name).copied()
     }
 
-    /// Saves immediately, because the run may be interrupted.
-    pub(crate) fn note(&mut self, name: String, noticed: bool) -> Result<(), Failed> {
-        self.noticed.insert(name, noticed);
-        let line =
-            |(name, noticed): (&String, &bool)| format!("{} {name}\n", if *noticed { "noticed" } else { "missed" });
-        std::fs::write(&self.file, self.noticed.iter().map(line).collect::<String>())?;
+    /// Records a result and saves the file at once, because the run may be interrupted.
+    pub(crate) fn record(&mut self, name: String, is_caught: bool) -> Result<(), Failed> {
+        self.caught.insert(name, is_caught);
+
+        let mut text = String::new();
+        for (name, is_caught) in &self.caught {
+            let verdict = if *is_caught { "noticed" } else { "missed" };
+            text.push_str(&format!("{verdict} {name}\n"));
+        }
+        std::fs::write(&self.file, text)?;
         Ok(())
     }
 }

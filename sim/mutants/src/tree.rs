@@ -6,11 +6,12 @@ use std::process::Command;
 
 use crate::Failed;
 
+/// A snapshot of the workspace's files, and the folder in which mutated versions of them are built.
 #[derive(Debug)]
 pub(crate) struct Tree {
     workspace: PathBuf,
     copy: PathBuf,
-    /// Read once at startup, so that the user can keep editing.
+    /// The content of each file. It is read once at startup, so that the user can keep editing.
     files: BTreeMap<String, Vec<u8>>,
 }
 
@@ -21,26 +22,40 @@ impl Tree {
         if !output.status.success() {
             return Err(format!("git ls-files: {}", String::from_utf8_lossy(&output.stderr)).into());
         }
+
         let names = String::from_utf8(output.stdout)?;
-        let names = names.split_terminator('\0').filter(|name| workspace.join(name).is_file());
-        let files: Result<_, Failed> =
-            names.map(|name| Ok((name.to_owned(), std::fs::read(workspace.join(name))?))).collect();
-        let copy = workspace.join("target/mutants-tree");
-        Ok(Self { workspace: workspace.to_owned(), copy, files: files? })
+        let mut files = BTreeMap::new();
+        for name in names.split_terminator('\0') {
+            // git also lists tracked files that have been deleted.
+            let path = workspace.join(name);
+            if path.is_file() {
+                files.insert(name.to_owned(), std::fs::read(path)?);
+            }
+        }
+        Ok(Self { workspace: workspace.to_owned(), copy: workspace.join("target/mutants-tree"), files })
     }
 
-    /// Writes the copy with `changed` applied. Skips identical files to avoid rebuilds.
-    pub(crate) fn lay(&self, changed: &BTreeMap<String, String>) -> Result<(), Failed> {
-        let same = self.files.iter().filter(|(name, _)| !changed.contains_key(*name));
-        let same = same.map(|(name, text)| (name, &text[..]));
-        for (name, text) in same.chain(changed.iter().map(|(name, text)| (name, text.as_bytes()))) {
-            let copy = self.copy.join(name);
-            if std::fs::read(&copy).is_ok_and(|there| there == text) {
-                continue;
+    /// Writes the copy. The files in `changed` get that text, and all others their original content.
+    pub(crate) fn write(&self, changed: &BTreeMap<String, String>) -> Result<(), Failed> {
+        for (name, content) in &self.files {
+            if !changed.contains_key(name) {
+                self.write_file(name, content)?;
             }
-            std::fs::create_dir_all(copy.parent().unwrap_or(&self.copy))?;
-            std::fs::write(copy, text)?;
         }
+        for (name, text) in changed {
+            self.write_file(name, text.as_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// Writes one file of the copy. It leaves an identical file untouched, so that cargo does not rebuild it.
+    fn write_file(&self, name: &str, content: &[u8]) -> Result<(), Failed> {
+        let path = self.copy.join(name);
+        if std::fs::read(&path).is_ok_and(|existing| existing == content) {
+            return Ok(());
+        }
+        std::fs::create_dir_all(path.parent().unwrap_or(&self.copy))?;
+        std::fs::write(path, content)?;
         Ok(())
     }
 
@@ -55,10 +70,12 @@ impl Tree {
         Ok(notes)
     }
 
+    /// A short hash of the file's original text.
     pub(crate) fn digest(&self, file: &str) -> Result<String, Failed> {
         Ok(blake3::hash(self.original(file)?.as_bytes()).to_hex()[..16].to_owned())
     }
 
+    /// The text of a file without mutants.
     pub(crate) fn original(&self, file: &str) -> Result<&str, Failed> {
         let text = self.files.get(file).ok_or_else(|| format!("git does not know of {file}"))?;
         Ok(std::str::from_utf8(text)?)

@@ -1,4 +1,4 @@
-//! `knot backup`.
+//! `knot backup`: downloads, verifies and restores backups.
 
 mod access;
 pub(super) mod files;
@@ -70,16 +70,20 @@ pub(super) fn run(command: BackupCommand) -> Result<(), CliError> {
             };
             create(&file, passphrase, &client)
         }
-        BackupCommand::Verify { mut source, json } => {
-            let mut backup = source.open()?;
-            while let Some(document) = next_document(&mut backup)? {
-                value_of(&document)?;
-            }
-            print(describe("verified", &backup, backup.bytes_read(), backup.is_encrypted(), json))?;
-            ensure_complete(&backup)
-        }
+        BackupCommand::Verify { source, json } => verify(source, json),
         BackupCommand::Restore(args) => restore::run(args),
     }
+}
+
+/// Rebuilds every live document of a backup.
+fn verify(mut source: Source, as_json: bool) -> Result<(), CliError> {
+    let mut backup = source.open()?;
+    while let Some(document) = next_document(&mut backup)? {
+        value_of(&document)?;
+    }
+
+    print(describe("verified", &backup, backup.bytes_read(), backup.is_encrypted(), as_json))?;
+    ensure_complete(&backup)
 }
 
 fn create(file: &Path, passphrase: Option<Secret>, client: &ClientArgs) -> Result<(), CliError> {
@@ -90,17 +94,21 @@ fn create(file: &Path, passphrase: Option<Secret>, client: &ClientArgs) -> Resul
     if replaces && matches!(BackupReader::open(read_from(file)?, &mut || None), Err(BackupError::NotABackup)) {
         return Err(CliError::Usage(format!("{} exists and is not a backup; choose another name", file.display())));
     }
-    let (remote, is_encrypted) = (Remote::new(client)?, passphrase.is_some());
+
+    let remote = Remote::new(client)?;
+    let is_encrypted = passphrase.is_some();
     let mut backup = remote.backup()?;
     let progress = ProgressBar::no_length()
         .with_style(ProgressStyle::with_template("{decimal_bytes} in {elapsed}").map_err(failure)?);
     write_to(file, |to| {
         backup.copy(&mut progress.wrap_write(to), encryption(passphrase).map_err(failure)?).map_err(failure)?;
-        match ensure_complete(&backup) {
-            Err(error) if replaces => Err(failure(format!("kept the earlier backup, so choose another name: {error}"))),
-            Ok(()) | Err(_) => Ok(()),
+        // An incomplete backup is worth saving, but must not replace an earlier one.
+        if replaces && let Err(error) = ensure_complete(&backup) {
+            return Err(failure(format!("kept the earlier backup, so choose another name: {error}")));
         }
+        Ok(())
     })?;
+
     let report = describe("saved", &backup, progress.position(), is_encrypted, client.json);
     progress.finish_and_clear();
     if is_standard(file) {
@@ -120,8 +128,10 @@ fn ask_new_passphrase() -> Result<Secret, CliError> {
     Ok(Secret::new(passphrase))
 }
 
+/// Summarises a backup that has been read to its end.
 fn describe(verb: &str, backup: &BackupReader<'_>, bytes: u64, is_encrypted: bool, as_json: bool) -> String {
-    let (manifest, contents) = (backup.manifest(), backup.contents().cloned().unwrap_or_default());
+    let manifest = backup.manifest();
+    let contents = backup.contents().cloned().unwrap_or_default();
     let created = rfc3339(Wall(manifest.created_ms));
     if as_json {
         let report = json!({
@@ -131,6 +141,7 @@ fn describe(verb: &str, backup: &BackupReader<'_>, bytes: u64, is_encrypted: boo
         });
         return report.to_string();
     }
+
     let mut text = format!(
         "{verb} {} documents of {} (zone {}) as of {created}: {}, {}",
         contents.documents,

@@ -10,13 +10,13 @@ use clap::{Args, Subcommand};
 use hyper::Method;
 use indicatif::{DecimalBytes, ProgressBar, ProgressStyle};
 use knot_api::store::StoreStatus;
-use knot_domain::accounts::OWN_COLLECTIONS;
+use knot_domain::accounts::{OWN_COLLECTIONS, Secret};
 use knot_domain::backup::BackupWriter;
 use knot_engine::archive::ArchiveEntry;
 use knot_engine::documents::{DocumentId, Scope};
 use serde_json::{Value, json};
 
-use self::survey::{Folder, Survey};
+use self::survey::{Doubtful, Folder, Survey};
 use super::backup::files::{failure, is_standard, write_to};
 use super::client::{Ask, Client, ClientArgs};
 use super::error::CliError;
@@ -76,7 +76,7 @@ pub(super) struct SalvageArgs {
 pub(super) fn run(command: StoreCommand) -> Result<(), CliError> {
     match command {
         StoreCommand::Check { folder, json } => {
-            let survey = Folder::open(&folder)?.survey(false, &mut |_, _| Ok(()))?;
+            let survey = Folder::open(&folder)?.survey(Doubtful::Keep, &mut |_, _| Ok(()))?;
             print(survey.report(json))?;
             verdict(&survey)
         }
@@ -90,21 +90,18 @@ fn salvage(args: &SalvageArgs) -> Result<(), CliError> {
     let folder = Folder::open(&args.folder)?;
     check_output(file, &folder, args.backup.is_some())?;
     let passphrase = args.passphrase_file.as_deref().map(read_passphrase).transpose().map_err(failure)?;
+    let doubtful = if args.skip_doubtful { Doubtful::Skip } else { Doubtful::Keep };
+
     let mut survey = Survey::default();
     write_to(file, |to| {
-        if args.backup.is_some() {
-            let encryption = encryption(passphrase).map_err(failure)?;
-            let mut backup = BackupWriter::new(to, &folder.manifest()?, encryption).map_err(failure)?;
-            survey = folder.survey(args.skip_doubtful, &mut |entry, _| backup.push(entry).map_err(failure))?;
-            return backup.finish().map(drop).map_err(failure);
-        }
-        let mut to = io::BufWriter::new(to);
-        survey = folder.survey(args.skip_doubtful, &mut |entry, value| match (entry, value) {
-            (ArchiveEntry::Document(document), Some(value)) => export(&mut to, document.id(), value).map_err(failure),
-            _ => Ok(()),
-        })?;
-        to.flush().map_err(failure)
+        survey = if args.backup.is_some() {
+            write_backup(&folder, doubtful, passphrase, to)?
+        } else {
+            write_export(&folder, doubtful, to)?
+        };
+        Ok(())
     })?;
+
     if is_standard(file) {
         eprintln!("{}", survey.report(args.json));
     } else {
@@ -113,19 +110,53 @@ fn salvage(args: &SalvageArgs) -> Result<(), CliError> {
     verdict(&survey)
 }
 
-/// The output may be the only rescue of an earlier attempt, and the input must not change.
-fn check_output(file: &Path, folder: &Folder, is_binary: bool) -> Result<(), CliError> {
-    let parent = std::path::absolute(file).ok().and_then(|file| file.parent()?.canonicalize().ok());
-    let problem = if is_standard(file) {
-        (is_binary && io::stdout().is_terminal()).then_some("is a terminal, and a backup is binary; name a file")
-    } else if parent.is_some() && parent == folder.path().canonicalize().ok() {
-        Some("is among the segments; choose another folder")
-    } else {
-        file.exists().then_some("exists; choose another name")
-    };
-    problem.map_or(Ok(()), |problem| Err(CliError::Usage(format!("{} {problem}", file.display()))))
+fn write_backup(
+    folder: &Folder,
+    doubtful: Doubtful,
+    passphrase: Option<Secret>,
+    to: &mut dyn Write,
+) -> Result<Survey, CliError> {
+    let encryption = encryption(passphrase).map_err(failure)?;
+    let mut backup = BackupWriter::new(to, &folder.manifest()?, encryption).map_err(failure)?;
+    let survey = folder.survey(doubtful, &mut |entry, _| backup.push(entry).map_err(failure))?;
+    backup.finish().map_err(failure)?;
+    Ok(survey)
 }
 
+fn write_export(folder: &Folder, doubtful: Doubtful, to: &mut dyn Write) -> Result<Survey, CliError> {
+    let mut to = io::BufWriter::new(to);
+    let survey = folder.survey(doubtful, &mut |entry, value| match (entry, value) {
+        (ArchiveEntry::Document(document), Some(value)) => export(&mut to, document.id(), value).map_err(failure),
+        _ => Ok(()),
+    })?;
+    to.flush().map_err(failure)?;
+    Ok(survey)
+}
+
+/// Refuses an output that would do harm.
+fn check_output(file: &Path, folder: &Folder, is_binary: bool) -> Result<(), CliError> {
+    let refusal = |problem: &str| CliError::Usage(format!("{} {problem}", file.display()));
+    if is_standard(file) {
+        if is_binary && io::stdout().is_terminal() {
+            return Err(refusal("is a terminal, and a backup is binary; name a file"));
+        }
+        return Ok(());
+    }
+
+    // The folder that is being rescued must not change.
+    let parent = std::path::absolute(file).ok().and_then(|file| file.parent()?.canonicalize().ok());
+    if parent.is_some() && parent == folder.path().canonicalize().ok() {
+        return Err(refusal("is among the segments; choose another folder"));
+    }
+
+    // An existing file may be all that an earlier attempt has rescued.
+    if file.exists() {
+        return Err(refusal("exists; choose another name"));
+    }
+    Ok(())
+}
+
+/// Writes a document as `knot doc export --all` does, and like it leaves out the system records.
 fn export(to: &mut impl Write, id: &DocumentId, value: &Value) -> io::Result<()> {
     if id.collection().starts_with(OWN_COLLECTIONS) {
         return Ok(());
@@ -141,6 +172,7 @@ fn verdict(survey: &Survey) -> Result<(), CliError> {
 async fn compact(args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::for_one_server(args)?;
     let before = receive::<StoreStatus>(&client, Ask::new(Method::POST, "/api/store/compact".to_owned())).await?;
+
     let style = ProgressStyle::with_template("{wide_bar} {decimal_bytes} of {decimal_total_bytes} in {elapsed}");
     let bar = ProgressBar::no_length().with_style(style.map_err(failure)?);
     let after = loop {
@@ -148,6 +180,7 @@ async fn compact(args: &ClientArgs) -> Result<(), CliError> {
         let Some(progress) = &status.compaction else { break status };
         bar.set_length(progress.total_bytes);
         bar.set_position(progress.done_bytes);
+
         // Under load, the next compaction begins at once. One that was already running is not the requested one.
         if status.compactions > before.compactions + u64::from(before.compaction.is_some()) {
             break status;
@@ -155,6 +188,7 @@ async fn compact(args: &ClientArgs) -> Result<(), CliError> {
         tokio::time::sleep(POLL_INTERVAL).await;
     };
     bar.finish_and_clear();
+
     if after.compactions <= before.compactions || after.failed_compactions > before.failed_compactions {
         return Err(failure("the compaction did not finish; the server's log says why"));
     }

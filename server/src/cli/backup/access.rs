@@ -29,7 +29,7 @@ pub(super) struct Access {
     users: BTreeMap<String, User>,
     hashes: BTreeMap<String, Value>,
     /// The users of single sign-on, who need no hash.
-    signing_on: BTreeSet<String>,
+    sso_users: BTreeSet<String>,
     tokens: BTreeMap<String, Token>,
     revoked_shares: BTreeSet<String>,
 }
@@ -42,30 +42,40 @@ pub(super) struct Lockout {
 }
 
 impl Access {
+    /// Whether the document affects which users and tokens can authenticate.
     pub(super) fn depends_on(id: &DocumentId) -> bool {
         matches!(id.collection(), USERS | PASSWORDS | TOKENS)
     }
 
-    /// Ignores other collections.
+    /// Records a user, a password, a token or a revoked share. It ignores all other documents.
     pub(super) fn insert(&mut self, id: &DocumentId, value: &Value) {
         let key = id.key();
-        if id.collection() == USERS && value["subject"].is_string() {
-            self.signing_on.insert(key.to_owned());
-        }
         match id.collection() {
-            USERS => match User::read(key, value) {
-                Some(user) => drop(self.users.insert(key.to_owned(), user)),
-                None => drop(self.users.remove(key)),
-            },
+            USERS => self.insert_user(key, value),
             PASSWORDS => {
                 let portable = portable_value(id, value.clone()).unwrap_or_default();
                 // A prefix only says that the user has a second factor.
                 let hash = portable["hash"].as_str().and_then(|hash| hash.rsplit(':').next());
                 self.hashes.insert(key.to_owned(), hash.into());
             }
-            TOKENS => drop(self.tokens.insert(key.to_owned(), Token::read(key, value))),
-            SHARES if value.get("revoked_at").is_some() => drop(self.revoked_shares.insert(key.to_owned())),
+            TOKENS => {
+                self.tokens.insert(key.to_owned(), Token::read(key, value));
+            }
+            SHARES if value.get("revoked_at").is_some() => {
+                self.revoked_shares.insert(key.to_owned());
+            }
             _ => {}
+        }
+    }
+
+    fn insert_user(&mut self, key: &str, value: &Value) {
+        if value["subject"].is_string() {
+            self.sso_users.insert(key.to_owned());
+        }
+        if let Some(user) = User::read(key, value) {
+            self.users.insert(key.to_owned(), user);
+        } else {
+            self.users.remove(key);
         }
     }
 
@@ -74,7 +84,7 @@ impl Access {
         let mut merged = self.clone();
         merged.users.extend(saved.users);
         merged.hashes.extend(saved.hashes);
-        merged.signing_on.extend(saved.signing_on);
+        merged.sso_users.extend(saved.sso_users);
         merged.tokens.extend(saved.tokens);
         merged
     }
@@ -82,22 +92,24 @@ impl Access {
     /// Describes the token or share that `id` names, if it is revoked.
     pub(super) fn revoked(&self, id: &DocumentId) -> Option<String> {
         match id.collection() {
-            TOKENS => self
-                .tokens
-                .get(id.key())
-                .filter(|it| it.revoked_at.is_some())
-                .map(|it| format!("the token {}", self.describe(it))),
+            TOKENS => {
+                let token = self.tokens.get(id.key())?;
+                token.revoked_at.is_some().then(|| format!("the token {}", self.describe(token)))
+            }
             SHARES => self.revoked_shares.get(id.key()).map(|key| format!("the share {key}")),
             _ => None,
         }
     }
 
+    /// Lists the logins and tokens that work now, and would not work with `after`.
     pub(super) fn lockout(&self, after: &Self) -> Lockout {
         let (kept, lost): (Vec<_>, Vec<_>) = self.logins().partition(|user| after.can_log_in(&user.id));
         let reset = kept.into_iter().filter(|user| self.hashes.get(&user.id) != after.hashes.get(&user.id));
+
         let now = wall().0;
         let is_kept = |token: &Token| after.tokens.get(&token.id).is_some_and(|kept| kept.revoked_at.is_none());
         let revoked = self.tokens.values().filter(|token| token.is_good(now) && !is_kept(token));
+
         let warnings = [
             list("users who can no longer log in", lost.into_iter().map(|user| user.username.clone())),
             list("users whose password is replaced", reset.map(|user| user.username.clone())),
@@ -111,7 +123,7 @@ impl Access {
 
     fn can_log_in(&self, id: &str) -> bool {
         self.users.get(id).is_some_and(|user| user.active)
-            && (self.signing_on.contains(id) || self.hashes.get(id).is_some_and(Value::is_string))
+            && (self.sso_users.contains(id) || self.hashes.get(id).is_some_and(Value::is_string))
     }
 
     fn logins(&self) -> impl Iterator<Item = &User> {
@@ -133,12 +145,15 @@ impl Lockout {
     /// `unchanged` starts the error, and says what the command has not written.
     pub(super) fn confirm(&self, consent: Consent, is_dry_run: bool, unchanged: &str) -> Result<(), CliError> {
         const LAST: &str = "no administrator would be able to log in";
-        self.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
+        for warning in &self.warnings {
+            eprintln!("warning: {}", printable(warning));
+        }
         if self.loses_last_administrator {
             eprintln!("warning: {LAST}; `knot user create NAME --admin` on a server's machine adds one");
         } else if self.warnings.is_empty() {
             return Ok(());
         }
+
         if consent.yes || is_dry_run {
             return Ok(());
         }
@@ -153,15 +168,21 @@ impl Lockout {
     }
 }
 
-/// `None` without a terminal. Standard input may carry the data, so this reads the terminal itself.
+/// Asks whether to continue, or returns `None` if there is no terminal. Standard input may carry the data, so this
+/// reads the terminal itself.
 fn ask() -> Option<bool> {
-    let terminal = io::stderr().is_terminal().then(|| File::open("/dev/tty").ok())??;
+    if !io::stderr().is_terminal() {
+        return None;
+    }
+    let terminal = File::open("/dev/tty").ok()?;
+
     eprint!("Continue? [y/N] ");
     let mut answer = String::new();
     let is_read = BufReader::new(terminal.take(ANSWER_BYTES_MAX)).read_line(&mut answer).is_ok();
     Some(is_read && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
+/// Formats a warning with the first few names. Returns `None` if there are no names.
 fn list(title: &str, mut names: impl Iterator<Item = String>) -> Option<String> {
     let shown: Vec<String> = names.by_ref().take(NAMES_SHOWN_MAX).collect();
     let more = match names.count() {

@@ -28,10 +28,12 @@ pub(in crate::cli) struct Source {
 }
 
 impl Source {
+    /// Opens the backup. It remembers the passphrase, so that a second call does not ask again.
     pub(super) fn open(&mut self) -> Result<BackupReader<'static>, CliError> {
         if let Some(path) = self.passphrase_file.take() {
             self.passphrase = Some(read_passphrase(&path).map_err(failure)?);
         }
+
         let mut passphrase = || {
             if self.passphrase.is_none() && io::stderr().is_terminal() {
                 self.passphrase = rpassword::prompt_password("Passphrase: ").ok().map(Secret::new);
@@ -39,6 +41,7 @@ impl Source {
             self.passphrase.clone()
         };
         let backup = BackupReader::open(read_from(&self.file)?, &mut passphrase).map_err(failure)?;
+
         // The passphrase also authenticates, so a substituted plain file must not pass.
         if self.passphrase.is_some() && !backup.is_encrypted() {
             return Err(failure("the backup is not encrypted; if you expect that, omit --passphrase-file"));
@@ -51,6 +54,7 @@ impl Source {
     }
 }
 
+/// Whether the path stands for standard input or output.
 pub(in crate::cli) fn is_standard(path: &Path) -> bool {
     path == Path::new("-")
 }
@@ -66,6 +70,7 @@ pub(super) fn read_from(path: &Path) -> Result<Box<dyn Read>, CliError> {
     Ok(Box::new(io::stdin().lock()))
 }
 
+/// Lets `write` fill standard output or a file. The file gets its name only if `write` succeeds.
 pub(in crate::cli) fn write_to(
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> Result<(), CliError>,
@@ -75,12 +80,13 @@ pub(in crate::cli) fn write_to(
         write(&mut io::stdout().lock())?;
         return io::stdout().flush().map_err(unwritable);
     }
+
     let mut output = PartialFile::create(path).map_err(unwritable)?;
     write(&mut output.file)?;
     output.finish().map_err(unwritable)
 }
 
-/// Skips tombstones.
+/// Returns the next document that is not deleted.
 pub(super) fn next_document(backup: &mut BackupReader<'_>) -> Result<Option<Box<ArchivedDocument>>, CliError> {
     while let Some(entry) = backup.next_entry().map_err(failure)? {
         if let ArchiveEntry::Document(document) = entry
@@ -96,6 +102,7 @@ pub(super) fn value_of(document: &ArchivedDocument) -> Result<Value, CliError> {
     document.value::<AutomergeDocument>().ok_or_else(|| failure(format!("cannot rebuild {}", document.id())))
 }
 
+/// Fails if the backup may lack documents. Call it after the backup has been read to its end.
 pub(super) fn ensure_complete(backup: &BackupReader<'_>) -> Result<(), CliError> {
     if backup.manifest().is_partial {
         let server = &backup.manifest().server;
@@ -103,8 +110,10 @@ pub(super) fn ensure_complete(backup: &BackupReader<'_>) -> Result<(), CliError>
             "{server} had not synced with its cluster, so documents may be missing; use another server"
         )));
     }
+
     let Some(contents) = backup.contents().filter(|contents| contents.damaged > 0) else { return Ok(()) };
-    let (count, names) = (contents.damaged, contents.damaged_names.join(", "));
+    let count = contents.damaged;
+    let names = contents.damaged_names.join(", ");
     let names = if names.is_empty() { names } else { format!(": {names}") };
     Err(failure(format!("{count} documents were damaged on the server and are missing; the rest is intact{names}")))
 }
@@ -117,7 +126,7 @@ pub(super) fn warn_of_other_zones(what: &str, manifest: &Manifest, remedy: &str)
     }
 }
 
-/// Unlike `CliError::Io`, fails on a broken pipe too.
+/// Turns any error into a failure of the command, with exit code 1.
 pub(in crate::cli) fn failure(error: impl Display) -> CliError {
     CliError::NotSo(printable(&error.to_string()))
 }

@@ -15,21 +15,29 @@ use crate::cli::error::CliError;
 
 /// What the server holds now. Only a backup reveals its passwords.
 pub(super) struct Preview {
-    /// Without the documents that expire: a restore always renews or removes their deadline.
+    /// The hashes of the current values. Documents that expire have none, because a restore always renews or removes
+    /// their deadline.
     hashes: BTreeMap<DocumentId, blake3::Hash>,
     access: Access,
 }
 
 impl Preview {
     pub(super) fn fetch(remote: &Remote, is_selected: impl Fn(&DocumentId) -> bool) -> Result<Self, CliError> {
-        let (mut backup, mut hashes, mut access) = (remote.backup()?, BTreeMap::new(), Access::default());
+        let mut backup = remote.backup()?;
+        let mut hashes = BTreeMap::new();
+        let mut access = Access::default();
         while let Some(document) = next_document(&mut backup)? {
             let id = document.id();
-            if is_selected(id) {
-                let value = value_of(&document)?;
-                access.insert(id, &value);
-                let lasting = portable_value(id, value).filter(|_| document.ttl().is_none());
-                hashes.extend(lasting.map(|value| (id.clone(), hash(&value))));
+            if !is_selected(id) {
+                continue;
+            }
+
+            let value = value_of(&document)?;
+            access.insert(id, &value);
+            if let Some(value) = portable_value(id, value)
+                && document.ttl().is_none()
+            {
+                hashes.insert(id.clone(), hash(&value));
             }
         }
         Ok(Self { hashes, access })

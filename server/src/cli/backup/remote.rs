@@ -30,6 +30,7 @@ const ENVELOPE_BYTES: usize = r#"{"documents":[]}"#.len();
 /// Size limit of one batch. A document above it is sent in a separate request.
 const BATCH_BYTES_MAX: usize = BODY_BYTES_MAX - ENVELOPE_BYTES;
 
+/// One server, and the runtime on which blocking code waits for it.
 pub(super) struct Remote {
     client: Client,
     pub(super) zone: String,
@@ -45,6 +46,7 @@ impl Remote {
         Ok(Self { client: client.pinned(), zone, runtime, as_json: args.json })
     }
 
+    /// Starts to download a backup of the server.
     pub(super) fn backup(&self) -> Result<BackupReader<'_>, CliError> {
         let answer = self.runtime.block_on(self.client.send(Ask::new(Method::POST, "/api/backup".to_owned())))?;
         let download = Download { runtime: &self.runtime, answer, unread: Bytes::new() };
@@ -53,7 +55,8 @@ impl Remote {
 
     /// The server's current users, passwords and tokens. Only a backup reveals the passwords.
     pub(super) fn access(&self) -> Result<Access, CliError> {
-        let (mut backup, mut access) = (self.backup()?, Access::default());
+        let mut backup = self.backup()?;
+        let mut access = Access::default();
         while let Some(document) = next_document(&mut backup)? {
             if Access::depends_on(document.id()) {
                 access.insert(document.id(), &value_of(&document)?);
@@ -63,11 +66,18 @@ impl Remote {
     }
 
     pub(super) fn upload(&self, is_dry_run: bool) -> Upload<'_> {
-        let (batch, records) = (Vec::new(), Vec::new());
-        Upload { remote: self, is_dry_run, batch, batch_bytes: 0, records, totals: Totals::default() }
+        Upload {
+            remote: self,
+            is_dry_run,
+            batch: Vec::new(),
+            batch_bytes: 0,
+            records: Vec::new(),
+            totals: Totals::default(),
+        }
     }
 }
 
+/// The body of a response as a blocking reader.
 struct Download<'a> {
     runtime: &'a Runtime,
     answer: Answer,
@@ -86,6 +96,7 @@ impl Read for Download<'_> {
     }
 }
 
+/// Sends writes and deletes to the server in batches, and counts their outcomes. A dry run lists them instead.
 pub(super) struct Upload<'a> {
     remote: &'a Remote,
     is_dry_run: bool,
@@ -96,6 +107,7 @@ pub(super) struct Upload<'a> {
     totals: Totals,
 }
 
+/// `writes` and `deletes` count what was requested. The other fields count the outcomes.
 #[derive(Default, serde::Serialize)]
 struct Totals {
     writes: u64,
@@ -107,7 +119,7 @@ struct Totals {
 }
 
 impl Upload<'_> {
-    /// `None` deletes.
+    /// Queues a write, or a delete if `value` is `None`.
     pub(super) fn push(&mut self, id: &DocumentId, value: Option<&Value>) -> Result<(), CliError> {
         self.push_expiring(id, value, None)
     }
@@ -121,15 +133,24 @@ impl Upload<'_> {
     ) -> Result<(), CliError> {
         self.totals.writes += u64::from(value.is_some());
         self.totals.deletes += u64::from(value.is_none());
-        match SizedDocument::new(id, value).map(|item| item.expiring(ttl)) {
-            Err(error) => self.report_failure(&format!("{id}: {error}")),
-            Ok(_) if self.is_dry_run && self.remote.as_json => {}
-            Ok(_) if self.is_dry_run => print(format_args!("{} {id}", value.map_or("delete", |_| "write")))?,
-            Ok(item) if id.collection().starts_with(OWN_COLLECTIONS) => self.records.push(item),
-            Ok(item) if item.bytes > BATCH_BYTES_MAX => self.send_large(id, item)?,
-            Ok(item) => self.add(item)?,
+
+        let item = match SizedDocument::new(id, value) {
+            Ok(item) => item.expiring(ttl),
+            Err(error) => {
+                self.report_failure(&format!("{id}: {error}"));
+                return Ok(());
+            }
+        };
+
+        if self.is_dry_run {
+            let verb = if value.is_some() { "write" } else { "delete" };
+            return if self.remote.as_json { Ok(()) } else { print(format_args!("{verb} {id}")) };
         }
-        Ok(())
+        if id.collection().starts_with(OWN_COLLECTIONS) {
+            self.records.push(item);
+            return Ok(());
+        }
+        if item.bytes > BATCH_BYTES_MAX { self.send_large(id, item) } else { self.add(item) }
     }
 
     /// Reports a saved token or share that the cluster has revoked. It counts as a write that was skipped.
@@ -150,44 +171,56 @@ impl Upload<'_> {
         self.report_failure(why);
     }
 
+    /// Sends the current batch, and returns whether no document has failed yet.
     pub(super) fn has_succeeded_so_far(&mut self) -> Result<bool, CliError> {
-        self.flush().map(|()| self.totals.failed == 0)
+        self.flush()?;
+        Ok(self.totals.failed == 0)
     }
 
+    /// Sends the remaining documents, then the system records, and prints the totals.
     pub(super) fn finish(mut self) -> Result<(), CliError> {
         self.flush()?;
-        std::mem::take(&mut self.records).into_iter().try_for_each(|item| self.add(item))?;
+        for record in std::mem::take(&mut self.records) {
+            self.add(record)?;
+        }
         self.flush()?;
+
         let Totals { writes, deletes, changed, skipped, failed, .. } = self.totals;
         if !self.is_dry_run {
             self.totals.unchanged = (writes + deletes).saturating_sub(changed + skipped + failed);
         }
-        let kept = self.totals.unchanged;
-        let skips = if skipped > 0 { format!(", {skipped} skipped") } else { String::new() };
-        print(match (self.remote.as_json, self.is_dry_run) {
-            (true, _) => json!(self.totals).to_string(),
-            (false, true) if kept > 0 => {
-                let writes = writes - kept;
-                format!("{writes} to write, {deletes} to delete, {kept} already equal{skips}; nothing was changed")
-            }
-            (false, true) => format!("{writes} to write, {deletes} to delete{skips}; nothing was changed"),
-            (false, false) => {
-                format!("{writes} to write, {deletes} to delete: {changed} changed, {kept} unchanged{skips}")
-            }
-        })?;
+        print(self.summary())?;
         if failed == 0 { Ok(()) } else { Err(failure(format!("{failed} failed; it is safe to repeat the command"))) }
+    }
+
+    fn summary(&self) -> String {
+        if self.remote.as_json {
+            return json!(self.totals).to_string();
+        }
+
+        let Totals { writes, deletes, changed, unchanged: kept, skipped, .. } = self.totals;
+        let skips = if skipped > 0 { format!(", {skipped} skipped") } else { String::new() };
+        if !self.is_dry_run {
+            format!("{writes} to write, {deletes} to delete: {changed} changed, {kept} unchanged{skips}")
+        } else if kept > 0 {
+            let writes = writes - kept;
+            format!("{writes} to write, {deletes} to delete, {kept} already equal{skips}; nothing was changed")
+        } else {
+            format!("{writes} to write, {deletes} to delete{skips}; nothing was changed")
+        }
     }
 
     fn add(&mut self, item: SizedDocument) -> Result<(), CliError> {
         if self.batch.len() == RESTORES_MAX || self.batch_bytes + item.bytes > BATCH_BYTES_MAX {
             self.flush()?;
         }
+        // The extra byte is the comma before the next document.
         self.batch_bytes += item.bytes + 1;
         self.batch.push(item.document);
         Ok(())
     }
 
-    /// Earlier releases refuse the request. That must not stop the other documents.
+    /// Sends a document that exceeds a batch. Earlier releases refuse it, which must not stop the other documents.
     fn send_large(&mut self, id: &DocumentId, item: SizedDocument) -> Result<(), CliError> {
         self.flush()?;
         match self.send(vec![item.document], item.bytes) {
@@ -217,8 +250,11 @@ impl Upload<'_> {
         let timeout = SILENCE_TIMEOUT + BODY_TIMEOUT * u32::try_from(bytes / BODY_BYTES_MAX).unwrap_or_default();
         let ask = request(Method::POST, "/api/restore", &build!(RestoreRequest { documents }))?.waiting(timeout);
         let outcome = self.remote.runtime.block_on(receive::<RestoreOutcome>(&self.remote.client, ask))?;
+
         self.totals.changed += outcome.changed as u64;
-        outcome.failed.iter().for_each(|why| self.report_failure(why));
+        for why in &outcome.failed {
+            self.report_failure(why);
+        }
         for id in &outcome.skipped {
             self.report_revoked(&format!("the {} {id}", if id.contains(SHARES) { "share" } else { "token" }));
         }
@@ -248,15 +284,17 @@ pub(super) struct SizedDocument {
 }
 
 impl SizedDocument {
-    /// `None` deletes. Fails if no request can carry the value.
+    /// Encodes a write, or a delete if `value` is `None`. Fails if no request can carry the value.
     pub(super) fn new(id: &DocumentId, value: Option<&Value>) -> Result<Self, String> {
         let zone = match id.scope() {
             Scope::Global => None,
             Scope::Zone(zone) => Some(zone.to_string()),
         };
         let value = value.map(|value| value.as_object().cloned().ok_or("not a JSON object")).transpose()?;
-        let (collection, key) = (id.collection().to_owned(), id.key().to_owned());
+        let collection = id.collection().to_owned();
+        let key = id.key().to_owned();
         let document = build!(SavedDocument { zone, collection, key, delete: value.is_none(), value });
+
         let bytes = serde_json::to_vec(&document).map_err(|error| error.to_string())?.len();
         if bytes > DOCUMENT_TEXT_BYTES_MAX - ENVELOPE_BYTES {
             return Err(format!("larger than one request of {DOCUMENT_TEXT_BYTES_MAX} bytes"));

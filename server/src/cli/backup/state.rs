@@ -8,6 +8,7 @@ use clap::Subcommand;
 use knot_domain::accounts::{
     GROUPS, OWN_COLLECTIONS, PASSWORDS, PORTABLE, ROLES, SHARES, USERS, is_portable, portable_value,
 };
+use knot_domain::backup::BackupReader;
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, EditRefused, Scope};
 use knot_engine::{Boot, NodeId, Wall};
 use knot_formats::json;
@@ -63,13 +64,15 @@ pub(in crate::cli) fn run(command: StateCommand) -> Result<(), CliError> {
     match command {
         StateCommand::Get { out, client } => get(&Remote::new(&client)?, &out),
         StateCommand::Set { file, dry_run, consent, client } => {
-            set(&Remote::new(&client)?, Wanted::read(&file)?, dry_run, consent)
+            set(&Remote::new(&client)?, DesiredState::read(&file)?, dry_run, consent)
         }
     }
 }
 
+/// The values of documents, by collection and key.
 type Collections = BTreeMap<String, BTreeMap<String, Value>>;
 
+/// The output of `knot state get`. `knot_state` is the version of its format.
 #[derive(Default, Serialize)]
 struct StateFile {
     knot_state: u32,
@@ -78,6 +81,18 @@ struct StateFile {
     system: Collections,
 }
 
+impl StateFile {
+    fn insert(&mut self, id: &DocumentId, value: Value) {
+        let collections = match Section::from_id(id) {
+            Section::Documents => &mut self.documents,
+            Section::Zone(zone) => self.zones.entry(zone).or_default(),
+            Section::System => &mut self.system,
+        };
+        collections.entry(id.collection().to_owned()).or_default().insert(id.key().to_owned(), value);
+    }
+}
+
+/// A part of the file that `knot state set` replaces as a whole.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Section {
     Documents,
@@ -86,7 +101,7 @@ enum Section {
 }
 
 impl Section {
-    fn of(id: &DocumentId) -> Self {
+    fn from_id(id: &DocumentId) -> Self {
         match id.scope() {
             _ if id.collection().starts_with(OWN_COLLECTIONS) => Self::System,
             Scope::Global => Self::Documents,
@@ -99,7 +114,9 @@ fn get(remote: &Remote, out: &Path) -> Result<(), CliError> {
     let mut backup = remote.backup()?;
     let zone = backup.manifest().zone.clone();
     let zones = BTreeMap::from([(zone.clone(), Collections::new())]);
-    let (mut state, mut bytes) = (StateFile { knot_state: FORMAT, zones, ..StateFile::default() }, 0);
+    let mut state = StateFile { knot_state: FORMAT, zones, ..StateFile::default() };
+
+    let mut bytes = 0;
     while let Some(document) = next_document(&mut backup)? {
         let id = document.id();
         if !is_portable(id) || !id.scope().is_held_in(&zone) {
@@ -108,15 +125,11 @@ fn get(remote: &Remote, out: &Path) -> Result<(), CliError> {
         let Some(value) = portable_value(id, value_of(&document)?) else { continue };
         bytes += id.key().len() + value.to_string().len();
         ensure_fits(bytes)?;
-        let collections = match Section::of(id) {
-            Section::Documents => &mut state.documents,
-            Section::Zone(zone) => state.zones.entry(zone).or_default(),
-            Section::System => &mut state.system,
-        };
-        collections.entry(id.collection().to_owned()).or_default().insert(id.key().to_owned(), value);
+        state.insert(id, value);
     }
     // Setting an incomplete state would delete the missing documents.
     ensure_complete(&backup)?;
+
     let text = serde_json::to_string_pretty(&state).map_err(failure)? + "\n";
     ensure_fits(text.len())?;
     let unwritable = |source| CliError::Io { what: "cannot write the state".to_owned(), source };
@@ -125,7 +138,7 @@ fn get(remote: &Remote, out: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
-fn set(remote: &Remote, mut wanted: Wanted, is_dry_run: bool, consent: Consent) -> Result<(), CliError> {
+fn set(remote: &Remote, mut wanted: DesiredState, is_dry_run: bool, consent: Consent) -> Result<(), CliError> {
     let mut backup = remote.backup()?;
     let zone = backup.manifest().zone.clone();
     if let Some(id) = wanted.values.keys().find(|id| !id.scope().is_held_in(&zone)) {
@@ -133,46 +146,32 @@ fn set(remote: &Remote, mut wanted: Wanted, is_dry_run: bool, consent: Consent) 
             "{id}: this server is in zone {zone}; use a server in that zone, or rename it in `zones`"
         )));
     }
-    let (mut surplus, mut before, mut after) = (BTreeSet::new(), Access::default(), Access::default());
-    wanted.values.iter().for_each(|(id, value)| after.insert(id, value));
-    while let Some(document) = next_document(&mut backup)? {
-        let id = document.id();
-        if !is_portable(id) || !id.scope().is_held_in(&zone) || !wanted.sections.contains(&Section::of(id)) {
-            continue;
-        }
-        let held = value_of(&document)?;
-        before.insert(id, &held);
-        let Some(held) = portable_value(id, held) else { continue };
-        if !wanted.values.contains_key(id) {
-            surplus.insert(id.clone());
-        } else if wanted.values.get(id) == Some(&held) {
-            wanted.values.remove(id);
-        }
-    }
-    for (id, value) in &wanted.values {
-        if !is_addressable(id) {
-            return Err(invalid(&format!("{id}: `.` and `..` are not valid names")));
-        }
-        check_writable(id, value).map_err(|why| invalid(&format!("{id}: {why}")))?;
-    }
+
+    let plan = wanted.compare(&mut backup, &zone)?;
+    wanted.ensure_writable()?;
     if wanted.sections.iter().any(|section| matches!(section, Section::Zone(_))) {
         warn_of_other_zones("this command", backup.manifest(), "their documents stay as they are");
     }
-    before.lockout(&after).confirm(consent, is_dry_run, "nothing was changed")?;
+    plan.before.lockout(&plan.after).confirm(consent, is_dry_run, "nothing was changed")?;
+
     let mut upload = remote.upload(is_dry_run);
     for (id, value) in &wanted.values {
-        match before.revoked(id) {
+        match plan.before.revoked(id) {
             Some(revoked) => upload.skip_revoked(&revoked),
             None => upload.push(id, Some(value))?,
         }
     }
-    // A renamed document must keep one copy.
+
+    // A failed write cancels the deletes, because a renamed document must keep one copy.
     if upload.has_succeeded_so_far()? {
-        surplus.iter().try_for_each(|id| upload.push(id, None))?;
+        for id in &plan.surplus {
+            upload.push(id, None)?;
+        }
     }
     upload.finish()
 }
 
+/// Predicts whether the server accepts this value, by writing it to an empty document.
 pub(super) fn check_writable(id: &DocumentId, value: &Value) -> Result<(), String> {
     let required = match id.collection() {
         USERS => Some("username"),
@@ -180,32 +179,46 @@ pub(super) fn check_writable(id: &DocumentId, value: &Value) -> Result<(), Strin
         PASSWORDS => Some("hash"),
         _ => None,
     };
-    if let Some(field) = required.filter(|field| value[*field].as_str().is_none_or(str::is_empty)) {
+    if let Some(field) = required
+        && value[field].as_str().is_none_or(str::is_empty)
+    {
         return Err(format!("`{field}` must be text, as `knot state get` prints it"));
     }
+
     let actor = Actor::new(NodeId([0; 16]), &Boot([0; 16]), id, 0);
     let trial = AutomergeDocument::new(id).edit(&actor, &Edit::Put(value.clone()), false, Wall(0));
     let checked = match trial {
         // The server writes a document in several changes, but not a system record.
-        Err(EditRefused::TooLarge) if Section::of(id) != Section::System => check_document(value),
+        Err(EditRefused::TooLarge) if Section::from_id(id) != Section::System => check_document(value),
         trial => trial.map(drop),
     };
     checked.map_err(|error| error.to_string())?;
     SizedDocument::new(id, Some(value)).map(drop)
 }
 
+/// The input of `knot state set`.
 #[derive(Default)]
-struct Wanted {
-    /// Absent sections stay as they are.
+struct DesiredState {
+    /// The sections that the input has. All others stay as they are.
     sections: BTreeSet<Section>,
     values: BTreeMap<DocumentId, Value>,
 }
 
-impl Wanted {
+/// The effects of `knot state set` beyond its writes.
+#[derive(Default)]
+struct Plan {
+    /// The documents to delete, because the input has their section and lacks them.
+    surplus: BTreeSet<DocumentId>,
+    before: Access,
+    after: Access,
+}
+
+impl DesiredState {
     fn read(file: &Path) -> Result<Self, CliError> {
         let mut bytes = Vec::new();
         let read = read_from(file)?.take(STATE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
         ensure_fits(read.map_err(|error| failure(format!("cannot read {}: {error}", file.display())))?)?;
+
         let state = json::read(&bytes).map_err(|error| format!("the state is not valid JSON: {error}; {}", error.hint));
         state.and_then(Self::parse).map_err(|why| invalid(&why))
     }
@@ -214,6 +227,7 @@ impl Wanted {
         if state["knot_state"].as_f64() != Some(FORMAT.into()) {
             return Err(format!("expected the output of `knot state get`, an object with \"knot_state\": {FORMAT}"));
         }
+
         let mut wanted = Self::default();
         for (name, value) in object(state, "state")? {
             match name.as_str() {
@@ -222,7 +236,8 @@ impl Wanted {
                 "system" => wanted.add(Section::System, &Scope::Global, object(value, &name)?)?,
                 "zones" => {
                     for (zone, value) in object(value, &name)? {
-                        let (scope, collections) = (Scope::Zone(zone.as_str().into()), object(value, &zone)?);
+                        let scope = Scope::Zone(zone.as_str().into());
+                        let collections = object(value, &zone)?;
                         wanted.add(Section::Zone(zone), &scope, collections)?;
                     }
                 }
@@ -237,7 +252,7 @@ impl Wanted {
             for (key, value) in object(documents, &collection)? {
                 let id = DocumentId::new(scope.clone(), &collection, &key);
                 let id = id.map_err(|error| format!("{scope}/{collection}/{key}: {error}"))?;
-                if Section::of(&id) != section || !is_portable(&id) {
+                if Section::from_id(&id) != section || !is_portable(&id) {
                     return Err(format!(
                         "{id}: `knot.` collections belong in `system`, which takes only {}, {SHARES}",
                         PORTABLE.join(", ")
@@ -247,6 +262,41 @@ impl Wanted {
             }
         }
         self.sections.insert(section);
+        Ok(())
+    }
+
+    /// Compares the input with a backup of the server. Afterwards, `values` holds only what differs.
+    fn compare(&mut self, backup: &mut BackupReader<'_>, zone: &str) -> Result<Plan, CliError> {
+        let mut plan = Plan::default();
+        for (id, value) in &self.values {
+            plan.after.insert(id, value);
+        }
+
+        while let Some(document) = next_document(backup)? {
+            let id = document.id();
+            if !is_portable(id) || !id.scope().is_held_in(zone) || !self.sections.contains(&Section::from_id(id)) {
+                continue;
+            }
+            let held = value_of(&document)?;
+            plan.before.insert(id, &held);
+
+            let Some(held) = portable_value(id, held) else { continue };
+            if !self.values.contains_key(id) {
+                plan.surplus.insert(id.clone());
+            } else if self.values.get(id) == Some(&held) {
+                self.values.remove(id);
+            }
+        }
+        Ok(plan)
+    }
+
+    fn ensure_writable(&self) -> Result<(), CliError> {
+        for (id, value) in &self.values {
+            if !is_addressable(id) {
+                return Err(invalid(&format!("{id}: `.` and `..` are not valid names")));
+            }
+            check_writable(id, value).map_err(|why| invalid(&format!("{id}: {why}")))?;
+        }
         Ok(())
     }
 }

@@ -1,4 +1,6 @@
 //! Sorts the documents in a folder of segments into intact, doubtful and lost ones.
+//!
+//! A document is *doubtful* if it is readable, but a lost write may have changed or deleted it.
 
 use std::fmt::Write;
 use std::fs;
@@ -18,16 +20,24 @@ use crate::cli::backup::files::failure;
 use crate::cli::error::CliError;
 use crate::cli::output::printable;
 
-/// For each of doubtful and lost.
+/// The most names in each of the lists of doubtful and lost documents.
 const NAMES_MAX: usize = 1_000;
 const NAMES_SHOWN: usize = 10;
 
 /// Receives each entry for a backup, and the value if it is a live document.
 type Visitor<'a> = &'a mut dyn FnMut(&ArchiveEntry, Option<&Value>) -> Result<(), CliError>;
 
+/// A folder of segments, opened read-only.
 pub(super) struct Folder(OfflineStore);
 
-/// Documents include system records. Tombstones count only if they are lost.
+/// Whether a survey passes doubtful documents to its visitor. It counts them either way.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Doubtful {
+    Keep,
+    Skip,
+}
+
+/// What is left in a folder. The counts include system records, and tombstones only if they are lost.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Survey {
     intact: u64,
@@ -61,30 +71,47 @@ impl Folder {
 
     /// The backup has the time of the newest file, and the zone of the documents.
     pub(super) fn manifest(&self) -> Result<Manifest, CliError> {
-        let (storage, mut zone) = (self.0.storage(), "unknown".to_owned());
+        let zone = self.zone()?;
+        let cluster_id = self.cluster_id()?;
+        Ok(Manifest::of_salvage(self.modified_ms()?, zone, cluster_id))
+    }
+
+    /// Returns the zone of the first document that has one.
+    fn zone(&self) -> Result<String, CliError> {
+        let mut zone = "unknown".to_owned();
         let mut find_zone = |key: &[u8], value: &[u8]| {
             let id = Recovered::document_id(key, value);
             let Some(Scope::Zone(name)) = id.as_ref().map(DocumentId::scope) else { return ControlFlow::Continue(()) };
             zone = name.to_string();
             ControlFlow::Break(())
         };
-        storage.for_each_document(&mut find_zone).map_err(failure)?;
+        self.0.storage().for_each_document(&mut find_zone).map_err(failure)?;
+        Ok(zone)
+    }
+
+    /// Returns an empty text if the folder names no cluster.
+    fn cluster_id(&self) -> Result<String, CliError> {
         let mut recovered = Recovered::new(false);
-        if let Some(node) = read_meta(storage, NODE_KEY).map_err(failure)? {
+        if let Some(node) = read_meta(self.0.storage(), NODE_KEY).map_err(failure)? {
             recovered.push(Table::Meta, NODE_KEY, &node).map_err(failure)?;
         }
+        Ok(recovered.cluster().map(|id| id.to_string()).unwrap_or_default())
+    }
+
+    /// Returns the Unix time of the newest file.
+    fn modified_ms(&self) -> Result<i64, CliError> {
         let files = fs::read_dir(self.path()).map_err(failure)?.flatten();
         let newest =
             files.filter_map(|file| file.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()).max();
-        let created_ms = newest.and_then(|since| since.as_millis().try_into().ok()).unwrap_or(0);
-        Ok(Manifest::of_salvage(created_ms, zone, recovered.cluster().map(|id| id.to_string()).unwrap_or_default()))
+        Ok(newest.and_then(|since| since.as_millis().try_into().ok()).unwrap_or(0))
     }
 
     /// Rebuilds each document from its changes.
-    pub(super) fn survey(&self, skips_doubtful: bool, visit: Visitor<'_>) -> Result<Survey, CliError> {
+    pub(super) fn survey(&self, doubtful: Doubtful, visit: Visitor<'_>) -> Result<Survey, CliError> {
         let Self(store) = self;
         let more_may_be_lost = store.doubted_until.is_some();
         let mut survey = Survey { more_may_be_lost, problems: store.problems.clone(), ..Survey::default() };
+
         let snapshot = store.storage().snapshot().map_err(failure)?;
         let scan = |query: &Query| snapshot.scan(query).map(|scan| scan.entries).map_err(failure);
         archive::salvage(&scan, store.doubted_until, &mut |found| {
@@ -96,11 +123,14 @@ impl Folder {
                     return Ok(());
                 }
             };
+
             let (entry, value) = rebuilt(entry);
             survey.count(&entry, is_doubtful);
-            let is_skipped = is_doubtful && skips_doubtful && matches!(entry, ArchiveEntry::Document(_));
+            let is_skipped = is_doubtful && doubtful == Doubtful::Skip && matches!(entry, ArchiveEntry::Document(_));
             if is_skipped { Ok(()) } else { visit(&entry, value.as_ref()) }
         })?;
+
+        // An entry without a name marks the backup as incomplete.
         if survey.more_may_be_lost {
             visit(&ArchiveEntry::Damaged(None), None)?;
         }
@@ -108,28 +138,35 @@ impl Folder {
     }
 }
 
-/// Rows that verify one by one can still be left from different versions of a document's log.
+/// Builds the value of a live document, and marks the entry as damaged if that fails. Rows that verify one by one can
+/// still be left from different versions of a document's log.
 fn rebuilt(entry: ArchiveEntry) -> (ArchiveEntry, Option<Value>) {
     let ArchiveEntry::Document(document) = &entry else { return (entry, None) };
-    match (!document.is_deleted()).then(|| document.value::<AutomergeDocument>()) {
-        Some(None) => (ArchiveEntry::Damaged(Some(document.id().clone())), None),
-        value => (entry, value.flatten()),
+    if document.is_deleted() {
+        return (entry, None);
+    }
+
+    match document.value::<AutomergeDocument>() {
+        Some(value) => (entry, Some(value)),
+        None => (ArchiveEntry::Damaged(Some(document.id().clone())), None),
     }
 }
 
 impl Survey {
     fn count(&mut self, entry: &ArchiveEntry, is_doubtful: bool) {
-        let name =
-            |names: &mut Vec<String>, id: &DocumentId| names.extend((names.len() < NAMES_MAX).then(|| id.to_string()));
         if let ArchiveEntry::Damaged(id) = entry {
             self.lost += 1;
-            id.iter().for_each(|id| name(&mut self.lost_names, id));
+            if let Some(id) = id {
+                note_name(&mut self.lost_names, id);
+            }
         } else if let ArchiveEntry::Document(document) = entry
             && !document.is_deleted()
         {
-            *if is_doubtful { &mut self.doubtful } else { &mut self.intact } += 1;
             if is_doubtful {
-                name(&mut self.doubtful_names, document.id());
+                self.doubtful += 1;
+                note_name(&mut self.doubtful_names, document.id());
+            } else {
+                self.intact += 1;
             }
         }
     }
@@ -142,19 +179,29 @@ impl Survey {
         if as_json {
             return json!(self).to_string();
         }
+
         let mut text =
             format!("{} documents are intact, {} doubtful and {} lost", self.intact, self.doubtful, self.lost);
         if self.more_may_be_lost {
             text.push_str("\nwrites are lost: they may have changed the doubtful documents, and created others");
         }
+
         let lists = [("problem", &self.problems), ("doubtful", &self.doubtful_names), ("lost", &self.lost_names)];
         for (label, lines) in lists {
             // Writing to a string cannot fail.
-            let _ = lines.iter().take(NAMES_SHOWN).try_for_each(|line| write!(text, "\n{label}: {}", printable(line)));
+            for line in lines.iter().take(NAMES_SHOWN) {
+                let _ = write!(text, "\n{label}: {}", printable(line));
+            }
             if lines.len() > NAMES_SHOWN {
                 let _ = write!(text, "\n{label}: more, which --json lists");
             }
         }
         text
+    }
+}
+
+fn note_name(names: &mut Vec<String>, id: &DocumentId) {
+    if names.len() < NAMES_MAX {
+        names.push(id.to_string());
     }
 }

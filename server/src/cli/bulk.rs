@@ -67,6 +67,7 @@ async fn collections(args: &ClientArgs) -> Result<(), CliError> {
     if args.json {
         return print(body);
     }
+
     let mut shown = table(&["COLLECTION", "ZONE", "DOCUMENTS", "SIZE"]);
     for row in client.view::<CollectionList>(&body)?.data {
         let size = row.bytes.map_or_else(|| "-".to_owned(), |bytes| DecimalBytes(bytes).to_string());

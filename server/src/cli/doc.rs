@@ -1,32 +1,29 @@
-//! `knot doc`.
+//! `knot doc`: its command line, and the commands for one document.
 
-use std::collections::BTreeSet;
+mod list;
+mod watch;
+
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use hyper::{Method, StatusCode};
-use knot_api::ExactValue;
-use knot_api::changes::{ChangesQuery, DocumentChange, FeedEvent};
+use knot_api::build;
+use knot_api::changes::ChangesQuery;
 use knot_api::documents::{
-    DocumentPage, EditQuery, HistoryPage, HistoryQuery, INCREMENT, JSON_PATCH, ListQuery, MERGE_PATCH, PAGE_ROWS_MAX,
-    ReadQuery, RecordedChange, WriteResult, collection_path, document_path,
+    EditQuery, HistoryPage, HistoryQuery, INCREMENT, JSON_PATCH, ListQuery, MERGE_PATCH, ReadQuery, RecordedChange,
+    WriteResult, collection_path, document_path,
 };
-use knot_client::{EventStream, EventStreamError, ServerEvent};
 use knot_engine::Wall;
 use knot_formats::timestamp::rfc3339;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::bulk::{self, BulkCommand};
-use super::client::{Ask, Client, ClientArgs};
+use super::client::{Ask, Client, ClientArgs, Reply};
 use super::error::CliError;
-use super::output::{
-    number, print, print_pretty, print_streamed, print_table, printable, shortened, table, warn_of_typos,
-};
+use super::output::{abbreviated, number, print, print_pretty, print_table, printable, table};
 use super::value::{document_body, json_body};
 use super::versions;
-
-const VALUE_CHARACTERS: usize = 60;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DocCommand {
@@ -286,11 +283,11 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
     match command {
         DocCommand::Get { document, conflicts, at, client } => get(&document, conflicts, at, &client).await,
         DocCommand::Put { document, value, as_is, idempotency_key, ttl, options, client } => {
-            let body = document_body(value.as_deref(), as_is)?;
+            let body = Body { media_type: "application/json", text: document_body(value.as_deref(), as_is)? };
             let mut query = options.query();
             query.ttl = ttl;
-            write(Method::PUT, Some(("application/json", body)), (idempotency_key, query), &document, &options, &client)
-                .await
+            let request = WriteRequest { method: Method::PUT, body: Some(body), idempotency_key, query };
+            write(request, &document, &options, &client).await
         }
         DocCommand::Patch {
             document,
@@ -305,24 +302,31 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
             options,
             client,
         } => {
-            let (kind, is_whole) = match (json_patch, increment) {
-                (true, _) => (JSON_PATCH, true),
-                (false, true) => (INCREMENT, true),
-                (false, false) => (MERGE_PATCH, as_is),
+            // Only a merge patch can be the output of `knot doc get`, and need unwrapping.
+            let body = if json_patch {
+                Body { media_type: JSON_PATCH, text: json_body(patch.as_deref())? }
+            } else if increment {
+                Body { media_type: INCREMENT, text: json_body(patch.as_deref())? }
+            } else {
+                Body { media_type: MERGE_PATCH, text: document_body(patch.as_deref(), as_is)? }
             };
-            let patch = patch.as_deref();
-            let body = if is_whole { json_body(patch)? } else { document_body(patch, false)? };
+
             let mut query = options.query();
-            (query.ttl, query.initial_ttl, query.recreate) = (ttl, initial_ttl, recreate);
-            write(Method::PATCH, Some((kind, body)), (idempotency_key, query), &document, &options, &client).await
+            query.ttl = ttl;
+            query.initial_ttl = initial_ttl;
+            query.recreate = recreate;
+            let request = WriteRequest { method: Method::PATCH, body: Some(body), idempotency_key, query };
+            write(request, &document, &options, &client).await
         }
         DocCommand::Bulk(command) => bulk::run(command).await,
         DocCommand::Delete { name, zone, many, options, client } if many.prefix.is_some() => {
-            bulk::delete::run((zone, name), &many, &options.query(), &client).await
+            bulk::delete::run(zone, name, &many, &options.query(), &client).await
         }
         DocCommand::Delete { name, zone, options, client, .. } => {
             let document = Document { name: document_name(&name).map_err(CliError::Usage)?, zone };
-            write(Method::DELETE, None, (None, options.query()), &document, &options, &client).await
+            let request =
+                WriteRequest { method: Method::DELETE, body: None, idempotency_key: None, query: options.query() };
+            write(request, &document, &options, &client).await
         }
         DocCommand::List {
             collection,
@@ -337,37 +341,35 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
             zone,
             client,
         } => {
-            let mut query = ListQuery::default();
-            (query.conditions, query.order, query.fields, query.count) = (conditions, order, fields, count);
-            (query.prefix, query.after, query.conflicts) = (prefix.unwrap_or_default(), after, conflicts);
-            list(&collection_path(zone.as_deref(), &collection), query, limit, &client).await
+            let prefix = prefix.unwrap_or_default();
+            let query = build!(ListQuery { prefix, conditions, conflicts, order, fields, count, after });
+            list::run(&collection_path(zone.as_deref(), &collection), query, limit, &client).await
         }
         DocCommand::History { document, limit, before, client } => {
-            let mut query = HistoryQuery::default();
-            (query.limit, query.before) = (limit, before);
+            let query = build!(HistoryQuery { limit, before });
             history(&document, &query, &client).await
         }
         DocCommand::Diff { document, from, to, client } => {
             versions::diff(&document.path(), &from, to.as_deref(), &client).await
         }
         DocCommand::Watch { collection, prefix, conditions, conflicts, since, values, once, client } => {
-            let mut query = ChangesQuery::default();
-            (query.since, query.collection, query.conditions) = (since, collection, conditions);
-            (query.prefix, query.values, query.conflicts) = (prefix.unwrap_or_default(), values, conflicts);
-            watch(&query, once, &client).await
+            let prefix = prefix.unwrap_or_default();
+            let query = build!(ChangesQuery { collection, prefix, conditions, conflicts, since, values });
+            watch::run(&query, once, &client).await
         }
     }
 }
 
 async fn get(document: &Document, conflicts: bool, at: Option<String>, args: &ClientArgs) -> Result<(), CliError> {
-    let mut query = ReadQuery::default();
-    (query.conflicts, query.at) = (conflicts, at);
+    let query = build!(ReadQuery { conflicts, at });
     let reply = Client::from_args(args)?.ask(Ask::new(Method::GET, document.path()).parameters(&query)?).await?;
     if !args.json {
         return print_pretty(&reply.body);
     }
+
     let mut answer = json!({"collection": document.name.collection, "key": document.name.key, "etag": reply.etag});
     match (answer.as_object_mut(), reply.body) {
+        // With `--conflicts`, the body already has the document in its field `value`.
         (Some(answer), Value::Object(body)) if conflicts => answer.extend(body),
         (Some(answer), value) => {
             answer.insert("value".to_owned(), value);
@@ -377,37 +379,48 @@ async fn get(document: &Document, conflicts: bool, at: Option<String>, args: &Cl
     print(answer)
 }
 
-async fn write(
+/// A put, patch or delete of one document.
+struct WriteRequest {
     method: Method,
-    body: Option<(&'static str, String)>,
-    (idempotency_key, query): (Option<String>, EditQuery),
+    body: Option<Body>,
+    idempotency_key: Option<String>,
+    query: EditQuery,
+}
+
+struct Body {
+    media_type: &'static str,
+    text: String,
+}
+
+/// Sends a write, and prints its effect. Fails if too few replicas confirm it, although it is stored.
+async fn write(
+    request: WriteRequest,
     document: &Document,
     options: &WriteOptions,
     args: &ClientArgs,
 ) -> Result<(), CliError> {
-    let deleting = method == Method::DELETE;
+    let WriteRequest { method, body, idempotency_key, query } = request;
+    let is_delete = method == Method::DELETE;
     let mut ask = Ask::new(method, document.path())
         .parameters(&query)?
         .header("idempotency-key", idempotency_key.as_deref())?
         .header("if-match", options.if_match.as_deref().map(quoted).as_deref())?
         .header("if-none-match", options.if_none_match.as_deref().map(quoted).as_deref())?
         .waiting(Duration::from_millis(options.timeout.unwrap_or(0)));
-    if let Some((kind, body)) = body {
-        ask = ask.body(kind, body);
+    if let Some(body) = body {
+        ask = ask.body(body.media_type, body.text);
     }
     let reply = Client::from_args(args)?.ask(ask).await?;
+
     // The status says that the write is stored, so an unexpected body must not fail the command.
     let result = WriteResult::deserialize(&reply.body).ok();
     if args.json {
         print(&reply.body)?;
     } else {
-        let etag = reply.etag.as_deref().or(result.as_ref().map(|result| result.etag.as_str())).unwrap_or("-");
-        let DocumentName { collection, key } = &document.name;
-        if let Some(total) = result.as_ref().and_then(|result| result.total) {
-            eprintln!("total: {total}");
-        }
-        print(format_args!("{collection}/{key} {} {}", effect(deleting, result.as_ref()), printable(etag)))?;
+        let effect = if is_delete { "deleted" } else { effect(result.as_ref()) };
+        print_write(&document.name, effect, &reply, result.as_ref())?;
     }
+
     if reply.status == StatusCode::ACCEPTED {
         return Err(CliError::NotReplicated {
             held_by: result.map_or(0, |result| result.held_by as u64),
@@ -417,72 +430,23 @@ async fn write(
     Ok(())
 }
 
-fn effect(deleting: bool, result: Option<&WriteResult>) -> &'static str {
+fn print_write(name: &DocumentName, effect: &str, reply: &Reply, result: Option<&WriteResult>) -> Result<(), CliError> {
+    if let Some(total) = result.and_then(|result| result.total) {
+        eprintln!("total: {total}");
+    }
+
+    let etag = reply.etag.as_deref().or(result.map(|result| result.etag.as_str())).unwrap_or("-");
+    let DocumentName { collection, key } = name;
+    print(format_args!("{collection}/{key} {effect} {}", printable(etag)))
+}
+
+/// The word for what a put or a patch has done.
+fn effect(result: Option<&WriteResult>) -> &'static str {
     match result {
-        _ if deleting => "deleted",
         Some(WriteResult { created: true, .. }) => "created",
         Some(WriteResult { changed: false, .. }) => "unchanged",
         _ => "changed",
     }
-}
-
-/// A page's rows as the server sent them, with the fields that this release does not know.
-#[derive(Deserialize)]
-struct RawRows {
-    data: Vec<ExactValue>,
-}
-
-async fn list(path: &str, mut query: ListQuery, limit: u32, args: &ClientArgs) -> Result<(), CliError> {
-    let client = Client::from_args(args)?;
-    warn_of_typos(&query.conditions, query.order.as_deref());
-    let (mut left, mut count, mut is_incomplete) = (usize::try_from(limit).unwrap_or(usize::MAX), None, false);
-    let last = if query.conflicts { "CONFLICTS" } else { "VALUE" };
-    let (mut raw, mut shown, mut damaged) = (Vec::new(), table(&["KEY", "MODIFIED", "ETAG", last]), BTreeSet::new());
-    loop {
-        query.limit = Some(left.min(PAGE_ROWS_MAX));
-        let body = client.ask(Ask::new(Method::GET, path.to_owned()).parameters(&query)?).await?.body;
-        let page: DocumentPage<ExactValue> = client.view(&body)?;
-        if args.json {
-            raw.extend(client.view::<RawRows>(&body)?.data.into_iter().map(Value::from));
-        } else {
-            for row in &page.data {
-                let places: Vec<String> = row.conflicts.iter().map(|conflict| printable(&conflict.pointer)).collect();
-                let value = row.value.as_ref().map_or("-".to_owned(), ToString::to_string);
-                let value = shortened(&if query.conflicts { places.join(" ") } else { value }, VALUE_CHARACTERS);
-                shown.add_row([printable(&row.key), printable(&row.modified), abbreviated(&row.etag), value]);
-            }
-        }
-        damaged.extend(page.damaged.iter().map(|key| printable(key)));
-        is_incomplete |= page.incomplete;
-        // A page can be empty although more follow.
-        let has_advanced = page.next > query.after;
-        (query.after, left) = (page.next, left.saturating_sub(page.data.len()));
-        (query.count, count) = (false, count.or(page.count));
-        if !has_advanced || left == 0 {
-            break;
-        }
-    }
-    for key in damaged {
-        eprintln!("{key} is damaged on this server and left out: see `knot cluster damaged list`");
-    }
-    if is_incomplete {
-        eprintln!("warning: {UNNAMED_DAMAGE}");
-    }
-    if args.json {
-        let mut answer = json!({"data": raw, "next": query.after});
-        if let Some(count) = count {
-            answer["count"] = count.into();
-        }
-        return print(answer);
-    }
-    print_table(shown)?;
-    if let Some(count) = count {
-        eprintln!("matching documents: {count}");
-    }
-    if let Some(after) = query.after {
-        eprintln!("more results: continue with --after '{}'", printable(&after));
-    }
-    Ok(())
 }
 
 async fn history(document: &Document, query: &HistoryQuery, args: &ClientArgs) -> Result<(), CliError> {
@@ -491,6 +455,7 @@ async fn history(document: &Document, query: &HistoryQuery, args: &ClientArgs) -
     if args.json {
         return print(body);
     }
+
     let page: HistoryPage = client.view(&body)?;
     let mut shown = table(&["TIME", "KIND", "NODE", "SEQ", "HASH", "USER"]);
     for change in &page.data {
@@ -504,6 +469,7 @@ async fn history(document: &Document, query: &HistoryQuery, args: &ClientArgs) -
         ]);
     }
     print_table(shown)?;
+
     if let Some(next) = page.next {
         eprintln!("earlier changes: --before {next}");
     } else if page.start > 0 {
@@ -519,66 +485,6 @@ fn kind(change: &RecordedChange) -> String {
         Some(_) if change.dropped => format!("{kind}, dropped"),
         Some(_) => format!("{kind}, in quarantine"),
     }
-}
-
-/// The start of a hash or id.
-fn abbreviated(text: &str) -> String {
-    shortened(&printable(text), 12)
-}
-
-/// Ends when the connection does, so that a script can decide how to resume.
-async fn watch(query: &ChangesQuery, once: bool, args: &ClientArgs) -> Result<(), CliError> {
-    let client = Client::from_args(args)?;
-    warn_of_typos(&query.conditions, query.order.as_deref());
-    let answer = client.send(Ask::new(Method::GET, "/api/changes".to_owned()).parameters(query)?).await?;
-    let (mut events, mut last) = (EventStream::new(answer.body), None);
-    loop {
-        let event = match events.next().await {
-            Ok(event) => event,
-            Err(error @ EventStreamError::Invalid) => return Err(client.malformed(error.to_string()).into()),
-            Err(error) => return Err(ended(error.to_string(), &last)),
-        };
-        match FeedEvent::parse(&event.name, &event.data).map_err(|error| client.malformed(error.to_string()))? {
-            Some(FeedEvent::Change(_) | FeedEvent::Leave(_)) if args.json => print_streamed(with_id(&event))?,
-            Some(FeedEvent::Change(change)) => print_streamed(change_line(&change))?,
-            Some(FeedEvent::Leave(change)) => print_streamed(change_line(&change) + "  does not match")?,
-            Some(FeedEvent::SnapshotEnd(_)) if once => {
-                if let Some(id) = event.id.or(last) {
-                    eprintln!("later changes: --since {}", printable(&id));
-                }
-                return Ok(());
-            }
-            Some(FeedEvent::Reset(_)) if event.id.is_none() => {
-                return Err(ended("this reader was too far behind, or the server is overloaded".to_owned(), &last));
-            }
-            Some(FeedEvent::Reset(reset)) => eprintln!("the feed starts over: {}", printable(&reset.reason)),
-            // Markers, heartbeats and unknown events.
-            _ => {}
-        }
-        last = event.id.or(last);
-    }
-}
-
-/// The event's data as the server sent it, plus its id. A `leave` also gets `"matches": false`.
-fn with_id(event: &ServerEvent) -> Value {
-    let mut data = ExactValue::parse(event.data.as_bytes()).unwrap_or_default();
-    if let (Some(data), Some(id)) = (data.as_object_mut(), &event.id) {
-        data.insert("id".to_owned(), id.as_str().into());
-        data.extend((event.name == "leave").then(|| ("matches".to_owned(), false.into())));
-    }
-    data
-}
-
-fn change_line(change: &DocumentChange<ExactValue>) -> String {
-    let DocumentChange { sequence, scope, collection, key, .. } = change;
-    let state = if change.deleted { "deleted".to_owned() } else { abbreviated(&change.etag) };
-    let state = if change.expired { state + " (expired)" } else { state };
-    let value = change.value.as_ref().map(|value| format!("  {value}")).unwrap_or_default();
-    printable(&format!("{sequence}  {scope}  {collection}/{key}  {state}")) + &value
-}
-
-fn ended(reason: String, last: &Option<String>) -> CliError {
-    CliError::WatchEnded { reason, last: last.as_deref().map(printable) }
 }
 
 impl WriteOptions {

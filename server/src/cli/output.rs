@@ -35,6 +35,7 @@ pub(super) fn is_confirmed(question: &str) -> bool {
     if !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
         return false;
     }
+
     eprint!("{question} [y/N] ");
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer).is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
@@ -62,6 +63,7 @@ pub(super) fn print_table(mut table: Table) -> Result<(), CliError> {
     print(table.trim_fmt())
 }
 
+/// A cell that is aligned to the right.
 pub(super) fn number(text: String) -> Cell {
     Cell::new(text).set_alignment(CellAlignment::Right)
 }
@@ -87,7 +89,13 @@ pub(super) fn shortened(text: &str, characters: usize) -> String {
     }
 }
 
-/// The command judges the query itself, so that it also warns with a server of an earlier release.
+/// The start of a hash or id.
+pub(super) fn abbreviated(text: &str) -> String {
+    shortened(&printable(text), 12)
+}
+
+/// Warns of likely mistakes in a query. The command judges it itself, so that this also works with a server of an
+/// earlier release.
 pub(super) fn warn_of_typos(conditions: &[String], order: Option<&str>) {
     for warning in knot_domain::documents::search::Outline::of(conditions, order).warnings {
         eprintln!("warning: {}", printable(&warning));

@@ -19,7 +19,7 @@ pub(super) struct LastLogin {
 }
 
 impl LastLogin {
-    /// `None` after a logout.
+    /// Returns the latest login, unless a logout has removed its session.
     pub(super) fn read() -> Option<Self> {
         let last: Self = serde_json::from_slice(&fs::read(folder()?.join(LAST_LOGIN_FILE)).ok()?).ok()?;
         saved_session(last.urls.first()?).and(Some(last))
@@ -36,15 +36,20 @@ pub(super) fn saved_session(url: &str) -> Option<String> {
 
 /// Where the CLI keeps its files.
 pub(super) fn folder() -> Option<PathBuf> {
-    let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let folder = set("XDG_CONFIG_HOME").or_else(|| Some(set("HOME")?.join(".config")))?;
+    let folder = path_variable("XDG_CONFIG_HOME").or_else(|| Some(path_variable("HOME")?.join(".config")))?;
     Some(folder.join("knot"))
+}
+
+/// Reads a path from the environment. An empty variable counts as unset.
+pub(super) fn path_variable(name: &str) -> Option<PathBuf> {
+    std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
 fn file() -> Option<PathBuf> {
     Some(folder()?.join("sessions.json"))
 }
 
+/// Returns the tokens of the saved sessions, by server URL.
 pub(super) fn read() -> Result<BTreeMap<String, String>, CliError> {
     let Some(path) = file() else { return Ok(BTreeMap::new()) };
     match fs::read(&path) {
@@ -63,6 +68,7 @@ fn save(path: Option<PathBuf>, content: &impl Serialize) -> Result<(), CliError>
     let Some(path) = path else {
         return Err(CliError::Usage("there is no home folder to keep the session in: set HOME".to_owned()));
     };
+
     let failed = |source| CliError::Io { what: format!("cannot write {}", path.display()), source };
     path.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
     serde_json::to_vec(content).map_err(Into::into).and_then(|json| write_private(&path, &json)).map_err(failed)

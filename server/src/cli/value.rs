@@ -1,4 +1,6 @@
 //! JSON input of `knot doc put` and `knot doc patch`.
+//!
+//! Other commands print a document inside an *envelope*: an object with its key, its ETag and the field `value`.
 
 use knot_formats::json;
 use serde_json::{Map, Value};
@@ -8,6 +10,7 @@ use super::input::body_of;
 
 const ETAG_CHARACTERS: usize = 32;
 
+/// Reads the text that an argument gives or names, and checks that it is JSON.
 pub(super) fn json_body(argument: Option<&str>) -> Result<String, CliError> {
     let body = body_of(argument).map_err(|source| CliError::Io {
         what: format!("cannot read {}", argument.unwrap_or("stdin").trim_start_matches('@')),
@@ -19,7 +22,7 @@ pub(super) fn json_body(argument: Option<&str>) -> Result<String, CliError> {
     }
 }
 
-/// Unwraps a document from the output of another command.
+/// Like [`json_body`], but takes the document out of an envelope, unless `as_is` is set.
 pub(super) fn document_body(argument: Option<&str>, as_is: bool) -> Result<String, CliError> {
     let body = json_body(argument)?;
     if as_is || !body.contains("\"value\"") {
@@ -29,6 +32,7 @@ pub(super) fn document_body(argument: Option<&str>, as_is: bool) -> Result<Strin
     if !is_envelope(&fields) {
         return Ok(body);
     }
+
     eprintln!("the input looks like `knot doc` output: using its `value` field (--as-is keeps everything)");
     Ok(fields.get("value").map_or(body, Value::to_string))
 }
@@ -42,14 +46,16 @@ const ENVELOPES: [&[&str]; 5] = [
     &["sequence", "scope", "collection", "key", "etag", "deleted"],
 ];
 
+/// Requires the exact fields and types of an envelope, because unwrapping a real document would drop its other fields.
 fn is_envelope(fields: &Map<String, Value>) -> bool {
     let has_form = ENVELOPES
         .iter()
         .any(|form| form.len() + 1 == fields.len() && form.iter().all(|name| fields.contains_key(*name)));
-    let is_etag = |etag: &str| {
-        etag.len() == ETAG_CHARACTERS && etag.bytes().all(|byte| byte.is_ascii_hexdigit() && !byte.is_ascii_uppercase())
-    };
-    let fits = |(name, value): (&String, &Value)| match name.as_str() {
+    has_form && fields.contains_key("value") && fields.iter().all(|(name, value)| has_envelope_type(name, value))
+}
+
+fn has_envelope_type(field: &str, value: &Value) -> bool {
+    match field {
         "value" => value.is_object(),
         "conflicts" => value.is_array(),
         "revived" | "deleted" => value.is_boolean(),
@@ -57,8 +63,11 @@ fn is_envelope(fields: &Map<String, Value>) -> bool {
         // Past versions have no etag.
         "etag" => value.as_str().map_or(value.is_null(), is_etag),
         _ => value.is_string(),
-    };
-    has_form && fields.contains_key("value") && fields.iter().all(fits)
+    }
+}
+
+fn is_etag(text: &str) -> bool {
+    text.len() == ETAG_CHARACTERS && text.bytes().all(|byte| byte.is_ascii_hexdigit() && !byte.is_ascii_uppercase())
 }
 
 #[cfg(test)]

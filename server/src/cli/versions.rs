@@ -14,11 +14,12 @@ pub(super) async fn diff(path: &str, from: &str, to: Option<&str>, args: &Client
     let before = value(&client, path, Some(from)).await?;
     let after = value(&client, path, to).await?;
     let found = Differences::between(&before, &after);
+
     if args.json {
-        let row = |Difference { pointer, kind, before, after }: Difference| json!({"pointer": pointer, "kind": kind.word(), "before": before, "after": after});
-        let data: Vec<Value> = found.shown.into_iter().map(row).collect();
+        let data: Vec<Value> = found.shown.into_iter().map(to_json).collect();
         return print(json!({"data": data, "more": found.more}));
     }
+
     if found.is_empty() {
         return print("no differences");
     }
@@ -38,6 +39,10 @@ async fn value(client: &Client, path: &str, at: Option<&str>) -> Result<Value, C
         Err(ClientError::Refused { status: StatusCode::GONE, .. }) => Ok(json!({})),
         Err(error) => Err(error.into()),
     }
+}
+
+fn to_json(Difference { pointer, kind, before, after }: Difference) -> Value {
+    json!({"pointer": pointer, "kind": kind.word(), "before": before, "after": after})
 }
 
 fn line(difference: Difference) -> String {

@@ -1,4 +1,7 @@
 //! Parses an import into requests, on a thread that runs ahead of the server.
+//!
+//! A resumed import parses its input from the start. It skips the records that the checkpoint has counted, and compares
+//! their hash with the checkpoint's, so that it notices a changed input.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Seek};
@@ -21,6 +24,7 @@ const FIRST_BATCH_RECORDS: usize = 512;
 const BATCH_BYTES: usize = 6 << 20;
 const READ_BYTES: usize = 64 << 10;
 
+/// The records of one request, and the problems that the parser has found among them.
 #[derive(Default)]
 pub(super) struct Batch {
     /// `None` if no record is valid.
@@ -28,33 +32,38 @@ pub(super) struct Batch {
     pub(super) body: Vec<u8>,
     /// The input line of each record in `body`.
     pub(super) lines: Vec<u64>,
+    /// The input line and the error of each invalid record.
     pub(super) failures: Vec<(u64, String)>,
     pub(super) warnings: Vec<String>,
+    /// The hash of all valid records up to the end of this batch.
     pub(super) digest: [u8; 32],
+    /// How much of the input has been read, for the progress bar.
     pub(super) read_bytes: u64,
 }
 
 pub(super) enum Source {
-    /// Can be read twice.
+    /// A file can be read twice, so the parser surveys it first.
     RegularFile(File),
     Stream(Box<dyn io::Read + Send>),
 }
 
-/// Flags override an export's own names, which override the file name.
+/// Chooses the collection of each record. Flags override an export's own names, which override the file name.
 pub(super) struct Destination {
     pub(super) collection: Option<String>,
     pub(super) zone: Option<String>,
     pub(super) file_stem: Option<String>,
 }
 
+/// Reads the input, and sends its records to the importing task in batches.
 pub(super) struct Batcher {
     parser: Parser,
     destination: Destination,
     resumed: Checkpoint,
     batches: mpsc::Sender<Batch>,
     batch: Batch,
-    /// Set in a dry run.
+    /// A dry run gathers its records here before they enter batches.
     grouping: Option<Grouping>,
+    /// The number of records at which the current batch is full.
     batch_records: usize,
     hasher: blake3::Hasher,
     records: u64,
@@ -64,22 +73,19 @@ pub(super) struct Batcher {
 impl Batcher {
     pub(super) fn new(parser: Parser, destination: Destination, resumed: Checkpoint) -> (Self, mpsc::Receiver<Batch>) {
         let (batches, receiver) = mpsc::channel(1);
-        let (batch, batch_records, hasher) = (Batch::default(), FIRST_BATCH_RECORDS, blake3::Hasher::new());
-        (
-            Self {
-                parser,
-                destination,
-                resumed,
-                batches,
-                batch,
-                grouping: None,
-                batch_records,
-                hasher,
-                records: 0,
-                read_bytes: 0,
-            },
-            receiver,
-        )
+        let batcher = Self {
+            parser,
+            destination,
+            resumed,
+            batches,
+            batch: Batch::default(),
+            grouping: None,
+            batch_records: FIRST_BATCH_RECORDS,
+            hasher: blake3::Hasher::new(),
+            records: 0,
+            read_bytes: 0,
+        };
+        (batcher, receiver)
     }
 
     /// Keeps the records of one document in one request, as a dry run needs.
@@ -87,7 +93,7 @@ impl Batcher {
         Self { grouping: is_on.then(Grouping::default), ..self }
     }
 
-    /// Also sends the records before an error.
+    /// Sends all of the input. If reading fails, it still sends the records before the error.
     pub(super) fn run(mut self, source: Source) -> Result<(), CliError> {
         let input = match source {
             Source::Stream(stream) => stream,
@@ -100,6 +106,7 @@ impl Batcher {
                 Box::new(file)
             }
         };
+
         let result = self.read(BufReader::with_capacity(READ_BYTES, input));
         self.send_groups();
         if self.records > self.resumed.counts.total() {
@@ -115,6 +122,7 @@ impl Batcher {
             self.parser.handle_input((bytes > 0).then_some(chunk));
             input.consume(bytes);
             self.read_bytes += bytes as u64;
+
             while let Some(record) = self.parser.poll_record().map_err(invalid)? {
                 self.add(record)?;
             }
@@ -122,6 +130,7 @@ impl Batcher {
                 break;
             }
         }
+
         if self.records < self.resumed.counts.total() { Err(input_changed()) } else { Ok(()) }
     }
 
@@ -131,11 +140,14 @@ impl Batcher {
             Err(problem) => self.batch.failures.push((line, format!("{:.1000}", problem.to_string()))),
         }
         self.records += 1;
+
         let skipped = self.resumed.counts.total();
         if self.records == skipped && self.hasher.finalize() != self.resumed.digest {
             return Err(input_changed());
         }
+
         if self.records <= skipped {
+            // The earlier run has handled this record. It was needed only for the hash.
             self.batch = Batch::default();
         } else if self.grouping.as_ref().is_some_and(Grouping::is_full) {
             self.batch.warnings.push(format!(
@@ -161,6 +173,7 @@ impl Batcher {
         Ok(())
     }
 
+    /// Adds a record to the batch. A request has one collection, so another collection starts a new batch.
     fn append(&mut self, Encoded { line, collection, text }: Encoded) {
         if self.batch.collection.as_ref().is_some_and(|current| *current != collection) {
             self.flush();
@@ -171,9 +184,12 @@ impl Batcher {
         self.batch.collection = Some(collection);
     }
 
+    /// Moves the records of a dry run into batches, and splits no group between two of them.
     fn send_groups(&mut self) {
         for group in self.grouping.as_mut().map(Grouping::take).unwrap_or_default() {
-            group.into_iter().for_each(|record| self.append(record));
+            for record in group {
+                self.append(record);
+            }
             self.flush_if_full();
         }
     }
@@ -189,6 +205,7 @@ impl Batcher {
         self.batch.warnings.extend(self.parser.take_warnings());
         let digest = self.hasher.finalize().into();
         let batch = Batch { digest, read_bytes: self.read_bytes, ..mem::take(&mut self.batch) };
+        // If the import has stopped, `read` sees the closed channel and ends.
         let _ = self.batches.blocking_send(batch);
         self.batch_records = BATCH_RECORDS.min(2 * self.batch_records);
     }

@@ -7,6 +7,8 @@ use knot_formats::import::Counts;
 use knot_node::storage::write_private;
 use serde::{Deserialize, Serialize};
 
+use crate::cli::sessions::path_variable;
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Checkpoint {
     pub(super) counts: Counts,
@@ -19,10 +21,11 @@ pub(super) struct Checkpoint {
 pub(super) struct CheckpointFile(PathBuf);
 
 impl CheckpointFile {
-    pub(super) fn of(import: &str) -> Option<Self> {
-        let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-        let folder = set("XDG_STATE_HOME").or_else(|| Some(set("HOME")?.join(".local/state")))?;
-        Some(Self(folder.join(format!("knot/import-{:.16}.json", blake3::hash(import.as_bytes()).to_hex().as_str()))))
+    /// Names the file after a text that identifies the import. Returns `None` if the user has no state folder.
+    pub(super) fn for_import(identity: &str) -> Option<Self> {
+        let folder = path_variable("XDG_STATE_HOME").or_else(|| Some(path_variable("HOME")?.join(".local/state")))?;
+        let hash = blake3::hash(identity.as_bytes()).to_hex();
+        Some(Self(folder.join(format!("knot/import-{:.16}.json", hash.as_str()))))
     }
 
     pub(super) fn read(&self) -> Option<Checkpoint> {

@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use hyper::Method;
+use knot_api::build;
 use knot_api::bulk::{self, BulkQuery, BulkSummary, JSON_LINES};
 use knot_api::documents::{ListQuery, PAGE_ROWS_MAX, collection_path};
 use knot_formats::import::Counts;
@@ -14,7 +15,7 @@ use serde_json::value::RawValue;
 
 use crate::cli::client::{Ask, Client};
 use crate::cli::error::CliError;
-use crate::cli::output::printable;
+use crate::cli::output::{printable, warn_of_typos};
 
 const TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -24,9 +25,33 @@ pub(super) struct Collection {
     pub(super) name: String,
 }
 
+/// Selects what [`Collection::list`] returns.
+#[derive(Clone, Copy)]
+pub(super) struct ListOptions<'a> {
+    pub(super) prefix: &'a str,
+    pub(super) conditions: &'a [String],
+    pub(super) with_values: bool,
+}
+
+impl<'a> ListOptions<'a> {
+    /// Selects all keys with this prefix, without their values.
+    pub(super) fn keys(prefix: &'a str) -> Self {
+        Self { prefix, conditions: &[], with_values: false }
+    }
+}
+
+/// The documents that a listing has left out.
+#[derive(Default)]
+pub(super) struct Omissions {
+    pub(super) damaged_keys: Vec<String>,
+    /// The server may also lack documents that it cannot name.
+    pub(super) is_incomplete: bool,
+}
+
+/// The outcome of one bulk request.
 pub(super) struct Written {
     pub(super) counts: Counts,
-    /// By index within the request.
+    /// The index within the request and the error of each failed record.
     pub(super) failures: Vec<(usize, String)>,
 }
 
@@ -66,29 +91,34 @@ impl<'a> RawPage<'a> {
 }
 
 impl Collection {
-    /// Visits the documents in key order. Returns the keys of damaged documents, and whether others may be missing.
+    /// Passes the documents to `visit` in key order, one page at a time.
     pub(super) async fn list(
         &self,
         client: &Client,
-        (prefix, conditions): (&str, &[String]),
-        with_values: bool,
+        options: ListOptions<'_>,
         mut visit: impl FnMut(Vec<RawDocument<'_>>) -> Result<(), CliError>,
-    ) -> Result<(Vec<String>, bool), CliError> {
-        let mut is_incomplete = false;
-        let (mut client, mut query, mut damaged) = (client.clone(), ListQuery::default(), Vec::new());
-        (query.prefix, query.limit, query.values) = (prefix.to_owned(), Some(PAGE_ROWS_MAX), Some(with_values));
-        query.conditions = conditions.to_vec();
-        crate::cli::output::warn_of_typos(conditions, None);
+    ) -> Result<Omissions, CliError> {
+        let mut query = build!(ListQuery {
+            prefix: options.prefix.to_owned(),
+            limit: Some(PAGE_ROWS_MAX),
+            values: Some(options.with_values),
+            conditions: options.conditions.to_vec()
+        });
+        warn_of_typos(options.conditions, None);
+
+        let mut client = client.clone();
+        let mut omissions = Omissions::default();
         loop {
             let body = client.fetch(Ask::new(Method::GET, self.path()).parameters(&query)?).await?;
             let page = RawPage::parse(&body).map_err(|why| client.malformed(why))?;
-            // Another server may lag behind.
+            // All pages must come from one server, because another may lag behind.
             client = client.pinned();
+
             visit(page.data)?;
-            damaged.extend(page.damaged);
-            is_incomplete |= page.incomplete;
+            omissions.damaged_keys.extend(page.damaged);
+            omissions.is_incomplete |= page.incomplete;
             query.after = match page.next {
-                None => return Ok((damaged, is_incomplete)),
+                None => return Ok(omissions),
                 next if next > query.after => next,
                 Some(_) => return Err(client.malformed("the pages do not advance".to_owned()).into()),
             };
@@ -106,11 +136,13 @@ impl Collection {
         let ask = Ask::new(Method::POST, self.path()).parameters(&query)?.body(JSON_LINES, lines).waiting(TIMEOUT);
         let body = client.send(ask).await?.body.read(TIMEOUT).await;
         let body = body.map_err(|_| CliError::NotSo("the response was interrupted".to_owned()))?;
+
         let (failed, summary) = bulk::parse_response(&body).map_err(|error| client.malformed(error.to_string()))?;
         client.causal_tokens().replace(summary.causal.as_deref().unwrap_or_default());
         if !summary.done {
             return Err(CliError::NotSo(message(summary.error, summary.hint)));
         }
+
         let BulkSummary { created, changed, unchanged, deleted, unreplicated, .. } = summary;
         let counts = Counts { created, changed, unchanged, deleted, failed: summary.failed, unreplicated };
         let failures = failed
@@ -135,6 +167,7 @@ fn message(error: Option<String>, hint: Option<String>) -> String {
     printable(&format!("{}; {}", error.as_deref().unwrap_or("-"), hint.as_deref().unwrap_or("-")))
 }
 
+/// Fails if a record has failed, or has not reached the requested number of replicas.
 pub(super) fn ensure_complete(counts: &Counts) -> Result<(), CliError> {
     match (counts.failed, counts.unreplicated) {
         (0, 0) => Ok(()),

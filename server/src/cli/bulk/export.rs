@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use hyper::Method;
+use knot_api::build;
 use knot_api::cluster::MemberList;
 use knot_api::documents::{CollectionList, CollectionsQuery};
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::collection::{Collection, RawDocument};
+use super::collection::{Collection, ListOptions, RawDocument};
 use crate::cli::client::{Ask, Client, ClientArgs};
 use crate::cli::doc::UNNAMED_DAMAGE;
 use crate::cli::error::CliError;
@@ -47,32 +48,64 @@ pub(super) async fn run(args: &ExportArgs) -> Result<(), CliError> {
         Some(name) => vec![Collection { zone: args.zone.clone(), name: name.clone() }],
         None => all_collections(&client).await?,
     };
-    let (mut exported, mut damaged, mut is_incomplete) = (0, 0, false);
+    let prefix = args.prefix.as_deref().unwrap_or_default();
+    let options = ListOptions { prefix, conditions: &args.conditions, with_values: true };
+
+    let mut totals = Totals::default();
     for collection in &collections {
-        let zone = collection.zone.as_ref().map(|zone| format!("\"zone\":{},", json!(zone))).unwrap_or_default();
-        let source = format!("{zone}\"collection\":{}", json!(collection.name));
-        let visit = |page: Vec<RawDocument<'_>>| {
-            exported += page.len();
-            if page.is_empty() { Ok(()) } else { print_streamed(lines(&source, &page)) }
-        };
-        let wanted = (args.prefix.as_deref().unwrap_or_default(), &args.conditions[..]);
-        let (keys, may_lack_more) = match collection.list(&client, wanted, true, visit).await {
-            Err(CliError::Unread) if damaged > 0 || is_incomplete => break,
-            listed => listed?,
-        };
-        is_incomplete |= may_lack_more;
-        for key in keys {
-            damaged += 1;
-            eprintln!("{}", printable(&format!("{key} in {collection} is damaged on this server")));
+        match export_collection(&client, collection, options, &mut totals).await {
+            // A closed output counts as success, which must not hide that documents are missing.
+            Err(CliError::Unread) if totals.damaged > 0 || totals.is_incomplete => break,
+            outcome => outcome?,
         }
     }
+    report(args, totals)
+}
+
+#[derive(Default)]
+struct Totals {
+    exported: usize,
+    damaged: usize,
+    /// The server may lack documents that it cannot name.
+    is_incomplete: bool,
+}
+
+async fn export_collection(
+    client: &Client,
+    collection: &Collection,
+    options: ListOptions<'_>,
+    totals: &mut Totals,
+) -> Result<(), CliError> {
+    let zone = collection.zone.as_ref().map(|zone| format!("\"zone\":{},", json!(zone))).unwrap_or_default();
+    let source = format!("{zone}\"collection\":{}", json!(collection.name));
+    let print_page = |page: Vec<RawDocument<'_>>| {
+        totals.exported += page.len();
+        if page.is_empty() { Ok(()) } else { print_streamed(lines(&source, &page)) }
+    };
+    let omissions = collection.list(client, options, print_page).await?;
+
+    totals.is_incomplete |= omissions.is_incomplete;
+    for key in omissions.damaged_keys {
+        totals.damaged += 1;
+        eprintln!("{}", printable(&format!("{key} in {collection} is damaged on this server")));
+    }
+    Ok(())
+}
+
+/// Prints the count. Fails if documents are missing, or if the named collection has none at all.
+fn report(args: &ExportArgs, Totals { exported, damaged, is_incomplete }: Totals) -> Result<(), CliError> {
     if is_incomplete {
         return Err(CliError::NotSo(UNNAMED_DAMAGE.to_owned()));
     }
     if damaged > 0 {
         return Err(CliError::NotSo(format!("{damaged} documents are missing: export from another server")));
     }
-    if let (0, Some(name), None, []) = (exported, &args.collection, &args.prefix, &args.conditions[..]) {
+
+    let is_filtered = args.prefix.is_some() || !args.conditions.is_empty();
+    if exported == 0
+        && !is_filtered
+        && let Some(name) = &args.collection
+    {
         return Err(CliError::Absent(format!("{name} has no documents: see `knot doc collections`")));
     }
     eprintln!("documents exported: {exported}");
@@ -90,10 +123,12 @@ fn lines(source: &str, page: &[RawDocument<'_>]) -> String {
     text
 }
 
+/// Lists the collections on this server, and warns if the cluster has other zones.
 async fn all_collections(client: &Client) -> Result<Vec<Collection>, CliError> {
-    let (get, mut query) = (|path: &str| Ask::new(Method::GET, path.to_owned()), CollectionsQuery::default());
-    query.sizes = Some(false);
+    let get = |path: &str| Ask::new(Method::GET, path.to_owned());
+    let query = build!(CollectionsQuery { sizes: Some(false) });
     let list: CollectionList = client.view(&client.ask(get("/api/collections").parameters(&query)?).await?.body)?;
+
     // The caller may lack the permission to see members.
     let members = client.ask(get("/api/cluster")).await.and_then(|reply| client.view::<MemberList>(&reply.body));
     let zones: BTreeSet<String> =
@@ -101,5 +136,6 @@ async fn all_collections(client: &Client) -> Result<Vec<Collection>, CliError> {
     if zones.len() > 1 {
         eprintln!("warning: documents of other zones are not included: export them from a server in each zone");
     }
+
     Ok(list.data.into_iter().map(|row| Collection { zone: row.zone, name: row.name }).collect())
 }

@@ -18,20 +18,21 @@ pub(super) struct Encoded {
     pub(super) text: Vec<u8>,
 }
 
+/// The records that a dry run holds back, in one group for each document.
 #[derive(Default)]
 pub(super) struct Grouping {
-    /// In order of first appearance.
+    /// The groups are in the order in which their documents first appeared.
     groups: Vec<Vec<Encoded>>,
     /// Indexes of `groups`, by collection and key.
-    places: BTreeMap<(String, String), usize>,
+    positions: BTreeMap<(String, String), usize>,
     bytes: usize,
 }
 
 impl Grouping {
     pub(super) fn push(&mut self, key: String, record: Encoded) {
         self.bytes += RECORD_BYTES + key.len() + record.text.len();
-        let place = *self.places.entry((record.collection.to_string(), key)).or_insert(self.groups.len());
-        match self.groups.get_mut(place) {
+        let position = *self.positions.entry((record.collection.to_string(), key)).or_insert(self.groups.len());
+        match self.groups.get_mut(position) {
             Some(group) => group.push(record),
             None => self.groups.push(vec![record]),
         }

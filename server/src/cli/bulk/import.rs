@@ -1,4 +1,7 @@
 //! `knot doc import`.
+//!
+//! A thread parses the input into batches, and this module sends them one at a time. It saves a checkpoint after each
+//! batch, from which `--resume` continues.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -8,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use knot_api::build;
 use knot_api::bulk::{BulkMode, BulkQuery};
 use knot_engine::documents::{COLLECTION_BYTES_MAX, is_label};
 use knot_formats::import::{Counts, Decimal, Format, Options, Parser};
@@ -25,7 +29,7 @@ pub(super) const EXAMPLES: &str = "EXAMPLES:
   gzip -dc all.jsonl.gz | knot doc import - --resume";
 
 const TERMINAL_FAILURES_MAX: u64 = 20;
-/// Between progress lines, without a terminal.
+/// The time between two progress lines, when there is no terminal for a bar.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
@@ -69,12 +73,15 @@ pub(in crate::cli) struct ImportArgs {
     client: ClientArgs,
 }
 
+/// An import in progress.
 struct Import<'a> {
     args: &'a ImportArgs,
     client: Client,
     counts: Counts,
+    /// The URL of the server that acknowledged the latest batch.
     server: Option<String>,
     collections: BTreeSet<String>,
+    /// `None` in a dry run, and if the progress cannot be saved.
     checkpoints: Option<CheckpointFile>,
     bar: ProgressBar,
     logged_at: Instant,
@@ -85,21 +92,34 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), CliError> {
     let unreadable = |source| CliError::Io { what: format!("cannot read {}", args.file.display()), source };
     let (input, length) = args.open().map_err(unreadable)?;
     client.ensure_authenticated().await?;
-    let identity = (client.url(), std::path::absolute(&args.file).ok(), &args.collection, &args.zone, &args.mode);
-    let checkpoints = CheckpointFile::of(&format!("{identity:?}")).filter(|_| !args.dry_run);
-    let resumed = checkpoints.as_ref().filter(|_| args.resume).and_then(CheckpointFile::read).unwrap_or_default();
-    let (counts, server) = (resumed.counts, resumed.server.clone());
+
+    let checkpoints = args.checkpoint_file(client.url());
+    let resumed = match &checkpoints {
+        Some(file) if args.resume => file.read().unwrap_or_default(),
+        Some(_) | None => Checkpoint::default(),
+    };
+    let counts = resumed.counts;
+    let server = resumed.server.clone();
     if args.resume {
         eprintln!("resuming after {} records", counts.total());
     }
-    let (batcher, mut batches) =
-        Batcher::new(Parser::new(args.parsing()).with_large_documents(), args.destination(), resumed);
+
+    let parser = Parser::new(args.parsing()).with_large_documents();
+    let (batcher, mut batches) = Batcher::new(parser, args.destination(), resumed);
     let is_dry_run = args.dry_run;
     // Unlike a blocking task, a thread that waits for stdin does not delay the exit.
     let reading = std::thread::spawn(move || batcher.grouping(is_dry_run).run(input));
-    let (bar, logged_at) = (progress_bar(length), Instant::now());
-    let collections = BTreeSet::new();
-    let mut import = Import { args, client, counts, server, collections, checkpoints, bar, logged_at };
+
+    let mut import = Import {
+        args,
+        client,
+        counts,
+        server,
+        collections: BTreeSet::new(),
+        checkpoints,
+        bar: progress_bar(length),
+        logged_at: Instant::now(),
+    };
     let sending = async {
         while let Some(batch) = batches.recv().await {
             import.send(batch).await?;
@@ -108,7 +128,9 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), CliError> {
     };
     let result = sending.await;
     import.bar.finish_and_clear();
-    if result.is_err() && import.counts != counts && import.checkpoints.is_some() {
+
+    let can_resume = import.counts != counts && import.checkpoints.is_some();
+    if result.is_err() && can_resume {
         eprintln!("stopped after {} records: continue with --resume", import.counts.total());
     }
     result.and_then(|()| import.finish())
@@ -117,15 +139,32 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), CliError> {
 impl Import<'_> {
     async fn send(&mut self, batch: Batch) -> Result<(), CliError> {
         let Batch { collection, body, lines, mut failures, warnings, digest, read_bytes, .. } = batch;
-        warnings.iter().for_each(|warning| self.log(&format!("warning: {warning}")));
+        for warning in &warnings {
+            self.log(&format!("warning: {warning}"));
+        }
+
         let mut counts = Counts { failed: failures.len() as u64, ..Counts::default() };
         if let Some(collection) = collection {
             let written = collection.write(&self.client, self.args.query(), body).await?;
             self.note_server();
             counts += written.counts;
-            failures.extend(written.failures.into_iter().filter_map(|(index, why)| Some((*lines.get(index)?, why))));
+            for (index, why) in written.failures {
+                if let Some(line) = lines.get(index) {
+                    failures.push((*line, why));
+                }
+            }
             self.collections.insert(collection.to_string());
         }
+
+        self.log_failures(failures);
+        self.counts += counts;
+        self.save_checkpoint(digest);
+        self.show_progress(read_bytes);
+        Ok(())
+    }
+
+    /// Prints the failures of a batch that `counts` does not include yet. A terminal gets only an import's first few.
+    fn log_failures(&self, mut failures: Vec<(u64, String)>) {
         failures.sort_by_key(|(line, _)| *line);
         for (earlier, (line, message)) in (self.counts.failed..).zip(failures) {
             if self.bar.is_hidden() || earlier < TERMINAL_FAILURES_MAX {
@@ -134,25 +173,33 @@ impl Import<'_> {
                 self.log("more records failed: redirect stderr to a file to list all");
             }
         }
-        self.counts += counts;
+    }
+
+    fn save_checkpoint(&mut self, digest: [u8; 32]) {
+        let Some(file) = &self.checkpoints else { return };
         let checkpoint = Checkpoint { counts: self.counts, digest, server: self.server.clone() };
-        if let Some(Err(error)) = self.checkpoints.as_ref().map(|file| file.write(&checkpoint)) {
+        if let Err(error) = file.write(&checkpoint) {
             self.log(&format!("warning: cannot save the progress for --resume: {error}; set XDG_STATE_HOME"));
             self.checkpoints = None;
         }
+    }
+
+    fn show_progress(&mut self, read_bytes: u64) {
         self.bar.set_message(format!("{} records", self.counts.total()));
         self.bar.set_position(read_bytes);
         if self.bar.is_hidden() && self.logged_at.elapsed() >= LOG_INTERVAL {
             self.logged_at = Instant::now();
             self.log(&self.bar.message());
         }
-        Ok(())
     }
 
-    /// After a failover, acknowledged records may exist only on the server that failed.
+    /// Warns after a failover, because acknowledged records may exist only on the server that failed.
     fn note_server(&mut self) {
         let previous = self.server.replace(self.client.url().to_owned());
-        if let Some(previous) = previous.filter(|previous| previous != self.client.url() && !self.args.dry_run) {
+        if let Some(previous) = previous
+            && previous != self.client.url()
+            && !self.args.dry_run
+        {
             self.log(&format!(
                 "warning: earlier records may exist only on {previous}; if it is lost, repeat the import without --resume"
             ));
@@ -160,10 +207,13 @@ impl Import<'_> {
     }
 
     fn finish(self) -> Result<(), CliError> {
-        self.checkpoints.iter().for_each(CheckpointFile::remove);
+        if let Some(file) = &self.checkpoints {
+            file.remove();
+        }
         if self.counts.total() == 0 {
             eprintln!("warning: the input has no records");
         }
+
         if self.args.client.json {
             print(json!(self.counts))?;
         } else {
@@ -186,13 +236,27 @@ impl Import<'_> {
 }
 
 impl ImportArgs {
+    /// Opens the input. Also returns its length in bytes, if that is known.
     fn open(&self) -> io::Result<(Source, Option<u64>)> {
         if self.file == Path::new("-") {
             return Ok((Source::Stream(Box::new(io::stdin())), None));
         }
         let file = File::open(&self.file)?;
-        let length = Some(file.metadata()?).filter(|found| found.is_file() && found.len() > 0).map(|found| found.len());
-        Ok((if length.is_some() { Source::RegularFile(file) } else { Source::Stream(Box::new(file)) }, length))
+        let metadata = file.metadata()?;
+        if metadata.is_file() && metadata.len() > 0 {
+            Ok((Source::RegularFile(file), Some(metadata.len())))
+        } else {
+            Ok((Source::Stream(Box::new(file)), None))
+        }
+    }
+
+    /// Each combination of server, input, destination and mode has a checkpoint of its own.
+    fn checkpoint_file(&self, url: &str) -> Option<CheckpointFile> {
+        if self.dry_run {
+            return None;
+        }
+        let identity = (url, std::path::absolute(&self.file).ok(), &self.collection, &self.zone, &self.mode);
+        CheckpointFile::for_import(&format!("{identity:?}"))
     }
 
     fn parsing(&self) -> Options {
@@ -212,14 +276,12 @@ impl ImportArgs {
     }
 
     fn query(&self) -> BulkQuery {
-        let mut query = BulkQuery::default();
-        query.mode = Some(match self.mode.as_str() {
+        let mode = Some(match self.mode.as_str() {
             "create" => BulkMode::Create,
             "merge" => BulkMode::Merge,
             _ => BulkMode::Replace,
         });
-        (query.dry_run, query.w, query.ttl) = (self.dry_run, self.replicas, self.ttl.clone());
-        query
+        build!(BulkQuery { mode, dry_run: self.dry_run, w: self.replicas, ttl: self.ttl.clone() })
     }
 
     fn destination(&self) -> Destination {

@@ -75,11 +75,15 @@ pub(super) async fn run(args: &RevertArgs) -> Result<(), CliError> {
         let why = "`knot.` collections are read-only: use their own commands, or `knot backup restore`";
         return Err(CliError::Usage(why.to_owned()));
     }
+
     let collection = Collection { zone: args.zone.clone(), name: args.collection.clone() };
     let (client, selection) = Selection::read(&Client::for_many_requests(&args.client)?, &collection, args).await?;
-    let (reverter, mut report) = (Reverter::new(&client, args), Report::begin(&collection, args, &selection)?);
+    let reverter = Reverter::new(&client, args);
+    let mut report = Report::begin(&collection, args, &selection)?;
+
     // After an error, the documents in progress finish, so that the report has every write.
-    let (has_failed, mut error) = (Cell::new(false), None);
+    let has_failed = Cell::new(false);
+    let mut error = None;
     let mut outcomes = stream::iter(&selection.candidates)
         .take_while(|_| ready(!has_failed.get()))
         .map(|candidate| Box::pin(reverter.revert(candidate)))
@@ -93,7 +97,7 @@ pub(super) async fn run(args: &RevertArgs) -> Result<(), CliError> {
     report.finish(&client, error).await
 }
 
-/// Returns Unix milliseconds.
+/// Parses a timestamp, or a duration before now, into Unix milliseconds.
 fn parse_time(text: &str) -> Result<i64, String> {
     let now = Timestamp::now();
     let time = match parse_duration(text) {
@@ -101,10 +105,10 @@ fn parse_time(text: &str) -> Result<i64, String> {
         Err(_) => text.parse().ok(),
     };
     let form = "give a time with its zone, such as 2026-12-29T09:30:00Z, or how long ago it was, such as 15m";
-    match time.map(Timestamp::as_millisecond).filter(|time_ms| *time_ms >= 0) {
-        Some(time_ms) if time_ms > now.as_millisecond() + AHEAD_MS_MAX => {
-            Err(format!("this time is in the future: it is {now:.0} on this machine"))
-        }
-        time_ms => time_ms.ok_or_else(|| form.to_owned()),
+    let Some(time_ms @ 0..) = time.map(Timestamp::as_millisecond) else { return Err(form.to_owned()) };
+
+    if time_ms > now.as_millisecond() + AHEAD_MS_MAX {
+        return Err(format!("this time is in the future: it is {now:.0} on this machine"));
     }
+    Ok(time_ms)
 }

@@ -61,7 +61,8 @@ pub(in crate::cli) struct QuotasArgs {
 }
 
 pub(super) async fn schema(SchemaArgs { collection, set, remove, client: args }: &SchemaArgs) -> Result<(), CliError> {
-    let (client, path) = (Client::from_args(args)?, path_of(collection, "/schema"));
+    let client = Client::from_args(args)?;
+    let path = path_of(collection, "/schema");
     if let Some(file) = set {
         let view = send::<CollectionView>(&client, Method::PUT, &path, &read_schema(file)?).await?;
         view.print_or(
@@ -81,7 +82,9 @@ pub(super) async fn invalid(InvalidArgs { collection, zone, client: args }: &Inv
     let client = Client::from_args(args)?;
     // A misspelled collection must not pass as valid.
     stored_schema(&client, collection).await?;
-    let (mut after, mut count) = (None, 0);
+
+    let mut after = None;
+    let mut count = 0;
     loop {
         let path = with_query(&path_of(collection, "/invalid"), &[("zone", zone.clone()), ("after", after.clone())]);
         let page = get::<InvalidPage>(&client, &path).await?;
@@ -89,6 +92,7 @@ pub(super) async fn invalid(InvalidArgs { collection, zone, client: args }: &Inv
             let line = printable(&format!("{}: {}", document.key, document.error));
             print(if args.json { page.json()["data"][index].to_string() } else { line })?;
         }
+
         count += page.data.len();
         after = match page.next.clone() {
             None if count == 0 => return Ok(()),
@@ -106,6 +110,7 @@ pub(super) async fn quotas(QuotasArgs { user, client: args }: &QuotasArgs) -> Re
     if args.json {
         return print(list.json());
     }
+
     let mut shown = table(&["COLLECTION", "PREFIX", "DOCUMENTS", "SIZE"]);
     for quota in &list.data {
         let of_documents = quota.max_documents.map(|max| format!(" of {max}")).unwrap_or_default();

@@ -40,23 +40,29 @@ pub(super) async fn run(args: &SettingsArgs) -> Result<(), CliError> {
     if let Some(unknown) = args.drop_index.iter().find(|field| !view.indexes.contains(field)) {
         return Err(CliError::Usage(format!("the collection has no index of `{}`", printable(unknown))));
     }
-    if !args.index.is_empty() || !args.drop_index.is_empty() || args.ttl.is_some() {
+
+    let has_changes = !args.index.is_empty() || !args.drop_index.is_empty() || args.ttl.is_some();
+    if has_changes {
         let kept = view.indexes.iter().filter(|field| !args.drop_index.contains(field));
         let indexes = kept.chain(&args.index).cloned().collect();
         let request = build!(CollectionRequest { indexes, ttl: args.ttl.clone().or_else(|| view.ttl.clone()) });
         view = send(&client, Method::PUT, &path, &request).await?;
     }
-    if args.client.json {
-        return print(view.json());
-    }
+
+    if args.client.json { print(view.json()) } else { print_settings(&args.collection, &view) }
+}
+
+fn print_settings(collection: &str, view: &CollectionView) -> Result<(), CliError> {
     let indexes = if view.indexes.is_empty() { "none".to_owned() } else { view.indexes.join(", ") };
     print(format_args!("ttl:     {}", printable(view.ttl.as_deref().unwrap_or("never"))))?;
     if view.schema.is_some() {
-        print(format_args!("schema:  see `knot doc schema {}`", args.collection))?;
+        print(format_args!("schema:  see `knot doc schema {collection}`"))?;
     }
+
     print(format_args!("indexes: {}", printable(&indexes)))?;
     for status in view.index_status.iter().filter(|status| status.zone.is_none() || status.documents > 0) {
-        let (scope, bytes) = (status.zone.as_deref().unwrap_or("global"), DecimalBytes(status.bytes as u64));
+        let scope = status.zone.as_deref().unwrap_or("global");
+        let bytes = DecimalBytes(status.bytes as u64);
         print(printable(&format!("  {scope}: {}, {} documents, {bytes}", status.state, status.documents)))?;
     }
     Ok(())

@@ -27,9 +27,11 @@ const VERSIONS_AT_ONCE: usize = 3;
 /// The pauses before the retries of a read that got 503.
 const RETRY_PAUSES_MS: [u64; 3] = [50, 250, 1_000];
 
+/// Reverts documents on one server. Several calls can run at once.
 pub(super) struct Reverter<'a> {
     client: &'a Client,
     args: &'a RevertArgs,
+    /// Limits the concurrent requests for earlier versions.
     versions: Semaphore,
 }
 
@@ -74,36 +76,49 @@ impl<'a> Reverter<'a> {
         let RevertArgs { zone, collection, to_ms, by, include_expired, .. } = self.args;
         let path = document_path(zone.as_deref(), collection, &candidate.key);
         let history = self.history(&path).await?;
-        for change in &history.changes {
-            outcome.nodes.insert(change.node.clone());
-            if change.time > *to_ms {
-                outcome.authors.extend(author(change).map(str::to_owned));
-                outcome.lacks_name |= !change.expired && change.editor.is_some() && change.editor_name.is_none();
-                outcome.has_user |= by.as_ref().is_some_and(|user| is_by(change, user));
-            }
-        }
+        self.note_authors(&history, outcome);
         let Some(plan) = history.plan(*to_ms, by.as_deref())? else { return Ok(()) };
+
         // The ETag is from before the history was read. If it still holds, the history was complete.
         let (current, conflicts) = self.current(&path, candidate).await?;
-        let Reverted { value, replaced, entangled } = self.follow(&path, &plan).await?;
-        if plan.is_expired && current.is_none() && value.is_some() && !include_expired {
+        let Reverted { value, replaced, entangled } = self.replay(&path, &plan).await?;
+        let would_undo_expiry = plan.is_expired && current.is_none() && value.is_some();
+        if would_undo_expiry && !include_expired {
             outcome.action = Some(Action::Expired);
             return Ok(());
         }
-        if let (true, Some(current), Some(value)) = (plan.has_concurrent_step, &current, &value) {
+
+        if plan.has_concurrent_step
+            && let (Some(current), Some(value)) = (&current, &value)
+        {
             ensure_losers_survive(&conflicts, current, value)?;
         }
         outcome.action = self.write(&path, candidate, current.as_ref(), value.as_ref()).await?;
+
         if let (Some(current), Some(value)) = (&current, &value) {
-            outcome.fields = Differences::between(current, value).shown.into_iter().map(|it| it.pointer).collect();
+            let differences = Differences::between(current, value).shown;
+            outcome.fields = differences.into_iter().map(|difference| difference.pointer).collect();
             outcome.kept = replaced;
         }
         if entangled.is_empty() || value.is_none() { Ok(()) } else { Err(Problem::Entangled(entangled).into()) }
     }
 
-    /// Reads all of it: a later change can be anywhere, because the order is that of arrival.
+    /// Notes for the report which servers have timed the changes, and which users have made the later ones.
+    fn note_authors(&self, history: &History, outcome: &mut Outcome) {
+        for change in &history.changes {
+            outcome.nodes.insert(change.node.clone());
+            if change.time > self.args.to_ms {
+                outcome.authors.extend(author(change).map(str::to_owned));
+                outcome.lacks_name |= !change.expired && change.editor.is_some() && change.editor_name.is_none();
+                outcome.has_user |= self.args.by.as_ref().is_some_and(|user| is_by(change, user));
+            }
+        }
+    }
+
+    /// Reads the whole history. Its order is that of arrival, so a change with a later time can be anywhere in it.
     async fn history(&self, path: &str) -> Result<History, Failure> {
-        let (mut query, mut changes) = (HistoryQuery::default(), Vec::new());
+        let mut changes = Vec::new();
+        let mut query = HistoryQuery::default();
         query.limit = Some(PAGE_CHANGES);
         for _ in 0..CHANGES_MAX / PAGE_CHANGES as usize {
             let reply = match self.read(Ask::new(Method::GET, format!("{path}/history")).parameters(&query)?).await {
@@ -112,6 +127,8 @@ impl<'a> Reverter<'a> {
                 reply => reply?,
             };
             let page: HistoryPage = self.client.view(&reply.body)?;
+
+            // The newest page comes first, so the changes are gathered in reverse.
             changes.extend(page.data.into_iter().rev().filter(|change| change.quarantine.is_none()));
             query.before = page.next;
             if page.next.is_none() {
@@ -122,13 +139,13 @@ impl<'a> Reverter<'a> {
         Err(Problem::TooLong(format!("its history has more than {CHANGES_MAX} changes")).into())
     }
 
-    /// Fails if the document has changed since the revert began.
-    async fn current(&self, path: &str, began: &Candidate) -> Result<(Option<Value>, Vec<FieldConflict>), Failure> {
+    /// Reads the current value and its conflicts. Fails if the document has changed since the revert began.
+    async fn current(&self, path: &str, candidate: &Candidate) -> Result<(Option<Value>, Vec<FieldConflict>), Failure> {
         let mut query = ReadQuery::default();
         query.conflicts = true;
         match self.read_unless_deleted(path, &query).await? {
-            None if began.etag.is_none() => Ok((None, Vec::new())),
-            Some(reply) if is_same_etag(&reply, began) => {
+            None if candidate.etag.is_none() => Ok((None, Vec::new())),
+            Some(reply) if is_same_etag(&reply, candidate) => {
                 let view: ConflictView<ExactValue> = self.client.view(&reply.body)?;
                 Ok((Some(view.value.into()), view.conflicts))
             }
@@ -136,12 +153,15 @@ impl<'a> Reverter<'a> {
         }
     }
 
-    async fn follow(&self, path: &str, plan: &Plan) -> Result<Reverted, Failure> {
+    /// Starts at the plan's first version, and repeats each kept change on it.
+    async fn replay(&self, path: &str, plan: &Plan) -> Result<Reverted, Failure> {
         if plan.steps.len() > STEPS_MAX {
             let why = format!("other users have changed it more than {STEPS_MAX} times since");
             return Err(Problem::TooLong(why).into());
         }
+
         let mut reverted = Reverted { value: self.version(path, &plan.start).await?, ..Reverted::default() };
+        // A step often starts where the previous one has ended, which saves a request.
         let mut latest = None;
         for step in &plan.steps {
             let before = match latest {
@@ -155,7 +175,7 @@ impl<'a> Reverter<'a> {
         Ok(reverted)
     }
 
-    /// `None` if the document did not exist.
+    /// Reads the value at `heads`. Returns `None` if the document did not exist then.
     async fn version(&self, path: &str, heads: &Heads) -> Result<Option<Value>, ClientError> {
         if heads.is_empty() {
             return Ok(None);
@@ -166,10 +186,11 @@ impl<'a> Reverter<'a> {
         Ok(self.read_unless_deleted(path, &query).await?.map(|reply| reply.body))
     }
 
+    /// Turns `current` into `wanted`. A precondition fails the request if another write has come first.
     async fn write(
         &self,
         path: &str,
-        began: &Candidate,
+        candidate: &Candidate,
         current: Option<&Value>,
         wanted: Option<&Value>,
     ) -> Result<Option<Action>, Failure> {
@@ -179,7 +200,8 @@ impl<'a> Reverter<'a> {
             (None, Some(wanted)) => (Action::Restored, Method::PUT, Some(("application/json", wanted.clone()))),
             (_, None) => (Action::Deleted, Method::DELETE, None),
         };
-        let mut ask = match &began.etag {
+
+        let mut ask = match &candidate.etag {
             Some(etag) => Ask::new(method, path.to_owned()).header("if-match", Some(&format!("\"{etag}\"")))?,
             None => Ask::new(method, path.to_owned()).header("if-none-match", Some("*"))?,
         };
@@ -190,6 +212,7 @@ impl<'a> Reverter<'a> {
             }
             ask = ask.body(kind, body);
         }
+
         if !self.args.dry_run {
             Box::pin(self.client.ask(ask)).await?;
         }
@@ -203,6 +226,7 @@ impl<'a> Reverter<'a> {
         }
     }
 
+    /// Sends a read, and retries it a few times while the server answers 503.
     async fn read(&self, ask: Ask) -> Result<Reply, ClientError> {
         let mut pauses = RETRY_PAUSES_MS.into_iter().map(Duration::from_millis);
         loop {
@@ -218,17 +242,19 @@ impl<'a> Reverter<'a> {
 
 /// A write resolves the conflicts of its fields, and so drops the values that have lost. Those may be kept changes.
 fn ensure_losers_survive(conflicts: &[FieldConflict], current: &Value, wanted: &Value) -> Result<(), Problem> {
-    let is_dropped = |conflict: &&FieldConflict| {
+    for conflict in conflicts {
         let written = wanted.pointer(&conflict.pointer);
-        written != current.pointer(&conflict.pointer)
-            && !conflict.values.iter().any(|side| Some(&side.value) == written)
-    };
-    conflicts.iter().find(is_dropped).map_or(Ok(()), |conflict| Err(Problem::Conflict(conflict.pointer.clone())))
+        let is_overwritten = written != current.pointer(&conflict.pointer);
+        if is_overwritten && !conflict.values.iter().any(|side| Some(&side.value) == written) {
+            return Err(Problem::Conflict(conflict.pointer.clone()));
+        }
+    }
+    Ok(())
 }
 
-/// A compressing proxy appends to the tag.
-fn is_same_etag(reply: &Reply, began: &Candidate) -> bool {
-    reply.etag.as_ref().zip(began.etag.as_ref()).is_some_and(|(now, then)| now.starts_with(then))
+/// Compares only the start of the reply's ETag, because a compressing proxy appends to it.
+fn is_same_etag(reply: &Reply, candidate: &Candidate) -> bool {
+    reply.etag.as_ref().zip(candidate.etag.as_ref()).is_some_and(|(now, then)| now.starts_with(then))
 }
 
 fn status(error: &ClientError) -> Option<StatusCode> {

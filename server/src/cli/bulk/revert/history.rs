@@ -24,7 +24,7 @@ const ADMIN_TOKEN: &str = "admin.token";
 pub(super) type Heads = BTreeSet<String>;
 
 pub(super) struct History {
-    /// Parents first, without quarantined changes.
+    /// The changes that are not in quarantine, with parents before their children.
     pub(super) changes: Vec<RecordedChange>,
     pub(super) is_trimmed: bool,
 }
@@ -36,7 +36,7 @@ pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
     /// The change of a step is concurrent with another one, so its value may have lost a conflict and not show.
     pub(super) has_concurrent_step: bool,
-    /// Its deadline has deleted the document. The plan undoes that too.
+    /// The document's deadline has deleted it. The plan undoes that too.
     pub(super) is_expired: bool,
 }
 
@@ -47,78 +47,136 @@ pub(super) struct Step {
     pub(super) after: Heads,
 }
 
+/// Decides which changes of one document a revert undoes.
+struct Criteria<'a> {
+    to_ms: i64,
+    by: Option<&'a str>,
+    /// The document's current version.
+    current: Heads,
+}
+
+/// A change, and its position relative to the undone changes.
+struct RankedChange<'a> {
+    change: &'a RecordedChange,
+    is_undone: bool,
+    /// The greatest number of undone changes on a path to this change, including itself.
+    depth: usize,
+}
+
 impl History {
-    /// `None` if there is nothing to undo.
+    /// Plans to undo the changes after `to_ms`, or only those of the user `by`. Returns `None` if there are none.
     pub(super) fn plan(&self, to_ms: i64, by: Option<&str>) -> Result<Option<Plan>, Problem> {
-        let is_later = |change: &RecordedChange| change.time > to_ms;
-        let is_selected = |change: &RecordedChange| by.is_none_or(|user| is_by(change, user));
-        // The trimmed changes have no times any more. A kept change that is early enough descends from them all.
-        if self.is_trimmed && self.changes.iter().all(is_later) {
-            let begins = self.changes.iter().map(|change| change.time).min().unwrap_or_default();
-            return Err(Problem::Trimmed { begins: rfc3339(Wall(begins)) });
-        }
-        self.ensure_ordered(to_ms, is_selected)?;
-        if !self.changes.iter().any(|change| is_later(change) && is_selected(change)) {
+        self.ensure_reaches(to_ms)?;
+        self.ensure_ordered(to_ms, by)?;
+        if !self.changes.iter().any(|change| change.time > to_ms && matches_author(change, by)) {
             return Ok(None);
         }
-        let mut current = Heads::new();
-        self.changes.iter().for_each(|change| advance(&mut current, change));
-        let is_final_expiry = |change: &RecordedChange| change.expired && current.contains(&change.hash);
-        let is_undone = |change: &RecordedChange| is_later(change) && (is_selected(change) || is_final_expiry(change));
 
-        // A depth counts the undone changes on the longest path to a change. Sorting by it keeps parents first, and puts
-        // a kept change before the deeper undone ones that it has not seen, which could otherwise hide its value.
-        let (mut depths, mut sorted) = (BTreeMap::<&str, usize>::new(), Vec::new());
-        for change in &self.changes {
-            let parents = change.deps.iter().filter_map(|parent| depths.get(parent.as_str()));
-            let depth = parents.max().copied().unwrap_or(0) + usize::from(is_undone(change));
-            depths.insert(&change.hash, depth);
-            sorted.push((depth, change));
-        }
-        sorted.sort_by_key(|(depth, change)| (*depth, !is_undone(change)));
+        let criteria = Criteria { to_ms, by, current: self.current_heads() };
+        let is_expired = self.changes.iter().any(|change| criteria.is_final_expiry(change));
+        let mut plan = Plan { is_expired, ..Plan::default() };
 
-        let (mut plan, mut heads) = (Plan::default(), Heads::new());
-        plan.is_expired = self.changes.iter().any(is_final_expiry);
-        for (depth, change) in sorted {
-            let before = (depth > 0 && !is_undone(change)).then(|| heads.clone());
-            advance(&mut heads, change);
-            if let Some(before) = before {
+        let mut heads = Heads::new();
+        for RankedChange { change, is_undone, depth } in self.sorted_by_depth(&criteria) {
+            if is_undone {
+                advance(&mut heads, change);
+            } else if depth == 0 {
+                advance(&mut heads, change);
+                advance(&mut plan.start, change);
+            } else {
+                let before = heads.clone();
+                advance(&mut heads, change);
                 plan.has_concurrent_step |= heads.len() > 1;
                 plan.steps.push(Step { before, after: heads.clone() });
-            } else if depth == 0 {
-                advance(&mut plan.start, change);
             }
         }
         Ok(Some(plan))
     }
 
-    /// Fails if a change from before the time builds on one from after it. One of two clocks was wrong then, and nothing
-    /// tells which. That does not matter unless a selected change may be later.
-    fn ensure_ordered(&self, to_ms: i64, is_selected: impl Fn(&RecordedChange) -> bool) -> Result<(), Problem> {
+    fn current_heads(&self) -> Heads {
+        let mut heads = Heads::new();
+        for change in &self.changes {
+            advance(&mut heads, change);
+        }
+        heads
+    }
+
+    /// This order keeps parents first. It also puts a kept change before the deeper undone ones that it has not seen,
+    /// which could otherwise hide its value.
+    fn sorted_by_depth(&self, criteria: &Criteria<'_>) -> Vec<RankedChange<'_>> {
+        let mut depths = BTreeMap::<&str, usize>::new();
+        let mut sorted = Vec::new();
+        for change in &self.changes {
+            let is_undone = criteria.is_undone(change);
+            let parents = change.deps.iter().filter_map(|parent| depths.get(parent.as_str()));
+            let depth = parents.max().copied().unwrap_or(0) + usize::from(is_undone);
+            depths.insert(&change.hash, depth);
+            sorted.push(RankedChange { change, is_undone, depth });
+        }
+
+        sorted.sort_by_key(|ranked| (ranked.depth, !ranked.is_undone));
+        sorted
+    }
+
+    /// Fails if changes after `to_ms` may have been trimmed.
+    fn ensure_reaches(&self, to_ms: i64) -> Result<(), Problem> {
+        // The trimmed changes have no times any more. A kept change that is early enough descends from them all.
+        if self.is_trimmed && self.changes.iter().all(|change| change.time > to_ms) {
+            let begins = self.changes.iter().map(|change| change.time).min().unwrap_or_default();
+            return Err(Problem::Trimmed { begins: rfc3339(Wall(begins)) });
+        }
+        Ok(())
+    }
+
+    /// Fails if a change from before the time builds on one from after it. One of two clocks was wrong then, and
+    /// nothing tells which. That does not matter unless a change of a selected author may be later.
+    fn ensure_ordered(&self, to_ms: i64, by: Option<&str>) -> Result<(), Problem> {
         // The times of the later changes and of their descendants.
         let mut maybe_later = BTreeMap::<&str, i64>::new();
-        let (mut disorder, mut matters) = (None, false);
+        let mut first_inversion = None;
+        let mut affects_revert = false;
         for change in &self.changes {
             let parent_ms = change.deps.iter().filter_map(|parent| maybe_later.get(parent.as_str()).copied()).max();
-            if change.time > to_ms || parent_ms.is_some() {
+            let is_later = change.time > to_ms;
+            if is_later || parent_ms.is_some() {
                 maybe_later.insert(&change.hash, change.time);
-                matters |= is_selected(change);
+                affects_revert |= matches_author(change, by);
             }
-            disorder =
-                disorder.or(parent_ms.filter(|_| change.time <= to_ms).map(|parent_ms| (parent_ms, change.time)));
-        }
-        match disorder.filter(|_| matters) {
-            Some((first, second)) => {
-                Err(Problem::Clocks { first: rfc3339(Wall(first)), second: rfc3339(Wall(second)) })
+
+            if !is_later && let Some(parent_ms) = parent_ms {
+                first_inversion.get_or_insert((parent_ms, change.time));
             }
-            None => Ok(()),
         }
+
+        if affects_revert && let Some((parent_ms, child_ms)) = first_inversion {
+            return Err(Problem::Clocks { first: rfc3339(Wall(parent_ms)), second: rfc3339(Wall(child_ms)) });
+        }
+        Ok(())
     }
 }
 
-/// `None` for an expiry.
+impl Criteria<'_> {
+    fn is_undone(&self, change: &RecordedChange) -> bool {
+        change.time > self.to_ms && (matches_author(change, self.by) || self.is_final_expiry(change))
+    }
+
+    /// Whether the change is an expiry on which no other change builds.
+    fn is_final_expiry(&self, change: &RecordedChange) -> bool {
+        change.expired && self.current.contains(&change.hash)
+    }
+}
+
+/// Without `--by`, every author matches.
+fn matches_author(change: &RecordedChange, by: Option<&str>) -> bool {
+    by.is_none_or(|user| is_by(change, user))
+}
+
+/// Returns the name of the change's author, or else the id. An expiry has no author.
 pub(super) fn author(change: &RecordedChange) -> Option<&str> {
-    (!change.expired).then(|| change.editor_name.as_deref().or(change.editor.as_deref()).unwrap_or(ADMIN_TOKEN))
+    if change.expired {
+        return None;
+    }
+    Some(change.editor_name.as_deref().or(change.editor.as_deref()).unwrap_or(ADMIN_TOKEN))
 }
 
 pub(super) fn is_by(change: &RecordedChange, user: &str) -> bool {
@@ -126,6 +184,7 @@ pub(super) fn is_by(change: &RecordedChange, user: &str) -> bool {
         || author(change).is_some_and(|name| name.to_lowercase() == user.to_lowercase())
 }
 
+/// Adds a change to a version.
 fn advance(heads: &mut Heads, change: &RecordedChange) {
     heads.retain(|head| !change.deps.contains(head));
     heads.insert(change.hash.clone());

@@ -16,7 +16,7 @@ use crate::cli::error::CliError;
 use crate::cli::output::{print, printable};
 use crate::cli::typed::get;
 
-/// Fields, users or servers in one line.
+/// The most fields, users or servers that one line names.
 const NAMED_MAX: usize = 8;
 /// A smaller offset of a clock is not worth a remark.
 const OFFSET_MS_MIN: u64 = 1_000;
@@ -37,9 +37,9 @@ pub(super) struct Outcome {
     pub(super) nodes: BTreeSet<String>,
     /// The authors of the changes after the time.
     pub(super) authors: BTreeSet<String>,
-    /// The server knows only the id of one of them, as a leaf does of all other users.
+    /// The server knows one of the authors only by id, as a leaf knows all other users.
     pub(super) lacks_name: bool,
-    /// The user of `--by` is among them.
+    /// The user of `--by` is among the authors.
     pub(super) has_user: bool,
 }
 
@@ -63,7 +63,7 @@ pub(super) enum Problem {
     Clocks { first: String, second: String },
     #[error("it was written during the revert; check that write, and run the command again to undo it too")]
     Raced,
-    #[error("another user has built on the changes to {}, so these stay", places(.0))]
+    #[error("another user has built on the changes to {}, so these stay", list_pointers(.0))]
     Entangled(BTreeSet<String>),
     #[error("the conflict at {0} may hold another user's value; resolve it first")]
     Conflict(String),
@@ -77,12 +77,13 @@ pub(super) enum Problem {
     Refused(String),
 }
 
+/// Prints the outcomes as they arrive, and sums them up. The last four fields combine those of each [`Outcome`].
 pub(super) struct Report<'a> {
     args: &'a RevertArgs,
     selection: &'a Selection,
     counts: BTreeMap<Action, usize>,
     failed: usize,
-    /// Only for `--json`.
+    /// The outcomes that `--json` prints at the end.
     rows: Vec<Value>,
     nodes: BTreeSet<String>,
     authors: BTreeSet<String>,
@@ -94,7 +95,7 @@ pub(super) struct Report<'a> {
 struct Clock {
     id: String,
     name: Option<String>,
-    /// Compared with the server that the command uses, now.
+    /// How far the clock is now ahead of that of the server that the command uses.
     ahead_ms: Option<i64>,
 }
 
@@ -110,8 +111,10 @@ impl<'a> Report<'a> {
             let why = format!("{collection} has no documents{prefix}, nor deleted ones that are not yet purged");
             return Err(CliError::Absent(why));
         }
+
         let by = args.by.as_ref().map(|user| format!(" by {}", printable(user))).unwrap_or_default();
         eprintln!("changes to {collection}{prefix}{by} after {}:", rfc3339(Wall(args.to_ms)));
+
         let mut report = Self {
             args,
             selection,
@@ -139,6 +142,7 @@ impl<'a> Report<'a> {
         if let Some(action) = action {
             *self.counts.entry(action).or_default() += 1;
         }
+
         if self.args.client.json {
             if action.is_some() || problem.is_some() || !kept.is_empty() {
                 let (reason, error) = problem.map(|problem| (problem.reason(), problem.to_string())).unzip();
@@ -149,6 +153,7 @@ impl<'a> Report<'a> {
             }
             return Ok(());
         }
+
         if let Some(action) = action {
             let fields = if fields.is_empty() { String::new() } else { format!("  {}", listed(fields)) };
             print(printable(&format!("{:<9} {key}{fields}", action.word())))?;
@@ -156,44 +161,63 @@ impl<'a> Report<'a> {
         if !kept.is_empty() {
             print(printable(&format!("{:<9} {key}  {}", "kept", listed(kept))))?;
         }
-        problem.map_or(Ok(()), |problem| print(printable(&format!("{:<9} {key}: {problem}", "failed"))))
+        if let Some(problem) = problem {
+            print(printable(&format!("{:<9} {key}: {problem}", "failed")))?;
+        }
+        Ok(())
     }
 
-    /// `error` has ended the revert early.
+    /// Prints the totals, and decides the exit code. `error` is set if the revert has ended early.
     pub(super) async fn finish(self, client: &Client, error: Option<CliError>) -> Result<(), CliError> {
-        let clocks = clocks(client, &self.nodes, error.is_none()).await;
-        self.print_totals(&clocks, error.is_none())?;
+        let has_finished = error.is_none();
+        let known = if has_finished { fetch_clocks(client).await } else { BTreeMap::new() };
+        let clocks = clocks(&self.nodes, known);
+        self.print_totals(&clocks, has_finished)?;
         if let Some(error) = error {
             eprintln!("the revert stopped early, and its last writes may have been applied: run it again to finish");
             return Err(error);
         }
+
         self.print_notes(&clocks);
-        match &self.args.by {
-            _ if self.failed > 0 => Err(CliError::NotSo(format!("documents that cannot be reverted: {}", self.failed))),
-            _ if self.selection.is_incomplete => Err(CliError::NotSo(format!("{INCOMPLETE}: see `knot status`"))),
-            Some(user) if !self.has_user && self.lacks_name => Err(CliError::Absent(printable(&format!(
+        if self.failed > 0 {
+            return Err(CliError::NotSo(format!("documents that cannot be reverted: {}", self.failed)));
+        }
+        if self.selection.is_incomplete {
+            return Err(CliError::NotSo(format!("{INCOMPLETE}: see `knot status`")));
+        }
+        self.ensure_user_found()
+    }
+
+    /// Fails if no later change is by the user of `--by`, as after a typing error.
+    fn ensure_user_found(self) -> Result<(), CliError> {
+        let Some(user) = &self.args.by else { return Ok(()) };
+        if self.has_user {
+            return Ok(());
+        }
+
+        if self.lacks_name {
+            return Err(CliError::Absent(printable(&format!(
                 "cannot tell whether {user} has changes, because this server knows only the ids of some authors; \
                  pass an id, or use a cluster server; authors: {}",
                 listed(self.authors)
-            )))),
-            Some(user) if !self.has_user => {
-                let others = if self.authors.is_empty() { "none".to_owned() } else { listed(self.authors) };
-                Err(CliError::Absent(printable(&format!("{user} has no changes after that time; authors: {others}"))))
-            }
-            Some(_) | None => Ok(()),
+            ))));
         }
+        let others = if self.authors.is_empty() { "none".to_owned() } else { listed(self.authors) };
+        Err(CliError::Absent(printable(&format!("{user} has no changes after that time; authors: {others}"))))
     }
 
     fn print_totals(&self, clocks: &[Clock], has_finished: bool) -> Result<(), CliError> {
         let [changed, restored, deleted, expired] =
             [Action::Changed, Action::Restored, Action::Deleted, Action::Expired].map(|action| self.count(action));
-        let (failed, dry_run) = (self.failed, self.args.dry_run);
+        let failed = self.failed;
+        let dry_run = self.args.dry_run;
         if !self.args.client.json {
             let remark = if dry_run { " (dry run: nothing was written)" } else { "" };
             return print(format_args!(
                 "{changed} changed, {restored} restored, {deleted} deleted, {failed} failed{remark}"
             ));
         }
+
         let clock = |Clock { id, name, ahead_ms }: &Clock| json!({"id": id, "name": name, "ahead_ms": ahead_ms});
         print(json!({
             "to": rfc3339(Wall(self.args.to_ms)),
@@ -212,17 +236,10 @@ impl<'a> Report<'a> {
 
     fn print_notes(&self, clocks: &[Clock]) {
         if !clocks.is_empty() {
-            // A leaf has another id in each document.
-            let named: Vec<String> = clocks.iter().filter(|clock| clock.name.is_some()).map(Clock::label).collect();
-            let names = printable(&match named.len() {
-                0 => listed(clocks.iter().map(Clock::label)),
-                count if count < clocks.len() => {
-                    format!("{}, and leaves or servers without a known name", listed(named))
-                }
-                _ => listed(named),
-            });
+            let names = printable(&list_clocks(clocks));
             eprintln!("note: times are by the clocks of the servers that accepted the writes: {names}");
         }
+
         eprintln!("note: deleted documents that have been purged are not seen; only a backup has them");
         if self.count(Action::Restored) > 0 {
             eprintln!("note: a restored document has no deadline, unless its collection has a default");
@@ -249,7 +266,7 @@ impl Action {
 }
 
 impl Problem {
-    /// For scripts.
+    /// The word by which scripts tell the problems apart.
     fn reason(&self) -> &'static str {
         match self {
             Self::Trimmed { .. } => "trimmed",
@@ -276,32 +293,49 @@ impl Clock {
     }
 }
 
-/// The clocks that are furthest off come first. A leaf has no name, and no server has one if the caller may not view
-/// the cluster.
-async fn clocks(client: &Client, nodes: &BTreeSet<String>, may_ask: bool) -> Vec<Clock> {
+/// Returns the clocks of the cluster's servers by id. There are none if the caller may not view the cluster.
+async fn fetch_clocks(client: &Client) -> BTreeMap<String, Clock> {
     let mut known = BTreeMap::new();
-    if may_ask && let Ok(own) = get::<ServerStatus>(client, "/api/cluster/status").await {
-        known.insert(own.id.clone(), (Some(own.name.clone()), None));
-        if let Ok(members) = get::<MemberList>(client, "/api/cluster").await {
-            known.extend(
-                members.data.iter().map(|member| (member.id.clone(), (member.name.clone(), member.clock_ahead_ms))),
-            );
-        }
+    let Ok(own) = get::<ServerStatus>(client, "/api/cluster/status").await else { return known };
+    known.insert(own.id.clone(), Clock { id: own.id.clone(), name: Some(own.name.clone()), ahead_ms: None });
+
+    let Ok(members) = get::<MemberList>(client, "/api/cluster").await else { return known };
+    for member in &members.data {
+        let clock = Clock { id: member.id.clone(), name: member.name.clone(), ahead_ms: member.clock_ahead_ms };
+        known.insert(member.id.clone(), clock);
     }
-    let clock = |id: &String| {
-        let (name, ahead_ms) = known.remove(id).unwrap_or_default();
-        Clock { id: id.clone(), name, ahead_ms }
-    };
-    let mut clocks: Vec<Clock> = nodes.iter().map(clock).collect();
+    known
+}
+
+/// Returns the clocks of `nodes`, with those that are furthest off first. An unknown node, such as a leaf, has no name.
+fn clocks(nodes: &BTreeSet<String>, mut known: BTreeMap<String, Clock>) -> Vec<Clock> {
+    let mut clocks: Vec<Clock> = Vec::new();
+    for id in nodes {
+        clocks.push(known.remove(id).unwrap_or_else(|| Clock { id: id.clone(), name: None, ahead_ms: None }));
+    }
+
     let offset = |clock: &Clock| clock.ahead_ms.unwrap_or(0).unsigned_abs() / OFFSET_MS_MIN;
     clocks.sort_by(|one, other| offset(other).cmp(&offset(one)).then_with(|| one.name.cmp(&other.name)));
     clocks
 }
 
-fn places(pointers: &BTreeSet<String>) -> String {
+/// Lists ids only if no clock has a name, because a leaf has another id in each document.
+fn list_clocks(clocks: &[Clock]) -> String {
+    let named: Vec<String> = clocks.iter().filter(|clock| clock.name.is_some()).map(Clock::label).collect();
+    if named.is_empty() {
+        listed(clocks.iter().map(Clock::label))
+    } else if named.len() < clocks.len() {
+        format!("{}, and leaves or servers without a known name", listed(named))
+    } else {
+        listed(named)
+    }
+}
+
+fn list_pointers(pointers: &BTreeSet<String>) -> String {
     listed(pointers.iter().map(|pointer| if pointer.is_empty() { "the document".to_owned() } else { pointer.clone() }))
 }
 
+/// Joins the first few names, and counts the others.
 fn listed(names: impl IntoIterator<Item = String>) -> String {
     let mut names = names.into_iter();
     let named = names.by_ref().take(NAMED_MAX).collect::<Vec<_>>().join(", ");

@@ -34,15 +34,18 @@ impl Reverted {
     /// Repeats the change that turned `before` into `after`.
     pub(super) fn keep(&mut self, before: Option<&Value>, after: Option<&Value>) {
         let reverted = self.value.as_ref();
+        if before == after || reverted == after {
+            return;
+        }
+
         self.value = match (before, after, reverted) {
-            _ if before == after || reverted == after => return,
             (Some(before), Some(after), Some(reverted)) => {
                 let Merged { mut value, disputes, .. } = merge(before, after, reverted);
                 for dispute in disputes {
                     let pointers = if may_build_on(&dispute) { &mut self.entangled } else { &mut self.replaced };
                     pointers.insert(dispute.pointer);
                 }
-                reject_repeats("", &mut value, [after, reverted], &mut self.entangled);
+                reject_repeats("", &mut value, after, reverted, &mut self.entangled);
                 Some(value)
             }
             // An edit of a document whose creation is undone, or a creation in place of one whose delete is undone.
@@ -50,6 +53,7 @@ impl Reverted {
                 self.entangled.insert(String::new());
                 Some(after.clone())
             }
+            // Any other creation, and a delete, do not depend on what was there.
             (None, Some(_), None) | (_, None, _) => after.cloned(),
         };
     }
@@ -59,11 +63,13 @@ impl Reverted {
 /// works for a document that is larger than a request.
 pub(super) fn patch(from: &Value, to: &Value) -> (&'static str, Value) {
     // A merge patch keeps the identity of array elements, so concurrent edits of them still merge.
-    merge_patch(from, to).map(|patch| (MERGE_PATCH, patch)).unwrap_or_else(|| {
-        let mut operations = Vec::new();
-        json_patch("", from, to, &mut operations);
-        (JSON_PATCH, operations.into())
-    })
+    if let Some(patch) = merge_patch(from, to) {
+        return (MERGE_PATCH, patch);
+    }
+
+    let mut operations = Vec::new();
+    json_patch("", from, to, &mut operations);
+    (JSON_PATCH, operations.into())
 }
 
 /// Whether the kept value may still contain an undone change. An integer can be a counter. Any other scalar, and a
@@ -74,21 +80,27 @@ fn may_build_on(dispute: &Dispute) -> bool {
 
 /// If a kept change has put back an element that an undone one had removed, the merge has it twice. It can also have
 /// been meant as a second one, so such an array gets the kept value.
-fn reject_repeats(pointer: &str, merged: &mut Value, [kept, reverted]: [&Value; 2], entangled: &mut BTreeSet<String>) {
+fn reject_repeats(pointer: &str, merged: &mut Value, kept: &Value, reverted: &Value, entangled: &mut BTreeSet<String>) {
     if merged == kept || merged == reverted {
         return;
     }
+
     let [in_merged, in_kept, in_reverted] = [&*merged, kept, reverted].map(count_elements);
-    if in_merged.iter().any(|(name, count)| Some(count) > in_kept.get(name).max(in_reverted.get(name))) {
+    let has_repeats = in_merged.iter().any(|(name, count)| Some(count) > in_kept.get(name).max(in_reverted.get(name)));
+    if has_repeats {
         *merged = kept.clone();
         entangled.insert(pointer.to_owned());
     } else if let Value::Object(fields) = merged {
         for (name, field) in fields {
-            reject_repeats(&below(pointer, name), field, [&kept[name], &reverted[name]], entangled);
+            reject_repeats(&below(pointer, name), field, &kept[name], &reverted[name], entangled);
         }
-    } else if let Some(elements) = merged.as_array_mut().filter(|_| in_merged == in_kept && in_kept == in_reverted) {
+    } else if let Value::Array(elements) = merged
+        && in_merged == in_kept
+        && in_kept == in_reverted
+    {
+        // All three arrays have the same elements, so a repeat can only be inside one of them.
         for (at, element) in elements.iter_mut().enumerate() {
-            reject_repeats(&format!("{pointer}/{at}"), element, [&kept[at], &reverted[at]], entangled);
+            reject_repeats(&format!("{pointer}/{at}"), element, &kept[at], &reverted[at], entangled);
         }
     }
 }
@@ -102,9 +114,10 @@ fn count_elements(array: &Value) -> BTreeMap<String, usize> {
     counts
 }
 
-/// `None` if a field becomes null, which a merge patch cannot say.
+/// Builds a merge patch (RFC 7396). Returns `None` if a field becomes null, which such a patch cannot say.
 fn merge_patch(from: &Value, to: &Value) -> Option<Value> {
     let Value::Object(fields) = to else { return (!to.is_null()).then(|| to.clone()) };
+
     let removed = from.as_object().into_iter().flat_map(Map::keys).filter(|name| !fields.contains_key(*name));
     let mut patch: Map<String, Value> = removed.map(|name| (name.clone(), Value::Null)).collect();
     for (name, field) in fields.iter().filter(|(name, field)| from.get(name) != Some(field)) {
@@ -113,10 +126,13 @@ fn merge_patch(from: &Value, to: &Value) -> Option<Value> {
     Some(patch.into())
 }
 
+/// Appends the operations of a JSON Patch (RFC 6902) for the value at `pointer`.
 fn json_patch(pointer: &str, from: &Value, to: &Value, operations: &mut Vec<Value>) {
     let (Value::Object(old), Value::Object(new)) = (from, to) else {
-        return operations.push(json!({"op": "add", "path": pointer, "value": to}));
+        operations.push(json!({"op": "add", "path": pointer, "value": to}));
+        return;
     };
+
     let removed = old.keys().filter(|name| !new.contains_key(*name));
     operations.extend(removed.map(|name| json!({"op": "remove", "path": below(pointer, name)})));
     for (name, field) in new.iter().filter(|(name, field)| old.get(*name) != Some(field)) {

@@ -6,7 +6,8 @@
 //!     '----------------------------- until changes pause -------------------------------------'
 //! ```
 //!
-//! The steps never overlap, so the command sees a file that does not change. A failed step skips the later ones.
+//! The steps never overlap, so the command sees a file that does not change. A failed step skips the later ones. The
+//! command of `--exec` is *owed* from a change of the file until it has succeeded.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -102,13 +103,15 @@ pub(super) async fn run(args: &RenderArgs) -> Result<(), CliError> {
         let text = sources.render(&program).await.map_err(RenderFailure::into_error)?;
         return print_exactly(&text);
     };
+
     let target = TargetFile::new(out, &args.template)?;
-    if args.check.as_ref().is_some_and(|line| !["$1", "${1", "$@"].iter().any(|mention| line.contains(mention))) {
+    if args.check.as_deref().is_some_and(|line| !mentions_file(line)) {
         eprintln!("warning: --check does not mention \"$1\", so it sees the new file only on standard input");
     }
-    let [check, command] =
-        [&args.check, &args.exec].map(|line| Some(ShellCommand::new(line.as_ref()?, args.exec_timeout)));
+    let check = args.check.as_deref().map(|line| ShellCommand::new(line, args.exec_timeout));
+    let command = args.exec.as_deref().map(|line| ShellCommand::new(line, args.exec_timeout));
     let mut renderer = Renderer { args, program, sources, target, check, command, command_retry: Retry::default() };
+
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;
     let work = async { if args.watch { renderer.watch().await } else { renderer.once().await } };
@@ -117,12 +120,15 @@ pub(super) async fn run(args: &RenderArgs) -> Result<(), CliError> {
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}
     }
+
+    // A signal has cancelled the work, which may have been waiting for a command.
     for command in renderer.check.iter_mut().chain(&mut renderer.command) {
         command.stop().await;
     }
     if args.watch { Ok(()) } else { Err(CliError::NotSo("interrupted".to_owned())) }
 }
 
+/// Keeps the output file current.
 struct Renderer<'a> {
     args: &'a RenderArgs,
     program: Program,
@@ -140,6 +146,15 @@ struct Retry {
     due: Option<Instant>,
 }
 
+/// What a watch remembers of its earlier updates.
+#[derive(Default)]
+struct WatchProgress {
+    has_rendered: bool,
+    retry: Retry,
+    /// The error of the latest update, so that a lasting one is printed once.
+    warning: Option<String>,
+}
+
 impl Renderer<'_> {
     async fn once(&mut self) -> Result<(), CliError> {
         let text = self.sources.render(&self.program).await.map_err(RenderFailure::into_error)?;
@@ -151,39 +166,58 @@ impl Renderer<'_> {
     /// Returns only with an error that waiting cannot cure.
     async fn watch(&mut self) -> Result<(), CliError> {
         let mut hangup = listen(SignalKind::hangup())?;
-        let (mut retry, mut warning, mut is_first) = (Retry::default(), None, true);
+        let mut progress = WatchProgress::default();
         loop {
+            let is_first = !progress.has_rendered;
             match self.update(is_first).await {
-                Ok(()) => {
-                    (retry, is_first) = (Retry::default(), false);
-                    if warning.take().is_some() {
-                        eprintln!("{} is current again", self.target);
-                    }
-                }
-                Err(failure) if failure.is_final() => return Err(failure.into_error()),
-                Err(RenderFailure::Template(error)) if is_first && self.sources.is_empty() => return Err(error),
-                Err(failure) => {
-                    // Only other documents or another template can cure an error of the template.
-                    if matches!(failure, RenderFailure::Template(_)) {
-                        retry = Retry::default()
-                    } else {
-                        retry.fail()
-                    }
-                    let text = failure.into_error().to_string();
-                    if warning.as_ref() != Some(&text) {
-                        eprintln!("warning: keeping {} as it is: {text}", self.target);
-                    }
-                    warning = Some(text);
-                }
+                Ok(()) => self.on_success(&mut progress),
+                Err(failure) => self.on_failure(failure, &mut progress)?,
             }
-            self.retry_owed_command(!is_first).await;
-            let due = retry.due.into_iter().chain(self.command_retry.due).min();
+
+            // A command that an earlier process still owes waits until this one has rendered.
+            if progress.has_rendered {
+                self.retry_owed_command().await;
+            }
+
+            let due = progress.retry.due.into_iter().chain(self.command_retry.due).min();
             tokio::select! {
                 () = self.sources.changed() => self.await_pause().await,
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
                 _ = hangup.recv() => self.reload(),
             }
         }
+    }
+
+    fn on_success(&self, progress: &mut WatchProgress) {
+        progress.has_rendered = true;
+        progress.retry = Retry::default();
+        if progress.warning.take().is_some() {
+            eprintln!("{} is current again", self.target);
+        }
+    }
+
+    /// Warns of a failed update, and schedules a retry if that can help. Fails if the watch must end.
+    fn on_failure(&self, failure: RenderFailure, progress: &mut WatchProgress) -> Result<(), CliError> {
+        let is_in_template = matches!(failure, RenderFailure::Template(_));
+        // The template has never worked, and has read no document whose change could cure it.
+        let is_broken = is_in_template && !progress.has_rendered && self.sources.is_empty();
+        if failure.is_final() || is_broken {
+            return Err(failure.into_error());
+        }
+
+        // Only other documents or another template can cure an error of the template.
+        if is_in_template {
+            progress.retry = Retry::default();
+        } else {
+            progress.retry.fail();
+        }
+
+        let text = failure.into_error().to_string();
+        if progress.warning.as_ref() != Some(&text) {
+            eprintln!("warning: keeping {} as it is: {text}", self.target);
+        }
+        progress.warning = Some(text);
+        Ok(())
     }
 
     async fn update(&mut self, is_first: bool) -> Result<(), RenderFailure> {
@@ -199,26 +233,31 @@ impl Renderer<'_> {
         Ok(())
     }
 
-    /// Returns whether the file has changed.
+    /// Replaces the file, if `text` differs and passes the check. Returns whether the file has changed.
     async fn install(&mut self, text: &str) -> Result<bool, CliError> {
         let Some(new) = self.target.prepare(text)? else { return Ok(false) };
         if let Some(check) = &mut self.check {
             let refused = |failure| CliError::NotSo(format!("the new file did not pass --check: {failure}"));
             check.run(Some(&new.path)).await.map_err(refused)?;
         }
-        self.target.replace(&new, self.command.is_some()).map(|()| true)
+        self.target.replace(&new, self.command.is_some())?;
+        Ok(true)
     }
 
     async fn run_owed_command(&mut self) -> Result<(), CliError> {
-        let Some(command) = self.command.as_mut().filter(|_| self.target.owes_command()) else { return Ok(()) };
+        let Some(command) = &mut self.command else { return Ok(()) };
+        if !self.target.owes_command() {
+            return Ok(());
+        }
+
         command.run(None).await.map_err(|failure| CliError::NotSo(failure.to_string()))?;
         self.target.settle_command();
         Ok(())
     }
 
-    /// A command that an earlier process still owes waits until this one `has_rendered`.
-    async fn retry_owed_command(&mut self, has_rendered: bool) {
-        if !has_rendered || self.command_retry.due.is_some_and(|due| due > Instant::now()) {
+    /// Runs an owed command, unless the pause after its latest failure still lasts.
+    async fn retry_owed_command(&mut self) {
+        if self.command_retry.due.is_some_and(|due| due > Instant::now()) {
             return;
         }
         match self.run_owed_command().await {
@@ -230,11 +269,15 @@ impl Renderer<'_> {
         }
     }
 
+    /// Waits until the changes pause for `--delay`, or have gone on for too long.
     async fn await_pause(&mut self) {
-        let (delay, latest) = (self.args.delay, Instant::now() + self.args.delay * DELAYS_MAX);
-        while Instant::now() < latest
-            && timeout_at(latest.min(Instant::now() + delay), self.sources.changed()).await.is_ok()
-        {}
+        let latest = Instant::now() + self.args.delay * DELAYS_MAX;
+        while Instant::now() < latest {
+            let deadline = latest.min(Instant::now() + self.args.delay);
+            if timeout_at(deadline, self.sources.changed()).await.is_err() {
+                return;
+            }
+        }
     }
 
     fn reload(&mut self) {
@@ -259,6 +302,11 @@ impl Retry {
     }
 }
 
+/// Whether a shell command uses its first argument.
+fn mentions_file(line: &str) -> bool {
+    ["$1", "${1", "$@"].iter().any(|mention| line.contains(mention))
+}
+
 fn parse_bounded(text: &str) -> Result<Duration, String> {
     let duration = parse_duration(text)?;
     if duration > DURATION_MAX { Err("the maximum is 24h".to_owned()) } else { Ok(duration) }
@@ -268,7 +316,7 @@ fn listen(kind: SignalKind) -> Result<Signal, CliError> {
     signal(kind).map_err(|source| CliError::Io { what: "cannot wait for signals".to_owned(), source })
 }
 
-/// Adds no line break.
+/// Prints `text` without adding a line break.
 fn print_exactly(text: &str) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {

@@ -3,6 +3,9 @@
 //! - An undefined argument is an error, except for `default`.
 //! - Text has `true`, `false` and `null`, where Jinja would write `True`, `False` and `None`.
 //! - An `attribute` that no element has gets a warning.
+//!
+//! To *spell* a value is to apply the second rule to it. To *charge* is to consume fuel, the budget of steps that
+//! bounds an evaluation.
 
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
@@ -13,18 +16,27 @@ use minijinja::{AutoEscape, Environment, Error, State, Value, filters};
 use super::filters::invalid;
 use super::language::{OUTPUT_BYTES_MAX, warn_once};
 
-/// Twice the depth of a document.
+/// The deepest nesting of a value, which is twice that of a document.
 pub(super) const DEPTH_MAX: usize = 64;
 const INDENT_MAX: usize = 1_024;
-/// These print their input.
+/// The filters that turn their input into text.
 const PRINTING: &str = "capitalize e escape indent lower pprint safe string title trim upper";
 const OTHERS: &str = "abs attr batch bool chain count dictsort first float format groupby int items join last length \
     lines list map max min reject rejectattr replace reverse round select selectattr slice sort split sum tojson \
     unique zip";
 
-/// Prints as it is, also inside a list.
+/// A word that prints without quotes, even inside a list.
 #[derive(Debug)]
 struct Keyword(&'static str);
+
+/// A call of a wrapped filter.
+struct FilterCall<'a> {
+    name: &'a str,
+    /// The positional arguments. The first is the filter's input.
+    arguments: Vec<Value>,
+    /// The keyword arguments.
+    options: Vec<(String, Value)>,
+}
 
 pub(super) fn wrap(environment: &mut Environment<'static>) {
     // Only the environment has the versions of its filters that charge for their work.
@@ -36,19 +48,25 @@ pub(super) fn wrap(environment: &mut Environment<'static>) {
             if let Some(filter) = in_template(name, state, &arguments) {
                 return filter.call(state, &arguments);
             }
+
             let mut inner = original.empty_state();
             let result = inner.apply_filter(name, &arguments)?;
             state.consume_fuel(inner.fuel_levels().map_or(0, |(used, _)| used))?;
-            Ok(if name == "tojson" { suit_yaml(result.as_str().unwrap_or_default()) } else { result })
+            Ok(if name == "tojson" { escape_for_yaml(result.as_str().unwrap_or_default()) } else { result })
         });
     }
-    environment.set_formatter(|out, state, value| match value {
+
+    environment.set_formatter(|out, state, value| {
         // Strict mode has let this pass, so it is an `if` without `else`.
-        _ if value.is_undefined() => Ok(()),
-        _ => {
-            let spelled = spelled(state, value, 0)?.filter(|_| *state.auto_escape() != AutoEscape::Json);
-            minijinja::escape_formatter(out, state, spelled.as_ref().unwrap_or(value))
+        if value.is_undefined() {
+            return Ok(());
         }
+
+        // Escaping for JSON would put quotes around a spelled word.
+        let is_json = *state.auto_escape() == AutoEscape::Json;
+        let spelled = spelled(state, value, 0)?;
+        let shown = if is_json { value } else { spelled.as_ref().unwrap_or(value) };
+        minijinja::escape_formatter(out, state, shown)
     });
 }
 
@@ -67,57 +85,105 @@ fn in_template(name: &str, state: &State<'_, '_>, arguments: &[Value]) -> Option
     })
 }
 
-fn prepare(state: &mut State<'_, '_>, name: &str, mut arguments: Vec<Value>) -> Result<Vec<Value>, Error> {
-    let mut options = Vec::new();
-    if let Some(given) = arguments.pop_if(|last| last.is_kwargs()) {
-        options.extend(given.try_iter()?.map(|key| (key.to_string(), given.get_item(&key).unwrap_or_default())));
+/// Applies the rules of this module to the arguments of the filter `name`.
+fn prepare(state: &mut State<'_, '_>, name: &str, arguments: Vec<Value>) -> Result<Vec<Value>, Error> {
+    let mut call = FilterCall::new(name, arguments)?;
+    for value in call.arguments.iter().chain(call.options.iter().map(|(_, value)| value)) {
+        ensure_defined(state, value)?;
     }
-    arguments
-        .iter()
-        .chain(options.iter().map(|(_, value)| value))
-        .try_for_each(|value| ensure_defined(state, value))?;
-    let argument = |option: &str, position: Option<usize>| {
-        let named = options.iter().find(|(key, _)| key == option).map(|(_, value)| value);
-        named.or_else(|| arguments.get(position?)).cloned()
-    };
-    let attribute = match name {
-        "groupby" | "rejectattr" | "selectattr" | "sum" => argument("attribute", Some(1)),
-        _ => argument("attribute", (name == "join").then_some(2)),
-    };
-    let is_optional = argument("default", None).is_some()
-        || matches!(arguments.get(2).and_then(Value::as_str), Some("defined" | "undefined"));
-    match (name, attribute) {
-        ("indent", _) => _ = indentation(argument("width", Some(1)))?,
-        ("tojson", _) => ensure_fits(state, &arguments[0], indentation(argument("indent", Some(1)))?)?,
-        ("join", Some(attribute)) => {
-            arguments[0] = attributes(state, &arguments[0], attribute)?;
-            arguments.truncate(2);
-            options.retain(|(key, _)| key != "attribute");
+
+    match name {
+        "indent" => {
+            indentation(call.argument("width", 1))?;
         }
-        (_, Some(attribute)) if !is_optional => warn_if_absent(state, name, &arguments[0], &attribute),
-        _ => {}
+        "tojson" => ensure_fits(state, &call.arguments[0], indentation(call.argument("indent", 1))?)?,
+        "join" => call.spell_joined_elements(state)?,
+        _ => call.check_attribute(state),
     }
-    if name == "join" {
-        let elements = arguments[0].try_iter()?.map(|element| Ok(spelled(state, &element, 0)?.unwrap_or(element)));
-        arguments[0] = elements.collect::<Result<Value, Error>>()?;
+
+    call.spell_printed_arguments(state)?;
+    Ok(call.into_arguments())
+}
+
+impl<'a> FilterCall<'a> {
+    /// minijinja passes all keyword arguments as one last value.
+    fn new(name: &'a str, mut arguments: Vec<Value>) -> Result<Self, Error> {
+        let mut options = Vec::new();
+        if let Some(given) = arguments.pop_if(|last| last.is_kwargs()) {
+            options.extend(given.try_iter()?.map(|key| (key.to_string(), given.get_item(&key).unwrap_or_default())));
+        }
+        Ok(Self { name, arguments, options })
     }
-    let format = arguments[0].as_str().filter(|_| name == "format").unwrap_or_default().replace("%%", "");
-    let positional = arguments.iter_mut().enumerate().map(|(at, value)| (at, "", value));
-    for (at, option, value) in
-        positional.chain(options.iter_mut().map(|(key, value)| (usize::MAX, key.as_str(), value)))
-    {
-        let is_printed = match name {
-            "format" => at > 0 && !is_numeric_field(&format, at, option),
-            "join" => at > 0 && !value.is_none(),
-            "replace" => at < 3,
-            _ => at == 0 && PRINTING.split(' ').any(|known| known == name),
+
+    fn into_arguments(self) -> Vec<Value> {
+        let Self { mut arguments, options, .. } = self;
+        if !options.is_empty() {
+            arguments.push(Kwargs::from_iter(options).into());
+        }
+        arguments
+    }
+
+    fn option(&self, keyword: &str) -> Option<Value> {
+        self.options.iter().find(|(key, _)| key == keyword).map(|(_, value)| value.clone())
+    }
+
+    /// Finds an argument that the template may pass by keyword or by position.
+    fn argument(&self, keyword: &str, position: usize) -> Option<Value> {
+        self.option(keyword).or_else(|| self.arguments.get(position).cloned())
+    }
+
+    /// Warns of an attribute that no element has, unless the call provides for its absence.
+    fn check_attribute(&self, state: &State<'_, '_>) {
+        let attribute = match self.name {
+            "groupby" | "rejectattr" | "selectattr" | "sum" => self.argument("attribute", 1),
+            _ => self.option("attribute"),
         };
-        if is_printed && let Some(spelled) = spelled(state, value, usize::from(name == "pprint"))? {
-            *value = spelled;
+        let tests_presence = matches!(self.arguments.get(2).and_then(Value::as_str), Some("defined" | "undefined"));
+        let is_optional = self.option("default").is_some() || tests_presence;
+        if !is_optional && let Some(attribute) = attribute {
+            warn_if_absent(state, self.name, &self.arguments[0], &attribute);
         }
     }
-    arguments.extend((!options.is_empty()).then(|| Kwargs::from_iter(options).into()));
-    Ok(arguments)
+
+    /// Replaces the input of `join` with the spelled values that it will print.
+    fn spell_joined_elements(&mut self, state: &mut State<'_, '_>) -> Result<(), Error> {
+        if let Some(attribute) = self.argument("attribute", 2) {
+            self.arguments[0] = attributes(state, &self.arguments[0], attribute)?;
+            self.arguments.truncate(2);
+            self.options.retain(|(key, _)| key != "attribute");
+        }
+
+        let elements = self.arguments[0].try_iter()?.map(|element| Ok(spelled(state, &element, 0)?.unwrap_or(element)));
+        self.arguments[0] = elements.collect::<Result<Value, Error>>()?;
+        Ok(())
+    }
+
+    /// Spells the arguments that the filter turns into text.
+    fn spell_printed_arguments(&mut self, state: &State<'_, '_>) -> Result<(), Error> {
+        let name = self.name;
+        let format = match self.arguments[0].as_str() {
+            Some(format) if name == "format" => format.replace("%%", ""),
+            Some(_) | None => String::new(),
+        };
+        // `pprint` quotes strings, so it needs the form that a word has inside a list.
+        let depth = usize::from(name == "pprint");
+
+        // A positional argument has no keyword, and a keyword argument comes after every position.
+        let positional = self.arguments.iter_mut().enumerate().map(|(position, value)| (position, "", value));
+        let named = self.options.iter_mut().map(|(keyword, value)| (usize::MAX, keyword.as_str(), value));
+        for (position, keyword, value) in positional.chain(named) {
+            let is_printed = match name {
+                "format" => position > 0 && !is_numeric_field(&format, position, keyword),
+                "join" => position > 0 && !value.is_none(),
+                "replace" => position < 3,
+                _ => position == 0 && PRINTING.split(' ').any(|known| known == name),
+            };
+            if is_printed && let Some(spelled) = spelled(state, value, depth)? {
+                *value = spelled;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Whether the field of `format` at this position, or with this name, is one such as `%d`.
@@ -127,7 +193,7 @@ fn is_numeric_field(format: &str, position: usize, name: &str) -> bool {
     field.and_then(|field| field.chars().find(char::is_ascii_alphabetic)).is_some_and(|kind| !"sra".contains(kind))
 }
 
-/// Accepts the empty result of an `if` without `else`, as strict mode does.
+/// Fails on an undefined value. It accepts the empty result of an `if` without `else`, as strict mode does.
 fn ensure_defined(state: &State<'_, '_>, value: &Value) -> Result<(), Error> {
     if value.kind() == ValueKind::Invalid {
         return Err(invalid(value.to_string()));
@@ -146,15 +212,17 @@ fn ensure_depth(depth: usize) -> Result<(), Error> {
     if depth > DEPTH_MAX { Err(invalid(format!("the value is nested deeper than {DEPTH_MAX} levels"))) } else { Ok(()) }
 }
 
+/// Fails if the value, which is at `depth`, has parts beyond [`DEPTH_MAX`].
 pub(super) fn ensure_shallow(state: &State<'_, '_>, value: &Value, depth: usize) -> Result<(), Error> {
     state.consume_fuel(1)?;
     ensure_depth(depth)?;
-    let pairs = value.as_object().and_then(DynObject::try_iter_pairs);
-    pairs
-        .into_iter()
-        .flatten()
-        .flat_map(<[Value; 2]>::from)
-        .try_for_each(|part| ensure_shallow(state, &part, depth + 1))
+
+    let Some(pairs) = value.as_object().and_then(DynObject::try_iter_pairs) else { return Ok(()) };
+    for (key, part) in pairs {
+        ensure_shallow(state, &key, depth + 1)?;
+        ensure_shallow(state, &part, depth + 1)?;
+    }
+    Ok(())
 }
 
 /// A value that prints its booleans and nulls as JSON does. `None` if it has none.
@@ -162,17 +230,27 @@ pub(super) fn spelled(state: &State<'_, '_>, value: &Value, depth: usize) -> Res
     visit(state, value, depth)?;
     let kind = value.kind();
     if matches!(kind, ValueKind::None | ValueKind::Bool) {
-        let word = if value.is_none() { "null" } else { ["false", "true"][usize::from(value.is_true())] };
+        let word = if value.is_none() {
+            "null"
+        } else if value.is_true() {
+            "true"
+        } else {
+            "false"
+        };
         return Ok(Some(if depth == 0 { word.into() } else { Value::from_object(Keyword(word)) }));
     }
+
     let mut has_changed = false;
-    let mut inner =
-        |part: Value| Ok::<_, Error>(spelled(state, &part, depth + 1)?.inspect(|_| has_changed = true).unwrap_or(part));
+    let mut spell_part = |part: Value| -> Result<Value, Error> {
+        let changed = spelled(state, &part, depth + 1)?;
+        has_changed |= changed.is_some();
+        Ok(changed.unwrap_or(part))
+    };
     let rebuilt = if kind == ValueKind::Map {
-        let fields = value.try_iter()?.map(|name| Ok((name.clone(), inner(value.get_item(&name)?)?)));
+        let fields = value.try_iter()?.map(|name| Ok((name.clone(), spell_part(value.get_item(&name)?)?)));
         Value::from_pairs(fields.collect::<Result<Vec<_>, Error>>()?)
     } else if matches!(kind, ValueKind::Seq | ValueKind::Iterable) {
-        let parts: Vec<Value> = value.try_iter()?.map(inner).collect::<Result<_, Error>>()?;
+        let parts: Vec<Value> = value.try_iter()?.map(spell_part).collect::<Result<_, Error>>()?;
         if value.is_tuple() { Tuple::from(parts).into() } else { parts.into() }
     } else {
         return Ok(None);
@@ -185,28 +263,41 @@ fn indentation(width: Option<Value>) -> Result<usize, Error> {
     if width > INDENT_MAX { Err(invalid(format!("an indentation has at most {INDENT_MAX} spaces"))) } else { Ok(width) }
 }
 
-/// `tojson` charges only after it has built its text.
+/// Estimates the size of the value as JSON beforehand, because `tojson` charges only after it has built its text.
 fn ensure_fits(state: &State<'_, '_>, value: &Value, indent: usize) -> Result<(), Error> {
-    let (mut pending, mut bytes) = (vec![(value.clone(), 0)], 0);
+    let mut pending = vec![(value.clone(), 0)];
+    let mut bytes = 0;
     while let Some((value, depth)) = pending.pop() {
         visit(state, &value, depth)?;
         bytes += value.as_str().map_or(0, str::len);
-        let is_map = value.kind() == ValueKind::Map;
-        let has_parts = is_map || matches!(value.kind(), ValueKind::Seq | ValueKind::Iterable);
-        for part in has_parts.then(|| value.try_iter()).transpose()?.into_iter().flatten() {
-            bytes += 3 + indent * (depth + 1) + part.as_str().filter(|_| is_map).map_or(0, str::len);
-            pending.push((if is_map { value.get_item(&part)? } else { part }, depth + 1));
-            if bytes > OUTPUT_BYTES_MAX {
-                break;
+
+        if matches!(value.kind(), ValueKind::Map | ValueKind::Seq | ValueKind::Iterable) {
+            // A map yields its keys, and a list its elements. Each costs some punctuation and its indentation.
+            let is_map = value.kind() == ValueKind::Map;
+            for part in value.try_iter()? {
+                bytes += 3 + indent * (depth + 1);
+                if is_map {
+                    bytes += part.as_str().map_or(0, str::len);
+                    pending.push((value.get_item(&part)?, depth + 1));
+                } else {
+                    pending.push((part, depth + 1));
+                }
+                ensure_json_size(bytes)?;
             }
         }
-        if bytes > OUTPUT_BYTES_MAX {
-            return Err(invalid(format!("the JSON exceeds the limit of {} MiB", OUTPUT_BYTES_MAX >> 20)));
-        }
+        ensure_json_size(bytes)?;
     }
     Ok(())
 }
 
+fn ensure_json_size(bytes: usize) -> Result<(), Error> {
+    if bytes > OUTPUT_BYTES_MAX {
+        return Err(invalid(format!("the JSON exceeds the limit of {} MiB", OUTPUT_BYTES_MAX >> 20)));
+    }
+    Ok(())
+}
+
+/// Evaluates `list | map(attribute=attribute)`.
 fn attributes(state: &mut State<'_, '_>, list: &Value, attribute: Value) -> Result<Value, Error> {
     Value::from_function(filters::map)
         .call(state, &[list.clone(), Kwargs::from_iter([("attribute", attribute)]).into()])
@@ -215,21 +306,24 @@ fn attributes(state: &mut State<'_, '_>, list: &Value, attribute: Value) -> Resu
 /// Documents may lack a field, so this is no error. `sort` takes several attributes, with commas between them.
 fn warn_if_absent(state: &State<'_, '_>, filter: &str, list: &Value, attribute: &Value) {
     for path in attribute.to_string().split(',').map(str::trim) {
-        let step = |value: Value, name: &str| match name.parse() {
-            Ok(index) => value.get_item_by_index(index),
-            Err(_) => value.get_attr(name),
-        };
-        let lacks = |element| {
-            state.consume_fuel(1).is_ok() && path.split('.').try_fold(element, step).unwrap_or_default().is_undefined()
-        };
+        let lacks = |element| state.consume_fuel(1).is_ok() && value_at(element, path).is_undefined();
         if list.len() > Some(0) && list.try_iter().is_ok_and(|mut elements| elements.all(lacks)) {
             warn_once(format!("no element has the attribute `{path:.100}` that `{filter}` asks for"));
         }
     }
 }
 
+/// Follows a path of names and indexes, such as `ports.0.name`. The result is undefined if the path leads nowhere.
+fn value_at(element: Value, path: &str) -> Value {
+    let step = |value: Value, name: &str| match name.parse() {
+        Ok(index) => value.get_item_by_index(index),
+        Err(_) => value.get_attr(name),
+    };
+    path.split('.').try_fold(element, step).unwrap_or_default()
+}
+
 /// Escapes what JSON allows in a string, but YAML forbids or takes for a line break.
-fn suit_yaml(json: &str) -> Value {
+fn escape_for_yaml(json: &str) -> Value {
     let mut text = String::with_capacity(json.len());
     for character in json.chars() {
         if matches!(character, '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}') {

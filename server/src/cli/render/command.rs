@@ -10,13 +10,13 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-/// Between SIGTERM and SIGKILL.
+/// The time that a command gets between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
 
 pub(super) struct ShellCommand {
     line: String,
     limit: Duration,
-    /// Outlives a cancelled `run`, so that `stop` can end it.
+    /// The shell and its process group. They outlive a cancelled `run`, so that `stop` can end them.
     running: Option<(Child, Pid)>,
 }
 
@@ -48,6 +48,7 @@ impl ShellCommand {
             .spawn()?;
         let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).expect("a new child has an id");
         let (child, _) = self.running.insert((child, group));
+
         let Ok(status) = timeout(self.limit, child.wait()).await else {
             self.stop().await;
             return Err(CommandFailure::TimedOut(self.limit));
@@ -62,6 +63,7 @@ impl ShellCommand {
         let Some((child, group)) = &mut self.running else { return };
         let _ = kill_process_group(*group, Signal::TERM);
         let _ = timeout(GRACE, child.wait()).await;
+
         // The shell may have ended before its children. The group's id stays reserved while one of them lives.
         let _ = kill_process_group(*group, Signal::KILL);
         // A process of another user, as under sudo, may survive. The runtime reaps it when it ends.

@@ -4,13 +4,12 @@
 //! write on any server.
 
 use knot_client::{Client, Error, ErrorKind, Mirror};
-use knot_node::storage::read_admin_token;
 
 use super::language::{Selector, Source, TemplateDocument};
 use crate::cli::causal::CausalTokens;
 use crate::cli::client::{ClientArgs, ClientError, translate};
 use crate::cli::error::CliError;
-use crate::cli::local::{Local, may_have_our_token};
+use crate::cli::local::Local;
 use crate::cli::output::printable;
 use crate::cli::sessions::saved_session;
 
@@ -24,52 +23,62 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn new(args: &ClientArgs) -> Result<Self, ClientError> {
         let args = args.or_last_login();
-        let local = Local::of(&args)?;
+        let local = Local::from_args(&args)?;
         let routing = args.routing(&local)?;
         let endpoints = routing.endpoints.clone();
         let builder = Client::builder().servers(endpoints.iter().map(|endpoint| &endpoint.url));
         let mut client = builder.routing(routing).build().map_err(translate)?;
+
         for endpoint in &endpoints {
             let token = match args.token.clone().or_else(|| saved_session(&endpoint.url)) {
-                None if may_have_our_token(&args, endpoint) => read_admin_token(&local.data_dir)?,
+                None => local.admin_token_for(&args, endpoint)?,
                 token => token,
             };
             if let Some(token) = token {
                 client = client.with_token_for(&endpoint.server, &token).map_err(translate)?;
             }
         }
+
         let saved = CausalTokens::load(endpoints.iter().map(|endpoint| endpoint.url.as_str()));
         client.import_causal_token(&saved.current());
         Ok(Self { client, saved })
     }
 
-    /// Each repetition gives up a causal token, so the loop ends.
+    /// Opens a mirror. Each retry gives up a causal token, so the loop ends.
     pub(super) async fn open(&self, source: &Source) -> Result<Mirror<TemplateDocument>, Error> {
-        let collection = self.client.collection(&source.collection);
-        let collection = source.zone.iter().fold(collection, |collection, zone| collection.in_zone(zone));
+        let mut collection = self.client.collection(&source.collection);
+        if let Some(zone) = &source.zone {
+            collection = collection.in_zone(zone);
+        }
+
         loop {
             let builder = match &source.selector {
                 Selector::Key(key) => collection.mirror_key(key),
                 Selector::Query(query) => collection.mirror(query),
             };
-            let error = match builder.await {
+            match builder.await {
                 Ok(mirror) => return Ok(mirror),
-                Err(error) => error,
-            };
-            let is_foreign = error.kind() == ErrorKind::InvalidCausalToken;
-            if self.client.causal_token().is_empty() || !(is_foreign || error.kind() == ErrorKind::Behind) {
-                return Err(error);
-            }
-            self.stop_awaiting_writes();
-            if self.saved.drop_borrowed() {
-                // The latest write went to another URL, which may belong to another cluster.
-                self.client.import_causal_token(&self.saved.current());
-            } else if !is_foreign {
-                // The writes may never arrive, so only one attempt fails for them.
-                self.saved.forget();
-                return Err(error);
+                Err(error) => self.prepare_retry(error)?,
             }
         }
+    }
+
+    /// Gives up the causal token that has caused `error`, so that a retry can succeed. Fails if the error is final.
+    fn prepare_retry(&self, error: Error) -> Result<(), Error> {
+        if self.client.causal_token().is_empty() || !is_about_causal_token(&error) {
+            return Err(error);
+        }
+
+        self.stop_awaiting_writes();
+        if self.saved.drop_borrowed() {
+            // The latest write went to another URL, which may belong to another cluster.
+            self.client.import_causal_token(&self.saved.current());
+        } else if error.kind() == ErrorKind::Behind {
+            // The writes may never arrive, so only one attempt fails for them.
+            self.saved.forget();
+            return Err(error);
+        }
+        Ok(())
     }
 
     /// A restore may lose the writes later, and a watch must not wait for them then.
@@ -79,16 +88,22 @@ impl Connection {
 
     /// Frees a mirror that cannot reconnect because of the causal token.
     pub(super) fn give_up_writes_after(&self, error: &Error) {
-        if matches!(error.kind(), ErrorKind::Behind | ErrorKind::InvalidCausalToken) {
+        if is_about_causal_token(error) {
             self.stop_awaiting_writes();
         }
     }
 }
 
+fn is_about_causal_token(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Behind | ErrorKind::InvalidCausalToken)
+}
+
+/// Converts the error of a mirror into the CLI's.
 pub(super) fn explain(error: Error) -> CliError {
     if matches!(error, Error::Incomplete { .. } | Error::TooLarge { .. } | Error::Interrupted { .. }) {
         return CliError::NotSo(printable(&error.to_string()));
     }
+
     let needs_login = error.kind() == ErrorKind::Unauthenticated;
     let mut error = translate(error);
     if needs_login && let ClientError::Refused { hint, .. } = &mut error {

@@ -16,30 +16,51 @@ struct Level {
     longest: usize,
 }
 
-/// The error has the line and the problem. Errors of syntax are left to the parser.
-pub(super) fn check(source: &str, syntax: SyntaxConfig) -> Result<(), (usize, String)> {
-    let (mut level, mut outer, mut branches) = (Level::default(), Vec::new(), 0);
-    for (token, span) in tokenize(source, false, syntax).map_while(Result::ok) {
+/// Estimates the depth of the syntax tree by counting the tokens in a row.
+#[derive(Default)]
+struct DepthCounter {
+    level: Level,
+    /// The levels of the enclosing brackets, the innermost last.
+    outer: Vec<Level>,
+    /// The `elif` branches of the whole template so far.
+    branches: usize,
+}
+
+impl DepthCounter {
+    fn count(&mut self, token: &Token<'_>) {
+        let longest = self.level.current.max(self.level.longest);
         if matches!(token, Token::VariableStart | Token::BlockStart) {
-            (level, outer) = (Level::default(), Vec::new());
+            self.level = Level::default();
+            self.outer.clear();
         } else if matches!(token, Token::ParenOpen | Token::BracketOpen | Token::BraceOpen) {
             // The parser keeps the enclosing expressions on its stack.
-            let inner = Level { current: level.current + 1, longest: 0 };
-            outer.push(std::mem::replace(&mut level, inner));
+            let inner = Level { current: self.level.current + 1, longest: 0 };
+            self.outer.push(std::mem::replace(&mut self.level, inner));
         } else if matches!(token, Token::ParenClose | Token::BracketClose | Token::BraceClose) {
-            level = Level { current: level.current.max(level.longest), ..outer.pop().unwrap_or_default() };
+            // A pair of brackets is as deep as its longest element.
+            self.level = Level { current: longest, ..self.outer.pop().unwrap_or_default() };
         } else if matches!(token, Token::Comma) {
-            let current = outer.last().map_or(0, |around: &Level| around.current + 1);
-            level = Level { current, longest: level.current.max(level.longest) };
+            // Elements are siblings, so the next one starts again at the opening bracket.
+            let current = self.outer.last().map_or(0, |around| around.current + 1);
+            self.level = Level { current, longest };
         } else {
-            level.current += 1;
-            branches += usize::from(matches!(token, Token::Ident("elif")));
+            self.level.current += 1;
+            self.branches += usize::from(matches!(token, Token::Ident("elif")));
         }
+    }
+}
+
+/// Fails with the line and the problem if the template is too deep. Errors of syntax are left to the parser.
+pub(super) fn check(source: &str, syntax: SyntaxConfig) -> Result<(), (usize, String)> {
+    let mut counter = DepthCounter::default();
+    for (token, span) in tokenize(source, false, syntax).map_while(Result::ok) {
+        counter.count(&token);
+
         let line = span.start_line as usize;
-        if level.current > TOKENS_MAX {
+        if counter.level.current > TOKENS_MAX {
             return Err((line, format!("an expression has at most {TOKENS_MAX} operators and operands in a row")));
         }
-        if branches > BRANCHES_MAX {
+        if counter.branches > BRANCHES_MAX {
             return Err((line, format!("a template has at most {BRANCHES_MAX} `elif` branches")));
         }
     }

@@ -27,7 +27,8 @@ pub(super) fn invalid(problem: impl Into<Cow<'static, str>>) -> Error {
     Error::new(ErrorKind::InvalidOperation, problem)
 }
 
-/// One parameter of a directive. nginx has no escape for `$`, and would copy a line break into a header.
+/// Quotes a value as one parameter of a directive. nginx has no escape for `$`, and would copy a line break into a
+/// header.
 fn quote_for_nginx(value: &Value) -> Result<String, Error> {
     let text = scalar_text(value)?;
     if let Some(found) = text.chars().find(|character| *character == '$' || character.is_control()) {
@@ -36,13 +37,16 @@ fn quote_for_nginx(value: &Value) -> Result<String, Error> {
     Ok(format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\"")))
 }
 
-/// An IP address with a port. A name is none, because a proxy refuses its whole configuration if one does not resolve.
+/// Whether the value is an IP address with a port. A host name does not count, because a proxy refuses its whole
+/// configuration if one does not resolve.
 fn is_address(value: &Value) -> bool {
-    // nginx refuses some valid forms of IPv6: an IPv4 part, a zone, and `::` in the place of a single group.
-    let is_plain = |text: &&str| {
-        let Some((host, _)) = text.strip_prefix('[').and_then(|rest| rest.split_once(']')) else { return true };
-        !host.contains(['%', '.']) && host.split(':').filter(|group| !group.is_empty()).count() != 7
-    };
-    let address = value.as_str().filter(is_plain).and_then(|text| text.parse::<SocketAddr>().ok());
-    address.is_some_and(|address| address.port() != 0 && address.ip() != Ipv4Addr::BROADCAST)
+    let Some(text) = value.as_str() else { return false };
+    let Ok(address) = text.parse::<SocketAddr>() else { return false };
+    address.port() != 0 && address.ip() != Ipv4Addr::BROADCAST && !is_unusual_ipv6(text)
+}
+
+/// nginx refuses some valid forms of IPv6: an IPv4 part, a zone, and `::` in the place of a single group.
+fn is_unusual_ipv6(address: &str) -> bool {
+    let Some((host, _)) = address.strip_prefix('[').and_then(|rest| rest.split_once(']')) else { return false };
+    host.contains(['%', '.']) || host.split(':').filter(|group| !group.is_empty()).count() == 7
 }

@@ -35,7 +35,7 @@ const WARNINGS_MAX: usize = 64;
 #[derive(Clone)]
 pub(super) struct Program {
     name: String,
-    /// As the user wrote it.
+    /// The source before it was rewritten, which error messages quote.
     text: Arc<str>,
     environment: Environment<'static>,
 }
@@ -63,17 +63,12 @@ struct BoundedOutput(Vec<u8>);
 impl Program {
     pub(super) fn load(path: &Path) -> Result<Self, CliError> {
         let name = path.display().to_string();
-        let unreadable = |why: &dyn std::fmt::Display| CliError::Usage(format!("cannot read {name}: {why}"));
-        let mut bytes = Vec::new();
-        let read = File::open(path).and_then(|file| file.take(TEMPLATE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
-        if read.map_err(|error| unreadable(&error))? > TEMPLATE_BYTES_MAX {
-            return Err(unreadable(&format_args!("a template has at most {} MiB", TEMPLATE_BYTES_MAX >> 20)));
-        }
-        let source = text::decode(&bytes).map_err(|error| unreadable(&error))?.into_owned();
+        let source = read_template(path).map_err(|why| CliError::Usage(format!("cannot read {name}: {why}")))?;
         // A failed copy, or an editor that is still saving, must not empty the output.
         if source.is_empty() {
             return Err(CliError::Usage(format!("the template {name} is empty")));
         }
+
         let mut environment = environment();
         depth::check(&source, environment.syntax().clone())
             .map_err(|(line, problem)| CliError::Usage(format!("{name}:{line}: {problem}")))?;
@@ -84,7 +79,7 @@ impl Program {
         }
     }
 
-    /// Blocks while `read` does. An error names its line.
+    /// Renders the template. `read` answers its calls of `doc` and `docs`, and may block. An error names its line.
     pub(super) fn evaluate(
         mut self,
         read: impl Fn(Source) -> Result<Value, String> + Send + Sync + 'static,
@@ -98,6 +93,7 @@ impl Program {
             read(source(collection, Selector::Query(query(&options)?), &options)?)
         });
         rewrite::add_filters(&mut self.environment);
+
         let template = self.environment.get_template(&self.name).expect("`load` has added the template");
         let mut output = BoundedOutput(Vec::new());
         match template.render_captured_to((), &mut output) {
@@ -136,6 +132,15 @@ pub(super) fn warn_once(warning: String) {
     }
 }
 
+fn read_template(path: &Path) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(TEMPLATE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| error.to_string())? > TEMPLATE_BYTES_MAX {
+        return Err(format!("a template has at most {} MiB", TEMPLATE_BYTES_MAX >> 20));
+    }
+    Ok(text::decode(&bytes).map_err(|error| error.to_string())?.into_owned())
+}
+
 fn environment() -> Environment<'static> {
     let mut environment = Environment::new();
     let syntax = SyntaxConfig::builder().trim_blocks(true).lstrip_blocks(true).keep_trailing_newline(true).build();
@@ -145,8 +150,10 @@ fn environment() -> Environment<'static> {
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     // Makes an error name the undefined expression, also in a release build.
     environment.set_debug(true);
+
     environment.set_fuel(Some(FUEL_MAX));
     environment.set_recursion_limit(RECURSION_MAX);
+
     filters::add_to(&mut environment);
     builtins::wrap(&mut environment);
     environment
@@ -177,22 +184,29 @@ fn option(options: &Kwargs, name: &str) -> Result<Option<Value>, Error> {
     if value.is_undefined() { Err(invalid(format!("`{name}` is undefined"))) } else { Ok(Some(value)) }
 }
 
-fn add_conditions(query: Query, conditions: Value) -> Result<Query, Error> {
+/// Adds one entry of `where` to the query: a condition as text, or a map of fields and their values.
+fn add_conditions(mut query: Query, conditions: Value) -> Result<Query, Error> {
     if let Some(text) = conditions.as_str() {
-        Outline::of(&[text.to_owned()], None).warnings.into_iter().for_each(warn_once);
+        for warning in Outline::of(&[text.to_owned()], None).warnings {
+            warn_once(warning);
+        }
         return Ok(query.matching_text(text));
     }
     if conditions.kind() != ValueKind::Map {
         return Err(invalid("`where` takes a condition, a map of fields and values, or a list of these"));
     }
-    conditions.try_iter()?.try_fold(query, |query, name| {
-        let (field, value) = (Field::new(&filters::scalar_text(&name)?), conditions.get_item(&name)?);
-        Ok(query.matching(if value.kind() == ValueKind::Seq {
+
+    for name in conditions.try_iter()? {
+        let field = Field::new(&filters::scalar_text(&name)?);
+        let value = conditions.get_item(&name)?;
+        let condition = if value.kind() == ValueKind::Seq {
             field.one_of(value.try_iter()?.map(|one| to_json(&one)).collect::<Result<Vec<_>, _>>()?)
         } else {
             field.eq(to_json(&value)?)
-        }))
-    })
+        };
+        query = query.matching(condition);
+    }
+    Ok(query)
 }
 
 fn to_json(scalar: &Value) -> Result<Json, Error> {
@@ -229,6 +243,7 @@ fn describe(name: &str, source: &str, error: &Error) -> String {
         (kind, Some(detail)) => format!("{kind}: {}", printable(detail)),
         (kind, None) => kind.to_string(),
     };
+
     let Some(number) = error.line() else { return format!("{name}: {problem}") };
     let line = source.lines().nth(number.saturating_sub(1)).unwrap_or_default().trim().replace('\t', " ");
     format!("{name}:{number}: {problem}\n  {number} | {}", shortened(&printable(&line), SHOWN_CHARACTERS_MAX))

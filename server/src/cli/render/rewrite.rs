@@ -19,17 +19,35 @@ const OPEN: &str = "(";
 /// A keyword may follow without a space.
 const CLOSE_TEXT: &str = ")|_text ";
 
-/// Where the expressions to rewrite end, by their start. Both are byte offsets.
+/// The parts of the source to rewrite, as a walk of the syntax tree finds them. Each map leads from the byte offset of
+/// a start to that of its end.
 #[derive(Default)]
-struct Places {
+struct Spans {
+    /// The chains of concatenations, such as `a ~ b ~ c`.
     chains: BTreeMap<u32, u32>,
     assignments: BTreeMap<u32, u32>,
 }
 
 pub(super) fn rewrite(name: &str, source: &str, syntax: &SyntaxConfig) -> Result<String, Error> {
-    let mut places = Places::default();
-    places.statement(&parse(source, name, syntax.clone())?);
-    let (mut insertions, mut equal_signs) = (Vec::new(), BTreeSet::new());
+    let mut spans = Spans::default();
+    spans.visit_statement(&parse(source, name, syntax.clone())?);
+
+    let mut rewritten = String::new();
+    let mut copied_bytes = 0;
+    for (offset, text) in insertions(spans, source, syntax) {
+        rewritten.push_str(&source[copied_bytes..offset as usize]);
+        rewritten.push_str(&text);
+        copied_bytes = offset as usize;
+    }
+    rewritten.push_str(&source[copied_bytes..]);
+    Ok(rewritten)
+}
+
+/// Returns the texts to insert with their byte offsets, in the order of the source.
+fn insertions(spans: Spans, source: &str, syntax: &SyntaxConfig) -> Vec<(u32, String)> {
+    // Only the tokens tell where `~` and `=` are.
+    let mut insertions = Vec::new();
+    let mut equal_signs = BTreeSet::new();
     for (token, span) in tokenize(source, false, syntax.clone()).map_while(Result::ok) {
         if matches!(token, Token::Tilde) {
             insertions.extend([(span.start_offset, CLOSE_TEXT.to_owned()), (span.end_offset, OPEN.to_owned())]);
@@ -37,25 +55,21 @@ pub(super) fn rewrite(name: &str, source: &str, syntax: &SyntaxConfig) -> Result
             equal_signs.insert(span.end_offset);
         }
     }
-    for (start, end) in places.chains {
+
+    for (start, end) in spans.chains {
         insertions.extend([(start, OPEN.to_owned()), (end, CLOSE_TEXT.to_owned())]);
     }
-    for (start, end) in places.assignments {
+    for (start, end) in spans.assignments {
         let value = equal_signs.range(start..).next().expect("an assignment has an equals sign");
         insertions.extend([(*value, OPEN.to_owned()), (end, format!(")|_shallow({start})"))]);
     }
+
     // The sort is stable, so a chain closes before the assignment around it.
     insertions.sort_by_key(|(at, _)| *at);
-    let (mut rewritten, mut rest) = (String::new(), source);
-    for (at, text) in insertions {
-        let (before, after) = rest.split_at(at as usize + rest.len() - source.len());
-        rewritten.extend([before, &text]);
-        rest = after;
-    }
-    Ok(rewritten + rest)
+    insertions
 }
 
-/// Call it for each evaluation, since it counts assignments.
+/// Adds the two filters that a rewritten template uses. Call it for each evaluation, since it counts assignments.
 pub(super) fn add_filters(environment: &mut Environment<'static>) {
     environment.add_filter("_text", |state: &State<'_, '_>, value: Value| {
         // The operator itself charges for strings, and refuses an undefined value.
@@ -64,10 +78,11 @@ pub(super) fn add_filters(environment: &mut Environment<'static>) {
         }
         spelled(state, &value, 0).map(|spelled| spelled.unwrap_or(value))
     });
+
     let counts = Mutex::new(BTreeMap::<u32, usize>::new());
-    environment.add_filter("_shallow", move |state: &State<'_, '_>, value: Value, place: u32| {
+    environment.add_filter("_shallow", move |state: &State<'_, '_>, value: Value, assignment: u32| {
         let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = counts.entry(place).or_default();
+        let count = counts.entry(assignment).or_default();
         *count += 1;
         // A check of every assignment would make appending to a list quadratic.
         if *count >= DEPTH_MAX && count.is_power_of_two() {
@@ -77,83 +92,85 @@ pub(super) fn add_filters(environment: &mut Environment<'static>) {
     });
 }
 
-impl Places {
-    fn statement(&mut self, statement: &Stmt<'_>) {
+impl Spans {
+    fn visit_statement(&mut self, statement: &Stmt<'_>) {
         match statement {
             Stmt::EmitRaw(_) | Stmt::Continue(_) | Stmt::Break(_) => {}
-            Stmt::Template(it) => self.block([], &it.children),
-            Stmt::EmitExpr(it) => self.expression(&it.expr),
-            Stmt::ForLoop(it) => {
-                self.block(it.filter_expr.iter().chain([&it.iter]), it.body.iter().chain(&it.else_body))
+            Stmt::Template(node) => self.visit_block([], &node.children),
+            Stmt::EmitExpr(node) => self.visit_expression(&node.expr),
+            Stmt::ForLoop(node) => {
+                self.visit_block(node.filter_expr.iter().chain([&node.iter]), node.body.iter().chain(&node.else_body))
             }
-            Stmt::IfCond(it) => self.block([&it.expr], it.true_body.iter().chain(&it.false_body)),
-            Stmt::WithBlock(it) => self.block(it.assignments.iter().map(|(_, value)| value), &it.body),
-            Stmt::SetBlock(it) => self.block(&it.filter, &it.body),
-            Stmt::AutoEscape(it) => self.block([&it.enabled], &it.body),
-            Stmt::FilterBlock(it) => self.block([&it.filter], &it.body),
-            Stmt::Macro(it) => self.declaration(it),
-            Stmt::Do(it) => self.call(&it.call),
-            Stmt::CallBlock(it) => {
-                self.call(&it.call);
-                self.declaration(&it.macro_decl);
+            Stmt::IfCond(node) => self.visit_block([&node.expr], node.true_body.iter().chain(&node.false_body)),
+            Stmt::WithBlock(node) => self.visit_block(node.assignments.iter().map(|(_, value)| value), &node.body),
+            Stmt::SetBlock(node) => self.visit_block(&node.filter, &node.body),
+            Stmt::AutoEscape(node) => self.visit_block([&node.enabled], &node.body),
+            Stmt::FilterBlock(node) => self.visit_block([&node.filter], &node.body),
+            Stmt::Macro(node) => self.visit_declaration(node),
+            Stmt::Do(node) => self.visit_call(&node.call),
+            Stmt::CallBlock(node) => {
+                self.visit_call(&node.call);
+                self.visit_declaration(&node.macro_decl);
             }
-            Stmt::Set(it) => {
+            Stmt::Set(node) => {
                 // A plain variable does not outlive one pass of a loop.
-                if !matches!(it.target, Expr::Var(_)) {
-                    self.assignments.insert(it.span().start_offset, it.span().end_offset);
+                if !matches!(node.target, Expr::Var(_)) {
+                    self.assignments.insert(node.span().start_offset, node.span().end_offset);
                 }
-                self.expression(&it.expr);
+                self.visit_expression(&node.expr);
             }
         }
     }
 
-    fn expression(&mut self, expression: &Expr<'_>) {
+    fn visit_expression(&mut self, expression: &Expr<'_>) {
         match expression {
             Expr::Var(_) | Expr::Const(_) => {}
-            Expr::Slice(it) => self.all([&it.start, &it.stop, &it.step].into_iter().flatten().chain([&it.expr])),
-            Expr::UnaryOp(it) => self.expression(&it.expr),
-            Expr::Compare(it) => self.all(it.ops.iter().map(|op| &op.expr).chain([&it.expr])),
-            Expr::IfExpr(it) => self.all(it.false_expr.iter().chain([&it.test_expr, &it.true_expr])),
-            Expr::Filter(it) => self.all(it.args.iter().map(value_of).chain(&it.expr)),
-            Expr::Test(it) => self.all(it.args.iter().map(value_of).chain([&it.expr])),
-            Expr::GetAttr(it) => self.expression(&it.expr),
-            Expr::GetItem(it) => self.all([&it.expr, &it.subscript_expr]),
-            Expr::Call(it) => self.call(it),
-            Expr::List(it) => self.all(&it.items),
-            Expr::Tuple(it) => self.all(&it.items),
-            Expr::Map(it) => self.all(it.keys.iter().chain(&it.values)),
-            Expr::BinOp(it) => {
+            Expr::Slice(node) => {
+                self.visit_all([&node.start, &node.stop, &node.step].into_iter().flatten().chain([&node.expr]))
+            }
+            Expr::UnaryOp(node) => self.visit_expression(&node.expr),
+            Expr::Compare(node) => self.visit_all(node.ops.iter().map(|op| &op.expr).chain([&node.expr])),
+            Expr::IfExpr(node) => self.visit_all(node.false_expr.iter().chain([&node.test_expr, &node.true_expr])),
+            Expr::Filter(node) => self.visit_all(node.args.iter().map(value_of).chain(&node.expr)),
+            Expr::Test(node) => self.visit_all(node.args.iter().map(value_of).chain([&node.expr])),
+            Expr::GetAttr(node) => self.visit_expression(&node.expr),
+            Expr::GetItem(node) => self.visit_all([&node.expr, &node.subscript_expr]),
+            Expr::Call(node) => self.visit_call(node),
+            Expr::List(node) => self.visit_all(&node.items),
+            Expr::Tuple(node) => self.visit_all(&node.items),
+            Expr::Map(node) => self.visit_all(node.keys.iter().chain(&node.values)),
+            Expr::BinOp(node) => {
                 // The operators of `a ~ b ~ c` share their start, and the outermost comes first.
-                if matches!(it.op, BinOpKind::Concat) {
-                    self.chains.entry(it.span().start_offset).or_insert(it.span().end_offset);
+                if matches!(node.op, BinOpKind::Concat) {
+                    self.chains.entry(node.span().start_offset).or_insert(node.span().end_offset);
                 }
-                self.all([&it.left, &it.right]);
+                self.visit_all([&node.left, &node.right]);
             }
         }
     }
 
-    fn declaration(&mut self, declared: &Macro<'_>) {
-        self.block(&declared.defaults, &declared.body);
+    fn visit_declaration(&mut self, declared: &Macro<'_>) {
+        self.visit_block(&declared.defaults, &declared.body);
     }
 
-    fn call(&mut self, call: &Call<'_>) {
-        self.all(call.args.iter().map(value_of).chain([&call.expr]));
+    fn visit_call(&mut self, call: &Call<'_>) {
+        self.visit_all(call.args.iter().map(value_of).chain([&call.expr]));
     }
 
-    fn block<'a>(
+    fn visit_block<'a>(
         &mut self,
         head: impl IntoIterator<Item = &'a Expr<'a>>,
         body: impl IntoIterator<Item = &'a Stmt<'a>>,
     ) {
-        self.all(head);
+        self.visit_all(head);
         for statement in body {
-            self.statement(statement);
+            self.visit_statement(statement);
         }
     }
 
-    fn all<'a>(&mut self, expressions: impl IntoIterator<Item = &'a Expr<'a>>) {
+    fn visit_all<'a>(&mut self, expressions: impl IntoIterator<Item = &'a Expr<'a>>) {
         for expression in expressions {
-            self.expression(expression);
+            self.visit_expression(expression);
         }
     }
 }

@@ -38,6 +38,14 @@ pub(super) enum RenderFailure {
     Unavailable(CliError),
 }
 
+/// What one evaluation has read so far.
+#[derive(Default)]
+struct Reads {
+    used: BTreeMap<Source, Value>,
+    /// Why a read has failed, if the template was not at fault.
+    outage: Option<RenderFailure>,
+}
+
 /// A call of a template's function, and where its result goes.
 type Call = (Source, blocking::Sender<Result<Value, String>>);
 
@@ -53,29 +61,18 @@ impl Sources {
     /// Evaluates the template on connected mirrors, and closes those that it has not used.
     pub(super) async fn render(&mut self, program: &Program) -> Result<String, RenderFailure> {
         let (mut calls, evaluation) = evaluate(program.clone())?;
-        // A repeated call gets the same result.
-        let (mut used, mut outage) = (BTreeMap::<Source, Value>::new(), None);
+        let mut reads = Reads::default();
         while let Some((source, reply)) = calls.recv().await {
-            let result = match used.get(&source) {
-                Some(value) => Ok(value.clone()),
-                None if used.len() == SOURCES_MAX => Err(format!(
-                    "a template reads at most {SOURCES_MAX} different documents and queries; read many with one `docs`"
-                )),
-                None => match self.read(&source).await {
-                    Ok(value) => Ok(used.entry(source).or_insert(value).clone()),
-                    Err(RenderFailure::Template(error)) => Err(error.to_string()),
-                    Err(failure) => {
-                        outage = Some(failure);
-                        Err(String::new())
-                    }
-                },
-            };
+            let result = self.answer(source, &mut reads).await;
             let _ = reply.send(result);
         }
+        let Reads { used, outage } = reads;
+
         // An outage says nothing about what the template needs.
         if outage.is_none() || self.mirrors.len() > SOURCES_MAX {
             self.mirrors.retain(|source, _| used.contains_key(source));
         }
+
         let outcome = evaluation.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         if let Some(outage) = outage {
             return Err(outage);
@@ -90,22 +87,52 @@ impl Sources {
         let mut waits: Vec<_> = self.mirrors.values_mut().map(|mirror| Box::pin(mirror.changed())).collect();
         poll_fn(|context| {
             // Polls all of them, so that changes at the same time count as one.
-            let ready =
-                waits.iter_mut().filter_map(|wait| wait.as_mut().poll(context).is_ready().then_some(())).count();
-            if ready > 0 { Poll::Ready(()) } else { Poll::Pending }
+            let mut has_changed = false;
+            for wait in &mut waits {
+                has_changed |= wait.as_mut().poll(context).is_ready();
+            }
+            if has_changed { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
         drop(waits);
+
         // The next render opens these again, and so learns the reason.
         self.mirrors.retain(|_, mirror| !matches!(mirror.status(), MirrorStatus::Ended(_)));
     }
 
+    /// Answers one call of `doc` or `docs`. A repeated call gets the same result.
+    async fn answer(&mut self, source: Source, reads: &mut Reads) -> Result<Value, String> {
+        if let Some(value) = reads.used.get(&source) {
+            return Ok(value.clone());
+        }
+        if reads.used.len() == SOURCES_MAX {
+            return Err(format!(
+                "a template reads at most {SOURCES_MAX} different documents and queries; read many with one `docs`"
+            ));
+        }
+
+        match self.read(&source).await {
+            Ok(value) => {
+                reads.used.insert(source, value.clone());
+                Ok(value)
+            }
+            Err(RenderFailure::Template(error)) => Err(error.to_string()),
+            Err(failure) => {
+                // This error only ends the template. `render` reports the outage in its place.
+                reads.outage = Some(failure);
+                Err(String::new())
+            }
+        }
+    }
+
+    /// Reads the mirror of `source`. It opens a new one if there is none that works.
     async fn read(&mut self, source: &Source) -> Result<Value, RenderFailure> {
         if self.mirrors.get(source).is_none_or(|mirror| mirror.view().is_err()) {
             self.mirrors.remove(source);
-            let mirror = self.connection.open(source).await.map_err(RenderFailure::of_opening)?;
+            let mirror = self.connection.open(source).await.map_err(RenderFailure::from_open_error)?;
             self.mirrors.insert(source.clone(), mirror);
         }
+
         let mirror = &self.mirrors[source];
         let view = if let MirrorStatus::Reconnecting(error) = mirror.status() { Err(error) } else { mirror.view() };
         let view = view.map_err(|error| {
@@ -127,7 +154,7 @@ impl RenderFailure {
         matches!(self, Self::Unavailable(error) if matches!(error.exit(), Exit::Denied | Exit::Usage))
     }
 
-    fn of_opening(error: knot_client::Error) -> RenderFailure {
+    fn from_open_error(error: knot_client::Error) -> RenderFailure {
         // A bad name or condition is a mistake of the template, and a bad certificate or proxy is not.
         let is_bad_call = matches!(error, knot_client::Error::InvalidPart(_))
             || (error.kind() == ErrorKind::Invalid && error.response().is_some_and(|refusal| refusal.body.is_some()));
@@ -136,7 +163,7 @@ impl RenderFailure {
     }
 }
 
-/// The channel closes when the template has ended.
+/// The calls of a running template, and its thread. The channel closes when the template has ended.
 type Evaluation = (mpsc::Receiver<Call>, thread::JoinHandle<Result<String, String>>);
 
 fn evaluate(program: Program) -> Result<Evaluation, RenderFailure> {
@@ -146,12 +173,13 @@ fn evaluate(program: Program) -> Result<Evaluation, RenderFailure> {
         let _ = caller.blocking_send((source, reply));
         result.recv().unwrap_or_else(|_| Err("interrupted".to_owned()))
     };
+
     let spawned = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || program.evaluate(read));
     let failed = |source| RenderFailure::Unavailable(CliError::Io { what: "cannot start a thread".to_owned(), source });
     Ok((calls, spawned.map_err(failed)?))
 }
 
-/// An error names only the expression, not the document that it has read.
+/// Lists the absent documents that the template has asked for, because its error names only an expression.
 fn missing_documents(used: &BTreeMap<Source, Value>) -> String {
     let note = |(source, value): (&Source, &Value)| match &source.selector {
         Selector::Key(key) if value.is_undefined() => {

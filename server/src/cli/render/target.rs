@@ -18,7 +18,7 @@ use std::{fmt, process};
 
 use crate::cli::error::CliError;
 
-/// As many as Linux follows.
+/// Linux follows this many symbolic links in one path.
 const LINKS_MAX: usize = 40;
 
 pub(super) struct TargetFile {
@@ -30,6 +30,7 @@ pub(super) struct TargetFile {
 /// The new content, in a file beside the output. Dropping it removes that file.
 pub(super) struct Candidate {
     pub(super) path: PathBuf,
+    /// The file to replace: the output, with symbolic links resolved.
     real: PathBuf,
 }
 
@@ -40,28 +41,34 @@ impl TargetFile {
         if !folder_of(&real).is_dir() {
             return Err(unusable(&"its folder does not exist"));
         }
+
         let identity = |file: Metadata| (file.dev(), file.ino());
-        if existing.is_some() && existing.map(identity) == fs::metadata(template).ok().map(identity) {
+        let is_template = existing.is_some() && existing.map(identity) == fs::metadata(template).ok().map(identity);
+        if is_template {
             return Err(unusable(&"it is the template"));
         }
-        Ok(Self { path: path.to_owned(), pending: Some(marker_of(&real)).filter(|marker| marker.exists()) })
+
+        let marker = marker_of(&real);
+        Ok(Self { path: path.to_owned(), pending: marker.exists().then_some(marker) })
     }
 
-    /// `None` if the file has this content already.
+    /// Writes `text` beside the output. Returns `None` if the output has this content already.
     pub(super) fn prepare(&self, text: &str) -> Result<Option<Candidate>, CliError> {
         Candidate::write(&self.path, text.as_bytes()).map_err(|source| self.failed(source))
     }
 
-    /// If `has_command`, the command is owed afterwards.
+    /// Renames the candidate onto the output. If `has_command`, the command is owed afterwards.
     pub(super) fn replace(&mut self, new: &Candidate, has_command: bool) -> Result<(), CliError> {
         let was_owed = self.owes_command();
         let owed = if has_command && !was_owed { self.owe_command(&new.real) } else { Ok(()) };
         if let Err(source) = owed.and_then(|()| fs::rename(&new.path, &new.real)) {
+            // The file has not changed, so this attempt owes no command.
             if !was_owed {
                 self.settle_command();
             }
             return Err(self.failed(source));
         }
+
         // The file has changed by now, and some file systems cannot sync a folder.
         let _ = File::open(folder_of(&new.real)).and_then(|folder| folder.sync_all());
         Ok(())
@@ -71,9 +78,12 @@ impl TargetFile {
         self.pending.is_some()
     }
 
-    /// A marker that stays only makes the next process run the command once more.
+    /// Notes that no command is owed. If the marker cannot be removed, the next process only runs the command once
+    /// more.
     pub(super) fn settle_command(&mut self) {
-        let _ = self.pending.take().map(fs::remove_file);
+        if let Some(marker) = self.pending.take() {
+            let _ = fs::remove_file(marker);
+        }
     }
 
     fn failed(&self, source: io::Error) -> CliError {
@@ -98,6 +108,7 @@ impl Candidate {
         if existing.as_ref().is_some_and(|old| old.len() == content.len() as u64) && fs::read(&real)? == content {
             return Ok(None);
         }
+
         let new = Self { path: std::path::absolute(beside(&real, &format!("{}.knot-new", process::id())))?, real };
         write_new(&new.path, content, existing.as_ref())?;
         Ok(Some(new))
@@ -125,6 +136,7 @@ fn resolve(path: &Path) -> io::Result<(PathBuf, Option<Metadata>)> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(error),
     };
+
     let mut real = path.to_owned();
     for _ in 0..=LINKS_MAX {
         match fs::read_link(&real) {
@@ -141,6 +153,7 @@ fn write_new(path: &Path, content: &[u8], like: Option<&Metadata>) -> io::Result
     let _ = fs::remove_file(path);
     let mode = if like.is_some() { 0o600 } else { 0o666 };
     let mut file = File::options().write(true).create_new(true).mode(mode).open(path)?;
+
     if let Some(old) = like {
         let new = file.metadata()?;
         if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
@@ -149,6 +162,7 @@ fn write_new(path: &Path, content: &[u8], like: Option<&Metadata>) -> io::Result
         }
         file.set_permissions(old.permissions())?;
     }
+
     file.write_all(content)?;
     file.sync_all()
 }

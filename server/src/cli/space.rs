@@ -237,33 +237,22 @@ pub(super) async fn run(command: SpaceCommand) -> Result<(), CliError> {
                 user_id: user,
             });
             let answer = send::<SpaceCreated>(&api, Method::POST, "/api/spaces", &body).await?;
-            let id = printable(&answer.space_id);
-            if !start {
-                return answer.print_or(&client, format_args!("created the space {name} ({id})"));
+            if start {
+                return start_created(&api, &client, &name, wait, &answer).await;
             }
-            let path = format!("/api/spaces/{id}/start");
-            let started = send::<Success>(&api, Method::POST, &path, &StartSpaceRequest::default()).await;
-            started.map_err(|error| not_started(error.into(), &name))?;
-            let sentence = format!("created and started the space {name} ({id})");
-            report_outcome(&api, &client, &id, wait, &answer, (SpaceState::Running, &sentence)).await
+            answer.print_or(&client, format_args!("created the space {name} ({})", printable(&answer.space_id)))
         }
         SpaceCommand::Start { space, node, wait, client } => {
             let body = build!(StartSpaceRequest { node });
-            act(&client, &space, "start", &body, wait, (SpaceState::Running, "started")).await
+            change_state(&client, &space, Transition::START, &body, wait).await
         }
         SpaceCommand::Restart { space, wait, client } => {
-            act(&client, &space, "restart", &NoFields {}, wait, (SpaceState::Running, "restarted")).await
+            change_state(&client, &space, Transition::RESTART, &NoFields {}, wait).await
         }
         SpaceCommand::Stop { space, wait, client } => {
-            act(&client, &space, "stop", &NoFields {}, wait, (SpaceState::Stopped, "stopped")).await
+            change_state(&client, &space, Transition::STOP, &NoFields {}, wait).await
         }
-        SpaceCommand::Postpone { space, by, client } => {
-            let api = Client::from_args(&client)?;
-            let path = format!("{}/postpone", path(&api, &space).await?);
-            let minutes = Some(by.as_secs().div_ceil(60).try_into().unwrap_or(u32::MAX));
-            let answer = send::<Postponed>(&api, Method::POST, &path, &build!(PostponeRequest { minutes })).await?;
-            answer.print_or(&client, format_args!("postponed the stop of {space} to {}", summary::time(answer.until)))
-        }
+        SpaceCommand::Postpone { space, by, client } => postpone(&client, &space, by).await,
         SpaceCommand::Web { space, port, audience, client } => web(&client, &space, port.zip(audience)).await,
         SpaceCommand::Delete { space, yes, client } => delete(&client, &space, yes).await,
         SpaceCommand::Transfer { space, user, client } => {
@@ -272,14 +261,7 @@ pub(super) async fn run(command: SpaceCommand) -> Result<(), CliError> {
         SpaceCommand::Share { space, user, client } => {
             with_user(&client, &space, &user, "share", format!("shared the space {space} with {user}")).await
         }
-        SpaceCommand::Unshare { space, user, client } => {
-            let api = Client::from_args(&client)?;
-            let path = format!("{}/share", path(&api, &space).await?);
-            let path = with_query(&path, &[("user_id", user.clone())]);
-            let answer = send::<Success>(&api, Method::DELETE, &path, &NoFields {}).await?;
-            let with = user.as_deref().unwrap_or("anybody");
-            answer.print_or(&client, format_args!("the space {space} is not shared with {with} any more"))
-        }
+        SpaceCommand::Unshare { space, user, client } => unshare(&client, &space, user).await,
     }
 }
 
@@ -288,6 +270,7 @@ async fn list(args: &ClientArgs) -> Result<(), CliError> {
     if args.json {
         return print(list.json());
     }
+
     let mut shown = table(&["NAME", "STATE", "SERVER", "ZONE", "TEMPLATE", "OWNER", "ID"]);
     for space in &list.spaces {
         let SpaceInfo { name, state, node_hostname, zone, template_name, username, space_id, .. } = space;
@@ -316,10 +299,12 @@ async fn show(args: &ClientArgs, space: &str, as_text: bool) -> Result<(), CliEr
 async fn edit(args: &ClientArgs, space: &str, changes: Changes) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
     let found = find(&client, space, Purpose::Change).await?;
+
     let Changes { name, description, note, fields } = changes;
     let needs_restart = !fields.is_empty() && found.state == SpaceState::Running;
     let custom_fields = (!fields.is_empty()).then(|| field_values(fields));
     let body = build!(SpaceUpdate { name, description, note, custom_fields });
+
     let answer = send::<Success>(&client, Method::PUT, &format!("/api/spaces/{}", found.space_id), &body).await?;
     let rest = if needs_restart { "; restart it to apply the fields" } else { "" };
     answer.print_or(args, format_args!("changed the space {space}{rest}"))
@@ -332,28 +317,44 @@ async fn delete(args: &ClientArgs, space: &str, is_sure: bool) -> Result<(), Cli
     if asks && !is_confirmed(&format!("Delete the space {} and its volumes?", full_name(&found))) {
         return Err(CliError::Usage("nothing was deleted".to_owned()));
     }
+
     let answer =
         send::<Success>(&client, Method::DELETE, &format!("/api/spaces/{}", found.space_id), &NoFields {}).await?;
     let rest = "`knot space show` says `deleting` until its container and volumes are gone";
     answer.print_or(args, format_args!("deleted the space {space}; {rest}"))
 }
 
+async fn postpone(args: &ClientArgs, space: &str, by: Duration) -> Result<(), CliError> {
+    let client = Client::from_args(args)?;
+    let path = format!("{}/postpone", path(&client, space).await?);
+    let minutes = Some(by.as_secs().div_ceil(60).try_into().unwrap_or(u32::MAX));
+    let answer = send::<Postponed>(&client, Method::POST, &path, &build!(PostponeRequest { minutes })).await?;
+    answer.print_or(args, format_args!("postponed the stop of {space} to {}", summary::time(answer.until)))
+}
+
+async fn unshare(args: &ClientArgs, space: &str, user: Option<String>) -> Result<(), CliError> {
+    let client = Client::from_args(args)?;
+    let path = format!("{}/share", path(&client, space).await?);
+    let path = with_query(&path, &[("user_id", user.clone())]);
+    let answer = send::<Success>(&client, Method::DELETE, &path, &NoFields {}).await?;
+    let with = user.as_deref().unwrap_or("anybody");
+    answer.print_or(args, format_args!("the space {space} is not shared with {with} any more"))
+}
+
+/// Lists the web ports of a space. If `choice` has a port and an audience, it sets that first.
 async fn web(args: &ClientArgs, space: &str, choice: Option<(u16, String)>) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
     if let Some((port, audience)) = choice {
         let path = format!("{}/web-ports", path(&client, space).await?);
-        send::<Success>(
-            &client,
-            Method::PUT,
-            &path,
-            &build!(WebPortRequest { port, audience: audience.as_str().into() }),
-        )
-        .await?;
+        let request = build!(WebPortRequest { port, audience: audience.as_str().into() });
+        send::<Success>(&client, Method::PUT, &path, &request).await?;
     }
+
     let found = find(&client, space, Purpose::Read).await?;
     if args.json {
         return print(serde_json::json!({"web_ports": found.web_ports}));
     }
+
     let mut shown = table(&["PORT", "NAME", "AUDIENCE", "ADDRESS"]);
     for port in &found.web_ports {
         shown.add_row(
@@ -367,69 +368,117 @@ fn field_values(fields: Vec<(String, String)>) -> Vec<FieldValue> {
     fields.into_iter().map(|(name, value)| build!(FieldValue { name, value })).collect()
 }
 
-async fn act(
-    args: &ClientArgs,
-    space: &str,
-    what: &str,
-    body: &impl Serialize,
-    wait: Wait,
-    (state, done): (SpaceState, &str),
-) -> Result<(), CliError> {
-    let client = Client::from_args(args)?;
-    let id = printable(&find(&client, space, Purpose::Change).await?.space_id);
-    let answer = send::<Success>(&client, Method::POST, &format!("/api/spaces/{id}/{what}"), body).await?;
-    report_outcome(&client, args, &id, wait, &answer, (state, &format!("{done} the space {space}"))).await
+/// A request that starts or stops a space.
+struct Transition {
+    route: &'static str,
+    past_tense: &'static str,
+    /// The state that `--wait` waits for.
+    goal: SpaceState,
 }
 
+impl Transition {
+    const START: Self = Self { route: "start", past_tense: "started", goal: SpaceState::Running };
+    const RESTART: Self = Self { route: "restart", past_tense: "restarted", goal: SpaceState::Running };
+    const STOP: Self = Self { route: "stop", past_tense: "stopped", goal: SpaceState::Stopped };
+}
+
+async fn change_state(
+    args: &ClientArgs,
+    space: &str,
+    transition: Transition,
+    body: &impl Serialize,
+    wait: Wait,
+) -> Result<(), CliError> {
+    let Transition { route, past_tense, goal } = transition;
+    let client = Client::from_args(args)?;
+    let id = printable(&find(&client, space, Purpose::Change).await?.space_id);
+    let answer = send::<Success>(&client, Method::POST, &format!("/api/spaces/{id}/{route}"), body).await?;
+    report_outcome(&client, args, &id, wait, &answer, &goal, &format!("{past_tense} the space {space}")).await
+}
+
+/// Starts a space that this command has just created.
+async fn start_created(
+    client: &Client,
+    args: &ClientArgs,
+    name: &str,
+    wait: Wait,
+    created: &Received<SpaceCreated>,
+) -> Result<(), CliError> {
+    let id = printable(&created.space_id);
+    let path = format!("/api/spaces/{id}/start");
+    let started = send::<Success>(client, Method::POST, &path, &StartSpaceRequest::default()).await;
+    started.map_err(|error| not_started(error.into(), name))?;
+
+    let sentence = format!("created and started the space {name} ({id})");
+    report_outcome(client, args, &id, wait, created, &SpaceState::Running, &sentence).await
+}
+
+/// Prints `sentence`: at once, or with `--wait` when the space has reached `goal`.
 async fn report_outcome<T>(
     client: &Client,
     args: &ClientArgs,
     id: &str,
     wait: Wait,
     answer: &Received<T>,
-    (state, sentence): (SpaceState, &str),
+    goal: &SpaceState,
+    sentence: &str,
 ) -> Result<(), CliError> {
     if !wait.wait {
         return answer.print_or(args, format_args!("{sentence}; check progress with `knot space show {id}`"));
     }
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(wait.wait_timeout);
+
+    let space = wait_for_state(client, id, goal, wait.wait_timeout).await?;
+    space.print_or(args, format_args!("{sentence}; it is {goal} on {}", printable(&space.node_hostname)))
+}
+
+/// Polls a space until it reaches `goal`, and prints its progress.
+async fn wait_for_state(
+    client: &Client,
+    id: &str,
+    goal: &SpaceState,
+    timeout_s: u64,
+) -> Result<Received<SpaceInfo>, CliError> {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(timeout_s);
     let mut last_progress = String::new();
     loop {
         let space = get::<SpaceInfo>(client, &format!("/api/spaces/{id}")).await?;
-        if space.state == state {
-            return space
-                .print_or(args, format_args!("{sentence}; it is {state} on {}", printable(&space.node_hostname)));
+        if space.state == *goal {
+            return Ok(space);
         }
-        let is = printable(space.state.as_str());
+
+        let state = printable(space.state.as_str());
         // The state always refers to the latest start.
-        let has_exited = state == SpaceState::Running && space.state == SpaceState::Stopped;
+        let has_exited = *goal == SpaceState::Running && space.state == SpaceState::Stopped;
         if has_exited || matches!(space.state, SpaceState::Failed | SpaceState::Unreachable) {
             let why = space.failure.as_deref().or(space.reason.as_deref()).unwrap_or("see `knot space show`");
-            return Err(CliError::NotSo(format!("the space is {is}: {}", printable(why))));
+            return Err(CliError::NotSo(format!("the space is {state}: {}", printable(why))));
         }
         if tokio::time::Instant::now() >= deadline {
-            return Err(CliError::NotSo(format!("the space is still {is} after {} s", wait.wait_timeout)));
+            return Err(CliError::NotSo(format!("the space is still {state} after {timeout_s} s")));
         }
-        let now = match space.progress.as_ref().or(space.reason.as_ref()) {
-            Some(progress) => format!("{is}: {}", printable(progress)),
-            None => is,
+
+        let progress = match space.progress.as_ref().or(space.reason.as_ref()) {
+            Some(detail) => format!("{state}: {}", printable(detail)),
+            None => state,
         };
-        if now != last_progress {
-            eprintln!("{now}");
-            last_progress = now;
+        if progress != last_progress {
+            eprintln!("{progress}");
+            last_progress = progress;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn with_user(args: &ClientArgs, space: &str, user: &str, what: &str, sentence: String) -> Result<(), CliError> {
+/// Transfers or shares a space. Both routes take only the user.
+async fn with_user(args: &ClientArgs, space: &str, user: &str, route: &str, sentence: String) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
-    let path = format!("{}/{what}", path(&client, space).await?);
+    let path = format!("{}/{route}", path(&client, space).await?);
     let answer =
         send::<Success>(&client, Method::POST, &path, &build!(TargetUser { user_id: user.to_owned() })).await?;
     answer.print_or(args, format_args!("{sentence}"))
 }
 
+/// Returns the API path of a space that the command is about to change.
 async fn path(client: &Client, space: &str) -> Result<String, CliError> {
     Ok(format!("/api/spaces/{}", find(client, space, Purpose::Change).await?.space_id))
 }

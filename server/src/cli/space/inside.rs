@@ -162,6 +162,7 @@ async fn access(args: &ClientArgs, name: &str, guests: Option<Guests>) -> Result
         let choice = build!(AccessRequest { guests_may_enter: guests == Guests::Allow });
         send::<Success>(&space.client, Method::PUT, &path, &choice).await?;
     }
+
     let access = get::<SpaceAccess>(&space.client, &path).await?;
     let may = if access.guests_may_enter { "may" } else { "may not" };
     access.print_or(args, format_args!("the users that the space {name} is shared with {may} enter it"))

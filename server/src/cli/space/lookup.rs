@@ -13,12 +13,27 @@ use crate::cli::typed::{Received, get};
 /// What a command does, and so which spaces a bare name can mean. The caller's own space always comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// Any that the caller sees.
+    /// The name can mean any space that the caller sees.
     Read,
-    /// Also one that its owner has shared with the caller. The admin token has no space to confuse another with.
+    /// The name can also mean a space that is shared with the caller. With the admin token it can mean any, because
+    /// that token has no space to confuse another with.
     Enter,
-    /// Only the caller's own.
+    /// The name means only the caller's own space.
     Change,
+}
+
+impl Purpose {
+    /// Whether a bare name can mean this space. `caller` is a user's id, or `None` for the admin token.
+    fn can_mean(self, space: &SpaceInfo, caller: Option<&String>) -> bool {
+        let is_own = caller == Some(&space.user_id);
+        match self {
+            Self::Read => true,
+            Self::Enter => {
+                is_own || caller.is_none_or(|caller| space.shares.iter().any(|with| with.user_id == *caller))
+            }
+            Self::Change => is_own,
+        }
+    }
 }
 
 pub(super) async fn find(client: &Client, wanted: &str, purpose: Purpose) -> Result<Received<SpaceInfo>, CliError> {
@@ -26,35 +41,24 @@ pub(super) async fn find(client: &Client, wanted: &str, purpose: Purpose) -> Res
     if let Some(space) = known.spaces.iter().find(|space| space.space_id == wanted) {
         return Ok(space.clone());
     }
-    let (owner, name) = wanted.rsplit_once('/').map_or((None, wanted), |(owner, name)| (Some(owner), name));
-    let is_named = |space: &&Received<SpaceInfo>| {
-        space.name.eq_ignore_ascii_case(name)
-            && owner.is_none_or(|owner| space.username.to_lowercase() == owner.to_lowercase())
+
+    let (owner, name) = match wanted.rsplit_once('/') {
+        Some((owner, name)) => (Some(owner), name),
+        None => (None, wanted),
     };
-    let mut named: Vec<_> = known.spaces.iter().filter(is_named).collect();
-    let is_limited = owner.is_none() && purpose != Purpose::Read;
-    if named.len() > 1 || is_limited && !named.is_empty() {
+    let mut named: Vec<_> = known.spaces.iter().filter(|space| is_named(space, owner, name)).collect();
+
+    // The purpose only guards against a mix-up, which naming the owner rules out. The server checks the rights.
+    let purpose = if owner.is_some() { Purpose::Read } else { purpose };
+    let depends_on_caller = named.len() > 1 || (purpose != Purpose::Read && !named.is_empty());
+    if depends_on_caller {
         let me = get::<WhoAmI>(client, "/api/users/whoami").await?;
-        let me = me.user.as_ref().map(|me| &me.user_id);
-        prefer(&mut named, |space| me == Some(&space.user_id));
-        let is_meant = |space: &SpaceInfo| {
-            let is_shared = me.is_none_or(|me| space.shares.iter().any(|with| with.user_id == *me));
-            !is_limited || me == Some(&space.user_id) || purpose == Purpose::Enter && is_shared
-        };
-        if !named.iter().any(|space| is_meant(space)) {
-            let names: Vec<String> = named.iter().map(|space| full_name(space)).collect();
-            let how = format!("for that of another user, write {}", names.join(" or "));
-            return Err(CliError::Absent(format!("you have no space named {wanted}; {how}")));
-        }
-        named.retain(|space| is_meant(space));
-        // A deleted space frees its name before its server has removed it.
-        if named.iter().map(|space| &space.user_id).collect::<BTreeSet<_>>().len() == 1 {
-            prefer(&mut named, |space| space.state != SpaceState::Deleting);
-        }
+        narrow(&mut named, wanted, purpose, me.user.as_ref().map(|me| &me.user_id))?;
     }
+
     match named[..] {
         [space] => Ok(space.clone()),
-        // The error names the servers of the zone.
+        // The server refuses this request, and its error names the servers of the space's zone.
         [] if known.elsewhere.iter().any(|space| space.space_id == wanted) => {
             Ok(get(client, &format!("/api/spaces/{wanted}")).await?)
         }
@@ -71,6 +75,34 @@ pub(super) async fn find(client: &Client, wanted: &str, purpose: Purpose) -> Res
             Err(CliError::Usage(format!("several spaces are named {wanted}; name one by its id: {ids}")))
         }
     }
+}
+
+fn is_named(space: &SpaceInfo, owner: Option<&str>, name: &str) -> bool {
+    space.name.eq_ignore_ascii_case(name)
+        && owner.is_none_or(|owner| space.username.to_lowercase() == owner.to_lowercase())
+}
+
+/// Of the spaces with the name `wanted`, keeps those that the caller can mean. Fails if there are none.
+fn narrow(
+    named: &mut Vec<&Received<SpaceInfo>>,
+    wanted: &str,
+    purpose: Purpose,
+    caller: Option<&String>,
+) -> Result<(), CliError> {
+    prefer(named, |space| caller == Some(&space.user_id));
+    if !named.iter().any(|space| purpose.can_mean(space, caller)) {
+        let names: Vec<String> = named.iter().map(|space| full_name(space)).collect();
+        let how = format!("for that of another user, write {}", names.join(" or "));
+        return Err(CliError::Absent(format!("you have no space named {wanted}; {how}")));
+    }
+    named.retain(|space| purpose.can_mean(space, caller));
+
+    // A deleted space frees its name before its server has removed it.
+    let has_one_owner = named.iter().map(|space| &space.user_id).collect::<BTreeSet<_>>().len() == 1;
+    if has_one_owner {
+        prefer(named, |space| space.state != SpaceState::Deleting);
+    }
+    Ok(())
 }
 
 /// `OWNER/NAME`, or the id if the owner was deleted.

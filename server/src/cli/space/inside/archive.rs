@@ -27,11 +27,12 @@ pub(super) fn pack(source: &Path, name: &Path, to: impl Write) -> io::Result<()>
     let mut builder = Builder::new(to);
     let mut waiting = vec![(source.to_owned(), name.to_owned())];
     while let Some((path, name)) = waiting.pop() {
-        pack_one(&mut builder, &path, &name, &mut waiting).map_err(|error| at(&path, &error))?;
+        pack_one(&mut builder, &path, &name, &mut waiting).map_err(|error| error_at(&path, &error))?;
     }
     builder.finish()
 }
 
+/// Writes one entry. For a folder, it adds the path and the name of each child to `waiting`.
 fn pack_one(
     builder: &mut Builder<impl Write>,
     path: &Path,
@@ -39,13 +40,8 @@ fn pack_one(
     waiting: &mut Vec<(PathBuf, PathBuf)>,
 ) -> io::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
-    let mut header = Header::new_gnu();
-    header.set_metadata(&metadata);
-    // A header cannot hold a time before 1970.
-    header.set_mtime(metadata.mtime().try_into().unwrap_or(0));
-    header.set_uid(0);
-    header.set_gid(0);
-    header.set_mode(metadata.permissions().mode() & PERMISSIONS);
+    let mut header = portable_header(&metadata);
+
     if metadata.is_dir() {
         for child in fs::read_dir(path)? {
             let child = child?;
@@ -70,54 +66,80 @@ fn pack_one(
     }
 }
 
+/// A header without the local owner, and without the setuid, setgid and sticky bits.
+fn portable_header(metadata: &Metadata) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_metadata(metadata);
+    // A header cannot hold a time before 1970.
+    header.set_mtime(metadata.mtime().try_into().unwrap_or(0));
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mode(metadata.permissions().mode() & PERMISSIONS);
+    header
+}
+
 /// Creates `target` from the archive's one top-level entry. An existing folder keeps its other files.
 pub(super) fn unpack(archive: impl Read, target: &Path) -> io::Result<()> {
     let mut is_empty = true;
     for entry in Archive::new(archive).entries()? {
         let mut entry = entry?;
         let path = resolve(target, &entry.path()?)?;
-        unpack_one(&mut entry, target, &path).map_err(|error| at(&path, &error))?;
+        unpack_one(&mut entry, target, &path).map_err(|error| error_at(&path, &error))?;
         is_empty = false;
     }
     if is_empty { Err(io::Error::other("the space sent an empty archive")) } else { Ok(()) }
 }
 
 fn unpack_one(entry: &mut Entry<'_, impl Read>, target: &Path, path: &Path) -> io::Result<()> {
-    let (kind, mode) = (entry.header().entry_type(), entry.header().mode()? & PERMISSIONS);
-    let link = || io::Result::Ok(entry.link_name()?.ok_or(io::ErrorKind::InvalidData)?.into_owned());
+    let kind = entry.header().entry_type();
+    let mode = entry.header().mode()? & PERMISSIONS;
+
     if kind.is_dir() {
-        if existing(path)?.is_some_and(|found| found.is_dir()) {
+        if is_real_folder(path)? {
             return Ok(());
         }
         fs::create_dir(path)?;
         fs::set_permissions(path, Permissions::from_mode(mode | FOLDER_PERMISSIONS_MIN))
     } else if kind.is_symlink() {
         remove_file(path)?;
-        symlink(link()?, path)
+        symlink(link_target(entry)?, path)
     } else if kind.is_hard_link() {
-        let original = resolve(target, &link()?)?;
+        let original = resolve(target, &link_target(entry)?)?;
         remove_file(path)?;
         // This links a symbolic link itself, not what it points to.
         fs::hard_link(original, path)
     } else if kind.is_file() || kind == EntryType::Continuous || kind.is_gnu_sparse() {
-        remove_file(path)?;
-        let file = File::options().write(true).create_new(true).mode(mode).open(path)?;
-        let mut writer = BufWriter::with_capacity(CHUNK_BYTES, &file);
-        if io::copy(entry, &mut writer)? != entry.size() {
-            drop(writer);
-            fs::remove_file(path)?;
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive ends inside this file"));
-        }
-        writer.flush()?;
-        let modified = entry.header().mtime().ok().and_then(|time| UNIX_EPOCH.checked_add(Duration::from_secs(time)));
-        // Not every file system can store every time and mode.
-        let _ = file.set_permissions(Permissions::from_mode(mode));
-        let _ = modified.map(|time| file.set_modified(time));
-        Ok(())
+        unpack_file(entry, path, mode)
     } else {
         warn_of_special(path);
         Ok(())
     }
+}
+
+fn link_target(entry: &Entry<'_, impl Read>) -> io::Result<PathBuf> {
+    Ok(entry.link_name()?.ok_or(io::ErrorKind::InvalidData)?.into_owned())
+}
+
+fn unpack_file(entry: &mut Entry<'_, impl Read>, path: &Path, mode: u32) -> io::Result<()> {
+    // Opening an existing path could write through a link, so the file is always a new one.
+    remove_file(path)?;
+    let file = File::options().write(true).create_new(true).mode(mode).open(path)?;
+
+    let mut writer = BufWriter::with_capacity(CHUNK_BYTES, &file);
+    if io::copy(entry, &mut writer)? != entry.size() {
+        drop(writer);
+        fs::remove_file(path)?;
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive ends inside this file"));
+    }
+    writer.flush()?;
+
+    let modified = entry.header().mtime().ok().and_then(|time| UNIX_EPOCH.checked_add(Duration::from_secs(time)));
+    // Not every file system can store every time and mode.
+    let _ = file.set_permissions(Permissions::from_mode(mode));
+    if let Some(time) = modified {
+        let _ = file.set_modified(time);
+    }
+    Ok(())
 }
 
 /// The local path of a name in the archive. All folders from `target` down to it are real ones.
@@ -127,9 +149,10 @@ fn resolve(target: &Path, name: &Path) -> io::Result<PathBuf> {
     if !name.components().all(|part| matches!(part, Component::Normal(_) | Component::RootDir)) {
         return Err(refused());
     }
+
     let mut path = target.to_owned();
     for part in name.components().skip(1) {
-        if !existing(&path)?.is_some_and(|found| found.is_dir()) {
+        if !is_real_folder(&path)? {
             return Err(refused());
         }
         path.push(part);
@@ -137,12 +160,17 @@ fn resolve(target: &Path, name: &Path) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// Does not follow a link.
+/// Returns the metadata of what is at `path`, if anything. It does not follow a link.
 pub(super) fn existing(path: &Path) -> io::Result<Option<Metadata>> {
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         found => found.map(Some),
     }
+}
+
+/// Whether `path` is a folder, and not just a link to one.
+pub(super) fn is_real_folder(path: &Path) -> io::Result<bool> {
+    Ok(existing(path)?.is_some_and(|found| found.is_dir()))
 }
 
 /// Makes room for a file or link. A device such as `/dev/null` must not be replaced.
@@ -158,7 +186,7 @@ fn warn_of_special(path: &Path) {
     eprintln!("warning: skipping {}, which is no file, folder or link", printable(&path.to_string_lossy()));
 }
 
-pub(super) fn at(path: &Path, error: &io::Error) -> io::Error {
+pub(super) fn error_at(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 

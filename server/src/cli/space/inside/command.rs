@@ -21,20 +21,24 @@ pub(super) fn terminal() -> Terminal {
     build!(Terminal { columns, rows, term: std::env::var("TERM").ok().filter(|term| !term.is_empty()) })
 }
 
+/// Relays between the standard streams and a process in the space. Fails with the process's exit code unless that is 0.
 pub(super) async fn run(space: &Space, open: &Open, has_terminal: bool) -> Result<(), CliError> {
     let stream = space.open(open).await?;
-    let failed = |source| CliError::Io { what: "cannot set up the terminal".to_owned(), source };
-    let ((input, to_space), (from_space, output)) = (queue(), queue());
-    // Installed before the terminal changes, so that no signal leaves it in raw mode.
-    let signals = has_terminal.then(|| follow_signals(input.clone())).transpose().map_err(failed)?;
-    let raw_mode = (has_terminal && io::stdin().is_terminal()).then(RawMode::enter).transpose().map_err(failed)?;
-    let is_raw = raw_mode.is_some();
+    let (input, to_space) = queue();
+    let (from_space, output) = queue();
+
+    // The handlers are installed before the terminal changes, so that no signal leaves it in raw mode.
+    let signals = if has_terminal { Some(follow_signals(input.clone()).map_err(cannot_set_up)?) } else { None };
+    let is_raw = has_terminal && io::stdin().is_terminal();
+    let _raw_mode = if is_raw { Some(RawMode::enter().map_err(cannot_set_up)?) } else { None };
+
     // ssh sets the mode of the terminal that it shares with its proxy command.
-    let may_be_raw = is_raw || matches!(open, Open::Ssh { .. }) && io::stderr().is_terminal();
+    let may_be_raw = is_raw || (matches!(open, Open::Ssh { .. }) && io::stderr().is_terminal());
     let sent = stdio::spawn(move || stdio::send_stdin(&input));
     let written = stdio::spawn(move || {
         stdio::write_output(output, Blocking(stdio::unbuffered_stdout()?), Blocking(io::stderr()), may_be_raw)
     });
+
     let relayed = async {
         let relayed = tokio::select! {
             relayed = stream.relay(to_space, from_space) => relayed,
@@ -51,6 +55,7 @@ pub(super) async fn run(space: &Space, open: &Open, has_terminal: bool) -> Resul
             number = signals => Ok(SIGNALLED + i64::from(number)),
         },
     };
+
     if is_raw && outcome.is_err() {
         // The cursor is behind a prompt.
         eprint!("\r\n");
@@ -61,11 +66,17 @@ pub(super) async fn run(space: &Space, open: &Open, has_terminal: bool) -> Resul
     }
 }
 
+fn cannot_set_up(source: io::Error) -> CliError {
+    CliError::Io { what: "cannot set up the terminal".to_owned(), source }
+}
+
 /// Reports changes of the window's size, until a signal asks this process to end. Returns that signal's number.
 fn follow_signals(input: mpsc::Sender<Input>) -> io::Result<impl Future<Output = i32>> {
-    let kinds = [SignalKind::terminate(), SignalKind::hangup(), SignalKind::interrupt()];
-    let (mut terminate, mut hangup, mut interrupt) = (signal(kinds[0])?, signal(kinds[1])?, signal(kinds[2])?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let mut resized = signal(SignalKind::window_change())?;
+
     let resize = async move {
         // The size may also have changed while the stream opened.
         loop {
@@ -77,17 +88,19 @@ fn follow_signals(input: mpsc::Sender<Input>) -> io::Result<impl Future<Output =
             }
         }
     };
+
     Ok(async move {
         let kind: SignalKind = tokio::select! {
-            _ = terminate.recv() => kinds[0],
-            _ = hangup.recv() => kinds[1],
-            _ = interrupt.recv() => kinds[2],
+            _ = terminate.recv() => SignalKind::terminate(),
+            _ = hangup.recv() => SignalKind::hangup(),
+            _ = interrupt.recv() => SignalKind::interrupt(),
             never = resize => never,
         };
         kind.as_raw_value()
     })
 }
 
+/// Returns the columns and rows of the local terminal.
 fn size() -> Option<(u16, u16)> {
     let size = tcgetwinsize(io::stdin()).or_else(|_| tcgetwinsize(io::stdout())).ok()?;
     (size.ws_col > 0 && size.ws_row > 0).then_some((size.ws_col, size.ws_row))

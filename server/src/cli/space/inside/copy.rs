@@ -1,5 +1,6 @@
 //! `knot space cp`. If the destination is a folder, the copy goes into it; otherwise the destination names the copy.
 
+use std::ffi::OsStr;
 use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -31,8 +32,11 @@ pub(super) async fn run(args: &ClientArgs, from: &str, to: &str) -> Result<(), C
 
 /// Splits `SPACE:PATH` or `OWNER/SPACE:PATH`. An empty path is the container's working directory.
 fn in_space(argument: &str) -> Option<(&str, &str)> {
-    let is_name = |space: &str| space.splitn(2, '/').all(|it| !matches!(it, "" | "." | "..") && !it.contains('/'));
-    let (space, path) = argument.split_once(':').filter(|(space, _)| is_name(space))?;
+    let (space, path) = argument.split_once(':')?;
+    let is_local_path = space.splitn(2, '/').any(|part| matches!(part, "" | "." | "..") || part.contains('/'));
+    if is_local_path {
+        return None;
+    }
     Some((space, if path.is_empty() { "." } else { path }))
 }
 
@@ -41,32 +45,49 @@ fn names_contents(path: &str) -> bool {
     path.trim_end_matches('/').rsplit('/').next() == Some(".")
 }
 
+/// Chooses the local path of a download. It comes only from the user's arguments, so that the space cannot choose which
+/// file it replaces.
+fn download_target(path: &str, to: &str) -> Result<PathBuf, CliError> {
+    if !Path::new(to).is_dir() {
+        if to.ends_with('/') {
+            return Err(CliError::Absent(format!("there is no folder {to}")));
+        }
+        return Ok(PathBuf::from(to));
+    }
+
+    if names_contents(path) {
+        return Ok(Path::new(to).join("."));
+    }
+    match Path::new(path).file_name() {
+        Some(name) => Ok(Path::new(to).join(name)),
+        None => Err(CliError::Usage(format!("{path} has no name; give the copy one that is new"))),
+    }
+}
+
 async fn download(space: &Space, path: &str, to: &str) -> Result<(), CliError> {
-    // The name is the user's, so that the space cannot choose which file it replaces.
-    let target = match (Path::new(to).is_dir(), Path::new(path).file_name()) {
-        (true, _) if names_contents(path) => Path::new(to).join("."),
-        (true, Some(name)) => Path::new(to).join(name),
-        (true, None) => return Err(CliError::Usage(format!("{path} has no name; give the copy one that is new"))),
-        (false, _) if to.ends_with('/') => return Err(CliError::Absent(format!("there is no folder {to}"))),
-        (false, _) => PathBuf::from(to),
-    };
+    let target = download_target(path, to)?;
     let stream = space.open(&Open::Download { path: path.to_owned() }).await?;
-    let ((_input, to_space), (from_space, output)) = (queue(), queue());
+    let (_input, to_space) = queue();
+    let (from_space, output) = queue();
     let unwritable = |error: io::Error| failed(&format!("cannot copy to {to}"), &error);
     let mut interrupt = signal(SignalKind::interrupt()).map_err(unwritable)?;
+
     let staging = Staging::new(&target).map_err(unwritable)?;
     let staged = staging.path().to_owned();
     let unpacked = stdio::spawn(move || {
-        let mut arriving = Arriving { output, rest: Bytes::new() };
-        archive::unpack(&mut arriving, &staged)?;
-        io::copy(&mut arriving, &mut io::sink())
+        let mut reader = OutputReader { output, rest: Bytes::new() };
+        archive::unpack(&mut reader, &staged)?;
+        // Closing the queue before the stream's end would fail the relay.
+        io::copy(&mut reader, &mut io::sink())
     });
     let relayed = tokio::select! {
         relayed = stream.relay(to_space, from_space) => relayed,
         _ = interrupt.recv() => Err(CliError::Exited(INTERRUPTED)),
     };
+
     let error = match (relayed, unpacked.await) {
         (Ok(_), Ok(_)) => return staging.commit().map_err(unwritable),
+        // `Unread` only says that the unpacking has stopped, and the unpacking knows why.
         (Ok(_) | Err(CliError::Unread), Err(error)) => unwritable(error),
         (Err(error), _) => error,
     };
@@ -78,17 +99,23 @@ async fn upload(space: &Space, from: &str, path: &str) -> Result<(), CliError> {
     let unreadable = |error: io::Error| failed(&format!("cannot copy {from}"), &error);
     let source = std::fs::canonicalize(from).map_err(unreadable)?;
     let stream = space.open(&Open::Upload { path: path.to_owned() }).await?;
-    let name = match (stream.is_folder, names_contents(from)) {
-        (true, true) => Some("".as_ref()),
-        (true, false) => Path::new(from).file_name().or(source.file_name()),
-        (false, _) => Path::new(path).file_name(),
+
+    // The archive's top entry gets the name that the copy is to have.
+    let name = if !stream.is_folder {
+        Path::new(path).file_name()
+    } else if names_contents(from) {
+        Some(OsStr::new(""))
+    } else {
+        Path::new(from).file_name().or(source.file_name())
     };
     let name = PathBuf::from(name.ok_or_else(|| CliError::Usage("the copy would have no name".to_owned()))?);
-    let ((input, to_space), (from_space, _output)) = (queue(), queue());
+
+    let (input, to_space) = queue();
+    let (from_space, _output) = queue();
     let packed = stdio::spawn(move || {
-        let mut leaving = BufWriter::with_capacity(CHUNK_BYTES, Leaving(input.clone()));
-        archive::pack(&source, &name, &mut leaving)?;
-        leaving.flush()?;
+        let mut writer = BufWriter::with_capacity(CHUNK_BYTES, InputWriter(input.clone()));
+        archive::pack(&source, &name, &mut writer)?;
+        writer.flush()?;
         stdio::send(&input, Input::Control(Control::Eof))
     });
     tokio::select! {
@@ -104,12 +131,12 @@ fn failed(what: &str, error: &io::Error) -> CliError {
 }
 
 /// A stream's output as a blocking reader.
-struct Arriving {
+struct OutputReader {
     output: mpsc::Receiver<Output>,
     rest: Bytes,
 }
 
-impl Read for Arriving {
+impl Read for OutputReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.rest.is_empty() {
             match self.output.blocking_recv() {
@@ -119,6 +146,7 @@ impl Read for Arriving {
                 None => return Ok(0),
             }
         }
+
         let length = self.rest.len().min(buffer.len());
         self.rest.copy_to_slice(&mut buffer[..length]);
         Ok(length)
@@ -126,9 +154,9 @@ impl Read for Arriving {
 }
 
 /// A stream's input as a blocking writer.
-struct Leaving(mpsc::Sender<Input>);
+struct InputWriter(mpsc::Sender<Input>);
 
-impl Write for Leaving {
+impl Write for InputWriter {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let length = data.len().min(CHUNK_BYTES);
         stdio::send(&self.0, Input::Data(Bytes::copy_from_slice(&data[..length])))?;

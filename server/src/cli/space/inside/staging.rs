@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::archive::{at, existing};
+use super::archive::{error_at, existing, is_real_folder};
 
 /// The temporary name of a download. Dropping it removes what is left under that name.
 pub(super) struct Staging {
@@ -16,8 +16,7 @@ impl Staging {
     /// The name is inside an existing folder and else beside the target, so that both are on one file system.
     pub(super) fn new(target: &Path) -> io::Result<Self> {
         let name = format!(".knot-cp-{}", std::process::id());
-        let is_folder = existing(target)?.is_some_and(|found| found.is_dir());
-        let path = if is_folder { target.join(name) } else { target.with_file_name(name) };
+        let path = if is_real_folder(target)? { target.join(name) } else { target.with_file_name(name) };
         remove(&path)?;
         Ok(Self { path, target: target.to_owned() })
     }
@@ -30,15 +29,14 @@ impl Staging {
     pub(super) fn commit(self) -> io::Result<()> {
         let mut waiting = vec![(self.path.clone(), self.target.clone())];
         while let Some((from, to)) = waiting.pop() {
-            merge(&from, &to, &mut waiting).map_err(|error| at(&to, &error))?;
+            merge(&from, &to, &mut waiting).map_err(|error| error_at(&to, &error))?;
         }
         Ok(())
     }
 
     /// After a failure, keeps the part of a folder that has arrived, unless it would replace anything.
     pub(super) fn salvage(self) -> io::Result<()> {
-        let is_folder = existing(&self.path)?.is_some_and(|found| found.is_dir());
-        if is_folder && existing(&self.target)?.is_none() { self.commit() } else { Ok(()) }
+        if is_real_folder(&self.path)? && existing(&self.target)?.is_none() { self.commit() } else { Ok(()) }
     }
 }
 
@@ -48,17 +46,20 @@ impl Drop for Staging {
     }
 }
 
-/// Follows no link. A device such as `/dev/null` must not be replaced.
+/// Moves `from` to `to`. If both are folders, it adds the children to `waiting` instead. It follows no link, and does
+/// not replace a device such as `/dev/null`.
 fn merge(from: &Path, to: &Path, waiting: &mut Vec<(PathBuf, PathBuf)>) -> io::Result<()> {
     // A special file has been skipped.
     let Some(new) = existing(from)? else { return Ok(()) };
     match existing(to)? {
         None => fs::rename(from, to),
-        Some(old) if old.is_dir() && new.is_dir() => fs::read_dir(from)?.try_for_each(|child| {
-            let name = child?.file_name();
-            waiting.push((from.join(&name), to.join(name)));
+        Some(old) if old.is_dir() && new.is_dir() => {
+            for child in fs::read_dir(from)? {
+                let name = child?.file_name();
+                waiting.push((from.join(&name), to.join(name)));
+            }
             Ok(())
-        }),
+        }
         Some(_) if new.is_dir() => Err(io::Error::other("it exists, and is not a folder")),
         Some(old) if old.is_file() || old.is_symlink() => fs::rename(from, to),
         Some(_) => Err(io::Error::other("it exists, and is not a file")),

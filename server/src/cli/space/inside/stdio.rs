@@ -28,7 +28,8 @@ pub(super) fn spawn<T: Send + 'static, F: FnOnce() -> io::Result<T> + Send + 'st
 
 /// Sends standard input up to its end.
 pub(super) fn send_stdin(input: &mpsc::Sender<Input>) -> io::Result<()> {
-    let (mut stdin, mut buffer) = (io::stdin().lock(), vec![0; CHUNK_BYTES]);
+    let mut stdin = io::stdin().lock();
+    let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         match blocking(|| stdin.read(&mut buffer))? {
             0 => return send(input, Input::Control(Control::Eof)),
@@ -95,6 +96,7 @@ impl<W: Write> Write for Blocking<W> {
     }
 }
 
+/// Repeats `call` while it is interrupted or would block.
 fn blocking<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {

@@ -50,7 +50,7 @@ pub(super) enum Input {
 pub(super) enum Output {
     Stdout(Bytes),
     Stderr(Bytes),
-    /// Free of control characters.
+    /// A message for the user, free of control characters.
     Notice(String),
     /// The service behind a port sends no more.
     Eof,
@@ -80,6 +80,7 @@ impl Space {
         format!("/api/spaces/{}/{route}", self.id)
     }
 
+    /// Opens a stream, and waits until the server declares it ready.
     pub(super) async fn open(&self, open: &Open) -> Result<Stream, CliError> {
         let (mut sink, mut source) = Box::pin(self.connect()).await?.split();
         sink.send(text(open)).await.map_err(|_| lost())?;
@@ -99,11 +100,13 @@ impl Space {
             .header("upgrade", Some("websocket"))?
             .header("sec-websocket-version", Some("13"))?
             .header("sec-websocket-key", Some(&generate_key()))?;
+
         // The answer owns the connection until the upgrade is complete.
         let mut answer = self.client.send(ask).await?;
         let upgrade = answer.head.extensions.remove::<OnUpgrade>();
         let upgrade = upgrade.ok_or_else(|| self.client.malformed("it did not open a WebSocket".to_owned()))?;
         let upgraded = upgrade.await.map_err(|error| self.client.malformed(error.to_string()))?;
+
         let limits = WebSocketConfig::default().max_message_size(Some(MESSAGE_BYTES_MAX)).write_buffer_size(0);
         Ok(WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Client, Some(limits)).await)
     }
@@ -119,7 +122,7 @@ impl Stream {
         let Self { mut sink, mut source, .. } = self;
         // If sending fails, the reason is still to be read.
         let send = async {
-            let _ = send_all(input, &mut sink).await;
+            send_all(input, &mut sink).await;
             std::future::pending().await
         };
         tokio::select! {
@@ -130,7 +133,8 @@ impl Stream {
     }
 }
 
-async fn send_all(mut input: mpsc::Receiver<Input>, sink: &mut SplitSink<Socket, Message>) -> Option<()> {
+/// Sends the input and regular pings. It returns only when sending fails.
+async fn send_all(mut input: mpsc::Receiver<Input>, sink: &mut SplitSink<Socket, Message>) {
     let mut pings = interval(PING_INTERVAL);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     pings.reset();
@@ -142,10 +146,13 @@ async fn send_all(mut input: mpsc::Receiver<Input>, sink: &mut SplitSink<Socket,
             },
             _ = pings.tick() => Message::Ping(Bytes::new()),
         };
-        sink.send(message).await.ok()?;
+        if sink.send(message).await.is_err() {
+            return;
+        }
     }
 }
 
+/// Passes on the output until the stream ends, and returns its exit code.
 async fn receive_all(source: &mut SplitStream<Socket>, output: &mpsc::Sender<Output>) -> Result<i64, CliError> {
     loop {
         let received = match next(source).await? {
@@ -165,28 +172,32 @@ async fn receive_all(source: &mut SplitStream<Socket>, output: &mpsc::Sender<Out
     }
 }
 
+/// A message from the server.
 enum Incoming {
-    /// Never empty.
+    /// The first byte tells standard output from standard error, so the data is never empty.
     Data(Bytes),
-    /// Never an error.
+    /// This is never `Event::Error`, which `next` returns as an error.
     Event(Event),
 }
 
+/// Waits for the next data or event. Fails if the connection breaks, closes or stays silent.
 async fn next(source: &mut SplitStream<Socket>) -> Result<Incoming, CliError> {
     loop {
-        match timeout(SILENCE_TIMEOUT, source.next()).await {
-            Ok(Some(Ok(Message::Binary(data)))) if !data.is_empty() => return Ok(Incoming::Data(data)),
-            Ok(Some(Ok(Message::Text(text)))) => {
+        let Ok(Some(Ok(received))) = timeout(SILENCE_TIMEOUT, source.next()).await else { return Err(lost()) };
+        match received {
+            Message::Binary(data) if !data.is_empty() => return Ok(Incoming::Data(data)),
+            Message::Text(text) => {
                 let event = serde_json::from_str(&text).unwrap_or(Event::Unknown);
                 let Event::Error { reason, message } = &event else { return Ok(Incoming::Event(event)) };
                 return Err(failure(reason, printable(message)));
             }
-            Ok(Some(Ok(Message::Close(_)) | Err(_)) | None) | Err(_) => return Err(lost()),
-            Ok(Some(Ok(_))) => {}
+            Message::Close(_) => return Err(lost()),
+            Message::Binary(_) | Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => {}
         }
     }
 }
 
+/// Gives the error of a stream the exit code that fits its reason.
 fn failure(reason: &Reason, error: String) -> CliError {
     let status = match reason {
         Reason::Invalid => return CliError::Usage(error),

@@ -233,8 +233,10 @@ pub fn main() -> ExitCode {
             return exit.into();
         }
     };
+
     match run(cli.command) {
         Ok(()) => Exit::Ok.into(),
+        // These four need no message: the command's output says it all, or has no reader.
         Err(CliError::Unwell) => Exit::Failure.into(),
         Err(CliError::PeerUnreachable) => Exit::Unreachable.into(),
         Err(CliError::Exited(code)) => code.into(),
@@ -252,8 +254,11 @@ pub fn main() -> ExitCode {
 fn run(command: Command) -> Result<(), CliError> {
     // The server logs these itself.
     if !matches!(command, Command::Server { .. } | Command::Genkey { .. } | Command::Completions { .. }) {
-        crate::config::unknown_variables().iter().for_each(|sentence| eprintln!("warning: {sentence}"));
+        for sentence in crate::config::unknown_variables() {
+            eprintln!("warning: {sentence}");
+        }
     }
+
     match command {
         Command::Server { args, check: false } => server::main(&args),
         Command::Server { args, check: true } => block_on(check::run(&args)),
@@ -273,11 +278,8 @@ fn run(command: Command) -> Result<(), CliError> {
         Command::Store(command) => store::run(command),
         Command::Cluster { command } => block_on(cluster::run(command)),
         Command::Status { client } => {
-            if block_on(status::run(&client))? {
-                Ok(())
-            } else {
-                Err(CliError::Unwell)
-            }
+            let is_healthy = block_on(status::run(&client))?;
+            if is_healthy { Ok(()) } else { Err(CliError::Unwell) }
         }
         Command::Netcheck(args) => block_on(netcheck::run(&args)),
         Command::Login(args) => block_on(login::login(&args)),
@@ -303,6 +305,7 @@ fn run(command: Command) -> Result<(), CliError> {
     }
 }
 
+/// Runs an async command on a new runtime with one thread.
 fn block_on<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -16,15 +16,15 @@ use knot_engine::causal::TOKEN_BYTES_MAX;
 
 use super::sessions;
 
-/// What a server accepts in one request.
+/// The most tokens that a server accepts in one request.
 const TOKENS_MAX: usize = 8;
-/// Counted from the latest write. The URL may belong to a reinstalled cluster by then.
+/// How long a token is used after its write. The URL may belong to a reinstalled cluster by then.
 const SAVED_FOR: Duration = Duration::from_secs(3_600);
 
 /// The tokens of one command.
 #[derive(Debug, Default)]
 pub(super) struct CausalTokens {
-    /// Several if earlier commands used the listed servers separately.
+    /// There are several if earlier commands used the listed servers separately.
     tokens: Mutex<Vec<String>>,
     borrowed: Mutex<Option<String>>,
     files: Vec<PathBuf>,
@@ -36,7 +36,9 @@ impl CausalTokens {
         let mut tokens: Vec<String> = files.iter().flat_map(|file| read(file)).collect();
         tokens.sort_unstable();
         tokens.dedup();
+        // This leaves room for the borrowed token.
         tokens.truncate(TOKENS_MAX - 1);
+
         let borrowed = latest_file().and_then(|file| read(&file).pop()).filter(|latest| !tokens.contains(latest));
         Self { tokens: Mutex::new(tokens), borrowed: Mutex::new(borrowed), files }
     }
@@ -46,16 +48,20 @@ impl CausalTokens {
         all.join(",").parse().unwrap_or_default()
     }
 
-    /// A response's token covers the tokens of its request.
+    /// Replaces all tokens with that of a response, which covers the tokens of its request.
     pub(super) fn replace(&self, token: &str) {
-        if is_token(token) {
-            *self.tokens() = vec![token.to_owned()];
-            self.drop_borrowed();
-            self.files.iter().chain(&latest_file()).for_each(|file| write(file, token));
+        if !is_token(token) {
+            return;
+        }
+
+        *self.tokens() = vec![token.to_owned()];
+        self.drop_borrowed();
+        for file in self.files.iter().chain(&latest_file()) {
+            write(file, token);
         }
     }
 
-    /// Returns false if there was none.
+    /// Stops sending the borrowed token. Returns whether there was one.
     pub(super) fn drop_borrowed(&self) -> bool {
         self.borrowed().take().is_some()
     }
@@ -63,7 +69,7 @@ impl CausalTokens {
     /// Like [`CausalTokens::drop_borrowed`], but later commands do not wait for it either.
     pub(super) fn give_up_borrowed(&self) -> bool {
         let had_one = self.drop_borrowed();
-        if let Some(file) = latest_file().filter(|_| had_one) {
+        if had_one && let Some(file) = latest_file() {
             let _ = fs::remove_file(file);
         }
         had_one
@@ -77,11 +83,20 @@ impl CausalTokens {
         }
     }
 
-    /// Returns false if a file remains, and would stop the next command too.
+    /// Drops the tokens and their files. Returns false if a file remains, and would stop the next command too.
     pub(super) fn forget(&self) -> bool {
         self.tokens().clear();
-        let _ = latest_file().map(fs::remove_file);
-        self.files.iter().filter(|file| fs::remove_file(file).is_err() && file.exists()).count() == 0
+        if let Some(file) = latest_file() {
+            let _ = fs::remove_file(file);
+        }
+
+        let mut are_all_removed = true;
+        for file in &self.files {
+            if fs::remove_file(file).is_err() && file.exists() {
+                are_all_removed = false;
+            }
+        }
+        are_all_removed
     }
 
     fn tokens(&self) -> MutexGuard<'_, Vec<String>> {
@@ -93,6 +108,7 @@ impl CausalTokens {
     }
 }
 
+/// The file with the token of the latest write to any URL.
 fn latest_file() -> Option<PathBuf> {
     Some(sessions::folder()?.join("causal").join("latest"))
 }
@@ -101,6 +117,7 @@ fn file_of(url: &str) -> Option<PathBuf> {
     Some(sessions::folder()?.join("causal").join(&blake3::hash(url.as_bytes()).to_hex()[..32]))
 }
 
+/// Returns the tokens in a file, unless they have expired.
 fn read(file: &Path) -> Vec<String> {
     let modified = fs::metadata(file).and_then(|metadata| metadata.modified());
     let is_current = modified.is_ok_and(|at| at.elapsed().unwrap_or_default() < SAVED_FOR);

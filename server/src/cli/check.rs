@@ -22,7 +22,7 @@ use super::output::{print, print_table, printable, table};
 use super::server::ServerArgs;
 use crate::backups::{check_writable, read_passphrase};
 use crate::config::nomad::NomadSettings;
-use crate::config::{Config, HostDefaults, Settings};
+use crate::config::{BackupConfig, Config, HostDefaults, Settings};
 use crate::logging;
 use crate::run::RunError;
 use crate::run::ports::{addresses, bind_cluster, check_addresses, listen};
@@ -32,6 +32,7 @@ use crate::start::{StartError, covers, dialer, record, refuse_retired, wall};
 /// The issuer of every self-signed certificate of releases 4524b05 and 4847fd2.
 const EARLIER_ISSUER: &str = "CN=knot self-signed";
 
+/// The result of one check, with its details for the operator.
 enum Outcome {
     Passed(String),
     Warning(String),
@@ -43,55 +44,67 @@ pub(super) async fn run(args: &ServerArgs) -> Result<(), CliError> {
     let Settings { config, source, warnings, host_defaults, sign_on, nomad, .. } =
         Settings::load(args.config.as_deref())?;
     logging::parse_filter(std::env::var(logging::FILTER_VARIABLE).ok().as_deref().map(str::trim))?;
+
     let source = source.map_or_else(|| "no knot.toml found".to_owned(), |path| path.display().to_string());
     let mut checks = vec![("configuration", Outcome::Passed(source))];
     checks.extend(warnings.into_iter().map(|warning| ("configuration", Outcome::Warning(warning))));
     if config.shared_certificate && (config.tls.is_none() || config.cluster.is_none()) {
         checks.push(("configuration", Outcome::Warning(SHARED_WITHOUT_EFFECT.to_owned())));
     }
-    checks.extend(mismatch(&config).await.map(|warning| ("configuration", Outcome::Warning(warning))));
-    let failed = |error: StartError| Outcome::Failed(error.to_string());
-    checks.push(("certificates", certificates(&config).unwrap_or_else(failed)));
-    let (folder, changes) = match folder(&config, host_defaults) {
+    checks.extend(advertised_mismatch(&config).await.map(|warning| ("configuration", Outcome::Warning(warning))));
+    checks.push(("certificates", check_certificates(&config).unwrap_or_else(failed)));
+
+    let (folder, changes) = match inspect_folder(&config, host_defaults) {
         Ok((state, changes)) => (Ok(state), changes),
         Err(error) => (Err(error), Vec::new()),
     };
     if !matches!(folder, Ok(FolderState::InUse)) {
         let bound = check_addresses(&OsNetwork, &config).await;
-        checks.push(("ports", bound.map_or_else(unbound, |()| Outcome::Passed("free".to_owned()))));
+        checks.push(("ports", bound.map_or_else(judge_bind_error, |()| Outcome::Passed("free".to_owned()))));
     } else if let Err(error) = check_addresses_in_use(&config).await {
-        checks.push(("ports", unbound(error)));
+        checks.push(("ports", judge_bind_error(error)));
     }
-    checks.push((
-        "data",
-        match folder {
-            Ok(state) => describe(&config.data_dir, state),
-            Err(error @ StartError::Storage(StorageError::Corrupt(_))) if config.cluster.is_some() => Outcome::Failed(
-                format!("{error}; unless all documents are lost, this server would start without the damaged data, and fetch it from its peers"),
-            ),
-            Err(error) => failed(error),
-        },
-    ));
+    checks.push(("data", judge_folder(&config, folder)));
     checks.extend(changes.into_iter().map(|change| ("data", Outcome::Warning(change))));
+
     if let Some(backup) = &config.backup {
-        let passphrase = backup.passphrase_file.as_deref().map(read_passphrase).transpose();
-        let outcome = match passphrase.and_then(|_| check_writable(&backup.dir)) {
-            Ok(()) => Outcome::Passed(backup.dir.display().to_string()),
-            Err(error) => Outcome::Failed(error.to_string()),
-        };
-        checks.push(("backups", outcome));
+        checks.push(("backups", check_backups(backup)));
     }
     if let Some(settings) = &sign_on {
-        checks.push(("sign-on", provider(settings).await));
+        checks.push(("sign-on", check_sign_on(settings).await));
     }
     if let Some(settings) = &nomad {
-        checks.push(("nomad", scheduler(settings).await));
+        checks.push(("nomad", check_nomad(settings).await));
     }
     report(&checks, args.json)
 }
 
+fn failed(error: StartError) -> Outcome {
+    Outcome::Failed(error.to_string())
+}
+
+fn judge_folder(config: &Config, inspection: Result<FolderState, StartError>) -> Outcome {
+    match inspection {
+        Ok(state) => describe(&config.data_dir, state),
+        Err(error @ StartError::Storage(StorageError::Corrupt(_))) if config.cluster.is_some() => {
+            Outcome::Failed(format!(
+                "{error}; unless all documents are lost, this server would start without the damaged data, and fetch it from its peers"
+            ))
+        }
+        Err(error) => failed(error),
+    }
+}
+
+fn check_backups(backup: &BackupConfig) -> Outcome {
+    let passphrase = backup.passphrase_file.as_deref().map(read_passphrase).transpose();
+    match passphrase.and_then(|_| check_writable(&backup.dir)) {
+        Ok(()) => Outcome::Passed(backup.dir.display().to_string()),
+        Err(error) => Outcome::Failed(error.to_string()),
+    }
+}
+
 /// The service may have a capability that this process lacks, so a missing permission is only a warning.
-fn unbound(error: RunError) -> Outcome {
+fn judge_bind_error(error: RunError) -> Outcome {
     if let RunError::Http { address, source } | RunError::Cluster { address, source } = &error
         && source.kind() == io::ErrorKind::PermissionDenied
     {
@@ -103,7 +116,7 @@ fn unbound(error: RunError) -> Outcome {
 }
 
 /// A server starts while Nomad is down, so that is only a warning.
-async fn scheduler(settings: &NomadSettings) -> Outcome {
+async fn check_nomad(settings: &NomadSettings) -> Outcome {
     match crate::run::nomad::agent(settings, BoxedNetwork::new(OsNetwork)) {
         Err(error) => Outcome::Failed(error.to_string()),
         Ok(agent) => match Nomad::find(agent.into(), Owner { cluster: String::new(), node_id: String::new() }).await {
@@ -114,7 +127,7 @@ async fn scheduler(settings: &NomadSettings) -> Outcome {
 }
 
 /// A server starts while its provider is down, so that is only a warning.
-async fn provider(settings: &SignOnSettings) -> Outcome {
+async fn check_sign_on(settings: &SignOnSettings) -> Outcome {
     match identity_provider(settings, BoxedNetwork::new(OsNetwork)) {
         Err(error) => Outcome::Failed(error.to_string()),
         Ok(provider) => match provider.check().await {
@@ -124,7 +137,7 @@ async fn provider(settings: &SignOnSettings) -> Outcome {
     }
 }
 
-fn certificates(config: &Config) -> Result<Outcome, StartError> {
+fn check_certificates(config: &Config) -> Result<Outcome, StartError> {
     dialer(config)?;
     let Some(tls) = &config.tls else { return Ok(Outcome::Passed("TLS is off".to_owned())) };
     if *tls == TlsConfig::SelfSigned && ![CERT_FILE, KEY_FILE].iter().all(|name| config.data_dir.join(name).exists()) {
@@ -136,29 +149,35 @@ fn certificates(config: &Config) -> Result<Outcome, StartError> {
             None => Outcome::Passed("the server will generate a self-signed certificate".to_owned()),
         });
     }
+
     let certificate = server_tls(tls, &config.data_dir, &[])?.certificate;
     let file = certificate.file().display();
     let left = certificate.identity().left(u64::try_from(wall().0 / 1_000).unwrap_or_default());
-    let uncovered = config.url.as_ref().filter(|url| covers(&certificate, url) == Some(false));
-    Ok(match (left, uncovered) {
-        (Some(left), _) if left.is_zero() && config.shared_certificate && *tls == TlsConfig::SelfSigned => {
-            Outcome::Warning(format!("{file} has expired, and the cluster will replace it"))
+    if let Some(left) = left {
+        let is_renewed_by_cluster = config.shared_certificate && *tls == TlsConfig::SelfSigned;
+        if left.is_zero() && is_renewed_by_cluster {
+            return Ok(Outcome::Warning(format!("{file} has expired, and the cluster will replace it")));
         }
-        (Some(left), _) if left.is_zero() => Outcome::Failed(format!("{file} has expired")),
-        (Some(left), _) if left < WARNED_BEFORE => {
-            Outcome::Warning(format!("{file} expires in {} hours", left.as_secs() / 3_600))
+        if left.is_zero() {
+            return Ok(Outcome::Failed(format!("{file} has expired")));
         }
-        // A proxy may serve the URL with another certificate.
-        (_, Some(url)) => Outcome::Warning(format!("{file} does not cover {url}")),
-        (_, None)
-            if config.cluster.is_some() && !config.shared_certificate && has_earlier_issuer(certificate.file()) =>
-        {
-            Outcome::Warning(format!(
-                "{file} has the same subject as every certificate of an earlier release, so OpenSSL accepts only one of them in a CA file; to renew it, delete it and {KEY_FILE}, and restart"
-            ))
+        if left < WARNED_BEFORE {
+            return Ok(Outcome::Warning(format!("{file} expires in {} hours", left.as_secs() / 3_600)));
         }
-        (_, None) => Outcome::Passed(file.to_string()),
-    })
+    }
+
+    // This is only a warning, because a proxy may serve the URL with another certificate.
+    if let Some(url) = &config.url
+        && covers(&certificate, url) == Some(false)
+    {
+        return Ok(Outcome::Warning(format!("{file} does not cover {url}")));
+    }
+    if config.cluster.is_some() && !config.shared_certificate && has_earlier_issuer(certificate.file()) {
+        return Ok(Outcome::Warning(format!(
+            "{file} has the same subject as every certificate of an earlier release, so OpenSSL accepts only one of them in a CA file; to renew it, delete it and {KEY_FILE}, and restart"
+        )));
+    }
+    Ok(Outcome::Passed(file.to_string()))
 }
 
 fn has_earlier_issuer(file: &Path) -> bool {
@@ -166,42 +185,58 @@ fn has_earlier_issuer(file: &Path) -> bool {
     CertificateDer::from_pem_file(file).ok().and_then(inspect).is_some_and(|found| found.issuer == EARLIER_ISSUER)
 }
 
-async fn mismatch(config: &Config) -> Option<String> {
+/// Returns a warning if the advertised addresses do not lead to the bound one.
+async fn advertised_mismatch(config: &Config) -> Option<String> {
     let cluster = config.cluster.as_ref()?;
     let bound = *addresses(&OsNetwork, cluster.bind_addr.as_ref()?).await.ok()?.first()?;
     let mismatch = address_mismatch(bound, cluster.advertise_addr.iter().map(Address::from).collect()).await?;
     Some(format!("{mismatch}, unless something forwards the connections"))
 }
 
-/// Also returns the warnings of the next start.
-fn folder(config: &Config, defaults: HostDefaults) -> Result<(FolderState, Vec<String>), StartError> {
+/// Returns the state of the data folder, and the warnings that the next start would log.
+fn inspect_folder(config: &Config, defaults: HostDefaults) -> Result<(FolderState, Vec<String>), StartError> {
     let data_dir = &config.data_dir;
     refuse_retired(data_dir)?;
     let node_key = data_dir.join(NODE_KEY_FILE).exists().then(|| storage::node_key(data_dir)).transpose();
-    let node = node_key.iter().flatten().next().map(|key| key.node_id().to_string()).unwrap_or_default();
-    let (mut conflict, mut warnings) = (None, None);
+    let node = match &node_key {
+        Ok(Some(key)) => key.node_id().to_string(),
+        Ok(None) | Err(_) => String::new(),
+    };
+
+    let mut conflict = None;
+    let mut warnings = None;
     let state = storage::inspect_folder(data_dir, |storage| {
         conflict = record::role_conflict(config, storage)?;
         warnings = Some(record::preview(config, defaults, &node, Some(storage))?);
         Ok(())
     })?;
+
+    // An error of the store is reported in preference to one of the key.
     node_key?;
     storage::read_admin_token(data_dir)?;
     if let Some(why) = conflict {
         return Err(StartError::WrongRole(why));
     }
-    Ok((state, warnings.map_or_else(|| record::preview(config, defaults, &node, None), Ok)?))
+
+    let warnings = match warnings {
+        Some(warnings) => warnings,
+        // The inspection has not opened a store.
+        None => record::preview(config, defaults, &node, None)?,
+    };
+    Ok((state, warnings))
 }
 
-/// A port that is taken may belong to the running server.
+/// Checks the addresses while the server runs. A port that is taken is no error, because it may be that server's.
 async fn check_addresses_in_use(config: &Config) -> Result<(), RunError> {
     let ignore_taken = |error: io::Error| if error.kind() == io::ErrorKind::AddrInUse { Ok(()) } else { Err(error) };
     let http = listen(&OsNetwork, &config.listen).await.map(drop).or_else(ignore_taken);
     http.map_err(|source| RunError::Http { address: config.listen.to_string(), source })?;
+
     let Some(bind_addr) = config.cluster.as_ref().and_then(|cluster| cluster.bind_addr.as_ref()) else { return Ok(()) };
     let cluster = async {
         bind_cluster(&OsNetwork, bind_addr).await.map(drop).or_else(ignore_taken)?;
-        let (http, cluster) = (addresses(&OsNetwork, &config.listen).await?, addresses(&OsNetwork, bind_addr).await?);
+        let http = addresses(&OsNetwork, &config.listen).await?;
+        let cluster = addresses(&OsNetwork, bind_addr).await?;
         // The server takes the first HTTP address, and then any cluster address that is left.
         let is_blocked = http.first().is_some_and(|http| cluster.iter().all(|cluster| overlap(*http, *cluster)));
         if is_blocked { Err(io::Error::other("`listen` has the same port")) } else { Ok(()) }
@@ -209,6 +244,7 @@ async fn check_addresses_in_use(config: &Config) -> Result<(), RunError> {
     cluster.await.map_err(|source| RunError::Cluster { address: bind_addr.to_string(), source })
 }
 
+/// Whether a listener on one address prevents a listener on the other.
 fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     let covers =
         |wide: SocketAddr, narrow: SocketAddr| wide.ip().is_unspecified() && (wide.is_ipv6() || narrow.is_ipv4());
@@ -234,6 +270,7 @@ fn report(checks: &[(&str, Outcome)], as_json: bool) -> Result<(), CliError> {
         Outcome::Warning(detail) => ["warning", *check, detail.as_str()],
         Outcome::Failed(detail) => ["error", *check, detail.as_str()],
     });
+
     if as_json {
         let rows = rows.map(|[status, check, detail]| json!({"check": check, "status": status, "detail": detail}));
         print(json!({"ok": is_ok, "checks": rows.collect::<Vec<_>>()}))?;

@@ -14,10 +14,10 @@ use bytes::Bytes;
 use hyper::header::ETAG;
 use hyper::{HeaderMap, Method, StatusCode};
 use knot_api::error::AuthFailure;
-use knot_client::{ErrorKind, ErrorResponse, Failover, ServerUrl};
+use knot_client::{CausalToken, ErrorKind, ErrorResponse, Failover, ServerUrl};
 use knot_domain::accounts::Secret;
 use knot_formats::json;
-use knot_node::storage::{ADMIN_TOKEN_FILE, read_admin_token};
+use knot_node::storage::ADMIN_TOKEN_FILE;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -27,17 +27,44 @@ pub(super) use self::error::translate;
 pub use self::request::{Ask, Reply, with_query};
 use super::causal::CausalTokens;
 use super::connect::{Answer, Endpoint, LocalRouting};
-use super::local::{Local, may_have_our_token};
+use super::local::Local;
 use super::sessions;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How a client authenticates. `--token` overrides all but `Anonymous`.
 #[derive(Clone, Copy, Debug)]
 enum Credential {
     /// The saved session while the server accepts it, else the admin token.
     Login,
-    Machine,
+    AdminToken,
     Anonymous,
+}
+
+/// The tokens that a client may send to one server.
+struct Tokens {
+    token: Option<String>,
+    fallback: Option<String>,
+}
+
+impl Credential {
+    fn tokens(self, args: &ClientArgs, local: &Local, endpoint: &Endpoint) -> Result<Tokens, ClientError> {
+        let token = match (&args.token, self) {
+            (_, Self::Anonymous) => None,
+            (Some(token), _) => Some(token.clone()),
+            (None, Self::AdminToken) => local.admin_token_for(args, endpoint)?,
+            (None, Self::Login) => {
+                // Sessions are keyed by URL, so none leaks to another cluster.
+                if let Some(session) = sessions::saved_session(&endpoint.url) {
+                    // An unreadable `admin.token` is no error here: it is only the fallback for an expired session.
+                    let fallback = local.admin_token_for(args, endpoint).unwrap_or_default();
+                    return Ok(Tokens { token: Some(session), fallback });
+                }
+                local.admin_token_for(args, endpoint)?
+            }
+        };
+        Ok(Tokens { token, fallback: None })
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,19 +79,19 @@ enum Connections {
 struct Target {
     url: ServerUrl,
     has_token: bool,
-    /// The admin token, if the server gets a saved session.
-    spare: Option<Secret>,
-    uses_spare: AtomicBool,
+    /// The admin token, which replaces a saved session once the server has refused that.
+    fallback: Option<Secret>,
+    uses_fallback: AtomicBool,
 }
 
 impl Target {
-    fn new(url: ServerUrl, has_token: bool, spare: Option<String>) -> Self {
-        Self { url, has_token, spare: spare.map(Secret::new), uses_spare: false.into() }
+    fn new(url: ServerUrl, has_token: bool, fallback: Option<String>) -> Self {
+        Self { url, has_token, fallback: fallback.map(Secret::new), uses_fallback: false.into() }
     }
 
     /// Returns whether the next request has another token.
-    fn switch_to_spare(&self) -> bool {
-        self.spare.is_some() && !self.uses_spare.swap(true, Ordering::Relaxed)
+    fn switch_to_fallback(&self) -> bool {
+        self.fallback.is_some() && !self.uses_fallback.swap(true, Ordering::Relaxed)
     }
 }
 
@@ -75,8 +102,9 @@ impl Target {
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: knot_client::Client,
-    /// One for each server that `inner` was built with.
+    /// There is a target for each server that `inner` was built with.
     targets: Arc<[Target]>,
+    /// Why the local configuration was ignored, for the hint after a refused request.
     config_error: Option<String>,
     causal: Arc<CausalTokens>,
 }
@@ -88,7 +116,7 @@ impl RefUnwindSafe for Client {}
 impl Client {
     /// `url` may list several servers, separated by commas.
     pub fn new(url: &str, token: Option<&str>, trusted: Vec<PathBuf>) -> Result<Self, ClientError> {
-        let client = Self::over(Endpoint::parse_list(url)?, trusted, Connections::OnePerRequest)?;
+        let client = Self::from_endpoints(Endpoint::parse_list(url)?, trusted, Connections::OnePerRequest)?;
         match token {
             Some(token) => client.with_token(token),
             None => Ok(client),
@@ -96,7 +124,11 @@ impl Client {
     }
 
     /// A client without credentials.
-    fn over(endpoints: Vec<Endpoint>, trusted: Vec<PathBuf>, connections: Connections) -> Result<Self, ClientError> {
+    fn from_endpoints(
+        endpoints: Vec<Endpoint>,
+        trusted: Vec<PathBuf>,
+        connections: Connections,
+    ) -> Result<Self, ClientError> {
         let targets = endpoints.iter().map(|endpoint| Target::new(endpoint.server.clone(), false, None)).collect();
         let builder = knot_client::Client::builder().servers(endpoints.iter().map(|endpoint| &endpoint.url));
         let builder = match connections {
@@ -108,7 +140,7 @@ impl Client {
         Ok(Self { inner, targets, config_error: None, causal: Arc::default() })
     }
 
-    /// For commands that would do harm on another server than the intended one.
+    /// Refuses a list of servers. Use it for commands that would do harm on another server than the intended one.
     pub(super) fn for_one_server(args: &ClientArgs) -> Result<Self, ClientError> {
         args.ensure_one_server()?;
         Self::from_args(args)
@@ -116,56 +148,44 @@ impl Client {
 
     /// Builds a client from flags, environment and local configuration.
     pub fn from_args(args: &ClientArgs) -> Result<Self, ClientError> {
-        Self::of(&args.or_last_login(), Credential::Login, Connections::OnePerRequest)
+        Self::configured(&args.or_last_login(), Credential::Login, Connections::OnePerRequest)
     }
 
     /// Ignores the latest login, because the local server may be about to create its data folder.
     pub(super) fn for_starting_server(args: &ClientArgs) -> Result<Self, ClientError> {
-        Self::of(args, Credential::Login, Connections::OnePerRequest)
+        Self::configured(args, Credential::Login, Connections::OnePerRequest)
     }
 
     /// Reuses its connections. For a command that sends many requests and never waits for input.
     pub(super) fn for_many_requests(args: &ClientArgs) -> Result<Self, ClientError> {
-        Self::of(&args.or_last_login(), Credential::Login, Connections::Reused)
+        Self::configured(&args.or_last_login(), Credential::Login, Connections::Reused)
     }
 
     /// Uses the admin token and ignores saved sessions.
     pub(super) fn with_admin_token(args: &ClientArgs) -> Result<Self, ClientError> {
-        Self::of(args, Credential::Machine, Connections::OnePerRequest)
+        Self::configured(args, Credential::AdminToken, Connections::OnePerRequest)
     }
 
     pub(super) fn anonymous(args: &ClientArgs) -> Result<Self, ClientError> {
-        Self::of(args, Credential::Anonymous, Connections::OnePerRequest)
+        Self::configured(args, Credential::Anonymous, Connections::OnePerRequest)
     }
 
-    fn of(args: &ClientArgs, credential: Credential, connections: Connections) -> Result<Self, ClientError> {
+    /// Builds a client with the saved causal tokens, and with the credentials of each server.
+    fn configured(args: &ClientArgs, credential: Credential, connections: Connections) -> Result<Self, ClientError> {
         let args = &args.given();
-        let local = Local::of(args)?;
+        let local = Local::from_args(args)?;
         let LocalRouting { endpoints, trusted } = args.routing(&local)?;
-        let (mut inner, mut targets) = (Self::over(endpoints.clone(), trusted, connections)?.inner, Vec::new());
+        let mut inner = Self::from_endpoints(endpoints.clone(), trusted, connections)?.inner;
+
+        let mut targets = Vec::new();
         for endpoint in &endpoints {
-            let ours = may_have_our_token(args, endpoint);
-            let own = || if ours { read_admin_token(&local.data_dir) } else { Ok(None) };
-            let mut spare = None;
-            let token = match (&args.token, credential) {
-                (_, Credential::Anonymous) => None,
-                (Some(token), _) => Some(token.clone()),
-                (None, Credential::Machine) => own()?,
-                // Sessions are keyed by URL, so none leaks to another cluster.
-                (None, Credential::Login) => match sessions::saved_session(&endpoint.url) {
-                    Some(session) => {
-                        // An unreadable `admin.token` is no error here: it is only the fallback for an expired session.
-                        spare = own().unwrap_or_default();
-                        Some(session)
-                    }
-                    None => own()?,
-                },
-            };
+            let Tokens { token, fallback } = credential.tokens(args, &local, endpoint)?;
             if let Some(token) = &token {
                 inner = inner.with_token_for(&endpoint.server, token).map_err(translate)?;
             }
-            targets.push(Target::new(endpoint.server.clone(), token.is_some(), spare));
+            targets.push(Target::new(endpoint.server.clone(), token.is_some(), fallback));
         }
+
         let causal = Arc::new(CausalTokens::load(endpoints.iter().map(|endpoint| endpoint.url.as_str())));
         Ok(Self { inner, targets: targets.into(), config_error: local.config_error, causal })
     }
@@ -199,7 +219,9 @@ impl Client {
     /// Sends a request and parses the JSON response.
     pub async fn ask(&self, ask: Ask) -> Result<Reply, ClientError> {
         let answer = self.send(ask).await?;
-        let (status, etag) = (answer.head.status, etag(&answer.head.headers));
+        let status = answer.head.status;
+        let etag = etag(&answer.head.headers);
+
         let body = answer.body.read(BODY_TIMEOUT).await.map_err(translate)?;
         let body = if body.is_empty() {
             Value::Null
@@ -231,7 +253,6 @@ impl Client {
     /// Returns a streaming response.
     ///
     /// It repeats only a request that had no effect, and each time gives up a token, so the loop ends.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "every other kind of error is final")]
     pub(super) async fn send(&self, ask: Ask) -> Result<Answer, ClientError> {
         loop {
             let saved = self.causal.current();
@@ -241,32 +262,35 @@ impl Client {
             if latest != saved {
                 self.causal.replace(&latest.encode());
             }
-            let error = match outcome {
+
+            match outcome {
                 Ok(response) => return Ok(response.into()),
-                Err(error) => error,
-            };
-            match error.kind() {
-                // The latest write went to another cluster.
-                ErrorKind::InvalidCausalToken if self.causal.drop_borrowed() => {}
-                // The URL belongs to another cluster now.
-                ErrorKind::InvalidCausalToken if !saved.is_empty() => {
-                    self.causal.forget();
-                }
-                // The user chose this server, and may know that it is partitioned.
-                ErrorKind::Behind if self.causal.give_up_borrowed() => {
-                    eprintln!("warning: this server lacks your latest writes to another one; continuing without them");
-                }
-                ErrorKind::Behind => return Err(self.give_up_token()),
-                ErrorKind::Unauthenticated if error.response().is_some_and(|refusal| self.switch_to_spare(refusal)) => {
-                    // A command that polls creates a client for each request.
-                    static WARNING: std::sync::Once = std::sync::Once::new();
-                    WARNING.call_once(|| eprintln!(
-                        "warning: the saved login has ended, so this command uses {ADMIN_TOKEN_FILE}; run `knot logout` or `knot login NAME`"
-                    ));
-                }
-                _ => return Err(self.explain(error)),
+                Err(error) => self.prepare_retry(error, &saved)?,
             }
         }
+    }
+
+    /// Gives up the token that has caused `error`, so that a retry can succeed. Fails if the error is final.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "every other kind of error is final")]
+    fn prepare_retry(&self, error: knot_client::Error, sent: &CausalToken) -> Result<(), ClientError> {
+        match error.kind() {
+            // The latest write went to another cluster.
+            ErrorKind::InvalidCausalToken if self.causal.drop_borrowed() => {}
+            // The URL belongs to another cluster now.
+            ErrorKind::InvalidCausalToken if !sent.is_empty() => {
+                self.causal.forget();
+            }
+            // The user chose this server, and may know that it is partitioned.
+            ErrorKind::Behind if self.causal.give_up_borrowed() => {
+                eprintln!("warning: this server lacks your latest writes to another one; continuing without them");
+            }
+            ErrorKind::Behind => return Err(self.give_up_token()),
+            ErrorKind::Unauthenticated if error.response().is_some_and(|refusal| self.switch_to_fallback(refusal)) => {
+                warn_of_ended_login();
+            }
+            _ => return Err(self.explain(error)),
+        }
+        Ok(())
     }
 
     pub(super) fn malformed(&self, what: String) -> ClientError {
@@ -275,21 +299,27 @@ impl Client {
 
     /// The inner client, with the admin token for each server that has refused the saved session.
     fn authenticated(&self) -> Result<knot_client::Client, ClientError> {
-        let switched = self.targets.iter().filter(|target| target.uses_spare.load(Ordering::Relaxed));
-        let mut spares = switched.filter_map(|target| Some((&target.url, target.spare.as_ref()?.reveal())));
-        spares.try_fold(self.inner.clone(), |client, (url, token)| client.with_token_for(url, token)).map_err(translate)
+        let mut client = self.inner.clone();
+        for target in self.targets.iter() {
+            if target.uses_fallback.load(Ordering::Relaxed)
+                && let Some(token) = &target.fallback
+            {
+                client = client.with_token_for(&target.url, token.reveal()).map_err(translate)?;
+            }
+        }
+        Ok(client)
     }
 
-    fn switch_to_spare(&self, refusal: &ErrorResponse) -> bool {
+    fn switch_to_fallback(&self, refusal: &ErrorResponse) -> bool {
         matches!(auth_failure(refusal), Some(AuthFailure::Required | AuthFailure::Joining))
-            && self.target(refusal).is_some_and(Target::switch_to_spare)
+            && self.target(refusal).is_some_and(Target::switch_to_fallback)
     }
 
     fn target(&self, refusal: &ErrorResponse) -> Option<&Target> {
         self.targets.iter().find(|target| target.url == refusal.url)
     }
 
-    /// The writes may never arrive, so only one command fails for them.
+    /// Forgets the causal tokens and says so. Their writes may never arrive, so only one command fails for them.
     fn give_up_token(&self) -> ClientError {
         let hint = if self.causal.forget() {
             "run the command again to continue without waiting for them".to_owned()
@@ -314,12 +344,14 @@ impl Client {
         }
     }
 
+    /// Says how to authenticate, if the server has refused the request's token or missed one.
     fn login_hint(&self, refusal: &ErrorResponse) -> Option<String> {
         use AuthFailure::{FactorRequired, WrongCode, WrongPassword};
         let is_about_body = matches!(auth_failure(refusal), Some(WrongPassword | WrongCode | FactorRequired));
         if refusal.status != StatusCode::UNAUTHORIZED || is_about_body {
             return None;
         }
+
         let Target { url, has_token, .. } = self.target(refusal)?;
         if *has_token {
             return Some(format!(
@@ -337,6 +369,16 @@ impl Client {
 
 fn auth_failure(refusal: &ErrorResponse) -> Option<AuthFailure> {
     refusal.body.as_ref()?.auth_failure()
+}
+
+/// Warns once in a process, because a command that polls creates a client for each request.
+fn warn_of_ended_login() {
+    static WARNING: std::sync::Once = std::sync::Once::new();
+    WARNING.call_once(|| {
+        eprintln!(
+            "warning: the saved login has ended, so this command uses {ADMIN_TOKEN_FILE}; run `knot logout` or `knot login NAME`"
+        );
+    });
 }
 
 fn warn_of_failover(Failover { from, error, to, .. }: Failover) {

@@ -12,7 +12,7 @@ use hyper::{Method, StatusCode};
 use knot_api::build;
 use knot_api::cluster::{
     EvictionRequest, LeaveOutcome, LeaveRequest, LeaveState, MemberInfo, MemberList, MemberOutcome, MemberStatus,
-    MemberTimeline, SharedAddressInfo,
+    MemberTimeline, MissingMember, SharedAddressInfo,
 };
 use knot_api::status::{Pong, ServerStatus};
 use serde::Serialize;
@@ -25,7 +25,7 @@ use self::recovery::{DamagedCommand, UnplacedCommand};
 use super::client::{Ask, Client, ClientArgs, ClientError, with_query};
 use super::error::CliError;
 use super::output::{number, or_dash, print, print_table, printable, table};
-use super::typed::{get, receive, request, send};
+use super::typed::{Received, get, receive, request, send};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
@@ -115,9 +115,10 @@ pub(super) struct MemberArgs {
     id: Option<String>,
 }
 
-/// The server itself tries for 30 s.
+/// How long the command waits for one handover. The server itself tries for 30 s.
 const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(45);
-/// Only the last member and a server with unplaced edits refuse sooner, and retries cannot help them.
+/// A quicker refusal is not retried. It comes from the last member or a server with unplaced edits, and waiting helps
+/// neither.
 const HANDOVER_MIN: Duration = Duration::from_secs(10);
 const RETIREMENT_POLL: Duration = Duration::from_millis(250);
 
@@ -177,28 +178,38 @@ pub(super) async fn run(command: ClusterCommand) -> Result<(), CliError> {
 async fn leave(wait: Option<Duration>, close_zone: bool, args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::for_one_server(args)?;
     let ask = request(Method::POST, "/api/cluster/leave", &build!(LeaveRequest { wait: true, close_zone }))?;
-    let ask = ask.waiting(RETIREMENT_TIMEOUT);
-    let started = Instant::now();
-    let answer = loop {
-        let asked = Instant::now();
-        match receive::<LeaveOutcome>(&client, ask.clone()).await {
-            Err(error @ ClientError::Refused { status: StatusCode::CONFLICT, .. })
-                if asked.elapsed() > HANDOVER_MIN && wait.is_some_and(|wait| started.elapsed() < wait) =>
-            {
-                eprintln!("{error}; retrying");
-            }
-            outcome => break outcome?,
-        }
-    };
-    // Release 4524b05 does not wait.
+    let answer = retry_handover(&client, &ask.waiting(RETIREMENT_TIMEOUT), wait).await?;
+
+    // Release 4524b05 answers before it has left.
     let is_leaving = answer.status == LeaveState::Leaving;
     if is_leaving || wait.is_some() {
         wait_until_stopped(&client).await?;
     }
+
     if is_leaving && args.json {
         return print(json!(build!(LeaveOutcome { status: LeaveState::Left })));
     }
     answer.print_or(args, format_args!("{} has left the cluster and is stopping", client.url()))
+}
+
+/// Sends the request to leave. For the time of `wait`, repeats it whenever the handover times out.
+async fn retry_handover(
+    client: &Client,
+    ask: &Ask,
+    wait: Option<Duration>,
+) -> Result<Received<LeaveOutcome>, ClientError> {
+    let started = Instant::now();
+    loop {
+        let asked = Instant::now();
+        let outcome = receive::<LeaveOutcome>(client, ask.clone()).await;
+        let may_retry = asked.elapsed() > HANDOVER_MIN && wait.is_some_and(|wait| started.elapsed() < wait);
+        match outcome {
+            Err(error @ ClientError::Refused { status: StatusCode::CONFLICT, .. }) if may_retry => {
+                eprintln!("{error}; retrying");
+            }
+            outcome => return outcome,
+        }
+    }
 }
 
 async fn wait_until_stopped(client: &Client) -> Result<(), CliError> {
@@ -218,10 +229,10 @@ async fn wait_until_stopped(client: &Client) -> Result<(), CliError> {
 
 async fn update_member(path: &str, body: &impl Serialize, args: &ClientArgs) -> Result<(), CliError> {
     let answer = send::<MemberOutcome>(&Client::from_args(args)?, Method::POST, path, body).await?;
-    answer.print_or(args, format_args!("{}", sentence(&answer)))
+    answer.print_or(args, format_args!("{}", describe_outcome(&answer)))
 }
 
-fn sentence(outcome: &MemberOutcome) -> String {
+fn describe_outcome(outcome: &MemberOutcome) -> String {
     printable(&format!("{} ({}) is {}", or_dash(outcome.name.as_deref()), outcome.id, outcome.status))
 }
 
@@ -230,6 +241,7 @@ pub(super) async fn ping(args: &ClientArgs) -> Result<(), CliError> {
     let asked = Instant::now();
     let pong = get::<Pong>(&client, "/api/ping").await?;
     let took_ms = asked.elapsed().as_secs_f64() * 1000.0;
+
     if args.json {
         let rtt_ms = (took_ms * 1000.0).round() / 1000.0;
         return print(pong.json_with([("url", client.url().into()), ("rtt_ms", rtt_ms.into())]));
@@ -244,6 +256,7 @@ async fn members(status: Option<String>, args: &ClientArgs) -> Result<(), CliErr
     if args.json {
         return print(members.json());
     }
+
     let mut sorted: Vec<&MemberInfo> = members.data.iter().collect();
     sorted.sort_by_key(|member| (severity_rank(&member.status), or_dash(member.name.as_deref()), &member.id));
     let mut shown = table(&["NAME", "ADDRESS", "ZONE", "STATUS", "VIA", "ROUND TRIP"]);
@@ -258,20 +271,29 @@ async fn members(status: Option<String>, args: &ClientArgs) -> Result<(), CliErr
             number(member.rtt_ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1} ms"))),
         ]);
     }
+
     print_table(shown)?;
-    let print_note = |note: String| print(format_args!("\n{}", printable(&note)));
-    for problem in &members.problems {
-        print_note(format!("no stream with {} since {}: {}", problem.address, problem.since, problem.error))?;
-    }
-    members.shared_addresses.iter().map(shared_address).try_for_each(print_note)?;
-    for missing in members.missing.iter().flatten() {
-        if members.data.iter().all(|member| member.id != missing.id) {
-            let (name, id, state) = (&missing.name, &missing.id, &missing.state);
-            let since = or_dash(missing.since.as_deref());
-            print_note(format!("missing, and no longer listed: {name} ({id}), {state} since {since}"))?;
-        }
+    for note in member_notes(&members) {
+        print(format_args!("\n{}", printable(&note)))?;
     }
     Ok(())
+}
+
+/// Describes the problems that the table of members cannot show.
+fn member_notes(members: &MemberList) -> Vec<String> {
+    let mut notes = Vec::new();
+    for problem in &members.problems {
+        notes.push(format!("no stream with {} since {}: {}", problem.address, problem.since, problem.error));
+    }
+    notes.extend(members.shared_addresses.iter().map(shared_address));
+
+    for MissingMember { name, id, state, since, .. } in members.missing.iter().flatten() {
+        if members.data.iter().all(|member| member.id != *id) {
+            let since = or_dash(since.as_deref());
+            notes.push(format!("missing, and no longer listed: {name} ({id}), {state} since {since}"));
+        }
+    }
+    notes
 }
 
 async fn timeline(name: Option<String>, id: Option<String>, args: &ClientArgs) -> Result<(), CliError> {
@@ -280,6 +302,7 @@ async fn timeline(name: Option<String>, id: Option<String>, args: &ClientArgs) -
     if args.json {
         return print(timeline.json());
     }
+
     let mut shown = table(&["WHEN", "NAME", "ZONE", "FROM", "TO", "WHY"]);
     for change in &timeline.data {
         let from = change.from.as_ref().map_or("-", MemberStatus::as_str);
@@ -301,6 +324,7 @@ pub(super) fn shared_address(shared: &SharedAddressInfo) -> String {
     format!("{} advertise one address, {}: only one of them is reachable", shared.servers.join(" and "), shared.address)
 }
 
+/// Says how the server reaches a member. For a circuit, it names the server that carries it.
 fn transport(member: &MemberInfo) -> String {
     let via = or_dash(member.via.as_deref());
     match &member.through {
@@ -320,6 +344,7 @@ async fn status(args: &ClientArgs) -> Result<(), CliError> {
     if args.json {
         return print(status.json());
     }
+
     let mut shown = table(&[]);
     let mut add = |label: &str, value: &str| {
         shown.add_row([label, value].map(printable));
@@ -333,6 +358,7 @@ async fn status(args: &ClientArgs) -> Result<(), CliError> {
     add("uptime s", &status.uptime_s.to_string());
     add("sequence", &status.sequence.to_string());
     add("disk full", &status.disk_full.to_string());
+
     if let Some(tls) = &status.tls {
         add("certificate", &format!("{}, expires {}", tls.fingerprint, or_dash(tls.expires.as_deref())));
     }
@@ -342,6 +368,7 @@ async fn status(args: &ClientArgs) -> Result<(), CliError> {
     add("keys", &status.keys.join(", "));
     let counts: Vec<String> = status.members.iter().map(|(status, count)| format!("{count} {status}")).collect();
     add("members", &counts.join(", "));
+
     for scope in &status.scopes {
         add(&scope.scope, &format!("{} documents, {} deleted, root {}", scope.documents, scope.deleted, scope.root));
     }

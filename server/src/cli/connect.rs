@@ -16,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::client::{ClientError, translate};
 use crate::config::HostPort;
 
+/// A server's URL, and how this machine reaches it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Endpoint {
     pub(super) url: String,
@@ -23,8 +24,9 @@ pub(super) struct Endpoint {
     pub(super) server: ServerUrl,
     /// The local server's listen address, tried before the URL's host.
     pub(super) local: Option<HostPort>,
+    /// The certificate file of the local server, if the URL may belong to that server.
     pub(super) own_certificate: Option<PathBuf>,
-    /// False for the server of the local configuration.
+    /// Whether the proxy variables apply. They do not for the server of the local configuration.
     pub(super) uses_proxies: bool,
 }
 
@@ -38,7 +40,8 @@ impl Endpoint {
 
     pub(super) fn parse(url: &str) -> Result<Self, ClientError> {
         let server: ServerUrl = url.parse().map_err(translate)?;
-        let (url, tls) = (server.to_string(), server.is_tls());
+        let url = server.to_string();
+        let tls = server.is_tls();
         Ok(Self { url, tls, server, local: None, own_certificate: None, uses_proxies: true })
     }
 
@@ -81,10 +84,13 @@ impl Routing for LocalRouting {
         }
         let proxy = Proxies::of_environment().select(url.host(), url.is_tls());
         let proxy = proxy.map_err(|error| ClientError::Proxy { url: url.to_string(), why: error.to_string() })?;
-        Ok(proxy.map(|proxy| {
-            let named = HttpProxy::new(&proxy.address.host, proxy.address.port).named(proxy.to_string());
-            proxy.authorization.into_iter().fold(named, HttpProxy::authorization)
-        }))
+        let Some(proxy) = proxy else { return Ok(None) };
+
+        let mut route = HttpProxy::new(&proxy.address.host, proxy.address.port).named(proxy.to_string());
+        if let Some(authorization) = proxy.authorization {
+            route = route.authorization(authorization);
+        }
+        Ok(Some(route))
     }
 
     fn shortcut(&self, url: &ServerUrl) -> Option<(String, u16)> {

@@ -3,7 +3,6 @@
 mod servers;
 mod spaces;
 
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -30,13 +29,21 @@ pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot demo --nodes 5 --dir ./demo   keeps the data
   knot demo --json | head -1         URLs and paths for scripts";
 
+const SPACE_COMMANDS: &str = "
+With Docker or Podman, work in a container (see docs/spaces/spaces.md):
+
+  knot user create ann --admin     # unless you have an account
+  unset KNOT_TOKEN; knot login ann
+  knot space create web --template alpine-example --start --wait
+  knot space shell web";
+
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// A clustered server offers the link 3 s after its start.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(50);
-const WATCH: Duration = Duration::from_millis(1);
-const WATCHDOG: Duration = Duration::from_millis(500);
+const ARRIVAL_POLL: Duration = Duration::from_millis(1);
+const SUPERVISION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The arguments of `knot demo`.
 #[derive(Args, Clone, Debug)]
@@ -64,16 +71,18 @@ struct HelloDocument {
 /// Runs the demo.
 pub fn main(args: &DemoArgs) -> Result<(), CliError> {
     let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(io("start the runtime"))?;
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot("start the runtime"))?;
     runtime.block_on(run(args))
 }
 
 async fn run(args: &DemoArgs) -> Result<(), CliError> {
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(io("wait for Ctrl-C"))?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(io("wait for SIGTERM"))?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(cannot("wait for Ctrl-C"))?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(cannot("wait for SIGTERM"))?;
     // The servers have separate process groups and would outlive the terminal.
-    let mut hangup = signal(SignalKind::hangup()).map_err(io("wait for SIGHUP"))?;
-    let mut demo = Demo::prepare(args.dir.as_deref(), usize::from(args.nodes)).map_err(io("prepare the servers"))?;
+    let mut hangup = signal(SignalKind::hangup()).map_err(cannot("wait for SIGHUP"))?;
+
+    let mut demo =
+        Demo::prepare(args.dir.as_deref(), usize::from(args.nodes)).map_err(cannot("prepare the servers"))?;
     let signalled = async {
         tokio::select! {
             _ = interrupt.recv() => {}
@@ -81,52 +90,55 @@ async fn run(args: &DemoArgs) -> Result<(), CliError> {
             _ = hangup.recv() => {}
         }
     };
-    let shown = async {
-        demo.spawn().map_err(io("start the servers"))?;
-        let latencies = show(&mut demo).await?;
-        let setup_url = setup_url(&demo).await?;
-        if args.json {
-            print_streamed(describe(&demo, &latencies, setup_url.as_deref()))?;
-        } else {
-            print_streamed(overview(&demo, &latencies, setup_url.as_deref(), args.lasting))?;
-        }
-        supervise(&mut demo, args.lasting).await;
-        Ok(())
-    };
     let outcome = tokio::select! {
-        outcome = shown => outcome,
+        outcome = present(&mut demo, args) => outcome,
         () = signalled => Ok(()),
     };
+
     if args.dir.is_none() && outcome.is_ok() {
         spaces::remove(&demo.servers).await;
     }
-    // The terminal may be closed, and the servers must still stop.
-    let _ = writeln!(std::io::stderr(), "stopping {} servers", demo.servers.len());
-    demo.stop().await;
-    match &args.dir {
-        Some(dir) => {
-            let _ = writeln!(
-                std::io::stderr(),
-                "the data stays in {}; `knot demo --dir {}` reuses it",
-                dir.display(),
-                shell_quote(dir)
-            );
-        }
-        None => demo.remove().map_err(io("remove the demo's data"))?,
-    }
+    shut_down(&mut demo, args).await?;
     outcome
 }
 
-fn io(what: &str) -> impl FnOnce(std::io::Error) -> CliError {
+/// Starts the servers, prints how to use them, and keeps them until the demo's time is over.
+async fn present(demo: &mut Demo, args: &DemoArgs) -> Result<(), CliError> {
+    demo.spawn().map_err(cannot("start the servers"))?;
+    let latencies = demonstrate(demo).await?;
+    let setup_url = setup_url(demo).await?;
+    if args.json {
+        print_streamed(describe(demo, &latencies, setup_url.as_deref()))?;
+    } else {
+        print_streamed(overview(demo, &latencies, setup_url.as_deref(), args.lasting))?;
+    }
+
+    supervise(demo, args.lasting).await;
+    Ok(())
+}
+
+/// Stops the servers. Removes their data only if it is in the demo's own temporary folder.
+async fn shut_down(demo: &mut Demo, args: &DemoArgs) -> Result<(), CliError> {
+    eprintln!("stopping {} servers", demo.servers.len());
+    demo.stop().await;
+
+    let Some(dir) = &args.dir else { return demo.remove().map_err(cannot("remove the demo's data")) };
+    eprintln!("the data stays in {}; `knot demo --dir {}` reuses it", dir.display(), shell_quote(dir));
+    Ok(())
+}
+
+fn cannot(what: &str) -> impl FnOnce(std::io::Error) -> CliError {
     let what = format!("cannot {what}");
     move |source| CliError::Io { what, source }
 }
 
-async fn show(demo: &mut Demo) -> Result<Vec<Duration>, CliError> {
+/// Waits for the cluster to form, writes a document, and returns how long that took to reach each server.
+async fn demonstrate(demo: &mut Demo) -> Result<Vec<Duration>, CliError> {
     let progress = ProgressBar::new_spinner();
     progress.enable_steady_tick(Duration::from_millis(100));
     progress.set_message(format!("starting {} servers", demo.servers.len()));
-    join(demo, &progress).await?;
+    wait_until_joined(demo, &progress).await?;
+
     progress.set_message("writing a document");
     let latencies = measure_replication(demo).await?;
     progress.finish_and_clear();
@@ -154,44 +166,49 @@ async fn setup_url(demo: &Demo) -> Result<Option<String>, CliError> {
 }
 
 fn overview(demo: &Demo, latencies: &[Duration], setup_url: Option<&str>, lasting: Option<Duration>) -> String {
-    let mut text = format!("{} servers are up, each with its own database:\n\n", demo.servers.len());
-    let mut line = |line: std::fmt::Arguments<'_>| text.push_str(&format!("{line}\n"));
+    let mut lines = vec![format!("{} servers are up, each with its own database:\n", demo.servers.len())];
     for server in &demo.servers {
-        line(format_args!("  {:<8} zone {:<4} {}   pid {}", server.name, server.zone, server.url, server.pid()));
+        lines.push(format!("  {:<8} zone {:<4} {}   pid {}", server.name, server.zone, server.url, server.pid()));
     }
-    line(format_args!("\nWrote `demo/hello` on {}:", demo.servers.first().map_or("", |server| &server.name)));
+
+    lines.push(format!("\nWrote `demo/hello` on {}:", demo.servers.first().map_or("", |server| &server.name)));
     for (server, took) in demo.servers.iter().zip(latencies) {
-        line(format_args!("  {:<8} shows it after {:.1} ms", server.name, took.as_secs_f64() * 1e3));
+        lines.push(format!("  {:<8} shows it after {:.1} ms", server.name, took.as_secs_f64() * 1e3));
     }
+
     if let Some(url) = setup_url {
-        line(format_args!("\nTo use the web pages, create your admin account within one hour at\n  {url}"));
+        lines.push(format!("\nTo use the web pages, create your admin account within one hour at\n  {url}"));
     }
     if let (Some(first), Some(last)) = (demo.servers.first(), demo.servers.last()) {
-        let knot = std::env::current_exe().map_or_else(|_| "knot".to_owned(), |path| shell_quote(&path));
-        let token_file = first.data_dir.join(ADMIN_TOKEN_FILE);
-        line(format_args!("\nThe admin token is in {}", token_file.display()));
-        line(format_args!("\nTry in another terminal:\n"));
-        // A function, since the shell would reparse an alias.
-        line(format_args!("  knot() {{ {knot} \"$@\"; }}"));
-        line(format_args!("  export KNOT_SERVER={} KNOT_TOKEN=$(cat {})\n", first.url, shell_quote(&token_file)));
-        line(format_args!("  knot doc put users/ann '{{\"name\": \"Ann\", \"team\": {{\"city\": \"Perth\"}}}}'"));
-        line(format_args!("  knot doc get users/ann --server {}", last.url));
-        line(format_args!("  knot doc watch users"));
-        line(format_args!("  knot cluster members"));
-        line(format_args!("  kill -9 {}", last.pid()));
+        lines.extend(suggested_commands(first, last));
     }
-    line(format_args!("\nWith Docker or Podman, work in a container (see docs/spaces/spaces.md):\n"));
-    line(format_args!("  knot user create ann --admin     # unless you have an account"));
-    line(format_args!("  unset KNOT_TOKEN; knot login ann"));
-    line(format_args!("  knot space create web --template alpine-example --start --wait"));
-    line(format_args!("  knot space shell web"));
-    match lasting {
-        Some(lasting) => text.push_str(&format!("\nEnds in {lasting:?}, or with Ctrl-C.")),
-        None => text.push_str("\nPress Ctrl-C to stop."),
-    }
-    text
+    lines.push(SPACE_COMMANDS.to_owned());
+    lines.push(match lasting {
+        Some(lasting) => format!("\nEnds in {lasting:?}, or with Ctrl-C."),
+        None => "\nPress Ctrl-C to stop.".to_owned(),
+    });
+    lines.join("\n")
 }
 
+/// The lines that invite the user to write on the first server, and to read on the last.
+fn suggested_commands(first: &Server, last: &Server) -> Vec<String> {
+    let knot = std::env::current_exe().map_or_else(|_| "knot".to_owned(), |path| shell_quote(&path));
+    let token_file = first.data_dir.join(ADMIN_TOKEN_FILE);
+    vec![
+        format!("\nThe admin token is in {}", token_file.display()),
+        "\nTry in another terminal:\n".to_owned(),
+        // A function, since the shell would reparse an alias.
+        format!("  knot() {{ {knot} \"$@\"; }}"),
+        format!("  export KNOT_SERVER={} KNOT_TOKEN=$(cat {})\n", first.url, shell_quote(&token_file)),
+        r#"  knot doc put users/ann '{"name": "Ann", "team": {"city": "Perth"}}'"#.to_owned(),
+        format!("  knot doc get users/ann --server {}", last.url),
+        "  knot doc watch users".to_owned(),
+        "  knot cluster members".to_owned(),
+        format!("  kill -9 {}", last.pid()),
+    ]
+}
+
+/// The overview for `--json`.
 fn describe(demo: &Demo, latencies: &[Duration], setup_url: Option<&str>) -> Value {
     let server = |(server, took): (&Server, &Duration)| {
         json!({
@@ -212,17 +229,19 @@ fn describe(demo: &Demo, latencies: &[Duration], setup_url: Option<&str>) -> Val
     })
 }
 
-async fn join(demo: &mut Demo, progress: &ProgressBar) -> Result<(), CliError> {
+/// Waits until every server sees all servers alive.
+async fn wait_until_joined(demo: &mut Demo, progress: &ProgressBar) -> Result<(), CliError> {
     let deadline = Instant::now() + START_TIMEOUT;
     let wanted = demo.servers.len();
     loop {
-        demo.check().map_err(CliError::Usage)?;
+        demo.ensure_running().map_err(CliError::Usage)?;
         let mut joined = 0;
         for server in &demo.servers {
             let alive = get::<MemberList>(&server.client()?, "/api/cluster?status=alive").await;
             joined += usize::from(alive.is_ok_and(|alive| alive.total == wanted));
         }
         progress.set_message(format!("{joined} of {wanted} servers have joined"));
+
         if joined == wanted {
             return Ok(());
         }
@@ -243,12 +262,16 @@ async fn measure_replication(demo: &Demo) -> Result<Vec<Duration>, CliError> {
     let text = format!("hello from {}, run {}", first.name, std::process::id());
     let start = Instant::now();
     let ask = request(Method::PUT, path, &HelloDocument { text: text.clone() })?;
-    let (client, waiters) = (first.client()?, demo.servers.get(1..).unwrap_or_default());
+    let client = first.client()?;
+
+    let waiters = demo.servers.get(1..).unwrap_or_default();
     let mut watching = tokio::task::JoinSet::new();
     for (at, server) in waiters.iter().enumerate() {
-        let (client, text) = (server.client()?, text.clone());
+        let client = server.client()?;
+        let text = text.clone();
         watching.spawn(async move { (at, arrival(&client, path, &text, start).await) });
     }
+
     client.ask(ask).await?;
     let mut took = vec![start.elapsed(); demo.servers.len()];
     while let Some(Ok((at, arrived))) = watching.join_next().await {
@@ -259,22 +282,24 @@ async fn measure_replication(demo: &Demo) -> Result<Vec<Duration>, CliError> {
     Ok(took)
 }
 
+/// Polls until the server has the document with this text. Returns the time since `start`.
 async fn arrival(client: &Client, path: &str, text: &str, start: Instant) -> Result<Duration, ClientError> {
     loop {
         match get::<HelloDocument>(client, path).await {
             Ok(hello) if hello.text == text => return Ok(start.elapsed()),
             Err(error) if start.elapsed() > REPLICATION_TIMEOUT => return Err(error),
-            Ok(_) | Err(_) => tokio::time::sleep(WATCH).await,
+            Ok(_) | Err(_) => tokio::time::sleep(ARRIVAL_POLL).await,
         }
     }
 }
 
+/// Reports the servers that exit, until `lasting` is over.
 async fn supervise(demo: &mut Demo, lasting: Option<Duration>) {
     let end = lasting.map(|lasting| tokio::time::Instant::now() + lasting);
     loop {
-        tokio::time::sleep(WATCHDOG).await;
-        for message in demo.gone() {
-            let _ = writeln!(std::io::stderr(), "{message}");
+        tokio::time::sleep(SUPERVISION_INTERVAL).await;
+        for message in demo.take_exit_messages() {
+            eprintln!("{message}");
         }
         if end.is_some_and(|end| tokio::time::Instant::now() >= end) {
             return;

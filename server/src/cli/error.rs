@@ -98,7 +98,7 @@ pub enum CliError {
     /// The operating system supplied no random bytes.
     #[error("no randomness: {0}")]
     Random(#[from] getrandom::Error),
-    /// Durable locally, but on too few replicas.
+    /// The write is durable on the server, but too few replicas have confirmed it.
     #[error("stored durably on this server, but only {held_by} of {wanted} replicas confirmed in time")]
     NotReplicated {
         /// The replicas that confirmed the write in time.

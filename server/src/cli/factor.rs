@@ -72,8 +72,9 @@ pub(super) async fn run(command: FactorCommand) -> Result<(), CliError> {
         FactorCommand::Status { user, client } => {
             let api = Client::from_args(&client)?;
             let info = get::<FactorInfo>(&api, &path_of(&find_user(&api, &user).await?.user_id)).await?;
-            let (enabled, required, left) =
-                (yes_or_no(info.enabled), yes_or_no(info.required), info.recovery_codes_left);
+            let enabled = yes_or_no(info.enabled);
+            let required = yes_or_no(info.required);
+            let left = info.recovery_codes_left;
             info.print_or(&client, format_args!("enabled: {enabled}\nrequired: {required}\nrecovery codes: {left}"))
         }
         FactorCommand::Reset { user, client } => {
@@ -94,26 +95,38 @@ async fn enable(name: String, password: PasswordArgs, args: &ClientArgs) -> Resu
     let wanted = build!(FactorOfferRequest { account: name.clone() });
     let key = send::<OfferedFactor>(&api, Method::POST, "/api/auth/factor/offer", &wanted).await?.key.clone();
     let password = password.ask(&format!("Password for {name} at {}: ", api.url()))?;
-    if io::stderr().is_terminal() {
-        // Black on white, because some apps cannot scan the reverse.
-        let image = FactorOffer::of(Secret::new(key.reveal()), &name).blocks();
-        image.lines().for_each(|line| eprintln!("\x1b[30;107m{line}\x1b[0m"));
-    }
-    eprintln!("Add this key to your authenticator app: {}", printable(key.reveal()));
+    show_key(key.reveal(), &name);
+
     let mut body = build!(EnrolRequest { email: name, password, key, code: ask_code("Code for the new key")? });
     let enrolled = match send::<Enrolled>(&api, Method::POST, "/api/auth/factor", &body).await {
+        // The account has a factor already, and replacing it needs one of its codes.
         Err(ClientError::NeedsCode) => {
             body.current_code = Some(ask_code("Code of your present factor, or a recovery code")?);
             send(&api, Method::POST, "/api/auth/factor", &body).await?
         }
         enrolled => enrolled?,
     };
+
     // The codes come first, because the server cannot repeat them.
     if args.json {
         print(json!({"user_id": enrolled.user_id, "recovery_codes": enrolled.recovery_codes}))?;
     } else {
         eprintln!("Your second factor is on. Save these recovery codes; each logs you in once:");
-        enrolled.recovery_codes.iter().try_for_each(|code| print(printable(code.reveal())))?;
+        for code in &enrolled.recovery_codes {
+            print(printable(code.reveal()))?;
+        }
     }
     save(&api, &enrolled.token).await
+}
+
+/// Shows the key of a new factor as text, and on a terminal also as a QR code.
+fn show_key(key: &str, account: &str) {
+    if io::stderr().is_terminal() {
+        // Black on white, because some apps cannot scan the reverse.
+        let image = FactorOffer::of(Secret::new(key), account).blocks();
+        for line in image.lines() {
+            eprintln!("\x1b[30;107m{line}\x1b[0m");
+        }
+    }
+    eprintln!("Add this key to your authenticator app: {}", printable(key));
 }

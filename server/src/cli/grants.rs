@@ -8,10 +8,9 @@ pub(super) const GRANT_HELP: &str = "read:COLLECTION or write:COLLECTION, option
 
 pub(super) fn parse(text: &str) -> Result<GrantRequest, Refusal> {
     let grant: Grant = text.parse()?;
-    let (collection, prefix) = (grant.collection().to_owned(), grant.prefix().to_owned());
     Ok(build!(GrantRequest {
-        collection,
-        prefix,
+        collection: grant.collection().to_owned(),
+        prefix: grant.prefix().to_owned(),
         access: grant.access().into(),
         share: grant.allows_sharing(),
         max_documents: grant.quota().documents,
@@ -19,7 +18,7 @@ pub(super) fn parse(text: &str) -> Result<GrantRequest, Refusal> {
     }))
 }
 
-/// Also shows a grant of a later release, which [`Grant`] would reject.
+/// Formats a grant as `--grant` takes it. This also works for one of a later release, which [`Grant`] would reject.
 pub(super) fn text(
     GrantInfo { collection, prefix, access, share, max_documents, max_bytes, .. }: &GrantInfo,
 ) -> String {

@@ -87,14 +87,10 @@ pub(super) fn run(args: InitArgs) -> Result<(), CliError> {
     if path.exists() && !force {
         return Err(CliError::Usage(format!("{file} exists: pass --force to replace it")));
     }
+
     let is_interactive = interactive || (io::stdin().is_terminal() && choices == Choices::default());
-    if !choices.new_cluster && choices.key.is_none() {
-        choices.key = std::env::var("KNOT_CLUSTER_KEY").ok().filter(|key| !key.trim().is_empty());
-    }
-    choices.data_dir.get_or_insert(default_data_dir(&path).map_err(unwritable)?);
-    choices.name.get_or_insert_with(host_name);
     let has_zone = choices.zone.is_some();
-    choices.zone.get_or_insert_with(host_name);
+    choices.fill_defaults(&path).map_err(unwritable)?;
     if is_interactive {
         choices.ask()?;
     }
@@ -103,15 +99,17 @@ pub(super) fn run(args: InitArgs) -> Result<(), CliError> {
     if !has_zone && !choices.is_clustered() {
         choices.zone.take_if(|zone| *zone == host_name());
     }
+
     let text = choices.render();
-    let home: BTreeMap<_, _> = std::env::var("HOME").map(|home| ("HOME".to_owned(), home)).into_iter().collect();
-    for warning in Settings::parse(Some((&path, &text)), &home, &host_name())?.warnings {
-        eprintln!("warning: {warning}");
-    }
-    let old = path.exists().then(|| fs::read(&path)).transpose().map_err(unwritable)?;
-    let changes = old.map(|old| changes::describe(&old, &text)).unwrap_or_default();
+    validate(&path, &text)?;
+
+    let changes =
+        if path.exists() { changes::describe(&fs::read(&path).map_err(unwritable)?, &text) } else { Vec::new() };
     write(&path, &text).map_err(unwritable)?;
-    changes.iter().for_each(|change| eprintln!("warning: {change}"));
+    for change in &changes {
+        eprintln!("warning: {change}");
+    }
+
     if json {
         return print(json!({"config": file, "changes": changes}));
     }
@@ -119,11 +117,36 @@ pub(super) fn run(args: InitArgs) -> Result<(), CliError> {
     print(format_args!("wrote {file}{advice}\nnext: knot server --check --config {file}"))
 }
 
+/// Parses a configuration before it is written, and prints its warnings. No `KNOT_` variable overrides the text.
+pub(super) fn validate(path: &Path, text: &str) -> Result<Settings, CliError> {
+    let mut variables = BTreeMap::new();
+    if let Ok(home) = std::env::var("HOME") {
+        variables.insert("HOME".to_owned(), home);
+    }
+
+    let settings = Settings::parse(Some((path, text)), &variables, &host_name())?;
+    for warning in &settings.warnings {
+        eprintln!("warning: {warning}");
+    }
+    Ok(settings)
+}
+
 impl Choices {
+    fn fill_defaults(&mut self, config: &Path) -> io::Result<()> {
+        if !self.new_cluster && self.key.is_none() {
+            self.key = std::env::var("KNOT_CLUSTER_KEY").ok().filter(|key| !key.trim().is_empty());
+        }
+        self.data_dir.get_or_insert(default_data_dir(config)?);
+        self.name.get_or_insert_with(host_name);
+        self.zone.get_or_insert_with(host_name);
+        Ok(())
+    }
+
     fn ask(&mut self) -> Result<(), CliError> {
         ask("Server name", &mut self.name)?;
         ask("Zone", &mut self.zone)?;
         ask("Data folder", &mut self.data_dir)?;
+
         if self.key.is_none() && !self.new_cluster {
             ask("Cluster key (`new` to generate one, empty for a standalone server)", &mut self.key)?;
             self.new_cluster = self.key.take_if(|key| key == "new").is_some();
@@ -132,6 +155,7 @@ impl Choices {
             ask("Other servers (host:port, comma-separated)", &mut self.peers)?;
             ask("This server's address for them (empty to detect it)", &mut self.advertise_addr)?;
         }
+
         self.listen = Some(self.listen().to_owned());
         ask("HTTP address", &mut self.listen)
     }
@@ -141,13 +165,16 @@ impl Choices {
     }
 
     fn listen(&self) -> &str {
-        self.listen.as_deref().unwrap_or_else(|| match self.is_clustered() {
-            true if crate::config::first_address().is_ipv6() => "[::]:3000",
-            true => "0.0.0.0:3000",
-            false => "127.0.0.1:3000",
-        })
+        if let Some(listen) = &self.listen {
+            return listen;
+        }
+        if !self.is_clustered() {
+            return "127.0.0.1:3000";
+        }
+        if crate::config::first_address().is_ipv6() { "[::]:3000" } else { "0.0.0.0:3000" }
     }
 
+    /// Generates the key of a new cluster. Fails if the key is invalid, or if other choices need one and there is none.
     fn settle_key(&mut self) -> Result<(), CliError> {
         if self.new_cluster {
             self.key = Some(generate_key()?);
@@ -161,31 +188,37 @@ impl Choices {
         }
     }
 
-    /// An unset key becomes a comment with an example.
+    /// Returns the text of the file. An unset key becomes a comment with an example.
     fn render(&self) -> String {
-        let text = |value: &Option<String>| value.as_deref().map(str::trim).map(Value::from);
-        let list = |items: &str| items.split(',').map(str::trim).filter(|item| !item.is_empty()).collect::<Value>();
+        // Each row has the section, the key, the chosen value and the example.
         let rows = [
-            ("server", "name", text(&self.name), ""),
-            ("server", "zone", text(&self.zone), r#""au""#),
-            ("server", "data_dir", text(&self.data_dir), ""),
+            ("server", "name", self.name.as_deref().map(toml_text), ""),
+            ("server", "zone", self.zone.as_deref().map(toml_text), r#""au""#),
+            ("server", "data_dir", self.data_dir.as_deref().map(toml_text), ""),
             ("server", "listen", Some(self.listen().into()), ""),
-            ("server", "url", text(&self.url), r#""https://knot1.internal:3000""#),
+            ("server", "url", self.url.as_deref().map(toml_text), r#""https://knot1.internal:3000""#),
             ("server", "history", None, r#""30d""#),
             ("server", "shutdown_delay", None, r#""5s""#),
             ("server.tls", "cert_file", None, r#""/etc/knot/cert.pem""#),
             ("server.tls", "key_file", None, r#""/etc/knot/key.pem""#),
             ("server.tls", "shared", None, "true"),
             ("server.backup", "dir", None, r#""/var/backups/knot""#),
-            ("server.cluster", "key", text(&self.key), r#""""#),
-            ("server.cluster", "peers", self.peers.as_deref().map(list), r#"["knot2.internal:3100"]"#),
-            ("server.cluster", "advertise_addr", text(&self.advertise_addr), r#""knot1.internal:3100""#),
-            ("server.cluster", "bind_addr", text(&self.bind_addr), r#""0.0.0.0:3100""#),
+            ("server.cluster", "key", self.key.as_deref().map(toml_text), r#""""#),
+            ("server.cluster", "peers", self.peers.as_deref().map(toml_list), r#"["knot2.internal:3100"]"#),
+            (
+                "server.cluster",
+                "advertise_addr",
+                self.advertise_addr.as_deref().map(toml_text),
+                r#""knot1.internal:3100""#,
+            ),
+            ("server.cluster", "bind_addr", self.bind_addr.as_deref().map(toml_text), r#""0.0.0.0:3100""#),
         ];
+
         let mut file = String::from("# Defaults are in parentheses. `knot server --help` lists all settings.\n");
         let mut current = "";
         for (section, key, value, example) in rows {
-            if std::mem::replace(&mut current, section) != section {
+            if section != current {
+                current = section;
                 let _ = write!(file, "\n[{section}]");
             }
             let path = format!("{section}.{key}");
@@ -197,12 +230,21 @@ impl Choices {
     }
 }
 
+fn toml_text(text: &str) -> Value {
+    Value::from(text.trim())
+}
+
+fn toml_list(comma_separated: &str) -> Value {
+    comma_separated.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
+}
+
 /// An empty answer keeps `value`.
 fn ask(question: &str, value: &mut Option<String>) -> Result<(), CliError> {
     eprint!("{question}{}: ", value.as_ref().map(|value| format!(" [{value}]")).unwrap_or_default());
     let mut line = String::new();
     let read = io::stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut line);
     read.map_err(|source| CliError::Io { what: "cannot read the answer".to_owned(), source })?;
+
     if !line.ends_with('\n') {
         return Err(CliError::Usage("the answer is incomplete or too long; nothing was written".to_owned()));
     }
@@ -224,11 +266,13 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         return write_private(path, text.as_bytes());
     }
+
     // The old file may hold the only copy of a cluster key.
     let mut names = (1..=OLD_FILES_MAX).map(|number| path.with_added_extension(format!("old-{number}")));
     let old = names.find(|old| !old.exists()).ok_or_else(|| io::Error::other("too many old copies; delete some"))?;
     write_private(&old, &fs::read(path)?)?;
     eprintln!("kept the old file as {}", old.display());
+
     // The service's group keeps its access. Other users must not read the key.
     fs::set_permissions(path, fs::Permissions::from_mode(fs::metadata(path)?.permissions().mode() & 0o770))?;
     replace_file(path, text)

@@ -20,10 +20,12 @@ pub(super) fn body_of(argument: Option<&str>) -> io::Result<String> {
         let why = format!("longer than {BODY_BYTES_MAX} bytes; split the document into several");
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
     }
+
     let text = text::decode(&body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     Ok(text.into_owned())
 }
 
+/// Reads at most one byte beyond the limit, which shows the caller that the input is too long.
 fn read_limited(from: impl Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     from.take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;

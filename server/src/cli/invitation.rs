@@ -53,10 +53,11 @@ pub(super) async fn run(command: InvitationCommand) -> Result<(), CliError> {
         InvitationCommand::List { client } => list(&client).await,
         InvitationCommand::Create { note, roles, groups, expires, client } => {
             let api = Client::from_args(&client)?;
-            let (roles, groups) =
-                (NamedRecord::Role.ids(&api, &roles).await?, NamedRecord::Group.ids(&api, &groups).await?);
-            let body =
-                build!(InvitationRequest { note, roles, groups, expires_in_s: expires.map(|days| days * 24 * 3_600) });
+            let roles = NamedRecord::Role.ids(&api, &roles).await?;
+            let groups = NamedRecord::Group.ids(&api, &groups).await?;
+            let expires_in_s = expires.map(|days| days * 24 * 3_600);
+
+            let body = build!(InvitationRequest { note, roles, groups, expires_in_s });
             let answer = send::<InvitationCreated>(&api, Method::POST, "/api/invitations", &body).await?;
             answer.print_or(&client, format_args!("{}", printable(answer.url.reveal())))
         }
@@ -74,6 +75,7 @@ async fn list(args: &ClientArgs) -> Result<(), CliError> {
     if args.json {
         return print(list.json());
     }
+
     let roles = NamedRecord::Role.names(&client).await?;
     let mut shown = table(&["ID", "FOR", "ROLES", "EXPIRES"]);
     for invitation in &list.invitations {

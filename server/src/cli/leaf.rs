@@ -1,4 +1,7 @@
 //! `knot leaf`.
+//!
+//! A *leaf* is a server outside the cluster that syncs one user's selection of documents with a cluster server, its
+//! *origin*.
 
 mod connect;
 
@@ -126,11 +129,12 @@ async fn resolve(command: RefusedCommand) -> Result<(), CliError> {
     }
 }
 
-/// Prefers the admin token, because a sign-out ends all sessions.
+/// Returns a client for the leaf itself. It prefers the admin token, because a sign-out ends all sessions.
 fn this_leaf(args: &ClientArgs) -> Result<Client, CliError> {
     Ok(if args.server.is_none() { Client::with_admin_token(args)? } else { Client::for_one_server(args)? })
 }
 
+/// Lists the problems of a leaf, for `knot leaf status` and `knot status`.
 pub(super) fn findings(leaf: &LeafStatus) -> Vec<StatusFinding> {
     let mut findings = Vec::new();
     let mut find = |message: &str, next: &str| findings.push(StatusFinding::new(message, next));
@@ -139,19 +143,25 @@ pub(super) fn findings(leaf: &LeafStatus) -> Vec<StatusFinding> {
     } else if !leaf.connected {
         find(&format!("this leaf is {}", state(leaf)), "knot leaf status");
     }
-    leaf.warnings.iter().for_each(|warning| find(&warning.error, &warning.hint));
+
+    for warning in &leaf.warnings {
+        find(&warning.error, &warning.hint);
+    }
     if leaf.refused > 0 {
         find(&format!("changes that the cluster refused: {}", leaf.refused), "knot leaf refused");
     }
     findings
 }
 
-/// Pairs of label and value.
+/// Describes a leaf in rows of a label and a value.
 pub(super) fn details(leaf: &LeafStatus) -> [[String; 2]; 5] {
-    let since = leaf.offline_since.as_ref().map(|since| format!(", no contact since {since}"));
-    let fetching = (!leaf.fetched && leaf.connected).then(|| ", not fetched yet".to_owned());
+    let remark = match &leaf.offline_since {
+        Some(since) => format!(", no contact since {since}"),
+        None if leaf.connected && !leaf.fetched => ", not fetched yet".to_owned(),
+        None => String::new(),
+    };
     [
-        ("leaf", state(leaf) + &since.or(fetching).unwrap_or_default()),
+        ("leaf", state(leaf) + remark.as_str()),
         ("origin", leaf.server.clone()),
         ("user", or_dash(leaf.username.as_deref())),
         ("collections", if leaf.collections.is_empty() { "none".to_owned() } else { leaf.collections.join(", ") }),
@@ -184,18 +194,22 @@ async fn list(args: &ClientArgs) -> Result<(), CliError> {
     if args.json {
         return print(leaves.json());
     }
+
     let mut shown = table(&["NAME", "USER", "STATE", "LAST CONTACT", "SERVER", "VERSION", "SPACES", "ID"]);
     for Leaf { id, name, version, username, server, connected, last_contact, spaces, .. } in &leaves.data {
         let state = if *connected { "online" } else { "offline" };
-        let (contact, spaces) = (rfc3339(Wall(*last_contact)), spaces.len().to_string());
+        let contact = rfc3339(Wall(*last_contact));
+        let spaces = spaces.len().to_string();
         shown.add_row([name, username, state, &contact, server, version, &spaces, id].map(printable));
     }
     print_table(shown)
 }
 
+/// Lists the refused changes. With `--json`, each is printed as a line when its page arrives.
 async fn refused(args: &ClientArgs) -> Result<(), CliError> {
     let api = this_leaf(args)?;
     let mut shown = table(&["NUMBER", "WHEN", "DOCUMENT", "REASON"]);
+
     let mut next = Some(0);
     while let Some(after) = next {
         let path = format!("{}?after={after}", EntryList::Refused.path());

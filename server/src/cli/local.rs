@@ -2,26 +2,29 @@
 
 use std::path::{Path, PathBuf};
 
+use knot_node::storage::{SecretError, read_admin_token};
 use knot_node::tls::CERT_FILE;
 
 use super::client::{ClientArgs, ClientError};
 use super::connect::Endpoint;
 use crate::config::{Config, HostPort, Settings, TlsConfig};
 
+/// The server that this machine's configuration describes. It need not exist.
 #[derive(Debug)]
 pub(super) struct Local {
     pub(super) url: String,
-    /// The host in `url` may be unreachable from this machine.
+    /// The address to try first, because the host in `url` may be unreachable from this machine.
     pub(super) listen: Option<HostPort>,
     pub(super) data_dir: PathBuf,
     pub(super) certificate: Option<PathBuf>,
     pub(super) is_leaf: bool,
+    /// Why the defaults were used in place of the configuration.
     pub(super) config_error: Option<String>,
 }
 
 impl Local {
     /// With `--server`, ignores an invalid configuration unless `--config` names it.
-    pub(super) fn of(args: &ClientArgs) -> Result<Self, ClientError> {
+    pub(super) fn from_args(args: &ClientArgs) -> Result<Self, ClientError> {
         let (config, folder, config_error) = match Settings::load(args.config.as_deref()) {
             Ok(loaded) => (loaded.config, loaded.source.and_then(|path| Some(path.parent()?.to_owned())), None),
             Err(error) if args.config.is_none() && args.server.is_some() => {
@@ -30,6 +33,7 @@ impl Local {
             }
             Err(error) => return Err(error.into()),
         };
+
         let data_dir = args.data_dir.clone().unwrap_or_else(|| resolve_path(&config.data_dir, folder.as_deref()));
         let certificate = match &config.tls {
             Some(TlsConfig::Files { cert, .. }) => Some(resolve_path(cert, folder.as_deref())),
@@ -38,6 +42,7 @@ impl Local {
             Some(TlsConfig::SelfSigned) | None => None,
         };
         let listen = config.tls.is_some().then(|| reachable(&config.listen));
+
         Ok(Self {
             url: local_url(&config),
             listen,
@@ -47,17 +52,27 @@ impl Local {
             config_error,
         })
     }
+
+    /// Reads the admin token, if it may be sent to `endpoint`.
+    pub(super) fn admin_token_for(
+        &self,
+        args: &ClientArgs,
+        endpoint: &Endpoint,
+    ) -> Result<Option<String>, SecretError> {
+        if may_have_our_token(args, endpoint) { read_admin_token(&self.data_dir) } else { Ok(None) }
+    }
 }
 
 /// The admin token goes to a remote server only with an explicit folder or configuration.
-pub(super) fn may_have_our_token(args: &ClientArgs, endpoint: &Endpoint) -> bool {
+fn may_have_our_token(args: &ClientArgs, endpoint: &Endpoint) -> bool {
     args.server.is_none() || args.data_dir.is_some() || args.config.is_some() || endpoint.is_local()
 }
 
 /// Falls back to the configuration's folder, the server's likely working directory.
 fn resolve_path(path: &Path, folder: Option<&Path>) -> PathBuf {
-    let beside = folder.map(|folder| folder.join(path));
-    beside.filter(|beside| !path.exists() && beside.exists()).unwrap_or_else(|| path.to_owned())
+    let Some(folder) = folder else { return path.to_owned() };
+    let beside = folder.join(path);
+    if !path.exists() && beside.exists() { beside } else { path.to_owned() }
 }
 
 /// A custom certificate covers the configured URL, a self-signed one covers loopback.
@@ -71,6 +86,7 @@ fn local_url(config: &Config) -> String {
     }
 }
 
+/// Replaces a wildcard address with loopback.
 fn reachable(listen: &HostPort) -> HostPort {
     match listen.ip() {
         Some(ip) if ip.is_unspecified() && ip.is_ipv6() => HostPort::new("::1", listen.port()),

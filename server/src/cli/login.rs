@@ -2,6 +2,8 @@
 
 pub(super) mod methods;
 
+use std::path::PathBuf;
+
 use clap::Args;
 use hyper::{Method, StatusCode};
 use knot_api::auth::{LoggedIn, SignUpRequest};
@@ -71,14 +73,18 @@ pub(super) const LOGOUT_EXAMPLES: &str = "EXAMPLES:
 
 pub(super) async fn login(args: &LoginArgs) -> Result<(), CliError> {
     let client = Client::anonymous(&args.client)?;
-    let Some(name) = &args.name else {
-        let answer = with_sign_on(&client).await?;
-        let me = get::<WhoAmI>(&client.pinned().with_token(answer.token.reveal())?, "/api/users/whoami").await?;
-        let name = me.user.as_ref().map_or(&answer.user_id, |user| &user.username);
-        return report(&client, &args.client, &printable(name), &answer).await;
-    };
+    let Some(name) = &args.name else { return login_with_sign_on(&client, &args.client).await };
+
     let password = args.password.ask(&format!("Password for {name} at {}: ", client.url()))?;
-    report(&client, &args.client, name, &with_password(&client, name, password).await?).await
+    let answer = with_password(&client, name, password).await?;
+    finish_login(&client, &args.client, name, &answer).await
+}
+
+async fn login_with_sign_on(client: &Client, args: &ClientArgs) -> Result<(), CliError> {
+    let answer = with_sign_on(client).await?;
+    let me = get::<WhoAmI>(&client.pinned().with_token(answer.token.reveal())?, "/api/users/whoami").await?;
+    let name = me.user.as_ref().map_or(&answer.user_id, |user| &user.username);
+    finish_login(client, args, &printable(name), &answer).await
 }
 
 impl LoginServer for Client {
@@ -90,15 +96,8 @@ impl LoginServer for Client {
 pub(super) async fn sign_up(args: &SignUpArgs) -> Result<(), CliError> {
     let client = Client::anonymous(&args.client)?;
     let password = args.password.ask_new(&format!("Password for {} at {}: ", args.name, client.url()))?;
-    // The padding is the only part of a code that a link encodes.
-    let code = |link: &str| {
-        link.rsplit_once("code=")
-            .filter(|_| link.contains('?'))
-            .map_or(link, |(_, code)| code)
-            .trim()
-            .replace("%3D", "=")
-    };
-    let invitation = args.invitation.as_deref().map(code).map(SecretText::new);
+    let invitation = args.invitation.as_deref().map(invitation_code).map(SecretText::new);
+
     let body = build!(SignUpRequest {
         username: args.name.clone(),
         email: args.email.clone().unwrap_or_default(),
@@ -106,32 +105,55 @@ pub(super) async fn sign_up(args: &SignUpArgs) -> Result<(), CliError> {
         invitation
     });
     let answer = send::<LoggedIn>(&client, Method::POST, "/api/auth/signup", &body).await?;
-    report(&client, &args.client, &args.name, &answer).await
+    finish_login(&client, &args.client, &args.name, &answer).await
+}
+
+fn invitation_code(link_or_code: &str) -> String {
+    let code = match link_or_code.rsplit_once("code=") {
+        Some((_, code)) if link_or_code.contains('?') => code,
+        Some(_) | None => link_or_code,
+    };
+    // The padding is the only part of a code that a link encodes.
+    code.trim().replace("%3D", "=")
 }
 
 /// Saves the session, and says so.
-async fn report(client: &Client, args: &ClientArgs, name: &str, answer: &LoggedIn) -> Result<(), CliError> {
+async fn finish_login(client: &Client, args: &ClientArgs, name: &str, answer: &LoggedIn) -> Result<(), CliError> {
     save(client, &answer.token).await?;
     if let ClientArgs { server: Some(_), cacert, .. } = args.given() {
-        let urls: Vec<String> = client.each().map(|listed| listed.url().to_owned()).collect();
-        LastLogin { urls: urls.clone(), cacert: cacert.and_then(|file| std::path::absolute(file).ok()) }.write()?;
-        let next = ClientArgs { server: std::env::var("KNOT_SERVER").ok(), ..ClientArgs::default() }.or_last_login();
-        if !Client::anonymous(&next).is_ok_and(|next| urls.iter().any(|url| url == next.url())) {
-            eprintln!("note: commands here use another server, unless --server or KNOT_SERVER names {}", client.url());
-        }
+        save_last_login(client, cacert)?;
     }
+
     if args.json {
         return print(json!({"url": client.url(), "user_id": answer.user_id}));
     }
     print(format_args!("logged in at {}; commands without a token run as {name}", client.url()))
 }
 
+/// Remembers the client's servers as the default of later commands. Says so if something else takes precedence.
+fn save_last_login(client: &Client, cacert: Option<PathBuf>) -> Result<(), CliError> {
+    let urls: Vec<String> = client.each().map(|listed| listed.url().to_owned()).collect();
+    LastLogin { urls: urls.clone(), cacert: cacert.and_then(|file| std::path::absolute(file).ok()) }.write()?;
+
+    let next = ClientArgs { server: std::env::var("KNOT_SERVER").ok(), ..ClientArgs::default() }.or_last_login();
+    let is_default = Client::anonymous(&next).is_ok_and(|next| urls.iter().any(|url| url == next.url()));
+    if !is_default {
+        eprintln!("note: commands here use another server, unless --server or KNOT_SERVER names {}", client.url());
+    }
+    Ok(())
+}
+
+/// Saves the session for the URLs that the user has listed, and for the other members of their cluster.
 pub(super) async fn save(client: &Client, token: &SecretText) -> Result<(), CliError> {
     let token = token.reveal().to_owned();
     let members = member_urls(&client.pinned().with_token(&token)?).await?;
+
     let mut sessions = read()?;
-    let replaced: Vec<String> =
-        client.each().filter_map(|listed| sessions.insert(listed.url().to_owned(), token.clone())).collect();
+    let mut replaced: Vec<String> = Vec::new();
+    for listed in client.each() {
+        replaced.extend(sessions.insert(listed.url().to_owned(), token.clone()));
+    }
+
     for url in members {
         // A server must not displace the session of another cluster.
         if sessions.get(&url).is_none_or(|saved| replaced.contains(saved)) {
@@ -142,16 +164,24 @@ pub(super) async fn save(client: &Client, token: &SecretText) -> Result<(), CliE
     write(&sessions)
 }
 
-/// Omits URLs that would send the session without TLS, or to this machine instead of a remote one.
+/// Returns the URLs of the current members that may receive the session.
 async fn member_urls(client: &Client) -> Result<Vec<String>, CliError> {
     let used = Endpoint::parse(client.url())?;
     // Users who may not see the members get only the URLs that they list.
     let list = get::<MemberList>(client, "/api/cluster").await.unwrap_or_default();
+
     let is_current = |member: &&MemberInfo| member.status != MemberStatus::Evicted && member.retired != Some(true);
     let members = list.data.iter().filter(is_current).take(MEMBERS_MAX);
     let members = members.filter_map(|member| Endpoint::parse(member.url.as_deref()?).ok());
-    let is_safe = |member: &Endpoint| (member.tls || !used.tls) && (used.is_local() || !member.is_local());
-    Ok(members.filter(is_safe).map(|member| member.url).collect())
+    Ok(members.filter(|member| may_receive_session(member, &used)).map(|member| member.url).collect())
+}
+
+/// The server `used` has named the member's URL. It must not make the session travel without TLS, or send it to this
+/// machine instead of a remote one.
+fn may_receive_session(member: &Endpoint, used: &Endpoint) -> bool {
+    let loses_tls = used.tls && !member.tls;
+    let becomes_local = !used.is_local() && member.is_local();
+    !loses_tls && !becomes_local
 }
 
 pub(super) async fn logout(args: &ClientArgs) -> Result<(), CliError> {
@@ -160,7 +190,9 @@ pub(super) async fn logout(args: &ClientArgs) -> Result<(), CliError> {
     let Some(token) = client.each().find_map(|listed| sessions.get(listed.url()).cloned()) else {
         return Err(CliError::Usage(format!("not logged in at {}", client.url())));
     };
+    // The login has saved this session for the other members too.
     sessions.retain(|_, saved| *saved != token);
+
     let ask = Ask::new(Method::POST, "/api/auth/logout".to_owned());
     match client.with_token(&token)?.ask(ask).await {
         // Unauthorized means already expired.

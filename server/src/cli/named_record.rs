@@ -26,7 +26,7 @@ impl NamedRecord {
         }
     }
 
-    /// Names by id.
+    /// Returns the names of all roles or groups, by id.
     pub(super) async fn names(self, client: &Client) -> Result<BTreeMap<String, String>, CliError> {
         Ok(match self {
             Self::Role => {
@@ -40,6 +40,7 @@ impl NamedRecord {
         })
     }
 
+    /// Resolves a name or an id to the id. Names match in any case.
     pub(super) async fn id(self, client: &Client, wanted: &str) -> Result<String, CliError> {
         self.find(&self.names(client).await?, wanted)
     }
@@ -56,7 +57,8 @@ impl NamedRecord {
     }
 
     pub(super) async fn delete(self, args: &ClientArgs, name: &str) -> Result<(), CliError> {
-        let (client, noun) = (Client::from_args(args)?, self.noun());
+        let client = Client::from_args(args)?;
+        let noun = self.noun();
         let path = format!("/api/{noun}s/{}", self.id(&client, name).await?);
         let answer = send::<Success>(&client, Method::DELETE, &path, &NoFields {}).await?;
         answer.print_or(args, format_args!("deleted the {noun} {name}"))

@@ -1,6 +1,10 @@
 //! `knot netcheck`.
+//!
+//! A running server makes the checks, and this command prints its report. With `--config`, the command makes them
+//! itself if that server is stopped.
 
 use std::io::{IsTerminal, Write};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -108,16 +112,20 @@ pub(super) async fn run(args: &NetcheckArgs) -> Result<(), CliError> {
         }
         checked => checked?,
     };
+
     show(args, &report)?;
+    if args.watch {
+        return watch(args).await;
+    }
     match report.verdict {
-        _ if args.watch => watch(args).await,
         Verdict::Well => Ok(()),
         Verdict::Degraded => Err(CliError::Unwell),
         Verdict::Unreachable => Err(CliError::PeerUnreachable),
     }
 }
 
-/// Outlasts a restart of the server.
+/// Repeats the check until it is interrupted. A failed check is only printed, so the watch outlasts a restart of the
+/// server.
 async fn watch(args: &NetcheckArgs) -> Result<(), CliError> {
     loop {
         tokio::time::sleep(WATCH_PAUSE).await;
@@ -143,11 +151,15 @@ fn show(args: &NetcheckArgs, report: &RenderedReport) -> Result<(), CliError> {
 async fn check(args: &NetcheckArgs) -> Result<RenderedReport, CliError> {
     let depth = Depth { thorough: args.thorough, hold: Duration::from_secs(args.hold.unwrap_or(0)) };
     let is_local = args.client.server.as_deref().is_none_or(str::is_empty);
-    let Some(file) = args.client.config.as_deref().filter(|_| is_local && !args.all) else {
-        return Ok(ask_server(args, depth).await?);
+    let file = match args.client.config.as_deref() {
+        Some(file) if is_local && !args.all => file,
+        Some(_) | None => return Ok(ask_server(args, depth).await?),
     };
-    let data_dir = Local::of(&args.client)?.data_dir;
-    if data_dir.join(NODE_KEY_FILE).try_exists().unwrap_or(true) {
+
+    // A server without a node key has never started, so whatever answers at its address is another one.
+    let data_dir = Local::from_args(&args.client)?.data_dir;
+    let may_be_running = data_dir.join(NODE_KEY_FILE).try_exists().unwrap_or(true);
+    if may_be_running {
         match ask_server(args, depth).await {
             Err(ClientError::Unreachable { .. } | ClientError::Malformed { .. }) => {}
             Ok(report) if !args.watch => {
@@ -157,10 +169,23 @@ async fn check(args: &NetcheckArgs) -> Result<RenderedReport, CliError> {
             result => return Ok(result?),
         }
     }
+    check_stopped_server(args, depth, file, data_dir).await
+}
+
+/// Makes the checks in this process, with the configuration in `file`.
+async fn check_stopped_server(
+    args: &NetcheckArgs,
+    depth: Depth,
+    file: &Path,
+    data_dir: PathBuf,
+) -> Result<RenderedReport, CliError> {
     let mut loaded = Settings::load(Some(file))?;
     loaded.config.data_dir = data_dir;
     eprintln!("The server is not running: checking {}", file.display());
-    loaded.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    for warning in &loaded.warnings {
+        eprintln!("warning: {warning}");
+    }
+
     let selection = args.target.clone().map_or(Selection::Peers, Selection::Any);
     // A watch must not hold the ports while the operator starts the server.
     let checked = Box::pin(preflight::check(loaded, &selection, depth, !args.watch)).await;
@@ -169,9 +194,11 @@ async fn check(args: &NetcheckArgs) -> Result<RenderedReport, CliError> {
 
 async fn ask_server(args: &NetcheckArgs, depth: Depth) -> Result<RenderedReport, ClientError> {
     let client = Client::for_one_server(&args.client)?;
-    let (target, hold_s) = (args.target.clone(), depth.hold.as_secs());
+    let target = args.target.clone();
+    let hold_s = depth.hold.as_secs();
     let body = build!(NetcheckRequest { target, all: args.all, thorough: depth.thorough, hold_s });
     let ask = request(Method::POST, "/api/cluster/netcheck", &body)?;
+
     match receive(&client, ask.waiting(REPORT_TIMEOUT + depth.hold)).await {
         Ok(outline) => Ok(RenderedReport::received(&outline)),
         Err(ClientError::Refused { status: status @ StatusCode::NOT_FOUND, .. }) => Err(ClientError::Refused {

@@ -22,6 +22,7 @@ impl PasswordArgs {
         if self.password_stdin || !io::stdin().is_terminal() { from_stdin() } else { from_terminal(prompt) }
     }
 
+    /// Asks for a new password. On a terminal, the user types it twice.
     pub(super) fn ask_new(self, prompt: &str) -> Result<SecretText, CliError> {
         let password = self.ask(prompt)?;
         if !self.password_stdin && io::stdin().is_terminal() && from_terminal("Confirm password: ")? != password {
@@ -70,11 +71,14 @@ fn from_stdin() -> Result<SecretText, CliError> {
     password_of(line)
 }
 
+/// Decodes a line that was read up to its first newline byte.
 fn password_of(mut line: Vec<u8>) -> Result<SecretText, CliError> {
-    if matches!(line[..], [0xFF, 0xFE, ..] | [1..=0xFF, 0, ..]) && !line.len().is_multiple_of(2) {
+    let is_utf16_le = matches!(line[..], [0xFF, 0xFE, ..] | [1..=0xFF, 0, ..]);
+    if is_utf16_le && !line.len().is_multiple_of(2) {
         // A UTF-16LE newline has a second byte.
         line.push(0);
     }
+
     let text = text::decode(&line)
         .map_err(|error| CliError::Usage(format!("cannot read the password on standard input: {error}")))?;
     let password = text.trim_end_matches(['\r', '\n']);

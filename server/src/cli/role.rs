@@ -109,20 +109,7 @@ pub(super) async fn run(command: RoleCommand) -> Result<(), CliError> {
             print_names(&client, &list, list.roles.iter().map(|role| [&role.role_id, &role.name]))
         }
         RoleCommand::Permissions { client } => list_permissions(&client).await,
-        RoleCommand::Show { role, client } => {
-            let api = Client::from_args(&client)?;
-            let id = NamedRecord::Role.id(&api, &role).await?;
-            let role = get::<RoleDetails>(&api, &format!("/api/roles/{id}")).await?;
-            if client.json {
-                return print(role.json());
-            }
-            let known = permissions(&api).await?;
-            let named = |id: &u16| known.get(id).cloned().unwrap_or_else(|| id.to_string());
-            print(format_args!("{} ({id})", printable(&role.name)))?;
-            let granted = role.grants.iter().map(|grant| format!("grant {}", printable(&grants::text(grant))));
-            let granted = granted.chain(role.second_factor.then(|| "requires a second factor".to_owned()));
-            role.permissions.iter().map(named).chain(granted).try_for_each(|name| print(format_args!("  {name}")))
-        }
+        RoleCommand::Show { role, client } => show(&role, &client).await,
         RoleCommand::Create { name, allowed, grants, second_factor, client } => {
             let api = Client::from_args(&client)?;
             let permissions = Some(permission_ids(&api, &allowed).await?);
@@ -133,12 +120,14 @@ pub(super) async fn run(command: RoleCommand) -> Result<(), CliError> {
                 grants,
                 second_factor: second_factor.then_some(true)
             });
+
             let answer = send::<RoleCreated>(&api, Method::POST, "/api/roles", &body).await?;
             answer.print_or(&client, format_args!("created the role {name} ({})", printable(&answer.role_id)))
         }
         RoleCommand::Update { role, allowed, grants, no_grants, single, client } => {
             let api = Client::from_args(&client)?;
             let id = NamedRecord::Role.id(&api, &role).await?;
+
             let permissions = if allowed.is_empty() { None } else { Some(permission_ids(&api, &allowed).await?) };
             let body = build!(RoleRequest {
                 permissions,
@@ -149,6 +138,7 @@ pub(super) async fn run(command: RoleCommand) -> Result<(), CliError> {
                 add_grants: single.add_grant,
                 remove_grants: single.remove_grant
             });
+
             let answer = send::<Success>(&api, Method::PUT, &format!("/api/roles/{id}"), &body).await?;
             answer.print_or(&client, format_args!("changed the role {role}"))
         }
@@ -156,11 +146,35 @@ pub(super) async fn run(command: RoleCommand) -> Result<(), CliError> {
     }
 }
 
+async fn show(wanted: &str, args: &ClientArgs) -> Result<(), CliError> {
+    let client = Client::from_args(args)?;
+    let id = NamedRecord::Role.id(&client, wanted).await?;
+    let role = get::<RoleDetails>(&client, &format!("/api/roles/{id}")).await?;
+    if args.json {
+        return print(role.json());
+    }
+
+    let known = permissions(&client).await?;
+    print(format_args!("{} ({id})", printable(&role.name)))?;
+    for permission in &role.permissions {
+        let name = known.get(permission).cloned().unwrap_or_else(|| permission.to_string());
+        print(format_args!("  {name}"))?;
+    }
+    for grant in &role.grants {
+        print(format_args!("  grant {}", printable(&grants::text(grant))))?;
+    }
+    if role.second_factor {
+        print("  requires a second factor")?;
+    }
+    Ok(())
+}
+
 async fn list_permissions(args: &ClientArgs) -> Result<(), CliError> {
     let list = get::<PermissionList>(&Client::from_args(args)?, "/api/permissions").await?;
     if args.json {
         return print(list.json());
     }
+
     let mut shown = table(&["ID", "NAME", "GROUP", "DESCRIPTION"]);
     for permission in &list.permissions {
         let texts = [&permission.name, &permission.group, &permission.description].map(|text| printable(text).into());
@@ -169,7 +183,7 @@ async fn list_permissions(args: &ClientArgs) -> Result<(), CliError> {
     print_table(shown)
 }
 
-/// Names by id.
+/// Returns the names of all permissions, by id.
 async fn permissions(client: &Client) -> Result<BTreeMap<u16, String>, CliError> {
     let list = get::<PermissionList>(client, "/api/permissions").await?;
     Ok(list.permissions.iter().map(|permission| (permission.id, printable(&permission.name))).collect())
@@ -180,11 +194,15 @@ async fn permission_ids(client: &Client, allowed: &[String]) -> Result<BTreeSet<
         return Ok(BTreeSet::new());
     }
     let known = permissions(client).await?;
-    let find = |wanted: &String| {
-        let found =
-            known.iter().find(|(id, name)| id.to_string() == *wanted || name.to_lowercase() == wanted.to_lowercase());
-        let absent = || CliError::Absent(format!("no permission is named {wanted}; see `knot role permissions`"));
-        found.map(|(id, _)| *id).ok_or_else(absent)
-    };
-    allowed.iter().map(find).collect()
+    allowed.iter().map(|wanted| find_permission(&known, wanted)).collect()
+}
+
+/// Resolves the number of a permission, or its name in any case.
+fn find_permission(known: &BTreeMap<u16, String>, wanted: &str) -> Result<u16, CliError> {
+    for (id, name) in known {
+        if id.to_string() == wanted || name.to_lowercase() == wanted.to_lowercase() {
+            return Ok(*id);
+        }
+    }
+    Err(CliError::Absent(format!("no permission is named {wanted}; see `knot role permissions`")))
 }

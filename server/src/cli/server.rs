@@ -53,15 +53,17 @@ pub(super) fn after_help() -> String {
 SETTINGS of knot.toml, the variable that overrides each, and its default:
 ",
     );
-    let mut shown = "";
+
+    let mut current_section = "";
     for setting in SETTINGS {
         let (section, key) = setting.path.rsplit_once('.').unwrap_or(("", setting.path));
-        if section != shown {
+        if section != current_section {
             text.push_str(&format!("[{section}]\n"));
-            shown = section;
+            current_section = section;
         }
         text.push_str(&format!("  {key:<17} {:<30} {}\n", setting.variable, setting.help));
     }
+
     text.push_str("\nKNOT_LOG_FILTER sets the log filter: info, or knot_server=debug,warn");
     text
 }
@@ -73,6 +75,7 @@ pub fn main(args: &ServerArgs) -> Result<(), CliError> {
     if args.json {
         settings.config.log = LogFormat::Json;
     }
+
     logging::start(settings.config.log, std::env::var(logging::FILTER_VARIABLE).ok().as_deref().map(str::trim))?;
     match &settings.source {
         Some(path) => tracing::info!(file = %path.display(), "read the configuration"),
@@ -81,6 +84,7 @@ pub fn main(args: &ServerArgs) -> Result<(), CliError> {
     for warning in &settings.warnings {
         tracing::warn!("{warning}");
     }
+
     let config_file = args.config.clone();
     let stop = start_server(settings, move || Settings::load(config_file.as_deref()))?;
     tracing::info!(?stop, "stopped");
@@ -91,7 +95,9 @@ pub(super) fn downgrade(args: &DowngradeArgs) -> Result<(), CliError> {
     quiet::install();
     let data_dir = Settings::load(args.config.as_deref())?.config.data_dir;
     knot_node::storage::downgrade_to(&data_dir, args.format)?;
-    let (data_dir, format) = (data_dir.display().to_string(), args.format);
+
+    let data_dir = data_dir.display().to_string();
+    let format = args.format;
     if args.json {
         super::output::print(serde_json::json!({ "data_dir": data_dir, "format": format }))
     } else {

@@ -56,23 +56,33 @@ A share belongs to a user: log in first.";
 pub(super) async fn run(command: ShareCommand) -> Result<(), CliError> {
     match command {
         ShareCommand::List { user, client } => list(user, &client).await,
-        ShareCommand::Create { documents: GrantRequest { share: true, .. }, .. } => {
-            Err(CliError::Usage("a share cannot be passed on: omit +share".to_owned()))
-        }
-        ShareCommand::Create { documents, .. } if documents.max_documents.or(documents.max_bytes).is_some() => {
-            Err(CliError::Usage("a share has no quota of its own: its documents count against yours".to_owned()))
-        }
-        ShareCommand::Create { documents: GrantRequest { collection, prefix, access, .. }, user, group, client } => {
-            let body = build!(ShareRequest { user, group, collection, prefix, access });
-            let answer = send::<ShareCreated>(&Client::from_args(&client)?, Method::POST, "/api/shares", &body).await?;
-            answer.print_or(&client, format_args!("created the share {}", printable(&answer.share_id)))
-        }
+        ShareCommand::Create { documents, user, group, client } => create(documents, user, group, &client).await,
         ShareCommand::Revoke { id, client } => {
             let path = format!("/api/shares/{}", percent_encode(&id));
             let answer = send::<Success>(&Client::from_args(&client)?, Method::DELETE, &path, &NoFields {}).await?;
             answer.print_or(&client, format_args!("revoked the share {id}"))
         }
     }
+}
+
+async fn create(
+    documents: GrantRequest,
+    user: Option<String>,
+    group: Option<String>,
+    args: &ClientArgs,
+) -> Result<(), CliError> {
+    // The argument has the syntax of a grant, which can say more than a share.
+    if documents.share {
+        return Err(CliError::Usage("a share cannot be passed on: omit +share".to_owned()));
+    }
+    if documents.max_documents.is_some() || documents.max_bytes.is_some() {
+        return Err(CliError::Usage("a share has no quota of its own: its documents count against yours".to_owned()));
+    }
+
+    let GrantRequest { collection, prefix, access, .. } = documents;
+    let body = build!(ShareRequest { user, group, collection, prefix, access });
+    let answer = send::<ShareCreated>(&Client::from_args(args)?, Method::POST, "/api/shares", &body).await?;
+    answer.print_or(args, format_args!("created the share {}", printable(&answer.share_id)))
 }
 
 async fn list(user: Option<String>, args: &ClientArgs) -> Result<(), CliError> {
@@ -82,10 +92,10 @@ async fn list(user: Option<String>, args: &ClientArgs) -> Result<(), CliError> {
     if args.json {
         return print(list.json());
     }
+
     let mut shown = table(&["ID", "FROM", "TO", "DOCUMENTS", "IN EFFECT"]);
-    for ShareInfo { share_id, giver, user, group, collection, prefix, access, in_effect, .. } in
-        list.given.iter().chain(&list.received)
-    {
+    for share in list.given.iter().chain(&list.received) {
+        let ShareInfo { share_id, giver, user, group, collection, prefix, access, in_effect, .. } = share;
         let to_group = group.as_ref().map(|group| format!("group {}", group.name));
         let to = user.as_ref().map(|user| user.name.clone()).or(to_group).unwrap_or_default();
         let documents = format!("{access}:{collection}/{prefix}");

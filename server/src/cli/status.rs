@@ -1,8 +1,10 @@
 //! `knot status`: a verdict, details and a suggested command.
+//!
+//! A *finding* is a problem that needs attention, with its remedy. A server without findings is healthy.
 
 use indicatif::DecimalBytes;
-use knot_api::cluster::{MemberInfo, MemberList, MemberStatus, MissingMember, StallCause};
-use knot_api::status::{AwaitedServer, ServerStatus, TaskInfo, TrimmingStatus};
+use knot_api::cluster::{MemberInfo, MemberList, MemberStatus, MissingMember, StallCause, StalledMember};
+use knot_api::status::{AwaitedServer, CoordinatorStatus, ServerStatus, TaskInfo, TrimmingStatus};
 use knot_api::store::StoreStatus;
 use serde_json::{Value, json};
 
@@ -32,41 +34,54 @@ impl StatusFinding {
     pub(super) fn new(message: &str, next: &str) -> Self {
         Self { message: printable(message), next: printable(next) }
     }
+
+    fn to_json(&self) -> Value {
+        // `says` is the released name of `message`.
+        json!({"message": self.message, "says": self.message, "next": self.next})
+    }
 }
 
+/// Prints the report, and returns whether the server is healthy.
 pub(super) async fn run(args: &ClientArgs) -> Result<bool, CliError> {
     let client = Client::from_args(args)?;
     let status = get::<ServerStatus>(&client, "/api/cluster/status").await?;
     let members = get::<MemberList>(&client, "/api/cluster").await?;
     let findings = findings(&status, &members);
     let is_healthy = findings.is_empty();
+
     if args.json {
-        // `says` and `well` are the released names of `message` and `healthy`.
-        let finding =
-            |found: &StatusFinding| json!({"message": found.message, "says": found.message, "next": found.next});
-        let findings: Vec<Value> = findings.iter().map(finding).collect();
+        // `well` is the released name of `healthy`.
+        let findings: Vec<Value> = findings.iter().map(StatusFinding::to_json).collect();
         print(json!({
             "healthy": is_healthy, "well": is_healthy, "url": client.url(), "findings": findings,
             "status": status.json(), "members": members.json(),
         }))?;
-        return Ok(is_healthy);
+    } else {
+        print_report(&status, &members, &findings)?;
     }
+    Ok(is_healthy)
+}
+
+fn print_report(status: &ServerStatus, members: &MemberList, findings: &[StatusFinding]) -> Result<(), CliError> {
     print(match findings.first() {
-        None => format!("healthy: {}", in_one_line(&status, &members)),
+        None => format!("healthy: {}", in_one_line(status, members)),
         Some(found) => format!("{}: {}", if findings.len() == 1 { "problem" } else { "problems" }, found.message),
     })?;
-    findings.iter().skip(1).try_for_each(|found| print(format_args!("  {}", found.message)))?;
+    for found in findings.iter().skip(1) {
+        print(format_args!("  {}", found.message))?;
+    }
+
     print("")?;
     let mut shown = table(&[]);
-    shown.add_rows(details(&status, &members).into_iter().map(|row| row.map(|cell| printable(&cell))));
+    shown.add_rows(details(status, members).into_iter().map(|row| row.map(|cell| printable(&cell))));
     print_table(shown)?;
+
     print("")?;
     print(match findings.first() {
         Some(found) => format!("next: {}", found.next),
         None if status.leaf.is_some() => "next: knot leaf status".to_owned(),
         None => "next: knot cluster members".to_owned(),
-    })?;
-    Ok(is_healthy)
+    })
 }
 
 fn in_one_line(status: &ServerStatus, members: &MemberList) -> String {
@@ -76,104 +91,107 @@ fn in_one_line(status: &ServerStatus, members: &MemberList) -> String {
     format!("{servers} alive as seen by {}, {documents} documents", printable(&status.name))
 }
 
-/// Pairs of label and value.
-fn details(status: &ServerStatus, members: &MemberList) -> Vec<[String; 2]> {
-    let mut rows = Vec::new();
-    let mut add = |label: &str, value: &str| rows.push([label.to_owned(), value.to_owned()]);
-    add("server", &status.name);
-    add("zone", &status.zone);
-    add("version", &status.version);
-    add("commit", &or_dash(status.commit.as_deref()));
-    add("up, s", &status.uptime_s.to_string());
-    status.leaf.iter().flat_map(leaf::details).for_each(|[label, value]| add(&label, &value));
+/// A label and its value.
+type Row = [String; 2];
+
+fn row(label: &str, value: &str) -> Row {
+    [label.to_owned(), value.to_owned()]
+}
+
+fn details(status: &ServerStatus, members: &MemberList) -> Vec<Row> {
+    let mut rows = vec![
+        row("server", &status.name),
+        row("zone", &status.zone),
+        row("version", &status.version),
+        row("commit", &or_dash(status.commit.as_deref())),
+        row("up, s", &status.uptime_s.to_string()),
+    ];
+    rows.extend(status.leaf.iter().flat_map(leaf::details));
+
     for scope in &status.scopes {
-        add(&scope.scope, &format!("{} documents, {} deleted", scope.documents, scope.deleted));
+        rows.push(row(&scope.scope, &format!("{} documents, {} deleted", scope.documents, scope.deleted)));
     }
-    status.catch_up.iter().for_each(|progress| add("catching up", &progress.to_string()));
-    status.store.iter().flat_map(store_details).for_each(|(label, value)| add(label, &value));
+    if let Some(progress) = &status.catch_up {
+        rows.push(row("catching up", &progress.to_string()));
+    }
+    rows.extend(status.store.iter().flat_map(store_details));
+
+    rows.extend(member_details(members));
+    if let Some(coordinator) = &status.coordinator {
+        rows.extend(coordinator_details(coordinator.as_ref()));
+    }
+    rows.extend(status.history.iter().flat_map(history_details));
+    rows
+}
+
+fn member_details(members: &MemberList) -> Vec<Row> {
+    let mut rows = Vec::new();
     let alive = members.data.iter().filter(|member| member.status == MemberStatus::Alive);
     if let Some(ms) = alive.filter_map(|member| Some(member.clock_ahead_ms?.unsigned_abs())).max() {
-        add("clock offset", &format!("at most {ms} ms"));
+        rows.push(row("clock offset", &format!("at most {ms} ms")));
     }
+
     for member in &members.data {
         let rtt = member.rtt_ms.map_or_else(String::new, |ms| format!(", {ms:.1} ms"));
         let state = if member.status == MemberStatus::Left { status_label(member) } else { member.status.to_string() };
-        add(&format!("member {}", name_of(member)), &format!("{state}, zone {}{rtt}", or_dash(member.zone.as_deref())));
+        let zone = or_dash(member.zone.as_deref());
+        rows.push([format!("member {}", name_of(member)), format!("{state}, zone {zone}{rtt}")]);
     }
-    if let Some(coordinator) = &status.coordinator {
-        add("coordinator", &or_dash(coordinator.as_ref().and_then(|coordinator| coordinator.server.as_deref())));
-        for task in coordinator.iter().flat_map(|coordinator| &coordinator.tasks) {
-            add(&format!("task {}", task.name), &last_run(task));
-            if let Some(at) = task.last_success.as_ref().filter(|_| task.last.as_ref().is_some_and(|last| last.failed))
-            {
-                add("its last success", at);
-            }
-        }
-    }
-    if let Some(history) = &status.history {
-        let (trimmed, purged) = (history.trimmed_changes, history.purged_documents);
-        add("history", &format!("{trimmed} changes trimmed, {purged} documents purged in this run"));
-        if let Some(joining) = &history.joining {
-            add("trimming waits for", &format!("the cluster: {}", joining.remedy));
-        }
-        for server in &history.held_back_by {
-            add("trimming waits for", &format!("{}: {}", awaited(server), server.remedy));
+    rows
+}
+
+fn coordinator_details(coordinator: Option<&CoordinatorStatus>) -> Vec<Row> {
+    let Some(coordinator) = coordinator else { return vec![row("coordinator", "-")] };
+
+    let mut rows = vec![row("coordinator", &or_dash(coordinator.server.as_deref()))];
+    for task in &coordinator.tasks {
+        rows.push([format!("task {}", task.name), last_run(task)]);
+        if has_last_run_failed(task)
+            && let Some(at) = &task.last_success
+        {
+            rows.push(row("its last success", at));
         }
     }
     rows
 }
 
-fn store_details(store: &StoreStatus) -> Vec<(&'static str, String)> {
-    if store.converting {
-        return vec![(
-            "store",
-            format!("converting to the current format; {} attempts failed", store.failed_conversions),
-        )];
+fn history_details(history: &TrimmingStatus) -> Vec<Row> {
+    let trimmed = history.trimmed_changes;
+    let purged = history.purged_documents;
+    let mut rows = vec![row("history", &format!("{trimmed} changes trimmed, {purged} documents purged in this run"))];
+
+    if let Some(joining) = &history.joining {
+        rows.push(row("trimming waits for", &format!("the cluster: {}", joining.remedy)));
     }
+    for server in &history.held_back_by {
+        rows.push(row("trimming waits for", &format!("{}: {}", awaited(server), server.remedy)));
+    }
+    rows
+}
+
+fn store_details(store: &StoreStatus) -> Vec<Row> {
+    if store.converting {
+        let progress = format!("converting to the current format; {} attempts failed", store.failed_conversions);
+        return vec![row("store", &progress)];
+    }
+
     let [live, garbage, reserve] = [store.live_bytes, store.garbage_bytes, store.reserve_bytes].map(DecimalBytes);
     let free = store
         .free_bytes
         .map_or_else(String::new, |bytes| format!("{} free, {reserve} of it reserved; ", DecimalBytes(bytes)));
     let running = if store.compaction.is_some() { ", one running" } else { "" };
     vec![
-        ("store", format!("{live} live, {garbage} garbage, {} segments", store.segments)),
-        ("disk", format!("{free}a sync takes {:.1} ms, at most {:.1} ms", store.sync_mean_ms, store.sync_max_ms)),
-        ("compactions", format!("{} finished, {} failed{running}", store.compactions, store.failed_compactions)),
+        row("store", &format!("{live} live, {garbage} garbage, {} segments", store.segments)),
+        row("disk", &format!("{free}a sync takes {:.1} ms, at most {:.1} ms", store.sync_mean_ms, store.sync_max_ms)),
+        row("compactions", &format!("{} finished, {} failed{running}", store.compactions, store.failed_compactions)),
     ]
 }
 
-/// Most severe first.
+/// Lists the findings, the most severe first.
 fn findings(status: &ServerStatus, members: &MemberList) -> Vec<StatusFinding> {
-    let mut findings = Vec::new();
-    let mut find = |message: &str, next: &str| findings.push(StatusFinding::new(message, next));
-    if status.disk_full {
-        find("the disk is full: this server rejects writes", "df -h; writes resume when space is freed");
-    }
-    if status.store.as_ref().is_some_and(|store| store.converting && store.failed_conversions > 0) {
-        find(
-            "the data cannot be converted to the current format",
-            "read the server's log; it usually lacks disk space",
-        );
-    }
-    if status.fenced {
-        find(
-            "another live server runs on a copy of this server's data: this one rejects writes",
-            "stop one of the two, remove node.key from its data folder, and start it again",
-        );
-    }
-    if status.evicted.contains(&status.id) {
-        find(
-            "this server was evicted from the cluster: the others refuse it",
-            "knot cluster readmit, on another server",
-        );
-    }
-    if let Some(problem) = &status.runtime_problem {
-        find(
-            &format!("the state of this server's spaces is unknown: {problem}"),
-            "start Podman or Docker on this server",
-        );
-    }
+    let mut findings = server_findings(status);
     findings.extend(status.leaf.iter().flat_map(leaf::findings));
+
     findings.extend(member_findings(members));
     if status.expiry_stopped {
         findings.push(StatusFinding::new(
@@ -186,80 +204,141 @@ fn findings(status: &ServerStatus, members: &MemberList) -> Vec<StatusFinding> {
         findings.push(StatusFinding::new("changes are in quarantine", "knot cluster quarantine list"));
     }
     findings.extend(connection_finding(status, members));
+
     findings.extend(status.history.iter().flat_map(history_findings));
     if let Some(Some(coordinator)) = &status.coordinator {
         findings.extend(coordinator.tasks.iter().filter_map(task_finding));
-        findings.extend(coordinator.zones_without_backup.iter().map(|zone| {
-            StatusFinding::new(
+        for zone in &coordinator.zones_without_backup {
+            findings.push(StatusFinding::new(
                 &format!("zone {zone} has no scheduled backup, and the backups of other zones lack its documents"),
                 &format!("add [server.backup] to a server in zone {zone}, and restart it"),
-            )
-        }));
+            ));
+        }
+    }
+    findings
+}
+
+/// Lists the problems of the server itself.
+fn server_findings(status: &ServerStatus) -> Vec<StatusFinding> {
+    let mut findings = Vec::new();
+    let mut find = |message: &str, next: &str| findings.push(StatusFinding::new(message, next));
+    if status.disk_full {
+        find("the disk is full: this server rejects writes", "df -h; writes resume when space is freed");
+    }
+    if status.store.as_ref().is_some_and(|store| store.converting && store.failed_conversions > 0) {
+        find(
+            "the data cannot be converted to the current format",
+            "read the server's log; it usually lacks disk space",
+        );
+    }
+
+    if status.fenced {
+        find(
+            "another live server runs on a copy of this server's data: this one rejects writes",
+            "stop one of the two, remove node.key from its data folder, and start it again",
+        );
+    }
+    if status.evicted.contains(&status.id) {
+        find(
+            "this server was evicted from the cluster: the others refuse it",
+            "knot cluster readmit, on another server",
+        );
+    }
+
+    if let Some(problem) = &status.runtime_problem {
+        find(
+            &format!("the state of this server's spaces is unknown: {problem}"),
+            "start Podman or Docker on this server",
+        );
     }
     findings
 }
 
 fn member_findings(members: &MemberList) -> Vec<StatusFinding> {
     let mut findings = Vec::new();
-    let mut find = |message: &str, next: &str| findings.push(StatusFinding::new(message, next));
     for state in [MemberStatus::Failed, MemberStatus::Suspect, MemberStatus::Stopped] {
-        let names = missing(members, &state);
-        let Some((_, first)) = names.first() else { continue };
-        let shown: Vec<&str> = names.iter().map(|(shown, _)| shown.as_str()).collect();
-        let is_first = |server: &&MissingMember| server.state == state && printable(&server.name) == *first;
-        let restart = match members.missing.iter().flatten().find(is_first).filter(|server| server.last_of_zone) {
-            Some(MissingMember { zone, .. }) => format!(
-                "restart it, because it may have the only copy of zone {zone}; to give up that zone's documents: knot cluster force-leave {first} --close-zone"
-            ),
-            None => format!("restart it; if it is permanently lost: knot cluster force-leave {first}"),
-        };
-        let next = if state == MemberStatus::Failed {
-            format!("knot netcheck {first}; {restart}")
-        } else if state == MemberStatus::Stopped {
-            restart
-        } else {
-            format!("knot netcheck {first}")
-        };
-        find(&format!("{state}: {}", shown.join(", ")), &next);
+        findings.extend(absence_finding(members, &state));
     }
-    for member in &members.stalled {
-        let name = &member.name;
-        let (why, next) = if member.reason == StallCause::DiskFull {
-            (": its disk is full", format!("df -h, on {name}"))
-        } else if member.reason == StallCause::Backlog {
-            (": data waits 20 s or longer on the way", format!("knot netcheck {name} --thorough"))
-        } else {
-            ("", format!("knot netcheck {name}"))
-        };
-        find(&format!("{name} is alive, but replication with it is stalled{why}"), &next);
-    }
+    findings.extend(members.stalled.iter().map(stall_finding));
     for shared in &members.shared_addresses {
-        find(&shared_address(shared), "give each its own `advertise_addr` in [server.cluster], and restart it");
+        let next = "give each its own `advertise_addr` in [server.cluster], and restart it";
+        findings.push(StatusFinding::new(&shared_address(shared), next));
     }
     findings
 }
 
-/// Pairs of unambiguous display name and plain name.
-fn missing(members: &MemberList, state: &MemberStatus) -> Vec<(String, String)> {
-    let names_of = |id: &str, name: String| {
-        let has_namesake = members.data.iter().any(|other| other.id != id && name_of(other) == name);
-        (if has_namesake { format!("{name} ({id})") } else { name.clone() }, name)
+/// Names all members in this state, and gives the remedy for the first.
+fn absence_finding(members: &MemberList, state: &MemberStatus) -> Option<StatusFinding> {
+    let names = missing(members, state);
+    let first = &names.first()?.plain;
+    let next = if *state == MemberStatus::Failed {
+        format!("knot netcheck {first}; {}", restart_remedy(members, state, first))
+    } else if *state == MemberStatus::Stopped {
+        restart_remedy(members, state, first)
+    } else {
+        format!("knot netcheck {first}")
     };
+
+    let shown: Vec<&str> = names.iter().map(|name| name.unambiguous.as_str()).collect();
+    Some(StatusFinding::new(&format!("{state}: {}", shown.join(", ")), &next))
+}
+
+fn restart_remedy(members: &MemberList, state: &MemberStatus, name: &str) -> String {
+    let mut listed = members.missing.iter().flatten();
+    match listed.find(|server| server.state == *state && printable(&server.name) == name) {
+        Some(MissingMember { zone, last_of_zone: true, .. }) => format!(
+            "restart it, because it may have the only copy of zone {zone}; to give up that zone's documents: knot cluster force-leave {name} --close-zone"
+        ),
+        Some(_) | None => format!("restart it; if it is permanently lost: knot cluster force-leave {name}"),
+    }
+}
+
+fn stall_finding(member: &StalledMember) -> StatusFinding {
+    let name = &member.name;
+    let (why, next) = if member.reason == StallCause::DiskFull {
+        (": its disk is full", format!("df -h, on {name}"))
+    } else if member.reason == StallCause::Backlog {
+        (": data waits 20 s or longer on the way", format!("knot netcheck {name} --thorough"))
+    } else {
+        ("", format!("knot netcheck {name}"))
+    };
+    StatusFinding::new(&format!("{name} is alive, but replication with it is stalled{why}"), &next)
+}
+
+struct MemberName {
+    plain: String,
+    /// The name with the member's id, if another member has the same name.
+    unambiguous: String,
+}
+
+impl MemberName {
+    fn new(members: &MemberList, id: &str, name: String) -> Self {
+        let has_namesake = members.data.iter().any(|other| other.id != id && name_of(other) == name);
+        let unambiguous = if has_namesake { format!("{name} ({id})") } else { name.clone() };
+        Self { plain: name, unambiguous }
+    }
+}
+
+/// Returns the names of the members in this state.
+fn missing(members: &MemberList, state: &MemberStatus) -> Vec<MemberName> {
     let listed = members.missing.iter().flatten().filter(|server| server.state == *state);
-    let names: Vec<_> = listed.map(|server| names_of(&server.id, printable(&server.name))).collect();
+    let names: Vec<_> = listed.map(|server| MemberName::new(members, &server.id, printable(&server.name))).collect();
     if !names.is_empty() {
         return names;
     }
+
     // Suspects are not in the `missing` list, and release 4524b05 has no such list.
-    let members = members.data.iter().filter(|member| member.status == *state);
-    members.map(|member| names_of(&member.id, name_of(member))).collect()
+    let in_state = members.data.iter().filter(|member| member.status == *state);
+    in_state.map(|member| MemberName::new(members, &member.id, name_of(member))).collect()
 }
 
 fn clock_finding(status: &ServerStatus, members: &MemberList) -> Option<StatusFinding> {
     let alive = members.data.iter().filter(|member| member.status == MemberStatus::Alive);
     let mut offsets = alive.filter_map(|member| Some((member, member.clock_ahead_ms?)));
     let (member, ms) = offsets.find(|(_, ms)| ms.unsigned_abs() > CLOCK_SKEW_MS_MAX)?;
-    let (seconds, which) = (ms.unsigned_abs() / 1_000, if ms > 0 { "ahead of" } else { "behind" });
+
+    let seconds = ms.unsigned_abs() / 1_000;
+    let which = if ms > 0 { "ahead of" } else { "behind" };
     let message = format!("clocks differ: {} is {seconds} s {which} {}", name_of(member), status.name);
     Some(StatusFinding::new(&message, "timedatectl, on both servers"))
 }
@@ -285,6 +364,7 @@ fn history_findings(history: &TrimmingStatus) -> Vec<StatusFinding> {
     if history.unplaced > 0 {
         find(&format!("edits that could not be merged: {}", history.unplaced), "knot cluster unplaced list");
     }
+
     if history.overdue {
         if let Some(joining) = &history.joining {
             find("history grows: this server trims nothing until it has met its cluster", &joining.remedy);
@@ -297,16 +377,22 @@ fn history_findings(history: &TrimmingStatus) -> Vec<StatusFinding> {
 }
 
 fn task_finding(task: &TaskInfo) -> Option<StatusFinding> {
-    let (problem, next) = if !task.configured {
+    if !task.configured {
         return None;
-    } else if task.server.is_none() {
+    }
+
+    let (problem, next) = if task.server.is_none() {
         ("has no coordinator".to_owned(), "remove `coordinator = false` on a server that has the task, and restart it")
-    } else if task.last.as_ref().is_some_and(|last| last.failed) {
+    } else if has_last_run_failed(task) {
         (last_run(task), "fix the cause; the server retries within a minute")
     } else {
         return None;
     };
     Some(StatusFinding::new(&format!("task {} {problem}", task.name), next))
+}
+
+fn has_last_run_failed(task: &TaskInfo) -> bool {
+    task.last.as_ref().is_some_and(|last| last.failed)
 }
 
 fn last_run(task: &TaskInfo) -> String {

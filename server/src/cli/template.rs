@@ -14,6 +14,7 @@ use knot_formats::json;
 use knot_node::text::decode;
 use serde_json::{Map, Value};
 
+use super::backup::files::is_standard;
 use super::client::{Client, ClientArgs, ClientError, with_query};
 use super::error::CliError;
 use super::output::{print, print_table, printable, table, yes_or_no};
@@ -73,19 +74,7 @@ pub(super) async fn run(command: TemplateCommand) -> Result<(), CliError> {
     match command {
         TemplateCommand::List { client } => list(&client).await,
         TemplateCommand::Apply { file, check, client } => apply(&file, check, &client).await,
-        TemplateCommand::Export { template, format, client } => {
-            let api = Client::from_args(&client)?;
-            let found = find(&api, &template).await?;
-            if client.json {
-                return print(found.json());
-            }
-            let found = Definition::read(found.json().as_object().cloned().unwrap_or_default());
-            let file = match format {
-                Format::Toml => found.export(FileFormat::Toml),
-                Format::Yaml => found.export(FileFormat::Yaml),
-            };
-            print(file.trim_end())
-        }
+        TemplateCommand::Export { template, format, client } => export(&template, format, &client).await,
         TemplateCommand::Delete { template, client } => {
             let api = Client::from_args(&client)?;
             let path = format!("/api/templates/{}", find(&api, &template).await?.template_id);
@@ -100,6 +89,7 @@ async fn list(args: &ClientArgs) -> Result<(), CliError> {
     if args.json {
         return print(list.json());
     }
+
     let mut shown = table(&["NAME", "PLATFORM", "ACTIVE", "ZONES", "DESCRIPTION", "ID"]);
     for template in &list.templates {
         let TemplateSummary { template_id, name, description, platform, active, zones, .. } = template;
@@ -109,38 +99,66 @@ async fn list(args: &ClientArgs) -> Result<(), CliError> {
     print_table(shown)
 }
 
+async fn export(template: &str, format: Format, args: &ClientArgs) -> Result<(), CliError> {
+    let client = Client::from_args(args)?;
+    let found = find(&client, template).await?;
+    if args.json {
+        return print(found.json());
+    }
+
+    let definition = Definition::read(found.json().as_object().cloned().unwrap_or_default());
+    let file = match format {
+        Format::Toml => definition.export(FileFormat::Toml),
+        Format::Yaml => definition.export(FileFormat::Yaml),
+    };
+    print(file.trim_end())
+}
+
+/// Reads a template in any format as the body of a request.
 fn read(file: &Path) -> Result<Map<String, Value>, CliError> {
+    let bytes = read_bytes(file)?;
+    let wrong = |error: String| CliError::Usage(format!("{}: {error}", file.display()));
+    let content = decode(&bytes).map_err(|error| wrong(error.to_string()))?;
+
+    let is_json = if is_standard(file) {
+        content.trim_start().starts_with('{')
+    } else {
+        file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"))
+    };
+    let mut body = if is_json { parse_json(&content).map_err(wrong)? } else { parse_definition(file, &content)? };
+
+    // `apply` finds the template by its name, also on another cluster.
+    body.remove("template_id");
+    Ok(body)
+}
+
+fn read_bytes(file: &Path) -> Result<Vec<u8>, CliError> {
     let failed = |source| CliError::Io { what: format!("cannot read {}", file.display()), source };
-    let is_input = file == Path::new("-");
     let mut from: Box<dyn Read> =
-        if is_input { Box::new(std::io::stdin()) } else { Box::new(File::open(file).map_err(failed)?) };
+        if is_standard(file) { Box::new(std::io::stdin()) } else { Box::new(File::open(file).map_err(failed)?) };
+
     let mut bytes = Vec::new();
     from.by_ref().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     if u64::try_from(bytes.len()).is_ok_and(|length| length > FILE_BYTES_MAX) {
         return Err(CliError::Usage(format!("{} is over {FILE_BYTES_MAX} bytes", file.display())));
     }
-    let wrong = |error: String| CliError::Usage(format!("{}: {error}", file.display()));
-    let content = decode(&bytes).map_err(|error| wrong(error.to_string()))?;
-    let is_json = file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
-    let mut body = if is_json || is_input && content.trim_start().starts_with('{') {
-        // Output of `export --json`.
-        match json::parse(&content).map_err(|error| wrong(format!("{error}: {}", error.hint)))? {
-            Value::Object(body) => body,
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
-                return Err(wrong("a template is a JSON object: write { .. }".to_owned()));
-            }
-        }
-    } else {
-        let named =
-            if is_input { Path::new(if is_toml(&content) { "stdin.toml" } else { "stdin.yaml" }) } else { file };
-        // The server validates variables.
-        let template = read_definition(named, &content).map_err(|error| CliError::Usage(error.to_string()))?;
-        match serde_json::to_value(&template) {
-            Ok(Value::Object(body)) => body,
-            _ => Map::new(),
-        }
-    };
-    body.remove("template_id");
+    Ok(bytes)
+}
+
+/// Parses the output of `export --json`.
+fn parse_json(content: &str) -> Result<Map<String, Value>, String> {
+    let value = json::parse(content).map_err(|error| format!("{error}: {}", error.hint))?;
+    let Value::Object(body) = value else { return Err("a template is a JSON object: write { .. }".to_owned()) };
+    Ok(body)
+}
+
+/// Parses TOML or YAML. It leaves the validation of variables to the server.
+fn parse_definition(file: &Path, content: &str) -> Result<Map<String, Value>, CliError> {
+    // The name of the file selects the format.
+    let named =
+        if is_standard(file) { Path::new(if is_toml(content) { "stdin.toml" } else { "stdin.yaml" }) } else { file };
+    let template = read_definition(named, content).map_err(|error| CliError::Usage(error.to_string()))?;
+    let Ok(Value::Object(body)) = serde_json::to_value(&template) else { return Ok(Map::new()) };
     Ok(body)
 }
 
@@ -153,40 +171,30 @@ fn is_toml(text: &str) -> bool {
     })
 }
 
+/// Creates the template, or updates the one with the same name.
 async fn apply(file: &Path, only_check: bool, args: &ClientArgs) -> Result<(), CliError> {
     let mut body = read(file)?;
     let name = body.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
     let api = Client::from_args(args)?;
     let known = get::<TemplateList<TemplateSummary>>(&api, "/api/templates").await?;
     let id = known.templates.iter().find(|known| known.name == name).map(|known| known.template_id.clone());
-    let path = with_query("/api/templates/validate", &[("save_as", id.clone().or_else(|| Some("new".to_owned())))]);
-    let validation = match send::<TemplateValidation>(&api, Method::POST, &path, &body).await {
-        Err(ClientError::Refused { error, .. }) if error.contains("unknown field `idle_timeout") => {
-            drop_later_keys(&mut body);
-            send(&api, Method::POST, &path, &body).await?
-        }
-        validation => validation?,
-    };
+
+    let validation = validate(&api, id.as_deref(), &mut body).await?;
     let wrong: Vec<String> = validation.errors.iter().map(format_error).collect();
     if !wrong.is_empty() {
         return Err(CliError::Usage(format!("{}:\n  {}", file.display(), wrong.join("\n  "))));
     }
-    // Earlier releases do not list the changes.
-    let is_unchanged = validation.changes.as_ref().is_some_and(Vec::is_empty);
-    let fields = validation.changes.as_deref().unwrap_or_default();
-    let fields = if fields.is_empty() { String::new() } else { format!(": {}", printable(&fields.join(", "))) };
-    let (outcome, planned, done) = match id {
-        None => ("created", format!("create the template {name}"), format!("created the template {name}")),
-        Some(_) if is_unchanged => {
-            ("unchanged", "change nothing".to_owned(), format!("the template {name} is unchanged"))
-        }
-        Some(_) => {
-            ("changed", format!("change the template {name}{fields}"), format!("changed the template {name}{fields}"))
-        }
-    };
+
+    let Effect { outcome, planned, done } =
+        if id.is_some() { Effect::update(&name, validation.changes.as_deref()) } else { Effect::creation(&name) };
+    if only_check && args.json {
+        return print(validation.json_with([("outcome", outcome.into())]));
+    }
+    if only_check {
+        return print(format_args!("{} is valid, and would {planned}", file.display()));
+    }
+
     match id {
-        _ if only_check && args.json => print(validation.json_with([("outcome", outcome.into())])),
-        _ if only_check => print(format_args!("{} is valid, and would {planned}", file.display())),
         Some(id) => {
             let answer = send::<Success>(&api, Method::PUT, &format!("/api/templates/{id}"), &body).await?;
             answer.print_or(args, format_args!("{done}"))
@@ -198,7 +206,60 @@ async fn apply(file: &Path, only_check: bool, args: &ClientArgs) -> Result<(), C
     }
 }
 
-/// For a server of an earlier release.
+/// What `apply` does with a template, in the three forms that the output needs.
+struct Effect {
+    /// The word for `--check --json`.
+    outcome: &'static str,
+    /// The phrase for `--check`.
+    planned: String,
+    done: String,
+}
+
+impl Effect {
+    fn creation(name: &str) -> Self {
+        Self {
+            outcome: "created",
+            planned: format!("create the template {name}"),
+            done: format!("created the template {name}"),
+        }
+    }
+
+    fn update(name: &str, changed_fields: Option<&[String]>) -> Self {
+        let fields = match changed_fields {
+            Some([]) => {
+                let done = format!("the template {name} is unchanged");
+                return Self { outcome: "unchanged", planned: "change nothing".to_owned(), done };
+            }
+            Some(fields) => format!(": {}", printable(&fields.join(", "))),
+            // Earlier releases do not list the changes.
+            None => String::new(),
+        };
+        Self {
+            outcome: "changed",
+            planned: format!("change the template {name}{fields}"),
+            done: format!("changed the template {name}{fields}"),
+        }
+    }
+}
+
+/// Has the server validate `body` as the template `id`, or as a new one. It adapts `body` to an earlier release.
+async fn validate(
+    client: &Client,
+    id: Option<&str>,
+    body: &mut Map<String, Value>,
+) -> Result<Received<TemplateValidation>, ClientError> {
+    let path = with_query("/api/templates/validate", &[("save_as", Some(id.unwrap_or("new").to_owned()))]);
+    let validation = send::<TemplateValidation>(client, Method::POST, &path, &*body).await;
+    match validation {
+        Err(ClientError::Refused { error, .. }) if error.contains("unknown field `idle_timeout") => {
+            drop_later_keys(body);
+            send(client, Method::POST, &path, &*body).await
+        }
+        validation => validation,
+    }
+}
+
+/// Removes the keys that an earlier release refuses, and warns of each that differs from its default.
 fn drop_later_keys(body: &mut Map<String, Value>) {
     let defaults = serde_json::json!(Definition::default());
     for key in IDLE_FIELDS.into_iter().chain(SWITCHES) {

@@ -12,7 +12,7 @@ use super::error::CliError;
 use super::grants::{self, GRANT_HELP};
 use super::output::{or_dash, print, print_streamed, print_table, printable, table};
 use super::password::PasswordArgs;
-use super::typed::{NoFields, get, send};
+use super::typed::{NoFields, Received, get, send};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TokenCommand {
@@ -110,14 +110,9 @@ pub(super) async fn token(command: TokenCommand) -> Result<(), CliError> {
                 expires_in_s,
                 password
             });
+
             let answer = send::<TokenCreated>(&api, Method::POST, "/api/tokens", &body).await?;
-            match print_streamed(if client.json { answer.json().to_string() } else { printable(answer.token.reveal()) })
-            {
-                Err(CliError::Unread) => {
-                    Err(CliError::NotSo(format!("the output is closed, so the new token is lost: revoke {name}")))
-                }
-                printed => printed,
-            }
+            print_new_token(&answer, &name, &client)
         }
         TokenCommand::Reveal { which, password, client } => {
             let api = Client::from_args(&client)?;
@@ -135,25 +130,44 @@ pub(super) async fn token(command: TokenCommand) -> Result<(), CliError> {
     }
 }
 
+/// The server shows a token only once, so a closed output is an error here.
+fn print_new_token(created: &Received<TokenCreated>, name: &str, args: &ClientArgs) -> Result<(), CliError> {
+    let line = if args.json { created.json().to_string() } else { printable(created.token.reveal()) };
+    match print_streamed(line) {
+        Err(CliError::Unread) => {
+            Err(CliError::NotSo(format!("the output is closed, so the new token is lost: revoke {name}")))
+        }
+        printed => printed,
+    }
+}
+
 async fn list(args: &ClientArgs) -> Result<(), CliError> {
     let tokens = get::<Vec<TokenInfo>>(&Client::from_args(args)?, "/api/tokens").await?;
     if args.json {
         return print(tokens.json());
     }
+
     let mut shown = table(&["NAME", "SCOPES", "CREATED", "LAST USED", "EXPIRES", "ID"]);
     for token in tokens.iter() {
-        let mut scopes: Vec<String> = token.scopes.iter().cloned().collect();
-        match token.grants.as_deref() {
-            Some([]) => scopes.push("no documents".to_owned()),
-            granted => scopes.extend(granted.unwrap_or_default().iter().map(grants::text)),
-        }
-        let scopes = if scopes.is_empty() { "all".to_owned() } else { scopes.join(", ") };
-        let (used, expires) = (or_dash(token.last_used.as_deref()), or_dash(token.expires_after.as_deref()));
+        let scopes = describe_limits(token);
+        let used = or_dash(token.last_used.as_deref());
+        let expires = or_dash(token.expires_after.as_deref());
         shown.add_row(
             [&token.name, &scopes, &token.created_at, &used, &expires, &token.token_id].map(|cell| printable(cell)),
         );
     }
     print_table(shown)
+}
+
+/// Lists the scopes and grants of a token. An empty list of grants allows no documents, and an absent one is no limit.
+fn describe_limits(token: &TokenInfo) -> String {
+    let mut limits: Vec<String> = token.scopes.iter().cloned().collect();
+    match token.grants.as_deref() {
+        Some([]) => limits.push("no documents".to_owned()),
+        Some(granted) => limits.extend(granted.iter().map(grants::text)),
+        None => {}
+    }
+    if limits.is_empty() { "all".to_owned() } else { limits.join(", ") }
 }
 
 async fn find_id(api: &Client, token: &str) -> Result<String, CliError> {
@@ -182,6 +196,7 @@ pub(super) async fn audit(args: &AuditArgs) -> Result<(), CliError> {
     if args.client.json {
         return print(page.json());
     }
+
     let mut shown = table(&["WHEN", "ZONE", "WHO", "WHAT", "DETAILS"]);
     for entry in &page.items {
         shown.add_row(
@@ -189,6 +204,7 @@ pub(super) async fn audit(args: &AuditArgs) -> Result<(), CliError> {
         );
     }
     print_table(shown)?;
+
     match &page.next {
         Some(next) => print(format_args!("\nmore: --after {}", printable(next))),
         None => Ok(()),

@@ -80,7 +80,7 @@ pub(super) async fn send<T: DeserializeOwned>(
     receive(client, request(method, path, body)?).await
 }
 
-/// For a request that needs more than [`get`] and [`send`] offer, such as a longer timeout.
+/// Sends a prepared request. Use it where [`get`] and [`send`] offer too little, as for a longer timeout.
 pub(super) async fn receive<T: DeserializeOwned>(client: &Client, ask: Ask) -> Result<Received<T>, ClientError> {
     let reply = Box::pin(client.ask(ask)).await?;
     Received::decode(reply.body).map_err(|error| client.malformed(error.to_string()))
@@ -90,7 +90,7 @@ pub(super) fn request(method: Method, path: &str, body: &impl Serialize) -> Resu
     Ok(Ask::new(method, path.to_owned()).body("application/json", encode(body)?))
 }
 
-/// Sorts the fields by name.
+/// Encodes a body as JSON, with its fields sorted by name.
 pub(super) fn encode(body: &impl Serialize) -> Result<String, ClientError> {
     serde_json::to_value(body).map(|body| body.to_string()).map_err(|_| ClientError::Unsendable("the request"))
 }

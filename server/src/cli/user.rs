@@ -164,13 +164,15 @@ pub(super) async fn run(command: UserCommand) -> Result<(), CliError> {
             }
             body.password = Some(password.ask_new(&format!("Password for {username}: "))?);
             body.username = Some(username.clone());
+
             let answer = send::<UserCreated>(&api, Method::POST, "/api/users", &body).await?;
             answer.print_or(&client, format_args!("created the user {username} ({})", printable(&answer.user_id)))
         }
         UserCommand::Update { user, username, active, attributes, memberships, client } => {
             let api = Client::from_args(&client)?;
             let mut body = attributes.into_request(&api).await?;
-            (body.username, body.active) = (username, active);
+            body.username = username;
+            body.active = active;
             body.add_roles = NamedRecord::Role.ids(&api, &memberships.add_role).await?;
             body.remove_roles = NamedRecord::Role.ids(&api, &memberships.remove_role).await?;
             body.add_groups = NamedRecord::Group.ids(&api, &memberships.add_group).await?;
@@ -188,20 +190,25 @@ pub(super) async fn run(command: UserCommand) -> Result<(), CliError> {
             let answer = send::<Success>(&api, Method::DELETE, &path, &NoFields {}).await?;
             answer.print_or(&client, format_args!("deleted the user {user}"))
         }
-        UserCommand::Recover { user, password, client } => {
-            let api = Client::with_admin_token(&client)?;
-            let found = find_user(&api, &user).await?;
-            let mut roles = found.roles.clone();
-            roles.insert(ADMINISTRATOR.to_owned());
-            let password = Some(password.ask_new(&format!("New password for {user}: "))?);
-            let body = build!(UserRequest { active: Some(true), roles: Some(roles), password });
-            update_user(&api, &client, &user, &body, "recovered").await?;
-            match send::<Success>(&api, Method::DELETE, &factor::path_of(&found.user_id), &NoFields {}).await {
-                // Earlier releases lack the route.
-                Ok(_) | Err(ClientError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(()),
-                Err(error) => Err(error.into()),
-            }
-        }
+        UserCommand::Recover { user, password, client } => recover(&user, password, &client).await,
+    }
+}
+
+/// Makes the user an active administrator, with a new password and no second factor.
+async fn recover(user: &str, password: PasswordArgs, args: &ClientArgs) -> Result<(), CliError> {
+    let client = Client::with_admin_token(args)?;
+    let found = find_user(&client, user).await?;
+
+    let mut roles = found.roles.clone();
+    roles.insert(ADMINISTRATOR.to_owned());
+    let password = Some(password.ask_new(&format!("New password for {user}: "))?);
+    let body = build!(UserRequest { active: Some(true), roles: Some(roles), password });
+    update_user(&client, args, user, &body, "recovered").await?;
+
+    match send::<Success>(&client, Method::DELETE, &factor::path_of(&found.user_id), &NoFields {}).await {
+        // Earlier releases lack the route.
+        Ok(_) | Err(ClientError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -222,19 +229,20 @@ impl UserArgs {
     }
 }
 
-/// A private key must not leave this machine.
+/// Reads the public keys in a file. It refuses all other content, because a private key must not leave this machine.
 fn public_keys(file: &Path) -> Result<Vec<String>, CliError> {
     const FILE_BYTES_MAX: u64 = 1 << 20;
     let mut bytes = Vec::new();
     let read = File::open(file).and_then(|opened| opened.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|source| CliError::Io { what: format!("cannot read {}", file.display()), source })?;
+
     let wrong = || {
         CliError::Usage(format!("{} is not a public key of OpenSSH; name the file that ends in .pub", file.display()))
     };
     let text = knot_node::text::decode(&bytes).map_err(|_| wrong())?;
     let lines = text.split(['\n', '\r']).map(|line| line.trim().replace('\t', " "));
     let keys: Vec<String> = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
-    // The data of every key begins with the length of its type.
+    // The data of every key begins with the length of its type, whose leading zero bytes are `AAAA` in Base64.
     if keys.iter().all(|key| key.contains(" AAAA")) { Ok(keys) } else { Err(wrong()) }
 }
 
@@ -244,6 +252,7 @@ async fn list_users(search: Option<String>, args: &ClientArgs) -> Result<(), Cli
     if args.json {
         return print(list.json());
     }
+
     let roles = NamedRecord::Role.names(&client).await?;
     let mut shown = table(&["NAME", "E-MAIL", "ACTIVE", "ROLES", "ID"]);
     for user in &list.users {
@@ -264,13 +273,10 @@ async fn update_user(
 ) -> Result<(), CliError> {
     let found = find_user(client, user).await?;
     let path = format!("/api/users/{}", found.user_id);
-    let is_lasting =
-        body.password.is_some() || body.email.is_some() || body.username.is_some() || body.ssh_public_key.is_some();
+
     let answer = match send::<Success>(client, Method::PUT, &path, body).await {
         // Earlier releases refuse the field `current_password`, so it is sent only on demand.
-        Err(ClientError::Refused { status: StatusCode::FORBIDDEN, .. })
-            if found.current && !found.sso && is_lasting =>
-        {
+        Err(ClientError::Refused { status: StatusCode::FORBIDDEN, .. }) if needs_current_password(&found, body) => {
             let mut confirmed = body.clone();
             confirmed.current_password = Some(ask_current()?);
             send::<Success>(client, Method::PUT, &path, &confirmed).await?
@@ -280,24 +286,34 @@ async fn update_user(
     answer.print_or(args, format_args!("{done} the user {user}"))
 }
 
+/// Whether the request changes the login details of the caller's own account, and that account has a password.
+fn needs_current_password(user: &UserInfo, body: &UserRequest) -> bool {
+    let changes_login =
+        body.password.is_some() || body.email.is_some() || body.username.is_some() || body.ssh_public_key.is_some();
+    user.current && !user.sso && changes_login
+}
+
+/// Finds a user by id, name or email address.
 pub(super) async fn find_user(client: &Client, wanted: &str) -> Result<Received<UserInfo>, CliError> {
-    if wanted.len() == 32 && wanted.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+    let is_id = wanted.len() == 32 && wanted.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if is_id {
         return Ok(get(client, &format!("/api/users/{wanted}")).await?);
     }
+
     // A user renamed after a name conflict is indexed under the requested name.
     let asked_for = wanted.rsplit_once('~').map_or(wanted, |(name, _)| name);
     let is_match = |user: &&Received<UserInfo>| {
         [&user.username, &user.email].iter().any(|name| name.to_lowercase() == wanted.to_lowercase())
     };
-    let found =
-        match get::<UserList<Received<UserInfo>>>(client, &format!("/api/users?q={}", percent_encode(asked_for))).await
-        {
-            Ok(list) => list.users.iter().find(is_match).cloned(),
-            // Users without list permission can still look up themselves.
-            Err(refused) => {
-                let me = get::<WhoAmI<Received<UserInfo>>>(client, "/api/users/whoami").await?;
-                Some(me.user.as_ref().filter(is_match).cloned().ok_or(refused)?)
-            }
-        };
+
+    let path = format!("/api/users?q={}", percent_encode(asked_for));
+    let found = match get::<UserList<Received<UserInfo>>>(client, &path).await {
+        Ok(list) => list.users.iter().find(is_match).cloned(),
+        // Users without list permission can still look up themselves.
+        Err(refused) => {
+            let me = get::<WhoAmI<Received<UserInfo>>>(client, "/api/users/whoami").await?;
+            Some(me.user.as_ref().filter(is_match).cloned().ok_or(refused)?)
+        }
+    };
     found.ok_or_else(|| CliError::Absent(format!("no user is named {wanted}; see `knot user list`")))
 }

@@ -87,20 +87,7 @@ A template reads a variable as ${{ .var.NAME }}; see docs/spaces/templates.md.";
 pub(super) async fn run(command: VariableCommand) -> Result<(), CliError> {
     match command {
         VariableCommand::List { client } => list(&client).await,
-        VariableCommand::Get { variable, client } => {
-            let api = Client::from_args(&client)?;
-            let found = get::<TemplateVariable>(&api, &variable.path(&api).await?).await?;
-            match &*found {
-                _ if client.json => print(found.json()),
-                TemplateVariable { protected: true, .. } => {
-                    Err(CliError::NotSo(format!("the variable {variable} is protected, so its value is never shown")))
-                }
-                TemplateVariable { value, .. } if std::io::stdout().is_terminal() => {
-                    value.lines().try_for_each(|line| print(printable(&line.replace('\t', "    "))))
-                }
-                TemplateVariable { value, .. } => print(value),
-            }
-        }
+        VariableCommand::Get { variable, client } => show(&client, &variable).await,
         VariableCommand::Set { variable, value, protected, unprotected, client } => {
             set(&client, &variable, value, (protected || unprotected).then_some(protected)).await
         }
@@ -117,6 +104,7 @@ async fn list(args: &ClientArgs) -> Result<(), CliError> {
     if args.json {
         return print(list.json());
     }
+
     let mut shown = table(&["NAME", "ZONES", "PROTECTED", "ID"]);
     for TemplateVariable { id, name, zones, protected, .. } in variables(&list) {
         shown.add_row([name.as_str(), &zones_text(&zones), yes_or_no(protected), &id].map(printable));
@@ -124,6 +112,27 @@ async fn list(args: &ClientArgs) -> Result<(), CliError> {
     print_table(shown)
 }
 
+async fn show(args: &ClientArgs, variable: &Selector) -> Result<(), CliError> {
+    let api = Client::from_args(args)?;
+    let found = get::<TemplateVariable>(&api, &variable.path(&api).await?).await?;
+    if args.json {
+        return print(found.json());
+    }
+    if found.protected {
+        return Err(CliError::NotSo(format!("the variable {variable} is protected, so its value is never shown")));
+    }
+
+    // A script gets the exact value, and a terminal no control characters.
+    if !std::io::stdout().is_terminal() {
+        return print(&found.value);
+    }
+    for line in found.value.lines() {
+        print(printable(&line.replace('\t', "    ")))?;
+    }
+    Ok(())
+}
+
+/// Creates or updates a variable. If `protected` is `None`, its protection stays as it is.
 async fn set(
     args: &ClientArgs,
     variable: &Selector,
@@ -132,15 +141,17 @@ async fn set(
 ) -> Result<(), CliError> {
     let api = Client::from_args(args)?;
     let old = variable.pick(&variables(&*get(&api, PATH).await?))?;
+
     let is_protected = old.as_ref().is_some_and(|old| old.protected);
     let value = match value {
         Some(value) => value,
         None => read_value(protected.unwrap_or(is_protected))?,
     };
-    // The API would take it to mean "unchanged".
+    // The API would take an empty value to mean "unchanged".
     if is_protected && value.is_empty() {
         return Err(CliError::Usage(format!("the variable {variable} is protected, so its value cannot be empty")));
     }
+
     let (name, zones) = old.as_ref().map_or((&variable.name, &variable.zones), |old| (&old.name, &old.zones));
     let body = VariableRequest { name, zones, value: &value, protected };
     if let Some(old) = &old {
@@ -152,13 +163,17 @@ async fn set(
     }
 }
 
+/// Reads the value from standard input. On a terminal it asks only for a secret, since others can be arguments.
 fn read_value(is_secret: bool) -> Result<String, CliError> {
     let failed = |source| CliError::Io { what: "cannot read the value".to_owned(), source };
-    let text = match (std::io::stdin().is_terminal(), is_secret) {
-        (true, true) => rpassword::prompt_password("Value: ").map_err(failed)?,
-        (true, false) => String::new(),
-        (false, _) => body_of(None).map_err(failed)?,
+    let text = if !std::io::stdin().is_terminal() {
+        body_of(None).map_err(failed)?
+    } else if is_secret {
+        rpassword::prompt_password("Value: ").map_err(failed)?
+    } else {
+        String::new()
     };
+
     let value = text.strip_suffix("\r\n").or_else(|| text.strip_suffix('\n')).unwrap_or(&text);
     if value.is_empty() {
         return Err(CliError::Usage("no value was given; pass it as an argument or on standard input".to_owned()));
@@ -181,6 +196,7 @@ impl Selector {
         if let Some(found) = self.pick(&known)? {
             return Ok(format!("{PATH}/{}", found.id));
         }
+
         let others: Vec<String> =
             known.iter().filter(|other| other.name == self.name).map(|other| zones_text(&other.zones)).collect();
         Err(CliError::Absent(if others.is_empty() {
@@ -191,6 +207,7 @@ impl Selector {
         }))
     }
 
+    /// Finds the variable with this id, or with this name and exactly these zones. Fails if several match.
     fn pick(&self, known: &[TemplateVariable]) -> Result<Option<TemplateVariable>, CliError> {
         let zones: BTreeSet<&String> = self.zones.iter().collect();
         let is_match = |variable: &&TemplateVariable| {

@@ -30,7 +30,7 @@ Heavy writing on several servers at once can prevent --in-sync from ending.";
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
-/// Ages are rounded down.
+/// A server rounds the ages that it reports down, so each may be this much too low.
 const ROUNDING: Duration = Duration::from_millis(1);
 /// A peer that is not asked may take this long to report a write.
 const REPORT_DELAY: Duration = Duration::from_millis(2_500);
@@ -38,7 +38,7 @@ const REPORT_DELAY: Duration = Duration::from_millis(2_500);
 const ANNOUNCE_DELAY: Duration = Duration::from_millis(500);
 /// In larger clusters a server may be connected to its neighbours only.
 const MESH_SERVERS_MAX: usize = 23;
-/// Between two requests that make a server connect to members.
+/// The least time between two requests that make a server connect to members.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
@@ -62,41 +62,53 @@ pub(super) struct WaitArgs {
 /// What the wait has learnt from one URL.
 #[derive(Default)]
 struct Comparison {
-    /// For each server that has answered there, as several do behind a balancer: the ids of the peers that have held the
-    /// same data since the wait began.
+    /// The ids of the peers that have held the same data since the wait began, by the id of the server that says so.
+    /// Behind a balancer, several servers answer at one URL.
     confirmed: BTreeMap<String, BTreeSet<String>>,
     /// The ids of some live peers that have not confirmed to the last server.
     wanted: Vec<String>,
+    /// When the server was last asked to connect to the wanted peers.
     connected_at: Option<Instant>,
+}
+
+/// One server's view of its peers, and the ids of those that have confirmed to it.
+struct ServerProgress {
+    view: Received<SyncStatus>,
+    confirmed: BTreeSet<String>,
 }
 
 pub(super) async fn run(args: &WaitArgs) -> Result<(), CliError> {
     let started = Instant::now();
     let mut reason = "the server has not answered".to_owned();
-    let waiting = async {
-        let (mut reported, mut comparisons) = (started, BTreeMap::new());
-        loop {
-            reason = match pending(args, started, &mut comparisons).await {
-                Ok(None) => return Ok(()),
-                Ok(Some(reason)) => printable(&reason),
-                Err(CliError::Client(error)) if is_transient(&error) => error.to_string(),
-                Err(error) => return Err(error),
-            };
-            if reported.elapsed() >= REPORT_INTERVAL {
-                reported = Instant::now();
-                eprintln!("waiting: {reason}");
-            }
-            tokio::time::sleep(POLL).await;
-        }
-    };
+    let outcome = tokio::time::timeout(args.timeout, poll_until_done(args, started, &mut reason)).await;
     let goal = if args.in_sync { "in sync" } else { "ready" };
-    let outcome = tokio::time::timeout(args.timeout, waiting).await;
     outcome.map_err(|_| CliError::NotSo(format!("not {goal} after {:?}: {reason}", args.timeout)))??;
+
     let waited_s = started.elapsed().as_secs_f64();
     if args.client.json {
         return print(json!({"status": goal, "waited_s": waited_s}));
     }
     print(format_args!("{goal} after {waited_s:.1} s"))
+}
+
+/// Polls until nothing is pending. It keeps the latest reason to wait in `reason`, for the message after a timeout.
+async fn poll_until_done(args: &WaitArgs, started: Instant, reason: &mut String) -> Result<(), CliError> {
+    let mut reported_at = started;
+    let mut comparisons = BTreeMap::new();
+    loop {
+        *reason = match pending(args, started, &mut comparisons).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(reason)) => printable(&reason),
+            Err(CliError::Client(error)) if is_transient(&error) => error.to_string(),
+            Err(error) => return Err(error),
+        };
+
+        if reported_at.elapsed() >= REPORT_INTERVAL {
+            reported_at = Instant::now();
+            eprintln!("waiting: {reason}");
+        }
+        tokio::time::sleep(POLL).await;
+    }
 }
 
 fn is_transient(error: &ClientError) -> bool {
@@ -105,51 +117,67 @@ fn is_transient(error: &ClientError) -> bool {
         || matches!(error, ClientError::Refused { status, .. } if status.is_server_error())
 }
 
-/// The reason to keep waiting. `comparisons` has an entry for each URL.
+/// Returns the reason to keep waiting, if there is one. `comparisons` has an entry for each URL.
 async fn pending(
     args: &WaitArgs,
     started: Instant,
     comparisons: &mut BTreeMap<String, Comparison>,
 ) -> Result<Option<String>, CliError> {
-    // Clients are rebuilt, because a first start creates the token and the certificate.
-    for client in Client::anonymous(&args.client)?.each() {
-        if let Err(error) = client.ask(Ask::new(Method::GET, "/readyz".to_owned())).await {
-            let is_answer = matches!(error, ClientError::Refused { .. });
-            let progress = if is_answer { first_sync(args, client.url()).await } else { None };
-            return progress.map(Some).ok_or_else(|| error.into());
-        }
+    if let Some(reason) = readiness_pending(args).await? {
+        return Ok(Some(reason));
     }
     if !args.in_sync {
         return Ok(None);
     }
+
     let waited = started.elapsed();
-    let mut views = Vec::new();
+    let mut servers = Vec::new();
     for client in Client::for_starting_server(&args.client)?.each() {
         let comparison = comparisons.entry(client.url().to_owned()).or_default();
         let view = view(&client, &comparison.take_query()).await;
-        // A leaf's user needs no permission to see the cluster.
-        if !view.as_ref().is_ok_and(|view| view.clustered) {
-            match get::<LeafStatus>(&client, "/api/leaf").await {
-                Ok(leaf) => match leaf_pending(args, &client, &leaf, waited).await? {
-                    None => continue,
-                    reason => return Ok(reason),
-                },
-                Err(error) if is_transient(&error) => return Err(error.into()),
-                Err(_) => {}
+
+        // A leaf's user needs no permission to see the cluster, so an error can come from a leaf too.
+        let may_be_leaf = !view.as_ref().is_ok_and(|view| view.clustered);
+        if may_be_leaf && let Some(leaf) = leaf_status(&client).await? {
+            if let Some(reason) = leaf_pending(args, &client, &leaf, waited).await? {
+                return Ok(Some(reason));
             }
+            continue;
         }
+
         let view = view?;
         let confirmed = comparison.update(&view, waited).clone();
-        views.push((view, confirmed));
+        servers.push(ServerProgress { view, confirmed });
     }
-    let reason = views.iter().find_map(|(view, confirmed)| peers_pending(args, view, confirmed));
-    if reason.is_none() && args.all {
-        ensure_covered(&views)?;
+    cluster_pending(args, &servers)
+}
+
+/// Returns the progress of the first server that is not ready, or its error if it reports no progress.
+async fn readiness_pending(args: &WaitArgs) -> Result<Option<String>, CliError> {
+    // Each poll builds new clients, because a first start creates the token and the certificate.
+    for client in Client::anonymous(&args.client)?.each() {
+        let Err(error) = client.ask(Ask::new(Method::GET, "/readyz".to_owned())).await else { continue };
+        let has_answered = matches!(error, ClientError::Refused { .. });
+        if has_answered && let Some(progress) = first_sync(args, client.url()).await {
+            return Ok(Some(progress));
+        }
+        return Err(error.into());
     }
-    if reason.is_none() && views.iter().any(|(view, _)| compares_only_neighbours(view)) {
+    Ok(None)
+}
+
+fn cluster_pending(args: &WaitArgs, servers: &[ServerProgress]) -> Result<Option<String>, CliError> {
+    if let Some(reason) = servers.iter().find_map(|server| peers_pending(args, &server.view, &server.confirmed)) {
+        return Ok(Some(reason));
+    }
+
+    if args.all {
+        ensure_covered(servers)?;
+    }
+    if servers.iter().any(|server| compares_only_neighbours(&server.view)) {
         eprintln!("warning: an earlier release has compared itself only with its neighbours");
     }
-    Ok(reason)
+    Ok(None)
 }
 
 /// The progress of a server that is not ready yet. It needs a token that the server knows already.
@@ -157,6 +185,15 @@ async fn first_sync(args: &WaitArgs, url: &str) -> Option<String> {
     let client =
         Client::for_starting_server(&args.client).ok()?.each().into_iter().find(|client| client.url() == url)?;
     Some(format!("catching up ({})", view(&client, "").await.ok()?.catch_up.as_ref()?))
+}
+
+/// Returns `None` if the server does not answer as a leaf.
+async fn leaf_status(client: &Client) -> Result<Option<Received<LeafStatus>>, CliError> {
+    match get::<LeafStatus>(client, "/api/leaf").await {
+        Ok(leaf) => Ok(Some(leaf)),
+        Err(error) if is_transient(&error) => Err(error.into()),
+        Err(_) => Ok(None),
+    }
 }
 
 async fn leaf_pending(
@@ -168,9 +205,8 @@ async fn leaf_pending(
     if args.all || args.servers.is_some() {
         return Err(CliError::Usage(format!("{} is a leaf: --all and --servers count cluster members", client.url())));
     }
-    let is_fresh = |ms: Option<u64>| ms.is_some_and(|ms| Duration::from_millis(ms) + ANNOUNCE_DELAY <= waited);
-    // Release 4847fd2 has neither field.
-    if !(is_fresh(leaf.confirmed_ms_ago) || leaf.synced && leaf.agreed_ms_ago.is_none_or(is_fresh)) {
+
+    if !is_leaf_in_sync(leaf, waited) {
         if leaf.connected {
             // This only hastens the next ping, so a read-only token may fail here.
             let _ = client.ask(Ask::new(Method::POST, "/api/leaf/retry".to_owned())).await;
@@ -181,12 +217,27 @@ async fn leaf_pending(
             None => format!("the leaf is syncing; changes waiting: {}", leaf.waiting),
         }));
     }
+
     match leaf.refused {
         0 => Ok(None),
         count => Err(CliError::NotSo(format!(
             "not in sync: changes that the cluster refused: {count}; see `knot leaf refused`"
         ))),
     }
+}
+
+fn is_leaf_in_sync(leaf: &LeafStatus, waited: Duration) -> bool {
+    if is_since_start(leaf.confirmed_ms_ago, ANNOUNCE_DELAY, waited) {
+        return true;
+    }
+
+    // Release 4847fd2 reports neither age, so `synced` must suffice there.
+    leaf.synced && leaf.agreed_ms_ago.is_none_or(|ms_ago| is_since_start(ms_ago, ANNOUNCE_DELAY, waited))
+}
+
+/// Whether an agreement came at least `delay` after the wait began, so that it covers all earlier writes.
+fn is_since_start(ms_ago: Option<u64>, delay: Duration, waited: Duration) -> bool {
+    ms_ago.is_some_and(|ms| Duration::from_millis(ms) + delay <= waited)
 }
 
 async fn view(client: &Client, query: &str) -> Result<Received<SyncStatus>, CliError> {
@@ -200,6 +251,7 @@ async fn view(client: &Client, query: &str) -> Result<Received<SyncStatus>, CliE
 }
 
 impl Comparison {
+    /// Returns the query that makes the server connect to the wanted peers, or an empty one if that is not due.
     fn take_query(&mut self) -> String {
         if self.wanted.is_empty() || self.connected_at.is_some_and(|at| at.elapsed() < CONNECT_INTERVAL) {
             return String::new();
@@ -210,12 +262,13 @@ impl Comparison {
 
     /// Returns the peers that have confirmed to the server of `view`.
     fn update(&mut self, view: &SyncStatus, waited: Duration) -> &BTreeSet<String> {
-        let is_since_start = |ms: Option<u64>, delay| ms.is_some_and(|ms| Duration::from_millis(ms) + delay <= waited);
         let has_agreed = |peer: &&PeerSync| {
-            is_since_start(peer.confirmed_ms_ago, ROUNDING) || is_since_start(peer.agreed_ms_ago, REPORT_DELAY)
+            is_since_start(peer.confirmed_ms_ago, ROUNDING, waited)
+                || is_since_start(peer.agreed_ms_ago, REPORT_DELAY, waited)
         };
         let confirmed = self.confirmed.entry(view.id.clone()).or_default();
         confirmed.extend(view.peers.iter().filter(has_agreed).map(|peer| peer.id.clone()));
+
         let open = view.peers.iter().filter(|peer| view.connects && !peer.down && !confirmed.contains(&peer.id));
         self.wanted = open.take(SyncQuery::CONNECT_MAX).map(|peer| peer.id.clone()).collect();
         confirmed
@@ -226,43 +279,58 @@ fn live_servers(view: &SyncStatus) -> usize {
     1 + view.peers.iter().filter(|peer| !peer.down).count()
 }
 
+/// Whether the server is in a large cluster, and runs a release that cannot connect to other members on request.
 fn compares_only_neighbours(view: &SyncStatus) -> bool {
     !view.connects && live_servers(view) > MESH_SERVERS_MAX && view.peers.iter().any(|peer| peer.connected)
 }
 
 fn peers_pending(args: &WaitArgs, view: &SyncStatus, confirmed: &BTreeSet<String>) -> Option<String> {
-    let (live, excuses_unconnected) = (live_servers(view), compares_only_neighbours(view));
-    let problem = |peer: &PeerSync| {
-        let problem = match peer {
-            PeerSync { down: true, .. } => args.all.then_some("is down"),
-            _ if confirmed.contains(&peer.id) => None,
-            PeerSync { connected: false, .. } => (!excuses_unconnected).then_some("is not connected"),
-            _ => Some("has not confirmed the same data"),
+    let excuses_unconnected = compares_only_neighbours(view);
+    let mut problems: Vec<String> = Vec::new();
+    for peer in &view.peers {
+        let problem = if peer.down {
+            args.all.then_some("is down")
+        } else if confirmed.contains(&peer.id) {
+            None
+        } else if peer.connected {
+            Some("has not confirmed the same data")
+        } else {
+            (!excuses_unconnected).then_some("is not connected")
         };
-        Some(format!("{} {}", peer.name, problem?))
-    };
-    let mut problems: Vec<String> = view.peers.iter().filter_map(problem).collect();
+        if let Some(problem) = problem {
+            problems.push(format!("{} {problem}", peer.name));
+        }
+    }
+
     // A new server knows no peers until it has joined.
     let wanted = args.servers.unwrap_or(if view.clustered { 2 } else { 1 });
+    let live = live_servers(view);
     if live < wanted {
         problems.push(format!("{live} of {wanted} servers alive (see --servers)"));
     }
-    if let Some(progress) = view.catch_up.as_ref().filter(|_| !problems.is_empty()) {
+    if problems.is_empty() {
+        return None;
+    }
+
+    if let Some(progress) = &view.catch_up {
         problems.insert(0, format!("catching up ({progress})"));
     }
-    (!problems.is_empty()).then(|| problems.join(", "))
+    Some(problems.join(", "))
 }
 
-/// A server compares only its own scopes, and only with the peers that have confirmed.
-fn ensure_covered(views: &[(Received<SyncStatus>, BTreeSet<String>)]) -> Result<(), CliError> {
+/// Fails unless all data of every member was compared. A server compares only its own scopes, and only with the peers
+/// that have confirmed.
+fn ensure_covered(servers: &[ServerProgress]) -> Result<(), CliError> {
     let mut covered = BTreeSet::new();
-    for (view, confirmed) in views {
+    for ServerProgress { view, confirmed } in servers {
+        // The only server of a zone has no peer with which to compare that zone's documents.
         let is_alone = |peer: &PeerSync| view.peers.iter().filter(|other| other.zone == peer.zone).count() == 1;
         let compared =
             view.peers.iter().filter(|peer| confirmed.contains(&peer.id) && (peer.zone == view.zone || is_alone(peer)));
         covered.extend(compared.map(|peer| &peer.id).chain([&view.id]));
     }
-    match views.iter().flat_map(|(view, _)| &view.peers).find(|peer| !covered.contains(&peer.id)) {
+
+    match servers.iter().flat_map(|server| &server.view.peers).find(|peer| !covered.contains(&peer.id)) {
         Some(PeerSync { name, zone, .. }) => Err(CliError::Usage(printable(&format!(
             "cannot compare all data of {name} in zone {zone} from here: add its URL to --server"
         )))),

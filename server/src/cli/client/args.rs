@@ -10,7 +10,7 @@ use knot_node::tls::CERT_FILE;
 use super::error::ClientError;
 use crate::cli::connect::{Endpoint, LocalRouting};
 use crate::cli::local::Local;
-use crate::cli::sessions::{LastLogin, saved_session};
+use crate::cli::sessions::{LastLogin, path_variable, saved_session};
 
 /// Connection options.
 #[derive(Args, Clone, Debug, Default)]
@@ -56,6 +56,7 @@ impl ClientArgs {
                 endpoint.own_certificate = local.certificate.clone();
             }
         }
+
         let mut trusted: Vec<PathBuf> = self.cacert.iter().cloned().collect();
         let own = local.data_dir.join(CERT_FILE);
         if endpoints.iter().any(|endpoint| endpoint.tls) && own.is_file() {
@@ -68,25 +69,21 @@ impl ClientArgs {
     /// option, no leaf or data folder on this machine, and no session at the local address.
     pub(in crate::cli) fn or_last_login(&self) -> Self {
         let given = self.given();
-        let is_chosen = given.server.is_some()
-            || given.token.is_some()
-            || given.data_dir.is_some()
-            || given.config.is_some()
-            || ["KNOT_CONFIG", "KNOT_DATA_DIR"]
-                .iter()
-                .any(|name| std::env::var_os(name).is_some_and(|text| !text.is_empty()));
-        let is_unused = |local: Local| {
-            let is_absent = |file: &&str| matches!(local.data_dir.join(file).try_exists(), Ok(false));
-            !local.is_leaf
-                && [NODE_KEY_FILE, ADMIN_TOKEN_FILE].iter().all(is_absent)
-                && saved_session(&local.url).is_none()
-        };
-        match LastLogin::read().filter(|_| !is_chosen && Local::of(&given).is_ok_and(is_unused)) {
-            Some(last) => {
-                Self { server: Some(last.urls.join(",")), cacert: given.cacert.clone().or(last.cacert), ..given }
-            }
-            None => given,
+        let Some(last) = LastLogin::read() else { return given };
+        if given.selects_server() || !Local::from_args(&given).is_ok_and(|local| is_unused(&local)) {
+            return given;
         }
+        Self { server: Some(last.urls.join(",")), cacert: given.cacert.clone().or(last.cacert), ..given }
+    }
+
+    /// Whether an option or a variable shows which server the user means.
+    fn selects_server(&self) -> bool {
+        self.server.is_some()
+            || self.token.is_some()
+            || self.data_dir.is_some()
+            || self.config.is_some()
+            || path_variable("KNOT_CONFIG").is_some()
+            || path_variable("KNOT_DATA_DIR").is_some()
     }
 
     /// Treats empty variables as unset.
@@ -101,6 +98,13 @@ impl ClientArgs {
     }
 }
 
+/// Whether this machine has no leaf, no data folder, and no session at the local address.
+fn is_unused(local: &Local) -> bool {
+    let is_absent = |file: &str| matches!(local.data_dir.join(file).try_exists(), Ok(false));
+    !local.is_leaf && is_absent(NODE_KEY_FILE) && is_absent(ADMIN_TOKEN_FILE) && saved_session(&local.url).is_none()
+}
+
+/// Unlike clap's own parser of paths, this accepts an empty variable.
 fn path_or_nothing() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(PathBuf::from)
 }

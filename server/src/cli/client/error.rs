@@ -125,25 +125,20 @@ impl ClientError {
             Self::Refused { hint, .. } => hint.clone(),
             Self::Proxy { .. } => Some(PROXY_HINT.to_owned()),
             Self::Unreachable { source, .. } if is_through_proxy(source) => Some(PROXY_HINT.to_owned()),
-            Self::Unreachable { url, .. } if LastLogin::read().is_some_and(|last| last.urls.contains(url)) => {
-                Some("this is the server of your latest `knot login`: check it, or name another with --server".to_owned())
-            }
-            Self::Unreachable { source, .. } => Some(why_unreachable(source).to_owned()),
-            Self::Untrusted { source, .. } => Some(
-                match source.get_ref().and_then(|inner| inner.downcast_ref()) {
-                    Some(rustls::Error::InvalidCertificate(
-                        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-                    )) => "use a host name that the certificate covers, or set `url` on the server and remove its certificate",
-                    _ => "pass the server's certificate with --cacert <data_dir>/cert.pem",
-                }
-                .to_owned(),
+            Self::Unreachable { url, .. } if LastLogin::read().is_some_and(|last| last.urls.contains(url)) => Some(
+                "this is the server of your latest `knot login`: check it, or name another with --server".to_owned(),
             ),
+            Self::Unreachable { source, .. } => Some(unreachable_hint(source).to_owned()),
+            Self::Untrusted { source, .. } => Some(certificate_hint(source).to_owned()),
             Self::WrongScheme { url } => Some(match url.split_once("://") {
                 Some(("https", rest)) => format!("the server may not use TLS: try http://{rest}"),
                 Some((_, rest)) => format!("the server may require TLS: try https://{rest}"),
                 None => return None,
             }),
-            Self::Unanswered { .. } => Some("the write may have been applied, so it was not sent to another server; check before you retry".to_owned()),
+            Self::Unanswered { .. } => Some(
+                "the write may have been applied, so it was not sent to another server; check before you retry"
+                    .to_owned(),
+            ),
             Self::BadUrl(_)
             | Self::SeveralServers
             | Self::Malformed { .. }
@@ -155,11 +150,13 @@ impl ClientError {
     }
 }
 
+/// Converts an error of the client library into the CLI's, which has an exit code and a hint.
 pub(in crate::cli) fn translate(error: knot_client::Error) -> ClientError {
     use knot_client::Error;
     match error {
         Error::InvalidUrl(url) => ClientError::BadUrl(url),
         Error::InvalidPart(part) => ClientError::Unsendable(part),
+        // `LocalRouting` fails with a `ClientError`, which the library hands back in a box.
         Error::Routing { url, source, .. } => match source.downcast() {
             Ok(ours) => *ours,
             Err(other) => ClientError::Unreachable { url: url.to_string(), source: io::Error::other(other) },
@@ -186,13 +183,24 @@ fn refused(ErrorResponse { url, status, body, .. }: &ErrorResponse) -> ClientErr
     if body.auth == Some(AuthFailure::CodeRequired) {
         return ClientError::NeedsCode;
     }
-    let hint = match body.urls.as_deref() {
-        _ if *status != StatusCode::MISDIRECTED_REQUEST => Some(body.hint.clone()).filter(|hint| !hint.is_empty()),
-        None => None,
-        Some([]) => Some("no live server is known in that zone: see `knot cluster members`".to_owned()),
-        Some(urls) => Some(format!("ask a server inside the zone with --server: {}", urls.join(" "))),
+
+    let hint = if *status == StatusCode::MISDIRECTED_REQUEST {
+        body.urls.as_deref().map(other_zone_hint)
+    } else if body.hint.is_empty() {
+        None
+    } else {
+        Some(body.hint.clone())
     };
     ClientError::Refused { status: *status, error: printable(&body.error), hint: hint.as_deref().map(printable) }
+}
+
+/// `urls` are the servers of the zone that holds the requested documents.
+fn other_zone_hint(urls: &[String]) -> String {
+    if urls.is_empty() {
+        "no live server is known in that zone: see `knot cluster members`".to_owned()
+    } else {
+        format!("ask a server inside the zone with --server: {}", urls.join(" "))
+    }
 }
 
 /// Marks an I/O error that concerns the proxy.
@@ -204,7 +212,16 @@ fn is_through_proxy(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<ProxyFailure>())
 }
 
-fn why_unreachable(error: &io::Error) -> &'static str {
+fn certificate_hint(error: &io::Error) -> &'static str {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+        )) => "use a host name that the certificate covers, or set `url` on the server and remove its certificate",
+        _ => "pass the server's certificate with --cacert <data_dir>/cert.pem",
+    }
+}
+
+fn unreachable_hint(error: &io::Error) -> &'static str {
     let kind = error.kind();
     let has_closed = [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset, io::ErrorKind::BrokenPipe];
     if kind == io::ErrorKind::TimedOut {

@@ -53,7 +53,7 @@ pub struct Reply {
     pub status: StatusCode,
     /// The document's etag, without quotes.
     pub etag: Option<String>,
-    /// Null if empty.
+    /// The parsed body, or null if it is empty.
     pub body: Value,
 }
 

@@ -7,7 +7,7 @@ use knot_api::build;
 use knot_api::cluster::{ForceLeaveRequest, MemberList, MemberOutcome, MemberStatus, MissingMember};
 use serde_json::json;
 
-use super::sentence;
+use super::describe_outcome;
 use crate::cli::client::{Client, ClientArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::{is_confirmed, print, printable};
@@ -49,11 +49,13 @@ pub(super) async fn run(args: ForceLeaveArgs) -> Result<(), CliError> {
     if stdin().is_terminal() && !args.close_zone {
         ask_if_last(&client, &args).await?;
     }
-    let (name, id) = (args.name, args.id);
-    let answer = remove(&client, &build!(ForceLeaveRequest { name, id, force: args.force })).await?;
-    answer.print_or(&args.client, format_args!("{}", sentence(&answer)))
+
+    let request = build!(ForceLeaveRequest { name: args.name, id: args.id, force: args.force });
+    let answer = remove(&client, &request).await?;
+    answer.print_or(&args.client, format_args!("{}", describe_outcome(&answer)))
 }
 
+/// Asks before the last server of a zone is removed, because only a zone's servers hold its documents.
 async fn ask_if_last(client: &Client, args: &ForceLeaveArgs) -> Result<(), CliError> {
     let members = get::<MemberList>(client, "/api/cluster").await?;
     let is_meant =
@@ -61,41 +63,48 @@ async fn ask_if_last(client: &Client, args: &ForceLeaveArgs) -> Result<(), CliEr
     let Some(last) = members.missing.iter().flatten().filter(is_meant).find(|server| server.last_of_zone) else {
         return Ok(());
     };
-    let (name, zone) = (printable(&last.name), printable(&last.zone));
-    match is_confirmed(&format!("No live server is known to hold the documents of zone {zone}. Remove {name}?")) {
-        true => Ok(()),
-        false => Err(CliError::NotSo(format!("{name} stays a member"))),
+
+    let name = printable(&last.name);
+    let zone = printable(&last.zone);
+    if !is_confirmed(&format!("No live server is known to hold the documents of zone {zone}. Remove {name}?")) {
+        return Err(CliError::NotSo(format!("{name} stays a member")));
     }
+    Ok(())
 }
 
+/// Removes all failed members. Without `--close-zone`, it keeps the last servers of zones, and then fails.
 async fn remove_failed(client: &Client, args: &ForceLeaveArgs) -> Result<(), CliError> {
     let members = get::<MemberList>(client, "/api/cluster").await?;
     if members.missing.is_none() && members.data.iter().any(|member| member.status == MemberStatus::Failed) {
         return Err(CliError::Usage(format!("{} runs an earlier release: ask an upgraded server", client.url())));
     }
+
     let failed = members.missing.iter().flatten().filter(|server| server.state == MemberStatus::Failed);
-    let (gone, kept): (Vec<_>, Vec<_>) = failed.partition(|server| args.close_zone || !server.last_of_zone);
+    let (removable, kept): (Vec<_>, Vec<_>) = failed.partition(|server| args.close_zone || !server.last_of_zone);
     let mut removed = Vec::new();
-    for server in gone {
+    for server in removable {
         let answer = remove(client, &build!(ForceLeaveRequest { id: Some(server.id.clone()) })).await?;
         if !args.client.json {
-            print(sentence(&answer))?;
+            print(describe_outcome(&answer))?;
         }
         removed.push(answer.json().clone());
     }
+
     if args.client.json {
         print(json!({"removed": removed, "kept": kept}))?;
     } else if removed.is_empty() && kept.is_empty() {
         print("no member has failed")?;
     }
-    let kept: Vec<String> = kept.iter().map(|it| printable(&format!("{} of zone {}", it.name, it.zone))).collect();
-    match kept.is_empty() {
-        true => Ok(()),
-        false => Err(CliError::NotSo(format!(
-            "kept {}: no live server is known to hold the documents of their zones; ask a server of such a zone, or give the documents up with --close-zone",
-            kept.join(", ")
-        ))),
+    if kept.is_empty() {
+        return Ok(());
     }
+
+    let kept: Vec<String> =
+        kept.iter().map(|server| printable(&format!("{} of zone {}", server.name, server.zone))).collect();
+    Err(CliError::NotSo(format!(
+        "kept {}: no live server is known to hold the documents of their zones; ask a server of such a zone, or give the documents up with --close-zone",
+        kept.join(", ")
+    )))
 }
 
 async fn remove(client: &Client, request: &ForceLeaveRequest) -> Result<Received<MemberOutcome>, CliError> {

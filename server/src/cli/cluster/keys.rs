@@ -9,7 +9,7 @@ use knot_api::cluster::MemberList;
 use knot_api::status::{ReloadOutcome, ServerStatus};
 use serde_json::{Value, json};
 
-use crate::cli::client::{Ask, Client, ClientArgs};
+use crate::cli::client::{Ask, Client, ClientArgs, ClientError};
 use crate::cli::error::CliError;
 use crate::cli::output::{or_dash, print, print_table, table};
 use crate::cli::typed::{get, receive};
@@ -89,43 +89,46 @@ fn read_key() -> Result<String, CliError> {
     Ok(key.trim().to_owned())
 }
 
-/// Peer names by key id.
-async fn in_use(client: &Client) -> Result<BTreeMap<String, Vec<String>>, CliError> {
+/// Returns the names of the peers that use each key, by the key's id.
+async fn peers_by_key(client: &Client) -> Result<BTreeMap<String, Vec<String>>, CliError> {
     let members = get::<MemberList>(client, "/api/cluster").await?;
-    let mut users: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut peers: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for member in &members.data {
         if let Some(key) = &member.key {
-            users.entry(key.clone()).or_default().push(or_dash(member.name.as_deref()));
+            peers.entry(key.clone()).or_default().push(or_dash(member.name.as_deref()));
         }
     }
-    Ok(users)
+    Ok(peers)
 }
 
 async fn list(args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
     let status = get::<ServerStatus>(&client, "/api/cluster/status").await?;
-    let users = in_use(&client).await?;
+    let peers = peers_by_key(&client).await?;
     let held = status.keys.iter().map(String::as_str);
-    let users_of = |id: &str| users.get(id).cloned().unwrap_or_default();
+    let peers_of = |id: &str| peers.get(id).cloned().unwrap_or_default();
     if args.json {
-        let rows: Vec<Value> = held.map(|id| json!({"id": id, "in_use_with": users_of(id)})).collect();
+        let rows: Vec<Value> = held.map(|id| json!({"id": id, "in_use_with": peers_of(id)})).collect();
         return print(json!({ "data": rows }));
     }
+
     let mut shown = table(&["KEY", "", "IN USE WITH"]);
     for (at, id) in held.enumerate() {
-        let users = users_of(id).join(", ");
-        let users = if users.is_empty() { "-".to_owned() } else { users };
-        shown.add_row([id, if at == 0 { "primary" } else { "secondary" }, &users]);
+        let peers = peers_of(id).join(", ");
+        let peers = if peers.is_empty() { "-".to_owned() } else { peers };
+        shown.add_row([id, if at == 0 { "primary" } else { "secondary" }, &peers]);
     }
     print_table(shown)
 }
 
+/// Fails if a peer still uses the key, and names the missing step of the rotation.
 async fn ensure_unused(args: &ClientArgs, id: &str) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
-    let users = in_use(&client).await?;
-    let Some(users) = users.get(id) else { return Ok(()) };
+    let peers = peers_by_key(&client).await?;
+    let Some(peers) = peers.get(id) else { return Ok(()) };
+
     let status = get::<ServerStatus>(&client, "/api/cluster/status").await?;
-    let names = users.join(", ");
+    let names = peers.join(", ");
     let advice = match &status.keys[..] {
         [first, ..] if first != id => format!(
             "{first} is primary here but not on those servers; run `knot cluster keys promote {first}` there, and restart servers of an earlier release. --force closes these streams"
@@ -136,32 +139,38 @@ async fn ensure_unused(args: &ClientArgs, id: &str) -> Result<(), CliError> {
     Err(CliError::Usage(format!("key {id} is still in use by {names}: {advice}")))
 }
 
+/// Edits the keys in the local configuration, and reloads the server. `new` is a generated key to print.
 async fn change(args: &ClientArgs, change: KeyChange, new: Option<String>) -> Result<(), CliError> {
     args.ensure_one_server()?;
-    // Holds the lock until the reload is verified.
+    // `changed` holds the lock until the reload is verified.
     let changed = change_keys(args.config.as_deref(), &change)?;
-    let wanted: Vec<String> = changed.keys.iter().map(|key| key.id().to_string()).collect();
-    let reloaded = async {
-        let client = Client::from_args(args)?;
-        let answer = receive::<ReloadOutcome>(&client, Ask::new(Method::POST, "/api/reload".to_owned())).await?;
-        if answer.keys == wanted {
-            Ok(())
-        } else {
-            let what = format!(
-                "it has the keys {} after reloading, so it reads a different configuration file",
-                answer.keys.join(", ")
-            );
-            Err(client.malformed(what))
-        }
-    };
-    let reloaded = reloaded.await;
+    let reloaded = reload(args, &changed.keys).await;
+
     // Print the key even if the reload failed: it is already in the file.
     show(args, &changed.keys, new)?;
     reloaded.map_err(|source| CliError::Untold { path: changed.path, source: Box::new(source) })
 }
 
+/// Makes the server reload its configuration, and verifies that it then has `keys`.
+async fn reload(args: &ClientArgs, keys: &KeyRing) -> Result<(), ClientError> {
+    let client = Client::from_args(args)?;
+    let answer = receive::<ReloadOutcome>(&client, Ask::new(Method::POST, "/api/reload".to_owned())).await?;
+    if answer.keys == key_ids(keys) {
+        return Ok(());
+    }
+
+    Err(client.malformed(format!(
+        "it has the keys {} after reloading, so it reads a different configuration file",
+        answer.keys.join(", ")
+    )))
+}
+
+fn key_ids(keys: &KeyRing) -> Vec<String> {
+    keys.iter().map(|key| key.id().to_string()).collect()
+}
+
 fn show(args: &ClientArgs, keys: &KeyRing, new: Option<String>) -> Result<(), CliError> {
-    let ids: Vec<String> = keys.iter().map(|key| key.id().to_string()).collect();
+    let ids = key_ids(keys);
     if args.json {
         return print(json!({"keys": ids, "new": new}));
     }

@@ -1,4 +1,6 @@
 //! `knot cluster quarantine`.
+//!
+//! A server *quarantines* a change that fails validation: it stores and replicates the change, but does not apply it.
 
 use clap::Subcommand;
 use hyper::Method;
@@ -11,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::cli::client::{Client, ClientArgs};
 use crate::cli::error::CliError;
-use crate::cli::output::{number, or_dash, print, print_table, printable, shortened, table};
+use crate::cli::output::{abbreviated, number, or_dash, print, print_table, printable, table};
 use crate::cli::typed::{Received, get, send};
 
 /// Quarantine operations.
@@ -91,15 +93,12 @@ async fn fetch(args: &ClientArgs) -> Result<Received<QuarantineList<Received<Qua
     Ok(get(&Client::from_args(args)?, "/api/cluster/quarantine").await?)
 }
 
-fn abbreviated(hash: &str) -> String {
-    shortened(&printable(hash), 12)
-}
-
 async fn list(args: &ClientArgs) -> Result<(), CliError> {
     let quarantine = fetch(args).await?;
     if args.json {
         return print(quarantine.json());
     }
+
     let mut shown = table(&["HASH", "DOCUMENT", "BY", "TIME", "BYTES", "WHY"]);
     for change in &quarantine.data {
         shown.add_row(vec![
@@ -112,6 +111,7 @@ async fn list(args: &ClientArgs) -> Result<(), CliError> {
         ]);
     }
     print_table(shown)?;
+
     let unlisted = quarantine.total.saturating_sub(quarantine.data.len() as u64);
     if unlisted > 0 { print(format_args!("and {unlisted} more")) } else { Ok(()) }
 }
@@ -126,6 +126,7 @@ async fn show(hash: &str, args: &ClientArgs) -> Result<(), CliError> {
             "no change in quarantine has a hash that begins with {hash}; see `knot cluster quarantine list`"
         )));
     }
+
     if args.json {
         let found: Vec<&Value> = found.into_iter().map(Received::json).collect();
         return print(json!({ "data": found }));
@@ -134,25 +135,30 @@ async fn show(hash: &str, args: &ClientArgs) -> Result<(), CliError> {
         if at > 0 {
             print("")?;
         }
-        let rows = [
-            ["time", &rfc3339(Wall(change.time))],
-            ["hash", &change.hash],
-            ["document", &change.document],
-            ["quarantine", &or_dash(change.quarantine.as_deref())],
-            ["by", &or_dash(change.by.as_deref())],
-            ["node", &change.node],
-            ["actor", &change.actor],
-            ["seq", &change.seq.to_string()],
-            ["kind", &change.kind],
-            ["bytes", &change.bytes.to_string()],
-        ];
-        let mut shown = table(&[]);
-        shown.add_rows(rows.map(|row| row.map(printable)));
-        print_table(shown)?;
+        print_change(change)?;
     }
     Ok(())
 }
 
+fn print_change(change: &QuarantinedChange) -> Result<(), CliError> {
+    let rows = [
+        ["time", &rfc3339(Wall(change.time))],
+        ["hash", &change.hash],
+        ["document", &change.document],
+        ["quarantine", &or_dash(change.quarantine.as_deref())],
+        ["by", &or_dash(change.by.as_deref())],
+        ["node", &change.node],
+        ["actor", &change.actor],
+        ["seq", &change.seq.to_string()],
+        ["kind", &change.kind],
+        ["bytes", &change.bytes.to_string()],
+    ];
+    let mut shown = table(&[]);
+    shown.add_rows(rows.map(|row| row.map(printable)));
+    print_table(shown)
+}
+
+/// Sends a release or a drop. `change` may still have the dots with which the list abbreviates hashes.
 async fn review<T: DeserializeOwned>(
     path: &str,
     document: String,
@@ -171,6 +177,7 @@ async fn release(document: String, change: Option<String>, args: &ClientArgs) ->
     if answer.data.is_empty() {
         return print(format_args!("{} has no change in quarantine", printable(&answer.document)));
     }
+
     let mut shown = table(&["HASH", "OUTCOME"]);
     for change in &answer.data {
         let outcome = match &change.quarantine {
@@ -184,7 +191,8 @@ async fn release(document: String, change: Option<String>, args: &ClientArgs) ->
 
 async fn drop_change(document: String, change: String, args: &ClientArgs) -> Result<(), CliError> {
     let answer = review::<DropOutcome>("/api/cluster/quarantine/drop", document, Some(change), args).await?;
-    let (hash, document) = (printable(&answer.hash), printable(&answer.document));
+    let hash = printable(&answer.hash);
+    let document = printable(&answer.document);
     answer.print_or(
         args,
         format_args!("{hash} of {document} is dropped here; other servers list it until it is dropped there too"),

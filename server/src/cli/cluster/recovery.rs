@@ -1,4 +1,7 @@
 //! `knot cluster unplaced` and `knot cluster damaged`.
+//!
+//! Each server keeps numbered lists of *entries* that need an operator's decision. `knot leaf refused` shares this
+//! code.
 
 use std::time::Duration;
 
@@ -87,7 +90,9 @@ The server fetches a damaged document from its peers. If it is lost, put it agai
 impl ConfirmedSelection {
     /// Fails without `--yes`.
     pub(in crate::cli) fn into_selection(self) -> Result<Selection, CliError> {
-        ensure_confirmed(self.yes)?;
+        if !self.yes {
+            return Err(CliError::Usage("dismissing cannot be undone: add --yes to confirm".to_owned()));
+        }
         Ok(self.selection)
     }
 }
@@ -104,7 +109,8 @@ impl EntryList {
 
 impl Selection {
     pub(in crate::cli) async fn apply(&self, client: &Client, list: EntryList) -> Result<(), CliError> {
-        let (path, args) = (list.path(), &self.client);
+        let path = list.path();
+        let args = &self.client;
         if self.all {
             return resolve_all("applied", Ask::new(Method::POST, format!("{path}/apply")), client, args).await;
         }
@@ -116,7 +122,8 @@ impl Selection {
     }
 
     pub(in crate::cli) async fn dismiss(&self, client: &Client, list: EntryList) -> Result<(), CliError> {
-        let (path, args) = (list.path(), &self.client);
+        let path = list.path();
+        let args = &self.client;
         if self.all {
             return resolve_all("dismissed", Ask::new(Method::DELETE, path.to_owned()), client, args).await;
         }
@@ -155,22 +162,29 @@ pub(super) async fn damaged(command: DamagedCommand) -> Result<(), CliError> {
         DamagedCommand::List(client) => {
             list("damaged", ["NUMBER", "DOCUMENT", "STATE", "CHANGES", "KIND"], damaged_row, &client).await
         }
-        DamagedCommand::Dismiss(args) => {
-            let mut selection = args.into_selection()?;
-            let client = Client::for_one_server(&selection.client)?;
-            if std::mem::take(&mut selection.all) {
-                let mut entries = all_entries::<DamagedEntry>(&client, "damaged").await?;
-                // Each of these takes the entries of its doubtful documents with it.
-                selection.numbers = entries.iter().filter(|it| it.kind == "lost_commits").map(|it| it.number).collect();
-                if !selection.numbers.is_empty() {
-                    selection.dismiss(&client, EntryList::Damaged).await?;
-                    entries = all_entries(&client, "damaged").await?;
-                }
-                selection.numbers = entries.iter().map(|entry| entry.number).collect();
-            }
-            selection.dismiss(&client, EntryList::Damaged).await
-        }
+        DamagedCommand::Dismiss(args) => dismiss_damaged(args.into_selection()?).await,
     }
+}
+
+async fn dismiss_damaged(mut selection: Selection) -> Result<(), CliError> {
+    let client = Client::for_one_server(&selection.client)?;
+    if !selection.all {
+        return selection.dismiss(&client, EntryList::Damaged).await;
+    }
+
+    // For this list, `--all` dismisses each entry by its number.
+    selection.all = false;
+    let mut entries = all_entries::<DamagedEntry>(&client, "damaged").await?;
+
+    // Lost commits go first, because each takes the entries of its doubtful documents with it.
+    selection.numbers = entries.iter().filter(|entry| entry.kind == "lost_commits").map(|entry| entry.number).collect();
+    if !selection.numbers.is_empty() {
+        selection.dismiss(&client, EntryList::Damaged).await?;
+        entries = all_entries(&client, "damaged").await?;
+    }
+
+    selection.numbers = entries.iter().map(|entry| entry.number).collect();
+    selection.dismiss(&client, EntryList::Damaged).await
 }
 
 async fn list<T: DeserializeOwned + Clone + Default, const N: usize>(
@@ -187,16 +201,19 @@ async fn list<T: DeserializeOwned + Clone + Default, const N: usize>(
     if entries.is_empty() {
         return print(format_args!("nothing is {name} on this server"));
     }
+
     let mut shown = table(&header);
     shown.add_rows(entries.iter().map(|entry| row(entry)));
     print_table(shown)
 }
 
+/// Reads all pages of the list with this name.
 async fn all_entries<T: DeserializeOwned + Clone + Default>(
     client: &Client,
     name: &str,
 ) -> Result<Vec<Received<T>>, CliError> {
-    let (mut entries, mut next) = (Vec::new(), Some(0));
+    let mut entries = Vec::new();
+    let mut next = Some(0);
     while let Some(after) = next {
         let page = get::<EntryPage<Received<T>>>(client, &format!("/api/cluster/{name}?after={after}")).await?;
         entries.extend_from_slice(&page.data);
@@ -217,8 +234,8 @@ fn unplaced_row(entry: &UnplacedEntry) -> [String; 5] {
 
 fn damaged_row(entry: &DamagedEntry) -> [String; 5] {
     let kind = if entry.kind.is_empty() { "damaged".to_owned() } else { printable(&entry.kind).replace('_', " ") };
-    let (number, document) = (entry.number.to_string(), or_dash(entry.document.as_deref()));
-    [number, document, printable(&entry.state), entry.changes.to_string(), kind]
+    let document = or_dash(entry.document.as_deref());
+    [entry.number.to_string(), document, printable(&entry.state), entry.changes.to_string(), kind]
 }
 
 async fn show(number: u64, args: &ClientArgs) -> Result<(), CliError> {
@@ -236,22 +253,20 @@ async fn show(number: u64, args: &ClientArgs) -> Result<(), CliError> {
     }
 }
 
-fn ensure_confirmed(yes: bool) -> Result<(), CliError> {
-    if yes { Ok(()) } else { Err(CliError::Usage("dismissing cannot be undone: add --yes to confirm".to_owned())) }
-}
-
-async fn resolve_one(did: &str, number: u64, ask: Ask, client: &Client, args: &ClientArgs) -> Result<(), CliError> {
+/// Sends a request that applies or dismisses one entry. `verb` says which in the output.
+async fn resolve_one(verb: &str, number: u64, ask: Ask, client: &Client, args: &ClientArgs) -> Result<(), CliError> {
     let answer = receive::<ResolvedEntry>(client, ask).await?;
     let document = answer.document.as_deref().map(|name| format!(": {}", printable(name))).unwrap_or_default();
-    answer.print_or(args, format_args!("{did} {number}{document}"))
+    answer.print_or(args, format_args!("{verb} {number}{document}"))
 }
 
-async fn resolve_all(did: &str, ask: Ask, client: &Client, args: &ClientArgs) -> Result<(), CliError> {
+/// Sends a request that applies or dismisses all entries. Fails if the server has skipped any.
+async fn resolve_all(verb: &str, ask: Ask, client: &Client, args: &ClientArgs) -> Result<(), CliError> {
     let answer = receive::<ResolvedEntries>(client, ask.waiting(ALL_TIMEOUT)).await?;
     for entry in &answer.errors {
         eprintln!("skipped {}: {}: {}", entry.number, printable(&entry.document), printable(&entry.error));
     }
-    answer.print_or(args, format_args!("{} {did}", answer.resolved))?;
+    answer.print_or(args, format_args!("{} {verb}", answer.resolved))?;
     match answer.skipped {
         0 => Ok(()),
         skipped => Err(CliError::NotSo(format!("{skipped} skipped and still listed"))),

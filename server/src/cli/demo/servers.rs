@@ -1,6 +1,7 @@
 //! The demo's processes and their folders.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -34,6 +35,7 @@ pub(super) struct Server {
     exit_reported: bool,
 }
 
+/// The servers of a demo, and the lock on their folder. Dropping it kills them.
 #[derive(Debug)]
 pub(super) struct Demo {
     pub(super) dir: PathBuf,
@@ -42,7 +44,7 @@ pub(super) struct Demo {
 }
 
 impl Demo {
-    /// Reuses existing data and keys.
+    /// Picks free ports, and writes each server's configuration. It reuses the data and keys that `dir` has.
     pub(super) fn prepare(dir: Option<&Path>, nodes: usize) -> io::Result<Self> {
         let dir = match dir {
             Some(dir) => {
@@ -53,10 +55,12 @@ impl Demo {
         };
         let dir = dir.canonicalize()?;
         let lock = lock(&dir)?;
-        let key = key(&dir)?;
-        let http = free_ports(HTTP_PORT, nodes)?;
-        let cluster = free_ports(CLUSTER_PORT, nodes)?;
+
+        let key = load_or_create_key(&dir)?;
+        let http = free_ports(HTTP_PORT..CLUSTER_PORT, nodes)?;
+        let cluster = free_ports(CLUSTER_PORT..CLUSTER_PORT + PORTS_TRIED, nodes)?;
         let peers: Vec<String> = cluster.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+
         let mut servers: Vec<Server> = Vec::new();
         for (at, ((http, cluster), zone)) in http.iter().zip(&cluster).zip(ZONES.iter().cycle()).enumerate() {
             let name = format!("knot{}", at + 1);
@@ -71,13 +75,8 @@ impl Demo {
             );
             private_folder(&data_dir)?;
             write_private(&folder.join(FILE_NAME), config.as_bytes())?;
-            let token = match servers.first() {
-                Some(first) => {
-                    write_private(&data_dir.join(ADMIN_TOKEN_FILE), first.token.as_bytes())?;
-                    first.token.clone()
-                }
-                None => admin_token(&data_dir).map_err(io::Error::other)?,
-            };
+
+            let token = install_admin_token(&data_dir, servers.first())?;
             let url = format!("http://127.0.0.1:{http}");
             servers.push(Server { name, zone, url, token, data_dir, folder, process: None, exit_reported: false });
         }
@@ -90,11 +89,14 @@ impl Demo {
             let log = fs::File::create(server.folder.join("log"))?;
             let mut command = Command::new(&knot);
             command.arg("server").arg("--config").arg(server.config());
+
+            // The user's variables would override the demo's configuration.
             for (name, _) in std::env::vars_os() {
                 if name.to_string_lossy().starts_with("KNOT_") {
                     command.env_remove(name);
                 }
             }
+
             command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
             // Keeps Ctrl-C from reaching the servers directly.
             std::os::unix::process::CommandExt::process_group(&mut command, 0);
@@ -104,9 +106,9 @@ impl Demo {
     }
 
     /// Fails if a server has exited.
-    pub(super) fn check(&mut self) -> Result<(), String> {
+    pub(super) fn ensure_running(&mut self) -> Result<(), String> {
         for server in &mut self.servers {
-            if let Some(status) = server.ended() {
+            if let Some(status) = server.exit_status() {
                 let log = fs::read_to_string(server.folder.join("log")).unwrap_or_default();
                 // Configuration errors span several lines.
                 let why = log.rfind("error: ").map_or("", |at| log[at..].trim_end());
@@ -116,26 +118,29 @@ impl Demo {
         Ok(())
     }
 
-    /// Reports each exit once.
-    pub(super) fn gone(&mut self) -> Vec<String> {
+    /// Returns a message for each server that has exited since the previous call.
+    pub(super) fn take_exit_messages(&mut self) -> Vec<String> {
         let mut messages = Vec::new();
         for server in &mut self.servers {
-            let Some(status) = server.ended() else { continue };
-            if !std::mem::replace(&mut server.exit_reported, true) {
-                let (name, config) = (&server.name, shell_quote(&server.config()));
+            let Some(status) = server.exit_status() else { continue };
+            if !server.exit_reported {
+                server.exit_reported = true;
+                let name = &server.name;
+                let config = shell_quote(&server.config());
                 messages.push(format!("{name} exited ({status}); restart it with: knot server --config {config}"));
             }
         }
         messages
     }
 
-    /// SIGTERM, then SIGKILL after the timeout.
+    /// Sends SIGTERM to the servers, and kills those that outlast the timeout.
     pub(super) async fn stop(&mut self) {
         for server in &mut self.servers {
             server.terminate();
         }
+
         let deadline = Instant::now() + STOP_TIMEOUT;
-        while Instant::now() < deadline && self.servers.iter_mut().any(|server| server.ended().is_none()) {
+        while Instant::now() < deadline && self.servers.iter_mut().any(|server| server.exit_status().is_none()) {
             tokio::time::sleep(STOP_POLL).await;
         }
         for server in &mut self.servers {
@@ -160,12 +165,13 @@ impl Server {
     /// The setup link, once the server has printed it.
     pub(super) fn setup_url(&self) -> Option<String> {
         let log = fs::read_to_string(self.folder.join("log")).ok()?;
+        // The server may still be writing the last line.
         let mut lines = log.split_inclusive('\n').filter(|line| line.ends_with('\n')).map(str::trim);
         lines.find(|line| line.starts_with(&self.url) && line.contains("/setup?code=")).map(str::to_owned)
     }
 
     /// A server that never started counts as exited.
-    fn ended(&mut self) -> Option<ExitStatus> {
+    fn exit_status(&mut self) -> Option<ExitStatus> {
         match &mut self.process {
             Some(process) => process.try_wait().ok().flatten(),
             None => Some(ExitStatus::default()),
@@ -173,7 +179,7 @@ impl Server {
     }
 
     fn terminate(&mut self) {
-        if self.ended().is_none()
+        if self.exit_status().is_none()
             && let Some(pid) = i32::try_from(self.pid()).ok().and_then(rustix::process::Pid::from_raw)
         {
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
@@ -196,7 +202,14 @@ impl Drop for Demo {
     }
 }
 
-fn key(dir: &Path) -> io::Result<String> {
+/// All servers get the admin token of the first, so that one token works on each of them.
+fn install_admin_token(data_dir: &Path, first: Option<&Server>) -> io::Result<String> {
+    let Some(first) = first else { return admin_token(data_dir).map_err(io::Error::other) };
+    write_private(&data_dir.join(ADMIN_TOKEN_FILE), first.token.as_bytes())?;
+    Ok(first.token.clone())
+}
+
+fn load_or_create_key(dir: &Path) -> io::Result<String> {
     let path = dir.join(KEY_FILE);
     match fs::read_to_string(&path) {
         Ok(key) => Ok(key.trim().to_owned()),
@@ -243,12 +256,12 @@ fn private_folder(path: &Path) -> io::Result<()> {
     std::os::unix::fs::DirBuilderExt::mode(fs::DirBuilder::new().recursive(true), 0o700).create(path)
 }
 
-fn free_ports(first: u16, count: usize) -> io::Result<Vec<u16>> {
+fn free_ports(range: Range<u16>, count: usize) -> io::Result<Vec<u16>> {
     let is_free = |port: &u16| {
         TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok() && UdpSocket::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()
     };
-    let step = if first == HTTP_PORT { CLUSTER_PORT - HTTP_PORT } else { PORTS_TRIED };
-    let ports: Vec<u16> = (first..first + step).filter(is_free).take(count).collect();
+    let first = range.start;
+    let ports: Vec<u16> = range.filter(is_free).take(count).collect();
     if ports.len() < count {
         return Err(io::Error::other(format!("no {count} free ports from {first} on")));
     }

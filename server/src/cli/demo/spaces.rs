@@ -14,6 +14,7 @@ use crate::cli::typed::{NoFields, get, send};
 const TIMEOUT: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(200);
 
+/// Deletes all spaces, and waits until they are gone. After the timeout, it names those that remain.
 pub(super) async fn remove(servers: &[Server]) {
     let mut left: Vec<String> = Vec::new();
     let removing = async {
@@ -29,6 +30,7 @@ pub(super) async fn remove(servers: &[Server]) {
             tokio::time::sleep(POLL).await;
         }
     };
+
     if Box::pin(tokio::time::timeout(TIMEOUT, removing)).await.is_err() && !left.is_empty() {
         eprintln!(
             "warning: the containers and volumes of {} remain; they have the label knot.space in Docker or Podman",
@@ -51,6 +53,7 @@ async fn delete_all(servers: &[Server]) -> Vec<String> {
             names.push(printable(&space.name));
         }
     }
+
     names.sort_unstable();
     names.dedup();
     names

@@ -14,23 +14,29 @@ pub(super) fn describe(old: &[u8], new: &str) -> Vec<String> {
     let Some((old, new)) = old.zip(settings(new)) else {
         return vec!["the old file is not valid TOML, and none of its settings are kept".to_owned()];
     };
-    let sentence = |path: &String| {
-        let is_secret = path.rsplit('.').next().is_some_and(|name| SECRETS.contains(&name));
-        let show = |value: &Value| if is_secret { "a secret".to_owned() } else { value.to_string() };
-        Some(match (old.get(path), new.get(path)) {
-            (before, now) if before == now => return None,
-            (Some(_), Some(_)) if is_secret => format!("{path} is replaced"),
-            (Some(before), Some(now)) => format!("{path} is now {now}; it was {before}"),
-            (Some(before), None) => format!("{path} is no longer set; it was {}", show(before)),
-            (None, now) => format!("{path} is now {}; it was not set", show(now?)),
-        })
-    };
-    old.keys().chain(new.keys()).collect::<BTreeSet<_>>().into_iter().filter_map(sentence).collect()
+
+    let paths: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
+    paths.into_iter().filter_map(|path| describe_setting(path, old.get(path), new.get(path))).collect()
 }
 
-/// By dotted path.
+/// Says how one setting has changed, if it has.
+fn describe_setting(path: &str, before: Option<&Value>, now: Option<&Value>) -> Option<String> {
+    let is_secret = path.rsplit('.').next().is_some_and(|name| SECRETS.contains(&name));
+    let show = |value: &Value| if is_secret { "a secret".to_owned() } else { value.to_string() };
+    match (before, now) {
+        (None, None) => None,
+        (Some(before), Some(now)) if before == now => None,
+        (Some(_), Some(_)) if is_secret => Some(format!("{path} is replaced")),
+        (Some(before), Some(now)) => Some(format!("{path} is now {now}; it was {before}")),
+        (Some(before), None) => Some(format!("{path} is no longer set; it was {}", show(before))),
+        (None, Some(now)) => Some(format!("{path} is now {}; it was not set", show(now))),
+    }
+}
+
+/// Returns the settings by their dotted paths, or `None` if the text is not TOML.
 fn settings(text: &str) -> Option<BTreeMap<String, Value>> {
-    let (mut found, mut tables) = (BTreeMap::new(), vec![(String::new(), text.parse::<Table>().ok()?)]);
+    let mut found = BTreeMap::new();
+    let mut tables = vec![(String::new(), text.parse::<Table>().ok()?)];
     while let Some((prefix, table)) = tables.pop() {
         for (name, value) in table {
             if let Value::Table(inner) = value {

@@ -56,9 +56,11 @@ pub(in crate::cli) async fn with_sign_on(server: &impl LoginServer) -> Result<Lo
     let return_to = format!("http://{}/", listener.local_addr().map_err(cannot_listen)?);
     let SignOnBegun { url, state, secret, .. } =
         server.post("/api/auth/sso", &build!(SignOnRequest { return_to })).await?;
+
     eprintln!("Log in at this address:\n{}", printable(&url));
     eprintln!("If your browser runs on another machine, paste the code from its last page here.");
     open_browser(&url);
+
     let code = tokio::select! {
         code = returned_code(&listener, &state) => code?,
         Ok(code) = pasted_code() => code,
@@ -67,7 +69,8 @@ pub(in crate::cli) async fn with_sign_on(server: &impl LoginServer) -> Result<Lo
     server.post("/api/auth/sso/finish", &build!(SignOnFinish { secret, code: SecretText::new(code) })).await
 }
 
-/// Only on a terminal, and only a web page. A failure leaves the user with the printed address.
+/// Opens `url`, but only on a terminal and only if it is a web page. A failure leaves the user with the printed
+/// address.
 fn open_browser(url: &str) {
     if io::stderr().is_terminal() && ["https://", "http://"].iter().any(|scheme| url.starts_with(scheme)) {
         let opener = if std::env::consts::OS == "macos" { "open" } else { "xdg-open" };
@@ -75,22 +78,27 @@ fn open_browser(url: &str) {
     }
 }
 
-/// On a thread of its own, because the runtime would wait for a blocked read when the command ends.
+/// Reads a code from standard input. It uses a thread of its own, because the runtime would wait for a blocked read
+/// when the command ends.
 fn pasted_code() -> oneshot::Receiver<String> {
     let (sender, receiver) = oneshot::channel();
     std::thread::spawn(move || {
         let mut lines = io::stdin().lock().take(INPUT_BYTES_MAX).lines().map_while(Result::ok);
-        lines.find(|line| !line.trim().is_empty()).map(|line| sender.send(line.trim().to_owned()))
+        if let Some(line) = lines.find(|line| !line.trim().is_empty()) {
+            let _ = sender.send(line.trim().to_owned());
+        }
     });
     receiver
 }
 
+/// Serves the browser's requests until one brings the outcome of this login.
 async fn returned_code(listener: &TcpListener, state: &str) -> Result<String, CliError> {
     let mut requests = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept(), if requests.len() < CONNECTIONS_MAX => {
-                requests.spawn(timeout(REQUEST_TIMEOUT, answer(accepted.map_err(cannot_listen)?.0, state.to_owned())));
+                let (stream, _) = accepted.map_err(cannot_listen)?;
+                requests.spawn(timeout(REQUEST_TIMEOUT, answer(stream, state.to_owned())));
             }
             Some(answered) = requests.join_next() => if let Ok(Ok(Some(outcome))) = answered {
                 return outcome.map_err(|why| denied(format!("the identity provider has refused the login: {why}")));
@@ -99,14 +107,21 @@ async fn returned_code(listener: &TcpListener, state: &str) -> Result<String, Cl
     }
 }
 
-/// The code or the provider's error. `None` for a request that does not belong to this login.
+/// Answers one request, and returns its code or the provider's error. Returns `None` for a request that does not belong
+/// to this login.
 async fn answer(mut stream: TcpStream, state: String) -> Option<Result<String, String>> {
     let mut lines = BufReader::new((&mut stream).take(INPUT_BYTES_MAX)).lines();
     let first = lines.next_line().await.ok()??;
+    // Only the request line matters, so the headers are skipped.
     while !lines.next_line().await.ok()??.is_empty() {}
+
     let url = Url::parse(&format!("http://127.0.0.1{}", first.split(' ').nth(1)?)).ok()?;
     let parameter = |wanted| url.query_pairs().find(|(name, _)| name == wanted).map(|(_, value)| value.into_owned());
-    parameter("state").filter(|returned| *returned == state)?;
+    // Any local program or web page can reach this port. The state shows that the request belongs to this login.
+    if parameter("state")? != state {
+        return None;
+    }
+
     let _ = stream.write_all(LAST_PAGE.as_bytes()).await;
     Some(parameter("code").ok_or_else(|| printable(&parameter("error").unwrap_or_default())))
 }

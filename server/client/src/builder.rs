@@ -109,10 +109,12 @@ impl ClientBuilder {
         if urls.is_empty() {
             return Err(Error::NoServer);
         }
+
         let mut fixed = self.fixed;
         if self.routing.is_none() && fixed.tls.is_none() && urls.iter().any(ServerUrl::is_tls) {
             fixed.tls = Some(tls_config(&self.authorities)?);
         }
+
         let settings = Settings {
             routing: self.routing.unwrap_or_else(|| Box::new(fixed)),
             connect_timeout: self.connect_timeout.unwrap_or(CONNECT_TIMEOUT),
@@ -120,6 +122,7 @@ impl ClientBuilder {
             reuses_connections: !self.closes_connections,
             observer: self.observer,
         };
+
         let client = Client::new(urls, settings);
         match self.token {
             Some(token) => client.with_token(&token),
@@ -144,22 +147,31 @@ impl Routing for FixedRouting {
     }
 }
 
+/// Builds TLS settings that trust the PEM texts in `authorities`, and the system's certificates.
 fn tls_config(authorities: &[Vec<u8>]) -> Result<Arc<ClientConfig>, Error> {
-    let invalid = |why: &dyn fmt::Display| Error::InvalidTls(why.to_string());
     let mut roots = RootCertStore::empty();
     for pem in authorities {
         let before = roots.len();
         for certificate in CertificateDer::pem_slice_iter(pem) {
-            roots.add(certificate.map_err(|error| invalid(&error))?).map_err(|error| invalid(&error))?;
+            let certificate = certificate.map_err(|error| invalid_tls(&error))?;
+            roots.add(certificate).map_err(|error| invalid_tls(&error))?;
         }
         if roots.len() == before {
-            return Err(invalid(&"the PEM text holds no certificate"));
+            return Err(invalid_tls(&"the PEM text holds no certificate"));
         }
     }
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let mut config = builder.map_err(|error| invalid(&error))?.with_root_certificates(roots).with_no_client_auth();
+    let mut config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| invalid_tls(&error))?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
+}
+
+fn invalid_tls(why: &dyn fmt::Display) -> Error {
+    Error::InvalidTls(why.to_string())
 }

@@ -33,9 +33,9 @@ pub(crate) const HEADER: HeaderName = HeaderName::from_static("knot-causal");
 pub(crate) const RUN_HEADER: HeaderName = HeaderName::from_static("knot-run");
 /// Marks a token that the server awaits, but leaves out of the token that it returns.
 const WAIT_ONLY: char = '~';
-/// Per URL, because a load balancer hides several servers.
+/// How many runs the client remembers for each URL. A load balancer hides several servers, each with its own run.
 const RUNS_REMEMBERED: usize = 64;
-/// What a server accepts in one request.
+/// The most tokens that a server accepts in one request.
 const TOKENS_PER_REQUEST: usize = 8;
 const TOKEN_BYTES_MAX: usize = 1_000;
 
@@ -79,45 +79,75 @@ impl fmt::Debug for CausalToken {
     }
 }
 
-/// Servers are indexes of the client's list. Writes are numbered from 1, in the order of their responses.
+/// The writes that a client must be able to read, and how far each server has confirmed them.
+///
+/// A server is an index into the client's list. Writes are numbered from 1, in the order of their responses.
 pub(crate) struct Ledger {
-    /// Oldest first.
-    writes: VecDeque<Remembered>,
+    /// The client's own writes and the imported ones, oldest first.
+    writes: VecDeque<RememberedWrite>,
+    /// The number of the newest write.
     last: u64,
-    /// A later write was sent after all up to here had returned, so its token stands in for theirs in a header.
+    /// The writes up to this number had returned before a later write was sent. In a header, the token of that later
+    /// write stands in for theirs.
     superseded: u64,
-    servers: Vec<Trust>,
+    servers: Vec<ServerProgress>,
 }
 
 /// What the client knows of one server.
 #[derive(Clone, Default)]
-struct Trust {
-    /// The number up to which it holds every write.
+struct ServerProgress {
+    /// The server holds every write up to this number.
     confirmed: u64,
-    /// Rises with each new run, which voids what was known before.
+    /// The epoch rises with each new run, which invalidates all earlier confirmations.
     epoch: u64,
+    /// The runs that the server's responses have named, oldest first.
     runs: VecDeque<HeaderValue>,
 }
 
-/// One server, as long as it is not seen to restart.
+/// One server between two restarts that the client has seen. An incarnation is *outdated* once a new run has answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Holder {
+pub(crate) struct Incarnation {
     server: usize,
     epoch: u64,
 }
 
-struct Remembered {
+/// One entry of the [`Ledger`].
+struct RememberedWrite {
     number: u64,
     token: Arc<str>,
-    /// The issuer and the path. `None` for an imported token.
-    origin: Option<(Holder, String)>,
+    /// An imported token has no origin.
+    origin: Option<Origin>,
+}
+
+/// Where one of the client's own writes went.
+struct Origin {
+    issuer: Incarnation,
+    path: String,
+}
+
+impl RememberedWrite {
+    fn is_imported(&self) -> bool {
+        self.origin.is_none()
+    }
+
+    fn is_own(&self) -> bool {
+        self.origin.is_some()
+    }
+
+    fn has_path(&self, path: &str) -> bool {
+        self.origin.as_ref().is_some_and(|origin| origin.path == path)
+    }
+
+    fn was_issued_by(&self, incarnation: Incarnation) -> bool {
+        self.origin.as_ref().is_some_and(|origin| origin.issuer == incarnation)
+    }
 }
 
 /// What one request depends on.
 pub(crate) struct Dependency {
     /// The last write that had returned when the request began.
     up_to: u64,
-    /// The response's token covers these too.
+    /// The tokens that the server awaits, and also covers in the token of its response.
     carried: Vec<Arc<str>>,
     /// An earlier write to the request's path. Carrying it on would push later writes out of the response's token.
     awaited: Option<Arc<str>>,
@@ -126,6 +156,7 @@ pub(crate) struct Dependency {
 impl Dependency {
     pub(crate) const NONE: Self = Self { up_to: 0, carried: Vec::new(), awaited: None };
 
+    /// The value of the `Knot-Causal` header, or `None` if there is no token to send.
     pub(crate) fn header(&self) -> Option<HeaderValue> {
         let awaited = self.awaited.iter().map(|token| format!("{WAIT_ONLY}{token}"));
         let tokens: Vec<String> = awaited.chain(self.carried.iter().map(ToString::to_string)).collect();
@@ -141,120 +172,149 @@ impl Dependency {
 
 impl Ledger {
     pub(crate) fn new(servers: usize) -> Self {
-        Self { writes: VecDeque::new(), last: 0, superseded: 0, servers: vec![Trust::default(); servers] }
+        Self { writes: VecDeque::new(), last: 0, superseded: 0, servers: vec![ServerProgress::default(); servers] }
     }
 
-    /// The client's own writes come last, because an import keeps the last ones.
+    /// Exports all writes. The client's own come last, because an import keeps the last ones.
     pub(crate) fn export(&self) -> CausalToken {
-        let (imported, own): (Vec<_>, Vec<_>) = self.writes.iter().partition(|write| write.origin.is_none());
+        let (imported, own): (Vec<_>, Vec<_>) = self.writes.iter().partition(|write| write.is_imported());
         CausalToken(imported.into_iter().chain(own).map(|write| write.token.clone()).collect())
     }
 
-    /// As much as fits one header.
+    /// Exports as many of the latest writes as fit one header.
     pub(crate) fn export_latest(&self) -> CausalToken {
         CausalToken(self.latest(TOKENS_PER_REQUEST).map(|write| write.token.clone()).collect())
     }
 
-    /// Skips what is known already, and never displaces the client's own writes.
+    /// Adds the tokens that the ledger does not know yet. An import never displaces the client's own writes.
     pub(crate) fn import(&mut self, CausalToken(tokens): &CausalToken) {
         let tokens = &tokens[tokens.len().saturating_sub(WRITES_REMEMBERED)..];
         let mut known: BTreeSet<Arc<str>> = self.writes.iter().map(|write| write.token.clone()).collect();
-        tokens.iter().filter(|token| known.insert(Arc::clone(token))).for_each(|token| self.push(token.clone(), None));
-        let wanted: BTreeSet<&Arc<str>> = tokens.iter().collect();
-        let imported = self.writes.iter().filter(|write| write.origin.is_none()).count();
-        let mut excess = imported.saturating_sub(WRITES_REMEMBERED);
-        self.writes.retain(|write| {
-            let is_dropped = excess > 0 && write.origin.is_none() && !wanted.contains(&write.token);
-            excess -= usize::from(is_dropped);
-            !is_dropped
-        });
+        for token in tokens {
+            if known.insert(token.clone()) {
+                self.push(token.clone(), None);
+            }
+        }
+        self.forget_excess_imports(tokens);
     }
 
     pub(crate) fn clear(&mut self) {
         self.writes.clear();
     }
 
+    /// What a request to the path `resource` depends on, if it begins now.
     pub(crate) fn dependency(&self, resource: &str) -> Dependency {
-        let is_same = |write: &&Remembered| write.origin.as_ref().is_some_and(|(_, path)| path == resource);
-        let same = self.writes.iter().rev().find(is_same).map(|write| write.token.clone());
-        let latest = self.latest(TOKENS_PER_REQUEST - usize::from(same.is_some()));
-        let mut carried: Vec<Arc<str>> = latest.map(|write| write.token.clone()).collect();
+        let last_to_path = self.writes.iter().rev().find(|write| write.has_path(resource));
+        let path_token = last_to_path.map(|write| write.token.clone());
+
+        let room = TOKENS_PER_REQUEST - usize::from(path_token.is_some());
+        let mut carried: Vec<Arc<str>> = self.latest(room).map(|write| write.token.clone()).collect();
         carried.dedup();
-        Dependency { up_to: self.last, awaited: same.filter(|token| !carried.contains(token)), carried }
+
+        let awaited = path_token.filter(|token| !carried.contains(token));
+        Dependency { up_to: self.last, carried, awaited }
     }
 
-    pub(crate) fn holder(&self, server: usize) -> Holder {
-        Holder { server, epoch: self.servers[server].epoch }
+    pub(crate) fn incarnation(&self, server: usize) -> Incarnation {
+        Incarnation { server, epoch: self.servers[server].epoch }
     }
 
-    /// `server` has named this run in a response. If it is not the first and is new, earlier [`Holder`]s become void.
+    /// Notes that `server` has named `run` in a response. Each new run after the first begins a new [`Incarnation`].
     pub(crate) fn note_run(&mut self, server: usize, run: &HeaderValue) {
-        let trust = &mut self.servers[server];
-        if trust.runs.contains(run) {
+        let progress = &mut self.servers[server];
+        if progress.runs.contains(run) {
             return;
         }
-        if !trust.runs.is_empty() {
-            (trust.confirmed, trust.epoch) = (0, trust.epoch + 1);
+
+        if !progress.runs.is_empty() {
+            progress.confirmed = 0;
+            progress.epoch += 1;
         }
-        if trust.runs.len() == RUNS_REMEMBERED {
-            trust.runs.pop_front();
+
+        if progress.runs.len() == RUNS_REMEMBERED {
+            progress.runs.pop_front();
         }
         // A clone would keep the response's whole buffer alive.
-        trust.runs.extend(HeaderValue::from_bytes(run.as_bytes()));
+        progress.runs.extend(HeaderValue::from_bytes(run.as_bytes()));
     }
 
-    /// The next tokens that `holder` must confirm before it gets the request. `None` if the request's header suffices,
-    /// or if `holder` is void.
-    pub(crate) fn next_check(&self, holder: Holder, request: &Dependency) -> Option<Dependency> {
-        let trust = Some(&self.servers[holder.server]).filter(|trust| trust.epoch == holder.epoch)?;
-        let unconfirmed = self.after(trust.confirmed).take_while(|write| write.number <= request.up_to);
-        let foreign = unconfirmed.filter(|write| write.origin.as_ref().is_none_or(|(issuer, _)| *issuer != holder));
+    /// The next tokens that `incarnation` must confirm before it gets the request. Returns `None` if the request's own
+    /// header suffices, or if `incarnation` is outdated.
+    pub(crate) fn next_check(&self, incarnation: Incarnation, request: &Dependency) -> Option<Dependency> {
+        let progress = &self.servers[incarnation.server];
+        if progress.epoch != incarnation.epoch {
+            return None;
+        }
+
+        // A server holds the writes that it has taken itself.
+        let unconfirmed = self.after(progress.confirmed).take_while(|write| write.number <= request.up_to);
+        let foreign = unconfirmed.filter(|write| !write.was_issued_by(incarnation));
         if foreign.clone().all(|write| request.names(&write.token)) {
             return None;
         }
+
         let batch = foreign.take(TOKENS_PER_REQUEST);
         let up_to = batch.clone().last()?.number;
         Some(Dependency { up_to, carried: batch.map(|write| write.token.clone()).collect(), awaited: None })
     }
 
-    /// `holder` has served a request that depended on `served`.
-    pub(crate) fn confirm(&mut self, holder: Holder, served: &Dependency) {
-        let trust = &mut self.servers[holder.server];
-        if trust.epoch == holder.epoch {
-            trust.confirmed = trust.confirmed.max(served.up_to);
+    /// Notes that `incarnation` has served a request that depended on `served`, and so holds those writes.
+    pub(crate) fn confirm(&mut self, incarnation: Incarnation, served: &Dependency) {
+        let progress = &mut self.servers[incarnation.server];
+        if progress.epoch == incarnation.epoch {
+            progress.confirmed = progress.confirmed.max(served.up_to);
         }
     }
 
-    /// Remembers the token that `holder` returned for a write.
-    pub(crate) fn record(&mut self, holder: Holder, resource: &str, request: &Dependency, token: &str) {
+    /// Remembers the token that `incarnation` returned for a write.
+    pub(crate) fn record(&mut self, incarnation: Incarnation, resource: &str, request: &Dependency, token: &str) {
         if !is_token(token) {
             return;
         }
+
         self.superseded = self.superseded.max(request.up_to);
-        self.push(token.into(), Some((holder, resource.to_owned())));
-        let is_own = |write: &Remembered| write.origin.is_some();
-        if self.writes.iter().filter(|write| is_own(write)).count() > WRITES_REMEMBERED
-            && let Some(oldest) = self.writes.iter().position(is_own)
+        self.push(token.into(), Some(Origin { issuer: incarnation, path: resource.to_owned() }));
+
+        let own_writes = self.writes.iter().filter(|write| write.is_own()).count();
+        if own_writes > WRITES_REMEMBERED
+            && let Some(oldest) = self.writes.iter().position(RememberedWrite::is_own)
         {
             self.writes.remove(oldest);
         }
     }
 
-    fn push(&mut self, token: Arc<str>, origin: Option<(Holder, String)>) {
+    /// Forgets the oldest imported writes beyond [`WRITES_REMEMBERED`], but none of `just_imported`.
+    fn forget_excess_imports(&mut self, just_imported: &[Arc<str>]) {
+        let wanted: BTreeSet<&Arc<str>> = just_imported.iter().collect();
+        let imported = self.writes.iter().filter(|write| write.is_imported()).count();
+        let mut excess = imported.saturating_sub(WRITES_REMEMBERED);
+
+        self.writes.retain(|write| {
+            if excess == 0 || write.is_own() || wanted.contains(&write.token) {
+                return true;
+            }
+            excess -= 1;
+            false
+        });
+    }
+
+    fn push(&mut self, token: Arc<str>, origin: Option<Origin>) {
         self.last += 1;
-        self.writes.push_back(Remembered { number: self.last, token, origin });
+        self.writes.push_back(RememberedWrite { number: self.last, token, origin });
     }
 
     /// Up to `count` of the newest writes that are not superseded, oldest first.
-    fn latest(&self, count: usize) -> impl Iterator<Item = &Remembered> {
+    fn latest(&self, count: usize) -> impl Iterator<Item = &RememberedWrite> {
         self.after(self.superseded.max(self.last.saturating_sub(count as u64)))
     }
 
-    fn after(&self, number: u64) -> impl Iterator<Item = &Remembered> + Clone {
+    /// The writes with a number above `number`, oldest first.
+    fn after(&self, number: u64) -> impl Iterator<Item = &RememberedWrite> + Clone {
         self.writes.range(self.writes.partition_point(|write| write.number <= number)..)
     }
 }
 
+/// Whether `text` can be one item of the header's comma-separated list.
 fn is_token(text: &str) -> bool {
     (1..=TOKEN_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',')
 }
@@ -267,17 +327,17 @@ mod tests {
     fn write(ledger: &mut Ledger, number: usize) {
         let path = format!("/{number}");
         let request = ledger.dependency(&path);
-        ledger.record(ledger.holder(0), &path, &request, &format!("t{number}"));
+        ledger.record(ledger.incarnation(0), &path, &request, &format!("t{number}"));
     }
 
     /// Returns the headers of the checks and of the request.
     fn read(ledger: &mut Ledger, server: usize, path: &str) -> Vec<String> {
-        let (request, holder, mut headers) = (ledger.dependency(path), ledger.holder(server), Vec::new());
-        while let Some(check) = ledger.next_check(holder, &request) {
-            ledger.confirm(holder, &check);
+        let (request, incarnation, mut headers) = (ledger.dependency(path), ledger.incarnation(server), Vec::new());
+        while let Some(check) = ledger.next_check(incarnation, &request) {
+            ledger.confirm(incarnation, &check);
             headers.extend(check.header());
         }
-        ledger.confirm(holder, &request);
+        ledger.confirm(incarnation, &request);
         headers.into_iter().chain(request.header()).map(|header| header.to_str().unwrap().to_owned()).collect()
     }
 
@@ -286,7 +346,7 @@ mod tests {
         let (mut ledger, [first, second]) = (Ledger::new(1), ["a", "b"].map(HeaderValue::from_static));
         ledger.note_run(0, &first);
         (1..=3).for_each(|number| write(&mut ledger, number));
-        let (earlier, in_flight) = (ledger.holder(0), ledger.dependency("/"));
+        let (earlier, in_flight) = (ledger.incarnation(0), ledger.dependency("/"));
         ledger.note_run(0, &second);
         ledger.confirm(earlier, &in_flight);
         assert_eq!(read(&mut ledger, 0, "/"), ["t1,t2,t3", "t3"]);
@@ -324,7 +384,7 @@ mod tests {
         write(&mut ledger, 1);
         let slow = ledger.dependency("/slow");
         write(&mut ledger, 2);
-        ledger.record(ledger.holder(0), "/slow", &slow, "slow");
+        ledger.record(ledger.incarnation(0), "/slow", &slow, "slow");
         assert_eq!(ledger.export_latest().encode(), "t2,slow");
     }
 
@@ -333,7 +393,7 @@ mod tests {
         let mut ledger = Ledger::new(1);
         let concurrent = ledger.dependency("/");
         for number in 0..2 * WRITES_REMEMBERED {
-            ledger.record(ledger.holder(0), &format!("/{number}"), &concurrent, &format!("t{number}"));
+            ledger.record(ledger.incarnation(0), &format!("/{number}"), &concurrent, &format!("t{number}"));
         }
         assert_eq!(ledger.export().encode().parse::<CausalToken>().unwrap().0.len(), WRITES_REMEMBERED);
         assert_eq!(read(&mut ledger, 0, "/1500")[0].split(',').count(), TOKENS_PER_REQUEST);

@@ -14,10 +14,11 @@ use tokio::sync::Semaphore;
 
 use crate::builder::ClientBuilder;
 use crate::causal::{CausalToken, Ledger};
+use crate::choice::ServerChoice;
 use crate::collection::Collection;
 use crate::connection::StreamedBody;
 use crate::error::Error;
-use crate::failover::{Call, Choice, Observer};
+use crate::failover::{Call, Observer};
 use crate::feed::ChangeFeed;
 use crate::pool::Pool;
 use crate::request::ApiRequest;
@@ -37,18 +38,26 @@ pub struct Client {
     shared: Arc<Transport>,
     /// The `Authorization` header for each server.
     credentials: Arc<[Option<HeaderValue>]>,
-    choice: Arc<Choice>,
+    choice: Arc<ServerChoice>,
     ledger: Arc<Mutex<Ledger>>,
 }
 
 /// What all clients from one builder share.
 pub(crate) struct Transport {
-    /// Never empty.
-    pub(crate) servers: Vec<(ServerUrl, Arc<Pool>)>,
+    /// The servers in the order of the builder's list. There is at least one.
+    pub(crate) servers: Vec<Endpoint>,
     pub(crate) settings: Settings,
+    /// Each running call holds one of the [`CALLS_MAX`] permits.
     calls: Semaphore,
 }
 
+/// One server, with the idle connections to it.
+pub(crate) struct Endpoint {
+    pub(crate) url: ServerUrl,
+    pub(crate) pool: Arc<Pool>,
+}
+
+/// The options of a [`ClientBuilder`], with the defaults filled in.
 pub(crate) struct Settings {
     pub(crate) routing: Box<dyn Routing>,
     pub(crate) connect_timeout: Duration,
@@ -96,7 +105,7 @@ impl Client {
     /// The server in use.
     #[must_use]
     pub fn server(&self) -> &ServerUrl {
-        &self.shared.servers[self.choice.current()].0
+        &self.shared.servers[self.choice.current()].url
     }
 
     /// A clone that stays with the server in use, and never fails over.
@@ -118,9 +127,13 @@ impl Client {
     /// A clone that sends `token` to the server at `url`, for a token that only this server knows.
     pub fn with_token_for(&self, url: &ServerUrl, token: &str) -> Result<Self, Error> {
         let token = Some(bearer(token)?);
-        let servers = self.shared.servers.iter().zip(self.credentials.iter());
-        let credentials = servers.map(|((listed, _), other)| if listed == url { &token } else { other }.clone());
-        Ok(Self { credentials: credentials.collect(), ..self.clone() })
+        let mut credentials = self.credentials.to_vec();
+        for (server, credential) in self.shared.servers.iter().zip(&mut credentials) {
+            if server.url == *url {
+                credential.clone_from(&token);
+            }
+        }
+        Ok(Self { credentials: credentials.into(), ..self.clone() })
     }
 
     /// Exports all that this client depends on. The text grows by up to 1 kB with each remembered write.
@@ -157,11 +170,11 @@ impl Client {
 
     pub(crate) fn new(urls: Vec<ServerUrl>, settings: Settings) -> Self {
         let count = urls.len();
-        let servers = urls.into_iter().map(|url| (url, Arc::default())).collect();
+        let servers = urls.into_iter().map(|url| Endpoint { url, pool: Arc::default() }).collect();
         Self {
             shared: Arc::new(Transport { servers, settings, calls: Semaphore::new(CALLS_MAX) }),
             credentials: vec![None; count].into(),
-            choice: Arc::new(Choice::among(0..count)),
+            choice: Arc::new(ServerChoice::new(0..count)),
             ledger: Arc::new(Mutex::new(Ledger::new(count))),
         }
     }
@@ -178,23 +191,29 @@ impl Client {
 
     /// Moves this client and its clones to the server of `other`, which is from [`rotation`](Self::rotation).
     pub(crate) fn move_to(&self, other: &Self) {
-        self.choice.on_answer(other.choice.current(), true);
+        self.choice.on_authenticated(other.choice.current());
     }
 
+    /// Makes the next call look for a ready server, beginning after the server in use.
     pub(crate) fn pass_over_server(&self) {
         self.choice.pass_over();
     }
 
+    /// Like [`call`](Self::call), but also returns the status and the headers.
     pub(crate) async fn call_with_head<T: DeserializeOwned>(&self, request: &ApiRequest) -> Result<Response<T>, Error> {
-        let _turn = self.shared.calls.acquire().await.expect("the semaphore is never closed");
+        let _permit = self.shared.calls.acquire().await.expect("the semaphore is never closed");
+
+        // The call itself reads the body, so that a read whose body breaks off can still fail over.
         let limit = self.shared.settings.response_timeout;
         let read = |response: Response<StreamedBody>| async move {
             let (head, body) = response.into_parts();
             Ok((body.url().clone(), head, body.read(limit).await?))
         };
         let (url, head, body) = Box::pin(self.prepare(request).run(read)).await?;
+
         let body = if body.is_empty() { Bytes::from_static(b"null") } else { body };
-        Ok(Response::from_parts(head, serde_json::from_slice(&body).map_err(|error| Error::decode(&url, error))?))
+        let value = serde_json::from_slice(&body).map_err(|error| Error::decode(&url, error))?;
+        Ok(Response::from_parts(head, value))
     }
 
     fn prepare<'a>(&'a self, request: &'a ApiRequest) -> Call<'a> {
@@ -208,7 +227,7 @@ impl Client {
     }
 
     fn pinned_to(&self, server: usize) -> Self {
-        Self { choice: Arc::new(Choice::among(server..server + 1)), ..self.clone() }
+        Self { choice: Arc::new(ServerChoice::new(server..server + 1)), ..self.clone() }
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {

@@ -1,6 +1,7 @@
 //! The documents of one collection.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_set};
+use std::iter::Peekable;
 use std::marker::PhantomData;
 
 use hyper::Method;
@@ -21,7 +22,8 @@ use crate::query::Query;
 use crate::request::ApiRequest;
 use crate::write::Write;
 
-/// The keys of one request. A server accepts URLs of 8 KiB, which must also hold the path and the cursor of a page.
+/// The room for keys in one request. A server accepts URLs of 8 KiB, which must also hold the path and the cursor of a
+/// page.
 const KEY_PARAMETER_BYTES_MAX: usize = 5 << 10;
 
 /// Reads and writes the documents of one collection. A document is any value that serializes as a JSON object.
@@ -46,7 +48,7 @@ pub struct Versioned<T> {
 #[derive(Debug)]
 pub struct Pages<T = Value> {
     collection: Collection,
-    /// `None` after the last page.
+    /// The query for the next page, or `None` after the last page.
     query: Option<ListQuery>,
     document: PhantomData<fn() -> T>,
 }
@@ -71,19 +73,15 @@ impl Collection {
         keys: impl IntoIterator<Item: Into<String>>,
     ) -> Result<BTreeMap<String, Versioned<T>>, Error> {
         let keys: BTreeSet<String> = keys.into_iter().map(Into::into).collect();
-        let (mut keys, mut found) = (keys.into_iter().peekable(), BTreeMap::new());
+        let mut keys = keys.into_iter().peekable();
+        let mut found = BTreeMap::new();
+
         // A list without keys would select the whole collection.
         while keys.peek().is_some() {
-            let (mut query, mut bytes) = (ListQuery::default(), 0);
-            let size = |key: &String| "&key=".len() + percent_encode(key).len();
-            while query.keys.len() < PAGE_ROWS_MAX
-                && let Some(key) = keys.next_if(|key| bytes == 0 || bytes + size(key) <= KEY_PARAMETER_BYTES_MAX)
-            {
-                bytes += size(&key);
-                query.keys.push(key);
+            let query = query_for_next_keys(&mut keys);
+            for document in Find::new(self.clone(), query).all().await? {
+                found.insert(document.key, Versioned { value: document.value, etag: document.etag });
             }
-            let documents = Find::new(self.clone(), query).all().await?.into_iter();
-            found.extend(documents.map(|one| (one.key, Versioned { value: one.value, etag: one.etag })));
         }
         Ok(found)
     }
@@ -145,9 +143,14 @@ impl Collection {
     /// Counts the documents that match `query`. Fails if the server may have left damaged ones out.
     pub async fn count(&self, query: &Query) -> Result<u64, Error> {
         let mut query = query.to_list();
-        (query.count, query.limit, query.values) = (true, Some(1), Some(false));
+        query.count = true;
+        query.limit = Some(1);
+        query.values = Some(false);
+
         let page = self.list::<Value>(&query).next().await?;
-        page.iter().try_for_each(|page| ensure_complete(self.client.server(), page))?;
+        if let Some(page) = &page {
+            ensure_complete(self.client.server(), page)?;
+        }
         page.and_then(|page| page.count).ok_or_else(|| Error::decode(self.client.server(), "it has no count"))
     }
 
@@ -181,7 +184,7 @@ impl Collection {
         &self.name
     }
 
-    /// As the feed names it.
+    /// The collection's scope, as the events of the feed name it.
     pub(crate) fn scope(&self) -> String {
         self.zone.as_ref().map_or_else(|| "global".to_owned(), |zone| format!("zone:{zone}"))
     }
@@ -192,16 +195,12 @@ impl Collection {
     }
 
     async fn read<T: DeserializeOwned>(&self, request: ApiRequest) -> Result<Option<Versioned<T>>, Error> {
-        // A 404 without a body of ours comes from a proxy, and says nothing about the document.
-        let is_absent = |error: &Error| {
-            matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Deleted)
-                && error.response().is_some_and(|response| response.body.is_some())
-        };
         let (head, value) = match self.client.call_with_head(&request).await {
             Ok(response) => response.into_parts(),
-            Err(error) if is_absent(&error) => return Ok(None),
+            Err(error) if proves_absence(&error) => return Ok(None),
             Err(error) => return Err(error),
         };
+
         let etag = head.headers.get(ETAG).and_then(|etag| etag.to_str().ok());
         let etag = etag.ok_or_else(|| Error::decode(self.client.server(), "it has no ETag"))?;
         Ok(Some(Versioned { value, etag: etag.trim_start_matches("W/").trim_matches('"').to_owned() }))
@@ -211,7 +210,7 @@ impl Collection {
         Write::new(self.client.clone(), self.path(key).and_then(|path| body(ApiRequest::new(method, path))))
     }
 
-    /// An empty name would select another route.
+    /// The path of a document. It refuses an empty name, which would select another route.
     fn path(&self, key: &str) -> Result<String, Error> {
         if key.is_empty() {
             return Err(Error::InvalidPart("the key"));
@@ -230,11 +229,14 @@ impl<T: DeserializeOwned> Pages<T> {
     /// Returns `None` after the last page. After an error or a cancellation, the next call asks for the same page.
     pub async fn next(&mut self) -> Result<Option<DocumentPage<T>>, Error> {
         self.collection.check_names()?;
-        let (Collection { client, zone, name }, Some(query)) = (&self.collection, &mut self.query) else {
+        let Some(query) = &mut self.query else {
             return Ok(None);
         };
+
+        let Collection { client, zone, name } = &self.collection;
         let request = ApiRequest::get(collection_path(zone.as_deref(), name)).query(query)?;
         let page: DocumentPage<T> = client.call(request).await?;
+
         match &page.next {
             None => self.query = None,
             next if *next > query.after => query.after.clone_from(next),
@@ -242,4 +244,27 @@ impl<T: DeserializeOwned> Pages<T> {
         }
         Ok(Some(page))
     }
+}
+
+/// Takes as many of `keys` as fit one request. It takes the first key whatever its length.
+fn query_for_next_keys(keys: &mut Peekable<btree_set::IntoIter<String>>) -> ListQuery {
+    let mut query = ListQuery::default();
+    let mut bytes = 0;
+    while query.keys.len() < PAGE_ROWS_MAX
+        && let Some(key) = keys.peek()
+    {
+        bytes += "&key=".len() + percent_encode(key).len();
+        if bytes > KEY_PARAMETER_BYTES_MAX && !query.keys.is_empty() {
+            break;
+        }
+        query.keys.extend(keys.next());
+    }
+    query
+}
+
+/// Whether `error` shows that a document is missing or deleted.
+fn proves_absence(error: &Error) -> bool {
+    // A 404 without a body of ours comes from a proxy, and says nothing about the document.
+    let is_from_server = error.response().is_some_and(|response| response.body.is_some());
+    is_from_server && matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Deleted)
 }

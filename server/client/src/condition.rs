@@ -21,7 +21,7 @@ pub struct Field(String);
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Condition {
-    /// `None` for a group.
+    /// The field to test. A group has none.
     field: Option<Field>,
     is_negated: bool,
     /// The operator with its operand.
@@ -111,12 +111,12 @@ impl Field {
 
     /// The field is a string that begins with `text`. A star in it is no wildcard.
     pub fn starts_with(self, text: &str) -> Condition {
-        self.like(&format!("{}*", without_wildcards(text)))
+        self.like(&format!("{}*", escape_wildcards(text)))
     }
 
     /// The field is a string that contains `text`. A star in it is no wildcard.
     pub fn contains_text(self, text: &str) -> Condition {
-        self.like(&format!("*{}*", without_wildcards(text)))
+        self.like(&format!("*{}*", escape_wildcards(text)))
     }
 
     /// Like [`like`](Self::like), but case does not matter. Servers of release 51b150e7 and earlier refuse it.
@@ -126,7 +126,7 @@ impl Field {
 
     /// Like [`contains_text`](Self::contains_text), but case does not matter.
     pub fn contains_text_in_any_case(self, text: &str) -> Condition {
-        self.ilike(&format!("*{}*", without_wildcards(text)))
+        self.ilike(&format!("*{}*", escape_wildcards(text)))
     }
 
     /// The field is null or missing.
@@ -199,8 +199,10 @@ impl fmt::Display for Field {
 
 impl fmt::Display for Condition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(field) = &self.field {
+            write!(f, "{field}.")?;
+        }
         let not = if self.is_negated { "not." } else { "" };
-        self.field.iter().try_for_each(|field| write!(f, "{field}."))?;
         write!(f, "{not}{}", self.test)
     }
 }
@@ -211,6 +213,6 @@ impl fmt::Display for Sort {
     }
 }
 
-fn without_wildcards(text: &str) -> String {
+fn escape_wildcards(text: &str) -> String {
     text.replace('\\', r"\\").replace('*', r"\*")
 }

@@ -45,7 +45,7 @@ pub struct HttpConnection {
 pub struct StreamedBody {
     url: ServerUrl,
     body: Incoming,
-    /// `None` once the body has ended.
+    /// The connection that delivers the body, until the body has ended.
     connection: Option<Box<HttpConnection>>,
 }
 
@@ -54,6 +54,12 @@ pub(crate) struct NoResponse {
     pub(crate) error: Error,
     /// False only if the server cannot have received the request.
     pub(crate) may_have_arrived: bool,
+}
+
+impl NoResponse {
+    fn unsent(error: Error) -> Self {
+        Self { error, may_have_arrived: false }
+    }
 }
 
 impl HttpConnection {
@@ -65,6 +71,7 @@ impl HttpConnection {
         let (sender, connection) = http1::handshake(TokioIo::new(WriteFirst::new(stream)))
             .await
             .map_err(|error| Error::unreachable(url, io::Error::other(error)))?;
+
         let mut driver = JoinSet::new();
         driver.spawn(async move {
             // Errors surface in the response.
@@ -91,23 +98,28 @@ impl HttpConnection {
         self.sender.ready().await.is_ok()
     }
 
+    /// Like [`send`](Self::send), but a failure also tells whether the request may have arrived.
     pub(crate) async fn exchange(
         mut self,
         mut request: Request<Full<Bytes>>,
         limit: Duration,
     ) -> Result<Response<StreamedBody>, NoResponse> {
-        let unsent = |error| NoResponse { error, may_have_arrived: false };
         let url = self.url.clone();
         if let Some(proxy) = &self.forwarder {
+            // A proxy takes the server from the request line, which must therefore have the whole URL.
             let absolute = format!("{url}{}", request.uri());
-            *request.uri_mut() = absolute.parse().map_err(|_| unsent(Error::InvalidPart("the path")))?;
-            request.headers_mut().extend(proxy.authorization.clone().map(|value| (PROXY_AUTHORIZATION, value)));
+            *request.uri_mut() = absolute.parse().map_err(|_| NoResponse::unsent(Error::InvalidPart("the path")))?;
+            if let Some(authorization) = &proxy.authorization {
+                request.headers_mut().append(PROXY_AUTHORIZATION, authorization.clone());
+            }
         }
+
         let response = match timeout(limit, self.sender.try_send_request(request)).await {
             Ok(Ok(response)) => response,
             Ok(Err(mut failure)) => {
                 // hyper returns the request if it has not begun to write it.
-                let (may_have_arrived, error) = (failure.take_message().is_none(), failure.into_error());
+                let may_have_arrived = failure.take_message().is_none();
+                let error = failure.into_error();
                 let error = if error.is_parse() {
                     Error::WrongScheme(url)
                 } else {
@@ -122,9 +134,13 @@ impl HttpConnection {
                 });
             }
         };
+
         let status = response.status();
-        if let Some(proxy) = self.forwarder.as_ref().filter(|_| status == StatusCode::PROXY_AUTHENTICATION_REQUIRED) {
-            return Err(unsent(Error::Proxy { url, why: format!("{} refused the request: {status}", proxy.name) }));
+        if status == StatusCode::PROXY_AUTHENTICATION_REQUIRED
+            && let Some(proxy) = &self.forwarder
+        {
+            let why = format!("{} refused the request: {status}", proxy.name);
+            return Err(NoResponse::unsent(Error::Proxy { url, why }));
         }
         Ok(response.map(|body| StreamedBody { url, body, connection: Some(Box::new(self)) }))
     }
@@ -155,6 +171,8 @@ impl Body for StreamedBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+
+        // After the end of the body, the connection can carry another request.
         if frame.is_none()
             && let Some(connection) = self.connection.take()
             && let Some(pool) = connection.pool.upgrade()

@@ -232,6 +232,9 @@ impl ErrorResponse {
 impl fmt::Display for ErrorResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} answered {}", self.url, self.status)?;
-        self.body.iter().try_for_each(|body| write!(f, ": {}", body.error))
+        if let Some(body) = &self.body {
+            write!(f, ": {}", body.error)?;
+        }
+        Ok(())
     }
 }

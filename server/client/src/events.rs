@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::connection::{RESPONSE_BYTES_MAX, StreamedBody};
 
-/// Three missed heartbeats.
+/// A stream counts as dead after three missed heartbeats.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
 
 /// The events of one response, as the server sent them. [`ChangeFeed`](crate::ChangeFeed) adds types and reconnection.
@@ -20,7 +20,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(45);
 pub struct EventStream<B = StreamedBody> {
     body: B,
     reader: Reader,
-    /// The events of one chunk.
+    /// The events of the last chunk that `next` has not returned yet.
     parsed: VecDeque<ServerEvent>,
 }
 
@@ -66,50 +66,61 @@ impl<B: Body<Data = Bytes, Error: Display> + Unpin> EventStream<B> {
             if let Some(event) = self.parsed.pop_front() {
                 return Ok(event);
             }
+
             let frame = timeout(SILENCE_MAX, self.body.frame()).await.map_err(|_| EventStreamError::Silent)?;
             let frame = frame.ok_or(EventStreamError::Closed)?;
             let frame = frame.map_err(|error| EventStreamError::Broken(error.to_string()))?;
-            self.parsed = self.reader.read(&frame.into_data().unwrap_or_default(), RESPONSE_BYTES_MAX)?.into();
+            let chunk = frame.into_data().unwrap_or_default();
+            self.parsed = self.reader.read(&chunk, RESPONSE_BYTES_MAX)?.into();
         }
     }
 }
 
+/// Parses chunks that may end anywhere, even between the CR and the LF of a line break.
 #[derive(Debug, Default)]
 struct Reader {
+    /// The line that has not ended yet.
     line: Vec<u8>,
+    /// The event that has not ended yet.
     event: ServerEvent,
+    /// The previous byte was a carriage return.
     after_return: bool,
 }
 
 impl Reader {
+    /// Takes the next chunk, and returns the events that end in it.
     fn read(&mut self, bytes: &[u8], event_bytes_max: usize) -> Result<Vec<ServerEvent>, EventStreamError> {
         let mut events = Vec::new();
-        for byte in bytes {
-            let second_half = *byte == b'\n' && mem::take(&mut self.after_return);
-            self.after_return = *byte == b'\r';
-            if second_half {
-                continue;
-            }
-            if *byte != b'\n' && *byte != b'\r' {
-                if self.line.len() + self.event.data.len() >= event_bytes_max {
-                    return Err(EventStreamError::Invalid);
+        for &byte in bytes {
+            let follows_return = mem::replace(&mut self.after_return, byte == b'\r');
+            match byte {
+                // CR LF is one line break.
+                b'\n' if follows_return => {}
+                b'\n' | b'\r' => events.extend(self.end_line()?),
+                _ => {
+                    if self.line.len() + self.event.data.len() >= event_bytes_max {
+                        return Err(EventStreamError::Invalid);
+                    }
+                    self.line.push(byte);
                 }
-                self.line.push(*byte);
-                continue;
-            }
-            let line = String::from_utf8(mem::take(&mut self.line)).map_err(|_| EventStreamError::Invalid)?;
-            if !line.is_empty() {
-                self.field(&line);
-            } else if let event = mem::take(&mut self.event)
-                && !event.name.is_empty()
-            {
-                events.push(event);
             }
         }
         Ok(events)
     }
 
-    fn field(&mut self, line: &str) {
+    /// Handles a complete line. An empty line ends the event, which is returned if it has a name.
+    fn end_line(&mut self) -> Result<Option<ServerEvent>, EventStreamError> {
+        let line = String::from_utf8(mem::take(&mut self.line)).map_err(|_| EventStreamError::Invalid)?;
+        if !line.is_empty() {
+            self.add_field(&line);
+            return Ok(None);
+        }
+
+        let event = mem::take(&mut self.event);
+        if event.name.is_empty() { Ok(None) } else { Ok(Some(event)) }
+    }
+
+    fn add_field(&mut self, line: &str) {
         let (name, value) = line.split_once(':').unwrap_or((line, ""));
         let value = value.strip_prefix(' ').unwrap_or(value);
         match name {

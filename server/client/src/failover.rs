@@ -7,19 +7,21 @@
 //! | no response, half a response, or 5xx | next server | outcome unknown |
 //! | 507 | next server | the error |
 //! | any other error | the error | the error |
+//!
+//! A *call* makes at most one *attempt* at each server. A *probe* is a read that precedes the request: it asks whether
+//! a server is ready, or whether it holds the client's writes. The module `causal` explains runs and confirmations.
 
-use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use std::{io, mem};
 
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::{Response, StatusCode};
 use knot_api::error::{AuthFailure, CausalRefusal};
 
-use crate::causal::{self, Dependency, Holder, Ledger};
-use crate::client::Transport;
+use crate::causal::{self, Dependency, Incarnation, Ledger};
+use crate::choice::ServerChoice;
+use crate::client::{Endpoint, Transport};
 use crate::connection::{NoResponse, StreamedBody};
 use crate::error::{Error, ErrorKind, ErrorResponse};
 use crate::request::ApiRequest;
@@ -30,7 +32,7 @@ use crate::url::ServerUrl;
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often one call starts over because a new run has answered. Only a large load balancer shows more.
 const ROUNDS_MAX: usize = 8;
-/// Refused edits whose token covers the state that caused the refusal.
+/// With these statuses, the token of a refused edit covers the state that caused the refusal.
 const REFUSED_BY_STATE: [StatusCode; 4] =
     [StatusCode::NOT_FOUND, StatusCode::CONFLICT, StatusCode::GONE, StatusCode::PRECONDITION_FAILED];
 
@@ -48,91 +50,8 @@ pub struct Failover {
 
 pub(crate) type Observer = Box<dyn Fn(Failover) + Send + Sync>;
 
-/// Which server gets the next request. It is only a preference, so races between calls do no harm.
-pub(crate) struct Choice {
-    allowed: Range<usize>,
-    current: AtomicUsize,
-    /// The last server that has served a call. Tokens and new sessions are not valid on every server.
-    proven: AtomicUsize,
-    /// The next call first looks for a ready server.
-    is_in_doubt: AtomicBool,
-}
-
-impl Choice {
-    pub(crate) fn among(allowed: Range<usize>) -> Self {
-        Self { current: allowed.start.into(), proven: allowed.start.into(), is_in_doubt: true.into(), allowed }
-    }
-
-    pub(crate) fn fork(&self) -> Self {
-        let is_in_doubt = self.is_in_doubt.load(Ordering::Relaxed).into();
-        Self { allowed: self.allowed(), current: self.current().into(), proven: self.proven().into(), is_in_doubt }
-    }
-
-    pub(crate) fn allowed(&self) -> Range<usize> {
-        self.allowed.clone()
-    }
-
-    pub(crate) fn current(&self) -> usize {
-        self.current.load(Ordering::Relaxed)
-    }
-
-    fn settle(&self, server: usize) {
-        self.current.store(server, Ordering::Relaxed);
-        self.is_in_doubt.store(false, Ordering::Relaxed);
-    }
-
-    fn proven(&self) -> usize {
-        self.proven.load(Ordering::Relaxed)
-    }
-
-    /// Stays with a server that has answered a call, unless an earlier server knew the credentials and this one does not.
-    pub(crate) fn on_answer(&self, server: usize, is_authenticated: bool) {
-        if is_authenticated {
-            self.proven.store(server, Ordering::Relaxed);
-        }
-        self.settle(self.proven());
-        if self.proven() != server {
-            self.doubt();
-        }
-    }
-
-    /// The next call begins its search for a ready server behind the current one.
-    pub(crate) fn pass_over(&self) {
-        self.current.store(self.after(self.current()), Ordering::Relaxed);
-        self.doubt();
-    }
-
-    fn after(&self, server: usize) -> usize {
-        self.starting_at(server).nth(1).unwrap_or(server)
-    }
-
-    fn doubt(&self) {
-        self.is_in_doubt.store(true, Ordering::Relaxed);
-    }
-
-    /// Every allowed server once, beginning with `first`.
-    pub(crate) fn starting_at(&self, first: usize) -> impl Iterator<Item = usize> + use<> {
-        (first..self.allowed.end).chain(self.allowed.start..first)
-    }
-}
-
-/// Doubts the server if a call is cancelled. A caller whose own deadline is shorter than the response timeout would
-/// otherwise never leave a server that hangs or is behind.
-struct DoubtOnDrop<'a> {
-    choice: &'a Choice,
-    /// Where the next call begins its search.
-    next: usize,
-}
-
-impl Drop for DoubtOnDrop<'_> {
-    fn drop(&mut self) {
-        self.choice.current.store(self.next, Ordering::Relaxed);
-        self.choice.doubt();
-    }
-}
-
 /// A failure at one server.
-enum Setback {
+enum Failure {
     /// The request had no effect, and another server may serve it.
     Repeatable(Error),
     /// Any server would answer the same.
@@ -141,24 +60,32 @@ enum Setback {
     Uncertain(Error),
 }
 
-impl Setback {
+impl Failure {
     fn into_error(self) -> Error {
         let (Self::Repeatable(error) | Self::Final(error) | Self::Uncertain(error)) = self;
         error
     }
 
-    fn of_response(response: ErrorResponse, is_read: bool) -> Self {
-        let (causal, status) = (response.causal(), response.status);
+    fn from_response(response: ErrorResponse, request: &ApiRequest) -> Self {
+        let causal = response.causal();
+        let status = response.status;
         let is_joining = response.body.as_ref().is_some_and(|body| body.auth == Some(AuthFailure::Joining));
         let error = Error::Refused(Box::new(response));
+
         match (causal, status) {
             (Some(CausalRefusal::Invalid), _) => Self::Final(error),
+            // The server is behind, has too many waiters, or is in another zone.
             (Some(_), _) | (None, StatusCode::MISDIRECTED_REQUEST) => Self::Repeatable(error),
             (None, _) if is_joining => Self::Repeatable(error),
-            (None, StatusCode::INSUFFICIENT_STORAGE) if !is_read => Self::Final(error),
+            // Unlike other 5xx statuses, a full disk proves that the write was not applied.
+            (None, StatusCode::INSUFFICIENT_STORAGE) if !request.is_read() => Self::Final(error),
             (None, _) if status.is_server_error() => Self::Uncertain(error),
             (None, _) => Self::Final(error),
         }
+    }
+
+    fn from_no_response(NoResponse { error, may_have_arrived }: NoResponse) -> Self {
+        if may_have_arrived { Self::Uncertain(error) } else { Self::Repeatable(error) }
     }
 }
 
@@ -166,12 +93,14 @@ impl Setback {
 pub(crate) struct Call<'a> {
     pub(crate) transport: &'a Transport,
     pub(crate) credentials: &'a [Option<HeaderValue>],
-    pub(crate) choice: &'a Choice,
+    pub(crate) choice: &'a ServerChoice,
     pub(crate) ledger: &'a Mutex<Ledger>,
     pub(crate) request: &'a ApiRequest,
 }
 
 impl Call<'_> {
+    /// Tries the servers in turn until one settles the request.
+    ///
     /// `finish` takes a successful response. If it fails, the response counts as lost.
     pub(crate) async fn run<T, F>(self, finish: impl Fn(Response<StreamedBody>) -> F) -> Result<T, Error>
     where
@@ -182,35 +111,41 @@ impl Call<'_> {
         let mut behind = None;
         loop {
             let server = servers.next().expect("the loop returns at the last server");
-            let cancelled = DoubtOnDrop { choice: self.choice, next: self.choice.after(server) };
+            let guard = self.choice.pass_over_if_cancelled(server);
             let outcome = match self.attempt(server).await {
-                Ok(response) => finish(response).await.map_err(Setback::Uncertain),
-                Err(setback) => Err(setback),
+                Ok(response) => finish(response).await.map_err(Failure::Uncertain),
+                Err(failure) => Err(failure),
             };
-            mem::forget(cancelled);
+            guard.disarm();
+
             let error = match outcome {
                 Ok(value) => {
-                    self.choice.on_answer(server, true);
+                    self.choice.on_authenticated(server);
                     return Ok(value);
                 }
-                Err(Setback::Final(error)) => {
-                    let status = error.response().map(|response| response.status);
-                    self.choice.on_answer(server, status != Some(StatusCode::UNAUTHORIZED));
+                Err(Failure::Final(error)) => {
+                    if is_unauthorized(&error) {
+                        self.choice.prefer_authenticated(server);
+                    } else {
+                        self.choice.on_authenticated(server);
+                    }
                     return Err(error);
                 }
-                Err(Setback::Uncertain(error)) if !self.request.is_read() => {
+                // Another server could apply the write a second time.
+                Err(Failure::Uncertain(error)) if !self.request.is_read() => {
                     self.choice.doubt();
                     return Err(Error::OutcomeUnknown(Box::new(error)));
                 }
-                Err(Setback::Repeatable(error) | Setback::Uncertain(error)) => error,
+                Err(Failure::Repeatable(error) | Failure::Uncertain(error)) => error,
             };
+
             if error.kind() == ErrorKind::Behind {
                 behind = error.response().map(|response| (server, Box::new(response.clone())));
             }
             if let Some(next) = servers.peek() {
                 self.report(server, error, Some(*next));
             } else if let Some((server, response)) = behind {
-                self.choice.settle(server);
+                self.choice.stay_with(server);
                 return Err(Error::Refused(response));
             } else {
                 self.choice.doubt();
@@ -219,85 +154,110 @@ impl Call<'_> {
         }
     }
 
-    /// Keeps writes away from servers that hang or drain. If none is ready, a draining one may still answer.
+    /// Chooses where the call begins: the current server or, if that is in doubt, the first ready one.
+    ///
+    /// This keeps writes away from servers that hang or drain. If none is ready, a draining one may still answer.
     async fn first_server(&self) -> usize {
         let current = self.choice.current();
-        if self.choice.allowed.len() == 1 || !self.choice.is_in_doubt.load(Ordering::Relaxed) {
+        if self.choice.allowed().len() == 1 || !self.choice.is_in_doubt() {
             return current;
         }
+
         let limit = READY_TIMEOUT.min(self.transport.settings.response_timeout);
         for server in self.choice.starting_at(current) {
-            let cancelled = DoubtOnDrop { choice: self.choice, next: self.choice.after(server) };
+            let guard = self.choice.pass_over_if_cancelled(server);
             let outcome = self.probe(server, "/readyz", &Dependency::NONE, limit).await;
-            mem::forget(cancelled);
+            guard.disarm();
+
             match outcome {
                 Ok(()) => {
-                    self.choice.settle(server);
+                    self.choice.stay_with(server);
                     return server;
                 }
-                Err(setback) => self.report(server, setback.into_error(), None),
+                Err(failure) => self.report(server, failure.into_error(), None),
             }
         }
         current
     }
 
-    async fn attempt(&self, server: usize) -> Result<Response<StreamedBody>, Setback> {
-        let (request, limit) = (self.request, self.transport.settings.response_timeout);
+    /// Lets `server` confirm the client's writes, and then sends it the request. Starts over if a new run answers.
+    async fn attempt(&self, server: usize) -> Result<Response<StreamedBody>, Failure> {
+        let request = self.request;
+        let limit = self.transport.settings.response_timeout;
         let dependency = self.ledger().dependency(request.resource());
+
         let mut rounds = 0;
-        let (holder, mut response) = loop {
-            let holder = self.ledger().holder(server);
-            // Each round confirms at least one more of the remembered writes.
-            while let Some(check) = self.next_check(holder, &dependency) {
-                self.probe(server, "/api/ping", &check, limit).await?;
-                self.ledger().confirm(holder, &check);
-            }
+        let response = loop {
             rounds += 1;
-            let has_restarted = || rounds < ROUNDS_MAX && self.ledger().holder(server) != holder;
-            if has_restarted() {
+            let may_start_over = rounds < ROUNDS_MAX;
+            let incarnation = self.ledger().incarnation(server);
+
+            // Each probe confirms at least one more of the remembered writes.
+            while let Some(check) = self.next_check(incarnation, &dependency) {
+                self.probe(server, "/api/ping", &check, limit).await?;
+                self.ledger().confirm(incarnation, &check);
+            }
+            if may_start_over && self.has_restarted(server, incarnation) {
                 continue;
             }
-            let response =
+
+            let mut response =
                 self.exchange(server, request, &dependency, limit.saturating_add(request.extra_wait)).await?;
-            // A run that has confirmed nothing may have answered from an earlier state.
-            if !request.is_read() || !has_restarted() {
-                break (holder, response);
+            // A run that has confirmed nothing may have answered from an earlier state. Only a read is safe to repeat.
+            if request.is_read() && may_start_over && self.has_restarted(server, incarnation) {
+                continue;
             }
+
+            self.update_ledger(incarnation, &dependency, &mut response);
+            break response;
         };
-        let status = response.status();
-        if status.is_success() {
-            self.ledger().confirm(holder, &dependency);
-        }
-        if let Some(token) = response.headers_mut().get_mut(causal::HEADER) {
-            token.set_sensitive(true);
-            if status.is_success() || REFUSED_BY_STATE.contains(&status) {
-                self.ledger().record(holder, request.resource(), &dependency, token.to_str().unwrap_or_default());
-            }
-        }
-        self.ensure_success(response, request.is_read()).await
+        self.ensure_success(response, request).await
     }
 
-    /// A read that precedes the request, so its failure leaves the request unsent.
-    async fn probe(&self, server: usize, path: &str, dependency: &Dependency, limit: Duration) -> Result<(), Setback> {
+    /// Whether a new run has answered for `server` since it was this `incarnation`.
+    fn has_restarted(&self, server: usize, incarnation: Incarnation) -> bool {
+        self.ledger().incarnation(server) != incarnation
+    }
+
+    /// Notes which writes the response confirms, and remembers its causal token.
+    fn update_ledger(&self, incarnation: Incarnation, dependency: &Dependency, response: &mut Response<StreamedBody>) {
+        let status = response.status();
+        if status.is_success() {
+            self.ledger().confirm(incarnation, dependency);
+        }
+
+        let Some(token) = response.headers_mut().get_mut(causal::HEADER) else {
+            return;
+        };
+        token.set_sensitive(true);
+        if status.is_success() || REFUSED_BY_STATE.contains(&status) {
+            let token = token.to_str().unwrap_or_default();
+            self.ledger().record(incarnation, self.request.resource(), dependency, token);
+        }
+    }
+
+    /// Reads `path` before the request. A failure leaves the request unsent, so it is never `Uncertain`.
+    async fn probe(&self, server: usize, path: &str, dependency: &Dependency, limit: Duration) -> Result<(), Failure> {
         let answered = async {
-            let response = self.exchange(server, &ApiRequest::get(path), dependency, limit).await?;
-            let response = self.ensure_success(response, true).await?;
-            response.into_body().read(limit).await.map(drop).map_err(Setback::Repeatable)
+            let probe = ApiRequest::get(path);
+            let response = self.exchange(server, &probe, dependency, limit).await?;
+            let response = self.ensure_success(response, &probe).await?;
+            response.into_body().read(limit).await.map(drop).map_err(Failure::Repeatable)
         };
         match Box::pin(answered).await {
-            Err(Setback::Uncertain(error)) => Err(Setback::Repeatable(error)),
+            Err(Failure::Uncertain(error)) => Err(Failure::Repeatable(error)),
             other => other,
         }
     }
 
-    /// Notes which run of the server has answered.
+    /// Sends `request`, and notes which run of the server has answered.
     async fn exchange(
         &self,
         server: usize,
         request: &ApiRequest,
         dependency: &Dependency,
         limit: Duration,
-    ) -> Result<Response<StreamedBody>, Setback> {
+    ) -> Result<Response<StreamedBody>, Failure> {
         let response = self.send(server, request, dependency, limit).await?;
         if let Some(run) = response.headers().get(causal::RUN_HEADER) {
             self.ledger().note_run(server, run);
@@ -305,62 +265,85 @@ impl Call<'_> {
         Ok(response)
     }
 
-    /// If an idle connection turns out to be closed, repeats the request once on a new one, where that is safe.
+    /// Sends `request` on an idle connection, or else on a new one.
     async fn send(
         &self,
         server: usize,
         request: &ApiRequest,
         dependency: &Dependency,
         limit: Duration,
-    ) -> Result<Response<StreamedBody>, Setback> {
-        let ((url, pool), settings) = (&self.transport.servers[server], &self.transport.settings);
-        let mut http = request.to_http(url).map_err(Setback::Final)?;
-        http.headers_mut().extend(self.credentials[server].clone().map(|value| (AUTHORIZATION, value)));
-        http.headers_mut().extend(dependency.header().map(|value| (causal::HEADER, value)));
-        let setback = |NoResponse { error, may_have_arrived }| {
-            if may_have_arrived { Setback::Uncertain(error) } else { Setback::Repeatable(error) }
-        };
+    ) -> Result<Response<StreamedBody>, Failure> {
+        let Endpoint { url, pool } = &self.transport.servers[server];
+        let settings = &self.transport.settings;
+
+        let mut http = request.to_http(url).map_err(Failure::Final)?;
+        if let Some(credentials) = &self.credentials[server] {
+            http.headers_mut().append(AUTHORIZATION, credentials.clone());
+        }
+        if let Some(tokens) = dependency.header() {
+            http.headers_mut().append(causal::HEADER, tokens);
+        }
+
         if let Some(idle) = pool.take().await {
             match idle.exchange(http.clone(), limit).await {
-                Err(lost) if !lost.may_have_arrived || (request.is_read() && !is_timeout(&lost.error)) => {}
-                outcome => return outcome.map_err(setback),
+                Err(lost) if may_repeat_on_new_connection(request, &lost) => {}
+                outcome => return outcome.map_err(Failure::from_no_response),
             }
         }
+
         let connected = Box::pin(routing::connect(&*settings.routing, url, settings.connect_timeout)).await;
-        let connection = connected.map_err(Setback::Repeatable)?;
+        let connection = connected.map_err(Failure::Repeatable)?;
         let connection = if settings.reuses_connections { connection.returning_to(pool) } else { connection };
-        connection.exchange(http, limit).await.map_err(setback)
+        connection.exchange(http, limit).await.map_err(Failure::from_no_response)
     }
 
+    /// Turns a response with an error status into a failure. `sent` is the call's request or a probe.
     async fn ensure_success(
         &self,
         response: Response<StreamedBody>,
-        is_read: bool,
-    ) -> Result<Response<StreamedBody>, Setback> {
+        sent: &ApiRequest,
+    ) -> Result<Response<StreamedBody>, Failure> {
         let status = response.status();
         if status.is_success() || (status == StatusCode::SWITCHING_PROTOCOLS && self.request.is_upgrade()) {
             return Ok(response);
         }
+
         let url = response.body().url().clone();
         let body = response.into_body().read(self.transport.settings.response_timeout).await.unwrap_or_default();
-        Err(Setback::of_response(ErrorResponse { url, status, body: serde_json::from_slice(&body).ok() }, is_read))
+        let refusal = ErrorResponse { url, status, body: serde_json::from_slice(&body).ok() };
+        Err(Failure::from_response(refusal, sent))
     }
 
+    /// Tells the application's observer that the client has passed over the server `from`.
     fn report(&self, from: usize, error: Error, to: Option<usize>) {
-        let url = |server: usize| self.transport.servers[server].0.clone();
+        let url = |server: usize| self.transport.servers[server].url.clone();
         if let Some(observer) = &self.transport.settings.observer {
             observer(Failover { from: url(from), error, to: to.map(url) });
         }
     }
 
-    /// Releases the lock before the caller awaits.
-    fn next_check(&self, holder: Holder, request: &Dependency) -> Option<Dependency> {
-        self.ledger().next_check(holder, request)
+    /// Calls [`Ledger::next_check`], and releases the lock before the caller awaits.
+    fn next_check(&self, incarnation: Incarnation, request: &Dependency) -> Option<Dependency> {
+        self.ledger().next_check(incarnation, request)
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Whether to repeat a request that got no response on an idle connection, which the server may have closed.
+fn may_repeat_on_new_connection(request: &ApiRequest, lost: &NoResponse) -> bool {
+    if !lost.may_have_arrived {
+        return true;
+    }
+
+    // A write must not be applied twice. A read that has timed out has used up its time at this server.
+    request.is_read() && !is_timeout(&lost.error)
+}
+
+fn is_unauthorized(error: &Error) -> bool {
+    error.response().is_some_and(|response| response.status == StatusCode::UNAUTHORIZED)
 }
 
 fn is_timeout(error: &Error) -> bool {

@@ -19,12 +19,15 @@ use crate::url::ServerUrl;
 
 /// How often a feed tries all servers without receiving an event, before it ends. The pauses add up to 36 s.
 pub const RECONNECTS_MAX: u32 = 12;
-/// Doubles after each attempt.
+/// The first pause before a reconnection. It doubles after each attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// An event or error, and the feed's position after it.
-type Step<T> = (Result<FeedEvent<T>, Error>, Option<String>);
+struct Step<T> {
+    item: Result<FeedEvent<T>, Error>,
+    position: Option<String>,
+}
 
 /// The latest state of each document, and then live changes, as a [`Stream`].
 ///
@@ -44,12 +47,14 @@ impl<T: DeserializeOwned + Send + 'static> ChangeFeed<T> {
         let client = client.with_own_choice();
         let connection = Some(connect(&client, query).await?);
         let follower = Follower { client, query: query.clone(), connection, reconnects: 0, has_ended: false };
+
         let steps = stream::unfold(follower, |mut follower| async move {
             if follower.has_ended {
                 return None;
             }
             let item = follower.next().await;
-            Some(((item, follower.query.since.clone()), follower))
+            let position = follower.query.since.clone();
+            Some((Step { item, position }, follower))
         });
         Ok(Self { steps: Box::pin(futures_util::StreamExt::fuse(steps)), position: query.since.clone() })
     }
@@ -72,10 +77,11 @@ impl<T> Stream for ChangeFeed<T> {
     type Item = Result<FeedEvent<T>, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        Poll::Ready(ready!(self.steps.as_mut().poll_next(cx)).map(|(item, position)| {
-            self.position = position;
-            item
-        }))
+        let Some(step) = ready!(self.steps.as_mut().poll_next(cx)) else {
+            return Poll::Ready(None);
+        };
+        self.position = step.position;
+        Poll::Ready(Some(step.item))
     }
 }
 
@@ -85,17 +91,19 @@ impl<T> fmt::Debug for ChangeFeed<T> {
     }
 }
 
+/// Reads the events of a [`ChangeFeed`], and reconnects.
 struct Follower {
     client: Client,
-    /// `since` is the id of the last event.
+    /// The query for the next connection. Its `since` is the id of the last event.
     query: ChangesQuery,
     connection: Option<(ServerUrl, EventStream)>,
-    /// Since the last event.
+    /// The number of reconnections since the last event.
     reconnects: u32,
     has_ended: bool,
 }
 
 impl Follower {
+    /// Waits for the next event, and reconnects after temporary failures.
     async fn next<T: DeserializeOwned>(&mut self) -> Result<FeedEvent<T>, Error> {
         loop {
             let error = match self.receive().await {
@@ -104,12 +112,14 @@ impl Follower {
                 Err(error) if error.kind() == ErrorKind::Decode => return Err(error),
                 Err(error) => error,
             };
+
             self.connection = None;
             let is_temporary = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Behind);
             if !is_temporary || self.reconnects == RECONNECTS_MAX {
                 self.has_ended = true;
                 return Err(error);
             }
+
             sleep(PAUSE_MAX.min(PAUSE_MIN * (1 << self.reconnects))).await;
             self.reconnects += 1;
         }
@@ -121,19 +131,30 @@ impl Follower {
             Some(connection) => connection,
             None => self.connection.insert(connect(&self.client, &self.query).await?),
         };
-        let interrupted = |why| Error::Interrupted { url: url.clone(), why: format!("the feed ended: {why}") };
-        let event = events.next().await.map_err(|error| interrupted(error.to_string()))?;
+        let event = events.next().await.map_err(|error| interrupted(url, &error.to_string()))?;
         let parsed = FeedEvent::parse(&event.name, &event.data);
-        if let (Ok(Some(FeedEvent::Reset(reset))), None) = (&parsed, &event.id) {
-            return Err(interrupted(reset.reason.clone()));
+
+        // A reset without an id only ends the connection. The position stays valid, so the reader need not see it.
+        if let Ok(Some(FeedEvent::Reset(reset))) = &parsed
+            && event.id.is_none()
+        {
+            return Err(interrupted(url, &reset.reason));
         }
+
         self.reconnects = 0;
-        self.query.since = event.id.or(self.query.since.take());
+        if event.id.is_some() {
+            self.query.since = event.id;
+        }
         parsed.map_err(|error| Error::decode(url, error))
     }
 }
 
+/// Opens the feed. Returns the server that has answered, and its events.
 pub(crate) async fn connect(client: &Client, query: &ChangesQuery) -> Result<(ServerUrl, EventStream), Error> {
     let body = client.send(ApiRequest::get("/api/changes").query(query)?).await?.into_body();
     Ok((body.url().clone(), EventStream::new(body)))
+}
+
+pub(crate) fn interrupted(url: &ServerUrl, why: &str) -> Error {
+    Error::Interrupted { url: url.clone(), why: format!("the feed ended: {why}") }
 }

@@ -44,7 +44,9 @@ impl<T: DeserializeOwned> Find<T> {
 
     /// Returns only these fields of each value, nested as in the document.
     pub fn fields(mut self, fields: impl IntoIterator<Item = Field>) -> Self {
-        fields.into_iter().for_each(|field| append(&mut self.query.fields, &field.to_string()));
+        for field in fields {
+            append(&mut self.query.fields, &field.to_string());
+        }
         self
     }
 
@@ -58,7 +60,9 @@ impl<T: DeserializeOwned> Find<T> {
     /// Reads up to `count` documents. Fails with [`Error::Incomplete`] if damage on the server may have hidden one.
     pub async fn first(self, count: usize) -> Result<Vec<KeyedDocument<T>>, Error> {
         let client = self.collection.client().clone();
-        let (mut pages, mut found) = (self.pages(count), Vec::new());
+        let mut pages = self.pages(count);
+        let mut found = Vec::new();
+
         while found.len() < count
             && let Some(page) = pages.next().await?
         {
@@ -98,6 +102,13 @@ pub(crate) fn damaged(url: &ServerUrl, key: &str) -> Error {
     Error::Incomplete { url: url.clone(), why: format!("the document `{key}` is damaged") }
 }
 
+/// Appends `item` to a comma-separated list.
 pub(crate) fn append(list: &mut Option<String>, item: &str) {
-    *list = Some(list.take().map_or_else(|| item.to_owned(), |list| format!("{list},{item}")));
+    match list {
+        Some(text) => {
+            text.push(',');
+            text.push_str(item);
+        }
+        None => *list = Some(item.to_owned()),
+    }
 }

@@ -74,6 +74,7 @@
 mod accounts;
 mod builder;
 mod causal;
+mod choice;
 mod client;
 mod collection;
 mod condition;

@@ -128,7 +128,7 @@ impl<T> Mirror<T> {
     /// count as one. Fails once the mirror has ended. Cancelling it loses no change.
     pub async fn changed(&mut self) -> Result<MirrorView<T>, Arc<Error>> {
         let has_task = self.published.changed().await.is_ok();
-        self.outcome(has_task)
+        self.view_after_wait(has_task)
     }
 
     /// Waits until the mirror shows all writes that its client has made or imported, and returns the result.
@@ -137,12 +137,17 @@ impl<T> Mirror<T> {
     /// server holds the writes, the call keeps waiting, so give it a deadline.
     pub async fn refresh(&self) -> Result<MirrorView<T>, Arc<Error>> {
         let mut wanted = 0;
-        self.refreshes.send_modify(|count| (*count, wanted) = (*count + 1, *count + 1));
+        self.refreshes.send_modify(|count| {
+            *count += 1;
+            wanted = *count;
+        });
+
         let has_task = self.published.clone().wait_for(|published| published.refreshes >= wanted).await.is_ok();
-        self.outcome(has_task)
+        self.view_after_wait(has_task)
     }
 
-    fn outcome(&self, has_task: bool) -> Result<MirrorView<T>, Arc<Error>> {
+    /// Returns the result after a wait. `has_task` is false if the wait ended because the task is gone.
+    fn view_after_wait(&self, has_task: bool) -> Result<MirrorView<T>, Arc<Error>> {
         let view = self.view()?;
         assert!(has_task, "the task publishes why it ends");
         Ok(view)
@@ -173,7 +178,9 @@ impl<T> MirrorBuilder<T> {
     /// [`MirrorView::iter`] then has that order. Servers of release 51b150e7 and earlier refuse such a mirror.
     pub fn first(mut self, count: usize, order: impl IntoIterator<Item = Sort>) -> Self {
         let mut window = Window { count, order: None };
-        order.into_iter().for_each(|sort| append(&mut window.order, &sort.to_string()));
+        for sort in order {
+            append(&mut window.order, &sort.to_string());
+        }
         self.selection.window = Some(window);
         self
     }
@@ -194,9 +201,12 @@ impl<T: DeserializeOwned + Send + Sync + 'static> IntoFuture for MirrorBuilder<T
             if self.selection.key.as_deref() == Some("") {
                 return Err(Error::InvalidPart("the key"));
             }
+
             let refreshes = watch::Sender::new(0);
             let (follower, session) = MirrorTask::open(&self.collection, self.selection, refreshes.subscribe()).await?;
-            let (published, mut task) = (follower.subscribe(), JoinSet::new());
+            let published = follower.subscribe();
+
+            let mut task = JoinSet::new();
             task.spawn(follower.run(session));
             Ok(Mirror { published, refreshes, task: Arc::new(task) })
         })

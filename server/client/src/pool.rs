@@ -9,12 +9,13 @@ use tokio::time::{Instant, timeout};
 use crate::client::CALLS_MAX;
 use crate::connection::HttpConnection;
 
-/// Well below the server's 75 s. A write on a connection that the server is closing has an unknown outcome.
+/// How long a connection may be idle. It is well below the server's 75 s, because a write on a connection that the
+/// server is closing has an unknown outcome.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// A connection that has delivered a whole response is ready at once, unless it is still sending the request.
 const READY_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// Oldest first, each with the time at which it became idle.
+/// The idle connections, oldest first, each with the time at which it became idle.
 #[derive(Debug, Default)]
 pub(crate) struct Pool(Mutex<VecDeque<(HttpConnection, Instant)>>);
 
@@ -32,9 +33,11 @@ impl Pool {
         let mut connection = self.pop()?;
         // Lets a busy runtime poll its sockets, and so learn that the server has closed this one.
         tokio::task::yield_now().await;
-        timeout(READY_WAIT_MAX, connection.is_usable()).await.ok()?.then_some(connection)
+        let is_usable = timeout(READY_WAIT_MAX, connection.is_usable()).await.unwrap_or(false);
+        if is_usable { Some(connection) } else { None }
     }
 
+    /// Closes the connections that have been idle for too long, and takes the newest of the others.
     fn pop(&self) -> Option<HttpConnection> {
         let mut idle = self.idle();
         while idle.pop_front_if(|(_, since)| since.elapsed() > IDLE_MAX).is_some() {}

@@ -56,7 +56,8 @@ impl Query {
     #[must_use]
     pub fn to_list(&self) -> ListQuery {
         let mut list = ListQuery::default();
-        (list.prefix, list.conditions) = (self.prefix.clone(), self.conditions.clone());
+        list.prefix.clone_from(&self.prefix);
+        list.conditions.clone_from(&self.conditions);
         list.conflicts = self.has_conflicts;
         list
     }
@@ -66,8 +67,10 @@ impl Query {
     #[must_use]
     pub fn to_changes(&self, collection: &str) -> ChangesQuery {
         let mut changes = ChangesQuery::default();
-        (changes.prefix, changes.conditions) = (self.prefix.clone(), self.conditions.clone());
-        (changes.collection, changes.values) = (Some(collection.to_owned()), true);
+        changes.prefix.clone_from(&self.prefix);
+        changes.conditions.clone_from(&self.conditions);
+        changes.collection = Some(collection.to_owned());
+        changes.values = true;
         changes.conflicts = self.has_conflicts;
         changes
     }

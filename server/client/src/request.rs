@@ -64,11 +64,9 @@ impl ApiRequest {
 
     /// Sets a header. Fails on invalid characters.
     pub fn header(mut self, name: &'static str, value: &str) -> Result<Self, Error> {
-        let invalid = Error::InvalidPart(name);
-        let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_str(value)) else {
-            return Err(invalid);
-        };
-        self.headers.insert(name, value);
+        let header = HeaderName::try_from(name).map_err(|_| Error::InvalidPart(name))?;
+        let value = HeaderValue::from_str(value).map_err(|_| Error::InvalidPart(name))?;
+        self.headers.insert(header, value);
         Ok(self)
     }
 
@@ -80,7 +78,8 @@ impl ApiRequest {
     }
 
     pub(crate) fn json_as(self, media_type: &'static str, value: &(impl Serialize + ?Sized)) -> Result<Self, Error> {
-        Ok(self.body(media_type, serde_json::to_vec(value).map_err(|error| Error::Encode(error.to_string()))?))
+        let json = serde_json::to_vec(value).map_err(|error| Error::Encode(error.to_string()))?;
+        Ok(self.body(media_type, json))
     }
 
     pub(crate) fn is_read(&self) -> bool {
@@ -106,8 +105,12 @@ impl ApiRequest {
     }
 
     pub(crate) fn to_http(&self, url: &ServerUrl) -> Result<Request<Full<Bytes>>, Error> {
+        if !self.path.starts_with('/') {
+            return Err(Error::InvalidPart("the path"));
+        }
         let request = Request::builder().method(&self.method).uri(&self.path).body(Full::new(self.body.clone()));
-        let mut request = request.ok().filter(|_| self.path.starts_with('/')).ok_or(Error::InvalidPart("the path"))?;
+        let mut request = request.map_err(|_| Error::InvalidPart("the path"))?;
+
         *request.headers_mut() = self.headers.clone();
         let host = HeaderValue::from_str(url.authority()).map_err(|_| Error::InvalidPart("the URL"))?;
         request.headers_mut().insert(HOST, host);

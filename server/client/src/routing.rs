@@ -74,17 +74,20 @@ impl HttpProxy {
         Self { name: name.into(), ..self }
     }
 
+    /// Asks the proxy at the other end of `stream` for a tunnel to `url`.
     async fn tunnel(&self, stream: TcpStream, url: &ServerUrl) -> Result<Upgraded, String> {
         let broken = |error: hyper::Error| format!("{} sent an invalid response: {error}", self.name);
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
         let mut driver = JoinSet::new();
         driver.spawn(connection.with_upgrades());
+
         let to = authority(url.host(), url.port());
         let mut request = Request::connect(&to).header(HOST, &to);
         if let Some(authorization) = &self.authorization {
             request = request.header(PROXY_AUTHORIZATION, authorization);
         }
         let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
+
         let response = sender.send_request(request).await.map_err(broken)?;
         if !response.status().is_success() {
             return Err(format!("{} refused the connection: {}", self.name, response.status()));
@@ -93,7 +96,7 @@ impl HttpProxy {
     }
 }
 
-/// `limit` includes the proxy and the TLS handshake.
+/// Opens a connection to `url`. `limit` includes the proxy and the TLS handshake.
 pub(crate) async fn connect(routing: &dyn Routing, url: &ServerUrl, limit: Duration) -> Result<HttpConnection, Error> {
     match routing.proxy(url).map_err(|source| Error::Routing { url: url.clone(), source })? {
         None => {
@@ -117,7 +120,7 @@ async fn connect_directly(routing: &dyn Routing, url: &ServerUrl) -> Result<Http
         Some(stream) => stream,
         None => dial(url.host(), url.port()).await.map_err(|source| Error::unreachable(url, source))?,
     };
-    if url.is_tls() { secure(routing, url, stream).await } else { HttpConnection::over(url, stream).await }
+    if url.is_tls() { start_tls(routing, url, stream).await } else { HttpConnection::over(url, stream).await }
 }
 
 async fn connect_through(proxy: &HttpProxy, routing: &dyn Routing, url: &ServerUrl) -> Result<HttpConnection, Error> {
@@ -125,7 +128,8 @@ async fn connect_through(proxy: &HttpProxy, routing: &dyn Routing, url: &ServerU
     let stream = dial(&proxy.host, proxy.port).await;
     let stream = stream.map_err(|error| failed(format!("cannot connect to {}: {error}", proxy.name)))?;
     if url.is_tls() {
-        secure(routing, url, TokioIo::new(proxy.tunnel(stream, url).await.map_err(failed)?)).await
+        let tunnel = proxy.tunnel(stream, url).await.map_err(failed)?;
+        start_tls(routing, url, TokioIo::new(tunnel)).await
     } else {
         Ok(HttpConnection::over(url, stream).await?.forwarded_by(proxy.clone()))
     }
@@ -137,21 +141,26 @@ async fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-async fn secure(
+async fn start_tls(
     routing: &dyn Routing,
     url: &ServerUrl,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
 ) -> Result<HttpConnection, Error> {
     let config = routing.tls(url).map_err(|source| Error::Routing { url: url.clone(), source })?;
     let name = ServerName::try_from(url.host().to_owned()).map_err(|_| Error::InvalidUrl(url.to_string()))?;
-    let stream = Box::pin(TlsConnector::from(config).connect(name, stream)).await.map_err(|source| {
-        match source.get_ref().and_then(|inner| inner.downcast_ref()) {
-            Some(rustls::Error::InvalidMessage(_)) => Error::WrongScheme(url.clone()),
-            Some(_) => Error::Untrusted { url: url.clone(), source },
-            None => Error::unreachable(url, source),
-        }
-    })?;
+
+    let handshake = Box::pin(TlsConnector::from(config).connect(name, stream));
+    let stream = handshake.await.map_err(|source| handshake_error(url, source))?;
     HttpConnection::over(url, Box::new(stream)).await
+}
+
+fn handshake_error(url: &ServerUrl, source: io::Error) -> Error {
+    match source.get_ref().and_then(|inner| inner.downcast_ref()) {
+        // The server has answered, but not in TLS.
+        Some(rustls::Error::InvalidMessage(_)) => Error::WrongScheme(url.clone()),
+        Some(_) => Error::Untrusted { url: url.clone(), source },
+        None => Error::unreachable(url, source),
+    }
 }
 
 fn authority(host: &str, port: u16) -> String {

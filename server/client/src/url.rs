@@ -59,13 +59,16 @@ impl FromStr for ServerUrl {
         if !uri.path().trim_end_matches('/').is_empty() || uri.query().is_some() {
             return Err(wrong());
         }
+
+        // The authority must begin with the host, which rules out a user name.
         let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(wrong)?;
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let port = match authority.strip_prefix(host).ok_or_else(wrong)? {
             "" if is_tls => 443,
             "" => 80,
-            port => port.strip_prefix(':').and_then(|port| port.parse().ok()).filter(|p| *p != 0).ok_or_else(wrong)?,
+            suffix => parse_port(suffix).ok_or_else(wrong)?,
         };
+
         Ok(Self {
             text: url.trim_end_matches('/').to_owned(),
             is_tls,
@@ -79,6 +82,12 @@ impl fmt::Display for ServerUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
+}
+
+/// Parses the `:3000` that follows a host. Port 0 is invalid.
+fn parse_port(suffix: &str) -> Option<u16> {
+    let port: u16 = suffix.strip_prefix(':')?.parse().ok()?;
+    if port == 0 { None } else { Some(port) }
 }
 
 #[cfg(test)]

@@ -61,20 +61,21 @@ impl Write {
     /// Also waits until `count` other servers hold the write, for up to `timeout`, which must not exceed 60 s. Check
     /// [`Written::replicated`].
     pub fn replicas(mut self, count: usize, timeout: Duration) -> Self {
-        (self.query.w, self.query.timeout) = (Some(count), Some(timeout.as_millis().try_into().unwrap_or(u64::MAX)));
+        self.query.w = Some(count);
+        self.query.timeout = Some(timeout.as_millis().try_into().unwrap_or(u64::MAX));
         self
     }
 
     /// Deletes the document after `ttl`, which must be at least 1 s. To renew it, write it again with a `ttl`, even with
     /// the same value. It does not apply to a delete. Servers of release 4847fd2 and earlier refuse the write.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.query.ttl = Some(duration(ttl));
+        self.query.ttl = Some(format_ttl(ttl));
         self
     }
 
     /// Like [`Write::ttl`], but only if the write creates the document. An existing one keeps its deadline.
     pub fn initial_ttl(mut self, ttl: Duration) -> Self {
-        self.query.initial_ttl = Some(duration(ttl));
+        self.query.initial_ttl = Some(format_ttl(ttl));
         self
     }
 
@@ -108,22 +109,27 @@ impl Write {
     async fn send(self) -> Result<Written, Error> {
         let request = self.request?.query(&self.query)?;
         let mut request = request.waiting(Duration::from_millis(self.query.timeout.unwrap_or(0)));
+
+        // A repeated delete could hit a newer document.
         let mut retries = if request.is_delete() { 0 } else { self.retries };
         if retries > 0 && !request.has_header(IDEMPOTENCY_KEY) {
             request = request.header(IDEMPOTENCY_KEY, &random_key())?;
         }
+
         let mut unknown = None;
         let response = loop {
             match self.client.call_with_head(&request).await {
                 Ok(response) => break response,
                 Err(error @ Error::OutcomeUnknown(_)) if retries > 0 => {
-                    (unknown, retries) = (Some(error), retries - 1);
+                    unknown = Some(error);
+                    retries -= 1;
                     self.client.pass_over_server();
                 }
                 // A refusal does not undo an earlier attempt.
                 Err(error) => return Err(unknown.unwrap_or(error)),
             }
         };
+
         let replicated = response.status() != StatusCode::ACCEPTED;
         let WriteResult { etag, created, changed, held_by, total, .. } = response.into_body();
         Ok(Written { etag, created, changed, held_by, replicated, total })
@@ -139,14 +145,15 @@ impl IntoFuture for Write {
     }
 }
 
-fn duration(ttl: Duration) -> String {
+fn format_ttl(ttl: Duration) -> String {
     match ttl.subsec_millis() {
         0 => format!("{}s", ttl.as_secs()),
         _ => format!("{}ms", ttl.as_millis()),
     }
 }
 
-/// Each `RandomState` has a key of its own, from 128 random bits of the operating system.
+/// Returns a new idempotency key. Each `RandomState` has a key of its own, from 128 random bits of the operating
+/// system.
 fn random_key() -> String {
     let state = RandomState::new();
     format!("{:016x}{:016x}", state.hash_one(0), state.hash_one(1))

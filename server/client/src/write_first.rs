@@ -9,10 +9,12 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+/// A stream whose reads stay pending until the first write.
 #[derive(Debug)]
 pub(crate) struct WriteFirst<S> {
     stream: S,
     has_written: bool,
+    /// The waker of a read that waits for the first write.
     reader: Option<Waker>,
 }
 

@@ -18,13 +18,13 @@ use knot_api::status::ServerStatus;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
-use super::view::{MirrorView, Mirrored, Update};
+use super::view::{Entry, MirrorView, Update};
 use crate::causal::CausalToken;
 use crate::client::Client;
 use crate::collection::Collection;
 use crate::error::{Error, ErrorKind};
-use crate::events::{EventStream, EventStreamError};
-use crate::feed::connect;
+use crate::events::{EventStream, EventStreamError, ServerEvent};
+use crate::feed::{connect, interrupted};
 use crate::find::{KeyedDocument, damaged, ensure_complete};
 use crate::query::Query;
 use crate::request::ApiRequest;
@@ -35,7 +35,7 @@ use crate::url::ServerUrl;
 pub(super) struct Selection {
     pub(super) scope: String,
     pub(super) query: Query,
-    /// A feed cannot select one key. The query then has it as its prefix.
+    /// The only key to mirror, if any. A feed cannot select one key, so the query has it as its prefix.
     pub(super) key: Option<String>,
     pub(super) window: Option<Window>,
     pub(super) bytes_max: usize,
@@ -74,66 +74,91 @@ impl Session {
     ) -> Result<(Self, MirrorView<T>), Error> {
         let client = collection.client();
         client.with_causal_token(&CausalToken::default()).call::<IgnoredAny>(ApiRequest::get("/readyz")).await?;
+
         if position.is_some() && selection.window.is_none() {
             let mut session = Self::connect(collection, selection, position).await?;
             match session.catch_up(selection, view.clone()).await {
                 Ok(view) => return Ok((session, view)),
                 Err(error) if session.position.is_some() => return Err(error),
-                // The server has reset the feed, and its data is unchecked.
+                // The server has reset the feed. A full snapshot must follow, and that needs the check for damage.
                 Err(_) => {}
             }
         }
-        let checked = ensure_undamaged(collection, selection).await;
-        if checked
-            .as_ref()
-            .is_err_and(|error| matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::Forbidden))
-        {
+
+        if let Err(error) = ensure_undamaged(collection, selection).await {
+            if !matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::Forbidden) {
+                return Err(error);
+            }
             // Only the feed tells a final refusal from a token or a right that the server has not fetched yet.
             Self::connect(collection, selection, None).await?;
             ensure_undamaged(collection, selection).await?;
-        } else {
-            checked?;
         }
+
         let mut session = Self::connect(collection, selection, None).await?;
         let view = session.catch_up(selection, MirrorView::new(view.snapshots() + 1)).await;
-        // The status also names the remedy.
-        if view.as_ref().map_or_else(|error| matches!(error, Error::Incomplete { .. }), MirrorView::is_empty) {
+
+        let may_be_joining = match &view {
+            Ok(snapshot) => snapshot.is_empty(),
+            // This session fails anyway, but the server's status also names the remedy.
+            Err(error) => matches!(error, Error::Incomplete { .. }),
+        };
+        if may_be_joining {
             ensure_has_met_cluster(client).await?;
         }
         Ok((session, view?))
     }
 
-    /// Cancelling it loses no event. After an error, the session is over.
+    /// Waits for the next event that matters. Cancelling it loses none. After an error, the session is over.
     pub(super) async fn next<T: DeserializeOwned>(&mut self, selection: &Selection) -> Result<Progress<T>, Error> {
         loop {
-            let event = self.events.next().await.map_err(|error| {
-                self.is_silent = error == EventStreamError::Silent;
-                self.interrupted(&error.to_string())
-            })?;
-            let parsed = FeedEvent::parse(&event.name, &event.data).map_err(|error| Error::decode(&self.url, error))?;
-            let progress = match parsed {
-                Some(FeedEvent::Change(change) | FeedEvent::Leave(change)) if !selection.has(&change) => None,
-                Some(FeedEvent::Change(change)) if !change.deleted => {
-                    Some(Progress::Update(self.decode(change, event.data.len())?))
+            let event = match self.events.next().await {
+                Ok(event) => event,
+                Err(error) => {
+                    self.is_silent = error == EventStreamError::Silent;
+                    return Err(interrupted(&self.url, &error.to_string()));
                 }
-                Some(FeedEvent::Change(gone) | FeedEvent::Leave(gone)) => {
-                    Some(Progress::Update((gone.key.into(), None)))
-                }
-                Some(FeedEvent::SnapshotEnd(end)) if end.incomplete => {
-                    let why = "it has not caught up with its cluster, or has damaged data".to_owned();
-                    return Err(Error::Incomplete { url: self.url.clone(), why });
-                }
-                Some(FeedEvent::SnapshotEnd(_)) => Some(Progress::SnapshotEnd),
-                Some(FeedEvent::Reset(reset)) => {
-                    self.position.take_if(|_| event.id.is_some());
-                    return Err(self.interrupted(&reset.reason));
-                }
-                _ => None,
             };
-            self.position = event.id.or(self.position.take());
+
+            let progress = self.on_event(&event, selection)?;
+            if event.id.is_some() {
+                self.position = event.id;
+            }
             if let Some(progress) = progress {
                 return Ok(progress);
             }
+        }
+    }
+
+    /// Returns what `event` means for the mirror, if anything.
+    fn on_event<T: DeserializeOwned>(
+        &mut self,
+        event: &ServerEvent,
+        selection: &Selection,
+    ) -> Result<Option<Progress<T>>, Error> {
+        let parsed = FeedEvent::parse(&event.name, &event.data).map_err(|error| Error::decode(&self.url, error))?;
+        match parsed {
+            Some(FeedEvent::Change(change) | FeedEvent::Leave(change)) if !selection.includes(&change) => Ok(None),
+            Some(FeedEvent::Change(change)) if !change.deleted => {
+                let update = self.decode(change, event.data.len())?;
+                Ok(Some(Progress::Update(update)))
+            }
+            Some(FeedEvent::Change(gone) | FeedEvent::Leave(gone)) => {
+                let removal = Update { key: gone.key.into(), entry: None };
+                Ok(Some(Progress::Update(removal)))
+            }
+            Some(FeedEvent::SnapshotEnd(end)) if end.incomplete => {
+                let why = "it has not caught up with its cluster, or has damaged data".to_owned();
+                Err(Error::Incomplete { url: self.url.clone(), why })
+            }
+            Some(FeedEvent::SnapshotEnd(_)) => Ok(Some(Progress::SnapshotEnd)),
+            Some(FeedEvent::Reset(reset)) => {
+                // A reset with an id invalidates the position. One without an id only ends the connection.
+                if event.id.is_some() {
+                    self.position = None;
+                }
+                Err(interrupted(&self.url, &reset.reason))
+            }
+            _ => Ok(None),
         }
     }
 
@@ -141,13 +166,16 @@ impl Session {
         let mut query = selection.query.to_changes(collection.name());
         query.since.clone_from(&position);
         if let Some(Window { count, order }) = &selection.window {
-            (query.limit, query.order) = (Some(*count), order.clone());
+            query.limit = Some(*count);
+            query.order.clone_from(order);
             query.zone = selection.scope.strip_prefix("zone:").map(str::to_owned);
         }
+
         let (url, events) = connect(collection.client(), &query).await?;
         Ok(Self { url, events, position, is_silent: false })
     }
 
+    /// Applies events to `view` until `snapshot-end`.
     async fn catch_up<T: DeserializeOwned>(
         &mut self,
         selection: &Selection,
@@ -159,6 +187,7 @@ impl Session {
         Ok(view)
     }
 
+    /// Converts a change whose event has `bytes` bytes. A value that does not fit `T` becomes an undecodable entry.
     fn decode<T: DeserializeOwned>(
         &self,
         change: DocumentChange<ExactValue>,
@@ -166,28 +195,29 @@ impl Session {
     ) -> Result<Update<T>, Error> {
         let DocumentChange { key, etag, rank, value, .. } = change;
         let value = value.ok_or_else(|| damaged(&self.url, &key))?;
+
         let name = key.as_str().into();
         let document = T::deserialize(Value::from(value)).map(|value| KeyedDocument { key, etag, value });
-        Ok((name, Some(Mirrored { document: document.map_err(|error| error.to_string()), rank, bytes })))
-    }
-
-    fn interrupted(&self, why: &str) -> Error {
-        Error::Interrupted { url: self.url.clone(), why: format!("the feed ended: {why}") }
+        let entry = Entry { document: document.map_err(|error| error.to_string()), rank, bytes };
+        Ok(Update { key: name, entry: Some(entry) })
     }
 }
 
 impl Selection {
-    fn has(&self, change: &DocumentChange<ExactValue>) -> bool {
+    /// Whether the mirror wants this document. The feed also reports other scopes, and other keys with the prefix.
+    fn includes(&self, change: &DocumentChange<ExactValue>) -> bool {
         change.scope == self.scope && self.key.as_ref().is_none_or(|key| *key == change.key)
     }
 }
 
-/// This also fails on a server outside the collection's zone, whose feed would be empty.
+/// Fails if damage may hide a selected document. It also fails on a server outside the collection's zone, whose feed
+/// would be empty.
 async fn ensure_undamaged(collection: &Collection, selection: &Selection) -> Result<(), Error> {
-    // A server that knows windows reports both in its feed.
+    // A server that knows windows reports both problems in its feed.
     if selection.window.is_some() {
         return Ok(());
     }
+
     // A list leaves out a forbidden key as if it were missing.
     if let Some(key) = &selection.key
         && let Err(error) = collection.get::<IgnoredAny>(key).await
@@ -195,9 +225,12 @@ async fn ensure_undamaged(collection: &Collection, selection: &Selection) -> Res
     {
         return Err(error);
     }
+
     let mut query = selection.query.to_list();
-    (query.limit, query.values) = (Some(PAGE_ROWS_MAX), Some(false));
+    query.limit = Some(PAGE_ROWS_MAX);
+    query.values = Some(false);
     query.keys.extend(selection.key.clone());
+
     let mut pages = collection.list::<Value>(&query);
     while let Some(page) = pages.next().await? {
         ensure_complete(collection.client().server(), &page)?;
@@ -205,14 +238,17 @@ async fn ensure_undamaged(collection: &Collection, selection: &Selection) -> Res
     Ok(())
 }
 
+/// Fails if the server is still joining its cluster, so that an empty snapshot proves nothing.
 async fn ensure_has_met_cluster(client: &Client) -> Result<(), Error> {
     let status = match client.call::<ServerStatus>(ApiRequest::get("/api/cluster/status")).await {
         // The token belongs to a user, and a server that knows it has had the cluster's data.
         Err(error) if error.kind() == ErrorKind::Forbidden => return Ok(()),
         other => other?,
     };
-    status.history.and_then(|history| history.joining).map_or(Ok(()), |joining| {
+
+    if let Some(joining) = status.history.and_then(|history| history.joining) {
         let why = format!("it has not met its cluster; {}", joining.remedy);
-        Err(Error::Incomplete { url: client.server().clone(), why })
-    })
+        return Err(Error::Incomplete { url: client.server().clone(), why });
+    }
+    Ok(())
 }

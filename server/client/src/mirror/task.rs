@@ -16,7 +16,7 @@ use super::view::MirrorView;
 use crate::collection::Collection;
 use crate::error::{Error, ErrorKind};
 
-/// Doubles after each round in which no server could be used.
+/// The first pause before a reconnection. It doubles after each round in which no server could be used.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
@@ -28,6 +28,7 @@ pub(super) struct Published<T> {
     pub(super) refreshes: u64,
 }
 
+/// The state of the background task that the clones of a mirror share.
 pub(super) struct MirrorTask<T> {
     servers: Servers,
     published: Publisher<T>,
@@ -50,16 +51,20 @@ impl<T> Published<T> {
 }
 
 impl<T: DeserializeOwned> MirrorTask<T> {
+    /// Takes the first snapshot. Returns the task, and the session to pass to [`run`](Self::run).
     pub(super) async fn open(
         collection: &Collection,
         selection: Selection,
         refreshes: watch::Receiver<u64>,
     ) -> Result<(Self, Session), Error> {
-        let collections = collection.client().rotation().into_iter().map(|one| collection.through(one)).collect();
+        let clients = collection.client().rotation();
+        let collections = clients.into_iter().map(|client| collection.through(client)).collect();
         let mut servers = Servers { collections, selection };
         let (session, view) = servers.connect(&MirrorView::new(0), None).await?;
+
         // Later calls and mirrors need not find out again which servers are down.
         collection.client().move_to(servers.collections[0].client());
+
         let status = MirrorStatus::Connected(session.url.clone());
         let published = Publisher(watch::Sender::new(Published { view, status, refreshes: 0 }));
         Ok((Self { servers, published, refreshes }, session))
@@ -69,15 +74,19 @@ impl<T: DeserializeOwned> MirrorTask<T> {
         self.published.0.subscribe()
     }
 
+    /// Follows one session after another, until the mirror must end.
     pub(super) async fn run(mut self, mut session: Session) {
         let error = loop {
             let failure = self.follow(&mut session).await.err();
+
+            // A server that hangs goes to the end of the list. Its position is not valid on the next server.
             let mut position = session.position.take();
             if session.is_silent && self.servers.collections.len() > 1 {
                 self.servers.collections.rotate_left(1);
                 position = None;
             }
             drop(session);
+
             match self.reconnect(failure, position).await {
                 Ok(next) => session = next,
                 Err(error) => break error,
@@ -95,6 +104,7 @@ impl<T: DeserializeOwned> MirrorTask<T> {
                 Either::Left(_) => return Ok(()),
                 Either::Right((progress, _)) => progress?,
             };
+
             if let Progress::Update(update) = progress {
                 let mut outcome = Ok(false);
                 self.published.0.send_if_modified(|published| {
@@ -106,7 +116,10 @@ impl<T: DeserializeOwned> MirrorTask<T> {
         }
     }
 
-    /// Fails only if the mirror must end. `position` belongs to the published view and the first server.
+    /// Retries until a session opens, and publishes its view. Fails only if the mirror must end.
+    ///
+    /// `failure` has ended the last session; a refresh has none. `position` belongs to the published view and the
+    /// first server.
     async fn reconnect(&mut self, mut failure: Option<Error>, position: Option<String>) -> Result<Session, Error> {
         let mut pause = PAUSE_MIN;
         loop {
@@ -118,6 +131,7 @@ impl<T: DeserializeOwned> MirrorTask<T> {
                 sleep(with_jitter(pause)).await;
                 pause = PAUSE_MAX.min(pause * 2);
             }
+
             let refreshes = *self.refreshes.borrow_and_update();
             let shown = self.published.0.borrow().view.clone();
             match self.servers.connect(&shown, position.clone()).await {
@@ -141,14 +155,20 @@ impl Servers {
     ) -> Result<(Session, MirrorView<T>), Error> {
         let mut failure: Option<Error> = None;
         for (index, collection) in self.collections.iter().enumerate() {
-            match Box::pin(Session::open(collection, &self.selection, view, position.take())).await {
+            // Only the first server gets the position, because no other knows it.
+            let error = match Box::pin(Session::open(collection, &self.selection, view, position.take())).await {
                 Ok(opened) => {
                     self.collections.rotate_left(index);
                     return Ok(opened);
                 }
-                Err(error) if error.kind() == ErrorKind::TooLarge => return Err(error),
-                Err(error) if failure.as_ref().is_none_or(|other| rank(&error) > rank(other)) => failure = Some(error),
-                Err(_) => {}
+                Err(error) => error,
+            };
+
+            if error.kind() == ErrorKind::TooLarge {
+                return Err(error);
+            }
+            if failure.as_ref().is_none_or(|earlier| relevance(&error) > relevance(earlier)) {
+                failure = Some(error);
             }
         }
         Err(failure.expect("a client has a server"))
@@ -156,10 +176,11 @@ impl Servers {
 }
 
 impl<T> Publisher<T> {
-    /// Also frees the documents, which the reader may have no right to any more.
+    /// Ends the mirror and frees its documents, to which the reader may have lost the right.
     fn end(&self, error: Error) {
         self.0.send_modify(|published| {
-            (published.view, published.status) = (MirrorView::new(0), MirrorStatus::Ended(error.into()));
+            published.view = MirrorView::new(0);
+            published.status = MirrorStatus::Ended(error.into());
         });
     }
 }
@@ -172,17 +193,29 @@ impl<T> Drop for Publisher<T> {
     }
 }
 
+/// Whether `error` ends the mirror: it has lost access, or its result is too large.
 fn is_final(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::Forbidden | ErrorKind::TooLarge)
 }
 
-/// A server that refuses explains more than one that is down, and that more than one in another zone.
-fn rank(error: &Error) -> u8 {
-    match (error, error.kind()) {
-        _ if is_final(error) => 3,
-        (_, ErrorKind::WrongZone) => 0,
-        (Error::Unreachable { .. } | Error::Proxy { .. } | Error::Interrupted { .. }, _) => 1,
-        _ => 2,
+/// How much one server's error explains why the mirror cannot connect, from least to most.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Relevance {
+    OtherZone,
+    Unreachable,
+    Refused,
+    Final,
+}
+
+fn relevance(error: &Error) -> Relevance {
+    if is_final(error) {
+        Relevance::Final
+    } else if error.kind() == ErrorKind::WrongZone {
+        Relevance::OtherZone
+    } else if matches!(error, Error::Unreachable { .. } | Error::Proxy { .. } | Error::Interrupted { .. }) {
+        Relevance::Unreachable
+    } else {
+        Relevance::Refused
     }
 }
 

@@ -1,6 +1,6 @@
 //! The documents of a mirror.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map};
 use std::fmt;
 use std::sync::Arc;
 
@@ -14,22 +14,28 @@ use crate::find::KeyedDocument;
 /// It leaves out the documents that do not fit `T`, so that one such document cannot stop all readers.
 /// [`undecodable`](Self::undecodable) names them.
 pub struct MirrorView<T = Value> {
-    documents: Arc<BTreeMap<Arc<str>, Arc<Mirrored<T>>>>,
+    documents: Arc<BTreeMap<Arc<str>, Arc<Entry<T>>>>,
     undecodable: usize,
     bytes: usize,
     snapshots: u64,
 }
 
-pub(super) struct Mirrored<T> {
-    /// Or why it does not fit `T`.
+/// What a view holds for one key.
+pub(super) struct Entry<T> {
+    /// The document, or the reason why it does not fit `T`.
     pub(super) document: Result<KeyedDocument<T>, String>,
-    /// Its place in the order of a window.
+    /// The sort key, if the mirror holds only the first documents of an order.
     pub(super) rank: Option<String>,
+    /// The size of the document's event.
     pub(super) bytes: usize,
 }
 
-/// What an event means for one key. `None` removes the document.
-pub(super) type Update<T> = (Arc<str>, Option<Mirrored<T>>);
+/// What an event means for one key.
+pub(super) struct Update<T> {
+    pub(super) key: Arc<str>,
+    /// The new entry. `None` removes the document.
+    pub(super) entry: Option<Entry<T>>,
+}
 
 impl<T> MirrorView<T> {
     /// The document with this key, if it is in the result.
@@ -40,10 +46,12 @@ impl<T> MirrorView<T> {
 
     /// The documents, in the order of [`first`](crate::MirrorBuilder::first), or else in byte order of their keys.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &KeyedDocument<T>> {
-        let mut ranked: Vec<_> = self.documents.values().take_while(|held| held.rank.is_some()).collect();
-        ranked.sort_unstable_by_key(|held| &held.rank);
-        let unranked = ranked.is_empty().then(|| self.documents.values()).into_iter().flatten();
-        ranked.into_iter().chain(unranked).filter_map(|held| held.document.as_ref().ok())
+        // Either all entries have a rank or none has, so only one of the two parts below has items.
+        let mut ranked: Vec<_> = self.documents.values().take_while(|entry| entry.rank.is_some()).collect();
+        ranked.sort_unstable_by_key(|entry| &entry.rank);
+        let by_key = if ranked.is_empty() { self.documents.values() } else { btree_map::Values::default() };
+
+        ranked.into_iter().chain(by_key).filter_map(|entry| entry.document.as_ref().ok())
     }
 
     /// The number of documents.
@@ -60,7 +68,10 @@ impl<T> MirrorView<T> {
 
     /// The key of each matching document that does not fit `T`, with the reason.
     pub fn undecodable(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.documents.iter().filter_map(|(key, held)| Some((&**key, held.document.as_ref().err()?.as_str())))
+        self.documents.iter().filter_map(|(key, entry)| {
+            let reason = entry.document.as_ref().err()?;
+            Some((&**key, reason.as_str()))
+        })
     }
 
     /// The size that counts against the mirror's [limit](crate::MIRROR_BYTES_MAX).
@@ -81,20 +92,30 @@ impl<T> MirrorView<T> {
         Self { documents: Arc::default(), undecodable: 0, bytes: 0, snapshots }
     }
 
-    /// Returns whether the view has changed. After an error, it has not.
-    pub(super) fn apply(&mut self, (key, new): Update<T>, bytes_max: usize) -> Result<bool, Error> {
+    /// Applies an update, and returns whether the view has changed. After an error, it has not.
+    pub(super) fn apply(&mut self, update: Update<T>, bytes_max: usize) -> Result<bool, Error> {
+        let Update { key, entry: new } = update;
         let old = self.documents.get(&key).map(Arc::as_ref);
         if old.is_none() && new.is_none() {
             return Ok(false);
         }
-        let weigh =
-            |held: Option<&Mirrored<T>>| held.map_or((0, 0), |held| (held.bytes, held.document.is_err().into()));
-        let (old_weight, new_weight): ((usize, usize), _) = (weigh(old), weigh(new.as_ref()));
-        let bytes = self.bytes - old_weight.0 + new_weight.0;
+
+        let old_bytes = old.map_or(0, |entry| entry.bytes);
+        let new_bytes = new.as_ref().map_or(0, |entry| entry.bytes);
+        let bytes = self.bytes - old_bytes + new_bytes;
         if bytes > bytes_max {
             return Err(Error::TooLarge { limit: bytes_max, unit: "bytes" });
         }
-        (self.bytes, self.undecodable) = (bytes, self.undecodable - old_weight.1 + new_weight.1);
+
+        self.bytes = bytes;
+        if old.is_some_and(|entry| entry.document.is_err()) {
+            self.undecodable -= 1;
+        }
+        if new.as_ref().is_some_and(|entry| entry.document.is_err()) {
+            self.undecodable += 1;
+        }
+
+        // This copies the map only if a reader still holds an earlier view.
         let documents = Arc::make_mut(&mut self.documents);
         match new {
             Some(new) => documents.insert(key, Arc::new(new)),

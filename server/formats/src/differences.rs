@@ -31,7 +31,7 @@ impl Kind {
 /// One place at which two JSON values differ.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Difference {
-    /// RFC 6901; empty for the whole value.
+    /// A JSON Pointer (RFC 6901). It is empty for the whole value.
     pub pointer: String,
     /// Tells which of `before` and `after` are present.
     pub kind: Kind,
@@ -46,7 +46,7 @@ pub struct Difference {
 pub struct Differences {
     /// The first differences found, at most 500.
     pub shown: Vec<Difference>,
-    /// Differences beyond `DIFFERENCES_MAX`.
+    /// The number of further differences, which are not shown.
     pub more: usize,
 }
 
@@ -63,6 +63,7 @@ impl Differences {
         self.shown.is_empty()
     }
 
+    /// Adds the differences at and below `pointer`. `None` means that a version has no value there.
     fn compare(&mut self, pointer: &str, before: Option<&Value>, after: Option<&Value>) {
         let kind = match (before, after) {
             (Some(Value::Object(before)), Some(Value::Object(after))) => {
@@ -73,8 +74,8 @@ impl Differences {
                 return;
             }
             (Some(Value::Array(before)), Some(Value::Array(after))) => {
-                for place in 0..before.len().max(after.len()) {
-                    self.compare(&below(pointer, &place.to_string()), before.get(place), after.get(place));
+                for index in 0..before.len().max(after.len()) {
+                    self.compare(&below(pointer, &index.to_string()), before.get(index), after.get(index));
                 }
                 return;
             }
@@ -83,9 +84,14 @@ impl Differences {
             (_, None) => Kind::Removed,
             (Some(_), Some(_)) => Kind::Changed,
         };
+
         if self.shown.len() < DIFFERENCES_MAX {
-            let (pointer, before, after) = (pointer.to_owned(), before.cloned(), after.cloned());
-            self.shown.push(Difference { pointer, kind, before, after });
+            self.shown.push(Difference {
+                pointer: pointer.to_owned(),
+                kind,
+                before: before.cloned(),
+                after: after.cloned(),
+            });
         } else {
             self.more += 1;
         }

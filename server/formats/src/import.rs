@@ -1,6 +1,15 @@
 //! Reads documents from JSON Lines, a JSON array, CSV or the export of another database, for the API and the CLI.
 //!
 //! The result does not depend on how the input is divided into chunks.
+//!
+//! A *record* is one row or JSON value of the input, and an *entry* is the write that it asks for. The input passes
+//! through three stages:
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `input` | buffers the chunks, decodes UTF-16 and counts lines |
+//! | `values` or `csv` | splits the text into records |
+//! | `entries` | finds the key and the document of each record |
 
 mod column;
 mod csv;
@@ -24,7 +33,7 @@ pub use self::column::Decimal;
 use self::csv::Csv;
 use self::entries::{Container, Entries};
 pub use self::input::Problem;
-use self::input::{Input, Item, RECORD_BYTES_MAX};
+use self::input::{Input, RECORD_BYTES_MAX, RawRecord};
 use self::values::Values;
 use crate::size::DOCUMENT_TEXT_BYTES_MAX;
 
@@ -42,9 +51,9 @@ pub enum Format {
 /// How to read an import. The default detects the format and the key field.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Detected if absent.
+    /// The syntax of the input. It is detected if absent.
     pub format: Option<Format>,
-    /// A field, a JSON Pointer, or a path such as `owner.email`.
+    /// Where a record has its key: a field, a JSON Pointer, or a path such as `owner.email`.
     pub key: Option<String>,
     /// Generate a key for each record. Takes precedence over `key`.
     pub generate_keys: bool,
@@ -74,7 +83,7 @@ pub struct Entry {
     pub source: Option<(Scope, String)>,
     /// The key of the document to write.
     pub key: String,
-    /// `None` deletes.
+    /// The document to write. `None` deletes it.
     pub value: Option<Value>,
 }
 
@@ -119,6 +128,7 @@ impl std::ops::AddAssign for Counts {
 pub struct Parser {
     options: Options,
     input: Input,
+    /// The reader of the records, once enough input has arrived to detect the format.
     syntax: Option<Syntax>,
     /// A first pass over the same input.
     surveyed: Option<Csv>,
@@ -136,7 +146,8 @@ impl Parser {
     /// Creates a parser at the start of its input, with a limit of 2 MiB on a JSON record.
     #[must_use]
     pub fn new(options: Options) -> Self {
-        let (input, entries) = (Input::default(), Entries::new(&options));
+        let input = Input::default();
+        let entries = Entries::new(&options);
         Self { options, input, syntax: None, surveyed: None, entries, json_bytes_max: RECORD_BYTES_MAX }
     }
 
@@ -156,12 +167,13 @@ impl Parser {
         while !first_pass.input.has_ended() && !matches!(first_pass.syntax, Some(Syntax::Json(_))) {
             let chunk = copy.fill_buf()?;
             let bytes = chunk.len();
-            first_pass.handle_input((bytes > 0).then_some(chunk));
+            first_pass.handle_input(if chunk.is_empty() { None } else { Some(chunk) });
             copy.consume(bytes);
             if let Err(problem) = first_pass.observe() {
                 return Ok(Err(problem));
             }
         }
+
         if let Some(Syntax::Csv(csv)) = first_pass.syntax {
             self.surveyed = Some(csv);
         }
@@ -174,7 +186,7 @@ impl Parser {
         self.input.rest().len() > RECORD_BYTES_MAX
     }
 
-    /// `None` ends the input. Poll all records before the next call.
+    /// Takes the next chunk, or `None` at the end of the input. Poll all records before the next call.
     pub fn handle_input(&mut self, bytes: Option<&[u8]>) {
         self.input.push(bytes);
     }
@@ -183,39 +195,54 @@ impl Parser {
     pub fn poll_record(&mut self) -> Result<Option<Record>, Problem> {
         if self.syntax.is_none() {
             self.syntax = self.detect()?;
-            if let Some(Syntax::Csv(csv)) = &mut self.syntax {
-                match self.surveyed.take() {
-                    Some(surveyed) => csv.adopt(surveyed)?,
-                    None => csv.survey_start(&self.input),
-                }
-                csv.settle()?;
-            }
+            self.decide_column_types()?;
         }
+
         let found = match &mut self.syntax {
             None => None,
-            Some(Syntax::Json(values)) => values.poll(&mut self.input)?.zip(Some(values.container())),
-            Some(Syntax::Csv(csv)) => csv.poll(&mut self.input)?.zip(Some(Container::Table(csv.key_name()))),
+            Some(Syntax::Json(values)) => values.poll(&mut self.input)?.map(|record| (record, values.container())),
+            Some(Syntax::Csv(csv)) => {
+                let record = csv.poll(&mut self.input)?;
+                let container = Container::Table(csv.key_name());
+                record.map(|record| (record, container))
+            }
         };
-        let Some((Item { line, bytes, value }, container)) = found else {
+        let Some((RawRecord { line, bytes, value }, container)) = found else {
             if self.input.has_ended() {
                 self.entries.handle_end();
             }
-            return self.input.check().map(|()| None);
+            self.input.check_encoding()?;
+            return Ok(None);
         };
+
         let entry = value.and_then(|value| self.entries.handle_record(line, value, container));
         Ok(Some(Record { line, bytes, entry }))
     }
 
     /// The guesses made about the input, what it lacks or keeps in a foreign form, and the keys that repeat.
     pub fn take_warnings(&mut self) -> Vec<String> {
-        let of_syntax = match &mut self.syntax {
+        let syntax_warnings = match &mut self.syntax {
             Some(Syntax::Json(values)) if self.input.has_ended() => values.take_warnings(),
             None | Some(Syntax::Json(_)) => Vec::new(),
             Some(Syntax::Csv(csv)) => csv.take_warnings(),
         };
-        [of_syntax, mem::take(&mut self.entries.warnings)].concat()
+        [syntax_warnings, mem::take(&mut self.entries.warnings)].concat()
     }
 
+    /// If the input is CSV, decides its column types from the survey, or else from its first rows.
+    fn decide_column_types(&mut self) -> Result<(), Problem> {
+        let Some(Syntax::Csv(csv)) = &mut self.syntax else {
+            return Ok(());
+        };
+
+        match self.surveyed.take() {
+            Some(surveyed) => csv.adopt(surveyed)?,
+            None => csv.survey_start(&self.input),
+        }
+        csv.decide_types()
+    }
+
+    /// Continues a survey with the input that has arrived.
     fn observe(&mut self) -> Result<(), Problem> {
         if self.syntax.is_none() {
             self.syntax = self.detect()?;
@@ -223,33 +250,41 @@ impl Parser {
         if let Some(Syntax::Csv(csv)) = &mut self.syntax {
             csv.survey(&mut self.input)?;
         }
-        self.input.check()
+        self.input.check_encoding()
     }
 
+    /// Chooses the reader for the input's format. Returns `None` if that needs more input.
     fn detect(&mut self) -> Result<Option<Syntax>, Problem> {
         // A tab may separate an empty first column.
         self.input.skip_while(|byte| matches!(byte, b' ' | b'\n' | b'\r'));
         let Some(start) = self.input.first_line() else { return Ok(None) };
-        let refuse = |what: &str, hint| Err(Problem::new(format!("the input {what}"), hint));
-        let format = match (start, self.options.format) {
-            ([b'P', b'K', 3, 4, ..] | [0xD0, 0xCF, 0x11, ..], _) => {
-                return refuse("is a workbook or a ZIP archive", "save the sheet as CSV UTF-8");
-            }
-            ([0x1F, 0x8B, ..], _) => return refuse("is compressed", "pipe it through `gzip -dc`"),
-            ([b'`', b'`', b'`', ..], _) => return refuse("begins with a Markdown code fence", "remove the ``` lines"),
-            ([b'<', b'?' | b'!', ..] | [b'<', b'h', b't', b'm', b'l', ..], _) => {
-                return refuse("is XML or HTML", "convert it to JSON or CSV; a download may have saved an error page");
-            }
-            (_, Some(format)) => format,
-            ([b'{' | b'[', ..] | [b'/', b'/' | b'*', ..], None) => Format::Json,
-            (_, None) => Format::Csv,
-        };
-        if format != Format::Csv {
-            if start.starts_with(b"/") {
-                return refuse("begins with a comment", "JSON has no comments: remove it");
-            }
-            return Ok(Some(Syntax::Json(Values::new(format == Format::JsonLines, self.json_bytes_max))));
+        refuse_other_formats(start)?;
+
+        let looks_like_json = matches!(start, [b'{' | b'[', ..] | [b'/', b'/' | b'*', ..]);
+        let format = self.options.format.unwrap_or(if looks_like_json { Format::Json } else { Format::Csv });
+        if format == Format::Csv {
+            return Ok(Csv::detect(&mut self.input, &self.options)?.map(Syntax::Csv));
         }
-        Ok(Csv::detect(&mut self.input, &self.options)?.map(Syntax::Csv))
+
+        if start.starts_with(b"/") {
+            return Err(Problem::new("the input begins with a comment", "JSON has no comments: remove it"));
+        }
+        Ok(Some(Syntax::Json(Values::new(format, self.json_bytes_max))))
     }
+}
+
+/// Fails if `start` is the beginning of a well-known format that an import cannot read.
+fn refuse_other_formats(start: &[u8]) -> Result<(), Problem> {
+    let (what, hint) = match start {
+        [b'P', b'K', 3, 4, ..] | [0xD0, 0xCF, 0x11, ..] => {
+            ("is a workbook or a ZIP archive", "save the sheet as CSV UTF-8")
+        }
+        [0x1F, 0x8B, ..] => ("is compressed", "pipe it through `gzip -dc`"),
+        [b'`', b'`', b'`', ..] => ("begins with a Markdown code fence", "remove the ``` lines"),
+        [b'<', b'?' | b'!', ..] | [b'<', b'h', b't', b'm', b'l', ..] => {
+            ("is XML or HTML", "convert it to JSON or CSV; a download may have saved an error page")
+        }
+        _ => return Ok(()),
+    };
+    Err(Problem::new(format!("the input {what}"), hint))
 }

@@ -24,9 +24,9 @@ pub struct JsonError {
     pub(crate) what: String,
     /// What the user can do about it.
     pub hint: Cow<'static, str>,
-    /// 1-based.
+    /// The line of the error, from 1.
     pub(crate) line: usize,
-    /// 1-based, in characters.
+    /// The column of the error, from 1, in characters.
     pub(crate) column: usize,
 }
 
@@ -41,28 +41,34 @@ pub fn read(bytes: &[u8]) -> Result<Value, JsonError> {
 /// Parses text nested at most 128 levels deep.
 pub fn parse(text: &str) -> Result<Value, JsonError> {
     let text = text.strip_prefix('\u{FEFF}').unwrap_or(text);
-    let mut state = State { floats: Floats::new(text), fault: None, path: Vec::new() };
+    let mut checks = LossChecks { floats: Floats::new(text), loss: None, path: Vec::new() };
     let mut deserializer = serde_json::Deserializer::from_str(text);
-    let value = knot_json::read(&mut deserializer, &mut state);
-    value.and_then(|value| deserializer.end().map(|()| value)).map_err(|error| match state.fault {
-        Some(fault) => explain::fault(text, &error, &fault, &state.path),
+    let parsed = knot_json::read(&mut deserializer, &mut checks).and_then(|value| {
+        deserializer.end()?;
+        Ok(value)
+    });
+
+    parsed.map_err(|error| match checks.loss {
+        Some(loss) => explain::loss(text, &error, &loss, &checks.path),
         None => explain::syntax(text, &error),
     })
 }
 
-enum Fault<'a> {
+/// Valid JSON that parsing would alter.
+enum Loss<'a> {
     DuplicateField,
     Number(&'a str),
 }
 
-struct State<'a> {
+/// Stops the reader at the first [`Loss`], and remembers it for the error message.
+struct LossChecks<'a> {
     floats: Floats<'a>,
-    fault: Option<Fault<'a>>,
+    loss: Option<Loss<'a>>,
     /// Path to the error, innermost first.
     path: Vec<String>,
 }
 
-impl Checks for State<'_> {
+impl Checks for LossChecks<'_> {
     /// Reparses the literal: `serde_json` can get the last digit wrong without a feature that would affect the whole
     /// build.
     fn float(&mut self, nearly: f64) -> Option<f64> {
@@ -71,12 +77,12 @@ impl Checks for State<'_> {
         if number::is_lossless(written, value) {
             return Some(value);
         }
-        self.fault = Some(Fault::Number(written));
+        self.loss = Some(Loss::Number(written));
         None
     }
 
     fn accepts_duplicate(&mut self) -> bool {
-        self.fault = Some(Fault::DuplicateField);
+        self.loss = Some(Loss::DuplicateField);
         false
     }
 

@@ -37,28 +37,35 @@ pub fn check_document(value: &Value) -> Result<(), EditRefused> {
 
 /// Whether a JSON text clearly has more values than a document may. Parsing takes 32 bytes for each `0,`.
 pub fn has_too_many_values(text: &[u8]) -> bool {
-    /// For the fields that name the document.
+    /// The allowance for the fields that name the document.
     const ENVELOPE_VALUES: usize = 64;
     let Ok(text) = knot_node::text::decode(text) else { return false };
-    let (mut rest, mut values) = (text.as_bytes(), 0);
+
+    let mut rest = text.as_bytes();
+    let mut values = 0;
     while let Some((byte, after)) = rest.split_first() {
         rest = after;
         match byte {
             b',' | b'[' | b'{' => values += 1,
-            b'"' => {
-                while let Some(at) = memchr::memchr2(b'"', b'\\', rest) {
-                    let is_end = rest[at] == b'"';
-                    rest = rest.get(at + if is_end { 1 } else { 2 }..).unwrap_or_default();
-                    if is_end {
-                        break;
-                    }
-                }
-            }
+            b'"' => rest = skip_string(rest),
             _ => {}
         }
     }
+
     // An empty object or array counts twice.
     values > 2 * JSON_NODES_MAX + ENVELOPE_VALUES
+}
+
+/// Takes the text after an opening quote, and returns the text after the closing one. If the string is not closed, only
+/// the part up to its last escape is skipped.
+fn skip_string(mut rest: &[u8]) -> &[u8] {
+    while let Some(at) = memchr::memchr2(b'"', b'\\', rest) {
+        if rest[at] == b'"' {
+            return &rest[at + 1..];
+        }
+        rest = rest.get(at + 2..).unwrap_or_default();
+    }
+    rest
 }
 
 /// What a value counts against the limits of documents and changes.
@@ -79,8 +86,8 @@ impl Size {
         match value {
             Value::Null | Value::Bool(_) | Value::Number(_) => scalar(SCALAR_BYTES),
             Value::String(text) => scalar(text.len()),
-            Value::Array(elements) => elements.iter().fold(empty, |size, element| size.with("", element)),
-            Value::Object(fields) => fields.iter().fold(empty, |size, (name, field)| size.with(name, field)),
+            Value::Array(elements) => elements.iter().fold(empty, |size, element| size.with_child("", element)),
+            Value::Object(fields) => fields.iter().fold(empty, |size, (name, field)| size.with_child(name, field)),
         }
     }
 
@@ -89,9 +96,11 @@ impl Size {
         self.nodes
     }
 
-    fn with(self, name: &str, child: &Value) -> Self {
+    /// The size of this object or array with one more field or element. An element has an empty `name`.
+    fn with_child(self, name: &str, child: &Value) -> Self {
         let child = Self::of(child);
-        let named_bytes = name.len() + if child.depth == 0 { child.bytes } else { 0 };
+        let is_scalar = child.depth == 0;
+        let named_bytes = name.len() + if is_scalar { child.bytes } else { 0 };
         Self {
             bytes: self.bytes + name.len() + child.bytes,
             nodes: self.nodes + 1 + child.nodes,

@@ -1,5 +1,8 @@
 //! Three-way merge of JSON values, for the editor's input and for `knot doc revert`. Fields that both sides changed
 //! differently are disputes for the caller to resolve.
+//!
+//! *Mine* and *theirs* are two edited versions of one *base*. A parameter `sides` holds base, mine and theirs, in that
+//! order.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +17,11 @@ const DISPUTES_MAX: usize = 100;
 /// A place that both sides have changed differently.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Dispute {
-    /// RFC 6901; empty for the whole document.
+    /// A JSON Pointer (RFC 6901). It is empty for the whole document.
     pub pointer: String,
-    /// `None` if removed.
+    /// My value, or `None` if I have removed it.
     pub mine: Option<Value>,
-    /// `None` if removed.
+    /// Their value, or `None` if they have removed it.
     pub theirs: Option<Value>,
 }
 
@@ -47,6 +50,7 @@ pub fn whole(mine: &Value, theirs: &Value) -> Merged {
     Merged { value: mine.clone(), disputes: if mine == theirs { Vec::new() } else { vec![dispute] } }
 }
 
+/// Merges the values at `pointer`. `None` stands for a missing value, in `sides` and in the result.
 fn merge_at(pointer: &str, sides: [Option<&Value>; 3], disputes: &mut Vec<Dispute>) -> Option<Value> {
     let [base, mine, theirs] = sides;
     if mine == theirs || theirs == base {
@@ -55,6 +59,7 @@ fn merge_at(pointer: &str, sides: [Option<&Value>; 3], disputes: &mut Vec<Disput
     if mine == base {
         return theirs.cloned();
     }
+
     let merged = match (base, mine, theirs) {
         (base, Some(Value::Object(mine)), Some(Value::Object(theirs))) => {
             let nothing = Map::new();
@@ -66,71 +71,76 @@ fn merge_at(pointer: &str, sides: [Option<&Value>; 3], disputes: &mut Vec<Disput
         }
         (None | Some(_), None | Some(_), None | Some(_)) => None,
     };
-    merged.or_else(|| {
-        disputes.push(Dispute { pointer: pointer.to_owned(), mine: mine.cloned(), theirs: theirs.cloned() });
-        mine.cloned()
-    })
+    if merged.is_some() {
+        return merged;
+    }
+
+    disputes.push(Dispute { pointer: pointer.to_owned(), mine: mine.cloned(), theirs: theirs.cloned() });
+    mine.cloned()
 }
 
 fn merge_objects(pointer: &str, sides: [&Map<String, Value>; 3], disputes: &mut Vec<Dispute>) -> Value {
     let [_, mine, theirs] = sides;
     let names = mine.keys().chain(theirs.keys().filter(|name| !mine.contains_key(*name)));
-    let field = |name: &String| {
-        let here = below(pointer, name);
-        Some((name.clone(), merge_at(&here, sides.map(|side| side.get(name)), disputes)?))
-    };
-    names.filter_map(field).collect::<Map<_, _>>().into()
+
+    let mut merged = Map::new();
+    for name in names {
+        let values = sides.map(|side| side.get(name));
+        if let Some(value) = merge_at(&below(pointer, name), values, disputes) {
+            merged.insert(name.clone(), value);
+        }
+    }
+    Value::Object(merged)
 }
 
 /// Merges equal-length arrays by index, unless an index names different elements. Otherwise the changed ranges must not
-/// overlap.
+/// overlap. Returns `None` if the whole array is in dispute.
 fn merge_arrays(pointer: &str, sides: [&Vec<Value>; 3], disputes: &mut Vec<Dispute>) -> Option<Value> {
     let [base, mine, theirs] = sides;
     if mine.len() == base.len() && theirs.len() == base.len() {
         return merge_by_index(pointer, sides, disputes);
     }
-    let (my_begin, my_end) = changed(base, mine);
-    let (their_begin, their_end) = changed(base, theirs);
-    let stretch = |side: &[Value], begin: usize, end: usize| {
-        let end = side.len().saturating_sub(base.len().saturating_sub(end));
-        side.get(begin..end).map(<[Value]>::to_vec)
-    };
-    let (my_part, their_part) = (stretch(mine, my_begin, my_end)?, stretch(theirs, their_begin, their_end)?);
-    let parts = if their_end <= my_begin {
-        [(their_begin, their_end, their_part), (my_begin, my_end, my_part)]
-    } else if my_end <= their_begin {
-        [(my_begin, my_end, my_part), (their_begin, their_end, their_part)]
+
+    let my_splice = Splice::between(base, mine);
+    let their_splice = Splice::between(base, theirs);
+    let in_order = if their_splice.end <= my_splice.begin {
+        [their_splice, my_splice]
+    } else if my_splice.end <= their_splice.begin {
+        [my_splice, their_splice]
     } else {
         return None;
     };
+
     let mut merged = Vec::new();
-    let mut kept = 0;
-    for (begin, end, part) in parts {
-        merged.extend_from_slice(base.get(kept..begin)?);
-        merged.extend(part);
-        kept = end;
+    let mut next = 0;
+    for splice in in_order {
+        merged.extend_from_slice(base.get(next..splice.begin)?);
+        merged.extend_from_slice(splice.replacement);
+        next = splice.end;
     }
-    merged.extend_from_slice(base.get(kept..)?);
+    merged.extend_from_slice(base.get(next..)?);
     Some(merged.into())
 }
 
+/// Merges arrays of equal length. Returns `None`, and adds no dispute, if an element has moved where both sides
+/// changed.
 fn merge_by_index(pointer: &str, sides: [&Vec<Value>; 3], disputes: &mut Vec<Dispute>) -> Option<Value> {
     let names = sides.map(|side| side.iter().map(element_name).collect::<Vec<_>>());
-    let counts = names.each_ref().map(|names| {
-        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-        names.iter().for_each(|name| *counts.entry(name).or_default() += 1);
-        counts
-    });
-    let count = |side: usize, name: &str| counts.get(side).and_then(|counts| counts.get(name)).copied().unwrap_or(0);
-    let (mut merged, mut found) = (Vec::new(), Vec::new());
-    for at in 0..sides[0].len() {
-        let (here, values @ [base, mine, theirs]) = (format!("{pointer}/{at}"), sides.map(|side| side.get(at)));
-        let [was, my_name, their_name] = names.each_ref().map(|names| names.get(at).map_or("", String::as_str));
-        let is_one_element = was == my_name && was == their_name && (0..3).all(|side| count(side, was) == 1);
-        let has_moved = |side: usize, name: &str| name != was && (count(0, name) > 0 || count(side, was) > 0);
-        if mine == base || theirs == base || mine == theirs || is_one_element {
+    let indexes = names.each_ref().map(|names| NameIndex::new(names));
+    let [base_names, my_names, their_names] = &indexes;
+
+    let mut merged = Vec::new();
+    let mut found = Vec::new();
+    for (at, name) in base_names.names.iter().enumerate() {
+        let here = format!("{pointer}/{at}");
+        let values = sides.map(|side| side.get(at));
+        let [base, mine, theirs] = values;
+
+        let is_clean = mine == base || theirs == base || mine == theirs;
+        let is_one_element = indexes.iter().all(|side| side.has_only_at(name, at));
+        if is_clean || is_one_element {
             merged.extend(merge_at(&here, values, &mut found));
-        } else if has_moved(1, my_name) || has_moved(2, their_name) {
+        } else if my_names.has_move_at(at, base_names) || their_names.has_move_at(at, base_names) {
             return None;
         } else {
             // Their element may be another one, so my edits of its fields must not reach it.
@@ -138,6 +148,7 @@ fn merge_by_index(pointer: &str, sides: [&Vec<Value>; 3], disputes: &mut Vec<Dis
             merged.extend(mine.cloned());
         }
     }
+
     disputes.extend(found);
     Some(merged.into())
 }
@@ -147,12 +158,49 @@ pub fn element_name(element: &Value) -> String {
     element_identifier(element).map_or_else(|| element.to_string(), |(field, id)| format!("{field} {id}"))
 }
 
-/// The range of `base` from the first difference to the last.
-fn changed(base: &[Value], side: &[Value]) -> (usize, usize) {
-    let begin = base.iter().zip(side).take_while(|(one, other)| one == other).count();
-    let rest = base.len().min(side.len()) - begin;
-    let same = base.iter().rev().zip(side.iter().rev()).take(rest).take_while(|(one, other)| one == other).count();
-    (begin, base.len() - same)
+/// The [names](element_name) of an array's elements, and how often each occurs.
+struct NameIndex<'a> {
+    names: &'a [String],
+    counts: BTreeMap<&'a str, usize>,
+}
+
+impl<'a> NameIndex<'a> {
+    fn new(names: &'a [String]) -> Self {
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for name in names {
+            *counts.entry(name.as_str()).or_default() += 1;
+        }
+        Self { names, counts }
+    }
+
+    /// Whether the element at `at`, and no other, has this name.
+    fn has_only_at(&self, name: &str, at: usize) -> bool {
+        self.names[at] == name && self.counts.get(name) == Some(&1)
+    }
+
+    /// Whether an element of `base` has moved to the index `at`, or away from it.
+    fn has_move_at(&self, at: usize, base: &Self) -> bool {
+        let before = base.names[at].as_str();
+        let now = self.names[at].as_str();
+        now != before && (base.counts.contains_key(now) || self.counts.contains_key(before))
+    }
+}
+
+/// One side's edit of an array: it replaces the elements `begin..end` of the base.
+struct Splice<'a> {
+    begin: usize,
+    end: usize,
+    replacement: &'a [Value],
+}
+
+impl<'a> Splice<'a> {
+    /// The splice that reaches from the first difference to the last.
+    fn between(base: &[Value], side: &'a [Value]) -> Self {
+        let prefix = base.iter().zip(side).take_while(|(one, other)| one == other).count();
+        let from_end = base[prefix..].iter().rev().zip(side[prefix..].iter().rev());
+        let suffix = from_end.take_while(|(one, other)| one == other).count();
+        Self { begin: prefix, end: base.len() - suffix, replacement: &side[prefix..side.len() - suffix] }
+    }
 }
 
 /// Sets or removes the value at `pointer`. Returns false for an invalid path.
@@ -161,6 +209,7 @@ pub fn put(document: &mut Value, pointer: &str, value: Option<&Value>) -> bool {
         *document = value.cloned().unwrap_or_default();
         return value.is_some();
     };
+
     let name = unescape(name);
     match (document.pointer_mut(above), value) {
         (Some(Value::Object(fields)), Some(value)) => {
@@ -172,8 +221,11 @@ pub fn put(document: &mut Value, pointer: &str, value: Option<&Value>) -> bool {
             true
         }
         (Some(Value::Array(items)), Some(value)) => {
-            let item = name.parse::<usize>().ok().and_then(|at| items.get_mut(at));
-            item.map(|item| *item = value.clone()).is_some()
+            let Some(item) = name.parse::<usize>().ok().and_then(|at| items.get_mut(at)) else {
+                return false;
+            };
+            *item = value.clone();
+            true
         }
         (Some(_) | None, _) => false,
     }

@@ -6,17 +6,23 @@ use knot_engine::Wall;
 /// (<https://howardhinnant.github.io/date_algorithms.html>).
 pub fn rfc3339(wall: Wall) -> String {
     const DAY_MS: i64 = 86_400_000;
+
+    // The algorithm counts days from 0000-03-01, so that a leap day is the last of its year. An era has 400 years.
     let days = wall.0.div_euclid(DAY_MS) + 719_468;
-    let ms = wall.0.rem_euclid(DAY_MS);
     let era = days.div_euclid(146_097);
     let day_of_era = days.rem_euclid(146_097);
     let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+
     let month_from_march = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
     let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
     let year = year_of_era + era * 400 + i64::from(month <= 2);
-    let (hour, minute, second) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1_000 % 60);
+
+    let ms = wall.0.rem_euclid(DAY_MS);
+    let hour = ms / 3_600_000;
+    let minute = ms / 60_000 % 60;
+    let second = ms / 1_000 % 60;
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z", ms % 1_000)
 }
 

@@ -2,39 +2,40 @@
 //!
 //! The column types come from a survey of all rows if the input can be read twice, and otherwise from its start.
 
-use std::collections::BTreeSet;
+mod header;
+
 use std::mem;
 
 use serde_json::{Map, Value};
 
+use self::header::{column_names, ensure_table, key_column, selects};
 use super::Options;
 use super::column::{Column, Locale};
-use super::input::{Input, Item, Problem, RECORD_BYTES_MAX, is_line_end, line_ends};
+use super::input::{Input, Problem, RECORD_BYTES_MAX, RawRecord, is_line_end, line_ends};
 use super::keys::KEY_FIELDS;
 use super::rows::{COLUMNS_MAX, Charset, Row, Rows};
 
+/// The *sample* is the start of the input, up to this many bytes and [`SAMPLE_ROWS`] rows.
 const SAMPLE_BYTES: usize = 256 << 10;
 const SAMPLE_ROWS: usize = 1_000;
-const TITLE_ROWS_MAX: usize = 20;
-const NAME_BYTES_MAX: usize = 1_024;
-/// The last wins a tie.
-const SEPARATORS: [u8; 4] = *b"|\t;,";
+/// A row whose first cell is one of these words looks like totals.
 const TOTALS: [&str; 4] = ["total", "totals", "grand total", "sum"];
 
+/// Reads the rows that follow the header.
 #[derive(Debug)]
 pub(super) struct Csv {
     rows: Rows,
     columns: Vec<Column>,
     locale: Locale,
-    /// Excludes unnamed columns at the end.
+    /// The fewest cells that a row must have. It may leave out unnamed columns at the end.
     cells_min: usize,
     key_column: Option<usize>,
-    /// Excludes the header.
+    /// The number of rows in the sample after the header.
     sample_rows: usize,
     charset: Charset,
-    /// Set if the latest row looks like totals.
+    /// The line of the latest row, if that row looks like totals.
     totals_line: Option<u64>,
-    /// At most one per column, and three per file.
+    /// There is at most one warning for each column, and three for the file.
     warnings: Vec<String>,
 }
 
@@ -45,55 +46,42 @@ impl Csv {
         if options.format.is_none() && start.contains(&0) {
             return Err(Problem::new("the input is binary", "convert it to JSON or CSV"));
         }
-        let keys = options.key.as_deref().map_or(KEY_FIELDS.to_vec(), |key| vec![key]);
-        let keys = if options.generate_keys { &[][..] } else { &keys[..] };
-        let mut separators = SEPARATORS.to_vec();
-        if let [b's', b'e', b'p', b'=', separator, b'\n' | b'\r', ..] = *start {
-            separators = vec![separator];
-            input.take("sep=;".len());
-            input.take(if input.rest().starts_with(b"\r\n") { 2 } else { 1 });
-        }
-        let headers = separators.into_iter().filter_map(|separator| {
-            let rows = sample(input, separator, TITLE_ROWS_MAX);
-            find_header(&rows, keys).map(|index| (table_rank(&rows[index..]), separator, index))
-        });
-        let Some((_, separator, index)) = headers.max_by_key(|(rank, ..)| *rank) else {
-            let found = String::from_utf8_lossy(input.first_line().unwrap_or_default());
-            return Err(Problem::no_key(format!("the CSV header {found:?} has no column `{}`", keys.join("` or `"))));
-        };
+
+        let keys = key_names(options);
+        let header::Location { separator, row: index } = header::locate(input, &keys)?;
         let rows = sample(input, separator, SAMPLE_ROWS);
         if keys.is_empty() && options.format.is_none() {
             ensure_table(&rows[index..])?;
         }
-        let (titles, header, body) = (&rows[..index], &rows[index], &rows[index + 1..]);
+
+        let header = &rows[index];
         let mut csv = Self {
             rows: Rows::new(separator),
             columns: Vec::new(),
             locale: Locale { separator, given: options.decimal, has_decimal_commas: false },
             cells_min: header.width(),
-            key_column: key_column(header, keys),
-            sample_rows: body.len(),
+            key_column: key_column(header, &keys),
+            sample_rows: rows.len() - index - 1,
             charset: Charset::Ascii,
             totals_line: None,
             warnings: Vec::new(),
         };
-        rows.iter().try_for_each(|row| csv.note_charset(row))?;
-        input.take(titles.iter().map(|row| row.bytes).sum());
-        if titles.iter().any(|row| row.filled_cells() > 0) {
-            csv.warnings.push(format!("the header is in line {}: the lines above it are ignored", input.line()));
+        for row in &rows {
+            csv.note_charset(row)?;
         }
-        let names = names(header, &options.text).map_err(|problem| problem.at(input.line()))?;
-        for (index, name) in names.into_iter().enumerate() {
-            let is_text = csv.key_column == Some(index) || options.text.iter().any(|wanted| selects(wanted, &name));
-            csv.columns.push(Column::new(name, is_text));
-        }
+
+        csv.skip_titles(input, &rows[..index]);
+        csv.add_columns(header, options).map_err(|problem| problem.at(input.line()))?;
         input.take(header.bytes);
         Ok(Some(csv))
     }
 
     /// Observes the rows of the sample without consuming them.
     pub(super) fn survey_start(&mut self, input: &Input) {
-        let (mut line, mut text, mut rows) = (input.line(), input.rest(), Rows::new(self.locale.separator));
+        let mut line = input.line();
+        let mut text = input.rest();
+        let mut rows = Rows::new(self.locale.separator);
+
         for _ in 0..self.sample_rows {
             let Some(row) = rows.poll(text, true) else { break };
             self.observe(line, &row);
@@ -112,7 +100,7 @@ impl Csv {
 
     /// Takes the observations of a survey, unless the header has changed since.
     pub(super) fn adopt(&mut self, surveyed: Self) -> Result<(), Problem> {
-        if !self.columns.iter().map(|column| &column.name).eq(surveyed.columns.iter().map(|column| &column.name)) {
+        if !self.names().eq(surveyed.names()) {
             return Err(Problem::new("the file changed while it was read", "repeat the import"));
         }
         self.columns = surveyed.columns;
@@ -120,20 +108,25 @@ impl Csv {
     }
 
     /// Decides the column types from the observed rows.
-    pub(super) fn settle(&mut self) -> Result<(), Problem> {
+    pub(super) fn decide_types(&mut self) -> Result<(), Problem> {
         self.locale.has_decimal_commas = self.columns.iter().any(Column::has_decimal_commas);
         for column in &mut self.columns {
-            self.warnings.extend(column.settle(self.locale)?);
+            self.warnings.extend(column.decide_type(self.locale)?);
         }
         Ok(())
     }
 
-    pub(super) fn poll(&mut self, input: &mut Input) -> Result<Option<Item>, Problem> {
+    /// Returns the next row as a record, or `None` if no complete row has arrived.
+    pub(super) fn poll(&mut self, input: &mut Input) -> Result<Option<RawRecord>, Problem> {
         if let Some((line, row)) = self.poll_row(input)? {
-            let names: usize = self.columns.iter().take(row.cells.len()).map(|column| column.name.len()).sum();
-            return Ok(Some(Item { line, bytes: row.bytes + names, value: self.document(row, line) }));
+            // Each document repeats the names of its columns, so they count towards its size.
+            let name_bytes: usize = self.names().take(row.cells.len()).map(str::len).sum();
+            return Ok(Some(RawRecord { line, bytes: row.bytes + name_bytes, value: self.document(row, line) }));
         }
-        if let Some(line) = self.totals_line.take_if(|_| input.has_ended()) {
+
+        if input.has_ended()
+            && let Some(line) = self.totals_line.take()
+        {
             self.warnings.push(format!("line {line} looks like a totals row, but is read as a document"));
         }
         Ok(None)
@@ -147,73 +140,115 @@ impl Csv {
         mem::take(&mut self.warnings)
     }
 
-    /// Skips empty rows and repeated headers.
+    fn names(&self) -> impl Iterator<Item = &str> {
+        self.columns.iter().map(|column| column.name.as_str())
+    }
+
+    /// Consumes the rows above the header, with a warning unless they are empty.
+    fn skip_titles(&mut self, input: &mut Input, titles: &[Row]) {
+        input.take(titles.iter().map(|row| row.bytes).sum());
+        if titles.iter().any(|row| row.filled_cells() > 0) {
+            self.warnings.push(format!("the header is in line {}: the lines above it are ignored", input.line()));
+        }
+    }
+
+    fn add_columns(&mut self, header: &Row, options: &Options) -> Result<(), Problem> {
+        for (index, name) in column_names(header, &options.text)?.into_iter().enumerate() {
+            let is_text = self.key_column == Some(index) || options.text.iter().any(|wanted| selects(wanted, &name));
+            self.columns.push(Column::new(name, is_text));
+        }
+        Ok(())
+    }
+
+    /// Returns the next row with its line. Skips empty rows and repeated headers.
     fn poll_row(&mut self, input: &mut Input) -> Result<Option<(u64, Row)>, Problem> {
         loop {
-            let (line, row) = (input.line(), self.rows.poll(input.rest(), input.has_ended()));
-            if row.as_ref().map_or(input.rest().len(), |row| row.bytes) > RECORD_BYTES_MAX {
+            let line = input.line();
+            let row = self.rows.poll(input.rest(), input.has_ended());
+            let bytes_so_far = row.as_ref().map_or(input.rest().len(), |row| row.bytes);
+            if bytes_so_far > RECORD_BYTES_MAX {
                 return Err(Problem::too_long(RECORD_BYTES_MAX).at(line));
             }
             let Some(row) = row else { return Ok(None) };
+
             let spans_lines = input.take(row.bytes).trim_ascii_end().iter().any(is_line_end);
             self.note_charset(&row).map_err(|problem| problem.at(line))?;
             // An unclosed quote may have pulled the following rows into this one.
             if row.has_bad_quotes && spans_lines {
                 return Err(bad_quotes().at(line));
             }
-            if (row.filled_cells() > 0 || row.has_bad_quotes) && !self.repeats_header(&row) {
+
+            let is_empty = row.filled_cells() == 0 && !row.has_bad_quotes;
+            if !is_empty && !self.repeats_header(&row) {
                 return Ok(Some((line, row)));
             }
         }
     }
 
-    /// A row that is not imported, such as one of units, says nothing about the types.
+    /// Shows the cells of `row` to their columns.
     fn observe(&mut self, line: u64, row: &Row) {
-        if self.check(row).is_ok() && !self.repeats_header(row) {
-            let cells = self.columns.iter_mut().zip(&row.cells).filter(|(_, cell)| !cell.is_empty());
-            cells.for_each(|(column, cell)| column.observe(line, cell));
+        // A row that is not imported, such as one of units, says nothing about the types.
+        if self.check(row).is_err() || self.repeats_header(row) {
+            return;
+        }
+
+        for (column, cell) in self.columns.iter_mut().zip(&row.cells) {
+            if !cell.is_empty() {
+                column.observe(line, cell);
+            }
         }
     }
 
-    /// As in concatenated files. A single column is too little evidence.
+    /// Whether `row` equals the header, as in concatenated files. A single column is too little evidence.
     fn repeats_header(&self, row: &Row) -> bool {
         let cells = row.cells.iter().map(|cell| cell.trim_start_matches('\u{feff}').trim());
-        self.columns.len() > 1 && cells.eq(self.columns.iter().map(|column| column.name.as_str()))
+        self.columns.len() > 1 && cells.eq(self.names())
     }
 
+    /// Fails unless `row` and all earlier rows have the same known encoding.
     fn note_charset(&mut self, row: &Row) -> Result<(), Problem> {
-        let charset = self.charset.and(row.charset);
+        let charset = self.charset.combine(row.charset);
         if charset == Charset::Unknown {
             return Err(Problem::new(
                 "the encoding is not UTF-8, UTF-16 or Windows-1252",
                 "save the file as CSV UTF-8",
             ));
         }
-        if mem::replace(&mut self.charset, charset) != charset && charset == Charset::Windows1252 {
+
+        if charset == Charset::Windows1252 && self.charset != Charset::Windows1252 {
             self.warnings.push("the input is not UTF-8 and is read as Windows-1252: check its accents".to_owned());
         }
+        self.charset = charset;
         Ok(())
     }
 
+    /// Checks that `row` can become a document.
     fn check(&self, row: &Row) -> Result<(), Problem> {
         if row.has_bad_quotes {
             return Err(bad_quotes());
         }
+
         let has_surplus = row.cells.iter().skip(self.columns.len()).any(|cell| !cell.is_empty());
         if has_surplus || !(self.cells_min..=COLUMNS_MAX).contains(&row.cells.len()) {
             let error = format!("the row has {} cells, but the header has {}", row.cells.len(), self.columns.len());
             return Err(Problem::new(error, "add missing separators, and quote cells that contain one"));
         }
-        if let Some(index) = self.key_column.filter(|index| row.cells[*index].is_empty()) {
+
+        if let Some(index) = self.key_column
+            && row.cells[index].is_empty()
+        {
             let error = format!("the key column `{}` is empty", self.columns[index].name);
             return Err(Problem::new(error, "fill it in, or remove a row of units or totals"));
         }
         Ok(())
     }
 
+    /// Converts `row` into an object. An empty cell gives no field.
     fn document(&mut self, row: Row, line: u64) -> Result<Value, Problem> {
         self.check(&row)?;
-        self.totals_line = TOTALS.iter().any(|word| row.cells[0].eq_ignore_ascii_case(word)).then_some(line);
+        let is_totals = TOTALS.iter().any(|word| row.cells[0].eq_ignore_ascii_case(word));
+        self.totals_line = if is_totals { Some(line) } else { None };
+
         let mut fields = Map::new();
         for (column, cell) in self.columns.iter_mut().zip(row.cells).filter(|(_, cell)| !cell.is_empty()) {
             fields.insert(column.name.clone(), column.read(line, cell, self.locale, &mut self.warnings)?);
@@ -222,76 +257,31 @@ impl Csv {
     }
 }
 
+/// The names that the key column may have, best first. There are none if keys are generated.
+fn key_names(options: &Options) -> Vec<&str> {
+    if options.generate_keys {
+        return Vec::new();
+    }
+    match &options.key {
+        Some(key) => vec![key.as_str()],
+        None => KEY_FIELDS.to_vec(),
+    }
+}
+
+/// Parses up to `rows_max` complete rows of the sample, without consuming them.
 fn sample(input: &Input, separator: u8, rows_max: usize) -> Vec<Row> {
     let is_whole = input.has_ended() && input.rest().len() <= SAMPLE_BYTES;
-    let (mut text, mut rows) = (input.rest().chunks(SAMPLE_BYTES).next().unwrap_or_default(), Rows::new(separator));
-    let next = || rows.poll(text, is_whole).inspect(|row| text = &text[row.bytes..]);
-    std::iter::from_fn(next).take(rows_max).collect()
-}
+    let mut text = input.peek(SAMPLE_BYTES).unwrap_or_default();
+    let mut reader = Rows::new(separator);
 
-/// Titles are narrower than the header. This also rules out a data row that contains `ID`.
-fn find_header(rows: &[Row], keys: &[&str]) -> Option<usize> {
-    if keys.is_empty() {
-        let widest = rows.iter().map(Row::width).max()?;
-        // A title is padded with empty cells, unlike the header of a single column.
-        let is_header = |row: &Row| 2 * row.width() > widest || 2 * row.width() == widest && row.cells.len() < widest;
-        return rows.iter().position(|row| is_header(row) || widest == 0);
+    let mut rows = Vec::new();
+    while rows.len() < rows_max
+        && let Some(row) = reader.poll(text, is_whole)
+    {
+        text = &text[row.bytes..];
+        rows.push(row);
     }
-    let index = rows.iter().position(|row| key_column(row, keys).is_some())?;
-    rows[..index].iter().all(|title| title.filled_cells() < rows[index].filled_cells()).then_some(index)
-}
-
-/// Ranks a separator by the rows that it yields, header first. Decimal commas also split rows, but not the header.
-fn table_rank(rows: &[Row]) -> (bool, usize, usize) {
-    let header = &rows[0];
-    let regular_rows = rows.iter().filter(|row| (header.width()..=header.cells.len()).contains(&row.cells.len()));
-    (header.filled_cells() > 1, regular_rows.count(), header.filled_cells())
-}
-
-/// Without a key column or a declared format, any text would pass as a table. `rows` begins with the header.
-fn ensure_table(rows: &[Row]) -> Result<(), Problem> {
-    let is_word = |c: char| c.is_alphanumeric() || " _-".contains(c);
-    let is_name = |name: &String| name.starts_with(char::is_alphanumeric) && name.chars().all(is_word);
-    let (has_columns, regular_rows, _) = table_rank(rows);
-    let filled_rows = rows.iter().filter(|row| row.filled_cells() > 0).count();
-    if 2 * regular_rows > filled_rows && (has_columns || rows[0].cells.first().is_some_and(is_name)) {
-        return Ok(());
-    }
-    let hint = "convert it to JSON or CSV; if it is CSV, name the file *.csv (Content-Type: text/csv)";
-    Err(Problem::new("the format of the input is not recognised", hint))
-}
-
-fn key_column(header: &Row, keys: &[&str]) -> Option<usize> {
-    let names = || header.cells.iter().map(|name| name.trim());
-    let in_any_case = |key: &str| names().position(|name| name.eq_ignore_ascii_case(key));
-    keys.iter().find_map(|key| names().position(|name| name == *key).or_else(|| in_any_case(key)))
-}
-
-fn names(header: &Row, text: &[String]) -> Result<Vec<String>, Problem> {
-    if header.has_bad_quotes {
-        return Err(bad_quotes());
-    }
-    if header.cells.len() > COLUMNS_MAX || header.cells.iter().any(|name| name.len() > NAME_BYTES_MAX) {
-        let error = format!("the header exceeds {COLUMNS_MAX} columns, or a name exceeds {NAME_BYTES_MAX} bytes");
-        return Err(Problem::new(error, "shorten it"));
-    }
-    let name = |(index, cell): (usize, &String)| match cell.trim() {
-        "" => format!("column_{}", index + 1),
-        name => name.to_owned(),
-    };
-    let names: Vec<String> = header.cells.iter().enumerate().map(name).collect();
-    let mut seen = BTreeSet::new();
-    if let Some(name) = names.iter().find(|name| !seen.insert(*name)) {
-        return Err(Problem::new(format!("two columns are named `{name}`"), "rename one"));
-    }
-    if let Some(wanted) = text.iter().find(|wanted| !names.iter().any(|name| selects(wanted, name))) {
-        return Err(Problem::new(format!("there is no column `{wanted}`"), "correct --text (?text=)"));
-    }
-    Ok(names)
-}
-
-fn selects(wanted: &str, name: &str) -> bool {
-    wanted == "*" || wanted.eq_ignore_ascii_case(name)
+    rows
 }
 
 fn bad_quotes() -> Problem {

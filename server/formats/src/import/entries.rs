@@ -1,9 +1,17 @@
 //! Turns records into entries. The first record that can answer a question about the file answers it for all.
+//!
+//! A record takes one of three forms:
+//!
+//! | Form | Example | Document |
+//! |---|---|---|
+//! | plain | `{"id": "ann", "age": 3}` | the whole record |
+//! | an *envelope*, as knot exports it | `{"key": "ann", "value": {"age": 3}}` | its `value` |
+//! | *foreign*, from another database | `{"key": "YW5u", "value": "e30=", "mod_revision": 7}` | see `foreign` |
 
 use knot_engine::documents::Scope;
 use serde_json::{Map, Value};
 
-use super::foreign::{BINARY_FIELD, Origin, Shape};
+use super::foreign::{BINARY_FIELD, Origin, Resemblance};
 use super::input::Problem;
 use super::keys::{KeyField, Repeats};
 use super::losses::Losses;
@@ -15,26 +23,29 @@ const ENVELOPE_FIELDS: [&str; 7] = ["key", "value", "deleted", "collection", "zo
 /// What contains a record.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Container<'a> {
-    /// Holds the name of the key column.
+    /// A CSV file, with the name of its key column.
     Table(Option<&'a str>),
     /// JSON Lines, an array, or objects one after another.
     Sequence,
+    /// The wrapper of another database's export.
     Export(Origin),
 }
 
+/// Converts the records of one import, and remembers what the earlier ones have decided.
 #[derive(Debug)]
 pub(super) struct Entries {
     key_field: KeyField,
     allows_several_collections: bool,
+    /// The collection of the first envelope that names one.
     first_source: Option<(Scope, String)>,
-    /// Of the first record outside a wrapper.
-    shape: Option<Shape>,
+    /// What the first record outside a wrapper looks like.
+    resemblance: Option<Resemblance>,
     /// Whether a record of `key` and `value` wraps its document, or is one.
     has_envelopes: Option<bool>,
     has_binary_values: bool,
     repeats: Repeats,
     losses: Losses,
-    /// At most 18.
+    /// The warnings that the parser has not taken yet. There are at most 18.
     pub(super) warnings: Vec<String>,
 }
 
@@ -44,7 +55,7 @@ impl Entries {
             key_field: KeyField::new(options),
             allows_several_collections: options.allows_several_collections,
             first_source: None,
-            shape: None,
+            resemblance: None,
             has_envelopes: None,
             has_binary_values: false,
             repeats: Repeats::default(),
@@ -57,6 +68,7 @@ impl Entries {
         let Value::Object(fields) = value else {
             return Err(Problem::new("the record is not a JSON object", "write one object for each document"));
         };
+
         let entry = match within {
             Container::Export(origin) => self.on_foreign(line, origin, fields),
             Container::Table(Some(name)) => KeyField::Named(name.to_owned()).entry(line, fields),
@@ -65,11 +77,10 @@ impl Entries {
             Container::Sequence => match self.origin_of(&fields)? {
                 Some(origin) => self.on_foreign(line, origin, fields),
                 None if self.is_envelope(&fields)? => self.on_envelope(line, fields),
-                None => self.key_field.entry(line, fields).inspect(|entry| {
-                    entry.value.iter().for_each(|value| self.losses.handle_guessed_key(line, &entry.key, value));
-                }),
+                None => self.on_plain(line, fields),
             },
         }?;
+
         // An export of knot holds all that knot had.
         if let Entry { source: None, value: Some(Value::Object(fields)), .. } = &entry {
             self.losses.handle_document(line, fields);
@@ -83,22 +94,28 @@ impl Entries {
         self.warnings.extend(self.losses.take_warnings());
     }
 
-    /// `None` for ordinary data. If the first record is a near miss, the format is in doubt, and all records fail.
+    /// The database that has exported this record, or `None` for ordinary data. The record must agree with the first.
+    /// If the first record is a near miss, the format is in doubt, and all records fail.
     fn origin_of(&mut self, fields: &Map<String, Value>) -> Result<Option<Origin>, Problem> {
-        let (shape, is_first) = (Shape::of(fields), self.shape.is_none());
-        let error = match (&*self.shape.get_or_insert_with(|| shape.clone()), &shape) {
-            (Shape::Plain, Shape::Plain | Shape::Near(..)) => return Ok(None),
-            (Shape::Exact(first), Shape::Exact(origin)) if first == origin => return Ok(Some(*origin)),
-            (Shape::Near(origin, flaw), _) if !is_first => {
+        let resemblance = Resemblance::from_record(fields);
+        let is_first = self.resemblance.is_none();
+        let first_record: &Resemblance = self.resemblance.get_or_insert_with(|| resemblance.clone());
+
+        let error = match (first_record, &resemblance) {
+            (Resemblance::Plain, Resemblance::Plain | Resemblance::Near(..)) => return Ok(None),
+            (Resemblance::Exact(first), Resemblance::Exact(origin)) if first == origin => return Ok(Some(*origin)),
+            (Resemblance::Near(origin, flaw), _) if !is_first => {
                 format!("the first record resembles {}, but {flaw}", origin.name())
             }
-            (Shape::Near(origin, flaw), _) | (Shape::Exact(_), Shape::Near(origin, flaw)) => {
+            (Resemblance::Near(origin, flaw), _) | (Resemblance::Exact(_), Resemblance::Near(origin, flaw)) => {
                 format!("the record resembles {}, but {flaw}", origin.name())
             }
-            (Shape::Plain, Shape::Exact(origin)) => {
+            (Resemblance::Plain, Resemblance::Exact(origin)) => {
                 format!("the record is from {}, but the first is not", origin.name())
             }
-            (Shape::Exact(origin), _) => format!("the first record is from {}, but this one is not", origin.name()),
+            (Resemblance::Exact(origin), _) => {
+                format!("the first record is from {}, but this one is not", origin.name())
+            }
         };
         Err(Problem::new(
             error,
@@ -106,14 +123,25 @@ impl Entries {
         ))
     }
 
+    fn on_plain(&mut self, line: u64, fields: Map<String, Value>) -> Result<Entry, Problem> {
+        let entry = self.key_field.entry(line, fields)?;
+        if let Some(document) = &entry.value {
+            self.losses.handle_guessed_key(line, &entry.key, document);
+        }
+        Ok(entry)
+    }
+
     fn on_foreign(&mut self, line: u64, origin: Origin, record: Map<String, Value>) -> Result<Entry, Problem> {
         self.losses.handle_foreign(line, origin, &record);
-        let (key, fields) = origin.unwrap(record)?;
+        let (key, fields) = origin.unpack(record)?;
+
         let is_binary = origin != Origin::CouchDb && fields.contains_key(BINARY_FIELD);
-        if is_binary && !std::mem::replace(&mut self.has_binary_values, true) {
+        if is_binary && !self.has_binary_values {
+            self.has_binary_values = true;
             self.warnings
                 .push(format!("the value of \"{key:.100}\" is not text: such values are stored in `{BINARY_FIELD}`"));
         }
+
         if self.key_field.is_chosen() {
             return self.key_field.entry(line, fields);
         }
@@ -124,9 +152,14 @@ impl Entries {
         if !fields.contains_key("key") || !fields.keys().all(|name| ENVELOPE_FIELDS.contains(&name.as_str())) {
             return Ok(false);
         }
-        let (Some(value), None) = (fields.get("value"), fields.get("deleted")) else {
-            return Ok(!fields.contains_key("value") && fields.get("deleted") == Some(&Value::Bool(true)));
+
+        let value = match (fields.get("value"), fields.get("deleted")) {
+            (Some(value), None) => value,
+            // The envelope of a deleted document has no value.
+            (None, Some(Value::Bool(true))) => return Ok(true),
+            _ => return Ok(false),
         };
+
         let has_envelopes = *self.has_envelopes.get_or_insert(value.is_object());
         if has_envelopes && !value.is_object() {
             let error = "`value` is not an object, but earlier records hold their document there";
@@ -139,8 +172,10 @@ impl Entries {
         let text = |name| fields.get(name).and_then(Value::as_str);
         let scope = text("zone").map_or(Scope::Global, |zone| Scope::Zone(zone.into()));
         let source = text("collection").map(|collection| (scope, collection.to_owned()));
+
         let value = fields.remove("value");
         let Entry { key, .. } = KeyField::Named("key".to_owned()).entry(line, fields)?;
+
         if let Some(source) = &source
             && !self.allows_several_collections
             && self.first_source.get_or_insert_with(|| source.clone()) != source

@@ -1,7 +1,7 @@
 //! The exports of other databases: CouchDB's `_all_docs`, `etcdctl get -w json` and `consul kv export`.
 //!
 //! A tool such as jq can take the records out of their wrapper, or alter them. A record is therefore also recognised by
-//! its own [`Shape`], and one that almost fits is refused: stored as it is, its value would stay encoded.
+//! its own fields, and one that almost fits is refused: stored as it is, its value would stay encoded.
 
 use data_encoding::BASE64;
 use serde_json::{Map, Value};
@@ -18,6 +18,7 @@ const COUCH_FIELDS: [&str; 4] = ["id", "key", "value", "doc"];
 /// Holds a value that is not UTF-8.
 pub(super) const BINARY_FIELD: &str = "value_base64";
 
+/// The database that has written an export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     CouchDb,
@@ -27,10 +28,12 @@ pub(super) enum Origin {
 
 /// What a record outside a wrapper looks like.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Shape {
+pub(super) enum Resemblance {
+    /// The record is ordinary data.
     Plain,
+    /// The record is exactly as this database exports it.
     Exact(Origin),
-    /// With what differs from the export.
+    /// The record almost fits. The text names a *flaw*: a way in which it differs from the export.
     Near(Origin, String),
 }
 
@@ -38,26 +41,30 @@ pub(super) enum Shape {
 #[derive(Debug)]
 pub(super) struct Head {
     pub(super) origin: Origin,
-    /// Includes the `[` of the list.
+    /// The length of the head, including the `[` of the list.
     pub(super) bytes: usize,
-    /// etcd omits an empty list.
+    /// Whether a list follows. etcd omits an empty one.
     pub(super) has_list: bool,
     pub(super) fields: Map<String, Value>,
 }
 
 impl Head {
-    /// `sample` may end anywhere after the head.
+    /// Reads the head at the start of `sample`, which may end anywhere after it.
     pub(super) fn find(sample: &[u8]) -> Option<Self> {
-        let (mut rest, mut fields) = (after(sample, b'{')?, Map::new());
+        let mut rest = after(sample, b'{')?;
+        let mut fields = Map::new();
         loop {
             let name = next_value(&mut rest)?.as_str()?.to_owned();
             rest = after(rest, b':')?;
+
+            // The first unknown field must be the list.
             if !HEAD_FIELDS.contains(&name.as_str()) {
                 rest = after(rest, b'[')?;
                 let bytes = sample.len() - rest.len();
-                let origin = Origin::of_list(&name, &fields, next_value(&mut rest))?;
+                let origin = Origin::from_list(&name, &fields, next_value(&mut rest))?;
                 return Some(Self { origin, bytes, has_list: true, fields });
             }
+
             fields.insert(name, next_value(&mut rest)?);
             if after(rest, b'}').is_some() && has_etcd_header(&fields) {
                 return Some(Self { origin: Origin::Etcd, bytes: sample.len() - rest.len(), has_list: false, fields });
@@ -67,12 +74,16 @@ impl Head {
     }
 }
 
-impl Shape {
-    pub(super) fn of(record: &Map<String, Value>) -> Self {
-        let Some((origin, flaws)) = as_consul(record).or_else(|| as_etcd(record)).or_else(|| as_couch(record)) else {
-            return Self::Plain;
-        };
-        flaws.into_iter().next().map_or(Self::Exact(origin), |flaw| Self::Near(origin, flaw))
+impl Resemblance {
+    pub(super) fn from_record(record: &Map<String, Value>) -> Self {
+        as_consul(record).or_else(|| as_etcd(record)).or_else(|| as_couch(record)).unwrap_or(Self::Plain)
+    }
+
+    fn new(origin: Origin, flaw: Option<String>) -> Self {
+        match flaw {
+            None => Self::Exact(origin),
+            Some(flaw) => Self::Near(origin, flaw),
+        }
     }
 }
 
@@ -85,8 +96,9 @@ impl Origin {
         }
     }
 
-    /// `first` is absent if the list is empty, or its first record exceeds the sample.
-    fn of_list(name: &str, head: &Map<String, Value>, first: Option<Value>) -> Option<Self> {
+    /// Recognises an export by the name of its list, its head and its first record. `first` is absent if the list is
+    /// empty, or if that record exceeds the sample.
+    fn from_list(name: &str, head: &Map<String, Value>, first: Option<Value>) -> Option<Self> {
         let first_has = |pointer| first.as_ref().is_some_and(|first| first.pointer(pointer).is_some());
         let is_couch = head.contains_key("total_rows") && (first.is_none() || first_has("/key"));
         match name {
@@ -97,10 +109,12 @@ impl Origin {
     }
 
     /// Returns the key and the document of a record.
-    pub(super) fn unwrap(self, mut record: Map<String, Value>) -> Result<(String, Map<String, Value>), Problem> {
-        let Some(Value::String(mut key)) = record.remove(if self == Self::CouchDb { "id" } else { "key" }) else {
+    pub(super) fn unpack(self, mut record: Map<String, Value>) -> Result<(String, Map<String, Value>), Problem> {
+        let key_field = if self == Self::CouchDb { "id" } else { "key" };
+        let Some(Value::String(mut key)) = record.remove(key_field) else {
             return Err(Problem::new("the record has no key", "remove it from the export"));
         };
+
         if self == Self::CouchDb {
             let Some(Value::Object(document)) = record.remove("doc") else {
                 let hint = "export with `_all_docs?include_docs=true`, and without deleted documents";
@@ -108,59 +122,87 @@ impl Origin {
             };
             return Ok((key, document));
         }
+
         if self == Self::Etcd {
-            let text = BASE64.decode(key.as_bytes()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-            let error = || Problem::new(format!("the key {key:?} is not UTF-8 text in Base64"), "rename it in etcd");
-            key = text.ok_or_else(error)?;
+            key = decode_etcd_key(&key)?;
         }
         let Some(bytes) = decoded(record.get("value")) else {
             return Err(Problem::new(format!("the value of {key:?} is not Base64"), "export it again"));
         };
+
+        // Consul's flags, namespace and partition are kept unless they are the defaults. No metadata of etcd is kept.
         record.retain(|name, value| self == Self::Consul && name != "value" && *value != 0 && *value != "default");
         Ok((key, document(bytes, record)))
     }
 }
 
-/// An origin, and the ways in which a record differs from its export.
-type Likeness = Option<(Origin, Vec<String>)>;
-
-/// Ordinary data has these field names too, so a record with several flaws is not Consul's. Consul's HTTP API
-/// capitalises the names.
-fn as_consul(record: &Map<String, Value>) -> Likeness {
+fn as_consul(record: &Map<String, Value>) -> Option<Resemblance> {
+    // Consul's HTTP API capitalises the names.
     let find = |name| record.iter().find(|(field, _)| field.eq_ignore_ascii_case(name)).map(|(_, value)| value);
-    let (flags, _, value) = (find("flags")?, find("key")?, find("value")?);
-    let flags = (!flags.is_u64()).then(|| "`flags` is not an unsigned integer".to_owned());
-    let flaws: Vec<_> =
-        [flags, not_base64("value", Some(value)), other_field(record, &CONSUL_FIELDS)].into_iter().flatten().collect();
-    (flaws.len() <= 1).then_some((Origin::Consul, flaws))
+    let flags = find("flags")?;
+    let _key = find("key")?;
+    let value = find("value")?;
+
+    let mut flaws = Vec::new();
+    if !flags.is_u64() {
+        flaws.push("`flags` is not an unsigned integer".to_owned());
+    }
+    flaws.extend(not_base64("value", Some(value)));
+    flaws.extend(other_field(record, &CONSUL_FIELDS));
+
+    // Ordinary data has these field names too, so a record with several flaws is not Consul's.
+    if flaws.len() > 1 {
+        return None;
+    }
+    Some(Resemblance::new(Origin::Consul, flaws.pop()))
 }
 
-fn as_etcd(record: &Map<String, Value>) -> Likeness {
-    let key =
-        record.get("key").filter(|_| record.contains_key("mod_revision") || record.contains_key("create_revision"))?;
-    let flaws =
-        [not_base64("key", Some(key)), not_base64("value", record.get("value")), other_field(record, &ETCD_FIELDS)];
-    Some((Origin::Etcd, flaws.into_iter().flatten().collect()))
+fn as_etcd(record: &Map<String, Value>) -> Option<Resemblance> {
+    let key = record.get("key")?;
+    if !record.contains_key("mod_revision") && !record.contains_key("create_revision") {
+        return None;
+    }
+
+    let flaw = not_base64("key", Some(key))
+        .or_else(|| not_base64("value", record.get("value")))
+        .or_else(|| other_field(record, &ETCD_FIELDS));
+    Some(Resemblance::new(Origin::Etcd, flaw))
 }
 
-fn as_couch(record: &Map<String, Value>) -> Likeness {
-    let id = record.get("id").filter(|_| record.contains_key("key"))?;
+fn as_couch(record: &Map<String, Value>) -> Option<Resemblance> {
+    let id = record.get("id")?;
+    let _key = record.get("key")?;
     let value = record.get("value")?;
-    let is_revision = |rev: &str| rev.split_once('-').is_some_and(|(number, _)| number.parse::<u64>().is_ok());
-    let is_row =
-        value["rev"].as_str().is_some_and(is_revision) || record.get("doc").is_some_and(|doc| doc["_id"] == *id);
-    is_row.then(|| (Origin::CouchDb, other_field(record, &COUCH_FIELDS).into_iter().collect()))
+
+    let has_revision = value["rev"].as_str().is_some_and(is_couch_revision);
+    let has_document = record.get("doc").is_some_and(|doc| doc["_id"] == *id);
+    if !has_revision && !has_document {
+        return None;
+    }
+    Some(Resemblance::new(Origin::CouchDb, other_field(record, &COUCH_FIELDS)))
 }
 
+/// Whether `text` begins with a number and a dash, as `3-917fa23` does.
+fn is_couch_revision(text: &str) -> bool {
+    text.split_once('-').is_some_and(|(number, _)| number.parse::<u64>().is_ok())
+}
+
+/// Returns a flaw if the record has a field besides the `known` ones.
 fn other_field(record: &Map<String, Value>, known: &[&str]) -> Option<String> {
     record.keys().find(|name| !known.contains(&name.as_str())).map(|name| format!("it has the field `{name:.100}`"))
 }
 
+/// Returns a flaw if the `value` of the field `name` is not Base64.
 fn not_base64(name: &str, value: Option<&Value>) -> Option<String> {
     decoded(value).is_none().then(|| format!("`{name}` is not Base64"))
 }
 
-/// etcd omits an empty value, and Consul's HTTP API writes `null`.
+fn decode_etcd_key(key: &str) -> Result<String, Problem> {
+    let text = BASE64.decode(key.as_bytes()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    text.ok_or_else(|| Problem::new(format!("the key {key:?} is not UTF-8 text in Base64"), "rename it in etcd"))
+}
+
+/// Decodes a value from Base64. For an empty value, etcd omits the field, and Consul's HTTP API writes `null`.
 fn decoded(value: Option<&Value>) -> Option<Vec<u8>> {
     match value {
         None | Some(Value::Null) => Some(Vec::new()),
@@ -168,7 +210,8 @@ fn decoded(value: Option<&Value>) -> Option<Vec<u8>> {
     }
 }
 
-/// A JSON object is the document itself, unless there is `metadata` to keep beside it.
+/// Builds the document for a decoded value. A JSON object is the document itself, unless there is `metadata` to keep
+/// beside it. Any other value goes into a field.
 fn document(bytes: Vec<u8>, mut metadata: Map<String, Value>) -> Map<String, Value> {
     let (name, value) = match String::from_utf8(bytes) {
         Err(error) => (BINARY_FIELD, BASE64.encode(error.as_bytes()).into()),
@@ -187,10 +230,12 @@ fn has_etcd_header(fields: &Map<String, Value>) -> bool {
     fields.get("header").is_some_and(|header| header.get("cluster_id").is_some() && header.get("revision").is_some())
 }
 
+/// The text after `mark`, if only whitespace precedes that.
 fn after(text: &[u8], mark: u8) -> Option<&[u8]> {
     text.trim_ascii_start().strip_prefix(&[mark])
 }
 
+/// Parses the JSON value at the start of `text`, and advances `text` past it.
 fn next_value(text: &mut &[u8]) -> Option<Value> {
     let mut values = serde_json::Deserializer::from_slice(text).into_iter();
     let value = values.next()?.ok()?;

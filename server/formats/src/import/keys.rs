@@ -7,24 +7,24 @@ use serde_json::{Map, Value};
 use super::input::Problem;
 use super::{Entry, Options, mongo};
 
-/// In order of preference, in any letter case.
+/// The fields that hold the key by default, in order of preference. Their letter case does not matter.
 pub(super) const KEY_FIELDS: [&str; 3] = ["key", "id", "_id"];
 const GENERATED_KEY_CHARACTERS: usize = 32;
-/// These take about 35 MB.
+/// How many keys are checked for repeats. They take about 35 MB.
 const REMEMBERED_KEYS_MAX: usize = 1_000_000;
 const REPEAT_WARNINGS_MAX: u64 = 10;
 
 /// Where the key is. It is the same place in every record.
 #[derive(Debug)]
 pub(super) enum KeyField {
+    /// The key is a hash of the record.
     Generated,
+    /// The key is at this path.
     Named(String),
     /// The first record that has one of [`KEY_FIELDS`] decides.
     Undecided,
-    Found {
-        name: String,
-        line: u64,
-    },
+    /// The record in `line` has decided on the field `name`.
+    Found { name: String, line: u64 },
 }
 
 impl KeyField {
@@ -37,6 +37,7 @@ impl KeyField {
         matches!(self, Self::Generated | Self::Named(_))
     }
 
+    /// Returns the entry that writes the whole record under its key.
     pub(super) fn entry(&mut self, line: u64, fields: Map<String, Value>) -> Result<Entry, Problem> {
         let value = Value::Object(fields);
         Ok(Entry { source: None, key: self.key(line, &value)?, value: Some(value) })
@@ -45,7 +46,8 @@ impl KeyField {
     fn key(&mut self, line: u64, record: &Value) -> Result<String, Problem> {
         match self {
             Self::Generated => {
-                Ok(blake3::hash(record.to_string().as_bytes()).to_hex()[..GENERATED_KEY_CHARACTERS].to_owned())
+                let hash = blake3::hash(record.to_string().as_bytes());
+                Ok(hash.to_hex()[..GENERATED_KEY_CHARACTERS].to_owned())
             }
             Self::Named(path) => match follow(record, path) {
                 Some(value) => key_text(path, value),
@@ -78,24 +80,31 @@ pub(super) struct Repeats {
 }
 
 impl Repeats {
+    /// Remembers the key of an entry, and returns a warning if one is due.
     pub(super) fn handle_entry(&mut self, line: u64, Entry { source, key, .. }: &Entry) -> Option<String> {
         let mut hasher = blake3::Hasher::new();
         if let Some((scope, collection)) = source {
             hasher.update(format!("{scope}\0{collection}\0").as_bytes());
         }
         let hash = *hasher.update(key.as_bytes()).finalize().as_bytes().first_chunk()?;
+
         if let Some(first) = self.lines.get(&hash) {
             self.count += 1;
-            let warn =
-                || format!("line {line} repeats the key \"{key:.100}\" of line {first}: both write one document");
-            return (self.count <= REPEAT_WARNINGS_MAX).then(warn);
+            if self.count > REPEAT_WARNINGS_MAX {
+                return None;
+            }
+            return Some(format!(
+                "line {line} repeats the key \"{key:.100}\" of line {first}: both write one document"
+            ));
         }
+
         if self.lines.len() < REMEMBERED_KEYS_MAX {
             self.lines.insert(hash, line);
-            return None;
+        } else if !self.is_full {
+            self.is_full = true;
+            return Some(format!("line {line}: only the first {REMEMBERED_KEYS_MAX} keys are checked for repeats"));
         }
-        let warn = || format!("line {line}: only the first {REMEMBERED_KEYS_MAX} keys are checked for repeats");
-        (!std::mem::replace(&mut self.is_full, true)).then(warn)
+        None
     }
 
     /// Counts the repeats once, if some had no warning of their own.
@@ -105,20 +114,29 @@ impl Repeats {
     }
 }
 
-/// Prefers the exact letter case.
+/// Finds the field `name` in any letter case, and prefers the exact one.
 fn field<'a>(object: &'a Value, name: &str) -> Option<(&'a String, &'a Value)> {
     let fields = object.as_object()?;
     fields.get_key_value(name).or_else(|| fields.iter().find(|(field, _)| field.eq_ignore_ascii_case(name)))
 }
 
-/// `path` is a field's name, or else a JSON Pointer, or else names and indexes with dots between them.
+/// Finds the value at `path`: a field's name, or else a JSON Pointer, or else names and indexes with dots between them.
 fn follow<'a>(record: &'a Value, path: &str) -> Option<&'a Value> {
-    let step = |value: &'a Value, name: &str| match value.as_array() {
+    if let Some(value) = child(record, path) {
+        return Some(value);
+    }
+    if path.starts_with('/') {
+        return record.pointer(path);
+    }
+    path.strip_prefix('.').unwrap_or(path).split('.').try_fold(record, child)
+}
+
+/// The element or field of `value` that `name` names.
+fn child<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
+    match value.as_array() {
         Some(elements) => elements.get(name.parse::<usize>().ok()?),
         None => field(value, name).map(|(_, value)| value),
-    };
-    let dotted = || path.strip_prefix('.').unwrap_or(path).split('.').try_fold(record, step);
-    step(record, path).or_else(|| if path.starts_with('/') { record.pointer(path) } else { dotted() })
+    }
 }
 
 fn key_text(name: &str, value: &Value) -> Result<String, Problem> {
@@ -135,13 +153,19 @@ fn key_text(name: &str, value: &Value) -> Result<String, Problem> {
     }
 }
 
-/// A record without a key may be a response that wraps the real records.
+/// The problem of a record without a key. Such a record may be a response that wraps the real records.
 fn missing(record: &Value, error: String) -> Problem {
-    let holds_records = |value: &Value| KEY_FIELDS.iter().any(|name| field(&value[0], name).is_some());
     let mut problem = Problem::no_key(error);
-    if let Some((name, _)) = record.as_object().into_iter().flatten().find(|(_, value)| holds_records(value)) {
+    if let Some(fields) = record.as_object()
+        && let Some((name, _)) = fields.iter().find(|(_, value)| holds_records(value))
+    {
         problem.hint =
             format!("{}; if `{name:.100}` lists the records, extract it first, as with jq", problem.hint).into();
     }
     problem
+}
+
+/// Whether `value` is an array whose first element has a key field.
+fn holds_records(value: &Value) -> bool {
+    KEY_FIELDS.iter().any(|name| field(&value[0], name).is_some())
 }

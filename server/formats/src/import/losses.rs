@@ -7,33 +7,48 @@ use serde_json::{Map, Value};
 use super::foreign::Origin;
 use super::mongo;
 
-/// For each kind of loss, its first line, an example, and the number of records.
+/// The losses found so far, by the text that describes their kind.
 #[derive(Debug, Default)]
-pub(super) struct Losses(BTreeMap<&'static str, (u64, String, u64)>);
+pub(super) struct Losses(BTreeMap<&'static str, Occurrences>);
+
+/// The records that have one kind of loss.
+#[derive(Debug)]
+struct Occurrences {
+    /// The line of the first record.
+    line: u64,
+    /// What the loss affects in that record. It is the subject of the warning.
+    example: String,
+    records: u64,
+}
 
 /// Whether the pages of an export hold all records of their database.
 #[derive(Debug, Default)]
 pub(super) struct Coverage {
-    /// etcd's latest page says so.
+    /// The latest page of etcd says that more keys follow.
     has_more: bool,
-    /// CouchDB's count, the position of the next row, and how many rows are covered without a gap.
+    /// The number of rows that CouchDB has.
     total: u64,
+    /// The index of the next row among all rows of CouchDB.
     position: u64,
+    /// The pages so far hold this many of the first rows, without a gap.
     covered: u64,
 }
 
 impl Losses {
     pub(super) fn handle_document(&mut self, line: u64, fields: &Map<String, Value>) {
-        let mut attachments = fields.get("_attachments").and_then(Value::as_object).into_iter().flatten();
-        if let Some((name, _)) = attachments.find(|(_, attachment)| attachment["stub"] == true) {
+        if let Some(Value::Object(attachments)) = fields.get("_attachments")
+            && let Some((name, _)) = attachments.iter().find(|(_, attachment)| attachment["stub"] == true)
+        {
             let loss =
                 "has no content in the export, so only its description is imported; export with `attachments=true`";
             self.note(line, loss, || format!("the attachment `{name:.100}`"));
         }
+
         if fields.contains_key("_rev") && fields.contains_key("_conflicts") {
             let loss = "has conflicts in CouchDB, and only its winning revision is imported; resolve them there first";
             self.note(line, loss, || "the document".to_owned());
         }
+
         let mut values = fields.iter().filter(|(name, _)| *name != "_id");
         if let Some((name, number)) = values.find_map(|(name, value)| Some((name, mongo::typed_number(value)?))) {
             let loss = "stays an object, which queries do not compare as a number; export with `--jsonFormat=relaxed`, and convert decimals first";
@@ -57,29 +72,34 @@ impl Losses {
     }
 
     pub(super) fn take_warnings(&mut self) -> impl Iterator<Item = String> + use<> {
-        std::mem::take(&mut self.0).into_iter().map(|(loss, (line, example, records))| match records {
+        std::mem::take(&mut self.0).into_iter().map(|(loss, Occurrences { line, example, records })| match records {
             1 => format!("line {line}: {example} {loss}"),
             _ => format!("line {line}, first of {records} such records: {example} {loss}"),
         })
     }
 
     fn note(&mut self, line: u64, loss: &'static str, example: impl FnOnce() -> String) {
-        self.0.entry(loss).or_insert_with(|| (line, example(), 0)).2 += 1;
+        let occurrences = self.0.entry(loss).or_insert_with(|| Occurrences { line, example: example(), records: 0 });
+        occurrences.records += 1;
     }
 }
 
 impl Coverage {
     /// Takes the fields before the records of a page.
     pub(super) fn handle_head(&mut self, fields: &Value) {
-        (self.has_more, self.position) = (false, fields["offset"].as_u64().unwrap_or(self.covered));
+        self.has_more = false;
+        self.position = fields["offset"].as_u64().unwrap_or(self.covered);
         self.handle_tail(fields);
     }
 
     pub(super) fn handle_record(&mut self) {
-        self.covered += u64::from(self.position == self.covered);
+        if self.position == self.covered {
+            self.covered += 1;
+        }
         self.position = self.position.saturating_add(1);
     }
 
+    /// Takes the fields after the records of a page. The same fields may also precede them.
     pub(super) fn handle_tail(&mut self, fields: &Value) {
         self.has_more |= fields["more"] == true;
         self.total = fields["total_rows"].as_u64().unwrap_or(self.total);
@@ -90,11 +110,12 @@ impl Coverage {
         if has_more {
             return Some("the export says that etcd has more keys: export without --limit".to_owned());
         }
-        (covered < total).then(|| {
-            format!(
-                "the export says that CouchDB has {total} rows, but does not continue with row {}: export without `limit`, `skip` and key ranges, or import the other pages too",
-                covered + 1
-            )
-        })
+        if covered >= total {
+            return None;
+        }
+        Some(format!(
+            "the export says that CouchDB has {total} rows, but does not continue with row {}: export without `limit`, `skip` and key ranges, or import the other pages too",
+            covered + 1
+        ))
     }
 }

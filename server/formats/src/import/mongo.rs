@@ -6,6 +6,7 @@ use serde_json::Value;
 /// These wrap the text of an identifier.
 const IDENTIFIERS: [&str; 5] = ["$oid", "$uuid", "$numberLong", "$numberInt", "$numberDecimal"];
 const NUMBERS: [&str; 4] = ["$numberInt", "$numberLong", "$numberDouble", "$numberDecimal"];
+const UUID_BYTES: usize = 16;
 const UUID_SUBTYPE: u8 = 4;
 
 /// What a wrapped identifier holds. A UUID gets its usual form, and other bytes become hexadecimal. That includes the
@@ -14,12 +15,17 @@ pub(super) fn identifier(value: &Value) -> Option<Value> {
     let Some(binary) = value.get("$binary") else {
         return wrapped(value, &IDENTIFIERS).cloned();
     };
+
     // Before MongoDB 4.2, the subtype stood beside the bytes.
     let (text, subtype) =
         if binary.is_string() { (binary, &value["$type"]) } else { (&binary["base64"], &binary["subType"]) };
-    let mut hex = HEXLOWER.encode(&BASE64.decode(text.as_str()?.as_bytes()).ok()?);
-    if hex.len() == 32 && u8::from_str_radix(subtype.as_str()?, 16) == Ok(UUID_SUBTYPE) {
-        [20, 16, 12, 8].into_iter().for_each(|at| hex.insert(at, '-'));
+    let bytes = BASE64.decode(text.as_str()?.as_bytes()).ok()?;
+
+    let mut hex = HEXLOWER.encode(&bytes);
+    if bytes.len() == UUID_BYTES && u8::from_str_radix(subtype.as_str()?, 16) == Ok(UUID_SUBTYPE) {
+        for at in [20, 16, 12, 8] {
+            hex.insert(at, '-');
+        }
     }
     Some(hex.into())
 }
@@ -34,7 +40,13 @@ pub(super) fn typed_number(value: &Value) -> Option<&Value> {
     }
 }
 
+/// The inner value, if `value` is an object whose only field is one of `wrappers`.
 fn wrapped<'a>(value: &'a Value, wrappers: &[&str]) -> Option<&'a Value> {
-    let (wrapper, inner) = value.as_object().filter(|fields| fields.len() == 1)?.iter().next()?;
-    wrappers.contains(&wrapper.as_str()).then_some(inner)
+    let fields = value.as_object()?;
+    if fields.len() != 1 {
+        return None;
+    }
+
+    let (wrapper, inner) = fields.iter().next()?;
+    if wrappers.contains(&wrapper.as_str()) { Some(inner) } else { None }
 }

@@ -8,16 +8,18 @@ use knot_engine::documents::EditRefused;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
+use super::Format;
 use super::entries::Container;
 use super::foreign::{Head, Origin};
-use super::input::{Input, Item, Problem, RECORD_BYTES_MAX, is_line_end};
+use super::input::{Input, Problem, RECORD_BYTES_MAX, RawRecord, is_line_end};
 use super::losses::Coverage;
 use crate::json;
 use crate::size::has_too_many_values;
 
-/// Decides the layout, unless the first line does.
+/// This much of the input decides the layout, unless the first line does.
 const SAMPLE_BYTES: usize = 64 << 10;
 
+/// Reads the records of JSON input.
 #[derive(Debug)]
 pub(super) struct Values {
     layout: Layout,
@@ -27,11 +29,13 @@ pub(super) struct Values {
     coverage: Coverage,
 }
 
+/// How the records are arranged in the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Layout {
     Unknown,
     /// The first line is no complete value.
     NeedsSample,
+    /// Each line is one record.
     Lines,
     /// Values of any number of lines, in arrays or not.
     Stream,
@@ -39,6 +43,7 @@ enum Layout {
     Export(Origin, Part),
 }
 
+/// The part of an export that comes next: the fields before its list of records, the list, or the fields after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
     Head,
@@ -57,37 +62,39 @@ struct Scan {
 }
 
 impl Values {
-    pub(super) fn new(is_json_lines: bool, bytes_max: usize) -> Self {
-        let layout = if is_json_lines { Layout::Lines } else { Layout::Unknown };
+    pub(super) fn new(format: Format, bytes_max: usize) -> Self {
+        let layout = if format == Format::JsonLines { Layout::Lines } else { Layout::Unknown };
         Self { layout, bytes_max, is_in_array: false, scan: Scan::default(), coverage: Coverage::default() }
     }
 
-    pub(super) fn poll(&mut self, input: &mut Input) -> Result<Option<Item>, Problem> {
+    /// Returns the next record, or `None` if no complete one has arrived.
+    pub(super) fn poll(&mut self, input: &mut Input) -> Result<Option<RawRecord>, Problem> {
         loop {
+            // An arm that does not return gives the next layout, or `None` if it needs more input.
             let next = match self.layout {
                 Layout::Unknown => self.on_first_line(input),
-                Layout::NeedsSample => input.sample(SAMPLE_BYTES).map(layout_of),
+                Layout::NeedsSample => input.sample(SAMPLE_BYTES).map(detect_layout),
                 Layout::Lines => return Ok(self.poll_line(input)),
                 Layout::Stream => return self.poll_stream(input),
                 Layout::Export(origin, Part::Head) => self.on_head(input, origin)?,
                 Layout::Export(origin, Part::List) => {
                     input.skip_while(is_between_values);
                     if !input.rest().starts_with(b"]") {
-                        return Ok(self.poll_value(input)?.inspect(|_| self.coverage.handle_record()));
+                        return self.poll_exported(input);
                     }
                     input.take(1);
                     Some(Layout::Export(origin, Part::Tail))
                 }
-                Layout::Export(origin, Part::Tail) => {
-                    self.on_tail(input)?.then_some(Layout::Export(origin, Part::Head))
-                }
+                Layout::Export(origin, Part::Tail) => self.on_tail(input, origin)?,
             };
+
             let Some(next) = next else { return Ok(None) };
-            (self.layout, self.scan) = (next, Scan::default());
+            self.layout = next;
+            self.scan = Scan::default();
         }
     }
 
-    /// Of the latest record.
+    /// The container of the latest record.
     pub(super) fn container(&self) -> Container<'static> {
         match self.layout {
             Layout::Export(origin, _) => Container::Export(origin),
@@ -99,59 +106,78 @@ impl Values {
         Vec::from_iter(mem::take(&mut self.coverage).warning())
     }
 
-    /// JSON Lines are known from their first line, so that a client that waits for each answer gets one.
+    /// Recognises JSON Lines by their first line alone, so that a client that waits for each answer gets one.
     fn on_first_line(&mut self, input: &Input) -> Option<Layout> {
-        let start = input.rest().chunks(SAMPLE_BYTES).next()?;
+        let start = input.peek(SAMPLE_BYTES)?;
         if start.trim_ascii_start().starts_with(b"[") {
             return Some(Layout::Stream);
         }
+
         let Some(end) = start[self.scan.bytes..].iter().position(is_line_end) else {
             self.scan.bytes = start.len();
-            return input.sample(SAMPLE_BYTES).map(|sample| export(sample).unwrap_or(Layout::Lines));
+            return input.sample(SAMPLE_BYTES).map(|sample| export_layout(sample).unwrap_or(Layout::Lines));
         };
+
         let line = &start[..self.scan.bytes + end];
-        let is_complete = serde_json::from_slice::<IgnoredAny>(line).is_ok();
-        Some(if is_complete { export(line).unwrap_or(Layout::Lines) } else { Layout::NeedsSample })
+        let is_complete = is_well_formed(line);
+        Some(if is_complete { export_layout(line).unwrap_or(Layout::Lines) } else { Layout::NeedsSample })
     }
 
-    /// Several exports may follow each other, as the pages of one do.
+    /// Reads the fields before a list. Several exports may follow each other, as the pages of one do.
     fn on_head(&mut self, input: &mut Input, origin: Origin) -> Result<Option<Layout>, Problem> {
         input.skip_while(|byte| byte.is_ascii_whitespace());
         let Some(sample) = input.sample(SAMPLE_BYTES).filter(|sample| !sample.is_empty()) else { return Ok(None) };
         let Some(head) = Head::find(sample).filter(|head| head.origin == origin) else {
             return Err(Problem::new("other text follows the export", "remove it").at(input.line()));
         };
+
         input.take(head.bytes);
         self.is_in_array = true;
         self.coverage.handle_head(&head.fields.into());
         Ok(Some(Layout::Export(origin, if head.has_list { Part::List } else { Part::Tail })))
     }
 
-    /// Returns whether the fields after the list are complete.
-    fn on_tail(&mut self, input: &mut Input) -> Result<bool, Problem> {
+    /// Reads the fields after a list, once they are complete.
+    fn on_tail(&mut self, input: &mut Input, origin: Origin) -> Result<Option<Layout>, Problem> {
         let line = input.line();
+        // The scan begins inside the export's object.
         self.scan.depth = self.scan.depth.max(1);
-        if !self.is_scanned(input)? {
-            return Ok(false);
+        if !self.scan_value(input)? {
+            return Ok(None);
         }
+
+        // A dummy first field turns a tail such as `,"more":true}` into an object.
         let text = [b"{\"\":0", input.take(self.scan.bytes)].concat();
         let fields = parse(&text).map_err(|problem| problem.at(line))?;
+
         // CouchDB has sent its status before it fails.
         if let Some(error) = fields.get("error") {
             let error = format!("the export ends with the error {:.100}", error.to_string());
             return Err(Problem::new(error, "export it again").at(line));
         }
         self.coverage.handle_tail(&fields);
-        Ok(true)
+        Ok(Some(Layout::Export(origin, Part::Head)))
     }
 
-    fn poll_line(&mut self, input: &mut Input) -> Option<Item> {
+    fn poll_exported(&mut self, input: &mut Input) -> Result<Option<RawRecord>, Problem> {
+        let record = self.poll_value(input)?;
+        if record.is_some() {
+            self.coverage.handle_record();
+        }
+        Ok(record)
+    }
+
+    fn poll_line(&mut self, input: &mut Input) -> Option<RawRecord> {
         if !self.scan.is_too_long {
             input.skip_while(|byte| byte.is_ascii_whitespace());
         }
-        let (line, rest) = (input.line(), input.rest());
+
+        let line = input.line();
+        let rest = input.rest();
         let end = memchr::memchr2(b'\n', b'\r', &rest[self.scan.bytes..]);
         self.scan.bytes = end.map_or(rest.len(), |end| self.scan.bytes + end);
+
+        // A line that is too long is discarded as it arrives, and reported at its end.
         self.scan.is_too_long |= self.scan.bytes > self.bytes_max;
         if self.scan.is_too_long {
             input.take(mem::take(&mut self.scan.bytes));
@@ -159,19 +185,22 @@ impl Values {
         if end.is_none() && !input.has_ended() {
             return None;
         }
+
         match mem::take(&mut self.scan) {
             Scan { is_too_long: true, .. } => {
-                Some(Item { line, bytes: 0, value: Err(Problem::too_long(self.bytes_max)) })
+                Some(RawRecord { line, bytes: 0, value: Err(Problem::too_long(self.bytes_max)) })
             }
             Scan { bytes: 0, .. } => None,
-            Scan { bytes, .. } => Some(Item { line, bytes, value: parse(input.take(bytes)) }),
+            Scan { bytes, .. } => Some(RawRecord { line, bytes, value: parse(input.take(bytes)) }),
         }
     }
 
-    fn poll_stream(&mut self, input: &mut Input) -> Result<Option<Item>, Problem> {
+    /// Skips the brackets of top-level arrays, and returns the next value.
+    fn poll_stream(&mut self, input: &mut Input) -> Result<Option<RawRecord>, Problem> {
         loop {
             input.skip_while(is_between_values);
-            if input.rest().first() != Some(if self.is_in_array { &b']' } else { &b'[' }) {
+            let bracket = if self.is_in_array { b']' } else { b'[' };
+            if input.rest().first() != Some(&bracket) {
                 break;
             }
             self.is_in_array = !self.is_in_array;
@@ -180,8 +209,8 @@ impl Values {
         self.poll_value(input)
     }
 
-    /// Returns whether the current value is complete.
-    fn is_scanned(&mut self, input: &Input) -> Result<bool, Problem> {
+    /// Continues the scan of the current value, and returns whether the value is complete.
+    fn scan_value(&mut self, input: &Input) -> Result<bool, Problem> {
         let is_complete = self.scan.advance(input.rest());
         if self.scan.bytes > self.bytes_max {
             return Err(Problem::too_long(self.bytes_max).at(input.line()));
@@ -193,16 +222,18 @@ impl Values {
         Ok(is_complete)
     }
 
-    fn poll_value(&mut self, input: &mut Input) -> Result<Option<Item>, Problem> {
+    fn poll_value(&mut self, input: &mut Input) -> Result<Option<RawRecord>, Problem> {
         let line = input.line();
-        if !self.is_scanned(input)? {
+        if !self.scan_value(input)? {
             return Ok(None);
         }
+
         let bytes = mem::take(&mut self.scan).bytes;
         let text = input.take(bytes);
         match parse(text) {
-            Err(problem) if serde_json::from_slice::<IgnoredAny>(text).is_err() => Err(problem.at(line)),
-            value => Ok(Some(Item { line, bytes, value })),
+            // A syntax error is final. Any other problem, such as a duplicate field, costs only this record.
+            Err(problem) if !is_well_formed(text) => Err(problem.at(line)),
+            value => Ok(Some(RawRecord { line, bytes, value })),
         }
     }
 }
@@ -211,13 +242,17 @@ impl Scan {
     /// Returns whether the value ends within `text`.
     fn advance(&mut self, text: &[u8]) -> bool {
         while let Some(&byte) = text.get(self.bytes) {
-            if self.bytes > 0 && self.depth == 0 && !self.is_in_string && matches!(byte, b',' | b']' | b'\n' | b'\r') {
+            // A scalar has no closing bracket, so it ends before the next delimiter.
+            let is_after_scalar = self.bytes > 0 && self.depth == 0 && !self.is_in_string;
+            if is_after_scalar && matches!(byte, b',' | b']' | b'\n' | b'\r') {
                 return true;
             }
+
             self.bytes += 1;
             match (byte, self.is_in_string) {
-                _ if mem::take(&mut self.is_escaped) => {}
+                _ if self.is_escaped => self.is_escaped = false,
                 (b'\\', true) => self.is_escaped = true,
+                // No valid string has a line break. Ending the value here lets the parser report that.
                 (b'\n' | b'\r', true) => return true,
                 (b'"', _) => self.is_in_string = !self.is_in_string,
                 (b'{' | b'[', false) => self.depth += 1,
@@ -231,17 +266,27 @@ impl Scan {
 }
 
 /// Detects the layout when the first line is not a complete JSON value.
-fn layout_of(sample: &[u8]) -> Layout {
+fn detect_layout(sample: &[u8]) -> Layout {
     let first = serde_json::Deserializer::from_slice(sample).into_iter::<IgnoredAny>().next();
     let is_broken = first.is_some_and(|first| first.is_err_and(|error| !error.is_eof()));
-    let lines = || sample.split(is_line_end).map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
-    let is_record = |line: &&[u8]| line.starts_with(b"{") && serde_json::from_slice::<IgnoredAny>(line).is_ok();
+
     // Unless most other lines are records, a broken first value ends the import before anything is written.
-    let is_lines = is_broken && 2 * lines().skip(1).filter(is_record).count() >= lines().count();
-    export(sample).unwrap_or(if is_lines { Layout::Lines } else { Layout::Stream })
+    let is_lines = is_broken && are_most_lines_records(sample);
+    export_layout(sample).unwrap_or(if is_lines { Layout::Lines } else { Layout::Stream })
 }
 
-fn export(sample: &[u8]) -> Option<Layout> {
+/// Whether at least half of the non-empty lines are objects. The first line does not count as one.
+fn are_most_lines_records(sample: &[u8]) -> bool {
+    let lines = || sample.split(is_line_end).map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
+    let records = lines().skip(1).filter(|line| line.starts_with(b"{") && is_well_formed(line)).count();
+    2 * records >= lines().count()
+}
+
+fn is_well_formed(text: &[u8]) -> bool {
+    serde_json::from_slice::<IgnoredAny>(text).is_ok()
+}
+
+fn export_layout(sample: &[u8]) -> Option<Layout> {
     Head::find(sample).map(|head| Layout::Export(head.origin, Part::Head))
 }
 
@@ -256,6 +301,7 @@ fn parse(text: &[u8]) -> Result<Value, Problem> {
             "split the document, or write one record per line",
         ));
     }
+
     json::read(text).map_err(|json::JsonError { what, hint, line, column }| {
         let line = if line > 1 { format!("line {line}, ") } else { String::new() };
         Problem { error: format!("{what} ({line}column {column} of the record)").into(), hint }

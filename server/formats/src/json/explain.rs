@@ -6,7 +6,7 @@ use knot_engine::documents::JSON_DEPTH_MAX;
 use knot_node::text::NotText;
 
 use super::number::token;
-use super::{Fault, JsonError};
+use super::{JsonError, Loss};
 use crate::pointer::escape;
 
 /// Maximum characters of input quoted in an error.
@@ -19,6 +19,7 @@ const NUMBER_HINT: &str =
 const NUMBER_FORM: (&str, &str) =
     ("malformed number", "write it like -12, 0.5 or 1e9, or put it in double quotes if it is a string");
 
+/// What is wrong with a text, and the hint on how to correct it.
 type Cause = (Cow<'static, str>, &'static str);
 
 pub(super) fn not_text(bytes: &[u8], error: NotText) -> JsonError {
@@ -34,40 +35,47 @@ pub(super) fn not_text(bytes: &[u8], error: NotText) -> JsonError {
     JsonError { what, hint: hint.into(), line, column }
 }
 
-pub(super) fn fault(text: &str, error: &serde_json::Error, fault: &Fault<'_>, path: &[String]) -> JsonError {
+/// Explains why valid JSON was refused. `path` leads to the value, innermost name first.
+pub(super) fn loss(text: &str, error: &serde_json::Error, loss: &Loss<'_>, path: &[String]) -> JsonError {
     let pointer: String = path.iter().rev().map(|part| format!("/{}", escape(part))).collect();
     let pointer = excerpt(&pointer);
-    let (what, hint) = match fault {
-        Fault::DuplicateField => {
+
+    let (what, hint) = match loss {
+        Loss::DuplicateField => {
             (format!("the field {pointer} appears twice"), "remove or rename one of the duplicates")
         }
-        Fault::Number(number) => {
+        Loss::Number(number) => {
             (format!("the number {} at {pointer} cannot be stored exactly", excerpt(number)), NUMBER_HINT)
         }
     };
-    at(text, offset(text, error), what, hint)
+    error_at(text, offset(text, error), what, hint)
 }
 
+/// Explains an error of `serde_json` by the most specific cause that can be found.
 pub(super) fn syntax(text: &str, error: &serde_json::Error) -> JsonError {
     let offset = offset(text, error);
     // `serde_json` exposes the cause only as text. A test pins these messages.
     let message = error.to_string();
     let message = message.split(" at line ").next().unwrap_or_default();
+
     if message == "recursion limit exceeded" {
         let what = format!("nested deeper than {JSON_DEPTH_MAX} levels");
-        return at(text, offset, what, "move nested values into separate documents");
+        return error_at(text, offset, what, "move nested values into separate documents");
     }
     if message == "number out of range" {
-        let number = token(text, word(text, offset).0);
-        return at(text, offset, format!("the number {} cannot be stored exactly", excerpt(number)), NUMBER_HINT);
+        let (start, _) = word(text, offset);
+        let number = token(text, start);
+        return error_at(text, offset, format!("the number {} cannot be stored exactly", excerpt(number)), NUMBER_HINT);
     }
+
     let (what, hint) = by_format(text)
         .or_else(|| by_message(message))
         .or_else(|| by_character(text, offset))
         .unwrap_or_else(|| fallback(message));
-    at(text, offset, format!("this is not JSON: {what}"), hint)
+    error_at(text, offset, format!("this is not JSON: {what}"), hint)
 }
 
+/// Recognises a text that is empty, or in another format altogether.
 fn by_format(text: &str) -> Option<Cause> {
     let text = text.trim_start();
     let is_field = |part: &str| part.split_once('=').is_some_and(|(name, _)| !name.contains(['"', '{', '[', ' ']));
@@ -85,6 +93,7 @@ fn by_format(text: &str) -> Option<Cause> {
     Some((what.into(), hint))
 }
 
+/// Translates the messages of `serde_json` that have only one cause.
 fn by_message(message: &str) -> Option<Cause> {
     let (what, hint) = match message {
         "trailing comma" => ("a comma follows the last value", "remove that comma"),
@@ -106,12 +115,19 @@ fn by_message(message: &str) -> Option<Cause> {
     Some((what.into(), hint))
 }
 
+/// Guesses the cause from the character at which parsing stopped, and from the word around it.
 fn by_character(text: &str, offset: usize) -> Option<Cause> {
     let first = text.get(offset..)?.chars().next()?;
     let (start, word) = word(text, offset);
-    let is_number = word.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.'));
+
     let before = text.get(..start).unwrap_or_default().trim_end();
     let is_after_value = before.ends_with(|c: char| matches!(c, '"' | '}' | ']') || c.is_alphanumeric());
+    let begins_value = start == offset && (matches!(first, '"' | '{' | '[') || first.is_alphanumeric());
+
+    // An error at a number's first digit means that the number is misplaced, not malformed.
+    let is_number = word.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.'));
+    let is_malformed_number = is_number && is_word_character(first) && (start < offset || !first.is_ascii_digit());
+
     let (what, hint) = match first {
         '/' | '#' => ("it has a comment", "remove comments; a field such as \"comment\" can hold the text"),
         '\'' | '`' => (
@@ -131,10 +147,10 @@ fn by_character(text: &str, offset: usize) -> Option<Cause> {
             let what = format!("it has the invisible character U+{:04X} between values", u32::from(c));
             return Some((what.into(), "remove it; JSON only allows spaces, tabs and line breaks"));
         }
-        c if is_after_value && start == offset && (matches!(c, '"' | '{' | '[') || c.is_alphanumeric()) => {
+        _ if is_after_value && begins_value => {
             ("a value follows another without a comma", "add a comma, or send one document per request")
         }
-        c if is_number && is_of_word(c) && (start < offset || !c.is_ascii_digit()) => NUMBER_FORM,
+        _ if is_malformed_number => NUMBER_FORM,
         c if c.is_alphabetic() => ("a name or a string is not in quotes", "put it in double quotes"),
         _ => return None,
     };
@@ -153,25 +169,26 @@ fn fallback(message: &str) -> Cause {
     (what.into(), "check it with a tool such as jq")
 }
 
-/// The token around `offset`, and its start.
+/// Returns the start and the text of the word around `offset`.
 fn word(text: &str, offset: usize) -> (usize, &str) {
     let (before, after) = text.split_at_checked(offset).unwrap_or_default();
-    let start = before.trim_end_matches(is_of_word).len();
-    let end = text.len() - after.trim_start_matches(is_of_word).len();
+    let start = before.trim_end_matches(is_word_character).len();
+    let end = text.len() - after.trim_start_matches(is_word_character).len();
     (start, text.get(start..end).unwrap_or_default())
 }
 
-fn is_of_word(c: char) -> bool {
+fn is_word_character(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.' | '_')
 }
 
+/// Converts the line and column of `error` into a byte offset in `text`.
 fn offset(text: &str, error: &serde_json::Error) -> usize {
     let lines = text.split_inclusive('\n').take(error.line().saturating_sub(1));
-    let line: usize = lines.map(str::len).sum();
-    text.floor_char_boundary((line + error.column()).saturating_sub(1))
+    let line_start: usize = lines.map(str::len).sum();
+    text.floor_char_boundary((line_start + error.column()).saturating_sub(1))
 }
 
-fn at(text: &str, offset: usize, what: String, hint: &'static str) -> JsonError {
+fn error_at(text: &str, offset: usize, what: String, hint: &'static str) -> JsonError {
     let before = text.get(..offset).unwrap_or_default();
     let line = before.bytes().filter(|byte| *byte == b'\n').count() + 1;
     let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;

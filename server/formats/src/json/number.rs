@@ -2,6 +2,7 @@
 
 use serde_json::Number;
 
+/// A double preserves every decimal with up to this many significant digits.
 const DIGITS_ALWAYS_KEPT: usize = 15;
 /// Longest exact decimal expansion of a double.
 const DIGITS_MAX: usize = 767;
@@ -12,7 +13,7 @@ const EXPONENT_SAFE: i64 = 290;
 #[derive(Debug)]
 pub(super) struct Floats<'a> {
     text: &'a str,
-    /// Never inside a string.
+    /// The offset at which the search continues. It is never inside a string.
     at: usize,
 }
 
@@ -44,12 +45,14 @@ impl<'a> Iterator for Floats<'a> {
     }
 }
 
+/// The number literal that begins at the offset `at`.
 pub(super) fn token(text: &str, at: usize) -> &str {
     let rest = text.get(at..).unwrap_or_default();
     let end = rest.find(|c: char| !matches!(c, '0'..='9' | '-' | '+' | '.' | 'e' | 'E'));
     rest.split_at(end.unwrap_or(rest.len())).0
 }
 
+/// The offset after the closing quote of the string whose content begins at `at`.
 fn after_string(bytes: &[u8], mut at: usize) -> usize {
     loop {
         let rest = bytes.get(at..).unwrap_or_default();
@@ -74,16 +77,24 @@ pub(super) fn is_lossless(written: &str, value: f64) -> bool {
     if length == 0 || (length <= DIGITS_ALWAYS_KEPT && number.exponent.abs() < EXPONENT_SAFE) {
         return true;
     }
+
     // `serde_json` finds the shortest form several times faster than `format!`.
-    if Number::from_f64(value).is_some_and(|shortest| number.is(&shortest.to_string())) {
+    if Number::from_f64(value).is_some_and(|shortest| number.equals(&shortest.to_string())) {
         return true;
     }
-    let is_whole = !written.contains(['.', 'e', 'E']);
-    let is_rounded = || number.is(&format!("{value:.*e}", length - 1));
-    !is_whole && length <= DIGITS_MAX && (is_rounded() || number.is_tie_of(&format!("{value:.DIGITS_MAX$e}")))
+
+    let is_integer = !written.contains(['.', 'e', 'E']);
+    if is_integer || length > DIGITS_MAX {
+        return false;
+    }
+
+    let rounded = format!("{value:.*e}", length - 1);
+    number.equals(&rounded) || number.is_tie_of(&format!("{value:.DIGITS_MAX$e}"))
 }
 
-/// Significant digits and the exponent of the first digit. Unsigned.
+/// A number without its sign: its significant digits, and the decimal exponent of the first of them.
+///
+/// `0.0250` has the digits `25` and the exponent -2. `1200` has the digits `12` and the exponent 3.
 #[derive(Debug)]
 struct Decimal<'a> {
     whole: &'a str,
@@ -96,18 +107,21 @@ impl<'a> Decimal<'a> {
         let written = written.strip_prefix('-').unwrap_or(written);
         let (mantissa, exponent) = written.split_once(['e', 'E']).unwrap_or((written, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+
         let fraction = fraction.trim_end_matches('0');
         let whole = whole.trim_start_matches('0');
         let significant = if whole.is_empty() { fraction.trim_start_matches('0') } else { fraction };
-        // Bounded by the body size, so neither overflows.
-        let before = i64::try_from(whole.len()).unwrap_or(i64::MAX);
-        let zeros = i64::try_from(fraction.len() - significant.len()).unwrap_or(i64::MAX);
-        let exponent = exponent.parse().unwrap_or(i64::MAX).saturating_add(before - zeros - 1);
+
+        // The size of the body bounds both counts, so neither overflows.
+        let whole_digits = i64::try_from(whole.len()).unwrap_or(i64::MAX);
+        let leading_zeros = i64::try_from(fraction.len() - significant.len()).unwrap_or(i64::MAX);
+        let exponent = exponent.parse().unwrap_or(i64::MAX).saturating_add(whole_digits - leading_zeros - 1);
+
         let whole = if fraction.is_empty() { whole.trim_end_matches('0') } else { whole };
         Self { whole, fraction: significant, exponent }
     }
 
-    fn is(&self, written: &str) -> bool {
+    fn equals(&self, written: &str) -> bool {
         let other = Decimal::new(written);
         self.exponent == other.exponent && self.digits().eq(other.digits())
     }
@@ -115,14 +129,24 @@ impl<'a> Decimal<'a> {
     /// Whether `exact` lies halfway between two decimals of this length. Programs differ in which of them they print.
     fn is_tie_of(&self, exact: &str) -> bool {
         let exact = Decimal::new(exact);
-        let (mut own, theirs): (Vec<u8>, Vec<u8>) = (self.digits().collect(), exact.digits().collect());
-        let Some(rounded_down) = theirs.strip_suffix(b"5").filter(|_| self.exponent == exact.exponent) else {
+        if self.exponent != exact.exponent {
+            return false;
+        }
+        let exact_digits: Vec<u8> = exact.digits().collect();
+        let Some(rounded_down) = exact_digits.strip_suffix(b"5") else {
             return false;
         };
-        let is_rounded_down = own == rounded_down;
-        // The last significant digit is never 0.
-        own.last_mut().into_iter().for_each(|digit| *digit -= 1);
-        is_rounded_down || own == rounded_down
+
+        let mut own: Vec<u8> = self.digits().collect();
+        if own == rounded_down {
+            return true;
+        }
+
+        // This number may have been rounded up. Undoing that needs no borrow, because its last digit is never 0.
+        if let Some(last) = own.last_mut() {
+            *last -= 1;
+        }
+        own == rounded_down
     }
 
     fn digits(&self) -> impl Iterator<Item = u8> {

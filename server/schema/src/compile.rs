@@ -12,11 +12,11 @@ use url::Url;
 
 use self::keywords::Keywords;
 use crate::pattern::Pattern;
-use crate::rule::{Assertion, Node, NodeId, PatternId, Rule};
+use crate::rule::{Assertion, Node, NodeId, PatternId, ROOT, ResourceId, Rule};
 use crate::value::{escape, excerpt};
 use crate::{SCHEMA_BYTES_MAX, Schema, SchemaError};
 
-/// In tokens of a JSON Pointer.
+/// The maximum depth of a subschema, in tokens of its JSON Pointer.
 const NESTING_MAX: usize = 96;
 const URI_BYTES_MAX: usize = 1_024;
 const PATTERNS_BYTES_MAX: usize = 16 << 20;
@@ -27,34 +27,49 @@ pub(crate) fn compile(root: &Value) -> Result<Schema, SchemaError> {
     if root.to_string().len() > SCHEMA_BYTES_MAX {
         return Err(SchemaError(format!("a schema has at most {SCHEMA_BYTES_MAX} bytes")));
     }
+
     let mut compiler = Compiler::default();
-    let is_draft_7 = compiler.is_draft_7(root)?.unwrap_or(false);
-    let resource = compiler.add_resource(Url::parse(BASE).expect("the base is valid"), root, is_draft_7)?;
+    let dialect = compiler.declared_dialect(root)?.unwrap_or(Dialect::Draft2020);
+    let resource = compiler.add_resource(Url::parse(BASE).expect("the base is valid"), root, dialect)?;
     compiler.node(root, resource)?;
+
+    // Resolving a reference can compile another subschema, and so add references.
     while let Some(reference) = compiler.references.pop() {
         let rule = compiler.resolve(&reference)?;
         compiler.nodes[reference.from].rules.insert(0, rule);
     }
+
     let Compiler { nodes, resources, patterns, .. } = compiler;
     if has_cycle(&nodes) {
         return Err(SchemaError("references form a loop that enters no field or element".to_owned()));
     }
+
     let has_unevaluated = nodes.iter().any(|node| matches!(node.rules.last(), Some(Rule::Unevaluated { .. })));
     let dynamic_anchors = resources.into_iter().map(|resource| resource.dynamic_anchors).collect();
     Ok(Schema { nodes, dynamic_anchors, patterns, has_unevaluated })
 }
 
+/// The version of JSON Schema in which a resource is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Dialect {
+    /// Draft-07, as which draft-06 is read too.
+    Draft7,
+    Draft2020,
+}
+
+/// What has been compiled of one schema so far.
 #[derive(Default)]
 struct Compiler<'a> {
     nodes: Vec<Node>,
-    /// By the address of the subschema.
+    /// The node of each subschema by its address, so that a reference does not compile its target again.
     node_ids: BTreeMap<*const Value, NodeId>,
     resources: Vec<Resource<'a>>,
-    resource_ids: BTreeMap<Url, usize>,
+    resource_ids: BTreeMap<Url, ResourceId>,
+    /// The references that are not resolved yet.
     references: Vec<Reference<'a>>,
     patterns: Vec<Pattern>,
     pattern_ids: BTreeMap<&'a str, PatternId>,
-    /// Leads to the current subschema, for errors.
+    /// The tokens of the current subschema's JSON Pointer, for errors.
     path: Vec<String>,
 }
 
@@ -62,11 +77,12 @@ struct Compiler<'a> {
 struct Resource<'a> {
     uri: Url,
     root: &'a Value,
-    is_draft_7: bool,
+    dialect: Dialect,
     anchors: BTreeMap<String, NodeId>,
     dynamic_anchors: BTreeMap<String, NodeId>,
 }
 
+/// A `$ref` or `$dynamicRef` in the node `from`.
 struct Reference<'a> {
     from: NodeId,
     text: &'a str,
@@ -74,104 +90,143 @@ struct Reference<'a> {
 }
 
 impl<'a> Compiler<'a> {
-    fn child(&mut self, tokens: &[&str], schema: &'a Value, resource: usize) -> Result<NodeId, SchemaError> {
+    /// Compiles a subschema of the current one. `tokens` lead to it.
+    fn child(&mut self, tokens: &[&str], schema: &'a Value, resource: ResourceId) -> Result<NodeId, SchemaError> {
         self.path.extend(tokens.iter().map(|token| escape(token)));
         let id = self.node(schema, resource)?;
         self.path.truncate(self.path.len() - tokens.len());
         Ok(id)
     }
 
-    fn node(&mut self, schema: &'a Value, resource: usize) -> Result<NodeId, SchemaError> {
+    /// Returns the node of a subschema, and compiles it if it is new.
+    fn node(&mut self, schema: &'a Value, resource: ResourceId) -> Result<NodeId, SchemaError> {
         let id = *self.node_ids.entry(schema).or_insert(self.nodes.len());
-        if id < self.nodes.len() {
+        let is_known = id < self.nodes.len();
+        if is_known {
             return Ok(id);
-        } else if self.path.len() > NESTING_MAX {
+        }
+        if self.path.len() > NESTING_MAX {
             return Err(SchemaError(format!("the schema is nested deeper than {NESTING_MAX} levels")));
         }
+
+        // The node must take its number before its subschemas take theirs.
         self.nodes.push(Node { resource, rules: Vec::new() });
-        if schema.is_object() {
-            let resource = self.identify(schema, id, resource)?;
-            let is_draft_7 = self.resources[resource].is_draft_7;
-            self.nodes[id] = Node { resource, rules: Keywords::new(self, schema, resource, is_draft_7).rules()? };
-        } else if !schema.as_bool().ok_or_else(|| self.error("a schema", "must be an object or a boolean"))? {
-            self.nodes[id].rules.push(Rule::Assert(Assertion::Never, "is not allowed".to_owned()));
+        match schema {
+            Value::Object(_) => {
+                let resource = self.identify(schema, id, resource)?;
+                let rules = Keywords::new(self, schema, resource).rules()?;
+                self.nodes[id] = Node { resource, rules };
+            }
+            Value::Bool(true) => {}
+            Value::Bool(false) => {
+                self.nodes[id].rules.push(Rule::Assert(Assertion::Never, "is not allowed".to_owned()))
+            }
+            Value::Null | Value::Number(_) | Value::String(_) | Value::Array(_) => {
+                return Err(self.error("a schema", "must be an object or a boolean"));
+            }
         }
         Ok(id)
     }
 
     /// Notes the names and references of a subschema. Returns its resource.
-    fn identify(&mut self, schema: &'a Value, id: NodeId, mut resource: usize) -> Result<usize, SchemaError> {
-        let is_draft_7 = self.is_draft_7(schema)?.unwrap_or(self.resources[resource].is_draft_7);
+    fn identify(&mut self, schema: &'a Value, id: NodeId, mut resource: ResourceId) -> Result<ResourceId, SchemaError> {
+        let dialect = self.declared_dialect(schema)?.unwrap_or(self.resources[resource].dialect);
         let reference = self.text(schema, "$ref")?;
-        self.references.extend(reference.map(|text| Reference { from: id, text, is_dynamic: false }));
-        // Draft-07 ignores all that stands beside a reference, but generators name such a root.
-        if let Some(text) = self.text(schema, "$id")?.filter(|_| !is_draft_7 || reference.is_none() || id == 0) {
+        if let Some(text) = reference {
+            self.references.push(Reference { from: id, text, is_dynamic: false });
+        }
+
+        // Draft-07 ignores all that stands beside a reference, but generators give such a root an `$id`.
+        let ignores_id = dialect == Dialect::Draft7 && reference.is_some() && id != ROOT;
+        if let Some(text) = self.text(schema, "$id")?
+            && !ignores_id
+        {
             let (uri, anchor) = self.join(resource, text).ok_or_else(|| self.error("$id", "must be a URI"))?;
             if uri != self.resources[resource].uri {
-                resource = self.add_resource(uri, schema, is_draft_7)?;
+                resource = self.add_resource(uri, schema, dialect)?;
             }
-            if !anchor.is_empty() && !is_draft_7 {
+            if !anchor.is_empty() && dialect == Dialect::Draft2020 {
                 return Err(self.error("$id", "cannot have a fragment; use $anchor"));
             }
             self.resources[resource].anchors.insert(anchor, id);
         }
-        if is_draft_7 {
-            return Ok(resource);
-        }
-        let reference = self.text(schema, "$dynamicRef")?;
-        self.references.extend(reference.map(|text| Reference { from: id, text, is_dynamic: true }));
-        for keyword in ["$anchor", "$dynamicAnchor"] {
-            let Some(name) = self.text(schema, keyword)? else { continue };
-            let is_name = name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
-                && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter));
-            if !is_name || self.resources[resource].anchors.insert(name.to_owned(), id).is_some_and(|it| it != id) {
-                return Err(self.error(keyword, "must be a unique name that begins with a letter"));
-            } else if keyword == "$dynamicAnchor" {
-                self.resources[resource].dynamic_anchors.insert(name.to_owned(), id);
+
+        if dialect == Dialect::Draft2020 {
+            if let Some(text) = self.text(schema, "$dynamicRef")? {
+                self.references.push(Reference { from: id, text, is_dynamic: true });
             }
+            self.add_anchors(schema, id, resource)?;
         }
         Ok(resource)
     }
 
-    fn is_draft_7(&self, schema: &'a Value) -> Result<Option<bool>, SchemaError> {
+    /// Notes the anchors of a subschema. A dynamic anchor is also an ordinary one.
+    fn add_anchors(&mut self, schema: &'a Value, id: NodeId, resource: ResourceId) -> Result<(), SchemaError> {
+        for keyword in ["$anchor", "$dynamicAnchor"] {
+            let Some(name) = self.text(schema, keyword)? else { continue };
+            let is_taken = self.resources[resource].anchors.get(name).is_some_and(|owner| *owner != id);
+            if is_taken || !is_anchor_name(name) {
+                return Err(self.error(keyword, "must be a unique name that begins with a letter"));
+            }
+
+            self.resources[resource].anchors.insert(name.to_owned(), id);
+            if keyword == "$dynamicAnchor" {
+                self.resources[resource].dynamic_anchors.insert(name.to_owned(), id);
+            }
+        }
+        Ok(())
+    }
+
+    /// The dialect that the subschema names in `$schema`, if any.
+    fn declared_dialect(&self, schema: &'a Value) -> Result<Option<Dialect>, SchemaError> {
         let Some(uri) = self.text(schema, "$schema")? else { return Ok(None) };
         match uri.trim_end_matches('#').split_once("://json-schema.org/").map(|(_, draft)| draft) {
-            Some("draft/2020-12/schema" | "schema") => Ok(Some(false)),
-            Some("draft-07/schema" | "draft-06/schema") => Ok(Some(true)),
+            Some("draft/2020-12/schema" | "schema") => Ok(Some(Dialect::Draft2020)),
+            Some("draft-07/schema" | "draft-06/schema") => Ok(Some(Dialect::Draft7)),
             _ => Err(self.error("$schema", "names an unsupported dialect; use draft 2020-12 or draft-07")),
         }
     }
 
-    fn add_resource(&mut self, uri: Url, root: &'a Value, is_draft_7: bool) -> Result<usize, SchemaError> {
+    fn add_resource(&mut self, uri: Url, root: &'a Value, dialect: Dialect) -> Result<ResourceId, SchemaError> {
         if self.resource_ids.insert(uri.clone(), self.resources.len()).is_some() {
             return Err(self.error("$id", "is used twice"));
         }
         self.resources.push(Resource {
             uri,
             root,
-            is_draft_7,
+            dialect,
             anchors: BTreeMap::new(),
             dynamic_anchors: BTreeMap::new(),
         });
         Ok(self.resources.len() - 1)
     }
 
-    /// The absolute URI, and its decoded fragment.
-    fn join(&self, resource: usize, text: &str) -> Option<(Url, String)> {
-        let ((path, fragment), base) = (text.split_once('#').unwrap_or((text, "")), &self.resources[resource].uri);
+    /// Resolves `text` against the URI of `resource`. Returns the absolute URI, and its decoded fragment.
+    fn join(&self, resource: ResourceId, text: &str) -> Option<(Url, String)> {
+        let (path, fragment) = text.split_once('#').unwrap_or((text, ""));
+        let base = &self.resources[resource].uri;
         let uri = if path.is_empty() { base.clone() } else { base.join(path).ok()? };
-        (uri.as_str().len() + fragment.len() <= URI_BYTES_MAX).then_some(())?;
-        Some((uri, percent_decode_str(fragment).decode_utf8().ok()?.into_owned()))
+        if uri.as_str().len() + fragment.len() > URI_BYTES_MAX {
+            return None;
+        }
+
+        let fragment = percent_decode_str(fragment).decode_utf8().ok()?;
+        Some((uri, fragment.into_owned()))
     }
 
+    /// Turns a reference into a rule. Its fragment is a JSON Pointer or an anchor.
     fn resolve(&mut self, &Reference { from, text, is_dynamic }: &Reference<'a>) -> Result<Rule, SchemaError> {
         let error = |why: &str| SchemaError(format!("the reference {:?} {why}", excerpt(text)));
         let (uri, fragment) = self.join(self.nodes[from].resource, text).ok_or_else(|| error("is not a URI"))?;
         let resource = *self.resource_ids.get(&uri).ok_or_else(|| error("is remote; copy that schema into $defs"))?;
         let Resource { root, anchors, dynamic_anchors, .. } = &self.resources[resource];
-        let (root, is_dynamic) = (*root, is_dynamic && dynamic_anchors.contains_key(&fragment));
+        let root = *root;
+
+        // A `$dynamicRef` that names no dynamic anchor is an ordinary reference.
+        let is_dynamic = is_dynamic && dynamic_anchors.contains_key(&fragment);
+
         let target = if let Some(schema) = root.pointer(&fragment) {
-            // It can lie below an unknown keyword, where nothing has been compiled yet.
+            // The target can lie below an unknown keyword, where nothing has been compiled yet.
             self.path = fragment.split('/').skip(1).map(str::to_owned).collect();
             self.node(schema, resource)?
         } else {
@@ -180,22 +235,32 @@ impl<'a> Compiler<'a> {
         Ok(Rule::Reference { target, dynamic: is_dynamic.then_some(fragment) })
     }
 
+    /// Returns the number of a pattern, and compiles it if it is new.
     fn pattern(&mut self, source: &'a str) -> Result<PatternId, SchemaError> {
         let id = *self.pattern_ids.entry(source).or_insert(self.patterns.len());
-        if id == self.patterns.len() {
-            let unsupported =
-                |why| self.error(&format!("the pattern {:?}", excerpt(source)), &format!("is not supported: {why}"));
-            let pattern = Pattern::new(source).map_err(unsupported)?;
-            self.patterns.push(pattern);
-            if self.patterns.iter().map(Pattern::bytes).sum::<usize>() > PATTERNS_BYTES_MAX {
-                return Err(SchemaError(format!("the patterns need more than {} MiB", PATTERNS_BYTES_MAX >> 20)));
-            }
+        let is_known = id < self.patterns.len();
+        if is_known {
+            return Ok(id);
+        }
+
+        let pattern = Pattern::new(source).map_err(|why| {
+            self.error(&format!("the pattern {:?}", excerpt(source)), &format!("is not supported: {why}"))
+        })?;
+        self.patterns.push(pattern);
+
+        if self.patterns.iter().map(Pattern::bytes).sum::<usize>() > PATTERNS_BYTES_MAX {
+            return Err(SchemaError(format!("the patterns need more than {} MiB", PATTERNS_BYTES_MAX >> 20)));
         }
         Ok(id)
     }
 
+    /// Reads an optional keyword whose value must be a string.
     fn text(&self, schema: &'a Value, keyword: &str) -> Result<Option<&'a str>, SchemaError> {
-        schema.get(keyword).map(|it| it.as_str().ok_or_else(|| self.error(keyword, "must be a string"))).transpose()
+        match schema.get(keyword) {
+            None => Ok(None),
+            Some(Value::String(text)) => Ok(Some(text.as_str())),
+            Some(_) => Err(self.error(keyword, "must be a string")),
+        }
     }
 
     fn error(&self, subject: &str, why: &str) -> SchemaError {
@@ -205,17 +270,29 @@ impl<'a> Compiler<'a> {
     }
 }
 
-/// Removes the nodes that no other node applies to its own value, until only loops are left.
+/// Whether some nodes apply each other to the same value in a loop, which a check would never leave.
+///
+/// This is Kahn's algorithm: it removes the nodes that no other node applies, until none or only loops are left.
 fn has_cycle(nodes: &[Node]) -> bool {
-    let targets = |id: NodeId| nodes[id].rules.iter().flat_map(Rule::in_place);
-    let mut users = vec![0_usize; nodes.len()];
-    (0..nodes.len()).flat_map(targets).for_each(|target| users[target] += 1);
-    let mut free: Vec<NodeId> = (0..nodes.len()).filter(|id| users[*id] == 0).collect();
-    while let Some(id) = free.pop() {
+    let targets = |id: NodeId| nodes[id].rules.iter().flat_map(Rule::same_value_nodes);
+    let mut in_degrees = vec![0_usize; nodes.len()];
+    for target in (0..nodes.len()).flat_map(targets) {
+        in_degrees[target] += 1;
+    }
+
+    let mut removable: Vec<NodeId> = (0..nodes.len()).filter(|id| in_degrees[*id] == 0).collect();
+    while let Some(id) = removable.pop() {
         for target in targets(id) {
-            users[target] -= 1;
-            free.extend((users[target] == 0).then_some(target));
+            in_degrees[target] -= 1;
+            if in_degrees[target] == 0 {
+                removable.push(target);
+            }
         }
     }
-    users.iter().any(|count| *count > 0)
+    in_degrees.iter().any(|count| *count > 0)
+}
+
+fn is_anchor_name(name: &str) -> bool {
+    name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
+        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
 }

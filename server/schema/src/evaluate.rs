@@ -2,46 +2,58 @@
 //!
 //! An evaluation normally records every violation. Below `not`, `if`, `contains` and the branches of a choice it only
 //! *probes*: it records nothing, and leaves a node at the first rule that fails.
+//!
+//! `unevaluatedProperties` and `unevaluatedItems` apply to what no other rule has evaluated. So a parameter `seen` has
+//! one flag for each field or element of the value, by position. It is empty if no rule will ask.
 
 use std::collections::BTreeSet;
 use std::mem;
 
 use serde_json::Value;
 
-use crate::rule::{Assertion, Fields, NodeId, PatternId, Rule};
-use crate::value::{canonical, compare, escape, has_type, is_multiple};
+use crate::rule::{Assertion, Fields, NodeId, PatternId, ROOT, Rule, RuleId};
+use crate::value::{Canonical, canonical, compare, escape, has_type, is_multiple};
 use crate::{Report, Schema, Violation};
 
-/// Nodes within each other, which bounds the stack. That is eight for each level of the deepest document.
+/// The most nodes within each other, which bounds the stack. That is eight for each level of the deepest document.
 const DEPTH_MAX: usize = 256;
 const BYTES_PER_STEP: usize = 64;
-/// Beside one for each byte of its texts, so that the steps also bound the memory.
+/// A violation costs these steps, and one for each byte of its texts, so that the steps also bound the memory.
 const VIOLATION_STEPS: usize = 32;
 const DIVISION_STEPS: usize = 8;
 
 pub(crate) fn evaluate(schema: &Schema, value: &Value, steps: usize) -> Report {
-    let (path, stack, violations) = Default::default();
-    let mut evaluation = Evaluation { schema, steps, path, stack, violations, is_probing: false };
-    let is_complete = evaluation.node(0, value, &mut []).is_ok();
+    let mut evaluation = Evaluation {
+        schema,
+        steps_left: steps,
+        path: Vec::new(),
+        stack: Vec::new(),
+        violations: Vec::new(),
+        is_probing: false,
+    };
+    let is_complete = evaluation.node(ROOT, value, &mut []).is_ok();
+
     let mut violations = evaluation.violations;
     if !is_complete {
         let message = "is too large or too deep to check against this schema".to_owned();
-        violations.push(Violation { pointer: String::new(), message, shape: String::new(), rule: (usize::MAX, 0) });
+        violations.push(Violation { pointer: String::new(), message, shape: String::new(), rule: RuleId::OVER_LIMIT });
     }
     Report { violations, is_complete }
 }
 
+/// One check of one value.
 struct Evaluation<'a> {
     schema: &'a Schema,
-    /// Those that are left.
-    steps: usize,
+    steps_left: usize,
+    /// The way from the whole value to the part that is being checked.
     path: Vec<Token<'a>>,
-    /// The nodes in progress, each with its current rule. Their resources are the dynamic scope.
-    stack: Vec<(NodeId, usize)>,
+    /// The rules in progress, outermost first. The resources of their nodes are the dynamic scope.
+    stack: Vec<RuleId>,
     violations: Vec<Violation>,
     is_probing: bool,
 }
 
+/// One token of a JSON Pointer.
 #[derive(Clone, Copy)]
 enum Token<'a> {
     Field(&'a str),
@@ -55,48 +67,70 @@ struct OverLimit;
 type Verdict = Result<bool, OverLimit>;
 
 impl<'a> Evaluation<'a> {
-    /// `seen` marks the fields or elements that a rule has evaluated, by position. It is empty if no rule asks.
+    /// Applies all rules of a node to `value`.
     fn node(&mut self, id: NodeId, value: &'a Value, seen: &mut [bool]) -> Verdict {
-        let children = value.as_object().map(|fields| fields.len()).or(value.as_array().map(Vec::len));
-        let mut own = vec![false; children.filter(|_| self.schema.has_unevaluated).unwrap_or(0)];
-        self.spend(1 + own.len() / BYTES_PER_STEP)?;
+        // A node's rules must not see what its parent has evaluated, so they get flags of their own.
+        let tracked = if self.schema.has_unevaluated { child_count(value) } else { 0 };
+        let mut own = vec![false; tracked];
+        self.spend(1 + tracked / BYTES_PER_STEP)?;
         if self.stack.len() >= DEPTH_MAX {
             return Err(OverLimit);
         }
+
         let is_valid = self.all(self.schema.nodes[id].rules.iter().enumerate(), |this, (index, rule)| {
-            this.stack.push((id, index));
+            this.stack.push(RuleId { node: id, index });
             let verdict = this.rule(rule, value, &mut own);
             this.stack.pop();
             verdict
         })?;
+
         // Outside a probe, the parent fails anyway, and must not report valid fields as unevaluated.
         if is_valid || !self.is_probing {
-            seen.iter_mut().zip(own).for_each(|(seen, own)| *seen |= own);
+            for (seen, seen_here) in seen.iter_mut().zip(own) {
+                *seen |= seen_here;
+            }
         }
         Ok(is_valid)
     }
 
     fn rule(&mut self, rule: &'a Rule, value: &'a Value, seen: &mut [bool]) -> Verdict {
         match rule {
-            Rule::Assert(assertion, message) => Ok(self.holds(assertion, value)? || self.fail(message)?),
-            Rule::Required { when: Some(when), .. } | Rule::Dependent { when, .. } if !self.has(value, when)? => {
+            Rule::Assert(assertion, message) => {
+                if self.holds(assertion, value)? {
+                    Ok(true)
+                } else {
+                    self.fail(message)
+                }
+            }
+            // A rule that depends on a field does not apply without that field.
+            Rule::Required { when: Some(when), .. } | Rule::Dependent { when, .. }
+                if !self.has_field(value, when)? =>
+            {
                 Ok(true)
             }
-            Rule::Required { names, .. } => Ok(!value.is_object() || self.required(names, value)?),
+            Rule::Required { names, .. } => self.required(names, value),
+
+            // These rules apply other nodes to the same value.
             Rule::Reference { target, dynamic: Some(anchor) } => {
-                let target = self.outermost(anchor)?.unwrap_or(*target);
+                let target = self.resolve_dynamic(anchor)?.unwrap_or(*target);
                 self.node(target, value, seen)
             }
             Rule::Reference { target: node, .. } | Rule::Dependent { then: node, .. } => self.node(*node, value, seen),
             Rule::AllOf(nodes) => self.all(nodes, |this, node| this.node(*node, value, seen)),
             Rule::Choice { branches, is_exclusive } => self.choice(branches, *is_exclusive, value, seen),
             Rule::Not(node) => {
-                Ok(!self.probe(*node, value, &mut [])? || self.fail("matches a schema that `not` forbids")?)
+                if self.probe(*node, value, &mut [])? {
+                    self.fail("matches a schema that `not` forbids")
+                } else {
+                    Ok(true)
+                }
             }
             Rule::If { condition, then, otherwise } => {
                 let branch = if self.probe(*condition, value, seen)? { then } else { otherwise };
                 branch.map_or(Ok(true), |node| self.node(node, value, seen))
             }
+
+            // These rules apply nodes to the value's fields or elements.
             Rule::Fields(fields) => self.fields(fields, value, seen),
             Rule::Names(node) => self.names(*node, value),
             Rule::Elements { first, rest } if value.is_array() => {
@@ -106,7 +140,7 @@ impl<'a> Evaluation<'a> {
             Rule::Elements { .. } | Rule::Contains { .. } => Ok(true),
             Rule::Unevaluated { fields, elements } => {
                 let node = if value.is_object() { fields } else { elements };
-                self.children(value, seen, |index, seen| node.filter(|_| !seen[index]))
+                self.children(value, seen, |index, seen| if seen[index] { None } else { *node })
             }
         }
     }
@@ -132,13 +166,20 @@ impl<'a> Evaluation<'a> {
                 let mut texts = BTreeSet::new();
                 self.all(elements, |this, element| Ok(texts.insert(this.canonical(element)?)))?
             }
+            // An assertion about one type allows every value of another type.
             _ => true,
         })
     }
 
     fn required(&mut self, names: &'a [String], value: &Value) -> Verdict {
+        if !value.is_object() {
+            return Ok(true);
+        }
         self.all(names, |this, name| {
-            Ok(this.has(value, name)? || this.at(Token::Field(name), |it| it.fail("is required"))?)
+            if this.has_field(value, name)? {
+                return Ok(true);
+            }
+            this.fail_field(name, "is required")
         })
     }
 
@@ -146,10 +187,12 @@ impl<'a> Evaluation<'a> {
         let mut matches = 0;
         for branch in branches {
             matches += usize::from(self.probe(*branch, value, seen)?);
+            // One match settles `anyOf`, unless the other branches must still mark what they evaluate.
             if matches > 0 && !is_exclusive && seen.is_empty() {
                 break;
             }
         }
+
         match matches {
             0 if self.is_probing => Ok(false),
             0 => self.explain_choice(branches, value),
@@ -158,7 +201,8 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// If the value has the type and the tag of only one branch, that branch can name the field.
+    /// Records why no branch matches. If the value has the type and the tag of only one branch, the user has probably
+    /// meant that one, and its violations can name the field.
     fn explain_choice(&mut self, branches: &[NodeId], value: &'a Value) -> Verdict {
         let mut meant = Vec::new();
         for branch in branches {
@@ -166,52 +210,74 @@ impl<'a> Evaluation<'a> {
             let verdict = self.node(*branch, value, &mut []);
             let found = mem::replace(&mut self.violations, earlier);
             verdict?;
+
             self.spend(found.len())?;
             if !found.iter().any(|violation| self.rules_out_branch(violation)) {
                 meant.push(found);
             }
         }
+
         let [found] = &mut meant[..] else { return self.fail("matches none of the alternatives") };
         self.violations.append(found);
         Ok(false)
     }
 
+    /// Whether `violation` shows that the value was not meant for a branch: it has another type, or another *tag*. A
+    /// tag is a constant that the value itself or one of its fields must equal.
     fn rules_out_branch(&self, violation: &Violation) -> bool {
         let levels_below = violation.pointer.matches('/').count() - self.path.len();
-        match (&self.schema.nodes[violation.rule.0].rules[violation.rule.1], levels_below) {
+        match (&self.schema.nodes[violation.rule.node].rules[violation.rule.index], levels_below) {
             (Rule::Assert(Assertion::Type(_), _), 0) => true,
             (Rule::Assert(Assertion::Among(texts), _), 0 | 1) => texts.len() == 1,
             _ => false,
         }
     }
 
+    /// Applies to each field the nodes for its name and for the patterns that it matches, or else the node for all
+    /// others.
     fn fields(&mut self, rule: &Fields, value: &'a Value, seen: &mut [bool]) -> Verdict {
-        self.all(value.as_object().into_iter().flatten().enumerate(), |this, (index, (name, field))| {
+        let Value::Object(fields) = value else { return Ok(true) };
+        self.all(fields.iter().enumerate(), |this, (index, (name, field))| {
             this.spend(name.len() / BYTES_PER_STEP)?;
             let mut nodes = Vec::from_iter(rule.named.get(name));
             for (pattern, node) in &rule.matched {
-                nodes.extend(this.is_match(*pattern, name)?.then_some(node));
+                if this.is_match(*pattern, name)? {
+                    nodes.push(node);
+                }
             }
             if nodes.is_empty() {
                 nodes.extend(&rule.others);
             }
+
             this.all(nodes, |this, node| {
                 mark(seen, index);
-                this.at(Token::Field(name), |it| it.node(*node, field, &mut []))
+                this.at(Token::Field(name), |this| this.node(*node, field, &mut []))
             })
         })
     }
 
+    /// Applies `node` to the name of each field.
     fn names(&mut self, node: NodeId, value: &'a Value) -> Verdict {
-        self.all(value.as_object().into_iter().flatten(), |this, (name, _)| {
-            this.spend(name.len() / BYTES_PER_STEP + this.stack.len() / 8)?;
-            // The name as a value lives too briefly for this evaluation's path.
-            let (text, stack) = (Value::from(name.as_str()), this.stack.clone());
-            let mut inner = Evaluation { path: Vec::new(), stack, violations: Vec::new(), ..*this };
-            let is_valid = inner.probe(node, &text, &mut [])?;
-            this.steps = inner.steps;
-            Ok(is_valid || this.at(Token::Field(name), |it| it.fail("has a name that is not allowed"))?)
+        let Value::Object(fields) = value else { return Ok(true) };
+        self.all(fields.keys(), |this, name| {
+            if this.probe_name(node, name)? {
+                Ok(true)
+            } else {
+                this.fail_field(name, "has a name that is not allowed")
+            }
         })
+    }
+
+    /// Probes a name as a string. That value does not live for `'a`, so it needs an evaluation of its own.
+    fn probe_name(&mut self, node: NodeId, name: &str) -> Verdict {
+        // The steps pay for the copies of the name and of the stack.
+        self.spend(name.len() / BYTES_PER_STEP + self.stack.len() / 8)?;
+        let text = Value::from(name);
+        let mut inner = Evaluation { path: Vec::new(), stack: self.stack.clone(), violations: Vec::new(), ..*self };
+
+        let is_valid = inner.probe(node, &text, &mut [])?;
+        self.steps_left = inner.steps_left;
+        Ok(is_valid)
     }
 
     /// Applies to each field or element the node that `choose` gives for its position.
@@ -222,11 +288,13 @@ impl<'a> Evaluation<'a> {
         choose: impl Fn(usize, &[bool]) -> Option<NodeId>,
     ) -> Verdict {
         let fields = value.as_object().into_iter().flatten().map(|(name, field)| (Token::Field(name), field));
-        let elements = value.as_array().into_iter().flatten().enumerate().map(|(at, it)| (Token::Element(at), it));
+        let elements =
+            value.as_array().into_iter().flatten().enumerate().map(|(at, element)| (Token::Element(at), element));
+
         self.all(fields.chain(elements).enumerate(), |this, (index, (token, child))| {
             let Some(node) = choose(index, seen) else { return Ok(true) };
             mark(seen, index);
-            this.at(token, |it| it.node(node, child, &mut []))
+            this.at(token, |this| this.node(node, child, &mut []))
         })
     }
 
@@ -238,17 +306,22 @@ impl<'a> Evaluation<'a> {
                 count += 1;
             }
         }
+        if (min..=max).contains(&count) {
+            return Ok(true);
+        }
+
         let (words, limit) = if count < min { ("at least", min) } else { ("at most", max) };
-        Ok((min..=max).contains(&count)
-            || self.fail(&format!("must match `contains` with {words} {limit} of its elements"))?)
+        self.fail(&format!("must match `contains` with {words} {limit} of its elements"))
     }
 
-    fn outermost(&mut self, anchor: &str) -> Result<Option<NodeId>, OverLimit> {
+    /// The node with this dynamic anchor in the outermost resource of the dynamic scope that has one.
+    fn resolve_dynamic(&mut self, anchor: &str) -> Result<Option<NodeId>, OverLimit> {
         self.spend(self.stack.len())?;
         let Schema { nodes, dynamic_anchors, .. } = self.schema;
-        Ok(self.stack.iter().find_map(|(node, _)| dynamic_anchors[nodes[*node].resource].get(anchor).copied()))
+        Ok(self.stack.iter().find_map(|rule| dynamic_anchors[nodes[rule.node].resource].get(anchor).copied()))
     }
 
+    /// Whether all items pass `check`, at one step each. Only a probe stops at the first failure.
     fn all<T>(
         &mut self,
         items: impl IntoIterator<Item = T>,
@@ -265,6 +338,7 @@ impl<'a> Evaluation<'a> {
         Ok(is_valid)
     }
 
+    /// Runs `check` with the path extended by `token`.
     fn at(&mut self, token: Token<'a>, check: impl FnOnce(&mut Self) -> Verdict) -> Verdict {
         self.path.push(token);
         let verdict = check(self);
@@ -272,6 +346,7 @@ impl<'a> Evaluation<'a> {
         verdict
     }
 
+    /// Applies a node without recording violations.
     fn probe(&mut self, node: NodeId, value: &'a Value, seen: &mut [bool]) -> Verdict {
         let was_probing = mem::replace(&mut self.is_probing, true);
         let verdict = self.node(node, value, seen);
@@ -279,45 +354,71 @@ impl<'a> Evaluation<'a> {
         verdict
     }
 
+    /// Records a violation of the current rule at the current path, except in a probe. The verdict is always false.
     fn fail(&mut self, message: &str) -> Verdict {
         if self.is_probing {
             return Ok(false);
         }
-        let (mut pointer, mut shape) = (String::new(), String::new());
+
+        let mut pointer = String::new();
+        let mut shape = String::new();
         for token in &self.path {
-            let (name, index) = match token {
-                Token::Field(name) => (escape(name), String::new()),
-                Token::Element(index) => (String::new(), index.to_string()),
-            };
-            pointer.extend(["/", &name, &index]);
-            shape.extend(["/", &name]);
+            pointer.push('/');
+            shape.push('/');
+            match token {
+                Token::Field(name) => {
+                    let escaped = escape(name);
+                    pointer.push_str(&escaped);
+                    shape.push_str(&escaped);
+                }
+                Token::Element(index) => pointer.push_str(&index.to_string()),
+            }
         }
+
         self.spend(VIOLATION_STEPS + pointer.len() + message.len())?;
         let rule = *self.stack.last().expect("only a rule can fail");
         self.violations.push(Violation { pointer, message: message.to_owned(), shape, rule });
         Ok(false)
     }
 
-    fn has(&mut self, value: &Value, name: &str) -> Verdict {
-        self.spend(name.len() / BYTES_PER_STEP).map(|()| value.get(name).is_some())
+    /// Like [`fail`](Self::fail), for a field of the current value.
+    fn fail_field(&mut self, name: &'a str, message: &str) -> Verdict {
+        self.at(Token::Field(name), |this| this.fail(message))
+    }
+
+    fn has_field(&mut self, value: &Value, name: &str) -> Verdict {
+        self.spend(name.len() / BYTES_PER_STEP)?;
+        Ok(value.get(name).is_some())
     }
 
     fn is_match(&mut self, pattern: PatternId, text: &str) -> Verdict {
         let pattern = &self.schema.patterns[pattern];
-        self.spend(pattern.steps(text)).map(|()| pattern.is_match(text))
+        self.spend(pattern.steps(text))?;
+        Ok(pattern.is_match(text))
     }
 
     fn canonical(&mut self, value: &Value) -> Result<String, OverLimit> {
-        let (text, steps) = canonical(value);
-        self.spend(steps).map(|()| text)
+        let Canonical { text, steps } = canonical(value);
+        self.spend(steps)?;
+        Ok(text)
     }
 
     fn spend(&mut self, steps: usize) -> Result<(), OverLimit> {
-        self.steps = self.steps.checked_sub(steps).ok_or(OverLimit)?;
+        self.steps_left = self.steps_left.checked_sub(steps).ok_or(OverLimit)?;
         Ok(())
     }
 }
 
+/// The number of fields or elements.
+fn child_count(value: &Value) -> usize {
+    match value {
+        Value::Object(fields) => fields.len(),
+        Value::Array(elements) => elements.len(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
+    }
+}
+
+/// Marks a field or element as evaluated, if that is tracked.
 fn mark(seen: &mut [bool], index: usize) {
     if let Some(seen) = seen.get_mut(index) {
         *seen = true;

@@ -18,19 +18,20 @@ use std::fmt;
 
 use serde_json::Value;
 
-/// Of a schema as compact JSON.
+/// The maximum size of a schema as compact JSON.
 pub const SCHEMA_BYTES_MAX: usize = 64 << 10;
-/// About 50 steps for each value of the largest document.
+/// The budget of a full check: about 50 steps for each value of the largest document.
 pub const STEPS_MAX: usize = 5_000_000;
 
 /// A valid schema.
 #[derive(Debug)]
 pub struct Schema {
-    /// The first is the root.
+    /// The compiled subschemas. The first is the root.
     nodes: Vec<rule::Node>,
     /// For each resource, the nodes by their `$dynamicAnchor`.
-    dynamic_anchors: Vec<BTreeMap<String, usize>>,
+    dynamic_anchors: Vec<BTreeMap<String, rule::NodeId>>,
     patterns: Vec<pattern::Pattern>,
+    /// Whether a check must track which fields and elements it has evaluated.
     has_unevaluated: bool,
 }
 
@@ -48,8 +49,8 @@ pub struct Violation {
     pub message: String,
     /// The pointer without the indexes of arrays, which change when an element moves.
     shape: String,
-    /// The node, and the rule within it.
-    rule: (usize, usize),
+    /// The rule that the value breaks.
+    rule: rule::RuleId,
 }
 
 /// The result of a check.
@@ -60,12 +61,12 @@ pub struct Report {
 }
 
 impl Schema {
-    /// Fetches nothing: each reference must lead to a part of `schema`.
+    /// Compiles `schema`. It fetches nothing, so each reference must lead to a part of `schema`.
     pub fn new(schema: &Value) -> Result<Self, SchemaError> {
         compile::compile(schema)
     }
 
-    /// A value that needs more than `steps` is invalid.
+    /// Checks `value`. A value that needs more than `steps` counts as invalid.
     #[must_use]
     pub fn check(&self, value: &Value, steps: usize) -> Report {
         evaluate::evaluate(self, value, steps)
@@ -73,29 +74,40 @@ impl Schema {
 }
 
 impl Report {
-    /// False if the check has reached a limit.
+    /// Whether the check has ended without reaching a limit.
     #[must_use]
     pub const fn is_complete(&self) -> bool {
         self.is_complete
     }
 
-    /// `None` if the value is valid.
+    /// The first violation, or `None` if the value is valid.
     #[must_use]
     pub fn first(&self) -> Option<&Violation> {
         self.violations.first()
     }
 
-    /// A violation that an earlier version of the value did not have. One that was too costly may have had any.
+    /// A violation that an earlier version of the value did not have.
     #[must_use]
     pub fn first_beyond(&self, earlier: &Self) -> Option<&Violation> {
-        earlier.is_complete.then_some(())?;
-        let mut surplus: BTreeMap<_, isize> = BTreeMap::new();
-        for (report, sign) in [(self, 1), (earlier, -1)] {
-            report.violations.iter().for_each(|it| *surplus.entry((it.rule, &it.shape)).or_default() += sign);
+        // A version that was too costly to check may have had any violation.
+        if !earlier.is_complete {
+            return None;
         }
-        let known: BTreeSet<_> = earlier.violations.iter().map(|it| (it.rule, &it.pointer)).collect();
-        let added = self.violations.iter().filter(|it| surplus[&(it.rule, &it.shape)] > 0);
-        added.min_by_key(|it| known.contains(&(it.rule, &it.pointer)))
+
+        // Violations are counted by their shape, so that an invalid element does not become new by moving.
+        let mut surplus: BTreeMap<_, isize> = BTreeMap::new();
+        for violation in &self.violations {
+            *surplus.entry((violation.rule, &violation.shape)).or_default() += 1;
+        }
+        for violation in &earlier.violations {
+            *surplus.entry((violation.rule, &violation.shape)).or_default() -= 1;
+        }
+        let added = self.violations.iter().filter(|violation| surplus[&(violation.rule, &violation.shape)] > 0);
+
+        // Of those, prefer the first at a pointer where the earlier version did not break that rule.
+        let known: BTreeSet<_> =
+            earlier.violations.iter().map(|violation| (violation.rule, &violation.pointer)).collect();
+        added.min_by_key(|violation| known.contains(&(violation.rule, &violation.pointer)))
     }
 }
 

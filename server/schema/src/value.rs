@@ -19,13 +19,21 @@ pub(crate) fn has_type(value: &Value, name: &str) -> bool {
     }
 }
 
-/// A text that exactly the equal values have, and the steps that it took.
-pub(crate) fn canonical(value: &Value) -> (String, usize) {
-    let mut text = String::new();
-    let steps = 2 * write_canonical(value, &mut text) + text.len() / 64;
-    (text, steps)
+/// A value in the form in which `enum`, `const` and `uniqueItems` compare it.
+pub(crate) struct Canonical {
+    /// Two values have the same text exactly if they are equal.
+    pub(crate) text: String,
+    /// What it has cost to write the text.
+    pub(crate) steps: usize,
 }
 
+pub(crate) fn canonical(value: &Value) -> Canonical {
+    let mut text = String::new();
+    let values = write_canonical(value, &mut text);
+    Canonical { steps: 2 * values + text.len() / 64, text }
+}
+
+/// Compares two numbers. Integers compare exactly, even beyond the precision of a double.
 pub(crate) fn compare(one: &Number, other: &Number) -> Ordering {
     match (integer(one), integer(other)) {
         (Some(one), Some(other)) => one.cmp(&other),
@@ -35,16 +43,36 @@ pub(crate) fn compare(one: &Number, other: &Number) -> Ordering {
 
 /// Divides the decimal forms, so that 19.99 is a multiple of 0.01. `unit` is positive.
 pub(crate) fn is_multiple(number: &Number, unit: &Number) -> bool {
-    let ((digits, exponent), (unit, unit_exponent)) = (decimal(number), decimal(unit));
-    // Neither ends in a zero, and `unit` has fewer than 64 factors that a power of ten can cancel.
-    let shift = exponent - unit_exponent;
-    digits == 0 || shift >= 0 && (0..shift.min(64)).fold(digits % unit, |rest, _| rest * 10 % unit) == 0
+    let number = Decimal::new(number);
+    let unit = Decimal::new(unit);
+    if number.digits == 0 {
+        return true;
+    }
+
+    // The number's last digit is not zero. No multiple of the unit has such a digit below the unit's last one.
+    let shift = number.exponent - unit.exponent;
+    if shift < 0 {
+        return false;
+    }
+
+    // This computes the remainder of `digits * 10^shift`. The unit has fewer than 64 factors that a power of ten can
+    // cancel, so a greater shift does not change whether it is zero.
+    let mut remainder = number.digits % unit.digits;
+    for _ in 0..shift.min(64) {
+        remainder = remainder * 10 % unit.digits;
+    }
+    remainder == 0
 }
 
+/// The number as an integer, if it has no fraction and fits.
 #[expect(clippy::cast_possible_truncation, reason = "the float is whole and in range")]
 pub(crate) fn integer(number: &Number) -> Option<i128> {
-    let whole = || Some(float(number)).filter(|it| it.fract() == 0.0 && it.abs() < 1e38).map(|it| it as i128);
-    number.as_i128().or_else(whole)
+    if let Some(whole) = number.as_i128() {
+        return Some(whole);
+    }
+
+    let double = float(number);
+    if double.fract() == 0.0 && double.abs() < 1e38 { Some(double as i128) } else { None }
 }
 
 /// A name as a token of a JSON Pointer.
@@ -52,24 +80,46 @@ pub(crate) fn escape(name: &str) -> String {
     name.replace('~', "~0").replace('/', "~1")
 }
 
+/// Shortens `text` for a message.
 pub(crate) fn excerpt(text: &str) -> String {
-    text.char_indices().nth(EXCERPT_CHARS_MAX).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+    match text.char_indices().nth(EXCERPT_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
 }
 
 fn float(number: &Number) -> f64 {
     number.as_f64().unwrap_or_default()
 }
 
-/// The digits without a sign, and their power of ten.
-fn decimal(number: &Number) -> (u128, i32) {
-    let text = number.as_i128().map_or_else(|| format!("{:e}", float(number)), |whole| format!("{whole:e}"));
-    let (digits, exponent) = text.split_once('e').expect("the format has an exponent");
-    let start = (0, exponent.parse::<i32>().expect("the exponent is an integer") + 1);
-    let digits = digits.chars().filter_map(|digit| digit.to_digit(10));
-    digits.fold(start, |(all, exponent), digit| (all * 10 + u128::from(digit), exponent - 1))
+/// A number without its sign, as `digits * 10^exponent`. Unless the number is zero, `digits` does not end in a zero.
+struct Decimal {
+    digits: u128,
+    exponent: i32,
 }
 
-/// Returns the number of values. Writing to memory cannot fail.
+impl Decimal {
+    fn new(number: &Number) -> Self {
+        let scientific = match number.as_i128() {
+            Some(whole) => format!("{whole:e}"),
+            None => format!("{:e}", float(number)),
+        };
+        let (mantissa, exponent) = scientific.split_once('e').expect("the format has an exponent");
+
+        // `1.999e1` becomes 1999 and -2: each digit after the first lowers the exponent.
+        let mut exponent = exponent.parse::<i32>().expect("the exponent is an integer") + 1;
+        let mut digits = 0;
+        for digit in mantissa.chars().filter_map(|letter| letter.to_digit(10)) {
+            digits = digits * 10 + u128::from(digit);
+            exponent -= 1;
+        }
+        Self { digits, exponent }
+    }
+}
+
+/// Appends the canonical text of `value`, and returns the number of values in it.
+///
+/// Strings, arrays and objects begin with their length, so nothing needs an escape. Writing to memory cannot fail.
 fn write_canonical(value: &Value, text: &mut String) -> usize {
     let mut values = 1;
     match value {
@@ -78,7 +128,9 @@ fn write_canonical(value: &Value, text: &mut String) -> usize {
         Value::String(string) => _ = write!(text, "{}:{string}", string.len()),
         Value::Array(elements) => {
             _ = write!(text, "{}[", elements.len());
-            values += elements.iter().map(|element| write_canonical(element, text)).sum::<usize>();
+            for element in elements {
+                values += write_canonical(element, text);
+            }
         }
         Value::Object(fields) => {
             _ = write!(text, "{}{{", fields.len());

@@ -13,19 +13,19 @@ use crate::documents::{Collection, Document, scatter};
 use crate::ports::free_address;
 use crate::process::{POLL_INTERVAL, Process, STEP_TIMEOUT, Usage};
 use crate::proxy::Proxy;
-use crate::system::{Client, Member, Program, System};
+use crate::system::{Client, Member, Program, Startup, System};
 use crate::{etcd, knot, redis};
 
 /// A server is idle if it stays within [`IDLE`] for this long.
 const IDLE_WINDOW: Duration = Duration::from_millis(250);
 const IDLE: Usage = Usage { cpu_ms: 20, written_bytes: 64 << 10 };
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// For a cluster to form, or for its servers to agree after a load.
+/// The longest time for a cluster to form, or for its servers to agree after a load.
 const AGREE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How many documents a check reads on each server.
 const SAMPLES: u64 = 100;
 
-/// Dropping it kills the servers, and then removes their data.
+/// The servers of one system. Dropping the cluster kills them, and then removes their data.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) program: Program,
@@ -40,6 +40,7 @@ pub(crate) struct Cluster {
 pub(crate) struct Server {
     pub(crate) member: Member,
     pub(crate) process: Process,
+    /// The command that starts the server again.
     command: Command,
 }
 
@@ -49,9 +50,10 @@ impl Cluster {
         let folder = tempfile::Builder::new().prefix("knot-bench-").tempdir_in(std::path::absolute(dir)?)?;
         let mut cluster =
             Self { program: program.clone(), servers: Vec::new(), written: 0, proxies: Vec::new(), folder };
+
         let members = (0..size).map(|index| cluster.plan(index, delay)).collect::<io::Result<Vec<_>>>()?;
         for member in &members {
-            cluster.spawn(member, &members, false)?;
+            cluster.spawn(member, &members, Startup::Bootstrap)?;
         }
         cluster.agree_within(AGREE_TIMEOUT).await?;
         Ok(cluster)
@@ -67,8 +69,13 @@ impl Cluster {
 
     /// The server to write to: etcd's leader, or else the first server.
     pub(crate) async fn writer(&self) -> io::Result<usize> {
+        if !self.system().is_etcd() {
+            return Ok(0);
+        }
+
         for server in 0..self.servers.len() {
-            if !self.system().is_etcd() || etcd::is_leader(self.connect(server).await?.http()?).await? {
+            let mut client = self.connect(server).await?;
+            if etcd::is_leader(client.http()?).await? {
                 return Ok(server);
             }
         }
@@ -79,12 +86,14 @@ impl Cluster {
     pub(crate) async fn grow(&mut self) -> io::Result<Duration> {
         let member = self.plan(self.servers.len(), Duration::ZERO)?;
         if self.system().is_etcd() {
-            etcd::add_member(self.connect(self.writer().await?).await?.http()?, &member).await?;
+            let mut leader = self.connect(self.writer().await?).await?;
+            etcd::add_member(leader.http()?, &member).await?;
         }
+
         let mut members: Vec<Member> = self.servers.iter().map(|server| server.member.clone()).collect();
         members.push(member.clone());
         let start = Instant::now();
-        self.spawn(&member, &members, true)?;
+        self.spawn(&member, &members, Startup::Join)?;
         self.agree_within(STEP_TIMEOUT).await?;
         Ok(start.elapsed())
     }
@@ -93,6 +102,7 @@ impl Cluster {
     pub(crate) async fn restart(&mut self, server: usize, signal: Signal, document: Document) -> io::Result<Duration> {
         let Server { member, process, command } = &mut self.servers[server];
         process.stop(signal).await?;
+
         let start = Instant::now();
         *process = Process::spawn(command, member.folder.join("server.log"))?;
         let read = async |cluster: &Self| cluster.connect(server).await?.get(document).await.map(|()| true);
@@ -106,7 +116,7 @@ impl Cluster {
     }
 
     /// Waits until the servers have finished their background work, which would otherwise slow the next measurement.
-    pub(crate) async fn rest(&self) -> io::Result<()> {
+    pub(crate) async fn wait_until_idle(&self) -> io::Result<()> {
         let start = Instant::now();
         while start.elapsed() < IDLE_TIMEOUT {
             let before = self.usage()?;
@@ -133,15 +143,17 @@ impl Cluster {
         for (index, server) in self.servers.iter().enumerate() {
             let found = self.connect(index).await?.count(collection).await?;
             if found != count {
-                let (server, collection) = (&server.member.name, collection.name());
+                let server = &server.member.name;
+                let collection = collection.name();
                 return Err(io::Error::other(format!("{server} has {found} documents in {collection}, not {count}")));
             }
         }
+
         // Counting backwards includes the latest write.
         self.check_samples(count, |index| collection.document(count - 1 - scatter(index, count))).await
     }
 
-    /// Reads the first of `count` documents on every server.
+    /// Reads up to [`SAMPLES`] of `count` documents on every server. `document` maps an index to the expected version.
     pub(crate) async fn check_samples(&self, count: u64, document: impl Fn(u64) -> Document) -> io::Result<()> {
         for server in 0..self.servers.len() {
             let mut client = self.connect(server).await?;
@@ -152,27 +164,32 @@ impl Cluster {
         Ok(())
     }
 
-    /// Names the system in an error.
-    pub(crate) fn blame(&self) -> impl Fn(io::Error) -> io::Error + use<> {
+    /// Returns a function that names the system in an error.
+    pub(crate) fn error_context(&self) -> impl Fn(io::Error) -> io::Error + use<> {
         let system = self.system();
         move |error| io::Error::other(format!("{system}: {error}"))
     }
 
+    /// Creates the folder of a server and chooses its addresses. With a `delay`, its peers reach it through a proxy.
     fn plan(&mut self, index: usize, delay: Duration) -> io::Result<Member> {
         let name = format!("n{}", index + 1);
         let folder = self.folder.path().join(&name);
         fs::create_dir(&folder)?;
+
         let bind = free_address()?;
-        let proxy = (!delay.is_zero()).then(|| Proxy::start(bind, delay)).transpose()?;
-        let advertised = proxy.as_ref().map_or(bind, |proxy| proxy.address);
-        self.proxies.extend(proxy);
+        let mut advertised = bind;
+        if !delay.is_zero() {
+            let proxy = Proxy::start(bind, delay)?;
+            advertised = proxy.address;
+            self.proxies.push(proxy);
+        }
         Ok(Member { name, folder, http: free_address()?, bind, advertised })
     }
 
-    fn spawn(&mut self, member: &Member, members: &[Member], joining: bool) -> io::Result<()> {
+    fn spawn(&mut self, member: &Member, members: &[Member], startup: Startup) -> io::Result<()> {
         let mut command = match self.system() {
             System::Knot => knot::prepare(&self.program, member, members)?,
-            System::EtcdGateway | System::EtcdGrpc => etcd::prepare(&self.program, member, members, joining),
+            System::EtcdGateway | System::EtcdGrpc => etcd::prepare(&self.program, member, members, startup),
             System::Redis => redis::prepare(&self.program, member, &members[0]),
         };
         let process = Process::spawn(&mut command, member.folder.join("server.log"))?;
@@ -189,6 +206,7 @@ impl Cluster {
             while open.len() < size {
                 open.push(cluster.connect(open.len()).await?);
             }
+
             let mut states = Vec::new();
             for client in &mut open {
                 states.push(client.state(size).await?);
@@ -206,17 +224,19 @@ impl Cluster {
         timeout: Duration,
         mut attempt: impl AsyncFnMut(&Self) -> io::Result<bool>,
     ) -> io::Result<()> {
-        use io::ErrorKind::{ConnectionRefused, ConnectionReset, ResourceBusy, UnexpectedEof};
         let start = Instant::now();
         while start.elapsed() < timeout {
-            self.servers.iter_mut().try_for_each(|server| server.process.check_running())?;
+            for server in &mut self.servers {
+                server.process.check_running()?;
+            }
+
             match attempt(self).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
-                Err(error)
-                    if matches!(error.kind(), ConnectionRefused | ConnectionReset | ResourceBusy | UnexpectedEof) => {}
+                Err(error) if is_server_starting(&error) => {}
                 Err(error) => return Err(error),
             }
+
             // Long waits poll less often, since polls cost the servers time. That adds at most 1 % to the result.
             tokio::time::sleep(POLL_INTERVAL.max(start.elapsed() / 100)).await;
         }
@@ -231,4 +251,10 @@ pub(crate) fn in_turn<T>(clusters: &mut [T], repetition: u64) -> Vec<&mut T> {
         order.reverse();
     }
     order
+}
+
+/// Whether a server that is still starting can cause this error.
+fn is_server_starting(error: &io::Error) -> bool {
+    use io::ErrorKind::{ConnectionRefused, ConnectionReset, ResourceBusy, UnexpectedEof};
+    matches!(error.kind(), ConnectionRefused | ConnectionReset | ResourceBusy | UnexpectedEof)
 }

@@ -17,6 +17,7 @@ const BLOCK_BYTES: u64 = 512;
 pub(crate) fn fsync_time(folder: &Path) -> io::Result<Duration> {
     let mut file = tempfile::tempfile_in(folder)
         .map_err(|error| io::Error::other(format!("cannot write in {}: {error}; choose a --dir", folder.display())))?;
+
     let mut samples = Vec::new();
     for _ in 0..APPENDS {
         let start = Instant::now();
@@ -35,7 +36,11 @@ pub fn allocated_bytes(folder: &Path) -> io::Result<u64> {
         let bytes = entry.metadata().and_then(|metadata| {
             if metadata.is_dir() { allocated_bytes(&entry.path()) } else { Ok(metadata.blocks() * BLOCK_BYTES) }
         });
-        sum += bytes.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(0) } else { Err(error) })?;
+        match bytes {
+            Ok(bytes) => sum += bytes,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
     }
     Ok(sum)
 }

@@ -75,7 +75,9 @@ impl Document {
         if found == expected.as_bytes() || parse(found) == parse(expected.as_bytes()) {
             return Ok(());
         }
-        let (collection, found) = (self.collection.name(), String::from_utf8_lossy(found));
+
+        let collection = self.collection.name();
+        let found = String::from_utf8_lossy(found);
         Err(io::Error::other(format!("{collection}/{} is {found}, not {expected}", self.key())))
     }
 
@@ -92,6 +94,7 @@ impl Document {
         }
     }
 
+    /// Endless random numbers that depend only on the document's number and version.
     fn noise(self) -> impl Iterator<Item = u64> {
         let seed = mix(self.number * 2 + u64::from(self.edited));
         std::iter::successors(Some(seed), |state| Some(mix(*state)))
@@ -125,13 +128,13 @@ impl Tally {
         Self { collection, seen: (0..documents).map(|_| false).collect(), count: 0, sorted }
     }
 
+    /// Checks the next record of the scan.
     pub(crate) fn add(&mut self, key: &str, found: &Record) -> io::Result<()> {
         let wrong = |problem: &str| Err(io::Error::other(format!("the scan returned {key} {problem}")));
-        let number = key.strip_prefix('k').and_then(|digits| digits.parse().ok());
-        let document = number.map(|number| self.collection.document(number)).filter(|document| document.key() == key);
-        let seen = document.and_then(|document| self.seen.get_mut(usize::try_from(document.number).ok()?));
-        let Some((document, seen)) = document.zip(seen) else { return wrong("although it was never written") };
-        if std::mem::replace(seen, true) {
+        let Some(index) = self.index_of(key) else { return wrong("although it was never written") };
+        let document = self.collection.document(index as u64);
+
+        if std::mem::replace(&mut self.seen[index], true) {
             return wrong("twice");
         }
         if self.sorted && document.number != self.count {
@@ -140,21 +143,30 @@ impl Tally {
         if *found != document.record() {
             return wrong(&format!("as {found:?}, not {}", document.json()));
         }
+
         self.count += 1;
         Ok(())
     }
 
+    /// Fails if the scan has left a document out.
     pub(crate) fn finish(self) -> io::Result<()> {
         if self.seen.contains(&false) {
             return Err(io::Error::other(format!("the scan returned {} of {} documents", self.count, self.seen.len())));
         }
         Ok(())
     }
+
+    /// The number of the expected document that has exactly this key.
+    fn index_of(&self, key: &str) -> Option<usize> {
+        let index: usize = key.strip_prefix('k')?.parse().ok()?;
+        let is_expected = index < self.seen.len() && self.collection.document(index as u64).key() == key;
+        if is_expected { Some(index) } else { None }
+    }
 }
 
 /// Maps `0..documents` to itself one to one, so that neighbours end up far apart.
 pub(crate) fn scatter(index: u64, documents: u64) -> u64 {
-    /// Above [`DOCUMENTS_MAX`], and therefore coprime to `documents`.
+    /// This prime is above [`DOCUMENTS_MAX`], and therefore coprime to `documents`.
     const PRIME: u64 = 2_654_435_761;
     index * PRIME % documents
 }

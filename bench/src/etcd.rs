@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::documents::{Collection, DOCUMENTS_MAX, Document, Tally};
 use crate::http::{Connection, Stream};
-use crate::system::{Client, Member, Program, System};
+use crate::system::{Client, Member, Program, Startup, System};
 
 /// Keys in one transaction or range.
 const BATCH_DOCUMENTS: u64 = 1_000;
@@ -32,8 +32,8 @@ struct Pair {
     value: String,
 }
 
-/// The command that starts a member. It founds the cluster of `members`, unless it is `joining`.
-pub(crate) fn prepare(program: &Program, member: &Member, members: &[Member], joining: bool) -> Command {
+/// The command that starts `member` in the cluster of `members`.
+pub(crate) fn prepare(program: &Program, member: &Member, members: &[Member], startup: Startup) -> Command {
     let cluster: Vec<String> = members.iter().map(|peer| format!("{}=http://{}", peer.name, peer.advertised)).collect();
     let mut command = program.command(&member.folder);
     command.arg("--data-dir").arg(member.data_dir()).args([
@@ -43,7 +43,7 @@ pub(crate) fn prepare(program: &Program, member: &Member, members: &[Member], jo
         format!("--listen-peer-urls=http://{}", member.bind),
         format!("--initial-advertise-peer-urls=http://{}", member.advertised),
         format!("--initial-cluster={}", cluster.join(",")),
-        format!("--initial-cluster-state={}", if joining { "existing" } else { "new" }),
+        format!("--initial-cluster-state={}", if startup == Startup::Join { "existing" } else { "new" }),
         format!("--max-txn-ops={BATCH_DOCUMENTS}"),
         format!("--quota-backend-bytes={QUOTA_BYTES}"),
     ]);
@@ -65,7 +65,10 @@ pub(crate) async fn is_leader(connection: &mut Connection) -> io::Result<bool> {
 /// The revision that the member has applied, once it has a leader.
 pub(crate) async fn revision(connection: &mut Connection) -> io::Result<Option<String>> {
     let status = status(connection).await?;
-    Ok(status["leader"].as_str().and(status["header"]["revision"].as_str()).map(str::to_owned))
+    if !status["leader"].is_string() {
+        return Ok(None);
+    }
+    Ok(status["header"]["revision"].as_str().map(str::to_owned))
 }
 
 pub(crate) async fn put(connection: &mut Connection, key: &str, value: &str) -> io::Result<()> {
@@ -102,13 +105,9 @@ pub(crate) async fn import(system: System, member: &Member, collection: Collecti
         for batch in batches(documents).skip(first).step_by(2) {
             if let Client::EtcdGrpc { channel, .. } = &mut client {
                 channel.put_all(collection, batch).await?;
-                continue;
+            } else {
+                put_all(client.http()?, collection, batch).await?;
             }
-            let documents = batch.map(|number| collection.document(number));
-            let puts =
-                documents.map(|document| format!(r#"{{"requestPut":{}}}"#, pair(&document.name(), &document.json())));
-            let request = format!(r#"{{"success":[{}]}}"#, puts.collect::<Vec<_>>().join(","));
-            client.http()?.ask("POST", "/v3/kv/txn", &request).await?.expect_status(200)?;
         }
         io::Result::Ok(())
     };
@@ -125,12 +124,14 @@ pub(crate) async fn ranges(
 ) -> io::Result<()> {
     for batch in batches(documents) {
         let request = format!(r#"{{{},"serializable":true}}"#, span(collection, batch));
-        out.write_all(connection.ask("POST", "/v3/kv/range", &request).await?.expect_status(200)?.trim_ascii_end())?;
+        let response = connection.ask("POST", "/v3/kv/range", &request).await?.expect_status(200)?;
+        out.write_all(response.trim_ascii_end())?;
         out.write_all(b"\n")?;
     }
     Ok(())
 }
 
+/// Checks one line that [`ranges`] has written.
 pub(crate) fn check_range_line(line: &str, tally: &mut Tally) -> io::Result<()> {
     for pair in serde_json::from_str::<RangeResponse>(line)?.kvs {
         let key = String::from_utf8(decode(&pair.key)?).map_err(io::Error::other)?;
@@ -145,6 +146,14 @@ pub(crate) fn key(document: Document) -> String {
     BASE64.encode(document.name().as_bytes())
 }
 
+/// Writes the documents with these `numbers` in one transaction.
+async fn put_all(connection: &mut Connection, collection: Collection, numbers: Range<u64>) -> io::Result<()> {
+    let documents = numbers.map(|number| collection.document(number));
+    let puts = documents.map(|document| format!(r#"{{"requestPut":{}}}"#, pair(&document.name(), &document.json())));
+    let request = format!(r#"{{"success":[{}]}}"#, puts.collect::<Vec<_>>().join(","));
+    connection.ask("POST", "/v3/kv/txn", &request).await?.expect_status(200).map(drop)
+}
+
 async fn status(connection: &mut Connection) -> io::Result<Value> {
     connection.json("POST", "/v3/maintenance/status", "{}").await
 }
@@ -153,11 +162,14 @@ fn pair(key: &str, value: &str) -> String {
     format!(r#"{{"key":"{}","value":"{}"}}"#, BASE64.encode(key.as_bytes()), BASE64.encode(value.as_bytes()))
 }
 
+/// The JSON fields that select the documents with these `numbers`.
 fn span(collection: Collection, numbers: Range<u64>) -> String {
-    let [first, end] = [numbers.start, numbers.end].map(|number| key(collection.document(number)));
+    let first = key(collection.document(numbers.start));
+    let end = key(collection.document(numbers.end));
     format!(r#""key":"{first}","range_end":"{end}""#)
 }
 
+/// Divides `0..documents` into ranges of up to [`BATCH_DOCUMENTS`].
 pub(crate) fn batches(documents: u64) -> impl Iterator<Item = Range<u64>> {
     let firsts = (0..documents.div_ceil(BATCH_DOCUMENTS)).map(|batch| batch * BATCH_DOCUMENTS);
     firsts.map(move |first| first..documents.min(first + BATCH_DOCUMENTS))

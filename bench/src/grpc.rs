@@ -17,8 +17,9 @@ use crate::http::{BUFFER_BYTES_MAX, TIMEOUT};
 
 /// Large enough that flow control never delays a response.
 const WINDOW_BYTES: u32 = 16 << 20;
-/// A flag for compression, and the length.
+/// The prefix of each message holds a flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;
+const UNCOMPRESSED: u8 = 0;
 const VARINT_BYTES_MAX: usize = 10;
 /// The status of a member that is starting, or has no leader.
 const UNAVAILABLE: &str = "14";
@@ -48,6 +49,7 @@ impl Channel {
     pub(crate) async fn open(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
+
         let mut builder = h2::client::Builder::new();
         builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
         let (sender, connection) = builder.handshake(stream).await.map_err(broken)?;
@@ -62,7 +64,8 @@ impl Channel {
 
     pub(crate) async fn get(&mut self, key: &str) -> io::Result<Vec<u8>> {
         let response = self.call("Range", &range_request(key, "")).await?;
-        only(only(&response, RANGE_PAIRS)?, PAIR_VALUE).map(<[u8]>::to_vec)
+        let pair = single_field(&response, RANGE_PAIRS)?;
+        Ok(single_field(pair, PAIR_VALUE)?.to_vec())
     }
 
     /// Writes the documents with these `numbers` in one transaction.
@@ -88,7 +91,8 @@ impl Channel {
         out: &mut impl Write,
     ) -> io::Result<()> {
         for batch in batches(documents) {
-            let [first, end] = [batch.start, batch.end].map(|number| collection.document(number).name());
+            let first = collection.document(batch.start).name();
+            let end = collection.document(batch.end).name();
             let response = self.call("Range", &range_request(&first, &end)).await?;
             out.write_all(&response.len().to_ne_bytes())?;
             out.write_all(&response)?;
@@ -96,32 +100,39 @@ impl Channel {
         Ok(())
     }
 
+    /// Sends one message to `method`, and returns the message of the response.
     async fn call(&mut self, method: &str, message: &[u8]) -> io::Result<Bytes> {
         let request = Request::post(format!("http://{}/etcdserverpb.KV/{method}", self.address));
         let request = request.header("content-type", "application/grpc").header("te", "trailers");
         let request = request.body(()).map_err(io::Error::other)?;
-        let body = [&[0][..], &u32::try_from(message.len()).map_err(io::Error::other)?.to_be_bytes(), message].concat();
-        let exchange = async {
-            std::future::poll_fn(|context| self.sender.poll_ready(context)).await.map_err(broken)?;
-            let (response, mut stream) = self.sender.send_request(request, false).map_err(broken)?;
-            stream.send_data(body.into(), true).map_err(broken)?;
-            let (head, mut stream) = response.await.map_err(broken)?.into_parts();
-            let mut body = Vec::new();
-            while let Some(chunk) = stream.data().await.transpose().map_err(broken)? {
-                stream.flow_control().release_capacity(chunk.len()).map_err(broken)?;
-                body.extend_from_slice(&chunk);
-                if body.len() > BUFFER_BYTES_MAX {
-                    return Err(io::Error::other("oversized gRPC response"));
-                }
+
+        let length = u32::try_from(message.len()).map_err(io::Error::other)?;
+        let body = [&[UNCOMPRESSED][..], &length.to_be_bytes(), message].concat();
+        tokio::time::timeout(TIMEOUT, self.exchange(request, body)).await?
+    }
+
+    async fn exchange(&mut self, request: Request<()>, body: Vec<u8>) -> io::Result<Bytes> {
+        std::future::poll_fn(|context| self.sender.poll_ready(context)).await.map_err(broken)?;
+        let (response, mut outgoing) = self.sender.send_request(request, false).map_err(broken)?;
+        outgoing.send_data(body.into(), true).map_err(broken)?;
+
+        let (head, mut incoming) = response.await.map_err(broken)?.into_parts();
+        let mut received = Vec::new();
+        while let Some(chunk) = incoming.data().await.transpose().map_err(broken)? {
+            incoming.flow_control().release_capacity(chunk.len()).map_err(broken)?;
+            received.extend_from_slice(&chunk);
+            if received.len() > BUFFER_BYTES_MAX {
+                return Err(io::Error::other("oversized gRPC response"));
             }
-            // A call that fails at once has its status in the head.
-            check_status(&stream.trailers().await.map_err(broken)?.unwrap_or(head.headers))?;
-            if body.len() < PREFIX_BYTES {
-                return Err(invalid());
-            }
-            Ok(Bytes::from(body).slice(PREFIX_BYTES..))
-        };
-        tokio::time::timeout(TIMEOUT, exchange).await?
+        }
+
+        // A call that fails at once has its status in the head.
+        let trailers = incoming.trailers().await.map_err(broken)?;
+        check_status(&trailers.unwrap_or(head.headers))?;
+        if received.len() < PREFIX_BYTES {
+            return Err(invalid());
+        }
+        Ok(Bytes::from(received).slice(PREFIX_BYTES..))
     }
 }
 
@@ -132,10 +143,11 @@ pub(crate) fn check_ranges(mut input: impl BufRead, tally: &mut Tally) -> io::Re
         input.read_exact(&mut length)?;
         let mut response = vec![0; usize::from_ne_bytes(length)];
         input.read_exact(&mut response)?;
+
         for pair in fields(&response, RANGE_PAIRS)? {
-            let name = String::from_utf8_lossy(only(pair, KEY)?);
+            let name = String::from_utf8_lossy(single_field(pair, KEY)?);
             let (_collection, key) = name.split_once('/').unwrap_or_default();
-            tally.add(key, &serde_json::from_slice(only(pair, PAIR_VALUE)?)?)?;
+            tally.add(key, &serde_json::from_slice(single_field(pair, PAIR_VALUE)?)?)?;
         }
     }
     Ok(())
@@ -158,9 +170,11 @@ fn range_request(key: &str, end: &str) -> Vec<u8> {
     request
 }
 
-/// `number` is below 16, so the tag is one byte.
+/// Appends a length-delimited field. `number` must be below 16, so that the tag is one byte.
 fn push_field(message: &mut Vec<u8>, number: u8, content: &[u8]) {
     message.push(number << 3 | LENGTH_DELIMITED);
+
+    // The length is a varint: seven bits to a byte, lowest first. The high bit says that another byte follows.
     let mut length = content.len();
     while length >= 0x80 {
         message.push(length.to_le_bytes()[0] | 0x80);
@@ -174,13 +188,20 @@ fn push_field(message: &mut Vec<u8>, number: u8, content: &[u8]) {
 fn fields(mut message: &[u8], number: u8) -> io::Result<Vec<&[u8]>> {
     let mut found = Vec::new();
     while !message.is_empty() {
-        let (tag, value) = (take_varint(&mut message)?, take_varint(&mut message)?);
-        match tag.to_le_bytes()[0] & 7 {
+        let tag = take_varint(&mut message)?;
+        let wire_type = tag.to_le_bytes()[0] & 7;
+        let field_number = tag >> 3;
+
+        // In both wire types a varint follows: the value itself, or the length of the content.
+        let value = take_varint(&mut message)?;
+        match wire_type {
             VARINT => {}
             LENGTH_DELIMITED => {
                 let content = usize::try_from(value).ok().and_then(|length| message.split_off(..length));
                 let content = content.ok_or_else(invalid)?;
-                found.extend((tag >> 3 == u64::from(number)).then_some(content));
+                if field_number == u64::from(number) {
+                    found.push(content);
+                }
             }
             _ => return Err(invalid()),
         }
@@ -188,7 +209,8 @@ fn fields(mut message: &[u8], number: u8) -> io::Result<Vec<&[u8]>> {
     Ok(found)
 }
 
-fn only(message: &[u8], number: u8) -> io::Result<&[u8]> {
+/// The content of the field with this `number`, which must occur exactly once.
+fn single_field(message: &[u8], number: u8) -> io::Result<&[u8]> {
     match fields(message, number)?.as_slice() {
         [content] => Ok(content),
         found => Err(io::Error::other(format!("a gRPC response has {} values in place of one", found.len()))),
@@ -233,9 +255,9 @@ mod tests {
     #[test]
     fn a_field_is_found_among_others_but_not_in_a_truncated_message() {
         let pair = b"\x0a\x01k\x10\xac\x02\x2a\x02{}";
-        assert_eq!(only(pair, PAIR_VALUE).unwrap(), b"{}");
+        assert_eq!(single_field(pair, PAIR_VALUE).unwrap(), b"{}");
         for length in 0..pair.len() {
-            assert!(only(&pair[..length], PAIR_VALUE).is_err(), "{length}");
+            assert!(single_field(&pair[..length], PAIR_VALUE).is_err(), "{length}");
         }
     }
 

@@ -17,6 +17,7 @@ const READ_BYTES: usize = 64 << 10;
 /// How much of an unexpected response an error quotes.
 const QUOTED_BYTES_MAX: usize = 500;
 
+/// A connection that carries one request at a time, and reuses its buffers.
 #[derive(Debug)]
 pub struct Connection {
     stream: TcpStream,
@@ -30,6 +31,7 @@ pub struct Connection {
     body: Vec<u8>,
 }
 
+/// A response whose body lies in the buffers of its connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Response<'a> {
     status: u16,
@@ -40,7 +42,15 @@ pub struct Response<'a> {
 #[derive(Debug)]
 pub(crate) struct Stream(Connection);
 
+/// What the client needs from the head of a response.
+struct Head {
+    status: u16,
+    /// The length of the body, or `None` if it comes in chunks.
+    length: Option<usize>,
+}
+
 impl Connection {
+    /// Connects to `address`. Every request will carry `token` as a bearer token.
     pub async fn open(address: SocketAddr, token: Option<&str>) -> io::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -49,11 +59,12 @@ impl Connection {
         Ok(Self { stream, headers, request: Vec::new(), input: Vec::new(), at: 0, body: Vec::new() })
     }
 
+    /// Sends a request, and reads the whole response.
     pub async fn ask(&mut self, method: &str, path: &str, body: &str) -> io::Result<Response<'_>> {
         self.ask_with(method, path, "", body).await
     }
 
-    /// Each of the additional `headers` ends with CRLF.
+    /// Like [`ask`](Self::ask), with additional `headers`, each of which ends with CRLF.
     pub(crate) async fn ask_with(
         &mut self,
         method: &str,
@@ -61,7 +72,7 @@ impl Connection {
         headers: &str,
         body: &str,
     ) -> io::Result<Response<'_>> {
-        let (status, length) = self.send(method, path, headers, body).await?;
+        let Head { status, length } = self.send(method, path, headers, body).await?;
         if let Some(length) = length {
             let range = self.take(length).await?;
             return Ok(Response { status, body: &self.input[range] });
@@ -76,16 +87,17 @@ impl Connection {
         Ok(serde_json::from_slice(self.ask(method, path, body).await?.expect_status(200)?)?)
     }
 
+    /// Sends a request whose response must be 200 with a chunked body.
     pub(crate) async fn stream(mut self, method: &str, path: &str, body: &str) -> io::Result<Stream> {
         self.body.clear();
         match self.send(method, path, "", body).await? {
-            (200, None) => Ok(Stream(self)),
-            (status, _) => Err(io::Error::other(format!("{path} returned {status}, and no stream"))),
+            Head { status: 200, length: None } => Ok(Stream(self)),
+            Head { status, .. } => Err(io::Error::other(format!("{path} returned {status}, and no stream"))),
         }
     }
 
-    /// Returns the status, and the length of the body unless it comes in chunks.
-    async fn send(&mut self, method: &str, path: &str, headers: &str, body: &str) -> io::Result<(u16, Option<usize>)> {
+    /// Sends a request, and reads the head of its response.
+    async fn send(&mut self, method: &str, path: &str, headers: &str, body: &str) -> io::Result<Head> {
         self.request.clear();
         write!(
             self.request,
@@ -94,6 +106,7 @@ impl Connection {
             body.len()
         )?;
         tokio::time::timeout(TIMEOUT, self.stream.write_all(&self.request)).await??;
+
         let head = self.take_through(b"\r\n\r\n").await?;
         let head = String::from_utf8_lossy(&self.input[head]);
         parse_head(&head).ok_or_else(|| io::Error::other(format!("invalid HTTP response: {head}")))
@@ -105,16 +118,20 @@ impl Connection {
         let length = usize::from_str_radix(String::from_utf8_lossy(&self.input[line]).trim_end(), 16);
         let length = length.ok().filter(|length| *length <= BUFFER_BYTES_MAX.saturating_sub(self.body.len()));
         let length = length.ok_or_else(|| io::Error::other("invalid or oversized HTTP chunk"))?;
+
         if length == 0 {
-            // Trailers, then an empty line.
+            // The last chunk is followed by trailers and an empty line.
             while self.take_through(b"\r\n").await?.len() > 2 {}
             return Ok(false);
         }
+
+        // A CRLF follows the data.
         let chunk = self.take(length + 2).await?;
         self.body.extend_from_slice(&self.input[chunk][..length]);
         Ok(true)
     }
 
+    /// Consumes the input up to the end of the next `delimiter`.
     async fn take_through(&mut self, delimiter: &[u8]) -> io::Result<Range<usize>> {
         loop {
             match memmem::find(&self.input[self.at..], delimiter) {
@@ -133,11 +150,13 @@ impl Connection {
         Ok(self.at - length..self.at)
     }
 
+    /// Discards the consumed input, and waits for more.
     async fn read(&mut self) -> io::Result<()> {
         self.input.drain(..std::mem::take(&mut self.at));
         if self.input.len() > BUFFER_BYTES_MAX {
             return Err(io::Error::other("oversized HTTP response"));
         }
+
         self.input.reserve(READ_BYTES);
         match tokio::time::timeout(TIMEOUT, self.stream.read_buf(&mut self.input)).await?? {
             0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection")),
@@ -161,15 +180,21 @@ impl<'a> Response<'a> {
 impl Stream {
     /// Copies the body to `sink` up to the end of the next `marker`.
     pub(crate) async fn copy_through(&mut self, marker: &str, sink: &mut impl Write) -> io::Result<()> {
-        let (connection, finder) = (&mut self.0, memmem::Finder::new(marker));
+        let connection = &mut self.0;
+        let finder = memmem::Finder::new(marker);
+
         // Heartbeats would keep the timeout of a single read from expiring.
         let copy = async {
             loop {
                 let found = finder.find(&connection.body);
-                // The rest may be the start of a marker.
-                let end = found.map_or(connection.body.len().saturating_sub(marker.len()), |at| at + marker.len());
+                let end = match found {
+                    Some(at) => at + marker.len(),
+                    // The last bytes stay, because they may be the start of a marker.
+                    None => connection.body.len().saturating_sub(marker.len()),
+                };
                 sink.write_all(&connection.body[..end])?;
                 connection.body.drain(..end);
+
                 if found.is_some() {
                     return Ok(());
                 }
@@ -182,14 +207,14 @@ impl Stream {
     }
 }
 
-fn parse_head(head: &str) -> Option<(u16, Option<usize>)> {
+fn parse_head(head: &str) -> Option<Head> {
     let status = head.split(' ').nth(1)?.parse().ok()?;
     for (name, value) in head.lines().filter_map(|line| line.split_once(':')) {
         if name.eq_ignore_ascii_case("content-length") {
-            return Some((status, Some(value.trim().parse().ok()?)));
+            return Some(Head { status, length: Some(value.trim().parse().ok()?) });
         }
         if name.eq_ignore_ascii_case("transfer-encoding") {
-            return Some((status, None));
+            return Some(Head { status, length: None });
         }
     }
     None

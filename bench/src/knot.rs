@@ -49,29 +49,35 @@ struct Entry {
 pub(crate) fn prepare(program: &Program, member: &Member, members: &[Member]) -> io::Result<Command> {
     let Member { name, folder, http, bind, advertised } = member;
     let peers = members.iter().filter(|peer| peer.name != *name).map(|peer| peer.advertised.to_string());
-    let (peers, data_dir) = (Value::from_iter(peers), json!(member.data_dir().to_string_lossy()));
+    let peers = Value::from_iter(peers);
+    let data_dir = json!(member.data_dir().to_string_lossy());
     let config = format!(
         "[server]\nlisten = '{http}'\nname = '{name}'\nzone = '{name}'\ndata_dir = {data_dir}\n\
          [server.spaces]\nruntime = 'none'\n\
          [server.cluster]\nkey = '{CLUSTER_KEY}'\nbind_addr = '{bind}'\nadvertise_addr = '{advertised}'\npeers = {peers}\n"
     );
     fs::write(folder.join("knot.toml"), config)?;
+
     fs::create_dir(member.data_dir())?;
     let mut token =
         File::options().write(true).create_new(true).mode(0o600).open(member.data_dir().join("admin.token"))?;
     token.write_all(TOKEN.as_bytes())?;
+
     let mut command = program.command(folder);
     command.args(["server", "--config"]).arg(folder.join("knot.toml"));
     Ok(command)
 }
 
+/// Writes `document`. Fails unless that changes it, and `replicas` other servers hold it.
 pub(crate) async fn put(connection: &mut Connection, document: Document, replicas: u64) -> io::Result<()> {
     let mut path = path(&document.name());
     if replicas > 0 {
         path += &format!("?w={replicas}&timeout={REPLICAS_TIMEOUT_MS}");
     }
     let response = connection.ask("PUT", &path, &document.json()).await?;
-    let outcome: Outcome = serde_json::from_slice(response.expect_status(if document.edited { 200 } else { 201 })?)?;
+
+    let status = if document.edited { 200 } else { 201 };
+    let outcome: Outcome = serde_json::from_slice(response.expect_status(status)?)?;
     if !outcome.changed || outcome.held_by < replicas {
         return Err(io::Error::other(format!("PUT {path} returned {outcome:?}")));
     }
@@ -97,6 +103,7 @@ pub(crate) async fn update(
             ("PATCH", "content-type: application/vnd.knot.increment+json\r\n", body.as_str())
         }
     };
+
     let response = connection.ask_with(method, &path(name), header, body).await?;
     match serde_json::from_slice(response.expect_status(200)?)? {
         Outcome { changed: true, .. } => Ok(()),
@@ -120,7 +127,7 @@ pub(crate) async fn root(connection: &mut Connection, size: usize) -> io::Result
     let global = status["scopes"].as_array().into_iter().flatten().find(|scope| scope["scope"] == "global");
     let root = global.and_then(|scope| scope["root"].as_str());
     let root = root.ok_or_else(|| io::Error::other(format!("the status has no global root: {status}")))?;
-    Ok((status["members"]["alive"] == size).then(|| root.to_owned()))
+    if status["members"]["alive"] == size { Ok(Some(root.to_owned())) } else { Ok(None) }
 }
 
 pub(crate) async fn watch(connection: Connection, next: Document) -> io::Result<Stream> {
@@ -132,9 +139,11 @@ pub(crate) async fn watch(connection: Connection, next: Document) -> io::Result<
 
 /// Writes the file that [`import`] reads.
 pub(crate) fn write_input(collection: Collection, documents: u64, out: &mut impl Write) -> io::Result<()> {
-    (0..documents)
-        .map(|number| collection.document(number))
-        .try_for_each(|document| writeln!(out, r#"{{"key":"{}","value":{}}}"#, document.key(), document.json()))
+    for number in 0..documents {
+        let document = collection.document(number);
+        writeln!(out, r#"{{"key":"{}","value":{}}}"#, document.key(), document.json())?;
+    }
+    Ok(())
 }
 
 /// Runs `knot doc import`.
@@ -162,6 +171,7 @@ pub(crate) async fn list(connection: &mut Connection, collection: Collection, ou
         let page = connection.ask("GET", &path, "").await?.expect_status(200)?;
         out.write_all(page.trim_ascii_end())?;
         out.write_all(b"\n")?;
+
         match next_key(page)?.map(|key| format!("&after={key}")) {
             None => return Ok(()),
             Some(next) if next > after => after = next,
@@ -175,7 +185,11 @@ pub(crate) fn check_list_line(line: &str, tally: &mut Tally) -> io::Result<()> {
     struct ListPage {
         data: Vec<Entry>,
     }
-    serde_json::from_str::<ListPage>(line)?.data.iter().try_for_each(|entry| tally.add(&entry.key, &entry.value))
+
+    for entry in serde_json::from_str::<ListPage>(line)?.data {
+        tally.add(&entry.key, &entry.value)?;
+    }
+    Ok(())
 }
 
 /// Writes the events of the feed's snapshot.

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::io::{self, BufWriter, Write as _};
 use std::time::{Duration, Instant};
 
-use knot_measure::{millis, number, percentile};
+use knot_measure::number;
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
 
@@ -12,18 +12,19 @@ use crate::cluster::{Cluster, in_turn};
 use crate::documents::{Collection, SMALL_DOCUMENTS};
 use crate::load::{self, CONNECTIONS, Costs, Work};
 use crate::options::Options;
-use crate::report::{Table, Unit, float};
+use crate::report::{Table, Unit, float, percentile_ms};
 use crate::scan::Scan;
-use crate::system::System;
+use crate::system::{Client, System};
 use crate::{disk, etcd, knot};
 
 /// The indexes of the two servers.
 const IMPORTER: usize = 0;
 const RECEIVER: usize = 1;
 const HOT_DOCUMENTS: u64 = 100;
-/// Between single writes during the import.
+/// The pause between single writes during the import.
 const WRITE_PAUSE: Duration = Duration::from_millis(5);
-/// In one repetition. A server may notice a closed feed only at its next heartbeat, and it limits the open ones.
+/// The most snapshots in one repetition. A server may notice a closed feed only at its next heartbeat, and it limits
+/// the open ones.
 const SNAPSHOTS_MAX: usize = 10;
 const SMALL_ALONE: &str = "Feed snapshot of 100 documents, otherwise empty server";
 const SMALL_BESIDE: &str = "Feed snapshot of 100 documents, beside the large collection";
@@ -54,9 +55,10 @@ const STEPS: [(Step, &str); 8] = [
 ];
 
 /// The large store of one system.
-struct Subject {
+struct LargeStore {
     cluster: Cluster,
-    /// Indexes are not reused, so that a later load does not read or edit the same documents again.
+    /// The counts of reads and edits so far. A later load continues there, so that it does not repeat the same
+    /// requests.
     reads: u64,
     edits: u64,
     edit_costs: Costs,
@@ -72,14 +74,7 @@ struct Session<'a> {
 
 pub(crate) async fn run(options: &Options) -> io::Result<Table> {
     let table = Table::new(format!("{} documents", number(float(options.documents))), options.verbose);
-    let input = tempfile::Builder::new().prefix("knot-bench-").suffix(".jsonl").tempfile_in(&options.dir)?;
-    {
-        let mut out = BufWriter::new(input.as_file());
-        knot::write_input(Collection::Large, options.documents, &mut out)?;
-        out.flush()?;
-    }
-    // Otherwise the kernel would write it back during the import.
-    input.as_file().sync_all()?;
+    let input = write_input_file(options)?;
     let mut session = Session { options, table, input };
     for round in 0..options.large_repetitions {
         session.run_round(round).await?;
@@ -87,49 +82,69 @@ pub(crate) async fn run(options: &Options) -> io::Result<Table> {
     Ok(session.table)
 }
 
+fn write_input_file(options: &Options) -> io::Result<NamedTempFile> {
+    let input = tempfile::Builder::new().prefix("knot-bench-").suffix(".jsonl").tempfile_in(&options.dir)?;
+    {
+        let mut out = BufWriter::new(input.as_file());
+        knot::write_input(Collection::Large, options.documents, &mut out)?;
+        out.flush()?;
+    }
+
+    // Otherwise the kernel would write the file back during the import.
+    input.as_file().sync_all()?;
+    Ok(input)
+}
+
 impl Session<'_> {
     async fn run_round(&mut self, round: u64) -> io::Result<()> {
-        let mut subjects = Vec::new();
+        let mut stores = Vec::new();
         for program in self.options.programs.iter().filter(|program| program.system != System::Redis) {
             let cluster = Cluster::start(program, &self.options.dir, 1, Duration::ZERO).await?;
-            subjects.push(Subject { cluster, reads: 0, edits: 0, edit_costs: Costs::default() });
+            stores.push(LargeStore { cluster, reads: 0, edits: 0, edit_costs: Costs::default() });
         }
+
         for (step, description) in STEPS {
             self.table.progress(description);
             let is_short = matches!(step, Step::Get | Step::SmallSnapshot | Step::Edit);
-            for repetition in 0..if is_short { self.options.repetitions } else { 1 } {
-                for subject in in_turn(&mut subjects, round + repetition) {
-                    self.run_step(step, subject).await.map_err(subject.cluster.blame())?;
+            let repetitions = if is_short { self.options.repetitions } else { 1 };
+            for repetition in 0..repetitions {
+                for store in in_turn(&mut stores, round + repetition) {
+                    self.run_step(step, store).await.map_err(store.cluster.error_context())?;
                 }
             }
         }
-        for subject in &subjects {
-            subject.edit_costs.record(&mut self.table, subject.cluster.system(), "edit");
+
+        for store in &stores {
+            store.edit_costs.record(&mut self.table, store.cluster.system(), "edit");
         }
         Ok(())
     }
 
-    async fn run_step(&mut self, step: Step, subject: &mut Subject) -> io::Result<()> {
-        let cluster = &mut subject.cluster;
+    async fn run_step(&mut self, step: Step, store: &mut LargeStore) -> io::Result<()> {
+        let cluster = &mut store.cluster;
         match step {
             Step::Import => self.import(cluster).await?,
             Step::ScanImporter => self.scan(cluster, IMPORTER, "importing").await?,
-            Step::Get => self.get(subject).await?,
+            Step::Get => self.get(store).await?,
             Step::SmallSnapshot => self.small_snapshots(cluster).await?,
             Step::Restart => self.restart(cluster).await?,
             Step::CatchUp => self.catch_up(cluster).await?,
             Step::ScanReceiver => self.scan(cluster, RECEIVER, "receiving").await?,
-            Step::Edit => self.edit(subject).await?,
+            Step::Edit => self.edit(store).await?,
         }
-        subject.cluster.rest().await
+        store.cluster.wait_until_idle().await
     }
 
+    /// Imports the large collection, and measures how long the single writes of another client take meanwhile.
     async fn import(&mut self, cluster: &mut Cluster) -> io::Result<()> {
-        let (system, documents) = (cluster.system(), self.options.documents);
+        let system = cluster.system();
+        let documents = self.options.documents;
         create_small(cluster).await?;
         let member = &cluster.servers[IMPORTER].member;
         let mut client = cluster.connect(IMPORTER).await?;
-        let (start, finished) = (Instant::now(), Cell::new(false));
+
+        let start = Instant::now();
+        let finished = Cell::new(false);
         let import = async {
             if system.is_etcd() {
                 etcd::import(system, member, Collection::Large, documents).await?;
@@ -139,28 +154,16 @@ impl Session<'_> {
             finished.set(true);
             io::Result::Ok(start.elapsed())
         };
-        let single_writes = async {
-            let mut latencies = Vec::new();
-            while !finished.get() {
-                let sent = Instant::now();
-                client.put(Collection::Writes.document(latencies.len() as u64), 0).await?;
-                latencies.push(sent.elapsed());
-                tokio::time::sleep(WRITE_PAUSE).await;
-            }
-            Ok(latencies)
-        };
+        let single_writes = write_until(&mut client, &finished);
         let (took, mut latencies) = tokio::try_join!(import, single_writes)?;
         cluster.written = latencies.len() as u64;
+
         self.table.record(system, "Import", float(documents) / took.as_secs_f64(), Unit::PerSecond);
         for (name, percent) in [("Single writes meanwhile: p99", 99), ("Single writes meanwhile: maximum", 100)] {
-            self.table.record(
-                system,
-                name,
-                millis(percentile(&mut latencies, percent).unwrap_or_default()),
-                Unit::Millis,
-            );
+            self.table.record(system, name, percentile_ms(&mut latencies, percent), Unit::Millis);
         }
-        cluster.rest().await?;
+
+        cluster.wait_until_idle().await?;
         let on_disk = float(disk::allocated_bytes(&member.data_dir())?);
         let json = float(self.input.as_file().metadata()?.len());
         self.table.record(system, "Disk, as a multiple of the JSON", on_disk / json, Unit::Times);
@@ -172,78 +175,84 @@ impl Session<'_> {
         let documents = self.options.documents;
         let rate = async |scan: Scan| {
             let took = scan.run(cluster, server, Collection::Large, documents).await?;
-            cluster.rest().await?;
+            cluster.wait_until_idle().await?;
             io::Result::Ok(float(documents) / took.as_secs_f64())
         };
-        let rates = match ranges(cluster.system()) {
+
+        // etcd has only one scan, whose rate goes into all three rows.
+        let rates = match etcd_scan(cluster.system()) {
             None => [rate(Scan::Export).await?, rate(Scan::List).await?, rate(Scan::Feed).await?],
             Some(ranges) => [rate(ranges).await?; 3],
         };
+
         for (name, rate) in ["Export", "List with values", "Feed snapshot"].into_iter().zip(rates) {
             self.table.record(cluster.system(), &format!("{name}, {role} server"), rate, Unit::PerSecond);
         }
         Ok(())
     }
 
-    async fn get(&mut self, subject: &mut Subject) -> io::Result<()> {
-        let (cluster, system, time) = (&subject.cluster, subject.cluster.system(), self.options.time);
-        let mut client = cluster.connect(IMPORTER).await?;
+    async fn get(&mut self, store: &mut LargeStore) -> io::Result<()> {
+        // Reading the hot documents once brings them into the server's caches.
+        let mut client = store.cluster.connect(IMPORTER).await?;
         for number in 0..HOT_DOCUMENTS {
             client.get(Collection::Large.document(number)).await?;
         }
-        let mut micros = Vec::new();
-        for (name, among) in
-            [("GET of 100 hot documents", HOT_DOCUMENTS), ("GET of random documents", self.options.documents)]
-        {
-            let before = cluster.usage()?;
-            let run =
-                load::run(cluster, IMPORTER, Work::Read { among }, CONNECTIONS, subject.reads..u64::MAX, time).await?;
-            let each = float(cluster.usage_since(&before)?[IMPORTER].cpu_ms) * 1e3 / float(run.count());
-            subject.reads += run.count();
-            self.table.record(system, name, run.per_second(), Unit::PerSecond);
-            self.table.record(system, &format!("{name}: processor time"), each, Unit::Micros);
-            micros.push(each);
-        }
-        self.table.record(
-            system,
-            "Processor time of a random GET, as a multiple of a hot one",
-            micros[1] / micros[0],
-            Unit::Times,
-        );
+
+        let hot_micros = self.measure_reads(store, "GET of 100 hot documents", HOT_DOCUMENTS).await?;
+        let random_micros = self.measure_reads(store, "GET of random documents", self.options.documents).await?;
+        let name = "Processor time of a random GET, as a multiple of a hot one";
+        self.table.record(store.cluster.system(), name, random_micros / hot_micros, Unit::Times);
         Ok(())
     }
 
+    /// Records a load of reads among the first `among` documents. Returns the processor time of one read, in µs.
+    async fn measure_reads(&mut self, store: &mut LargeStore, name: &str, among: u64) -> io::Result<f64> {
+        let cluster = &store.cluster;
+        let indexes = store.reads..u64::MAX;
+        let before = cluster.usage()?;
+        let run = load::run(cluster, IMPORTER, Work::Read { among }, CONNECTIONS, indexes, self.options.time).await?;
+        let cpu_ms = cluster.usage_since(&before)?[IMPORTER].cpu_ms;
+        store.reads += run.count();
+
+        let micros = float(cpu_ms) * 1e3 / float(run.count());
+        self.table.record(cluster.system(), name, run.per_second(), Unit::PerSecond);
+        self.table.record(cluster.system(), &format!("{name}: processor time"), micros, Unit::Micros);
+        Ok(micros)
+    }
+
+    /// Measures snapshots of the small collection on an otherwise empty server, and beside the large collection.
+    ///
     /// The empty server is a separate one, so that no closed feed lingers during the import.
     async fn small_snapshots(&mut self, cluster: &Cluster) -> io::Result<()> {
         let empty = Cluster::start(&cluster.program, &self.options.dir, 1, Duration::ZERO).await?;
         create_small(&empty).await?;
-        empty.rest().await?;
-        let scan = ranges(cluster.system()).unwrap_or(Scan::Feed);
+        empty.wait_until_idle().await?;
+
+        let scan = etcd_scan(cluster.system()).unwrap_or(Scan::Feed);
         for (name, cluster) in [(SMALL_ALONE, &empty), (SMALL_BESIDE, cluster)] {
-            let (start, mut samples) = (Instant::now(), Vec::new());
+            let start = Instant::now();
+            let mut samples = Vec::new();
             while samples.is_empty() || (samples.len() < SNAPSHOTS_MAX && start.elapsed() < self.options.time) {
                 samples.push(scan.run(cluster, IMPORTER, Collection::Small, SMALL_DOCUMENTS).await?);
             }
-            self.table.record(
-                cluster.system(),
-                name,
-                millis(percentile(&mut samples, 50).unwrap_or_default()),
-                Unit::Millis,
-            );
+            self.table.record(cluster.system(), name, percentile_ms(&mut samples, 50), Unit::Millis);
         }
         Ok(())
     }
 
     async fn restart(&mut self, cluster: &mut Cluster) -> io::Result<()> {
-        let (system, last) = (cluster.system(), Collection::Large.document(self.options.documents - 1));
+        let system = cluster.system();
+        let last = Collection::Large.document(self.options.documents - 1);
+
         let took = cluster.restart(IMPORTER, Signal::TERM, last).await?;
         self.table.record(system, "Start after a stop", took.as_secs_f64(), Unit::Seconds);
-        cluster.rest().await?;
+        cluster.wait_until_idle().await?;
+
         // The kill follows a burst at once, so that the server has something to recover.
         load::create(cluster, 0, CONNECTIONS, self.options.time / 10).await?;
         let took = cluster.restart(IMPORTER, Signal::KILL, last).await?;
         self.table.record(system, "Start after a kill", took.as_secs_f64(), Unit::Seconds);
-        cluster.rest().await?;
+        cluster.wait_until_idle().await?;
         self.record_memory(cluster, IMPORTER, "Memory after a restart")?;
         self.check(cluster).await
     }
@@ -251,7 +260,7 @@ impl Session<'_> {
     async fn catch_up(&mut self, cluster: &mut Cluster) -> io::Result<()> {
         let took = cluster.grow().await?;
         let caught_up = Instant::now();
-        cluster.rest().await?;
+        cluster.wait_until_idle().await?;
         let system = cluster.system();
         self.table.record(system, "Catch-up of an empty server", took.as_secs_f64(), Unit::Seconds);
         let until_idle = took + caught_up.elapsed();
@@ -260,18 +269,23 @@ impl Session<'_> {
         self.check(cluster).await
     }
 
-    async fn edit(&mut self, subject: &mut Subject) -> io::Result<()> {
+    async fn edit(&mut self, store: &mut LargeStore) -> io::Result<()> {
         let Options { documents, repetitions, time, .. } = *self.options;
-        let (cluster, work, first) = (&mut subject.cluster, Work::Edit { among: documents }, subject.edits);
-        let (writer, before) = (cluster.writer().await?, cluster.usage()?);
-        let mut run =
-            load::run(cluster, writer, work, CONNECTIONS, first..first + documents / repetitions, time).await?;
-        subject.edits += run.count();
+        let cluster = &mut store.cluster;
+        let work = Work::Edit { among: documents };
+        // Each repetition gets at most its share of the documents, so that none is edited twice.
+        let indexes = store.edits..store.edits + documents / repetitions;
+
+        let writer = cluster.writer().await?;
+        let before = cluster.usage()?;
+        let mut run = load::run(cluster, writer, work, CONNECTIONS, indexes, time).await?;
+        store.edits += run.count();
         cluster.agree().await?;
-        cluster.rest().await?;
-        subject.edit_costs.add(run.count(), writer, &cluster.usage_since(&before)?);
+        cluster.wait_until_idle().await?;
+
+        store.edit_costs.add(run.count(), writer, &cluster.usage_since(&before)?);
         run.record(&mut self.table, cluster.system(), &format!("Edits of random documents, {CONNECTIONS} connections"));
-        cluster.check_samples(run.count(), |index| work.document(subject.edits - 1 - index)).await
+        cluster.check_samples(run.count(), |index| work.document(store.edits - 1 - index)).await
     }
 
     fn record_memory(&mut self, cluster: &Cluster, server: usize, name: &str) -> io::Result<()> {
@@ -287,9 +301,25 @@ impl Session<'_> {
     }
 }
 
-/// The only scan that etcd has.
-fn ranges(system: System) -> Option<Scan> {
-    system.is_etcd().then_some(if system == System::EtcdGrpc { Scan::GrpcRanges } else { Scan::Ranges })
+/// The only scan that etcd has, or `None` for another system.
+fn etcd_scan(system: System) -> Option<Scan> {
+    match system {
+        System::EtcdGateway => Some(Scan::Ranges),
+        System::EtcdGrpc => Some(Scan::GrpcRanges),
+        System::Knot | System::Redis => None,
+    }
+}
+
+/// Writes single documents until `finished` is set, and returns the latency of each.
+async fn write_until(client: &mut Client, finished: &Cell<bool>) -> io::Result<Vec<Duration>> {
+    let mut latencies = Vec::new();
+    while !finished.get() {
+        let sent = Instant::now();
+        client.put(Collection::Writes.document(latencies.len() as u64), 0).await?;
+        latencies.push(sent.elapsed());
+        tokio::time::sleep(WRITE_PAUSE).await;
+    }
+    Ok(latencies)
 }
 
 async fn create_small(cluster: &Cluster) -> io::Result<()> {

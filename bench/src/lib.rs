@@ -49,6 +49,7 @@ pub async fn run(options: &Options) -> io::Result<()> {
         millis(disk::fsync_time(&options.dir)?),
         options.time.as_secs_f64(),
     )?;
+
     for section in &options.sections {
         let table = match section {
             Section::Writes => writes::run(options, &writes::NEAR).await?,

@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use knot_measure::{millis, percentile};
 use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;
 use crate::documents::{Collection, DOCUMENTS_MAX, Document, mix, scatter};
 use crate::process::Usage;
-use crate::report::{Table, Unit, float};
-use crate::system::System;
+use crate::report::{Table, Unit, float, percentile_ms};
+use crate::system::{Client, System};
 
 /// The connections of a concurrent load.
 pub(crate) const CONNECTIONS: usize = 32;
@@ -41,8 +40,19 @@ pub(crate) struct Run {
 pub(crate) struct Costs {
     writes: u64,
     writer_bytes: u64,
+    /// What one replica has written, as the mean of all replicas.
     replica_bytes: f64,
     cpu_ms: u64,
+}
+
+/// What the connections of one load share.
+struct Load {
+    work: Work,
+    /// The next index that no connection has taken.
+    next: AtomicU64,
+    end: u64,
+    start: Instant,
+    time: Duration,
 }
 
 /// Sends requests for consecutive `indexes` to one server, until they run out or `time` has passed.
@@ -58,29 +68,14 @@ pub(crate) async fn run(
     for _ in 0..connections {
         clients.push(cluster.connect(server).await?);
     }
-    let next = Arc::new(AtomicU64::new(indexes.start));
+
     let mut tasks = JoinSet::new();
     let start = Instant::now();
-    for mut client in clients {
-        let next = next.clone();
-        tasks.spawn(async move {
-            let mut latencies = Vec::new();
-            while latencies.is_empty() || start.elapsed() < time {
-                let index = next.fetch_add(1, Ordering::Relaxed);
-                if index >= indexes.end {
-                    break;
-                }
-                let (document, sent) = (work.document(index), Instant::now());
-                match work {
-                    Work::Create { replicas } => client.put(document, replicas).await?,
-                    Work::Edit { .. } => client.put(document, 0).await?,
-                    Work::Read { .. } => client.get(document).await?,
-                }
-                latencies.push(sent.elapsed());
-            }
-            io::Result::Ok(latencies)
-        });
+    let load = Arc::new(Load { work, next: AtomicU64::new(indexes.start), end: indexes.end, start, time });
+    for client in clients {
+        tasks.spawn(load.clone().run_connection(client));
     }
+
     let mut latencies = Vec::new();
     while let Some(finished) = tasks.join_next().await {
         latencies.extend(finished??);
@@ -95,10 +90,34 @@ pub(crate) async fn create(
     connections: usize,
     time: Duration,
 ) -> io::Result<Run> {
-    let (writer, indexes) = (cluster.writer().await?, cluster.written..DOCUMENTS_MAX);
+    let writer = cluster.writer().await?;
+    let indexes = cluster.written..DOCUMENTS_MAX;
     let run = run(cluster, writer, Work::Create { replicas }, connections, indexes, time).await?;
     cluster.written += run.count();
     Ok(run)
+}
+
+impl Load {
+    /// Sends the requests of one connection, and returns their latencies. It sends one even if the time is up.
+    async fn run_connection(self: Arc<Self>, mut client: Client) -> io::Result<Vec<Duration>> {
+        let mut latencies = Vec::new();
+        while latencies.is_empty() || self.start.elapsed() < self.time {
+            let index = self.next.fetch_add(1, Ordering::Relaxed);
+            if index >= self.end {
+                break;
+            }
+
+            let document = self.work.document(index);
+            let sent = Instant::now();
+            match self.work {
+                Work::Create { replicas } => client.put(document, replicas).await?,
+                Work::Edit { .. } => client.put(document, 0).await?,
+                Work::Read { .. } => client.get(document).await?,
+            }
+            latencies.push(sent.elapsed());
+        }
+        Ok(latencies)
+    }
 }
 
 impl Work {
@@ -123,12 +142,7 @@ impl Run {
     /// Records the rate and the p99.
     pub(crate) fn record(&mut self, table: &mut Table, system: System, name: &str) {
         table.record(system, name, self.per_second(), Unit::PerSecond);
-        table.record(
-            system,
-            &format!("{name}: p99"),
-            millis(percentile(&mut self.latencies, 99).unwrap_or_default()),
-            Unit::Millis,
-        );
+        table.record(system, &format!("{name}: p99"), percentile_ms(&mut self.latencies, 99), Unit::Millis);
     }
 }
 
@@ -142,7 +156,7 @@ impl Costs {
         self.cpu_ms += used.iter().map(|used| used.cpu_ms).sum::<u64>();
     }
 
-    /// `write` says what was written, such as "edit".
+    /// Records the costs of one write. `write` says what was written, such as "edit".
     pub(crate) fn record(&self, table: &mut Table, system: System, write: &str) {
         let mut record = |name: String, sum: f64, unit| table.record(system, &name, sum / float(self.writes), unit);
         record(

@@ -57,6 +57,7 @@ pub(crate) enum Section {
     Large,
 }
 
+/// What to measure, and how. [`USAGE`] describes each option.
 #[derive(Debug)]
 pub struct Options {
     /// knot, then the rivals that the sections use.
@@ -74,13 +75,69 @@ pub struct Options {
     pub(crate) verbose: bool,
 }
 
+/// The binaries that the command line names. `None` leaves a rival out.
+struct Binaries<'a> {
+    knot: &'a str,
+    etcd: Option<&'a str>,
+    redis: Option<&'a str>,
+    has_gateway: bool,
+}
+
 impl Options {
     /// If an option is repeated, the last value counts, so arguments of `just bench` override those of the recipe.
     /// Only the values of `--only` add up.
     pub fn parse(arguments: &[String]) -> Result<Self, String> {
-        let (mut knot, mut etcd, mut redis) = ("knot", Some("etcd"), Some("redis-server"));
-        let (mut has_gateway, mut filters) = (true, Vec::new());
-        let mut options = Self {
+        let mut options = Self::with_defaults();
+        let mut binaries =
+            Binaries { knot: "knot", etcd: Some("etcd"), redis: Some("redis-server"), has_gateway: true };
+        let mut filters = Vec::new();
+
+        let mut arguments = arguments.iter().map(String::as_str);
+        while let Some(argument) = arguments.next() {
+            // A value is either attached with `=`, or the next argument.
+            let (name, attached) = match argument.split_once('=') {
+                Some((name, value)) => (name, Some(value)),
+                None => (argument, None),
+            };
+            let mut value = || attached.or_else(|| arguments.next()).ok_or_else(|| format!("{name} needs a value"));
+
+            match (name, attached) {
+                ("writes", None) => options.sections.push(Section::Writes),
+                ("zones", None) => options.sections.push(Section::Zones),
+                ("updates", None) => options.sections.push(Section::Updates),
+                ("large", None) => options.sections.push(Section::Large),
+                ("--no-etcd", None) => binaries.etcd = None,
+                ("--no-gateway", None) => binaries.has_gateway = false,
+                ("--no-redis", None) => binaries.redis = None,
+                ("--verbose", None) => options.verbose = true,
+                ("--knot", _) => binaries.knot = value()?,
+                ("--etcd", _) => binaries.etcd = Some(value()?),
+                ("--redis", _) => binaries.redis = Some(value()?),
+                ("--only", _) => filters.push(value()?),
+                ("--uncached-bytes", _) => options.uncached_bytes = number(name, value()?, UNCACHED_BYTES)?,
+                ("--update-connections", _) => options.update_connections = number(name, value()?, CONNECTIONS)?,
+                ("--dir", _) => options.dir = value()?.into(),
+                ("--documents", _) => options.documents = number(name, value()?, SMALL_DOCUMENTS..=DOCUMENTS_MAX)?,
+                ("--seconds", _) => options.time = Duration::from_secs_f64(number(name, value()?, SECONDS)?),
+                ("--repetitions", _) => options.repetitions = number(name, value()?, REPETITIONS)?,
+                ("--large-repetitions", _) => options.large_repetitions = number(name, value()?, REPETITIONS)?,
+                _ => return Err(format!("unknown argument `{argument}`")),
+            }
+        }
+
+        options.cases = Case::select(&filters)?;
+        if !filters.is_empty() && !options.sections.contains(&Section::Updates) {
+            options.sections.push(Section::Updates);
+        }
+        if options.sections.is_empty() {
+            options.sections = vec![Section::Writes, Section::Zones, Section::Updates, Section::Large];
+        }
+        options.programs = binaries.programs(&options.sections);
+        Ok(options)
+    }
+
+    fn with_defaults() -> Self {
+        Self {
             programs: Vec::new(),
             sections: Vec::new(),
             cases: Vec::new(),
@@ -93,55 +150,30 @@ impl Options {
             large_repetitions: 1,
             dir: std::env::temp_dir(),
             verbose: false,
-        };
-        let mut arguments = arguments.iter().map(String::as_str);
-        while let Some(argument) = arguments.next() {
-            let (name, attached) =
-                argument.split_once('=').map_or((argument, None), |(name, value)| (name, Some(value)));
-            let mut value = || attached.or_else(|| arguments.next()).ok_or_else(|| format!("{name} needs a value"));
-            match (name, attached) {
-                ("writes", None) => options.sections.push(Section::Writes),
-                ("zones", None) => options.sections.push(Section::Zones),
-                ("updates", None) => options.sections.push(Section::Updates),
-                ("large", None) => options.sections.push(Section::Large),
-                ("--no-etcd", None) => etcd = None,
-                ("--no-gateway", None) => has_gateway = false,
-                ("--no-redis", None) => redis = None,
-                ("--verbose", None) => options.verbose = true,
-                ("--knot", _) => knot = value()?,
-                ("--etcd", _) => etcd = Some(value()?),
-                ("--redis", _) => redis = Some(value()?),
-                ("--only", _) => filters.push(value()?),
-                ("--uncached-bytes", _) => options.uncached_bytes = number(name, value()?, UNCACHED_BYTES)?,
-                ("--update-connections", _) => options.update_connections = number(name, value()?, CONNECTIONS)?,
-                ("--dir", _) => options.dir = value()?.into(),
-                ("--documents", _) => options.documents = number(name, value()?, SMALL_DOCUMENTS..=DOCUMENTS_MAX)?,
-                ("--seconds", _) => options.time = Duration::from_secs_f64(number(name, value()?, SECONDS)?),
-                ("--repetitions", _) => options.repetitions = number(name, value()?, REPETITIONS)?,
-                ("--large-repetitions", _) => options.large_repetitions = number(name, value()?, REPETITIONS)?,
-                _ => return Err(format!("unknown argument `{argument}`")),
-            }
         }
-        options.cases = Case::select(&filters)?;
-        if !filters.is_empty() && !options.sections.contains(&Section::Updates) {
-            options.sections.push(Section::Updates);
-        }
-        if options.sections.is_empty() {
-            options.sections = vec![Section::Writes, Section::Zones, Section::Updates, Section::Large];
-        }
-        let uses_redis = options.sections.iter().any(|section| matches!(section, Section::Writes | Section::Updates));
-        for (system, path) in [
-            (System::Knot, Some(knot)),
-            (System::EtcdGateway, etcd.filter(|_| has_gateway)),
-            (System::EtcdGrpc, etcd),
-            (System::Redis, redis.filter(|_| uses_redis)),
-        ] {
-            options.programs.extend(path.map(|path| Program { system, path: path.into() }));
-        }
-        Ok(options)
     }
 }
 
+impl Binaries<'_> {
+    /// Lists knot, and then the rivals that `sections` use.
+    fn programs(&self, sections: &[Section]) -> Vec<Program> {
+        let mut programs = vec![Program { system: System::Knot, path: self.knot.into() }];
+        if let Some(etcd) = self.etcd {
+            if self.has_gateway {
+                programs.push(Program { system: System::EtcdGateway, path: etcd.into() });
+            }
+            programs.push(Program { system: System::EtcdGrpc, path: etcd.into() });
+        }
+
+        let uses_redis = sections.iter().any(|section| matches!(section, Section::Writes | Section::Updates));
+        if uses_redis && let Some(redis) = self.redis {
+            programs.push(Program { system: System::Redis, path: redis.into() });
+        }
+        programs
+    }
+}
+
+/// Parses the value of the option `name`. Commas and underscores may group its digits.
 fn number<T: FromStr + PartialOrd + std::fmt::Display>(
     name: &str,
     text: &str,

@@ -33,14 +33,17 @@ pub(crate) struct Usage {
 }
 
 impl Process {
-    /// Appends the standard error of `command` to `log`.
+    /// Starts `command`, and appends its standard error to `log`.
     pub(crate) fn spawn(command: &mut Command, log: PathBuf) -> io::Result<Self> {
         let file = File::options().create(true).append(true).open(&log)?;
         Ok(Self { child: command.stdin(Stdio::null()).stderr(file).spawn()?, log })
     }
 
     pub(crate) fn check_running(&mut self) -> io::Result<()> {
-        self.child.try_wait()?.map_or(Ok(()), |status| Err(io::Error::other(format!("a server ended with {status}"))))
+        match self.child.try_wait()? {
+            None => Ok(()),
+            Some(status) => Err(io::Error::other(format!("a server ended with {status}"))),
+        }
     }
 
     pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
@@ -79,8 +82,10 @@ impl Drop for Process {
         let ended = self.child.try_wait().ok().flatten();
         let _ = self.child.kill();
         let _ = self.child.wait();
-        let asked = [Signal::INT, Signal::TERM, Signal::HUP, Signal::KILL].map(|signal| Some(signal.as_raw()));
-        if let Some(status) = ended.filter(|status| !status.success() && !asked.contains(&status.signal())) {
+
+        if let Some(status) = ended
+            && has_failed(status)
+        {
             let log = fs::read_to_string(&self.log).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             let last = lines[lines.len().saturating_sub(LOG_LINES_MAX)..].join("\n");
@@ -93,6 +98,13 @@ impl Usage {
     pub(crate) fn since(self, earlier: Self) -> Self {
         Self { cpu_ms: self.cpu_ms - earlier.cpu_ms, written_bytes: self.written_bytes - earlier.written_bytes }
     }
+}
+
+/// Whether a process has ended in a failure, other than by a signal that tells it to stop.
+fn has_failed(status: ExitStatus) -> bool {
+    let stop_signals = [Signal::INT, Signal::TERM, Signal::HUP, Signal::KILL];
+    let was_stopped = stop_signals.into_iter().any(|signal| status.signal() == Some(signal.as_raw()));
+    !status.success() && !was_stopped
 }
 
 #[cfg(test)]

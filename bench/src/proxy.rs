@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::ports::free_address;
 
-/// In flight in one direction of a stream. The sender waits beyond that; datagrams are dropped.
+/// The most chunks in flight in one direction. Beyond that, the sender of a stream waits, and datagrams are dropped.
 const CHUNKS_MAX: usize = 4_096;
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -22,6 +22,7 @@ pub(crate) struct Proxy {
     stopped: Arc<AtomicBool>,
 }
 
+/// What the threads of a proxy need to know.
 #[derive(Clone)]
 struct Route {
     target: SocketAddr,
@@ -34,10 +35,13 @@ impl Proxy {
     /// advertised address of a peer.
     pub(crate) fn start(target: SocketAddr, delay: Duration) -> io::Result<Self> {
         let address = free_address()?;
-        let (listener, socket) = (TcpListener::bind(address)?, UdpSocket::bind(address)?);
+        let listener = TcpListener::bind(address)?;
+        let socket = UdpSocket::bind(address)?;
+        let out = socket.try_clone()?;
+
         let stopped = Arc::new(AtomicBool::new(false));
         let streams = Route { target, delay, stopped: stopped.clone() };
-        let (datagrams, out) = (streams.clone(), socket.try_clone()?);
+        let datagrams = streams.clone();
         thread::spawn(move || streams.forward_streams(&listener));
         thread::spawn(move || datagrams.forward_datagrams(&socket, out));
         Ok(Self { address, stopped })
@@ -47,7 +51,7 @@ impl Proxy {
 impl Drop for Proxy {
     fn drop(&mut self) {
         self.stopped.store(true, Ordering::SeqCst);
-        // Wakes both threads.
+        // A connection and a datagram wake the two threads, which then see the flag.
         let _ = TcpStream::connect(self.address);
         let _ = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|socket| socket.send_to(&[], self.address));
     }
@@ -55,18 +59,26 @@ impl Drop for Proxy {
 
 impl Route {
     fn forward_streams(&self, listener: &TcpListener) {
-        for near in listener.incoming().take_while(|_| !self.stopped.load(Ordering::SeqCst)).flatten() {
+        for accepted in listener.incoming() {
+            if self.stopped.load(Ordering::SeqCst) {
+                break;
+            }
+            let Ok(near) = accepted else { continue };
             let Ok(far) = TcpStream::connect(self.target) else { continue };
-            let (near, far) = (Arc::new(near), Arc::new(far));
+
+            let near = Arc::new(near);
+            let far = Arc::new(far);
             self.pump(near.clone(), far.clone());
             self.pump(far, near);
         }
     }
 
+    /// Forwards one direction of a stream. One thread reads chunks, and another writes each when it is due.
     fn pump(&self, from: Arc<TcpStream>, to: Arc<TcpStream>) {
         let (chunks, waiting) = mpsc::sync_channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
         let delay = self.delay;
         let _ = to.set_nodelay(true);
+
         thread::spawn(move || {
             let mut buffer = vec![0; CHUNK_BYTES];
             while let Ok(len @ 1..) = from.as_ref().read(&mut buffer) {

@@ -64,17 +64,22 @@ impl Connection {
         let info = self.call(&["INFO", "replication"]).await?;
         let info = String::from_utf8_lossy(&info);
         let is_linked = info.contains("master_link_status:up") || info.matches("state=online").count() == size - 1;
+        if !is_linked {
+            return Ok(None);
+        }
+
         let offset = info.lines().find_map(|line| line.strip_prefix("master_repl_offset:"));
-        Ok(offset.filter(|_| is_linked).map(str::to_owned))
+        Ok(offset.map(str::to_owned))
     }
 
-    /// Returns the reply, which must be a string or an integer.
+    /// Sends a command, and returns the reply, which must be a string or an integer.
     async fn call(&mut self, words: &[&str]) -> io::Result<Vec<u8>> {
         self.request.clear();
         write!(self.request, "*{}\r\n", words.len())?;
         for word in words {
             write!(self.request, "${}\r\n{word}\r\n", word.len())?;
         }
+
         let exchange = async {
             self.stream.write_all(&self.request).await?;
             read_reply(&mut self.stream).await
@@ -87,9 +92,13 @@ async fn read_reply(input: &mut (impl tokio::io::AsyncBufRead + Unpin)) -> io::R
     let mut line = String::new();
     (&mut *input).take(LINE_BYTES_MAX).read_line(&mut line).await?;
     let line = line.strip_suffix("\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
+
+    // A simple string or an integer is just this line.
     if let Some(text) = line.strip_prefix(['+', ':']) {
         return Ok(text.into());
     }
+
+    // A bulk string has its length in this line. Its content and a CRLF follow.
     let length = line.strip_prefix('$').and_then(|digits| digits.parse::<usize>().ok());
     let Some(length) = length.filter(|length| *length <= BUFFER_BYTES_MAX) else {
         let kind = if line.starts_with("-LOADING") { io::ErrorKind::ResourceBusy } else { io::ErrorKind::Other };

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
 
-use knot_measure::{median, number};
+use knot_measure::{median, millis, number, percentile};
 
 use crate::system::System;
 
@@ -49,6 +50,7 @@ impl Table {
         if self.verbose {
             eprintln!("    {system}: {name}: {}", unit.format(value));
         }
+
         let at = self.rows.iter().position(|row| row.name == name).unwrap_or_else(|| {
             self.rows.push(Row { name: name.to_owned(), unit, figures: BTreeMap::new() });
             self.rows.len() - 1
@@ -61,21 +63,40 @@ impl fmt::Display for Table {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let systems = self.rows.iter().flat_map(|row| row.figures.keys().copied());
         let rivals: BTreeSet<System> = systems.filter(|system| *system != System::Knot).collect();
+
         write!(out, "### {}\n\n| Measurement | knot |", self.title)?;
-        rivals.iter().try_for_each(|rival| write!(out, " {rival} | Ratio |"))?;
+        for rival in &rivals {
+            write!(out, " {rival} | Ratio |")?;
+        }
         writeln!(out, " Runs |\n|---|{}", "--:|".repeat(2 + 2 * rivals.len()))?;
-        for Row { name, unit, figures } in &self.rows {
-            let of = |system| figures.get(&system).map_or(&[][..], Vec::as_slice);
-            let cell = |value: Option<f64>| value.map_or("-".to_owned(), |value| unit.format(value));
-            let knot = median(of(System::Knot));
-            write!(out, "| {name} | {} |", cell(knot))?;
-            for rival in rivals.iter().map(|rival| median(of(*rival))) {
-                let ratio = knot.zip(rival).and_then(|(knot, rival)| unit.ratio(knot, rival));
-                write!(out, " {} | {} |", cell(rival), ratio.map_or("-".to_owned(), number))?;
-            }
-            writeln!(out, " {} |", of(System::Knot).len())?;
+
+        for row in &self.rows {
+            row.write(out, &rivals)?;
         }
         Ok(())
+    }
+}
+
+impl Row {
+    /// Writes knot's median, each rival's median and ratio, and the number of knot's repetitions.
+    fn write(&self, out: &mut fmt::Formatter<'_>, rivals: &BTreeSet<System>) -> fmt::Result {
+        let knot = median(self.figures(System::Knot));
+        write!(out, "| {} | {} |", self.name, self.cell(knot))?;
+
+        for system in rivals {
+            let rival = median(self.figures(*system));
+            let ratio = knot.zip(rival).and_then(|(knot, rival)| self.unit.ratio(knot, rival));
+            write!(out, " {} | {} |", self.cell(rival), ratio.map_or("-".to_owned(), number))?;
+        }
+        writeln!(out, " {} |", self.figures(System::Knot).len())
+    }
+
+    fn figures(&self, system: System) -> &[f64] {
+        self.figures.get(&system).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    fn cell(&self, value: Option<f64>) -> String {
+        value.map_or("-".to_owned(), |value| self.unit.format(value))
     }
 }
 
@@ -98,6 +119,11 @@ impl Unit {
         let ratio = if self == Self::PerSecond { knot / rival } else { rival / knot };
         ratio.is_normal().then_some(ratio)
     }
+}
+
+/// A percentile of `samples` in milliseconds, or zero if there are none. Sorts the samples.
+pub(crate) fn percentile_ms(samples: &mut [Duration], percent: usize) -> f64 {
+    millis(percentile(samples, percent).unwrap_or_default())
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counts stay far below 2^52")]

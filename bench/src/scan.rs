@@ -14,6 +14,7 @@ use crate::{etcd, grpc, knot};
 
 const BUFFER_BYTES: usize = 256 << 10;
 
+/// A way to read a whole collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scan {
     /// `knot doc export`.
@@ -24,7 +25,7 @@ pub(crate) enum Scan {
     Feed,
     /// etcd's ranges, through its gateway.
     Ranges,
-    /// The same through gRPC.
+    /// etcd's ranges, through gRPC.
     GrpcRanges,
 }
 
@@ -41,6 +42,7 @@ impl Scan {
         let file = tempfile::tempfile_in(&member.folder)?;
         let mut out = BufWriter::with_capacity(BUFFER_BYTES, &file);
         let client = cluster.connect(server).await?;
+
         let start = Instant::now();
         match (self, client) {
             (Self::Export, _) => knot::export(&cluster.program, member, collection, file.try_clone()?).await?,
@@ -55,15 +57,18 @@ impl Scan {
             _ => return Err(io::Error::other(format!("{} has no scan {self:?}", cluster.system()))),
         }
         let took = start.elapsed();
+
         out.flush()?;
         self.check(&file, collection, documents).map_err(|error| io::Error::other(format!("{self:?}: {error}")))?;
         Ok(took)
     }
 
     fn check(self, mut file: &File, collection: Collection, documents: u64) -> io::Result<()> {
-        let mut tally = Tally::new(collection, documents, matches!(self, Self::List | Self::Ranges | Self::GrpcRanges));
+        let is_sorted = matches!(self, Self::List | Self::Ranges | Self::GrpcRanges);
+        let mut tally = Tally::new(collection, documents, is_sorted);
         file.rewind()?;
         let input = BufReader::with_capacity(BUFFER_BYTES, file);
+
         let check_line = match self {
             Self::Export => knot::check_export_line,
             Self::List => knot::check_list_line,
@@ -71,7 +76,9 @@ impl Scan {
             Self::Ranges => etcd::check_range_line,
             Self::GrpcRanges => return grpc::check_ranges(input, &mut tally).and_then(|()| tally.finish()),
         };
-        input.lines().try_for_each(|line| check_line(&line?, &mut tally))?;
+        for line in input.lines() {
+            check_line(&line?, &mut tally)?;
+        }
         tally.finish()
     }
 }

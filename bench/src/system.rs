@@ -30,7 +30,7 @@ pub(crate) struct Program {
 /// The folder and addresses of one server.
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
-    /// Also the name of its zone.
+    /// The name of the server, and also of its zone.
     pub(crate) name: String,
     pub(crate) folder: PathBuf,
     /// Where it listens for clients, whatever their protocol.
@@ -39,6 +39,15 @@ pub(crate) struct Member {
     pub(crate) bind: SocketAddr,
     /// Where its peers connect: `bind`, or a proxy.
     pub(crate) advertised: SocketAddr,
+}
+
+/// How a new server enters its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Startup {
+    /// It founds the cluster, together with the other members.
+    Bootstrap,
+    /// It joins a cluster that is running.
+    Join,
 }
 
 /// A connection to a server of any system. Every method checks the response.
@@ -83,7 +92,7 @@ impl System {
 }
 
 impl Program {
-    /// Fails with a hint if the program does not run.
+    /// Asks the program for its version. Fails with a hint if it does not run.
     pub(crate) fn version(&self) -> io::Result<String> {
         let hint = match self.system {
             System::Knot => "Build it with `cargo build --release`, and pass --knot target/release/knot.",
@@ -95,10 +104,12 @@ impl Program {
         };
         let failed =
             |why: &dyn fmt::Display| io::Error::other(format!("cannot run {}: {why}\n{hint}", self.path.display()));
+
         let output = Command::new(&self.path).arg("--version").output().map_err(|error| failed(&error))?;
         if !output.status.success() {
             return Err(failed(&output.status));
         }
+
         let text = String::from_utf8_lossy(&output.stdout);
         // Redis follows its version with details of the build.
         let line = text.lines().next().and_then(|line| line.split(" sha=").next()).unwrap_or_default();
@@ -143,7 +154,8 @@ impl Client {
         }
     }
 
-    /// knot also waits for `replicas` other servers. etcd always waits for a quorum, and Redis for no other server.
+    /// Writes `document`. knot also waits for `replicas` other servers. etcd always waits for a quorum, and Redis for
+    /// no other server.
     pub(crate) async fn put(&mut self, document: Document, replicas: u64) -> io::Result<()> {
         if let Self::Knot(connection) = self {
             return knot::put(connection, document, replicas).await;
@@ -156,7 +168,7 @@ impl Client {
         document.check(&self.read(&document.name()).await?)
     }
 
-    /// `name` is `collection/key`.
+    /// Creates the document `name`, which is `collection/key`.
     pub(crate) async fn create(&mut self, name: &str, json: &str) -> io::Result<()> {
         if let Self::Knot(connection) = self {
             return knot::create(connection, name, json).await;

@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::documents::Collection;
 use crate::http::Stream;
 
-/// Between writes, so that each one meets an idle cluster.
+/// The pause between writes, so that each one meets an idle cluster.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Subscriptions to new documents of [`Collection::Writes`], on every server but the one that accepts the writes.
@@ -22,7 +22,8 @@ impl Subscribers {
         let writer = cluster.writer().await?;
         let mut streams = Vec::new();
         for server in (0..cluster.servers.len()).filter(|server| *server != writer) {
-            streams.push(cluster.connect(server).await?.watch(Collection::Writes.document(cluster.written)).await?);
+            let client = cluster.connect(server).await?;
+            streams.push(client.watch(Collection::Writes.document(cluster.written)).await?);
         }
         Ok(Self { writer, streams })
     }
@@ -35,6 +36,7 @@ impl Subscribers {
         while samples.is_empty() || start.elapsed() < time {
             let document = Collection::Writes.document(cluster.written);
             let marker = cluster.system().arrival_marker(document);
+
             let sent = Instant::now();
             let arrival = async {
                 for stream in &mut self.streams {
@@ -42,7 +44,9 @@ impl Subscribers {
                 }
                 Ok(sent.elapsed())
             };
-            samples.push(tokio::try_join!(client.put(document, 0), arrival)?.1);
+            let ((), took) = tokio::try_join!(client.put(document, 0), arrival)?;
+            samples.push(took);
+
             cluster.written += 1;
             tokio::time::sleep(PAUSE).await;
         }

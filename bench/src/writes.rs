@@ -3,13 +3,13 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use knot_measure::{millis, percentile};
+use knot_measure::millis;
 
 use crate::cluster::{Cluster, in_turn};
 use crate::documents::Collection;
 use crate::load::{self, CONNECTIONS, Costs};
 use crate::options::Options;
-use crate::report::{Table, Unit};
+use crate::report::{Table, Unit, percentile_ms};
 use crate::system::System;
 use crate::visible::Subscribers;
 
@@ -18,7 +18,7 @@ use crate::visible::Subscribers;
 pub(crate) struct Layout {
     title: &'static str,
     servers: usize,
-    /// One way, between any two servers.
+    /// The time of one way between any two servers.
     delay: Duration,
     /// The values of `w` to measure. The last one makes a majority.
     replicas: &'static [u64],
@@ -30,42 +30,52 @@ pub(crate) const ZONES: Layout =
 
 pub(crate) async fn run(options: &Options, layout: &Layout) -> io::Result<Table> {
     let mut table = Table::new(layout.title.to_owned(), options.verbose);
+
     table.progress("start");
     let mut clusters = Vec::new();
     // Redis never waits for its replicas here, so a delay would tell nothing about it.
     for program in options.programs.iter().filter(|program| program.system != System::Redis || layout.delay.is_zero()) {
-        clusters.push((Cluster::start(program, &options.dir, layout.servers, layout.delay).await?, Costs::default()));
+        let cluster = Cluster::start(program, &options.dir, layout.servers, layout.delay).await?;
+        clusters.push((cluster, Costs::default()));
     }
     for (cluster, _) in &mut clusters {
-        warm_up(cluster, options.time / 2).await.map_err(cluster.blame())?;
+        warm_up(cluster, options.time / 2).await.map_err(cluster.error_context())?;
     }
+
     for connections in [1, CONNECTIONS] {
-        table.progress(&name(connections, 0).to_lowercase());
+        table.progress(&row_name(connections, 0).to_lowercase());
         for repetition in 0..options.repetitions {
             for (cluster, costs) in in_turn(&mut clusters, repetition) {
-                layout.write(&mut table, cluster, costs, connections, options.time).await.map_err(cluster.blame())?;
+                layout
+                    .write(&mut table, cluster, costs, connections, options.time)
+                    .await
+                    .map_err(cluster.error_context())?;
             }
         }
     }
     for (cluster, costs) in &clusters {
         costs.record(&mut table, cluster.system(), "new document");
     }
+
     table.progress("time until visible");
     let mut subscribed = Vec::new();
     for (cluster, _) in clusters.iter_mut().filter(|(cluster, _)| cluster.system().can_watch()) {
-        subscribed.push((Subscribers::open(cluster).await.map_err(cluster.blame())?, cluster));
+        let subscribers = Subscribers::open(cluster).await.map_err(cluster.error_context())?;
+        subscribed.push((subscribers, cluster));
     }
     for repetition in 0..options.repetitions {
         for (subscribers, cluster) in in_turn(&mut subscribed, repetition) {
-            layout.propagate(&mut table, cluster, subscribers, options.time / 2).await.map_err(cluster.blame())?;
+            layout
+                .propagate(&mut table, cluster, subscribers, options.time / 2)
+                .await
+                .map_err(cluster.error_context())?;
         }
     }
     Ok(table)
 }
 
 impl Layout {
-    /// One repetition. knot runs once for each `w`. etcd has only one mode, whose figures go into all of those rows.
-    /// Redis compares only with a write without `w`.
+    /// Runs one repetition of the loads with this many connections.
     async fn write(
         &self,
         table: &mut Table,
@@ -75,30 +85,27 @@ impl Layout {
         time: Duration,
     ) -> io::Result<()> {
         let system = cluster.system();
-        let loads: Vec<&[u64]> = match system {
-            System::Knot => self.replicas.chunks(1).collect(),
-            System::EtcdGateway | System::EtcdGrpc => vec![self.replicas],
-            System::Redis => vec![&[0]],
-        };
-        for rows in loads {
-            let (replicas, writer, before) = (rows[0], cluster.writer().await?, cluster.usage()?);
+        for rows in self.rows_of_each_load(system) {
+            let replicas = rows[0];
+            let writer = cluster.writer().await?;
+            let before = cluster.usage()?;
             let mut run = load::create(cluster, replicas, connections, time).await?;
+
             let ended = Instant::now();
             cluster.agree().await?;
             let lag = ended.elapsed();
-            cluster.rest().await?;
+            cluster.wait_until_idle().await?;
+
+            // A write that waits for another server takes at least one round trip.
             if replicas > 0 || system.is_etcd() {
                 check_delayed(&run.latencies, self.delay * 2)?;
             }
+
             for replicas in rows {
-                run.record(table, system, &name(connections, *replicas));
-                if (connections, *replicas) == (CONNECTIONS, 0) {
-                    table.record(
-                        system,
-                        &format!("{}: replicas in sync after", name(connections, 0)),
-                        millis(lag),
-                        Unit::Millis,
-                    );
+                run.record(table, system, &row_name(connections, *replicas));
+                if connections == CONNECTIONS && *replicas == 0 {
+                    let lag_row = format!("{}: replicas in sync after", row_name(connections, 0));
+                    table.record(system, &lag_row, millis(lag), Unit::Millis);
                     costs.add(run.count(), writer, &cluster.usage_since(&before)?);
                 }
             }
@@ -107,6 +114,18 @@ impl Layout {
         Ok(())
     }
 
+    /// For each load that `system` runs, the values of `w` into whose rows its figures go.
+    fn rows_of_each_load(&self, system: System) -> Vec<&'static [u64]> {
+        match system {
+            System::Knot => self.replicas.chunks(1).collect(),
+            // etcd has only one mode, so one load fills all rows.
+            System::EtcdGateway | System::EtcdGrpc => vec![self.replicas],
+            // Redis compares only with a write without `w`.
+            System::Redis => vec![&[0]],
+        }
+    }
+
+    /// Measures how long a write takes to become visible on all servers.
     async fn propagate(
         &self,
         table: &mut Table,
@@ -114,34 +133,29 @@ impl Layout {
         subscribers: &mut Subscribers,
         time: Duration,
     ) -> io::Result<()> {
-        cluster.rest().await?;
+        cluster.wait_until_idle().await?;
         let mut samples = subscribers.measure(cluster, time).await?;
         check_delayed(&samples, self.delay)?;
-        table.record(
-            cluster.system(),
-            "Visible on all servers: median",
-            millis(percentile(&mut samples, 50).unwrap_or_default()),
-            Unit::Millis,
-        );
+        table.record(cluster.system(), "Visible on all servers: median", percentile_ms(&mut samples, 50), Unit::Millis);
         cluster.agree().await?;
         cluster.check(Collection::Writes, cluster.written).await
     }
 }
 
-/// Waiting for all replicas ensures that every connection between the servers is open.
+/// Runs a load that is not measured. It waits for all replicas, which ensures that the servers are connected.
 async fn warm_up(cluster: &mut Cluster, time: Duration) -> io::Result<()> {
     load::create(cluster, cluster.servers.len() as u64 - 1, CONNECTIONS, time).await?;
     cluster.agree().await?;
-    cluster.rest().await
+    cluster.wait_until_idle().await
 }
 
-fn name(connections: usize, replicas: u64) -> String {
+fn row_name(connections: usize, replicas: u64) -> String {
     let plural = if connections == 1 { "" } else { "s" };
     let wait = if replicas == 0 { String::new() } else { format!(", `w={replicas}`") };
     format!("Writes, {connections} connection{plural}{wait}")
 }
 
-/// A shorter time means that a server bypassed the proxy, or did not wait for its replicas.
+/// Fails on a sample below `least`, which means that a server bypassed the proxy, or did not wait for its replicas.
 fn check_delayed(samples: &[Duration], least: Duration) -> io::Result<()> {
     match samples.iter().find(|sample| **sample < least) {
         Some(sample) => {

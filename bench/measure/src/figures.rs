@@ -9,14 +9,21 @@ use std::time::Duration;
 /// If a sample is NaN.
 pub fn percentile<T: Copy + PartialOrd>(samples: &mut [T], percent: usize) -> Option<T> {
     samples.sort_unstable_by(|one, other| one.partial_cmp(other).expect("no sample is NaN"));
-    samples.get((samples.len() * percent).div_ceil(100).saturating_sub(1)).copied()
+    let rank = (samples.len() * percent).div_ceil(100);
+    samples.get(rank.saturating_sub(1)).copied()
 }
 
 /// The middle value, or the mean of the two middle values.
 pub fn median(values: &[f64]) -> Option<f64> {
+    if values.is_empty() {
+        return None;
+    }
+
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
-    Some(f64::midpoint(*sorted.get(sorted.len().checked_sub(1)? / 2)?, sorted[sorted.len() / 2]))
+    let lower = sorted[(sorted.len() - 1) / 2];
+    let upper = sorted[sorted.len() / 2];
+    Some(f64::midpoint(lower, upper))
 }
 
 /// A time in milliseconds.
@@ -31,6 +38,7 @@ pub fn number(value: f64) -> String {
         9.995..99.95 => format!("{value:.1}"),
         _ => {
             let mut digits = format!("{value:.0}");
+            // Inserting from the right leaves the remaining positions valid.
             for at in (1..digits.len()).rev().skip(2).step_by(3) {
                 digits.insert(at, ',');
             }

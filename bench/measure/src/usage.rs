@@ -12,10 +12,10 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Those of the calling process.
+    /// The counters of the calling process.
     pub const OWN: Self = Self { pid: None };
 
-    /// Those of another process.
+    /// The counters of another process.
     pub fn of(pid: u32) -> Self {
         Self { pid: Some(pid) }
     }
@@ -46,7 +46,8 @@ impl Counters {
     }
 
     fn memory_bytes(self, name: &str) -> io::Result<u64> {
-        Ok(self.read("status", |text| field(text, name))? << 10)
+        let kibibytes = self.read("status", |text| field(text, name))?;
+        Ok(kibibytes << 10)
     }
 
     fn read(self, name: &str, parse: impl Fn(&str) -> Option<u64>) -> io::Result<u64> {
@@ -59,13 +60,17 @@ impl Counters {
 
 /// The sum of the fields 14 and 15 of `stat`. The name before them may contain any character.
 fn cpu_ticks(stat: &str) -> Option<u64> {
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let mut ticks = || fields.next()?.parse::<u64>().ok();
-    Some(ticks()? + ticks()?)
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace().skip(11);
+    let user: u64 = fields.next()?.parse().ok()?;
+    let system: u64 = fields.next()?.parse().ok()?;
+    Some(user + system)
 }
 
+/// The number on the line that begins with `name`.
 fn field(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+    let after_name = text.lines().find_map(|line| line.strip_prefix(name))?;
+    after_name.split_whitespace().next()?.parse().ok()
 }
 
 #[cfg(test)]

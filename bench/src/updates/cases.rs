@@ -20,6 +20,7 @@ pub(crate) enum Access {
     Cached,
     /// It takes them in turn, which always misses a cache that evicts the least recently used.
     Uncached,
+    /// It draws them at random, the first ones most often, as YCSB does.
     Zipfian,
 }
 
@@ -30,6 +31,7 @@ pub(crate) enum Edit {
     PutField,
     /// A PUT in which a value in the middle of the document differs.
     PutElement,
+    /// A merge patch that sets one field.
     Merge,
     /// A JSON Patch that adds to the end of the list.
     Append,
@@ -42,7 +44,7 @@ pub(crate) struct Case {
     pub(crate) shape: Shape,
     pub(crate) access: Access,
     pub(crate) edit: Edit,
-    /// The other requests are updates.
+    /// The share of reads among the requests. The others are updates.
     pub(crate) reads_percent: u64,
 }
 
@@ -68,11 +70,12 @@ impl Case {
 
     /// Whether both cases are the same work for a system that only takes whole values.
     pub(crate) fn shares_whole_values(&self, other: &Self) -> bool {
-        let work = |case: &Self| (case.edit == Edit::Append, case.reads_percent);
-        self.shares_documents(other) && work(self) == work(other)
+        // Only an append makes the value grow.
+        let grows_alike = (self.edit == Edit::Append) == (other.edit == Edit::Append);
+        self.shares_documents(other) && grows_alike && self.reads_percent == other.reads_percent
     }
 
-    /// Cases that share documents or whole values are neighbours.
+    /// Lists all cases. Those that share documents or whole values are neighbours.
     fn all() -> Vec<Self> {
         let mut cases = Vec::new();
         for shape in [1, 10, 100].map(|kilobytes| Shape::Generated { kilobytes }) {

@@ -29,9 +29,10 @@ const NAME_BYTES: usize = 24;
 const YCSB_FIELDS: u64 = 10;
 const YCSB_FIELD_BYTES: usize = 100;
 
+/// A document with the value that the servers must hold.
 #[derive(Debug)]
 pub(super) struct Tracked {
-    /// `collection/key`.
+    /// The document's name, as `collection/key`.
     pub(super) name: String,
     pub(super) json: String,
     shape: Shape,
@@ -41,13 +42,14 @@ pub(super) struct Tracked {
     path: &'static [String],
     increments: u64,
     updates: u64,
-    noise: Noise,
+    rng: Rng,
 }
 
 /// Random numbers that follow from a seed.
 #[derive(Debug)]
-pub(super) struct Noise(pub(super) u64);
+pub(super) struct Rng(pub(super) u64);
 
+/// A document of the public set, with the initial values for the same fields of [`Tracked`].
 #[derive(Debug)]
 struct RealDocument {
     json: String,
@@ -57,57 +59,43 @@ struct RealDocument {
 
 impl Tracked {
     pub(super) fn new(shape: Shape, number: u64) -> Self {
-        let mut noise = Noise(number);
+        let mut rng = Rng(number);
         // As in YCSB, the order of the keys is unrelated to the order of their use.
-        let name = format!("updates/k{:016x}", noise.next());
+        let name = format!("updates/k{:016x}", rng.next());
+
         let (json, element, path) = match shape {
             Shape::Generated { kilobytes } => {
-                let (json, element) = generate(kilobytes * 1_000, &mut noise);
+                let (json, element) = generate(kilobytes * 1_000, &mut rng);
                 (json, element, &[][..])
             }
             Shape::Real => {
                 let real = &REAL[usize::try_from(number % REAL.len() as u64).expect("an index fits")];
                 (real.json.clone(), real.element.clone(), real.path.as_slice())
             }
-            Shape::Ycsb => {
-                let field = |field| format!(r#""field{field}":"{}""#, noise.letters(YCSB_FIELD_BYTES));
-                (format!("{{{}}}", (0..YCSB_FIELDS).map(field).collect::<Vec<_>>().join(",")), 0..0, &[][..])
-            }
+            Shape::Ycsb => (generate_ycsb(&mut rng), 0..0, &[][..]),
         };
-        Self { name, json, shape, element, path, increments: 0, updates: 0, noise }
+        Self { name, json, shape, element, path, increments: 0, updates: 0, rng }
     }
 
     /// Changes `json`. Returns the patch that does the same, unless `edit` is a PUT.
     pub(super) fn update(&mut self, edit: Edit) -> Option<Patch> {
         self.updates += 1;
-        match (edit, self.shape) {
-            (Edit::PutField, _) => {
+        match edit {
+            Edit::PutField => {
                 self.change_version();
                 None
             }
-            (Edit::PutElement, _) => {
+            Edit::PutElement => {
                 self.change_text(self.element.clone());
                 None
             }
-            (Edit::Merge, Shape::Generated { .. }) => {
-                Some(Patch::Merge(format!(r#"{{"version":{}}}"#, self.change_version())))
-            }
-            (Edit::Merge, Shape::Real) => {
-                let text = Value::from(self.change_text(self.element.clone()));
-                let nest = |inner, field: &String| Value::from_iter([(field.as_str(), inner)]);
-                Some(Patch::Merge(self.path.iter().rev().fold(text, nest).to_string()))
-            }
-            (Edit::Merge, Shape::Ycsb) => {
-                let start = format!(r#""field{}":""#, self.noise.next() % YCSB_FIELDS);
-                let at = self.json.find(&start).expect("a record has all fields") + start.len();
-                Some(Patch::Merge(format!(r#"{{{start}{}"}}"#, self.change_text(at..at + YCSB_FIELD_BYTES))))
-            }
-            (Edit::Append, _) => {
+            Edit::Merge => Some(Patch::Merge(self.change_one_field())),
+            Edit::Append => {
                 let digit = self.updates % 10;
                 self.json.insert_str(self.json.len() - "]}".len(), &format!(",{digit}"));
                 Some(Patch::Json(format!(r#"[{{"op":"add","path":"/items/-","value":{digit}}}]"#)))
             }
-            (Edit::Increment, _) => {
+            Edit::Increment => {
                 self.increments += 1;
                 self.json.replace_range(COUNT, &(FIRST_NUMBER + self.increments).to_string());
                 Some(Patch::Increment(r#"{"pointer":"/count","by":1}"#.to_owned()))
@@ -125,20 +113,41 @@ impl Tracked {
         Err(io::Error::other(format!("{} has a wrong value after {} updates", self.name, self.updates)))
     }
 
+    /// Changes one field, and returns the merge patch that does the same.
+    fn change_one_field(&mut self) -> String {
+        match self.shape {
+            Shape::Generated { .. } => format!(r#"{{"version":{}}}"#, self.change_version()),
+            Shape::Real => {
+                let mut patch = Value::from(self.change_text(self.element.clone()));
+                for field in self.path.iter().rev() {
+                    patch = Value::from_iter([(field.as_str(), patch)]);
+                }
+                patch.to_string()
+            }
+            Shape::Ycsb => {
+                let start = format!(r#""field{}":""#, self.rng.next() % YCSB_FIELDS);
+                let at = self.json.find(&start).expect("a record has all fields") + start.len();
+                let text = self.change_text(at..at + YCSB_FIELD_BYTES);
+                format!(r#"{{{start}{text}"}}"#)
+            }
+        }
+    }
+
     fn change_version(&mut self) -> u64 {
         let version = FIRST_NUMBER + self.updates;
         self.json.replace_range(VERSION, &version.to_string());
         version
     }
 
+    /// Overwrites `range` with random letters, and returns them.
     fn change_text(&mut self, range: Range<usize>) -> String {
-        let text = self.noise.letters(range.len());
+        let text = self.rng.letters(range.len());
         self.json.replace_range(range, &text);
         text
     }
 }
 
-impl Noise {
+impl Rng {
     pub(super) fn next(&mut self) -> u64 {
         self.0 = mix(self.0);
         self.0
@@ -158,7 +167,9 @@ impl RealDocument {
         let mut paths = find_paths(&value);
         let path = paths.swap_remove(paths.len() / 2);
         let marker = "#".repeat(NAME_BYTES);
-        *path.iter().fold(&mut value, |value, field| &mut value[field]) = marker.as_str().into();
+        let target = path.iter().fold(&mut value, |value, field| &mut value[field]);
+        *target = marker.as_str().into();
+
         let json = value.to_string();
         let at = json.find(&marker).expect("the marker was just set");
         Self { json, element: at..at + NAME_BYTES, path }
@@ -176,18 +187,30 @@ fn find_paths(value: &Value) -> Vec<Vec<String>> {
 }
 
 /// A document of at least `bytes`, and the place of the name of its middle record.
-fn generate(bytes: usize, noise: &mut Noise) -> (String, Range<usize>) {
+fn generate(bytes: usize, rng: &mut Rng) -> (String, Range<usize>) {
     let mut json = format!(r#"{{"count":{FIRST_NUMBER},"version":{FIRST_NUMBER},"items":["#);
     let mut names = Vec::new();
     while json.len() < bytes {
         let _ = write!(json, r#"{{"id":{},"name":""#, names.len());
         names.push(json.len()..json.len() + NAME_BYTES);
+        let name = rng.letters(NAME_BYTES);
         // A price never ends in zero, so every system returns it as it was written.
-        let (name, whole, tenths) = (noise.letters(NAME_BYTES), noise.next() % 100, noise.next() % 10);
+        let whole = rng.next() % 100;
+        let tenths = rng.next() % 10;
         let _ = write!(json, r#"{name}","tags":["a","b"],"price":{whole}.{tenths}5,"ok":true}},"#);
     }
+
+    // No comma may follow the last record.
     json.pop();
     (json + "]}", names.swap_remove(names.len() / 2))
+}
+
+fn generate_ycsb(rng: &mut Rng) -> String {
+    let mut fields = Vec::new();
+    for field in 0..YCSB_FIELDS {
+        fields.push(format!(r#""field{field}":"{}""#, rng.letters(YCSB_FIELD_BYTES)));
+    }
+    format!("{{{}}}", fields.join(","))
 }
 
 #[cfg(test)]

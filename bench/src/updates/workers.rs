@@ -5,12 +5,13 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::AddAssign;
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
 use super::cases::{Access, Case, Edit, Shape};
-use super::tracked::{Noise, Tracked};
+use super::tracked::{Rng, Tracked};
 use crate::cluster::Cluster;
 use crate::report::float;
 use crate::system::Client;
@@ -29,6 +30,13 @@ pub(super) struct Requests {
     pub(super) updates: u64,
 }
 
+impl AddAssign for Requests {
+    fn add_assign(&mut self, other: Self) {
+        self.reads += other.reads;
+        self.updates += other.updates;
+    }
+}
+
 /// What all workers do at once.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Job {
@@ -41,6 +49,7 @@ pub(super) enum Job {
     Check,
 }
 
+/// The documents of one connection.
 #[derive(Debug)]
 struct Worker {
     documents: Vec<Tracked>,
@@ -48,32 +57,29 @@ struct Worker {
     zipfian: Vec<f64>,
     /// How many documents [`Access::Uncached`] has taken. The next load continues there.
     turns: usize,
+    /// The indexes of the documents that were updated since the last check.
     unchecked: BTreeSet<usize>,
-    noise: Noise,
+    rng: Rng,
 }
 
 impl Workers {
-    /// Deals out the documents from `first` on, until each worker has as many as the others and all have `bytes`.
+    /// Distributes the documents from the number `first` on. Each worker gets equally many, and together they have at
+    /// least `bytes`.
     pub(super) fn new(shape: Shape, first: u64, connections: u64, bytes: usize) -> Self {
-        let mut hands: Vec<Vec<Tracked>> = (0..connections).map(|_| Vec::new()).collect();
-        let (mut round, mut dealt_bytes) = (0, 0);
-        while round == 0 || dealt_bytes < bytes {
-            for (index, hand) in (0..).zip(&mut hands) {
+        let mut shares: Vec<Vec<Tracked>> = (0..connections).map(|_| Vec::new()).collect();
+        let mut round = 0;
+        let mut total_bytes = 0;
+        while round == 0 || total_bytes < bytes {
+            for (index, share) in (0..).zip(&mut shares) {
                 // Rotating gives every worker all sizes of a set whose sizes repeat.
                 let document = Tracked::new(shape, first + round * connections + (index + round) % connections);
-                dealt_bytes += document.json.len();
-                hand.push(document);
+                total_bytes += document.json.len();
+                share.push(document);
             }
             round += 1;
         }
-        let worker = |(seed, documents): (u64, Vec<Tracked>)| Worker {
-            zipfian: zipfian(documents.len() as u64),
-            documents,
-            turns: 0,
-            unchecked: BTreeSet::new(),
-            noise: Noise(!seed),
-        };
-        Self((0..).zip(hands).map(worker).collect())
+
+        Self((0..).zip(shares).map(|(seed, documents)| Worker::new(seed, documents)).collect())
     }
 
     /// Returns the requests of a [`Job::Load`], and the time until the last worker has finished.
@@ -82,22 +88,29 @@ impl Workers {
         for worker in self.0.drain(..) {
             connected.push((worker, cluster.connect(server).await?));
         }
-        let (start, mut tasks) = (Instant::now(), JoinSet::new());
+
+        let start = Instant::now();
+        let mut tasks = JoinSet::new();
         for (mut worker, mut client) in connected {
             tasks.spawn(async move { worker.run(&mut client, job).await.map(|requests| (worker, requests)) });
         }
+
         let mut sum = Requests::default();
         while let Some(finished) = tasks.join_next().await {
             let (worker, requests) = finished??;
             self.0.push(worker);
-            sum.reads += requests.reads;
-            sum.updates += requests.updates;
+            sum += requests;
         }
         Ok((sum, start.elapsed()))
     }
 }
 
 impl Worker {
+    fn new(seed: u64, documents: Vec<Tracked>) -> Self {
+        let zipfian = zipfian(documents.len() as u64);
+        Self { documents, zipfian, turns: 0, unchecked: BTreeSet::new(), rng: Rng(!seed) }
+    }
+
     async fn run(&mut self, client: &mut Client, job: Job) -> io::Result<Requests> {
         match job {
             Job::Create => {
@@ -124,10 +137,12 @@ impl Worker {
         // An append adds two bytes. This keeps a document below one and a half times its size.
         let appends_max = (self.documents.len() * self.documents[0].json.len() / 4) as u64;
         let updates_max = if case.edit == Edit::Append { appends_max } else { u64::MAX };
-        let (start, mut requests) = (Instant::now(), Requests::default());
+
+        let start = Instant::now();
+        let mut requests = Requests::default();
         while requests.updates == 0 || (requests.updates < updates_max && start.elapsed() < time) {
             let index = self.choose(case.access);
-            if self.noise.next() % 100 < case.reads_percent {
+            if self.rng.next() % 100 < case.reads_percent {
                 self.read(client, index).await?;
                 requests.reads += 1;
             } else {
@@ -145,7 +160,7 @@ impl Worker {
                 (self.turns - 1) % self.documents.len()
             }
             Access::Zipfian => {
-                let draw = float(self.noise.next() >> 32) / float(1 << 32);
+                let draw = float(self.rng.next() >> 32) / float(1 << 32);
                 self.zipfian.partition_point(|probability| *probability <= draw)
             }
         }
@@ -167,11 +182,11 @@ impl Worker {
 /// The cumulative distribution over `ranks`. Its last entry is exactly 1.
 fn zipfian(ranks: u64) -> Vec<f64> {
     let mut sum = 0.0;
-    let sums = (1..=ranks).map(|rank| {
+    let mut sums: Vec<f64> = Vec::new();
+    for rank in 1..=ranks {
         sum += float(rank).powf(-ZIPFIAN_EXPONENT);
-        sum
-    });
-    let sums: Vec<f64> = sums.collect();
+        sums.push(sum);
+    }
     sums.into_iter().map(|partial| partial / sum).collect()
 }
 

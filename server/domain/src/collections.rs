@@ -133,7 +133,7 @@ impl Collections {
         if !self.store.follower().has_loaded_all() {
             // Loading can take seconds, so only a collection with settings waits for it.
             let Ok(id) = DocumentId::new(Scope::Global, COLLECTION_SETTINGS, name) else { return Ok(None) };
-            if !matches!(self.store.handle().summary(id).await, Ok(Some(_))) {
+            if self.store.handle().summary(id).await?.is_none() {
                 return Ok(None);
             }
             self.store.ready().await?;
@@ -217,8 +217,7 @@ impl Collections {
         // Damage can also have taken the record's name.
         let may_exist =
             self.store.handle().query(move |engine, _| engine.heads(&id).is_some() || !engine.damaged(0, 1).is_empty());
-        let record =
-            if may_exist.await.unwrap_or(false) { self.store.read(COLLECTION_SETTINGS, name).await } else { Ok(None) };
+        let record = if may_exist.await? { self.store.read(COLLECTION_SETTINGS, name).await } else { Ok(None) };
 
         match record {
             Err(RecordError::Read(ReadError::Unreadable)) => return Ok(true),
@@ -271,4 +270,25 @@ fn settings_of(record: &Value) -> CollectionSettings {
 fn ttl_of(record: &Value) -> Option<Duration> {
     let ttl = Duration::from_millis(record["ttl_ms"].as_u64()?);
     (ttl >= TTL_MIN).then_some(ttl)
+}
+
+#[cfg(test)]
+mod tests {
+    use knot_engine::Wall;
+    use knot_node::handle::Handle;
+
+    use super::*;
+    use crate::accounts::{Accounts, PasswordCost, Passwords};
+
+    #[tokio::test]
+    async fn a_stopped_node_is_not_taken_for_missing_settings() {
+        let (handle, commands, _) = Handle::new();
+        drop(commands);
+        let passwords = Passwords::new(PasswordCost { memory_kib: 8, passes: 1 }, true).unwrap();
+        let accounts = Accounts::new(handle, passwords, Arc::new(|| Wall(0)), &[0; 32], "gb");
+        let collections = Collections::new(accounts.store(), accounts.audit());
+
+        assert!(collections.are_damaged("notes").await.is_err());
+        assert!(collections.default_ttl("notes").await.is_err());
+    }
 }

@@ -92,6 +92,8 @@ struct PlannedChange {
     old: User,
     new: User,
     password: Option<Secret>,
+    /// Whether the change requires `ManageUsers`.
+    needs_manager: bool,
 }
 
 impl UserChange {
@@ -211,6 +213,7 @@ impl Users {
         let hash = self.credentials.hash(&new.password).await?;
 
         let (_lock, by) = &self.store.lock_for(by).await?;
+        check_manager(by)?;
         self.create_locked(by, id, new, hash).await
     }
 
@@ -282,7 +285,7 @@ impl Users {
     ) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
         let (mut lock, mut by) = self.store.lock_for(by).await?;
-        let PlannedChange { old, new, password } = self.plan_change(&by, id, change)?;
+        let PlannedChange { old, new, password, needs_manager } = self.plan_change(&by, id, change)?;
         if password.is_some() {
             self.check_password_change(&by, &old, &new)?;
         } else {
@@ -307,6 +310,9 @@ impl Users {
             drop(lock);
             let hash = self.credentials.hash(password).await?;
             (lock, by) = self.store.lock_for(&by).await?;
+            if needs_manager {
+                check_manager(&by)?;
+            }
             self.check_password_change(&by, &old, &new)?;
 
             let needs_factor = self.store.directory().needs_factor(&new);
@@ -342,23 +348,24 @@ impl Users {
         id: &str,
         change: impl FnOnce(&Directory, &User) -> Result<UserChange, Refusal>,
     ) -> Result<PlannedChange, Refusal> {
-        let is_manager = by.may(Permission::ManageUsers);
-        if !is_manager && by.user() != Some(id) {
-            return Err(Refusal::AboveYou(vec![Permission::ManageUsers]));
+        let is_own = by.user() == Some(id);
+        if !is_own {
+            check_manager(by)?;
         }
 
         let directory = self.store.directory();
         let old = directory.user(id).ok_or(Refusal::Unknown("user"))?.clone();
         let change = change(&directory, &old)?.normalized(&old)?;
-        if !is_manager && change.is_for_managers() {
-            return Err(Refusal::AboveYou(vec![Permission::ManageUsers]));
+        let needs_manager = !is_own || change.is_for_managers();
+        if needs_manager {
+            check_manager(by)?;
         }
 
         let password = change.password.clone();
         let mut new = change.apply(&old, self.clock.now(), self.clock.name_since());
         directory.make_room(&mut new.roles);
         directory.make_room(&mut new.groups);
-        Ok(PlannedChange { old, new, password })
+        Ok(PlannedChange { old, new, password, needs_manager })
     }
 
     /// Fails unless the change is valid, and `by` holds the rights that the user has before and after it.
@@ -394,6 +401,7 @@ impl Users {
     pub(crate) async fn delete(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_for(by).await?;
+        check_manager(by)?;
         let (user, tokens) = {
             let directory = self.store.directory();
             let user = directory.user(id).ok_or(Refusal::Unknown("user"))?.clone();
@@ -418,6 +426,11 @@ impl Users {
         self.audit.record(by, "user.delete", format!("deleted the user {}", user.username), &about(&user)).await;
         Ok(self.store.caught_up().await?)
     }
+}
+
+/// Fails unless `by` holds `ManageUsers`. Call it under the write lock, because a request can outlast the permission.
+fn check_manager(by: &Caller) -> Result<(), Refusal> {
+    if by.may(Permission::ManageUsers) { Ok(()) } else { Err(Refusal::AboveYou(vec![Permission::ManageUsers])) }
 }
 
 /// The first changed field with which a stolen session could keep the account, or lock its owner out. Templates can give
@@ -446,4 +459,38 @@ fn audited_fields(patch: &Value) -> Vec<String> {
 /// The properties of an audit entry about this user.
 fn about(user: &User) -> [(&str, &str); 2] {
     [("user_id", &user.id), ("username", &user.username)]
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::accounts::ADMINISTRATOR;
+    use crate::fixture::Fixture;
+
+    #[tokio::test]
+    async fn a_manager_who_is_demoted_during_a_request_is_refused() {
+        let fixture = Fixture::start();
+        let accounts = fixture.accounts();
+        let store = fixture.store();
+        let without_roles = |name: &str| NewUser { roles: BTreeSet::new(), ..Fixture::new_user(name) };
+        let ann = fixture.administrator("ann").await;
+        let bob = accounts.create_user(&ann, without_roles("bob")).await.unwrap();
+
+        // The lock is fair, so the demotion gets it when the change releases it to hash.
+        let lock = store.lock().await;
+        let change = UserChange { password: Some(Secret::new("another horse")), ..UserChange::default() };
+        let demote = async {
+            drop(lock);
+            let _lock = store.lock().await;
+            store.merge(USERS, ann.user().unwrap(), json!({"roles": {ADMINISTRATOR: null}})).await.unwrap();
+        };
+        let (changed, ()) = tokio::join!(accounts.change_user(&ann, &bob, change), demote);
+        assert!(changed.is_err());
+
+        // `ann` still lists the permissions with which the request began.
+        assert!(accounts.create_user(&ann, without_roles("eve")).await.is_err());
+        assert!(accounts.delete_user(&ann, &bob).await.is_err());
+    }
 }

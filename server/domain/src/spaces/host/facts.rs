@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use knot_engine::documents::Scope;
 use knot_node::handle::{ServerEngine, Stopped};
+use knot_node::storage::SEGMENTS_NAME;
 use knot_spaces::containers::Hosting;
 use knot_spaces::index::{Facts, SERVERS};
 use serde_json::json;
@@ -84,7 +85,7 @@ impl FactsPublisher {
         let count = |engine: &ServerEngine, _| engine.scopes().iter().map(|scope| scope.documents).sum();
         let documents: u64 = self.store.handle().query(count).await?;
         let bytes = match self.data_dir.clone() {
-            Some(data_dir) => tokio::task::spawn_blocking(move || bytes_in(&data_dir)).await.unwrap_or_default(),
+            Some(data_dir) => tokio::task::spawn_blocking(move || stored_bytes(&data_dir)).await.unwrap_or_default(),
             None => 0,
         };
         if !has_changed && is_within_a_tenth(previous.documents, documents) && is_within_a_tenth(previous.bytes, bytes)
@@ -158,8 +159,28 @@ fn platform_name(platform: Platform) -> String {
     name.map(|(name, _)| (*name).to_owned()).unwrap_or_default()
 }
 
+/// The size of the files in the data folder and of its segments.
+fn stored_bytes(data_dir: &Path) -> u64 {
+    bytes_in(data_dir) + bytes_in(&data_dir.join(SEGMENTS_NAME))
+}
+
 /// The size of the files directly in `folder`, without those that cannot be read.
 fn bytes_in(folder: &Path) -> u64 {
     let files = std::fs::read_dir(folder).into_iter().flatten().flatten();
     files.filter_map(|file| file.metadata().ok()).filter(std::fs::Metadata::is_file).map(|file| file.len()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_storage_size_includes_the_segments() {
+        let data_dir = tempfile::TempDir::new().unwrap();
+        let segments = data_dir.path().join(SEGMENTS_NAME);
+        std::fs::create_dir(&segments).unwrap();
+        std::fs::write(data_dir.path().join("a"), "1").unwrap();
+        std::fs::write(segments.join("b"), "23").unwrap();
+        assert_eq!(stored_bytes(data_dir.path()), 3);
+    }
 }

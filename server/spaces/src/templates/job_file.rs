@@ -18,6 +18,8 @@ const PLACEHOLDER_END: char = 'x';
 const RESOLVED_BYTES_MAX: usize = 1 << 20;
 /// Below these keys of a job, a value affects only the inside of the container.
 const FREE_KEYS: [&str; 5] = ["Env", "Meta", "args", "command", "entrypoint"];
+/// Below these keys, even a number can select what the author has not meant: a network's id, or a registry's port.
+const SELECTING_KEYS: [(&str, Position); 2] = [("network_mode", Position::Network), ("image", Position::PrivateImage)];
 
 /// The text with placeholders, and the name and value of each.
 #[derive(Clone, PartialEq, Eq)]
@@ -51,14 +53,30 @@ impl JobFile {
         }
 
         let mut values = Vec::new();
-        let text = variables::substitute(&template.job, &(0..0), facts, RESOLVED_BYTES_MAX, |name, value, _| {
-            if may_precede_parsing(name, &value) {
-                return value;
-            }
+        let mut placeholder_for = |name: &str, value: String| {
             values.push((name.to_owned(), value));
             format!("{PLACEHOLDER}{}{PLACEHOLDER_END}", values.len() - 1)
+        };
+
+        let mut user_numbers = Vec::new();
+        let text = variables::substitute(&template.job, &(0..0), facts, RESOLVED_BYTES_MAX, |name, value, offset| {
+            if !may_precede_parsing(name, &value) {
+                return placeholder_for(name, value);
+            }
+            if is_chosen_by_user(name) {
+                user_numbers.push((name, offset..offset + value.len()));
+            }
+            value
         });
-        let text = text.map_err(|fault| vec![Complaint { line: None, ..Complaint::in_text("job", "", fault) }])?;
+        let mut text = text.map_err(|fault| vec![Complaint { line: None, ..Complaint::in_text("job", "", fault) }])?;
+
+        // Only the values of placeholders are checked. Going backwards keeps the earlier offsets valid.
+        for (name, span) in user_numbers.into_iter().rev() {
+            if is_below_selecting_key(&text[..span.start]) {
+                let placeholder = placeholder_for(name, text[span.clone()].to_owned());
+                text.replace_range(span, &placeholder);
+            }
+        }
         Ok(Self { text, values })
     }
 
@@ -112,6 +130,21 @@ fn may_precede_parsing(name: &str, value: &str) -> bool {
     if is_chosen_by_user(name) { value.parse::<u64>().is_ok() } else { variables::is_word(value) }
 }
 
+/// Whether `before` ends in the value of one of the [`SELECTING_KEYS`], with or without quotes.
+///
+/// This reads only the text, so it does not follow a value through a variable or a function of HCL.
+fn is_below_selecting_key(before: &str) -> bool {
+    let before_quote = before.rsplit_once('"').map_or("", |(start, _)| start);
+    let keys = [assigned_key(before), assigned_key(before_quote)];
+    SELECTING_KEYS.iter().any(|(key, _)| keys.contains(&Some(*key)))
+}
+
+/// The key, if `text` ends with `key =` or `"key":`.
+fn assigned_key(text: &str) -> Option<&str> {
+    let up_to_key = text.trim_end().strip_suffix(['=', ':'])?.trim_end().trim_end_matches('"');
+    up_to_key.rsplit(|char: char| !char.is_alphanumeric() && char != '_').next()
+}
+
 /// Checks a user's value that stands below `key` in the job.
 fn check_value(key: &str, placed: Placed<'_>) -> Result<(), Rejection> {
     // Nomad expands `${..}` and `{{..}}` when it starts a task, and those can read its secrets.
@@ -130,10 +163,9 @@ fn check_value(key: &str, placed: Placed<'_>) -> Result<(), Rejection> {
         });
     }
 
-    match key {
-        "network_mode" => Position::Network.check(placed),
-        "image" => Position::PrivateImage.check(placed),
-        _ => Ok(()),
+    match SELECTING_KEYS.iter().find(|(selecting, _)| *selecting == key) {
+        Some((_, position)) => position.check(placed),
+        None => Ok(()),
     }
 }
 
@@ -163,11 +195,15 @@ mod tests {
         assert_eq!(filled(r#"{"Env": {"A": "X"}}"#, hostile).unwrap(), json!({"Env": {"A": hostile}}));
         assert_eq!(filled(r#"{"MemoryMB": X}"#, "512").unwrap(), json!({"MemoryMB": 512}));
         assert_eq!(filled(r#"{"volumes": ["/a/X:/X"]}"#, "b").unwrap(), json!({"volumes": ["/a/b:/b"]}));
+        assert_eq!(filled(r#"{"image": "php:X.X", "CPU": X}"#, "8").unwrap(), json!({"image": "php:8.8", "CPU": 8}));
+        assert!(is_below_selecting_key("config {\n  network_mode = \"a"));
         for (job, value) in [
             (r#"{"Env": {"A": "X"}}"#, "${meta.secret}"),
             (r#"{"volumes": ["/a/X:/b"]}"#, ""),
             (r#"{"EmbeddedTmpl": "{{ key \"a/X\" }}"}"#, "b\" | print \"c"),
             (r#"{"network_mode": "X"}"#, "host"),
+            (r#"{"network_mode": "X"}"#, "12"),
+            (r#"{"image": "r.example:X/php"}"#, "5000"),
         ] {
             assert!(filled(job, value).is_err(), "{job}");
         }

@@ -28,12 +28,17 @@ impl HostPort {
 
     /// Parses `host`, `host:port`, `[v6]`, `[v6]:port` or a bare IPv6 address. Rejects port 0.
     pub fn parse(text: &str, default_port: u16) -> Result<Self, String> {
+        Self::parse_as_typed(text, text, default_port)
+    }
+
+    /// Parses `text`, which was derived from `typed`. An error quotes `typed`.
+    fn parse_as_typed(text: &str, typed: &str, default_port: u16) -> Result<Self, String> {
         if let Ok(v6) = text.parse::<Ipv6Addr>() {
             return Ok(Self::new(&v6.to_string(), default_port));
         }
 
         let (host, port) = match text.strip_prefix('[') {
-            Some(rest) => split_bracketed(rest).ok_or_else(|| invalid_address(text, default_port))?,
+            Some(rest) => split_bracketed(rest).ok_or_else(|| invalid_address(typed, default_port))?,
             None => match text.rsplit_once(':') {
                 Some((host, port)) => (host, Some(port)),
                 None => (text, None),
@@ -49,7 +54,7 @@ impl HostPort {
             return Ok(Self::new(host, port));
         }
         if !is_host(host) {
-            return Err(invalid_address(text, default_port));
+            return Err(invalid_address(typed, default_port));
         }
         if host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
             // No top-level domain is numeric, so this cannot be a name.
@@ -65,7 +70,8 @@ impl HostPort {
             && text.parse::<Ipv6Addr>().is_err()
         {
             // `parse` rejects port 0, so the host is validated with another port.
-            let any = Self::parse_local(&format!("{host}:1"), default_port)?;
+            let host = if host.is_empty() { "0.0.0.0" } else { host };
+            let any = Self::parse_as_typed(&format!("{host}:1"), text, default_port)?;
             return Ok(Self { port: 0, ..any });
         }
 
@@ -272,6 +278,7 @@ mod tests {
         assert_eq!(read("127.0.0.1:0"), Ok("127.0.0.1:0".into()));
         assert_eq!(read("[::]:0"), Ok("[::]:0".into()));
         assert_eq!(read(":0"), Ok("0.0.0.0:0".into()));
+        assert!(read("a b:0").unwrap_err().starts_with("`a b:0` is not"));
     }
 
     #[test]

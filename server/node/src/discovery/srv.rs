@@ -76,10 +76,16 @@ async fn ask(server: SocketAddr, name: &str) -> io::Result<Vec<HostPort>> {
         Some(reply) => reply,
         None => over_tcp(server, &query).await?,
     };
+    parse_reply(server, &query, &reply)
+}
 
-    let reply = Packet::parse(&reply).map_err(invalid)?;
-    let matches_query = query.starts_with(&reply.id().to_be_bytes());
-    if !matches_query || !matches!(reply.rcode(), RCODE::NoError | RCODE::NameError) {
+/// Reads the targets from the reply of `server` to `query`.
+fn parse_reply(server: SocketAddr, query: &[u8], reply: &[u8]) -> io::Result<Vec<HostPort>> {
+    let reply = Packet::parse(reply).map_err(invalid)?;
+    if !query.starts_with(&reply.id().to_be_bytes()) {
+        return Err(io::Error::other(format!("{server} answered with the id of another query")));
+    }
+    if !matches!(reply.rcode(), RCODE::NoError | RCODE::NameError) {
         return Err(io::Error::other(format!("{server} answered {:?}", reply.rcode())));
     }
 
@@ -109,6 +115,14 @@ mod tests {
         for (target, dialed) in [("peer.corp.test", "peer.corp.test.:1"), ("10.0.0.1", "10.0.0.1:1")] {
             assert_eq!(absolute(&HostPort::new(target, 1)).to_string(), dialed);
         }
+    }
+
+    #[test]
+    fn a_reply_with_another_id_is_reported_as_such() {
+        let server = SocketAddr::from(([127, 0, 0, 1], 53));
+        let reply = Packet::new_reply(1).build_bytes_vec().unwrap();
+        assert!(parse_reply(server, &[0, 1], &reply).unwrap().is_empty());
+        assert!(parse_reply(server, &[0, 2], &reply).unwrap_err().to_string().contains("another query"));
     }
 
     #[test]

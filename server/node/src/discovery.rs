@@ -32,7 +32,7 @@ const PIN: &str = " at ";
 
 /// What this server knows before it looks up a peer.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Home {
+pub(crate) struct LocalAddresses {
     pub(crate) advertised: Vec<Address>,
     /// The address of the cluster socket, if the server has one.
     pub(crate) bound: Option<SocketAddr>,
@@ -48,7 +48,7 @@ struct OwnAddress<'a> {
     resolved: Vec<SocketAddr>,
 }
 
-impl Home {
+impl LocalAddresses {
     /// Returns one seed for each server that `peer` names. Fails if `peer` does not resolve.
     pub(crate) async fn seeds(&self, network: &impl Network, peer: &Address) -> io::Result<BTreeSet<Address>> {
         let host = match peer.0.parse() {
@@ -263,7 +263,11 @@ mod tests {
     #[test]
     fn a_name_becomes_one_seed_for_each_server() {
         let me = Address::from("me:1");
-        let home = Home { advertised: vec![me.clone()], bound: Some("0.0.0.0:1".parse().unwrap()), ..Home::default() };
+        let home = LocalAddresses {
+            advertised: vec![me.clone()],
+            bound: Some("0.0.0.0:1".parse().unwrap()),
+            ..LocalAddresses::default()
+        };
         for (own, found, seeds) in [
             ("10.0.0.9:1", "", "all:1"),
             ("10.0.0.9:1", "10.0.0.1:1", "all:1"),

@@ -20,6 +20,10 @@
 //! | [`Upkeep`] | the schedule of periodic tasks |
 //!
 //! The [`Environment`] supplies the workers and the observers at startup.
+//!
+//! The driver itself keeps the reads that await a reply. Bulk edits wait in a separate queue, and the driver serves all
+//! other requests between two groups of them. Its threads belong to the `supervisor`, and a panic in any of them stops
+//! the node.
 
 mod acceptor;
 mod answered;
@@ -91,7 +95,7 @@ use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Datagrams, Listene
 use crate::netcheck::{Call, Checker, Netcheck};
 use crate::storage::Storage;
 use crate::transitions::Transitions;
-use crate::tunnels::Switchboard;
+use crate::tunnels::TunnelRouter;
 use crate::websocket::{Arrival, Dialer};
 
 const INPUTS_MAX: usize = 8_192;
@@ -126,7 +130,7 @@ pub(crate) struct Resources {
     pub(crate) transitions: Transitions,
     pub(crate) supervisor: Supervisor,
     pub(crate) netcheck: Netcheck,
-    pub(crate) tunnels: Switchboard,
+    pub(crate) tunnels: TunnelRouter,
     pub(crate) values: ValueGate,
 }
 
@@ -418,7 +422,7 @@ impl Driver {
             }
             Input::Tunnel(session, offer) => {
                 if let Some(peer) = self.streams.peer(session) {
-                    self.resources.tunnels.handle_offer(offer, (peer, session), &self.engine, &self.resources.links);
+                    self.resources.tunnels.handle_offer(offer, peer, session, &self.engine, &self.resources.links);
                 }
             }
             Input::Accepted(handle, session) => self.streams.add(session, handle),
@@ -759,7 +763,7 @@ impl Driver {
             self.streams.remove(session);
         } else if let Some(stream) = self.streams.get_mut(session) {
             stream.key = Some(key);
-            self.resources.links.agreed(session, key);
+            self.resources.links.set_key(session, key);
             self.resources.links.resolve(&stream.address, (self.resources.wall)());
         }
     }

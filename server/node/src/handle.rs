@@ -12,6 +12,16 @@
 //!
 //! The other parts in this table reach the driver through `Channels`. [`ChangeStream`], [`Conflicts`] and the backfill
 //! call the methods of a handle, like any client. Only this file uses the handle's fields.
+//!
+//! Every single edit goes through `edits::submit`, whose public form is `edit_with`. The caller's `Submission` selects
+//! the queue: system records travel as commands, in order with reads, and the documents of applications have a separate
+//! queue. The handle records each edit of a request in that request's causal token.
+//!
+//! Other tasks read the engine's memory with `queries`. They use `look` for the few calls that borrow the engine
+//! mutably, such as the check of a causal token, which may load a log.
+//!
+//! The feed, the pages and the in-memory indexes all follow one change stream. Followers of system collections use
+//! `system_changes`, which other writes rarely wake.
 
 mod admin_token;
 mod backfill;
@@ -71,7 +81,7 @@ use crate::links::Links;
 use crate::netcheck::Netcheck;
 use crate::storage::{Storage, StoreStats};
 use crate::transitions::Transitions;
-use crate::tunnels::{Switchboard, Tunnel, TunnelError};
+use crate::tunnels::{Tunnel, TunnelError, TunnelRouter};
 
 /// Reads the wall clock. The simulator substitutes its own.
 pub type WallClock = Arc<dyn Fn() -> knot_engine::Wall + Send + Sync>;
@@ -138,7 +148,7 @@ pub struct Handle {
     links: Links,
     netcheck: Netcheck,
     transitions: Transitions,
-    tunnels: Switchboard,
+    tunnels: TunnelRouter,
     draining: Arc<OnceLock<()>>,
     rights: Rights,
     runs: Arc<OnceLock<Arc<Runs>>>,
@@ -161,7 +171,7 @@ impl Handle {
             links: Links::default(),
             netcheck: Netcheck::default(),
             transitions: Transitions::default(),
-            tunnels: Switchboard::default(),
+            tunnels: TunnelRouter::default(),
             draining: Arc::default(),
             rights: Rights::default(),
             runs: Arc::default(),
@@ -386,7 +396,7 @@ impl Handle {
 
     /// Opens a byte stream to another server. If it needs a relay, that one is in `within_zone`.
     pub async fn open_tunnel(&self, to: NodeId, within_zone: Option<&str>) -> Result<Tunnel, TunnelError> {
-        Switchboard::open(self, to, within_zone).await
+        TunnelRouter::open(self, to, within_zone).await
     }
 
     /// The tunnels that other servers open to this one. They are refused before the first call; later calls get `None`.
@@ -395,7 +405,7 @@ impl Handle {
         self.tunnels.take_arrivals()
     }
 
-    pub(crate) fn switchboard(&self) -> &Switchboard {
+    pub(crate) fn tunnel_router(&self) -> &TunnelRouter {
         &self.tunnels
     }
 

@@ -11,7 +11,7 @@ use knot_engine::seal::KeyId;
 use knot_engine::{Instant, NodeId, SessionId, Wall};
 
 pub use self::addresses::{SharedAddress, settled_addresses, shared_addresses};
-use crate::tunnels::Line;
+use crate::tunnels::TunnelOpener;
 
 const PROBLEMS_MAX: usize = 64;
 /// A problem expires unless it recurs. Retries are at most minutes apart.
@@ -131,7 +131,7 @@ struct OpenStream {
     link: Link,
     /// The dialed address, or the remote host.
     address: String,
-    line: Line,
+    line: TunnelOpener,
 }
 
 impl LinkProblem {
@@ -199,23 +199,23 @@ impl Links {
     }
 
     /// Records a new stream, whose handshake is still to come.
-    pub(crate) fn opened(&self, session: SessionId, pipe: Pipe, address: String, line: Line) {
+    pub(crate) fn handle_opened(&self, session: SessionId, pipe: Pipe, address: String, line: TunnelOpener) {
         self.state().streams.insert(session, OpenStream { link: Link { pipe, key: None }, address, line });
     }
 
     /// The handle through which tunnels are opened on `session`.
-    pub(crate) fn line(&self, session: SessionId) -> Option<Line> {
+    pub(crate) fn line(&self, session: SessionId) -> Option<TunnelOpener> {
         self.state().streams.get(&session).map(|stream| stream.line.clone())
     }
 
     /// Records the key on which the handshake has agreed.
-    pub(crate) fn agreed(&self, session: SessionId, agreed: KeyId) {
+    pub(crate) fn set_key(&self, session: SessionId, agreed: KeyId) {
         if let Some(stream) = self.state().streams.get_mut(&session) {
             stream.link.key = Some(agreed);
         }
     }
 
-    pub(crate) fn closed(&self, session: SessionId) {
+    pub(crate) fn handle_closed(&self, session: SessionId) {
         self.state().streams.remove(&session);
     }
 

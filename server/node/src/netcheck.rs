@@ -29,14 +29,14 @@ use tokio::time::Instant;
 pub(crate) use self::checker::Checker;
 pub(crate) use self::knowledge::Symptoms;
 pub use self::local::Depth;
-pub(crate) use self::local::{Local, Standing};
+pub(crate) use self::local::{EngineSnapshot, LocalProber};
 pub(crate) use self::network::ClusterNetwork;
 pub use self::preflight::Preflight;
 #[doc(hidden)]
 pub use self::preflight::address_mismatch;
 pub(crate) use self::requests::Call;
 pub use self::survey::{CheckError, Selection};
-pub(crate) use self::view::View;
+pub(crate) use self::view::MembershipView;
 use crate::net::BoxedFuture;
 
 const RUNS_MAX: usize = 4;

@@ -160,7 +160,7 @@ impl Node {
             transitions: handle.transitions().clone(),
             supervisor: supervisor.clone(),
             netcheck: handle.netcheck().clone(),
-            tunnels: handle.switchboard().clone(),
+            tunnels: handle.tunnel_router().clone(),
         };
         let driver = Driver::new(engine, resources, environment, origin, commands, queues, feed);
         let mut driver = Box::new(driver.map_err(OpenError::Thread)?);

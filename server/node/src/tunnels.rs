@@ -21,9 +21,9 @@ mod routes;
 mod tests;
 
 pub use self::line::Tunnel;
-pub(crate) use self::line::{Line, LineEnd, Offer};
+pub(crate) use self::line::{Offer, SessionTunnels, TunnelOpener};
 pub(crate) use self::multiplexer::Violation;
-pub(crate) use self::routes::Switchboard;
+pub(crate) use self::routes::TunnelRouter;
 use crate::handle::Stopped;
 
 /// Why no tunnel was opened. The server in question is "it" in the messages.

@@ -19,7 +19,7 @@ use super::upkeep::{SHARE_INTERVAL, Ticker};
 use crate::handle::ServerEngine;
 use crate::links::LinkProblem;
 use crate::net::BoxedNetwork;
-use crate::netcheck::{Checker, ClusterNetwork, Local, Standing, Symptoms, View};
+use crate::netcheck::{Checker, ClusterNetwork, EngineSnapshot, LocalProber, MembershipView, Symptoms};
 
 /// An observer that was not started ignores what the driver tells it.
 pub(crate) struct Observers {
@@ -102,7 +102,7 @@ impl Observers {
     }
 
     /// What a network check needs to know about the cluster.
-    pub(super) fn view(&self, engine: &ServerEngine, problems: &[LinkProblem], now: Instant) -> View {
+    pub(super) fn view(&self, engine: &ServerEngine, problems: &[LinkProblem], now: Instant) -> MembershipView {
         self.publish_standing(engine);
         let symptoms = Symptoms {
             stalled: self.stalls.published().iter().map(|stall| (stall.node, stall.reason)).collect(),
@@ -110,28 +110,28 @@ impl Observers {
             detoured: self.stalls.detoured(engine),
             // Only an incoming stream's problem has an address without a port.
             refused_hosts: problems.iter().filter_map(|problem| problem.address.parse().ok()).collect(),
-            leading_home: self.seeds.leading_home.clone(),
+            peers_that_are_self: self.seeds.peers_that_are_self.clone(),
             unanswered: self.seeds.unanswered.clone(),
             bound: self.seeds.home.bound,
             mismatch: self.seeds.mismatch.clone(),
         };
-        View::of(engine, &self.seeds.all(), symptoms, now)
+        MembershipView::from_engine(engine, &self.seeds.all(), symptoms, now)
     }
 
     fn publish_standing(&self, engine: &ServerEngine) {
         if let Some(checker) = &self.checker {
-            checker.local.standing.send_replace(Standing::of(engine));
+            checker.local.snapshot.send_replace(EngineSnapshot::from_engine(engine));
         }
     }
 }
 
 fn start_checker(config: &SessionConfig, Startup { engine, resources, inputs }: &Startup<'_>) -> Arc<Checker> {
-    let local = Local {
+    let local = LocalProber {
         node: config.node_key.node_id(),
         name: engine.me().record.name.clone(),
         cluster: config.cluster.clone(),
         keys: config.keys.subscribe(),
-        standing: watch::Sender::new(Standing::of(engine)),
+        snapshot: watch::Sender::new(EngineSnapshot::from_engine(engine)),
         dialer: resources.dialer.clone(),
         network: ClusterNetwork::new(),
     };

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use super::input::Input;
 use super::resolver::Resolver;
 use super::stream::StreamError;
-use crate::discovery::{self, Home};
+use crate::discovery::{self, LocalAddresses};
 use crate::endpoint::Endpoint;
 use crate::handle::{ServerEngine, WallClock};
 use crate::links::Links;
@@ -36,7 +36,7 @@ pub(super) struct Seeds {
     inputs: mpsc::Sender<Input>,
     links: Links,
     wall: WallClock,
-    pub(super) home: Home,
+    pub(super) home: LocalAddresses,
     /// The configured peers with their seeds. Empty without [`Seeds::discover`].
     peers: BTreeMap<Address, Peer>,
     /// Seeds that the engine knows by a member's advertised address instead.
@@ -47,8 +47,8 @@ pub(super) struct Seeds {
     pub(super) unanswered: BTreeSet<Address>,
     has_warned_of_unmet: bool,
     /// Peers that are reported because they lead to no other server.
-    pub(super) leading_home: Vec<Address>,
-    /// See [`Home::mismatch`].
+    pub(super) peers_that_are_self: Vec<Address>,
+    /// See [`LocalAddresses::mismatch`].
     pub(super) mismatch: Option<String>,
     /// When to look up the peers next. `None` while a lookup runs.
     look_up_at: Option<Instant>,
@@ -68,13 +68,13 @@ impl Seeds {
             inputs,
             links,
             wall,
-            home: Home::default(),
+            home: LocalAddresses::default(),
             peers: BTreeMap::new(),
             aliases: BTreeMap::new(),
             reached_self: BTreeSet::new(),
             unanswered: BTreeSet::new(),
             has_warned_of_unmet: false,
-            leading_home: Vec::new(),
+            peers_that_are_self: Vec::new(),
             mismatch: None,
             look_up_at: None,
         }
@@ -111,7 +111,7 @@ impl Seeds {
 
     /// Updates the reported problems, and starts a lookup if one is due. Call it every second.
     pub(super) fn refresh(&mut self, engine: &mut ServerEngine, resolver: &mut Resolver<BoxedNetwork>, now: Instant) {
-        self.report_leading_home(engine);
+        self.report_peers_that_are_self(engine);
         self.report_unmet(engine, now);
         self.settle_problems(engine);
 
@@ -200,7 +200,7 @@ impl Seeds {
         } else {
             self.reached_self.remove(&address);
         }
-        self.report_leading_home(engine);
+        self.report_peers_that_are_self(engine);
     }
 
     /// Reports a [harmless](Self::is_harmless) failure.
@@ -228,24 +228,24 @@ impl Seeds {
     }
 
     /// A server whose peers all lead back to it has no failing connection, but no cluster either.
-    fn report_leading_home(&mut self, engine: &ServerEngine) {
-        let found = self.peers_leading_home(engine);
-        for peer in self.leading_home.iter().filter(|peer| !found.contains(peer)) {
+    fn report_peers_that_are_self(&mut self, engine: &ServerEngine) {
+        let found = self.peers_peers_that_are_self(engine);
+        for peer in self.peers_that_are_self.iter().filter(|peer| !found.contains(peer)) {
             self.links.forget(&peer.0);
         }
 
         for peer in &found {
             let why = if self.unanswered.contains(peer) { OWN_UNANSWERED } else { LEADS_HOME };
-            if !self.leading_home.contains(peer) {
+            if !self.peers_that_are_self.contains(peer) {
                 tracing::warn!(%peer, "no configured peer was met: {why}");
             }
             self.links.report(&peer.0, why.to_owned(), (self.wall)());
         }
-        self.leading_home = found;
+        self.peers_that_are_self = found;
     }
 
     /// The peers that were probably meant to name other servers, if this server is alone and all seeds lead home.
-    fn peers_leading_home(&self, engine: &ServerEngine) -> Vec<Address> {
+    fn peers_peers_that_are_self(&self, engine: &ServerEngine) -> Vec<Address> {
         let mut seeds = self.peers.values().flat_map(|peer| &peer.seeds);
         let all_lead_home = seeds.all(|seed| self.home.advertised.contains(seed) || self.reached_self.contains(seed));
         if !all_lead_home || engine.members().nth(1).is_some() {
@@ -265,7 +265,7 @@ impl Seeds {
     /// A server that has met no member misses none, so the other metrics look healthy.
     fn report_unmet(&mut self, engine: &ServerEngine, now: Instant) {
         let unmet = unmet_seeds(engine, now);
-        self.links.set_unmet_peers(unmet.len() + self.leading_home.len());
+        self.links.set_unmet_peers(unmet.len() + self.peers_that_are_self.len());
 
         let is_overdue = !unmet.is_empty() && now.since(Instant::ZERO) >= UNMET_WARNING_AFTER;
         if is_overdue && !std::mem::replace(&mut self.has_warned_of_unmet, true) {
@@ -351,7 +351,12 @@ impl Peer {
     }
 }
 
-async fn look_up(home: &Home, network: &BoxedNetwork, peer: &Address, inputs: &mpsc::Sender<Input>) -> io::Result<()> {
+async fn look_up(
+    home: &LocalAddresses,
+    network: &BoxedNetwork,
+    peer: &Address,
+    inputs: &mpsc::Sender<Input>,
+) -> io::Result<()> {
     let seeds = home.seeds(network, peer).await?;
     let _ = inputs.send(Input::Seeds(peer.clone(), seeds)).await;
     Ok(())

@@ -30,7 +30,7 @@ use super::half_open::HandshakePermit;
 use super::input::Input;
 use super::log;
 use crate::links::Pipe;
-use crate::tunnels::{Line, LineEnd, Offer, Violation};
+use crate::tunnels::{Offer, SessionTunnels, TunnelOpener, Violation};
 use crate::websocket::DialError;
 
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -76,7 +76,7 @@ pub(super) struct StreamHandle {
     /// Frame bytes since [`StreamHandle::take_traffic`].
     pub(super) sent_bytes: u64,
     pub(super) received_bytes: u64,
-    pub(super) line: Line,
+    pub(super) line: TunnelOpener,
     /// A message on it asks the task to flush and close. Dropping it closes at once.
     open: oneshot::Sender<()>,
 }
@@ -87,7 +87,7 @@ impl StreamHandle {
         let (open, closed) = oneshot::channel();
         let queued = Arc::new(AtomicUsize::new(0));
         let drained_from = DRAINED_FROM.min(peer_queue_bytes);
-        let (line, tunnels) = Line::new();
+        let (line, tunnels) = TunnelOpener::new();
         let outbox = Outbox { frames: waiting, queued: queued.clone(), peak_bytes: 0, drained_from, closed, tunnels };
 
         let handle = Self {
@@ -140,7 +140,7 @@ pub(super) struct Outbox {
     /// The engine hears of an empty queue only after a peak of this size.
     drained_from: usize,
     closed: oneshot::Receiver<()>,
-    tunnels: LineEnd,
+    tunnels: SessionTunnels,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -483,7 +483,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.partial_since = None;
             let (event, bytes) = match event {
                 session::SessionEvent::Established(peer) => (SessionEvent::Opened(peer), 0),
-                session::SessionEvent::Frame(frame) if LineEnd::takes(&frame) => {
+                session::SessionEvent::Frame(frame) if SessionTunnels::is_tunnel_frame(&frame) => {
                     if let Some(offer) = self.outbox.tunnels.handle_frame(&frame)? {
                         self.report_offer(offer).await?;
                     }

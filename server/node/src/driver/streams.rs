@@ -24,13 +24,13 @@ impl PeerStreams {
     }
 
     pub(super) fn add(&mut self, session: SessionId, stream: StreamHandle) {
-        self.links.opened(session, stream.pipe, stream.address.clone(), stream.line.clone());
+        self.links.handle_opened(session, stream.pipe, stream.address.clone(), stream.line.clone());
         self.open.insert(session, stream);
     }
 
     /// The stream closes when the result is dropped.
     pub(super) fn remove(&mut self, session: SessionId) -> Option<StreamHandle> {
-        self.links.closed(session);
+        self.links.handle_closed(session);
         self.open.remove(&session)
     }
 

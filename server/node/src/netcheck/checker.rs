@@ -19,9 +19,9 @@ use knot_netcheck::{
 use tokio::sync::Semaphore;
 
 use self::answering::{ProbeService, RequestLimit};
-use super::local::{Depth, Local, is_earlier_release};
+use super::local::{Depth, LocalProber, is_earlier_release};
 use super::requests::{Call, Envelope, ProbedBack, Reply, Request, Requests, Route};
-use super::view::{Server, View};
+use super::view::{MembershipView, Server};
 use crate::discovery::is_own_name;
 
 /// The most servers that check each other for the matrix. A larger cluster is sampled.
@@ -32,7 +32,7 @@ const ZONE_ROUND_TRIP_MS: u32 = 500;
 
 /// Runs this server's checks, and answers those of other servers.
 pub(crate) struct Checker {
-    pub(crate) local: Arc<Local>,
+    pub(crate) local: Arc<LocalProber>,
     pub(crate) responder: Responder,
     pub(super) requests: Requests,
     request_limit: RequestLimit,
@@ -57,7 +57,7 @@ struct ForwardProbes {
 
 impl Checker {
     /// Creates a checker that passes its work for the driver to `driver`.
-    pub(crate) fn new(local: Local, driver: impl Fn(Call) + Send + Sync + 'static) -> Arc<Self> {
+    pub(crate) fn new(local: LocalProber, driver: impl Fn(Call) + Send + Sync + 'static) -> Arc<Self> {
         let local = Arc::new(local);
         Arc::new_cyclic(|checker| Self {
             responder: Responder::new(Arc::new(ProbeService { local: local.clone(), checker: checker.clone() })),
@@ -70,7 +70,7 @@ impl Checker {
     /// Checks `servers` concurrently, and returns their outcomes in the same order.
     pub(super) fn check_all<'a>(
         &'a self,
-        view: &'a View,
+        view: &'a MembershipView,
         servers: Vec<Server>,
         depth: Depth,
     ) -> BoxFuture<'a, Vec<Outcome>> {
@@ -85,7 +85,12 @@ impl Checker {
     }
 
     /// Checks `servers` and the configured peers.
-    pub(super) async fn check_row(&self, view: &View, mut servers: Vec<Server>, depth: Depth) -> Vec<Diagnosis> {
+    pub(super) async fn check_row(
+        &self,
+        view: &MembershipView,
+        mut servers: Vec<Server>,
+        depth: Depth,
+    ) -> Vec<Diagnosis> {
         let count = servers.len();
         servers.extend(view.seeds.iter().map(Server::from_address));
         let mut members = self.check_all(view, servers, depth).await;
@@ -106,7 +111,7 @@ impl Checker {
     }
 
     /// Checks the pair of this server and `server`.
-    async fn check(&self, view: &View, mut server: Server, depth: Depth) -> Outcome {
+    async fn check(&self, view: &MembershipView, mut server: Server, depth: Depth) -> Outcome {
         let mut context = Context::default();
         let ForwardProbes { observations, peer, mut channel } = self.probe_forward(&server, depth, &mut context).await;
 
@@ -190,7 +195,7 @@ impl Checker {
     }
 
     /// Whether `server` runs, as far as that is known without the probes.
-    async fn liveness(&self, view: &View, server: &Server) -> Option<bool> {
+    async fn liveness(&self, view: &MembershipView, server: &Server) -> Option<bool> {
         if server.party.id == view.me.party.id {
             return Some(true);
         }
@@ -203,13 +208,13 @@ impl Checker {
     }
 
     /// Whether the failure of `server` has a [witness](find_witness) whose session still answers.
-    async fn has_witness(&self, view: &View, server: &Server) -> bool {
+    async fn has_witness(&self, view: &MembershipView, server: &Server) -> bool {
         let Some(witness) = find_witness(view, server) else { return false };
         self.requests.session(witness).await.is_some()
     }
 
     /// Finds a way to send a request to `server`: the probe's stream, or else a session, or else a relay.
-    async fn route(&self, view: &View, server: &Server, channel: Option<Channel>) -> Option<Route> {
+    async fn route(&self, view: &MembershipView, server: &Server, channel: Option<Channel>) -> Option<Route> {
         if let Some(channel) = channel {
             return Some(Route::Stream(channel));
         }
@@ -221,7 +226,7 @@ impl Checker {
 
     async fn request_probe_back(
         &self,
-        view: &View,
+        view: &MembershipView,
         route: Route,
         to: NodeId,
         pair: &Pair,
@@ -265,7 +270,7 @@ fn is_expected_peer(peer: &Identity, server: &Server, seen: &Observation) -> boo
 /// Picks a live member that would have reached `server` if it ran.
 ///
 /// A partition looks like a failure, unless a majority is alive and the witness has a different path to `server`.
-fn find_witness<'a>(view: &'a View, server: &Server) -> Option<&'a Server> {
+fn find_witness<'a>(view: &'a MembershipView, server: &Server) -> Option<&'a Server> {
     // Both counts add this server, which is not among the members.
     let alive = view.members.values().filter(|other| other.is_alive).count() + 1;
     let total = view.members.len() + 1;
@@ -308,7 +313,7 @@ fn is_silent(pair: &Diagnosis) -> bool {
     pair.verdict == Verdict::Unreachable && has_only_silence
 }
 
-fn new_pair(view: &View, server: &Server, forward: Vec<Observation>) -> Pair {
+fn new_pair(view: &MembershipView, server: &Server, forward: Vec<Observation>) -> Pair {
     let from = view.me.party.clone();
     let to = server.party.clone();
 

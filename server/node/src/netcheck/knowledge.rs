@@ -8,7 +8,7 @@ use knot_engine::{Address, NodeId};
 use knot_netcheck::internal::{Background, with_first_candidate};
 use knot_netcheck::{Cause, Diagnosis, Finding, Identity, Observation, Pair, Path, Target, Verdict};
 
-use super::view::{FULL_MESH_MAX, Server, View};
+use super::view::{FULL_MESH_MAX, MembershipView, Server};
 use crate::discovery::is_local;
 use crate::links::StallReason;
 
@@ -25,7 +25,7 @@ pub(crate) struct Symptoms {
     /// closes does point to its key.
     pub(crate) refused_hosts: BTreeSet<IpAddr>,
     /// Configured peers, if they all lead to this server.
-    pub(crate) leading_home: Vec<Address>,
+    pub(crate) peers_that_are_self: Vec<Address>,
     /// This server's advertised addresses that it has failed to reach.
     pub(crate) unanswered: BTreeSet<Address>,
     /// The cluster socket. Datagrams leave from it, while TCP leaves from the address that the route chooses.
@@ -48,7 +48,7 @@ impl Server {
     }
 }
 
-impl View {
+impl MembershipView {
     /// What this server knows about itself as the near end of its pair with `server`.
     pub(super) fn own_background(&self, server: &Server) -> Background {
         let others = self.members.values().filter(|other| other.node != server.node);
@@ -115,7 +115,7 @@ impl View {
     /// Findings about this server's own settings, given the checks of its peers.
     pub(super) fn own_findings(&self, row: &[Diagnosis]) -> Vec<Finding> {
         let mut findings: Vec<Finding> =
-            self.symptoms.leading_home.iter().map(|peer| self.peer_is_self(peer)).collect();
+            self.symptoms.peers_that_are_self.iter().map(|peer| self.peer_is_self(peer)).collect();
 
         // A peer's probe is better evidence, since something may forward the connections.
         let was_probed_back = row.iter().any(|pair| pair.both_directions);

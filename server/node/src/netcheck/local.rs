@@ -39,28 +39,28 @@ pub struct Depth {
 }
 
 /// What this server needs in order to send probes and to answer greetings.
-pub(crate) struct Local {
+pub(crate) struct LocalProber {
     pub(crate) node: NodeId,
     pub(crate) name: String,
     /// The cluster's name.
     pub(crate) cluster: String,
     pub(crate) keys: watch::Receiver<KeyRing>,
-    pub(crate) standing: watch::Sender<Standing>,
+    pub(crate) snapshot: watch::Sender<EngineSnapshot>,
     pub(crate) dialer: Dialer,
     pub(crate) network: Arc<ClusterNetwork>,
 }
 
 /// The part of the engine's state that a greeting reports. It is a copy, so that a greeting never waits for the engine.
 #[derive(Default)]
-pub(crate) struct Standing {
+pub(crate) struct EngineSnapshot {
     /// This is `None` while the server is empty.
     cluster: Option<ClusterId>,
     evicted: BTreeSet<NodeId>,
     sessions: Option<Usage>,
 }
 
-impl Standing {
-    pub(crate) fn of(engine: &Engine<AutomergeDocument>) -> Self {
+impl EngineSnapshot {
+    pub(crate) fn from_engine(engine: &Engine<AutomergeDocument>) -> Self {
         let identity = engine.identity();
         let sessions = engine.queues().into_iter().find(|queue| queue.name == "sessions");
         Self {
@@ -71,29 +71,29 @@ impl Standing {
     }
 }
 
-impl Local {
+impl LocalProber {
     pub(super) fn accepted_keys(&self) -> Vec<Key> {
         self.keys.borrow().iter().map(probe_key).collect()
     }
 
     pub(super) fn identity(&self) -> Identity {
         let resources = Resources::of_process();
-        let standing = self.standing.borrow();
+        let snapshot = self.snapshot.borrow();
         Identity {
             id: self.node.to_string(),
             boot: *BOOT,
             name: self.name.clone(),
             cluster_name: self.cluster.clone(),
-            cluster_id: standing.cluster.map(|id| id.to_string()),
+            cluster_id: snapshot.cluster.map(|id| id.to_string()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             wire_min: WIRE_VERSION_MIN,
             wire_max: WIRE_VERSION,
-            resources: Resources { connections: standing.sessions, ..resources },
+            resources: Resources { connections: snapshot.sessions, ..resources },
         }
     }
 
     pub(super) fn is_evicted(&self, id: &str) -> bool {
-        id.parse::<NodeId>().is_ok_and(|node| self.standing.borrow().evicted.contains(&node))
+        id.parse::<NodeId>().is_ok_and(|node| self.snapshot.borrow().evicted.contains(&node))
     }
 
     /// Probes all addresses at once. Each result has a channel for requests if its stream still works.

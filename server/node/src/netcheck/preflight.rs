@@ -14,12 +14,12 @@ use tokio::task::JoinSet;
 
 use super::checker::Checker;
 use super::knowledge::Symptoms;
-use super::local::{Depth, Local};
+use super::local::{Depth, LocalProber};
 use super::network::ClusterNetwork;
 use super::requests::Call;
 use super::survey::{self, CheckError, Selection};
-use super::view::{Server, View};
-use crate::discovery::Home;
+use super::view::{MembershipView, Server};
+use crate::discovery::LocalAddresses;
 use crate::net::{Datagrams, Listener, OsListener, OsNetwork};
 use crate::storage::NODE_KEY_FILE;
 use crate::websocket::Dialer;
@@ -57,7 +57,12 @@ impl Preflight {
     ) -> Result<Vec<Diagnosis>, CheckError> {
         let Self { node, party, cluster, keys, mut advertised, peers, dialer, sockets } = self;
         let bound = sockets.as_ref().and_then(|(_, listener)| listener.local_addr().ok());
-        let home = Home { advertised: advertised.clone(), bound, dialer: Some(dialer.clone()), ..Home::default() };
+        let home = LocalAddresses {
+            advertised: advertised.clone(),
+            bound,
+            dialer: Some(dialer.clone()),
+            ..LocalAddresses::default()
+        };
         let peers = other_seeds(&home, &peers).await;
         let symptoms = Symptoms { mismatch: home.mismatch(&OsNetwork).await, bound, ..Symptoms::default() };
 
@@ -68,11 +73,18 @@ impl Preflight {
         advertised.retain(|address| sockets.is_some() && address.takes_datagrams());
 
         let (_, keys) = watch::channel(keys);
-        let standing = watch::Sender::default();
-        let local =
-            Local { node, name: party.name.clone(), cluster, keys, standing, dialer, network: ClusterNetwork::new() };
+        let snapshot = watch::Sender::default();
+        let local = LocalProber {
+            node,
+            name: party.name.clone(),
+            cluster,
+            keys,
+            snapshot,
+            dialer,
+            network: ClusterNetwork::new(),
+        };
         let me = Server::new(Party { id: Some(node.to_string()), ..party }, advertised);
-        let view = View { me, seeds: peers, symptoms, ..View::default() };
+        let view = MembershipView { me, seeds: peers, symptoms, ..MembershipView::default() };
         let checker = checker_without_driver(local, view.clone());
 
         let mut tasks = JoinSet::new();
@@ -110,11 +122,11 @@ impl Preflight {
 /// Says why connections to an advertised address would miss a cluster socket at `bound`, as a start warns.
 #[doc(hidden)]
 pub async fn address_mismatch(bound: SocketAddr, advertised: Vec<Address>) -> Option<String> {
-    Home { advertised, bound: Some(bound), ..Home::default() }.mismatch(&OsNetwork).await
+    LocalAddresses { advertised, bound: Some(bound), ..LocalAddresses::default() }.mismatch(&OsNetwork).await
 }
 
 /// Creates a checker that always gets `view`. No engine runs, so there are no sessions to send frames on.
-fn checker_without_driver(local: Local, view: View) -> Arc<Checker> {
+fn checker_without_driver(local: LocalProber, view: MembershipView) -> Arc<Checker> {
     Checker::new(local, move |call| {
         if let Call::View(sender) = call {
             let _ = sender.send(view.clone());
@@ -141,7 +153,7 @@ fn soften_claim_of_copy(finding: &mut Finding, me: &str) {
 }
 
 /// Resolves `peers` to seeds, without this server's own addresses.
-async fn other_seeds(home: &Home, peers: &[Address]) -> Vec<Address> {
+async fn other_seeds(home: &LocalAddresses, peers: &[Address]) -> Vec<Address> {
     let found = join_all(peers.iter().map(|peer| home.seeds(&OsNetwork, peer))).await;
 
     let mut seeds: BTreeSet<Address> = BTreeSet::new();

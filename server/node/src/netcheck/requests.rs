@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::local::Local;
-use super::view::{Server, View};
+use super::local::LocalProber;
+use super::view::{MembershipView, Server};
 
 const REQUEST_KIND: u8 = 65;
 const REPLY_KIND: u8 = 66;
@@ -33,7 +33,7 @@ const RELAYS_MAX: usize = 3;
 #[derive(Debug)]
 pub(crate) enum Call {
     /// Asks for a snapshot of the membership.
-    View(oneshot::Sender<View>),
+    View(oneshot::Sender<MembershipView>),
     /// Sends a frame on the session with a peer.
     SendFrame(NodeId, Bytes),
 }
@@ -117,7 +117,7 @@ impl Requests {
     }
 
     /// Asks the driver for a snapshot of the membership. Returns `None` if the driver drops the call.
-    pub(super) async fn view(&self) -> Option<View> {
+    pub(super) async fn view(&self) -> Option<MembershipView> {
         let (sender, view) = oneshot::channel();
         (self.driver)(Call::View(sender));
         view.await.ok()
@@ -134,7 +134,7 @@ impl Requests {
     }
 
     /// Returns the route over the session with `server`, or else over a new probe stream.
-    pub(super) async fn direct(&self, local: &Local, server: &Server) -> Option<Route> {
+    pub(super) async fn direct(&self, local: &LocalProber, server: &Server) -> Option<Route> {
         match self.session(server).await {
             None => local.connect(&server.addresses).await.map(Route::Stream),
             session => session,
@@ -142,7 +142,7 @@ impl Requests {
     }
 
     /// Pings `server` through a few members at once, and returns the first route that works.
-    pub(super) async fn relay(&self, view: &View, server: &Server) -> Option<Route> {
+    pub(super) async fn relay(&self, view: &MembershipView, server: &Server) -> Option<Route> {
         if !server.is_alive {
             return None;
         }

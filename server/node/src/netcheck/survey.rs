@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use super::checker::{Checker, MATRIX_SERVERS_MAX};
 use super::local::Depth;
 use super::requests::{Envelope, Reply, Request};
-use super::view::{Server, View};
+use super::view::{MembershipView, Server};
 use crate::discovery;
 use crate::endpoint::Endpoint;
 
@@ -88,7 +88,7 @@ enum Found {
 }
 
 /// Looks `target` up as a member's name or id, then as a member's address, and then as a configured peer.
-fn find(view: &View, target: &str) -> Result<Found, CheckError> {
+fn find(view: &MembershipView, target: &str) -> Result<Found, CheckError> {
     let named =
         view.everyone().filter(|server| server.party.name == target || server.party.id.as_deref() == Some(target));
     let mut found: Vec<Server> = named.cloned().collect();
@@ -113,7 +113,7 @@ fn find(view: &View, target: &str) -> Result<Found, CheckError> {
 /// Checks the `servers` that `target` stands for.
 async fn check_target(
     checker: &Checker,
-    view: &View,
+    view: &MembershipView,
     target: &str,
     servers: Vec<Server>,
     depth: Depth,
@@ -135,7 +135,7 @@ async fn check_target(
 }
 
 /// Checks all members and configured peers from this server, and then its own settings.
-async fn own_row(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnosis> {
+async fn own_row(checker: &Checker, view: &MembershipView, depth: Depth) -> Vec<Diagnosis> {
     let mut row = checker.check_row(view, view.members.values().cloned().collect(), depth).await;
     let own = view.own_findings(&row);
     row.extend(own.into_iter().map(|finding| self_pair(&view.me, finding, Verdict::Degraded)));
@@ -143,7 +143,7 @@ async fn own_row(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnosis>
 }
 
 /// Asks each live member of a sample to check the rest of the sample and this server.
-async fn other_rows(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnosis> {
+async fn other_rows(checker: &Checker, view: &MembershipView, depth: Depth) -> Vec<Diagnosis> {
     let sample = &sample(view);
     let slots = &Semaphore::new(ROWS_AT_ONCE);
     let live: Vec<NodeId> = sample.iter().copied().filter(|node| view.members[node].is_alive).collect();
@@ -169,7 +169,7 @@ async fn other_rows(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnos
 }
 
 /// Picks the members of the matrix from each zone in turn, and leaves one place for this server.
-fn sample(view: &View) -> Vec<NodeId> {
+fn sample(view: &MembershipView) -> Vec<NodeId> {
     let mut taken: BTreeMap<&str, usize> = BTreeMap::new();
     let mut ranked = Vec::new();
     for (node, server) in &view.members {
@@ -184,7 +184,7 @@ fn sample(view: &View) -> Vec<NodeId> {
 }
 
 /// Sends a [`Request::Check`], directly or through a relay, and returns the recipient's row.
-async fn request_row(checker: &Checker, view: &View, request: Envelope) -> Option<Vec<Diagnosis>> {
+async fn request_row(checker: &Checker, view: &MembershipView, request: Envelope) -> Option<Vec<Diagnosis>> {
     let server = view.members.get(&request.to)?;
     let route = match checker.requests.direct(&checker.local, server).await {
         Some(route) => route,

@@ -17,7 +17,7 @@ const DATAGRAMS_VERIFIED_AFTER: Duration = Duration::from_secs(60);
 
 /// The cluster as this server saw it when a check began.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct View {
+pub(crate) struct MembershipView {
     pub(super) me: Server,
     /// The members, without this server and those that have retired.
     pub(super) members: BTreeMap<NodeId, Server>,
@@ -75,9 +75,14 @@ impl Server {
     }
 }
 
-impl View {
+impl MembershipView {
     /// Takes the snapshot.
-    pub(crate) fn of(engine: &Engine<AutomergeDocument>, seeds: &[Address], symptoms: Symptoms, now: Instant) -> Self {
+    pub(crate) fn from_engine(
+        engine: &Engine<AutomergeDocument>,
+        seeds: &[Address],
+        symptoms: Symptoms,
+        now: Instant,
+    ) -> Self {
         let me = engine.me();
         let mut known: BTreeSet<Address> = BTreeSet::new();
         let mut members = BTreeMap::new();

@@ -1,7 +1,7 @@
 //! Shares a session's [`Multiplexer`] between its task and its tunnels.
 //!
-//! The session's task holds the [`LineEnd`], through which it passes frames in and out. Any task can open a [`Tunnel`]
-//! through a clone of the [`Line`].
+//! The session's task holds the [`SessionTunnels`], through which it passes frames in and out. Any task can open a [`Tunnel`]
+//! through a clone of the [`TunnelOpener`].
 
 use std::io;
 use std::pin::Pin;
@@ -28,7 +28,7 @@ const DROPPED: &str = "the other server ended the stream";
 /// Dropping it without a shutdown resets it, and the other end reads an error instead of the end of the stream.
 #[derive(Debug)]
 pub struct Tunnel {
-    line: Line,
+    line: TunnelOpener,
     id: TunnelId,
     phase: watch::Receiver<Phase>,
     /// What the other end is told on a reset.
@@ -37,11 +37,11 @@ pub struct Tunnel {
 
 /// Opens tunnels on one session.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Line(Arc<Mutex<Multiplexer>>);
+pub(crate) struct TunnelOpener(Arc<Mutex<Multiplexer>>);
 
-/// The part of a [`Line`] that the session's task holds. Dropping it ends all tunnels.
+/// The part of a [`TunnelOpener`] that the session's task holds. Dropping it ends all tunnels.
 #[derive(Debug)]
-pub(crate) struct LineEnd(Line);
+pub(crate) struct SessionTunnels(TunnelOpener);
 
 /// A tunnel that the peer asks for.
 #[derive(Debug)]
@@ -102,10 +102,10 @@ impl Drop for Tunnel {
     }
 }
 
-impl Line {
-    pub(crate) fn new() -> (Self, LineEnd) {
+impl TunnelOpener {
+    pub(crate) fn new() -> (Self, SessionTunnels) {
         let line = Self::default();
-        (line.clone(), LineEnd(line))
+        (line.clone(), SessionTunnels(line))
     }
 
     /// Asks the peer for a tunnel, and waits for its answer. `target` is the peer, or a server to which the peer should
@@ -135,9 +135,9 @@ impl Line {
     }
 }
 
-impl LineEnd {
+impl SessionTunnels {
     /// Whether a frame of the session belongs to its tunnels.
-    pub(crate) fn takes(frame: &[u8]) -> bool {
+    pub(crate) fn is_tunnel_frame(frame: &[u8]) -> bool {
         frame::is_tunnel_frame(frame)
     }
 
@@ -153,7 +153,7 @@ impl LineEnd {
     }
 }
 
-impl Drop for LineEnd {
+impl Drop for SessionTunnels {
     fn drop(&mut self) {
         self.0.lock().handle_session_end();
     }

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 
 use super::TunnelError;
-use super::line::{Line, Offer, Tunnel};
+use super::line::{Offer, Tunnel, TunnelOpener};
 use crate::handle::{Handle, ServerEngine};
 use crate::links::Links;
 
@@ -29,20 +29,20 @@ const BUSY: &str = "it has too many streams";
 
 /// Decides on the tunnels that peers ask for.
 #[derive(Clone, Debug)]
-pub(crate) struct Switchboard {
+pub(crate) struct TunnelRouter {
     /// Where the tunnels to this server go, once a task has asked for them.
     arrivals: Arc<OnceLock<mpsc::Sender<Tunnel>>>,
     /// Limits the tunnels that this server relays.
     relayed: Arc<Semaphore>,
 }
 
-impl Default for Switchboard {
+impl Default for TunnelRouter {
     fn default() -> Self {
         Self { arrivals: Arc::default(), relayed: Arc::new(Semaphore::new(RELAYED_MAX)) }
     }
 }
 
-impl Switchboard {
+impl TunnelRouter {
     /// Returns the queue of tunnels that peers open to this server. Only the first call gets it.
     pub(crate) fn take_arrivals(&self) -> Option<mpsc::Receiver<Tunnel>> {
         let (sender, receiver) = mpsc::channel(ARRIVALS_MAX);
@@ -50,10 +50,16 @@ impl Switchboard {
         Some(receiver)
     }
 
-    /// Accepts, relays or refuses a tunnel. `from` is the peer and the session on which the offer has arrived.
-    pub(crate) fn handle_offer(&self, offer: Offer, from: (NodeId, SessionId), engine: &ServerEngine, links: &Links) {
+    /// Accepts, relays or refuses a tunnel that `peer` has offered on `session`.
+    pub(crate) fn handle_offer(
+        &self,
+        offer: Offer,
+        peer: NodeId,
+        session: SessionId,
+        engine: &ServerEngine,
+        links: &Links,
+    ) {
         // Only a peer's active session may open tunnels. An evicted server, or one of another cluster, has none.
-        let (peer, session) = from;
         if engine.stream_to(peer) != Some(session) {
             return offer.refuse("the connection between two servers is being replaced");
         }
@@ -111,9 +117,9 @@ impl Switchboard {
 enum Route {
     /// The target is this server, or is not a live member.
     Unreachable,
-    Direct(Line),
+    Direct(TunnelOpener),
     /// The lines to the members that may relay, nearest first. There may be none.
-    Relays(Vec<Line>),
+    Relays(Vec<TunnelOpener>),
 }
 
 impl Route {
@@ -141,7 +147,7 @@ impl Route {
 }
 
 /// Returns the line of the session with `peer`, unless that session runs over a circuit.
-fn direct_line(peer: NodeId, engine: &ServerEngine, links: &Links) -> Option<Line> {
+fn direct_line(peer: NodeId, engine: &ServerEngine, links: &Links) -> Option<TunnelOpener> {
     let session = engine.stream_to(peer)?;
     if !engine.is_direct_to(peer) {
         return None;
@@ -150,7 +156,7 @@ fn direct_line(peer: NodeId, engine: &ServerEngine, links: &Links) -> Option<Lin
 }
 
 /// Asks the relays with staggered starts, and keeps the first tunnel that opens. The other attempts are dropped.
-async fn open_through(relays: &[Line], to: NodeId) -> Option<Tunnel> {
+async fn open_through(relays: &[TunnelOpener], to: NodeId) -> Option<Tunnel> {
     if relays.is_empty() {
         return None;
     }
@@ -165,7 +171,7 @@ async fn open_through(relays: &[Line], to: NodeId) -> Option<Tunnel> {
 }
 
 /// Joins an offered tunnel to a new one on `line`, until one of them ends.
-pub(super) async fn relay(offer: Offer, line: &Line) {
+pub(super) async fn relay(offer: Offer, line: &TunnelOpener) {
     let far = match line.open(offer.target).await {
         Ok(far) => far,
         Err(error) => return offer.refuse(&error.to_string()),

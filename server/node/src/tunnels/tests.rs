@@ -15,14 +15,14 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::frame::{self, Message, TunnelId};
 use super::multiplexer::{TUNNELS_MAX, WINDOW_BYTES};
 use super::routes::relay;
-use super::{Line, LineEnd, Offer, Tunnel, TunnelError};
+use super::{Offer, SessionTunnels, Tunnel, TunnelError, TunnelOpener};
 
 const TARGET: NodeId = NodeId([7; 16]);
 const LONG: Duration = Duration::from_secs(60);
 
 /// A session whose link has an endless buffer. Dropping it ends the session.
 struct Session {
-    opener: Line,
+    opener: TunnelOpener,
     offers: mpsc::UnboundedReceiver<Offer>,
     /// How long each frame of the opener waits in that buffer.
     queueing: Arc<Mutex<Vec<Duration>>>,
@@ -31,7 +31,7 @@ struct Session {
 
 impl Session {
     fn new(bytes_per_second: u32, one_way: Duration) -> Self {
-        let ((opener, near), (_, far)) = (Line::new(), Line::new());
+        let ((opener, near), (_, far)) = (TunnelOpener::new(), TunnelOpener::new());
         let (near, far) = (Arc::new(near), Arc::new(far));
         let (offered, offers) = mpsc::unbounded_channel();
         let (queueing, mut tasks) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
@@ -209,8 +209,9 @@ async fn a_refusal_has_its_reason_and_silence_has_a_limit() {
 
 #[test]
 fn a_peer_that_breaks_a_rule_ends_the_session() {
-    let send = |end: &LineEnd, id: u64, message: Message<'_>| end.handle_frame(&frame::encode(TunnelId(id), &message));
-    let (_line, end) = Line::new();
+    let send =
+        |end: &SessionTunnels, id: u64, message: Message<'_>| end.handle_frame(&frame::encode(TunnelId(id), &message));
+    let (_line, end) = TunnelOpener::new();
     let _offer = send(&end, 1, Message::Open(TARGET)).unwrap();
     assert!(send(&end, 1, Message::Open(TARGET)).is_err(), "an id in use");
     assert!(send(&end, 2, Message::Open(TARGET)).is_err(), "an id of this end");

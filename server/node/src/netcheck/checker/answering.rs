@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use super::{Checker, MATRIX_SERVERS_MAX};
-use crate::netcheck::local::{Depth, Local};
+use crate::netcheck::local::{Depth, LocalProber};
 use crate::netcheck::requests::{Envelope, Incoming, ProbedBack, Reply, Request, encode};
 use crate::netcheck::view::Server;
 
@@ -29,7 +29,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Supplies the responder with this server's keys and identity, and passes its requests to the checker.
 pub(super) struct ProbeService {
-    pub(super) local: Arc<Local>,
+    pub(super) local: Arc<LocalProber>,
     /// The reference is weak because the checker owns the responder.
     pub(super) checker: Weak<Checker>,
 }

@@ -118,6 +118,13 @@ pub(crate) trait AuditActor {
     fn name_and_type(&self) -> (&str, &'static str);
 }
 
+/// Whether an entry is deleted after the retention.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EntryLifetime {
+    Permanent,
+    Expiring,
+}
+
 /// Writes and searches the entries.
 #[derive(Clone, Debug)]
 pub(crate) struct AuditLog {
@@ -138,17 +145,17 @@ impl AuditLog {
         details: String,
         about: &[(&str, &str)],
     ) {
-        self.record_with(by, event, details, about, false).await;
+        self.record_with(by, event, details, about, EntryLifetime::Permanent).await;
     }
 
-    /// Like [`AuditLog::record`]. An entry that `expires` is deleted after the retention.
+    /// Like [`AuditLog::record`], for an entry that may expire.
     pub(crate) async fn record_with(
         &self,
         by: &impl AuditActor,
         event: &'static str,
         details: String,
         about: &[(&str, &str)],
-        expires: bool,
+        lifetime: EntryLifetime,
     ) {
         let (actor, actor_type) = by.name_and_type();
         let when = self.clock.now();
@@ -164,7 +171,7 @@ impl AuditLog {
         };
 
         let mut document = entry.document();
-        if expires {
+        if lifetime == EntryLifetime::Expiring {
             document[EXPIRES] = true.into();
         }
 

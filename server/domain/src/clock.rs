@@ -79,7 +79,7 @@ impl Clock {
     }
 
     /// The timestamp of a name claim. An implausibly early clock would win every conflict, so it claims last.
-    pub(crate) fn name_since(&self) -> i64 {
+    pub(crate) fn claim_time(&self) -> i64 {
         let now = self.now();
         if now >= FIRST_RELEASE_MS { now } else { NEVER_MS }
     }
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_never_set_claims_names_last() {
-        let claim = |shown| Clock::new(Arc::new(move || Wall(shown))).name_since();
+        let claim = |shown| Clock::new(Arc::new(move || Wall(shown))).claim_time();
         assert_eq!([0, FIRST_RELEASE_MS].map(claim), [NEVER_MS, FIRST_RELEASE_MS]);
     }
 

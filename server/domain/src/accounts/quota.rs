@@ -118,7 +118,7 @@ impl fmt::Display for Quota {
 }
 
 impl Area {
-    pub(crate) fn of(grant: &Grant, user: &str) -> Self {
+    pub(crate) fn from_grant(grant: &Grant, user: &str) -> Self {
         Self { collection: grant.collection().to_owned(), prefix: prefix_for(grant, Some(user)) }
     }
 
@@ -136,8 +136,8 @@ impl Directory {
 
         self.write_rights(user)
             .map(|WriteRight { given, owner, source }| Allowance {
-                writable: Area::of(given, &owner.id),
-                counted: Area::of(source, &owner.id),
+                writable: Area::from_grant(given, &owner.id),
+                counted: Area::from_grant(source, &owner.id),
                 quota: source.quota(),
             })
             .collect()
@@ -168,7 +168,7 @@ pub(super) fn is_within_quota(wanted: &Grant, user: Option<&str>, held: &Grant, 
         None => holder,
     };
 
-    Area::of(wanted, receiver) == Area::of(held, holder)
+    Area::from_grant(wanted, receiver) == Area::from_grant(held, holder)
         && held.allows_writes()
         && wanted.quota().is_within(held.quota())
 }

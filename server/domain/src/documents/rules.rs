@@ -100,7 +100,7 @@ impl Rules {
             let directory = self.store.directory();
             let grants = directory.user_grants(directory.user(user).ok_or(Refusal::Unknown("user"))?);
             let limited = grants.filter(|grant| grant.quota().is_limited());
-            limited.map(|grant| (Area::of(grant, user), grant.quota())).collect()
+            limited.map(|grant| (Area::from_grant(grant, user), grant.quota())).collect()
         };
 
         let mut uses = Vec::new();

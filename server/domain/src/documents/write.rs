@@ -25,6 +25,7 @@ use super::error::DocumentError;
 use super::holdings::{Holdings, Upstream};
 use super::{DocumentWriter, large};
 use crate::accounts::{Access, Caller, OWN_COLLECTIONS};
+use crate::audit::EntryLifetime;
 
 #[derive(Debug, Default)]
 pub struct WriteOptions<'a> {
@@ -184,7 +185,9 @@ impl DocumentWriter {
         if (created + changed > 0 && Action::Change.is_audited(by)) || (deleted > 0 && Action::Delete.is_audited(by)) {
             let details =
                 format!("created {created}, changed {changed} and deleted {deleted} documents in {scope}/{collection}");
-            self.audit.record_with(by, "document.bulk", details, &[("collection", collection)], is_routine(by)).await;
+            self.audit
+                .record_with(by, "document.bulk", details, &[("collection", collection)], audit_lifetime(by))
+                .await;
         }
     }
 }
@@ -306,7 +309,7 @@ impl DocumentWriter {
 
         let details = format!("{did} the document {}/{}{within}", id.collection(), id.key());
         let about = [("collection", id.collection()), ("key", id.key()), ("zone", &zone)];
-        self.audit.record_with(by, event, details, &about, is_routine(by)).await;
+        self.audit.record_with(by, event, details, &about, audit_lifetime(by)).await;
     }
 }
 
@@ -340,8 +343,8 @@ fn merge_outcomes(
 }
 
 /// Whether the caller's audit entries expire. Those of sessions do: an application in a browser writes at every click.
-fn is_routine(by: &Caller) -> bool {
-    by.session().is_some()
+fn audit_lifetime(by: &Caller) -> EntryLifetime {
+    if by.session().is_some() { EntryLifetime::Expiring } else { EntryLifetime::Permanent }
 }
 
 /// Submits a group of bulk edits, of which the last may be large.

@@ -8,7 +8,7 @@ use knot_node::net::BoxedFuture;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::{LeafSpace, Login, LoginError, Uplink};
-use crate::accounts::authentication::leaf_logins::{ClusterLogin, LeafLogins, OnLeaf};
+use crate::accounts::authentication::leaf_logins::{ClusterLogin, LeafLogins, LeafOwner, OnLeaf};
 use crate::accounts::{Caller, Refusal, Secret};
 use crate::spaces::{SPACE_STATES, SPACES, Spaces, View};
 
@@ -34,12 +34,12 @@ impl ClusterLogin for Weak<Uplink> {
         &'a self,
         name: &'a str,
         password: &'a Secret,
-    ) -> BoxedFuture<'a, Result<Option<(String, String)>, Refusal>> {
+    ) -> BoxedFuture<'a, Result<Option<LeafOwner>, Refusal>> {
         Box::pin(async move {
             let Some(uplink) = self.upgrade() else { return Ok(None) };
             uplink.ready().await;
             match uplink.login(name, password).await {
-                Ok(Login { user, password_mark }) => Ok(Some((user, password_mark))),
+                Ok(Login { user, password_mark }) => Ok(Some(LeafOwner { id: user, password_mark })),
                 Err(LoginError::Offline) if uplink.status().signed_out => Err(Refusal::LeafSignedOut),
                 Err(LoginError::Offline) => Ok(None),
                 Err(LoginError::WrongPassword) => Err(Refusal::WrongPassword),
@@ -48,10 +48,11 @@ impl ClusterLogin for Weak<Uplink> {
         })
     }
 
-    fn owner(&self) -> Result<(String, String), Refusal> {
+    fn owner(&self) -> Result<LeafOwner, Refusal> {
         let status = self.upgrade().ok_or(Refusal::NeedsCluster)?.status();
         let refusal = if status.signed_out { Refusal::LeafSignedOut } else { Refusal::NeedsCluster };
-        status.user.zip(status.password_mark).ok_or(refusal)
+        let (id, password_mark) = status.user.zip(status.password_mark).ok_or(refusal)?;
+        Ok(LeafOwner { id, password_mark })
     }
 
     fn last_contact(&self) -> Option<i64> {

@@ -144,7 +144,7 @@ impl Library {
             if let Some(fields) = patch.as_object_mut()
                 && fields.contains_key("name")
             {
-                fields.insert("name_at".to_owned(), self.clock.name_since().into());
+                fields.insert("name_at".to_owned(), self.clock.claim_time().into());
             }
             self.store.merge(TEMPLATES, &template.id, patch).await?;
         }

@@ -42,7 +42,7 @@ impl Roles {
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
         let old_grants = self.store.directory().role_grants(&id).clone();
         let (role, grants) = change(old.clone().unwrap_or_default(), old_grants.clone())?;
-        let role = Role { id, name: tidy(&role.name), name_at: self.clock.name_since(), ..role };
+        let role = Role { id, name: tidy(&role.name), name_at: self.clock.claim_time(), ..role };
 
         // A new role may replace the starter role of the same name. That needs the same rights as an update of it.
         let replaced =
@@ -102,7 +102,7 @@ impl Roles {
         let old = self.store.find(id, "group", |directory, id| directory.group(id).cloned())?;
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
         let group = change(old.clone().unwrap_or_default())?;
-        let group = Group { id, name: tidy(&group.name), name_at: self.clock.name_since(), ..group };
+        let group = Group { id, name: tidy(&group.name), name_at: self.clock.claim_time(), ..group };
 
         self.store.directory().check_group(&group)?;
         if old.as_ref().is_some_and(|old| old.name != group.name) {

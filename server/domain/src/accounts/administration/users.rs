@@ -246,7 +246,7 @@ impl Users {
     /// Checks all but the password, and returns the record to store.
     pub(super) fn plan(&self, by: &Caller, id: String, new: NewUser) -> Result<User, Refusal> {
         let now = self.clock.now();
-        let since = self.clock.name_since();
+        let since = self.clock.claim_time();
 
         // A new user is a change of a blank one.
         let NewUser { username, email, roles, active, rest, password: _ } = new;
@@ -362,7 +362,7 @@ impl Users {
         }
 
         let password = change.password.clone();
-        let mut new = change.apply(&old, self.clock.now(), self.clock.name_since());
+        let mut new = change.apply(&old, self.clock.now(), self.clock.claim_time());
         directory.make_room(&mut new.roles);
         directory.make_room(&mut new.groups);
         Ok(PlannedChange { old, new, password, needs_manager })

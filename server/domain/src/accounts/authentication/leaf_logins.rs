@@ -33,17 +33,20 @@ const VERIFIED_AT: &str = "verified_at";
 /// The field of a verifier with the cluster's password mark at that time.
 const CLUSTER_MARK: &str = "cluster_mark";
 
+/// The user of a leaf, as the cluster knows them.
+pub(crate) struct LeafOwner {
+    pub(crate) id: String,
+    pub(crate) password_mark: String,
+}
+
 /// What logins need from a leaf's uplink, which belongs to a higher layer.
 pub(crate) trait ClusterLogin: fmt::Debug + Send + Sync {
     /// Returns the user's id and password mark, or `None` while offline.
-    fn verify<'a>(
-        &'a self,
-        name: &'a str,
-        password: &'a Secret,
-    ) -> BoxedFuture<'a, Result<Option<(String, String)>, Refusal>>;
+    fn verify<'a>(&'a self, name: &'a str, password: &'a Secret)
+    -> BoxedFuture<'a, Result<Option<LeafOwner>, Refusal>>;
 
     /// The id and password mark of the leaf's user, as of the last contact.
-    fn owner(&self) -> Result<(String, String), Refusal>;
+    fn owner(&self) -> Result<LeafOwner, Refusal>;
 
     /// When the cluster last accepted the leaf, in Unix milliseconds. Each contact reveals a changed password.
     fn last_contact(&self) -> Option<i64>;
@@ -95,13 +98,13 @@ impl LeafLogins {
     /// and on an offline leaf with a recent verifier.
     pub(crate) async fn verify(&self, name: &str, password: &Secret) -> Result<Option<Claimant>, AccountError> {
         let Some(leaf) = self.leaf.get() else { return Ok(None) };
-        let Some((id, cluster_mark)) = leaf.cluster.verify(name, password).await? else {
+        let Some(owner) = leaf.cluster.verify(name, password).await? else {
             return if self.allows_offline_login(leaf).await? { Ok(None) } else { Err(Refusal::NeedsCluster.into()) };
         };
 
         let hash = if leaf.offline_login.is_zero() { None } else { Some(self.credentials.hash(password).await?) };
         let verifier = json!({"hash": hash, VERIFIED_AT: self.clock.now()});
-        self.store_verifier(&id, &cluster_mark, verifier).await.map(Some)
+        self.store_verifier(&owner.id, &owner.password_mark, verifier).await.map(Some)
     }
 
     /// Issues the code of a login link, in place of the last one.
@@ -118,13 +121,13 @@ impl LeafLogins {
 
     /// Consumes the login link, if `code` is its code and it has not expired.
     pub(crate) async fn redeem_link(&self, code: &Secret) -> Result<Claimant, AccountError> {
-        let (id, cluster_mark) = self.owner()?;
+        let owner = self.owner()?;
         let is_valid = |link: &mut LoginLink| link.code_digest == code.digest() && Instant::now() < link.until;
         self.link().take_if(is_valid).ok_or(Refusal::LoginOver)?;
-        self.store_verifier(&id, &cluster_mark, json!({})).await
+        self.store_verifier(&owner.id, &owner.password_mark, json!({})).await
     }
 
-    fn owner(&self) -> Result<(String, String), Refusal> {
+    fn owner(&self) -> Result<LeafOwner, Refusal> {
         self.leaf.get().ok_or(Refusal::NotALeaf)?.cluster.owner()
     }
 

@@ -65,7 +65,7 @@ impl<'a> Identity<'a> {
             && email != user.email
         {
             user.email = email.to_owned();
-            user.email_at = clock.name_since();
+            user.email_at = clock.claim_time();
         }
 
         let roles = self.mapped(&self.settings.roles, |name| Some(directory.find_role(name)?.id.clone()));
@@ -111,7 +111,7 @@ impl<'a> Identity<'a> {
     fn new_user(&self, directory: &Directory, clock: &Clock) -> Result<User, Refusal> {
         let id = self.user_id();
         let username = self.free_name(directory, &id);
-        let since = clock.name_since();
+        let since = clock.claim_time();
         let user = User {
             id,
             username,

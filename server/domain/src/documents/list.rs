@@ -85,9 +85,7 @@ pub async fn list(
 
     let ListQuery { prefix, after, limit, values, order, fields, count, conflicts, .. } = query;
     let limit = limit.unwrap_or(if keys.is_empty() { LIMIT_DEFAULT } else { PAGE_ROWS_MAX });
-    if !(1..=PAGE_ROWS_MAX).contains(&limit) {
-        return Err(DocumentError::InvalidQuery(format!("limit must be 1 to {PAGE_ROWS_MAX}")));
-    }
+    check_limit(limit)?;
     let filter = Filter::parse(&conditions)?.map(Arc::new);
     let projection = fields.as_deref().map(Projection::parse).transpose()?;
     let warnings = Outline::of(&conditions, order.as_deref()).warnings;
@@ -471,6 +469,14 @@ pub(super) fn end_object(json: &mut Vec<u8>, value: Option<&[u8]>) {
 
 fn write(json: &mut Vec<u8>, value: &impl Serialize) -> Result<(), DocumentError> {
     serde_json::to_writer(json, value).map_err(|_| ReadError::Unreadable.into())
+}
+
+/// Refuses a `limit` that is no valid number of rows for a page.
+pub(super) fn check_limit(limit: usize) -> Result<(), DocumentError> {
+    if !(1..=PAGE_ROWS_MAX).contains(&limit) {
+        return Err(DocumentError::InvalidQuery(format!("limit must be 1 to {PAGE_ROWS_MAX}")));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

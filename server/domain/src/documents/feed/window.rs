@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use knot_api::changes::ChangesQuery;
-use knot_api::documents::PAGE_ROWS_MAX;
 use knot_engine::Summary;
 use knot_engine::documents::{DocumentId, NameError, Scope, ZONE_BYTES_MAX, is_label};
 use knot_node::handle::{Handle, ServerEngine};
@@ -56,9 +55,9 @@ impl Window {
             (None, _) if query.order.is_none() && query.zone.is_none() => return Ok(None),
             (None, _) => return invalid("`order` and `zone` need a `limit`"),
             (Some(_), None) => return invalid("`limit` needs a `collection`"),
-            (Some(limit @ 1..=PAGE_ROWS_MAX), Some(collection)) => (limit, collection.clone()),
-            (Some(_), Some(_)) => return invalid(&format!("limit must be 1 to {PAGE_ROWS_MAX}")),
+            (Some(limit), Some(collection)) => (limit, collection.clone()),
         };
+        list::check_limit(limit)?;
 
         let scope = match query.zone.as_deref() {
             Some(zone) if !is_label(zone, ZONE_BYTES_MAX) => return Err(NameError::Zone.into()),

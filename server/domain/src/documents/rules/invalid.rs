@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use knot_api::documents::PAGE_ROWS_MAX;
 use knot_api::schemas::{InvalidDocument, InvalidPage, InvalidQuery};
 use knot_api::{ExactValue, build};
 use knot_engine::ReadError;
@@ -15,6 +14,7 @@ use crate::accounts::Access;
 use crate::documents::DocumentWriter;
 use crate::documents::error::DocumentError;
 use crate::documents::list::LIMIT_DEFAULT;
+use crate::documents::list::check_limit;
 
 const NAMES_AT_ONCE: usize = 512;
 /// A page ends after this time, even if it has found nothing.
@@ -29,9 +29,7 @@ impl DocumentWriter {
         if !by.readable_keys(name).is_all() {
             return Err(DocumentError::denied(by));
         }
-        if !(1..=PAGE_ROWS_MAX).contains(&limit) {
-            return Err(DocumentError::InvalidQuery(format!("limit must be 1 to {PAGE_ROWS_MAX}")));
-        }
+        check_limit(limit)?;
 
         self.holdings.ensure_collection(&scope, name, false).await?;
         if self.collections.are_damaged(name).await? {

@@ -7,7 +7,7 @@ const DIGITS_ALWAYS_KEPT: usize = 15;
 /// Longest exact decimal expansion of a double.
 const DIGITS_MAX: usize = 767;
 /// [`DIGITS_ALWAYS_KEPT`] holds for decimal exponents below this magnitude.
-const EXPONENT_SAFE: i64 = 290;
+const EXPONENT_SAFE: u64 = 290;
 
 /// Iterates over the literals that `serde_json` parses as doubles.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ fn is_float(number: &str) -> bool {
 pub(super) fn is_lossless(written: &str, value: f64) -> bool {
     let number = Decimal::new(written);
     let length = number.whole.len() + number.fraction.len();
-    if length == 0 || (length <= DIGITS_ALWAYS_KEPT && number.exponent.abs() < EXPONENT_SAFE) {
+    if length == 0 || (length <= DIGITS_ALWAYS_KEPT && number.exponent.unsigned_abs() < EXPONENT_SAFE) {
         return true;
     }
 

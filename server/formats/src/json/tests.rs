@@ -69,6 +69,7 @@ fn numbers_are_kept_or_refused() {
         "1e400",
         "-1e400",
         "1e-400",
+        "1e-9223372036854775808",
         "1e-99999999999999999999999",
     ] {
         let error = refused(&format!("{{\"a\": [2.5,\n {changed}]}}"));

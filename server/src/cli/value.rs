@@ -37,20 +37,37 @@ pub(super) fn document_body(argument: Option<&str>, as_is: bool) -> Result<Strin
     Ok(fields.get("value").map_or(body, Value::to_string))
 }
 
-/// Envelope fields of `get`, `get --conflicts`, the API's conflict view, `list` and `watch`.
-const ENVELOPES: [&[&str]; 5] = [
-    &["collection", "key", "etag"],
-    &["collection", "key", "etag", "conflicts", "revived"],
-    &["conflicts", "revived"],
-    &["key", "etag", "modified"],
-    &["sequence", "scope", "collection", "key", "etag", "deleted"],
+/// The fields that a command prints beside the `value` of a document.
+struct Envelope {
+    required: &'static [&'static str],
+    optional: &'static [&'static str],
+}
+
+impl Envelope {
+    fn matches(&self, fields: &Map<String, Value>) -> bool {
+        self.required.iter().all(|name| fields.contains_key(*name)) && fields.keys().all(|name| self.allows(name))
+    }
+
+    fn allows(&self, name: &str) -> bool {
+        name == "value" || self.required.contains(&name) || self.optional.contains(&name)
+    }
+}
+
+/// The envelopes of `get`, `get --conflicts`, the API's conflict view, `list` and `watch`.
+const ENVELOPES: [Envelope; 5] = [
+    Envelope { required: &["collection", "key", "etag"], optional: &[] },
+    Envelope { required: &["collection", "key", "etag", "conflicts", "revived"], optional: &[] },
+    Envelope { required: &["conflicts", "revived"], optional: &[] },
+    Envelope { required: &["key", "etag", "modified"], optional: &["conflicts"] },
+    Envelope {
+        required: &["sequence", "scope", "collection", "key", "etag", "deleted"],
+        optional: &["id", "conflicts", "rank"],
+    },
 ];
 
 /// Requires the exact fields and types of an envelope, because unwrapping a real document would drop its other fields.
 fn is_envelope(fields: &Map<String, Value>) -> bool {
-    let has_form = ENVELOPES
-        .iter()
-        .any(|form| form.len() + 1 == fields.len() && form.iter().all(|name| fields.contains_key(*name)));
+    let has_form = ENVELOPES.iter().any(|envelope| envelope.matches(fields));
     has_form && fields.contains_key("value") && fields.iter().all(|(name, value)| has_envelope_type(name, value))
 }
 
@@ -94,6 +111,8 @@ mod tests {
             json!({"collection": "users", "key": "ann", "etag": null, "value": document}),
             json!({"key": "ann", "etag": etag, "modified": "2026-12-22T08:00:00Z", "value": document}),
             json!({"sequence": 7, "scope": "global", "collection": "users", "key": "ann", "etag": etag, "deleted": false, "value": document}),
+            json!({"id": "a-7", "sequence": 7, "scope": "global", "collection": "users", "key": "ann", "etag": etag, "deleted": false, "value": document}),
+            json!({"key": "ann", "etag": etag, "modified": "2026-12-22T08:00:00Z", "conflicts": [], "value": document}),
         ] {
             assert_eq!(taken(&printed), document);
         }

@@ -283,25 +283,26 @@ async fn measure_replication(demo: &Demo) -> Result<Vec<Duration>, CliError> {
 }
 
 /// Polls until the server has the document with this text. Returns the time since `start`.
-async fn arrival(client: &Client, path: &str, text: &str, start: Instant) -> Result<Duration, ClientError> {
+async fn arrival(client: &Client, path: &str, text: &str, start: Instant) -> Result<Duration, CliError> {
     loop {
         match get::<HelloDocument>(client, path).await {
             Ok(hello) if hello.text == text => return Ok(start.elapsed()),
-            Err(error) if start.elapsed() > REPLICATION_TIMEOUT => return Err(error),
-            Ok(_) | Err(_) => tokio::time::sleep(ARRIVAL_POLL).await,
+            _ if start.elapsed() <= REPLICATION_TIMEOUT => tokio::time::sleep(ARRIVAL_POLL).await,
+            Ok(_) => return Err(CliError::NotSo("a server still has the document of an earlier run".to_owned())),
+            Err(error) => return Err(error.into()),
         }
     }
 }
 
 /// Reports the servers that exit, until `lasting` is over.
 async fn supervise(demo: &mut Demo, lasting: Option<Duration>) {
-    let end = lasting.map(|lasting| tokio::time::Instant::now() + lasting);
+    let began = Instant::now();
     loop {
         tokio::time::sleep(SUPERVISION_INTERVAL).await;
         for message in demo.take_exit_messages() {
             eprintln!("{message}");
         }
-        if end.is_some_and(|end| tokio::time::Instant::now() >= end) {
+        if lasting.is_some_and(|lasting| began.elapsed() >= lasting) {
             return;
         }
     }

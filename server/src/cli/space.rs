@@ -438,7 +438,7 @@ async fn wait_for_state(
     goal: &SpaceState,
     timeout_s: u64,
 ) -> Result<Received<SpaceInfo>, CliError> {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(timeout_s);
+    let began = tokio::time::Instant::now();
     let mut last_progress = String::new();
     loop {
         let space = get::<SpaceInfo>(client, &format!("/api/spaces/{id}")).await?;
@@ -453,7 +453,7 @@ async fn wait_for_state(
             let why = space.failure.as_deref().or(space.reason.as_deref()).unwrap_or("see `knot space show`");
             return Err(CliError::NotSo(format!("the space is {state}: {}", printable(why))));
         }
-        if tokio::time::Instant::now() >= deadline {
+        if began.elapsed() >= Duration::from_secs(timeout_s) {
             return Err(CliError::NotSo(format!("the space is still {state} after {timeout_s} s")));
         }
 

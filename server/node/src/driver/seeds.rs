@@ -229,7 +229,7 @@ impl Seeds {
 
     /// A server whose peers all lead back to it has no failing connection, but no cluster either.
     fn report_peers_that_are_self(&mut self, engine: &ServerEngine) {
-        let found = self.peers_peers_that_are_self(engine);
+        let found = self.find_peers_that_are_self(engine);
         for peer in self.peers_that_are_self.iter().filter(|peer| !found.contains(peer)) {
             self.links.forget(&peer.0);
         }
@@ -245,7 +245,7 @@ impl Seeds {
     }
 
     /// The peers that were probably meant to name other servers, if this server is alone and all seeds lead home.
-    fn peers_peers_that_are_self(&self, engine: &ServerEngine) -> Vec<Address> {
+    fn find_peers_that_are_self(&self, engine: &ServerEngine) -> Vec<Address> {
         let mut seeds = self.peers.values().flat_map(|peer| &peer.seeds);
         let all_lead_home = seeds.all(|seed| self.home.advertised.contains(seed) || self.reached_self.contains(seed));
         if !all_lead_home || engine.members().nth(1).is_some() {

@@ -1,7 +1,7 @@
 //! Shares a session's [`Multiplexer`] between its task and its tunnels.
 //!
-//! The session's task holds the [`SessionTunnels`], through which it passes frames in and out. Any task can open a [`Tunnel`]
-//! through a clone of the [`TunnelOpener`].
+//! The session's task holds the [`SessionTunnels`], through which it passes frames in and out. Any task can open a
+//! [`Tunnel`] through a clone of the [`TunnelOpener`].
 
 use std::io;
 use std::pin::Pin;

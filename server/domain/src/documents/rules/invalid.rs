@@ -13,8 +13,7 @@ use super::RuleError;
 use crate::accounts::Access;
 use crate::documents::DocumentWriter;
 use crate::documents::error::DocumentError;
-use crate::documents::list::LIMIT_DEFAULT;
-use crate::documents::list::check_limit;
+use crate::documents::list::{LIMIT_DEFAULT, check_limit};
 
 const NAMES_AT_ONCE: usize = 512;
 /// A page ends after this time, even if it has found nothing.

@@ -30,7 +30,7 @@ pub(crate) const NAME_BYTES: usize = 6;
 
 const VERSION: u8 = 1;
 /// The length of the version, the issuer and the key id.
-const HEADER_BYTES: usize = 1 + 2 * size_of::<Tag>();
+const HEADER_BYTES: usize = 1 + 2 * size_of::<IdPrefix>();
 const SIGNATURE_BYTES: usize = 12;
 /// What Base64 leaves after the version, issuer, key id, entry count and signature.
 const ENTRIES_BYTES_MAX: usize = TOKEN_BYTES_MAX / 4 * 3 - (HEADER_BYTES + 1 + SIGNATURE_BYTES);
@@ -58,12 +58,12 @@ pub enum InvalidToken {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CoveredState {
     /// `None` for the global scope.
-    pub(crate) zone: Option<Tag>,
+    pub(crate) zone: Option<IdPrefix>,
     /// A prefix of the name hash. Documents that share it are told apart by their actors.
     pub(crate) name: [u8; NAME_BYTES],
     pub(crate) is_system: bool,
     /// A server whose etag begins like this holds the state, and need not load the log.
-    pub(crate) etag: Tag,
+    pub(crate) etag: IdPrefix,
     /// The state's heads.
     pub(crate) dots: Vec<Dot>,
 }
@@ -77,12 +77,12 @@ pub(crate) struct Dot {
 }
 
 /// The first bytes of an id or hash.
-pub(crate) type Tag = [u8; 4];
+pub(crate) type IdPrefix = [u8; 4];
 
 /// A decoded token whose signature has not been checked.
-pub(crate) struct Envelope {
-    pub(crate) issuer: Tag,
-    pub(crate) key: Tag,
+pub(crate) struct UnverifiedToken {
+    pub(crate) issuer: IdPrefix,
+    pub(crate) key: IdPrefix,
     bytes: Vec<u8>,
 }
 
@@ -123,7 +123,7 @@ impl CausalToken {
         self.entries.push(state);
     }
 
-    pub(crate) fn seal(&self, issuer: Tag, key: Tag, secret: &[u8; 32]) -> String {
+    pub(crate) fn seal(&self, issuer: IdPrefix, key: IdPrefix, secret: &[u8; 32]) -> String {
         let mut bytes = [&[VERSION][..], &issuer, &key, &encode(&self.fitting())].concat();
         bytes.extend(signature(secret, &bytes));
         BASE64URL_NOPAD.encode(&bytes)
@@ -143,7 +143,7 @@ impl CausalToken {
     }
 }
 
-impl Envelope {
+impl UnverifiedToken {
     pub(crate) fn decode(text: &str) -> Option<Self> {
         if text.len() > TOKEN_BYTES_MAX {
             return None;

@@ -2,6 +2,23 @@
 //!
 //! A driver calls the `handle_*` methods, drains [`Engine::poll`], then sleeps until [`Engine::poll_deadline`].
 //! Bad input from a peer results in a counter, a closed session or an event, never an error.
+//!
+//! The engine routes events between membership, the replica and these protocols. Each protocol owns its state, and its
+//! module doc explains the algorithm.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `push` | sends new changes and counts acknowledgements |
+//! | `broadcast` | forwards pushes along a tree, into other zones and beyond 32 servers |
+//! | `repair` | asks for hints, compares digests and fetches missing changes |
+//! | `circuits` | carries a session through another server |
+//! | `retention` | finds the history that can be dropped, beyond 32 servers along a tree |
+//! | `witnesses` | tells which peers can confirm a document after lost commits |
+//! | `expiry` | deletes documents whose time to live has ended |
+//! | `joining` | keeps a server that has not met its peers from acting as the cluster |
+//! | `returning` | tells whether a restarted server has caught up |
+//! | `handover` | keeps servers that retire together from relying on each other |
+//! | `absences` | retires members that have been down for a set time |
 
 mod absences;
 mod broadcast;
@@ -51,7 +68,7 @@ use crate::faults::{Faults, planted};
 use crate::identity::{Address, Boot, ChangeHash, ClusterId, Incarnation, NodeId, SessionId};
 use crate::membership::{ForceLeaveError, Membership, Record, STARTS_MAX};
 use crate::random::{Random, Seed};
-use crate::replication::{Author, Flush, NodeRecord, Recovered, Replica, Verdict};
+use crate::replication::{Flush, LocalAuthor, NodeRecord, QueuedEdit, Recovered, Replica, Verdict};
 use crate::retention::{Notice, Retention};
 use crate::seal::{DatagramDrop, Datagrams, KeyRing};
 use crate::sometimes;
@@ -63,7 +80,7 @@ use crate::wire::Frame;
 use self::absences::Absences;
 use self::broadcast::BroadcastTree;
 use self::circuits::Circuits;
-use self::context::{Ids, context};
+use self::context::{IdCounters, context};
 use self::expiry::Expirer;
 use self::joining::Joining;
 use self::push::Push;
@@ -141,7 +158,7 @@ pub struct Engine<D> {
     push: Push,
     broadcast_tree: BroadcastTree,
     circuits: Circuits,
-    ids: Ids,
+    ids: IdCounters,
     transfers: leaves::Transfers,
     outputs: VecDeque<Output<D>>,
     /// When to write the member table to storage.
@@ -197,7 +214,7 @@ impl<D: Document> Engine<D> {
             Membership::new(config.membership.clone(), me, Random::new(&seed, "membership"), faults, now);
         membership.restore(members, now);
 
-        let author = Author::new(node, boot, config.zone.clone());
+        let author = LocalAuthor::new(node, boot, config.zone.clone());
         let rewrite_tail = recovered.unclean;
         planted!(faults, DirtyTailTrusted, let rewrite_tail = false);
         let mut replica = Replica::new(author, record.secret, recovered, config.limits.clone(), faults);
@@ -225,7 +242,7 @@ impl<D: Document> Engine<D> {
             push: Push::new(faults),
             broadcast_tree: BroadcastTree::default(),
             circuits: Circuits::new(boot),
-            ids: Ids::default(),
+            ids: IdCounters::default(),
             transfers: leaves::Transfers::default(),
             outputs: VecDeque::new(),
             save_members: None,
@@ -298,20 +315,20 @@ impl<D: Document> Engine<D> {
     #[inline(never)]
     pub fn handle_storage(&mut self, event: StorageEvent, now: Instant) {
         match event {
-            StorageEvent::Persisted(batch) => self.replica.persisted(batch, now, &mut self.stats),
+            StorageEvent::Persisted(batch) => self.replica.handle_persisted(batch, now, &mut self.stats),
             StorageEvent::Full(batch) => {
-                self.replica.refused(batch, now + FULL_BACKOFF, now, &mut self.stats);
+                self.replica.handle_refused(batch, now + FULL_BACKOFF, now, &mut self.stats);
                 // The batch may have contained the member table.
                 self.save_members.get_or_insert(now + MEMBERS_SAVE);
             }
             StorageEvent::Failed(batch) => {
                 planted!(self.faults, FailureIgnored, return self.handle_storage(StorageEvent::Persisted(batch), now));
-                self.replica.storage_failed();
+                self.replica.handle_storage_failed();
             }
             StorageEvent::Loaded { load, entries, complete } => {
-                self.replica.loaded(load, entries, complete, now, &mut self.stats);
+                self.replica.handle_loaded(load, entries, complete, now, &mut self.stats);
             }
-            StorageEvent::LoadFailed(load) => self.replica.load_failed(load, &mut self.stats),
+            StorageEvent::LoadFailed(load) => self.replica.handle_load_failed(load, &mut self.stats),
         }
         self.settle(now);
     }
@@ -319,7 +336,7 @@ impl<D: Document> Engine<D> {
     /// Takes the result of an [`Output::Verify`] job.
     #[inline(never)]
     pub fn handle_verdict(&mut self, verdict: Verdict<D>, now: Instant) {
-        self.replica.verdict(verdict, now, &mut self.stats);
+        self.replica.handle_verdict(verdict, now, &mut self.stats);
         self.settle(now);
     }
 
@@ -513,11 +530,12 @@ impl<D: Document> Engine<D> {
         if keeps_deadline {
             self.run_expiry(expiry::InEvent::DeadlineKept, now);
         }
-        if keeps_deadline && self.replica.is_overdue(&request.document, now) {
-            let edit = expiry::OverdueEdit { id, request, options, wall, agreed_wall };
+
+        let edit = QueuedEdit { id, request: Arc::new(request), options, wall, clock: agreed_wall };
+        if keeps_deadline && self.replica.is_overdue(&edit.request.document, now) {
             self.run_expiry(expiry::InEvent::OverdueEdit(Box::new(edit)), now);
         } else {
-            self.replica.edit(id, (request, options), (wall, agreed_wall), now, &mut self.stats);
+            self.replica.edit(edit, now, &mut self.stats);
         }
         self.settle(now);
         id

@@ -20,6 +20,17 @@
 //! 3. It waits for input or for [`Engine::poll_deadline`], and calls the matching `handle_*` method.
 //!
 //! [`Engine`] has an example. The crate `knot-node` is a driver with sockets and storage.
+//!
+//! # Source layout
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `engine` | the protocols between nodes, such as push and repair, and the routing between them |
+//! | `membership` | SWIM failure detection and gossip |
+//! | `replication` | the replica: index, logs, cache, trimming, replay and healing |
+//! | `documents` | the gate that validates changes, the merge, and the flat form for documents that need no merge |
+//! | `session`, `seal` | encrypted streams and datagrams |
+//! | `compat` | deprecated wrappers for replaced names |
 
 #![deny(missing_docs)]
 

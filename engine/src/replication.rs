@@ -16,13 +16,29 @@
 //! | [`archive`] | nothing; it converts rows to the entries of a backup |
 //! | [`replica`] | the parts; it routes requests, rows, verdicts and completions between them |
 //!
-//! A lower part never names a higher one. It returns a value instead, such as a [`Step`](open::Step), a job or a
-//! [`Completion`](store::batch::Completion), and the replica passes that on. `tests/repository/tidy.rs` checks the
-//! imports.
+//! A lower part never names a higher one. It returns a value instead, such as a [`DocumentStep`](open::DocumentStep), a
+//! job or a [`Completion`](store::batch::Completion), and the replica passes that on. `tests/repository/tidy.rs` checks
+//! the imports.
 //!
 //! A *job* is pure work that the driver may run on another thread, and its *verdict* is the result. A *trial* is the
 //! job that applies a peer's changes for the first time, and so verifies them. A *full sync* is a repair that leaves no
 //! document out, after which this node holds all that the peer held.
+//!
+//! Only a replay calls upwards. It needs the whole edit path, so it writes through the trait `ReplayDestination`, which
+//! the replica implements. The replica routes events straight to the smaller parts of `recovery`: unplaced edits,
+//! healing and the scrub. The rest of the engine sees only the methods of `Replica`.
+//!
+//! All parts queue their effects in the store's outbox. These parts write:
+//!
+//! | Part | Writes |
+//! |---|---|
+//! | `store` | the index; a change enters it only once it is durable |
+//! | `open` | changes, records, snapshots and images |
+//! | `retention` | bases, and removals of tombstones |
+//! | `recovery` | rebuilt logs |
+//! | `leaf` | the counts of unsent changes |
+//! | `archive` | the rows of a restored store |
+//! | `replica` | the node record and the member list |
 
 pub mod archive;
 mod leaf;
@@ -35,6 +51,7 @@ mod store;
 
 pub use self::leaf::export::{Export, Holding, Rejection, Scan, StoredDocument};
 pub use self::leaf::{Transfer, Unsent};
+pub(crate) use self::open::queue::QueuedEdit;
 pub use self::recovery::replay::Additions;
 pub use self::replica::job::{Job, Verdict};
 pub use self::replica::recovered::Recovered;
@@ -43,7 +60,7 @@ pub(crate) use self::retention::Synced;
 pub(crate) use self::retention::actors::{BUCKETS, RANGES_MAX};
 pub(crate) use self::retention::first_sync::Newcomer;
 pub(crate) use self::retention::rounds::{Report, RoundList, Rounds, Tally};
-pub(crate) use self::store::Author;
+pub(crate) use self::store::LocalAuthor;
 pub(crate) use self::store::base::Rank;
 pub(crate) use self::store::batch::{Flush, Origin};
 pub(crate) use self::store::index::{Settled, summary};

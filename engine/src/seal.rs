@@ -78,7 +78,7 @@ pub enum DatagramDrop {
 pub struct Datagrams {
     keys: Option<KeyRing>,
     me: Endpoint,
-    peers: BTreeMap<Endpoint, Peer>,
+    peers: BTreeMap<Endpoint, PeerKeys>,
     /// The one boot of each node in `peers` that is not retired.
     active: BTreeMap<NodeId, Boot>,
     /// Eviction candidates, oldest first.
@@ -96,7 +96,7 @@ struct Endpoint {
 }
 
 #[derive(Debug, Default)]
-struct Peer {
+struct PeerKeys {
     sending: Option<Sending>,
     /// One window per key, so the holder of a revoked key cannot advance another key's window.
     receiving: Vec<Receiving>,
@@ -210,7 +210,7 @@ impl Datagrams {
 
         let counter = header.counter;
         let mut body = BytesMut::from(body);
-        if let Some(Peer { receiving, last_key, .. }) = self.peers.get_mut(&them)
+        if let Some(PeerKeys { receiving, last_key, .. }) = self.peers.get_mut(&them)
             && let Some(receiving) = receiving.iter_mut().find(|receiving| receiving.key == key)
         {
             if !receiving.window.is_fresh(counter) {
@@ -250,7 +250,7 @@ impl Datagrams {
     }
 
     /// Gets or creates a peer's state and retires its other boots.
-    fn activate(&mut self, them: Endpoint) -> Option<&mut Peer> {
+    fn activate(&mut self, them: Endpoint) -> Option<&mut PeerKeys> {
         let Endpoint { node, boot } = them;
         if self.active.get(&node) != Some(&boot) {
             self.retire_active_boot(node);

@@ -116,13 +116,13 @@ pub struct Session {
 #[derive(Debug)]
 enum SessionState {
     Handshaking { handshake: Box<dyn Handshake>, transmit: BytesMut },
-    Established(Box<Traffic>),
+    Established(Box<EstablishedSession>),
     Failed,
 }
 
 /// The state of an established session.
 #[derive(Debug)]
-struct Traffic {
+struct EstablishedSession {
     peer: PeerIdentity,
     key: KeyId,
     sealer: Sealer,
@@ -281,7 +281,7 @@ impl Session {
                 return Ok(());
             };
             self.events.push_back(SessionEvent::Established(agreed.peer.clone()));
-            self.state = SessionState::Established(Box::new(Traffic {
+            self.state = SessionState::Established(Box::new(EstablishedSession {
                 sealer: Sealer::new(&agreed.sending_key, transmit.split()),
                 opener: Opener::new(&agreed.receiving_key),
                 encoder: FrameEncoder::new(self.compression),

@@ -72,7 +72,7 @@ use self::plan::Style;
 use self::retries::Receipt;
 use self::rows::Encoded;
 use self::source::{Applied, Decoded, Source};
-use self::state::{Invalid, State};
+use self::state::{FullState, Invalid};
 use self::view::Object;
 use self::written::Written;
 use super::{
@@ -94,7 +94,7 @@ pub struct AutomergeDocument {
 }
 
 /// What a trial decides about one change.
-enum Outcome {
+enum TrialOutcome {
     Accepted,
     Refused(ChangeHash, Quarantine),
 }
@@ -157,7 +157,7 @@ impl Document for AutomergeDocument {
         for candidate in candidates {
             let outcome = self.apply_untrusted(candidate, &refused_hashes)?;
             self.built.note_heads();
-            let Outcome::Refused(hash, why) = outcome else { continue };
+            let TrialOutcome::Refused(hash, why) = outcome else { continue };
 
             // The failure may be due to the history that the snapshot replaces.
             if self.built.source().has_snapshot() {
@@ -391,27 +391,27 @@ impl AutomergeDocument {
     }
 
     /// Applies a change, or refuses it and leaves the value as it was. After an error, the document is unusable.
-    fn apply_untrusted(&mut self, chunk: &Bytes, refused: &BTreeSet<ChangeHash>) -> Result<Outcome, Quarantine> {
+    fn apply_untrusted(&mut self, chunk: &Bytes, refused: &BTreeSet<ChangeHash>) -> Result<TrialOutcome, Quarantine> {
         if refused.is_empty() && self.built.apply_flat(chunk, None) {
-            return Ok(Outcome::Accepted);
+            return Ok(TrialOutcome::Accepted);
         }
 
         let change = match Decoded::from_chunk(chunk) {
             Ok(change) => change,
-            Err(hash) => return Ok(Outcome::Refused(hash.unwrap_or(ChangeHash([0; 32])), Quarantine::Apply)),
+            Err(hash) => return Ok(TrialOutcome::Refused(hash.unwrap_or(ChangeHash([0; 32])), Quarantine::Apply)),
         };
         let hash = change.header.hash;
         let (source, state) = self.built.full();
         if state.history.contains(&hash) {
-            return Ok(Outcome::Accepted);
+            return Ok(TrialOutcome::Accepted);
         }
         if change.header.deps.iter().any(|dep| refused.contains(dep)) {
-            return Ok(Outcome::Refused(hash, Quarantine::Ancestor));
+            return Ok(TrialOutcome::Refused(hash, Quarantine::Ancestor));
         }
 
         let why = match catch_unwind(AssertUnwindSafe(|| source.apply(state, change))) {
-            Ok(Ok(())) => return Ok(Outcome::Accepted),
-            Ok(Err(Invalid::Header)) => return Ok(Outcome::Refused(hash, Quarantine::Apply)),
+            Ok(Ok(())) => return Ok(TrialOutcome::Accepted),
+            Ok(Err(Invalid::Header)) => return Ok(TrialOutcome::Refused(hash, Quarantine::Apply)),
             Ok(Err(Invalid::Operations(_))) => {
                 source.pop();
                 Quarantine::Apply
@@ -421,7 +421,7 @@ impl AutomergeDocument {
 
         // The state holds a part of the change, so rebuild it from the accepted ones.
         *state = catch_unwind(AssertUnwindSafe(|| source.replay(|_| true))).map_err(|_panic| Quarantine::Panic)??;
-        Ok(Outcome::Refused(hash, why))
+        Ok(TrialOutcome::Refused(hash, why))
     }
 
     /// Returns the compacted document and its snapshot, unless compaction would alter reads.
@@ -582,7 +582,7 @@ fn snapshot_at(whole: &Source, cut: &Cut) -> Option<(Bytes, Vec<Bytes>)> {
 /// Checks pairs of attempts until one has left surplus elements that this server may remove; see [`repeats`].
 fn next_surplus_removal(
     source: &Source,
-    state: &mut State,
+    state: &mut FullState,
     may_correct: &dyn Fn(&Actor) -> bool,
 ) -> Option<Correction> {
     while let Some(repeat) = state.repeats.pop_unchecked() {

@@ -53,12 +53,12 @@ pub enum Judgement {
 #[derive(Clone, Debug)]
 pub struct Log {
     genesis: ChangeHash,
-    entries: Vec<Entry>,
+    entries: Vec<LogEntry>,
     /// Concatenated dependency positions. Position 0 is the genesis; `i + 1` is entry `i`.
     deps: Vec<u32>,
     /// The first bytes of each entry's hash, with its position.
     by_hash: BTreeSet<([u8; 4], u32)>,
-    authors: Vec<Author>,
+    authors: Vec<LogAuthor>,
     /// The indexes of `authors`, sorted by actor.
     by_actor: Vec<u32>,
     heads: Vec<u32>,
@@ -73,7 +73,7 @@ pub struct Log {
 }
 
 #[derive(Clone, Debug)]
-struct Entry {
+struct LogEntry {
     hash: ChangeHash,
     seq: u64,
     last_op: u64,
@@ -92,7 +92,7 @@ struct Entry {
 }
 
 #[derive(Clone, Debug)]
-struct Author {
+struct LogAuthor {
     actor: Actor,
     /// Includes quarantined changes.
     greatest_seq: u64,
@@ -154,7 +154,7 @@ impl Log {
             given => given,
         };
 
-        let entry = Entry {
+        let entry = LogEntry {
             hash: header.hash,
             seq: header.seq,
             last_op: last_op(header),
@@ -173,8 +173,8 @@ impl Log {
         if has_lost { Vec::new() } else { self.demote(&rivals, Quarantine::SequenceGap) }
     }
 
-    /// Updates [`Author::has_seen`] for an entry that is about to be appended.
-    fn note_seen_authors(&mut self, entry: &Entry, refers_to: &[Actor]) {
+    /// Updates [`LogAuthor::has_seen`] for an entry that is about to be appended.
+    fn note_seen_authors(&mut self, entry: &LogEntry, refers_to: &[Actor]) {
         let seen: Vec<u32> = refers_to.iter().filter_map(|actor| self.author_index(actor)).collect();
         let Some(author) = self.authors.get_mut(entry.author as usize) else { return };
 
@@ -187,7 +187,7 @@ impl Log {
     }
 
     /// Links a new entry into the graph, and sets its `deps_start` and `deps_len`.
-    fn append(&mut self, entry: Entry, deps: Vec<u32>) {
+    fn append(&mut self, entry: LogEntry, deps: Vec<u32>) {
         let position = position_of(self.entries.len());
         self.by_hash.insert((prefix_of(&entry.hash), position));
         if let Some(author) = self.authors.get_mut(entry.author as usize) {
@@ -199,7 +199,7 @@ impl Log {
             advance_heads(&mut self.live_heads, &deps, position);
         }
 
-        self.entries.push(Entry { deps_start: to_u32(self.deps.len()), deps_len: to_u32(deps.len()), ..entry });
+        self.entries.push(LogEntry { deps_start: to_u32(self.deps.len()), deps_len: to_u32(deps.len()), ..entry });
         self.track_concurrent(position, &deps);
         self.deps.extend(deps);
     }
@@ -309,8 +309,8 @@ impl Log {
             + self.by_actor.capacity()
             + self.heads.capacity()
             + self.live_heads.capacity();
-        self.entries.capacity() * size_of::<Entry>()
-            + self.authors.capacity() * (size_of::<Author>() + ACTOR_ALLOCATION_BYTES)
+        self.entries.capacity() * size_of::<LogEntry>()
+            + self.authors.capacity() * (size_of::<LogAuthor>() + ACTOR_ALLOCATION_BYTES)
             + positions * size_of::<u32>()
     }
 
@@ -398,7 +398,7 @@ impl Log {
 
         // An honest change has a new sequence number, and needs no scan.
         let may_be_taken = author.is_some() && seq <= self.greatest_seq(&header.actor);
-        let entries: &[Entry] = if may_be_taken { &self.entries } else { &[] };
+        let entries: &[LogEntry] = if may_be_taken { &self.entries } else { &[] };
         let same = (1..).zip(entries).filter(move |(_, entry)| Some(entry.author) == author && entry.seq == seq);
         same.map(|(position, _)| position)
     }
@@ -472,11 +472,11 @@ impl Log {
         hashes
     }
 
-    fn entry(&self, position: u32) -> Option<&Entry> {
+    fn entry(&self, position: u32) -> Option<&LogEntry> {
         self.entries.get((position as usize).checked_sub(1)?)
     }
 
-    fn entry_of(&self, hash: &ChangeHash) -> Option<&Entry> {
+    fn entry_of(&self, hash: &ChangeHash) -> Option<&LogEntry> {
         self.entry(self.position(hash)?)
     }
 
@@ -527,7 +527,7 @@ impl Log {
         self.by_actor.get(slot).copied()
     }
 
-    fn author(&self, actor: &Actor) -> Option<&Author> {
+    fn author(&self, actor: &Actor) -> Option<&LogAuthor> {
         self.authors.get(self.author_index(actor)? as usize)
     }
 
@@ -538,7 +538,7 @@ impl Log {
             Err(slot) => {
                 let author = to_u32(self.authors.len());
                 let actor = Actor(bytes::Bytes::copy_from_slice(&actor.0));
-                self.authors.push(Author { actor, greatest_seq: 0, has_seen: Some(BTreeSet::new()) });
+                self.authors.push(LogAuthor { actor, greatest_seq: 0, has_seen: Some(BTreeSet::new()) });
                 self.by_actor.insert(slot, author);
                 author
             }
@@ -570,7 +570,7 @@ pub fn judge(log: &Log, header: &ChangeHeader) -> Judgement {
     Judgement::Admit
 }
 
-impl Author {
+impl LogAuthor {
     fn is_next(&self, seq: u64) -> bool {
         seq == self.greatest_seq.saturating_add(1)
     }

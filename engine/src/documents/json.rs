@@ -66,12 +66,12 @@ pub(super) fn kind(value: &Value) -> &'static str {
 
 /// The approximate size of JSON values.
 #[derive(Default)]
-struct Size {
+struct JsonSize {
     bytes: usize,
     nodes: usize,
 }
 
-impl Size {
+impl JsonSize {
     /// Adds a value with all its contents. Its depth must already be checked.
     fn count(&mut self, value: &Value) {
         self.nodes += 1;
@@ -173,7 +173,7 @@ pub(super) fn json_patch(target: Value, patch: &Value) -> Result<Value, EditRefu
         return Err(EditRefused::Patch("a patch must be an array".to_owned()));
     };
 
-    let mut patching = Patching { target, index: 0, copied: Size::default() };
+    let mut patching = Patching { target, index: 0, copied: JsonSize::default() };
     for (index, operation) in operations.iter().enumerate() {
         patching.index = index;
         patching.apply(operation)?;
@@ -187,7 +187,7 @@ struct Patching {
     /// The index of the current operation, for errors.
     index: usize,
     /// Bytes and nodes created by `copy`, the only operation that can outgrow its patch.
-    copied: Size,
+    copied: JsonSize,
 }
 
 impl Patching {

@@ -24,7 +24,7 @@ pub(crate) const UNKEYED_INCREMENT: EditHash = [0, 0, 0, 1];
 #[derive(Clone, Debug, Default)]
 pub struct Lineage {
     /// The creations whose fields the document shows.
-    pub(crate) creations: Vec<Birth>,
+    pub(crate) creations: Vec<OperationId>,
     /// By JSON pointer, the whole document included. Within arrays, only the counters.
     pub(crate) values: BTreeMap<String, Provenance>,
     /// The values that have lost a conflict, each with the pointer of its field, element or array.
@@ -48,14 +48,14 @@ pub struct Lineage {
 /// One increment of a counter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Incremented {
-    pub(crate) operation: Birth,
-    pub(crate) counter: Birth,
+    pub(crate) operation: OperationId,
+    pub(crate) counter: OperationId,
     pub(crate) by: i64,
 }
 
 /// The operation that created a value. The default stands for a creation that an earlier release has trimmed away.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Birth {
+pub(crate) struct OperationId {
     pub(crate) actor: ActorBytes,
     /// Zero for the creation of a document that its author had never seen.
     pub(crate) counter: u32,
@@ -65,7 +65,7 @@ pub(crate) struct Birth {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Provenance {
     /// The operations that created it. Concurrent writes can read as one value.
-    pub(crate) births: Vec<Birth>,
+    pub(crate) created_by: Vec<OperationId>,
     /// Covers everything inside the value.
     pub(crate) fingerprint: Fingerprint,
     pub(crate) is_counter: bool,
@@ -108,7 +108,7 @@ impl Lineage {
     }
 }
 
-impl Birth {
+impl OperationId {
     pub(crate) fn may_be_same_creation(&self, other: &Self) -> bool {
         let is_either_trimmed = *self == Self::default() || *other == Self::default();
         self == other || (is_either_trimmed && self.counter == other.counter)
@@ -116,8 +116,8 @@ impl Birth {
 }
 
 impl Provenance {
-    pub(crate) fn has_any(&self, births: &[Birth]) -> bool {
-        births.iter().any(|birth| self.births.contains(birth))
+    pub(crate) fn has_any(&self, ids: &[OperationId]) -> bool {
+        ids.iter().any(|id| self.created_by.contains(id))
     }
 }
 

@@ -24,7 +24,7 @@ type FieldWrite = (String, Option<String>);
 /// A last-writer-wins map of top-level fields, ordered by (operation counter, actor).
 #[derive(Clone, Debug, Default)]
 pub struct ModelDocument {
-    fields: BTreeMap<String, Written>,
+    fields: BTreeMap<String, WinningWrite>,
     heads: BTreeSet<ChangeHash>,
     known: BTreeSet<ChangeHash>,
     /// The sequence number and hash of each actor's last change.
@@ -35,7 +35,7 @@ pub struct ModelDocument {
 
 /// A field's winning write; a removal has no value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Written {
+struct WinningWrite {
     counter: u64,
     actor: Actor,
     value: Option<String>,
@@ -204,7 +204,7 @@ impl ModelDocument {
         self.applied_bytes += bytes;
 
         for (counter, (key, value)) in (header.start_op..=last_op).zip(change.writes) {
-            let written = Written { counter, actor: header.actor.clone(), value };
+            let written = WinningWrite { counter, actor: header.actor.clone(), value };
             if self.fields.get(&key).is_none_or(|winner| *winner < written) {
                 self.fields.insert(key, written);
             }

@@ -93,7 +93,7 @@ pub(super) struct BroadcastTree {
 
 /// The content that the sends to all spans share.
 #[derive(Debug)]
-struct Push {
+struct SharedContent {
     seq: u64,
     ack: bool,
     changes: Vec<DocumentChanges>,
@@ -103,7 +103,7 @@ struct Push {
 /// A push on its way to one span.
 #[derive(Debug)]
 struct SpanSend {
-    push: Arc<Push>,
+    push: Arc<SharedContent>,
     zone: String,
     to: Subspan,
     /// The heads that were dialed. `deadline` applies to the last one.
@@ -164,7 +164,7 @@ impl BroadcastTree {
         let recipients = (acks_needed + SPARE_RECIPIENTS).min(FANOUT_MAX);
         let remote_fanout = if ack { recipients.div_ceil(zones.len().max(1)) } else { 1 };
 
-        let push = Arc::new(Push { seq, ack, bytes: bytes_of(&changes), changes });
+        let push = Arc::new(SharedContent { seq, ack, bytes: bytes_of(&changes), changes });
         for (zone, members) in zones {
             let is_held = scope.is_held_in(&zone);
             planted!(cx.faults, ScopeIgnored, let is_held = true);
@@ -201,14 +201,14 @@ impl BroadcastTree {
 
         let zone = &cx.config.zone;
         let spans = spans::along_tree(cx, span);
-        let push = Push { seq: cx.ids.next_seq(), ack: false, bytes: bytes_of(&changes), changes };
+        let push = SharedContent { seq: cx.ids.next_seq(), ack: false, bytes: bytes_of(&changes), changes };
         self.send_to_spans(cx, &Arc::new(push), zone, spans, now);
     }
 
     fn send_to_spans(
         &mut self,
         cx: &mut Context<'_, impl Document>,
-        push: &Arc<Push>,
+        push: &Arc<SharedContent>,
         zone: &str,
         spans: Vec<Subspan>,
         now: Instant,
@@ -285,7 +285,7 @@ impl BroadcastTree {
         cx.membership.is_alive(&node) && self.heads.failed_at(node, now).is_none()
     }
 
-    /// Sends a `Relay` if the head has other members to forward to, and otherwise a plain `Push`.
+    /// Sends a `Relay` if the head has other members to forward to, and otherwise a plain `SharedContent`.
     fn send_relay(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -299,7 +299,7 @@ impl BroadcastTree {
             return;
         }
 
-        let Push { seq, ack, .. } = *send.push;
+        let SharedContent { seq, ack, .. } = *send.push;
         let changes = send.push.changes.clone();
         let frame = if send.to.is_shared {
             let round_trip = || cx.membership.member(&head).and_then(|member| member.rtt);

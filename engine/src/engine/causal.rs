@@ -4,12 +4,12 @@
 
 use super::Engine;
 use crate::api::Etag;
-use crate::causal::{CausalToken, Envelope, InvalidToken, Tag, prefix};
+use crate::causal::{CausalToken, IdPrefix, InvalidToken, UnverifiedToken, prefix};
 use crate::documents::{Document, DocumentId};
 use crate::time::Instant;
 
 /// Stands in for the key id of a node without a cluster key.
-const NO_KEY: Tag = [0; 4];
+const NO_KEY: IdPrefix = [0; 4];
 /// Such a node signs with this public value. That is safe because only an empty token is accepted with it.
 const NO_SECRET: [u8; 32] = [0; 32];
 
@@ -22,7 +22,7 @@ impl<D: Document> Engine<D> {
     /// # Errors
     /// If neither this node nor its cluster issued the token.
     pub fn open_token(&self, text: &str) -> Result<CausalToken, InvalidToken> {
-        let envelope = Envelope::decode(text).ok_or(InvalidToken::Malformed)?;
+        let envelope = UnverifiedToken::decode(text).ok_or(InvalidToken::Malformed)?;
         if envelope.key == NO_KEY {
             let is_ours = envelope.issuer == prefix(&self.node.0);
             let token = envelope.open(&NO_SECRET).filter(CausalToken::is_empty).ok_or(InvalidToken::Malformed)?;
@@ -76,7 +76,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// The id and the signing secret of each cluster key, the primary key first.
-    fn token_keys(&self) -> impl Iterator<Item = (Tag, [u8; 32])> {
+    fn token_keys(&self) -> impl Iterator<Item = (IdPrefix, [u8; 32])> {
         let secrets = self.derive_secrets(&format!("causal token/{}", self.config.cluster_name));
         secrets.into_iter().map(|(key, secret)| (key.0, secret))
     }

@@ -60,7 +60,7 @@ pub(super) struct Circuits {
     sessions: BTreeMap<(SessionId, CircuitId), SessionId>,
     carried: BTreeMap<CircuitId, Carried>,
     /// The searches for a carrier, by target.
-    searches: BTreeMap<NodeId, Search>,
+    searches: BTreeMap<NodeId, CarrierSearch>,
     next_number: u64,
 }
 
@@ -90,7 +90,7 @@ struct Carried {
 
 /// The search for a carrier. It lasts until the target is connected or every peer was tried.
 #[derive(Debug)]
-struct Search {
+struct CarrierSearch {
     /// The outstanding request.
     request: Option<(CircuitId, SessionId)>,
     tried: BTreeSet<NodeId>,
@@ -132,7 +132,7 @@ impl Circuits {
         if self.searches.contains_key(&target) {
             return;
         }
-        let search = Search { request: None, tried: BTreeSet::new(), deadline: now };
+        let search = CarrierSearch { request: None, tried: BTreeSet::new(), deadline: now };
         self.searches.insert(target, search);
         self.try_next_carrier(cx, target, now);
     }
@@ -429,7 +429,7 @@ impl Circuits {
     }
 }
 
-impl Search {
+impl CarrierSearch {
     /// The possible carrier with the lowest round-trip time that has not been asked yet.
     fn nearest_untried(&self, cx: &Context<'_, impl Document>, target: NodeId) -> Option<(NodeId, SessionId)> {
         let untried = cx.sessions.peers().filter(|(peer, _)| *peer != target && !self.tried.contains(peer));

@@ -29,7 +29,7 @@ pub(super) struct Context<'a, D> {
     pub(super) membership: &'a Membership,
     pub(super) replica: &'a mut Replica<D>,
     pub(super) sessions: &'a mut Sessions,
-    pub(super) ids: &'a mut Ids,
+    pub(super) ids: &'a mut IdCounters,
     pub(super) outputs: &'a mut VecDeque<Output<D>>,
     pub(super) stats: &'a mut Stats,
 }
@@ -127,14 +127,14 @@ pub(super) fn shared_scopes<'a>(
 
 /// Numbers that must be unique across protocols.
 #[derive(Debug, Default)]
-pub(super) struct Ids {
+pub(super) struct IdCounters {
     /// The number of the last push.
     seq: u64,
     /// The number of the last delivery or search that the replica was given.
     ticket: u64,
 }
 
-impl Ids {
+impl IdCounters {
     pub(super) fn next_seq(&mut self) -> u64 {
         self.seq += 1;
         self.seq

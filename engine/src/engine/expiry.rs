@@ -17,6 +17,7 @@
 //! the document is deleted or renewed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::context::{Context, scope_index};
@@ -27,7 +28,7 @@ use crate::documents::{Document, DocumentId, Edit, Editor, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::NodeId;
 use crate::membership::{Membership, Status};
-use crate::replication::Replica;
+use crate::replication::{QueuedEdit, Replica};
 use crate::time::{Instant, Wall, schedule_by, take_due};
 
 /// Lets a renewal arrive that was sent just in time.
@@ -76,7 +77,8 @@ pub(super) enum InEvent {
     SessionOpened(NodeId),
     /// An edit that keeps the deadline follows.
     DeadlineKept,
-    OverdueEdit(Box<OverdueEdit>),
+    /// An edit would keep a deadline that has passed.
+    OverdueEdit(Box<QueuedEdit>),
     Checked {
         peer: NodeId,
         scope: Scope,
@@ -89,24 +91,6 @@ pub(super) enum InEvent {
         /// False while this node may lack much of its cluster's data.
         is_settled: bool,
     },
-}
-
-/// An edit that would keep a deadline which has passed.
-#[derive(Debug)]
-pub(super) struct OverdueEdit {
-    pub(super) id: EditId,
-    pub(super) request: EditRequest,
-    pub(super) options: EditOptions,
-    /// The time of the request.
-    pub(super) wall: Wall,
-    /// The time that most members agree on.
-    pub(super) agreed_wall: Option<Wall>,
-}
-
-impl OverdueEdit {
-    fn apply(self, cx: &mut Context<'_, impl Document>, now: Instant) {
-        cx.replica.edit(self.id, (self.request, self.options), (self.wall, self.agreed_wall), now, cx.stats);
-    }
 }
 
 #[derive(Debug, Default)]
@@ -122,7 +106,7 @@ pub(super) struct Expirer {
     /// The members that this run has had a session with.
     met: BTreeSet<NodeId>,
     /// The held edits in the order of their arrival, each with the end of its hold.
-    held: Vec<(Instant, OverdueEdit)>,
+    held: Vec<(Instant, QueuedEdit)>,
     /// When to look at the held edits.
     release_at: Option<Instant>,
     /// The replicas to open a session to.
@@ -136,14 +120,14 @@ pub(super) struct Expirer {
 
 #[derive(Debug, Default)]
 struct ScopeExpiry {
-    phase: Phase,
+    phase: ExpiryPhase,
     wake_at: Option<Instant>,
     /// No check begins earlier.
     paused_until: Instant,
 }
 
 #[derive(Debug, Default)]
-enum Phase {
+enum ExpiryPhase {
     #[default]
     Idle,
     Checking(Check),
@@ -164,8 +148,8 @@ struct Check {
 }
 
 /// The next phase of a scope, and the pause before its next step.
-struct Transition {
-    phase: Phase,
+struct NextPhase {
+    phase: ExpiryPhase,
     pause: Duration,
 }
 
@@ -307,21 +291,21 @@ impl Expirer {
     }
 
     /// Holds an edit only if its document can be deleted meanwhile.
-    fn hold_or_apply(&mut self, cx: &mut Context<'_, impl Document>, edit: OverdueEdit, now: Instant) {
+    fn hold_or_apply(&mut self, cx: &mut Context<'_, impl Document>, edit: QueuedEdit, now: Instant) {
         let scope = edit.request.document.scope();
         let has_room = self.held.len() < HELD_MAX;
         if self.may_delete(cx) && has_room && self.replicas(cx.membership, cx.faults, scope).has_quorum() {
             self.held.push((now + HOLD_MAX, edit));
             self.release_at.get_or_insert(now + PAUSE);
         } else {
-            edit.apply(cx, now);
+            cx.replica.edit(edit, now, cx.stats);
         }
     }
 
     fn on_deleted(&mut self, edit: EditId, outcome: &Result<Edited, EditError>, now: Instant) {
         let is_in_zone = edit.0 & ZONE_EDIT != 0;
         let state = &mut self.scopes[usize::from(is_in_zone)];
-        let Phase::Deleting { in_flight, has_deleted, .. } = &mut state.phase else { return };
+        let ExpiryPhase::Deleting { in_flight, has_deleted, .. } = &mut state.phase else { return };
 
         *in_flight -= 1;
         if outcome.is_ok() {
@@ -358,7 +342,7 @@ impl Expirer {
             if now < until && cx.replica.is_overdue(&edit.request.document, now) {
                 self.held.push((until, edit));
             } else {
-                edit.apply(cx, now);
+                cx.replica.edit(edit, now, cx.stats);
             }
         }
         self.release_at = (!self.held.is_empty()).then_some(now + PAUSE);
@@ -374,21 +358,21 @@ impl Expirer {
         now: Instant,
     ) {
         let index = scope_index(scope);
-        let Transition { phase, pause } = match std::mem::take(&mut self.scopes[index].phase) {
-            Phase::Deleting { left, has_deleted, .. } if left.is_empty() || cx.has_left => {
-                Transition::idle_for(if has_deleted { PAUSE } else { RETRY })
+        let NextPhase { phase, pause } = match std::mem::take(&mut self.scopes[index].phase) {
+            ExpiryPhase::Deleting { left, has_deleted, .. } if left.is_empty() || cx.has_left => {
+                NextPhase::idle_for(if has_deleted { PAUSE } else { RETRY })
             }
-            Phase::Deleting { left, has_deleted, .. } => self.delete(cx, scope, left, has_deleted, now),
-            Phase::Idle | Phase::Checking(_) if !is_settled || cx.has_left => Transition::idle_for(RETRY),
-            Phase::Idle => match self.begin_check(cx, scope, now) {
+            ExpiryPhase::Deleting { left, has_deleted, .. } => self.delete(cx, scope, left, has_deleted, now),
+            ExpiryPhase::Idle | ExpiryPhase::Checking(_) if !is_settled || cx.has_left => NextPhase::idle_for(RETRY),
+            ExpiryPhase::Idle => match self.begin_check(cx, scope, now) {
                 Some(check) => self.continue_check(cx, repair, scope, check, now),
-                None => Transition::idle_for(2 * PAUSE),
+                None => NextPhase::idle_for(2 * PAUSE),
             },
-            Phase::Checking(check) => self.continue_check(cx, repair, scope, check, now),
+            ExpiryPhase::Checking(check) => self.continue_check(cx, repair, scope, check, now),
         };
 
         // `settle` wakes an idle scope, and the last answer wakes one that is deleting.
-        let wake_at = matches!(phase, Phase::Checking(_)).then_some(now + pause);
+        let wake_at = matches!(phase, ExpiryPhase::Checking(_)).then_some(now + pause);
         self.scopes[index] = ScopeExpiry { phase, wake_at, paused_until: now + pause };
     }
 
@@ -414,7 +398,7 @@ impl Expirer {
         planted!(cx.faults, OwnClockTrusted, let clock = cx.membership.wall(now));
         let clock = clock.map(|clock| Wall(clock.0.saturating_sub(margin_ms)));
 
-        let documents = cx.replica.expired(scope, (delay, clock), CHECKED_MAX, now);
+        let documents = cx.replica.expired(scope, delay, clock, CHECKED_MAX, now);
         self.last_number += 1;
         (!documents.is_empty()).then(|| Check { number: self.last_number, documents, answered: BTreeSet::new() })
     }
@@ -427,7 +411,7 @@ impl Expirer {
         scope: &Scope,
         mut check: Check,
         now: Instant,
-    ) -> Transition {
+    ) -> NextPhase {
         let replicas = self.replicas(cx.membership, cx.faults, scope);
         let has_quorum = replicas.has_quorum();
         planted!(cx.faults, MinorityExpires, let has_quorum = true);
@@ -435,7 +419,7 @@ impl Expirer {
         // A document that has changed since the check began may have been renewed.
         check.documents.retain(|id, etag| cx.replica.has_etag(id, *etag));
         if !has_quorum || check.documents.is_empty() {
-            return Transition::idle_for(RETRY);
+            return NextPhase::idle_for(RETRY);
         }
 
         let mut awaited: Vec<NodeId> = replicas.live.difference(&check.answered).copied().collect();
@@ -452,7 +436,7 @@ impl Expirer {
             let documents = &mut check.documents.keys();
             repair.handle(cx, repair::InEvent::Check { peer, scope, check: check.number, documents }, now);
         }
-        Transition { phase: Phase::Checking(check), pause: PAUSE }
+        NextPhase { phase: ExpiryPhase::Checking(check), pause: PAUSE }
     }
 
     /// Asks for sessions to the awaited replicas. Membership dials this node's neighbours by itself.
@@ -474,7 +458,7 @@ impl Expirer {
         mut left: BTreeMap<DocumentId, Etag>,
         has_deleted: bool,
         now: Instant,
-    ) -> Transition {
+    ) -> NextPhase {
         assert!(!left.is_empty(), "without a delete in flight, nothing would wake the scope");
         let wall = cx.membership.wall(now).unwrap_or_default();
         let id_flags = if *scope == Scope::Global { OWN_EDIT } else { OWN_EDIT | ZONE_EDIT };
@@ -489,11 +473,13 @@ impl Expirer {
             let id = EditId(id_flags | self.last_number);
             let editor = Some(Editor::expiry());
             planted!(cx.faults, ExpiryUnmarked, let editor = None);
-            cx.replica.edit(id, (request, EditOptions::by(editor)), (wall, None), now, cx.stats);
+            let options = EditOptions::by(editor);
+            let delete = QueuedEdit { id, request: Arc::new(request), options, wall, clock: None };
+            cx.replica.edit(delete, now, cx.stats);
             in_flight += 1;
         }
 
-        Transition { phase: Phase::Deleting { left, in_flight, has_deleted }, pause: PAUSE }
+        NextPhase { phase: ExpiryPhase::Deleting { left, in_flight, has_deleted }, pause: PAUSE }
     }
 
     fn replicas(&self, membership: &Membership, faults: Faults, scope: &Scope) -> Replicas {
@@ -517,16 +503,16 @@ fn is_earlier_release(version: &str) -> bool {
     EARLIER_VERSIONS.contains(&version)
 }
 
-impl Transition {
+impl NextPhase {
     fn idle_for(pause: Duration) -> Self {
-        Self { phase: Phase::Idle, pause }
+        Self { phase: ExpiryPhase::Idle, pause }
     }
 }
 
 impl ScopeExpiry {
     /// The pull from `peer` for the check with this number has ended.
     fn on_checked(&mut self, peer: NodeId, number: u64, is_complete: bool, now: Instant) {
-        let Phase::Checking(check) = &mut self.phase else { return };
+        let ExpiryPhase::Checking(check) = &mut self.phase else { return };
         if check.number != number {
             return;
         }
@@ -541,7 +527,7 @@ impl ScopeExpiry {
     }
 
     const fn is_idle(&self) -> bool {
-        matches!(self.phase, Phase::Idle)
+        matches!(self.phase, ExpiryPhase::Idle)
     }
 }
 

@@ -10,7 +10,7 @@
 //!
 //! A server whose list of members is lost to damage has left round 0 long ago, and waits for its seeds all the same.
 //!
-//! Its [`Phase`] tells clients whether it may still lack what its peers hold:
+//! Its [`JoinPhase`] tells clients whether it may still lack what its peers hold:
 //!
 //! ```text
 //!            the seeds have                a peer has other data
@@ -42,8 +42,8 @@ const DIALING_MAX: Duration = Duration::from_secs(2);
 pub(super) struct Joining {
     /// `None` on a standalone server.
     seeds: Option<BTreeMap<Address, SeedStatus>>,
-    phase: Phase,
-    /// The index position at the end of [`Phase::Fetching`].
+    phase: JoinPhase,
+    /// The index position at the end of [`JoinPhase::Fetching`].
     fetched: u64,
     /// The node has had a list of members, which damage may have taken.
     has_lost_members: bool,
@@ -59,7 +59,7 @@ enum SeedStatus {
 
 /// The progress of the first sync. The module doc draws the transitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Phase {
+enum JoinPhase {
     Dialing {
         until: Instant,
     },
@@ -83,7 +83,7 @@ impl Joining {
     }
 
     pub(super) fn begin_first_sync(&mut self, was_fetching: bool, now: Instant) {
-        self.phase = if was_fetching { Phase::Fetching } else { Phase::Dialing { until: now + DIALING_MAX } };
+        self.phase = if was_fetching { JoinPhase::Fetching } else { JoinPhase::Dialing { until: now + DIALING_MAX } };
     }
 
     pub(super) fn set_seeds(&mut self, seeds: &[Address]) {
@@ -117,7 +117,7 @@ impl Joining {
 
     /// Whether the node has left round 0, and can trust its list of members.
     fn is_established(&self, replica: &Replica<impl Document>) -> bool {
-        replica.is_established() && (!self.has_lost_members || self.phase == Phase::Done)
+        replica.is_established() && (!self.has_lost_members || self.phase == JoinPhase::Done)
     }
 
     pub(super) fn unmet_seeds(&self, membership: &Membership) -> Vec<Address> {
@@ -159,31 +159,31 @@ impl Joining {
     /// The index position at which the first sync ended. `None` while it is pending.
     pub(super) fn first_sync(&self, now: Instant) -> Option<u64> {
         let is_pending = match self.phase {
-            Phase::Dialing { until } => now < until && self.seeds.as_ref().is_some_and(|seeds| !seeds.is_empty()),
-            Phase::Fetching => true,
-            Phase::Waiting | Phase::Done => false,
+            JoinPhase::Dialing { until } => now < until && self.seeds.as_ref().is_some_and(|seeds| !seeds.is_empty()),
+            JoinPhase::Fetching => true,
+            JoinPhase::Waiting | JoinPhase::Done => false,
         };
         (!is_pending).then_some(self.fetched)
     }
 
-    /// Advances the [`Phase`]. Call it after every event.
+    /// Advances the [`JoinPhase`]. Call it after every event.
     pub(super) fn settle(&mut self, cx: &mut Context<'_, impl Document>, repair: &Repair, now: Instant) {
-        if self.phase == Phase::Done {
+        if self.phase == JoinPhase::Done {
             return;
         }
 
         let peers = PeerSurvey::new(cx, repair);
         if peers.has(CatchUp::Behind) {
-            self.enter(cx, Phase::Fetching);
+            self.enter(cx, JoinPhase::Fetching);
             return;
         }
         if self.must_stay_in_phase(cx, &peers, now) {
             return;
         }
-        self.enter(cx, Phase::Waiting);
+        self.enter(cx, JoinPhase::Waiting);
 
         if self.has_joined(cx, &peers) {
-            self.phase = Phase::Done;
+            self.phase = JoinPhase::Done;
             // A node that restarts without members takes itself for a new one.
             cx.replica.save_members(&cx.membership.persistent());
             cx.replica.end_first_sync();
@@ -193,9 +193,9 @@ impl Joining {
     /// Whether the node still expects a peer with more data, although no connected peer has reported any.
     fn must_stay_in_phase(&self, cx: &Context<'_, impl Document>, peers: &PeerSurvey, now: Instant) -> bool {
         match self.phase {
-            Phase::Dialing { until } => now < until && (peers.is_unclear() || self.has_untried_seed()),
-            Phase::Fetching => !peers.is_complete(cx),
-            Phase::Waiting | Phase::Done => false,
+            JoinPhase::Dialing { until } => now < until && (peers.is_unclear() || self.has_untried_seed()),
+            JoinPhase::Fetching => !peers.is_complete(cx),
+            JoinPhase::Waiting | JoinPhase::Done => false,
         }
     }
 
@@ -203,10 +203,10 @@ impl Joining {
         self.seeds.iter().flatten().any(|(_, status)| *status == SeedStatus::Untried)
     }
 
-    /// Sets the phase, and stores the beginning and the end of [`Phase::Fetching`].
-    fn enter(&mut self, cx: &mut Context<'_, impl Document>, phase: Phase) {
-        let was_fetching = self.phase == Phase::Fetching;
-        let is_fetching = phase == Phase::Fetching;
+    /// Sets the phase, and stores the beginning and the end of [`JoinPhase::Fetching`].
+    fn enter(&mut self, cx: &mut Context<'_, impl Document>, phase: JoinPhase) {
+        let was_fetching = self.phase == JoinPhase::Fetching;
+        let is_fetching = phase == JoinPhase::Fetching;
         self.phase = phase;
 
         if was_fetching {
@@ -219,7 +219,7 @@ impl Joining {
         }
     }
 
-    /// Whether a node in [`Phase::Waiting`] is done with its first sync.
+    /// Whether a node in [`JoinPhase::Waiting`] is done with its first sync.
     fn has_joined(&self, cx: &Context<'_, impl Document>, peers: &PeerSurvey) -> bool {
         if self.is_established(cx.replica) && !peers.is_unclear() {
             return true;

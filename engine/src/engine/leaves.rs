@@ -87,7 +87,7 @@ impl<D: Document> Engine<D> {
         for id in documents {
             self.replica.on_pulled(id, now, &mut self.stats);
         }
-        self.replica.place_where(&Scope::Global, |id| documents.contains(id), now, &mut self.stats);
+        self.replica.replay_where(&Scope::Global, |id| documents.contains(id), now, &mut self.stats);
         self.settle(now);
     }
 }

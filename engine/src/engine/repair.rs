@@ -25,7 +25,7 @@ mod roots;
 mod sources;
 
 pub(super) use self::pull::FullSync;
-pub(super) use self::respond::{Request, differences};
+pub(super) use self::respond::{RepairRequest, differences};
 pub(super) use self::sources::distance;
 
 use std::collections::VecDeque;
@@ -36,11 +36,11 @@ use bytes::Bytes;
 
 use self::head::HeadProgress;
 use self::peer::{PeerScope, Peers, ROOT_STABLE_AFTER};
-use self::pull::{Hinted, Pull, PullProgress, Purpose, Task};
+use self::pull::{Hinted, Pull, PullProgress, PullTask, Purpose};
 use self::pulls::{PULLS_MAX, Pulls};
 use self::respond::respond;
 use self::roots::RootHistory;
-use self::sources::{Offers, Source};
+use self::sources::{FetchSource, Offers};
 use super::TimeoutReason;
 use super::context::Context;
 use crate::api::{CatchUpStatus, InSync};
@@ -100,7 +100,7 @@ pub(super) enum InEvent<'a> {
         peer: NodeId,
         session: SessionId,
         request: u32,
-        body: Request,
+        body: RepairRequest,
     },
     Differences {
         peer: NodeId,
@@ -634,8 +634,11 @@ impl Repair {
 
         // An empty node fetches whole ranges, which need no names.
         let may_ask = cx.sessions.takes_hints(session) && cx.replica.index().root(&scope).count > 0;
-        let first =
-            if may_ask { hints::question(cx, &self.history, &scope, state, now) } else { Task::Compare(Vec::new()) };
+        let first = if may_ask {
+            hints::question(cx, &self.history, &scope, state, now)
+        } else {
+            PullTask::Compare(Vec::new())
+        };
         self.pulls.begin(cx, Pull::new(peer, session, scope, Purpose::Repair, first, now));
     }
 
@@ -659,8 +662,8 @@ impl Repair {
         let offers = Offers { ours: cx.replica.index().root(scope).count, far, near };
 
         match sources::choose_source(cx, &offers, cx.sessions.age(session, now)) {
-            Source::Far => false,
-            Source::Near { dial } => {
+            FetchSource::Far => false,
+            FetchSource::Near { dial } => {
                 self.events.extend(dial.into_iter().map(OutEvent::Connect));
                 true
             }
@@ -692,7 +695,7 @@ impl Repair {
             }
         }
 
-        let pull = Pull::new(peer, session, scope.clone(), Purpose::FullSync(sync), Task::Compare(Vec::new()), now);
+        let pull = Pull::new(peer, session, scope.clone(), Purpose::FullSync(sync), PullTask::Compare(Vec::new()), now);
         self.pulls.begin(cx, pull);
         self.drive_pulls(cx, now);
     }

@@ -12,7 +12,7 @@ mod tree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use self::tree::{LISTS_AFTER, Tree};
+use self::tree::{LISTS_AFTER, SpanningTree};
 use super::context::{Context, scope_index};
 use super::handover::Handover;
 use super::repair::{self, CatchUp, FullSync, Repair};
@@ -97,7 +97,7 @@ pub(super) struct Retainer {
     round: Option<RoundTimer>,
     report_at: Option<Instant>,
     /// The tree of each scope, in the order of [`Context::scopes`]. `None` in a small cluster.
-    trees: Option<[Tree; 2]>,
+    trees: Option<[SpanningTree; 2]>,
     tree_at: Option<Instant>,
     /// From then on, the next report goes to all neighbours even if a tree carries the rounds.
     refresh_after: Instant,
@@ -108,7 +108,7 @@ pub(super) struct Retainer {
     place_after: Instant,
     expire_orphans_after: Instant,
     /// Peers that have reported in their current session.
-    peers: BTreeMap<(Scope, NodeId), Peer>,
+    peers: BTreeMap<(Scope, NodeId), PeerProgress>,
     /// Connected peers without a member record yet.
     unknown_zone: BTreeSet<NodeId>,
     /// The purges to announce, by recipient and scope. A key without a peer addresses all peers.
@@ -142,7 +142,7 @@ struct Audience {
 }
 
 /// A peer's report, as it has arrived.
-struct Progress {
+struct ReceivedReport {
     root: Root,
     list: RoundList,
     purged: u64,
@@ -158,7 +158,7 @@ struct Announcement {
 
 /// What a peer has reported about one scope, and how the full syncs with it have gone.
 #[derive(Debug, Default)]
-struct Peer {
+struct PeerProgress {
     /// The latest report, possibly not counted yet.
     report: Report,
     /// The peer's root at that report.
@@ -359,11 +359,11 @@ impl Retainer {
         }
     }
 
-    fn tree(&self, scope: &Scope) -> Option<&Tree> {
+    fn tree(&self, scope: &Scope) -> Option<&SpanningTree> {
         Some(&self.trees.as_ref()?[scope_index(scope)])
     }
 
-    fn tree_mut(&mut self, scope: &Scope) -> Option<&mut Tree> {
+    fn tree_mut(&mut self, scope: &Scope) -> Option<&mut SpanningTree> {
         Some(&mut self.trees.as_mut()?[scope_index(scope)])
     }
 
@@ -377,7 +377,7 @@ impl Retainer {
     ) -> bool {
         let Some(tree) = self.tree(scope) else { return true };
         let Some(round) = self.round else { return true };
-        if tree.has_earlier() {
+        if tree.borders_earlier_release() {
             return true;
         }
 
@@ -392,9 +392,16 @@ impl Retainer {
         !membership.departures().missing().any(|down| scope.is_held_in(&down.record.zone))
     }
 
-    fn is_news(&self, cx: &Context<'_, impl Document>, scope: &Scope, report: (NodeId, &Report), now: Instant) -> bool {
+    fn is_news(
+        &self,
+        cx: &Context<'_, impl Document>,
+        scope: &Scope,
+        from: NodeId,
+        report: &Report,
+        now: Instant,
+    ) -> bool {
         let needs_lists = self.needs_lists(cx.membership, cx.replica, scope, now);
-        cx.replica.scope_state(scope).is_some_and(|state| state.rounds().is_news(report, cx.node, needs_lists))
+        cx.replica.scope_state(scope).is_some_and(|state| state.rounds().is_news(from, report, cx.node, needs_lists))
     }
 
     /// Call when a tree or a tally may have changed.
@@ -416,7 +423,7 @@ impl Retainer {
 
         // Only at the top is this the tally of all members. Elsewhere the replica ignores it.
         let own = Report { all: Some(tree.subtree(cx.node, state.rounds())), ..Report::default() };
-        cx.replica.collect(scope, (cx.node, &own), now);
+        cx.replica.collect(scope, cx.node, &own, now);
 
         peers.retain(|&(peer, session)| self.has_new_branch_for(cx, scope, peer, session));
         self.send_progress(cx, scope, &peers, now);
@@ -555,11 +562,12 @@ impl Retainer {
 
         match message {
             HistoryMessage::Progress { root, list, purged } => {
-                let progress = Progress { root: Root { scope, sum: root }, list, purged, branch: Branch::default() };
+                let progress =
+                    ReceivedReport { root: Root { scope, sum: root }, list, purged, branch: Branch::default() };
                 self.on_progress(cx, repair, from, progress, now);
             }
             HistoryMessage::TreeProgress { root, list, purged, branch } => {
-                let progress = Progress { root: Root { scope, sum: root }, list, purged, branch };
+                let progress = ReceivedReport { root: Root { scope, sum: root }, list, purged, branch };
                 self.on_progress(cx, repair, from, progress, now);
             }
             HistoryMessage::CompareAll { request, prefix, sums } => {
@@ -615,11 +623,11 @@ impl Retainer {
         cx: &mut Context<'_, impl Document>,
         repair: &Repair,
         from: (NodeId, SessionId),
-        progress: Progress,
+        progress: ReceivedReport,
         now: Instant,
     ) {
         let (peer, _) = from;
-        let Progress { root: Root { scope, sum }, mut list, purged, branch } = progress;
+        let ReceivedReport { root: Root { scope, sum }, mut list, purged, branch } = progress;
 
         // The list ends with entries that describe its sender.
         let keeps_notes = list.pop_if(|last| *last == KEEPS_NOTES).is_some();
@@ -640,9 +648,9 @@ impl Retainer {
         // The report counts at once if this node holds all that the peer held. Otherwise news needs a full sync.
         let report = Report { list, subtree: branch.subtree, all: branch.all };
         if repair.has_held(&scope, &sum, now) {
-            self.collect(cx, &scope, (peer, &report), now);
+            self.collect(cx, &scope, peer, &report, now);
         }
-        if self.is_news(cx, &scope, (peer, &report), now) {
+        if self.is_news(cx, &scope, peer, &report, now) {
             self.sync_at = Some(now);
         }
 
@@ -688,17 +696,24 @@ impl Retainer {
     }
 
     /// Counts a report towards the round. This node must hold everything that the peer held when it sent the report.
-    fn collect(&mut self, cx: &mut Context<'_, impl Document>, scope: &Scope, report: (NodeId, &Report), now: Instant) {
+    fn collect(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        scope: &Scope,
+        from: NodeId,
+        report: &Report,
+        now: Instant,
+    ) {
         // In a partial mesh, some members hear the news only if this node passes it on.
         if let Some(RoundTimer { interval, .. }) = self.round
             && !cx.membership.is_full_mesh()
             && self.needs_lists(cx.membership, cx.replica, scope, now)
-            && self.is_news(cx, scope, report, now)
+            && self.is_news(cx, scope, from, report, now)
         {
             self.report_at.get_or_insert(now + interval / REPORTS_PER_ROUND);
         }
 
-        cx.replica.collect(scope, report, now);
+        cx.replica.collect(scope, from, report, now);
         self.schedule_tree_update(now);
     }
 
@@ -736,14 +751,14 @@ impl Retainer {
         now: Instant,
     ) {
         let Some(peer) = self.peers.get(&(scope.clone(), node)) else { return };
-        if !self.is_news(cx, scope, (node, &peer.report), now) {
+        if !self.is_news(cx, scope, node, &peer.report, now) {
             return;
         }
 
         let has_later_root = peer.later_root.is_some_and(|root| repair.has_held(scope, &root, now));
         if has_later_root || repair.has_held(scope, &peer.root, now) {
             let report = peer.report.clone();
-            self.collect(cx, scope, (node, &report), now);
+            self.collect(cx, scope, node, &report, now);
         }
     }
 
@@ -759,7 +774,7 @@ impl Retainer {
     ) {
         let Some(peer) = self.peers.get(&(scope.clone(), node)) else { return };
         let is_awaited = peer.synced < wanted;
-        if !is_awaited && !self.is_news(cx, scope, (node, &peer.report), now) {
+        if !is_awaited && !self.is_news(cx, scope, node, &peer.report, now) {
             return;
         }
 
@@ -804,7 +819,7 @@ impl Retainer {
         if is_complete {
             peer.synced = peer.synced.max(sync.wanted);
             peer.failures = 0;
-            self.collect(cx, scope, (node, &sync.report), now);
+            self.collect(cx, scope, node, &sync.report, now);
         } else {
             peer.retry_after = now + SYNC_RETRY * (1 << peer.failures);
             peer.failures = (peer.failures + 1).min(SYNC_DOUBLINGS_MAX);

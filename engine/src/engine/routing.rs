@@ -166,14 +166,14 @@ impl<D: Document> Engine<D> {
 
             Frame::Roots(roots) => self.on_session_roots(peer, roots, now),
             Frame::Compare { request, scope, prefix, sums } => {
-                let body = repair::Request::Compare { scope, prefix, sums };
+                let body = repair::RepairRequest::Compare { scope, prefix, sums };
                 self.run_repair(repair::InEvent::Request { peer, session, request, body }, now);
             }
             Frame::Want { wanted, .. } if self.retainer.witnesses().withholds(&context!(self), peer, &wanted) => {
                 self.stats.dropped("request of a stranger for doubtful documents");
             }
             Frame::Want { request, wanted } => {
-                let body = repair::Request::Want(wanted);
+                let body = repair::RepairRequest::Want(wanted);
                 self.run_repair(repair::InEvent::Request { peer, session, request, body }, now);
             }
             Frame::Differences { request, differences } => {

@@ -19,7 +19,7 @@ pub(super) use self::table::Sessions;
 
 use std::time::Duration;
 
-use self::table::Session;
+use self::table::SessionEntry;
 use super::{Engine, broadcast, circuits, repair, retention};
 use crate::api::{Event, Output};
 use crate::documents::Document;
@@ -152,7 +152,7 @@ impl<D: Document> Engine<D> {
                 self.close_session(id, "too many sessions", now);
                 return;
             }
-            self.sessions.insert(id, Session::default());
+            self.sessions.insert(id, SessionEntry::default());
         }
 
         let peer = identity.node();
@@ -388,7 +388,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Tells the part that asked for a session that it has ended before its handshake did.
-    fn on_open_failed(&mut self, id: SessionId, session: Session, why: Closed, now: Instant) {
+    fn on_open_failed(&mut self, id: SessionId, session: SessionEntry, why: Closed, now: Instant) {
         let dialed = session.address().cloned();
         let circuit_target = if session.outbound { session.expected_peer } else { None };
         planted!(self.faults, AttemptsLeak, self.sessions.insert(id, session));
@@ -468,7 +468,7 @@ impl<D: Document> Engine<D> {
             return;
         }
         if let Frame::Evicted = frame {
-            if let Some(session @ Session { peer: Some((peer, _)), .. }) = self.sessions.get(id) {
+            if let Some(session @ SessionEntry { peer: Some((peer, _)), .. }) = self.sessions.get(id) {
                 let by = Some((*peer, session.address().cloned()));
                 self.emit(Event::Evicted { by });
             }

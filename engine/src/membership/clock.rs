@@ -21,11 +21,11 @@ const TOLERANCE_MS: u64 = 5_000;
 /// This node's wall clock.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Clock {
-    reading: Option<Reading>,
+    reading: Option<ClockReading>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Reading {
+struct ClockReading {
     shown: Wall,
     at: Instant,
     /// This node's clock or a member's has jumped during this run.
@@ -73,7 +73,7 @@ impl Clock {
     /// Sets the wall clock, which then advances with the monotonic clock.
     pub(super) fn set(&mut self, core: &Core, shown: Wall, now: Instant) {
         let jumps = self.wall(core, now).is_some_and(|expected| expected.0.abs_diff(shown.0) > TOLERANCE_MS);
-        self.reading = Some(Reading { shown, at: now, has_jumped: jumps || self.has_jumped() });
+        self.reading = Some(ClockReading { shown, at: now, has_jumped: jumps || self.has_jumped() });
     }
 
     /// Whether this node's clock or a member's has jumped during this run. Nobody knows whether it was right before or
@@ -83,7 +83,7 @@ impl Clock {
     }
 
     pub(super) fn wall(&self, core: &Core, now: Instant) -> Option<Wall> {
-        let Reading { shown, at, .. } = self.reading?;
+        let ClockReading { shown, at, .. } = self.reading?;
         let since = now.since(at);
         planted!(core.faults, ClockStandsStill, let since = Duration::ZERO);
         Some(Wall(shown.0.saturating_add(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))))

@@ -9,7 +9,7 @@ use super::config::Config;
 use super::entry::{Detail, to_update};
 use super::me::Me;
 use super::message::{BUCKETS, Message, Standing, Update, Via};
-use super::table::{Table, bucket};
+use super::table::{MemberTable, bucket};
 use super::timers::Timers;
 use super::{MEMBERS_MAX, Record};
 use crate::drain;
@@ -97,7 +97,7 @@ pub(super) struct Core {
     pub(super) random: Random,
     pub(super) me: Me,
     pub(super) phase: Phase,
-    pub(super) table: Table,
+    pub(super) table: MemberTable,
     pub(super) timers: Timers<Timer>,
     pub(super) stats: Stats,
     evicted: BTreeSet<NodeId>,
@@ -112,7 +112,7 @@ impl Core {
             faults,
             random,
             phase: Phase::Running,
-            table: Table::new(),
+            table: MemberTable::new(),
             timers: Timers::new(),
             stats: Stats::default(),
             evicted: BTreeSet::new(),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::entry::Entry;
 use super::route::Route;
-use super::table::Table;
+use super::table::MemberTable;
 use super::{Record, Status};
 use crate::identity::{Address, NodeId};
 use crate::time::{Instant, Wall};
@@ -130,7 +130,7 @@ impl Departures {
     }
 
     /// Restores the previous run's departures.
-    pub(super) fn recall(&mut self, table: &Table, known: Self) {
+    pub(super) fn recall(&mut self, table: &MemberTable, known: Self) {
         for (node, missing) in known.missing {
             let is_still_missing = table.get(&node).is_none_or(|entry| !entry.is_live() && entry.is_expected);
             if is_still_missing {

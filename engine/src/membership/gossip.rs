@@ -22,7 +22,7 @@ const SCANNED_MAX: usize = 2 * UPDATES_MAX;
 
 /// A member whose state has to spread. The update is built when it is sent, so it is always current.
 #[derive(Clone, Copy, Debug)]
-struct Slot {
+struct Rumor {
     transmits: u32,
     /// Among slots with equal `transmits`, the newest goes first.
     serial: u64,
@@ -31,7 +31,7 @@ struct Slot {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queue {
-    slots: BTreeMap<NodeId, Slot>,
+    slots: BTreeMap<NodeId, Rumor>,
     /// The order of sending: each slot's `transmits`, `serial` and member.
     order: BTreeSet<(u32, Reverse<u64>, NodeId)>,
     serial: u64,
@@ -45,7 +45,7 @@ impl Queue {
             Detail::Brief => self.remove(&node).map_or(Detail::Brief, |pending| pending.detail),
         };
         self.serial += 1;
-        self.put(node, Slot { transmits: 0, serial: self.serial, detail });
+        self.put(node, Rumor { transmits: 0, serial: self.serial, detail });
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -98,7 +98,7 @@ impl Queue {
                 budget -= bytes;
                 taken.push(update);
                 let transmits = slot.transmits + 1;
-                touched.push((*node, (transmits < limit).then_some(Slot { transmits, ..*slot })));
+                touched.push((*node, (transmits < limit).then_some(Rumor { transmits, ..*slot })));
             }
         }
 
@@ -111,12 +111,12 @@ impl Queue {
         taken
     }
 
-    fn put(&mut self, node: NodeId, slot: Slot) {
+    fn put(&mut self, node: NodeId, slot: Rumor) {
         self.order.insert((slot.transmits, Reverse(slot.serial), node));
         self.slots.insert(node, slot);
     }
 
-    fn remove(&mut self, node: &NodeId) -> Option<Slot> {
+    fn remove(&mut self, node: &NodeId) -> Option<Rumor> {
         let slot = self.slots.remove(node)?;
         self.order.remove(&(slot.transmits, Reverse(slot.serial), *node));
         Some(slot)

@@ -23,7 +23,7 @@ struct Zone {
 /// All peers in id order, with cached counts and hashes. Sorted runs are smaller than a map and allow access by
 /// position.
 #[derive(Clone, Debug)]
-pub(super) struct Table {
+pub(super) struct MemberTable {
     /// Indexed by the first `bits` bits of the id.
     runs: Vec<Vec<Entry>>,
     bits: u32,
@@ -36,7 +36,7 @@ pub(super) struct Table {
     zones: BTreeMap<String, Zone>,
 }
 
-impl Table {
+impl MemberTable {
     pub(super) fn new() -> Self {
         Self {
             runs: vec![Vec::new()],
@@ -295,7 +295,7 @@ mod tests {
                 let [a, b] = high.to_be_bytes();
                 NodeId([a, b, low, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0])
             };
-            let (mut table, mut known) = (Table::new(), std::collections::BTreeSet::new());
+            let (mut table, mut known) = (MemberTable::new(), std::collections::BTreeSet::new());
             for node in ids.iter().copied().map(id) {
                 table.insert(entry(node));
                 known.insert(node);

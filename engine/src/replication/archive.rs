@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::recovery::damage::{Damage, is_lost_commits};
 use super::retention::first_sync::Newcomer;
 use super::store::base::Rank;
+use super::store::countdowns::{Countdown, Countdowns};
 use super::store::meta::{DAMAGED, NEWCOMER, PURGED, TRIMMED, UNPLACED};
 use super::store::outbox::ActorRange;
 use super::store::records::{
@@ -20,7 +21,6 @@ use super::store::records::{
     prefix_end,
 };
 use super::store::stored::{Chunks, StoredLog};
-use super::store::terms::{Term, Terms};
 use crate::documents::{AutomergeDocument, Document, DocumentId, Scope};
 use crate::faults::Faults;
 use crate::identity::ClusterId;
@@ -29,7 +29,7 @@ use crate::storage::{Query, Table, Write};
 const PAGE_BYTES: usize = 1 << 20;
 
 /// A key and its value.
-type Row = (Bytes, Bytes);
+type KeyValue = (Bytes, Bytes);
 
 /// One element of a backup. Its encoding is stored, so only append variants.
 #[derive(Debug, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ pub struct ArchivedDocument {
 
 /// Visits every entry of a store, which must not change between calls of `scan`.
 pub fn export<E>(
-    scan: &dyn Fn(&Query) -> Result<Vec<Row>, E>,
+    scan: &dyn Fn(&Query) -> Result<Vec<KeyValue>, E>,
     visit: &mut dyn FnMut(ArchiveEntry) -> Result<(), E>,
 ) -> Result<(), E> {
     salvage(scan, None, &mut |found| match found {
@@ -91,7 +91,7 @@ pub enum Salvaged {
 /// with a sequence number up to `doubted_until`.
 #[doc(hidden)]
 pub fn salvage<E>(
-    scan: &dyn Fn(&Query) -> Result<Vec<Row>, E>,
+    scan: &dyn Fn(&Query) -> Result<Vec<KeyValue>, E>,
     doubted_until: Option<u64>,
     found: &mut dyn FnMut(Salvaged) -> Result<(), E>,
 ) -> Result<(), E> {
@@ -165,8 +165,8 @@ impl ArchiveEntry {
             Self::Document(mut document) => {
                 let key = DocKey::new(&cluster.secret, document.id());
                 document.record.base = document.base;
-                let DerivedExpiry { terms, expired } = document.expiry().unwrap_or_default();
-                document.record.terms = terms;
+                let DerivedExpiry { countdowns, expired } = document.expiry().unwrap_or_default();
+                document.record.countdowns = countdowns;
                 document.record.expired = expired;
 
                 let snapshot = document.snapshot.as_ref().map(|snapshot| snapshot.write(&key, 0));
@@ -194,7 +194,7 @@ impl ArchivedDocument {
     /// The time to live that the last write has given the document. `None` unless it expires.
     #[must_use]
     pub fn ttl(&self) -> Option<Duration> {
-        Some(Duration::from_millis(self.expiry()?.terms?.deadline()?.ttl_ms))
+        Some(Duration::from_millis(self.expiry()?.countdowns?.deadline()?.ttl_ms))
     }
 
     /// The document's value. `None` if the changes do not lead to the recorded heads.
@@ -215,7 +215,7 @@ impl ArchivedDocument {
 
     fn build<D: Document>(&self, snapshot: Option<&Snapshot>) -> Option<Value> {
         let from = snapshot.map_or(0, |snapshot| snapshot.cut.changes());
-        let rows: Vec<Row> = self.rows(DocKey(Default::default()), from).collect();
+        let rows: Vec<KeyValue> = self.rows(DocKey(Default::default()), from).collect();
         let stored = StoredLog::read::<D>(&rows, snapshot, &D::genesis_hash(self.id()), Faults::default())?;
         let log = stored.log.as_ref().filter(|log| log.heads() == self.record.heads)?;
 
@@ -227,27 +227,30 @@ impl ArchivedDocument {
         Some(trial.ok()?.document.value())
     }
 
-    /// Returns `None` unless a change has a lifetime. The terms start again at zero, as the uptime of a restored store
-    /// does.
+    /// Returns `None` unless a change has a lifetime. The countdowns start again at zero, as the uptime of a restored
+    /// store does.
     fn expiry(&self) -> Option<DerivedExpiry> {
-        let rows: Vec<Row> = self.rows(DocKey(Default::default()), 0).collect();
-        let term = |(key, value): &Row| {
+        let rows: Vec<KeyValue> = self.rows(DocKey(Default::default()), 0).collect();
+        let countdown = |(key, value): &KeyValue| {
             let chunk = StoredChange::read(key, value)?.chunk;
             let lifetime = AutomergeDocument::lifetime(&chunk)?;
-            Some(Term::new(AutomergeDocument::reread(&chunk).ok()?.hash, lifetime, 0))
+            Some(Countdown::new(AutomergeDocument::reread(&chunk).ok()?.hash, lifetime, 0))
         };
-        let terms: Vec<Term> = rows.iter().filter_map(term).collect();
-        if terms.is_empty() {
+        let countdowns: Vec<Countdown> = rows.iter().filter_map(countdown).collect();
+        if countdowns.is_empty() {
             return None;
         }
 
         let root = AutomergeDocument::genesis_hash(self.id());
         let log = StoredLog::read::<AutomergeDocument>(&rows, None, &root, Faults::default())?.log?;
-        Some(DerivedExpiry { terms: Terms::from_log(&log, None, &terms, Some(0)), expired: log.is_expired() })
+        Some(DerivedExpiry {
+            countdowns: Countdowns::from_log(&log, None, &countdowns, Some(0)),
+            expired: log.is_expired(),
+        })
     }
 
     /// The rows of the log from the index `from` on, as they are stored under `key`.
-    fn rows(&self, key: DocKey, from: u32) -> impl Iterator<Item = Row> {
+    fn rows(&self, key: DocKey, from: u32) -> impl Iterator<Item = KeyValue> {
         let rows = (self.base.rows().start..self.record.changes).zip(&self.log);
         rows.filter(move |(order, _)| *order >= from)
             .map(move |(order, value)| (change_key(&key, order), value.clone()))
@@ -263,7 +266,7 @@ impl std::fmt::Debug for ClusterIdentity {
 /// The fields of a record that an archive does not hold, and that are derived from the changes again.
 #[derive(Default)]
 struct DerivedExpiry {
-    terms: Option<Box<Terms>>,
+    countdowns: Option<Box<Countdowns>>,
     expired: bool,
 }
 
@@ -323,21 +326,21 @@ impl<E> DocumentCursor<'_, E> {
 }
 
 /// Whether `rows` have exactly the keys that the record calls for.
-fn has_all_rows(key: &DocKey, record: &DocumentRecord, rows: &[Row]) -> bool {
+fn has_all_rows(key: &DocKey, record: &DocumentRecord, rows: &[KeyValue]) -> bool {
     let expected = (record.base.rows().start..record.changes).map(|order| change_key(key, order));
     expected.eq(rows.iter().map(|(key, _)| &key[..]))
 }
 
 /// Reads the rows with one prefix in order, a page at a time. Its methods compare keys without that prefix.
 struct RowCursor<'a, E> {
-    scan: &'a dyn Fn(&Query) -> Result<Vec<Row>, E>,
+    scan: &'a dyn Fn(&Query) -> Result<Vec<KeyValue>, E>,
     prefix_bytes: usize,
     next_page: Option<Query>,
-    page: VecDeque<Row>,
+    page: VecDeque<KeyValue>,
 }
 
 impl<'a, E> RowCursor<'a, E> {
-    fn new(scan: &'a dyn Fn(&Query) -> Result<Vec<Row>, E>, table: Table, prefix: &'static [u8]) -> Self {
+    fn new(scan: &'a dyn Fn(&Query) -> Result<Vec<KeyValue>, E>, table: Table, prefix: &'static [u8]) -> Self {
         let end = prefix_end(prefix).unwrap_or_default().into();
         let next_page = Some(Query { table, start: prefix.into(), end, bytes_max: PAGE_BYTES });
         Self { scan, prefix_bytes: prefix.len(), next_page, page: VecDeque::new() }
@@ -361,12 +364,12 @@ impl<'a, E> RowCursor<'a, E> {
         Ok(self.peek()?.and_then(<[u8]>::first_chunk).copied().map(DocKey))
     }
 
-    fn next_if(&mut self, is_wanted: impl Fn(&[u8]) -> bool) -> Result<Option<Row>, E> {
+    fn next_if(&mut self, is_wanted: impl Fn(&[u8]) -> bool) -> Result<Option<KeyValue>, E> {
         Ok(if self.peek()?.is_some_and(is_wanted) { self.page.pop_front() } else { None })
     }
 
     /// Skips the rows before `key`, and takes the row with that key if there is one.
-    fn seek(&mut self, key: &[u8]) -> Result<Option<Row>, E> {
+    fn seek(&mut self, key: &[u8]) -> Result<Option<KeyValue>, E> {
         while self.next_if(|next| next < key)?.is_some() {}
         self.next_if(|next| next == key)
     }

@@ -13,14 +13,14 @@ use serde::{Deserialize, Serialize};
 use self::export::StoredDocument;
 use super::open::Documents;
 use super::open::queue::Cause;
-use super::recovery::{Context, Recovery};
+use super::recovery::{Recovery, RecoveryContext};
 use super::retention::actors::number_of;
 use super::store::batch::{Completion, RecordRemoval};
 use super::store::index::etag;
 use super::store::meta::{UNSENT, document_in, meta_write};
 use super::store::outbox::Ticket;
 use super::store::records::{Corrupt, DocKey, decode};
-use super::store::{Author, Store};
+use super::store::{LocalAuthor, Store};
 use crate::api::Etag;
 use crate::documents::{Actor, Document, DocumentId, Log};
 use crate::faults::planted;
@@ -165,7 +165,7 @@ impl Leaf {
     /// Runs [`Transfer::Forget`].
     pub(crate) fn forget(
         &mut self,
-        cx: &mut Context<'_, impl Document>,
+        cx: &mut RecoveryContext<'_, impl Document>,
         recovery: &mut Recovery,
         key: DocKey,
         ticket: Ticket,
@@ -191,7 +191,7 @@ impl Leaf {
 
 /// Runs [`Transfer::Recreate`].
 pub(crate) fn recreate(
-    cx: &mut Context<'_, impl Document>,
+    cx: &mut RecoveryContext<'_, impl Document>,
     recovery: &mut Recovery,
     key: DocKey,
     ticket: Ticket,
@@ -206,7 +206,7 @@ pub(crate) fn recreate(
 }
 
 /// Runs [`Transfer::PurgeCreator`].
-pub(crate) fn purge_creator(cx: &mut Context<'_, impl Document>, key: DocKey, ticket: Ticket, creator: &Actor) {
+pub(crate) fn purge_creator(cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, ticket: Ticket, creator: &Actor) {
     // A damaged log cannot prove that the actor is unused.
     if cx.store.index().is_hidden(&key) {
         return cx.store.outbox.delivered(Some(ticket), 1, false);
@@ -232,7 +232,7 @@ pub(crate) fn purge_creator(cx: &mut Context<'_, impl Document>, key: DocKey, ti
 
 /// The actor for a leaf's edit of a synced document. A recreation gets a new one, which shows whether a purge has seen
 /// it.
-pub(crate) fn actor(author: &Author, id: &DocumentId, log: Option<&Log>) -> Option<Actor> {
+pub(crate) fn actor(author: &LocalAuthor, id: &DocumentId, log: Option<&Log>) -> Option<Actor> {
     if !author.tracks(id.collection()) {
         return None;
     }

@@ -52,7 +52,7 @@ use self::document::{ContentState, OpenDocument};
 use self::orphans::Orphans;
 use self::prepare::Prepared;
 use self::queue::{Incoming, Task, Waiter};
-use self::update::Update;
+use self::update::ContentUpdate;
 use super::store::Store;
 use super::store::records::DocKey;
 use crate::config::Limits;
@@ -80,7 +80,7 @@ pub(crate) struct Documents<D> {
 
 /// What a document can do next, apart from its tasks.
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum DocumentStep {
     /// It waits for storage or a job, or has nothing to do.
     Blocked,
     /// Its state has changed, so ask again.
@@ -91,7 +91,7 @@ pub(crate) enum Step {
     Request,
 }
 
-impl Step {
+impl DocumentStep {
     const fn again_if(may_go_on: bool) -> Self {
         if may_go_on { Self::Again } else { Self::Blocked }
     }
@@ -105,7 +105,7 @@ pub(crate) enum RequestStep<D> {
     /// The document's state has changed, so ask again.
     Again,
     /// The content lacks changes that have not been verified, or the request must be [prepared](prepare).
-    Trial(Box<Update<D>>),
+    Trial(Box<ContentUpdate<D>>),
     /// The content is ready and current.
     Serve(Waiter, Option<Box<Prepared>>),
 }
@@ -233,17 +233,17 @@ impl<D: Document> Documents<D> {
     }
 
     /// Chooses which queue of the document goes on, and starts the loads that it needs.
-    pub(crate) fn next_step(&mut self, store: &mut Store, key: DocKey) -> Step {
-        let Some(open) = self.cache.get_mut(&key) else { return Step::Blocked };
+    pub(crate) fn next_step(&mut self, store: &mut Store, key: DocKey) -> DocumentStep {
+        let Some(open) = self.cache.get_mut(&key) else { return DocumentStep::Blocked };
         if let Some(Waiter::Review { begun: false, .. }) = open.waiters.front() {
-            return Step::again_if(self.begin_review(store, &key));
+            return DocumentStep::again_if(self.begin_review(store, &key));
         }
         if open.log.is_none() {
-            return Step::again_if(self.start_log(store, key));
+            return DocumentStep::again_if(self.start_log(store, key));
         }
         // Incoming changes wait, because the load can begin only while the whole log is durable.
         if open.wants_content && !open.awaits_rows() {
-            return Step::again_if(self.start_content(store, key));
+            return DocumentStep::again_if(self.start_content(store, key));
         }
 
         if open.trials_awaited < TRIALS_AWAITED_MAX
@@ -252,10 +252,14 @@ impl<D: Document> Documents<D> {
             let bytes = incoming.chunk.len();
             planted!(store.faults(), IncomingLeak if incoming.ticket.is_none(), let bytes = 0);
             self.incoming_bytes -= bytes;
-            return Step::Admit(incoming);
+            return DocumentStep::Admit(incoming);
         }
 
-        if open.waiters.is_empty() || open.awaits_rows() || !store.is_started() { Step::Blocked } else { Step::Request }
+        if open.waiters.is_empty() || open.awaits_rows() || !store.is_started() {
+            DocumentStep::Blocked
+        } else {
+            DocumentStep::Request
+        }
     }
 
     /// Lets incoming changes pass a request that has to wait. Returns whether there are any.
@@ -265,7 +269,8 @@ impl<D: Document> Documents<D> {
         !open.incoming.is_empty()
     }
 
-    /// Brings the content up to date for the first waiter, and then returns that waiter. Call after [`Step::Request`].
+    /// Brings the content up to date for the first waiter, and then returns that waiter. Call after
+    /// [`DocumentStep::Request`].
     pub(crate) fn next_request(&mut self, store: &mut Store, key: DocKey) -> RequestStep<D> {
         let Some(open) = self.cache.get_mut(&key) else { return RequestStep::Blocked };
         match open.state() {
@@ -381,9 +386,9 @@ mod tests {
         open.push_waiter(key, &id("new"), READ);
         let change = Incoming { chunk: Bytes::from_static(b"change"), ticket: None, from: None, origin: Origin::Push };
         open.push_incoming(key, &id("new"), [change]);
-        assert!(matches!(open.next_step(&mut store, key), Step::Again));
-        assert!(matches!(open.next_step(&mut store, key), Step::Admit(_)));
-        assert!(matches!(open.next_step(&mut store, key), Step::Request));
+        assert!(matches!(open.next_step(&mut store, key), DocumentStep::Again));
+        assert!(matches!(open.next_step(&mut store, key), DocumentStep::Admit(_)));
+        assert!(matches!(open.next_step(&mut store, key), DocumentStep::Request));
         assert!(matches!(open.next_request(&mut store, key), RequestStep::Again));
         assert!(matches!(open.next_request(&mut store, key), RequestStep::Serve(Waiter::Read { .. }, None)));
         assert_eq!((open.waiting(), open.incoming_bytes(), open.begin_step(&key)), (0, 0, false));
@@ -396,7 +401,7 @@ mod tests {
         let (mut open, key) = (documents(&store), insert(&mut store, "stored"));
         open.push_waiter(key, &id("stored"), READ);
         assert!(open.is_quiet(&store, &key));
-        (0..2).for_each(|_| assert!(matches!(open.next_step(&mut store, key), Step::Blocked)));
+        (0..2).for_each(|_| assert!(matches!(open.next_step(&mut store, key), DocumentStep::Blocked)));
         assert!(matches!(store.outbox.poll_effect(), Some(Effect::Load { .. })));
         assert!(store.outbox.poll_effect().is_none() && !open.is_quiet(&store, &key));
     }
@@ -407,10 +412,10 @@ mod tests {
         let (mut open, key) = (documents(&store), insert(&mut store, "stored"));
         open.push_waiter(key, &id("stored"), READ);
         open.begin_rewrite(&key);
-        assert!(matches!(open.next_step(&mut store, key), Step::Blocked));
+        assert!(matches!(open.next_step(&mut store, key), DocumentStep::Blocked));
         open.end_load(&key);
         open.rewrite_record(&mut store, key);
-        assert!(matches!(open.next_step(&mut store, key), Step::Blocked));
+        assert!(matches!(open.next_step(&mut store, key), DocumentStep::Blocked));
         assert!(store.outbox.poll_effect().is_none() && open.with_pending_writes(&store) == [key]);
     }
 }

@@ -65,7 +65,7 @@ pub(crate) struct Recovery {
 }
 
 /// The lower parts, which recovery borrows while it handles an event.
-pub(crate) struct Context<'a, D> {
+pub(crate) struct RecoveryContext<'a, D> {
     pub(crate) store: &'a mut Store,
     pub(crate) open: &'a mut Documents<D>,
     pub(crate) retained: &'a mut Retained<D>,
@@ -107,7 +107,7 @@ impl Recovery {
     /// Takes a part of a peer's base. A base with a purged actor is refused.
     pub(crate) fn admit_part(
         &mut self,
-        cx: &mut Context<'_, impl Document>,
+        cx: &mut RecoveryContext<'_, impl Document>,
         key: DocKey,
         incoming: &Incoming,
         stats: &mut Stats,
@@ -120,7 +120,7 @@ impl Recovery {
     /// Refuses a change of a purged actor, and tells its sender of the purge.
     pub(crate) fn refuse_purged(
         &mut self,
-        cx: &mut Context<'_, impl Document>,
+        cx: &mut RecoveryContext<'_, impl Document>,
         key: DocKey,
         change: (&Actor, &Incoming),
         stats: &mut Stats,
@@ -134,18 +134,18 @@ impl Recovery {
     }
 
     /// Starts the rebuild of a damaged log.
-    pub(crate) fn start_salvage(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+    pub(crate) fn start_salvage(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) {
         damage::start_salvage(cx, &mut self.rebuilds, key);
     }
 
-    pub(crate) fn start_rebuild(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, cause: Cause) {
+    pub(crate) fn start_rebuild(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, cause: Cause) {
         self.rebuilds.start(cx, key, cause);
     }
 
     /// Returns the job that rebuilds the log.
     pub(crate) fn on_rebuild_loaded(
         &mut self,
-        cx: &Context<'_, impl Document>,
+        cx: &RecoveryContext<'_, impl Document>,
         load: (DocKey, LoadId),
         rows: Vec<(Bytes, Bytes)>,
         now: Instant,
@@ -159,7 +159,7 @@ impl Recovery {
     }
 
     /// Removes a document that holds changes of purged actors, or rebuilds it without them.
-    pub(crate) fn drop_purged(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+    pub(crate) fn drop_purged(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) {
         match cx.retained.drop_purged(cx.store, cx.open, key) {
             Some(Dropped::Whole) => self.healing.end(cx, key),
             Some(Dropped::NeedsRebuild(purged)) => self.rebuilds.start(cx, key, Cause::Purged(purged, None)),
@@ -170,7 +170,7 @@ impl Recovery {
     /// Stores a rebuilt log and its excluded changes in one batch.
     pub(crate) fn commit_rebuild(
         &mut self,
-        cx: &mut Context<'_, impl Document>,
+        cx: &mut RecoveryContext<'_, impl Document>,
         (key, id): (DocKey, DocumentId),
         cause: &Cause,
         mut new: Rebuilt,

@@ -33,13 +33,13 @@ use super::leaf::export::StoredDocument;
 use super::leaf::{Leaf, Unsent};
 use super::open::{Compaction, Documents};
 use super::readers::Readers;
-use super::recovery::{Context, Recovery};
+use super::recovery::{Recovery, RecoveryContext};
 use super::retention::Retained;
 use super::store::base::Rank;
 use super::store::index::Index;
 use super::store::outbox::Effect;
 use super::store::records::DocKey;
-use super::store::{Author, Store, StoredPositions};
+use super::store::{LocalAuthor, Store, StoredPositions};
 use crate::api::EditId;
 use crate::config::Limits;
 use crate::documents::{Document, DocumentId, Editor, Log};
@@ -79,7 +79,13 @@ pub(crate) enum Outgoing<D> {
 }
 
 impl<D: Document> Replica<D> {
-    pub(crate) fn new(author: Author, secret: [u8; 32], recovered: Recovered, limits: Limits, faults: Faults) -> Self {
+    pub(crate) fn new(
+        author: LocalAuthor,
+        secret: [u8; 32],
+        recovered: Recovered,
+        limits: Limits,
+        faults: Faults,
+    ) -> Self {
         let Recovered { documents, removed, retained, recovery, leaf, rows, .. } = recovered;
         let positions = StoredPositions { removed, reached: retained.position() };
         let mut store = Store::new(author, secret, documents, positions, limits, faults);
@@ -104,8 +110,11 @@ impl<D: Document> Replica<D> {
     }
 
     /// The recovery part, and the lower parts that it borrows.
-    fn recovery(&mut self) -> (&mut Recovery, Context<'_, D>) {
-        (&mut self.recovery, Context { store: &mut self.store, open: &mut self.open, retained: &mut self.retained })
+    fn recovery(&mut self) -> (&mut Recovery, RecoveryContext<'_, D>) {
+        (
+            &mut self.recovery,
+            RecoveryContext { store: &mut self.store, open: &mut self.open, retained: &mut self.retained },
+        )
     }
 
     pub(crate) fn poll_outgoing(&mut self) -> Option<Outgoing<D>> {
@@ -139,7 +148,7 @@ impl<D: Document> Replica<D> {
     }
 
     /// Only for a planted bug.
-    pub(crate) fn purge(&mut self, key: &DocKey) {
+    pub(crate) fn forget(&mut self, key: &DocKey) {
         self.store.forget(key);
         self.open.forget(key);
     }

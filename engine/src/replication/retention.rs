@@ -30,7 +30,7 @@ use super::open::Documents;
 use super::store::meta::{HISTORY, JUMPED, MARKS, PURGED, SOURCES, document_in, meta_removal, meta_write};
 use super::store::outbox::ActorRange;
 use super::store::records::{Corrupt, DocKey, decode};
-use super::store::{Author, Store};
+use super::store::{LocalAuthor, Store};
 use crate::documents::{Document, Scope};
 use crate::identity::NodeId;
 use crate::retention::{HistoryStatus, Retention};
@@ -173,7 +173,7 @@ impl StoredRetained {
         }
     }
 
-    fn take_scope(&mut self, author: &Author, scope: &Scope) -> ScopeState {
+    fn take_scope(&mut self, author: &LocalAuthor, scope: &Scope) -> ScopeState {
         let mut purged = self.purged.remove(scope).unwrap_or_default();
         // These ranges come from storage, so they need no write.
         purged.take_unsaved();
@@ -277,9 +277,9 @@ impl<D: Document> Retained<D> {
     }
 
     /// Counts a peer's report. This node must hold everything that the peer held when it sent that report.
-    pub(crate) fn collect(&mut self, store: &mut Store, scope: &Scope, report: (NodeId, &Report), now: Instant) {
+    pub(crate) fn collect(&mut self, store: &mut Store, scope: &Scope, from: NodeId, report: &Report, now: Instant) {
         let Some(ScopeState { rounds, sources, .. }) = self.scopes.get_mut(scope) else { return };
-        let has_more = rounds.collect(report, store.author().node(), self.timeline.clock_ms(now));
+        let has_more = rounds.collect(from, report, store.author().node(), self.timeline.clock_ms(now));
         if !has_more || rounds.fetched().all(|node| sources.contains(&node)) {
             return;
         }

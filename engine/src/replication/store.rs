@@ -18,6 +18,7 @@
 pub(crate) mod author;
 pub(crate) mod base;
 pub(crate) mod batch;
+pub(crate) mod countdowns;
 pub(crate) mod index;
 pub(crate) mod meta;
 pub(crate) mod outbox;
@@ -25,7 +26,6 @@ mod recent;
 pub(crate) mod records;
 pub(crate) mod stored;
 mod tangled;
-pub(crate) mod terms;
 pub(crate) mod tree;
 pub(crate) mod value;
 
@@ -33,13 +33,13 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-pub(crate) use self::author::Author;
+pub(crate) use self::author::LocalAuthor;
 use self::base::Rank;
 use self::batch::{Batches, Completion, Flush, Origin, RecordRemoval};
-use self::index::{Index, Records, summary};
+use self::index::{DocumentRecords, Index, summary};
 use self::meta::{TRIMMED, meta_write};
 use self::outbox::{Effect, Outbox};
-use self::recent::Recent;
+use self::recent::RecentPushes;
 use self::records::{DocKey, DocumentRecord, change_key};
 use self::tangled::Tangled;
 use crate::RecentExpiries;
@@ -55,14 +55,14 @@ use crate::time::{Instant, Wall};
 /// The index of durable documents, and the writes that are on their way to the disk.
 #[derive(Debug)]
 pub(crate) struct Store {
-    author: Author,
+    author: LocalAuthor,
     /// Every part queues its effects here, and the replica drains them. The outbox keeps its own state private.
     pub(crate) outbox: Outbox,
     limits: Limits,
     faults: Faults,
     index: Index,
     batches: Batches,
-    phase: Phase,
+    phase: StartupPhase,
     disk: Disk,
     /// Only the store's reserve is left. It is for deletes, trimming and purges.
     is_short: bool,
@@ -72,14 +72,14 @@ pub(crate) struct Store {
     /// Documents whose rows a pending batch replaces or removes.
     replacing: BTreeSet<DocKey>,
     /// Recently pushed documents, which repair skips.
-    recent: Recent,
+    recent: RecentPushes,
     expiries: RecentExpiries,
     tangled: Tangled,
 }
 
 /// Whether the data that was read at the start is known to be durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum StartupPhase {
     /// After a crash, recovered data may exist only in the page cache.
     Starting,
     /// The node record is durable, and with it everything that was recovered.
@@ -115,9 +115,9 @@ pub(crate) struct StoredPositions {
 
 impl Store {
     pub(crate) fn new(
-        author: Author,
+        author: LocalAuthor,
         secret: [u8; 32],
-        documents: Records,
+        documents: DocumentRecords,
         positions: StoredPositions,
         limits: Limits,
         faults: Faults,
@@ -134,13 +134,13 @@ impl Store {
             faults,
             index,
             batches: Batches::new(),
-            phase: Phase::Starting,
+            phase: StartupPhase::Starting,
             disk: Disk::Working,
             is_short: false,
             sequence,
             removed: Removed { sequence: positions.removed, is_saved: true },
             replacing: BTreeSet::new(),
-            recent: Recent::default(),
+            recent: RecentPushes::default(),
             expiries: RecentExpiries::default(),
             tangled: Tangled::after(sequence),
         }
@@ -149,12 +149,12 @@ impl Store {
     /// Adopts another cluster's secret.
     pub(crate) fn adopt(&mut self, secret: [u8; 32]) {
         assert!(self.index.is_empty(), "a node with documents keeps its secret");
-        self.index = new_index(&self.author, secret, Records::default(), self.faults);
+        self.index = new_index(&self.author, secret, DocumentRecords::default(), self.faults);
         // Pending deliveries belong to the old cluster.
         self.outbox.fail_deliveries();
     }
 
-    pub(crate) const fn author(&self) -> &Author {
+    pub(crate) const fn author(&self) -> &LocalAuthor {
         &self.author
     }
 
@@ -200,12 +200,12 @@ impl Store {
     }
 
     pub(crate) fn is_started(&self) -> bool {
-        self.phase == Phase::Running
+        self.phase == StartupPhase::Running
     }
 
     /// Notes that the node record is durable. Returns false if the store had started before.
     pub(crate) fn start(&mut self) -> bool {
-        std::mem::replace(&mut self.phase, Phase::Running) == Phase::Starting
+        std::mem::replace(&mut self.phase, StartupPhase::Running) == StartupPhase::Starting
     }
 
     pub(crate) fn is_failed(&self) -> bool {
@@ -462,7 +462,7 @@ impl Store {
         self.index.set_verified(key, verified);
     }
 
-    /// Deadlines whose terms started before this uptime no longer go by the wall clock.
+    /// Deadlines whose countdowns started before this uptime no longer go by the wall clock.
     pub(crate) fn trust_clock_from(&mut self, uptime_ms: u64) {
         self.index.trust_clock_from(uptime_ms);
     }
@@ -482,7 +482,7 @@ impl Store {
     }
 }
 
-fn new_index(author: &Author, secret: [u8; 32], documents: Records, faults: Faults) -> Index {
+fn new_index(author: &LocalAuthor, secret: [u8; 32], documents: DocumentRecords, faults: Faults) -> Index {
     let mut index = Index::new(secret, documents, faults);
     for scope in author.scopes() {
         index.add_scope(scope);
@@ -503,11 +503,11 @@ pub(crate) mod tests {
 
     /// An empty store that has started.
     pub(crate) fn store() -> Store {
-        let author = Author::new(NodeId([1; 16]), Boot([2; 16]), "au".to_owned());
+        let author = LocalAuthor::new(NodeId([1; 16]), Boot([2; 16]), "au".to_owned());
         let mut store = Store::new(
             author,
             [3; 32],
-            Records::default(),
+            DocumentRecords::default(),
             StoredPositions::default(),
             Limits::default(),
             Faults::default(),
@@ -534,7 +534,7 @@ pub(crate) mod tests {
             verified: 1,
             quarantined: 0,
             base: Rank::default(),
-            terms: None,
+            countdowns: None,
             expired: false,
         };
         store.on_updated(key, record, Origin::Repair, Instant::ZERO);

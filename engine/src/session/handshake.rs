@@ -45,11 +45,11 @@ pub trait Answered: fmt::Debug + Send + Sync {
 pub struct NoiseHandshake {
     config: Config,
     random: [u8; 32],
-    step: Step,
+    step: HandshakeStep,
     answered: Option<Arc<dyn Answered>>,
 }
 
-enum Step {
+enum HandshakeStep {
     /// The initiator has yet to send the first message, the *hello*.
     Start,
     /// The responder awaits the hello.
@@ -77,8 +77,8 @@ impl NoiseHandshake {
     pub fn new(role: Role, config: Config, random: [u8; 32]) -> Self {
         assert_eq!(config.identity.public, config.node_key.public(), "a node introduces itself by its own key");
         let step = match role {
-            Role::Initiator => Step::Start,
-            Role::Responder => Step::Hello,
+            Role::Initiator => HandshakeStep::Start,
+            Role::Responder => HandshakeStep::Hello,
         };
         Self { config, random, step, answered: None }
     }
@@ -112,7 +112,7 @@ impl NoiseHandshake {
 
         transmit.put_slice(&head(key));
         transmit.put_slice(message.get(..written).unwrap_or_default());
-        self.step = Step::Message(Box::new(state), key);
+        self.step = HandshakeStep::Message(Box::new(state), key);
         Ok(())
     }
 
@@ -152,7 +152,7 @@ impl NoiseHandshake {
 
         received.clear();
         self.send_introduction(&mut state, transmit)?;
-        self.step = Step::Message(Box::new(state), theirs);
+        self.step = HandshakeStep::Message(Box::new(state), theirs);
         Ok(())
     }
 
@@ -210,7 +210,7 @@ impl NoiseHandshake {
         transmit: &mut BytesMut,
     ) -> Result<Option<Agreed>, SessionError> {
         let Some(peer) = self.receive_introduction(&mut state, received)? else {
-            self.step = Step::Message(state, key);
+            self.step = HandshakeStep::Message(state, key);
             return Ok(None);
         };
         if !state.is_handshake_finished() {
@@ -226,14 +226,14 @@ impl NoiseHandshake {
 
 impl Handshake for NoiseHandshake {
     fn advance(&mut self, received: &mut BytesMut, transmit: &mut BytesMut) -> Result<Option<Agreed>, SessionError> {
-        match std::mem::replace(&mut self.step, Step::Over) {
-            Step::Start => self.send_hello(transmit).map(|()| None),
-            Step::Hello => {
-                self.step = Step::Hello;
+        match std::mem::replace(&mut self.step, HandshakeStep::Over) {
+            HandshakeStep::Start => self.send_hello(transmit).map(|()| None),
+            HandshakeStep::Hello => {
+                self.step = HandshakeStep::Hello;
                 self.receive_hello(received, transmit).map(|()| None)
             }
-            Step::Message(state, key) => self.finish(state, key, received, transmit),
-            Step::Over => Ok(None),
+            HandshakeStep::Message(state, key) => self.finish(state, key, received, transmit),
+            HandshakeStep::Over => Ok(None),
         }
     }
 }
@@ -241,10 +241,10 @@ impl Handshake for NoiseHandshake {
 impl fmt::Debug for NoiseHandshake {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let step = match self.step {
-            Step::Start => "start",
-            Step::Hello => "waits for a hello",
-            Step::Message(..) => "waits for an answer",
-            Step::Over => "over",
+            HandshakeStep::Start => "start",
+            HandshakeStep::Hello => "waits for a hello",
+            HandshakeStep::Message(..) => "waits for an answer",
+            HandshakeStep::Over => "over",
         };
         f.debug_struct("NoiseHandshake").field("step", &step).finish_non_exhaustive()
     }

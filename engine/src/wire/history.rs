@@ -42,13 +42,13 @@ const OWN_ENTRIES_MAX: usize = 5;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Branch {
     /// The top of the tree, and the sender's hops to it. `None` if it knows no way there.
-    pub(crate) way: Option<(NodeId, u8)>,
+    pub(crate) route_to_top: Option<(NodeId, u8)>,
     /// The tally of the sender's subtree. Only its parent receives it.
     pub(crate) subtree: Option<Tally>,
     /// The tally of the whole tree. Only the sender's children receive it.
     pub(crate) all: Option<Tally>,
     /// To the parent: the subtree borders on an earlier release. To a child: the tree does.
-    pub(crate) has_earlier: bool,
+    pub(crate) borders_earlier_release: bool,
 }
 
 impl HistoryMessage {

@@ -26,7 +26,7 @@ pub(super) type Pair = (usize, usize);
 
 /// Where a new element comes from. The number is an old index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum ElementSource {
     Stays(usize),
     Moves(usize),
     Replaces(usize),
@@ -35,13 +35,13 @@ pub(super) enum Source {
 
 /// The elements that may replace each other.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum ElementKind {
     Scalar,
     Array,
     AnonymousObject,
 }
 
-impl Source {
+impl ElementSource {
     pub(super) const fn index(self) -> Option<usize> {
         match self {
             Self::Stays(index) | Self::Moves(index) | Self::Replaces(index) => Some(index),
@@ -61,13 +61,13 @@ impl Source {
 }
 
 /// One source for each new element. Old elements that are no source are removed.
-pub(super) fn sources(old: &[Value], new: &[Value]) -> Vec<Source> {
+pub(super) fn sources(old: &[Value], new: &[Value]) -> Vec<ElementSource> {
     named_sources(old, new, names(old, new))
 }
 
 /// Like [`sources`], for the parts of two arrays between their common ends. `is_unique` tells whether an element has an
 /// identifier that neither whole array repeats.
-pub(super) fn sources_in_part(old: &[Value], new: &[Value], is_unique: impl Fn(&Value) -> bool) -> Vec<Source> {
+pub(super) fn sources_in_part(old: &[Value], new: &[Value], is_unique: impl Fn(&Value) -> bool) -> Vec<ElementSource> {
     let unique_name = |value: &Value| {
         let name = name(value)?;
         is_unique(value).then_some(name)
@@ -75,35 +75,35 @@ pub(super) fn sources_in_part(old: &[Value], new: &[Value], is_unique: impl Fn(&
     named_sources(old, new, [old, new].map(|values| values.iter().map(unique_name).collect()))
 }
 
-fn named_sources(old: &[Value], new: &[Value], [old_names, new_names]: [Vec<Option<String>>; 2]) -> Vec<Source> {
+fn named_sources(old: &[Value], new: &[Value], [old_names, new_names]: [Vec<Option<String>>; 2]) -> Vec<ElementSource> {
     let [old_numbers, new_numbers] = numbered([(old, &old_names), (new, &new_names)].map(|(values, names)| {
         values.iter().zip(names).map(|(value, name)| name.clone().unwrap_or_else(|| value.to_string()))
     }));
-    let mut sources = vec![Source::New; new.len()];
+    let mut sources = vec![ElementSource::New; new.len()];
 
     let stays = common_subsequence(&old_numbers, &new_numbers);
     for &(from, to) in &stays {
-        sources[to] = Source::Stays(from);
+        sources[to] = ElementSource::Stays(from);
     }
 
     let mut displaced = displaced_by_number(&old_numbers, &stays);
     for (source, number) in sources.iter_mut().zip(&new_numbers) {
-        if *source == Source::New
+        if *source == ElementSource::New
             && let Some(from) = displaced.get_mut(number).and_then(VecDeque::pop_front)
         {
-            *source = Source::Moves(from);
+            *source = ElementSource::Moves(from);
         }
     }
 
     let removed = replaceable(old, &old_names, displaced.into_values().flatten());
-    let added = replaceable(new, &new_names, (0..new.len()).filter(|to| sources[*to] == Source::New));
+    let added = replaceable(new, &new_names, (0..new.len()).filter(|to| sources[*to] == ElementSource::New));
     let mut old_start = 0;
     let mut new_start = 0;
     for (old_end, new_end) in stays.into_iter().chain([(old.len(), new.len())]) {
         let removed_in_gap: Vec<_> = removed.range(old_start..old_end).collect();
         let added_in_gap: Vec<_> = added.range(new_start..new_end).collect();
         for (from, to) in replacements(&removed_in_gap, &added_in_gap) {
-            sources[to] = Source::Replaces(from);
+            sources[to] = ElementSource::Replaces(from);
         }
         old_start = old_end + 1;
         new_start = new_end + 1;
@@ -127,12 +127,12 @@ fn replaceable(
     values: &[Value],
     names: &[Option<String>],
     indexes: impl Iterator<Item = usize>,
-) -> BTreeMap<usize, Kind> {
+) -> BTreeMap<usize, ElementKind> {
     let kind_at = |index: usize| match &values[index] {
         Value::Object(_) if names[index].is_some() => None,
-        Value::Object(_) => Some(Kind::AnonymousObject),
-        Value::Array(_) => Some(Kind::Array),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Some(Kind::Scalar),
+        Value::Object(_) => Some(ElementKind::AnonymousObject),
+        Value::Array(_) => Some(ElementKind::Array),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Some(ElementKind::Scalar),
     };
     indexes.filter_map(|index| Some((index, kind_at(index)?))).collect()
 }
@@ -192,12 +192,12 @@ fn name(element: &Value) -> Option<String> {
 }
 
 /// Pairs the removed and added elements of one gap, by kind and in order. Scalars pair only if their counts are equal.
-fn replacements(removed: &[(&usize, &Kind)], added: &[(&usize, &Kind)]) -> Vec<Pair> {
+fn replacements(removed: &[(&usize, &ElementKind)], added: &[(&usize, &ElementKind)]) -> Vec<Pair> {
     let mut pairs = Vec::new();
-    for kind in [Kind::Scalar, Kind::Array, Kind::AnonymousObject] {
+    for kind in [ElementKind::Scalar, ElementKind::Array, ElementKind::AnonymousObject] {
         let [from, to]: [Vec<usize>; 2] =
             [removed, added].map(|all| all.iter().filter(|(_, of)| **of == kind).map(|(at, _)| **at).collect());
-        if kind != Kind::Scalar || from.len() == to.len() {
+        if kind != ElementKind::Scalar || from.len() == to.len() {
             pairs.extend(from.into_iter().zip(to));
         }
     }

@@ -108,7 +108,7 @@ pub(super) fn hash(bytes: &[u8]) -> ChangeHash {
 
 /// The length of the first chunk.
 pub(super) fn length(bytes: &[u8]) -> Option<usize> {
-    let mut reader = Reader(bytes);
+    let mut reader = ByteReader(bytes);
     reader.take(HASHED_AT)?;
     let _chunk_type = reader.take(1)?;
     let body_bytes = usize::try_from(reader.unsigned()?).ok()?;
@@ -119,7 +119,7 @@ pub(super) fn length(bytes: &[u8]) -> Option<usize> {
 
 /// Skips to a change's message, without validating the change.
 pub(super) fn message(bytes: &[u8]) -> Option<&[u8]> {
-    let mut reader = Reader(bytes);
+    let mut reader = ByteReader(bytes);
     reader.take(HASHED_AT)?;
     let _chunk_type = reader.take(1)?;
     let _length = reader.unsigned()?;
@@ -162,8 +162,8 @@ fn read_outline(bytes: &[u8]) -> Result<(ChangeHeader, Columns<'_>), Malformed> 
 }
 
 /// What follows the header, if the bytes are exactly one change chunk.
-pub(super) fn body(bytes: &[u8]) -> Option<Reader<'_>> {
-    let mut reader = Reader(bytes);
+pub(super) fn body(bytes: &[u8]) -> Option<ByteReader<'_>> {
+    let mut reader = ByteReader(bytes);
     if reader.take(MAGIC.len())? != MAGIC {
         return None;
     }
@@ -197,7 +197,7 @@ fn read_parts(bytes: &[u8]) -> Option<(ChangeHeader, Columns<'_>)> {
     Some((ChangeHeader { hash, deps, actor, seq, start_op, ops, wall, kind, refers_to }, columns))
 }
 
-fn read_deps(reader: &mut Reader<'_>) -> Option<Vec<ChangeHash>> {
+fn read_deps(reader: &mut ByteReader<'_>) -> Option<Vec<ChangeHash>> {
     let deps = (0..reader.count()?)
         .map(|_| reader.take(32)?.first_chunk().copied().map(ChangeHash))
         .collect::<Option<Vec<_>>>()?;
@@ -205,7 +205,7 @@ fn read_deps(reader: &mut Reader<'_>) -> Option<Vec<ChangeHash>> {
     ascending.then_some(deps)
 }
 
-fn read_actor(reader: &mut Reader<'_>) -> Option<Actor> {
+fn read_actor(reader: &mut ByteReader<'_>) -> Option<Actor> {
     Some(Actor(Bytes::copy_from_slice(reader.prefixed()?)))
 }
 
@@ -220,7 +220,7 @@ pub(super) struct Columns<'a> {
 
 impl<'a> Columns<'a> {
     /// Locates the columns, which must be known and ascend by id, and counts the operations.
-    pub(super) fn read(reader: &mut Reader<'a>) -> Option<Self> {
+    pub(super) fn read(reader: &mut ByteReader<'a>) -> Option<Self> {
         let mut lengths = [0; COLUMNS.len()];
         let mut previous = None;
         let mut lists_empty = false;
@@ -243,7 +243,7 @@ impl<'a> Columns<'a> {
         }
 
         let mut ops = 0_u64;
-        for_runs(Self::find(&slices, ACTION), CHANGE_OPS_MAX, Reader::unsigned, |action, run| {
+        for_runs(Self::find(&slices, ACTION), CHANGE_OPS_MAX, ByteReader::unsigned, |action, run| {
             ops += run;
             require(ACTIONS.contains(&action?))
         })?;
@@ -262,13 +262,13 @@ impl<'a> Columns<'a> {
     fn check(&self, other_actors: u64) -> Option<()> {
         let ops = self.ops;
         check_actors(self.get(OBJECT_ACTOR), ops, other_actors)?;
-        for_runs(self.get(OBJECT_COUNTER), ops, Reader::unsigned, |counter, _| {
+        for_runs(self.get(OBJECT_COUNTER), ops, ByteReader::unsigned, |counter, _| {
             require(u32::try_from(counter.unwrap_or(0)).is_ok())
         })?;
 
         check_actors(self.get(KEY_ACTOR), ops, other_actors)?;
         check_counters(self.get(KEY_COUNTER), ops)?;
-        for_runs(self.get(KEY_TEXT), ops, Reader::text, |_, _| Some(()))?;
+        for_runs(self.get(KEY_TEXT), ops, ByteReader::text, |_, _| Some(()))?;
         check_booleans(self.get(INSERT), ops)?;
 
         self.check_values()?;
@@ -278,7 +278,7 @@ impl<'a> Columns<'a> {
     /// An operation can have any number of predecessors, so their columns have a row for each of those.
     fn check_predecessors(&self, other_actors: u64) -> Option<()> {
         let mut predecessors = 0_u64;
-        for_runs(self.get(PREDECESSOR_COUNT), self.ops, Reader::unsigned, |count, run| {
+        for_runs(self.get(PREDECESSOR_COUNT), self.ops, ByteReader::unsigned, |count, run| {
             predecessors = predecessors.checked_add(count?.checked_mul(run)?)?;
             require(predecessors <= CHANGE_PREDECESSORS_MAX)
         })?;
@@ -290,7 +290,7 @@ impl<'a> Columns<'a> {
     /// Enforces [`CHANGE_NAME_BYTES_MAX`].
     fn check_names(&self) -> Option<()> {
         let mut bytes_left = CHANGE_NAME_BYTES_MAX;
-        for_runs(self.get(KEY_TEXT), self.ops, Reader::prefixed, |name, run| {
+        for_runs(self.get(KEY_TEXT), self.ops, ByteReader::prefixed, |name, run| {
             let name_bytes = name.unwrap_or_default().len() as u64;
             bytes_left = bytes_left.checked_sub(name_bytes.checked_mul(run)?)?;
             Some(())
@@ -300,7 +300,7 @@ impl<'a> Columns<'a> {
     /// Each value is described by `length << 4 | type`. The lengths must add up to the column of values.
     fn check_values(&self) -> Option<()> {
         let mut value_bytes = 0_u64;
-        for_runs(self.get(VALUE_META), self.ops, Reader::unsigned, |meta, run| {
+        for_runs(self.get(VALUE_META), self.ops, ByteReader::unsigned, |meta, run| {
             let meta = meta?;
             value_bytes = value_bytes.checked_add((meta >> 4).checked_mul(run)?)?;
             require(VALUE_TYPES.contains(&(meta & 0xf)))
@@ -320,10 +320,10 @@ const fn require(condition: bool) -> Option<()> {
 fn for_runs<'a, T>(
     column: &'a [u8],
     rows_max: u64,
-    value: impl Fn(&mut Reader<'a>) -> Option<T>,
+    value: impl Fn(&mut ByteReader<'a>) -> Option<T>,
     mut each: impl FnMut(Option<T>, u64) -> Option<()>,
 ) -> Option<()> {
-    let mut reader = Reader(column);
+    let mut reader = ByteReader(column);
     let mut rows_left = rows_max;
     while !reader.0.is_empty() {
         let count = reader.signed()?;
@@ -348,13 +348,13 @@ fn for_runs<'a, T>(
 
 /// Index 0 is the author, and the other actors follow.
 fn check_actors(column: &[u8], rows_max: u64, other_actors: u64) -> Option<()> {
-    for_runs(column, rows_max, Reader::unsigned, |actor, _| require(actor.unwrap_or(0) <= other_actors))
+    for_runs(column, rows_max, ByteReader::unsigned, |actor, _| require(actor.unwrap_or(0) <= other_actors))
 }
 
 /// Checks that the counters of a delta-encoded column fit 32 bits.
 fn check_counters(column: &[u8], rows_max: u64) -> Option<()> {
     let mut counter = 0_i64;
-    for_runs(column, rows_max, Reader::signed, |difference, run| {
+    for_runs(column, rows_max, ByteReader::signed, |difference, run| {
         let run = i64::try_from(run).ok()?;
         counter = counter.checked_add(difference.unwrap_or(0).checked_mul(run)?)?;
         require(u32::try_from(counter).is_ok())
@@ -362,7 +362,7 @@ fn check_counters(column: &[u8], rows_max: u64) -> Option<()> {
 }
 
 fn check_booleans(column: &[u8], rows_max: u64) -> Option<()> {
-    let mut reader = Reader(column);
+    let mut reader = ByteReader(column);
     let mut rows_left = rows_max;
     while !reader.0.is_empty() {
         rows_left = rows_left.checked_sub(reader.unsigned()?)?;
@@ -371,9 +371,9 @@ fn check_booleans(column: &[u8], rows_max: u64) -> Option<()> {
 }
 
 /// Holds the bytes that are not read yet.
-pub(super) struct Reader<'a>(pub(super) &'a [u8]);
+pub(super) struct ByteReader<'a>(pub(super) &'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> ByteReader<'a> {
     #[inline]
     pub(super) fn take(&mut self, len: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.0.split_at_checked(len)?;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use super::align::{self, Source};
+use super::align::{self, ElementSource};
 use super::identity::Digest;
 use super::op::{Atom, Id};
 use super::retries::Receipt;
-use super::view::{Array, Content, Element, Item, Object, Origin, Rival};
+use super::view::{Array, Content, Element, ElementOrigin, Item, Object, Rival};
 use crate::documents::json::{self, array_index, pointer_tokens};
 use crate::documents::{Conflict, Edit, EditRefused};
 
@@ -130,7 +130,8 @@ impl Editing {
             return;
         }
         let sources = align::sources(&old, values);
-        let keeps_any = sources.iter().any(|source| matches!(source, Source::Stays(_) | Source::Moves(_)));
+        let keeps_any =
+            sources.iter().any(|source| matches!(source, ElementSource::Stays(_) | ElementSource::Moves(_)));
         if !keeps_any && !old.is_empty() {
             self.discard_rivals(std::mem::take(rivals));
             self.discard_rivals(std::mem::take(&mut array.removed));
@@ -144,15 +145,17 @@ impl Editing {
         let mut elements: Vec<Option<Element>> = std::mem::take(&mut array.elements).into_iter().map(Some).collect();
         for (source, value) in sources.into_iter().zip(values) {
             let Some(mut element) = source.index().and_then(|index| elements.get_mut(index)?.take()) else {
-                let element = self.new_element(array, value, Origin::Differed);
+                let element = self.new_element(array, value, ElementOrigin::Differed);
                 array.elements.push(element);
                 continue;
             };
             match source {
-                Source::Replaces(_) => self.replace(&mut element.item, Item::new(value)),
-                Source::Stays(_) | Source::Moves(_) | Source::New => self.differ(&mut element.item, value, Body::Put),
+                ElementSource::Replaces(_) => self.replace(&mut element.item, Item::new(value)),
+                ElementSource::Stays(_) | ElementSource::Moves(_) | ElementSource::New => {
+                    self.differ(&mut element.item, value, Body::Put)
+                }
             }
-            if matches!(source, Source::Moves(_)) {
+            if matches!(source, ElementSource::Moves(_)) {
                 self.mark_moved(&mut element);
             }
             array.elements.push(element);
@@ -181,7 +184,7 @@ impl Editing {
         for (index, operation) in operations.iter().enumerate().skip(skipped) {
             let path = |field: &str| text(operation, field).and_then(|text| pointer_tokens(&text)).unwrap_or_default();
             let (from, path, value) = (path("from"), path("path"), operation.get("value").unwrap_or(&Value::Null));
-            let origin = receipt.map_or(Origin::Added, |receipt| Origin::Given(receipt.insertion(index)));
+            let origin = receipt.map_or(ElementOrigin::Added, |receipt| ElementOrigin::Given(receipt.insertion(index)));
             let done = match text(operation, "op").unwrap_or_default().as_str() {
                 "add" => self.add(root, &path, value, origin),
                 "remove" => self.remove(root, &path).map(drop),
@@ -199,7 +202,7 @@ impl Editing {
         assert_eq!(root.value(), *result);
     }
 
-    fn add(&mut self, root: &mut Object, path: &[String], value: &Value, origin: Origin) -> Option<()> {
+    fn add(&mut self, root: &mut Object, path: &[String], value: &Value, origin: ElementOrigin) -> Option<()> {
         match parent(root, path)? {
             (Parent::Object(object), key) => self.set_field(object, key, value),
             (Parent::Array(array), token) => {
@@ -211,7 +214,7 @@ impl Editing {
     }
 
     /// Restoring a removed element resolves its conflict.
-    fn new_element(&mut self, array: &mut Array, value: &Value, origin: Origin) -> Element {
+    fn new_element(&mut self, array: &mut Array, value: &Value, origin: ElementOrigin) -> Element {
         self.is_changed = true;
         if let Some(restored) = array.removed.iter().position(|rival| rival.item.equals(value)) {
             self.discard(array.removed.remove(restored).item);
@@ -248,7 +251,7 @@ impl Editing {
         }
         let (value, stored) = self.remove(root, from)?;
         // Two servers that move one value into one array insert it once.
-        self.add(root, path, &value, stored.map_or(Origin::Added, |id| Origin::Given(Digest::unique(id))))
+        self.add(root, path, &value, stored.map_or(ElementOrigin::Added, |id| ElementOrigin::Given(Digest::unique(id))))
     }
 
     fn increment(&mut self, root: &mut Object, pointer: &str, by: i64) -> Result<(), &'static str> {
@@ -312,8 +315,8 @@ impl Editing {
 
     fn mark_moved(&mut self, element: &mut Element) {
         self.is_changed = true;
-        if let Origin::Stored(seat) = &mut element.origin {
-            seat.is_moved = true;
+        if let ElementOrigin::Stored(stored) = &mut element.origin {
+            stored.is_moved = true;
         }
     }
 

@@ -11,11 +11,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
-use self::columns::{Columns, Table, prefixed, signed, unsigned};
+use self::columns::{EncodedColumns, OpTable, prefixed, signed, unsigned};
 use super::DELETE_MESSAGE;
 use super::chunk::{CHANGE_NAME_BYTES_MAX, CHANGE_PREDECESSORS_MAX, CHECKSUM_BYTES, CHUNK_CHANGE, MAGIC, hash};
-use super::op::{Action, Atom, Author, Id, Op, Place};
-use super::rows::{Address, Effect, Literal, Reference};
+use super::op::{Atom, Author, Id, Op, OpAction, OpKey};
+use super::rows::{Literal, Reference, RowAction, RowKey};
 use crate::documents::gate::OPERATION_COUNTER_MAX;
 use crate::documents::{
     Actor, Authored, CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, EditRefused,
@@ -58,7 +58,7 @@ pub(super) struct Operations {
     count: u64,
     /// The actor table without the author, ascending.
     others: Vec<Author>,
-    columns: Columns,
+    columns: EncodedColumns,
     /// The operations exceed [`CHANGE_PREDECESSORS_MAX`] or [`CHANGE_NAME_BYTES_MAX`].
     is_excessive: bool,
 }
@@ -84,16 +84,16 @@ impl Operations {
             Reference { actor: index.unwrap_or(AUTHOR), counter: id.counter }
         };
 
-        let mut table = Table::with_capacity(ops.size_hint().0);
+        let mut table = OpTable::with_capacity(ops.size_hint().0);
         let mut name_bytes = 0;
         let mut sorted_preds: Vec<Id> = Vec::new();
         for Op { target, action, preds, .. } in ops {
-            let key = match &target.place {
-                Place::Field(key) => Address::Field(key),
-                Place::Element(element) => Address::Element(reference(*element)),
-                Place::After(position) => Address::After(position.map(reference)),
+            let key = match &target.key {
+                OpKey::Field(key) => RowKey::Field(key),
+                OpKey::Element(element) => RowKey::Element(reference(*element)),
+                OpKey::After(position) => RowKey::After(position.map(reference)),
             };
-            if let Address::Field(name) = key {
+            if let RowKey::Field(name) = key {
                 name_bytes += name.len() as u64;
             }
             let container = if target.container == Id::ROOT { None } else { Some(reference(target.container)) };
@@ -107,7 +107,7 @@ impl Operations {
         }
 
         let is_excessive = table.predecessors() as u64 > CHANGE_PREDECESSORS_MAX || name_bytes > CHANGE_NAME_BYTES_MAX;
-        Self { count: table.len() as u64, columns: Columns::from_table(&table), others, is_excessive }
+        Self { count: table.len() as u64, columns: EncodedColumns::from_table(&table), others, is_excessive }
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -200,11 +200,11 @@ fn frame(body: &[u8]) -> (Vec<u8>, ChangeHash) {
     (chunk, hash)
 }
 
-fn effect(action: &Action) -> Effect<'_> {
+fn effect(action: &OpAction) -> RowAction<'_> {
     match action {
-        Action::Set(Atom::Float(number)) => Effect::Set(Literal::Float(*number)),
-        Action::Set(atom) => Effect::Set(Literal::from_atom(atom).expect("only a float can lack a literal")),
-        Action::Delete => Effect::Delete,
-        Action::Increment(by) => Effect::Increment(*by),
+        OpAction::Set(Atom::Float(number)) => RowAction::Set(Literal::Float(*number)),
+        OpAction::Set(atom) => RowAction::Set(Literal::from_atom(atom).expect("only a float can lack a literal")),
+        OpAction::Delete => RowAction::Delete,
+        OpAction::Increment(by) => RowAction::Increment(*by),
     }
 }

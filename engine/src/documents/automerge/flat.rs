@@ -46,7 +46,7 @@ use super::history::History;
 use super::op::{Author, Id};
 use super::retries::{Receipt, Receipts};
 use super::rows::Encoded;
-use super::state::{self, Rules, State};
+use super::state::{self, FullState, Rules};
 use super::written::Written;
 use crate::documents::json::{self, pointer_tokens};
 use crate::documents::lineage::Replayed;
@@ -63,7 +63,7 @@ pub(super) struct Flat {
 
 /// An edit with all that its operations depend on.
 #[derive(Clone, Copy)]
-pub(super) struct Request<'a> {
+pub(super) struct FlatEdit<'a> {
     pub(super) edit: &'a Edit,
     pub(super) receipt: Option<&'a Receipt>,
     /// The document is absent or deleted, so the edit starts from an empty object.
@@ -81,8 +81,8 @@ impl Flat {
     }
 
     /// `None` unless the state has one head, no rival and no pending correction.
-    pub(super) fn of(state: &State) -> Option<Self> {
-        let State { history, receipts, replayed, .. } = state;
+    pub(super) fn of(state: &FullState) -> Option<Self> {
+        let FullState { history, receipts, replayed, .. } = state;
         let [head] = &history.head_stamps()[..] else { return None };
         let is_plain = head.lives.len() == 1 && !head.is_delete && !state.may_lack_notes && state.unkeyed.is_none();
         (is_plain && history.heads().len() == 1 && !state.repeats.has_unchecked()).then_some(())?;
@@ -120,8 +120,8 @@ impl Flat {
     }
 
     /// The operations of an edit. `None` leaves it to a full state.
-    pub(super) fn write(&self, request: &Request<'_>) -> Option<Result<Written, EditRefused>> {
-        let Request { edit, receipt, recreates, first, nodes_max } = *request;
+    pub(super) fn write(&self, request: &FlatEdit<'_>) -> Option<Result<Written, EditRefused>> {
+        let FlatEdit { edit, receipt, recreates, first, nodes_max } = *request;
         let Some(draft) = self.draft(edit, receipt, recreates) else {
             // A failed `test` is an everyday answer, and the value suffices to find it.
             let (Edit::JsonPatch(patch), false) = (edit, recreates) else { return None };
@@ -208,7 +208,7 @@ mod tests {
         let flat = document.built.flat().unwrap();
         let is_written = |patch: Value, recreates| {
             let (edit, first) = (&Edit::MergePatch(patch), Id { counter: 3, author });
-            flat.write(&Request { edit, receipt: None, recreates, first, nodes_max: 1 }).is_some()
+            flat.write(&FlatEdit { edit, receipt: None, recreates, first, nodes_max: 1 }).is_some()
         };
         assert!(is_written(json!({"a": 3}), false));
         assert!(!is_written(json!({"c": 3}), false) && !is_written(json!({"a": 3, "b": 4}), true));

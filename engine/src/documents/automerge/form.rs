@@ -10,7 +10,7 @@ use super::history::History;
 use super::op::Author;
 use super::retries::Receipts;
 use super::source::Source;
-use super::state::{Rules, State};
+use super::state::{FullState, Rules};
 use super::{chunk, image};
 use crate::documents::lineage::Replayed;
 use crate::documents::{Authored, ChangeHeader};
@@ -41,7 +41,7 @@ enum Form {
     /// The source holds at most a local creation and its delete. Many documents are written only once.
     None,
     Flat(Box<Flat>),
-    Full(Box<State>),
+    Full(Box<FullState>),
 }
 
 impl Built {
@@ -74,7 +74,7 @@ impl Built {
     }
 
     /// `state` must be that of `source`.
-    pub(super) fn with_state(source: Source, state: State) -> Self {
+    pub(super) fn with_state(source: Source, state: FullState) -> Self {
         Self { form: Form::Full(Box::new(state)), ..Self::new(source) }
     }
 
@@ -117,12 +117,12 @@ impl Built {
     }
 
     /// The full state, if that is built.
-    pub(super) fn state(&mut self) -> Option<(&Source, &mut State)> {
+    pub(super) fn state(&mut self) -> Option<(&Source, &mut FullState)> {
         if let Form::Full(state) = &mut self.form { Some((&self.source, state)) } else { None }
     }
 
     /// Builds the full state if necessary.
-    pub(super) fn full(&mut self) -> (&mut Source, &mut State) {
+    pub(super) fn full(&mut self) -> (&mut Source, &mut FullState) {
         if !matches!(self.form, Form::Full(_)) {
             let state;
             (self.source, state) = self.source.rebuilt(|_| true).expect("the changes were applied or encoded here");

@@ -1,7 +1,7 @@
 //! Which change has seen which, and which creation of the document each change continues.
 //!
 //! A vector clock for every change would cost changes times authors. Most changes have seen everything that was applied
-//! before them, so a [`Clock`] stores its index in the order of application and only the exceptions.
+//! before them, so a [`VectorClock`] stores its index in the order of application and only the exceptions.
 //!
 //! Each creation of the document starts a [`Life`] with its own top-level map. An edit continues the lives of the edits
 //! that it follows, and a delete ends them. The document shows the lives of its heads, so a concurrent edit revives a
@@ -35,33 +35,33 @@ pub(super) struct History {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Authorship {
     /// The index of each change, and the progress that it made.
-    changes: Vec<(u32, Progress)>,
+    changes: Vec<(u32, AuthorPrefix)>,
     latest: ChangeHash,
 }
 
 /// A prefix of one author's changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Progress {
+pub(super) struct AuthorPrefix {
     pub(super) seq: u64,
     pub(super) last_op: u32,
 }
 
 /// A set of changes: those up to `index`, except that it holds only a prefix of the authors in `behind`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Clock {
+pub(super) struct VectorClock {
     /// Changes before a cut share index 0.
     #[serde(skip)]
     index: u32,
-    behind: BTreeMap<Author, Progress>,
+    behind: BTreeMap<Author, AuthorPrefix>,
 }
 
 /// What later changes need to know of a change.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Stamp {
     pub(super) author: Author,
-    pub(super) progress: Progress,
+    pub(super) progress: AuthorPrefix,
     /// The change and its ancestors.
-    pub(super) clock: Clock,
+    pub(super) clock: VectorClock,
     /// The lives that the change starts, continues or ends, in ascending order of their roots.
     pub(super) lives: Vec<Arc<Life>>,
     /// Deleted lives whose values an earlier release still reads, because no change with a note has removed them.
@@ -76,7 +76,7 @@ pub(super) struct Life {
     pub(super) root: Id,
     /// The sequence number of the creation.
     pub(super) seq: u64,
-    pub(super) clock: Clock,
+    pub(super) clock: VectorClock,
 }
 
 /// The stamps that a snapshot keeps.
@@ -99,7 +99,7 @@ impl History {
         let mut history = Self::new(genesis);
         history.stamps.insert(genesis, None);
         for kept in cut.kept() {
-            let progress = Progress { seq: kept.seq, last_op: u32::try_from(kept.last_op).ok()? };
+            let progress = AuthorPrefix { seq: kept.seq, last_op: u32::try_from(kept.last_op).ok()? };
             let author = author(&kept.actor)?;
             if history.latest(&author) < progress {
                 history.authors.insert(author, Authorship { changes: vec![(0, progress)], latest: kept.hash });
@@ -121,11 +121,11 @@ impl History {
         // The genesis shares index 0 with the cut, so its clock must exclude every author.
         let mut genesis_stamp = Stamp::default();
         for kept in cut.kept() {
-            let progress = Progress { seq: kept.seq, last_op: u32::try_from(kept.last_op).ok()? };
+            let progress = AuthorPrefix { seq: kept.seq, last_op: u32::try_from(kept.last_op).ok()? };
             let author = author(&kept.actor)?;
             let lives = vec![Arc::clone(&life)];
             stamps.push((kept.hash, Stamp { author, progress, lives, is_delete: kept.deletes, ..Stamp::default() }));
-            genesis_stamp.clock.behind.insert(author, Progress::default());
+            genesis_stamp.clock.behind.insert(author, AuthorPrefix::default());
         }
 
         stamps.push((genesis, genesis_stamp));
@@ -179,7 +179,7 @@ impl History {
     }
 
     /// The clock of the next change to be applied, if it follows `parents`.
-    pub(super) fn clock_after(&self, parents: &[Arc<Stamp>]) -> Clock {
+    pub(super) fn clock_after(&self, parents: &[Arc<Stamp>]) -> VectorClock {
         let mut behind = BTreeMap::new();
         // The change can lack only what all parents lack, so the authors that the latest one may lack suffice.
         if let Some(latest) = parents.iter().map(|parent| &parent.clock).max_by_key(|clock| clock.index) {
@@ -190,11 +190,11 @@ impl History {
                 }
             }
         }
-        Clock { index: self.applied + 1, behind }
+        VectorClock { index: self.applied + 1, behind }
     }
 
     /// Whether a change with this clock and sequence number continues its author's changes.
-    pub(super) fn is_next(&self, clock: &Clock, author: &Author, seq: u64) -> bool {
+    pub(super) fn is_next(&self, clock: &VectorClock, author: &Author, seq: u64) -> bool {
         self.latest(author).seq + 1 == seq && !clock.behind.contains_key(author)
     }
 
@@ -218,7 +218,7 @@ impl History {
     }
 
     /// Whether the clock includes an applied operation.
-    pub(super) fn sees(&self, clock: &Clock, id: Id) -> bool {
+    pub(super) fn sees(&self, clock: &VectorClock, id: Id) -> bool {
         // A snapshot of an earlier release holds operations whose author has no change.
         !self.authors.contains_key(&id.author) || self.progress(clock, &id.author).last_op >= id.counter
     }
@@ -273,9 +273,9 @@ impl History {
     }
 
     /// The same set of changes once all applied ones have index 0: each author that it lacks becomes an exception.
-    fn clock_at_cut(&self, clock: &Clock) -> Clock {
+    fn clock_at_cut(&self, clock: &VectorClock) -> VectorClock {
         let behind = self.unseen_authors(clock).map(|author| (*author, self.progress(clock, author))).collect();
-        Clock { index: 0, behind }
+        VectorClock { index: 0, behind }
     }
 
     pub(super) fn weight(&self) -> usize {
@@ -289,23 +289,23 @@ impl History {
     }
 
     /// The authors of applied changes that the clock may lack. An author can appear twice.
-    fn unseen_authors<'a>(&'a self, clock: &'a Clock) -> impl Iterator<Item = &'a Author> {
+    fn unseen_authors<'a>(&'a self, clock: &'a VectorClock) -> impl Iterator<Item = &'a Author> {
         let later = self.recent.range((clock.index + 1, Author::default())..).map(|(_, author)| author);
         clock.behind.keys().chain(later)
     }
 
     /// How many of the author's changes the clock includes.
-    fn progress(&self, clock: &Clock, author: &Author) -> Progress {
+    fn progress(&self, clock: &VectorClock, author: &Author) -> AuthorPrefix {
         if let Some(progress) = clock.behind.get(author) {
             return *progress;
         }
 
-        let Some(Authorship { changes, .. }) = self.authors.get(author) else { return Progress::default() };
+        let Some(Authorship { changes, .. }) = self.authors.get(author) else { return AuthorPrefix::default() };
         let seen = changes.partition_point(|(index, _)| *index <= clock.index);
         changes[..seen].last().map(|(_, progress)| *progress).unwrap_or_default()
     }
 
-    fn latest(&self, author: &Author) -> Progress {
+    fn latest(&self, author: &Author) -> AuthorPrefix {
         let latest = self.authors.get(author).and_then(|authorship| authorship.changes.last());
         latest.map(|(_, progress)| *progress).unwrap_or_default()
     }

@@ -8,13 +8,13 @@ use super::op::{Author, Id};
 /// B-tree of ids, and a lookup compares an author once and then only counters.
 #[derive(Clone, Debug)]
 pub(super) struct IdMap<T> {
-    authors: BTreeMap<Author, Run<T>>,
+    authors: BTreeMap<Author, AuthorEntries<T>>,
     len: usize,
 }
 
 /// The entries of one author, as two parallel arrays sorted by counter.
 #[derive(Clone, Debug)]
-struct Run<T> {
+struct AuthorEntries<T> {
     counters: Vec<u32>,
     values: Vec<T>,
 }
@@ -47,7 +47,7 @@ impl<T> IdMap<T> {
 
     /// The id must be new.
     pub(super) fn insert(&mut self, id: Id, value: T) {
-        let run = self.authors.entry(id.author).or_insert(Run { counters: Vec::new(), values: Vec::new() });
+        let run = self.authors.entry(id.author).or_insert(AuthorEntries { counters: Vec::new(), values: Vec::new() });
         let index = run.find(id.counter).expect_err("the id is new");
 
         // Doubling would leave up to half of a large document's memory unused.
@@ -60,7 +60,7 @@ impl<T> IdMap<T> {
     }
 }
 
-impl<T> Run<T> {
+impl<T> AuthorEntries<T> {
     fn find(&self, counter: u32) -> Result<usize, usize> {
         // Without gaps, as in a new document, the counter gives the index.
         let index = self.counters.first().and_then(|first| counter.checked_sub(*first)).unwrap_or(0) as usize;

@@ -14,7 +14,7 @@ pub(super) struct Digest([u8; 8]);
 
 /// The first byte of each hash's input.
 #[derive(Clone, Copy)]
-enum Kind {
+enum HashDomain {
     Scalar = 0,
     Map = 1,
     List = 2,
@@ -27,7 +27,7 @@ enum Kind {
 impl Digest {
     /// The shape of a value that is not a container.
     pub(super) fn scalar_shape(atom: &Atom) -> Self {
-        Self::hash(Kind::Scalar, |hasher| {
+        Self::hash(HashDomain::Scalar, |hasher| {
             match atom {
                 Atom::Null | Atom::Map | Atom::List => hasher.update(&[0]),
                 Atom::Bool(yes) => hasher.update(&[1, u8::from(*yes)]),
@@ -41,7 +41,7 @@ impl Digest {
 
     /// The shape of a map, from the shapes of its fields in key order.
     pub(super) fn map_shape<'a>(fields: impl Iterator<Item = (&'a str, Self)>) -> Self {
-        Self::hash(Kind::Map, |hasher| {
+        Self::hash(HashDomain::Map, |hasher| {
             for (key, shape) in fields {
                 hasher.update(&(key.len() as u64).to_le_bytes()).update(key.as_bytes()).update(&shape.0);
             }
@@ -50,7 +50,7 @@ impl Digest {
 
     /// The shape of a list.
     pub(super) fn list_shape(elements: impl Iterator<Item = Self>) -> Self {
-        Self::hash(Kind::List, |hasher| {
+        Self::hash(HashDomain::List, |hasher| {
             for shape in elements {
                 hasher.update(&shape.0);
             }
@@ -59,28 +59,28 @@ impl Digest {
 
     /// The identity of an element that equals no other.
     pub(super) fn unique(id: Id) -> Self {
-        Self::hash(Kind::Unique, |hasher| {
+        Self::hash(HashDomain::Unique, |hasher| {
             hasher.update(&id.counter.to_le_bytes()).update(&id.author);
         })
     }
 
     /// The identity of an element that its list was created with.
     pub(super) fn initial(index: u32) -> Self {
-        Self::hash(Kind::Initial, |hasher| {
+        Self::hash(HashDomain::Initial, |hasher| {
             hasher.update(&index.to_le_bytes());
         })
     }
 
     /// The identity of an element that a difference inserted. `attempt` makes it new in its list.
     pub(super) fn following(neighbour: Self, shape: Self, attempt: u32) -> Self {
-        Self::hash(Kind::Following, |hasher| {
+        Self::hash(HashDomain::Following, |hasher| {
             hasher.update(&neighbour.0).update(&shape.0).update(&attempt.to_le_bytes());
         })
     }
 
     /// The identity of an element that several servers may insert for one reason.
     pub(super) fn given(reason: &[u8], number: usize) -> Self {
-        Self::hash(Kind::Given, |hasher| {
+        Self::hash(HashDomain::Given, |hasher| {
             hasher.update(&(number as u64).to_le_bytes()).update(reason);
         })
     }
@@ -89,7 +89,7 @@ impl Digest {
         &self.0
     }
 
-    fn hash(kind: Kind, write: impl FnOnce(&mut blake3::Hasher)) -> Self {
+    fn hash(kind: HashDomain, write: impl FnOnce(&mut blake3::Hasher)) -> Self {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&[kind as u8]);
         write(&mut hasher);

@@ -24,7 +24,7 @@ pub(super) use self::translation::Translation;
 use super::history::all_lives;
 use super::snapshot;
 use super::source::{Applied, Source};
-use super::state::{Rules, State};
+use super::state::{FullState, Rules};
 use crate::documents::{Conflict, Cut};
 use crate::identity::ChangeHash;
 
@@ -41,7 +41,7 @@ pub(super) struct Joined {
 
 /// Reads the document with the guesses of 4847fd2. Returns `None` if the merged tree applies instead. May panic on
 /// hostile changes.
-pub(super) fn joined(source: &Source, state: &State) -> Option<Joined> {
+pub(super) fn joined(source: &Source, state: &FullState) -> Option<Joined> {
     let heads = state.history.heads();
     if heads.len() < 2 || !source.changes().iter().any(|change| change.rules == Rules::Legacy) {
         return None;

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::identity::Digest;
-use super::op::{Action, Atom, Id, Op, Target};
+use super::op::{Atom, Id, Op, OpAction, Target};
 use super::retries::Receipt;
 use crate::documents::lineage::ReplayRecord;
 
@@ -35,7 +35,7 @@ pub(super) struct Note {
     /// The merged values that the change overwrites, besides the predecessors of its operations.
     pub(super) overwrites: Vec<Id>,
     /// Each role with the index of its operation, in ascending order. An operation can have several.
-    pub(super) roles: Vec<(u32, Role)>,
+    pub(super) roles: Vec<(u32, OpRole)>,
     /// Identifies the request, if it had an idempotency key.
     pub(super) receipt: Option<Receipt>,
     /// The late changes that this change replays.
@@ -44,7 +44,7 @@ pub(super) struct Note {
 
 /// An operation means what it means in Automerge, unless it has one of the first three roles.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) enum Role {
+pub(super) enum OpRole {
     /// The value belongs to this target.
     Put(Target),
     /// The value only shows these values to Automerge readers, the winner first.
@@ -65,13 +65,15 @@ pub(super) enum Role {
 
 /// A change carries a note that cannot be read.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Unreadable;
+pub(super) struct UnreadableNote;
 
 impl Note {
     /// Removes the note from a change's operations, and returns it with the id of its operation.
-    pub(super) fn take(ops: &mut Vec<Op>) -> Result<Option<(Id, Self)>, Unreadable> {
+    pub(super) fn take(ops: &mut Vec<Op>) -> Result<Option<(Id, Self)>, UnreadableNote> {
         let [.., set, delete] = &mut ops[..] else { return Ok(None) };
-        let (Action::Set(Atom::Text(text)), Action::Delete) = (&set.action, &delete.action) else { return Ok(None) };
+        let (OpAction::Set(Atom::Text(text)), OpAction::Delete) = (&set.action, &delete.action) else {
+            return Ok(None);
+        };
         let is_note = set.preds.is_empty() && delete.preds.contains(&set.id) && set.target == Target::scratch();
         if !is_note {
             return Ok(None);
@@ -90,9 +92,13 @@ impl Note {
     }
 
     /// Parses a note. Returns `None` if the text is no note of this version.
-    pub(super) fn read(text: &str) -> Option<Result<Self, Unreadable>> {
+    pub(super) fn read(text: &str) -> Option<Result<Self, UnreadableNote>> {
         let packed = text.strip_prefix(EMPTY)?;
-        Some(if packed.is_empty() { Ok(Self::default()) } else { unpack(packed, UNPACKED_BYTES_MAX).ok_or(Unreadable) })
+        Some(if packed.is_empty() {
+            Ok(Self::default())
+        } else {
+            unpack(packed, UNPACKED_BYTES_MAX).ok_or(UnreadableNote)
+        })
     }
 
     /// The operations that carry this note from `id` on. They also delete the `scratch` operations.
@@ -101,8 +107,8 @@ impl Note {
         scratch.push(id);
         let next = Id { counter: id.counter + 1, ..id };
         [
-            Op { id, target: Target::scratch(), action: Action::Set(Atom::Text(text.into())), preds: Vec::new() },
-            Op { id: next, target: Target::scratch(), action: Action::Delete, preds: scratch },
+            Op { id, target: Target::scratch(), action: OpAction::Set(Atom::Text(text.into())), preds: Vec::new() },
+            Op { id: next, target: Target::scratch(), action: OpAction::Delete, preds: scratch },
         ]
     }
 
@@ -111,7 +117,7 @@ impl Note {
     }
 }
 
-impl Role {
+impl OpRole {
     pub(super) const fn replaces_meaning(&self) -> bool {
         matches!(self, Self::Put(_) | Self::Copy(_) | Self::Increment { .. })
     }

@@ -26,7 +26,7 @@ pub(super) struct Id {
 pub(super) struct Op {
     pub(super) id: Id,
     pub(super) target: Target,
-    pub(super) action: Action,
+    pub(super) action: OpAction,
     /// Automerge's predecessors: the values that this operation replaces, removes or increments.
     pub(super) preds: Vec<Id>,
 }
@@ -35,12 +35,12 @@ pub(super) struct Op {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Target {
     pub(super) container: Id,
-    pub(super) place: Place,
+    pub(super) key: OpKey,
 }
 
 /// A location within a map or a list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Place {
+pub(super) enum OpKey {
     Field(Arc<str>),
     /// The element that this operation inserted.
     Element(Id),
@@ -49,7 +49,7 @@ pub(super) enum Place {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Action {
+pub(super) enum OpAction {
     Set(Atom),
     Delete,
     Increment(i64),
@@ -98,7 +98,7 @@ pub(super) fn author(actor: &[u8]) -> Option<Author> {
 
 impl Target {
     pub(super) fn field(container: Id, key: &Arc<str>) -> Self {
-        Self { container, place: Place::Field(Arc::clone(key)) }
+        Self { container, key: OpKey::Field(Arc::clone(key)) }
     }
 
     /// Where a change puts operations that it deletes again, so that no Automerge reader shows them.
@@ -108,14 +108,14 @@ impl Target {
 
     /// The field or element that an operation with this target has written.
     pub(super) fn written_by(self, id: Id) -> Self {
-        if matches!(self.place, Place::After(_)) { Self { place: Place::Element(id), ..self } } else { self }
+        if matches!(self.key, OpKey::After(_)) { Self { key: OpKey::Element(id), ..self } } else { self }
     }
 
     /// The operations that the target names. The root is none.
     pub(super) fn references(&self) -> impl Iterator<Item = Id> + use<> {
-        let position = match self.place {
-            Place::Element(id) | Place::After(Some(id)) => Some(id),
-            Place::Field(_) | Place::After(None) => None,
+        let position = match self.key {
+            OpKey::Element(id) | OpKey::After(Some(id)) => Some(id),
+            OpKey::Field(_) | OpKey::After(None) => None,
         };
         let container = if self.container == Id::ROOT { None } else { Some(self.container) };
         container.into_iter().chain(position)
@@ -136,25 +136,25 @@ impl Op {
             ObjectId::Root => Id::ROOT,
             ObjectId::Id(container) => Id::decode(container)?,
         };
-        let place = match (&op.key, op.insert) {
-            (Key::Map(key), false) => Place::Field(key.as_str().into()),
-            (Key::Seq(ElementId::Id(element)), false) => Place::Element(Id::decode(element)?),
-            (Key::Seq(ElementId::Id(position)), true) => Place::After(Some(Id::decode(position)?)),
-            (Key::Seq(ElementId::Head), true) => Place::After(None),
+        let key = match (&op.key, op.insert) {
+            (Key::Map(key), false) => OpKey::Field(key.as_str().into()),
+            (Key::Seq(ElementId::Id(element)), false) => OpKey::Element(Id::decode(element)?),
+            (Key::Seq(ElementId::Id(position)), true) => OpKey::After(Some(Id::decode(position)?)),
+            (Key::Seq(ElementId::Head), true) => OpKey::After(None),
             (Key::Map(_), true) | (Key::Seq(ElementId::Head), false) => return None,
         };
 
         let action = match &op.action {
-            OpType::Make(ObjType::Map) => Action::Set(Atom::Map),
-            OpType::Make(ObjType::List) => Action::Set(Atom::List),
-            OpType::Put(scalar) => Action::Set(Atom::decode(scalar)?),
-            OpType::Delete => Action::Delete,
-            OpType::Increment(by) => Action::Increment(*by),
+            OpType::Make(ObjType::Map) => OpAction::Set(Atom::Map),
+            OpType::Make(ObjType::List) => OpAction::Set(Atom::List),
+            OpType::Put(scalar) => OpAction::Set(Atom::decode(scalar)?),
+            OpType::Delete => OpAction::Delete,
+            OpType::Increment(by) => OpAction::Increment(*by),
             OpType::Make(ObjType::Text | ObjType::Table) | OpType::MarkBegin(_) | OpType::MarkEnd(_) => return None,
         };
 
         let preds = op.pred.iter().map(Id::decode).collect::<Option<_>>()?;
-        Some(Self { id, target: Target { container, place }, action, preds })
+        Some(Self { id, target: Target { container, key }, action, preds })
     }
 
     /// The ids that this operation refers to.

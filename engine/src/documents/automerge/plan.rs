@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use super::AutomergeDocument;
 use super::edit::Editing;
 use super::encode::Operations;
-use super::flat::Request;
+use super::flat::FlatEdit;
 use super::op::{self, Author, Id};
 use super::retries::Receipt;
 use super::view::Object;
@@ -42,11 +42,11 @@ const BYTES_PER_NODE: usize = 128;
 pub struct Plan {
     /// The edit's key with the hash of the edit, which need not be computed again.
     key: Option<IdempotencyKey>,
-    found: Found,
+    found: PlannedOperations,
 }
 
 #[derive(Debug)]
-enum Found {
+enum PlannedOperations {
     /// The encoded operations of a document's first change.
     Creation(Result<Operations, EditRefused>),
     /// The operations of any other edit. They are valid only while the document has these `heads`.
@@ -83,7 +83,7 @@ impl Plan {
 impl AutomergeDocument {
     pub(super) fn plan_for_any_author(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Plan {
         if self.is_plain_creation(by, edit) {
-            return Plan { key: None, found: Found::Creation(creation(by, edit).map(Cow::into_owned)) };
+            return Plan { key: None, found: PlannedOperations::Creation(creation(by, edit).map(Cow::into_owned)) };
         }
 
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
@@ -102,7 +102,7 @@ impl AutomergeDocument {
 
         Plan {
             key: receipt.map(Receipt::hashes).map(|(key, edit)| IdempotencyKey::recorded(key, edit)),
-            found: Found::Operations { heads: self.built.history().heads().to_vec(), style, written },
+            found: PlannedOperations::Operations { heads: self.built.history().heads().to_vec(), style, written },
         }
     }
 
@@ -138,14 +138,14 @@ impl AutomergeDocument {
         receipt: Option<&'a Receipt>,
         recreates: bool,
         author: Author,
-    ) -> Request<'a> {
+    ) -> FlatEdit<'a> {
         let first = Id { counter: self.built.history().last_op() + 1, author };
-        Request { edit, receipt, recreates, first, nodes_max: by.faults.nodes_max() }
+        FlatEdit { edit, receipt, recreates, first, nodes_max: by.faults.nodes_max() }
     }
 
     /// What the signature's plan has found, if the document has not changed since.
     pub(super) fn planned<'a>(&mut self, by: Signature<'a>) -> Option<(Style, &'a Result<Written, EditRefused>)> {
-        let Found::Operations { heads, style, written } = &by.plan?.found else { return None };
+        let PlannedOperations::Operations { heads, style, written } = &by.plan?.found else { return None };
         (heads == self.built.history().heads()).then_some((*style, written))
     }
 
@@ -153,7 +153,7 @@ impl AutomergeDocument {
     pub(super) fn write(
         &mut self,
         by: Signature<'_>,
-        request: &Request<'_>,
+        request: &FlatEdit<'_>,
         style: Style,
     ) -> Result<Written, EditRefused> {
         if let Some((planned_style, written)) = self.planned(by)
@@ -169,7 +169,7 @@ impl AutomergeDocument {
         }
     }
 
-    fn write_exact(&mut self, by: Signature<'_>, request: &Request<'_>) -> Result<Written, EditRefused> {
+    fn write_exact(&mut self, by: Signature<'_>, request: &FlatEdit<'_>) -> Result<Written, EditRefused> {
         if let Some(flat) = self.built.flat()
             && by.replays.is_none()
             && let Some(written) = flat.write(request)
@@ -179,17 +179,17 @@ impl AutomergeDocument {
         self.write_full(by, request, Style::Exact)
     }
 
-    fn write_whole_arrays(&mut self, by: Signature<'_>, request: &Request<'_>) -> Result<Written, EditRefused> {
+    fn write_whole_arrays(&mut self, by: Signature<'_>, request: &FlatEdit<'_>) -> Result<Written, EditRefused> {
         // A recreation has no old arrays. A replay must not overwrite the elements that its author had left alone.
         if request.recreates || by.replays.is_some() {
             return Err(EditRefused::TooLarge);
         }
 
         let edit = &whole_arrays::patch(&self.value(), request.edit).ok_or(EditRefused::TooLarge)?;
-        self.write_full(by, &Request { edit, ..*request }, Style::WholeArrays).map_err(|_| EditRefused::TooLarge)
+        self.write_full(by, &FlatEdit { edit, ..*request }, Style::WholeArrays).map_err(|_| EditRefused::TooLarge)
     }
 
-    fn write_merged_only(&mut self, by: Signature<'_>, request: &Request<'_>) -> Result<Written, EditRefused> {
+    fn write_merged_only(&mut self, by: Signature<'_>, request: &FlatEdit<'_>) -> Result<Written, EditRefused> {
         let written = self.write_full(by, request, Style::MergedOnly)?;
 
         // This style is for copies that do not fit. If the edit itself does not, earlier releases would never catch up.
@@ -200,8 +200,8 @@ impl AutomergeDocument {
     }
 
     /// Applies the edit to a view of the full state, and turns the edited view into operations.
-    fn write_full(&mut self, by: Signature<'_>, request: &Request<'_>, style: Style) -> Result<Written, EditRefused> {
-        let Request { edit, receipt, recreates, first, nodes_max } = *request;
+    fn write_full(&mut self, by: Signature<'_>, request: &FlatEdit<'_>, style: Style) -> Result<Written, EditRefused> {
+        let FlatEdit { edit, receipt, recreates, first, nodes_max } = *request;
         let mut root = if recreates { Object::default() } else { self.view() };
         let mut editing = Editing::default();
         if !recreates && let Some(joined) = &self.joined {
@@ -255,7 +255,7 @@ impl AutomergeDocument {
 
 /// Encodes the operations of a first change. Uses the signature's plan, if it has one for a creation.
 pub(super) fn creation<'a>(by: Signature<'a>, edit: &Edit) -> Result<Cow<'a, Operations>, EditRefused> {
-    if let Some(Plan { found: Found::Creation(found), .. }) = by.plan {
+    if let Some(Plan { found: PlannedOperations::Creation(found), .. }) = by.plan {
         return found.as_ref().map(Cow::Borrowed).map_err(Clone::clone);
     }
 

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use super::op::{Atom, Id};
 use super::read;
 use super::retries::Increment;
-use super::state::State;
+use super::state::FullState;
 use super::tree::Tree;
 use super::view::{Content, Item, Rival};
-use crate::documents::lineage::{Birth, Fingerprint, Incremented, Lineage, Provenance};
+use crate::documents::lineage::{Fingerprint, Incremented, Lineage, OperationId, Provenance};
 use crate::documents::pointer_push;
 
-pub(super) fn lineage(state: &State) -> Lineage {
+pub(super) fn lineage(state: &FullState) -> Lineage {
     let lives = state.lives();
     let shown = lives.iter().filter(|life| !lives.iter().any(|other| state.history.replaces(other, life)));
-    let mut walk = Walk::new(&state.merged);
+    let mut walk = LineageWalk::new(&state.merged);
     walk.item(&Item::of(Content::Object(read::document(state))), false);
 
     // Only the split of late changes watches a document, and only it needs these.
@@ -27,7 +27,7 @@ pub(super) fn lineage(state: &State) -> Lineage {
     }
 
     Lineage {
-        creations: shown.map(|life| birth(&life.root)).collect(),
+        creations: shown.map(|life| operation_id(&life.root)).collect(),
         values: walk.values,
         losers: walk.losers,
         merged: state.history.last_changes().collect(),
@@ -71,14 +71,14 @@ fn note_write(tree: &Tree, value: Id, pointer: &Arc<str>, writes: &mut Vec<(Id, 
 }
 
 /// A walk over a view that collects [`Lineage::values`] and [`Lineage::losers`].
-struct Walk<'a> {
+struct LineageWalk<'a> {
     tree: &'a Tree,
     pointer: String,
     values: BTreeMap<String, Provenance>,
     losers: Vec<(String, Fingerprint)>,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> LineageWalk<'a> {
     const fn new(tree: &'a Tree) -> Self {
         Self { tree, pointer: String::new(), values: BTreeMap::new(), losers: Vec::new() }
     }
@@ -113,9 +113,9 @@ impl<'a> Walk<'a> {
 
         let is_counter = matches!(item.content, Content::Scalar(Atom::Counter(_)));
         if is_counter || !is_in_array {
-            let births = item.stored.iter().map(birth).collect();
+            let created_by = item.stored.iter().map(operation_id).collect();
             let start = item.stored.iter().filter_map(|id| self.tree.node(*id)).find_map(read::start);
-            self.values.insert(self.pointer.clone(), Provenance { births, fingerprint, is_counter, start });
+            self.values.insert(self.pointer.clone(), Provenance { created_by, fingerprint, is_counter, start });
         }
         fingerprint
     }
@@ -150,9 +150,9 @@ impl<'a> Walk<'a> {
 }
 
 const fn incremented(Increment { id, counter, by }: Increment) -> Incremented {
-    Incremented { operation: birth(&id), counter: birth(&counter), by }
+    Incremented { operation: operation_id(&id), counter: operation_id(&counter), by }
 }
 
-const fn birth(id: &Id) -> Birth {
-    Birth { actor: id.author, counter: id.counter }
+const fn operation_id(id: &Id) -> OperationId {
+    OperationId { actor: id.author, counter: id.counter }
 }

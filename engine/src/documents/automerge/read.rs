@@ -14,19 +14,19 @@ use std::sync::Arc;
 
 use super::identity::Digest;
 use super::op::{Atom, Id};
-use super::state::State;
+use super::state::FullState;
 use super::tree::{Node, Position, Tree};
-use super::view::{Array, Content, Element, Item, Object, Origin, Rival, Seat};
+use super::view::{Array, Content, Element, ElementOrigin, Item, Object, Rival, StoredElement};
 
-pub(super) fn document(state: &State) -> Object {
+pub(super) fn document(state: &FullState) -> Object {
     let (history, tree, lives) = (&state.history, &state.merged, state.lives());
     let replacing = |life| lives.iter().filter(move |other| history.replaces(other, life));
     let shown = lives.iter().rev().filter(|life| replacing(life).next().is_none());
-    let mut object = Reader { tree, hidden: &|_| false }.object(&shown.map(|life| life.root).collect::<Vec<_>>());
+    let mut object = ViewReader { tree, hidden: &|_| false }.object(&shown.map(|life| life.root).collect::<Vec<_>>());
     for life in lives.iter().rev() {
         let Some(removed_by) = replacing(life).map(|other| other.root).max() else { continue };
         let hidden = |id: Id| replacing(life).any(|other| history.sees(&other.clock, id));
-        let reader = Reader { tree, hidden: &hidden };
+        let reader = ViewReader { tree, hidden: &hidden };
         for (key, values) in tree.fields(life.root) {
             let rivals = descending(values).into_iter().filter_map(|id| {
                 let written_by = tree.uncovered_at(id, true, &hidden)?;
@@ -62,7 +62,7 @@ enum Kinship {
     Alone(Id),
 }
 
-struct Reader<'a> {
+struct ViewReader<'a> {
     tree: &'a Tree,
     /// Writes that count as covered, because a recreation of the document has seen them.
     hidden: &'a dyn Fn(Id) -> bool,
@@ -78,7 +78,7 @@ struct Gathered {
     shown_at: Option<usize>,
 }
 
-impl Reader<'_> {
+impl ViewReader<'_> {
     /// `maps` unite, and the greatest is first.
     fn object(&self, maps: &[Id]) -> Object {
         let mut object = Object::default();
@@ -132,8 +132,8 @@ impl Reader<'_> {
             match (self.place(&values, true), shown_at.and_then(|index| sequence.get(index))) {
                 (Ok(item), Some((id, position))) => {
                     let (position, values) = ((*id, position.list), item.stored.clone());
-                    let seat = Seat { identity, position, insertions, markers, values, is_moved: false };
-                    array.elements.push(Element { item, origin: Origin::Stored(Box::new(seat)) });
+                    let stored = StoredElement { identity, position, insertions, markers, values, is_moved: false };
+                    array.elements.push(Element { item, origin: ElementOrigin::Stored(Box::new(stored)) });
                 }
                 (Ok(_), None) => unreachable!("an element with a live value has a position"),
                 (Err(rivals), _) => array.removed.extend(rivals),

@@ -19,14 +19,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::history::Stamp;
-use super::note::{Note, Role};
+use super::note::{Note, OpRole};
 use super::op::{Author, Id};
 use super::tree::Tree;
 use crate::documents::ChangeHeader;
 use crate::documents::lineage::{EditHash, KeyHash};
 use crate::time::Wall;
 
-type Request = (KeyHash, EditHash);
+type RequestHashes = (KeyHash, EditHash);
 
 /// What a correction records as the hash of its edit.
 const CORRECTION: EditHash = [0xff; size_of::<EditHash>()];
@@ -35,11 +35,11 @@ const CORRECTION: EditHash = [0xff; size_of::<EditHash>()];
 /// two concurrent attempts are both here when they meet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Repeats {
-    attempts: BTreeMap<Request, Vec<Arc<Attempt>>>,
+    attempts: BTreeMap<RequestHashes, Vec<Arc<KeyedChange>>>,
     /// The attempts by the author and counter of their first operation.
     by_operation: BTreeMap<(Author, u32), DatedAttempt>,
     /// Every two concurrent attempts of one request.
-    pairs: Vec<[Arc<Attempt>; 2]>,
+    pairs: Vec<[Arc<KeyedChange>; 2]>,
     /// The first operation of each correction. What a correction removes, no client has removed.
     corrections: BTreeSet<Id>,
     /// The indexes of the pairs that have to be searched.
@@ -48,7 +48,7 @@ pub(super) struct Repeats {
 
 #[derive(Clone, Debug)]
 struct DatedAttempt {
-    attempt: Arc<Attempt>,
+    attempt: Arc<KeyedChange>,
     /// When the first of the concurrent attempts was made.
     earliest: Wall,
 }
@@ -56,12 +56,12 @@ struct DatedAttempt {
 /// Two concurrent attempts of one request, to be searched for surplus elements.
 #[derive(Clone, Debug)]
 pub(super) struct Repeat {
-    pair: [Arc<Attempt>; 2],
+    pair: [Arc<KeyedChange>; 2],
 }
 
 /// A change that carries out a request with an idempotency key.
 #[derive(Debug)]
-struct Attempt {
+struct KeyedChange {
     stamp: Arc<Stamp>,
     first: Id,
     wall: Wall,
@@ -80,7 +80,7 @@ impl Repeats {
             return;
         }
 
-        let attempt = Arc::new(Attempt::new(note, stamp, first, wall));
+        let attempt = Arc::new(KeyedChange::new(note, stamp, first, wall));
         let mut rivals = BTreeMap::new();
         for (key, edit) in requests {
             if edit == CORRECTION {
@@ -96,7 +96,7 @@ impl Repeats {
     }
 
     /// Queues a new attempt for a search with each concurrent one, and lets them share their earliest time.
-    fn pair_with_rivals(&mut self, attempt: Arc<Attempt>, rivals: BTreeMap<Id, Arc<Attempt>>) {
+    fn pair_with_rivals(&mut self, attempt: Arc<KeyedChange>, rivals: BTreeMap<Id, Arc<KeyedChange>>) {
         let mut earliest = attempt.wall;
         for other in rivals.into_values() {
             if let Some(theirs) = self.by_operation.get_mut(&(other.first.author, other.first.counter)) {
@@ -200,12 +200,12 @@ impl Repeat {
     }
 }
 
-impl Attempt {
+impl KeyedChange {
     fn new(note: &Note, stamp: &Arc<Stamp>, first: Id, wall: Wall) -> Self {
-        let insertions = note.roles.iter().filter(|(_, role)| matches!(role, Role::Follows(_) | Role::Identity(_)));
+        let insertions = note.roles.iter().filter(|(_, role)| matches!(role, OpRole::Follows(_) | OpRole::Identity(_)));
         let inserted = insertions.filter_map(|(index, _)| first.plus(*index)).collect();
 
-        let has_explicit_insertion = note.roles.iter().any(|(_, role)| matches!(role, Role::Identity(_)));
+        let has_explicit_insertion = note.roles.iter().any(|(_, role)| matches!(role, OpRole::Identity(_)));
         let is_difference = note.replays.is_none() && !has_explicit_insertion;
         Self { stamp: Arc::clone(stamp), first, wall, inserted, is_difference }
     }

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use serde_json::Number;
 
 use super::chunk::{
-    self, ACTION, Columns, INSERT, KEY_ACTOR, KEY_COUNTER, KEY_TEXT, OBJECT_ACTOR, OBJECT_COUNTER, PREDECESSOR_ACTOR,
-    PREDECESSOR_COUNT, PREDECESSOR_COUNTER, Reader, VALUE, VALUE_META,
+    self, ACTION, ByteReader, Columns, INSERT, KEY_ACTOR, KEY_COUNTER, KEY_TEXT, OBJECT_ACTOR, OBJECT_COUNTER,
+    PREDECESSOR_ACTOR, PREDECESSOR_COUNT, PREDECESSOR_COUNTER, VALUE, VALUE_META,
 };
 use super::encode::{
     COUNTER, DELETE, DOUBLE, FALSE, INCREMENT, MAKE_LIST, MAKE_MAP, NULL, SET, SIGNED, TEXT, TRUE, UNSIGNED,
@@ -38,8 +38,8 @@ pub(super) struct Encoded<'a> {
 pub(super) struct Row<'a> {
     /// `None` for the top-level map.
     pub(super) container: Option<Reference>,
-    pub(super) address: Address<'a>,
-    pub(super) effect: Effect<'a>,
+    pub(super) address: RowKey<'a>,
+    pub(super) effect: RowAction<'a>,
     pub(super) predecessor: Option<Reference>,
 }
 
@@ -51,17 +51,17 @@ pub(super) struct Reference {
     pub(super) counter: u32,
 }
 
-/// A [`Place`](super::op::Place) that borrows from the change.
+/// An [`OpKey`](super::op::OpKey) that borrows from the change.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Address<'a> {
+pub(super) enum RowKey<'a> {
     Field(&'a str),
     Element(Reference),
     After(Option<Reference>),
 }
 
-/// An [`Action`](super::op::Action) that borrows from the change.
+/// An [`OpAction`](super::op::OpAction) that borrows from the change.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Effect<'a> {
+pub(super) enum RowAction<'a> {
     Set(Literal<'a>),
     Delete,
     Increment(i64),
@@ -146,7 +146,7 @@ impl<'a> Encoded<'a> {
         let mut metas = Runs::new(self.columns.get(VALUE_META));
         let mut last_but_one: Option<u64> = None;
         for _ in 1..self.len() {
-            last_but_one = metas.next(Reader::unsigned)?;
+            last_but_one = metas.next(ByteReader::unsigned)?;
         }
         let text_bytes = usize::try_from(last_but_one? >> 4).ok()?;
 
@@ -218,7 +218,7 @@ pub(super) struct Rows<'a> {
     inserts: Flags<'a>,
     actions: Runs<'a, u64>,
     value_metas: Runs<'a, u64>,
-    values: Reader<'a>,
+    values: ByteReader<'a>,
     predecessor_counts: Runs<'a, u64>,
     predecessor_actors: Runs<'a, u64>,
     predecessor_counters: Sums<'a>,
@@ -233,10 +233,10 @@ impl<'a> Rows<'a> {
             key_actors: Runs::new(columns.get(KEY_ACTOR)),
             key_counters: Sums { differences: Runs::new(columns.get(KEY_COUNTER)), sum: 0 },
             key_texts: Runs::new(columns.get(KEY_TEXT)),
-            inserts: Flags { reader: Reader(columns.get(INSERT)), value: None, left: 0 },
+            inserts: Flags { reader: ByteReader(columns.get(INSERT)), value: None, left: 0 },
             actions: Runs::new(columns.get(ACTION)),
             value_metas: Runs::new(columns.get(VALUE_META)),
-            values: Reader(columns.get(VALUE)),
+            values: ByteReader(columns.get(VALUE)),
             predecessor_counts: Runs::new(columns.get(PREDECESSOR_COUNT)),
             predecessor_actors: Runs::new(columns.get(PREDECESSOR_ACTOR)),
             predecessor_counters: Sums { differences: Runs::new(columns.get(PREDECESSOR_COUNTER)), sum: 0 },
@@ -283,8 +283,8 @@ impl<'a> Rows<'a> {
     /// Returns `Some(None)` for the top-level map.
     #[inline]
     fn container(&mut self) -> Option<Option<Reference>> {
-        let actor = self.object_actors.next(Reader::unsigned)?;
-        let counter = self.object_counters.next(Reader::unsigned)?;
+        let actor = self.object_actors.next(ByteReader::unsigned)?;
+        let counter = self.object_counters.next(ByteReader::unsigned)?;
         if actor.is_none() && counter.is_none() {
             return Some(None);
         }
@@ -292,34 +292,34 @@ impl<'a> Rows<'a> {
     }
 
     #[inline]
-    fn address(&mut self) -> Option<Address<'a>> {
-        let actor = self.key_actors.next(Reader::unsigned)?;
-        let text = self.key_texts.next(Reader::text)?;
+    fn address(&mut self) -> Option<RowKey<'a>> {
+        let actor = self.key_actors.next(ByteReader::unsigned)?;
+        let text = self.key_texts.next(ByteReader::text)?;
         let counter = self.key_counters.next()?;
         let is_insertion = self.inserts.next()?;
 
         Some(match (actor, counter, text, is_insertion) {
-            (None, None, Some(key), false) => Address::Field(key),
-            (None, Some(0), None, true) => Address::After(None),
-            (Some(actor), Some(counter), None, true) => Address::After(Some(self.reference(actor, counter)?)),
-            (Some(actor), Some(counter), None, false) => Address::Element(self.reference(actor, counter)?),
+            (None, None, Some(key), false) => RowKey::Field(key),
+            (None, Some(0), None, true) => RowKey::After(None),
+            (Some(actor), Some(counter), None, true) => RowKey::After(Some(self.reference(actor, counter)?)),
+            (Some(actor), Some(counter), None, false) => RowKey::Element(self.reference(actor, counter)?),
             _ => return None,
         })
     }
 
     #[inline]
-    fn effect(&mut self) -> Option<Effect<'a>> {
-        let meta = self.value_metas.next(Reader::unsigned)??;
-        let action = self.actions.next(Reader::unsigned)??;
+    fn effect(&mut self) -> Option<RowAction<'a>> {
+        let meta = self.value_metas.next(ByteReader::unsigned)??;
+        let action = self.actions.next(ByteReader::unsigned)??;
 
         Some(match (action, meta) {
-            (SET, _) => Effect::Set(self.scalar(meta)?),
-            (MAKE_MAP, NULL) => Effect::Set(Literal::Map),
-            (MAKE_LIST, NULL) => Effect::Set(Literal::List),
-            (DELETE, NULL) => Effect::Delete,
+            (SET, _) => RowAction::Set(self.scalar(meta)?),
+            (MAKE_MAP, NULL) => RowAction::Set(Literal::Map),
+            (MAKE_LIST, NULL) => RowAction::Set(Literal::List),
+            (DELETE, NULL) => RowAction::Delete,
             (INCREMENT, _) => {
                 let Literal::Integer(by) = self.scalar(meta)? else { return None };
-                Effect::Increment(by)
+                RowAction::Increment(by)
             }
             _ => return None,
         })
@@ -328,10 +328,10 @@ impl<'a> Rows<'a> {
     /// Returns `Some(None)` for an operation without a predecessor.
     #[inline]
     fn predecessor(&mut self) -> Option<Option<Reference>> {
-        match self.predecessor_counts.next(Reader::unsigned)?? {
+        match self.predecessor_counts.next(ByteReader::unsigned)?? {
             0 => Some(None),
             1 => {
-                let actor = self.predecessor_actors.next(Reader::unsigned)??;
+                let actor = self.predecessor_actors.next(ByteReader::unsigned)??;
                 let counter = self.predecessor_counters.next()??;
                 self.reference(actor, counter).map(Some)
             }
@@ -343,7 +343,7 @@ impl<'a> Rows<'a> {
     #[inline]
     fn scalar(&mut self, meta: u64) -> Option<Literal<'a>> {
         let bytes = self.values.take(usize::try_from(meta >> 4).ok()?)?;
-        let mut reader = Reader(bytes);
+        let mut reader = ByteReader(bytes);
 
         let literal = match meta & 0xf {
             NULL => Literal::Null,
@@ -374,7 +374,7 @@ impl Sums<'_> {
     /// `Some(None)` for a null.
     #[inline]
     fn next(&mut self) -> Option<Option<u64>> {
-        let Some(difference) = self.differences.next(Reader::signed)? else { return Some(None) };
+        let Some(difference) = self.differences.next(ByteReader::signed)? else { return Some(None) };
         self.sum = self.sum.checked_add_signed(difference)?;
         Some(Some(self.sum))
     }
@@ -382,7 +382,7 @@ impl Sums<'_> {
 
 /// A run-length encoded column, in which equal neighbours share a run and so do neighbouring literals.
 struct Runs<'a, T> {
-    reader: Reader<'a>,
+    reader: ByteReader<'a>,
     run: Run,
     /// The rows that remain in the run.
     left: u64,
@@ -404,12 +404,12 @@ enum Run {
 impl<'a, T: Copy + PartialEq> Runs<'a, T> {
     const fn new(column: &'a [u8]) -> Self {
         let run = if column.is_empty() { Run::Omitted } else { Run::Unread };
-        Self { reader: Reader(column), run, left: 0, value: None }
+        Self { reader: ByteReader(column), run, left: 0, value: None }
     }
 
     /// `Some(None)` for a null.
     #[inline]
-    fn next(&mut self, read: impl Fn(&mut Reader<'a>) -> Option<T>) -> Option<Option<T>> {
+    fn next(&mut self, read: impl Fn(&mut ByteReader<'a>) -> Option<T>) -> Option<Option<T>> {
         match (self.run, self.left) {
             (Run::Omitted, _) => return Some(None),
             (Run::Repeated, 1..) => {}
@@ -420,7 +420,7 @@ impl<'a, T: Copy + PartialEq> Runs<'a, T> {
     }
 
     /// Reads the next value, which must differ from the last.
-    fn advance(&mut self, read: impl Fn(&mut Reader<'a>) -> Option<T>) -> Option<()> {
+    fn advance(&mut self, read: impl Fn(&mut ByteReader<'a>) -> Option<T>) -> Option<()> {
         let is_first = self.run == Run::Unread;
         let mut is_null = false;
         if self.left == 0 {
@@ -452,7 +452,7 @@ impl<'a, T: Copy + PartialEq> Runs<'a, T> {
 
 /// Alternating run lengths, starting with false. Only the first run may be empty.
 struct Flags<'a> {
-    reader: Reader<'a>,
+    reader: ByteReader<'a>,
     /// The value of the current run. `None` before the first.
     value: Option<bool>,
     left: u64,

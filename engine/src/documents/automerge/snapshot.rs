@@ -17,11 +17,11 @@ use super::encode::{Envelope, Operations};
 use super::history::{History, Stamps};
 use super::legacy::Translation;
 use super::note::{pack, unpack};
-use super::op::{Action, Atom, Author, Id, Op, Place, Target};
+use super::op::{Atom, Author, Id, Op, OpAction, OpKey, Target};
 use super::retries::Receipts;
 use super::source::Applied;
-use super::state::{Copies, State, apply_plain};
-use super::tree::{Node, Position, Tally, Tree};
+use super::state::{Copies, FullState, apply_plain};
+use super::tree::{IncrementTally, Node, Position, Tree};
 use crate::documents::lineage::Replayed;
 use crate::documents::{Actor, CHANGE_OPS_MAX, Cut};
 use crate::identity::ChangeHash;
@@ -55,7 +55,7 @@ struct Pruned {
 }
 
 /// `state` holds exactly the changes before the cut, and `later` are the known changes after it.
-pub(super) fn encode(state: &State, later: &[&Applied]) -> Option<Bytes> {
+pub(super) fn encode(state: &FullState, later: &[&Applied]) -> Option<Bytes> {
     let history = &state.history;
     let is_settled = settled(history, later)?;
     let stamps = history.stamps_at_cut(&later.iter().flat_map(|change| &change.header.deps).copied().collect());
@@ -86,7 +86,7 @@ fn writable_by_earlier_releases(plain: &Pruned, copies: &Copies, is_settled: &dy
 }
 
 /// Like [`encode`], but only the changes that rebuild the plain tree. The last one descends from all others.
-pub(super) fn plain_changes(state: &State, later: &[&Applied]) -> Option<Vec<Change>> {
+pub(super) fn plain_changes(state: &FullState, later: &[&Applied]) -> Option<Vec<Change>> {
     let plain = Pruning::plain(&state.plain, &settled(&state.history, later)?);
     changes(&plain.ops(), state.history.last_op(), "").iter().map(|chunk| Change::try_from(&chunk[..]).ok()).collect()
 }
@@ -105,7 +105,7 @@ fn settled<'a>(history: &'a History, later: &[&Applied]) -> Option<impl Fn(Id) -
 }
 
 /// Rebuilds the state from an untrusted snapshot.
-pub(super) fn decode(genesis: ChangeHash, cut: &Cut, bytes: &[u8]) -> Option<State> {
+pub(super) fn decode(genesis: ChangeHash, cut: &Cut, bytes: &[u8]) -> Option<FullState> {
     if bytes.is_empty() {
         return None;
     }
@@ -127,11 +127,11 @@ pub(super) fn decode(genesis: ChangeHash, cut: &Cut, bytes: &[u8]) -> Option<Sta
 }
 
 /// Builds the plain tree from `ops`, and all else from `rest`.
-fn restore(genesis: ChangeHash, cut: &Cut, ops: &[Op], rest: Rest) -> Option<State> {
+fn restore(genesis: ChangeHash, cut: &Cut, ops: &[Op], rest: Rest) -> Option<FullState> {
     let Rest { stamps, mut merged, shared_texts, copies, receipts, replayed, may_lack_notes } = rest;
     let roots = roots(&stamps);
     let history = History::from_snapshot(genesis, cut, stamps)?;
-    let mut state = State { copies, receipts, replayed, may_lack_notes, ..State::new(history) };
+    let mut state = FullState { copies, receipts, replayed, may_lack_notes, ..FullState::new(history) };
 
     for op in ops {
         apply_plain(&mut state.plain, op)?;
@@ -154,11 +154,11 @@ pub(super) fn has_notes(bytes: &[u8]) -> bool {
 
 /// Such a snapshot holds only the plain tree, and no clocks. Covering by the wrong clock does no harm, because legacy
 /// writes inside values that legacy writes removed are never shown.
-fn from_earlier_release(genesis: ChangeHash, cut: &Cut, mut ops: Vec<Op>) -> Option<State> {
-    let mut state = State { may_lack_notes: true, ..State::new(History::from_unstamped_cut(genesis, cut)?) };
+fn from_earlier_release(genesis: ChangeHash, cut: &Cut, mut ops: Vec<Op>) -> Option<FullState> {
+    let mut state = FullState { may_lack_notes: true, ..FullState::new(History::from_unstamped_cut(genesis, cut)?) };
     ops.retain(|op| apply_plain(&mut state.plain, op).is_some());
 
-    let State { merged, plain, copies, .. } = &mut state;
+    let FullState { merged, plain, copies, .. } = &mut state;
     merged.add_root(Id::ROOT);
     Translation { merged, plain, copies, root: Id::ROOT, seen: &|_| true }.apply(&ops);
     Some(state)
@@ -242,8 +242,8 @@ fn filler(id: Id) -> [Op; 2] {
     let next = Id { counter: id.counter + 1, ..id };
     let target = Target::scratch();
     [
-        Op { id, target: target.clone(), action: Action::Set(Atom::Null), preds: Vec::new() },
-        Op { id: next, target, action: Action::Delete, preds: vec![id] },
+        Op { id, target: target.clone(), action: OpAction::Set(Atom::Null), preds: Vec::new() },
+        Op { id: next, target, action: OpAction::Delete, preds: vec![id] },
     ]
 }
 
@@ -307,7 +307,7 @@ impl Pruning<'_> {
         self.kept.nodes.insert(id, node);
     }
 
-    fn prune_tally(&self, counter: Id, tally: &mut Tally) {
+    fn prune_tally(&self, counter: Id, tally: &mut IncrementTally) {
         // A write that covers one settled increment covers all of them, so the latest of each kind stands for the rest.
         let settled = || tally.uncovered.values().filter(|by| (self.is_settled)(by.id));
         let latest = [true, false].map(|is_legacy| settled().filter(|by| by.is_legacy == is_legacy).max().copied());
@@ -381,20 +381,20 @@ impl Pruned {
         for (id, node) in &self.nodes {
             let mut target = node.target.clone();
             if let Some(position) = self.positions.get(id) {
-                target.place = Place::After(position.after);
+                target.key = OpKey::After(position.after);
             }
             let atom = match (&node.atom, node.total()) {
                 (Atom::Counter(_), Some(total)) => Atom::Counter(total),
                 (atom, _) => atom.clone(),
             };
-            ops.insert(*id, Op { id: *id, target, action: Action::Set(atom), preds: Vec::new() });
+            ops.insert(*id, Op { id: *id, target, action: OpAction::Set(atom), preds: Vec::new() });
         }
 
         // An overwriting operation whose own value is not kept becomes a delete.
         for (id, node) in &self.nodes {
             for by in &node.overwritten_by {
                 let delete =
-                    || Op { id: by.id, target: node.target.clone(), action: Action::Delete, preds: Vec::new() };
+                    || Op { id: by.id, target: node.target.clone(), action: OpAction::Delete, preds: Vec::new() };
                 ops.entry(by.id).or_insert_with(delete).preds.push(*id);
             }
         }

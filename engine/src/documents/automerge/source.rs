@@ -5,8 +5,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 
 use super::history::History;
-use super::op::{Action, Op};
-use super::state::{Invalid, Rules, State};
+use super::op::{Op, OpAction};
+use super::state::{FullState, Invalid, Rules};
 use super::{chunk, snapshot};
 use crate::documents::{ChangeHeader, Cut, Quarantine};
 use crate::identity::ChangeHash;
@@ -84,8 +84,12 @@ impl Source {
     }
 
     /// Applies a change to the state that was built from this source. It is recorded unless its header is invalid.
-    pub(super) fn apply(&mut self, state: &mut State, Decoded { chunk, header, ops }: Decoded) -> Result<(), Invalid> {
-        let only_increments = ops.iter().all(|op| matches!(op.action, Action::Increment(_)));
+    pub(super) fn apply(
+        &mut self,
+        state: &mut FullState,
+        Decoded { chunk, header, ops }: Decoded,
+    ) -> Result<(), Invalid> {
+        let only_increments = ops.iter().all(|op| matches!(op.action, OpAction::Increment(_)));
         let outcome = state.apply(&header, ops);
         if let Ok(rules) | Err(Invalid::Operations(rules)) = outcome {
             self.push(Applied { chunk, header, rules, only_increments });
@@ -101,18 +105,18 @@ impl Source {
     }
 
     /// Builds the state of the selected changes, which must include their ancestors.
-    pub(super) fn replay(&self, is_selected: impl Fn(&ChangeHeader) -> bool) -> Result<State, Quarantine> {
+    pub(super) fn replay(&self, is_selected: impl Fn(&ChangeHeader) -> bool) -> Result<FullState, Quarantine> {
         self.rebuilt(is_selected).map(|(_, state)| state)
     }
 
     /// Like [`Source::replay`], with the source of that state.
-    pub(super) fn rebuilt(&self, is_selected: impl Fn(&ChangeHeader) -> bool) -> Result<(Self, State), Quarantine> {
+    pub(super) fn rebuilt(&self, is_selected: impl Fn(&ChangeHeader) -> bool) -> Result<(Self, FullState), Quarantine> {
         let (mut source, mut state) = match self.snapshot.as_deref() {
             Some((cut, kept)) => {
                 let state = snapshot::decode(self.genesis, cut, kept).ok_or(Quarantine::Apply)?;
                 (Self::from_snapshot(self.genesis, cut, kept), state)
             }
-            None => (Self::new(self.genesis), State::new(History::new(self.genesis))),
+            None => (Self::new(self.genesis), FullState::new(History::new(self.genesis))),
         };
 
         for change in self.changes.iter().filter(|change| is_selected(&change.header)) {

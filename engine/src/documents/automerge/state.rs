@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::history::{History, Life, Progress, Stamp, all_lives, lives_left};
+use super::history::{AuthorPrefix, History, Life, Stamp, all_lives, lives_left};
 use super::identity::Digest;
 use super::legacy;
-use super::note::{Note, Role};
-use super::op::{Action, Atom, Author, Id, Op, Place, Target, author};
+use super::note::{Note, OpRole};
+use super::op::{Atom, Author, Id, Op, OpAction, OpKey, Target, author};
 use super::repeats::Repeats;
 use super::retries::{Increment, Receipts};
 use super::revivals::Revivals;
@@ -22,7 +22,7 @@ use crate::documents::lineage::Replayed;
 use crate::documents::{ACTOR_BYTES, ChangeHeader, ChangeKind, OPERATION_COUNTER_MAX};
 
 #[derive(Clone, Debug)]
-pub(super) struct State {
+pub(super) struct FullState {
     pub(super) history: History,
     pub(super) merged: Tree,
     pub(super) plain: Tree,
@@ -79,7 +79,7 @@ impl Copies {
     }
 }
 
-impl State {
+impl FullState {
     pub(super) fn new(history: History) -> Self {
         let mut plain = Tree::default();
         plain.add_root(Id::ROOT);
@@ -186,7 +186,7 @@ pub(super) fn stamp(
     };
     let mut lingering = if rules == Rules::Either { all_lives(&parents) } else { Vec::new() };
     lingering.retain(|life| lives.iter().all(|continued| continued.root != life.root));
-    let progress = Progress { seq: header.seq, last_op: u32::try_from(last_op).ok()? };
+    let progress = AuthorPrefix { seq: header.seq, last_op: u32::try_from(last_op).ok()? };
     let is_delete = header.kind == ChangeKind::Delete;
     Some((Arc::new(Stamp { author, progress, clock, lives, lingering, is_delete }), rules))
 }
@@ -195,13 +195,13 @@ pub(super) fn stamp(
 pub(super) fn apply_plain(tree: &mut Tree, op: &Op) -> Option<()> {
     op.preds.iter().all(|pred| tree.node(*pred).is_some_and(|node| node.target == op.target)).then_some(())?;
     match &op.action {
-        Action::Set(atom) => tree.add(op.id, Node::new(op.target.clone(), atom.clone(), true))?,
-        Action::Delete | Action::Increment(_) => op.preds.first().map(drop)?,
+        OpAction::Set(atom) => tree.add(op.id, Node::new(op.target.clone(), atom.clone(), true))?,
+        OpAction::Delete | OpAction::Increment(_) => op.preds.first().map(drop)?,
     }
     for pred in &op.preds {
         match op.action {
-            Action::Increment(by) if is_counter(tree, *pred) => tree.increment(*pred, by, None),
-            Action::Increment(_) | Action::Set(_) | Action::Delete => {
+            OpAction::Increment(by) if is_counter(tree, *pred) => tree.increment(*pred, by, None),
+            OpAction::Increment(_) | OpAction::Set(_) | OpAction::Delete => {
                 tree.overwrite(*pred, Writer { id: op.id, is_legacy: true })
             }
         };
@@ -229,7 +229,7 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
     fn apply(&mut self, ops: &[Op], note: &Note) -> Option<()> {
         note.references().all(self.seen).then_some(())?;
         let by = Writer { id: self.first, is_legacy: false };
-        let counted = ops.iter().filter(|op| !note.ignores_preds && !matches!(op.action, Action::Increment(_)));
+        let counted = ops.iter().filter(|op| !note.ignores_preds && !matches!(op.action, OpAction::Increment(_)));
         let preds = counted.flat_map(|op| &op.preds).filter(|pred| !self.is_own(**pred));
         for id in preds.chain(&note.overwrites).copied().collect::<BTreeSet<Id>>() {
             self.tree.overwrite(id, by)?;
@@ -248,39 +248,39 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
         ops.iter().for_each(|op| self.set_shapes(op.id));
         for (id, roles) in inserted {
             self.identify(id, roles)?;
-            if note.receipt.is_some() && roles.iter().any(|(_, role)| matches!(role, Role::Identity(_))) {
+            if note.receipt.is_some() && roles.iter().any(|(_, role)| matches!(role, OpRole::Identity(_))) {
                 self.tree.pair_with_attempts(id);
             }
         }
         left.is_empty().then_some(())
     }
 
-    fn op(&mut self, op: &Op, roles: &[(u32, Role)]) -> Option<()> {
+    fn op(&mut self, op: &Op, roles: &[(u32, OpRole)]) -> Option<()> {
         if !roles.iter().any(|(_, role)| role.replaces_meaning()) {
             match op.action {
-                Action::Set(_) => self.put(op, &op.target)?,
-                Action::Increment(by) => self.add(op.id, *op.preds.first()?, by)?,
-                Action::Delete => {}
+                OpAction::Set(_) => self.put(op, &op.target)?,
+                OpAction::Increment(by) => self.add(op.id, *op.preds.first()?, by)?,
+                OpAction::Delete => {}
             }
         }
         for (_, role) in roles {
             match role {
-                Role::Put(target) => self.put(op, target)?,
-                Role::Copy(values) => drop(self.copies.values.insert(op.id, values.clone())),
-                Role::Shows(position) => drop(self.copies.positions.insert(op.id, *position)),
-                Role::Increment { counter, by } => self.add(op.id, *counter, *by)?,
-                Role::Move { insertions, supersedes, to } => self.mark(op.id, insertions, supersedes, to)?,
-                Role::Loses => self.tree.overwrite(op.id, Writer { id: op.id, is_legacy: false })?,
-                Role::Follows(_) | Role::Identity(_) => {}
+                OpRole::Put(target) => self.put(op, target)?,
+                OpRole::Copy(values) => drop(self.copies.values.insert(op.id, values.clone())),
+                OpRole::Shows(position) => drop(self.copies.positions.insert(op.id, *position)),
+                OpRole::Increment { counter, by } => self.add(op.id, *counter, *by)?,
+                OpRole::Move { insertions, supersedes, to } => self.mark(op.id, insertions, supersedes, to)?,
+                OpRole::Loses => self.tree.overwrite(op.id, Writer { id: op.id, is_legacy: false })?,
+                OpRole::Follows(_) | OpRole::Identity(_) => {}
             }
         }
         Some(())
     }
 
     fn put(&mut self, op: &Op, target: &Target) -> Option<()> {
-        let Action::Set(atom) = &op.action else { return None };
+        let OpAction::Set(atom) = &op.action else { return None };
         let container = if target.container == Id::ROOT { self.root } else { target.container };
-        let target = Target { container, place: target.place.clone() };
+        let target = Target { container, key: target.key.clone() };
         self.tree.add(op.id, Node::new(target, atom.clone(), false))?;
         if let Atom::Counter(by) = atom {
             self.increment = Some(Increment { id: op.id, counter: op.id, by: *by });
@@ -300,7 +300,7 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
     }
 
     fn mark(&mut self, id: Id, insertions: &[Id], supersedes: &[Id], to: &Target) -> Option<()> {
-        let Place::After(after) = to.place else { return None };
+        let OpKey::After(after) = to.key else { return None };
         let identity = self.tree.position(*insertions.first()?)?.identity;
         let marker =
             Position { list: to.container, after, identity, moves: insertions.to_vec(), ..Position::default() };
@@ -311,7 +311,7 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
     /// Hashes a new list or element, and everything in it.
     fn set_shapes(&mut self, id: Id) {
         let is_due = |node: &Node| {
-            let is_element = node.atom == Atom::Map && matches!(node.target.place, Place::Element(_));
+            let is_element = node.atom == Atom::Map && matches!(node.target.key, OpKey::Element(_));
             node.shape.is_none() && (node.atom == Atom::List || is_element)
         };
         if self.tree.node(id).is_some_and(is_due) {
@@ -337,19 +337,19 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
     }
 
     /// Gives an inserted element its identity. The position before it already has one.
-    fn identify(&mut self, id: Id, roles: &[(u32, Role)]) -> Option<()> {
+    fn identify(&mut self, id: Id, roles: &[(u32, OpRole)]) -> Option<()> {
         let Position { list, after, segment, moves, .. } = self.tree.position(id)?;
         if !moves.is_empty() {
             return Some(());
         }
         let neighbour = after.and_then(|after| self.tree.position(after)).map(|before| before.identity);
         let identity = if self.is_own(*list) { Digest::initial(*segment) } else { Digest::unique(id) };
-        match roles.iter().map(|(_, role)| role).find(|role| matches!(role, Role::Follows(_) | Role::Identity(_))) {
-            Some(Role::Follows(attempt)) => {
+        match roles.iter().map(|(_, role)| role).find(|role| matches!(role, OpRole::Follows(_) | OpRole::Identity(_))) {
+            Some(OpRole::Follows(attempt)) => {
                 let tag = Digest::following(neighbour.unwrap_or_default(), self.shape(id), *attempt);
                 self.tree.tag(id, tag, self.seen)
             }
-            Some(Role::Identity(tag)) => self.tree.tag(id, *tag, self.seen),
+            Some(OpRole::Identity(tag)) => self.tree.tag(id, *tag, self.seen),
             Some(_) | None => self.tree.position_mut(id).map(|position| position.identity = identity),
         }
     }
@@ -359,11 +359,11 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
         let exists = |id: Id| self.is_own(id) || self.tree.node(id).is_some() || self.tree.position(id).is_some();
         let is_live =
             |id: &Id| self.tree.node(*id).is_none_or(|node| !node.overwritten_by.iter().any(|by| (self.seen)(by.id)));
-        let writes_to_live = |role: &Role| match role {
-            Role::Put(target) => is_live(&target.container),
-            Role::Copy(values) => values.iter().all(is_live),
-            Role::Increment { counter, .. } => is_live(counter),
-            Role::Move { .. } | Role::Shows(_) | Role::Follows(_) | Role::Identity(_) | Role::Loses => true,
+        let writes_to_live = |role: &OpRole| match role {
+            OpRole::Put(target) => is_live(&target.container),
+            OpRole::Copy(values) => values.iter().all(is_live),
+            OpRole::Increment { counter, .. } => is_live(counter),
+            OpRole::Move { .. } | OpRole::Shows(_) | OpRole::Follows(_) | OpRole::Identity(_) | OpRole::Loses => true,
         };
         note.references().all(exists) && note.roles.iter().all(|(_, role)| writes_to_live(role))
     }

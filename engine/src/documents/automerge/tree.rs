@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::id_map::IdMap;
 use super::identity::Digest;
-use super::op::{Atom, Author, Id, Place, Target};
+use super::op::{Atom, Author, Id, OpKey, Target};
 use super::retries::Increment;
 use crate::documents::JSON_DEPTH_MAX;
 
@@ -35,7 +35,7 @@ pub(super) type Fields = BTreeMap<Arc<str>, Vec<Id>>;
 /// One written value.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Node {
-    /// Never [`Place::After`].
+    /// Never [`OpKey::After`].
     pub(super) target: Target,
     pub(super) atom: Atom,
     pub(super) overwritten_by: Vec<Writer>,
@@ -44,7 +44,7 @@ pub(super) struct Node {
     pub(super) is_legacy: bool,
     /// A hash of what a container held when it was created, if that decides what it unites with.
     pub(super) shape: Option<Digest>,
-    pub(super) tally: Option<Box<Tally>>,
+    pub(super) tally: Option<Box<IncrementTally>>,
     /// The same value as other attempts of one request wrote it. They are overwritten and covered together.
     twins: Box<[Id]>,
     #[serde(skip)]
@@ -62,7 +62,7 @@ pub(super) struct Writer {
 
 /// The increments of a number.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Tally {
+pub(super) struct IncrementTally {
     pub(super) sum: i64,
     /// Each author's latest increment, unless it is covered.
     pub(super) uncovered: BTreeMap<Author, Writer>,
@@ -169,23 +169,23 @@ impl Tree {
         self.roots.entry(root).or_default();
     }
 
-    /// Adds a value. [`Place::After`] also creates its position. `None` if the target does not exist.
+    /// Adds a value. [`OpKey::After`] also creates its position. `None` if the target does not exist.
     pub(super) fn add(&mut self, id: Id, mut node: Node) -> Option<()> {
         let container = node.target.container;
         node.depth = if self.roots.contains_key(&container) { 1 } else { self.nodes.get(&container)?.depth + 1 };
         let is_too_deep = node.atom.is_container() && usize::from(node.depth) >= JSON_DEPTH_MAX;
         (!is_too_deep && !self.nodes.contains_key(&id) && !self.roots.contains_key(&id)).then_some(())?;
-        if let Place::After(after) = node.target.place {
+        if let OpKey::After(after) = node.target.key {
             self.add_position(id, Position { list: container, after, ..Position::default() })?;
-            node.target.place = Place::Element(id);
+            node.target.key = OpKey::Element(id);
         }
-        match &node.target.place {
-            Place::Field(key) => push(self.fields_mut(container)?.entry(Arc::clone(key)).or_default(), id),
-            Place::Element(element) => {
+        match &node.target.key {
+            OpKey::Field(key) => push(self.fields_mut(container)?.entry(Arc::clone(key)).or_default(), id),
+            OpKey::Element(element) => {
                 let position = self.positions.get_mut(element)?;
                 (position.list == container && position.moves.is_empty()).then(|| push(&mut position.values, id))?;
             }
-            Place::After(_) => return None,
+            OpKey::After(_) => return None,
         }
         node.children = match node.atom {
             Atom::Map => Children::Fields(Fields::new()),
@@ -323,11 +323,11 @@ impl Tree {
     }
 
     /// All values of a field or element.
-    pub(super) fn values(&self, Target { container, place }: &Target) -> &[Id] {
-        let values = match place {
-            Place::Field(key) => self.fields_of(*container).and_then(|fields| fields.get(key)),
-            Place::Element(element) => self.positions.get(element).map(|position| &position.values),
-            Place::After(_) => None,
+    pub(super) fn values(&self, Target { container, key }: &Target) -> &[Id] {
+        let values = match key {
+            OpKey::Field(key) => self.fields_of(*container).and_then(|fields| fields.get(key)),
+            OpKey::Element(element) => self.positions.get(element).map(|position| &position.values),
+            OpKey::After(_) => None,
         };
         values.map_or(&[], Vec::as_slice)
     }
@@ -388,7 +388,7 @@ impl Tree {
     }
 
     /// The greatest write inside an overwritten value that no overwrite has seen, or a value that
-    /// [lost](super::note::Role::Loses) from the start.
+    /// [lost](super::note::OpRole::Loses) from the start.
     ///
     /// Earlier releases trim such writes if both sides are theirs, so those never count.
     pub(super) fn stranded_in(&self, id: Id, hidden: &dyn Fn(Id) -> bool) -> Option<Id> {

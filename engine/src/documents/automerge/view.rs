@@ -52,12 +52,12 @@ pub(super) struct Array {
 #[derive(Clone, Debug)]
 pub(super) struct Element {
     pub(super) item: Item,
-    pub(super) origin: Origin,
+    pub(super) origin: ElementOrigin,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Origin {
-    Stored(Box<Seat>),
+pub(super) enum ElementOrigin {
+    Stored(Box<StoredElement>),
     /// Inserted by the edit, as an element that equals no other.
     Added,
     /// Inserted by a difference. An equal insertion after the same element is the same element.
@@ -68,7 +68,7 @@ pub(super) enum Origin {
 
 /// Where a stored element is.
 #[derive(Clone, Debug)]
-pub(super) struct Seat {
+pub(super) struct StoredElement {
     pub(super) identity: Digest,
     /// The position that shows the element, and its list.
     pub(super) position: (Id, Id),
@@ -105,7 +105,7 @@ impl Item {
             Value::Array(elements) => Content::Array(Array {
                 elements: elements
                     .iter()
-                    .map(|value| Element { item: Self::new(value), origin: Origin::Added })
+                    .map(|value| Element { item: Self::new(value), origin: ElementOrigin::Added })
                     .collect(),
                 removed: Vec::new(),
             }),
@@ -194,7 +194,7 @@ impl Item {
         found
     }
 
-    fn visit<'a>(&'a self, path: &mut Vec<Step<'a>>, found: &mut Found<'a, '_>) {
+    fn visit<'a>(&'a self, path: &mut Vec<PathStep<'a>>, found: &mut RivalVisitor<'a, '_>) {
         if !self.rivals.is_empty() {
             found(path, Some(self), &self.rivals);
         }
@@ -202,11 +202,11 @@ impl Item {
             Content::Object(object) => object.visit(path, found),
             Content::Array(Array { elements, removed }) => {
                 for (index, element) in elements.iter().enumerate() {
-                    within(path, Step::Index(index), |path| element.item.visit(path, found));
+                    within(path, PathStep::Index(index), |path| element.item.visit(path, found));
                 }
                 // Each removed element is a conflict of its own.
                 for rival in removed {
-                    within(path, Step::End, |path| found(path, None, std::slice::from_ref(rival)));
+                    within(path, PathStep::End, |path| found(path, None, std::slice::from_ref(rival)));
                 }
             }
             Content::Scalar(_) | Content::Incremented { .. } => {}
@@ -237,39 +237,39 @@ impl Object {
         conflicts
     }
 
-    fn visit<'a>(&'a self, path: &mut Vec<Step<'a>>, found: &mut Found<'a, '_>) {
+    fn visit<'a>(&'a self, path: &mut Vec<PathStep<'a>>, found: &mut RivalVisitor<'a, '_>) {
         for (key, item) in &self.fields {
-            within(path, Step::Field(key), |path| item.visit(path, found));
+            within(path, PathStep::Field(key), |path| item.visit(path, found));
         }
         for (key, rivals) in &self.removed {
-            within(path, Step::Field(key), |path| found(path, None, rivals));
+            within(path, PathStep::Field(key), |path| found(path, None, rivals));
         }
     }
 }
 
 /// Receives each place with rivals: its path, the value that it shows, and the rivals.
-type Found<'a, 'f> = dyn FnMut(&[Step<'a>], Option<&'a Item>, &'a [Rival]) + 'f;
+type RivalVisitor<'a, 'f> = dyn FnMut(&[PathStep<'a>], Option<&'a Item>, &'a [Rival]) + 'f;
 
 #[derive(Clone, Copy)]
-enum Step<'a> {
+enum PathStep<'a> {
     Field(&'a str),
     Index(usize),
     End,
 }
 
-fn within<'a>(path: &mut Vec<Step<'a>>, step: Step<'a>, visit: impl FnOnce(&mut Vec<Step<'a>>)) {
+fn within<'a>(path: &mut Vec<PathStep<'a>>, step: PathStep<'a>, visit: impl FnOnce(&mut Vec<PathStep<'a>>)) {
     path.push(step);
     visit(path);
     path.pop();
 }
 
-fn pointer(path: &[Step<'_>]) -> String {
+fn pointer(path: &[PathStep<'_>]) -> String {
     let mut pointer = String::new();
     for step in path {
         match step {
-            Step::Field(key) => pointer_push(&mut pointer, key),
-            Step::Index(index) => pointer_push(&mut pointer, &index.to_string()),
-            Step::End => pointer_push(&mut pointer, "-"),
+            PathStep::Field(key) => pointer_push(&mut pointer, key),
+            PathStep::Index(index) => pointer_push(&mut pointer, &index.to_string()),
+            PathStep::End => pointer_push(&mut pointer, "-"),
         }
     }
     pointer
@@ -288,10 +288,10 @@ fn conflict(shown: Option<&Item>, rivals: &[Rival]) -> Option<Vec<ConflictValue>
 
 /// Lists a rival. Conflicts inside it have no pointer of their own, so their losers follow, each inside the objects and
 /// arrays that lead to it.
-fn list<'a>(rival: &'a Rival, path: &[Step<'a>], values: &mut Vec<ConflictValue>) {
+fn list<'a>(rival: &'a Rival, path: &[PathStep<'a>], values: &mut Vec<ConflictValue>) {
     let value = path.iter().rev().fold(rival.item.value(), |inner, step| match step {
-        Step::Field(key) => Value::Object(Map::from_iter([((*key).to_owned(), inner)])),
-        Step::Index(_) | Step::End => Value::Array(vec![inner]),
+        PathStep::Field(key) => Value::Object(Map::from_iter([((*key).to_owned(), inner)])),
+        PathStep::Index(_) | PathStep::End => Value::Array(vec![inner]),
     });
     values.push(ConflictValue { value, node: rival.written_by.node() });
     rival.item.visit(&mut path.to_vec(), &mut |path, _, rivals| {

@@ -12,27 +12,33 @@ use std::sync::Arc;
 
 use super::align::ascending;
 use super::identity::Digest;
-use super::note::Role;
-use super::op::{Action, Atom, Id, Place, Target};
-use super::state::State;
+use super::note::OpRole;
+use super::op::{Atom, Id, OpAction, OpKey, Target};
+use super::state::FullState;
 use super::tree::Node;
-use super::view::{Array, Content, Element, Item, Object, Origin, Seat};
+use super::view::{Array, Content, Element, ElementOrigin, Item, Object, StoredElement};
 use super::written::Written;
 
 /// `first` is the id of the first operation. Without `updates_plain`, all values go into the scratch field.
-pub(super) fn document(state: &State, root: &Object, overwritten: &[Id], first: Id, updates_plain: bool) -> Written {
+pub(super) fn document(
+    state: &FullState,
+    root: &Object,
+    overwritten: &[Id],
+    first: Id,
+    updates_plain: bool,
+) -> Written {
     // A patch can edit inside a value that it later removes. A conflict must show that value without half of the edit.
     let all: BTreeSet<Id> = overwritten.iter().copied().collect();
     let container = |id: &Id| state.merged.node(*id).map(|node| node.target.container);
     let is_outermost = |id: &Id| !std::iter::successors(container(id), container).any(|outer| all.contains(&outer));
     let overwritten = all.iter().copied().filter(is_outermost).collect();
-    let mut writer = Writer { state, written: Written::new(first), overwritten };
+    let mut writer = ViewWriter { state, written: Written::new(first), overwritten };
     writer.object(root, Id::ROOT, if updates_plain { &[Id::ROOT] } else { &[] });
     writer.written.finish(writer.overwritten)
 }
 
-struct Writer<'a> {
-    state: &'a State,
+struct ViewWriter<'a> {
+    state: &'a FullState,
     written: Written,
     overwritten: BTreeSet<Id>,
 }
@@ -47,14 +53,14 @@ struct Spot {
 }
 
 /// The end of the part of an array that is written.
-struct Cursor {
+struct ArrayCursor {
     list: Id,
     after: Option<Id>,
     identity: Digest,
     plain_after: Option<Id>,
 }
 
-impl Writer<'_> {
+impl ViewWriter<'_> {
     /// `hosts` are the plain maps that show the object, the greatest last.
     fn object(&mut self, object: &Object, map: Id, hosts: &[Id]) {
         let mut held: BTreeMap<&Arc<str>, Vec<Id>> = BTreeMap::new();
@@ -78,21 +84,20 @@ impl Writer<'_> {
         held.retain(|(_, values)| !values.is_empty());
         let mut shown = self.shown_in_order(array, &held).into_iter().peekable();
         let mut taken: BTreeSet<Digest> = BTreeSet::new();
-        if !self.written.is_own(list) && array.elements.iter().any(|element| seat(element).is_none()) {
-            taken.extend(array.elements.iter().filter_map(seat).map(|seat| seat.identity));
+        if !self.written.is_own(list) && array.elements.iter().any(|element| as_stored(element).is_none()) {
+            taken.extend(array.elements.iter().filter_map(as_stored).map(|stored| stored.identity));
         }
-        let mut cursor = Cursor { list, after: None, identity: Digest::default(), plain_after: None };
+        let mut cursor = ArrayCursor { list, after: None, identity: Digest::default(), plain_after: None };
         for (index, element) in array.elements.iter().enumerate() {
             let id = self.written.next();
             let kept = shown.next_if(|(at, _)| *at == index).and_then(|(_, at)| held.get_mut(at));
             let kept = kept.map(|(position, values)| (*position, std::mem::take(values)));
-            let place =
-                kept.as_ref().map_or(Place::After(cursor.plain_after), |(position, _)| Place::Element(*position));
-            let plain = host.map(|container| Target { container, place });
+            let key = kept.as_ref().map_or(OpKey::After(cursor.plain_after), |(position, _)| OpKey::Element(*position));
+            let plain = host.map(|container| Target { container, key });
             let (position, held) = kept.unwrap_or((id, Vec::new()));
             cursor.plain_after = Some(position);
-            let after = Target { container: cursor.list, place: Place::After(cursor.after) };
-            let Some(seat) = seat(element) else {
+            let after = Target { container: cursor.list, key: OpKey::After(cursor.after) };
+            let Some(stored) = as_stored(element) else {
                 self.item(&element.item, &Spot { merged: after, plain, held });
                 cursor.after = Some(id);
                 if !self.written.is_own(list) {
@@ -102,23 +107,23 @@ impl Writer<'_> {
                 }
                 continue;
             };
-            if seat.is_moved {
+            if stored.is_moved {
                 if host.is_none() {
                     self.put(None, Atom::Null, &[]);
-                    self.written.role(id, Role::Copy(Vec::new()));
+                    self.written.role(id, OpRole::Copy(Vec::new()));
                 }
-                let (insertions, supersedes) = (seat.insertions.clone(), seat.markers.clone());
-                self.written.role(id, Role::Move { insertions, supersedes, to: after });
+                let (insertions, supersedes) = (stored.insertions.clone(), stored.markers.clone());
+                self.written.role(id, OpRole::Move { insertions, supersedes, to: after });
                 self.written.has_effect = true;
                 cursor.after = Some(id);
             } else {
                 if host.is_some() && held.is_empty() {
-                    self.written.role(id, Role::Shows(seat.position.0));
+                    self.written.role(id, OpRole::Shows(stored.position.0));
                 }
-                (cursor.after, cursor.list) = (Some(seat.position.0), seat.position.1);
+                (cursor.after, cursor.list) = (Some(stored.position.0), stored.position.1);
             }
-            cursor.identity = seat.identity;
-            self.item(&element.item, &Spot { merged: self.element_target(seat), plain, held });
+            cursor.identity = stored.identity;
+            self.item(&element.item, &Spot { merged: self.element_target(stored), plain, held });
         }
         held.iter().for_each(|(_, values)| self.delete(values));
     }
@@ -128,16 +133,16 @@ impl Writer<'_> {
         let winners = held.iter().enumerate().filter_map(|(at, (_, values))| Some((*values.last()?, at)));
         let places: BTreeMap<Id, usize> = winners.map(|(id, at)| (self.state.copies.origin(id), at)).collect();
         let pairs = array.elements.iter().enumerate().filter_map(|(index, element)| {
-            let seat = seat(element).filter(|seat| !seat.is_moved)?;
-            seat.values.iter().find_map(|value| places.get(value)).map(|at| (index, *at))
+            let stored = as_stored(element).filter(|stored| !stored.is_moved)?;
+            stored.values.iter().find_map(|value| places.get(value)).map(|at| (index, *at))
         });
         ascending(&pairs.collect::<Vec<_>>())
     }
 
-    fn element_target(&self, seat: &Seat) -> Target {
-        let insertion = seat.insertions.first().copied().unwrap_or_default();
+    fn element_target(&self, stored: &StoredElement) -> Target {
+        let insertion = stored.insertions.first().copied().unwrap_or_default();
         let container = self.state.merged.position(insertion).map(|position| position.list).unwrap_or_default();
-        Target { container, place: Place::Element(insertion) }
+        Target { container, key: OpKey::Element(insertion) }
     }
 
     fn item(&mut self, item: &Item, spot: &Spot) {
@@ -164,7 +169,7 @@ impl Writer<'_> {
             }
             (Some(plain), None) => {
                 self.put(Some(plain), item.atom(), &spot.held);
-                self.written.role(id, Role::Copy(values));
+                self.written.role(id, OpRole::Copy(values));
                 vec![id]
             }
         };
@@ -174,7 +179,7 @@ impl Writer<'_> {
                 self.put(None, Atom::Null, &[]);
             }
             if hosts != [stored] {
-                self.written.role(id, Role::Increment { counter: stored, by });
+                self.written.role(id, OpRole::Increment { counter: stored, by });
             }
         }
         self.contents(item, stored, &hosts);
@@ -186,17 +191,17 @@ impl Writer<'_> {
         let atom = if let Content::Incremented { from, .. } = item.content { Atom::Integer(from) } else { item.atom() };
         self.put(spot.plain.as_ref(), atom, &spot.held);
         if spot.plain.as_ref() != Some(&spot.merged) {
-            self.written.role(id, Role::Put(spot.merged.clone()));
+            self.written.role(id, OpRole::Put(spot.merged.clone()));
         }
         // The edit adds to a number that only the rules of an earlier release gave.
         if let Content::Incremented { by, .. } = item.content {
             let (copy, target) = (self.written.next(), spot.plain.clone().map(|target| target.written_by(id)));
             match target {
-                Some(target) => self.written.push(target, Action::Set(item.atom()), vec![id]),
+                Some(target) => self.written.push(target, OpAction::Set(item.atom()), vec![id]),
                 None => self.put(None, Atom::Null, &[]),
             }
-            self.written.role(copy, Role::Copy(vec![id]));
-            self.written.role(copy, Role::Increment { counter: id, by });
+            self.written.role(copy, OpRole::Copy(vec![id]));
+            self.written.role(copy, OpRole::Increment { counter: id, by });
         }
         self.contents(item, id, &[id]);
         // Only a conflict that an earlier release found gives a new value rivals.
@@ -204,7 +209,7 @@ impl Writer<'_> {
             let beside = Spot { merged: spot.merged.clone().written_by(id), plain: None, held: Vec::new() };
             let id = self.written.next();
             self.new_item(&loser.item, &beside);
-            self.written.role(id, Role::Loses);
+            self.written.role(id, OpRole::Loses);
         }
     }
 
@@ -219,7 +224,7 @@ impl Writer<'_> {
     /// Splits the plain values of a place into those that show the item and those that must go. `None` if they do not
     /// show it, or if overwriting them would miss one of its `values`.
     fn hosts(&self, item: &Item, values: &[Id], held: &[Id]) -> Option<(Vec<Id>, Vec<Id>)> {
-        let State { plain, copies, .. } = self.state;
+        let FullState { plain, copies, .. } = self.state;
         let winner = *held.last()?;
         let node = plain.node(winner).filter(|_| item.stored.contains(&copies.origin(winner)))?;
         let reads_alike = match &item.content {
@@ -248,15 +253,15 @@ impl Writer<'_> {
         let is_there = |value: &Id| self.state.plain.node(*value).map(|node| &node.target) == target;
         let (preds, elsewhere): (Vec<Id>, Vec<Id>) = held.iter().partition(|value| is_there(value));
         match target {
-            Some(target) => self.written.push(target.clone(), Action::Set(atom), preds),
-            None => self.written.push_scratch(Action::Set(atom)),
+            Some(target) => self.written.push(target.clone(), OpAction::Set(atom), preds),
+            None => self.written.push_scratch(OpAction::Set(atom)),
         }
         self.delete(&elsewhere);
     }
 
     fn increment(&mut self, counter: Id, by: i64) {
         if let Some(node) = self.state.plain.node(counter) {
-            self.written.push(node.target.clone(), Action::Increment(by), vec![counter]);
+            self.written.push(node.target.clone(), OpAction::Increment(by), vec![counter]);
         }
     }
 
@@ -266,7 +271,9 @@ impl Writer<'_> {
         for (id, node) in values.iter().filter_map(|id| Some((*id, self.state.plain.node(*id)?))) {
             by_container.entry(node.target.container).or_insert((&node.target, Vec::new())).1.push(id);
         }
-        by_container.into_values().for_each(|(target, preds)| self.written.push(target.clone(), Action::Delete, preds));
+        by_container
+            .into_values()
+            .for_each(|(target, preds)| self.written.push(target.clone(), OpAction::Delete, preds));
     }
 
     /// The live ones of these plain values, ascending.
@@ -278,6 +285,6 @@ impl Writer<'_> {
     }
 }
 
-fn seat(element: &Element) -> Option<&Seat> {
-    if let Origin::Stored(seat) = &element.origin { Some(seat) } else { None }
+fn as_stored(element: &Element) -> Option<&StoredElement> {
+    if let ElementOrigin::Stored(stored) = &element.origin { Some(stored) } else { None }
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use super::encode::Operations;
 use super::identity::Digest;
-use super::note::{Note, Role};
-use super::op::{Action, Author, Id, Op, Place, Target};
+use super::note::{Note, OpRole};
+use super::op::{Author, Id, Op, OpAction, OpKey, Target};
 use super::retries::Receipt;
-use super::view::Origin;
+use super::view::ElementOrigin;
 use crate::documents::lineage::ReplayRecord;
 
 /// With more operations than this, their order matters for the size of the change.
@@ -52,18 +52,18 @@ impl Written {
         id >= self.first
     }
 
-    pub(super) fn push(&mut self, target: Target, action: Action, preds: Vec<Id>) {
+    pub(super) fn push(&mut self, target: Target, action: OpAction, preds: Vec<Id>) {
         self.ops.push(Op { id: self.next(), target, action, preds });
     }
 
     /// Adds an operation that the note deletes again.
-    pub(super) fn push_scratch(&mut self, action: Action) {
+    pub(super) fn push_scratch(&mut self, action: OpAction) {
         self.scratch.push(self.next());
         self.push(Target::scratch(), action, Vec::new());
     }
 
     /// Gives one of this change's operations a role in the note.
-    pub(super) fn role(&mut self, id: Id, role: Role) {
+    pub(super) fn role(&mut self, id: Id, role: OpRole) {
         self.note.roles.push((id.counter - self.first.counter, role));
     }
 
@@ -72,24 +72,24 @@ impl Written {
     pub(super) fn identify(
         &mut self,
         id: Id,
-        origin: &Origin,
+        origin: &ElementOrigin,
         neighbour: Digest,
         shape: impl FnOnce() -> Digest,
         mut take: impl FnMut(Digest) -> bool,
     ) -> Digest {
         let (identity, role) = match origin {
-            Origin::Differed => {
+            ElementOrigin::Differed => {
                 let shape = shape();
                 let mut attempts = (0..).map(|attempt| (Digest::following(neighbour, shape, attempt), attempt));
                 let (identity, attempt) = attempts.find(|(identity, _)| take(*identity)).unwrap_or_default();
-                (identity, Role::Follows(attempt))
+                (identity, OpRole::Follows(attempt))
             }
-            Origin::Given(reason) => {
+            ElementOrigin::Given(reason) => {
                 let mut attempts = (0..).map(|attempt| Digest::given(reason.bytes(), attempt));
                 let identity = attempts.find(|identity| take(*identity)).unwrap_or_default();
-                (identity, Role::Identity(identity))
+                (identity, OpRole::Identity(identity))
             }
-            Origin::Added | Origin::Stored(_) => return Digest::unique(id),
+            ElementOrigin::Added | ElementOrigin::Stored(_) => return Digest::unique(id),
         };
 
         self.role(id, role);
@@ -101,7 +101,7 @@ impl Written {
         self.has_effect |= !overwritten.is_empty();
 
         // If all predecessors are overwritten, the note needs to list only the other values.
-        let overwriting = self.ops.iter().filter(|op| !matches!(op.action, Action::Increment(_)));
+        let overwriting = self.ops.iter().filter(|op| !matches!(op.action, OpAction::Increment(_)));
         let preds: BTreeSet<Id> = overwriting.flat_map(|op| &op.preds).copied().collect();
         self.note.ignores_preds = !preds.is_subset(&overwritten);
         if !self.note.ignores_preds {
@@ -193,10 +193,10 @@ impl Written {
 
         for (_, role) in &mut self.note.roles {
             match role {
-                Role::Put(target) | Role::Move { to: target, .. } => rename_target(target, rename_if_own),
-                Role::Copy(values) => values.iter_mut().for_each(rename_if_own),
-                Role::Increment { counter: id, .. } | Role::Shows(id) => rename_if_own(id),
-                Role::Follows(_) | Role::Identity(_) | Role::Loses => {}
+                OpRole::Put(target) | OpRole::Move { to: target, .. } => rename_target(target, rename_if_own),
+                OpRole::Copy(values) => values.iter_mut().for_each(rename_if_own),
+                OpRole::Increment { counter: id, .. } | OpRole::Shows(id) => rename_if_own(id),
+                OpRole::Follows(_) | OpRole::Identity(_) | OpRole::Loses => {}
             }
         }
 
@@ -207,7 +207,7 @@ impl Written {
 
 fn rename_target(target: &mut Target, rename: impl Fn(&mut Id)) {
     rename(&mut target.container);
-    if let Place::Element(id) | Place::After(Some(id)) = &mut target.place {
+    if let OpKey::Element(id) | OpKey::After(Some(id)) = &mut target.key {
         rename(id);
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{DeadlineEffect, Entry, Log, OPERATION_COUNTER_MAX, PositionSet, advance_heads, position_of, to_u32};
+use super::{DeadlineEffect, Log, LogEntry, OPERATION_COUNTER_MAX, PositionSet, advance_heads, position_of, to_u32};
 use crate::documents::{Actor, ChangeHeader, ChangeKind};
 use crate::identity::ChangeHash;
 
@@ -111,8 +111,8 @@ impl Kept {
         is_bound_to_node && self.last_op <= OPERATION_COUNTER_MAX && (1..=u64::from(changes_in_cut)).contains(&self.seq)
     }
 
-    fn to_entry(&self, author: u32) -> Entry {
-        Entry {
+    fn to_entry(&self, author: u32) -> LogEntry {
+        LogEntry {
             hash: self.hash,
             seq: self.seq,
             last_op: self.last_op,
@@ -233,7 +233,7 @@ impl Log {
     }
 
     /// Creates a log that holds only `cut`.
-    pub(crate) fn after(genesis: &ChangeHash, cut: &Cut) -> Self {
+    pub(crate) fn from_cut(genesis: &ChangeHash, cut: &Cut) -> Self {
         let mut log = Self::new(genesis);
         for kept in &cut.kept {
             // The first head depends on all non-heads. This suffices, since later changes descend from all heads.
@@ -253,18 +253,18 @@ impl Log {
     /// A copy that begins at `cut`.
     #[must_use]
     pub fn since(&self, cut: &Cut) -> Self {
-        let mut log = Self::after(&self.genesis, cut);
+        let mut log = Self::from_cut(&self.genesis, cut);
         let first = (cut.changes as usize).saturating_sub(self.dropped);
         for (position, entry) in (1..).zip(&self.entries).skip(first) {
             let deps = self.deps_at(position).iter().filter_map(|dep| log.position(self.hash_at(*dep))).collect();
             let actor = self.authors.get(entry.author as usize).map(|author| &author.actor);
             let author = actor.map_or(entry.author, |actor| log.intern_author(actor));
-            log.append_if_new(Entry { author, ..entry.clone() }, deps);
+            log.append_if_new(LogEntry { author, ..entry.clone() }, deps);
         }
         log
     }
 
-    fn append_if_new(&mut self, entry: Entry, deps: Vec<u32>) {
+    fn append_if_new(&mut self, entry: LogEntry, deps: Vec<u32>) {
         if !self.contains(&entry.hash) {
             self.append(entry, deps);
         }
@@ -340,7 +340,7 @@ impl Log {
     }
 
     /// The number of changes after the cut.
-    pub(crate) fn held(&self) -> usize {
+    pub(crate) fn changes_after_cut(&self) -> usize {
         self.entries.len() - self.kept
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A *decision* is a change whose author has set or removed the deadline. Other edits only repeat what they knew.
 
-use super::{Entry, Log, position_of};
+use super::{Log, LogEntry, position_of};
 use crate::documents::ChangeKind;
 use crate::identity::ChangeHash;
 
@@ -24,7 +24,7 @@ pub enum DeadlineEffect {
     Expires,
 }
 
-impl Entry {
+impl LogEntry {
     /// Whether its author has chosen a deadline, or chosen to have none.
     fn decides(&self) -> bool {
         self.kind == ChangeKind::Edit && matches!(self.effect, DeadlineEffect::Removes | DeadlineEffect::Sets(_))
@@ -60,7 +60,7 @@ impl Log {
         let decision = self.entry(theirs.decision)?;
 
         // If the side of `head` has a decision or a delete of its own, neither side overrules the other.
-        let alters_deadline = |entry: &Entry| entry.decides() || entry.kind == ChangeKind::Delete;
+        let alters_deadline = |entry: &LogEntry| entry.decides() || entry.kind == ChangeKind::Delete;
         if self.has_unseen(&[*head], &[*other], alters_deadline, |_| true) {
             return None;
         }
@@ -85,7 +85,7 @@ impl Log {
 
     /// Whether the `others`, or ancestors that `timed` have not seen, remove the deadline. Both are heads.
     pub(crate) fn removes_deadline(&self, timed: &[ChangeHash], others: &[ChangeHash]) -> bool {
-        let is_edit = |entry: &Entry| entry.kind == ChangeKind::Edit;
+        let is_edit = |entry: &LogEntry| entry.kind == ChangeKind::Edit;
         self.has_unseen(others, timed, |entry| is_edit(entry) && entry.effect != DeadlineEffect::Keeps, is_edit)
     }
 
@@ -95,8 +95,8 @@ impl Log {
         &self,
         heads: &[ChangeHash],
         seen_by: &[ChangeHash],
-        is_wanted: impl Fn(&Entry) -> bool,
-        passes: impl Fn(&Entry) -> bool,
+        is_wanted: impl Fn(&LogEntry) -> bool,
+        passes: impl Fn(&LogEntry) -> bool,
     ) -> bool {
         let seen = self.ancestors(&self.positions(seen_by));
         let mut next = self.positions(heads);

@@ -21,11 +21,11 @@ const HEADS_MAX: usize = 1_024;
 
 /// The latest probe of each head.
 #[derive(Debug, Default)]
-pub(super) struct Heads(BTreeMap<NodeId, Probe>);
+pub(super) struct Heads(BTreeMap<NodeId, ProbedRelay>);
 
 /// A relay for which the sender has asked an acknowledgement.
 #[derive(Clone, Copy, Debug)]
-struct Probe {
+struct ProbedRelay {
     /// The number of the relay. `None` once the head has acknowledged it in time.
     awaited: Option<u64>,
     /// The deadline of that acknowledgement, and afterwards the time for the next probe.
@@ -58,7 +58,7 @@ impl Heads {
             && probe.awaited == Some(seq)
             && now <= probe.until
         {
-            *probe = Probe { awaited: None, until: now + TRUSTED_FOR };
+            *probe = ProbedRelay { awaited: None, until: now + TRUSTED_FOR };
         }
     }
 
@@ -77,6 +77,6 @@ impl Heads {
                 self.0.remove(&earliest);
             }
         }
-        self.0.insert(head, Probe { awaited: Some(seq), until });
+        self.0.insert(head, ProbedRelay { awaited: Some(seq), until });
     }
 }

@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use super::peer::PeerScope;
-use super::pull::{Hinted, Pull, Task};
+use super::pull::{Hinted, Pull, PullTask};
 use super::respond::LISTED_BYTES;
 use super::roots::RootHistory;
 use crate::config::RECENT;
@@ -44,13 +44,13 @@ pub(super) fn question(
     scope: &Scope,
     state: &PeerScope,
     now: Instant,
-) -> Task {
+) -> PullTask {
     // Equal settled roots do not show that this node has all that the peer held, so they do not end a first pull.
     let is_steady = state.is_fetched && now.since(history.changed_at(scope)) < STEADY_FOR;
     let settled = if is_steady { settled_root(cx, scope, now) } else { None };
 
     let may_wait = (state.is_fetched || state.shortcuts > 0) && state.shortcuts < WAITS_MAX;
-    Task::Ask { settled, may_wait }
+    PullTask::Ask { settled, may_wait }
 }
 
 /// The scope's root without the recent changes, which push may still be delivering.

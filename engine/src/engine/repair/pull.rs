@@ -1,7 +1,7 @@
 //! The requesting side of repair: ask for hints, compare sums, descend, fetch. Each side pulls independently.
 //!
-//! A [`Pull`] is a set of [`Task`]s, and is done when none is left. An answer can add further tasks. A *window* is one
-//! answer with changes; the task that asked for it continues only once the window is stored.
+//! A [`Pull`] is a set of [`PullTask`]s, and is done when none is left. An answer can add further tasks. A *window* is
+//! one answer with changes; the task that asked for it continues only once the window is stored.
 //!
 //! ```text
 //!   searching <--> queued --> asked --a window--> persisting
@@ -44,7 +44,7 @@ const TASKS_MAX: usize = 65_536;
 pub(super) type Landmarks = BTreeMap<DocumentId, Vec<ChangeHash>>;
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Task {
+pub(super) enum PullTask {
     /// Ask for hints.
     Ask { settled: Option<Settled>, may_wait: bool },
     /// Ask for the next page of news.
@@ -58,7 +58,7 @@ pub(super) enum Task {
     Documents { documents: Vec<DocumentHeads>, after: Option<Bytes>, searched: Option<Landmarks> },
 }
 
-impl Task {
+impl PullTask {
     pub(super) const fn documents(documents: Vec<DocumentHeads>) -> Self {
         Self::Documents { documents, after: None, searched: None }
     }
@@ -106,7 +106,7 @@ fn listed_bytes(documents: &[DocumentHeads]) -> usize {
     documents.iter().map(heads_bytes).sum()
 }
 
-/// What the peer has answered to [`Task::Ask`].
+/// What the peer has answered to [`PullTask::Ask`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hinted {
     Busy,
@@ -149,16 +149,16 @@ pub(super) struct Pull {
     pub(super) session: SessionId,
     pub(super) scope: Scope,
     /// Comparisons and fetches each have their own limit in flight, so they queue apart.
-    comparisons: VecDeque<Task>,
-    fetches: VecDeque<Task>,
+    comparisons: VecDeque<PullTask>,
+    fetches: VecDeque<PullTask>,
     /// The largest answer below the root. Keys are hashes, so it predicts the others.
     answer_bytes: Option<usize>,
     /// The tasks that await an answer, by request number, each with the time of its request.
-    asked: BTreeMap<u32, (Task, Instant)>,
+    asked: BTreeMap<u32, (PullTask, Instant)>,
     /// Tasks that wait for this many searches of local logs.
-    searching: BTreeMap<Ticket, (Task, usize)>,
+    searching: BTreeMap<Ticket, (PullTask, usize)>,
     /// Windows awaiting storage, with their continuations.
-    persisting: BTreeMap<Ticket, Option<Task>>,
+    persisting: BTreeMap<Ticket, Option<PullTask>>,
     /// How many fetches may be in progress. It adapts to the link; see [`WINDOW_WAIT_MAX`].
     fetches_max: usize,
     began: Instant,
@@ -188,7 +188,7 @@ impl Pull {
         session: SessionId,
         scope: Scope,
         purpose: Purpose,
-        first: Task,
+        first: PullTask,
         now: Instant,
     ) -> Self {
         let mut pull = Self {
@@ -241,7 +241,7 @@ impl Pull {
 
     /// Whether it has found something to fetch.
     pub(super) fn is_fetching(&self) -> bool {
-        self.has_fetched() || self.tasks().any(Task::brings_window)
+        self.has_fetched() || self.tasks().any(PullTask::brings_window)
     }
 
     pub(super) fn has_queued_fetches(&self) -> bool {
@@ -257,7 +257,7 @@ impl Pull {
         if !self.compares() {
             return false;
         }
-        !self.tasks().all(Task::continues_one_document) || self.persisting.values().any(Option::is_none)
+        !self.tasks().all(PullTask::continues_one_document) || self.persisting.values().any(Option::is_none)
     }
 
     /// Whether other pulls should stop waiting for this one. A half-dead stream looks open.
@@ -277,7 +277,7 @@ impl Pull {
 
     /// Takes the next task for which there is room, comparisons first. No more than `fetches_max` fetches may be in
     /// progress.
-    pub(super) fn next_task(&mut self, fetches_max: usize) -> Option<Task> {
+    pub(super) fn next_task(&mut self, fetches_max: usize) -> Option<PullTask> {
         let comparing = self.asked.values().filter(|(task, _)| task.is_comparison()).count();
         let fitting = self.answer_bytes.map_or(0, |bytes| COMPARING_BYTES_MAX / bytes.max(COMPARISON_BYTES_MIN));
         if comparing < fitting.max(COMPARISONS_MIN) && !self.comparisons.is_empty() {
@@ -291,7 +291,7 @@ impl Pull {
         self.fetches.pop_front()
     }
 
-    pub(super) fn on_sent(&mut self, request: u32, task: Task, now: Instant) {
+    pub(super) fn on_sent(&mut self, request: u32, task: PullTask, now: Instant) {
         if self.asked.is_empty() {
             self.note_progress(now);
         }
@@ -317,7 +317,7 @@ impl Pull {
     /// Whether a queued or sent request names the document.
     pub(super) fn covers(&self, document: &DocumentId) -> bool {
         let tasks = self.fetches.iter().chain(self.asked.values().map(|(task, _)| task));
-        tasks.flat_map(Task::named).any(|(id, _)| id == document)
+        tasks.flat_map(PullTask::named).any(|(id, _)| id == document)
     }
 
     /// The documents of the fetches that have needed more than one window.
@@ -325,13 +325,13 @@ impl Pull {
         let asked = self.asked.values().map(|(task, _)| task);
         let tasks = asked.chain(self.persisting.values().flatten()).chain(self.fetches.front());
         tasks
-            .filter(|task| matches!(task, Task::Documents { after: Some(_), .. }))
-            .flat_map(Task::named)
+            .filter(|task| matches!(task, PullTask::Documents { after: Some(_), .. }))
+            .flat_map(PullTask::named)
             .map(|(id, _)| id)
     }
 
-    pub(super) fn add(&mut self, task: Task) {
-        self.is_exact |= matches!(task, Task::Compare(_));
+    pub(super) fn add(&mut self, task: PullTask) {
+        self.is_exact |= matches!(task, PullTask::Compare(_));
         let queue = if task.is_comparison() { &mut self.comparisons } else { &mut self.fetches };
         if queue.len() < TASKS_MAX {
             queue.push_back(task);
@@ -340,7 +340,8 @@ impl Pull {
         }
     }
 
-    /// Takes an answer to [`Task::Ask`] or [`Task::News`]. The next page is asked for after the documents of this one.
+    /// Takes an answer to [`PullTask::Ask`] or [`PullTask::News`]. The next page is asked for after the documents of
+    /// this one.
     pub(super) fn on_hints(
         &mut self,
         request: u32,
@@ -349,7 +350,7 @@ impl Pull {
         rest: Option<Positions>,
         now: Instant,
     ) {
-        let Some((task @ (Task::Ask { .. } | Task::News(_)), _)) = self.asked.remove(&request) else {
+        let Some((task @ (PullTask::Ask { .. } | PullTask::News(_)), _)) = self.asked.remove(&request) else {
             self.is_complete = false;
             return;
         };
@@ -360,15 +361,15 @@ impl Pull {
         // A peer that repeats a page must not keep the pull running.
         let Some(rest) = rest else { return };
         let advances = match task {
-            Task::News(asked) => rest.after > asked.after && rest.until == asked.until,
-            Task::Ask { .. } | Task::Compare(_) | Task::Range { .. } | Task::Documents { .. } => true,
+            PullTask::News(asked) => rest.after > asked.after && rest.until == asked.until,
+            PullTask::Ask { .. } | PullTask::Compare(_) | PullTask::Range { .. } | PullTask::Documents { .. } => true,
         };
         if advances {
-            self.add(Task::News(rest));
+            self.add(PullTask::News(rest));
         }
     }
 
-    /// Takes the answer to a [`Task::Compare`]. `missing` are the listed documents whose heads this node lacks.
+    /// Takes the answer to a [`PullTask::Compare`]. `missing` are the listed documents whose heads this node lacks.
     pub(super) fn on_differences(
         &mut self,
         request: u32,
@@ -376,7 +377,7 @@ impl Pull {
         missing: Vec<DocumentHeads>,
         now: Instant,
     ) {
-        let Some((Task::Compare(prefix), _)) = self.asked.remove(&request) else { return };
+        let Some((PullTask::Compare(prefix), _)) = self.asked.remove(&request) else { return };
         self.note_progress(now);
         if !prefix.is_empty() {
             self.answer_bytes = self.answer_bytes.max(Some(listed_bytes(&differences.documents)));
@@ -388,10 +389,10 @@ impl Pull {
         // The peer may list a child twice.
         let child = |byte: u8| [&prefix[..], &[byte]].concat();
         for byte in differences.whole.into_iter().collect::<BTreeSet<u8>>() {
-            self.add(Task::Range { prefix: child(byte), after: None });
+            self.add(PullTask::Range { prefix: child(byte), after: None });
         }
         for byte in differences.deeper.into_iter().collect::<BTreeSet<u8>>() {
-            self.add(Task::Compare(child(byte)));
+            self.add(PullTask::Compare(child(byte)));
         }
         self.add_documents(missing);
     }
@@ -400,7 +401,7 @@ impl Pull {
     pub(super) fn add_documents(&mut self, missing: Vec<DocumentHeads>) {
         // Filling up the last request saves a round trip for each range or push that lacks a few documents.
         let mut documents = match self.fetches.pop_back_if(|task| task.has_room_for_documents()) {
-            Some(Task::Documents { documents, .. }) => documents,
+            Some(PullTask::Documents { documents, .. }) => documents,
             _ => Vec::new(),
         };
 
@@ -410,18 +411,18 @@ impl Pull {
             documents.push(document);
             if bytes >= DOCUMENTS_BYTES {
                 bytes = 0;
-                self.add(Task::documents(std::mem::take(&mut documents)));
+                self.add(PullTask::documents(std::mem::take(&mut documents)));
             }
         }
 
         if !documents.is_empty() {
-            self.add(Task::documents(documents));
+            self.add(PullTask::documents(documents));
         }
     }
 
     /// Sets the documents aside until the replica has reported this many searches under `ticket`.
     pub(super) fn search(&mut self, ticket: Ticket, documents: Vec<DocumentHeads>, searches: usize) {
-        let task = Task::Documents { documents, after: None, searched: Some(Landmarks::new()) };
+        let task = PullTask::Documents { documents, after: None, searched: Some(Landmarks::new()) };
         self.searching.insert(ticket, (task, searches));
     }
 
@@ -433,7 +434,8 @@ impl Pull {
         landmarks: Option<Vec<ChangeHash>>,
         now: Instant,
     ) {
-        let Some((Task::Documents { documents, searched: Some(found), .. }, left)) = self.searching.get_mut(&ticket)
+        let Some((PullTask::Documents { documents, searched: Some(found), .. }, left)) =
+            self.searching.get_mut(&ticket)
         else {
             return;
         };
@@ -496,7 +498,7 @@ impl Pull {
 
         match continuation {
             // A range continues past rejected changes; a document request would only repeat them.
-            Some(task @ Task::Range { .. }) => {
+            Some(task @ PullTask::Range { .. }) => {
                 sometimes!("range past a refusal", !complete);
                 self.fetches.push_front(task);
             }
@@ -513,7 +515,7 @@ impl Pull {
         self.deadline = now + PULL_TIMEOUT;
     }
 
-    fn tasks(&self) -> impl Iterator<Item = &Task> {
+    fn tasks(&self) -> impl Iterator<Item = &PullTask> {
         let asked = self.asked.values().map(|(task, _)| task);
         let searching = self.searching.values().map(|(task, _)| task);
         asked.chain(searching).chain(self.persisting.values().flatten()).chain(&self.comparisons).chain(&self.fetches)

@@ -7,7 +7,7 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use super::pull::{FETCHES_FIRST, Hinted, Pull, Purpose, Task};
+use super::pull::{FETCHES_FIRST, Hinted, Pull, PullTask, Purpose};
 use super::requests;
 use super::sources::{self, Budget};
 use crate::api::Event;
@@ -120,7 +120,7 @@ impl Pulls {
 
         // Empty heads mean unknown.
         let mut documents = documents.map(|id| (id.clone(), Vec::new()));
-        let first = Task::documents(documents.next().into_iter().collect());
+        let first = PullTask::documents(documents.next().into_iter().collect());
         let mut pull = Pull::new(peer, session, scope.clone(), Purpose::Check(check), first, now);
         pull.add_documents(documents.collect());
         self.pulls.push(pull);
@@ -155,7 +155,7 @@ impl Pulls {
             }
             None if has_room => {
                 sometimes!("fetched alone");
-                self.pulls.push(Pull::new(from, session, scope, Purpose::Fetch, Task::documents(documents), now));
+                self.pulls.push(Pull::new(from, session, scope, Purpose::Fetch, PullTask::documents(documents), now));
             }
             None => {
                 // The roots still differ, so a later repair fetches the document.
@@ -257,7 +257,7 @@ impl Pulls {
                 && let Some(hinted) = pull.hinted.take()
                 && needs_comparison(pull, hinted)
             {
-                pull.add(Task::Compare(Vec::new()));
+                pull.add(PullTask::Compare(Vec::new()));
                 self.send_requests(cx, index, now);
             }
         }
@@ -300,7 +300,7 @@ impl Pulls {
         index: usize,
         is_paced: bool,
         now: Instant,
-    ) -> Option<Task> {
+    ) -> Option<PullTask> {
         let free_at = self.budget.as_ref().map_or(now, Budget::free_at);
         let must_wait = is_paced && free_at > now;
         let fetches_max = if must_wait { 0 } else { self.fetches_max(cx, index) };
@@ -327,8 +327,8 @@ impl Pulls {
     }
 
     /// Removes the documents that a rival pull is transferring, and returns whether there were any.
-    fn skip_long_transfers(&self, task: &mut Task, is_rival: impl Fn(&Pull) -> bool) -> bool {
-        let Task::Documents { documents, .. } = task else { return false };
+    fn skip_long_transfers(&self, task: &mut PullTask, is_rival: impl Fn(&Pull) -> bool) -> bool {
+        let PullTask::Documents { documents, .. } = task else { return false };
         let active = self.pulls.iter().filter(|pull| is_rival(pull));
         let transferred: BTreeSet<&DocumentId> = active.flat_map(Pull::long_transfers).collect();
 
@@ -348,8 +348,8 @@ impl Pulls {
 }
 
 /// Counts and reports a repair with its first request that is not for hints.
-fn count_repair_once(cx: &mut Context<'_, impl Document>, pull: &mut Pull, sent: &Task) {
-    let asks_for_hints = matches!(sent, Task::Ask { .. } | Task::News(_));
+fn count_repair_once(cx: &mut Context<'_, impl Document>, pull: &mut Pull, sent: &PullTask) {
+    let asks_for_hints = matches!(sent, PullTask::Ask { .. } | PullTask::News(_));
     if pull.is_counted || asks_for_hints || !matches!(pull.purpose, Purpose::Repair) {
         return;
     }

@@ -1,6 +1,6 @@
 //! Turns the tasks of a pull into frames.
 
-use super::pull::{Landmarks, Pull, Task};
+use super::pull::{Landmarks, Pull, PullTask};
 use crate::documents::{Document, DocumentId};
 use crate::engine::context::Context;
 use crate::faults::planted;
@@ -24,7 +24,7 @@ pub(super) fn differing(cx: &mut Context<'_, impl Document>, listed: &[DocumentH
         planted!(cx.faults, AnyHeadKnown if known > 0, continue);
         planted!(cx.faults, DeletedNotRepaired if index.is_deleted(&key), continue);
         if known < theirs.len() {
-            planted!(cx.faults, StaleReturnee if index.is_deleted(&key), cx.replica.purge(&key));
+            planted!(cx.faults, StaleReturnee if index.is_deleted(&key), cx.replica.forget(&key));
             differing.push((id.clone(), theirs.clone()));
         }
     }
@@ -32,15 +32,15 @@ pub(super) fn differing(cx: &mut Context<'_, impl Document>, listed: &[DocumentH
 }
 
 /// Returns the task, unless it has to wait for searches of local logs.
-pub(super) fn search_first(cx: &mut Context<'_, impl Document>, pull: &mut Pull, task: Task) -> Option<Task> {
-    let Task::Documents { documents, after: None, searched: None } = task else { return Some(task) };
+pub(super) fn search_first(cx: &mut Context<'_, impl Document>, pull: &mut Pull, task: PullTask) -> Option<PullTask> {
+    let PullTask::Documents { documents, after: None, searched: None } = task else { return Some(task) };
     let needs_search = |listed: &&DocumentHeads| {
         let (id, theirs) = listed;
         !theirs.is_empty() && cx.replica.needs_search(id) && is_lacking(cx, pull, listed)
     };
     let to_search: Vec<DocumentHeads> = documents.iter().filter(needs_search).cloned().collect();
     if to_search.is_empty() {
-        return Some(Task::documents(documents));
+        return Some(PullTask::documents(documents));
     }
 
     let ticket = cx.ids.next_ticket();
@@ -52,14 +52,16 @@ pub(super) fn search_first(cx: &mut Context<'_, impl Document>, pull: &mut Pull,
 }
 
 /// Sends the request for a task. Returns false, and sends nothing, if the task has nothing left to fetch.
-pub(super) fn send(cx: &mut Context<'_, impl Document>, pull: &Pull, request: u32, task: &Task) -> bool {
+pub(super) fn send(cx: &mut Context<'_, impl Document>, pull: &Pull, request: u32, task: &PullTask) -> bool {
     let session = pull.session;
     let scope = pull.scope.clone();
 
     match task {
-        &Task::Ask { settled, may_wait } => cx.send_hint(session, &scope, &Hint::Ask { request, settled, may_wait }),
-        &Task::News(rest) => cx.send_hint(session, &scope, &Hint::AskMore { request, rest }),
-        Task::Compare(prefix) => {
+        &PullTask::Ask { settled, may_wait } => {
+            cx.send_hint(session, &scope, &Hint::Ask { request, settled, may_wait })
+        }
+        &PullTask::News(rest) => cx.send_hint(session, &scope, &Hint::AskMore { request, rest }),
+        PullTask::Compare(prefix) => {
             let sums = cx.replica.index().split(&scope, prefix);
             let prefix = prefix.clone();
             if pull.is_full_sync() {
@@ -69,11 +71,11 @@ pub(super) fn send(cx: &mut Context<'_, impl Document>, pull: &Pull, request: u3
                 cx.send(session, &Frame::Compare { request, scope, prefix, sums });
             }
         }
-        Task::Range { prefix, after } => {
+        PullTask::Range { prefix, after } => {
             let wanted = Wanted::Range { scope, prefix: prefix.clone(), after: after.clone() };
             cx.send(session, &Frame::Want { request, wanted });
         }
-        Task::Documents { documents, after, searched } => {
+        PullTask::Documents { documents, after, searched } => {
             let lacking = documents.iter().filter(|listed| is_lacking(cx, pull, listed));
             let documents: Vec<DocumentHeads> =
                 lacking.map(|(id, _)| (id.clone(), known_changes(cx, id, searched.as_ref()))).collect();

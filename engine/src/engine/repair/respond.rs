@@ -20,7 +20,7 @@ const LISTED_CHILD_MAX: u64 = 64;
 /// The bytes of ids and heads in one response. Further ranges are split again.
 pub(super) const LISTED_BYTES: usize = 256 << 10;
 
-pub(in crate::engine) enum Request {
+pub(in crate::engine) enum RepairRequest {
     Compare { scope: Scope, prefix: Vec<u8>, sums: Vec<Sum> },
     Want(Wanted),
 }
@@ -30,7 +30,7 @@ pub(super) fn respond(
     peer: NodeId,
     session: SessionId,
     request: u32,
-    body: Request,
+    body: RepairRequest,
     now: Instant,
 ) {
     if cx.is_congested(session) {
@@ -39,7 +39,7 @@ pub(super) fn respond(
     }
 
     match body {
-        Request::Compare { scope, prefix, sums } => {
+        RepairRequest::Compare { scope, prefix, sums } => {
             if !cx.is_entitled(peer, &scope) {
                 return;
             }
@@ -57,7 +57,7 @@ pub(super) fn respond(
             let differences = differences(cx, &scope, &prefix, &sums, recent, now);
             cx.send(session, &Frame::Differences { request, differences });
         }
-        Request::Want(wanted) => {
+        RepairRequest::Want(wanted) => {
             if let Some(wanted) = entitled(cx, peer, wanted) {
                 cx.replica.serve(session, request, wanted, cx.stats);
             }

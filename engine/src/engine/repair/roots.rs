@@ -21,7 +21,7 @@ pub(super) struct RootHistory(BTreeMap<Scope, Roots>);
 #[derive(Debug, Default)]
 struct Roots {
     /// The latest roots, oldest first.
-    recent: VecDeque<Recent>,
+    recent: VecDeque<RecentRoot>,
     /// The last agreement with each peer. It outlasts their session.
     agreements: BTreeMap<NodeId, Agreement>,
     /// The sequence number at the start of this run, if the scope had documents then.
@@ -30,7 +30,7 @@ struct Roots {
 
 /// A root, with the time and the sequence number at which the scope reached it.
 #[derive(Debug)]
-struct Recent {
+struct RecentRoot {
     root: Sum,
     since: Instant,
     sequence: u64,
@@ -56,7 +56,7 @@ impl RootHistory {
         if recent.back().is_some_and(|last| last.root == root) {
             return;
         }
-        recent.push_back(Recent { root, since: now, sequence });
+        recent.push_back(RecentRoot { root, since: now, sequence });
 
         // An agreement outlives its entry in `recent`, so it takes over the time until which the root was current.
         if recent.len() > ROOTS_KEPT

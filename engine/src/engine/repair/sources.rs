@@ -47,7 +47,7 @@ pub(super) struct Offers {
 }
 
 /// Where to fetch what a peer of another zone offers.
-pub(super) enum Source {
+pub(super) enum FetchSource {
     /// Pull from that peer now.
     Far,
     /// Wait for a member of this zone, and dial these meanwhile.
@@ -55,20 +55,20 @@ pub(super) enum Source {
 }
 
 /// Decides whether a pull from another zone should wait. `age` is that of its session.
-pub(super) fn choose_source(cx: &Context<'_, impl Document>, offers: &Offers, age: Duration) -> Source {
+pub(super) fn choose_source(cx: &Context<'_, impl Document>, offers: &Offers, age: Duration) -> FetchSource {
     let is_bulk = |theirs: u64| theirs > offers.ours.saturating_add(BULK_DOCUMENTS);
     if !is_bulk(offers.far) || age >= NEARER_AWAITED_FOR {
-        return Source::Far;
+        return FetchSource::Far;
     }
 
     if let Some(near) = offers.near {
-        return if is_bulk(near) { Source::Near { dial: Vec::new() } } else { Source::Far };
+        return if is_bulk(near) { FetchSource::Near { dial: Vec::new() } } else { FetchSource::Far };
     }
 
     // No member of this zone has reported. Early in the session, this node may not even know them.
     let members = cx.membership.live_in_span(&Span { from: cx.node, to: cx.node }, &cx.config.zone);
     let dial: Vec<NodeId> = members.take(NEARER_CALLED).collect();
-    if dial.is_empty() && age >= MEMBERS_KNOWN_AFTER { Source::Far } else { Source::Near { dial } }
+    if dial.is_empty() && age >= MEMBERS_KNOWN_AFTER { FetchSource::Far } else { FetchSource::Near { dial } }
 }
 
 /// The cap on what repairs fetch from other zones. A request is paid for when it is sent, as a full window.

@@ -94,7 +94,8 @@ fn lists_zone_documents_only_within_the_zone() {
     let scope = Scope::Zone("a".into());
     local.write(document(scope.clone()), NOW);
     for n in [1, 2] {
-        let body = Request::Compare { scope: scope.clone(), prefix: Vec::new(), sums: vec![Sum::default(); FANOUT] };
+        let body =
+            RepairRequest::Compare { scope: scope.clone(), prefix: Vec::new(), sums: vec![Sum::default(); FANOUT] };
         let event = InEvent::Request { peer: node(n), session: session(n), request: 1, body };
         repair.handle(&mut local.cx(), event, NOW + RECENT * 2);
     }
@@ -110,7 +111,7 @@ fn omits_recent_changes_only_if_the_session_carried_them() {
     local.write(before.clone(), NOW);
     local.connect(1, NOW + RECENT / 4);
     local.write(after, NOW + RECENT / 2);
-    let body = Request::Compare { scope: Scope::Global, prefix: Vec::new(), sums: vec![Sum::default(); FANOUT] };
+    let body = RepairRequest::Compare { scope: Scope::Global, prefix: Vec::new(), sums: vec![Sum::default(); FANOUT] };
     let event = InEvent::Request { peer: node(1), session: session(1), request: 1, body };
     repair.handle(&mut local.cx(), event, NOW + RECENT * 3 / 4);
     let [(1, Frame::Differences { differences, .. })] = &local.frames()[..] else { panic!("expected one answer") };

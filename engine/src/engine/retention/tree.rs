@@ -34,19 +34,19 @@ pub(super) const LISTS_AFTER: Duration = Duration::from_secs(30);
 
 /// This node's place in the tree of one scope.
 #[derive(Debug, Default)]
-pub(super) struct Tree {
+pub(super) struct SpanningTree {
     /// The last branch that each neighbour has reported in its current session.
     heard: BTreeMap<NodeId, Branch>,
     /// The last branch that this node has reported to each neighbour in that session.
     told: BTreeMap<NodeId, Branch>,
     /// The top, and this node's hops to it. `None` while no neighbour leads there.
-    way: Option<(NodeId, u8)>,
+    route_to_top: Option<(NodeId, u8)>,
     parent: Option<NodeId>,
     /// Whether a neighbour runs an earlier release, which takes no part in the tree.
     borders_on_earlier: bool,
 }
 
-impl Tree {
+impl SpanningTree {
     pub(super) fn handle_branch(&mut self, peer: NodeId, branch: Branch) {
         self.heard.insert(peer, branch);
     }
@@ -62,17 +62,17 @@ impl Tree {
 
         let top = rounds.first(me);
         if top == me {
-            self.way = Some((top, 0));
+            self.route_to_top = Some((top, 0));
             self.parent = None;
             return;
         }
 
         let candidates = self.heard.iter().filter_map(|(peer, branch)| {
-            let (their_top, hops) = branch.way?;
+            let (their_top, hops) = branch.route_to_top?;
             (their_top == top && hops < HOPS_MAX).then_some((*peer, hops))
         });
         let nearest = candidates.min_by_key(|&(peer, hops)| (hops, self.parent != Some(peer), peer));
-        self.way = nearest.map(|(_, hops)| (top, hops + 1));
+        self.route_to_top = nearest.map(|(_, hops)| (top, hops + 1));
         self.parent = nearest.map(|(peer, _)| peer);
     }
 
@@ -82,23 +82,27 @@ impl Tree {
     }
 
     /// Whether the tree may lack members, because an earlier release is among them or in the way to the top.
-    pub(super) fn has_earlier(&self) -> bool {
+    pub(super) fn borders_earlier_release(&self) -> bool {
         let above = self.parent.and_then(|parent| self.heard.get(&parent));
-        self.has_earlier_below() || above.is_some_and(|branch| branch.has_earlier)
+        self.borders_earlier_release_below() || above.is_some_and(|branch| branch.borders_earlier_release)
     }
 
     pub(super) const fn has_way(&self) -> bool {
-        self.way.is_some()
+        self.route_to_top.is_some()
     }
 
     /// What to tell `peer`. A node that has lost data has no `rounds` to report.
     pub(super) fn branch(&self, me: NodeId, peer: NodeId, rounds: Option<&Rounds>) -> Branch {
-        let plain = Branch { way: self.way, ..Branch::default() };
+        let plain = Branch { route_to_top: self.route_to_top, ..Branch::default() };
         if self.parent == Some(peer) {
             let subtree = rounds.map(|rounds| self.subtree(me, rounds));
-            Branch { subtree, has_earlier: self.has_earlier_below(), ..plain }
+            Branch { subtree, borders_earlier_release: self.borders_earlier_release_below(), ..plain }
         } else if self.heard.get(&peer).is_some_and(|branch| branch.subtree.is_some()) {
-            Branch { all: rounds.and_then(|rounds| rounds.all(me)), has_earlier: self.has_earlier(), ..plain }
+            Branch {
+                all: rounds.and_then(|rounds| rounds.all(me)),
+                borders_earlier_release: self.borders_earlier_release(),
+                ..plain
+            }
         } else {
             plain
         }
@@ -117,7 +121,7 @@ impl Tree {
         self.heard.iter().filter(|(peer, branch)| branch.subtree.is_some() && self.parent != Some(**peer))
     }
 
-    fn has_earlier_below(&self) -> bool {
-        self.borders_on_earlier || self.children().any(|(_, branch)| branch.has_earlier)
+    fn borders_earlier_release_below(&self) -> bool {
+        self.borders_on_earlier || self.children().any(|(_, branch)| branch.borders_earlier_release)
     }
 }

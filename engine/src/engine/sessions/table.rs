@@ -11,7 +11,7 @@ use crate::time::Instant;
 
 /// A session, from the dial or the accepted handshake until it closes.
 #[derive(Debug, Default)]
-pub(super) struct Session {
+pub(super) struct SessionEntry {
     pub(super) route: Route,
     pub(super) outbound: bool,
     /// The peer that a circuit must lead to.
@@ -31,7 +31,7 @@ pub(super) struct Session {
     used: Option<Instant>,
 }
 
-impl Session {
+impl SessionEntry {
     /// `None` for a circuit, whose bytes count on the sessions that carry it.
     pub(super) fn traffic(&self) -> Option<(NodeId, ByteCounts)> {
         if self.route == Route::Circuit {
@@ -54,7 +54,7 @@ impl Session {
 
 #[derive(Debug, Default)]
 pub(in crate::engine) struct Sessions {
-    sessions: BTreeMap<SessionId, Session>,
+    sessions: BTreeMap<SessionId, SessionEntry>,
     /// The active session of each peer.
     by_peer: BTreeMap<NodeId, SessionId>,
     /// Members whose direct streams carry no data.
@@ -114,7 +114,7 @@ impl Sessions {
 
     /// The bytes of the open sessions.
     pub(in crate::engine) fn traffic(&self) -> impl Iterator<Item = (NodeId, ByteCounts)> {
-        self.sessions.values().filter_map(Session::traffic)
+        self.sessions.values().filter_map(SessionEntry::traffic)
     }
 
     pub(in crate::engine) fn is_outbound(&self, session: SessionId) -> bool {
@@ -143,15 +143,20 @@ impl Sessions {
     }
 
     pub(in crate::engine) fn add_circuit(&mut self, expected_peer: NodeId, outbound: bool) -> SessionId {
-        self.add(Session { route: Route::Circuit, outbound, expected_peer: Some(expected_peer), ..Session::default() })
+        self.add(SessionEntry {
+            route: Route::Circuit,
+            outbound,
+            expected_peer: Some(expected_peer),
+            ..SessionEntry::default()
+        })
     }
 
     pub(super) fn add_dialed(&mut self, address: Address) -> SessionId {
-        self.add(Session { route: Route::To(address), outbound: true, ..Session::default() })
+        self.add(SessionEntry { route: Route::To(address), outbound: true, ..SessionEntry::default() })
     }
 
     /// Adds a session under the next even id.
-    fn add(&mut self, session: Session) -> SessionId {
+    fn add(&mut self, session: SessionEntry) -> SessionId {
         self.opened += 1;
         let id = SessionId(self.opened * 2);
         self.sessions.insert(id, session);
@@ -159,19 +164,19 @@ impl Sessions {
     }
 
     /// Adds a session that already has an id.
-    pub(super) fn insert(&mut self, id: SessionId, session: Session) {
+    pub(super) fn insert(&mut self, id: SessionId, session: SessionEntry) {
         self.sessions.insert(id, session);
     }
 
-    pub(super) fn remove(&mut self, id: SessionId) -> Option<Session> {
+    pub(super) fn remove(&mut self, id: SessionId) -> Option<SessionEntry> {
         self.sessions.remove(&id)
     }
 
-    pub(super) fn get(&self, id: SessionId) -> Option<&Session> {
+    pub(super) fn get(&self, id: SessionId) -> Option<&SessionEntry> {
         self.sessions.get(&id)
     }
 
-    pub(super) fn get_mut(&mut self, id: SessionId) -> Option<&mut Session> {
+    pub(super) fn get_mut(&mut self, id: SessionId) -> Option<&mut SessionEntry> {
         self.sessions.get_mut(&id)
     }
 

@@ -20,14 +20,14 @@ use crate::time::Instant;
 const NAME_CONFLICTS_MAX: usize = 8;
 
 /// How a member's new state differs from its entry in the table.
-struct Difference {
+struct EntryDifference {
     transition: Transition,
     /// The previous record, if it has other addresses.
     moved_from: Option<Arc<Record>>,
     has_new_name: bool,
 }
 
-impl Difference {
+impl EntryDifference {
     fn between(old: Option<&Entry>, new: &MemberState) -> Self {
         let old_record = old.map(Entry::record);
         Self {
@@ -63,7 +63,7 @@ impl Membership {
 
         let state = MemberState { record: self.core.config.records.share(state.record), ..state };
         let record = Arc::clone(&state.record);
-        let difference = Difference::between(old.as_ref(), &state);
+        let difference = EntryDifference::between(old.as_ref(), &state);
         let transition = difference.transition;
         let timeout = self.core.config.cross_zone_timeout_max;
         let is_stream_stuck = old.as_ref().is_some_and(|entry| entry.is_stream_stuck(timeout, now));
@@ -92,7 +92,7 @@ impl Membership {
         &mut self,
         mut entry: Entry,
         state: MemberState,
-        difference: &Difference,
+        difference: &EntryDifference,
         standing: &Standing,
         now: Instant,
     ) {
@@ -119,7 +119,7 @@ impl Membership {
     }
 
     /// Tells the engine about new addresses and a new status.
-    fn report(&mut self, record: &Record, difference: &Difference, standing: &Standing, now: Instant) {
+    fn report(&mut self, record: &Record, difference: &EntryDifference, standing: &Standing, now: Instant) {
         let Record { node, incarnation, .. } = *record;
         let transition = difference.transition;
 
@@ -141,7 +141,7 @@ impl Membership {
     }
 
     /// Brings the mesh, the departures, the timers and the dialer up to date with the table.
-    fn update_parts(&mut self, record: &Record, difference: &Difference, standing: &Standing, now: Instant) {
+    fn update_parts(&mut self, record: &Record, difference: &EntryDifference, standing: &Standing, now: Instant) {
         let node = record.node;
         if difference.transition.changes_status() {
             self.mesh.update(&mut self.core, now);
@@ -305,7 +305,7 @@ fn seconds_before(now: Instant, seconds: u32) -> Instant {
 }
 
 /// Only for a planted bug.
-fn keep_addresses(entry: &mut Entry, difference: &Difference) {
+fn keep_addresses(entry: &mut Entry, difference: &EntryDifference) {
     if let Some(previous) = &difference.moved_from {
         entry.set_record(Arc::new(Record { addresses: previous.addresses.clone(), ..Record::clone(entry.record()) }));
     }

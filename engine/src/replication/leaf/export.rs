@@ -257,8 +257,8 @@ impl StoredDocument {
             is_own: &is_own,
             faults: Faults::NONE,
         };
-        let segments = catch_unwind(AssertUnwindSafe(|| changes.segments::<D>(&first.hash))).ok()??;
-        Additions::of(first, &segments)
+        let runs = catch_unwind(AssertUnwindSafe(|| changes.runs::<D>(&first.hash))).ok()??;
+        Additions::of(first, &runs)
     }
 
     /// Puts a leaf's values that have lost a conflict into `value`, the document at `heads`. Skips those that had lost

@@ -12,10 +12,10 @@ use crate::documents::{ChangeHeader, ChangeKind, DeadlineEffect, Document, Docum
 use crate::faults::planted;
 use crate::replication::store::Store;
 use crate::replication::store::batch::{Completion, Origin};
+use crate::replication::store::countdowns::{Countdown, Countdowns};
 use crate::replication::store::index::etag;
 use crate::replication::store::outbox::Effect;
 use crate::replication::store::records::{DocKey, DocumentRecord, change_write};
-use crate::replication::store::terms::{Term, Terms};
 use crate::replication::store::value::Rendered;
 use crate::sometimes;
 use crate::stats::Stats;
@@ -46,7 +46,7 @@ impl Appended {
 
     /// Whether the change moves or keeps the deadline of an existing document.
     pub(crate) fn is_renewal(&self) -> bool {
-        self.record.changes > 1 && self.record.terms.is_some()
+        self.record.changes > 1 && self.record.countdowns.is_some()
     }
 }
 
@@ -76,8 +76,8 @@ impl<D: Document> Documents<D> {
         stats.quarantined += u64::from(newly_quarantined);
 
         let before = open.record.as_ref();
-        let terms = Self::next_terms(log, before, &change, effect, uptime_ms);
-        let record = next_record(store, &open.id, log, before, &change, newly_quarantined, terms);
+        let countdowns = Self::next_countdowns(log, before, &change, effect, uptime_ms);
+        let record = next_record(store, &open.id, log, before, &change, newly_quarantined, countdowns);
         if Self::may_add_conflict(before, &record, &change.chunk) {
             store.note_tangled(key, &record);
         }
@@ -107,21 +107,22 @@ impl<D: Document> Documents<D> {
         Appended { record, chunk: change.chunk, origin: change.origin }
     }
 
-    /// The terms of `log`, which ends with `change`.
-    fn next_terms(
+    /// The countdowns of `log`, which ends with `change`.
+    fn next_countdowns(
         log: &Log,
         before: Option<&DocumentRecord>,
         change: &NewChange<'_>,
         effect: DeadlineEffect,
         uptime_ms: u64,
-    ) -> Option<Box<Terms>> {
+    ) -> Option<Box<Countdowns>> {
         let repeats_deadline = matches!(effect, DeadlineEffect::Continues(_));
         let running = if repeats_deadline { before.and_then(DocumentRecord::deadline) } else { None };
         let lifetime = D::lifetime(&change.chunk);
-        let term = lifetime.map(|lifetime| Term::new(change.header.hash, lifetime, uptime_ms).within(running));
+        let countdown =
+            lifetime.map(|lifetime| Countdown::new(change.header.hash, lifetime, uptime_ms).within(running));
 
-        let known = before.and_then(|record| record.terms.as_deref());
-        Terms::from_log(log, known, term.as_slice(), Some(uptime_ms))
+        let known = before.and_then(|record| record.countdowns.as_deref());
+        Countdowns::from_log(log, known, countdown.as_slice(), Some(uptime_ms))
     }
 
     /// False for a first change, and for an ordinary change after the only head: its author has seen every value.
@@ -197,7 +198,7 @@ fn next_record(
     before: Option<&DocumentRecord>,
     change: &NewChange<'_>,
     newly_quarantined: u32,
-    terms: Option<Box<Terms>>,
+    countdowns: Option<Box<Countdowns>>,
 ) -> DocumentRecord {
     let mut heads = log.heads();
     let deleted = log.is_deleted();
@@ -227,7 +228,7 @@ fn next_record(
         verified,
         quarantined: before.map_or(0, |record| record.quarantined) + newly_quarantined,
         base: before.map(|record| record.base).unwrap_or_default(),
-        terms,
+        countdowns,
         expired: log.is_expired(),
     }
 }

@@ -9,7 +9,7 @@
 
 use super::Documents;
 use super::document::ContentState;
-use super::update::Update;
+use super::update::ContentUpdate;
 use crate::documents::Document;
 use crate::replication::store::Store;
 use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot};
@@ -84,7 +84,7 @@ impl<D: Document> Documents<D> {
     }
 
     /// Returns the job, if a compaction is due. That includes documents that are never read, to bound their logs.
-    pub(crate) fn compact(&mut self, store: &mut Store, key: DocKey) -> Option<Box<Update<D>>> {
+    pub(crate) fn compact(&mut self, store: &mut Store, key: DocKey) -> Option<Box<ContentUpdate<D>>> {
         if self.cache.get(&key)?.is_awaited() {
             return None;
         }
@@ -92,7 +92,7 @@ impl<D: Document> Documents<D> {
     }
 
     /// Like [`Documents::compact`], even if requests wait. If each of them takes a job, their queue may never be empty.
-    pub(super) fn compact_if_due(&mut self, store: &mut Store, key: DocKey) -> Option<Box<Update<D>>> {
+    pub(super) fn compact_if_due(&mut self, store: &mut Store, key: DocKey) -> Option<Box<ContentUpdate<D>>> {
         let may_write = D::COMPACTS && store.is_started() && !store.is_failed() && !store.is_full();
         if !may_write {
             return None;
@@ -102,7 +102,7 @@ impl<D: Document> Documents<D> {
         let log = open.log.as_ref()?;
         let record = open.record.as_ref()?;
         let kept = self.compaction.kept.max(open.changes_kept);
-        let is_due = log.held() >= open.changes_max.max(self.compaction.after).max(kept * 2);
+        let is_due = log.changes_after_cut() >= open.changes_max.max(self.compaction.after).max(kept * 2);
         if !is_due || record.quarantined > 0 {
             return None;
         }
@@ -157,7 +157,7 @@ impl<D: Document> Documents<D> {
     /// Lets the log grow before the next attempt.
     pub(crate) fn postpone_compaction(&mut self, key: DocKey) {
         if let Some(open) = self.cache.get_mut(&key) {
-            let held = open.log.as_ref().map_or(0, |log| log.held());
+            let held = open.log.as_ref().map_or(0, |log| log.changes_after_cut());
             open.changes_max = held + self.compaction.after.max(held / 4);
         }
     }

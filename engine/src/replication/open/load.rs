@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::Documents;
 use super::document::{ContentState, OpenDocument};
 use super::prepare::Preparation;
-use super::update::{DecodeLog, DecodedLog, ImageLookup, NotBuilt, RefusedChange, Start, Update, Updated};
+use super::update::{ContentUpdate, DecodeLog, DecodedLog, ImageLookup, NotBuilt, RefusedChange, Start, Updated};
 use super::value::ValueRow;
 use crate::api::{Event, LoadId};
 use crate::documents::{ChangeHeader, Cut, Document, Log};
@@ -160,7 +160,7 @@ impl<D: Document> Documents<D> {
         store: &mut Store,
         key: DocKey,
         DecodedLog { load, snapshot, stored }: DecodedLog,
-    ) -> Result<Option<Box<Update<D>>>, CorruptLog> {
+    ) -> Result<Option<Box<ContentUpdate<D>>>, CorruptLog> {
         let Some(open) = self.cache.get_mut(&key) else { return Ok(None) };
         // Another load may have begun since.
         if !matches!(open.state(), ContentState::Loading(current) if *current == load) {
@@ -215,7 +215,7 @@ impl<D: Document> Documents<D> {
         changes: &[StoredChange],
         headers: &[ChangeHeader],
         rows_end: usize,
-    ) -> Option<Box<Update<D>>> {
+    ) -> Option<Box<ContentUpdate<D>>> {
         let open = self.cache.get_mut(key)?;
         let found_image = std::mem::take(&mut open.image);
         let is_wanted = std::mem::take(&mut open.wants_content) || !open.waiters.is_empty();
@@ -231,7 +231,7 @@ impl<D: Document> Documents<D> {
 
         let number = store.outbox.next_number();
         open.begin_job(number);
-        let mut update = Update {
+        let mut update = ContentUpdate {
             number,
             genesis: store.genesis(&open.id),
             start,
@@ -274,7 +274,12 @@ impl<D: Document> Documents<D> {
     }
 
     /// Lends the content, which must be ready, to a job that applies the rest of the log.
-    pub(super) fn begin_update(&mut self, store: &mut Store, key: &DocKey, cut: Option<Cut>) -> Option<Box<Update<D>>> {
+    pub(super) fn begin_update(
+        &mut self,
+        store: &mut Store,
+        key: &DocKey,
+        cut: Option<Cut>,
+    ) -> Option<Box<ContentUpdate<D>>> {
         let open = self.cache.get_mut(key)?;
         let number = store.outbox.next_number();
         let start = Start::Content(open.begin_job(number).expect("the content is ready"));
@@ -283,7 +288,7 @@ impl<D: Document> Documents<D> {
         let log_len = open.log.as_ref().map_or(0, Log::len);
         let preparation = if cut.is_none() { Preparation::for_first_waiter(store, open).map(Box::new) } else { None };
 
-        Some(Box::new(Update {
+        Some(Box::new(ContentUpdate {
             number,
             genesis,
             start,

@@ -45,8 +45,9 @@ impl Renewal {
             Self::Requested(Ttl::For(ttl), _) => (Some(new_lifetime(milliseconds(ttl))), true),
             Self::Requested(Ttl::IfNew(ttl), _) if live.is_none() => (Some(new_lifetime(milliseconds(ttl))), false),
             Self::Requested(Ttl::Keep | Ttl::IfNew(_), _) => (kept, false),
-            // A concurrent edit without a lifetime may yet be overwritten, so the terms that it suspends must end too.
-            Self::Requested(Ttl::Never, _) => (None, live.is_some_and(|record| record.terms.is_some())),
+            // A concurrent edit without a lifetime may yet be overwritten, so the countdowns that it suspends must end
+            // too.
+            Self::Requested(Ttl::Never, _) => (None, live.is_some_and(|record| record.countdowns.is_some())),
             Self::Requested(Ttl::Forever, _) => (None, true),
             Self::AtLeast(late_ms) if live.is_none() => (late_ms.map(new_lifetime), false),
             Self::AtLeast(late_ms) if outlasts(late_ms, kept) => (late_ms.map(new_lifetime), true),

@@ -19,7 +19,7 @@ const READ_BYTES_MAX: usize = 256 << 10;
 
 /// The job that brings content up to its log. It applies the trusted changes, and then verifies the candidates.
 #[derive(Debug)]
-pub(crate) struct Update<D> {
+pub(crate) struct ContentUpdate<D> {
     /// Identifies the job. Its verdict counts only while the document waits for this number.
     pub(super) number: u64,
     pub(super) genesis: DocumentId,
@@ -34,7 +34,7 @@ pub(crate) struct Update<D> {
     pub(super) faults: Faults,
 }
 
-/// What an [`Update`] applies its changes to.
+/// What an [`ContentUpdate`] applies its changes to.
 #[derive(Debug)]
 pub(super) enum Start<D> {
     /// The content that was in memory. With any other start, the update is a load.
@@ -65,7 +65,7 @@ pub(crate) struct DecodeLog {
     pub(super) faults: Faults,
 }
 
-/// The result of an [`Update`].
+/// The result of an [`ContentUpdate`].
 #[derive(Debug)]
 pub(crate) struct Updated<D> {
     pub(super) number: u64,
@@ -87,7 +87,7 @@ pub(super) struct RefusedChange {
     pub(super) why: Quarantine,
 }
 
-/// Why an [`Update`] has no content.
+/// Why an [`ContentUpdate`] has no content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NotBuilt {
     /// The flat form has declined a change, and the load has not looked for an image.
@@ -167,7 +167,7 @@ impl<D> Updated<D> {
     }
 }
 
-impl<D: Document> Update<D> {
+impl<D: Document> ContentUpdate<D> {
     pub(crate) fn run(self) -> Updated<D> {
         let flat = self.load_flat();
         let Self { number, genesis, start, chunks, log_len, cut, preparation, faults, .. } = self;

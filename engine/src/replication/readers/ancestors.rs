@@ -31,12 +31,12 @@ const SEARCHED_BYTES_MAX: usize = 4 << 20;
 /// The searches in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Searches {
-    waiting: VecDeque<Search>,
-    reading: BTreeMap<LoadId, Search>,
+    waiting: VecDeque<AncestorSearch>,
+    reading: BTreeMap<LoadId, AncestorSearch>,
 }
 
 #[derive(Debug)]
-struct Search {
+struct AncestorSearch {
     ticket: Ticket,
     document: DocumentId,
     key: DocKey,
@@ -59,7 +59,7 @@ impl Searches {
         let key = store.index().key(&document);
         let stored = store.index().record(&key).map_or(0..0, |record| record.base.changes..record.changes);
         let first = stored.start.max(stored.end.saturating_sub(SEARCHED_CHANGES_MAX));
-        self.waiting.push_back(Search {
+        self.waiting.push_back(AncestorSearch {
             ticket,
             document,
             key,
@@ -101,7 +101,7 @@ impl Searches {
             && let Some(search) = self.waiting.pop_front()
         {
             if search.is_finished() {
-                let Search { ticket, document, unseen, landmarks, .. } = search;
+                let AncestorSearch { ticket, document, unseen, landmarks, .. } = search;
                 let landmarks = (!unseen.is_empty()).then_some(landmarks);
                 store.outbox.emit(Effect::Searched { ticket, document, landmarks });
             } else {
@@ -113,7 +113,7 @@ impl Searches {
     }
 }
 
-impl Search {
+impl AncestorSearch {
     fn is_finished(&self) -> bool {
         self.unseen.is_empty() || self.left.is_empty() || self.bytes > SEARCHED_BYTES_MAX
     }

@@ -22,7 +22,7 @@ const ROW_BYTES_MAX: usize = 4 * VERSION_BYTES_MAX;
 
 /// A read in progress. It collects its rows, and is then the job that builds the value.
 #[derive(Debug)]
-pub(crate) struct Version {
+pub(crate) struct VersionRead {
     id: ReadId,
     key: DocKey,
     heads: Vec<ChangeHash>,
@@ -36,7 +36,7 @@ pub(crate) struct Version {
     faults: Faults,
 }
 
-impl Version {
+impl VersionRead {
     pub(crate) const fn key(&self) -> DocKey {
         self.key
     }
@@ -101,7 +101,7 @@ impl Version {
 /// The reads in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Versions {
-    loading: BTreeMap<LoadId, Box<Version>>,
+    loading: BTreeMap<LoadId, Box<VersionRead>>,
     /// The number of reads that are loading or in a job.
     pending: usize,
 }
@@ -127,7 +127,7 @@ impl Versions {
         };
 
         self.pending += 1;
-        let version = Box::new(Version {
+        let version = Box::new(VersionRead {
             id,
             key,
             heads,
@@ -173,7 +173,7 @@ impl Versions {
         self.load_changes(store, version, snapshot);
     }
 
-    fn load_changes(&mut self, store: &mut Store, mut version: Box<Version>, snapshot: Option<Snapshot>) {
+    fn load_changes(&mut self, store: &mut Store, mut version: Box<VersionRead>, snapshot: Option<Snapshot>) {
         let from = snapshot.as_ref().map_or(0, |snapshot| snapshot.cut.changes());
         version.snapshot = snapshot;
         let query = changes_between(&version.key, from, version.record.changes, ROW_BYTES_MAX);
@@ -181,7 +181,7 @@ impl Versions {
     }
 
     /// Returns the job that builds the value.
-    pub(crate) fn on_loaded(&mut self, load: LoadId, rows: Vec<(Bytes, Bytes)>, is_complete: bool) -> Box<Version> {
+    pub(crate) fn on_loaded(&mut self, load: LoadId, rows: Vec<(Bytes, Bytes)>, is_complete: bool) -> Box<VersionRead> {
         let mut version = self.end_load(load);
         version.rows = rows;
         version.is_complete = is_complete;
@@ -193,14 +193,14 @@ impl Versions {
         self.on_built(store, version, Err(ReadError::Unreadable));
     }
 
-    fn end_load(&mut self, load: LoadId) -> Box<Version> {
+    fn end_load(&mut self, load: LoadId) -> Box<VersionRead> {
         self.loading.remove(&load).expect("each load is answered once")
     }
 
     pub(crate) fn on_built(
         &mut self,
         store: &mut Store,
-        version: Box<Version>,
+        version: Box<VersionRead>,
         answer: Result<VersionView, ReadError>,
     ) {
         // The version may be older than the snapshot, so try the whole log.

@@ -19,7 +19,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Context;
+use super::RecoveryContext;
 use super::rebuild::{Rebuilds, Rebuilt};
 use crate::documents::{Document, DocumentId, Scope};
 use crate::identity::ChangeHash;
@@ -155,7 +155,7 @@ impl Healing {
     }
 
     /// Hides previously damaged, incomplete and doubtful documents.
-    pub(crate) fn recall(&mut self, cx: &mut Context<'_, impl Document>, rows: Option<RowCounts>) {
+    pub(crate) fn recall(&mut self, cx: &mut RecoveryContext<'_, impl Document>, rows: Option<RowCounts>) {
         for key in std::mem::take(&mut self.lost_reports) {
             self.renew_report(cx, key, rows.as_ref().and_then(|rows| rows.get(&key)).map_or(0, |(_, end)| *end));
         }
@@ -170,7 +170,7 @@ impl Healing {
         }
     }
 
-    fn note_lost_commits(&mut self, cx: &mut Context<'_, impl Document>, doubted_until: u64) {
+    fn note_lost_commits(&mut self, cx: &mut RecoveryContext<'_, impl Document>, doubted_until: u64) {
         let index = cx.store.index();
         let older = index.updated_after(0).filter(|(_, record)| record.sequence <= doubted_until).map(|(key, _)| key);
         // Without its record, a document does not tell whether its last changes are lost.
@@ -194,7 +194,7 @@ impl Healing {
         cx.retained.on_data_lost();
     }
 
-    fn note_incomplete(&mut self, cx: &mut Context<'_, impl Document>, mut rows: RowCounts) {
+    fn note_incomplete(&mut self, cx: &mut RecoveryContext<'_, impl Document>, mut rows: RowCounts) {
         let mut incomplete = Vec::new();
         for (key, record) in cx.store.index().updated_after(0) {
             if rows.remove(&key) != Some((record.changes - record.base.rows().start, record.changes)) {
@@ -207,7 +207,7 @@ impl Healing {
     }
 
     /// A rebuilt log looks complete, so only the report showed that it lacks changes. At least one is missing.
-    fn renew_report(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, rows_end: u32) {
+    fn renew_report(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, rows_end: u32) {
         let record = cx.store.index().record(&key);
         let damage = Damage {
             number: cx.retained.next_report_number(),
@@ -223,13 +223,13 @@ impl Healing {
     }
 
     /// Removes the stored values of the hidden documents.
-    pub(crate) fn remove_values(&self, cx: &mut Context<'_, impl Document>) {
+    pub(crate) fn remove_values(&self, cx: &mut RecoveryContext<'_, impl Document>) {
         for (key, _) in self.damaged.iter().filter(|(_, damage)| !damage.is_readable) {
             cx.open.remove_value(cx.store, *key);
         }
     }
 
-    pub(crate) fn on_corrupt_log(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+    pub(crate) fn on_corrupt_log(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) {
         let record = cx.store.index().record(&key).filter(|_| cx.retained.is_enabled() && !cx.store.is_failed());
         if let Some(record) = record {
             self.note_damage(cx, key, record.changes);
@@ -237,7 +237,7 @@ impl Healing {
         }
     }
 
-    fn note_damage(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, changes: u32) {
+    fn note_damage(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, changes: u32) {
         if self.needs_salvage(&key) {
             return;
         }
@@ -298,7 +298,7 @@ impl Healing {
 
     pub(crate) fn on_salvaged(
         &mut self,
-        cx: &mut Context<'_, impl Document>,
+        cx: &mut RecoveryContext<'_, impl Document>,
         key: DocKey,
         id: &DocumentId,
         new: &Rebuilt,
@@ -333,7 +333,7 @@ impl Healing {
         self.save(cx, key, Some(damage));
     }
 
-    pub(crate) fn on_appended(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, hash: &ChangeHash) {
+    pub(crate) fn on_appended(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, hash: &ChangeHash) {
         let Some(damage) = self.damaged.get(&key).filter(|damage| damage.heads.contains(hash)) else { return };
         let log = cx.open.log(&key);
         let mut damage = damage.clone();
@@ -341,7 +341,7 @@ impl Healing {
         self.save(cx, key, Some(damage).filter(|damage| !damage.heads.is_empty() || damage.is_doubtful));
     }
 
-    pub(crate) fn end(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+    pub(crate) fn end(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) {
         if self.damaged.contains_key(&key) {
             self.save(cx, key, None);
         }
@@ -362,7 +362,7 @@ impl Healing {
 
     /// Concludes a leaf's report again, now that the leaf has all that its cluster has. Returns whether the document
     /// has work queued.
-    pub(crate) fn on_pulled(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) -> bool {
+    pub(crate) fn on_pulled(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) -> bool {
         let Some(damage) = self.damaged.get_mut(&key).filter(|damage| damage.is_salvaged && !damage.is_readable) else {
             return false;
         };
@@ -372,7 +372,12 @@ impl Healing {
     }
 
     /// Retries the detached changes, and then reports the rest as lost. Returns whether the document has work queued.
-    pub(crate) fn conclude(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, damage: Damage) -> bool {
+    pub(crate) fn conclude(
+        &mut self,
+        cx: &mut RecoveryContext<'_, impl Document>,
+        key: DocKey,
+        damage: Damage,
+    ) -> bool {
         let is_confirmed = damage.is_doubtful && has_witness(cx, &key);
         // Without its record, a document is salvaged only once a request or a peer names it. That request must not fail.
         if let Some(known) = self.damaged.get_mut(&key).filter(|_| !damage.is_salvaged) {
@@ -396,7 +401,7 @@ impl Healing {
         false
     }
 
-    pub(crate) fn end_healing(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+    pub(crate) fn end_healing(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) {
         cx.open.drop_orphans(cx.store, &key);
         let is_open = |damage: &&Damage| damage.is_salvaged && !(damage.is_lost && damage.is_readable);
         let Some(mut damage) = self.damaged.get(&key).filter(is_open).cloned() else { return };
@@ -416,7 +421,7 @@ impl Healing {
     }
 
     /// Takes effect once durable.
-    fn save(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, damage: Option<Damage>) {
+    fn save(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, damage: Option<Damage>) {
         cx.store.write(Damage::write(&key, damage.as_ref()));
         if damage.as_ref().is_some_and(|damage| !damage.is_readable) {
             cx.open.remove_value(cx.store, key);
@@ -432,12 +437,12 @@ impl Healing {
     }
 
     /// The next full sync leads to the same report again.
-    pub(crate) fn on_refused(&mut self, cx: &mut Context<'_, impl Document>) {
+    pub(crate) fn on_refused(&mut self, cx: &mut RecoveryContext<'_, impl Document>) {
         self.saving.pop_front();
         cx.retained.want_all_syncs();
     }
 
-    pub(crate) fn on_saved(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+    pub(crate) fn on_saved(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) {
         let (_, damage) = self.saving.pop_front().expect("completions return in order");
         let Some(before) = self.remove(&key) else { return };
         cx.store.set_hidden(key, damage.as_ref().is_some_and(|damage| !damage.is_readable));
@@ -477,7 +482,7 @@ impl Healing {
     /// documents. System records are exempt, because a lost commit may have revoked a token.
     ///
     /// Returns the documents, whose records must then be rewritten.
-    pub(crate) fn dismiss(&mut self, cx: &mut Context<'_, impl Document>, number: u64) -> Option<Vec<DocKey>> {
+    pub(crate) fn dismiss(&mut self, cx: &mut RecoveryContext<'_, impl Document>, number: u64) -> Option<Vec<DocKey>> {
         let (index, key) = (cx.store.index(), *self.numbers.get(&number)?);
         let mut keys = vec![key];
         if is_lost_commits(&key) {
@@ -491,7 +496,7 @@ impl Healing {
         Some(keys)
     }
 
-    fn dismiss_report(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+    fn dismiss_report(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) {
         let changes = self.damaged.get(&key).map_or(0, |damage| damage.changes);
         if self.needs_salvage(&key) && !cx.store.index().contains(&key) && cx.open.get(&key).is_none() {
             cx.store.remove_rows(&key, 0..changes);
@@ -514,22 +519,22 @@ pub(crate) fn is_lost_commits(key: &DocKey) -> bool {
 }
 
 /// Of the last full sync.
-fn has_witness(cx: &Context<'_, impl Document>, key: &DocKey) -> bool {
+fn has_witness(cx: &RecoveryContext<'_, impl Document>, key: &DocKey) -> bool {
     scope_of(cx, key).is_some_and(ScopeState::has_witness)
 }
 
-fn has_peers(cx: &Context<'_, impl Document>, key: &DocKey) -> bool {
+fn has_peers(cx: &RecoveryContext<'_, impl Document>, key: &DocKey) -> bool {
     scope_of(cx, key).is_some_and(|state| !state.rounds().is_alone())
 }
 
 /// `None` for a zone that this node has left.
-fn scope_of<'a>(cx: &'a Context<'_, impl Document>, key: &DocKey) -> Option<&'a ScopeState> {
+fn scope_of<'a>(cx: &'a RecoveryContext<'_, impl Document>, key: &DocKey) -> Option<&'a ScopeState> {
     let scopes = cx.store.author().scopes();
     cx.retained.scope(scopes.iter().find(|scope| cx.store.index().is_in_scope(key, scope))?)
 }
 
 /// Starts the rebuild of a damaged log. Without peers, the snapshot is loaded first: it may replace damaged changes.
-pub(super) fn start_salvage(cx: &mut Context<'_, impl Document>, rebuilds: &mut Rebuilds, key: DocKey) {
+pub(super) fn start_salvage(cx: &mut RecoveryContext<'_, impl Document>, rebuilds: &mut Rebuilds, key: DocKey) {
     if cx.open.get(&key).is_some() && !has_peers(cx, &key) {
         cx.store.outbox.load(Snapshot::query_latest(&key), LoadPurpose::Salvage(key));
         cx.open.begin_rewrite(&key);

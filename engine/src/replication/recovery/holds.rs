@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::Context;
+use super::RecoveryContext;
 use crate::documents::{Document, DocumentId};
 use crate::faults::planted;
 use crate::replication::open::queue::Waiter;
@@ -80,7 +80,12 @@ impl Holds {
 
     /// Returns whether the first waiter of the document must go on waiting. Once the hold is over, the replay takes its
     /// place.
-    pub(super) fn holds_back(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, now: Instant) -> bool {
+    pub(super) fn holds_back(
+        &mut self,
+        cx: &mut RecoveryContext<'_, impl Document>,
+        key: DocKey,
+        now: Instant,
+    ) -> bool {
         planted!(cx.store.faults(), ReplayUnawaited, return false);
         let Some(open) = cx.open.get(&key) else { return false };
         let may_replay = |_: &&Hold| !cx.store.is_failed() && !cx.store.index().is_hidden(&key);

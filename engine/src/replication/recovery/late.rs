@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::Context;
+use super::RecoveryContext;
 use super::damage::Healing;
 use crate::documents::{Actor, Document, DocumentId};
 use crate::identity::NodeId;
@@ -47,7 +47,7 @@ impl Bases {
     /// Queues a rebuild once a higher base has arrived whole. Returns an actor of the base that is purged here.
     pub(crate) fn admit_part(
         &mut self,
-        cx: &mut Context<'_, impl Document>,
+        cx: &mut RecoveryContext<'_, impl Document>,
         key: DocKey,
         incoming: &Incoming,
         stats: &mut Stats,
@@ -84,7 +84,7 @@ impl Bases {
 }
 
 /// The sender may have purged and recreated the document. The two must not merge, so purged actors are compared first.
-pub(crate) fn may_reuse_name(cx: &Context<'_, impl Document>, key: &DocKey, incoming: &Incoming) -> bool {
+pub(crate) fn may_reuse_name(cx: &RecoveryContext<'_, impl Document>, key: &DocKey, incoming: &Incoming) -> bool {
     let (Some(record), Some(from)) = (cx.open.get(key).and_then(|open| open.record()), incoming.from) else {
         return false;
     };
@@ -93,7 +93,7 @@ pub(crate) fn may_reuse_name(cx: &Context<'_, impl Document>, key: &DocKey, inco
 
 /// Refuses a change of a purged actor, and tells its sender of the purge.
 pub(super) fn refuse_purged(
-    cx: &mut Context<'_, impl Document>,
+    cx: &mut RecoveryContext<'_, impl Document>,
     healing: &mut Healing,
     key: DocKey,
     (actor, incoming): (&Actor, &Incoming),

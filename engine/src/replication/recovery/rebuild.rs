@@ -15,9 +15,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::Context;
+use super::RecoveryContext;
 use super::dropped::dots_of;
-use super::replay::{LateChanges, Segment, WHOLE, may_hide_edits, rank_as_shown, show_losers};
+use super::replay::{EditRun, LateChanges, WHOLE, may_hide_edits, rank_as_shown, show_losers};
 use super::unplaced::{Authors, Edits};
 use crate::api::{Etag, LoadId};
 use crate::causal::Dot;
@@ -29,11 +29,11 @@ use crate::identity::{ChangeHash, NodeId};
 use crate::replication::open::queue::Cause;
 use crate::replication::retention::actors::number_of;
 use crate::replication::store::base::{Base, Fit, Rank};
+use crate::replication::store::countdowns::{Countdown, Countdowns};
 use crate::replication::store::index::etag;
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, DocumentRecord, Snapshot, StoredChange, change_write, changes_of};
 use crate::replication::store::stored::{Chunks, StoredLog, content_at, extend_log, log_at};
-use crate::replication::store::terms::{Term, Terms};
 use crate::storage::{Table, Write};
 use crate::time::{Instant, Wall};
 
@@ -45,7 +45,7 @@ pub(crate) struct Rebuild {
     record: Option<DocumentRecord>,
     rows: Vec<(Bytes, Bytes)>,
     cause: Cause,
-    /// The start of any term that the record does not know.
+    /// The start of any countdown that the record does not know.
     uptime_ms: u64,
     faults: Faults,
 }
@@ -56,7 +56,7 @@ pub(crate) struct Rebuilt {
     base: Rank,
     pub(super) writes: Vec<Write>,
     modified: Wall,
-    terms: Option<Box<Terms>>,
+    countdowns: Option<Box<Countdowns>>,
     pub(super) left_out: Vec<(Bytes, ChangeHeader)>,
     /// With the fields to list whatever the replay finds, such as those in which this node had lost a conflict.
     pub(super) edits: Option<(Edits, Vec<String>)>,
@@ -152,8 +152,8 @@ impl Rebuild {
         let only_deletes = dropped_heads.iter().all(|head| log.is_delete(head));
         // The cluster purges the actor of a late delete once the document is deleted there too.
         let is_done = |head: &ChangeHash| log.author_of(head).is_some_and(|(actor, _)| purged.contains(actor));
-        let is_moot = new.log.is_deleted() || !log.is_deleted() || dropped_heads.iter().all(is_done);
-        if base.is_none() && only_deletes && is_moot {
+        let are_deletes_redundant = new.log.is_deleted() || !log.is_deleted() || dropped_heads.iter().all(is_done);
+        if base.is_none() && only_deletes && are_deletes_redundant {
             return Some(new);
         }
         let can_merge = base.is_some() && keeps_base;
@@ -217,14 +217,14 @@ impl Rebuild {
                 |header: &&ChangeHeader| is_live(header) && (recreates(header) || is_own(header) && header.ops > 0);
             let since = || left_out().skip_while(|header| !begins(header));
             if let Some(first) = since().next() {
-                edits.set_segments(changes.segments::<D>(&first.hash), Authors::of(since().map(is_own)));
+                edits.set_runs(changes.runs::<D>(&first.hash), Authors::of(since().map(is_own)));
                 edits.created_by = number_of(&first.actor).filter(|_| recreates(first));
             }
         } else if can_merge {
             let authors = Authors::of(left_out().map(is_own));
             let is_applied = |hash: &ChangeHash| log.index_of(hash).is_some_and(|at| log.quarantined(at).is_none());
             let first = left_out().map(|header| header.hash).find(is_applied);
-            edits.set_segments(first.and_then(|first| changes.segments::<D>(&first)), authors);
+            edits.set_runs(first.and_then(|first| changes.runs::<D>(&first)), authors);
             let creation = left_out().find(|header| header.deps == [*root] && is_own(header));
             edits.created_by = creation.and_then(|header| number_of(&header.actor));
             edits.actors = log.actors().filter_map(number_of).collect();
@@ -250,8 +250,9 @@ impl Rebuild {
         let seen = old.changes.iter().zip(&old.headers).filter(|(_, header)| is_seen(&header.hash));
         let (changes, headers): (Vec<_>, Vec<_>) =
             seen.map(|(change, header)| (change.clone(), header.clone())).unzip();
-        let Rebuilt { log, terms, .. } = self.admit::<D>(root, old.base.as_ref(), &changes, &headers, &BTreeSet::new());
-        let merged = terms.and_then(|terms| terms.deadline()).map(|deadline| deadline.ttl_ms);
+        let Rebuilt { log, countdowns, .. } =
+            self.admit::<D>(root, old.base.as_ref(), &changes, &headers, &BTreeSet::new());
+        let merged = countdowns.and_then(|countdowns| countdowns.deadline()).map(|deadline| deadline.ttl_ms);
         // Among concurrent changes, the last to arrive need not be the one that decides the deadline.
         let ttl_ms = if log.is_expired() || merged == Some(Lifetime::ENDED.full_ms) {
             written().find_map(ttl_of)
@@ -294,7 +295,7 @@ impl Rebuild {
         let mut writes: Vec<Write> = self.rows.iter().map(removal).collect();
         writes.extend(base.into_iter().flat_map(|base| base.writes(&self.key)));
         let mut modified = self.record.as_ref().map(DocumentRecord::modified).unwrap_or_default();
-        let (mut left_out, mut terms) = (Vec::new(), Vec::new());
+        let (mut left_out, mut countdowns) = (Vec::new(), Vec::new());
         for (change, header) in changes.iter().zip(headers) {
             let fit = base.map_or(Fit::Follows, |base| base.fit(&log, header));
             let is_accepted = fit == Fit::Follows && !purged.contains(&header.actor);
@@ -313,12 +314,14 @@ impl Rebuild {
             log.push(header, quarantine);
             log.note_effect(D::deadline_effect(&change.chunk));
             modified = header.wall;
-            terms.extend(D::lifetime(&change.chunk).map(|lifetime| Term::new(header.hash, lifetime, self.uptime_ms)));
+            countdowns.extend(
+                D::lifetime(&change.chunk).map(|lifetime| Countdown::new(header.hash, lifetime, self.uptime_ms)),
+            );
         }
-        let terms = Terms::from_log(
+        let countdowns = Countdowns::from_log(
             &log,
-            self.record.as_ref().and_then(|record| record.terms.as_deref()),
-            &terms,
+            self.record.as_ref().and_then(|record| record.countdowns.as_deref()),
+            &countdowns,
             Some(self.uptime_ms),
         );
         Rebuilt {
@@ -326,7 +329,7 @@ impl Rebuild {
             base: base.map(|base| base.rank).unwrap_or_default(),
             writes,
             modified,
-            terms,
+            countdowns,
             left_out,
             edits: None,
             losers: Vec::new(),
@@ -355,7 +358,7 @@ fn with_ancestors(mut hashes: BTreeSet<ChangeHash>, headers: &[ChangeHeader]) ->
 }
 
 impl Rebuilt {
-    pub(super) fn stage(&self, cx: &mut Context<'_, impl Document>, key: DocKey, id: DocumentId) {
+    pub(super) fn stage(&self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, id: DocumentId) {
         let Self { log, base, modified, .. } = self;
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         if base.changes > 0 {
@@ -372,7 +375,7 @@ impl Rebuilt {
             verified: base.changes,
             quarantined: number((log.start()..log.len()).filter_map(|index| log.quarantined(index)).count()),
             base: *base,
-            terms: self.terms.clone(),
+            countdowns: self.countdowns.clone(),
             expired: log.is_expired(),
         };
         cx.open.stage(cx.store, key, record);
@@ -385,7 +388,7 @@ pub(crate) struct Rebuilds(BTreeMap<LoadId, Cause>);
 
 impl Rebuilds {
     /// Blocks the document until the job has returned.
-    pub(crate) fn start(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, cause: Cause) {
+    pub(crate) fn start(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, cause: Cause) {
         self.0.insert(cx.store.outbox.load(changes_of(&key), LoadPurpose::Rebuild(key)), cause);
         cx.open.begin_rewrite(&key);
     }
@@ -393,7 +396,7 @@ impl Rebuilds {
     /// Returns the job.
     pub(crate) fn on_loaded(
         &mut self,
-        cx: &Context<'_, impl Document>,
+        cx: &RecoveryContext<'_, impl Document>,
         (key, load): (DocKey, LoadId),
         rows: Vec<(Bytes, Bytes)>,
         now: Instant,
@@ -428,7 +431,7 @@ fn losers_of<'a>(
     let entry = |author: NodeId| {
         let headers = late.clone().filter(|header| header.actor.node() == Some(author));
         let (mut edits, fields) = losing_version(author, headers.clone().last()?.wall, value, conflicts, &earlier)?;
-        edits.set_segments(Some(vec![Segment::of_losers(headers, fields)?]), Authors::Peers);
+        edits.set_runs(Some(vec![EditRun::of_losers(headers, fields)?]), Authors::Peers);
         Some(edits)
     };
     authors.into_iter().filter_map(entry).collect()

@@ -2,10 +2,10 @@
 //!
 //! Such a change cannot be merged, so its server writes the same edit again as a new change:
 //!
-//! 1. When the server drops the late changes, it stores what they did as [`segments`] of an
+//! 1. When the server drops the late changes, it stores what they did as [`runs`] of an
 //!    [unplaced edit](super::unplaced).
 //! 2. Requests for the document [wait](super::holds) until the replay is done, so no later write comes before it.
-//! 3. After a full sync, the server [plans](plan) each segment against the present document, and writes what is certain.
+//! 3. After a full sync, the server [plans](plan) each run against the present document, and writes what is certain.
 //!    The rest stays listed, with the [`losers`] of conflicts between late changes.
 //!
 //! The new change records which late changes it replays, and that record survives trimming. A disk that is restored
@@ -20,7 +20,7 @@ mod difference;
 mod foundations;
 mod losers;
 mod plan;
-mod segments;
+mod runs;
 mod slices;
 
 use std::borrow::Cow;
@@ -31,10 +31,10 @@ use serde_json::{Map, Value};
 
 pub use self::additions::Additions;
 pub(crate) use self::losers::{rank_as_shown, show_losers};
-use self::plan::{Permit, Plan};
+use self::plan::{Permit, ReplayPlan};
 pub(super) use self::plan::{WHOLE, may_hide_edits};
-use self::segments::LateIncrement;
-pub(crate) use self::segments::{Details, LateChanges, Segment};
+use self::runs::LateIncrement;
+pub(crate) use self::runs::{Details, EditRun, LateChanges};
 pub(super) use self::slices::Pause;
 use self::slices::SLICE_INCREMENTS;
 use crate::documents::lineage::{ActorBytes, ReplayRecord, Replayed};
@@ -46,7 +46,7 @@ use crate::replication::open::renewal::Renewal;
 pub(super) const KEEP: Renewal = Renewal::Requested(Ttl::Keep, None);
 
 /// The document into which a replay writes. The replica provides it, because an edit involves all its parts.
-pub(crate) trait Target {
+pub(crate) trait ReplayDestination {
     /// The value, unless the document is absent or deleted, and its lineage. `None` if the content is unusable.
     fn read(&mut self) -> Option<(Option<Value>, Lineage)>;
 
@@ -57,11 +57,11 @@ pub(crate) trait Target {
 /// The replay of one unplaced edit.
 #[derive(Debug)]
 pub(crate) struct Replay<'a> {
-    pub(super) segments: &'a [Segment],
+    pub(super) runs: &'a [EditRun],
     pub(super) pause: Option<&'a Pause>,
     /// Without it, the replay only compares.
     pub(super) may_write: bool,
-    /// Lets the first segment create a document that does not exist.
+    /// Lets the first run create a document that does not exist.
     pub(super) may_create: bool,
     /// What the late edits did to the deadline.
     pub(super) renewal: Renewal,
@@ -70,7 +70,7 @@ pub(crate) struct Replay<'a> {
 
 /// How far one [`Replay::run`] has come.
 #[derive(Debug)]
-pub(crate) enum Progress {
+pub(crate) enum ReplayProgress {
     Paused(Pause),
     Done(Outcome),
 }
@@ -95,20 +95,19 @@ impl Outcome {
 }
 
 impl Replay<'_> {
-    pub(crate) fn run(&self, target: &mut impl Target) -> Progress {
-        let Self { segments, pause, may_write, mut may_create, .. } = *self;
-        let (first, mut outcome) = pause.map(|pause| (pause.segment, pause.outcome.clone())).unwrap_or_default();
+    pub(crate) fn run(&self, target: &mut impl ReplayDestination) -> ReplayProgress {
+        let Self { runs, pause, may_write, mut may_create, .. } = *self;
+        let (first, mut outcome) = pause.map(|pause| (pause.run, pause.outcome.clone())).unwrap_or_default();
         let mut room = self.faults.slice_increments().unwrap_or(SLICE_INCREMENTS);
-        for (index, (segment, is_needed)) in segments.iter().zip(foundations::needed(segments)).enumerate().skip(first)
-        {
+        for (index, (run, is_needed)) in runs.iter().zip(foundations::needed(runs)).enumerate().skip(first) {
             let permit = Permit { may_write: may_write && is_needed, may_create, may_set: true, room: room.max(1) };
             let has_conflicts = !outcome.conflicts.is_empty();
             let plan = match pause.filter(|_| index == first) {
-                Some(pause) => self.resume_segment(target, segment, pause, permit),
+                Some(pause) => self.resume_run(target, run, pause, permit),
                 // If the fields do not fit into a change or into the document, they are listed one by one.
                 None => [permit, Permit { may_set: false, ..permit }]
                     .into_iter()
-                    .find_map(|permit| self.replay_segment(target, segment, permit, has_conflicts)),
+                    .find_map(|permit| self.replay_run(target, run, permit, has_conflicts)),
             };
             let Some(mut plan) = plan else {
                 outcome.conflicts.insert(WHOLE.to_owned());
@@ -128,36 +127,36 @@ impl Replay<'_> {
             }
             outcome.has_written |= plan.writes();
             if let Some(next) = plan.slice.next {
-                let Some((_, written)) = target.read() else { return Progress::Done(Outcome::whole_conflict()) };
-                return Progress::Paused(Pause::after(index, plan, next, &written, outcome));
+                let Some((_, written)) = target.read() else { return ReplayProgress::Done(Outcome::whole_conflict()) };
+                return ReplayProgress::Paused(Pause::after(index, plan, next, &written, outcome));
             }
             may_create = plan.edits.last() == Some(&Edit::Delete) || may_create && !plan.writes();
             room = room.saturating_sub(plan.slice.increments.len());
         }
-        planted!(self.faults, ReplayUnrecorded, return Progress::Done(outcome));
+        planted!(self.faults, ReplayUnrecorded, return ReplayProgress::Done(outcome));
         if may_write {
             self.record_rest(target, !outcome.conflicts.is_empty());
         }
-        Progress::Done(outcome)
+        ReplayProgress::Done(outcome)
     }
 
     /// Records this server's late changes that needed no edit, or were only listed.
-    fn record_rest(&self, target: &mut impl Target, has_conflicts: bool) {
+    fn record_rest(&self, target: &mut impl ReplayDestination, has_conflicts: bool) {
         let Some((Some(_), lineage)) = target.read() else { return };
         let (mut record, mut latest) = (ReplayRecord::default(), None);
-        for segment in self.segments.iter().filter(|segment| segment.is_own) {
+        for run in self.runs.iter().filter(|run| run.is_own) {
             let is_missing = |(actor, done): &(ActorBytes, Replayed)| {
                 lineage.replayed.get(actor).is_none_or(|replayed| replayed.increments < done.increments)
             };
-            let missing: Vec<_> = segment.progress(has_conflicts).filter(is_missing).collect();
+            let missing: Vec<_> = run.progress(has_conflicts).filter(is_missing).collect();
             if !missing.is_empty() {
                 record.changes.extend(missing);
                 // A retry may still carry out a request that is only listed.
-                record.keys.extend(segment.joint_keys().filter(|_| !has_conflicts));
-                latest = Some(segment);
+                record.keys.extend(run.joint_keys().filter(|_| !has_conflicts));
+                latest = Some(run);
             }
         }
-        let Some(Segment { wall, editor, .. }) = latest else { return };
+        let Some(EditRun { wall, editor, .. }) = latest else { return };
         let editor = editor.as_deref().and_then(Editor::new).filter(|editor| !editor.is_expiry());
         let by = Attribution {
             wall: *wall,
@@ -171,51 +170,55 @@ impl Replay<'_> {
     }
 
     /// `None` if an edit is refused. Planning again is safe, because each increment has an idempotency key.
-    fn replay_segment(
+    fn replay_run(
         &self,
-        target: &mut impl Target,
-        segment: &Segment,
+        target: &mut impl ReplayDestination,
+        run: &EditRun,
         permit: Permit,
         has_conflicts: bool,
-    ) -> Option<Plan> {
+    ) -> Option<ReplayPlan> {
         let (present, lineage) = target.read()?;
-        let plan = Plan::new(segment, present, &lineage, permit);
+        let plan = ReplayPlan::new(run, present, &lineage, permit);
         let has_conflicts = has_conflicts || !plan.conflicts.is_empty();
-        self.write_plan(target, segment, &plan, has_conflicts).then_some(plan)
+        self.write_plan(target, run, &plan, has_conflicts).then_some(plan)
     }
 
     /// `None` if the document has ended during the pause, or an edit is refused.
-    fn resume_segment(
+    fn resume_run(
         &self,
-        target: &mut impl Target,
-        segment: &Segment,
+        target: &mut impl ReplayDestination,
+        run: &EditRun,
         pause: &Pause,
         permit: Permit,
-    ) -> Option<Plan> {
-        let (_, lineage) =
-            target.read().filter(|(present, lineage)| present.is_some() && segment.has_edited(lineage))?;
-        let plan = permit.may_write.then(|| pause.resume(segment, &lineage, permit.room))?;
+    ) -> Option<ReplayPlan> {
+        let (_, lineage) = target.read().filter(|(present, lineage)| present.is_some() && run.has_edited(lineage))?;
+        let plan = permit.may_write.then(|| pause.resume(run, &lineage, permit.room))?;
         let has_conflicts = !pause.outcome.conflicts.is_empty() || !plan.conflicts.is_empty();
-        self.write_plan(target, segment, &plan, has_conflicts).then_some(plan)
+        self.write_plan(target, run, &plan, has_conflicts).then_some(plan)
     }
 
     /// Returns false if an edit is refused.
-    fn write_plan(&self, target: &mut impl Target, segment: &Segment, plan: &Plan, has_conflicts: bool) -> bool {
-        let editor = segment.editor.as_deref().and_then(Editor::new);
-        let renewal = if segment.details.has_expired { KEEP } else { self.renewal };
-        let by =
-            Attribution { wall: segment.wall, editor: editor.as_ref(), key: None, replays: None, renewal, plan: None };
+    fn write_plan(
+        &self,
+        target: &mut impl ReplayDestination,
+        run: &EditRun,
+        plan: &ReplayPlan,
+        has_conflicts: bool,
+    ) -> bool {
+        let editor = run.editor.as_deref().and_then(Editor::new);
+        let renewal = if run.details.has_expired { KEEP } else { self.renewal };
+        let by = Attribution { wall: run.wall, editor: editor.as_ref(), key: None, replays: None, renewal, plan: None };
         if !plan.writes() && plan.may_renew {
             // This makes a change only if it postpones the deadline.
             return target.write(&Edit::MergePatch(Map::new().into()), by);
         }
-        let record = segment.record(plan, has_conflicts);
+        let record = run.record(plan, has_conflicts);
         // The keys go with the elements that their requests have inserted, so that a concurrent retry is noticed.
-        let keys = matches!(plan.edits.first(), Some(Edit::Put(_))).then(|| segment.record_of_keys(plan));
+        let keys = matches!(plan.edits.first(), Some(Edit::Put(_))).then(|| run.record_of_keys(plan));
         let keys = keys.filter(|keys| !keys.keys.is_empty());
         let edits = plan.edits.iter().map(|edit| match edit {
             // Two copies of one disk may replay at the same time.
-            Edit::Increment { pointer, .. } => (Cow::Borrowed(edit), Some(segment.key(pointer))),
+            Edit::Increment { pointer, .. } => (Cow::Borrowed(edit), Some(run.key(pointer))),
             Edit::Put(_) | Edit::MergePatch(_) | Edit::JsonPatch(_) | Edit::Delete => (Cow::Borrowed(edit), None),
         });
         let keyed =

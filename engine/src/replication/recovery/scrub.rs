@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Context;
+use super::RecoveryContext;
 use crate::api::BatchId;
 use crate::documents::{Document, DocumentId};
 use crate::faults::Faults;
@@ -38,12 +38,12 @@ const FULL_STATE_OPS_MAX: u64 = 250_000;
 pub(crate) struct Scrub {
     due: Option<Instant>,
     after: Option<DocKey>,
-    state: State,
+    state: ScrubPhase,
     recomputed: u64,
 }
 
 #[derive(Debug, Default)]
-enum State {
+enum ScrubPhase {
     #[default]
     Idle,
     /// Waits in the document's queue.
@@ -87,24 +87,31 @@ impl Scrub {
     }
 
     /// Takes the next step if it is due. Returns a document that has a new waiter; `has_room` allows one.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_, impl Document>, has_room: bool, now: Instant) -> Option<DocKey> {
+    pub(crate) fn poll(
+        &mut self,
+        cx: &mut RecoveryContext<'_, impl Document>,
+        has_room: bool,
+        now: Instant,
+    ) -> Option<DocKey> {
         if now < *self.due.get_or_insert(now + FIRST_PASS_AFTER) || cx.store.is_failed() {
             return None;
         }
         match std::mem::take(&mut self.state) {
-            State::Idle => return self.next(cx, has_room, now),
-            State::Read(reading, batch) if !batch.is_some_and(|batch| cx.store.is_pending(batch)) => {
+            ScrubPhase::Idle => return self.next(cx, has_room, now),
+            ScrubPhase::Read(reading, batch) if !batch.is_some_and(|batch| cx.store.is_pending(batch)) => {
                 let rows = changes_between(&reading.key, 0, reading.record.changes, LOG_BYTES_MAX);
                 cx.store.outbox.load(rows, LoadPurpose::Scrub);
-                self.state = State::Loading(reading);
+                self.state = ScrubPhase::Loading(reading);
             }
-            waiting @ (State::Reading | State::Read(..) | State::Loading(_) | State::Comparing) => self.state = waiting,
+            waiting @ (ScrubPhase::Reading | ScrubPhase::Read(..) | ScrubPhase::Loading(_) | ScrubPhase::Comparing) => {
+                self.state = waiting
+            }
         }
         None
     }
 
     /// Only long documents have snapshots.
-    fn next(&mut self, cx: &mut Context<'_, impl Document>, has_room: bool, now: Instant) -> Option<DocKey> {
+    fn next(&mut self, cx: &mut RecoveryContext<'_, impl Document>, has_room: bool, now: Instant) -> Option<DocKey> {
         let rest = (self.after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         self.after = cx.retained.first_long_in(rest).into_iter().chain(cx.open.first_in(rest)).min();
         if self.after.is_none() {
@@ -112,25 +119,30 @@ impl Scrub {
         }
         let key = self.after.filter(|_| has_room)?;
         cx.open.push_waiter(key, &cx.store.index().id(&key)?, Waiter::Scrub);
-        self.state = State::Reading;
+        self.state = ScrubPhase::Reading;
         Some(key)
     }
 
     /// Serves [`Waiter::Scrub`].
-    pub(crate) fn read(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, prepared: Option<Contents>) {
+    pub(crate) fn read(
+        &mut self,
+        cx: &mut RecoveryContext<'_, impl Document>,
+        key: DocKey,
+        prepared: Option<Contents>,
+    ) {
         self.skip();
         let Some((open, record)) = cx.open.get(&key).and_then(|open| Some((open, open.record()?.clone()))) else {
             return;
         };
         let (genesis, batch) = (cx.store.genesis(open.id()), open.pending_batch(cx.store));
         if let Some(contents) = prepared.or_else(|| Contents::for_scrub(cx.open.content(&key)?)) {
-            self.state = State::Read(Box::new(Reading { key, genesis, record, contents }), batch);
+            self.state = ScrubPhase::Read(Box::new(Reading { key, genesis, record, contents }), batch);
         }
     }
 
     /// Gives up the present document.
     pub(crate) fn skip(&mut self) {
-        self.state = State::Idle;
+        self.state = ScrubPhase::Idle;
     }
 
     /// Returns the reading, which a job is to [compare](Reading::differs_from) with the rows.
@@ -140,18 +152,20 @@ impl Scrub {
         now: Instant,
         stats: &mut Stats,
     ) -> Option<(DocKey, Box<Reading>)> {
-        let State::Loading(reading) = std::mem::take(&mut self.state) else { unreachable!("only this state loads") };
+        let ScrubPhase::Loading(reading) = std::mem::take(&mut self.state) else {
+            unreachable!("only this state loads")
+        };
         let bytes: usize = rows.iter().map(|(_, value)| value.len()).sum();
         self.due = Some(now + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64));
         if !is_complete && bytes >= LOG_BYTES_MAX {
             stats.dropped("log too long to scrub");
             return None;
         }
-        self.state = State::Comparing;
+        self.state = ScrubPhase::Comparing;
         Some((reading.key, reading))
     }
 
-    pub(crate) fn on_compared(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, differs: bool) {
+    pub(crate) fn on_compared(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, differs: bool) {
         self.skip();
         if let Some(id) = cx.store.index().id(&key).filter(|_| differs) {
             cx.open.push_task(key, &id, Task::Recompute);
@@ -159,7 +173,7 @@ impl Scrub {
     }
 
     /// Runs [`Task::Recompute`].
-    pub(crate) fn recompute(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+    pub(crate) fn recompute(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) {
         let Some(document) = cx.store.index().id(&key) else { return };
         cx.store.extend(cx.open.compaction().all_removals(key));
         cx.open.rewrite_record(cx.store, key);

@@ -11,9 +11,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::Context;
+use super::RecoveryContext;
 use super::holds::Holds;
-use super::replay::{Details, KEEP, Outcome, Pause, Progress, Replay, Segment, Target, WHOLE};
+use super::replay::{Details, EditRun, KEEP, Outcome, Pause, Replay, ReplayDestination, ReplayProgress, WHOLE};
 use crate::documents::{Document, DocumentId, exact};
 use crate::faults::{Faults, planted};
 use crate::replication::open::queue::Waiter;
@@ -47,8 +47,8 @@ pub(super) struct Edits {
     modified: Wall,
     /// `None` if the edits cannot be replayed. Stored after the entry, where earlier releases do not look.
     #[serde(skip)]
-    segments: Option<Arc<Vec<Segment>>>,
-    /// The time to live after the edits. Stored after the segments, like the following fields.
+    runs: Option<Arc<Vec<EditRun>>>,
+    /// The time to live after the edits. Stored after the runs, like the following fields.
     #[serde(skip)]
     pub(super) ttl_ms: Option<u64>,
     /// No edit said anything about the deadline.
@@ -86,24 +86,24 @@ impl Edits {
             created_by: None,
             actors: Vec::new(),
             modified,
-            segments: None,
+            runs: None,
             ttl_ms: None,
             keeps_deadline: false,
             late_actors: Vec::new(),
         }
     }
 
-    pub(super) fn set_segments(&mut self, segments: Option<Vec<Segment>>, authors: Authors) {
-        (self.segments, self.authors) = (segments.map(Arc::new), authors);
+    pub(super) fn set_runs(&mut self, runs: Option<Vec<EditRun>>, authors: Authors) {
+        (self.runs, self.authors) = (runs.map(Arc::new), authors);
     }
 
-    fn segments(&self) -> &[Segment] {
-        self.segments.as_deref().map_or(&[], Vec::as_slice)
+    fn runs(&self) -> &[EditRun] {
+        self.runs.as_deref().map_or(&[], Vec::as_slice)
     }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Entry {
+struct UnplacedEntry {
     number: u64,
     document: DocumentId,
     edits: Edits,
@@ -121,40 +121,40 @@ struct Entry {
     is_outdated: bool,
 }
 
-impl Entry {
+impl UnplacedEntry {
     /// The rows of earlier releases lack some or all of the trailing fields.
     fn read(row: &[u8]) -> Result<Self, Corrupt> {
         let (mut entry, mut rest) = decode_start::<Self>(Table::Meta, row)?;
-        let (mut segments, own_fields): (Option<Vec<Segment>>, _) = take_or_default(&mut rest);
+        let (mut runs, own_fields): (Option<Vec<EditRun>>, _) = take_or_default(&mut rest);
         entry.edits.ttl_ms = take_or_default(&mut rest);
         let details: Vec<Details>;
         (entry.edits.keeps_deadline, entry.edits.late_actors, details) = take_or_default(&mut rest);
-        segments.iter_mut().flatten().zip(details).for_each(|(segment, it)| segment.details = it);
+        runs.iter_mut().flatten().zip(details).for_each(|(run, it)| run.details = it);
         let losers: Vec<_> = take_or_default(&mut rest);
-        segments.iter_mut().flatten().zip(losers).for_each(|(segment, it)| segment.details.seen_losers = it);
-        (entry.edits.segments, entry.own_fields) = (segments.map(Arc::new), own_fields);
+        runs.iter_mut().flatten().zip(losers).for_each(|(run, it)| run.details.seen_losers = it);
+        (entry.edits.runs, entry.own_fields) = (runs.map(Arc::new), own_fields);
         Ok(entry)
     }
 
     /// `None` removes the row.
     fn write(number: u64, entry: Option<&Self>) -> Write {
         let row = entry.map(|entry @ Self { edits, own_fields, .. }| {
-            let details: Vec<&Details> = edits.segments().iter().map(|segment| &segment.details).collect();
+            let details: Vec<&Details> = edits.runs().iter().map(|run| &run.details).collect();
             let losers: Vec<_> = details.iter().map(|details| &details.seen_losers).collect();
             let last = (edits.keeps_deadline, &edits.late_actors, details);
-            (entry, (&edits.segments, own_fields), edits.ttl_ms, last, losers)
+            (entry, (&edits.runs, own_fields), edits.ttl_ms, last, losers)
         });
         meta_write(UNPLACED, &number.to_be_bytes(), row.as_ref())
     }
 
     fn awaits_own_replay(&self) -> bool {
-        self.reason == UnplacedReason::Pending && self.edits.authors != Authors::Peers && self.edits.segments.is_some()
+        self.reason == UnplacedReason::Pending && self.edits.authors != Authors::Peers && self.edits.runs.is_some()
     }
 
     /// Whether the document can lack these edits although it has their value.
     fn may_hide_edits(&self) -> bool {
-        let mut segments = self.edits.segments().iter();
-        self.fields.iter().any(|field| field == WHOLE) || segments.any(|it| it.is_own && it.has_increments())
+        let mut runs = self.edits.runs().iter();
+        self.fields.iter().any(|field| field == WHOLE) || runs.any(|it| it.is_own && it.has_increments())
     }
 
     /// What is left of a pending entry. It is listed once no other server's replay is worth waiting for.
@@ -165,18 +165,18 @@ impl Entry {
         if is_author {
             self.fields.extend(outcome.conflicts.iter().cloned());
         }
-        if let Some(segments) = &mut self.edits.segments {
-            *segments = Arc::new(segments.iter().filter(|segment| !segment.is_own).cloned().collect());
+        if let Some(runs) = &mut self.edits.runs {
+            *runs = Arc::new(runs.iter().filter(|run| !run.is_own).cloned().collect());
         }
         if self.checks_left == 0 {
             self.reason = if document_exists { UnplacedReason::Conflict } else { UnplacedReason::Deleted };
-            self.own_fields = (!is_final && self.edits.segments.is_some()).then(|| self.fields.clone());
+            self.own_fields = (!is_final && self.edits.runs.is_some()).then(|| self.fields.clone());
             self.fields.extend(outcome.conflicts.iter().chain(&outcome.awaited).cloned());
             self.fields.retain(|_| !outcome.is_whole_conflict());
             self.fields.sort_unstable();
             self.fields.dedup();
             self.edits.before = None;
-            self.edits.segments.take_if(|_| is_final);
+            self.edits.runs.take_if(|_| is_final);
         }
         self
     }
@@ -185,9 +185,9 @@ impl Entry {
 #[derive(Debug, Default)]
 pub(crate) struct UnplacedEdits {
     holds: Holds,
-    entries: BTreeMap<u64, Entry>,
+    entries: BTreeMap<u64, UnplacedEntry>,
     /// The new states that await storage, in the order of their completions. `None` removes an entry.
-    saving: VecDeque<Option<Entry>>,
+    saving: VecDeque<Option<UnplacedEntry>>,
     /// Where the replays of entries continue, as far as that is durable.
     pauses: BTreeMap<u64, Pause>,
     /// The pauses that await storage, in the order of their completions.
@@ -199,7 +199,7 @@ pub(crate) struct UnplacedEdits {
 /// An entry between [`UnplacedEdits::begin_placing`] and [`UnplacedEdits::end_placing`].
 #[derive(Debug)]
 pub(crate) struct Placement {
-    entry: Entry,
+    entry: UnplacedEntry,
     pause: Option<Pause>,
     may_write: bool,
     may_create: bool,
@@ -211,12 +211,12 @@ impl Placement {
         &self.entry.document
     }
 
-    pub(crate) fn replay(&self, target: &mut impl Target) -> Progress {
+    pub(crate) fn replay(&self, target: &mut impl ReplayDestination) -> ReplayProgress {
         let Self { may_write, may_create, faults, .. } = *self;
-        let Some(segments) = &self.entry.edits.segments else { return Progress::Done(Outcome::whole_conflict()) };
+        let Some(runs) = &self.entry.edits.runs else { return ReplayProgress::Done(Outcome::whole_conflict()) };
         let Edits { keeps_deadline, ttl_ms, .. } = self.entry.edits;
         let renewal = if keeps_deadline { KEEP } else { Renewal::AtLeast(ttl_ms) };
-        Replay { segments, pause: self.pause.as_ref(), may_write, may_create, renewal, faults }.run(target)
+        Replay { runs, pause: self.pause.as_ref(), may_write, may_create, renewal, faults }.run(target)
     }
 }
 
@@ -224,7 +224,7 @@ impl UnplacedEdits {
     /// Ignores unrelated keys.
     pub(super) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         if key.starts_with(UNPLACED) {
-            let entry = Entry::read(value)?;
+            let entry = UnplacedEntry::read(value)?;
             self.entries.insert(entry.number, entry);
         } else if let Some(number) = number_in(key, PAUSED) {
             self.pauses.insert(number, decode(Table::Meta, value)?);
@@ -235,7 +235,7 @@ impl UnplacedEdits {
     /// Restores a damaged row from memory. Ignores unrelated keys.
     pub(super) fn rewrite(&self, store: &mut Store, key: &[u8]) {
         if let Some(number) = number_in(key, UNPLACED) {
-            store.write(Entry::write(number, self.entries.get(&number)));
+            store.write(UnplacedEntry::write(number, self.entries.get(&number)));
         } else if let Some(number) = number_in(key, PAUSED) {
             store.write(meta_write(key, &[], self.pauses.get(&number)));
         }
@@ -252,14 +252,14 @@ impl UnplacedEdits {
     /// `fields` are listed whatever the replay finds.
     pub(super) fn add(
         &mut self,
-        cx: &mut Context<'_, impl Document>,
+        cx: &mut RecoveryContext<'_, impl Document>,
         document: DocumentId,
         edits: Edits,
         fields: Vec<String>,
     ) {
         planted!(cx.store.faults(), UnplacedDropped, return);
         let (number, reason) = (cx.retained.next_report_number(), UnplacedReason::Pending);
-        let entry = Entry {
+        let entry = UnplacedEntry {
             number,
             document,
             edits,
@@ -274,11 +274,11 @@ impl UnplacedEdits {
     }
 
     /// Takes effect once durable.
-    fn save(&mut self, store: &mut Store, number: u64, entry: Option<Entry>) {
+    fn save(&mut self, store: &mut Store, number: u64, entry: Option<UnplacedEntry>) {
         if let Some(known) = self.entries.get_mut(&number) {
             known.is_outdated = true;
         }
-        store.write(Entry::write(number, entry.as_ref()));
+        store.write(UnplacedEntry::write(number, entry.as_ref()));
         if self.pauses.contains_key(&number) || !self.pausing.is_empty() {
             store.write(meta_removal(PAUSED, &number.to_be_bytes()));
         }
@@ -286,7 +286,7 @@ impl UnplacedEdits {
         self.saving.push_back(entry);
     }
 
-    pub(crate) fn on_saved(&mut self, cx: &mut Context<'_, impl Document>, number: u64, now: Instant) {
+    pub(crate) fn on_saved(&mut self, cx: &mut RecoveryContext<'_, impl Document>, number: u64, now: Instant) {
         self.pauses.remove(&number);
         if self.entries.remove(&number).is_some_and(|entry| entry.reason == UnplacedReason::Pending) {
             self.replayed_at = Some(now);
@@ -305,13 +305,13 @@ impl UnplacedEdits {
         self.entries.insert(number, entry);
     }
 
-    pub(crate) fn on_refused(&mut self, cx: &mut Context<'_, impl Document>, number: u64) {
+    pub(crate) fn on_refused(&mut self, cx: &mut RecoveryContext<'_, impl Document>, number: u64) {
         self.saving.pop_front();
         self.retry(cx, number);
     }
 
     /// Places the entry after the next full sync, or before the next request for its document.
-    pub(crate) fn retry(&mut self, cx: &mut Context<'_, impl Document>, number: u64) {
+    pub(crate) fn retry(&mut self, cx: &mut RecoveryContext<'_, impl Document>, number: u64) {
         let Some(entry) = self.entries.get_mut(&number) else { return };
         entry.is_outdated = false;
         if entry.awaits_own_replay() {
@@ -348,7 +348,12 @@ impl UnplacedEdits {
     }
 
     /// Queues a pending entry on its document.
-    pub(crate) fn queue(&mut self, cx: &mut Context<'_, impl Document>, number: u64, document: &DocumentId) -> DocKey {
+    pub(crate) fn queue(
+        &mut self,
+        cx: &mut RecoveryContext<'_, impl Document>,
+        number: u64,
+        document: &DocumentId,
+    ) -> DocKey {
         let key = cx.store.index().key(document);
         self.holds.expire(document);
         cx.open.push_waiter(key, document, Waiter::Unplaced(number));
@@ -372,12 +377,12 @@ impl UnplacedEdits {
     /// Serves [`Waiter::Unplaced`]. `None` if nothing is left to replay or compare.
     pub(crate) fn begin_placing(
         &mut self,
-        cx: &Context<'_, impl Document>,
+        cx: &RecoveryContext<'_, impl Document>,
         key: DocKey,
         number: u64,
     ) -> Option<Placement> {
         let entry = self.entries.get(&number).filter(|entry| !entry.is_outdated)?.clone();
-        let Entry { document, edits, .. } = &entry;
+        let UnplacedEntry { document, edits, .. } = &entry;
         if entry.reason == UnplacedReason::Pending {
             self.holds.remove(document, number);
         } else if entry.own_fields.is_none() {
@@ -395,7 +400,7 @@ impl UnplacedEdits {
 
     /// Holds all requests for the document until the slice is durable.
     pub(crate) fn pause(&mut self, store: &mut Store, key: DocKey, placement: &Placement, pause: Pause) {
-        let Entry { number, ref document, .. } = placement.entry;
+        let UnplacedEntry { number, ref document, .. } = placement.entry;
         self.holds.add(document, number, Instant::ZERO);
         self.holds.expire(document);
         self.holds.set_paused(document, Some(number));
@@ -405,9 +410,9 @@ impl UnplacedEdits {
     }
 
     /// Queues the next slice before all requests for the document.
-    pub(crate) fn on_slice_saved(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, number: u64) {
+    pub(crate) fn on_slice_saved(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, number: u64) {
         let pause = self.pausing.pop_front().expect("completions return in order");
-        let Some(Entry { document, .. }) = self.entries.get(&number) else { return };
+        let Some(UnplacedEntry { document, .. }) = self.entries.get(&number) else { return };
         self.pauses.insert(number, pause);
         self.holds.set_paused(document, None);
         if cx.open.get(&key).is_some() {
@@ -417,7 +422,7 @@ impl UnplacedEdits {
         }
     }
 
-    pub(crate) fn on_slice_refused(&mut self, cx: &mut Context<'_, impl Document>, number: u64) {
+    pub(crate) fn on_slice_refused(&mut self, cx: &mut RecoveryContext<'_, impl Document>, number: u64) {
         self.pausing.pop_front();
         if let Some(entry) = self.entries.get(&number) {
             self.holds.set_paused(&entry.document, None);
@@ -428,12 +433,12 @@ impl UnplacedEdits {
     /// Removes the entry, lists its unresolved fields, or keeps it for a retry.
     pub(crate) fn end_placing(
         &mut self,
-        cx: &mut Context<'_, impl Document>,
+        cx: &mut RecoveryContext<'_, impl Document>,
         key: DocKey,
         Placement { mut entry, may_write, .. }: Placement,
         outcome: &Outcome,
     ) {
-        let Entry { number, document, edits, .. } = &entry;
+        let UnplacedEntry { number, document, edits, .. } = &entry;
         if outcome.has_written {
             cx.store.outbox.notify(Notice::Repeated { document: document.clone() });
         }
@@ -443,7 +448,7 @@ impl UnplacedEdits {
         let is_recorded = |actor: &u128| recorded.iter().any(|(it, _)| number_of(it) == Some(*actor));
         let is_replayed = may_write && (outcome.has_written || outcome.conflicts.is_empty());
         planted!(cx.store.faults(), CreatorKept, let is_replayed = false);
-        let creators = edits.segments().iter().filter_map(Segment::creator);
+        let creators = edits.runs().iter().filter_map(EditRun::creator);
         let creators: Vec<u128> = creators.chain(edits.created_by).filter(|it| !is_recorded(it)).collect();
         if is_replayed && !creators.is_empty() {
             cx.retained.purge_actors(cx.store, document.scope(), creators, None);
@@ -451,7 +456,7 @@ impl UnplacedEdits {
         let (number, is_settled) = (*number, outcome.conflicts.is_empty() && outcome.awaited.is_empty());
         if entry.reason != UnplacedReason::Pending {
             if let Some(own_fields) = entry.own_fields.take().filter(|_| is_settled) {
-                (entry.fields, entry.edits.segments) = (own_fields, None);
+                (entry.fields, entry.edits.runs) = (own_fields, None);
                 self.save(cx.store, number, Some(entry).filter(|entry| !entry.fields.is_empty()));
             }
         } else if let Some(present) = cx.open.value(&key) {
@@ -461,8 +466,8 @@ impl UnplacedEdits {
             let is_equal = outcome.is_whole_conflict() && parsed(entry.edits.value.as_ref()) == present;
             let is_done = is_equal && !entry.may_hide_edits() || is_settled && entry.fields.is_empty();
             // A leaf cannot end its own actors, and a deleted document cannot record their replay.
-            let segments = if present.is_none() { entry.edits.segments() } else { &[] };
-            let (scope, void) = (entry.document.scope().clone(), Segment::actors_unless_creating(segments));
+            let runs = if present.is_none() { entry.edits.runs() } else { &[] };
+            let (scope, void) = (entry.document.scope().clone(), EditRun::actors_unless_creating(runs));
             let left = (!is_done).then(|| entry.after_replay(outcome, present.is_some()));
             if left.as_ref().is_none_or(|entry| entry.reason != UnplacedReason::Pending) {
                 cx.retained.end_actors(cx.store, &scope, void.into_iter());
@@ -473,7 +478,7 @@ impl UnplacedEdits {
 
     pub(crate) fn list(&self, after: u64, limit: usize) -> Vec<Unplaced> {
         let entries = self.entries.range((Bound::Excluded(after), Bound::Unbounded));
-        let shown = |(number, entry): (&u64, &Entry)| Unplaced {
+        let shown = |(number, entry): (&u64, &UnplacedEntry)| Unplaced {
             number: *number,
             document: entry.document.clone(),
             reason: entry.reason,
@@ -493,7 +498,12 @@ impl UnplacedEdits {
     }
 
     /// See [`Holds::holds_back`].
-    pub(crate) fn holds_back(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, now: Instant) -> bool {
+    pub(crate) fn holds_back(
+        &mut self,
+        cx: &mut RecoveryContext<'_, impl Document>,
+        key: DocKey,
+        now: Instant,
+    ) -> bool {
         self.holds.holds_back(cx, key, now)
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::Replica;
 use crate::api::Etag;
-use crate::causal::{CausalToken, CoveredState, Dot, Tag, prefix};
+use crate::causal::{CausalToken, CoveredState, Dot, IdPrefix, prefix};
 use crate::documents::{Actor, Document, DocumentId, Log, Scope};
 use crate::replication::open::queue::Task;
 use crate::replication::recovery::dropped::dots_of;
@@ -273,6 +273,6 @@ fn dots_of_edit(log: &Log, record: &DocumentRecord, edited: Etag) -> Option<Vec<
 
 /// Hashes a zone's name. The hash is not keyed, so that a node recognises its zone before it has adopted the cluster's
 /// secret.
-fn zone_tag(zone: &str) -> Tag {
+fn zone_tag(zone: &str) -> IdPrefix {
     prefix(blake3::hash(zone.as_bytes()).as_bytes())
 }

@@ -20,7 +20,7 @@ use crate::replication::open::edit::{Attribution, LocalEdit};
 use crate::replication::open::queue::{Incoming, QueuedEdit, Task};
 use crate::replication::open::renewal::{Renewal, ResolvedRenewal};
 use crate::replication::recovery::late;
-use crate::replication::recovery::replay::{Progress, Target};
+use crate::replication::recovery::replay::{ReplayDestination, ReplayProgress};
 use crate::replication::store::author::is_system;
 use crate::replication::store::base::is_part;
 use crate::replication::store::batch::{Completion, Origin};
@@ -251,8 +251,8 @@ impl<D: Document> Replica<D> {
 
         let (recovery, mut cx) = self.recovery();
         match progress {
-            Progress::Paused(pause) => recovery.unplaced.pause(cx.store, key, &placement, pause),
-            Progress::Done(outcome) => recovery.unplaced.end_placing(&mut cx, key, placement, &outcome),
+            ReplayProgress::Paused(pause) => recovery.unplaced.pause(cx.store, key, &placement, pause),
+            ReplayProgress::Done(outcome) => recovery.unplaced.end_placing(&mut cx, key, placement, &outcome),
         }
     }
 
@@ -295,7 +295,7 @@ struct ReplayTarget<'a, D> {
     stats: &'a mut Stats,
 }
 
-impl<D: Document> Target for ReplayTarget<'_, D> {
+impl<D: Document> ReplayDestination for ReplayTarget<'_, D> {
     fn read(&mut self) -> Option<(Option<Value>, Lineage)> {
         self.replica.open.value(&self.key).zip(self.replica.open.lineage(&self.key))
     }

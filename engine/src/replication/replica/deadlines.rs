@@ -18,9 +18,9 @@ impl<D: Document> Replica<D> {
     /// The time until a document's deadline, by this node's uptime or by the members' `clock`, whichever is less.
     pub(crate) fn expires_in(&self, id: &DocumentId, clock: Option<Wall>, now: Instant) -> Option<Duration> {
         let deadlines = self.index().deadlines();
-        let terms = deadlines.terms(&self.index().key(id))?;
-        let by_clock = deadlines.trusted_end(terms).zip(clock).map(|(ends, clock)| ms_until(ends, clock));
-        let by_uptime = terms.deadline()?.left_ms(self.retained.uptime_ms(now));
+        let countdowns = deadlines.countdowns(&self.index().key(id))?;
+        let by_clock = deadlines.trusted_end(countdowns).zip(clock).map(|(ends, clock)| ms_until(ends, clock));
+        let by_uptime = countdowns.deadline()?.left_ms(self.retained.uptime_ms(now));
         Some(Duration::from_millis(by_clock.unwrap_or(u64::MAX).min(by_uptime)))
     }
 
@@ -44,7 +44,8 @@ impl<D: Document> Replica<D> {
     pub(crate) fn expired(
         &self,
         scope: &Scope,
-        (ago, clock): (Duration, Option<Wall>),
+        ago: Duration,
+        clock: Option<Wall>,
         limit: usize,
         now: Instant,
     ) -> BTreeMap<DocumentId, Etag> {

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use crate::api::{HistoryEntry, ReadError, ReadId, VersionView};
 use crate::documents::{Document, Edit, Plan};
 use crate::replication::open::queue::Cause;
-use crate::replication::open::update::{DecodeLog, DecodedLog, Update, Updated};
+use crate::replication::open::update::{ContentUpdate, DecodeLog, DecodedLog, Updated};
 use crate::replication::readers::history::HistoryPage;
-use crate::replication::readers::version::Version;
+use crate::replication::readers::version::VersionRead;
 use crate::replication::recovery::rebuild::{NotRebuilt, Rebuild, Rebuilt};
 use crate::replication::recovery::scrub::Reading;
 use crate::replication::retention::trim::Trimmer;
@@ -24,13 +24,13 @@ pub struct Job<D> {
 #[derive(Debug)]
 pub(super) enum Work<D> {
     /// Brings a document's content up to its log.
-    Update(Box<Update<D>>),
+    Update(Box<ContentUpdate<D>>),
     /// Decodes loaded rows into a log.
     DecodeLog(DecodeLog),
     /// Lists changes.
     History(Box<HistoryPage>),
     /// Builds an earlier value.
-    Version(Box<Version>),
+    Version(Box<VersionRead>),
     /// Processes one page of rows for the trim of this number.
     Trim(u64, Box<Trimmer<D>>, Vec<(Bytes, Bytes)>),
     /// Builds the log that replaces a document's rows.
@@ -54,7 +54,7 @@ pub(super) enum JobOutput<D> {
     Updated(Updated<D>),
     Decoded(DecodedLog),
     History(ReadId, Result<Vec<HistoryEntry>, ReadError>),
-    Version(Box<Version>, Result<VersionView, ReadError>),
+    Version(Box<VersionRead>, Result<VersionView, ReadError>),
     Trimmed(u64, Option<Box<Trimmer<D>>>),
     Rebuilt(Box<(Cause, Result<Rebuilt, NotRebuilt>)>),
     Scrubbed { differs: bool },

@@ -7,7 +7,7 @@ use crate::identity::ClusterId;
 use crate::replication::leaf::Leaf;
 use crate::replication::recovery::{Recovery, RowCounts};
 use crate::replication::retention::StoredRetained;
-use crate::replication::store::index::Records;
+use crate::replication::store::index::DocumentRecords;
 use crate::replication::store::meta::TRIMMED;
 use crate::replication::store::records::{
     Corrupt, DocKey, DocumentRecord, KnownMember, MEMBERS, NODE, NodeRecord, SNAPSHOTS, decode,
@@ -21,7 +21,7 @@ pub struct Recovered {
     pub(crate) node: Option<NodeRecord>,
     /// The stored members, or `None` if there is no such row.
     pub(crate) members: Option<Vec<KnownMember>>,
-    pub(super) documents: Records,
+    pub(super) documents: DocumentRecords,
     /// The value of the row [`TRIMMED`].
     pub(super) removed: Option<u64>,
     pub(super) retained: StoredRetained,

@@ -1,14 +1,11 @@
 //! Checks the requests of clients, peers and leaves against the limits, and queues them.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::Replica;
-use crate::api::{
-    EditError, EditId, EditOptions, EditRequest, Event, ReadError, ReadId, ReadOptions, Review, ReviewError,
-};
+use crate::api::{EditError, EditRequest, Event, ReadError, ReadId, ReadOptions, Review, ReviewError};
 use crate::documents::{Document, DocumentId, Edit, Log};
 use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId, SessionId};
@@ -20,30 +17,22 @@ use crate::replication::store::outbox::Ticket;
 use crate::replication::store::records::DocKey;
 use crate::sometimes;
 use crate::stats::Stats;
-use crate::time::{Instant, Wall};
+use crate::time::Instant;
 use crate::wire::{DocumentChanges, DocumentHeads, Wanted};
 
 /// The sender of a transfer's changes. It has no session, so the engine sends it no replies.
 const OUTSIDE: NodeId = NodeId([0; 16]);
 
 impl<D: Document> Replica<D> {
-    /// Queues a client's edit. `wall` is the time to record, and `clock` the time that most members agree on.
-    pub(crate) fn edit(
-        &mut self,
-        id: EditId,
-        (request, options): (EditRequest, EditOptions),
-        (wall, clock): (Wall, Option<Wall>),
-        now: Instant,
-        stats: &mut Stats,
-    ) {
-        if let Err(error) = self.admits_edit(&request, now) {
-            return self.store.outbox.event(Event::Edited(id, Err(error)));
+    /// Queues a client's edit.
+    pub(crate) fn edit(&mut self, edit: QueuedEdit, now: Instant, stats: &mut Stats) {
+        if let Err(error) = self.admits_edit(&edit.request, now) {
+            return self.store.outbox.event(Event::Edited(edit.id, Err(error)));
         }
 
-        let key = self.index().key(&request.document);
-        let document = request.document.clone();
-        let queued = QueuedEdit { id, request: Arc::new(request), options, wall, clock };
-        self.open.push_waiter(key, &document, Waiter::Edit(queued));
+        let key = self.index().key(&edit.request.document);
+        let document = edit.request.document.clone();
+        self.open.push_waiter(key, &document, Waiter::Edit(edit));
         self.advance(key, now, stats);
     }
 

@@ -7,8 +7,8 @@ use crate::documents::{Document, DocumentId};
 use crate::replication::leaf;
 use crate::replication::open::prepare::Prepared;
 use crate::replication::open::queue::{QueuedEdit, Task, Waiter};
-use crate::replication::open::{RequestStep, Step};
-use crate::replication::recovery::Context;
+use crate::replication::open::{DocumentStep, RequestStep};
+use crate::replication::recovery::RecoveryContext;
 use crate::replication::store::records::DocKey;
 use crate::stats::Stats;
 use crate::time::Instant;
@@ -49,10 +49,10 @@ impl<D: Document> Replica<D> {
             return self.step_maintenance(key, now);
         }
         match self.open.next_step(&mut self.store, key) {
-            Step::Blocked => false,
-            Step::Again => true,
-            Step::Admit(incoming) => self.admit(key, incoming, now, stats),
-            Step::Request => self.step_request(key, now, stats),
+            DocumentStep::Blocked => false,
+            DocumentStep::Again => true,
+            DocumentStep::Admit(incoming) => self.admit(key, incoming, now, stats),
+            DocumentStep::Request => self.step_request(key, now, stats),
         }
     }
 
@@ -212,7 +212,7 @@ impl<D: Document> Replica<D> {
 
     fn run_task(&mut self, key: DocKey, task: Task) {
         let Self { store, open, retained, recovery, leaf, .. } = self;
-        let cx = &mut Context { store, open, retained };
+        let cx = &mut RecoveryContext { store, open, retained };
         match task {
             Task::Check => {
                 if let Some(durable) = self.judge_awaited(key) {

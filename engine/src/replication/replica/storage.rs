@@ -63,7 +63,7 @@ impl<D: Document> Replica<D> {
     }
 
     /// Completes `batch` and all earlier batches, which are now durable.
-    pub(crate) fn persisted(&mut self, batch: BatchId, now: Instant, stats: &mut Stats) {
+    pub(crate) fn handle_persisted(&mut self, batch: BatchId, now: Instant, stats: &mut Stats) {
         stats.batches += 1;
         let mut follow_ups = FollowUps::default();
         let mut completions = self.store.on_persisted(batch).into_iter().peekable();
@@ -155,7 +155,7 @@ impl<D: Document> Replica<D> {
     }
 
     /// Takes back all pending batches, because the disk is full and has written none of them. Writes resume at `until`.
-    pub(crate) fn refused(&mut self, batch: BatchId, until: Instant, now: Instant, stats: &mut Stats) {
+    pub(crate) fn handle_refused(&mut self, batch: BatchId, until: Instant, now: Instant, stats: &mut Stats) {
         // The first refusal already discarded the whole epoch.
         if !self.store.is_pending(batch) {
             sometimes!("refused in its turn");
@@ -194,7 +194,7 @@ impl<D: Document> Replica<D> {
     }
 
     /// Permanently fails all unacknowledged requests.
-    pub(crate) fn storage_failed(&mut self) {
+    pub(crate) fn handle_storage_failed(&mut self) {
         sometimes!("storage failed");
         let refused = self.store.on_failed();
         for DiscardedRead { id, .. } in self.discard(refused, &EditError::StorageFailed, &ReviewError::StorageFailed) {
@@ -279,7 +279,7 @@ impl<D: Document> Replica<D> {
 
     /// Passes loaded rows to the part that has asked for them. `complete` is false if the load has stopped at its limit
     /// of bytes.
-    pub(crate) fn loaded(
+    pub(crate) fn handle_loaded(
         &mut self,
         load: LoadId,
         rows: Vec<(Bytes, Bytes)>,
@@ -341,7 +341,7 @@ impl<D: Document> Replica<D> {
         }
     }
 
-    pub(crate) fn load_failed(&mut self, load: LoadId, stats: &mut Stats) {
+    pub(crate) fn handle_load_failed(&mut self, load: LoadId, stats: &mut Stats) {
         let Some(purpose) = self.store.outbox.end_load(load) else { return };
         match purpose {
             LoadPurpose::Open(key, _) | LoadPurpose::Snapshot(key) | LoadPurpose::Salvage(key) => {
@@ -386,7 +386,7 @@ impl<D: Document> Replica<D> {
     }
 
     /// Takes the result of a job that the driver has run, and advances its document.
-    pub(crate) fn verdict(&mut self, verdict: Verdict<D>, now: Instant, stats: &mut Stats) {
+    pub(crate) fn handle_verdict(&mut self, verdict: Verdict<D>, now: Instant, stats: &mut Stats) {
         let key = verdict.key;
         self.on_verdict(verdict, stats);
         planted!(self.store.faults(), VerdictWakesNobody, return);

@@ -69,8 +69,8 @@ impl<D: Document> Replica<D> {
     }
 
     /// Counts a peer's report. This node must hold everything that the peer held when it sent that report.
-    pub(crate) fn collect(&mut self, scope: &Scope, report: (NodeId, &Report), now: Instant) {
-        self.retained.collect(&mut self.store, scope, report, now);
+    pub(crate) fn collect(&mut self, scope: &Scope, from: NodeId, report: &Report, now: Instant) {
+        self.retained.collect(&mut self.store, scope, from, report, now);
     }
 
     /// Enters the next round where possible. A node that is joining or healing may lack data, and stays in its round.
@@ -206,7 +206,7 @@ impl<D: Document> Replica<D> {
 
         // Only its uplink knows when a leaf's document is current.
         if !self.store.author().is_leaf() {
-            self.place_where(scope, |id| id.scope() == scope, now, stats);
+            self.replay_where(scope, |id| id.scope() == scope, now, stats);
         }
     }
 
@@ -220,7 +220,7 @@ impl<D: Document> Replica<D> {
     }
 
     /// Replays the pending unplaced edits of the documents that are current.
-    pub(crate) fn place_where(
+    pub(crate) fn replay_where(
         &mut self,
         scope: &Scope,
         is_current: impl Fn(&DocumentId) -> bool,

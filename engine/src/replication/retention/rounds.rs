@@ -155,7 +155,7 @@ impl Rounds {
 
     /// Whether counting the report is worth a full sync. Unless this node `needs_lists`, a list is worth one only for a
     /// member that it has never fetched from, or if it has been left behind.
-    pub(crate) fn is_news(&self, (from, report): (NodeId, &Report), me: NodeId, needs_lists: bool) -> bool {
+    pub(crate) fn is_news(&self, from: NodeId, report: &Report, me: NodeId, needs_lists: bool) -> bool {
         for &(node, round) in &report.list {
             let known = self.collected_from(&node);
             let is_needed = needs_lists || known.is_none() || self.is_left_behind_by(node, round, me);
@@ -175,7 +175,7 @@ impl Rounds {
 
     /// This node must hold everything that the peer held when it sent `report`. Returns whether it has now
     /// [fetched](Rounds::fetched) from more members.
-    pub(super) fn collect(&mut self, (from, report): (NodeId, &Report), me: NodeId, clock_ms: u64) -> bool {
+    pub(super) fn collect(&mut self, from: NodeId, report: &Report, me: NodeId, clock_ms: u64) -> bool {
         let had_fetched_all = self.floor.is_some();
         let collected_before = self.collected.len();
 
@@ -299,7 +299,7 @@ mod tests {
         let mut stable = Vec::new();
         for round in 0..6 {
             assert!(!rounds.advance(0, 0, Faults::default()));
-            rounds.collect((PEER, &Report { list: vec![(PEER, round)], ..Report::default() }), ME, 0);
+            rounds.collect(PEER, &Report { list: vec![(PEER, round)], ..Report::default() }, ME, 0);
             assert!(rounds.advance(10 * (round + 1), 0, Faults::default()));
             stable.push((rounds.stable(), rounds.stable_everywhere()));
         }
@@ -312,7 +312,7 @@ mod tests {
         rounds.set_members(BTreeSet::from([PEER, third]), 0);
         let collect = |rounds: &mut Rounds, nodes: &[NodeId]| {
             let members = nodes.iter().copied().map(number_of).fold(0, u128::wrapping_add);
-            rounds.collect((PEER, &Report { all: Some(Tally { members, round: 0 }), ..Report::default() }), ME, 0);
+            rounds.collect(PEER, &Report { all: Some(Tally { members, round: 0 }), ..Report::default() }, ME, 0);
             rounds.awaited().count()
         };
         assert_eq!(collect(&mut rounds, &[ME, PEER]), 2);

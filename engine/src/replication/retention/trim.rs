@@ -159,7 +159,7 @@ impl<D: Document> Retained<D> {
             genesis: store.genesis(&record.id),
             from: record.base,
             target,
-            pinned: record.terms.iter().flat_map(|terms| terms.changes()).collect(),
+            pinned: record.countdowns.iter().flat_map(|countdowns| countdowns.changes()).collect(),
             changes: record.changes,
             verified: record.verified,
             surveyed: record.base.changes,

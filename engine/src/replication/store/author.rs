@@ -12,25 +12,25 @@ const SYSTEM_PREFIX: &str = "knot.";
 
 /// This node in this run, as the author of changes.
 #[derive(Debug)]
-pub(crate) struct Author {
+pub(crate) struct LocalAuthor {
     node: NodeId,
     boot: Boot,
     zone: String,
-    role: Role,
+    role: NodeRole,
     generation: u32,
 }
 
 /// Whether the node is a member of a cluster, or a leaf that syncs with one.
 #[derive(Debug)]
-enum Role {
+enum NodeRole {
     Member,
     /// A leaf, with the user whose token it holds.
     Leaf(Option<Editor>),
 }
 
-impl Author {
+impl LocalAuthor {
     pub(crate) const fn new(node: NodeId, boot: Boot, zone: String) -> Self {
-        Self { node, boot, zone, role: Role::Member, generation: 0 }
+        Self { node, boot, zone, role: NodeRole::Member, generation: 0 }
     }
 
     pub(crate) const fn node(&self) -> NodeId {
@@ -73,11 +73,11 @@ impl Author {
     }
 
     pub(super) fn become_leaf(&mut self, editor: Option<Editor>) {
-        self.role = Role::Leaf(editor);
+        self.role = NodeRole::Leaf(editor);
     }
 
     pub(crate) const fn is_leaf(&self) -> bool {
-        matches!(self.role, Role::Leaf(_))
+        matches!(self.role, NodeRole::Leaf(_))
     }
 
     /// Whether this node is a leaf that syncs the collection. Only the cluster trims and purges it.
@@ -89,8 +89,8 @@ impl Author {
     /// editor made the request.
     pub(crate) fn editor_of<'a>(&'a self, id: &DocumentId, requested: Option<&'a Editor>) -> Option<&'a Editor> {
         match &self.role {
-            Role::Leaf(Some(user)) if self.tracks(id.collection()) => Some(user),
-            Role::Leaf(_) | Role::Member => requested,
+            NodeRole::Leaf(Some(user)) if self.tracks(id.collection()) => Some(user),
+            NodeRole::Leaf(_) | NodeRole::Member => requested,
         }
     }
 }

@@ -29,13 +29,13 @@ use blake3::hazmat::{ContextKey, HasherExt};
 
 use self::catalog::Catalog;
 use self::deadlines::Deadlines;
-use self::entries::Entry;
-pub(crate) use self::records::Records;
+use self::entries::IndexEntry;
+pub(crate) use self::records::DocumentRecords;
 pub(crate) use self::unsettled::Settled;
 use self::unsettled::Unsettled;
 use super::base::Rank;
 use super::records::{DocKey, DocumentRecord, SCOPE_TAG_BYTES, hash_prefix, prefix_end, scope_tag};
-use super::tree::{FANOUT, Sum, Tree, fingerprint};
+use super::tree::{FANOUT, Sum, SumTree, fingerprint};
 use crate::api::{Etag, RootHash, ScopeStatus, Summary};
 use crate::documents::{DocumentId, Scope};
 use crate::faults::{Faults, planted};
@@ -88,14 +88,14 @@ struct Totals {
 #[derive(Debug)]
 struct ScopeTotals {
     tag: [u8; SCOPE_TAG_BYTES],
-    tree: Tree,
+    tree: SumTree,
     unsettled: Unsettled,
     deleted: u64,
 }
 
 impl Index {
     /// The `records` must be durable.
-    pub(crate) fn new(secret: [u8; 32], records: Records, faults: Faults) -> Self {
+    pub(crate) fn new(secret: [u8; 32], records: DocumentRecords, faults: Faults) -> Self {
         let mut catalog = Catalog::new(records);
         planted!(faults, TombstoneNotRecovered, remove_tombstones(&mut catalog));
 
@@ -407,18 +407,18 @@ impl Index {
             .collect()
     }
 
-    const fn records(&self) -> &Records {
+    const fn records(&self) -> &DocumentRecords {
         self.catalog.records()
     }
 
-    fn entries_in(&self, scope: &Scope, prefix: &[u8]) -> impl Iterator<Item = &Entry> {
+    fn entries_in(&self, scope: &Scope, prefix: &[u8]) -> impl Iterator<Item = &IndexEntry> {
         let full = self.key_prefix(scope, prefix);
         let end = prefix_end(&full).map(|end| padded(&end));
         self.catalog.keys_from(padded(&full)).take_while(move |entry| end.is_none_or(|end| entry.key < end))
     }
 
     /// `None` for a hidden document.
-    fn summarise(&self, entry: &Entry) -> Option<Summary> {
+    fn summarise(&self, entry: &IndexEntry) -> Option<Summary> {
         if self.is_hidden(&entry.key) {
             return None;
         }
@@ -442,7 +442,7 @@ impl Totals {
     fn scope_mut(&mut self, scope: &Scope) -> &mut ScopeTotals {
         self.scopes.entry(scope.clone()).or_insert_with(|| ScopeTotals {
             tag: scope_tag(&self.secret, scope),
-            tree: Tree::default(),
+            tree: SumTree::default(),
             unsettled: Unsettled::default(),
             deleted: 0,
         })
@@ -456,7 +456,7 @@ impl Totals {
         totals.deleted += u64::from(deleted);
     }
 
-    fn subtract(&mut self, records: &Records, entry: &Entry) {
+    fn subtract(&mut self, records: &DocumentRecords, entry: &IndexEntry) {
         let heads = records.heads(entry);
         let fingerprint = self.fingerprint(&entry.key, heads, entry.deleted);
         planted!(self.faults, SumKept if heads.len() > 1, let fingerprint = 0);

@@ -8,7 +8,7 @@ use crate::time::Instant;
 
 /// The documents expire in whole generations. During an import, removing them one by one would stall the engine.
 #[derive(Debug, Default)]
-pub(super) struct Recent {
+pub(super) struct RecentPushes {
     /// The oldest first. Each spans at most half of [`RECENT`].
     generations: VecDeque<Generation>,
 }
@@ -21,7 +21,7 @@ struct Generation {
     pushed: BTreeMap<DocKey, Instant>,
 }
 
-impl Recent {
+impl RecentPushes {
     /// The time of the document's last push. It may be older than [`RECENT`].
     pub(super) fn get(&self, key: &DocKey) -> Option<Instant> {
         self.generations.iter().rev().find_map(|generation| generation.pushed.get(key)).copied()
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn a_push_is_known_for_as_long_as_it_is_recent() {
-        let (mut recent, mut all, mut now) = (Recent::default(), BTreeMap::new(), Instant::ZERO);
+        let (mut recent, mut all, mut now) = (RecentPushes::default(), BTreeMap::new(), Instant::ZERO);
         let mut random = Random::new(&[1; 32], "pushes");
         for _ in 0..5_000 {
             now = now + Duration::from_millis(random.below(100));

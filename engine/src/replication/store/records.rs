@@ -19,7 +19,7 @@ use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
 use super::base::Rank;
-use super::terms::{Deadline, Terms};
+use super::countdowns::{Countdowns, Deadline};
 use crate::documents::{CHANGE_BYTES_MAX, Cut, Document, DocumentId, Log, Quarantine, Scope};
 use crate::faults::Faults;
 use crate::identity::{ChangeHash, ClusterId, words};
@@ -151,8 +151,8 @@ pub(crate) struct DocumentRecord {
     pub(crate) base: Rank,
     /// Stored behind the base, and only if a head has a lifetime. Earlier releases do not look there.
     #[serde(skip)]
-    pub(crate) terms: Option<Box<Terms>>,
-    /// Only deadlines have deleted the document. Stored in place of the terms.
+    pub(crate) countdowns: Option<Box<Countdowns>>,
+    /// Only deadlines have deleted the document. Stored in place of the countdowns.
     #[serde(skip)]
     pub(crate) expired: bool,
 }
@@ -164,7 +164,7 @@ impl DocumentRecord {
 
     /// `None` unless the document expires.
     pub(crate) fn deadline(&self) -> Option<Deadline> {
-        self.terms.as_ref()?.deadline()
+        self.countdowns.as_ref()?.deadline()
     }
 
     /// Call when a quarantine has changed the live heads.
@@ -172,13 +172,13 @@ impl DocumentRecord {
         self.deleted = log.is_deleted();
         self.revived = log.is_revived();
         self.expired = log.is_expired();
-        self.terms = Terms::from_log(log, self.terms.as_deref(), &[], None);
+        self.countdowns = Countdowns::from_log(log, self.countdowns.as_deref(), &[], None);
     }
 
     pub(crate) fn write(&self, key: &DocKey) -> Write {
-        let value = match &self.terms {
-            Some(terms) => encode(&(self, self.base, terms)),
-            None if self.expired => encode(&(self, self.base, Terms::EXPIRED)),
+        let value = match &self.countdowns {
+            Some(countdowns) => encode(&(self, self.base, countdowns)),
+            None if self.expired => encode(&(self, self.base, Countdowns::EXPIRED)),
             None if self.base.changes > 0 => encode(&(self, self.base)),
             None => encode(self),
         };
@@ -195,7 +195,7 @@ impl DocumentRecord {
         Ok((key, record))
     }
 
-    /// Decodes the base and then the terms, as far as the row has them. Returns `None` if they are malformed.
+    /// Decodes the base and then the countdowns, as far as the row has them. Returns `None` if they are malformed.
     fn read_optional_fields(&mut self, bytes: &[u8]) -> Option<()> {
         if bytes.is_empty() {
             return Some(());
@@ -209,11 +209,11 @@ impl DocumentRecord {
         if rest.is_empty() {
             return Some(());
         }
-        let terms: Terms = postcard::from_bytes(rest).ok()?;
-        if terms == Terms::EXPIRED {
+        let countdowns: Countdowns = postcard::from_bytes(rest).ok()?;
+        if countdowns == Countdowns::EXPIRED {
             self.expired = true;
         } else {
-            self.terms = Some(Box::new(terms));
+            self.countdowns = Some(Box::new(countdowns));
         }
         Some(())
     }

@@ -64,7 +64,7 @@ pub(crate) fn read_from<D: Document>(
 
 /// The log at the snapshot's cut, or an empty one without a snapshot.
 pub(crate) fn log_at(genesis: &ChangeHash, snapshot: Option<&Snapshot>) -> Log {
-    snapshot.map_or_else(|| Log::new(genesis), |snapshot| Log::after(genesis, &snapshot.cut))
+    snapshot.map_or_else(|| Log::new(genesis), |snapshot| Log::from_cut(genesis, &snapshot.cut))
 }
 
 /// Appends stored changes to `log`. Returns `None` if a change is a duplicate or lacks a dependency.

@@ -44,18 +44,18 @@ pub(crate) fn fingerprint(secret: &[u8; 32], key: &DocKey, heads: &[ChangeHash])
 
 /// Caches the root and first level. The index computes deeper levels on demand.
 #[derive(Clone, Debug)]
-pub(crate) struct Tree {
+pub(crate) struct SumTree {
     children: Vec<Sum>,
     root: Sum,
 }
 
-impl Default for Tree {
+impl Default for SumTree {
     fn default() -> Self {
         Self { children: vec![Sum::default(); FANOUT], root: Sum::default() }
     }
 }
 
-impl Tree {
+impl SumTree {
     pub(crate) fn add(&mut self, key: &DocKey, fingerprint: u128) {
         if let Some(sum) = self.children.get_mut(usize::from(key.first_byte())) {
             sum.add(fingerprint);

@@ -17,8 +17,8 @@ pub(in crate::documents::automerge) fn common_subsequence(old: &[usize], new: &[
     let head = old.iter().zip(new).take_while(|(a, b)| a == b).count();
     let rest = old.len().min(new.len()) - head;
     let tail = old.iter().rev().zip(new.iter().rev()).take(rest).take_while(|(a, b)| a == b).count();
-    let old_middle = Slice { start: head, numbers: &old[head..old.len() - tail] };
-    let new_middle = Slice { start: head, numbers: &new[head..new.len() - tail] };
+    let old_middle = Sublist { start: head, numbers: &old[head..old.len() - tail] };
+    let new_middle = Sublist { start: head, numbers: &new[head..new.len() - tail] };
 
     let mut pairs: Vec<Pair> = (0..head).map(|index| (index, index)).collect();
     if !pair_exactly(&old_middle, &new_middle, &mut pairs) {
@@ -54,12 +54,12 @@ pub(in crate::documents::automerge) fn ascending(pairs: &[Pair]) -> Vec<Pair> {
 }
 
 /// A part of a list, which begins at the index `start` of the whole.
-struct Slice<'a> {
+struct Sublist<'a> {
     start: usize,
     numbers: &'a [usize],
 }
 
-impl Slice<'_> {
+impl Sublist<'_> {
     fn part(&self, from: usize, to: usize) -> Self {
         Self { start: self.start + from, numbers: self.numbers.get(from..to).unwrap_or_default() }
     }
@@ -75,14 +75,14 @@ impl Slice<'_> {
 }
 
 /// Appends the longest common subsequence. If that is too costly, appends nothing and returns false.
-fn pair_exactly(old: &Slice<'_>, new: &Slice<'_>, pairs: &mut Vec<Pair>) -> bool {
+fn pair_exactly(old: &Sublist<'_>, new: &Sublist<'_>, pairs: &mut Vec<Pair>) -> bool {
     let Some(matches) = shortest_edit(old.numbers, new.numbers) else { return false };
     pairs.extend(matches.into_iter().map(|(from, to)| (old.start + from, new.start + to)));
     true
 }
 
 /// Pairs the *anchors*, the numbers that occur once on each side, and searches only the gaps between them.
-fn pair_around_anchors(old: &Slice<'_>, new: &Slice<'_>, pairs: &mut Vec<Pair>) {
+fn pair_around_anchors(old: &Sublist<'_>, new: &Sublist<'_>, pairs: &mut Vec<Pair>) {
     let unique_in_new = new.unique();
     let mut anchors: Vec<Pair> =
         old.unique().into_iter().filter_map(|(number, from)| Some((from, *unique_in_new.get(&number)?))).collect();
@@ -100,14 +100,14 @@ fn pair_around_anchors(old: &Slice<'_>, new: &Slice<'_>, pairs: &mut Vec<Pair>) 
 }
 
 /// The one difference by which a round of the search enters a diagonal.
-struct Step {
+struct DiagonalStep {
     /// If false, it is a removal.
     is_insertion: bool,
     /// The `x` after the difference, where the equal elements begin.
     x: usize,
 }
 
-impl Step {
+impl DiagonalStep {
     /// Continues from the neighbouring diagonal that has come further. `before` holds the furthest `x` before this
     /// round on the diagonals `-d..=d`, and `index` selects one of them.
     fn onto(before: &[usize], index: usize) -> Self {
@@ -139,7 +139,7 @@ fn shortest_edit(old: &[usize], new: &[usize]) -> Option<Vec<Pair>> {
 
         // Each difference moves to a neighbouring diagonal, so a round reaches only every second one.
         for (index, furthest_x) in reachable.iter_mut().enumerate().step_by(2) {
-            let mut x = Step::onto(&rounds[differences], index).x;
+            let mut x = DiagonalStep::onto(&rounds[differences], index).x;
             let mut y = x + differences - index;
             while x < old.len() && y < new.len() && old[x] == new[y] {
                 x += 1;
@@ -159,7 +159,7 @@ fn shortest_edit(old: &[usize], new: &[usize]) -> Option<Vec<Pair>> {
 fn walk_back(rounds: &[Vec<usize>], mut x: usize, mut y: usize) -> Vec<Pair> {
     let mut pairs = Vec::new();
     for (differences, before) in rounds.iter().enumerate().rev() {
-        let step = Step::onto(before, x + differences - y);
+        let step = DiagonalStep::onto(before, x + differences - y);
         while x > step.x {
             x -= 1;
             y -= 1;

@@ -7,7 +7,7 @@ use crate::documents::automerge::chunk::{
     ACTION, INSERT, KEY_ACTOR, KEY_COUNTER, KEY_TEXT, OBJECT_ACTOR, OBJECT_COUNTER, PREDECESSOR_ACTOR,
     PREDECESSOR_COUNT, PREDECESSOR_COUNTER, VALUE, VALUE_META,
 };
-use crate::documents::automerge::rows::{Address, Effect, Literal, Reference};
+use crate::documents::automerge::rows::{Literal, Reference, RowAction, RowKey};
 
 /// Capacity hints.
 const COLUMNS: usize = 12;
@@ -15,8 +15,8 @@ const VALUE_BYTES_PER_ROW: usize = 16;
 const OTHER_BYTES_PER_ROW: usize = 16;
 
 /// The operations of one change, in order.
-pub(super) struct Table<'a> {
-    rows: Vec<Row<'a>>,
+pub(super) struct OpTable<'a> {
+    rows: Vec<TableRow<'a>>,
     values: Vec<u8>,
     /// The predecessors of all rows: each one's actor, and the difference between its counter and the one before.
     predecessors: Vec<(u32, i64)>,
@@ -25,10 +25,10 @@ pub(super) struct Table<'a> {
     last_predecessor: u32,
 }
 
-struct Row<'a> {
+struct TableRow<'a> {
     /// `None` for the root.
     container: Option<Reference>,
-    key: Address<'a>,
+    key: RowKey<'a>,
     /// The counter in `key`, minus that of the last list position which an earlier row has named.
     difference: i64,
     action: u64,
@@ -39,13 +39,13 @@ struct Row<'a> {
 
 /// The encoded operations.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Columns {
+pub(super) struct EncodedColumns {
     /// Id and byte length of each non-empty column.
     lengths: Vec<(u64, usize)>,
     data: Vec<u8>,
 }
 
-impl<'a> Table<'a> {
+impl<'a> OpTable<'a> {
     pub(super) fn with_capacity(rows: usize) -> Self {
         Self {
             rows: Vec::with_capacity(rows),
@@ -65,25 +65,25 @@ impl<'a> Table<'a> {
     }
 
     #[inline]
-    pub(super) fn push(&mut self, container: Option<Reference>, key: Address<'a>, effect: Effect<'_>) {
+    pub(super) fn push(&mut self, container: Option<Reference>, key: RowKey<'a>, effect: RowAction<'_>) {
         let position = match key {
-            Address::Field(_) => self.last_position,
-            Address::Element(position) | Address::After(Some(position)) => position.counter,
-            Address::After(None) => LIST_HEAD,
+            RowKey::Field(_) => self.last_position,
+            RowKey::Element(position) | RowKey::After(Some(position)) => position.counter,
+            RowKey::After(None) => LIST_HEAD,
         };
         let difference = i64::from(position) - i64::from(self.last_position);
         self.last_position = position;
 
         let start = self.values.len();
         let (action, value_type) = match effect {
-            Effect::Set(Literal::Map) => (MAKE_MAP, NULL),
-            Effect::Set(Literal::List) => (MAKE_LIST, NULL),
-            Effect::Set(scalar) => (SET, self.push_value(scalar)),
-            Effect::Delete => (DELETE, NULL),
-            Effect::Increment(by) => (INCREMENT, self.push_value(Literal::Integer(by))),
+            RowAction::Set(Literal::Map) => (MAKE_MAP, NULL),
+            RowAction::Set(Literal::List) => (MAKE_LIST, NULL),
+            RowAction::Set(scalar) => (SET, self.push_value(scalar)),
+            RowAction::Delete => (DELETE, NULL),
+            RowAction::Increment(by) => (INCREMENT, self.push_value(Literal::Integer(by))),
         };
         let value_meta = (((self.values.len() - start) as u64) << 4) | value_type;
-        self.rows.push(Row { container, key, difference, action, value_meta, predecessors: 0 });
+        self.rows.push(TableRow { container, key, difference, action, value_meta, predecessors: 0 });
     }
 
     /// Adds a predecessor to the last row. A row's predecessors must ascend.
@@ -118,9 +118,9 @@ impl<'a> Table<'a> {
     }
 }
 
-impl<'a> Row<'a> {
+impl<'a> TableRow<'a> {
     fn key_actor(&self) -> Option<u64> {
-        let (Address::Element(position) | Address::After(Some(position))) = self.key else { return None };
+        let (RowKey::Element(position) | RowKey::After(Some(position))) = self.key else { return None };
         Some(position.actor.into())
     }
 
@@ -129,21 +129,21 @@ impl<'a> Row<'a> {
     }
 
     const fn key_text(&self) -> Option<&'a str> {
-        if let Address::Field(key) = self.key { Some(key) } else { None }
+        if let RowKey::Field(key) = self.key { Some(key) } else { None }
     }
 }
 
-impl Columns {
-    pub(super) fn from_table(Table { rows, values, predecessors, .. }: &Table<'_>) -> Self {
+impl EncodedColumns {
+    pub(super) fn from_table(OpTable { rows, values, predecessors, .. }: &OpTable<'_>) -> Self {
         let data = Vec::with_capacity(values.len() + OTHER_BYTES_PER_ROW * rows.len());
         let mut columns = Self { lengths: Vec::with_capacity(COLUMNS), data };
 
         columns.add(OBJECT_ACTOR, |out| runs(out, rows, |row| Some(row.container?.actor.into()), unsigned));
         columns.add(OBJECT_COUNTER, |out| runs(out, rows, |row| Some(row.container?.counter.into()), unsigned));
-        columns.add(KEY_ACTOR, |out| runs(out, rows, Row::key_actor, unsigned));
-        columns.add(KEY_COUNTER, |out| runs(out, rows, Row::key_difference, signed));
-        columns.add(KEY_TEXT, |out| runs(out, rows, Row::key_text, |out, key| prefixed(out, key.as_bytes())));
-        columns.add(INSERT, |out| booleans(out, rows, |row| matches!(row.key, Address::After(_))));
+        columns.add(KEY_ACTOR, |out| runs(out, rows, TableRow::key_actor, unsigned));
+        columns.add(KEY_COUNTER, |out| runs(out, rows, TableRow::key_difference, signed));
+        columns.add(KEY_TEXT, |out| runs(out, rows, TableRow::key_text, |out, key| prefixed(out, key.as_bytes())));
+        columns.add(INSERT, |out| booleans(out, rows, |row| matches!(row.key, RowKey::After(_))));
 
         columns.add(ACTION, |out| runs(out, rows, |row| Some(row.action), unsigned));
         columns.add(VALUE_META, |out| runs(out, rows, |row| Some(row.value_meta), unsigned));

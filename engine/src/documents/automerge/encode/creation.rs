@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde_json::{Map, Value};
 
-use super::columns::{Columns, Table};
+use super::columns::{EncodedColumns, OpTable};
 use super::{AUTHOR, Operations, START_OP};
 use crate::documents::automerge::note;
-use crate::documents::automerge::rows::{Address, Effect, Literal, Reference};
+use crate::documents::automerge::rows::{Literal, Reference, RowAction, RowKey};
 use crate::documents::{CHANGE_OPS_MAX, EditRefused};
 
 /// A capacity hint.
@@ -16,7 +16,7 @@ const ROWS: usize = 16;
 impl Operations {
     /// The operations name their author only by an index, so it can be chosen later.
     pub(in crate::documents::automerge) fn from_creation(fields: &Map<String, Value>) -> Result<Self, EditRefused> {
-        let mut walk = Walk { table: Table::with_capacity(ROWS), unfilled: VecDeque::new(), has_list: false };
+        let mut walk = CreationWalk { table: OpTable::with_capacity(ROWS), unfilled: VecDeque::new(), has_list: false };
         walk.fill_map(None, fields)?;
         while let Some((made, container)) = walk.unfilled.pop_front() {
             match container {
@@ -29,8 +29,8 @@ impl Operations {
         // Without arrays, a creation means the same to every release.
         if walk.has_list {
             let note = walk.next()?;
-            walk.table.push(None, Address::Field(""), Effect::Set(Literal::Text(note::EMPTY)));
-            walk.table.push(None, Address::Field(""), Effect::Delete);
+            walk.table.push(None, RowKey::Field(""), RowAction::Set(Literal::Text(note::EMPTY)));
+            walk.table.push(None, RowKey::Field(""), RowAction::Delete);
             walk.table.push_predecessor(note);
         }
 
@@ -38,21 +38,21 @@ impl Operations {
         if count > CHANGE_OPS_MAX {
             return Err(EditRefused::TooLarge);
         }
-        Ok(Self { count, columns: Columns::from_table(&walk.table), ..Self::default() })
+        Ok(Self { count, columns: EncodedColumns::from_table(&walk.table), ..Self::default() })
     }
 }
 
 /// A breadth-first walk over a JSON value that emits one operation for each field and element.
-struct Walk<'a> {
-    table: Table<'a>,
+struct CreationWalk<'a> {
+    table: OpTable<'a>,
     /// The objects and arrays that have their own operation, but none for their contents yet.
     unfilled: VecDeque<(Reference, &'a Value)>,
     has_list: bool,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> CreationWalk<'a> {
     fn fill_map(&mut self, container: Option<Reference>, fields: &'a Map<String, Value>) -> Result<(), EditRefused> {
-        let push = |(key, value): (&'a String, _)| self.push(container, Address::Field(key), value).map(drop);
+        let push = |(key, value): (&'a String, _)| self.push(container, RowKey::Field(key), value).map(drop);
         if fields.keys().is_sorted() {
             return fields.iter().try_for_each(push);
         }
@@ -64,7 +64,7 @@ impl<'a> Walk<'a> {
         self.has_list = true;
         let mut previous = None;
         for element in elements {
-            previous = Some(self.push(Some(container), Address::After(previous), element)?);
+            previous = Some(self.push(Some(container), RowKey::After(previous), element)?);
         }
         Ok(())
     }
@@ -72,7 +72,7 @@ impl<'a> Walk<'a> {
     fn push(
         &mut self,
         container: Option<Reference>,
-        key: Address<'a>,
+        key: RowKey<'a>,
         value: &'a Value,
     ) -> Result<Reference, EditRefused> {
         let id = self.next()?;
@@ -91,7 +91,7 @@ impl<'a> Walk<'a> {
         if matches!(literal, Literal::Map | Literal::List) {
             self.unfilled.push_back((id, value));
         }
-        self.table.push(container, key, Effect::Set(literal));
+        self.table.push(container, key, RowAction::Set(literal));
         Ok(id)
     }
 

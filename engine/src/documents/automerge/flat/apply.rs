@@ -5,12 +5,12 @@
 
 use super::ids::Serial;
 use super::read::Subtree;
-use super::slots::{Berth, Identity, Index, Size, Slots, Twin};
+use super::slots::{ElementPosition, Identity, Size, SlotIndex, Slots, Twin};
 use crate::documents::DOCUMENT_BYTES_MAX;
 use crate::documents::automerge::identity::Digest;
-use crate::documents::automerge::note::{self, Note, Role};
+use crate::documents::automerge::note::{self, Note, OpRole};
 use crate::documents::automerge::op::{Id, Target};
-use crate::documents::automerge::rows::{Address, Effect, Encoded, Literal, Reference, Row};
+use crate::documents::automerge::rows::{Encoded, Literal, Reference, Row, RowAction, RowKey};
 
 const NOTE_OPS: u32 = 2;
 const _: () = assert!(NOTE_OPS as usize == note::OPS);
@@ -18,7 +18,7 @@ const _: () = assert!(NOTE_OPS as usize == note::OPS);
 const PASSES_MAX: usize = 8;
 
 /// The roles of one operation.
-type Roles<'a> = &'a [(u32, Role)];
+type Roles<'a> = &'a [(u32, OpRole)];
 
 /// The note with the id of its operation, or `Some(None)`. [`change`] confirms that the last two operations carry it.
 pub(super) fn note(change: &Encoded<'_>) -> Option<Option<(Id, Note)>> {
@@ -49,10 +49,10 @@ pub(super) fn change(slots: &mut Slots, change: &Encoded<'_>, note: Option<&Note
         (bytes <= DOCUMENT_BYTES_MAX && applying.steps <= PASSES_MAX * (nodes + count as usize)).then_some(())?;
     }
     if let Some(note) = note {
-        let scratch = |effect, predecessor| Row { container: None, address: Address::Field(""), effect, predecessor };
+        let scratch = |effect, predecessor| Row { container: None, address: RowKey::Field(""), effect, predecessor };
         let (set, id) = (rows.next()?, Reference { actor: 0, counter: change.first.counter + count });
-        matches!(set.effect, Effect::Set(Literal::Text(_))).then_some(())?;
-        (set == scratch(set.effect, None) && rows.next()? == scratch(Effect::Delete, Some(id))).then_some(())?;
+        matches!(set.effect, RowAction::Set(Literal::Text(_))).then_some(())?;
+        (set == scratch(set.effect, None) && rows.next()? == scratch(RowAction::Delete, Some(id))).then_some(())?;
         applying.finish(note)?;
     }
     (left.is_empty() && rows.is_finished()).then_some(())
@@ -77,8 +77,8 @@ struct Applying<'a> {
 
 /// An insertion into a list of an earlier change. Its identity can depend on its contents, which follow it.
 struct Insertion<'a> {
-    element: Index,
-    after: Option<Index>,
+    element: SlotIndex,
+    after: Option<SlotIndex>,
     roles: Roles<'a>,
 }
 
@@ -87,24 +87,26 @@ impl<'a> Applying<'a> {
     fn row(&mut self, serial: Serial, row: Row<'_>, roles: Roles<'a>) -> Option<()> {
         let container = match row.container {
             Some(container) => self.slots.with_value(self.serial(container)?)?,
-            None => Index::ROOT,
+            None => SlotIndex::ROOT,
         };
         match (row.effect, row.address, row.predecessor) {
             // An earlier release has its own rules for counters.
-            (Effect::Set(Literal::Counter(_)), _, _) if !self.has_note => None,
-            (Effect::Set(literal), Address::Field(key), None) => {
+            (RowAction::Set(Literal::Counter(_)), _, _) if !self.has_note => None,
+            (RowAction::Set(literal), RowKey::Field(key), None) => {
                 let is_copied = self.slots.twin(container).is_copied();
                 skip_target(roles, is_copied, || self.at(container).field_targets(key))?.is_empty().then_some(())?;
                 self.slots.add_field(container, key, Twin::of(serial), literal).map(drop)
             }
-            (Effect::Set(literal), Address::After(after), None) => {
+            (RowAction::Set(literal), RowKey::After(after), None) => {
                 self.insert(serial, container, after, literal, roles)
             }
             (effect, address, Some(predecessor)) => {
                 let slot = self.slots.with_value(self.serial(predecessor).filter(|it| *it < self.first)?)?;
-                let is_there = match (address, self.slots.berth(slot)) {
-                    (Address::Field(key), None) => key == self.slots.key(slot),
-                    (Address::Element(position), Some(berth)) => self.serial(position)? == berth.insertion.plain,
+                let is_there = match (address, self.slots.element_position(slot)) {
+                    (RowKey::Field(key), None) => key == self.slots.key(slot),
+                    (RowKey::Element(position), Some(element_position)) => {
+                        self.serial(position)? == element_position.insertion.plain
+                    }
                     (_, _) => false,
                 };
                 (is_there && self.slots.parent(slot) == container).then(|| self.rewrite(serial, slot, effect, roles))?
@@ -117,7 +119,7 @@ impl<'a> Applying<'a> {
     fn insert(
         &mut self,
         serial: Serial,
-        list: Index,
+        list: SlotIndex,
         after: Option<Reference>,
         literal: Literal<'_>,
         roles: Roles<'a>,
@@ -130,54 +132,61 @@ impl<'a> Applying<'a> {
             }
             None => (None, 0),
         };
-        let is_moved =
-            after.and_then(|after| self.slots.berth(after)).is_some_and(|it| it.shown_at != it.insertion.plain);
+        let is_moved = after
+            .and_then(|after| self.slots.element_position(after))
+            .is_some_and(|it| it.shown_at != it.insertion.plain);
         let twin = self.slots.twin(list);
         let roles = skip_target(roles, twin.is_copied() || is_moved, || self.at(list).insertion_targets(after))?;
-        let berth = |identity| Berth { insertion: Twin::of(serial), shown_at: serial, identity };
+        let element_position = |identity| ElementPosition { insertion: Twin::of(serial), shown_at: serial, identity };
         if twin.merged >= self.first {
             (roles.is_empty() && at == self.slots.children(list).len()).then_some(())?;
             let identity =
                 if self.has_note { Identity::Initial(u32::try_from(at + 1).ok()?) } else { Identity::Unique };
-            return self.slots.add_element(list, at, berth(identity), Twin::of(serial), literal).map(drop);
+            return self.slots.add_element(list, at, element_position(identity), Twin::of(serial), literal).map(drop);
         }
         self.slots.list_identities(list)?;
-        let element = self.slots.add_element(list, at, berth(Identity::Unique), Twin::of(serial), literal)?;
+        let element =
+            self.slots.add_element(list, at, element_position(Identity::Unique), Twin::of(serial), literal)?;
         self.inserted.push(Insertion { element, after, roles });
         Some(())
     }
 
     /// Replaces, removes or increments the value in a slot.
-    fn rewrite(&mut self, serial: Serial, slot: Index, effect: Effect<'_>, roles: Roles<'_>) -> Option<()> {
+    fn rewrite(&mut self, serial: Serial, slot: SlotIndex, effect: RowAction<'_>, roles: Roles<'_>) -> Option<()> {
         let twin = self.slots.twin(slot);
         let merged = self.slots.ids().id(twin.merged);
         // If the change also removed the counter, the increment would be a conflict.
-        let adds = |role: &Role, by: i64| self.count == 1 && *role == Role::Increment { counter: merged, by };
+        let adds = |role: &OpRole, by: i64| self.count == 1 && *role == OpRole::Increment { counter: merged, by };
         match (effect, self.slots.literal(slot), roles) {
-            (Effect::Increment(by), Literal::Counter(total), []) if self.count == 1 && !twin.is_copied() => {
+            (RowAction::Increment(by), Literal::Counter(total), []) if self.count == 1 && !twin.is_copied() => {
                 self.slots.count(slot, twin.plain, total.wrapping_add(by))
             }
-            (Effect::Increment(by), Literal::Counter(total), [(_, role)]) if adds(role, by) => {
+            (RowAction::Increment(by), Literal::Counter(total), [(_, role)]) if adds(role, by) => {
                 self.slots.count(slot, twin.plain, total.wrapping_add(by))
             }
-            (Effect::Set(Literal::Counter(total)), Literal::Integer(from), [(_, Role::Copy(values)), (_, role)])
-                if values[..] == [merged] && adds(role, total.wrapping_sub(from)) =>
-            {
+            (
+                RowAction::Set(Literal::Counter(total)),
+                Literal::Integer(from),
+                [(_, OpRole::Copy(values)), (_, role)],
+            ) if values[..] == [merged] && adds(role, total.wrapping_sub(from)) => {
                 self.predecessors.push(twin.plain);
                 self.slots.count(slot, serial, total)
             }
-            (Effect::Set(literal), _, _) => {
+            (RowAction::Set(literal), _, _) => {
                 let is_copied = self.slots.twin(self.slots.parent(slot)).is_copied()
-                    || self.slots.berth(slot).is_some_and(|berth| berth.insertion.is_copied());
+                    || self
+                        .slots
+                        .element_position(slot)
+                        .is_some_and(|element_position| element_position.insertion.is_copied());
                 skip_target(roles, is_copied, || self.at(slot).targets())?.is_empty().then_some(())?;
                 self.overwrite(twin);
                 self.slots.replace(slot, Twin::of(serial), literal, self.first)
             }
-            (Effect::Delete, _, []) => {
+            (RowAction::Delete, _, []) => {
                 self.overwrite(twin);
                 self.slots.remove(slot, self.first, &mut self.steps)
             }
-            (Effect::Increment(_) | Effect::Delete, _, _) => None,
+            (RowAction::Increment(_) | RowAction::Delete, _, _) => None,
         }
     }
 
@@ -194,8 +203,8 @@ impl<'a> Applying<'a> {
         }
         if note.recreates {
             // The merged tree gets a new top-level map, so the plain one must lose all its old values.
-            let is_new = |field: Index| self.slots.twin(field).merged >= self.first;
-            self.slots.children(Index::ROOT).iter().all(is_new).then(|| self.overwritten.clear())?;
+            let is_new = |field: SlotIndex| self.slots.twin(field).merged >= self.first;
+            self.slots.children(SlotIndex::ROOT).iter().all(is_new).then(|| self.overwritten.clear())?;
         }
         named.sort_unstable();
         self.overwritten.sort_unstable();
@@ -203,8 +212,8 @@ impl<'a> Applying<'a> {
         for Insertion { element, after, roles } in self.inserted {
             let identity = match roles {
                 [] => self.slots.identity(element),
-                [(_, Role::Identity(tag))] => *tag,
-                [(_, Role::Follows(attempt))] => {
+                [(_, OpRole::Identity(tag))] => *tag,
+                [(_, OpRole::Follows(attempt))] => {
                     let neighbour = after.map(|after| self.slots.identity(after)).unwrap_or_default();
                     Digest::following(neighbour, Subtree::root(self.slots).at(element).shape(), *attempt)
                 }
@@ -223,16 +232,16 @@ impl<'a> Applying<'a> {
         }
     }
 
-    fn at(&self, index: Index) -> Subtree<'_> {
+    fn at(&self, index: SlotIndex) -> Subtree<'_> {
         Subtree::root(self.slots).at(index)
     }
 }
 
-/// Returns the roles that follow [`Role::Put`]. An operation needs that role if its two targets differ.
+/// Returns the roles that follow [`OpRole::Put`]. An operation needs that role if its two targets differ.
 #[inline]
 fn skip_target(roles: Roles<'_>, is_copied: bool, targets: impl FnOnce() -> [Target; 2]) -> Option<Roles<'_>> {
     match roles {
-        [(_, Role::Put(target)), rest @ ..] => (targets()[1] == *target).then_some(rest),
+        [(_, OpRole::Put(target)), rest @ ..] => (targets()[1] == *target).then_some(rest),
         _ => (!is_copied).then_some(roles),
     }
 }

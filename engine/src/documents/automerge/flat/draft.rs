@@ -12,11 +12,11 @@ use serde_json::{Map, Value};
 use super::elements;
 use super::read::{Equality, Subtree};
 use crate::documents::Edit;
-use crate::documents::automerge::align::Source;
+use crate::documents::automerge::align::ElementSource;
 use crate::documents::automerge::edit::{Body, sum};
 use crate::documents::automerge::retries::Receipt;
 use crate::documents::automerge::rows::Literal;
-use crate::documents::automerge::view::Origin;
+use crate::documents::automerge::view::ElementOrigin;
 use crate::documents::json::{self, array_index, pointer_tokens};
 
 /// Each operation of a JSON Patch searches the pieces that earlier ones have left.
@@ -40,7 +40,7 @@ pub(super) enum Draft<'a> {
 pub(super) enum Piece<'a> {
     Kept(Range<usize>),
     Stored(usize, Draft<'a>),
-    Inserted(&'a Value, Origin),
+    Inserted(&'a Value, ElementOrigin),
 }
 
 /// The draft of the top-level map. The caller checks the size of the result.
@@ -55,7 +55,8 @@ pub(super) fn of<'a>(root: Subtree<'_>, edit: &'a Edit, receipt: Option<&Receipt
         Edit::JsonPatch(patch) => {
             let operations = patch.as_array().filter(|operations| operations.len() <= OPERATIONS_MAX)?;
             for (index, operation) in operations.iter().enumerate() {
-                let origin = || receipt.map_or(Origin::Added, |receipt| Origin::Given(receipt.insertion(index)));
+                let origin =
+                    || receipt.map_or(ElementOrigin::Added, |receipt| ElementOrigin::Given(receipt.insertion(index)));
                 draft.patch(root, operation, origin)?;
             }
         }
@@ -125,13 +126,13 @@ fn differ_array<'a>(list: Subtree<'_>, values: &'a [Value], level: usize) -> Opt
     let (mut pieces, mut removed, mut next) = (Vec::new(), Vec::new(), 0);
     for ((source, is_equal), value) in sources.into_iter().zip(values) {
         let (at, draft) = match source {
-            Source::Stays(at) if is_equal => (at, Draft::Kept),
-            Source::Stays(at) => (at, differ(list.element(at)?, value, Body::Put, level + 1)?),
-            Source::Replaces(at) => (at, written(value, Body::Put, level + 1)?),
-            Source::Moves(_) => return None,
-            Source::New => {
+            ElementSource::Stays(at) if is_equal => (at, Draft::Kept),
+            ElementSource::Stays(at) => (at, differ(list.element(at)?, value, Body::Put, level + 1)?),
+            ElementSource::Replaces(at) => (at, written(value, Body::Put, level + 1)?),
+            ElementSource::Moves(_) => return None,
+            ElementSource::New => {
                 json::check_part(value, level + 1).ok()?;
-                pieces.push(Piece::Inserted(value, Origin::Differed));
+                pieces.push(Piece::Inserted(value, ElementOrigin::Differed));
                 continue;
             }
         };
@@ -153,7 +154,7 @@ fn written(value: &Value, body: Body, level: usize) -> Option<Draft<'_>> {
 
 impl<'a> Draft<'a> {
     /// `None` also if the operation concerns a value that an earlier one has written, removed or entered.
-    fn patch(&mut self, root: Subtree<'_>, operation: &'a Value, origin: impl Fn() -> Origin) -> Option<()> {
+    fn patch(&mut self, root: Subtree<'_>, operation: &'a Value, origin: impl Fn() -> ElementOrigin) -> Option<()> {
         let text = |field: &str| operation.get(field)?.as_str();
         let (name, path) = (text("op")?, pointer_tokens(text("path")?)?);
         let value = || operation.get("value").filter(|value| json::check_part(value, path.len()).is_ok());

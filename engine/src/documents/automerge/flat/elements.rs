@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use serde_json::{Number, Value};
 
 use super::read::{Equality, Subtree};
-use crate::documents::automerge::align::{self, Source};
+use crate::documents::automerge::align::{self, ElementSource};
 use crate::documents::automerge::rows::Literal;
 use crate::documents::json::{self, IDENTIFYING_FIELDS, element_identifier};
 
@@ -25,7 +25,7 @@ enum IdentifyingValue<'a> {
 }
 
 /// As [`align::sources`], each with whether the element is known to be unchanged. `Some(None)` if the arrays are equal.
-pub(super) fn sources(list: Subtree<'_>, new: &[Value]) -> Option<Option<Vec<(Source, bool)>>> {
+pub(super) fn sources(list: Subtree<'_>, new: &[Value]) -> Option<Option<Vec<(ElementSource, bool)>>> {
     let equal = list.children().zip(new).take_while(|(old, new)| old.equals(new, Equality::Text)).count();
     let rest = || list.children().zip(new).skip(equal);
     if list.len() == new.len() && rest().all(|(old, new)| old.equals(new, Equality::Value)) {
@@ -40,17 +40,17 @@ pub(super) fn sources(list: Subtree<'_>, new: &[Value]) -> Option<Option<Vec<(So
         let (old, new) = (list.element(from)?, new.get(to)?);
         let is_equal = old.equals(new, Equality::Text);
         let is_same = is_equal || Identifier::of_stored(old) == Identifier::of(new) && is_unique(new);
-        is_same.then_some((Source::Stays(from), is_equal))
+        is_same.then_some((ElementSource::Stays(from), is_equal))
     };
-    let mut sources: Vec<(Source, bool)> = Vec::with_capacity(new.len());
-    sources.extend((0..equal).map(|at| (Source::Stays(at), true)));
+    let mut sources: Vec<(ElementSource, bool)> = Vec::with_capacity(new.len());
+    sources.extend((0..equal).map(|at| (ElementSource::Stays(at), true)));
     sources.extend((equal..).map(|at| (at, at)).map_while(pair));
     let head = sources.len();
     let tail: Vec<_> = (head..list.len()).rev().zip((head..new.len()).rev()).map_while(pair).collect();
 
     let (old, between) = (head..list.len() - tail.len(), &new[head..new.len() - tail.len()]);
     if old.is_empty() || between.is_empty() {
-        sources.extend(between.iter().map(|_| (Source::New, false)));
+        sources.extend(between.iter().map(|_| (ElementSource::New, false)));
     } else {
         // The alignment writes the values as text, so their depth must be bounded.
         between.iter().all(|value| json::check_part(value, 0).is_ok()).then_some(())?;

@@ -2,19 +2,19 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::slots::{Berth, Identity, Index, Size, Slots, Twin};
+use super::slots::{ElementPosition, Identity, Size, SlotIndex, Slots, Twin};
 use crate::documents::automerge::identity::Digest;
 use crate::documents::automerge::op::{Atom, Id};
 use crate::documents::automerge::read;
 use crate::documents::automerge::rows::Literal;
-use crate::documents::automerge::state::State;
+use crate::documents::automerge::state::FullState;
 use crate::documents::automerge::tree::Node;
-use crate::documents::automerge::view::{Array, Content, Item, Object, Origin};
+use crate::documents::automerge::view::{Array, Content, ElementOrigin, Item, Object};
 
 /// `is_seen` must hold for every id that the slots name.
-pub(super) fn slots(state: &State, is_seen: impl Fn(Id) -> bool) -> Option<Slots> {
+pub(super) fn slots(state: &FullState, is_seen: impl Fn(Id) -> bool) -> Option<Slots> {
     let view = read::document(state);
-    let mut walk = Walk { state, found: Vec::new(), unvisited: VecDeque::new() };
+    let mut walk = FlattenWalk { state, found: Vec::new(), unvisited: VecDeque::new() };
     walk.object(&view, None, Id::ROOT)?;
     while let Some((number, item)) = walk.unvisited.pop_front() {
         let [plain, merged] = walk.found[number].value;
@@ -24,7 +24,7 @@ pub(super) fn slots(state: &State, is_seen: impl Fn(Id) -> bool) -> Option<Slots
             Content::Scalar(_) | Content::Incremented { .. } => {}
         }
     }
-    let mut ids: Vec<Id> = walk.found.iter().flat_map(Found::ids).collect();
+    let mut ids: Vec<Id> = walk.found.iter().flat_map(PendingSlot::ids).collect();
     ids.sort_unstable();
     ids.dedup();
     let mut slots = Slots::default();
@@ -32,23 +32,23 @@ pub(super) fn slots(state: &State, is_seen: impl Fn(Id) -> bool) -> Option<Slots
         is_seen(*run.last()?).then(|| slots.number(run[0], u32::try_from(run.len()).ok()?))??;
     }
     slots.reserve(Size { nodes: walk.found.len(), bytes: view.bytes() });
-    let mut indexes: Vec<Index> = Vec::with_capacity(walk.found.len());
+    let mut indexes: Vec<SlotIndex> = Vec::with_capacity(walk.found.len());
     for found in &walk.found {
-        indexes.push(found.add_to(&mut slots, found.parent.map_or(Index::ROOT, |parent| indexes[parent]))?);
+        indexes.push(found.add_to(&mut slots, found.parent.map_or(SlotIndex::ROOT, |parent| indexes[parent]))?);
     }
     Some(slots)
 }
 
 /// Visits the view breadth first, so that the slots of a container become neighbours.
-struct Walk<'a> {
-    state: &'a State,
-    found: Vec<Found<'a>>,
+struct FlattenWalk<'a> {
+    state: &'a FullState,
+    found: Vec<PendingSlot<'a>>,
     /// Containers, with their indexes in `found`.
     unvisited: VecDeque<(usize, &'a Item)>,
 }
 
 /// A slot before its ids have numbers. Of a pair of ids, the plain one is first.
-struct Found<'a> {
+struct PendingSlot<'a> {
     parent: Option<usize>,
     heading: Heading<'a>,
     value: [Id; 2],
@@ -60,7 +60,7 @@ enum Heading<'a> {
     Element { insertion: [Id; 2], shown_at: Id, identity: Digest },
 }
 
-impl<'a> Walk<'a> {
+impl<'a> FlattenWalk<'a> {
     fn object(&mut self, object: &'a Object, parent: Option<usize>, host: Id) -> Option<()> {
         let state = self.state;
         let mut held = state.plain.fields(host).filter(|(_, values)| values.iter().any(|id| is_live(state, *id)));
@@ -76,8 +76,9 @@ impl<'a> Walk<'a> {
         let mut held = state.plain.sequence(host).into_iter();
         let mut next = || held.find(|(_, position)| position.values.iter().any(|id| is_live(state, *id)));
         for element in &array.elements {
-            let (Origin::Stored(seat), (plain, position)) = (&element.origin, next()?) else { return None };
-            let (&[insertion], (shown_at, _), identity) = (&seat.insertions[..], seat.position, seat.identity) else {
+            let (ElementOrigin::Stored(stored), (plain, position)) = (&element.origin, next()?) else { return None };
+            let (&[insertion], (shown_at, _), identity) = (&stored.insertions[..], stored.position, stored.identity)
+            else {
                 return None;
             };
             let agrees =
@@ -113,12 +114,12 @@ impl<'a> Walk<'a> {
         if node.atom.is_container() {
             self.unvisited.push_back((self.found.len(), item));
         }
-        self.found.push(Found { parent, heading, value: [plain, merged], literal });
+        self.found.push(PendingSlot { parent, heading, value: [plain, merged], literal });
         Some(())
     }
 }
 
-impl Found<'_> {
+impl PendingSlot<'_> {
     fn ids(&self) -> impl Iterator<Item = Id> {
         let positions = match self.heading {
             Heading::Element { insertion: [plain, merged], shown_at, .. } => Some([plain, merged, shown_at]),
@@ -129,7 +130,7 @@ impl Found<'_> {
         others.chain([plain])
     }
 
-    fn add_to(&self, slots: &mut Slots, parent: Index) -> Option<Index> {
+    fn add_to(&self, slots: &mut Slots, parent: SlotIndex) -> Option<SlotIndex> {
         let serial = |id: Id| slots.ids().serial(id);
         let twin = |[plain, merged]: [Id; 2]| Some(Twin { plain: serial(plain)?, merged: serial(merged)? });
         let value = twin(self.value)?;
@@ -137,13 +138,14 @@ impl Found<'_> {
             Heading::Field(key) => slots.add_field(parent, key, value, self.literal),
             Heading::Element { insertion, shown_at, identity } => {
                 let identity = Identity::Known(identity);
-                let berth = Berth { insertion: twin(insertion)?, shown_at: serial(shown_at)?, identity };
-                slots.add_element(parent, slots.children(parent).len(), berth, value, self.literal)
+                let element_position =
+                    ElementPosition { insertion: twin(insertion)?, shown_at: serial(shown_at)?, identity };
+                slots.add_element(parent, slots.children(parent).len(), element_position, value, self.literal)
             }
         }
     }
 }
 
-fn is_live(state: &State, plain: Id) -> bool {
+fn is_live(state: &FullState, plain: Id) -> bool {
     state.plain.node(plain).is_some_and(Node::is_live)
 }

@@ -3,9 +3,9 @@
 use serde::{Serialize, Serializer};
 use serde_json::{Number, Value};
 
-use super::slots::{Children, Index, Slots};
+use super::slots::{ChildSlots, SlotIndex, Slots};
 use crate::documents::automerge::identity::Digest;
-use crate::documents::automerge::op::{Place, Target};
+use crate::documents::automerge::op::{OpKey, Target};
 use crate::documents::automerge::rows::Literal;
 use crate::documents::json::array_index;
 
@@ -16,7 +16,7 @@ const JSON_BYTES_PER_VALUE: usize = 6;
 #[derive(Clone, Copy)]
 pub(super) struct Subtree<'a> {
     pub(super) slots: &'a Slots,
-    pub(super) index: Index,
+    pub(super) index: SlotIndex,
 }
 
 /// When two numbers are equal.
@@ -30,10 +30,10 @@ pub(super) enum Equality {
 
 impl<'a> Subtree<'a> {
     pub(super) const fn root(slots: &'a Slots) -> Self {
-        Self { slots, index: Index::ROOT }
+        Self { slots, index: SlotIndex::ROOT }
     }
 
-    pub(super) const fn at(self, index: Index) -> Self {
+    pub(super) const fn at(self, index: SlotIndex) -> Self {
         Self { index, ..self }
     }
 
@@ -123,10 +123,10 @@ impl<'a> Subtree<'a> {
 
     /// The slot as a target in the plain tree, and in the merged tree.
     pub(super) fn targets(self) -> [Target; 2] {
-        match self.slots.berth(self.index) {
-            Some(berth) => {
-                let positions = [berth.insertion.plain, berth.insertion.merged];
-                self.parent().targets_at(positions.map(|position| Place::Element(self.slots.ids().id(position))))
+        match self.slots.element_position(self.index) {
+            Some(element_position) => {
+                let positions = [element_position.insertion.plain, element_position.insertion.merged];
+                self.parent().targets_at(positions.map(|position| OpKey::Element(self.slots.ids().id(position))))
             }
             None => self.parent().field_targets(self.key()),
         }
@@ -134,21 +134,24 @@ impl<'a> Subtree<'a> {
 
     /// The same for a new field of this map.
     pub(super) fn field_targets(self, key: &str) -> [Target; 2] {
-        let place = Place::Field(key.into());
-        self.targets_at([place.clone(), place])
+        let key = OpKey::Field(key.into());
+        self.targets_at([key.clone(), key])
     }
 
     /// The same for a new element of this list.
-    pub(super) fn insertion_targets(self, after: Option<Index>) -> [Target; 2] {
-        let berth = after.and_then(|after| self.slots.berth(after));
-        let positions = [berth.map(|berth| berth.insertion.plain), berth.map(|berth| berth.shown_at)];
-        self.targets_at(positions.map(|position| Place::After(position.map(|serial| self.slots.ids().id(serial)))))
+    pub(super) fn insertion_targets(self, after: Option<SlotIndex>) -> [Target; 2] {
+        let element_position = after.and_then(|after| self.slots.element_position(after));
+        let positions = [
+            element_position.map(|position| position.insertion.plain),
+            element_position.map(|position| position.shown_at),
+        ];
+        self.targets_at(positions.map(|position| OpKey::After(position.map(|serial| self.slots.ids().id(serial)))))
     }
 
-    fn targets_at(self, [plain, merged]: [Place; 2]) -> [Target; 2] {
+    fn targets_at(self, [plain, merged]: [OpKey; 2]) -> [Target; 2] {
         let twin = self.slots.twin(self.index);
         [(twin.plain, plain), (twin.merged, merged)]
-            .map(|(container, place)| Target { container: self.slots.ids().id(container), place })
+            .map(|(container, key)| Target { container: self.slots.ids().id(container), key })
     }
 
     fn parent(self) -> Self {
@@ -156,7 +159,7 @@ impl<'a> Subtree<'a> {
     }
 
     #[inline]
-    fn members(self) -> Children<'a> {
+    fn members(self) -> ChildSlots<'a> {
         self.slots.children(self.index)
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct Slots {
     slots: Vec<Slot>,
     ids: Ids,
     /// By the serial of a value or position in the plain tree. The root stands for none.
-    by_serial: Vec<Index>,
+    by_serial: Vec<SlotIndex>,
     opened: Vec<Opened>,
     /// The field names and texts, those of removed slots included.
     text: String,
@@ -36,7 +36,7 @@ pub(super) struct Slots {
 
 /// Of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Index(u32);
+pub(super) struct SlotIndex(u32);
 
 /// What the limits of a document count.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ pub(super) struct Twin {
 
 /// Where an element is.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Berth {
+pub(super) struct ElementPosition {
     /// The position that holds its values.
     pub(super) insertion: Twin,
     /// The merged position that shows it: the insertion, or the marker of a move.
@@ -73,7 +73,7 @@ pub(super) enum Identity {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Slot {
-    parent: Index,
+    parent: SlotIndex,
     value: Twin,
     label: Label,
     content: Stored,
@@ -83,8 +83,8 @@ struct Slot {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Label {
-    Field(Span),
-    Element(Berth),
+    Field(SlotSpan),
+    Element(ElementPosition),
 }
 
 /// A [`Literal`] with its contents.
@@ -95,14 +95,14 @@ enum Stored {
     Integer(i64),
     Unsigned(u64),
     Float(f64),
-    Text(Span),
+    Text(SlotSpan),
     Counter(i64),
     Map(Members),
     List(Members),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Span {
+struct SlotSpan {
     start: u32,
     len: u32,
 }
@@ -110,13 +110,13 @@ struct Span {
 /// The live slots of a container, in key order or list order.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Members {
-    Range(Span),
+    Range(SlotSpan),
     Opened(u32),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Opened {
-    slots: VecDeque<Index>,
+    slots: VecDeque<SlotIndex>,
     /// Where the last search ended. A change names the elements of a list in ascending order.
     cursor: usize,
     /// Those of the elements, once one has been inserted.
@@ -125,12 +125,12 @@ struct Opened {
 
 /// Borrows [`Members`].
 #[derive(Clone, Copy)]
-pub(super) struct Children<'a> {
-    range: Span,
-    opened: Option<&'a VecDeque<Index>>,
+pub(super) struct ChildSlots<'a> {
+    range: SlotSpan,
+    opened: Option<&'a VecDeque<SlotIndex>>,
 }
 
-impl Index {
+impl SlotIndex {
     /// The top-level map.
     pub(super) const ROOT: Self = Self(0);
 }
@@ -145,28 +145,28 @@ impl Twin {
     }
 }
 
-impl Span {
+impl SlotSpan {
     const EMPTY: Self = Self { start: 0, len: 0 };
 }
 
-impl<'a> Children<'a> {
+impl<'a> ChildSlots<'a> {
     pub(super) fn len(self) -> usize {
         self.opened.map_or(self.range.len as usize, VecDeque::len)
     }
 
     #[inline]
-    pub(super) fn get(self, at: usize) -> Option<Index> {
+    pub(super) fn get(self, at: usize) -> Option<SlotIndex> {
         match self.opened {
             Some(slots) => slots.get(at).copied(),
-            None => u32::try_from(at).ok().filter(|at| *at < self.range.len).map(|at| Index(self.range.start + at)),
+            None => u32::try_from(at).ok().filter(|at| *at < self.range.len).map(|at| SlotIndex(self.range.start + at)),
         }
     }
 
-    pub(super) fn last(self) -> Option<Index> {
+    pub(super) fn last(self) -> Option<SlotIndex> {
         self.get(self.len().checked_sub(1)?)
     }
 
-    pub(super) fn iter(self) -> impl Iterator<Item = Index> + use<'a> {
+    pub(super) fn iter(self) -> impl Iterator<Item = SlotIndex> + use<'a> {
         (0..).map_while(move |at| self.get(at))
     }
 }
@@ -174,10 +174,10 @@ impl<'a> Children<'a> {
 impl Default for Slots {
     fn default() -> Self {
         let root = Slot {
-            parent: Index::ROOT,
+            parent: SlotIndex::ROOT,
             value: Twin::of(Serial::ROOT),
-            label: Label::Field(Span::EMPTY),
-            content: Stored::Map(Members::Range(Span::EMPTY)),
+            label: Label::Field(SlotSpan::EMPTY),
+            content: Stored::Map(Members::Range(SlotSpan::EMPTY)),
             depth: 0,
             is_live: true,
         };
@@ -196,16 +196,16 @@ impl Slots {
         self.size
     }
 
-    pub(super) fn parent(&self, index: Index) -> Index {
+    pub(super) fn parent(&self, index: SlotIndex) -> SlotIndex {
         self.slot(index).parent
     }
 
-    pub(super) fn twin(&self, index: Index) -> Twin {
+    pub(super) fn twin(&self, index: SlotIndex) -> Twin {
         self.slot(index).value
     }
 
     #[inline]
-    pub(super) fn literal(&self, index: Index) -> Literal<'_> {
+    pub(super) fn literal(&self, index: SlotIndex) -> Literal<'_> {
         match self.slot(index).content {
             Stored::Null => Literal::Null,
             Stored::Bool(yes) => Literal::Bool(yes),
@@ -221,52 +221,56 @@ impl Slots {
 
     /// Empty for an element.
     #[inline]
-    pub(super) fn key(&self, index: Index) -> &str {
+    pub(super) fn key(&self, index: SlotIndex) -> &str {
         if let Label::Field(key) = self.slot(index).label { self.text(key) } else { "" }
     }
 
     /// `None` for a field.
-    pub(super) fn berth(&self, index: Index) -> Option<Berth> {
-        if let Label::Element(berth) = self.slot(index).label { Some(berth) } else { None }
+    pub(super) fn element_position(&self, index: SlotIndex) -> Option<ElementPosition> {
+        if let Label::Element(element_position) = self.slot(index).label { Some(element_position) } else { None }
     }
 
     /// A scalar has none.
     #[inline]
-    pub(super) fn children(&self, index: Index) -> Children<'_> {
+    pub(super) fn children(&self, index: SlotIndex) -> ChildSlots<'_> {
         match self.members(index) {
-            Some(Members::Range(range)) => Children { range, opened: None },
-            Some(Members::Opened(at)) => Children { range: Span::EMPTY, opened: Some(&self.opened[at as usize].slots) },
-            None => Children { range: Span::EMPTY, opened: None },
+            Some(Members::Range(range)) => ChildSlots { range, opened: None },
+            Some(Members::Opened(at)) => {
+                ChildSlots { range: SlotSpan::EMPTY, opened: Some(&self.opened[at as usize].slots) }
+            }
+            None => ChildSlots { range: SlotSpan::EMPTY, opened: None },
         }
     }
 
-    pub(super) fn field(&self, map: Index, key: &str) -> Option<Index> {
+    pub(super) fn field(&self, map: SlotIndex, key: &str) -> Option<SlotIndex> {
         self.children(map).get(self.search(map, key).ok()?)
     }
 
     /// The slot whose live value has this id in the plain tree.
     #[inline]
-    pub(super) fn with_value(&self, plain: Serial) -> Option<Index> {
+    pub(super) fn with_value(&self, plain: Serial) -> Option<SlotIndex> {
         self.live(plain).filter(|index| self.twin(*index).plain == plain)
     }
 
     /// The element with this position in the plain tree.
     #[inline]
-    pub(super) fn with_position(&self, plain: Serial) -> Option<Index> {
-        self.live(plain).filter(|index| self.berth(*index).is_some_and(|berth| berth.insertion.plain == plain))
+    pub(super) fn with_position(&self, plain: Serial) -> Option<SlotIndex> {
+        self.live(plain).filter(|index| {
+            self.element_position(*index).is_some_and(|element_position| element_position.insertion.plain == plain)
+        })
     }
 
     /// Of an element, which may be removed.
-    pub(super) fn identity(&self, index: Index) -> Digest {
-        self.berth(index).map_or_else(Digest::default, |berth| match berth.identity {
+    pub(super) fn identity(&self, index: SlotIndex) -> Digest {
+        self.element_position(index).map_or_else(Digest::default, |element_position| match element_position.identity {
             Identity::Initial(number) => Digest::initial(number),
-            Identity::Unique => Digest::unique(self.ids.id(berth.insertion.merged)),
+            Identity::Unique => Digest::unique(self.ids.id(element_position.insertion.merged)),
             Identity::Known(digest) => digest,
         })
     }
 
     /// Those of a list's elements.
-    pub(super) fn identities(&self, list: Index) -> Cow<'_, BTreeSet<Digest>> {
+    pub(super) fn identities(&self, list: SlotIndex) -> Cow<'_, BTreeSet<Digest>> {
         match self.opened(list).and_then(|opened| opened.identities.as_ref()) {
             Some(identities) => Cow::Borrowed(identities),
             None => Cow::Owned(self.children(list).iter().map(|element| self.identity(element)).collect()),
@@ -274,7 +278,7 @@ impl Slots {
     }
 
     /// What a slot and its contents add to the document.
-    pub(super) fn size_of(&self, index: Index) -> Size {
+    pub(super) fn size_of(&self, index: SlotIndex) -> Size {
         let own = Size { nodes: 1, bytes: self.key(index).len() + bytes(self.literal(index)) };
         let inner = self.children(index).iter().map(|child| self.size_of(child));
         inner.fold(own, |sum, size| Size { nodes: sum.nodes + size.nodes, bytes: sum.bytes + size.bytes })
@@ -283,39 +287,39 @@ impl Slots {
     /// Approximate heap bytes.
     pub(super) fn weight(&self) -> usize {
         const ENTRY_BYTES: usize = 24;
-        let arrays = self.slots.capacity() * size_of::<Slot>() + self.by_serial.capacity() * size_of::<Index>();
+        let arrays = self.slots.capacity() * size_of::<Slot>() + self.by_serial.capacity() * size_of::<SlotIndex>();
         let opened = self.opened.capacity() * size_of::<Opened>() + self.opened_entries * ENTRY_BYTES;
         arrays + opened + self.text.capacity() + self.ids.weight()
     }
 
     #[inline]
-    fn slot(&self, index: Index) -> &Slot {
+    fn slot(&self, index: SlotIndex) -> &Slot {
         &self.slots[index.0 as usize]
     }
 
     #[inline]
-    fn text(&self, Span { start, len }: Span) -> &str {
+    fn text(&self, SlotSpan { start, len }: SlotSpan) -> &str {
         &self.text[start as usize..(start + len) as usize]
     }
 
     #[inline]
-    fn members(&self, index: Index) -> Option<Members> {
+    fn members(&self, index: SlotIndex) -> Option<Members> {
         let (Stored::Map(members) | Stored::List(members)) = self.slot(index).content else { return None };
         Some(members)
     }
 
-    fn opened(&self, index: Index) -> Option<&Opened> {
+    fn opened(&self, index: SlotIndex) -> Option<&Opened> {
         if let Members::Opened(at) = self.members(index)? { self.opened.get(at as usize) } else { None }
     }
 
     #[inline]
-    fn live(&self, plain: Serial) -> Option<Index> {
+    fn live(&self, plain: Serial) -> Option<SlotIndex> {
         self.by_serial.get(plain.0 as usize).copied().filter(|index| self.slot(*index).is_live)
     }
 
     /// Like [`slice::binary_search`] on the keys of a map.
     #[inline]
-    fn search(&self, map: Index, key: &str) -> Result<usize, usize> {
+    fn search(&self, map: SlotIndex, key: &str) -> Result<usize, usize> {
         let fields = self.children(map);
         if fields.last().is_none_or(|last| self.key(last) < key) {
             return Err(fields.len());
@@ -338,7 +342,7 @@ impl Slots {
     pub(super) fn number(&mut self, first: Id, count: u32) -> Option<Serial> {
         let serial = self.ids.extend(first, count)?;
         reserve(&mut self.by_serial, count as usize + 1);
-        self.by_serial.resize(self.ids.len() + 1, Index::ROOT);
+        self.by_serial.resize(self.ids.len() + 1, SlotIndex::ROOT);
         Some(serial)
     }
 
@@ -351,7 +355,13 @@ impl Slots {
 
     /// `None` if the map has the field.
     #[inline]
-    pub(super) fn add_field(&mut self, map: Index, key: &str, value: Twin, literal: Literal<'_>) -> Option<Index> {
+    pub(super) fn add_field(
+        &mut self,
+        map: SlotIndex,
+        key: &str,
+        value: Twin,
+        literal: Literal<'_>,
+    ) -> Option<SlotIndex> {
         matches!(self.slot(map).content, Stored::Map(_)).then_some(())?;
         let (at, label) = (self.search(map, key).err()?, Label::Field(self.push_text(key)?));
         self.size.bytes += key.len();
@@ -362,20 +372,20 @@ impl Slots {
     #[inline]
     pub(super) fn add_element(
         &mut self,
-        list: Index,
+        list: SlotIndex,
         at: usize,
-        berth: Berth,
+        element_position: ElementPosition,
         value: Twin,
         literal: Literal<'_>,
-    ) -> Option<Index> {
+    ) -> Option<SlotIndex> {
         matches!(self.slot(list).content, Stored::List(_)).then_some(())?;
-        let index = self.add(list, at, Label::Element(berth), value, literal)?;
-        *self.by_serial.get_mut(berth.insertion.plain.0 as usize)? = index;
+        let index = self.add(list, at, Label::Element(element_position), value, literal)?;
+        *self.by_serial.get_mut(element_position.insertion.plain.0 as usize)? = index;
         Some(index)
     }
 
     /// The place of an element in its list. Adds the elements that the search has passed to `steps`.
-    pub(super) fn rank(&mut self, element: Index, steps: &mut usize) -> Option<usize> {
+    pub(super) fn rank(&mut self, element: SlotIndex, steps: &mut usize) -> Option<usize> {
         let opened = match self.members(self.parent(element))? {
             Members::Range(range) => return Some(element.0.checked_sub(range.start)? as usize),
             Members::Opened(at) => self.opened.get_mut(at as usize)?,
@@ -391,7 +401,7 @@ impl Slots {
     }
 
     /// Call before inserting into a list that an earlier change has created.
-    pub(super) fn list_identities(&mut self, list: Index) -> Option<()> {
+    pub(super) fn list_identities(&mut self, list: SlotIndex) -> Option<()> {
         if let Cow::Owned(identities) = self.identities(list) {
             self.open(list)?.identities = Some(identities);
         }
@@ -399,14 +409,14 @@ impl Slots {
     }
 
     /// `None` if another element has the identity, since the two would read as one.
-    pub(super) fn identify(&mut self, element: Index, identity: Digest) -> Option<()> {
-        let Label::Element(berth) = &mut self.slots[element.0 as usize].label else { return None };
-        berth.identity = Identity::Known(identity);
+    pub(super) fn identify(&mut self, element: SlotIndex, identity: Digest) -> Option<()> {
+        let Label::Element(element_position) = &mut self.slots[element.0 as usize].label else { return None };
+        element_position.identity = Identity::Known(identity);
         self.open(self.parent(element))?.identities.as_mut()?.insert(identity).then_some(())
     }
 
     /// `None` if the old value holds one that is as new as `first`: that write would be a conflict.
-    pub(super) fn replace(&mut self, index: Index, value: Twin, literal: Literal<'_>, first: Serial) -> Option<()> {
+    pub(super) fn replace(&mut self, index: SlotIndex, value: Twin, literal: Literal<'_>, first: Serial) -> Option<()> {
         self.clear(index, first)?;
         let content = self.store(literal, self.slot(index).depth)?;
         *self.by_serial.get_mut(value.plain.0 as usize)? = index;
@@ -416,7 +426,7 @@ impl Slots {
     }
 
     /// Fails like [`Slots::replace`].
-    pub(super) fn remove(&mut self, index: Index, first: Serial, steps: &mut usize) -> Option<()> {
+    pub(super) fn remove(&mut self, index: SlotIndex, first: Serial, steps: &mut usize) -> Option<()> {
         let parent = self.parent(index);
         let at = match self.slot(index).label {
             Label::Field(key) => self.search(parent, self.text(key)).ok()?,
@@ -430,7 +440,7 @@ impl Slots {
     }
 
     /// Makes an integer or counter a counter with this total, whose id in the plain tree is `plain`.
-    pub(super) fn count(&mut self, index: Index, plain: Serial, total: i64) -> Option<()> {
+    pub(super) fn count(&mut self, index: SlotIndex, plain: Serial, total: i64) -> Option<()> {
         *self.by_serial.get_mut(plain.0 as usize)? = index;
         let slot = &mut self.slots[index.0 as usize];
         (slot.value.plain, slot.content) = (plain, Stored::Counter(total));
@@ -438,8 +448,15 @@ impl Slots {
     }
 
     #[inline]
-    fn add(&mut self, parent: Index, at: usize, label: Label, value: Twin, literal: Literal<'_>) -> Option<Index> {
-        let (index, depth) = (Index(u32::try_from(self.slots.len()).ok()?), self.slot(parent).depth + 1);
+    fn add(
+        &mut self,
+        parent: SlotIndex,
+        at: usize,
+        label: Label,
+        value: Twin,
+        literal: Literal<'_>,
+    ) -> Option<SlotIndex> {
+        let (index, depth) = (SlotIndex(u32::try_from(self.slots.len()).ok()?), self.slot(parent).depth + 1);
         let content = self.store(literal, depth)?;
         reserve(&mut self.slots, 1);
         self.slots.push(Slot { parent, value, label, content, depth, is_live: true });
@@ -450,7 +467,7 @@ impl Slots {
             && at == range.len as usize
             && (range.len == 0 || range.start + range.len == index.0)
         {
-            *range = Span { start: index.0 - range.len, len: range.len + 1 };
+            *range = SlotSpan { start: index.0 - range.len, len: range.len + 1 };
         } else {
             self.open(parent)?.slots.insert(at, index);
             self.opened_entries += 1;
@@ -460,7 +477,7 @@ impl Slots {
 
     #[inline]
     fn store(&mut self, literal: Literal<'_>, depth: u8) -> Option<Stored> {
-        let members = (usize::from(depth) < JSON_DEPTH_MAX).then_some(Members::Range(Span::EMPTY));
+        let members = (usize::from(depth) < JSON_DEPTH_MAX).then_some(Members::Range(SlotSpan::EMPTY));
         self.size.bytes += bytes(literal);
         Some(match literal {
             Literal::Null => Stored::Null,
@@ -476,21 +493,21 @@ impl Slots {
     }
 
     #[inline]
-    fn push_text(&mut self, text: &str) -> Option<Span> {
+    fn push_text(&mut self, text: &str) -> Option<SlotSpan> {
         let (end, len) = (u32::try_from(self.text.len() + text.len()).ok()?, u32::try_from(text.len()).ok()?);
         self.text.push_str(text);
-        Some(Span { start: end - len, len })
+        Some(SlotSpan { start: end - len, len })
     }
 
-    fn open(&mut self, index: Index) -> Option<&mut Opened> {
+    fn open(&mut self, index: SlotIndex) -> Option<&mut Opened> {
         let (Stored::Map(members) | Stored::List(members)) = &mut self.slots[index.0 as usize].content else {
             return None;
         };
         let at = match *members {
             Members::Opened(at) => at,
-            Members::Range(Span { start, len }) => {
+            Members::Range(SlotSpan { start, len }) => {
                 let at = u32::try_from(self.opened.len()).ok()?;
-                self.opened.push(Opened { slots: (start..start + len).map(Index).collect(), ..Opened::default() });
+                self.opened.push(Opened { slots: (start..start + len).map(SlotIndex).collect(), ..Opened::default() });
                 self.opened_entries += len as usize;
                 *members = Members::Opened(at);
                 at
@@ -500,13 +517,13 @@ impl Slots {
     }
 
     /// Drops the value of a slot, with its contents.
-    fn clear(&mut self, index: Index, first: Serial) -> Option<()> {
+    fn clear(&mut self, index: SlotIndex, first: Serial) -> Option<()> {
         (self.twin(index).plain < first).then_some(())?;
         self.size.bytes -= bytes(self.literal(index));
         (0..self.children(index).len()).try_for_each(|at| self.drop_slot(self.children(index).get(at)?, first))
     }
 
-    fn drop_slot(&mut self, index: Index, first: Serial) -> Option<()> {
+    fn drop_slot(&mut self, index: SlotIndex, first: Serial) -> Option<()> {
         self.size = Size { nodes: self.size.nodes - 1, bytes: self.size.bytes - self.key(index).len() };
         self.slots[index.0 as usize].is_live = false;
         self.clear(index, first)

@@ -10,25 +10,25 @@ use serde_json::Value;
 
 use super::draft::{Draft, Piece};
 use super::read::Subtree;
-use super::slots::{Index, SCALAR_BYTES, Size};
+use super::slots::{SCALAR_BYTES, Size, SlotIndex};
 use crate::documents::automerge::identity::Digest;
-use crate::documents::automerge::note::Role;
-use crate::documents::automerge::op::{Action, Atom, Id, Place, Target};
+use crate::documents::automerge::note::OpRole;
+use crate::documents::automerge::op::{Atom, Id, OpAction, OpKey, Target};
 use crate::documents::automerge::rows::Literal;
 use crate::documents::automerge::view::Item;
 use crate::documents::automerge::written::Written;
 
 /// Also returns the size that the document will have. `first` is the id of the first operation.
 pub(super) fn document(root: Subtree<'_>, draft: &Draft<'_>, first: Id, recreates: bool) -> Option<(Written, Size)> {
-    let mut writer = Writer { written: Written::new(first), overwritten: BTreeSet::new(), size: root.slots.size() };
+    let mut writer = FlatWriter { written: Written::new(first), overwritten: BTreeSet::new(), size: root.slots.size() };
     writer.stored(root, draft)?;
-    let Writer { mut written, overwritten, size } = writer;
+    let FlatWriter { mut written, overwritten, size } = writer;
     written.has_effect = recreates || written.next() != first;
     // The values of a deleted document stay in its old top-level map of the merged tree.
     Some((written.finish(if recreates { BTreeSet::new() } else { overwritten }), size))
 }
 
-struct Writer {
+struct FlatWriter {
     written: Written,
     overwritten: BTreeSet<Id>,
     size: Size,
@@ -37,17 +37,17 @@ struct Writer {
 /// The element that a new one follows.
 #[derive(Clone, Copy)]
 enum Neighbour {
-    Stored(Option<Index>),
+    Stored(Option<SlotIndex>),
     Inserted(Id, Digest),
 }
 
-impl Writer {
+impl FlatWriter {
     fn stored(&mut self, stored: Subtree<'_>, draft: &Draft<'_>) -> Option<()> {
         match draft {
             Draft::Kept => {}
             Draft::Removed => {
                 let ([target, _], predecessor) = (stored.targets(), self.overwrite(stored));
-                self.written.push(target, Action::Delete, vec![predecessor]);
+                self.written.push(target, OpAction::Delete, vec![predecessor]);
             }
             Draft::Written(value) => {
                 let predecessor = self.overwrite(stored);
@@ -115,13 +115,13 @@ impl Writer {
         let ([target, _], twin, id) = (stored.targets(), stored.slots.twin(stored.index), self.written.next());
         let [plain, counter] = [twin.plain, twin.merged].map(|serial| stored.slots.ids().id(serial));
         if let Literal::Integer(from) = stored.literal() {
-            self.written.push(target, Action::Set(Atom::Counter(from.checked_add(by)?)), vec![plain]);
-            self.written.role(id, Role::Copy(vec![counter]));
-            self.written.role(id, Role::Increment { counter, by });
+            self.written.push(target, OpAction::Set(Atom::Counter(from.checked_add(by)?)), vec![plain]);
+            self.written.role(id, OpRole::Copy(vec![counter]));
+            self.written.role(id, OpRole::Increment { counter, by });
         } else {
-            self.written.push(target, Action::Increment(by), vec![plain]);
+            self.written.push(target, OpAction::Increment(by), vec![plain]);
             if plain != counter {
-                self.written.role(id, Role::Increment { counter, by });
+                self.written.role(id, OpRole::Increment { counter, by });
             }
         }
         Some(())
@@ -143,24 +143,24 @@ impl Writer {
         let mut after = None;
         let fields = value.as_object().into_iter().flatten().collect::<BTreeMap<_, _>>();
         for (key, field) in fields {
-            let target = Target { container, place: Place::Field(key.as_str().into()) };
+            let target = Target { container, key: OpKey::Field(key.as_str().into()) };
             self.value([target.clone(), target], Vec::new(), field);
         }
         for element in value.as_array().into_iter().flatten() {
-            let target = Target { container, place: Place::After(after.replace(self.written.next())) };
+            let target = Target { container, key: OpKey::After(after.replace(self.written.next())) };
             self.value([target.clone(), target], Vec::new(), element);
         }
     }
 
     fn set(&mut self, [plain, merged]: [Target; 2], predecessors: Vec<Id>, atom: Atom) {
-        let key = if let Place::Field(key) = &plain.place { key.len() } else { 0 };
+        let key = if let OpKey::Field(key) = &plain.key { key.len() } else { 0 };
         let scalar = if atom.is_container() { 0 } else { SCALAR_BYTES };
         let bytes = if let Atom::Text(text) = &atom { text.len() } else { scalar };
         self.size = Size { nodes: self.size.nodes + 1, bytes: self.size.bytes + key + bytes };
         if plain != merged {
-            self.written.role(self.written.next(), Role::Put(merged));
+            self.written.role(self.written.next(), OpRole::Put(merged));
         }
-        self.written.push(plain, Action::Set(atom), predecessors);
+        self.written.push(plain, OpAction::Set(atom), predecessors);
     }
 }
 
@@ -172,7 +172,7 @@ impl Neighbour {
                 (list.insertion_targets(after), after.map(|after| list.slots.identity(after)).unwrap_or_default())
             }
             Self::Inserted(id, identity) => {
-                (list.insertion_targets(None).map(|at| Target { place: Place::After(Some(id)), ..at }), identity)
+                (list.insertion_targets(None).map(|at| Target { key: OpKey::After(Some(id)), ..at }), identity)
             }
         }
     }

@@ -16,7 +16,7 @@ const IDENTIFYING_FIELDS: [&str; 3] = ["id", "key", "name"];
 pub(super) fn pairs(old: &[Value], new: &[Value]) -> Vec<Pair> {
     let [old_numbers, new_numbers] = numbered([old, new].map(|values| values.iter().map(Value::to_string)));
     let equal = common_subsequence(&old_numbers, &new_numbers);
-    let [old_run, new_run] = [old, new].map(|elements| Run { start: 0, elements });
+    let [old_run, new_run] = [old, new].map(|elements| Subarray { start: 0, elements });
 
     let mut pairs = Vec::with_capacity(equal.len());
     let mut from = 0;
@@ -38,12 +38,12 @@ pub(super) fn has_same_identity(a: &Value, b: &Value) -> bool {
 
 /// A part of an array, which begins at the index `start` of the whole.
 #[derive(Clone, Copy)]
-struct Run<'a> {
+struct Subarray<'a> {
     start: usize,
     elements: &'a [Value],
 }
 
-impl Run<'_> {
+impl Subarray<'_> {
     fn part(&self, from: usize, to: usize) -> Self {
         Self { start: self.start + from, elements: self.elements.get(from..to).unwrap_or_default() }
     }
@@ -61,7 +61,7 @@ impl Run<'_> {
 }
 
 /// Pairs the elements with the same identity, and then similar ones in the gaps between them.
-fn pair_modified(old: Run<'_>, new: Run<'_>, pairs: &mut Vec<Pair>) {
+fn pair_modified(old: Subarray<'_>, new: Subarray<'_>, pairs: &mut Vec<Pair>) {
     if old.elements.is_empty() || new.elements.is_empty() {
         return;
     }
@@ -84,7 +84,7 @@ fn pair_modified(old: Run<'_>, new: Run<'_>, pairs: &mut Vec<Pair>) {
 }
 
 /// Pairs runs of equal length by position. Otherwise pairs each object with the next that shares most of its fields.
-fn pair_similar(old: Run<'_>, new: Run<'_>, pairs: &mut Vec<Pair>) {
+fn pair_similar(old: Subarray<'_>, new: Subarray<'_>, pairs: &mut Vec<Pair>) {
     if old.elements.len() == new.elements.len() {
         for (index, (a, b)) in old.elements.iter().zip(new.elements).enumerate() {
             let are_distinct = identity(a).is_some() && identity(b).is_some() && !shares_most_fields(a, b);

@@ -20,7 +20,7 @@ use super::{Joined, read};
 /// those that all servers know. Returns `None` if there is nothing to deduplicate or carry.
 pub(super) fn join(doc: &Automerge, base: &[ChangeHash], originals: &BTreeMap<ChangeHash, [u8; 32]>) -> Option<Joined> {
     let region = Region::new(doc, base, originals)?;
-    let mut copies = Copies::default();
+    let mut copies = CopyClasses::default();
     let mut finder = Moves::new(doc);
     let mut moves = Vec::new();
     for (index, change) in region.changes.iter().enumerate() {
@@ -114,7 +114,7 @@ impl Region {
 
 /// Names an operation so that copies have one name: by its class, or by its id if it has none.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Name {
+enum OpName {
     Class(usize),
     Base(OpId),
 }
@@ -124,20 +124,20 @@ enum Name {
 enum Location {
     Field(String),
     /// `None` is the list head.
-    Element(Option<Name>),
+    Element(Option<OpName>),
     /// Any destination of this moved element.
-    Moved(Name),
+    Moved(OpName),
 }
 
 /// The equality key of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Write {
-    container: Option<Name>,
+struct WriteKey {
+    container: Option<OpName>,
     location: Location,
     inserts: bool,
     /// Recursive hash of the value.
     content: [u8; 32],
-    replaced: Vec<Name>,
+    replaced: Vec<OpName>,
 }
 
 /// One operation of a class, with the index of its change.
@@ -149,19 +149,19 @@ struct CopiedOp {
 
 /// Classes of equal operations.
 #[derive(Debug, Default)]
-struct Copies {
+struct CopyClasses {
     classes: Vec<Vec<CopiedOp>>,
     class_of: BTreeMap<OpId, usize>,
     /// The classes of each write. It has several if it was repeated by a change that had seen it.
-    writes: BTreeMap<Write, Vec<usize>>,
+    writes: BTreeMap<WriteKey, Vec<usize>>,
     /// Child classes of each container class.
     within: BTreeMap<usize, Vec<usize>>,
 }
 
-impl Copies {
+impl CopyClasses {
     /// Classifies a change's writes. Concurrent moves of one element are equal even if their destinations differ.
     fn add(&mut self, index: usize, change: &ExpandedChange, moved: &[Move], region: &Region) {
-        let contents = Contents::new(change);
+        let contents = ChangeContents::new(change);
         let moved_from: BTreeMap<&OpId, &OpId> = moved.iter().map(|moved| (&moved.to, &moved.from)).collect();
 
         for (number, op) in change.operations.iter().enumerate() {
@@ -181,7 +181,7 @@ impl Copies {
             let write = self.write(op, content);
             let moved = moved_from
                 .get(&copy.id)
-                .map(|from| Write { location: Location::Moved(self.name(from)), ..write.clone() });
+                .map(|from| WriteKey { location: Location::Moved(self.name(from)), ..write.clone() });
             let class = self
                 .concurrent_class(&write, index, region)
                 .or_else(|| self.concurrent_class(moved.as_ref()?, index, region));
@@ -198,7 +198,7 @@ impl Copies {
     }
 
     /// The first class of equal writes of which the change at `index` has seen none.
-    fn concurrent_class(&self, write: &Write, index: usize, region: &Region) -> Option<usize> {
+    fn concurrent_class(&self, write: &WriteKey, index: usize, region: &Region) -> Option<usize> {
         let mut classes = self.writes.get(write)?.iter().copied();
         classes.find(|class| !self.classes[*class].iter().any(|copy| region.has_seen(index, copy.change)))
     }
@@ -217,7 +217,7 @@ impl Copies {
     }
 
     /// Adds an operation to a class, and its children to the child classes.
-    fn join(&mut self, class: usize, index: usize, change: &ExpandedChange, number: usize, contents: &Contents) {
+    fn join(&mut self, class: usize, index: usize, change: &ExpandedChange, number: usize, contents: &ChangeContents) {
         let mut joins = vec![(class, number)];
         while let Some((class, number)) = joins.pop() {
             let id = id_of(change, number);
@@ -232,7 +232,7 @@ impl Copies {
         }
     }
 
-    fn write(&self, op: &Op, content: [u8; 32]) -> Write {
+    fn write(&self, op: &Op, content: [u8; 32]) -> WriteKey {
         let location = match &op.key {
             Key::Map(key) => Location::Field(key.to_string()),
             Key::Seq(ElementId::Head) => Location::Element(None),
@@ -243,14 +243,14 @@ impl Copies {
             ObjectId::Id(id) => Some(self.name(id)),
         };
 
-        let mut replaced: Vec<Name> = op.pred.iter().map(|id| self.name(id)).collect();
+        let mut replaced: Vec<OpName> = op.pred.iter().map(|id| self.name(id)).collect();
         replaced.sort_unstable();
         replaced.dedup();
-        Write { container, location, inserts: op.insert, content, replaced }
+        WriteKey { container, location, inserts: op.insert, content, replaced }
     }
 
-    fn name(&self, id: &OpId) -> Name {
-        self.class_of.get(id).map_or_else(|| Name::Base(id.clone()), |class| Name::Class(*class))
+    fn name(&self, id: &OpId) -> OpName {
+        self.class_of.get(id).map_or_else(|| OpName::Base(id.clone()), |class| OpName::Class(*class))
     }
 
     /// The lowest id in the class, which precedes all references to it.
@@ -323,7 +323,7 @@ struct Removal {
 impl Removal {
     /// `removed` maps each copy to the changes that deleted it.
     fn new(
-        copies: &Copies,
+        copies: &CopyClasses,
         region: &Region,
         index: usize,
         change: &ExpandedChange,
@@ -352,7 +352,7 @@ impl Removal {
 }
 
 /// What the operations of one change write, by their number.
-struct Contents {
+struct ChangeContents {
     /// Recursive value hashes; `None` is never deduplicated.
     hashes: Vec<Option<[u8; 32]>>,
     /// Child operations of each new object.
@@ -360,7 +360,7 @@ struct Contents {
     first: OpId,
 }
 
-impl Contents {
+impl ChangeContents {
     fn new(change: &ExpandedChange) -> Self {
         let first = id_of(change, 0);
         let mut contents = Self { hashes: vec![None; change.operations.len()], within: BTreeMap::new(), first };

@@ -20,11 +20,11 @@ pub(super) struct TooDeep;
 pub(super) struct Candidate {
     pub(super) id: ObjId,
     pub(super) container: ObjId,
-    pub(super) content: Content,
+    pub(super) content: LegacyContent,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Content {
+pub(super) enum LegacyContent {
     Map,
     List,
     Text,
@@ -50,7 +50,7 @@ pub(super) fn candidates_at(doc: &impl ReadDoc, containers: &[ObjId], prop: &Pro
 }
 
 pub(super) fn maps_of(candidates: &[Candidate]) -> Vec<ObjId> {
-    candidates.iter().filter(|held| matches!(held.content, Content::Map)).map(|held| held.id.clone()).collect()
+    candidates.iter().filter(|held| matches!(held.content, LegacyContent::Map)).map(|held| held.id.clone()).collect()
 }
 
 pub(super) fn keys(doc: &impl ReadDoc, maps: &[ObjId]) -> BTreeSet<String> {
@@ -102,11 +102,11 @@ pub(super) fn shown(doc: &impl ReadDoc, candidates: &[Candidate], level: usize) 
         return Ok(Value::Null);
     };
     match &winner.content {
-        Content::Map => map(doc, &maps_of(candidates), level).map(Value::Object),
-        Content::List => list_value(doc, &winner.id, level),
-        Content::Text => Ok(text(doc, &winner.id)),
-        Content::Counter(counter) => Ok(Value::from(*counter)),
-        Content::Scalar(value) => Ok(value.clone()),
+        LegacyContent::Map => map(doc, &maps_of(candidates), level).map(Value::Object),
+        LegacyContent::List => list_value(doc, &winner.id, level),
+        LegacyContent::Text => Ok(text(doc, &winner.id)),
+        LegacyContent::Counter(counter) => Ok(Value::from(*counter)),
+        LegacyContent::Scalar(value) => Ok(value.clone()),
     }
 }
 
@@ -143,19 +143,21 @@ fn sole_value(
     }
 }
 
-fn content(value: &Stored<'_>) -> Content {
+fn content(value: &Stored<'_>) -> LegacyContent {
     match value {
-        Stored::Object(ObjType::Map | ObjType::Table) => Content::Map,
-        Stored::Object(ObjType::List) => Content::List,
-        Stored::Object(ObjType::Text) => Content::Text,
+        Stored::Object(ObjType::Map | ObjType::Table) => LegacyContent::Map,
+        Stored::Object(ObjType::List) => LegacyContent::List,
+        Stored::Object(ObjType::Text) => LegacyContent::Text,
         Stored::Scalar(scalar) => match scalar.as_ref() {
-            ScalarValue::Counter(counter) => Content::Counter(i64::from(counter)),
-            ScalarValue::Str(text) => Content::Scalar(Value::String(text.to_string())),
-            ScalarValue::Int(n) | ScalarValue::Timestamp(n) => Content::Scalar(Value::from(*n)),
-            ScalarValue::Uint(n) => Content::Scalar(Value::from(*n)),
-            ScalarValue::F64(n) => Content::Scalar(float(*n)),
-            ScalarValue::Boolean(yes) => Content::Scalar(Value::Bool(*yes)),
-            ScalarValue::Null | ScalarValue::Bytes(_) | ScalarValue::Unknown { .. } => Content::Scalar(Value::Null),
+            ScalarValue::Counter(counter) => LegacyContent::Counter(i64::from(counter)),
+            ScalarValue::Str(text) => LegacyContent::Scalar(Value::String(text.to_string())),
+            ScalarValue::Int(n) | ScalarValue::Timestamp(n) => LegacyContent::Scalar(Value::from(*n)),
+            ScalarValue::Uint(n) => LegacyContent::Scalar(Value::from(*n)),
+            ScalarValue::F64(n) => LegacyContent::Scalar(float(*n)),
+            ScalarValue::Boolean(yes) => LegacyContent::Scalar(Value::Bool(*yes)),
+            ScalarValue::Null | ScalarValue::Bytes(_) | ScalarValue::Unknown { .. } => {
+                LegacyContent::Scalar(Value::Null)
+            }
         },
     }
 }
@@ -199,15 +201,15 @@ impl<'a, R: ReadDoc> Conflicts<'a, R> {
 
         if let Some(winner) = candidates.last() {
             match winner.content {
-                Content::Map => self.walk_maps(&maps_of(candidates), level + 1),
-                Content::List => {
+                LegacyContent::Map => self.walk_maps(&maps_of(candidates), level + 1),
+                LegacyContent::List => {
                     for index in 0..self.doc.length(&winner.id) {
                         let list = std::slice::from_ref(&winner.id);
                         let element = candidates_at(self.doc, list, &Prop::Seq(index));
                         self.walk_location(&index.to_string(), &element, level + 1);
                     }
                 }
-                Content::Text | Content::Counter(_) | Content::Scalar(_) => {}
+                LegacyContent::Text | LegacyContent::Counter(_) | LegacyContent::Scalar(_) => {}
             }
         }
         self.pointer.truncate(parent);
@@ -219,12 +221,12 @@ impl<'a, R: ReadDoc> Conflicts<'a, R> {
         let mut values = Vec::new();
         for held in candidates.iter().rev() {
             let value = match held.content {
-                Content::Map if maps_shown => continue,
-                Content::Map => {
+                LegacyContent::Map if maps_shown => continue,
+                LegacyContent::Map => {
                     maps_shown = true;
                     map(self.doc, &maps_of(candidates), level).map(Value::Object)
                 }
-                Content::List | Content::Text | Content::Counter(_) | Content::Scalar(_) => {
+                LegacyContent::List | LegacyContent::Text | LegacyContent::Counter(_) | LegacyContent::Scalar(_) => {
                     shown(self.doc, std::slice::from_ref(held), level)
                 }
             };

@@ -7,7 +7,7 @@ use automerge::transaction::{Transactable, Transaction};
 use automerge::{AutomergeError, ObjId, Prop, ScalarValue};
 use serde_json::{Map, Number, Value};
 
-use super::read::{self, Candidate, Content};
+use super::read::{self, Candidate, LegacyContent};
 use super::{align, counters};
 use crate::documents::EditRefused;
 use crate::documents::json::pointer_push;
@@ -19,7 +19,7 @@ pub(super) fn refill(
     present: &Value,
     value: &Value,
 ) -> Result<(), EditRefused> {
-    let mut writer = Writer { tx, pointer: String::new(), counters: None };
+    let mut writer = RefillWriter { tx, pointer: String::new(), counters: None };
     match (present, value) {
         (Value::Object(present), Value::Object(fields)) => writer.map(std::slice::from_ref(container), present, fields),
         (Value::Array(present), Value::Array(elements)) => writer.list(container, present, elements),
@@ -27,14 +27,14 @@ pub(super) fn refill(
     }
 }
 
-struct Writer<'a, 'b> {
+struct RefillWriter<'a, 'b> {
     tx: &'a mut Transaction<'b>,
     pointer: String,
     /// Computed lazily, before anything is deleted.
     counters: Option<counters::CounterFields>,
 }
 
-impl<'b> Writer<'_, 'b> {
+impl<'b> RefillWriter<'_, 'b> {
     fn map(
         &mut self,
         maps: &[ObjId],
@@ -106,7 +106,7 @@ impl<'b> Writer<'_, 'b> {
                 self.map(&read::maps_of(&candidates), present, fields)
             }
             (Value::Array(present), Value::Array(elements), Some(list)) => self.list(&list.id, present, elements),
-            (_, _, Some(Candidate { content: Content::Counter(_), .. })) if let Some(sum) = value.as_i64() => {
+            (_, _, Some(Candidate { content: LegacyContent::Counter(_), .. })) if let Some(sum) = value.as_i64() => {
                 // A merged sum stays a counter.
                 self.replace(containers, prop, &candidates, |writer, container| {
                     writer.apply(|tx| tx.put(container, prop.clone(), ScalarValue::counter(sum)));

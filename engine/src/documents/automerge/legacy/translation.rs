@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::documents::automerge::identity::Digest;
-use crate::documents::automerge::op::{Action, Atom, Id, Op, Place, Target};
+use crate::documents::automerge::op::{Atom, Id, Op, OpAction, OpKey, Target};
 use crate::documents::automerge::state::{Copies, is_counter};
 use crate::documents::automerge::tree::{Node, Tree, Writer};
 
@@ -27,13 +27,13 @@ impl Translation<'_> {
         let mut shown_by_list = BTreeMap::new();
         for op in ops {
             let overwritten = match &op.action {
-                Action::Increment(by) => self.apply_increment(op, *by),
-                Action::Set(atom) => {
+                OpAction::Increment(by) => self.apply_increment(op, *by),
+                OpAction::Set(atom) => {
                     let overwritten = self.overwritten(op);
                     self.set(op, atom);
                     overwritten
                 }
-                Action::Delete => self.apply_delete(op, &mut shown_by_list),
+                OpAction::Delete => self.apply_delete(op, &mut shown_by_list),
             };
 
             for id in overwritten {
@@ -53,7 +53,7 @@ impl Translation<'_> {
     /// Returns the merged values to overwrite. `shown_by_list` caches [`Self::shown_in`].
     fn apply_delete(&mut self, op: &Op, shown_by_list: &mut BTreeMap<Id, BTreeSet<Id>>) -> BTreeSet<Id> {
         let overwritten = self.overwritten(op);
-        let Place::Element(element) = op.target.place else { return overwritten };
+        let OpKey::Element(element) = op.target.key else { return overwritten };
         let deletes_copy = op.preds.iter().any(|pred| self.copies.values.contains_key(pred));
         if !deletes_copy {
             return overwritten;
@@ -75,14 +75,14 @@ impl Translation<'_> {
     /// Adds the value to the merged tree. Returns `None`, and adds nothing, if that tree lacks its target.
     fn set(&mut self, op: &Op, atom: &Atom) -> Option<()> {
         let container = self.container(op.target.container);
-        let target = match op.target.place {
-            Place::Field(_) => Target { container, place: op.target.place.clone() },
-            Place::Element(_) => self.merged.node(self.copies.origin(*op.preds.first()?))?.target.clone(),
-            Place::After(after) => {
+        let target = match op.target.key {
+            OpKey::Field(_) => Target { container, key: op.target.key.clone() },
+            OpKey::Element(_) => self.merged.node(self.copies.origin(*op.preds.first()?))?.target.clone(),
+            OpKey::After(after) => {
                 let after = after.map(|after| self.copies.position(after));
                 match after.and_then(|after| self.merged.position(after)) {
-                    Some(position) => Target { container: position.list, place: Place::After(after) },
-                    None => Target { container, place: Place::After(None) },
+                    Some(position) => Target { container: position.list, key: OpKey::After(after) },
+                    None => Target { container, key: OpKey::After(None) },
                 }
             }
         };
@@ -114,7 +114,7 @@ impl Translation<'_> {
         let mut values: BTreeSet<Id> = op.preds.iter().flat_map(|pred| self.copies.origins(pred)).copied().collect();
 
         // A copied map lacks concurrent writes to the original. The author saw those too, by the rules of its release.
-        if let Place::Field(key) = &op.target.place
+        if let OpKey::Field(key) = &op.target.key
             && let Some(maps) = self.copies.values.get(&op.target.container)
             && !self.plain.values(&op.target).iter().any(|id| *id != op.id && self.is_shown(self.plain, *id))
         {

@@ -14,18 +14,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 
-use super::{Attempt, CORRECTION, Repeat};
+use super::{CORRECTION, KeyedChange, Repeat};
 use crate::documents::automerge::identity::Digest;
 use crate::documents::automerge::op::Id;
 use crate::documents::automerge::read;
-use crate::documents::automerge::state::State;
+use crate::documents::automerge::state::FullState;
 use crate::documents::automerge::view::{Array, Content, Element, Item, Object};
 use crate::documents::{Edit, IdempotencyKey, pointer_push};
 
 impl Repeat {
     /// The edit that removes the surplus elements, and the key that lets it happen once.
-    pub(in crate::documents::automerge) fn removal(&self, state: &State) -> Option<(Edit, IdempotencyKey)> {
-        let mut search = Search { repeat: self, state, pointer: String::new(), found: Vec::new() };
+    pub(in crate::documents::automerge) fn removal(&self, state: &FullState) -> Option<(Edit, IdempotencyKey)> {
+        let mut search = SurplusSearch { repeat: self, state, pointer: String::new(), found: Vec::new() };
         search.object(&read::document(state));
         if search.found.is_empty() {
             return None;
@@ -47,15 +47,15 @@ impl Repeat {
 }
 
 /// A walk over a document's view that collects the surplus elements of one pair of attempts.
-struct Search<'a> {
+struct SurplusSearch<'a> {
     repeat: &'a Repeat,
-    state: &'a State,
+    state: &'a FullState,
     pointer: String,
     /// The pointers of the surplus elements in document order, each with its values.
     found: Vec<(String, Vec<Id>)>,
 }
 
-impl Search<'_> {
+impl SurplusSearch<'_> {
     fn object(&mut self, object: &Object) {
         for (key, item) in &object.fields {
             self.below(key, |search| search.item(item));
@@ -127,7 +127,7 @@ impl Search<'_> {
 
     /// The shown values of a class, except the first that is not revived.
     fn surplus_of(&self, class: &[Id], is_shown: &impl Fn(Id) -> bool) -> Vec<Id> {
-        let State { merged, history, repeats, .. } = self.state;
+        let FullState { merged, history, repeats, .. } = self.state;
         let removals = class.iter().filter_map(|id| merged.node(*id)).flat_map(|node| &node.overwritten_by);
         let removals: Vec<Id> = removals.map(|by| by.id).filter(|by| !repeats.is_correction(*by)).collect();
         let is_revived = |id: Id| removals.iter().any(|by| !history.has_seen(*by, id));
@@ -161,7 +161,7 @@ impl Search<'_> {
     }
 
     /// Pairs the equal values that two attempts have added. The rest of one are copies of what the other one held.
-    fn matches(&self, one: &Attempt, other: &Attempt, equal: &[Id]) -> Vec<(Id, Id)> {
+    fn matches(&self, one: &KeyedChange, other: &KeyedChange, equal: &[Id]) -> Vec<(Id, Id)> {
         let added = |attempt| equal.iter().copied().filter(|id| self.has_added(attempt, *id)).collect::<Vec<_>>();
         let mut sides = [(one, added(one)), (other, added(other))];
         sides.sort_by_key(|(_, added)| added.len());
@@ -172,12 +172,12 @@ impl Search<'_> {
     }
 
     /// Whether the attempt has put this value into the array. A difference can do so by replacing an element.
-    fn has_added(&self, attempt: &Attempt, id: Id) -> bool {
+    fn has_added(&self, attempt: &KeyedChange, id: Id) -> bool {
         attempt.wrote(id) && (attempt.is_difference || self.state.merged.position(id).is_some())
     }
 
     /// Whether the holder's server had this value, so that only the copier's difference had to add it.
-    fn was_copied(&self, id: Id, holder: &Attempt, copier: &Attempt) -> bool {
+    fn was_copied(&self, id: Id, holder: &KeyedChange, copier: &KeyedChange) -> bool {
         if !holder.is_difference || !copier.is_difference {
             return false;
         }
@@ -189,11 +189,11 @@ impl Search<'_> {
         was_held && was_lacking
     }
 
-    fn has_seen(&self, attempt: &Attempt, operation: Id) -> bool {
+    fn has_seen(&self, attempt: &KeyedChange, operation: Id) -> bool {
         self.state.history.sees(&attempt.stamp.clock, operation)
     }
 
-    fn has_seen_removal(&self, attempt: &Attempt, value: Id) -> bool {
+    fn has_seen_removal(&self, attempt: &KeyedChange, value: Id) -> bool {
         let Some(node) = self.state.merged.node(value) else { return true };
         node.overwritten_by.iter().any(|by| self.has_seen(attempt, by.id))
     }

@@ -11,7 +11,7 @@ pub(super) struct Lru<T> {
     /// The index of each key's link.
     numbers: BTreeMap<DocKey, usize>,
     /// Grows to the greatest number of values that the map has held.
-    links: Vec<Link<T>>,
+    links: Vec<ListLink<T>>,
     /// The numbers of the links without a value.
     free: Vec<usize>,
     oldest: Option<usize>,
@@ -20,7 +20,7 @@ pub(super) struct Lru<T> {
 
 /// An element of the list. `older` and `newer` are the numbers of its neighbours.
 #[derive(Debug)]
-struct Link<T> {
+struct ListLink<T> {
     key: DocKey,
     value: Option<Box<T>>,
     older: Option<usize>,
@@ -60,8 +60,8 @@ impl<T> Lru<T> {
     pub(super) fn touch(&mut self, key: DocKey, new: impl FnOnce() -> T) -> &mut T {
         let number = *self.numbers.entry(key).or_insert_with(|| self.free.pop().unwrap_or(self.links.len()));
         match self.links.get(number) {
-            None => self.links.push(Link { key, value: None, older: None, newer: None }),
-            Some(Link { value: Some(_), .. }) => self.unlink(number),
+            None => self.links.push(ListLink { key, value: None, older: None, newer: None }),
+            Some(ListLink { value: Some(_), .. }) => self.unlink(number),
             // A free link is not in the list.
             Some(_) => {}
         }
@@ -99,7 +99,7 @@ impl<T> Lru<T> {
 
     /// Takes a link out of the list, and joins its neighbours.
     fn unlink(&mut self, number: usize) {
-        let Link { older, newer, .. } = self.links[number];
+        let ListLink { older, newer, .. } = self.links[number];
         match older {
             Some(older) => self.links[older].newer = newer,
             None => self.oldest = newer,

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::difference::{Counter, Place};
+use super::difference::{Counter, ValueChange};
 use super::plan::WHOLE;
-use super::segments::Segment;
+use super::runs::EditRun;
 use crate::documents::{ChangeHeader, exact, pointer_push};
 
 /// What some changes have added to counters and to the ends of arrays, by JSON pointer. Leaves store it as JSON.
@@ -31,12 +31,12 @@ struct Collector {
 
 impl Additions {
     /// `None` if there are none.
-    pub(crate) fn of(first: &ChangeHeader, segments: &[Segment]) -> Option<Self> {
+    pub(crate) fn of(first: &ChangeHeader, runs: &[EditRun]) -> Option<Self> {
         let ((amounts, elements), first) = (Default::default(), (first.actor.0.to_vec(), first.seq));
         let mut collector = Collector { additions: Self { amounts, elements, first }, written: BTreeSet::new() };
-        for segment in segments.iter().filter(|segment| !segment.is_void()) {
+        for run in runs.iter().filter(|run| !run.is_void()) {
             let parse = |json: &Option<String>| exact::object(json.as_ref()?);
-            collector.object(segment, WHOLE, &parse(&segment.before).unwrap_or_default(), &parse(&segment.after)?);
+            collector.object(run, WHOLE, &parse(&run.before).unwrap_or_default(), &parse(&run.after)?);
         }
         let Collector { mut additions, written } = collector;
         let is_written =
@@ -48,30 +48,30 @@ impl Additions {
 }
 
 impl Collector {
-    fn object(&mut self, segment: &Segment, at: &str, before: &Map<String, Value>, after: &Map<String, Value>) {
+    fn object(&mut self, run: &EditRun, at: &str, before: &Map<String, Value>, after: &Map<String, Value>) {
         for field in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
             let mut pointer = at.to_owned();
             pointer_push(&mut pointer, field);
-            if self.field(segment, &pointer, before.get(field), after.get(field)).is_none() {
+            if self.field(run, &pointer, before.get(field), after.get(field)).is_none() {
                 self.written.insert(pointer);
             }
         }
     }
 
-    /// `None` if the segment has set or removed the field.
-    fn field(&mut self, segment: &Segment, at: &str, before: Option<&Value>, after: Option<&Value>) -> Option<()> {
+    /// `None` if the run has set or removed the field.
+    fn field(&mut self, run: &EditRun, at: &str, before: Option<&Value>, after: Option<&Value>) -> Option<()> {
         match (before, after?) {
-            (None, Value::Object(after)) => self.object(segment, at, &Map::new(), after),
+            (None, Value::Object(after)) => self.object(run, at, &Map::new(), after),
             (Some(Value::Object(before)), Value::Object(after)) => {
-                segment.places.get(at).filter(|place| matches!(place, Place::Entered(_)))?;
-                self.object(segment, at, before, after);
+                run.places.get(at).filter(|place| matches!(place, ValueChange::Entered(_)))?;
+                self.object(run, at, before, after);
             }
             (Some(Value::Array(before)), Value::Array(after)) => {
                 let appended = after.strip_prefix(before.as_slice())?;
                 self.additions.elements.entry(at.to_owned()).or_default().extend_from_slice(appended);
             }
             (before, after) => {
-                segment.counters.get(at).filter(|counter| **counter != Counter::Set)?;
+                run.counters.get(at).filter(|counter| **counter != Counter::Set)?;
                 let by = after.as_i64()?.checked_sub(before.map_or(Some(0), Value::as_i64)?)?;
                 let amount = self.additions.amounts.entry(at.to_owned()).or_default();
                 *amount = amount.checked_add(by)?;

@@ -1,4 +1,4 @@
-//! Compares a document before and after a [segment](super::segments).
+//! Compares a document before and after a [run](super::runs).
 //!
 //! Values alone would mislead. An element that was removed and added again reads the same, and so do two arrays to
 //! which two servers have each appended `"milk"`. So the difference also notes which writes had made each value.
@@ -9,26 +9,27 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::plan::WHOLE;
-use super::segments::Reading;
-use crate::documents::lineage::{ActorBytes, Birth, Fingerprint, Provenance};
+use super::runs::DocumentReading;
+use crate::documents::lineage::{ActorBytes, Fingerprint, OperationId, Provenance};
 use crate::documents::{Lineage, pointer_push};
 
 /// Finds the actor and sequence number of the change that holds an operation, if that change is late.
-pub(super) type LateChange<'a> = &'a dyn Fn(&Birth) -> Option<(ActorBytes, u64)>;
+pub(super) type LateChange<'a> = &'a dyn Fn(&OperationId) -> Option<(ActorBytes, u64)>;
 
-/// See the fields of [`Segment`](super::Segment).
+/// See the fields of [`EditRun`](super::EditRun).
 pub(super) struct Difference {
     pub(super) before: Option<Value>,
     pub(super) after: Option<Value>,
-    pub(super) places: BTreeMap<String, Place>,
+    pub(super) places: BTreeMap<String, ValueChange>,
     pub(super) counters: BTreeMap<String, Counter>,
 }
 
-/// What a segment did to a value that existed before it.
+/// What a run did to a value that existed before it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Place {
-    /// It changed fields of an object, which the cluster knows by these births. There are none if the object is late.
-    Entered(Vec<Birth>),
+pub(super) enum ValueChange {
+    /// It changed fields of an object, which the cluster knows by these operation ids. There are none if the object is
+    /// late.
+    Entered(Vec<OperationId>),
     /// It wrote or removed the value, which had this fingerprint. `None` if the cluster cannot know that fingerprint.
     Written(Option<Fingerprint>),
 }
@@ -36,32 +37,32 @@ pub(super) enum Place {
 /// How a counter got its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Counter {
-    /// The segment set it, or a value around it.
+    /// The run set it, or a value around it.
     Set,
-    /// The segment added to a number that the cluster knows by these births.
-    Shared(Vec<Birth>),
-    /// The segment added to a number that a late change had set to this start.
+    /// The run added to a number that the cluster knows by these operation ids.
+    Shared(Vec<OperationId>),
+    /// The run added to a number that a late change had set to this start.
     Started(i64),
-    /// The segment added to a counter that these late changes had begun in a missing field, or began it itself.
+    /// The run added to a counter that these late changes had begun in a missing field, or began it itself.
     Begun(Vec<(ActorBytes, u64)>),
 }
 
 struct Comparison<'a> {
-    /// Before the first segment, before this one and after it.
+    /// Before the first run, before this one and after it.
     initial: &'a Lineage,
     was: &'a Lineage,
     is: &'a Lineage,
     incremented: &'a BTreeSet<String>,
     late_change: LateChange<'a>,
-    places: BTreeMap<String, Place>,
+    places: BTreeMap<String, ValueChange>,
     counters: BTreeMap<String, Counter>,
 }
 
 impl Difference {
-    /// `initial` describes the document before the first segment. The counters in `incremented` count as changed even
+    /// `initial` describes the document before the first run. The counters in `incremented` count as changed even
     /// if their increments add up to nothing, because a retry elsewhere can have made one of them.
     pub(super) fn of(
-        [before, after]: [Reading; 2],
+        [before, after]: [DocumentReading; 2],
         initial: &Lineage,
         incremented: &BTreeSet<String>,
         late_change: LateChange<'_>,
@@ -98,12 +99,13 @@ impl Comparison<'_> {
     /// Returns whether the field has changed.
     fn field(&mut self, at: &str, old: Option<&mut Value>, new: &mut Value) -> bool {
         let (was, is) = (self.was.values.get(at), self.is.values.get(at));
-        let is_same = was.zip(is).is_none_or(|(was, is)| was.has_any(&is.births));
+        let is_same = was.zip(is).is_none_or(|(was, is)| was.has_any(&is.created_by));
         let is_untouched = || fingerprint(self.was, at) == fingerprint(self.is, at) && !holds(self.incremented, at);
         match (old, new) {
             (Some(old), new) if old == new && is_untouched() => return false,
             (Some(Value::Object(old)), Value::Object(new)) if is_same => {
-                self.places.insert(at.to_owned(), Place::Entered(was.map(|was| self.shared(was)).unwrap_or_default()));
+                self.places
+                    .insert(at.to_owned(), ValueChange::Entered(was.map(|was| self.shared(was)).unwrap_or_default()));
                 self.object(at, old, new);
             }
             (None, Value::Object(new)) => self.object(at, &mut Map::new(), new),
@@ -117,13 +119,13 @@ impl Comparison<'_> {
         true
     }
 
-    /// A replay gives new births to what earlier segments wrote.
+    /// A replay gives new operation ids to what earlier runs wrote.
     fn note_written(&mut self, at: &str) {
         let known = fingerprint(self.was, at).filter(|was| fingerprint(self.initial, at) == Some(*was));
-        self.places.insert(at.to_owned(), Place::Written(known));
+        self.places.insert(at.to_owned(), ValueChange::Written(known));
     }
 
-    /// `same` describes the earlier value, unless the segment has replaced it.
+    /// `same` describes the earlier value, unless the run has replaced it.
     fn note_counters(&mut self, at: &str, same: Option<&Provenance>, was_missing: bool) {
         let inside = format!("{at}/");
         let values = self.is.values.range(inside.clone()..).take_while(|(pointer, _)| pointer.starts_with(&inside));
@@ -132,15 +134,15 @@ impl Comparison<'_> {
         let counter = match same.map(|same| (same, self.shared(same))) {
             Some((_, shared)) if !shared.is_empty() => Counter::Shared(shared),
             Some((Provenance { start: Some(start), .. }, _)) => Counter::Started(*start),
-            Some((same, _)) => Counter::Begun(same.births.iter().filter_map(self.late_change).collect()),
+            Some((same, _)) => Counter::Begun(same.created_by.iter().filter_map(self.late_change).collect()),
             None if was_missing && is.start.is_none() => Counter::Begun(Vec::new()),
             None => Counter::Set,
         };
         self.counters.insert(at.to_owned(), counter);
     }
 
-    fn shared(&self, value: &Provenance) -> Vec<Birth> {
-        value.births.iter().copied().filter(|birth| (self.late_change)(birth).is_none()).collect()
+    fn shared(&self, value: &Provenance) -> Vec<OperationId> {
+        value.created_by.iter().copied().filter(|operation_id| (self.late_change)(operation_id).is_none()).collect()
     }
 }
 

@@ -1,34 +1,34 @@
-//! Finds the segments of other servers that this server's own segments build on.
+//! Finds the runs of other servers that this server's own runs build on.
 //!
 //! Their author may hold later edits of the same fields, and replays them at about the same time. The two replays are
-//! then concurrent, and the older value can win. So a server replays foreign segments only if it must.
+//! then concurrent, and the older value can win. So a server replays foreign runs only if it must.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use super::difference::{Counter, Place, holds};
+use super::difference::{Counter, ValueChange, holds};
 use super::plan::WHOLE;
-use super::segments::Segment;
+use super::runs::EditRun;
 use crate::documents::{exact, pointer_push};
 
-/// For each segment, whether it is this server's own or a later one that is needed depends on it.
-pub(super) fn needed(segments: &[Segment]) -> Vec<bool> {
+/// For each run, whether it is this server's own or a later one that is needed depends on it.
+pub(super) fn needed(runs: &[EditRun]) -> Vec<bool> {
     let (mut wanted, mut actors, mut needed) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
-    for segment in segments.iter().rev() {
-        let touched = touched(segment);
+    for run in runs.iter().rev() {
+        let touched = touched(run);
         // Increments do not depend on each other.
-        let mut written = touched.iter().filter(|at| segment.counters.get(*at).is_none_or(|how| *how == Counter::Set));
-        // A last segment with several actors may include this server's. The record of a replay covers all earlier
+        let mut written = touched.iter().filter(|at| run.counters.get(*at).is_none_or(|how| *how == Counter::Set));
+        // A last run with several actors may include this server's. The record of a replay covers all earlier
         // changes of its actor.
-        let is_needed = segment.is_own
-            || segment.changes.len() > 1
+        let is_needed = run.is_own
+            || run.changes.len() > 1
             || touched.contains(WHOLE)
-            || segment.changes.keys().any(|actor| actors.contains(actor))
+            || run.changes.keys().any(|actor| actors.contains(actor))
             || written.any(|at| overlaps(&wanted, at));
         if is_needed {
             wanted.extend(touched);
-            actors.extend(segment.changes.keys().copied());
+            actors.extend(run.changes.keys().copied());
         }
         needed.push(is_needed);
     }
@@ -41,27 +41,27 @@ fn overlaps(pointers: &BTreeSet<String>, at: &str) -> bool {
     holds(pointers, at) || at.match_indices('/').any(|(end, _)| pointers.contains(&at[..end]))
 }
 
-/// The outermost values that a segment creates, changes or removes.
-fn touched(segment: &Segment) -> BTreeSet<String> {
-    if segment.is_void() {
+/// The outermost values that a run creates, changes or removes.
+fn touched(run: &EditRun) -> BTreeSet<String> {
+    if run.is_void() {
         return BTreeSet::new();
     }
     let parse = |json: &Option<String>| exact::object(json.as_ref()?);
-    let Some((before, after)) = parse(&segment.before).zip(parse(&segment.after)) else {
+    let Some((before, after)) = parse(&run.before).zip(parse(&run.after)) else {
         return BTreeSet::from([WHOLE.to_owned()]);
     };
     let mut touched = BTreeSet::new();
-    collect(segment, WHOLE, [&before, &after], &mut touched);
+    collect(run, WHOLE, [&before, &after], &mut touched);
     touched
 }
 
-fn collect(segment: &Segment, at: &str, [before, after]: [&Map<String, Value>; 2], touched: &mut BTreeSet<String>) {
+fn collect(run: &EditRun, at: &str, [before, after]: [&Map<String, Value>; 2], touched: &mut BTreeSet<String>) {
     for field in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
         let mut pointer = at.to_owned();
         pointer_push(&mut pointer, field);
-        match (before.get(field), after.get(field), segment.places.get(&pointer)) {
-            (Some(Value::Object(before)), Some(Value::Object(after)), Some(Place::Entered(_))) => {
-                collect(segment, &pointer, [before, after], touched);
+        match (before.get(field), after.get(field), run.places.get(&pointer)) {
+            (Some(Value::Object(before)), Some(Value::Object(after)), Some(ValueChange::Entered(_))) => {
+                collect(run, &pointer, [before, after], touched);
             }
             _ => drop(touched.insert(pointer)),
         }

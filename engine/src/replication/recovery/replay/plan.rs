@@ -1,27 +1,27 @@
-//! Decides what to write for one [`Segment`]: a three-way merge of the values before it, after it, and now.
+//! Decides what to write for one [`EditRun`]: a three-way merge of the values before it, after it, and now.
 //!
-//! | The segment | is replayed if the present document |
+//! | The run | is replayed if the present document |
 //! |---|---|
 //! | sets or removes a field | has not changed there; an array is one value |
 //! | adds to a counter | still has that counter, whatever its value |
 //! | deletes the document | has not changed, and had no deadline |
 //!
-//! In each case the document and the objects around the field must be those that the segment edited, not later ones.
+//! In each case the document and the objects around the field must be those that the run edited, not later ones.
 //! A write that has lost a conflict is a change too, because the replay would resolve that conflict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use super::difference::{Counter, Place, fingerprint, holds};
-use super::segments::Segment;
+use super::difference::{Counter, ValueChange, fingerprint, holds};
+use super::runs::EditRun;
 use super::slices::Slice;
 use crate::documents::lineage::{KeyHash, Replayed};
 use crate::documents::{Edit, Lineage, exact, pointer_push};
 
 /// The pointer to the whole document.
 pub(crate) const WHOLE: &str = "";
-/// Beside the slice. A counter that a segment sets takes an edit of its own, and all run on the engine's task.
+/// Beside the slice. A counter that a run sets takes an edit of its own, and all run on the engine's task.
 const EDITS_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug)]
@@ -36,21 +36,21 @@ pub(super) struct Permit {
 
 /// Fields are JSON pointers.
 #[derive(Debug, Default)]
-pub(super) struct Plan {
+pub(super) struct ReplayPlan {
     pub(super) edits: Vec<Edit>,
     /// The counters whose increments are replayed one by one.
     pub(super) counters: BTreeSet<String>,
     /// It follows the `edits`.
     pub(super) slice: Slice,
-    /// The segment's fields are replayed into a document that exists, so its deadline counts even without `edits`.
+    /// The run's fields are replayed into a document that exists, so its deadline counts even without `edits`.
     pub(super) may_renew: bool,
-    /// Fields that have the segment's value afterwards, so that earlier conflicts there are void.
+    /// Fields that have the run's value afterwards, so that earlier conflicts there are void.
     pub(super) settled: Vec<String>,
     pub(super) conflicts: Vec<String>,
     pub(super) awaited: Vec<String>,
 }
 
-/// What to do with the fields of a segment, or with its increments.
+/// What to do with the fields of a run, or with its increments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Treatment {
     Replay,
@@ -61,46 +61,38 @@ enum Treatment {
 }
 
 struct Merge<'a> {
-    segment: &'a Segment,
+    run: &'a EditRun,
     present: &'a Lineage,
     fields: Treatment,
     increments: Treatment,
-    /// Of the segment's single increments, by counter.
+    /// Of the run's single increments, by counter.
     sums: BTreeMap<&'a str, i64>,
-    /// See [`Segment::unseen_losers`].
+    /// See [`EditRun::unseen_losers`].
     unseen: BTreeSet<String>,
     has_set: bool,
-    plan: Plan,
+    plan: ReplayPlan,
 }
 
-impl Plan {
-    pub(super) fn new(segment: &Segment, present: Option<Value>, lineage: &Lineage, permit: Permit) -> Self {
-        let fields = treatment(segment, lineage, permit.may_write && permit.may_set, |replayed| replayed.fields);
-        let increments = if segment.has_increments() {
-            treatment(segment, lineage, permit.may_write && segment.is_own, |replayed| replayed.increments)
+impl ReplayPlan {
+    pub(super) fn new(run: &EditRun, present: Option<Value>, lineage: &Lineage, permit: Permit) -> Self {
+        let fields = treatment(run, lineage, permit.may_write && permit.may_set, |replayed| replayed.fields);
+        let increments = if run.has_increments() {
+            treatment(run, lineage, permit.may_write && run.is_own, |replayed| replayed.increments)
         } else {
             Treatment::Skip
         };
-        if [fields, increments] == [Treatment::Skip; 2] || segment.is_void() {
-            return Self { awaited: segment.awaited_losers(lineage).to_vec(), ..Self::default() };
+        if [fields, increments] == [Treatment::Skip; 2] || run.is_void() {
+            return Self { awaited: run.awaited_losers(lineage).to_vec(), ..Self::default() };
         }
-        let (is_same, sums) = (segment.has_edited(lineage), segment.sums());
-        let [before, after] = [&segment.before, &segment.after].map(|json| exact::value(json.as_ref()?));
-        let unseen = if present.is_some() { segment.unseen_losers(lineage) } else { BTreeSet::new() };
-        let merge = Merge {
-            segment,
-            present: lineage,
-            fields,
-            increments,
-            sums,
-            unseen,
-            has_set: false,
-            plan: Self::default(),
-        };
+        let (is_same, sums) = (run.has_edited(lineage), run.sums());
+        let [before, after] = [&run.before, &run.after].map(|json| exact::value(json.as_ref()?));
+        let unseen = if present.is_some() { run.unseen_losers(lineage) } else { BTreeSet::new() };
+        let merge =
+            Merge { run, present: lineage, fields, increments, sums, unseen, has_set: false, plan: Self::default() };
         let plan = match (before, after, present) {
             (_, None, None) => Some(Self::default()),
             (before, None, present) => {
-                let may_delete = is_same && fields == Treatment::Replay && !segment.details.deletes_renewable;
+                let may_delete = is_same && fields == Treatment::Replay && !run.details.deletes_renewable;
                 (may_delete && merge.may_overwrite(WHOLE, before.as_ref(), present.as_ref()))
                     .then(|| Self { edits: vec![Edit::MergePatch(Map::new().into()), Edit::Delete], ..Self::default() })
             }
@@ -110,22 +102,22 @@ impl Plan {
             (before, Some(Value::Object(after)), Some(Value::Object(present))) if is_same => {
                 let plan =
                     merge.run(before.as_ref().and_then(Value::as_object).unwrap_or(&Map::new()), &after, present);
-                Some(Self { may_renew: fields == Treatment::Replay && !segment.details.has_expired, ..plan })
+                Some(Self { may_renew: fields == Treatment::Replay && !run.details.has_expired, ..plan })
             }
             // The edited document has ended on both sides.
-            (_, Some(_), _) => segment.details.has_expired.then(Self::default),
+            (_, Some(_), _) => run.details.has_expired.then(Self::default),
         };
-        // A retry has added an element whose removal the segment does not show.
+        // A retry has added an element whose removal the run does not show.
         let is_undone = |(key, _): &(KeyHash, _)| lineage.keys.contains_key(key);
-        let hides_removal = fields == Treatment::Compare && segment.details.undone.iter().any(is_undone);
+        let hides_removal = fields == Treatment::Compare && run.details.undone.iter().any(is_undone);
         let mut plan = plan
             .filter(|plan| plan.edits.len() <= EDITS_MAX && !hides_removal)
             .unwrap_or_else(|| Self { conflicts: vec![WHOLE.to_owned()], ..Self::default() });
         // After a second restore, the fields that were replayed the first time may have changed since.
         if plan.conflicts != [WHOLE] {
-            plan.conflicts.retain(|field| segment.was_listed(field, lineage) != Some(false));
+            plan.conflicts.retain(|field| run.was_listed(field, lineage) != Some(false));
         }
-        plan.slice = Slice::of(segment, &plan.counters, lineage, 0, permit.room);
+        plan.slice = Slice::of(run, &plan.counters, lineage, 0, permit.room);
         plan
     }
 
@@ -135,16 +127,16 @@ impl Plan {
 }
 
 /// `done` selects the last sequence number that earlier replays have covered.
-fn treatment(segment: &Segment, lineage: &Lineage, may_write: bool, done: fn(&Replayed) -> u64) -> Treatment {
+fn treatment(run: &EditRun, lineage: &Lineage, may_write: bool, done: fn(&Replayed) -> u64) -> Treatment {
     let progress = || {
-        let spans = segment.changes.iter();
+        let spans = run.changes.iter();
         spans.map(|(actor, (first, last))| (*first, *last, lineage.progress(actor)))
     };
     // The client has retried one of the requests on another server, unless a replay has recorded the key.
     let is_begun = progress().any(|(first, _, replayed)| first <= replayed.fields);
-    let is_retried = !is_begun && segment.joint_keys().any(|(key, _)| lineage.keys.contains_key(&key));
-    // The segment is a replay, and the document has merged or replayed some of its originals.
-    let is_merged = segment.details.originals.iter().any(|(actor, last)| lineage.progress(actor).increments > *last);
+    let is_retried = !is_begun && run.joint_keys().any(|(key, _)| lineage.keys.contains_key(&key));
+    // The run is a replay, and the document has merged or replayed some of its originals.
+    let is_merged = run.details.originals.iter().any(|(actor, last)| lineage.progress(actor).increments > *last);
     let may_write = may_write && !is_retried && !is_merged;
     if progress().all(|(first, last, replayed)| last <= done(&replayed) && replayed.conflicts < first) {
         Treatment::Skip
@@ -156,7 +148,12 @@ fn treatment(segment: &Segment, lineage: &Lineage, may_write: bool, done: fn(&Re
 }
 
 impl Merge<'_> {
-    fn run(mut self, before: &Map<String, Value>, after: &Map<String, Value>, mut present: Map<String, Value>) -> Plan {
+    fn run(
+        mut self,
+        before: &Map<String, Value>,
+        after: &Map<String, Value>,
+        mut present: Map<String, Value>,
+    ) -> ReplayPlan {
         self.object(WHOLE, [before, after], &mut present);
         if self.has_set {
             self.plan.edits.insert(0, Edit::Put(Value::Object(present)));
@@ -180,7 +177,7 @@ impl Merge<'_> {
                     continue;
                 }
             }
-            match self.segment.counters.get(&pointer).filter(|counter| **counter != Counter::Set) {
+            match self.run.counters.get(&pointer).filter(|counter| **counter != Counter::Set) {
                 Some(counter) => self.increment(pointer, counter, [before, after, present.get(field)]),
                 None if self.set(pointer, [before, after, present.get(field)]) => match after {
                     Some(value) => drop(present.insert(field.clone(), value.clone())),
@@ -191,13 +188,14 @@ impl Merge<'_> {
         }
     }
 
-    /// Whether to merge an object of the segment field by field.
+    /// Whether to merge an object of the run field by field.
     fn may_enter(&self, pointer: &str) -> bool {
-        match self.segment.places.get(pointer) {
-            Some(Place::Entered(births)) => {
-                births.is_empty() || self.present.values.get(pointer).is_some_and(|now| now.has_any(births))
+        match self.run.places.get(pointer) {
+            Some(ValueChange::Entered(operation_ids)) => {
+                operation_ids.is_empty()
+                    || self.present.values.get(pointer).is_some_and(|now| now.has_any(operation_ids))
             }
-            Some(Place::Written(_)) => false,
+            Some(ValueChange::Written(_)) => false,
             None => true,
         }
     }
@@ -208,19 +206,19 @@ impl Merge<'_> {
 
     fn is_unchanged(&self, pointer: &str, before: Option<&Value>, present: Option<&Value>) -> bool {
         before == present
-            && match self.segment.places.get(pointer) {
-                Some(Place::Written(Some(known))) => fingerprint(self.present, pointer) == Some(*known),
-                Some(Place::Written(None)) | None => true,
+            && match self.run.places.get(pointer) {
+                Some(ValueChange::Written(Some(known))) => fingerprint(self.present, pointer) == Some(*known),
+                Some(ValueChange::Written(None)) | None => true,
                 // The object was replaced, or it would have been entered.
-                Some(Place::Entered(_)) => false,
+                Some(ValueChange::Entered(_)) => false,
             }
     }
 
     /// Returns whether to write the field.
     fn set(&mut self, pointer: String, [before, after, present]: [Option<&Value>; 3]) -> bool {
         let inside = format!("{pointer}/");
-        let counters = self.segment.counters.range(inside.clone()..).take_while(|(at, _)| at.starts_with(&inside));
-        let counters: Vec<_> = self.segment.counters.get_key_value(&pointer).into_iter().chain(counters).collect();
+        let counters = self.run.counters.range(inside.clone()..).take_while(|(at, _)| at.starts_with(&inside));
+        let counters: Vec<_> = self.run.counters.get_key_value(&pointer).into_iter().chain(counters).collect();
         let has_increments = counters.iter().any(|(_, counter)| **counter != Counter::Set);
         // Equal arrays can result from different appends, and equal counters from different increments. So can equal
         // integers, if the document type does not describe its values.
@@ -245,7 +243,7 @@ impl Merge<'_> {
 
     fn increment(&mut self, pointer: String, counter: &Counter, [before, after, present]: [Option<&Value>; 3]) {
         let is_same = match (counter, self.present.values.get(&pointer)) {
-            (Counter::Shared(births), Some(now)) => now.has_any(births),
+            (Counter::Shared(operation_ids), Some(now)) => now.has_any(operation_ids),
             (Counter::Started(start), Some(now)) => now.start == Some(*start),
             (Counter::Begun(_), Some(now)) => now.is_counter || before.is_none() && now.start == Some(0),
             // A counter that was replayed and is missing now has been removed.
@@ -261,7 +259,7 @@ impl Merge<'_> {
             (Treatment::Skip, _) => {}
             (Treatment::Replay, Some(by)) => self.add(pointer, by),
             (Treatment::Compare, _) if after == present => self.plan.settled.push(pointer),
-            (Treatment::Compare, _) if !self.segment.is_own => self.plan.awaited.push(pointer),
+            (Treatment::Compare, _) if !self.run.is_own => self.plan.awaited.push(pointer),
             (Treatment::Replay | Treatment::Compare, _) => self.plan.conflicts.push(pointer),
         }
     }

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use super::entries::{Entries, Entry, EntryNumber};
+use super::entries::{Entries, EntryNumber, IndexEntry};
 use super::order::{ByKey, ByName, BySequence, Order, OrderMember};
-use super::records::Records;
+use super::records::DocumentRecords;
 use super::sort::{Sorter, name_word};
 use crate::identity::words;
 use crate::replication::store::base::Rank;
@@ -17,7 +17,7 @@ use crate::replication::store::records::{DocKey, DocumentRecord};
 /// The records and their orders. An [`EntryNumber`] is valid until the next removal.
 #[derive(Debug, Default)]
 pub(super) struct Catalog {
-    records: Records,
+    records: DocumentRecords,
     /// All documents, in one order for each scope tag.
     by_key: BTreeMap<u64, Order<ByKey>>,
     by_sequence: Order<BySequence>,
@@ -29,7 +29,7 @@ pub(super) struct Catalog {
 
 impl Catalog {
     /// Sorting all records at once is several times faster than inserting each.
-    pub(super) fn new(mut records: Records) -> Self {
+    pub(super) fn new(mut records: DocumentRecords) -> Self {
         let mut sorter = Sorter::default();
         let mut superseded = sorter.sort(records.entries(), |_| true, |entry, index| words(&entry.key.0).nth(index));
         if !superseded.is_empty() {
@@ -56,11 +56,11 @@ impl Catalog {
         Self { records, by_key, by_sequence, by_name, tombstones }
     }
 
-    pub(super) const fn records(&self) -> &Records {
+    pub(super) const fn records(&self) -> &DocumentRecords {
         &self.records
     }
 
-    pub(super) fn entry(&self, number: EntryNumber) -> &Entry {
+    pub(super) fn entry(&self, number: EntryNumber) -> &IndexEntry {
         &self.records.entries()[number]
     }
 
@@ -68,34 +68,34 @@ impl Catalog {
         self.by_key.get(&tag(key))?.get(key, self.records.entries())
     }
 
-    pub(super) fn get(&self, key: &DocKey) -> Option<&Entry> {
+    pub(super) fn get(&self, key: &DocKey) -> Option<&IndexEntry> {
         self.find(key).map(|number| self.entry(number))
     }
 
     /// The entries of `start`'s scope whose keys are at least `start`, ascending.
-    pub(super) fn keys_from(&self, start: DocKey) -> impl Iterator<Item = &Entry> {
+    pub(super) fn keys_from(&self, start: DocKey) -> impl Iterator<Item = &IndexEntry> {
         let numbers = self.by_key.get(&tag(&start)).map(|order| order.ascending_from(&start, self.records.entries()));
         numbers.into_iter().flatten().map(|number| self.entry(number))
     }
 
-    pub(super) fn sequences_after(&self, sequence: u64) -> impl Iterator<Item = &Entry> {
+    pub(super) fn sequences_after(&self, sequence: u64) -> impl Iterator<Item = &IndexEntry> {
         let numbers = self.by_sequence.ascending_from(&sequence, self.records.entries());
         numbers.map(|number| self.entry(number)).skip_while(move |entry| entry.sequence == sequence)
     }
 
-    pub(super) fn names_from(&self, collection: u32, start: &str) -> impl Iterator<Item = &Entry> {
+    pub(super) fn names_from(&self, collection: u32, start: &str) -> impl Iterator<Item = &IndexEntry> {
         let order = self.by_name.get(&collection);
         let numbers = order.map(|order| order.ascending_from(start.as_bytes(), self.records.entries()));
         numbers.into_iter().flatten().map(|number| self.entry(number))
     }
 
     /// The live documents of a collection whose names are below `end`, descending.
-    pub(super) fn names_below(&self, collection: u32, end: Option<&[u8]>) -> impl Iterator<Item = &Entry> {
+    pub(super) fn names_below(&self, collection: u32, end: Option<&[u8]>) -> impl Iterator<Item = &IndexEntry> {
         let numbers = self.by_name.get(&collection).map(|order| order.descending_below(end, self.records.entries()));
         numbers.into_iter().flatten().map(|number| self.entry(number))
     }
 
-    pub(super) fn tombstones_from(&self, collection: u32, sequence: u64) -> impl Iterator<Item = &Entry> {
+    pub(super) fn tombstones_from(&self, collection: u32, sequence: u64) -> impl Iterator<Item = &IndexEntry> {
         let order = self.tombstones.get(&collection);
         let numbers = order.map(|order| order.ascending_from(&sequence, self.records.entries()));
         numbers.into_iter().flatten().map(|number| self.entry(number))
@@ -152,7 +152,7 @@ impl Catalog {
         // The last entry moves into the free slot, so its orders must learn its new number.
         let last = entries.len() - 1;
         if number != last {
-            let Entry { key, collection, deleted, .. } = &entries[last];
+            let IndexEntry { key, collection, deleted, .. } = &entries[last];
             self.by_sequence.renumber(last, number, entries);
             self.by_key.entry(tag(key)).and_modify(|order| order.renumber(last, number, entries));
             if *deleted {
@@ -187,7 +187,7 @@ impl Catalog {
     /// Adds an entry to the tombstones or to the names of its collection.
     fn link_in_collection(&mut self, number: EntryNumber) {
         let entries = self.records.entries();
-        let Entry { collection, deleted, .. } = entries[number];
+        let IndexEntry { collection, deleted, .. } = entries[number];
         if deleted {
             self.tombstones.entry(collection).or_default().insert(number, entries);
         } else {
@@ -196,7 +196,7 @@ impl Catalog {
     }
 
     fn unlink_in_collection(&mut self, number: EntryNumber) {
-        let Entry { collection, deleted, .. } = *self.entry(number);
+        let IndexEntry { collection, deleted, .. } = *self.entry(number);
         if deleted {
             remove_from(&mut self.tombstones, collection, number, self.records.entries());
         } else {
@@ -211,7 +211,7 @@ fn tag(key: &DocKey) -> u64 {
 }
 
 /// The word at `index` of a sort key that consists of the sequence number alone.
-fn sequence_word(entry: &Entry, index: usize) -> Option<u64> {
+fn sequence_word(entry: &IndexEntry, index: usize) -> Option<u64> {
     (index == 0).then_some(entry.sequence)
 }
 
@@ -233,11 +233,11 @@ fn remove_from<K: Ord, M: OrderMember>(
 fn by_collection<M: OrderMember>(
     sorter: &mut Sorter,
     entries: &Entries,
-    is_selected: fn(&Entry) -> bool,
-    word: impl Fn(&Entry, usize) -> Option<u64>,
+    is_selected: fn(&IndexEntry) -> bool,
+    word: impl Fn(&IndexEntry, usize) -> Option<u64>,
 ) -> BTreeMap<u32, Order<M>> {
     // The collection becomes the first word of the sort key, so one sort serves all collections.
-    let word = |entry: &Entry, index: usize| match index.checked_sub(1) {
+    let word = |entry: &IndexEntry, index: usize| match index.checked_sub(1) {
         None => Some(entry.collection.into()),
         Some(index) => word(entry, index),
     };

@@ -1,20 +1,20 @@
 //! Finds the documents that expire next.
 //!
 //! Every deadline is due at some uptime of this node. It may also have an *end* by the wall clock, which is trusted
-//! only if no clock has jumped since its [terms](Terms) started.
+//! only if no clock has jumped since its [countdowns](Countdowns) started.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::replication::store::countdowns::Countdowns;
 use crate::replication::store::records::{DOC_KEY_BYTES, DocKey, SCOPE_TAG_BYTES};
-use crate::replication::store::terms::Terms;
 use crate::time::Wall;
 
 type ScopeTag = [u8; SCOPE_TAG_BYTES];
 
-/// The terms of all records, and their deadlines in order. A document that expires takes about 250 bytes here.
+/// The countdowns of all records, and their deadlines in order. A document that expires takes about 250 bytes here.
 #[derive(Debug, Default)]
 pub(crate) struct Deadlines {
-    terms: BTreeMap<DocKey, Box<Terms>>,
+    countdowns: BTreeMap<DocKey, Box<Countdowns>>,
     by_uptime: BTreeSet<(ScopeTag, u64, DocKey)>,
     /// The deadlines with a [trusted end](Deadlines::trusted_end).
     by_clock: BTreeSet<(ScopeTag, Wall, DocKey)>,
@@ -22,43 +22,43 @@ pub(crate) struct Deadlines {
 }
 
 impl Deadlines {
-    /// Replaces a document's terms. `None` removes them.
-    pub(super) fn set(&mut self, key: DocKey, terms: Option<Box<Terms>>) {
+    /// Replaces a document's countdowns. `None` removes them.
+    pub(super) fn set(&mut self, key: DocKey, countdowns: Option<Box<Countdowns>>) {
         let tag = *key.0.first_chunk().expect("a key begins with its scope's tag");
-        if let Some(old) = self.terms.remove(&key).and_then(|old| old.deadline()) {
+        if let Some(old) = self.countdowns.remove(&key).and_then(|old| old.deadline()) {
             self.by_uptime.remove(&(tag, old.due_ms, key));
             if let Some(ends) = old.ends {
                 self.by_clock.remove(&(tag, ends, key));
             }
         }
 
-        let Some(terms) = terms else { return };
-        if let Some(new) = terms.deadline() {
+        let Some(countdowns) = countdowns else { return };
+        if let Some(new) = countdowns.deadline() {
             self.by_uptime.insert((tag, new.due_ms, key));
-            if let Some(ends) = self.trusted_end(&terms) {
+            if let Some(ends) = self.trusted_end(&countdowns) {
                 self.by_clock.insert((tag, ends, key));
             }
         }
-        self.terms.insert(key, terms);
+        self.countdowns.insert(key, countdowns);
     }
 
-    /// Ignores the ends by the clock of all terms that started before this uptime.
+    /// Ignores the ends by the clock of all countdowns that started before this uptime.
     pub(super) fn trust_clock_from(&mut self, uptime_ms: u64) {
         self.clock_trusted_from_ms = uptime_ms;
         let mut by_clock = std::mem::take(&mut self.by_clock);
-        by_clock.retain(|(.., key)| self.terms(key).and_then(|terms| self.trusted_end(terms)).is_some());
+        by_clock.retain(|(.., key)| self.countdowns(key).and_then(|countdowns| self.trusted_end(countdowns)).is_some());
         self.by_clock = by_clock;
     }
 
-    /// The deadline by the wall clock, if all terms started while that clock was trusted.
-    pub(crate) fn trusted_end(&self, terms: &Terms) -> Option<Wall> {
-        let ends = terms.deadline()?.ends?;
-        let is_trusted = terms.starts_ms().all(|start_ms| start_ms >= self.clock_trusted_from_ms);
+    /// The deadline by the wall clock, if all countdowns started while that clock was trusted.
+    pub(crate) fn trusted_end(&self, countdowns: &Countdowns) -> Option<Wall> {
+        let ends = countdowns.deadline()?.ends?;
+        let is_trusted = countdowns.starts_ms().all(|start_ms| start_ms >= self.clock_trusted_from_ms);
         is_trusted.then_some(ends)
     }
 
-    pub(crate) fn terms(&self, key: &DocKey) -> Option<&Terms> {
-        self.terms.get(key).map(Box::as_ref)
+    pub(crate) fn countdowns(&self, key: &DocKey) -> Option<&Countdowns> {
+        self.countdowns.get(key).map(Box::as_ref)
     }
 
     /// The number of documents that expire.
@@ -68,7 +68,7 @@ impl Deadlines {
 
     /// An uptime that this node has certainly reached.
     pub(crate) fn last_start_ms(&self) -> u64 {
-        self.terms.values().flat_map(|terms| terms.starts_ms()).max().unwrap_or(0)
+        self.countdowns.values().flat_map(|countdowns| countdowns.starts_ms()).max().unwrap_or(0)
     }
 
     /// The deadlines of a scope in this node's uptime, the earliest first.

@@ -16,9 +16,9 @@ const INLINE_BYTES_MAX: usize = 22;
 /// The number of a slot of [`Entries`].
 pub(super) type EntryNumber = u32;
 
-/// The fields that every record has. [`Records`](super::records::Records) keeps the rare ones.
+/// The fields that every record has. [`DocumentRecords`](super::records::DocumentRecords) keeps the rare ones.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct IndexEntry {
     pub(super) key: DocKey,
     pub(super) collection: u32,
     pub(super) name: Name,
@@ -35,7 +35,7 @@ pub(super) struct Entry {
     pub(super) has_base: bool,
 }
 
-impl Entry {
+impl IndexEntry {
     pub(super) const fn is_revived(&self) -> bool {
         self.is_revived_or_expired && !self.deleted
     }
@@ -45,7 +45,7 @@ impl Entry {
     }
 }
 
-const _: () = assert!(size_of::<Entry>() <= 112, "every document pays for each byte");
+const _: () = assert!(size_of::<IndexEntry>() <= 112, "every document pays for each byte");
 
 /// A document's key within its collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,7 +99,7 @@ impl PartialOrd for Name {
 /// A vector in pages. No page is empty, and only the last one has room.
 #[derive(Debug, Default)]
 pub(super) struct Entries {
-    pages: Vec<Vec<Entry>>,
+    pages: Vec<Vec<IndexEntry>>,
     len: EntryNumber,
 }
 
@@ -108,11 +108,11 @@ impl Entries {
         self.len
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &IndexEntry> {
         self.pages.iter().flatten()
     }
 
-    pub(super) fn push(&mut self, entry: Entry) -> EntryNumber {
+    pub(super) fn push(&mut self, entry: IndexEntry) -> EntryNumber {
         let number = self.len;
         self.len = number.checked_add(1).expect("that many entries would take 448 GiB");
         match self.pages.last_mut() {
@@ -128,7 +128,7 @@ impl Entries {
     }
 
     /// Removes an entry. The last entry takes over its number.
-    pub(super) fn swap_remove(&mut self, number: EntryNumber) -> Entry {
+    pub(super) fn swap_remove(&mut self, number: EntryNumber) -> IndexEntry {
         let last = self.pages.last_mut().and_then(Vec::pop).expect("the number is in use");
         self.pages.pop_if(|page| page.is_empty());
         self.len -= 1;
@@ -137,15 +137,15 @@ impl Entries {
 }
 
 impl Index<EntryNumber> for Entries {
-    type Output = Entry;
+    type Output = IndexEntry;
 
-    fn index(&self, number: EntryNumber) -> &Entry {
+    fn index(&self, number: EntryNumber) -> &IndexEntry {
         &self.pages[number as usize / PAGE_ENTRIES][number as usize % PAGE_ENTRIES]
     }
 }
 
 impl IndexMut<EntryNumber> for Entries {
-    fn index_mut(&mut self, number: EntryNumber) -> &mut Entry {
+    fn index_mut(&mut self, number: EntryNumber) -> &mut IndexEntry {
         &mut self.pages[number as usize / PAGE_ENTRIES][number as usize % PAGE_ENTRIES]
     }
 }

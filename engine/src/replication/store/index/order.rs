@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, btree_map};
 use std::fmt::Debug;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use super::entries::{Entries, Entry, EntryNumber, Name};
+use super::entries::{Entries, EntryNumber, IndexEntry, Name};
 use crate::replication::store::records::DocKey;
 
 /// A longer chunk splits. Tests use short chunks, so that few documents reach every case.
@@ -33,10 +33,10 @@ pub(super) trait OrderMember: Copy {
     /// An owned copy of a key.
     type Fence: Ord + Clone + Debug + Borrow<Self::Key>;
 
-    fn new(number: EntryNumber, entry: &Entry) -> Self;
+    fn new(number: EntryNumber, entry: &IndexEntry) -> Self;
     fn number(self) -> EntryNumber;
-    fn key(entry: &Entry) -> &Self::Key;
-    fn fence(entry: &Entry) -> Self::Fence;
+    fn key(entry: &IndexEntry) -> &Self::Key;
+    fn fence(entry: &IndexEntry) -> Self::Fence;
 
     fn compare(self, key: &Self::Key, entries: &Entries) -> Ordering {
         Self::key(&entries[self.number()]).cmp(key)
@@ -262,7 +262,7 @@ impl OrderMember for ByKey {
     type Key = DocKey;
     type Fence = DocKey;
 
-    fn new(number: EntryNumber, entry: &Entry) -> Self {
+    fn new(number: EntryNumber, entry: &IndexEntry) -> Self {
         Self { hint: hint(&entry.key), number }
     }
 
@@ -270,11 +270,11 @@ impl OrderMember for ByKey {
         self.number
     }
 
-    fn key(entry: &Entry) -> &DocKey {
+    fn key(entry: &IndexEntry) -> &DocKey {
         &entry.key
     }
 
-    fn fence(entry: &Entry) -> DocKey {
+    fn fence(entry: &IndexEntry) -> DocKey {
         entry.key
     }
 
@@ -293,7 +293,7 @@ impl OrderMember for ByName {
     type Key = [u8];
     type Fence = Name;
 
-    fn new(number: EntryNumber, _: &Entry) -> Self {
+    fn new(number: EntryNumber, _: &IndexEntry) -> Self {
         Self(number)
     }
 
@@ -301,11 +301,11 @@ impl OrderMember for ByName {
         self.0
     }
 
-    fn key(entry: &Entry) -> &[u8] {
+    fn key(entry: &IndexEntry) -> &[u8] {
         entry.name.as_bytes()
     }
 
-    fn fence(entry: &Entry) -> Name {
+    fn fence(entry: &IndexEntry) -> Name {
         entry.name.clone()
     }
 }
@@ -314,7 +314,7 @@ impl OrderMember for BySequence {
     type Key = u64;
     type Fence = u64;
 
-    fn new(number: EntryNumber, _: &Entry) -> Self {
+    fn new(number: EntryNumber, _: &IndexEntry) -> Self {
         Self(number)
     }
 
@@ -322,11 +322,11 @@ impl OrderMember for BySequence {
         self.0
     }
 
-    fn key(entry: &Entry) -> &u64 {
+    fn key(entry: &IndexEntry) -> &u64 {
         &entry.sequence
     }
 
-    fn fence(entry: &Entry) -> u64 {
+    fn fence(entry: &IndexEntry) -> u64 {
         entry.sequence
     }
 }

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::deadlines::Deadlines;
-use super::entries::{Entries, Entry, EntryNumber, Name};
+use super::entries::{Entries, EntryNumber, IndexEntry, Name};
 use crate::documents::{DocumentId, Scope};
 use crate::identity::ChangeHash;
 use crate::replication::store::base::Rank;
 use crate::replication::store::records::{DocKey, DocumentRecord};
 use crate::time::Wall;
 
-/// All records. Each has a fixed-size [`Entry`], and the fields that few documents need are in maps beside it.
+/// All records. Each has a fixed-size [`IndexEntry`], and the fields that few documents need are in maps beside it.
 #[derive(Debug, Default)]
-pub(crate) struct Records {
+pub(crate) struct DocumentRecords {
     entries: Entries,
     /// The heads of the documents that do not have exactly one.
     heads: BTreeMap<DocKey, Box<[ChangeHash]>>,
@@ -36,10 +36,10 @@ struct Collection {
     entries: u32,
 }
 
-impl Records {
+impl DocumentRecords {
     /// Adds an entry. A [`Catalog`](super::catalog::Catalog) keeps only the last one of each key.
     pub(crate) fn push(&mut self, key: DocKey, record: &DocumentRecord) {
-        let entry = Entry {
+        let entry = IndexEntry {
             key,
             collection: self.enter_collection(&record.id),
             name: Name::new(record.id.key()),
@@ -70,7 +70,7 @@ impl Records {
             verified,
             quarantined,
             base,
-            ref terms,
+            ref countdowns,
             expired,
         } = *record;
 
@@ -88,7 +88,7 @@ impl Records {
 
         set(&mut self.heads, entry.key, (!entry.has_one_head).then(|| heads[..].into()));
         set(&mut self.quarantined, entry.key, (quarantined > 0).then_some(quarantined));
-        self.deadlines.set(entry.key, terms.clone());
+        self.deadlines.set(entry.key, countdowns.clone());
         self.set_base(number, base);
     }
 
@@ -112,8 +112,8 @@ impl Records {
         self.swap_remove_superseded(number);
     }
 
-    /// Like [`Records::swap_remove`], for an entry whose key was pushed again. The maps stay as they are, because they
-    /// describe the later record.
+    /// Like [`DocumentRecords::swap_remove`], for an entry whose key was pushed again. The maps stay as they are,
+    /// because they describe the later record.
     pub(super) fn swap_remove_superseded(&mut self, number: EntryNumber) {
         let entry = self.entries.swap_remove(number);
         let collection = self.collections.get_mut(&entry.collection).expect("an entry keeps its collection");
@@ -130,7 +130,7 @@ impl Records {
         &self.entries
     }
 
-    pub(super) fn record(&self, entry: &Entry) -> DocumentRecord {
+    pub(super) fn record(&self, entry: &IndexEntry) -> DocumentRecord {
         DocumentRecord {
             id: self.id(entry),
             heads: self.heads(entry).to_vec(),
@@ -143,29 +143,29 @@ impl Records {
             verified: entry.verified,
             quarantined: self.quarantined.get(&entry.key).copied().unwrap_or(0),
             base: self.base(entry),
-            terms: self.deadlines.terms(&entry.key).cloned().map(Box::new),
+            countdowns: self.deadlines.countdowns(&entry.key).cloned().map(Box::new),
         }
     }
 
-    pub(super) fn id(&self, entry: &Entry) -> DocumentId {
+    pub(super) fn id(&self, entry: &IndexEntry) -> DocumentId {
         let Collection { scope, name, .. } = &self.collections[&entry.collection];
         DocumentId::from_parts(scope.clone(), name.clone(), entry.name.as_str().into())
     }
 
-    pub(super) fn has_id(&self, entry: &Entry, id: &DocumentId) -> bool {
+    pub(super) fn has_id(&self, entry: &IndexEntry, id: &DocumentId) -> bool {
         let Collection { scope, name, .. } = &self.collections[&entry.collection];
         entry.name.as_bytes() == id.key().as_bytes() && **name == *id.collection() && scope == id.scope()
     }
 
-    pub(super) fn scope(&self, entry: &Entry) -> &Scope {
+    pub(super) fn scope(&self, entry: &IndexEntry) -> &Scope {
         &self.collections[&entry.collection].scope
     }
 
-    pub(super) fn heads<'a>(&'a self, entry: &'a Entry) -> &'a [ChangeHash] {
+    pub(super) fn heads<'a>(&'a self, entry: &'a IndexEntry) -> &'a [ChangeHash] {
         if entry.has_one_head { std::slice::from_ref(&entry.head) } else { &self.heads[&entry.key] }
     }
 
-    pub(super) fn base(&self, entry: &Entry) -> Rank {
+    pub(super) fn base(&self, entry: &IndexEntry) -> Rank {
         if entry.has_base { self.bases[&entry.key] } else { Rank::default() }
     }
 

@@ -3,7 +3,7 @@
 //! Comparing two entries costs two cache misses. So each pass copies one word of every key beside its number and sorts
 //! those pairs. Only entries with equal words need another pass.
 
-use super::entries::{Entries, Entry, EntryNumber};
+use super::entries::{Entries, EntryNumber, IndexEntry};
 
 /// Marks a superseded pair. [`Entries`] never gives this number out.
 const SUPERSEDED: EntryNumber = EntryNumber::MAX;
@@ -21,8 +21,8 @@ impl Sorter {
     pub(super) fn sort(
         &mut self,
         entries: &Entries,
-        is_selected: impl Fn(&Entry) -> bool,
-        word: impl Fn(&Entry, usize) -> Option<u64>,
+        is_selected: impl Fn(&IndexEntry) -> bool,
+        word: impl Fn(&IndexEntry, usize) -> Option<u64>,
     ) -> Vec<EntryNumber> {
         self.pairs.clear();
         self.pairs.reserve_exact(entries.len() as usize);

@@ -27,7 +27,7 @@ fn scopes() -> [Scope; 2] {
 
 impl Run {
     fn new(seed: u8) -> Self {
-        let index = Index::new(SECRET, Records::default(), Faults::default());
+        let index = Index::new(SECRET, DocumentRecords::default(), Faults::default());
         Self { index, model: Model::default(), random: Random::new(&[seed; 32], "index"), sequence: 0 }
     }
 
@@ -78,7 +78,7 @@ impl Run {
             verified: [0, 3, 8][self.random.index(3)],
             quarantined: [0, 0, 0, 1, 4][self.random.index(5)],
             base: self.base(),
-            terms: None,
+            countdowns: None,
         }
     }
 
@@ -116,7 +116,7 @@ impl Run {
     fn restart(&mut self) {
         let mut rows: Vec<_> = self.model.records.clone().into_iter().collect();
         self.random.shuffle(&mut rows);
-        let mut records = Records::default();
+        let mut records = DocumentRecords::default();
         for (key, record) in rows.iter().take(self.random.index(2) * 20) {
             records.push(*key, &self.record(record.id.clone()));
         }

@@ -1,4 +1,4 @@
-//! Splits late changes into segments, and stores the document's value before and after each.
+//! Splits late changes into *runs* of edits, and stores the document's value before and after each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -6,10 +6,10 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::difference::{Counter, Difference, LateChange, Place};
-use super::plan::Plan;
+use super::difference::{Counter, Difference, LateChange, ValueChange};
+use super::plan::ReplayPlan;
 use crate::documents::lineage::{
-    ActorBytes, Birth, EditHash, Fingerprint, Incremented, KeyHash, ReplayRecord, Replayed, UNKEYED_INCREMENT,
+    ActorBytes, EditHash, Fingerprint, Incremented, KeyHash, OperationId, ReplayRecord, Replayed, UNKEYED_INCREMENT,
     partly_replayed,
 };
 use crate::documents::{
@@ -22,13 +22,13 @@ use crate::replication::store::records::StoredChange;
 use crate::replication::store::stored::{Chunks, StoredLog, log_at};
 use crate::time::Wall;
 
-/// Each segment costs a read and an edit of the document. The last one takes all further changes.
-const SEGMENTS_MAX: usize = 64;
-/// The replay of a segment is one change, so a segment takes no more changes than fit into one.
-const SEGMENT_CHANGES_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
+/// Each run costs a read and an edit of the document. The last one takes all further changes.
+const RUNS_MAX: usize = 64;
+/// The replay of a run is one change, so a run takes no more changes than fit into one.
+const RUN_CHANGES_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
 /// They take the place of clients' idempotency keys. Beyond it, a second restore lists every field that differs.
 const CONFLICTS_RECORDED_MAX: usize = 8;
-/// This many of a segment's first changes get a key. Two servers or two copies of a disk can end their segments at
+/// This many of a run's first changes get a key. Two servers or two copies of a disk can end their runs at
 /// different changes, and share nothing else.
 const CHANGE_KEYS_MAX: usize = 64;
 /// Of a request that has written more fields, a replay does not know whether it has listed some.
@@ -40,20 +40,20 @@ const INCREMENTS_MAX: usize = 1_000_000;
 
 /// Consecutive late changes of one actor and one editor. Values are JSON text.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Segment {
-    /// The first and last sequence number. Only the last segment can have several actors.
+pub(crate) struct EditRun {
+    /// The first and last sequence number. Only the last run can have several actors.
     pub(super) changes: BTreeMap<ActorBytes, (u64, u64)>,
     /// This server wrote all the changes.
     pub(crate) is_own: bool,
     pub(super) editor: Option<String>,
     pub(super) wall: Wall,
     /// The creations of the edited document that are not late themselves.
-    pub(super) creations: Vec<Birth>,
+    pub(super) creations: Vec<OperationId>,
     /// `None` if the document did not exist. If both values exist, they hold only the fields that differ.
     pub(super) before: Option<String>,
     pub(super) after: Option<String>,
     /// By JSON pointer: the places of `before`, and the counters in `after`.
-    pub(super) places: BTreeMap<String, Place>,
+    pub(super) places: BTreeMap<String, ValueChange>,
     pub(super) counters: BTreeMap<String, Counter>,
     /// The changes' idempotency keys and replay records.
     pub(super) recorded: ReplayRecord,
@@ -72,7 +72,7 @@ pub(crate) struct Details {
     pub(super) deletes_renewable: bool,
     /// If the changes are replays: the actors of their originals, each with its last change that was covered before.
     pub(super) originals: Vec<(ActorBytes, u64)>,
-    /// The requests with an array element that a later change of the segment removes, and their changes.
+    /// The requests with an array element that a later change of the run removes, and their changes.
     pub(super) undone: Vec<(KeyHash, (ActorBytes, u64))>,
     /// The fields that each request has written, as JSON pointers.
     pub(super) written: BTreeMap<KeyHash, Vec<String>>,
@@ -113,27 +113,27 @@ pub(crate) struct LateChanges<'a> {
 }
 
 /// A change that is not in quarantine.
-struct Entry<'a> {
+struct AdmittedChange<'a> {
     change: &'a StoredChange,
     header: &'a ChangeHeader,
     /// Whether the document exists before and after it.
     exists: [bool; 2],
 }
 
-/// Segment boundaries within a run of changes by one actor and editor.
+/// Boundaries between runs, within consecutive changes by one actor and editor.
 struct Cuts {
     /// Of its changes together.
     bytes_max: usize,
     after: BTreeSet<(ActorBytes, u64)>,
 }
 
-/// The document between two segments.
-pub(super) struct Reading {
+/// The document between two runs.
+pub(super) struct DocumentReading {
     pub(super) value: Option<Value>,
     pub(super) lineage: Lineage,
 }
 
-impl Segment {
+impl EditRun {
     /// Stands for the late changes of another author that have lost conflicts in these fields. It replays nothing.
     pub(crate) fn of_losers<'a>(headers: impl Iterator<Item = &'a ChangeHeader>, lost: Vec<String>) -> Option<Self> {
         let (mut changes, mut wall) = (BTreeMap::new(), Wall::default());
@@ -164,8 +164,8 @@ impl Segment {
         if is_recorded { &[] } else { &self.details.lost }
     }
 
-    /// What the last change of a plan records. `has_conflicts` also covers earlier segments.
-    pub(super) fn record(&self, plan: &Plan, has_conflicts: bool) -> ReplayRecord {
+    /// What the last change of a plan records. `has_conflicts` also covers earlier runs.
+    pub(super) fn record(&self, plan: &ReplayPlan, has_conflicts: bool) -> ReplayRecord {
         let mut record = ReplayRecord::default();
         if !plan.slice.is_continued {
             // An increment brings its own key, whether this server replays it or its author does.
@@ -199,7 +199,7 @@ impl Segment {
         })
     }
 
-    /// How far a replay of the segment covers each actor. If this server's changes are replays, it covers their
+    /// How far a replay of the run covers each actor. If this server's changes are replays, it covers their
     /// originals too.
     pub(super) fn progress(&self, has_conflicts: bool) -> impl Iterator<Item = (ActorBytes, Replayed)> {
         let originals = self.recorded.changes.iter().copied().filter(|_| self.is_own);
@@ -223,11 +223,11 @@ impl Segment {
         self.recorded.keys.iter().copied().filter(move |request| !left_out.contains(request))
     }
 
-    pub(super) fn record_of_keys(&self, plan: &Plan) -> ReplayRecord {
+    pub(super) fn record_of_keys(&self, plan: &ReplayPlan) -> ReplayRecord {
         self.record_of(self.joint_keys().collect(), plan)
     }
 
-    fn record_of(&self, requests: Vec<(KeyHash, EditHash)>, plan: &Plan) -> ReplayRecord {
+    fn record_of(&self, requests: Vec<(KeyHash, EditHash)>, plan: &ReplayPlan) -> ReplayRecord {
         let mut keys = Vec::new();
         for request in requests {
             match self.left_out(&request, plan) {
@@ -240,7 +240,7 @@ impl Segment {
         ReplayRecord { keys, ..ReplayRecord::default() }
     }
 
-    fn left_out(&self, request: &(KeyHash, EditHash), plan: &Plan) -> LeftOut {
+    fn left_out(&self, request: &(KeyHash, EditHash), plan: &ReplayPlan) -> LeftOut {
         let left_out = || plan.conflicts.iter().chain(&plan.awaited);
         // The keys that an earlier replay has derived belong to no client.
         if left_out().next().is_none() || request.1 == EditHash::default() {
@@ -258,7 +258,7 @@ impl Segment {
     }
 
     /// Makes concurrent replays of one change attempts of one request, so that their array elements count once. Each
-    /// server can have split the changes into other segments.
+    /// server can have split the changes into other runs.
     fn change_keys(&self) -> impl Iterator<Item = (KeyHash, EditHash)> {
         let may_hold_array = self.after.as_ref().is_some_and(|json| json.contains('['));
         let changes = self.changes.iter().flat_map(|(actor, (first, last))| (*first..=*last).map(|seq| (*actor, seq)));
@@ -281,7 +281,7 @@ impl Segment {
         sums
     }
 
-    /// Whether this is the document that the segment edited, and not a later one of the same name.
+    /// Whether this is the document that the run edited, and not a later one of the same name.
     pub(super) fn has_edited(&self, present: &Lineage) -> bool {
         let is_present = |ours| present.creations.iter().any(|theirs| theirs.may_be_same_creation(ours));
         self.creations.is_empty() || self.creations.iter().any(is_present)
@@ -293,7 +293,7 @@ impl Segment {
         unseen.map(|(pointer, _)| pointer.clone()).collect()
     }
 
-    /// Whether the segment leaves nothing to replay: it is an expiry, or what it created was deleted or has expired.
+    /// Whether the run leaves nothing to replay: it is an expiry, or what it created was deleted or has expired.
     pub(super) fn is_void(&self) -> bool {
         self.before.is_none() && self.after.is_none() || self.details.has_expired && self.creations.is_empty()
     }
@@ -317,10 +317,10 @@ impl Segment {
         actor_number(actor)
     }
 
-    /// The numbers of the segments' actors. None if a segment creates the document, because its author may still do so.
-    pub(crate) fn actors_unless_creating(segments: &[Self]) -> Vec<u128> {
-        let creates = segments.iter().any(|segment| segment.before.is_none() && !segment.is_void());
-        let actors = segments.iter().filter(|_| !creates).flat_map(|segment| segment.changes.keys());
+    /// The numbers of the runs' actors. None if a run creates the document, because its author may still do so.
+    pub(crate) fn actors_unless_creating(runs: &[Self]) -> Vec<u128> {
+        let creates = runs.iter().any(|run| run.before.is_none() && !run.is_void());
+        let actors = runs.iter().filter(|_| !creates).flat_map(|run| run.changes.keys());
         actors.filter_map(actor_number).collect()
     }
 
@@ -336,57 +336,57 @@ impl Segment {
 }
 
 impl LateChanges<'_> {
-    /// The segments from the late change `first` on. `None` if they cannot be computed or stored.
+    /// The runs from the late change `first` on. `None` if they cannot be computed or stored.
     ///
     /// The log is in order of arrival. So the state before one of this server's changes is the state that it edited.
-    pub(crate) fn segments<D: Document>(&self, first: &ChangeHash) -> Option<Vec<Segment>> {
+    pub(crate) fn runs<D: Document>(&self, first: &ChangeHash) -> Option<Vec<EditRun>> {
         let split = |cuts: Cuts| Some((self.split::<D>(first, &cuts)?, cuts));
-        // Each segment that edits an array stores all of it, so short segments can need more room than long ones.
-        let (segments, mut cuts) = [SEGMENT_CHANGES_BYTES_MAX, usize::MAX]
+        // Each run that edits an array stores all of it, so short runs can need more room than long ones.
+        let (runs, mut cuts) = [RUN_CHANGES_BYTES_MAX, usize::MAX]
             .into_iter()
             .find_map(|bytes_max| split(Cuts { bytes_max, after: BTreeSet::new() }))?;
         // An element that is added and removed leaves no difference, but a retry elsewhere can have added it too.
-        let undone = segments.iter().flat_map(|segment| &segment.details.undone).map(|(_, change)| *change);
-        cuts.after.extend(undone.rev().take((SEGMENTS_MAX - 1).saturating_sub(segments.len())));
+        let undone = runs.iter().flat_map(|run| &run.details.undone).map(|(_, change)| *change);
+        cuts.after.extend(undone.rev().take((RUNS_MAX - 1).saturating_sub(runs.len())));
         let finer = Some(cuts).filter(|cuts| !cuts.after.is_empty()).and_then(split);
-        Some(finer.map_or(segments, |(finer, _)| finer))
+        Some(finer.map_or(runs, |(finer, _)| finer))
     }
 
-    fn split<D: Document>(&self, first: &ChangeHash, cuts: &Cuts) -> Option<Vec<Segment>> {
+    fn split<D: Document>(&self, first: &ChangeHash, cuts: &Cuts) -> Option<Vec<EditRun>> {
         let entries = self.entries::<D>();
         let first = entries.iter().position(|entry| entry.header.hash == *first)?;
         let chunks = |range: Range<usize>| {
             Some(Chunks::new(entries.get(range)?.iter().map(|entry| entry.change), self.verified))
         };
         let mut document = chunks(0..first)?.build::<D>(self.genesis, self.stored.base_snapshot()).ok()?.document;
-        let (mut segments, mut applied, initial) = (Vec::<Segment>::new(), first, document.lineage());
+        let (mut runs, mut applied, initial) = (Vec::<EditRun>::new(), first, document.lineage());
         for range in self.ranges::<D>(&entries, first, cuts) {
             let changes = entries.get(range.clone())?;
             document = chunks(applied..range.start)?.apply_to(document).ok()?.document;
-            let before = Reading::of(&mut document, changes.first()?.exists[0]);
+            let before = DocumentReading::of(&mut document, changes.first()?.exists[0]);
             document.watch_increments();
             document = chunks(range.clone())?.apply_to(document).ok()?.document;
-            let after = Reading::of(&mut document, changes.last()?.exists[1]);
+            let after = DocumentReading::of(&mut document, changes.last()?.exists[1]);
             let is_delete = after.value.is_none();
-            let mut segment = self.segment::<D>(changes, &initial, before, after)?;
+            let mut run = self.build_run::<D>(changes, &initial, before, after)?;
             let had_deadline = is_delete && had_deadline::<D>(entries.get(..range.end)?);
-            segment.details.deletes_renewable = had_deadline && !segment.creations.is_empty();
+            run.details.deletes_renewable = had_deadline && !run.creations.is_empty();
             if D::deadline_effect(&changes.first()?.change.chunk) == DeadlineEffect::Expires && changes.len() <= 2 {
-                (segment.before, segment.after) = (None, None);
-                let edits = segments.iter_mut().rev().take_while(|earlier| is_delete && earlier.after.is_some());
+                (run.before, run.after) = (None, None);
+                let edits = runs.iter_mut().rev().take_while(|earlier| is_delete && earlier.after.is_some());
                 edits.for_each(|earlier| earlier.details.has_expired = true);
-                planted!(self.faults, ExpiredEditsDropped, segments.retain(|it| !it.details.has_expired));
+                planted!(self.faults, ExpiredEditsDropped, runs.retain(|it| !it.details.has_expired));
             }
-            segments.push(segment);
-            let increments: usize = segments.iter().map(|segment| segment.details.increments.len()).sum();
-            (segments.iter().map(Segment::bytes).sum::<usize>() <= BYTES_MAX && increments <= INCREMENTS_MAX)
+            runs.push(run);
+            let increments: usize = runs.iter().map(|run| run.details.increments.len()).sum();
+            (runs.iter().map(EditRun::bytes).sum::<usize>() <= BYTES_MAX && increments <= INCREMENTS_MAX)
                 .then_some(())?;
             applied = range.end;
         }
-        Some(segments)
+        Some(runs)
     }
 
-    fn entries<D: Document>(&self) -> Vec<Entry<'_>> {
+    fn entries<D: Document>(&self) -> Vec<AdmittedChange<'_>> {
         let mut log = log_at(&D::genesis_hash(self.genesis), self.stored.base_snapshot());
         let mut entries = Vec::new();
         for (change, header) in self.stored.changes.iter().zip(&self.stored.headers) {
@@ -394,15 +394,15 @@ impl LateChanges<'_> {
             let existed = !log.is_empty() && !log.is_deleted();
             log.push(header, quarantine);
             if quarantine.is_none() {
-                entries.push(Entry { change, header, exists: [existed, !log.is_deleted()] });
+                entries.push(AdmittedChange { change, header, exists: [existed, !log.is_deleted()] });
             }
         }
         entries
     }
 
-    /// Splits the late entries from `first` on. A delete ends its segment.
-    fn ranges<D: Document>(&self, entries: &[Entry<'_>], first: usize, cuts: &Cuts) -> Vec<Range<usize>> {
-        let continues = |earlier: &Entry<'_>, next: &Entry<'_>| {
+    /// Splits the late entries from `first` on. A delete ends its run.
+    fn ranges<D: Document>(&self, entries: &[AdmittedChange<'_>], first: usize, cuts: &Cuts) -> Vec<Range<usize>> {
+        let continues = |earlier: &AdmittedChange<'_>, next: &AdmittedChange<'_>| {
             let has_same_editor = match next.header.kind {
                 // An empty change before a delete names its editor.
                 ChangeKind::Delete => earlier.header.ops == 0 || D::editor(&earlier.change.chunk).is_none(),
@@ -414,7 +414,7 @@ impl LateChanges<'_> {
         };
         let (mut ranges, mut bytes): (Vec<Range<usize>>, usize) = (Vec::new(), 0);
         for (at, entry) in entries.iter().enumerate().skip(first).filter(|(_, entry)| self.is_late(entry)) {
-            let is_full = ranges.len() == SEGMENTS_MAX;
+            let is_full = ranges.len() == RUNS_MAX;
             bytes += entry.change.chunk.len();
             let has_room = bytes <= cuts.bytes_max || entry.header.kind == ChangeKind::Delete;
             let follows = |last: &Range<usize>| {
@@ -431,22 +431,22 @@ impl LateChanges<'_> {
         ranges
     }
 
-    fn segment<D: Document>(
+    fn build_run<D: Document>(
         &self,
-        entries: &[Entry<'_>],
+        entries: &[AdmittedChange<'_>],
         initial: &Lineage,
-        before: Reading,
-        after: Reading,
-    ) -> Option<Segment> {
+        before: DocumentReading,
+        after: DocumentReading,
+    ) -> Option<EditRun> {
         let mut changes = BTreeMap::new();
-        for Entry { header, .. } in entries.iter().filter(|entry| self.is_late(entry)) {
+        for AdmittedChange { header, .. } in entries.iter().filter(|entry| self.is_late(entry)) {
             changes.entry(header.actor.0[..].try_into().ok()?).or_insert((header.seq, header.seq)).1 = header.seq;
         }
         let edits = entries.iter().filter(|entry| entry.header.kind == ChangeKind::Edit);
         let mut editors: Vec<_> = edits.map(|entry| D::editor(&entry.change.chunk)).collect();
         editors.dedup();
         let (was, is, late_change) = (&before.lineage, &after.lineage, self.late_changes());
-        let is_shared = |birth: &Birth| late_change(birth).is_none();
+        let is_shared = |operation_id: &OperationId| late_change(operation_id).is_none();
         // An edit has revived the document beside a late delete. Writing it anew would lose its counters and elements.
         (before.value.is_some() || !is.creations.iter().any(is_shared)).then_some(())?;
         let replayed = is.replayed.iter().filter(|(actor, now)| was.replayed.get(*actor) != Some(now));
@@ -477,7 +477,7 @@ impl LateChanges<'_> {
         let Difference { before, after, places, counters } =
             Difference::of([before, after], initial, &incremented, &late_change);
         increments.retain(|it| counters.get(&it.pointer).is_some_and(|counter| *counter != Counter::Set));
-        Some(Segment {
+        Some(EditRun {
             changes,
             is_own: entries.iter().all(|entry| self.is_late(entry) && (self.is_own)(entry.header)),
             editor: if let [Some(editor)] = &editors[..] { Some(editor.to_string()) } else { None },
@@ -493,17 +493,17 @@ impl LateChanges<'_> {
     }
 
     /// Finds the actor and sequence number of the change that holds an operation, if that change is late.
-    fn late_changes(&self) -> impl Fn(&Birth) -> Option<(ActorBytes, u64)> {
+    fn late_changes(&self) -> impl Fn(&OperationId) -> Option<(ActorBytes, u64)> {
         let late = self.stored.headers.iter().filter(|header| self.late.contains(&header.hash));
         let start = |header: &ChangeHeader| Some(((header.actor.0[..].try_into().ok()?, header.start_op), header.seq));
         let starts: BTreeMap<(ActorBytes, u64), u64> = late.filter_map(start).collect();
         // All changes of an actor after a late one are late too.
-        move |Birth { actor, counter }| {
+        move |OperationId { actor, counter }| {
             starts.range((*actor, 0)..=(*actor, u64::from(*counter).max(1))).next_back().map(|(_, seq)| (*actor, *seq))
         }
     }
 
-    fn is_late(&self, entry: &Entry<'_>) -> bool {
+    fn is_late(&self, entry: &AdmittedChange<'_>) -> bool {
         self.late.contains(&entry.header.hash)
     }
 }
@@ -513,7 +513,7 @@ fn actor_number(actor: &ActorBytes) -> Option<u128> {
 }
 
 /// Whether the last entry deletes a version that had a lifetime.
-fn had_deadline<D: Document>(entries: &[Entry<'_>]) -> bool {
+fn had_deadline<D: Document>(entries: &[AdmittedChange<'_>]) -> bool {
     // The change that names the editor of a delete is empty too.
     let delete = entries.iter().rev().take(2).take_while(|entry| entry.header.ops == 0);
     let parents: Vec<&ChangeHash> = delete.flat_map(|entry| &entry.header.deps).collect();
@@ -523,8 +523,9 @@ fn had_deadline<D: Document>(entries: &[Entry<'_>]) -> bool {
 /// The increments among the `recorded` requests and those without a key, if their counters remain.
 fn increments_of(lineage: &Lineage, recorded: &ReplayRecord, late_change: LateChange<'_>) -> Vec<LateIncrement> {
     let counters = lineage.values.iter().filter(|(_, value)| value.is_counter);
-    let pointers: BTreeMap<&Birth, &String> =
-        counters.flat_map(|(pointer, value)| value.births.iter().map(move |birth| (birth, pointer))).collect();
+    let pointers: BTreeMap<&OperationId, &String> = counters
+        .flat_map(|(pointer, value)| value.created_by.iter().map(move |operation_id| (operation_id, pointer)))
+        .collect();
     let keyed = recorded.keys.iter().filter_map(|request| Some((Some(*request), lineage.increments.get(&request.0)?)));
     let mut all: Vec<_> = keyed.chain(lineage.unkeyed.iter().map(|increment| (None, increment))).collect();
     all.sort_by_key(|(_, increment)| increment.operation.counter);
@@ -541,7 +542,7 @@ fn key_of(context: &str, (actor, seq): &(ActorBytes, u64)) -> KeyHash {
     blake3::derive_key(context, &[&actor[..], &seq.to_be_bytes()].concat()).first_chunk().copied().unwrap_or_default()
 }
 
-impl Reading {
+impl DocumentReading {
     fn of(document: &mut impl Document, exists: bool) -> Self {
         let mut lineage = document.lineage();
         if !exists {

@@ -184,8 +184,10 @@ impl Session {
     pub fn poll_event(&mut self) -> Option<SessionEvent> {
         let event = self.events.pop_front()?;
         if let SessionEvent::Frame(frame) = &event {
-            self.unread_bytes = self.unread_bytes.saturating_sub(unread_bytes(frame));
+            self.unread_bytes =
+                self.unread_bytes.checked_sub(unread_bytes(frame)).expect("a frame is counted when it is queued");
         }
+        assert!(!self.events.is_empty() || self.unread_bytes == 0, "only queued frames count as unread");
         Some(event)
     }
 

@@ -23,6 +23,7 @@ impl<K: Ord + Clone> Timers<K> {
         self.serial += 1;
         self.queue.insert((at, self.serial), key.clone());
         self.armed.insert(key, (at, self.serial));
+        assert_eq!(self.queue.len(), self.armed.len(), "each armed timer is queued once");
     }
 
     /// Like `arm`, but keeps an earlier deadline.
@@ -53,6 +54,7 @@ impl<K: Ord + Clone> Timers<K> {
         }
         let (_, key) = self.queue.pop_first()?;
         self.armed.remove(&key);
+        assert_eq!(self.queue.len(), self.armed.len(), "each armed timer is queued once");
         Some(key)
     }
 

@@ -91,7 +91,7 @@ impl Orphans {
     pub(super) fn take(&mut self, key: &DocKey) -> Vec<(Bytes, Option<Ticket>)> {
         let mut taken = Vec::new();
         for Orphan { arrival, chunk, tickets } in self.waiting.remove(key).unwrap_or_default().into_values() {
-            self.by_age.remove(&arrival);
+            self.by_age.remove(&arrival).expect("each waiting orphan is listed by age");
             self.bytes -= chunk.len();
             if tickets.is_empty() {
                 taken.push((chunk, None));
@@ -117,12 +117,12 @@ impl Orphans {
 
     /// Removes an orphan that has left `by_age`, and returns its tickets.
     fn forget(&mut self, key: &DocKey, hash: &ChangeHash) -> Vec<Ticket> {
-        let Some(orphans) = self.waiting.get_mut(key) else { return Vec::new() };
-        let orphan = orphans.remove(hash);
+        let orphans = self.waiting.get_mut(key).expect("`by_age` lists only documents with orphans");
+        let Orphan { chunk, tickets, .. } = orphans.remove(hash).expect("`by_age` lists only waiting orphans");
         if orphans.is_empty() {
             self.waiting.remove(key);
         }
-        let Some(Orphan { chunk, tickets, .. }) = orphan else { return Vec::new() };
+
         planted!(self.faults, OrphanBytesKept, return tickets);
         self.bytes -= chunk.len();
         tickets

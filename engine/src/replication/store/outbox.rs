@@ -174,7 +174,8 @@ impl Outbox {
 
     pub(crate) fn load(&mut self, query: Query, purpose: LoadPurpose) -> LoadId {
         let load = LoadId(self.next_number());
-        self.loads.insert(load, purpose);
+        let is_new = self.loads.insert(load, purpose).is_none();
+        assert!(is_new, "the number of a load never repeats");
         self.emit(Effect::Load { load, query });
         load
     }

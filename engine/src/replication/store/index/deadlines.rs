@@ -26,7 +26,8 @@ impl Deadlines {
     pub(super) fn set(&mut self, key: DocKey, countdowns: Option<Box<Countdowns>>) {
         let tag = *key.0.first_chunk().expect("a key begins with its scope's tag");
         if let Some(old) = self.countdowns.remove(&key).and_then(|old| old.deadline()) {
-            self.by_uptime.remove(&(tag, old.due_ms, key));
+            let was_listed = self.by_uptime.remove(&(tag, old.due_ms, key));
+            assert!(was_listed, "each deadline is listed by uptime");
             if let Some(ends) = old.ends {
                 self.by_clock.remove(&(tag, ends, key));
             }
@@ -40,6 +41,7 @@ impl Deadlines {
             }
         }
         self.countdowns.insert(key, countdowns);
+        assert!(self.by_uptime.len() <= self.countdowns.len(), "a document has at most one deadline");
     }
 
     /// Ignores the ends by the clock of all countdowns that started before this uptime.

@@ -14,7 +14,8 @@ use futures_util::{StreamExt, stream};
 use knot_domain::accounts::{Accounts, PasswordCost, Passwords};
 use knot_domain::documents::Indexes;
 use knot_domain::spaces::Spaces;
-use knot_node::handle::{Command, Handle};
+use knot_engine::{Address, Config, NodeKey, Recovered};
+use knot_node::handle::{Command, Handle, ServerEngine};
 use knot_node::net::{Listener, Network, OsNetwork};
 use knot_routes::api::state::ApiState;
 use knot_routes::api::{self, Pages};
@@ -74,11 +75,15 @@ async fn start(limits: Limits) -> Fixture {
     let address = listener.local_addr().unwrap();
     let served =
         tokio::spawn(serve(listener, Serving { router, tls: None, arrivals: None, metrics, limits }, stopping));
-    Fixture { address, commands: without_looks(commands), stop, served }
+    Fixture { address, commands: answering_queries(commands), stop, served }
 }
 
-/// There is no engine to look at, so responses carry no causal token.
-fn without_looks(mut commands: mpsc::Receiver<Command>) -> mpsc::Receiver<Command> {
+/// Answers queries from an empty engine, and passes the other commands on.
+fn answering_queries(mut commands: mpsc::Receiver<Command>) -> mpsc::Receiver<Command> {
+    let now = knot_engine::Instant::ZERO;
+    let config = Config::new("n1", NodeKey::from_bytes([7; 32]), Address::from("n1:3100"), None);
+    let mut engine = ServerEngine::builder(config, Recovered::default(), [0; 32]).build(now);
+
     let (sender, others) = mpsc::channel(commands.max_capacity());
     tokio::spawn(async move {
         loop {
@@ -87,7 +92,9 @@ fn without_looks(mut commands: mpsc::Receiver<Command>) -> mpsc::Receiver<Comman
                 () = sender.closed() => None,
             };
             let Some(command) = command else { return };
-            if !matches!(command, Command::Look(_)) && sender.send(command).await.is_err() {
+            if let Command::Look(look) = command {
+                look(&mut engine, now);
+            } else if sender.send(command).await.is_err() {
                 return;
             }
         }

@@ -11,6 +11,13 @@
 //! | `list`, `feed` | pages of a collection; the stream of changes |
 //! | `search`, `indexes` | the query language; what narrows a query |
 //! | `listed` | edits that an operator must apply or dismiss |
+//!
+//! Single, bulk and large writes, dry runs, page saves, restores and applied edits all go through `write`. A leaf runs
+//! the same path for its own writes. It then pushes finished changes, so the hub applies only the path's rights, rules
+//! and audit. This layer reaches a leaf's uplink through the trait `Upstream`.
+//!
+//! A query runs on the task of its request, and reads stored values. Indexes only narrow the keys that it reads, and
+//! one task keeps them current from the change stream. A dispatcher wakes only the feeds that an update concerns.
 
 mod compat;
 #[doc(hidden)]

@@ -1,4 +1,20 @@
 //! Accounts, templates, spaces and zones: typed records on top of replicated documents.
+//!
+//! A *record* is a document in a system collection, such as a user, a token or a space. The crate has five layers,
+//! listed here from the lowest. A module imports only lower modules, and `tests/repository/tidy.rs` has their exact
+//! order.
+//!
+//! | Layer | Modules | Job |
+//! |---|---|---|
+//! | records | `clock`, `records`, `audit`, `elapsed` | stores and follows records of any kind; it knows no users |
+//! | accounts | `accounts` | callers, rights, and the `Directory`, which is the in-memory index of records |
+//! | documents | `collections`, `documents` | the documents of applications |
+//! | features | `templates`, `coordinator`, `spaces`, `leaves`, `backup`, `certificates` | each declares its records |
+//! | assembly | `registry`, `service`, `wiring` | lists all kinds, and builds the parts |
+//!
+//! Some released paths re-export a name of a higher layer, such as `accounts::Accounts` and `records::kind`. Code in
+//! this crate imports such a name from the module that defines it. One call does go upwards: the released
+//! `Caller::may_read` takes no list of kinds, so `registry` implements it.
 
 #![deny(missing_docs)]
 

@@ -4,6 +4,23 @@
 //! lists the parts from the lowest to the highest, and no part can reach a higher one or `Accounts`.
 //!
 //! The contract of a public operation is documented here, and not repeated in its part.
+//!
+//! | Part | Job |
+//! |---|---|
+//! | `Clock` | wall time, corrected by the majority of servers |
+//! | `Follower` | feeds changed records to an index, and lets an operation wait for it |
+//! | `RecordStore` | reads and writes records; owns ids and the write lock |
+//! | `Indexer` | applies changed records to the `Directory`, as their kinds declare |
+//! | `IndexedStore` | the record store with the `Directory`; refreshes a caller's permissions under the write lock |
+//! | `AuditLog` | writes and searches audit entries |
+//! | `Collections` | the indexes, schema and default time to live of each collection |
+//! | `DocumentWriter` | writes the documents of applications on behalf of a caller |
+//! | `Elapsed` | running time, which a wrong clock cannot inflate |
+//! | `Offers` | which servers offer to coordinate which tasks |
+//! | `authentication` | passwords, codes of second factors, sessions, logins, tokens and their last use |
+//! | `administration` | users, roles, groups, shares, sign-up, invitations, single sign-on, factors, setup, restores |
+//! | `Library` | saves templates and variables |
+//! | `Maintenance` | resolves name conflicts, expires tokens and records, hides password hashes from earlier releases |
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, RwLockReadGuard};

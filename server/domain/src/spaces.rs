@@ -6,6 +6,9 @@
 //!
 //! [`knot_spaces`] holds the records, the decisions and the runtime. [`Spaces`] checks permissions, writes the records
 //! and runs the reconciliation loop.
+//!
+//! The operations stay in this crate, because released types such as `Refusal` and `Directory` contain the types of
+//! templates, and `Spaces` is built from `Accounts`.
 
 mod access;
 mod condition;

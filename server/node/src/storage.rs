@@ -6,6 +6,17 @@
 //! A server's [`JournaledStorage`] appends each commit to a segment file, and compacts these files in the background.
 //! The start and a background scrub verify their checksums. Data of earlier releases, which is a redb file behind a
 //! journal, is served as it is until a copy in segments is complete.
+//!
+//! The engine sees three ordered tables behind the trait `Storage`. `JournaledStorage` passes each call to `segments`
+//! or to `tree`:
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `segments` | format 4: appends commits to files, finds rows through an index in memory, compacts and scrubs |
+//! | `tree` | formats 2 and 3: redb behind a journal, only until the data is converted |
+//! | `migration` | copies the tree into segments while the server runs, and switches |
+//! | `offline` | opens what is left of a folder for `knot store`, read-only |
+//! | `layout` | tells which format a folder has, and does the renames that change it |
 
 mod background;
 mod check;

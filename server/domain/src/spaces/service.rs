@@ -2,6 +2,17 @@
 //!
 //! A part owns its fields, and receives the lower parts that it uses when it is built. The contract of a public
 //! operation is documented here, and not repeated in its part.
+//!
+//! | Part | Job |
+//! |---|---|
+//! | `LocalServer` | this server's identity, container runtime, pull progress and the last traffic of each space |
+//! | `SpaceStore` | finds and writes the records of spaces, with their stubs and audit entries |
+//! | `Operations` | creates, starts, stops, shares and deletes spaces for a caller |
+//! | `Viewer`, `Conditions` | list spaces, and explain their state |
+//! | `EntryRights` | decides whether a caller may enter a space |
+//! | `HostingServer`, `EntryServer` | the ends of a stream into a space; the first keeps terminals and watches visitors |
+//! | `WebPorts` | the addresses and logins of web ports, which the routes serve |
+//! | `Host` | the loop that brings this server's containers to the state that the records ask for |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

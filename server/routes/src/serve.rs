@@ -7,6 +7,7 @@ mod capacity;
 mod exchange;
 mod pool;
 mod repoll;
+mod streams;
 mod takeover;
 mod unread;
 
@@ -19,27 +20,28 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderValue, header};
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use knot_node::net::{BoxedFuture, BoxedListener, Listener};
+use knot_node::net::{BoxedFuture, BoxedListener, BoxedStream, Listener};
 use knot_node::websocket::{Arrival, LeafUpgrade, Switched};
 use rustix::io::Errno;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::task::{Id, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use self::activity::{Activity, Overdue, Watched};
 use self::capacity::{Capacity, three_quarters};
-use self::exchange::{RequestBody, ResponseBody, Streams, is_event_stream};
-use self::pool::{Full, Pool};
+use self::exchange::{RequestBody, ResponseBody};
+use self::pool::{Full, Pool, Room};
 use self::repoll::Repoll;
+use self::streams::{Streams, is_event_stream};
 pub(crate) use self::takeover::Takeover;
 use crate::api;
 use crate::api::state::stopped;
@@ -120,7 +122,8 @@ pub struct Serving {
     pub limits: Limits,
 }
 
-struct Shared {
+/// What the tasks of all connections share.
+struct ConnectionContext {
     serving: Serving,
     streams: Streams,
     shutdown: watch::Receiver<bool>,
@@ -148,69 +151,131 @@ pub fn serve_boxed(
 }
 
 async fn accept(mut listener: BoxedListener, serving: Serving, feeds_max: usize, mut shutdown: watch::Receiver<bool>) {
-    let (files_max, shutdown_timeout) = (files_max(), serving.limits.shutdown_timeout);
-    let capacity = Capacity::of(&serving.limits, feeds_max, files_max);
-    let (connections_max, streams) = (capacity.requests.all, Streams::new(capacity.streams));
-    let mut pool = Pool::new(capacity, streams.clone());
-    let metrics = Arc::clone(&serving.metrics);
-    let shared = Arc::new(Shared { serving, streams, shutdown: shutdown.clone() });
-    let mut connections = JoinSet::new();
-    let mut refusals = JoinSet::new();
-    let mut files = FileLimitWarning { is_reported: false };
+    let mut acceptor = Acceptor::new(serving, feeds_max, shutdown.clone());
     loop {
         let accepted = tokio::select! {
             biased;
             () = stopped(&mut shutdown) => break,
-            Some(ended) = connections.join_next_with_id() => {
-                pool.leave(ended.map_or_else(|error| error.id(), |(id, ())| id));
-                metrics.set_connections(pool.len());
+            Some(ended) = acceptor.connections.join_next_with_id() => {
+                acceptor.on_closed(ended.map_or_else(|error| error.id(), |(id, ())| id));
                 continue;
             }
-            Some(_) = refusals.join_next() => continue,
+            Some(_) = acceptor.refusals.join_next() => continue,
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((io, peer)) => {
-                let room = pool.make_room(peer.ip());
-                if room != Ok(false) {
-                    metrics.on_connection_refused();
-                    if connections_max < shared.serving.limits.connections_max {
-                        files.report(files_max);
-                    }
-                }
-                let Err(full) = room else {
-                    let activity = Arc::new(Activity::new());
-                    let task = connections.spawn(connect(io, peer, Arc::clone(&shared), Arc::clone(&activity)));
-                    pool.enter(peer.ip(), activity, task);
-                    metrics.set_connections(pool.len());
-                    continue;
-                };
-                tracing::debug!(%peer, ?full, "connection refused: limit reached");
-                if shared.serving.tls.is_none() && refusals.len() < REFUSALS_MAX {
-                    let answer = match full {
-                        Full::All => api::too_many_connections(connections_max),
-                        Full::Host => api::too_many_of_one_host(capacity.requests.per_host),
-                    };
-                    refusals.spawn(refuse(io, answer));
-                }
-            }
+            Ok((io, peer)) => acceptor.on_connection(io, peer),
             Err(error) => {
-                tracing::debug!(%error, "cannot accept a connection");
-                if is_out_of_files(&error) {
-                    files.report(files_max);
-                    pool.close_waiting(None);
-                }
+                acceptor.on_accept_error(&error);
                 sleep(ACCEPT_PAUSE).await;
             }
         }
     }
+
     drop(listener);
-    let finish = async { while connections.join_next().await.is_some() {} };
-    if timeout(shutdown_timeout, finish).await.is_err() {
-        tracing::info!(open = connections.len(), "closing connections whose requests did not finish in time");
+    acceptor.drain().await;
+}
+
+/// The state of the accept loop. It owns the task of each connection.
+struct Acceptor {
+    /// The tasks that send a 503 to a refused client.
+    refusals: JoinSet<()>,
+    connections: JoinSet<()>,
+    context: Arc<ConnectionContext>,
+    pool: Pool,
+    capacity: Capacity,
+    files_max: usize,
+    has_warned_of_file_limit: bool,
+}
+
+impl Acceptor {
+    fn new(serving: Serving, feeds_max: usize, shutdown: watch::Receiver<bool>) -> Self {
+        let files_max = files_max();
+        let capacity = Capacity::new(&serving.limits, feeds_max, files_max);
+        let streams = Streams::new(capacity.streams);
+        let pool = Pool::new(capacity, streams.clone());
+        Self {
+            refusals: JoinSet::new(),
+            connections: JoinSet::new(),
+            context: Arc::new(ConnectionContext { serving, streams, shutdown }),
+            pool,
+            capacity,
+            files_max,
+            has_warned_of_file_limit: false,
+        }
     }
-    connections.shutdown().await;
-    refusals.shutdown().await;
+
+    fn on_connection(&mut self, io: BoxedStream, peer: SocketAddr) {
+        let room = self.pool.make_room(peer.ip());
+        // An eviction counts as a refusal too: either way, one client loses its connection.
+        if room != Ok(Room::Free) {
+            self.context.serving.metrics.on_connection_refused();
+            let is_limited_by_files = self.capacity.requests.all < self.context.serving.limits.connections_max;
+            if is_limited_by_files {
+                self.warn_of_file_limit();
+            }
+        }
+
+        match room {
+            Ok(Room::Free | Room::AfterEviction) => self.admit(io, peer),
+            Err(full) => self.reject(io, peer, full),
+        }
+    }
+
+    fn admit(&mut self, io: BoxedStream, peer: SocketAddr) {
+        let activity = Arc::new(Activity::new());
+        let task = self.connections.spawn(serve_connection(io, peer, Arc::clone(&self.context), Arc::clone(&activity)));
+        self.pool.enter(peer.ip(), activity, task);
+        self.context.serving.metrics.set_connections(self.pool.len());
+    }
+
+    /// Closes a connection. It gets a 503 first, unless that would take a TLS handshake or too many tasks.
+    fn reject(&mut self, io: BoxedStream, peer: SocketAddr, full: Full) {
+        tracing::debug!(%peer, ?full, "connection refused: limit reached");
+        if self.context.serving.tls.is_none() && self.refusals.len() < REFUSALS_MAX {
+            let response = match full {
+                Full::All => api::too_many_connections(self.capacity.requests.all),
+                Full::Host => api::too_many_of_one_host(self.capacity.requests.per_host),
+            };
+            self.refusals.spawn(refuse(io, response));
+        }
+    }
+
+    fn on_closed(&mut self, task: Id) {
+        self.pool.leave(task);
+        self.context.serving.metrics.set_connections(self.pool.len());
+    }
+
+    fn on_accept_error(&mut self, error: &io::Error) {
+        tracing::debug!(%error, "cannot accept a connection");
+        if is_out_of_files(error) {
+            self.warn_of_file_limit();
+            // This frees a descriptor for the next attempt.
+            self.pool.close_waiting(None);
+        }
+    }
+
+    fn warn_of_file_limit(&mut self) {
+        if self.has_warned_of_file_limit {
+            return;
+        }
+        self.has_warned_of_file_limit = true;
+        tracing::warn!(
+            files_max = self.files_max,
+            "refusing clients at the open file limit: raise it with LimitNOFILE= (systemd), `ulimit -n` (shell) or `--ulimit nofile=` (container), then restart"
+        );
+    }
+
+    /// Lets the open connections finish their requests within the grace period, and then aborts the rest.
+    async fn drain(&mut self) {
+        let grace = self.context.serving.limits.shutdown_timeout;
+        let finish = async { while self.connections.join_next().await.is_some() {} };
+        if timeout(grace, finish).await.is_err() {
+            tracing::info!(open = self.connections.len(), "closing connections whose requests did not finish in time");
+        }
+        self.connections.shutdown().await;
+        self.refusals.shutdown().await;
+    }
 }
 
 fn files_max() -> usize {
@@ -223,34 +288,20 @@ fn is_out_of_files(error: &io::Error) -> bool {
     [Errno::MFILE, Errno::NFILE].iter().any(|full| errno == Some(full.raw_os_error()))
 }
 
-/// Warns once about the open file limit.
-struct FileLimitWarning {
-    is_reported: bool,
-}
-
-impl FileLimitWarning {
-    fn report(&mut self, files_max: usize) {
-        if !std::mem::replace(&mut self.is_reported, true) {
-            tracing::warn!(
-                files_max,
-                "refusing clients at the open file limit: raise it with LimitNOFILE= (systemd), `ulimit -n` (shell) or `--ulimit nofile=` (container), then restart"
-            );
-        }
-    }
-}
-
-async fn connect<I>(io: I, peer: SocketAddr, shared: Arc<Shared>, activity: Arc<Activity>)
+/// The task of one connection: the TLS handshake, if any, and then its requests.
+async fn serve_connection<I>(io: I, peer: SocketAddr, context: Arc<ConnectionContext>, activity: Arc<Activity>)
 where
     I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let Some(config) = &shared.serving.tls else {
-        return serve_http(io, peer, &shared, activity).await;
+    let Some(config) = &context.serving.tls else {
+        return serve_http(io, peer, &context, activity).await;
     };
+
     let handshake = TlsAcceptor::from(Arc::clone(config)).accept(io);
-    match timeout(shared.serving.limits.handshake_timeout, handshake).await {
+    match timeout(context.serving.limits.handshake_timeout, handshake).await {
         Ok(Ok(stream)) => {
             activity.on_handshake();
-            Box::pin(serve_http(stream, peer, &shared, activity)).await;
+            Box::pin(serve_http(stream, peer, &context, activity)).await;
         }
         Ok(Err(error)) => tracing::debug!(%error, "TLS handshake failed"),
         Err(_) => tracing::debug!("TLS handshake timed out"),
@@ -258,50 +309,30 @@ where
 }
 
 /// Serves requests until the connection closes or upgrades.
-async fn serve_http<I>(io: I, peer: SocketAddr, shared: &Arc<Shared>, activity: Arc<Activity>)
+async fn serve_http<I>(io: I, peer: SocketAddr, context: &Arc<ConnectionContext>, activity: Arc<Activity>)
 where
     I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let serving = &shared.serving;
-    let mut shutdown = shared.shutdown.clone();
+    let serving = &context.serving;
+    let mut shutdown = context.shutdown.clone();
     let io = TokioIo::new(Watched::new(io, Arc::clone(&activity)));
     let mut connection = http1::Builder::new()
         .header_read_timeout(None)
         .max_buf_size(HEAD_BYTES_MAX)
         // Clients such as `nc -N` half-close before reading the response.
         .half_close(true)
-        .serve_connection(io, service(Arc::clone(shared), peer, Arc::clone(&activity)));
-    let mut ticks =
-        interval((serving.limits.header_timeout / 10).clamp(Duration::from_millis(10), Duration::from_secs(1)));
+        .serve_connection(io, service(Arc::clone(context), peer, Arc::clone(&activity)));
+
+    let tick = (serving.limits.header_timeout / 10).clamp(Duration::from_millis(10), Duration::from_secs(1));
+    let mut ticks = interval(tick);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (repoll, mut stopping) = (Repoll::new(), false);
-    loop {
+
+    let repoll = Repoll::new();
+    let mut stopping = false;
+    let ended = loop {
         tokio::select! {
             biased;
-            ended = repoll.run(&mut connection) => {
-                if let Err(error) = &ended {
-                    tracing::debug!(%error, "connection closed early");
-                } else if activity.has_switched() {
-                    let parts = connection.into_parts();
-                    let stream = parts.io.into_inner().into_inner();
-                    if let Some(leaf) = activity.leaf.get() {
-                        return leaf.complete(Box::new(stream), &parts.read_buf).await;
-                    }
-                    if let Some(takeover) = activity.takeover.get() {
-                        return takeover.run(Box::new(stream), parts.read_buf).await;
-                    }
-                    return hand_over(stream, parts.read_buf, peer, serving).await;
-                }
-                // hyper responds to an invalid head itself.
-                if activity.unread.is_abandoned() || ended.is_err_and(|error| error.is_parse()) {
-                    tokio::select! {
-                        biased;
-                        () = stopped(&mut shutdown) => {}
-                        () = unread::linger(connection.into_parts().io.into_inner().into_inner()) => {}
-                    }
-                }
-                return;
-            }
+            ended = repoll.run(&mut connection) => break ended,
             () = stopped(&mut shutdown), if !stopping => {
                 stopping = true;
                 Pin::new(&mut connection).graceful_shutdown();
@@ -315,16 +346,42 @@ where
                 Some(Overdue::Silent) => return,
             },
         }
+    };
+
+    if let Err(error) = &ended {
+        tracing::debug!(%error, "connection closed early");
+    } else if activity.has_switched() {
+        // The socket now carries a WebSocket: that of a leaf, of a handler, or else of a peer.
+        let parts = connection.into_parts();
+        let stream = parts.io.into_inner().into_inner();
+        if let Some(leaf) = activity.leaf.get() {
+            return leaf.complete(Box::new(stream), &parts.read_buf).await;
+        }
+        if let Some(takeover) = activity.takeover.get() {
+            return takeover.run(Box::new(stream), parts.read_buf).await;
+        }
+        return hand_over(stream, parts.read_buf, peer, serving).await;
+    }
+
+    // Closing while the client still sends would lose the response, also the one that hyper gives to an invalid head.
+    let may_still_send = activity.unread.is_abandoned() || ended.is_err_and(|error| error.is_parse());
+    if may_still_send {
+        tokio::select! {
+            biased;
+            () = stopped(&mut shutdown) => {}
+            () = unread::linger(connection.into_parts().io.into_inner().into_inner()) => {}
+        }
     }
 }
 
+/// Passes the requests of one connection to the router, and reports their progress to `activity`.
 fn service(
-    shared: Arc<Shared>,
+    context: Arc<ConnectionContext>,
     peer: SocketAddr,
     activity: Arc<Activity>,
 ) -> impl Service<hyper::Request<Incoming>, Response = hyper::Response<ResponseBody>, Error = Infallible, Future: Send>
 {
-    let router = TowerToHyperService::new(shared.serving.router.clone());
+    let router = TowerToHyperService::new(context.serving.router.clone());
     service_fn(move |request: hyper::Request<Incoming>| {
         let is_open = activity.on_request();
         // An application may never answer a long poll, and each one holds a stream into its space.
@@ -332,42 +389,63 @@ fn service(
         let mut request = request.map(|body| Body::new(RequestBody::new(body, Arc::clone(&activity))));
         let awaits_continue = request.headers().contains_key(header::EXPECT);
         request.extensions_mut().insert(api::Peer(peer));
-        let (router, shared, activity) = (router.clone(), Arc::clone(&shared), Arc::clone(&activity));
+
+        let router = router.clone();
+        let context = Arc::clone(&context);
+        let activity = Arc::clone(&activity);
         async move {
             if !is_open {
                 // The connection was evicted and this task is being aborted.
                 return std::future::pending().await;
             }
-            let mut answer = router.call(request).await?;
+
+            let mut response = router.call(request).await?;
             let is_reusable = activity.unread.settle(awaits_continue).await;
-            if answer.extensions().get::<Switched>().is_some() {
+            if response.extensions().get::<Switched>().is_some() {
                 activity.on_switch();
             } else if !is_reusable {
-                answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
-            if let Some(leaf) = answer.extensions().get::<LeafUpgrade>() {
-                activity.leaf.get_or_init(|| leaf.clone());
-            }
-            if let Some(takeover) = answer.extensions().get::<Takeover>() {
-                activity.takeover.get_or_init(|| takeover.clone());
-            }
-            if !is_event_stream(answer.headers()) {
-                return Ok(answer.map(|body| ResponseBody::new(body, activity)));
-            }
-            Ok(match shared.streams.enter(peer.ip(), answer.extensions().get()) {
-                Ok(permit) => answer.map(|body| ResponseBody::stream(body, activity, permit)),
-                Err(error) => {
-                    // A script of another origin may read the error only with these.
-                    let cors = answer.headers().iter().filter(|(name, _)| name.as_str().starts_with("access-control-"));
-                    let mut refusal = error.into_response();
-                    refusal.headers_mut().extend(cors.map(|(name, value)| (name.clone(), value.clone())));
-                    refusal.map(|body| ResponseBody::new(body, activity))
-                }
-            })
+            note_upgrade_target(&response, &activity);
+            Ok(watch_response(response, activity, &context.streams, peer))
         }
     })
 }
 
+/// Remembers what takes over the socket after an upgrade, if the response names it.
+fn note_upgrade_target(response: &Response, activity: &Activity) {
+    if let Some(leaf) = response.extensions().get::<LeafUpgrade>() {
+        activity.leaf.get_or_init(|| leaf.clone());
+    }
+    if let Some(takeover) = response.extensions().get::<Takeover>() {
+        activity.takeover.get_or_init(|| takeover.clone());
+    }
+}
+
+/// Wraps the body so that it reports to `activity`. An event stream beyond the limits is replaced by an error.
+fn watch_response(
+    response: Response,
+    activity: Arc<Activity>,
+    streams: &Streams,
+    peer: SocketAddr,
+) -> Response<ResponseBody> {
+    if !is_event_stream(response.headers()) {
+        return response.map(|body| ResponseBody::new(body, activity));
+    }
+
+    match streams.enter(peer.ip(), response.extensions().get()) {
+        Ok(permit) => response.map(|body| ResponseBody::stream(body, activity, permit)),
+        Err(error) => {
+            // A script of another origin may read the error only with the CORS headers.
+            let cors = response.headers().iter().filter(|(name, _)| name.as_str().starts_with("access-control-"));
+            let mut refusal = error.into_response();
+            refusal.headers_mut().extend(cors.map(|(name, value)| (name.clone(), value.clone())));
+            refusal.map(|body| ResponseBody::new(body, activity))
+        }
+    }
+}
+
+/// Passes a peer's WebSocket to the node. `early` holds the bytes that were read past the request.
 async fn hand_over<I>(stream: I, early: Bytes, peer: SocketAddr, serving: &Serving)
 where
     I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -380,9 +458,10 @@ where
     room.send(Arrival::over(stream, early, peer).await);
 }
 
-async fn refuse<I: AsyncRead + AsyncWrite + Unpin>(mut io: I, answer: Vec<u8>) {
+/// Sends a serialized error response, and closes the connection.
+async fn refuse<I: AsyncRead + AsyncWrite + Unpin>(mut io: I, response: Vec<u8>) {
     let send = async {
-        io.write_all(&answer).await?;
+        io.write_all(&response).await?;
         io.shutdown().await?;
         tokio::io::copy(&mut (&mut io).take(REFUSAL_BYTES_MAX), &mut tokio::io::sink()).await
     };

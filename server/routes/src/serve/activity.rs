@@ -1,4 +1,16 @@
 //! Connection phase tracking for timeouts and eviction.
+//!
+//! ```text
+//!                  BODY    STREAM
+//!                   ^ |     ^  |
+//!                   | v     |  v
+//! NEW --> HEAD --> BUSY ----+-> ANSWERED --> IDLE
+//!          ^                                  |
+//!          `----------------------------------'
+//! ```
+//!
+//! A connection is *waiting* while its next step is up to the client: in `NEW`, `HEAD`, `BODY` and `IDLE`, and during a
+//! stalled write. Only a waiting connection can be evicted, which moves it to `CLOSED`.
 
 use std::io;
 use std::pin::Pin;
@@ -34,6 +46,7 @@ const CLOSED: u8 = 7;
 const STALLED: Duration = Duration::from_secs(5);
 const UNBLOCKED: u64 = u64::MAX;
 
+/// The timeout that a connection has exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Overdue {
     /// Incomplete head: respond with 408.
@@ -42,7 +55,7 @@ pub(super) enum Overdue {
     Silent,
 }
 
-/// Updated by the connection's task. The accept loop reads it and may close it.
+/// What one connection is doing. Its task updates this, and the accept loop reads it and may close it.
 #[derive(Debug)]
 pub(super) struct Activity {
     origin: Instant,
@@ -51,10 +64,11 @@ pub(super) struct Activity {
     since_ms: AtomicU64,
     /// Start of the blocked write, or [`UNBLOCKED`].
     blocked_ms: AtomicU64,
-    /// Upgraded to a WebSocket.
+    /// Whether the connection has been upgraded to a WebSocket.
     switched: AtomicBool,
     pub(super) leaf: OnceLock<LeafUpgrade>,
     pub(super) takeover: OnceLock<Takeover>,
+    /// Whether the client has closed its sending side.
     half_closed: AtomicBool,
     /// The current request is given up as soon as the client closes its side.
     needs_client: AtomicBool,
@@ -82,6 +96,7 @@ impl Activity {
         if blocked != UNBLOCKED && self.has_passed(blocked, limits.write_timeout) {
             return Some(Overdue::Silent);
         }
+
         let since = self.since_ms.load(Ordering::Relaxed);
         match self.phase.load(Ordering::Relaxed) {
             NEW => self.has_passed(since, limits.header_timeout).then_some(Overdue::Silent),
@@ -92,23 +107,23 @@ impl Activity {
     }
 
     pub(super) fn is_waiting(&self) -> bool {
-        self.waits_in(self.phase.load(Ordering::Relaxed))
+        self.is_waiting_in(self.phase.load(Ordering::Relaxed))
     }
 
-    fn waits_in(&self, phase: u8) -> bool {
+    fn is_waiting_in(&self, phase: u8) -> bool {
         let blocked = self.blocked_ms.load(Ordering::Relaxed);
         let is_stalled = blocked != UNBLOCKED && self.has_passed(blocked, STALLED);
         phase != CLOSED && (is_stalled || matches!(phase, NEW | HEAD | BODY | IDLE))
     }
 
     /// Milliseconds in the current phase.
-    pub(super) fn waited(&self) -> u64 {
+    pub(super) fn waited_ms(&self) -> u64 {
         self.now_ms().saturating_sub(self.since_ms.load(Ordering::Relaxed))
     }
 
     /// Closes the connection only if it is waiting. Returns whether it did.
     pub(super) fn close(&self) -> bool {
-        let close = |phase| self.waits_in(phase).then_some(CLOSED);
+        let close = |phase| self.is_waiting_in(phase).then_some(CLOSED);
         self.phase.fetch_update(Ordering::Relaxed, Ordering::Relaxed, close).is_ok()
     }
 
@@ -126,15 +141,20 @@ impl Activity {
         self.needs_client.store(needs_client, Ordering::Relaxed);
     }
 
+    /// Notes whether a poll of the request body has found data.
     pub(super) fn on_body(&self, is_ready: bool) {
-        // A client may finish its upload before it reads.
-        let restart = |blocked| (is_ready && blocked != UNBLOCKED).then(|| self.now_ms());
-        let _ = self.blocked_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, restart);
-        match (self.phase.load(Ordering::Relaxed), is_ready) {
-            (BUSY, false) => self.enter(BODY),
-            (BODY, true) => self.enter(BUSY),
-            _ => true,
-        };
+        // A client may finish its upload before it reads, so an upload restarts the timeout of a blocked write.
+        if is_ready {
+            let restart = |blocked: u64| (blocked != UNBLOCKED).then(|| self.now_ms());
+            let _ = self.blocked_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, restart);
+        }
+
+        let phase = self.phase.load(Ordering::Relaxed);
+        if phase == BUSY && !is_ready {
+            self.enter(BODY);
+        } else if phase == BODY && is_ready {
+            self.enter(BUSY);
+        }
     }
 
     pub(super) fn on_stream(&self) {
@@ -179,8 +199,9 @@ impl Activity {
         }
     }
 
+    /// Moves to `phase`. Returns false, and stays closed, if the connection has been evicted.
     fn enter(&self, phase: u8) -> bool {
-        let next = |now| (now != CLOSED).then_some(phase);
+        let next = |current| (current != CLOSED).then_some(phase);
         self.since_ms.store(self.now_ms(), Ordering::Relaxed);
         self.phase.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
     }
@@ -219,9 +240,11 @@ impl<I: AsyncRead + Unpin> Watched<I> {
     fn poll_peer(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let needs_client = self.activity.needs_client.load(Ordering::Relaxed) && !self.activity.has_switched();
         let phase = self.activity.phase.load(Ordering::Relaxed);
-        if self.early.is_some() || !(phase == STREAM || phase == BUSY && needs_client) {
+        let watches_client = phase == STREAM || (phase == BUSY && needs_client);
+        if self.early.is_some() || !watches_client {
             return Ok(());
         }
+
         let mut byte = [0];
         let mut buf = ReadBuf::new(&mut byte);
         if let Poll::Ready(read) = Pin::new(&mut self.io).poll_read(cx, &mut buf) {
@@ -248,6 +271,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for Watched<I> {
             self.activity.on_read();
             return Poll::Ready(Ok(()));
         }
+
         let before = buf.filled().len();
         let read = Pin::new(&mut self.io).poll_read(cx, buf);
         if buf.filled().len() > before {

@@ -7,12 +7,14 @@ const KEPT_FILES_MAX: usize = 2_048;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Capacity {
+    /// The limit on all connections together.
     pub(super) connections: usize,
-    /// The connections that are no event streams.
+    /// The limits on connections other than event streams.
     pub(super) requests: Share,
     pub(super) streams: Share,
 }
 
+/// The limits on one kind of connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Share {
     pub(super) all: usize,
@@ -20,13 +22,17 @@ pub(super) struct Share {
 }
 
 impl Capacity {
-    /// A host gets the same fraction of the streams as of the requests.
-    pub(super) fn of(limits: &Limits, feeds_max: usize, files_max: usize) -> Self {
-        let files = (files_max - files_max.div_ceil(2).min(KEPT_FILES_MAX)).max(1);
+    pub(super) fn new(limits: &Limits, feeds_max: usize, files_max: usize) -> Self {
+        let kept_files = files_max.div_ceil(2).min(KEPT_FILES_MAX);
+        let files = (files_max - kept_files).max(1);
         let connections = files.min(limits.connections_max.saturating_add(feeds_max));
         let requests = Share { all: limits.connections_max.min(files), per_host: limits.connections_a_host_max };
+
+        // Streams get the connections that requests cannot use, and at least three quarters of all.
+        let room_for_streams = three_quarters(connections).max(connections - requests.all);
         let streams = Share {
-            all: feeds_max.min(three_quarters(connections).max(connections - requests.all)),
+            all: feeds_max.min(room_for_streams),
+            // A host gets the same fraction of the streams as of the requests.
             per_host: feeds_max.saturating_mul(requests.per_host).div_ceil(limits.connections_max.max(1)),
         };
         Self { connections, requests, streams }
@@ -50,7 +56,7 @@ mod tests {
             (13_072, [11_024, 1_024, 10_000]),
             (usize::MAX, [11_024, 1_024, 10_000]),
         ] {
-            let Capacity { connections, requests, streams } = Capacity::of(&Limits::default(), 10_000, files);
+            let Capacity { connections, requests, streams } = Capacity::new(&Limits::default(), 10_000, files);
             assert_eq!(([connections, requests.all, streams.all], streams.per_host), (expected, 7_500), "{files}");
         }
     }

@@ -13,24 +13,33 @@ use tokio::task::{AbortHandle, Id};
 
 use super::activity::Activity;
 use super::capacity::Capacity;
-use super::exchange::Streams;
+use super::streams::Streams;
 
+/// The limit that refuses a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Full {
     All,
     Host,
 }
 
+/// How a new connection has found room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Room {
+    Free,
+    AfterEviction,
+}
+
 #[derive(Debug)]
 pub(super) struct Pool {
     capacity: Capacity,
     streams: Streams,
+    /// The host of each connection, by the id of its task.
     hosts: BTreeMap<Id, Host>,
-    open: BTreeMap<Host, BTreeMap<Id, Open>>,
+    open: BTreeMap<Host, BTreeMap<Id, Connection>>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct Connection {
     activity: Arc<Activity>,
     task: AbortHandle,
 }
@@ -44,21 +53,25 @@ impl Pool {
         self.hosts.len()
     }
 
-    /// Returns whether a connection was evicted.
-    pub(super) fn make_room(&mut self, from: IpAddr) -> Result<bool, Full> {
-        let (host, Capacity { connections, requests, .. }) = (host(from), self.capacity);
-        if self.open.get(&host).map_or(0, BTreeMap::len) >= requests.per_host + self.streams.count_of(host) {
-            return if self.close_waiting(Some(host)) { Ok(true) } else { Err(Full::Host) };
+    /// Makes room for a connection from this address, by an eviction if it must.
+    pub(super) fn make_room(&mut self, from: IpAddr) -> Result<Room, Full> {
+        let host = host(from);
+        let Capacity { connections, requests, .. } = self.capacity;
+
+        // Event streams are in the pool too, but do not count against the limits on requests.
+        let open_of_host = self.open.get(&host).map_or(0, BTreeMap::len);
+        if open_of_host >= requests.per_host + self.streams.count_of(host) {
+            return if self.close_waiting(Some(host)) { Ok(Room::AfterEviction) } else { Err(Full::Host) };
         }
         if self.len() >= connections.min(requests.all + self.streams.count()) {
-            return if self.close_waiting(None) { Ok(true) } else { Err(Full::All) };
+            return if self.close_waiting(None) { Ok(Room::AfterEviction) } else { Err(Full::All) };
         }
-        Ok(false)
+        Ok(Room::Free)
     }
 
     pub(super) fn enter(&mut self, from: IpAddr, activity: Arc<Activity>, task: AbortHandle) {
         self.hosts.insert(task.id(), host(from));
-        self.open.entry(host(from)).or_default().insert(task.id(), Open { activity, task });
+        self.open.entry(host(from)).or_default().insert(task.id(), Connection { activity, task });
     }
 
     pub(super) fn leave(&mut self, task: Id) {
@@ -72,13 +85,17 @@ impl Pool {
 
     /// Evicts a waiting connection, from `host` if given. Returns false if none qualifies.
     pub(super) fn close_waiting(&mut self, host: Option<Host>) -> bool {
-        let hosts = self.open.range(host.unwrap_or_default()..=host.unwrap_or([u8::MAX; 8]));
+        let hosts = match host {
+            Some(host) => self.open.range(host..=host),
+            None => self.open.range::<Host, _>(..),
+        };
         let waiting = hosts.map(|(_, of_host)| of_host.values().filter(|open| open.activity.is_waiting()).collect());
-        let mut most: Vec<&Open> = waiting.max_by_key(Vec::len).unwrap_or_default();
+        let mut candidates: Vec<&Connection> = waiting.max_by_key(Vec::len).unwrap_or_default();
         // Cache the keys: they change during the sort.
-        most.sort_by_cached_key(|open| Reverse(open.activity.waited()));
+        candidates.sort_by_cached_key(|open| Reverse(open.activity.waited_ms()));
+
         // A request may have arrived since the scan.
-        let Some(victim) = most.into_iter().find(|open| open.activity.close()) else { return false };
+        let Some(victim) = candidates.into_iter().find(|open| open.activity.close()) else { return false };
         victim.task.abort();
         self.leave(victim.task.id());
         true

@@ -15,10 +15,12 @@ use futures_util::task::AtomicWaker;
 /// After this many polls in a row, the task does yield.
 const POLLS_MAX: usize = 2;
 
+/// The flag that is set during a poll.
 const POLLING: u8 = 1;
+/// The flag that a wake-up sets.
 const WOKEN: u8 = 2;
 
-/// Serves one future, on one task.
+/// Polls a future again at once if it wakes itself. One value serves one future, on one task.
 #[derive(Debug)]
 pub(super) struct Repoll {
     relay: Arc<WakeRelay>,
@@ -38,7 +40,7 @@ impl Repoll {
         Self { waker: Waker::from(Arc::clone(&relay)), relay }
     }
 
-    /// Cancel safe.
+    /// Runs `future` to its end. This is cancel safe.
     pub(super) fn run<F: Future + Unpin>(&self, future: &mut F) -> impl Future<Output = F::Output> {
         poll_fn(move |context| {
             for _ in 0..POLLS_MAX {
@@ -50,6 +52,7 @@ impl Repoll {
                     return polled;
                 }
             }
+
             context.waker().wake_by_ref();
             Poll::Pending
         })

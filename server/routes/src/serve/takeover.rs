@@ -22,7 +22,7 @@ impl Takeover {
         Self(Arc::new(serve))
     }
 
-    /// `early` holds the bytes that were read past the request.
+    /// Serves the upgraded connection. `early` holds the bytes that were read past the request.
     pub(super) async fn run(&self, stream: BoxedStream, early: Bytes) {
         (self.0)(stream, early).await;
     }

@@ -34,7 +34,9 @@ pub(super) struct Unread {
 enum Slot {
     /// The handler has not responded yet.
     Open,
+    /// The handler has dropped this body before its end, and has not responded yet.
     Returned(Incoming),
+    /// The response has begun, or no request has arrived.
     #[default]
     Closed,
 }
@@ -54,12 +56,14 @@ impl Unread {
         }
     }
 
-    /// Call before responding. Returns whether the connection can carry another request.
+    /// Reads the rest of a short body. Call it before responding. Returns whether the connection can carry another
+    /// request.
     ///
-    /// Reading would invite the body of a client that `awaits_continue`.
+    /// It reads nothing from a client that `awaits_continue`, because that would ask the client to send its body.
     pub(super) async fn settle(&self, awaits_continue: bool) -> bool {
         let slot = std::mem::take(&mut *self.slot.lock().unwrap_or_else(PoisonError::into_inner));
         let Slot::Returned(body) = slot else { return true };
+
         let is_short = !awaits_continue && body.size_hint().exact().is_some_and(|left| left <= SHORT_BODY_BYTES_MAX);
         let is_read = is_short && matches!(timeout(SHORT_BODY_TIMEOUT, body.collect()).await, Ok(Ok(_)));
         self.is_abandoned.store(!is_read, Ordering::Relaxed);
@@ -76,7 +80,8 @@ impl Unread {
 pub(super) async fn linger(mut io: impl AsyncRead + AsyncWrite + Unpin) {
     let discard = async {
         let _ = io.shutdown().await;
-        let (mut chunk, mut discarded) = (vec![0; CHUNK_BYTES], 0);
+        let mut chunk = vec![0; CHUNK_BYTES];
+        let mut discarded = 0;
         while discarded < LINGER_BYTES_MAX {
             let Ok(Ok(bytes @ 1..)) = timeout(LINGER_PAUSE_MAX, io.read(&mut chunk)).await else { return };
             discarded += bytes;

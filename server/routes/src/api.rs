@@ -2,6 +2,16 @@
 //!
 //! Each module declares its `Operation`s, which generate the routes, permission checks and OpenAPI document. `guard`
 //! authenticates requests and `error` maps errors to responses. Handlers are stateless.
+//!
+//! A request passes these layers, from the outside in:
+//!
+//! | Layer | Job |
+//! |---|---|
+//! | `cors` | answers the preflights of listed origins, if there are any |
+//! | `ingress` | checks the request head, records metrics, and diverts the requests for `web_ports` |
+//! | `guard` | waits for causal tokens, authenticates, applies the user's limits and authorizes |
+//! | `conditions` | handles ETags, on the routes of one record |
+//! | the handler | parses the query and the body, and calls the domain |
 
 mod audit;
 pub mod auth;
@@ -64,6 +74,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
+use axum::routing::MethodRouter;
 use futures_util::future::BoxFuture;
 use knot_domain::documents::Indexes;
 use knot_node::websocket;
@@ -79,8 +90,9 @@ use self::state::{Api, ApiState, Shared};
 use crate::leaf_role::LeafRole;
 
 fn operations() -> Vec<Operation> {
-    let mut operations =
-        vec![get("/api/openapi.json", "Server", "Get the OpenAPI document", Needs::Nothing, describe).gives::<Value>()];
+    let mut operations = vec![
+        get("/api/openapi.json", "Server", "Get the OpenAPI document", Needs::Nothing, get_openapi).gives::<Value>(),
+    ];
     operations.extend(status::operations());
     operations.extend(auth::operations());
     operations.extend(sign_on::operations());
@@ -107,7 +119,7 @@ fn operations() -> Vec<Operation> {
     operations
 }
 
-async fn describe(State(api): State<Shared>) -> axum::Json<Value> {
+async fn get_openapi(State(api): State<Shared>) -> axum::Json<Value> {
     axum::Json(api.openapi().clone())
 }
 
@@ -121,21 +133,21 @@ pub struct Pages {
 
 /// Builds the router for the API and the pages.
 pub fn router(leaf_role: LeafRole, indexes: Indexes, state: ApiState, pages: Pages) -> Router {
-    let streams: BTreeSet<String> =
+    let peer_paths: BTreeSet<String> =
         state.stream_prefixes.iter().map(|prefix| format!("{prefix}{}", websocket::PATH)).collect();
     let api: Shared = Arc::new(Api::new(state, leaf_role, indexes, pages));
-    // No guard: peers authenticate inside the stream.
-    let router =
-        streams.iter().fold(Router::new(), |router, path| router.route(path, axum::routing::get(cluster::stream)));
-    let router = operations().into_iter().map(Arc::new).fold(router, |router, operation| {
-        let mut handler = operation.handler.clone();
-        if let Some(collection) = operation.record {
-            handler = handler.layer(from_fn_with_state((Arc::clone(&api), collection), conditions::apply));
-        }
-        let guarded = handler.layer(from_fn_with_state((Arc::clone(&api), Arc::clone(&operation)), admit));
+
+    let mut router: Router<Shared> = Router::new();
+    for path in &peer_paths {
+        // This route needs no guard, because peers authenticate inside the stream.
+        router = router.route(path, axum::routing::get(cluster::stream));
+    }
+    for operation in operations() {
         // Keys may contain slashes.
-        router.route(&operation.path.replace("{key}", "{*key}"), guarded)
-    });
+        let path = operation.path.replace("{key}", "{*key}");
+        router = router.route(&path, guarded_handler(&api, operation));
+    }
+
     router
         .route(websocket::LEAF_PATH, axum::routing::get(leaves::stream))
         .merge((pages.router)(&api))
@@ -145,14 +157,26 @@ pub fn router(leaf_role: LeafRole, indexes: Indexes, state: ApiState, pages: Pag
         .with_state(api)
 }
 
+/// Wraps the handler of an operation in its middleware. The guard is added last, so it runs first.
+fn guarded_handler(api: &Shared, operation: Operation) -> MethodRouter<Shared> {
+    let mut handler = operation.handler.clone();
+    if let Some(collection) = operation.record {
+        handler = handler.layer(from_fn_with_state((Arc::clone(api), collection), conditions::apply));
+    }
+    handler.layer(from_fn_with_state((Arc::clone(api), Arc::new(operation)), admit))
+}
+
+/// The bytes of the 408 response for a request head that did not arrive in time.
 pub(crate) fn head_timeout(limit: Duration) -> Vec<u8> {
     ApiError::Request(RequestError::HeadTimeout(limit)).raw()
 }
 
+/// The bytes of the 503 response for a connection beyond the server's limit.
 pub(crate) fn too_many_connections(limit: usize) -> Vec<u8> {
     ApiError::TooManyConnections(limit).raw()
 }
 
+/// The bytes of the 503 response for a connection beyond its host's limit.
 pub(crate) fn too_many_of_one_host(limit: usize) -> Vec<u8> {
     ApiError::TooManyOfOneHost(limit).raw()
 }

@@ -13,15 +13,16 @@ use futures_util::future::BoxFuture;
 
 use crate::api::state::Shared;
 
-type Answer = BoxFuture<'static, Response>;
+type ResponseFuture = BoxFuture<'static, Response>;
 
 /// An `async fn` that takes axum's extractors `T`.
-pub trait HandlerFn<T>: Handler<T, Shared, Future = Answer> {}
+pub trait HandlerFn<T>: Handler<T, Shared, Future = ResponseFuture> {}
 
-impl<T, H: Handler<T, Shared, Future = Answer>> HandlerFn<T> for H {}
+impl<T, H: Handler<T, Shared, Future = ResponseFuture>> HandlerFn<T> for H {}
 
+/// A handler whose type has been erased.
 #[derive(Clone)]
-pub struct AnyHandler(Arc<dyn Fn(Request, Shared) -> Answer + Send + Sync>);
+pub struct AnyHandler(Arc<dyn Fn(Request, Shared) -> ResponseFuture + Send + Sync>);
 
 impl AnyHandler {
     pub fn new<T>(handler: impl HandlerFn<T>) -> Self {
@@ -30,9 +31,9 @@ impl AnyHandler {
 }
 
 impl Handler<(), Shared> for AnyHandler {
-    type Future = Answer;
+    type Future = ResponseFuture;
 
-    fn call(self, request: Request, api: Shared) -> Answer {
+    fn call(self, request: Request, api: Shared) -> ResponseFuture {
         (self.0)(request, api)
     }
 }

@@ -1,4 +1,6 @@
 //! Trimming status for the API, metrics and pages.
+//!
+//! *Trimming* drops history that is older than the retention. It is *held back* while it waits for other servers.
 
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ pub struct Trimming {
     /// `None` means forever.
     pub retention_s: Option<u64>,
     pub held_back_s: u64,
+    /// Whether trimming has been held back for long enough to need an operator.
     pub overdue: bool,
     /// Servers that are down come first.
     pub held_back_by: Vec<Awaited>,
@@ -28,10 +31,11 @@ pub struct Trimming {
     pub damaged: usize,
 }
 
+/// A server that trimming waits for.
 #[derive(Debug)]
 pub struct Awaited {
     pub id: String,
-    /// Falls back to the id.
+    /// The server's name, or its id if the name is unknown.
     pub name: String,
     /// `alive`, `stopped` or `failed`.
     pub state: &'static str,
@@ -39,6 +43,7 @@ pub struct Awaited {
     pub remedy: String,
 }
 
+/// What keeps this server from meeting its cluster.
 #[derive(Debug)]
 pub struct Joining {
     /// The configured peers at which the server has met no member.
@@ -47,21 +52,25 @@ pub struct Joining {
 }
 
 impl Trimming {
-    pub fn of(engine: &ServerEngine, retention: &Retention, now: Instant, wall: Wall) -> Self {
+    pub fn new(engine: &ServerEngine, retention: &Retention, now: Instant, wall: Wall) -> Self {
         let status = engine.history_status(now);
         let trims = retention.collections.values().chain([&retention.history]).any(|kept| *kept != Duration::MAX);
         let held_back = if trims { status.held_back } else { Duration::ZERO };
         let since = Wall(wall.0.saturating_sub(i64::try_from(held_back.as_millis()).unwrap_or(i64::MAX)));
-        // Ignore the normal latency of a round.
-        let awaited = status.held_back_by.iter().filter(|_| held_back.as_secs() > 0);
-        let mut held_back_by: Vec<Awaited> = awaited.map(|node| Awaited::of(engine, node, since)).collect();
-        held_back_by.sort_by_key(|server| server.state == "alive");
+
+        // A wait of less than a second is the normal latency of a round.
+        let mut held_back_by: Vec<Awaited> = Vec::new();
+        if held_back.as_secs() > 0 {
+            held_back_by.extend(status.held_back_by.iter().map(|node| Awaited::new(engine, node, since)));
+            held_back_by.sort_by_key(|server| server.state == "alive");
+        }
+
         Self {
             retention_s: (retention.history != Duration::MAX).then_some(retention.history.as_secs()),
             held_back_s: held_back.as_secs(),
             overdue: held_back >= retention.history.clamp(OVERDUE_MIN, OVERDUE_MAX),
             held_back_by,
-            joining: status.unmet_seeds.as_deref().map(Joining::of),
+            joining: status.unmet_seeds.as_deref().map(Joining::new),
             trimmed_changes: status.trimmed_changes,
             purged_documents: status.purged_documents,
             healed_documents: status.healed_documents,
@@ -72,7 +81,7 @@ impl Trimming {
 }
 
 impl Joining {
-    fn of(unmet: &[Address]) -> Self {
+    fn new(unmet: &[Address]) -> Self {
         let unmet_peers: Vec<String> = unmet.iter().map(Address::to_string).collect();
         let remedy = if unmet_peers.is_empty() {
             "list a running server in `peers`; if this is the only server, list its own address".to_owned()
@@ -84,23 +93,27 @@ impl Joining {
 }
 
 impl Awaited {
-    fn of(engine: &ServerEngine, node: &NodeId, held_back_since: Wall) -> Self {
-        let (member, missing) = (engine.member(node), engine.departures().get(node));
-        let name = member.as_ref().map(|member| member.record.name.clone());
-        let name =
-            name.or_else(|| missing.map(|missing| missing.record.name.clone())).unwrap_or_else(|| node.to_string());
+    fn new(engine: &ServerEngine, node: &NodeId, held_back_since: Wall) -> Self {
+        let member = engine.member(node);
+        let missing = engine.departures().get(node);
+        let name = match (&member, missing) {
+            (Some(member), _) => member.record.name.clone(),
+            (None, Some(missing)) => missing.record.name.clone(),
+            (None, None) => node.to_string(),
+        };
         let state = match member.map(|member| member.status) {
             Some(Status::Alive | Status::Suspect) => "alive",
             Some(Status::Left) => "stopped",
             None if missing.is_some_and(|missing| missing.stopped) => "stopped",
             Some(Status::Failed) | None => "failed",
         };
+
         let remedy = if state == "alive" {
             format!("upgrade {name}; if it runs this version already, run `knot status` there")
-        } else if let Some(last) =
-            missing.map(|missing| &missing.record).filter(|record| engine.is_last_of_zone(record))
+        } else if let Some(missing) = missing
+            && engine.is_last_of_zone(&missing.record)
         {
-            let zone = &last.zone;
+            let zone = &missing.record.zone;
             format!(
                 "start or reconnect {name}; to give up the documents of zone {zone}: knot cluster force-leave --id {node} --close-zone"
             )
@@ -108,6 +121,7 @@ impl Awaited {
             // By id, because a new machine may have taken the name.
             format!("start or reconnect {name}; if it is permanently gone: knot cluster force-leave --id {node}")
         };
+
         let since = missing.and_then(|missing| missing.since).unwrap_or(held_back_since);
         Self { id: node.to_string(), name, state, since, remedy }
     }

@@ -15,9 +15,9 @@ use super::query;
 use super::state::Shared;
 
 const LIMIT_DEFAULT: usize = 100;
-/// Entries per read.
-const READS: usize = 50;
-/// Soft limit, checked after each read.
+/// A page is read in batches of this size, so that it can end near [`PAGE_BYTES_MAX`].
+const ENTRIES_PER_READ: usize = 50;
+/// A page ends after the read that reaches this size.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
 pub(super) fn operations() -> Vec<Operation> {
@@ -52,13 +52,16 @@ async fn list(State(api): State<Shared>, uri: Uri) -> Result<axum::Json<AuditPag
     if !(1..=LIMIT_MAX).contains(&limit) {
         return Err(RequestError::BadQuery(format!("max-items must be 1 to {LIMIT_MAX}")).into());
     }
+
     let mut filter = AuditFilter { text: query.q, actor: query.actor, event: query.event, after: query.after };
     // A search uses one read, so that its scan limit covers the whole request.
     let is_search = filter.text.is_some() || filter.actor.is_some() || filter.event.is_some();
-    let reads = if is_search { LIMIT_MAX } else { READS };
-    let (mut items, mut bytes): (Vec<AuditLogEntry>, usize) = (Vec::new(), 0);
+    let entries_per_read = if is_search { LIMIT_MAX } else { ENTRIES_PER_READ };
+
+    let mut items: Vec<AuditLogEntry> = Vec::new();
+    let mut bytes = 0;
     loop {
-        let wanted = (limit - items.len()).min(reads);
+        let wanted = (limit - items.len()).min(entries_per_read);
         let (entries, next) = api.accounts.audit_log(&filter, wanted).await?;
         // A short read means the end of the log or the scan limit.
         let is_last = entries.len() < wanted || next.is_none();
@@ -66,6 +69,7 @@ async fn list(State(api): State<Shared>, uri: Uri) -> Result<axum::Json<AuditPag
             bytes += approximate_bytes(&entry);
             items.push(entry);
         }
+
         if is_last || items.len() == limit || bytes >= PAGE_BYTES_MAX {
             return Ok(axum::Json(build!(AuditPage { count: items.len(), items, next })));
         }

@@ -64,23 +64,27 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
+/// Describes where a login attempt comes from: the client's address, its user agent and its current session.
 pub fn login_from(api: &Api, peer: Option<&Peer>, headers: &HeaderMap) -> LoginFrom {
     let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
     LoginFrom {
-        address: guard::origin(api, peer, headers),
+        address: guard::client_address(api, peer, headers),
         agent: agent.to_owned(),
         session: guard::session_from_cookie(headers),
     }
 }
 
+/// Converts a secret of a request into the domain's type.
 pub(super) fn secret_of(sent: &SecretText) -> Secret {
     Secret::new(sent.reveal())
 }
 
+/// Converts a secret of the domain into the type of responses.
 pub(super) fn text_of(secret: &Secret) -> SecretText {
     SecretText::new(secret.reveal())
 }
 
+/// The `Set-Cookie` value that stores a session in the browser.
 pub fn cookie(key: &SessionKey) -> HeaderValue {
     let seconds = SESSION_MS / 1_000;
     set_cookie(key.text().reveal(), seconds)
@@ -129,18 +133,22 @@ async fn sign_up(
     let SignUpRequest { username, email, password, invitation, .. } = body::form(&api, &headers, body).await?;
     let visitor =
         Visitor { username, email, password: secret_of(&password), invitation: invitation.as_ref().map(secret_of) };
-    Ok(logged_in(&api.accounts.sign_up().sign_up(visitor, login_from(&api, peer.as_deref(), &headers)).await?))
+    let from = login_from(&api, peer.as_deref(), &headers);
+    let key = api.accounts.sign_up().sign_up(visitor, from).await?;
+    Ok(logged_in(&key))
 }
 
+/// The response to a successful login. It has the session in a cookie for browsers, and in its body for other clients.
 pub(super) fn logged_in(key: &SessionKey) -> Response {
     with_session(key, &build!(LoggedIn { status: true, token: text_of(&key.text()), user_id: key.user.clone() }))
 }
 
+/// Like [`confidential`], and sets the session cookie.
 pub(super) fn with_session(key: &SessionKey, answer: &impl Serialize) -> Response {
     ([(header::SET_COOKIE, cookie(key))], confidential(answer)).into_response()
 }
 
-/// A response that holds a secret.
+/// A JSON response that no cache may store, because it holds a secret.
 pub(super) fn confidential(answer: &impl Serialize) -> Response {
     ([(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))], axum::Json(answer)).into_response()
 }
@@ -185,15 +193,18 @@ async fn tokens(
     api.accounts.caught_up().await?;
     let user = by.user().ok_or(Refusal::Unknown("user"))?;
     let ids: Vec<String> = api.accounts.directory().tokens_of(user).map(|token| token.id.clone()).collect();
-    // A tag must not be newer than the fields beside it.
+
+    // Read the ETags first. One that is newer than the fields beside it would let a client overwrite an unseen change.
     let mut etags = BTreeMap::new();
     for id in &ids {
         etags.insert(id, record_etag(&api.handle, accounts::TOKENS, id).await?.to_string());
     }
+
     api.accounts.caught_up().await?;
     let mut tokens: Vec<Token> = ids.iter().filter_map(|id| api.accounts.directory().token(id).cloned()).collect();
     tokens.sort_by_cached_key(|token| (token.name.to_lowercase(), token.id.clone()));
     let revealable = api.accounts.revealable(user, &tokens).await?;
+
     let mut infos = Vec::new();
     for token in tokens {
         let last_used = api.accounts.last_use(&token.id).await?.map(|at| timestamp::rfc3339(Wall(at)));
@@ -224,10 +235,14 @@ async fn create_token(
     if by.user().is_none() {
         return Err(RequestError::BadBody("the admin token does not belong to a user: log in to create a token").into());
     }
+
     let expires_at = expires_in_s.map(|seconds| api.accounts.now().saturating_add(i64::from(seconds) * 1_000));
     let new = build!(NewToken { name, scopes, grants: grants::parse(grants)?, expires_at });
-    let (password, from) = (password.as_ref().map(secret_of), login_from(&api, peer.as_deref(), &headers));
-    let (token, secret) = api.accounts.issue_token(&by, new, password.as_ref().zip(Some(&from))).await?;
+    let password = password.as_ref().map(secret_of);
+    let from = login_from(&api, peer.as_deref(), &headers);
+    let confirmation = password.as_ref().map(|password| (password, &from));
+    let (token, secret) = api.accounts.issue_token(&by, new, confirmation).await?;
+
     let answer = build!(TokenCreated { status: true, token_id: token.id, token: text_of(&secret) });
     Ok((StatusCode::CREATED, confidential(&answer)).into_response())
 }
@@ -256,6 +271,7 @@ async fn update_token(
 ) -> Result<axum::Json<Success>, ApiError> {
     let TokenUpdate { name, scopes, grants, add_grants, remove_grants, .. } = body::form(&api, &headers, body).await?;
     let grants = grants::change(grants, &add_grants, &remove_grants)?;
+
     let change = |old: Option<&Grants>| match old {
         Some(old) => grants.apply(old),
         // Adding a first grant would take all other rights away.

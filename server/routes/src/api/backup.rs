@@ -30,6 +30,7 @@ use super::query::{self, NoQuery};
 use super::state::{Api, Shared};
 
 const MEDIA_TYPE: &str = "application/octet-stream";
+/// How many chunks of a backup may wait for the client.
 const CHUNKS_MAX: usize = 8;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 
@@ -45,12 +46,14 @@ pub(super) fn operations() -> Vec<Operation> {
 async fn create(State(api): State<Shared>, Extension(by): Extension<Caller>, uri: Uri) -> Result<Response, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
     ensure_allowed(&api, &by)?;
+
     let backup = Backup::begin(&api.accounts).await.map_err(|error| {
         tracing::warn!(%error, "cannot start a backup");
         let is_busy = matches!(error, BackupError::Storage(StorageError::TooManySnapshots));
         ApiError::NotReady(if is_busy { "too many backups are running" } else { "cannot read this server's data" })
     })?;
     api.accounts.note_about(&by, "backup.create", format!("read all data of {}", api.name), []).await;
+
     let (sender, mut chunks) = mpsc::channel(CHUNKS_MAX);
     tokio::task::spawn_blocking(move || {
         let mut body = BodyWriter(sender);
@@ -59,6 +62,7 @@ async fn create(State(api): State<Shared>, Extension(by): Extension<Caller>, uri
             let _ = body.0.blocking_send(Err(error));
         }
     });
+
     let body = Body::from_stream(futures_util::stream::poll_fn(move |context| chunks.poll_recv(context)));
     Ok(([(header::CONTENT_TYPE, MEDIA_TYPE), (header::CACHE_CONTROL, "no-store")], body).into_response())
 }
@@ -76,23 +80,33 @@ async fn restore(
     if documents.len() > RESTORES_MAX {
         return Err(Refusal::Unfit(format!("more than {RESTORES_MAX} documents")).into());
     }
-    let documents: Vec<_> = documents.into_iter().map(check).collect::<Result<_, _>>()?;
+    // One invalid document refuses the request before anything is written.
+    let documents: Vec<CheckedDocument> = documents.into_iter().map(CheckedDocument::new).collect::<Result<_, _>>()?;
+
     let mut writes = JoinSet::new();
-    for (id, value, ttl) in documents {
-        let (api, by) = (api.clone(), by.clone());
-        let write = async move { (restore_value(&api, &by, id.clone(), value, ttl).await, id) };
+    for document in documents {
+        let api = api.clone();
+        let by = by.clone();
+        let id = document.id.clone();
+        let write = async move { (id, restore_document(&api, &by, document).await) };
         writes.spawn(CausalContext::current().scope(write));
     }
-    let (mut outcome, mut example) = (RestoreOutcome::default(), None);
-    for (written, id) in writes.join_all().await {
+
+    let mut outcome = RestoreOutcome::default();
+    let mut last_changed = None;
+    for (id, written) in writes.join_all().await {
         match written {
-            Ok(Restored::Changed) => (outcome.changed, example) = (outcome.changed + 1, Some(id)),
+            Ok(Restored::Changed) => {
+                outcome.changed += 1;
+                last_changed = Some(id);
+            }
             Ok(Restored::StillRevoked) => outcome.skipped.push(id.to_string()),
             Ok(_) => {}
             Err(error) => outcome.failed.push(format!("{id}: {error}")),
         }
     }
-    if let Some(id) = example {
+
+    if let Some(id) = last_changed {
         let details = format!("restored {id} and {} more", outcome.changed - 1);
         api.accounts.note_about(&by, "backup.restore", details, []).await;
     }
@@ -100,32 +114,34 @@ async fn restore(
     Ok(axum::Json(outcome))
 }
 
-async fn restore_value(
-    api: &Api,
-    by: &Caller,
-    id: DocumentId,
-    value: Option<Value>,
-    ttl: Ttl,
-) -> Result<Restored, DocumentError> {
+/// Writes one document by the path that its kind needs: a collection's settings, a record, or application data.
+async fn restore_document(api: &Api, by: &Caller, document: CheckedDocument) -> Result<Restored, DocumentError> {
+    let CheckedDocument { id, value, ttl } = document;
     let outcome = |changed: bool| if changed { Restored::Changed } else { Restored::Unchanged };
+
     if is_settings(&id) {
-        return Ok(outcome(api.documents.collections().restore(by, id.key(), value.as_ref()).await?));
-    } else if id.collection().starts_with(OWN_COLLECTIONS) {
+        let changed = api.documents.collections().restore(by, id.key(), value.as_ref()).await?;
+        return Ok(outcome(changed));
+    }
+    if id.collection().starts_with(OWN_COLLECTIONS) {
         return Ok(api.accounts.restore_value(by, id, value).await?);
     }
-    let options = WriteOptions { mode: Mode::Backup, deadline: Deadline::Given(ttl), ..WriteOptions::default() };
+
     // A repair is a change for readers, even if the last intact version had this value.
-    let own = id.clone();
-    let is_repair = api.handle.query(move |engine, _| engine.is_damaged(&own)).await?;
+    let queried = id.clone();
+    let is_repair = api.handle.query(move |engine, _| engine.is_damaged(&queried)).await?;
+
+    let options = WriteOptions { mode: Mode::Backup, deadline: Deadline::Given(ttl), ..WriteOptions::default() };
     let request = EditRequest::new(id, value.map_or(Edit::Delete, Edit::Put));
     let changed = match api.documents.write(&api.access(by), request, options).await {
+        // The document to delete is absent already.
         Err(DocumentError::Edit(EditError::NotFound | EditError::Gone)) => false,
         written => written?.edited.changed,
     };
     Ok(outcome(changed || is_repair))
 }
 
-/// Both routes reach password hashes and roles, so any lesser right could be escalated.
+/// Requires every permission. Both routes reach password hashes and roles, so any lesser right could be escalated.
 fn ensure_allowed(api: &Api, by: &Caller) -> Result<(), Refusal> {
     if api.leaf_role.uplink().is_ok() {
         return Err(Refusal::NoBackupOnLeaf);
@@ -134,17 +150,31 @@ fn ensure_allowed(api: &Api, by: &Caller) -> Result<(), Refusal> {
     if missing.is_empty() { Ok(()) } else { Err(Refusal::AboveYou(missing)) }
 }
 
-fn check(saved: SavedDocument) -> Result<(DocumentId, Option<Value>, Ttl), ApiError> {
-    let scope = saved.zone.map_or(Scope::Global, |zone| Scope::Zone(zone.into()));
-    let id = DocumentId::new(scope, &saved.collection, &saved.key)?;
-    if saved.delete == saved.value.is_some() {
-        return Err(Refusal::Unfit(format!("{id} needs either `value` or `delete`")).into());
-    }
-    let ttl = saved.ttl.as_deref().map(parse_ttl).transpose().map_err(|why| Refusal::Invalid { field: "ttl", why })?;
-    Ok((id, saved.value.map(Value::Object), ttl.flatten().map_or(Ttl::Never, Ttl::For)))
+/// A validated document of a restore request.
+struct CheckedDocument {
+    id: DocumentId,
+    /// `None` deletes the document.
+    value: Option<Value>,
+    ttl: Ttl,
 }
 
-/// The connection's write timeout bounds each wait.
+impl CheckedDocument {
+    fn new(saved: SavedDocument) -> Result<Self, ApiError> {
+        let scope = saved.zone.map_or(Scope::Global, |zone| Scope::Zone(zone.into()));
+        let id = DocumentId::new(scope, &saved.collection, &saved.key)?;
+        if saved.delete == saved.value.is_some() {
+            return Err(Refusal::Unfit(format!("{id} needs either `value` or `delete`")).into());
+        }
+
+        let ttl = match saved.ttl.as_deref() {
+            Some(text) => parse_ttl(text).map_err(|why| Refusal::Invalid { field: "ttl", why })?,
+            None => None,
+        };
+        Ok(Self { id, value: saved.value.map(Value::Object), ttl: ttl.map_or(Ttl::Never, Ttl::For) })
+    }
+}
+
+/// Passes a backup from its blocking thread to the response body. The connection's write timeout bounds each wait.
 struct BodyWriter(mpsc::Sender<Result<Bytes, BackupError>>);
 
 impl io::Write for BodyWriter {

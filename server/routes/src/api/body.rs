@@ -19,6 +19,7 @@ use super::state::Api;
 /// error.
 const DISCARD_BYTES_MAX: usize = 8 << 20;
 
+/// Refuses a compressed or partial body.
 pub(super) fn ensure_plain(headers: &HeaderMap) -> Result<(), ApiError> {
     let is_encoded = |coding: &HeaderValue| !coding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"identity");
     if headers.get_all(header::CONTENT_ENCODING).iter().any(is_encoded) {
@@ -30,6 +31,7 @@ pub(super) fn ensure_plain(headers: &HeaderMap) -> Result<(), ApiError> {
     Ok(())
 }
 
+/// Reads a whole body of at most [`BODY_BYTES_MAX`].
 pub async fn read(api: &Api, headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
     read_up_to(BODY_BYTES_MAX, api, headers, body).await
 }
@@ -47,6 +49,7 @@ pub(super) async fn large_form<T: DeserializeOwned>(
     if announced > DOCUMENT_TEXT_BYTES_MAX {
         return Err(RequestError::BodyTooLong(DOCUMENT_TEXT_BYTES_MAX).into());
     }
+
     let permit = upload_permit(api).await?;
     let bytes = read_up_to(announced, api, headers, body).await?;
     if knot_formats::size::has_too_many_values(&bytes) {
@@ -61,11 +64,13 @@ pub(super) async fn json(api: &Api, headers: &HeaderMap, body: Body) -> Result<V
     parse(&read(api, headers, body).await?)
 }
 
+/// Reads a JSON body as the request type `T`.
 pub(super) async fn form<T: DeserializeOwned>(api: &Api, headers: &HeaderMap, body: Body) -> Result<T, ApiError> {
     let value = json(api, headers, body).await?;
     serde_json::from_value(value).map_err(|error| RequestError::InvalidFields(error.to_string()).into())
 }
 
+/// Like [`form`], but an empty body gives the default.
 pub(super) async fn form_or_default<T: DeserializeOwned + Default>(
     api: &Api,
     headers: &HeaderMap,
@@ -82,17 +87,19 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Value, ApiError> {
     json::read(bytes).map_err(|error| RequestError::Json(error).into())
 }
 
-/// The timeout applies to each [`BODY_BYTES_MAX`] of `bytes_max`.
+/// Reads a whole body. The client gets one body timeout for each [`BODY_BYTES_MAX`] of `bytes_max`.
 async fn read_up_to(bytes_max: usize, api: &Api, headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
     ensure_plain(headers)?;
-    let limit =
-        api.limits.body_timeout.saturating_mul(bytes_max.div_ceil(BODY_BYTES_MAX).try_into().unwrap_or(u32::MAX));
+
+    let timeouts = u32::try_from(bytes_max.div_ceil(BODY_BYTES_MAX)).unwrap_or(u32::MAX);
+    let limit = api.limits.body_timeout.saturating_mul(timeouts);
     match tokio::time::timeout(limit, collect(bytes_max, headers, body)).await {
         Ok(result) => result,
         Err(_) => Err(RequestError::BodyTimeout(limit).into()),
     }
 }
 
+/// The `Content-Length` of a body, or 0 if it has none.
 fn announced_bytes(body: &Body) -> usize {
     usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX)
 }
@@ -106,28 +113,31 @@ async fn collect(bytes_max: usize, headers: &HeaderMap, mut body: Body) -> Resul
         }
         return Err(RequestError::BodyTooLong(bytes_max).into());
     }
-    let mut bytes = Bytes::new();
+
+    // A body of one frame is returned without a copy. A second frame moves the first into `joined`.
+    let mut first = Bytes::new();
     let mut joined = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_| RequestError::BodyBroken)?;
         let Ok(data) = frame.into_data() else { continue };
-        let length = bytes.len() + joined.len() + data.len();
+        let length = first.len() + joined.len() + data.len();
         if length > bytes_max {
             discard(body, length).await;
             return Err(RequestError::BodyTooLong(bytes_max).into());
         }
-        // Avoid copying single-frame bodies.
-        if bytes.is_empty() && joined.is_empty() {
-            bytes = data;
+
+        if first.is_empty() && joined.is_empty() {
+            first = data;
         } else {
             joined.reserve(announced.saturating_sub(joined.len()).max(data.len()));
-            joined.extend_from_slice(&std::mem::take(&mut bytes));
+            joined.extend_from_slice(&std::mem::take(&mut first));
             joined.extend_from_slice(&data);
         }
     }
-    Ok(if joined.is_empty() { bytes } else { joined.freeze() })
+    Ok(if joined.is_empty() { first } else { joined.freeze() })
 }
 
+/// Drains a body of which `length` bytes have been read, up to [`DISCARD_BYTES_MAX`].
 async fn discard(mut body: Body, mut length: usize) {
     while length <= DISCARD_BYTES_MAX {
         match body.frame().await {
@@ -139,6 +149,8 @@ async fn discard(mut body: Body, mut length: usize) {
 
 /// Waits for the right to hold the JSON text of one large document in memory.
 pub(super) async fn upload_permit(api: &Api) -> Result<OwnedSemaphorePermit, ApiError> {
-    let permit = tokio::time::timeout(api.limits.body_timeout, api.large_uploads.clone().acquire_owned()).await;
-    permit.ok().and_then(Result::ok).ok_or(ApiError::NotReady("too many large documents are being uploaded"))
+    match tokio::time::timeout(api.limits.body_timeout, api.large_uploads.clone().acquire_owned()).await {
+        Ok(Ok(permit)) => Ok(permit),
+        Ok(Err(_)) | Err(_) => Err(ApiError::NotReady("too many large documents are being uploaded")),
+    }
 }

@@ -1,8 +1,12 @@
 //! Bulk writes. One loop parses the body and submits groups of edits, while another answers them in order.
+//!
+//! A *record* is one document of the request body, such as a line of JSON or a row of CSV. A *group* is a run of
+//! records that the engine receives together.
 
 mod answers;
 mod options;
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +35,7 @@ use super::operation::{self as op, Needs, Operation};
 use super::state::{Shared, stopped};
 use super::{body, documents, grants, guard, query};
 
-/// Unanswered groups per request.
+/// How many groups of one request may wait for their answers.
 const GROUPS_MAX: usize = 128;
 /// A client that pauses this long may be waiting for answers.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -59,19 +63,30 @@ async fn write(
     api.documents.holdings().ensure_collection(&target.scope, &target.collection, true).await?;
     let deadline = documents::ttl(query.ttl.as_deref(), target.replaces())?;
     body::ensure_plain(&parts.headers)?;
-    let parser = Parser::new(options::parsing(&query, &parts.headers)?).with_large_documents();
+    let parser = Parser::new(options::parser_options(&query, &parts.headers)?).with_large_documents();
+
     let respond = Arc::new(Notify::new());
     let (answers, response) = Answers::new(&query, api.bulk_answers.clone(), respond.clone());
-    let (headers, authorized_at) = (parts.headers, Instant::now());
-    let upload =
-        Upload { api, access, headers, authorized_at, target, deadline, parser, dry_run: DryRun::default(), respond };
+    let upload = Upload {
+        api,
+        access,
+        headers: parts.headers,
+        authorized_at: Instant::now(),
+        target,
+        deadline,
+        parser,
+        dry_run: DryRun::default(),
+        respond,
+    };
     tokio::spawn(CausalContext::current().scope(upload.run(body, answers)));
     response.await
 }
 
+/// The reading side of one bulk write. It has a task of its own, because it goes on after the response has begun.
 struct Upload {
     api: Shared,
     access: Access,
+    /// The request's headers, whose credentials are checked again during a long upload.
     headers: HeaderMap,
     authorized_at: Instant,
     target: Target,
@@ -86,19 +101,23 @@ impl Upload {
     async fn run(mut self, mut body: Body, mut answers: Answers) {
         let (groups, submitted) = mpsc::channel(GROUPS_MAX);
         let (read, answered) = tokio::join!(self.read(&mut body, groups), answers.write_all(submitted));
+
         if let Target { scope, collection, is_dry_run: false, .. } = &self.target {
             self.api.documents.audit_bulk(self.access.caller(), scope, collection, answers.counts()).await;
         }
         let token = self.api.handle.issue_token(&CausalContext::current()).await.ok();
         let warnings: Vec<String> = self.parser.take_warnings().into_iter().chain(self.dry_run.warning()).collect();
         answers.finish(answered.and(read), warnings, token.map(|token| token.text));
+
         // A client that reads only after sending would otherwise see a reset.
         let discard = async { while let Some(Ok(_)) = body.frame().await {} };
         let _ = timeout(self.api.limits.body_timeout, discard).await;
     }
 
+    /// Parses the body and submits its records, until the body ends or the answering loop closes `groups`.
     async fn read(&mut self, body: &mut Body, groups: mpsc::Sender<Group>) -> Result<(), ApiError> {
-        let (mut stopping, mut permit) = (self.api.stopping.clone(), None);
+        let mut stopping = self.api.stopping.clone();
+        let mut large_upload_permit = None;
         loop {
             let chunk = tokio::select! {
                 biased;
@@ -106,36 +125,47 @@ impl Upload {
                 () = groups.closed() => return Ok(()),
                 chunk = self.next_chunk(body) => chunk?,
             };
+
             self.parser.handle_input(chunk.as_deref());
             if !self.parser.holds_large_record() {
-                permit = None;
-            } else if permit.is_none() {
-                permit = Some(body::upload_permit(&self.api).await?);
+                large_upload_permit = None;
+            } else if large_upload_permit.is_none() {
+                large_upload_permit = Some(body::upload_permit(&self.api).await?);
             }
-            loop {
-                let mut records = Vec::new();
-                let has_more = self.fill(&mut records);
-                if !records.is_empty() {
-                    // Reserve first, so that every submitted edit is answered.
-                    let Ok(slot) = groups.reserve().await else { return Ok(()) };
-                    self.reauthorize().await?;
-                    slot.send(self.submit(records).await?);
-                }
-                tokio::task::yield_now().await;
-                if !has_more? {
-                    break;
-                }
-            }
-            if chunk.is_none() {
+
+            let flow = self.submit_parsed(&groups).await?;
+            if flow.is_break() || chunk.is_none() {
                 return Ok(());
             }
         }
     }
 
+    /// Submits the complete records that the parser holds. Breaks if the answering loop has closed `groups`.
+    async fn submit_parsed(&mut self, groups: &mpsc::Sender<Group>) -> Result<ControlFlow<()>, ApiError> {
+        loop {
+            let mut records = Vec::new();
+            let has_more = self.fill_group(&mut records);
+            if !records.is_empty() {
+                // Reserve first, so that every submitted edit is answered.
+                let Ok(slot) = groups.reserve().await else { return Ok(ControlFlow::Break(())) };
+                self.reauthorize().await?;
+                slot.send(self.submit(records).await?);
+            }
+            tokio::task::yield_now().await;
+
+            // A parse error is returned only here, after the records before it have been submitted.
+            if !has_more? {
+                return Ok(ControlFlow::Continue(()));
+            }
+        }
+    }
+
+    /// Returns `None` at the end of the body. If a direct client pauses, this starts the response.
     async fn next_chunk(&self, body: &mut Body) -> Result<Option<Bytes>, RequestError> {
         let frame = match timeout(PAUSE, body.frame()).await {
             Ok(frame) => frame,
             Err(_) => {
+                // A proxy would stop forwarding the body once the response begins.
                 if !self.headers.contains_key("x-forwarded-for") {
                     self.respond.notify_one();
                 }
@@ -143,12 +173,13 @@ impl Upload {
                 timeout(limit, body.frame()).await.map_err(|_| RequestError::BodyTimeout(limit))?
             }
         };
+
         let frame = frame.transpose().map_err(|_| RequestError::BodyBroken)?;
         Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
 
-    /// Returns whether the group is full. A large record ends it.
-    fn fill(&mut self, records: &mut Vec<Record>) -> Result<bool, RequestError> {
+    /// Moves parsed records into `records`, and returns whether the group is full. A large record fills it.
+    fn fill_group(&mut self, records: &mut Vec<Record>) -> Result<bool, RequestError> {
         let mut bytes = 0;
         while records.len() < GROUP_EDITS && bytes < GROUP_BYTES {
             let Some(record) = self.parser.poll_record().map_err(RequestError::Import)? else { return Ok(false) };
@@ -162,28 +193,37 @@ impl Upload {
         Ok(true)
     }
 
+    /// Refreshes the caller's rights once per [`REAUTHORIZE_INTERVAL`], so that a revocation ends a long upload.
     async fn reauthorize(&mut self) -> Result<(), ApiError> {
-        if self.authorized_at.elapsed() >= REAUTHORIZE_INTERVAL {
-            let access = guard::identify(&self.api, &Method::POST, &self.headers).await?;
-            self.access = access.ok_or(ApiError::Unauthorized)?;
-            if self.access.writable().keys(&self.target.collection).is_empty() {
-                return Err(grants::refusal(&self.access));
-            }
-            self.authorized_at = Instant::now();
+        if self.authorized_at.elapsed() < REAUTHORIZE_INTERVAL {
+            return Ok(());
         }
+
+        let access = guard::identify(&self.api, &Method::POST, &self.headers).await?;
+        self.access = access.ok_or(ApiError::Unauthorized)?;
+        if self.access.writable().keys(&self.target.collection).is_empty() {
+            return Err(grants::refusal(&self.access));
+        }
+        self.authorized_at = Instant::now();
         Ok(())
     }
 
+    /// Submits one group. An invalid record gets a line in the group, but no edit.
     async fn submit(&mut self, records: Vec<Record>) -> Result<Group, ApiError> {
         let bytes = records.iter().map(|record| record.bytes).sum();
-        let (mut lines, mut edits) = (Vec::with_capacity(records.len()), Vec::with_capacity(records.len()));
+        let mut lines = Vec::with_capacity(records.len());
+        let mut edits = Vec::with_capacity(records.len());
         for Record { line, entry, .. } in records {
-            let request = entry.and_then(|entry| self.target.request(entry));
-            let is_delete = request.as_ref().is_ok_and(|request| request.edit == Edit::Delete);
-            let document = request.as_ref().map(|request| request.document.clone()).map_err(Clone::clone);
-            lines.push(Line { number: line, document, is_delete });
-            edits.extend(request.ok());
+            match entry.and_then(|entry| self.target.request(entry)) {
+                Ok(request) => {
+                    let is_delete = request.edit == Edit::Delete;
+                    lines.push(Line { number: line, document: Ok(request.document.clone()), is_delete });
+                    edits.push(request);
+                }
+                Err(problem) => lines.push(Line { number: line, document: Err(problem), is_delete: false }),
+            }
         }
+
         let mode = if self.target.is_dry_run { Mode::DryRun(&mut self.dry_run) } else { Mode::Bulk { bytes } };
         let options = WriteOptions { mode, deadline: self.deadline, ..WriteOptions::default() };
         Ok(Group { lines, outcomes: self.api.documents.write_all(&self.access, edits, options).await? })

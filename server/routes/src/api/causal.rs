@@ -16,12 +16,12 @@ use super::state::Api;
 pub const HEADER: HeaderName = HeaderName::from_static("knot-causal");
 /// Names this run of the server. A client that sees another value knows that the server may have lost writes.
 pub(super) const RUN_HEADER: HeaderName = HeaderName::from_static("knot-run");
-/// Per request. A client with parallel requests has several tokens.
+/// How many tokens one request may carry. A client with parallel requests has several.
 const TOKENS_MAX: usize = 8;
 /// The account indexes are normally a few milliseconds behind, but load for longer after a start.
 const INDEX_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Returns at once if the request has no token.
+/// Waits for the tokens in the request's header. Returns at once if it has none.
 pub async fn await_header(api: &Api, context: &CausalContext, headers: &HeaderMap) -> Result<(), ApiError> {
     let lists = headers.get_all(HEADER).iter().flat_map(|list| list.as_bytes().split(|byte| *byte == b','));
     let tokens = lists.map(<[u8]>::trim_ascii).filter(|token| !token.is_empty()).take(TOKENS_MAX + 1);
@@ -29,9 +29,14 @@ pub async fn await_header(api: &Api, context: &CausalContext, headers: &HeaderMa
     if tokens.len() > TOKENS_MAX {
         return Err(RequestError::BadHeader { name: "Knot-Causal", why: "send at most 8 tokens" }.into());
     }
-    if tokens.is_empty() { Ok(()) } else { Ok(Box::pin(await_tokens(api, context, tokens)).await?) }
+
+    if !tokens.is_empty() {
+        Box::pin(await_tokens(api, context, tokens)).await?;
+    }
+    Ok(())
 }
 
+/// Waits until this server holds the writes that the tokens cover, and has indexed any records among them.
 pub async fn await_tokens(api: &Api, context: &CausalContext, tokens: Vec<String>) -> Result<(), CausalError> {
     api.handle.await_tokens(context, tokens).await?;
     if context.has_system_documents() {
@@ -50,7 +55,7 @@ pub(super) fn add_run_id(api: &Api, response: &mut Response) {
     response.headers_mut().insert(RUN_HEADER, api.run_id.clone());
 }
 
-/// Sets the header, unless the server has stopped.
+/// Gives the response a token for the writes of `context`, unless the server has stopped.
 pub async fn add_token(api: &Api, context: &CausalContext, response: &mut Response) -> Option<IssuedToken> {
     let token = api.handle.issue_token(context).await.ok()?;
     response.headers_mut().insert(HEADER, HeaderValue::from_str(&token.text).ok()?);

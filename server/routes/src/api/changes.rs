@@ -58,8 +58,8 @@ pub(super) async fn changes(
 ) -> Result<Response, ApiError> {
     let (query, [conditions]): (ChangesQuery, _) = query::parse_repeating(&uri, ["where"])?;
     let warning = Outline::of(&conditions, query.order.as_deref()).warnings.into_iter().next();
-    let warning =
-        warning.map(|text| [(WARNING_HEADER, text.replace(|it: char| !it.is_ascii() || it.is_control(), "?"))]);
+    let warning = warning.map(|text| [(WARNING_HEADER, printable_ascii(&text))]);
+
     let request = FeedRequest {
         since: since(query.since.as_deref(), headers.get("last-event-id"))?,
         query: query.clone(),
@@ -70,10 +70,11 @@ pub(super) async fn changes(
     };
     let feed = match feed::open(api.documents.holdings(), (&api.indexes, &api.feeds), access, request).await {
         Err(refusal @ (DocumentError::Forbidden | DocumentError::NotGranted)) => {
-            return Err(confirm_refusal(&api, &headers, refusal.into(), |it| may_follow(it, &query)).await);
+            return Err(confirm_refusal(&api, &headers, refusal.into(), |access| may_follow(access, &query)).await);
         }
         feed => feed?,
     };
+
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream")),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
@@ -83,8 +84,15 @@ pub(super) async fn changes(
     Ok((headers, warning, Body::from_stream(events)).into_response())
 }
 
-/// The error for a refused reader. It gives up on 401 and 403, so the server first makes sure that it knows the current
-/// tokens and rights. `admits` repeats the check that has failed.
+/// Replaces control characters and those outside ASCII with `?`, so that the text fits into a header.
+fn printable_ascii(text: &str) -> String {
+    text.replace(|c: char| !c.is_ascii() || c.is_control(), "?")
+}
+
+/// Chooses the error for a refused reader of the feed.
+///
+/// A reader stops retrying after a 401 or 403. So the server first makes sure that it knows the current tokens and
+/// rights, and otherwise responds with 503. `admits` repeats the check that has failed.
 pub(super) async fn confirm_refusal(
     api: &Api,
     headers: &HeaderMap,
@@ -95,12 +103,14 @@ pub(super) async fn confirm_refusal(
     if !headers.contains_key(header::AUTHORIZATION) {
         return refusal;
     }
+
     let current = async {
         let complete_from = api.handle.query(|engine, now| engine.complete_from(now)).await?;
         api.accounts.caught_up_to(complete_from.ok_or(ApiError::NotReady(UNSURE))?).await?;
         guard::identify(api, &Method::GET, headers).await
     };
-    match current.await.map(|access| access.as_ref().is_some_and(admits)) {
+    let is_admitted_now = current.await.map(|access| access.as_ref().is_some_and(admits));
+    match is_admitted_now {
         Ok(false) => refusal,
         Ok(true) => ApiError::NotReady(UNSURE),
         Err(error) => error,
@@ -109,10 +119,15 @@ pub(super) async fn confirm_refusal(
 
 /// The one collection that a request for the feed names. A token for that collection may follow it.
 pub(super) fn collection_of(uri: &Uri) -> Option<String> {
-    (uri.path() == PATH).then(|| query::parse_repeating::<ChangesQuery, 1>(uri, ["where"]).ok()?.0.collection)?
+    if uri.path() != PATH {
+        return None;
+    }
+    let (query, _) = query::parse_repeating::<ChangesQuery, 1>(uri, ["where"]).ok()?;
+    query.collection
 }
 
-/// The header wins, because a reconnecting browser repeats its original query.
+/// Where the feed starts. `Last-Event-ID` overrides `?since=`, because a reconnecting browser repeats its original
+/// query.
 fn since(query: Option<&str>, header: Option<&HeaderValue>) -> Result<Since, ApiError> {
     const FORM: &str = "an event id of this feed, 0 for everything, or now for only later changes";
     if let Some(value) = header.filter(|value| !value.is_empty()) {

@@ -23,6 +23,7 @@ use super::query::NoQuery;
 use super::state::{Api, Shared};
 use super::{body, path, query};
 
+/// If measuring the collections takes longer, the list shows earlier sizes.
 const SIZES_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn operations() -> [Operation; 3] {
@@ -45,20 +46,24 @@ pub(super) fn operations() -> [Operation; 3] {
 
 /// Checks and saves the settings of a collection.
 pub async fn save(api: &Api, by: &Caller, name: &str, request: CollectionRequest) -> Result<(), ApiError> {
-    let mut settings = CollectionSettings::default();
     for field in &request.indexes {
         IndexedField::parse(field)?;
     }
+
+    let mut settings = CollectionSettings::default();
     settings.indexes = request.indexes.into_iter().collect();
-    let invalid = |why| AccountError::from(Refusal::Invalid { field: "ttl", why });
-    settings.ttl = request.ttl.as_deref().map(parse_ttl).transpose().map_err(invalid)?.flatten();
+    if let Some(text) = &request.ttl {
+        settings.ttl = parse_ttl(text).map_err(|why| AccountError::from(Refusal::Invalid { field: "ttl", why }))?;
+    }
     Ok(api.documents.collections().put(by, name, settings).await?)
 }
 
+/// Describes the settings of a collection, and how far this server has built its indexes.
 pub async fn view(api: &Api, name: &str) -> Result<CollectionView, ApiError> {
     if api.documents.collections().are_damaged(name).await? {
         return Err(ApiError::SettingsDamaged);
     }
+
     let CollectionSettings { indexes, ttl, .. } = api.documents.collections().get(name).await?;
     let progress = |IndexStatus { scope, state, documents, bytes }| {
         let zone = if let Scope::Zone(zone) = scope { Some(zone.to_string()) } else { None };
@@ -75,7 +80,7 @@ pub async fn view(api: &Api, name: &str) -> Result<CollectionView, ApiError> {
 
 async fn show(State(api): State<Shared>, uri: Uri) -> Result<Json<CollectionView>, ApiError> {
     query::parse::<NoQuery>(&uri)?;
-    Ok(Json(view(&api, &name_in(&uri)?).await?))
+    Ok(Json(view(&api, &collection_in_path(&uri)?).await?))
 }
 
 async fn replace(
@@ -85,12 +90,12 @@ async fn replace(
 ) -> Result<Json<CollectionView>, ApiError> {
     let (parts, body) = request.into_parts();
     query::parse::<NoQuery>(&parts.uri)?;
-    let name = name_in(&parts.uri)?;
+    let name = collection_in_path(&parts.uri)?;
     save(&api, &by, &name, body::form(&api, &parts.headers, body).await?).await?;
     Ok(Json(view(&api, &name).await?))
 }
 
-fn name_in(uri: &Uri) -> Result<String, ApiError> {
+fn collection_in_path(uri: &Uri) -> Result<String, ApiError> {
     path::label(uri.path().rsplit('/').next().unwrap_or_default())
 }
 
@@ -102,16 +107,21 @@ async fn list(
     let CollectionsQuery { sizes, .. } = query::parse(&uri)?;
     api.documents.holdings().ensure_all().await?;
     let sizes = if sizes == Some(false) { None } else { Some(api.handle.collection_sizes(SIZES_TIMEOUT).await?) };
+
     let mut list = CollectionList::default();
     for (scope, zone) in [(Scope::Global, None), (Scope::Zone(api.zone.clone()), Some(api.zone.to_string()))] {
         for found in collections(&api.handle, &access, &scope).await? {
-            if !found.name.starts_with(OWN_COLLECTIONS) {
-                let mut row = CollectionRow::default();
-                row.bytes =
-                    sizes.as_ref().filter(|_| found.is_whole).and_then(|sizes| sizes.bytes(&scope, &found.name));
-                (row.name, row.zone, row.documents) = (found.name, zone.clone(), found.documents);
-                list.data.push(row);
+            if found.name.starts_with(OWN_COLLECTIONS) {
+                continue;
             }
+
+            // A size covers the whole collection, so a caller who may read only a part does not see it.
+            let bytes = match &sizes {
+                Some(sizes) if found.is_whole => sizes.bytes(&scope, &found.name),
+                _ => None,
+            };
+            let row = build!(CollectionRow { name: found.name, zone: zone.clone(), documents: found.documents, bytes });
+            list.data.push(row);
         }
     }
     Ok(Json(list))

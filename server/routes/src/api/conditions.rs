@@ -14,15 +14,17 @@ use super::guard::is_safe;
 use super::state::Shared;
 use super::{etag, path};
 
-/// The record's key follows its kind in the path, as in `/api/users/{user_id}`.
+/// Adds the ETag to a read, or runs a write under the request's preconditions.
 pub(super) async fn apply(
     State((api, collection)): State<(Shared, &'static str)>,
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
+    // The record's key follows its kind in the path, as in `/api/users/{user_id}`.
     let key = path::decode(request.uri().path().split('/').nth(3).unwrap_or_default())?;
+
     if is_safe(request.method()) {
-        // The tag comes first. Were it newer than the response, it would let a write undo what the client has not seen.
+        // Read the ETag first. One that is newer than the response would let the client overwrite an unseen change.
         let current = record_etag(&api.handle, collection, &key).await?;
         api.accounts.caught_up().await?;
         let mut response = next.run(request).await;
@@ -31,6 +33,7 @@ pub(super) async fn apply(
         }
         return Ok(response);
     }
+
     let precondition = etag::precondition(request.headers())?;
     if precondition == Precondition::default() {
         return Ok(next.run(request).await);

@@ -37,6 +37,7 @@ pub fn allow_origins(router: Router, origins: &[String]) -> Router {
     if origins.is_empty() {
         return router;
     }
+
     let origins = Origins::from(origins);
     let listed = origins.clone();
     let cors = CorsLayer::new()
@@ -53,6 +54,7 @@ pub fn allow_origins(router: Router, origins: &[String]) -> Router {
             WARNING_HEADER,
         ])
         .max_age(PREFLIGHT_AGE);
+
     let plain = router.clone();
     router
         .layer(from_fn_with_state(origins, without_cookies))
@@ -60,7 +62,8 @@ pub fn allow_origins(router: Router, origins: &[String]) -> Router {
         .layer(from_fn_with_state(plain, except_web_ports))
 }
 
-/// The application behind a web port answers its own preflights.
+/// Sends the requests for a web port to the router without CORS, because the application there answers its own
+/// preflights.
 async fn except_web_ports(State(plain): State<Router>, request: Request, next: Next) -> Response {
     if web_ports::address_of(request.headers()).is_none() {
         return next.run(request).await;
@@ -69,15 +72,18 @@ async fn except_web_ports(State(plain): State<Router>, request: Request, next: N
     response
 }
 
+/// Whether this is a cross-origin request to the API from a listed origin.
 fn is_listed(origins: &[String], uri: &Uri, headers: &HeaderMap) -> bool {
     let Some(origin) = headers.get(header::ORIGIN) else { return false };
     is_api(uri.path()) && !is_same_origin(headers) && origins.iter().any(|listed| listed == "*" || origin == listed)
 }
 
+/// Removes the cookies from the request of a listed origin, and from its response.
 async fn without_cookies(State(origins): State<Origins>, mut request: Request, next: Next) -> Response {
     if !is_listed(&origins, request.uri(), request.headers()) {
         return next.run(request).await;
     }
+
     request.headers_mut().remove(header::COOKIE);
     request.extensions_mut().insert(ListedOrigin);
     let mut response = next.run(request).await;

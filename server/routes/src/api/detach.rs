@@ -26,7 +26,9 @@ impl<F: Future<Output: Send> + Send + 'static> Future for DetachOnDrop<F> {
         // Taken out, so that a future that panics is dropped and not resumed.
         let mut work = self.work.take().expect("a finished future is not polled");
         let polled = work.as_mut().poll(context);
-        self.work = polled.is_pending().then_some(work);
+        if polled.is_pending() {
+            self.work = Some(work);
+        }
         polled
     }
 }

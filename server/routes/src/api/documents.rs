@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use knot_api::build;
 use knot_api::changes::ChangesQuery;
 use knot_api::documents::{
     ConflictView, DocumentPage, EditQuery, INCREMENT, Increment, JSON_PATCH, ListQuery, MERGE_PATCH, PAGE_ROWS_MAX,
@@ -20,6 +21,7 @@ use knot_domain::documents::write::{Deadline, Mode, WriteOptions, Written};
 use knot_engine::documents::{CHANGE_DEPS_MAX, DocumentId, Edit, Ttl};
 use knot_engine::membership::MEMBERS_MAX;
 use knot_engine::{ChangeHash, EditRequest, Edited, Etag, Precondition, ReadError};
+use knot_node::handle::Stopped;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value};
 
@@ -38,26 +40,29 @@ pub(super) const EXPIRES_HEADER: HeaderName = HeaderName::from_static("knot-expi
 const _: () = assert!(REPLICAS_MAX == MEMBERS_MAX && PAGE_ROWS_MAX == LIMIT_MAX);
 
 pub(super) fn operations() -> Vec<Operation> {
-    const C: Needs = Needs::Collection;
+    const COLLECTION: Needs = Needs::Collection;
     let mut operations = vec![
         op::get(changes::PATH, TAG, "Stream changes as server-sent events", READS, changes::changes)
             .takes_last_event_id()
             .query::<ChangesQuery>()
             .gives_as::<String>("text/event-stream"),
     ];
+
     let paths = [
         ("/api/documents/{collection}", "/api/documents/{collection}/{key}"),
         ("/api/zones/{zone}/documents/{collection}", "/api/zones/{zone}/documents/{collection}/{key}"),
     ];
     for (collection, document) in paths {
         operations.extend([
-            op::get(collection, TAG, "List a collection", C, list::list).query::<ListQuery>().gives::<DocumentPage>(),
-            op::get(document, TAG, "Read a document or its history", C, get)
+            op::get(collection, TAG, "List a collection", COLLECTION, list::list)
+                .query::<ListQuery>()
+                .gives::<DocumentPage>(),
+            op::get(document, TAG, "Read a document or its history", COLLECTION, get)
                 .conditional()
                 .query::<ReadQuery>()
                 .gives::<Map<String, Value>>()
                 .also(304),
-            op::put(document, TAG, "Create or replace a document", C, put)
+            op::put(document, TAG, "Create or replace a document", COLLECTION, put)
                 .conditional()
                 .takes_idempotency_key()
                 .query::<EditQuery>()
@@ -65,7 +70,7 @@ pub(super) fn operations() -> Vec<Operation> {
                 .gives::<WriteResult>()
                 .also(201)
                 .also(202),
-            op::patch(document, TAG, "Patch a document", C, patch)
+            op::patch(document, TAG, "Patch a document", COLLECTION, patch)
                 .conditional()
                 .takes_idempotency_key()
                 .query::<EditQuery>()
@@ -75,7 +80,7 @@ pub(super) fn operations() -> Vec<Operation> {
                 .gives::<WriteResult>()
                 .also(201)
                 .also(202),
-            op::delete(document, TAG, "Delete a document", C, delete)
+            op::delete(document, TAG, "Delete a document", COLLECTION, delete)
                 .conditional()
                 .query::<EditQuery>()
                 .gives::<WriteResult>()
@@ -85,7 +90,7 @@ pub(super) fn operations() -> Vec<Operation> {
     operations
 }
 
-/// The feed also checks access per collection.
+/// The permissions that open the feed. The feed also checks access to each collection.
 const READS: Needs = Needs::OneOf(&[Permission::ReadDocuments, Permission::ManageCluster]);
 
 /// Describes the body of a JSON Patch.
@@ -112,20 +117,8 @@ pub(super) async fn put(State(api): State<Shared>, request: Request) -> Result<R
 
 pub(super) async fn patch(State(api): State<Shared>, request: Request) -> Result<Response, ApiError> {
     edit(&api, request, async |api, headers, body| {
-        let kind = Patch::of(headers).ok_or(RequestError::PatchType)?;
-        let value = body::json(api, headers, body).await?;
-        Ok(match kind {
-            Patch::Merge => Edit::MergePatch(value),
-            Patch::Json => Edit::JsonPatch(value),
-            Patch::Increment => {
-                let Ok(Increment { pointer, by, .. }) = serde_json::from_value(value) else {
-                    return Err(
-                        RequestError::BadBody("send {\"pointer\": \"/visits\", \"by\": 1}, with an integer").into()
-                    );
-                };
-                Edit::Increment { pointer, by }
-            }
-        })
+        let format = PatchFormat::from_content_type(headers).ok_or(RequestError::PatchType)?;
+        format.edit(body::json(api, headers, body).await?)
     })
     .await
 }
@@ -141,34 +134,38 @@ pub(super) async fn get(State(api): State<Shared>, uri: Uri, headers: HeaderMap)
     }
 }
 
+/// Serves a PUT, PATCH or DELETE. `read_edit` turns the body into the edit, once the request head has proved valid.
 async fn edit(
     api: &Api,
     request: Request,
-    form: impl AsyncFnOnce(&Api, &HeaderMap, Body) -> Result<Edit, ApiError>,
+    read_edit: impl AsyncFnOnce(&Api, &HeaderMap, Body) -> Result<Edit, ApiError>,
 ) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
     let Resource::Document(document) = resource(parts.uri.path())? else {
         return Err(ApiError::HistoryIsReadOnly);
     };
-    // Spares the client the upload of its body.
+    // Refusing another zone's document now spares the client the upload of its body.
     api.documents.holdings().ensure_scope(document.scope()).await?;
+
     let key = if parts.method == Method::DELETE { None } else { idempotency::key(&parts.headers)? };
     let query: EditQuery = query::parse(&parts.uri)?;
     let deadline = deadline(&parts.method, &query)?;
-    // A default may change between two attempts.
+    // Only an explicit time to live is part of the idempotency key, because a default may change between two attempts.
     let key = key.map(|key| if let Deadline::Given(ttl) = deadline { key.with_ttl(ttl) } else { key });
     let (replicas, timeout) = durability(&query)?;
     let precondition = etag::precondition(&parts.headers)?;
     #[cfg(feature = "planted")]
     let precondition = plant_unchecked_condition(api, &parts.method, precondition);
-    let edit = form(api, &parts.headers, body).await?;
+
+    let edit = read_edit(api, &parts.headers, body).await?;
     if query.recreate && !matches!(edit, Edit::MergePatch(_) | Edit::Increment { .. }) {
         return Err(RequestError::BadQuery("only a merge patch or an increment takes `recreate`".to_owned()).into());
     }
+
     let request = EditRequest { document, edit, precondition, replicas, timeout };
     let Some(access) = parts.extensions.get::<Access>() else { return Err(ApiError::Unauthorized) };
     let options = WriteOptions { mode: Mode::Single, deadline, key, recreates: query.recreate };
-    Ok(edited(api.documents.write(access, request, options).await?))
+    Ok(write_response(api.documents.write(access, request, options).await?))
 }
 
 #[cfg(feature = "planted")]
@@ -177,15 +174,22 @@ fn plant_unchecked_condition(api: &Api, method: &Method, precondition: Precondit
     if is_planted { Precondition::default() } else { precondition }
 }
 
+/// What a single write does to the document's deadline, by its parameters `ttl` and `initial_ttl`.
 fn deadline(method: &Method, query: &EditQuery) -> Result<Deadline, ApiError> {
-    let why = match (query.ttl.as_deref(), query.initial_ttl.as_deref().map(parse_ttl)) {
-        (Some(_), _) | (_, Some(_)) if method == Method::DELETE => "a delete takes no `ttl`".to_owned(),
-        (requested, None) => return ttl(requested, method == Method::PUT),
-        (Some(_), Some(_)) => "`ttl` cannot be combined with `initial_ttl`".to_owned(),
-        (None, Some(Ok(initial))) => return Ok(Deadline::Given(initial.map_or(Ttl::Keep, Ttl::IfNew))),
-        (None, Some(Err(why))) => format!("`initial_ttl` is not valid: {why}"),
+    if method == Method::DELETE && (query.ttl.is_some() || query.initial_ttl.is_some()) {
+        return Err(RequestError::BadQuery("a delete takes no `ttl`".to_owned()).into());
+    }
+
+    let Some(initial_ttl) = query.initial_ttl.as_deref() else {
+        return ttl(query.ttl.as_deref(), method == Method::PUT);
     };
-    Err(RequestError::BadQuery(why).into())
+    if query.ttl.is_some() {
+        return Err(RequestError::BadQuery("`ttl` cannot be combined with `initial_ttl`".to_owned()).into());
+    }
+    match parse_ttl(initial_ttl) {
+        Ok(initial) => Ok(Deadline::Given(initial.map_or(Ttl::Keep, Ttl::IfNew))),
+        Err(why) => Err(RequestError::BadQuery(format!("`initial_ttl` is not valid: {why}")).into()),
+    }
 }
 
 /// What a write does to the deadline. `requested` is its parameter `ttl`.
@@ -197,11 +201,13 @@ pub(super) fn ttl(requested: Option<&str>, replaces: bool) -> Result<Deadline, A
     }
 }
 
+/// Returns how many peers must store a write, and how long the response waits for them.
 pub(super) fn durability(query: &EditQuery) -> Result<(usize, Duration), ApiError> {
     let replicas = query.w.unwrap_or(0);
     if replicas > MEMBERS_MAX {
         return Err(RequestError::BadQuery(format!("w must be at most {MEMBERS_MAX}")).into());
     }
+
     let timeout = query.timeout.map_or(REPLICAS_TIMEOUT_DEFAULT, Duration::from_millis);
     if timeout > REPLICAS_TIMEOUT_MAX {
         return Err(
@@ -211,6 +217,7 @@ pub(super) fn durability(query: &EditQuery) -> Result<(usize, Duration), ApiErro
     Ok((replicas, timeout))
 }
 
+/// The status of a successful write. 202 means that fewer peers than requested have confirmed it in time.
 pub(super) fn status(edited: &Edited) -> StatusCode {
     if !edited.replicated {
         StatusCode::ACCEPTED
@@ -221,10 +228,14 @@ pub(super) fn status(edited: &Edited) -> StatusCode {
     }
 }
 
-fn edited(Written { edited, total }: Written) -> Response {
-    let mut answer = WriteResult::default();
-    (answer.etag, answer.total) = (edited.etag.to_string(), total);
-    (answer.created, answer.changed, answer.held_by) = (edited.created, edited.changed, edited.held_by);
+fn write_response(Written { edited, total }: Written) -> Response {
+    let answer = build!(WriteResult {
+        etag: edited.etag.to_string(),
+        created: edited.created,
+        changed: edited.changed,
+        held_by: edited.held_by,
+        total
+    });
     (status(&edited), [(header::ETAG, etag::header(edited.etag))], axum::Json(answer)).into_response()
 }
 
@@ -235,10 +246,10 @@ async fn read(api: &Api, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Resu
         if conflicts {
             return Err(RequestError::BadQuery("`conflicts` cannot be combined with `at`".to_owned()).into());
         }
-        let heads = heads(api, &id, &at).await?;
-        let view = api.handle.version(id, heads).await??;
-        return if view.deleted { Err(ApiError::VersionDeleted) } else { Ok(axum::Json(view.value).into_response()) };
+        return read_version(api, id, &at).await;
     }
+
+    // Try to answer with 304 before the document is loaded.
     let condition = etag::precondition(headers)?;
     if condition.if_none_match.is_some()
         && let Some(current) = current_etag(api, &id).await?
@@ -248,29 +259,59 @@ async fn read(api: &Api, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Resu
             return with_time_left(api, id, response).await;
         }
     }
-    let answer = if conflicts {
-        api.handle.read(id.clone(), true).await?.map(|view| {
-            let conflicts = view.conflicts.into_iter().map(field_conflict).collect();
-            let body = axum::Json(ConflictView::new(view.value, conflicts, view.summary.revived));
-            (view.summary.etag, true, body.into_response())
-        })
-    } else {
-        let document = api.handle.read_json(id.clone()).await?;
-        document.map(|document| (document.etag, document.may_expire, list::json_response(document.json.into())))
-    };
-    let (current, may_expire, body) = match answer {
+
+    let answer = if conflicts { read_with_conflicts(api, &id).await? } else { read_value(api, &id).await? };
+    let CurrentVersion { etag: current, may_expire, body } = match answer {
         Err(ReadError::NotFound) if condition.if_match.is_some() => {
             return Err(ApiError::Edit(knot_engine::EditError::Precondition { current: None }));
         }
         answer => answer?,
     };
+
     ensure_matches(&condition, current)?;
     let response = not_modified(&condition, current)
         .unwrap_or_else(|| ([(header::ETAG, etag::header(current))], body).into_response());
     if may_expire { with_time_left(api, id, response).await } else { Ok(response) }
 }
 
-/// A 304 needs the header too, because a cache keeps each stored header that it does not replace.
+/// A document that has been read, before the request's preconditions are checked.
+struct CurrentVersion {
+    etag: Etag,
+    /// False if the document is known to have no deadline, which saves a query of the engine.
+    may_expire: bool,
+    body: Response,
+}
+
+async fn read_value(api: &Api, id: &DocumentId) -> Result<Result<CurrentVersion, ReadError>, Stopped> {
+    let document = api.handle.read_json(id.clone()).await?;
+    Ok(document.map(|document| CurrentVersion {
+        etag: document.etag,
+        may_expire: document.may_expire,
+        body: list::json_response(document.json.into()),
+    }))
+}
+
+async fn read_with_conflicts(api: &Api, id: &DocumentId) -> Result<Result<CurrentVersion, ReadError>, Stopped> {
+    let view = api.handle.read(id.clone(), true).await?;
+    Ok(view.map(|view| {
+        let conflicts = view.conflicts.into_iter().map(field_conflict).collect();
+        let body = axum::Json(ConflictView::new(view.value, conflicts, view.summary.revived)).into_response();
+        CurrentVersion { etag: view.summary.etag, may_expire: true, body }
+    }))
+}
+
+/// Reads the earlier version that `?at=` names.
+async fn read_version(api: &Api, id: DocumentId, at: &str) -> Result<Response, ApiError> {
+    let heads = heads(api, &id, at).await?;
+    let view = api.handle.version(id, heads).await??;
+    if view.deleted {
+        return Err(ApiError::VersionDeleted);
+    }
+    Ok(axum::Json(view.value).into_response())
+}
+
+/// Adds [`EXPIRES_HEADER`] if the document has a deadline. A 304 needs it too, because a cache keeps each stored header
+/// that the 304 does not replace.
 async fn with_time_left(api: &Api, id: DocumentId, mut response: Response) -> Result<Response, ApiError> {
     if let Some(left) = api.handle.query(move |engine, now| engine.expires_in(&id, now)).await? {
         let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
@@ -281,57 +322,68 @@ async fn with_time_left(api: &Api, id: DocumentId, mut response: Response) -> Re
 
 /// Resolves comma-separated change hashes or prefixes.
 pub async fn heads(api: &Api, id: &DocumentId, at: &str) -> Result<Vec<ChangeHash>, ApiError> {
-    const FORM: RequestError =
+    const INVALID: RequestError =
         RequestError::BadAt("a version must be a change hash, or a prefix of at least four digits");
-    const SEVERAL: RequestError = RequestError::BadAt("the hash prefix matches several changes: send a longer prefix");
+    const AMBIGUOUS: RequestError =
+        RequestError::BadAt("the hash prefix matches several changes: send a longer prefix");
+
     let names: Vec<String> = at.split(',').map(|name| name.trim().to_ascii_lowercase()).collect();
-    let is_name = |name: &String| name.len() >= 4 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if names.len() > CHANGE_DEPS_MAX || !names.iter().all(is_name) {
-        return Err(FORM.into());
+    if names.len() > CHANGE_DEPS_MAX || !names.iter().all(|name| is_hash_prefix(name)) {
+        return Err(INVALID.into());
     }
+
+    // Only prefixes need the history.
     if let Ok(heads) = names.iter().map(|name| name.parse()).collect::<Result<Vec<ChangeHash>, _>>() {
         return Ok(heads);
     }
+
     let history = api.handle.history(id.clone()).await??;
-    let resolve = |name: &String| {
-        let mut found = history.iter().filter(|change| change.hash.starts_with(name));
-        match (found.next(), found.next()) {
-            (Some(one), None) => one.hash.parse().map_err(|_| FORM.into()),
-            (None, _) => Err(ReadError::NoVersion.into()),
-            (Some(_), Some(_)) => Err(SEVERAL.into()),
+    let mut heads = Vec::new();
+    for name in &names {
+        let mut matching = history.iter().filter(|change| change.hash.starts_with(name));
+        let change = matching.next().ok_or(ReadError::NoVersion)?;
+        if matching.next().is_some() {
+            return Err(AMBIGUOUS.into());
         }
-    };
-    names.iter().map(resolve).collect()
+        heads.push(change.hash.parse::<ChangeHash>().map_err(|_| INVALID)?);
+    }
+    Ok(heads)
 }
 
-/// Uses only the index, so a 304 does not load the document.
+fn is_hash_prefix(text: &str) -> bool {
+    text.len() >= 4 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Reads the ETag from the index, without loading the document. A deleted document has none.
 async fn current_etag(api: &Api, id: &DocumentId) -> Result<Option<Etag>, ApiError> {
     let id = id.clone();
     let summary = api.handle.summary(id).await?;
     Ok(summary.filter(|summary| !summary.deleted).map(|summary| summary.etag))
 }
 
-/// `If-Match` takes precedence over `If-None-Match`.
+/// Checks `If-Match`, which takes precedence over `If-None-Match`.
 fn ensure_matches(condition: &Precondition, current: Etag) -> Result<(), ApiError> {
     let is_other = condition.if_match.as_ref().is_some_and(|tags| !matches(tags, current));
     if is_other { Err(ApiError::PreconditionFailed(current)) } else { Ok(()) }
 }
 
+/// The 304 response, if `If-None-Match` names the current version.
 fn not_modified(condition: &Precondition, current: Etag) -> Option<Response> {
     let tags = condition.if_none_match.as_ref()?;
     let same = matches(tags, current);
     same.then(|| (StatusCode::NOT_MODIFIED, [(header::ETAG, etag::header(current))]).into_response())
 }
 
+/// The kinds of body that a PATCH accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Patch {
+enum PatchFormat {
     Merge,
     Json,
     Increment,
 }
 
-impl Patch {
-    fn of(headers: &HeaderMap) -> Option<Self> {
+impl PatchFormat {
+    fn from_content_type(headers: &HeaderMap) -> Option<Self> {
         let value = headers.get(header::CONTENT_TYPE).map(HeaderValue::to_str)?.ok()?;
         let essence = value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
         match essence.as_str() {
@@ -339,6 +391,20 @@ impl Patch {
             JSON_PATCH => Some(Self::Json),
             INCREMENT => Some(Self::Increment),
             _ => None,
+        }
+    }
+
+    /// Interprets a request body in this format.
+    fn edit(self, value: Value) -> Result<Edit, ApiError> {
+        const BAD_INCREMENT: RequestError =
+            RequestError::BadBody("send {\"pointer\": \"/visits\", \"by\": 1}, with an integer");
+        match self {
+            Self::Merge => Ok(Edit::MergePatch(value)),
+            Self::Json => Ok(Edit::JsonPatch(value)),
+            Self::Increment => {
+                let Increment { pointer, by, .. } = serde_json::from_value(value).map_err(|_| BAD_INCREMENT)?;
+                Ok(Edit::Increment { pointer, by })
+            }
         }
     }
 }

@@ -1,7 +1,10 @@
 //! Maps errors to HTTP statuses, messages and hints.
+//!
+//! Each child module describes one family of errors.
 
 mod busy;
 mod causal;
+mod engine;
 mod member;
 mod refused;
 mod request;
@@ -15,7 +18,7 @@ use knot_api::error::{AuthFailure, ErrorBody};
 use knot_domain::accounts::{AccountError, Permission, Refusal};
 use knot_domain::documents::error::DocumentError;
 use knot_domain::documents::rules::RuleError;
-use knot_engine::documents::{EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX, NameError};
+use knot_engine::documents::NameError;
 use knot_engine::{EditError, Etag, ReadError, ReviewError};
 use knot_node::handle::{CausalError, Stopped};
 use serde_json::json;
@@ -29,6 +32,7 @@ use super::operation::Needs;
 pub(super) const PATCH_TYPES: &str =
     "application/merge-patch+json, application/json-patch+json, application/vnd.knot.increment+json";
 
+/// Why a request has failed. [`ApiError::parts`] gives each variant its status, message and hint.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ApiError {
     Unauthorized,
@@ -39,6 +43,7 @@ pub enum ApiError {
     TokenLimited,
     /// The document or collection is outside the grants of the caller's roles or token.
     NotGranted,
+    /// A browser has sent the request for a page of another origin.
     CrossSite,
     Refused(Refusal),
     NoRoute,
@@ -48,6 +53,7 @@ pub enum ApiError {
     HistoryIsReadOnly,
     Request(RequestError),
     Name(NameError),
+    /// The document belongs to another zone, whose servers are at `urls`.
     Misdirected {
         zone: String,
         urls: Vec<String>,
@@ -68,8 +74,9 @@ pub enum ApiError {
     Causal(CausalError),
     /// Like [`CausalError::Behind`], for a page that removes the token's cookie.
     PageBehind,
-    /// Unknown unplaced edit or damaged document.
+    /// No unplaced edit or damaged document has the requested number.
     NoEntry,
+    /// The entry cannot be resolved yet, because the server still expects its document from a peer.
     EntryInProgress,
     /// A refused change belongs to a collection that the leaf does not sync.
     NotSelected,
@@ -185,7 +192,7 @@ impl From<Stopped> for ApiError {
     }
 }
 
-/// Status, message and hint.
+/// The status of an error, a message that says what went wrong, and a hint that says what to do.
 pub type ErrorParts = (StatusCode, Cow<'static, str>, Cow<'static, str>);
 
 fn parts(status: StatusCode, error: impl Into<Cow<'static, str>>, hint: impl Into<Cow<'static, str>>) -> ErrorParts {
@@ -266,11 +273,11 @@ impl ApiError {
             Self::Unaddressable => unaddressable(),
             Self::SettingsDamaged => settings_damaged(),
             Self::Rule(error) => rule::describe(error),
-            Self::Edit(error) => edit(error),
-            Self::Read(error) => read(error),
-            Self::Review(error) => review(error),
+            Self::Edit(error) => engine::describe_edit(error),
+            Self::Read(error) => engine::describe_read(error),
+            Self::Review(error) => engine::describe_review(error),
             Self::VersionDeleted => version_deleted(),
-            Self::PreconditionFailed(_) => changed(),
+            Self::PreconditionFailed(_) => engine::precondition_failed(),
             Self::NoEntry => no_entry(),
             Self::EntryInProgress => entry_in_progress(),
             Self::NotSelected => not_selected(),
@@ -339,6 +346,7 @@ impl ApiError {
         (status, body)
     }
 
+    /// The reason for a 401, by which clients decide what to ask their user for.
     fn auth_failure(&self) -> Option<AuthFailure> {
         if let Self::Refused(refusal) = self {
             return refused::auth_failure(refusal);
@@ -362,51 +370,68 @@ impl ApiError {
 
     fn headers(&self, status: StatusCode) -> Vec<(HeaderName, HeaderValue)> {
         let mut headers = Vec::new();
-        let mut add = |name, value| headers.push((name, HeaderValue::from_static(value)));
         if self.auth_failure().is_some() {
-            add(header::WWW_AUTHENTICATE, "Bearer");
+            headers.push((header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer")));
         }
+
+        // Tell the client what the route would accept.
         if *self == Self::HistoryIsReadOnly {
-            add(header::ALLOW, "GET,HEAD");
+            headers.push((header::ALLOW, HeaderValue::from_static("GET,HEAD")));
         }
         if matches!(self, Self::NoWebSocket(_) | Self::NoSpaceWebSocket(_)) {
-            add(header::UPGRADE, "websocket");
-            add(header::CONNECTION, "upgrade");
+            headers.push((header::UPGRADE, HeaderValue::from_static("websocket")));
+            headers.push((header::CONNECTION, HeaderValue::from_static("upgrade")));
         }
         if *self == Self::Request(RequestError::ContentEncoding) {
-            add(header::ACCEPT_ENCODING, "identity");
+            headers.push((header::ACCEPT_ENCODING, HeaderValue::from_static("identity")));
         }
         if *self == Self::Request(RequestError::PatchType) {
-            add(HeaderName::from_static("accept-patch"), PATCH_TYPES);
+            headers.push((HeaderName::from_static("accept-patch"), HeaderValue::from_static(PATCH_TYPES)));
         }
-        if matches!(
+
+        if self.may_leave_body_unread() {
+            headers.push((header::CONNECTION, HeaderValue::from_static("close")));
+        }
+        if let Some(seconds) = self.retry_after_s(status) {
+            headers.push((header::RETRY_AFTER, HeaderValue::from(seconds)));
+        }
+        if let Some(Some(etag)) = self.current_etag() {
+            headers.push((header::ETAG, etag::header(etag)));
+        }
+        headers
+    }
+
+    /// Whether the server has given up on the request body, so that the connection cannot carry another request.
+    fn may_leave_body_unread(&self) -> bool {
+        matches!(
             self,
             Self::Request(RequestError::BodyTooLong(_) | RequestError::BodyTimeout(_) | RequestError::BodyBroken)
-        ) {
-            add(header::CONNECTION, "close");
-        }
-        if matches!(
+        )
+    }
+
+    /// How long the client should wait before it retries, if the error is temporary.
+    fn retry_after_s(&self, status: StatusCode) -> Option<u64> {
+        let is_brief = matches!(
             self,
             Self::Edit(EditError::Busy)
                 | Self::Read(ReadError::Busy)
                 | Self::Review(ReviewError::Busy)
                 | Self::Causal(CausalError::Behind | CausalError::Busy)
                 | Self::PageBehind
-        ) {
-            add(header::RETRY_AFTER, "1");
+        );
+        if is_brief {
+            Some(1)
         } else if status == StatusCode::INSUFFICIENT_STORAGE {
-            add(header::RETRY_AFTER, "30");
+            Some(30)
         } else if status == StatusCode::SERVICE_UNAVAILABLE {
-            add(header::RETRY_AFTER, "5");
+            Some(5)
+        } else {
+            self.wait_s()
         }
-        headers.extend(self.wait_s().map(|wait_s| (header::RETRY_AFTER, HeaderValue::from(wait_s))));
-        if let Some(Some(etag)) = self.current_etag() {
-            headers.push((header::ETAG, etag::header(etag)));
-        }
-        headers
     }
 }
 
+/// Names what a route requires, for the hint of a 403.
 fn needed(needs: Needs) -> String {
     let titles = |permissions: &[Permission]| {
         permissions.iter().map(|permission| permission.title()).collect::<Vec<_>>().join(" or ")
@@ -466,27 +491,6 @@ fn misdirected(zone: &str, urls: &[String]) -> ErrorParts {
     )
 }
 
-fn changed() -> ErrorParts {
-    parts(
-        StatusCode::PRECONDITION_FAILED,
-        "the If-Match or If-None-Match precondition failed",
-        "read the document again and retry with its current ETag, which this response includes if the document exists",
-    )
-}
-
-fn not_found() -> ErrorParts {
-    parts(StatusCode::NOT_FOUND, "no such document", "create it with PUT")
-}
-
-fn gone() -> ErrorParts {
-    parts(
-        StatusCode::GONE,
-        "the document is deleted",
-        "its history is readable until the retention period ends, and tells whether it has expired; PUT recreates the \
-         document, and so does a merge patch or an increment with `recreate=true`",
-    )
-}
-
 fn no_entry() -> ErrorParts {
     parts(
         StatusCode::NOT_FOUND,
@@ -543,131 +547,10 @@ fn unaddressable() -> ErrorParts {
     )
 }
 
-fn not_here() -> ErrorParts {
-    misdirected("of this document", &[])
-}
-
 fn settings_damaged() -> ErrorParts {
     parts(
         StatusCode::SERVICE_UNAVAILABLE,
         DocumentError::SettingsDamaged.to_string(),
         "use another server; if `knot cluster damaged list` shows the settings as lost, restore them or replace them with a PUT",
     )
-}
-
-fn unreadable() -> ErrorParts {
-    parts(
-        StatusCode::SERVICE_UNAVAILABLE,
-        "the stored document cannot be read: it is damaged on this server",
-        "retry or use another server while this server restores the document from its peers; `knot cluster damaged list` shows whether it is lost",
-    )
-}
-
-fn edit(error: &EditError) -> ErrorParts {
-    match error {
-        EditError::NotHeldHere => not_here(),
-        EditError::Refused(refused) => edit_refused(refused),
-        EditError::Precondition { .. } => changed(),
-        EditError::NotFound => not_found(),
-        EditError::Gone => gone(),
-        EditError::DiskFull => parts(
-            StatusCode::INSUFFICIENT_STORAGE,
-            error.to_string(),
-            "free disk space or use another server; reads still work, and writes resume automatically",
-        ),
-        EditError::Busy => parts(StatusCode::SERVICE_UNAVAILABLE, error.to_string(), "retry shortly"),
-        EditError::StorageFailed => parts(
-            StatusCode::SERVICE_UNAVAILABLE,
-            error.to_string(),
-            "the write may or may not have been stored; use another server and check this server's log",
-        ),
-        EditError::Unreadable => unreadable(),
-        EditError::Left => parts(StatusCode::SERVICE_UNAVAILABLE, error.to_string(), "use another server"),
-        _ => parts(StatusCode::INTERNAL_SERVER_ERROR, error.to_string(), "see the server log for details"),
-    }
-}
-
-fn edit_refused(refused: &EditRefused) -> ErrorParts {
-    let (status, hint) = match refused {
-        EditRefused::NotAnObject("an array") => (
-            StatusCode::BAD_REQUEST,
-            "wrap the array in an object: {\"value\": [...]}; if it is a JSON Patch, send it as application/json-patch+json (knot doc patch --json-patch)".into(),
-        ),
-        EditRefused::NotAnObject(_) => {
-            (StatusCode::BAD_REQUEST, Cow::from("wrap the value in an object: {\"value\": ...}"))
-        }
-        EditRefused::TooDeep => (StatusCode::BAD_REQUEST, format!("use at most {JSON_DEPTH_MAX} levels").into()),
-        EditRefused::TooManyNodes => {
-            (StatusCode::BAD_REQUEST, format!("use at most {JSON_NODES_MAX}, or split the document").into())
-        }
-        EditRefused::TooLarge => {
-            (StatusCode::BAD_REQUEST, "split the edit or the document".into())
-        }
-        EditRefused::DocumentTooLarge => {
-            (StatusCode::BAD_REQUEST, "the document is unchanged; split it, or remove fields first".into())
-        }
-        EditRefused::Patch(_) => (
-            StatusCode::BAD_REQUEST,
-            "a JSON Patch is an array of RFC 6902 operations; the document is unchanged".into(),
-        ),
-        EditRefused::PatchTest(_) => {
-            (StatusCode::CONFLICT, "the document is unchanged; read it again before retrying".into())
-        }
-        EditRefused::Increment(_) => {
-            (StatusCode::BAD_REQUEST, "the pointer (RFC 6901) must refer to a number or a new object field".into())
-        }
-        EditRefused::KeyReused => {
-            (StatusCode::UNPROCESSABLE_ENTITY, "the document is unchanged; use a new key for each edit".into())
-        }
-        EditRefused::PartlyReplayed => (
-            StatusCode::CONFLICT,
-            "do not repeat it with a new key; `knot cluster unplaced list` on the first server shows what is missing".into(),
-        ),
-        EditRefused::Number(_) => {
-            (StatusCode::BAD_REQUEST, "write it as a string, or keep it within 64 bits or a double".into())
-        }
-        _ => (StatusCode::BAD_REQUEST, "the document is unchanged".into()),
-    };
-    parts(status, refused.to_string(), hint)
-}
-
-fn read(error: &ReadError) -> ErrorParts {
-    match error {
-        ReadError::NotHeldHere => not_here(),
-        ReadError::NotFound => not_found(),
-        ReadError::Gone { .. } => gone(),
-        ReadError::Busy => parts(StatusCode::SERVICE_UNAVAILABLE, error.to_string(), "retry shortly"),
-        ReadError::Unreadable => unreadable(),
-        ReadError::NoVersion => parts(
-            StatusCode::NOT_FOUND,
-            error.to_string(),
-            "see the document's history for available versions; this version may be past its retention or not replicated yet",
-        ),
-        ReadError::NotApplied(_) => parts(
-            StatusCode::CONFLICT,
-            error.to_string(),
-            "read an earlier version; see GET /api/cluster/quarantine (knot cluster quarantine show) for details",
-        ),
-        ReadError::VersionTooLong => {
-            parts(StatusCode::UNPROCESSABLE_ENTITY, error.to_string(), "read an earlier version or the current version")
-        }
-        _ => parts(StatusCode::INTERNAL_SERVER_ERROR, error.to_string(), "see the server log for details"),
-    }
-}
-
-fn review(error: &ReviewError) -> ErrorParts {
-    const LISTED: &str = "see GET /api/cluster/quarantine (knot cluster quarantine list) for documents and changes";
-    match error {
-        ReviewError::NotHeldHere => not_here(),
-        ReviewError::NotFound | ReviewError::NotQuarantined => parts(StatusCode::NOT_FOUND, error.to_string(), LISTED),
-        ReviewError::Unreadable => unreadable(),
-        ReviewError::DiskFull => {
-            parts(StatusCode::INSUFFICIENT_STORAGE, error.to_string(), "nothing was changed; free disk space and retry")
-        }
-        ReviewError::Busy => parts(StatusCode::SERVICE_UNAVAILABLE, error.to_string(), "retry shortly"),
-        ReviewError::StorageFailed => {
-            parts(StatusCode::SERVICE_UNAVAILABLE, error.to_string(), "see the server log for details")
-        }
-        _ => parts(StatusCode::INTERNAL_SERVER_ERROR, error.to_string(), "see the server log for details"),
-    }
 }

@@ -10,6 +10,7 @@ use super::error::{ApiError, RequestError};
 
 pub(super) const ETAGS_MAX: usize = 64;
 
+/// The number of hexadecimal digits in an ETag of knot.
 const TAG_LENGTH: usize = 32;
 
 pub(super) fn header(etag: Etag) -> HeaderValue {
@@ -18,28 +19,31 @@ pub(super) fn header(etag: Etag) -> HeaderValue {
 
 pub(super) fn precondition(headers: &HeaderMap) -> Result<Precondition, ApiError> {
     Ok(Precondition {
-        if_match: list(headers, &header::IF_MATCH, "If-Match")?,
-        if_none_match: list(headers, &header::IF_NONE_MATCH, "If-None-Match")?,
+        if_match: parse_header(headers, &header::IF_MATCH, "If-Match")?,
+        if_none_match: parse_header(headers, &header::IF_NONE_MATCH, "If-None-Match")?,
     })
 }
 
-fn list(headers: &HeaderMap, header: &HeaderName, name: &'static str) -> Result<Option<EtagMatch>, ApiError> {
+/// Joins the tags of all lines of one header. Returns `None` if the request lacks it. Errors call the header `name`.
+fn parse_header(headers: &HeaderMap, header: &HeaderName, name: &'static str) -> Result<Option<EtagMatch>, ApiError> {
     let mut found = None;
     for value in headers.get_all(header) {
         let bad = |why| ApiError::from(RequestError::BadHeader { name, why });
         let text = value.to_str().map_err(|_| bad("tags must be printable ASCII"))?;
         let tags = found.get_or_insert_with(|| EtagMatch::OneOf(Vec::new()));
-        add(tags, text).map_err(bad)?;
+        add_tags(tags, text).map_err(bad)?;
     }
     Ok(found)
 }
 
-fn add(tags: &mut EtagMatch, text: &str) -> Result<(), &'static str> {
+/// Adds the tags of one header line. An error is the hint for the client.
+fn add_tags(tags: &mut EtagMatch, text: &str) -> Result<(), &'static str> {
     let mut rest = text.trim();
     if rest == "*" {
         *tags = EtagMatch::Any;
         return Ok(());
     }
+
     let mut seen = 0_usize;
     while !rest.is_empty() {
         let (tag, after) = next_tag(rest)?;
@@ -47,7 +51,9 @@ fn add(tags: &mut EtagMatch, text: &str) -> Result<(), &'static str> {
         if seen > ETAGS_MAX {
             return Err("send at most 64 tags");
         }
-        if let (EtagMatch::OneOf(list), Ok(etag)) = (&mut *tags, strip_proxy_suffix(tag).parse()) {
+        if let EtagMatch::OneOf(list) = &mut *tags
+            && let Ok(etag) = strip_proxy_suffix(tag).parse()
+        {
             list.push(etag);
         }
         rest = after;
@@ -65,17 +71,18 @@ fn strip_proxy_suffix(tag: &str) -> &str {
 
 /// Returns the first tag, unquoted, and the rest of the list.
 fn next_tag(text: &str) -> Result<(&str, &str), &'static str> {
-    const FORM: &str = "tags must be double-quoted and separated by commas";
+    const MALFORMED: &str = "tags must be double-quoted and separated by commas";
     let text = text.strip_prefix("W/").unwrap_or(text);
     let (tag, after) = match text.strip_prefix('"') {
-        Some(quoted) => quoted.split_once('"').ok_or(FORM)?,
+        Some(quoted) => quoted.split_once('"').ok_or(MALFORMED)?,
         None => text.find(',').map_or((text, ""), |comma| text.split_at(comma)),
     };
+
     let after = after.trim_start();
     if after.is_empty() {
         return Ok((tag.trim_end(), after));
     }
-    let after = after.strip_prefix(',').ok_or(FORM)?;
+    let after = after.strip_prefix(',').ok_or(MALFORMED)?;
     Ok((tag.trim_end(), after.trim_start_matches([',', ' ', '\t'])))
 }
 

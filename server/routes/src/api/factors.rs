@@ -19,7 +19,7 @@ use super::users::SUCCESS;
 
 pub(super) fn operations() -> Vec<Operation> {
     const TAG: &str = "Second factor";
-    const OF_USER: &str = "/api/users/{user_id}/factor";
+    const USER_PATH: &str = "/api/users/{user_id}/factor";
     vec![
         post("/api/auth/factor/offer", TAG, "Get a new key for an authenticator app", Needs::Nothing, offer)
             .takes::<FactorOfferRequest>()
@@ -30,9 +30,9 @@ pub(super) fn operations() -> Vec<Operation> {
         post("/api/auth/factor/remove", TAG, "Remove your second factor", Needs::Login, turn_off)
             .takes::<FactorRemoval>()
             .gives::<Success>(),
-        get(OF_USER, TAG, "Tell whether a user has a second factor", Needs::OwnOr(Permission::ManageUsers), status)
+        get(USER_PATH, TAG, "Tell whether a user has a second factor", Needs::OwnOr(Permission::ManageUsers), status)
             .gives::<FactorInfo>(),
-        delete(OF_USER, TAG, "Remove another user's second factor", Needs::OneOf(&[Permission::ManageUsers]), reset)
+        delete(USER_PATH, TAG, "Remove another user's second factor", Needs::OneOf(&[Permission::ManageUsers]), reset)
             .gives::<Success>(),
     ]
 }
@@ -45,8 +45,12 @@ async fn offer(
 ) -> Result<Response, ApiError> {
     let FactorOfferRequest { account, .. } = body::form(&api, &headers, body).await?;
     let offer = api.accounts.factors().offer(&account, &login_from(&api, peer.as_deref(), &headers))?;
-    let (key, url, qr_svg) = (text_of(&offer.key), text_of(&offer.url), SecretText::new(offer.svg()));
-    Ok(confidential(&build!(OfferedFactor { key, url, qr_svg })))
+    let offered = build!(OfferedFactor {
+        key: text_of(&offer.key),
+        url: text_of(&offer.url),
+        qr_svg: SecretText::new(offer.svg())
+    });
+    Ok(confidential(&offered))
 }
 
 async fn enrol(
@@ -60,7 +64,9 @@ async fn enrol(
         LoginAttempt { name: email, password: secret_of(&password), code: current_code.as_ref().map(secret_of) };
     let wanted = Enrolment { login, key: secret_of(&key), code: secret_of(&code) };
     let (session, codes) = api.accounts.factors().enrol(&wanted, &login_from(&api, peer.as_deref(), &headers)).await?;
-    let (token, recovery_codes) = (text_of(&session.text()), codes.iter().map(text_of).collect());
+
+    let token = text_of(&session.text());
+    let recovery_codes = codes.iter().map(text_of).collect();
     Ok(with_session(&session, &build!(Enrolled { token, user_id: session.user.clone(), recovery_codes })))
 }
 

@@ -38,12 +38,12 @@ fn names_document(operation: &Operation) -> bool {
 
 /// Decides a request that the caller's permissions and scopes have `refused`.
 pub(super) fn check(access: &Access, operation: &Operation, uri: &Uri, refused: ApiError) -> Result<(), ApiError> {
-    if !matches!(refused, ApiError::Forbidden(_) | ApiError::TokenLimited)
-        || !access.has_grants()
-        || !apply_to(operation)
-    {
+    let lacks_rights = matches!(refused, ApiError::Forbidden(_) | ApiError::TokenLimited);
+    if !lacks_rights || !access.has_grants() || !apply_to(operation) {
         return Err(refused);
     }
+
+    // A token's scopes limit its grants too.
     let reads = is_safe(&operation.method);
     let collection = match operation.needs {
         Needs::Collection => Some(path::collection_of(uri.path())?),
@@ -52,6 +52,8 @@ pub(super) fn check(access: &Access, operation: &Operation, uri: &Uri, refused: 
     if !access.is_within_scopes(reads, collection.as_deref()) {
         return Err(ApiError::TokenLimited);
     }
+
+    // On a route for many documents, any grant suffices here, because the handler checks each document.
     let granted = if reads { access.readable() } else { access.writable() };
     let is_granted = if names_document(operation) {
         let (Resource::Document(id) | Resource::History(id)) = path::resource(uri.path())?;
@@ -69,18 +71,20 @@ pub fn refusal(access: &Access) -> ApiError {
     DocumentError::denied(access).into()
 }
 
-/// `None` if the request has no field `grants`.
+/// Parses the field `grants` of a request, if it has one.
 pub(super) fn parse(requested: Option<Vec<GrantRequest>>) -> Result<Option<Grants>, Refusal> {
     requested.as_deref().map(parse_all).transpose()
 }
 
-/// The fields `grants`, `add_grants` and `remove_grants` of a request.
+/// Parses the fields `grants`, `add_grants` and `remove_grants` of a request.
 pub(super) fn change(
     whole: Option<Vec<GrantRequest>>,
     add: &[GrantRequest],
     remove: &[GrantRequest],
 ) -> Result<SetChange<Grant>, Refusal> {
-    let (add, mut remove) = (parse_all(add)?, parse_all(remove)?);
+    let add = parse_all(add)?;
+    let mut remove = parse_all(remove)?;
+
     // A removal that omits `share` must not leave the documents granted.
     let sharing: Grants = remove.iter().map(|grant| grant.clone().sharing(true)).collect();
     remove.extend(sharing.difference(&add).cloned());
@@ -96,9 +100,9 @@ pub(super) fn replacing_quotas(mut change: SetChange<Grant>, old: &Grants) -> Se
 }
 
 fn parse_all(grants: &[GrantRequest]) -> Result<Grants, Refusal> {
-    let parse = |it: &GrantRequest| {
-        let grant = Grant::new(&it.collection, &it.prefix, it.access.as_str())?;
-        grant.sharing(it.share).with_quota(Quota::new(it.max_documents, it.max_bytes))
+    let parse = |request: &GrantRequest| {
+        let grant = Grant::new(&request.collection, &request.prefix, request.access.as_str())?;
+        grant.sharing(request.share).with_quota(Quota::new(request.max_documents, request.max_bytes))
     };
     grants.iter().map(parse).collect()
 }

@@ -35,64 +35,36 @@ const RIGHTS_AGE_MAX: Duration = Duration::from_millis(250);
 /// With these parameters, a list can read far more documents than it returns.
 const QUERY_PARAMETERS: [&str; 4] = ["where", "order", "count", "conflicts"];
 
+/// A request extension with the remote address of the connection, which may be a proxy.
 #[derive(Clone, Copy, Debug)]
 pub struct Peer(pub SocketAddr);
 
-/// The route label for metrics.
+/// A response extension with the route's path pattern, which labels the metrics.
 #[derive(Clone, Copy, Debug)]
 pub struct RouteLabel(pub &'static str);
 
-/// Waits for the request's causal tokens, then authenticates and authorizes the caller.
+/// The middleware of every operation. It authorizes the request, runs its handler and adds the common headers.
 pub(super) async fn admit(
     State((api, operation)): State<(Shared, Arc<Operation>)>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let (context, is_write) = (CausalContext::default(), !is_safe(request.method()));
+    let context = CausalContext::default();
+    let is_write = !is_safe(request.method());
     let has_tokens = request.headers().contains_key(causal::HEADER);
-    let admitted = async {
-        causal::await_header(&api, &context, request.headers()).await?;
-        if operation.needs == Needs::Nothing {
-            // Prevent login CSRF.
-            let has_origin = ["sec-fetch-site", "origin"].iter().any(|name| request.headers().contains_key(*name));
-            let is_allowed = is_same_origin(request.headers()) || request.extensions().get::<ListedOrigin>().is_some();
-            let is_cross_site = is_write && has_origin && !is_allowed;
-            return if is_cross_site { Err(ApiError::CrossSite) } else { Ok((false, Turn::default())) };
-        }
-        let is_query = !is_write && is_query(&operation, request.uri());
-        let (access, turn) = match identify_in_turn(&api, request.method(), request.headers(), is_query).await? {
-            Some(identified) => identified,
-            None if operation.path == changes::PATH => {
-                return Err(changes::confirm_refusal(&api, request.headers(), ApiError::Unauthorized, |_| true).await);
-            }
-            None => return Err(unauthorized(&api, request.headers()).await),
-        };
-        let caller = access.caller().clone();
-        let (method, uri) = (request.method(), request.uri());
-        let admit = |access: &Access| {
-            check(access.caller(), operation.needs, method, uri)
-                .or_else(|refused| grants::check(access, &operation, uri, refused))
-        };
-        match admit(&access) {
-            Err(refusal) if operation.path == changes::PATH => {
-                return Err(changes::confirm_refusal(&api, request.headers(), refusal, |it| admit(it).is_ok()).await);
-            }
-            admitted => admitted?,
-        }
-        let may_see_servers = caller.may(Permission::ClusterInfo) || caller.may(Permission::ManageCluster);
-        request.extensions_mut().insert(caller);
-        request.extensions_mut().insert(access);
-        Ok::<_, ApiError>((may_see_servers, turn))
-    };
-    let mut response = match admitted.await {
-        Ok((may_see_servers, turn)) => {
+
+    let admitted = authorize(&api, &operation, &context, &mut request).await;
+    let mut response = match admitted {
+        Ok(Admission { may_see_servers, turn }) => {
             let response = run(&context, turn, request, next).await;
+            // A 421 lists the addresses of another zone's servers.
             let is_elsewhere =
                 operation.needs == Needs::Collection && response.status() == StatusCode::MISDIRECTED_REQUEST;
             if is_elsewhere && !may_see_servers { ApiError::HeldElsewhere.into_response() } else { response }
         }
         Err(error) => error.into_response(),
     };
+
     if is_write {
         causal::add_token(&api, &context, &mut response).await;
     }
@@ -105,55 +77,140 @@ pub(super) async fn admit(
     response
 }
 
-fn is_query(operation: &Operation, uri: &Uri) -> bool {
-    let is_list = operation.path == changes::PATH || operation.path.ends_with("/documents/{collection}");
-    let parameters = || query::parse::<Vec<(String, String)>>(uri).unwrap_or_default();
-    operation.path == super::rules::INVALID_PATH
-        || is_list && parameters().iter().any(|(name, _)| QUERY_PARAMETERS.contains(&name.as_str()))
+/// What the guard has granted to a request.
+struct Admission {
+    /// Whether the caller may learn the addresses of other servers.
+    may_see_servers: bool,
+    turn: Turn,
 }
 
-async fn unauthorized(api: &Api, headers: &HeaderMap) -> ApiError {
-    let is_joining = api.handle.query(|engine, now| engine.is_joining() || engine.first_sync(now).is_none());
-    if headers.contains_key(header::AUTHORIZATION) && is_joining.await.unwrap_or(false) {
-        ApiError::UnauthorizedWhileJoining
-    } else {
-        ApiError::Unauthorized
+/// Waits for the request's causal tokens, then authenticates and authorizes the caller.
+///
+/// Unless the route is public, this adds the [`Caller`] and its [`Access`] to the request's extensions.
+async fn authorize(
+    api: &Api,
+    operation: &Operation,
+    context: &CausalContext,
+    request: &mut Request,
+) -> Result<Admission, ApiError> {
+    let method = request.method();
+    let uri = request.uri();
+    let headers = request.headers();
+    causal::await_header(api, context, headers).await?;
+
+    if operation.needs == Needs::Nothing {
+        if is_cross_site_write(request) {
+            return Err(ApiError::CrossSite);
+        }
+        return Ok(Admission { may_see_servers: false, turn: Turn::default() });
     }
+
+    // The reader of a feed takes a refusal as final, so the server confirms it first.
+    let is_feed = operation.path == changes::PATH;
+    let is_query = is_safe(method) && is_query(operation, uri);
+    let (access, turn) = match identify_in_turn(api, method, headers, is_query).await? {
+        Some(identified) => identified,
+        None if is_feed => return Err(changes::confirm_refusal(api, headers, ApiError::Unauthorized, |_| true).await),
+        None => return Err(unauthorized(api, headers).await),
+    };
+
+    if let Err(refusal) = check_with_grants(&access, operation, method, uri) {
+        if !is_feed {
+            return Err(refusal);
+        }
+        let admits = |current: &Access| check_with_grants(current, operation, method, uri).is_ok();
+        return Err(changes::confirm_refusal(api, headers, refusal, admits).await);
+    }
+
+    let caller = access.caller().clone();
+    let may_see_servers = caller.may(Permission::ClusterInfo) || caller.may(Permission::ManageCluster);
+    request.extensions_mut().insert(caller);
+    request.extensions_mut().insert(access);
+    Ok(Admission { may_see_servers, turn })
+}
+
+/// Whether another site has made a browser send this write. On a public route, that could log the browser in to an
+/// attacker's account (login CSRF).
+fn is_cross_site_write(request: &Request) -> bool {
+    let headers = request.headers();
+    let is_from_browser = headers.contains_key("sec-fetch-site") || headers.contains_key(header::ORIGIN);
+    // The response to a listed origin sets no cookie, so it cannot log the browser in.
+    let is_listed = request.extensions().get::<ListedOrigin>().is_some();
+    !is_safe(request.method()) && is_from_browser && !is_same_origin(headers) && !is_listed
+}
+
+/// Allows a request by the caller's permissions, or else by its grants.
+fn check_with_grants(access: &Access, operation: &Operation, method: &Method, uri: &Uri) -> Result<(), ApiError> {
+    check(access.caller(), operation.needs, method, uri)
+        .or_else(|refused| grants::check(access, operation, uri, refused))
+}
+
+/// Whether a read counts against the user's limit on concurrent queries.
+fn is_query(operation: &Operation, uri: &Uri) -> bool {
+    if operation.path == super::rules::INVALID_PATH {
+        return true;
+    }
+
+    let is_list = operation.path == changes::PATH || operation.path.ends_with("/documents/{collection}");
+    if !is_list {
+        return false;
+    }
+    let parameters = query::parse::<Vec<(String, String)>>(uri).unwrap_or_default();
+    parameters.iter().any(|(name, _)| QUERY_PARAMETERS.contains(&name.as_str()))
+}
+
+/// The 401 for a request without valid credentials. It tells whether this server may not know the token yet.
+async fn unauthorized(api: &Api, headers: &HeaderMap) -> ApiError {
+    if !headers.contains_key(header::AUTHORIZATION) {
+        return ApiError::Unauthorized;
+    }
+    let is_joining = api.handle.query(|engine, now| engine.is_joining() || engine.first_sync(now).is_none()).await;
+    if is_joining.unwrap_or(false) { ApiError::UnauthorizedWhileJoining } else { ApiError::Unauthorized }
 }
 
 /// Runs the handler. Writes complete even if the client disconnects, and `context` records them.
 pub async fn run(context: &CausalContext, turn: Turn, request: Request, next: Next) -> Response {
     if is_safe(request.method()) {
-        return turn.run(true, request, next).await;
+        return turn.run(request, next).await;
     }
-    DetachOnDrop::new(context.clone().scope(turn.run(false, request, next))).await
+    DetachOnDrop::new(context.clone().scope(turn.run(request, next))).await
 }
 
+/// Checks a request against the caller's permissions and the scopes of its token. Grants do not count here.
 pub fn check(caller: &Caller, needs: Needs, method: &Method, uri: &Uri) -> Result<(), ApiError> {
     let reads = is_safe(method);
-    let (is_allowed, collection) = match needs {
-        Needs::Nothing | Needs::Login => (true, None),
-        Needs::OneOf(permissions) => (permissions.iter().any(|permission| caller.may(*permission)), None),
-        Needs::OwnOr(permission) => (caller.may(permission) || caller.user() == named_user(uri.path()), None),
+    let mut collection = None;
+    let is_allowed = match needs {
+        Needs::Nothing | Needs::Login => true,
+        Needs::OneOf(permissions) => permissions.iter().any(|permission| caller.may(*permission)),
+        Needs::OwnOr(permission) => caller.may(permission) || caller.user() == named_user(uri.path()),
         Needs::Collection => {
-            let collection = path::collection_of(uri.path())?;
-            if !reads && collection.starts_with(knot_domain::accounts::OWN_COLLECTIONS) {
+            let name = path::collection_of(uri.path())?;
+            if !reads && name.starts_with(knot_domain::accounts::OWN_COLLECTIONS) {
                 return Err(ApiError::ReservedCollection);
             }
-            (if reads { caller.may_read(&collection) } else { caller.may_edit(&collection) }, Some(collection))
+            let is_allowed = if reads { caller.may_read(&name) } else { caller.may_edit(&name) };
+            collection = Some(name);
+            is_allowed
         }
     };
-    let collection = collection.or_else(|| caller.limits.as_ref().and_then(|_| changes::collection_of(uri)));
+
+    // The feed names its collection in the query, and a token that is limited to that collection may follow it.
+    if collection.is_none() && caller.limits.is_some() {
+        collection = changes::collection_of(uri);
+    }
     if !caller.is_within_limits(reads, collection.as_deref()) {
         return Err(ApiError::TokenLimited);
     }
     if is_allowed { Ok(()) } else { Err(ApiError::Forbidden(needs)) }
 }
 
+/// The user id in a path below `/api/users/`.
 fn named_user(path: &str) -> Option<&str> {
     path.strip_prefix("/api/users/")?.split('/').next()
 }
 
+/// Whether the method only reads.
 pub fn is_safe(method: &Method) -> bool {
     *method == Method::GET || *method == Method::HEAD
 }
@@ -171,45 +228,65 @@ pub async fn identify_in_turn(
     if identified_at.elapsed() <= RIGHTS_AGE_MAX {
         return Ok(Some((access, turn)));
     }
+
+    // The caller may have lost rights while the request waited.
     Ok(Box::pin(identify(api, method, headers)).await?.map(|access| (access, turn)))
 }
 
+/// Authenticates a request by its `Authorization` header or, if it has none, by its session cookie.
+///
 /// Returns `None` without valid credentials.
 pub async fn identify(api: &Api, method: &Method, headers: &HeaderMap) -> Result<Option<Access>, ApiError> {
-    let with_grants = |caller: Caller| api.accounts.directory().access(caller);
-    if let Some(value) = headers.get(header::AUTHORIZATION) {
-        let token = value.as_bytes().split_at_checked("Bearer ".len());
-        let token =
-            token.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"Bearer ")).map(|(_, token)| token.trim_ascii());
-        let Some(token) = token.and_then(|token| std::str::from_utf8(token).ok()) else { return Ok(None) };
-        // Hash comparison is constant-time.
-        if blake3::hash(token.as_bytes()) == api.handle.admin_token().unwrap_or(api.token) {
-            return Ok(Some(with_grants(Caller::machine())));
-        }
-        return Ok(match SessionKey::parse(token) {
-            Some(key) => api.accounts.by_session(&key).await?.map(with_grants),
-            None => api.accounts.access_by_token(&Secret::new(token)).await?,
-        });
+    if let Some(authorization) = headers.get(header::AUTHORIZATION) {
+        let Some(token) = bearer_token(authorization) else { return Ok(None) };
+        return identify_bearer(api, token).await;
     }
+
     let Some(key) = session_from_cookie(headers) else { return Ok(None) };
-    let caller = api.accounts.by_session(&key).await?;
-    if caller.is_some() && !is_safe(method) && !is_same_origin(headers) {
+    let Some(caller) = api.accounts.by_session(&key).await? else { return Ok(None) };
+    // A browser also attaches the cookie to requests that other sites cause.
+    if !is_safe(method) && !is_same_origin(headers) {
         return Err(ApiError::CrossSite);
     }
-    Ok(caller.map(with_grants))
+    Ok(Some(api.accounts.directory().access(caller)))
+}
+
+/// Authenticates a bearer token, which is the admin token, the key of a session or an API token.
+async fn identify_bearer(api: &Api, token: &str) -> Result<Option<Access>, ApiError> {
+    // Hash comparison is constant-time.
+    if blake3::hash(token.as_bytes()) == api.handle.admin_token().unwrap_or(api.token) {
+        return Ok(Some(api.accounts.directory().access(Caller::machine())));
+    }
+
+    Ok(match SessionKey::parse(token) {
+        Some(key) => api.accounts.by_session(&key).await?.map(|caller| api.accounts.directory().access(caller)),
+        None => api.accounts.access_by_token(&Secret::new(token)).await?,
+    })
+}
+
+fn bearer_token(authorization: &HeaderValue) -> Option<&str> {
+    let (scheme, token) = authorization.as_bytes().split_at_checked("Bearer ".len())?;
+    if !scheme.eq_ignore_ascii_case(b"Bearer ") {
+        return None;
+    }
+    std::str::from_utf8(token.trim_ascii()).ok()
 }
 
 /// Parses the session cookie without validating it.
 pub(super) fn session_from_cookie(headers: &HeaderMap) -> Option<SessionKey> {
-    let shown = |name: &str| cookie(headers, name).and_then(SessionKey::parse);
-    shown(SESSION_COOKIE).or_else(|| is_loopback(headers).then(|| shown(LOOPBACK_COOKIE)).flatten())
+    let key = cookie(headers, SESSION_COOKIE).and_then(SessionKey::parse);
+    if key.is_none() && is_loopback(headers) {
+        return cookie(headers, LOOPBACK_COOKIE).and_then(SessionKey::parse);
+    }
+    key
 }
 
+/// The value of the first cookie with this name.
 pub fn cookie<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
     cookies(headers, wanted).next()
 }
 
-/// A browser can hold several of one name, for different paths or domains.
+/// The values of all cookies with this name. A browser can hold several, for different paths or domains.
 pub(super) fn cookies<'a>(headers: &'a HeaderMap, wanted: &str) -> impl Iterator<Item = &'a str> {
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
     let pairs = cookies.flat_map(|cookies| cookies.split(';')).filter_map(|pair| pair.trim().split_once('='));
@@ -226,12 +303,13 @@ pub fn is_loopback(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Also true for user-initiated navigation.
+/// Whether a browser has sent the request for a page of this server, or for the user, as from the address bar.
 pub fn is_same_origin(headers: &HeaderMap) -> bool {
     let text = |name: header::HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
     if let Some(site) = headers.get("sec-fetch-site").and_then(|value| value.to_str().ok()) {
         return matches!(site, "same-origin" | "none");
     }
+
     match (text(header::ORIGIN), text(header::HOST)) {
         (Some(origin), Some(host)) => origin.split_once("://").is_some_and(|(_, authority)| authority == host),
         _ => false,
@@ -239,12 +317,13 @@ pub fn is_same_origin(headers: &HeaderMap) -> bool {
 }
 
 /// The client address, honouring `X-Forwarded-For` from trusted proxies.
-pub(super) fn origin(api: &Api, peer: Option<&Peer>, headers: &HeaderMap) -> IpAddr {
+pub(super) fn client_address(api: &Api, peer: Option<&Peer>, headers: &HeaderMap) -> IpAddr {
     let peer = peer.map_or(IpAddr::from([0, 0, 0, 0]), |Peer(peer)| peer.ip().to_canonical());
     let is_trusted = |address: &IpAddr| api.trusted_proxies.iter().any(|network| network.contains(address));
     if !is_trusted(&peer) {
         return peer;
     }
+
     let forwarded = headers.get_all("x-forwarded-for").iter().filter_map(|value| value.to_str().ok());
     let hops: Vec<&str> = forwarded.flat_map(|hops| hops.split(',')).collect();
     let mut nearest = peer;

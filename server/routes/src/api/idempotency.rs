@@ -8,12 +8,13 @@ use super::error::RequestError;
 pub(super) const HEADER: &str = "Idempotency-Key";
 pub(super) const KEY_BYTES_MAX: usize = 255;
 
-/// The key may be bare, or a quoted string as in the IETF draft. Both forms name the same key.
+/// Parses the header. The key may be bare, or a quoted string as in the IETF draft. Both forms name the same key.
 pub(super) fn key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, RequestError> {
     const INVALID: RequestError = RequestError::BadHeader {
         name: HEADER,
         why: "send one key of 1 to 255 visible ASCII characters, such as a UUID, optionally in double quotes",
     };
+
     let mut values = headers.get_all(HEADER).iter();
     let Some(value) = values.next() else { return Ok(None) };
     let key = unquoted(value.as_bytes()).ok_or(INVALID)?;
@@ -24,7 +25,9 @@ pub(super) fn key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, Request
 /// Undoes the quoting of RFC 8941, in which only `"` and `\` are escaped.
 fn unquoted(value: &[u8]) -> Option<Vec<u8>> {
     let Some(quoted) = value.strip_prefix(b"\"") else { return Some(value.to_vec()) };
-    let (mut bytes, mut key) = (quoted.strip_suffix(b"\"")?.iter().copied(), Vec::new());
+    let mut bytes = quoted.strip_suffix(b"\"")?.iter().copied();
+
+    let mut key = Vec::new();
     while let Some(byte) = bytes.next() {
         key.push(match byte {
             b'\\' => bytes.next().filter(|escaped| matches!(escaped, b'"' | b'\\'))?,

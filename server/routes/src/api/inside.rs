@@ -13,7 +13,7 @@ use knot_domain::accounts::{Caller, Permission, Secret};
 use knot_domain::spaces::inside::Entrant;
 use knot_node::websocket;
 
-use self::socket::Visit;
+use self::socket::SpaceStream;
 use super::body;
 use super::error::ApiError;
 use super::guard::is_same_origin;
@@ -31,7 +31,7 @@ pub(super) fn operations() -> Vec<Operation> {
     vec![
         get("/api/spaces/{space_id}/stream", TAG, STREAM, USES, stream).status(101),
         get("/api/spaces/{space_id}/access", TAG, "Read who may enter a space", USES, access).gives::<SpaceAccess>(),
-        put("/api/spaces/{space_id}/access", TAG, CHOOSE, USES, choose).takes::<AccessRequest>().gives::<Success>(),
+        put("/api/spaces/{space_id}/access", TAG, CHOOSE, USES, set_access).takes::<AccessRequest>().gives::<Success>(),
     ]
 }
 
@@ -44,18 +44,23 @@ async fn stream(
     let headers = request.headers().clone();
     let switched = websocket::switch(&request);
     let bearer = bearer(&headers);
+
     // A browser adds the cookie to a WebSocket of any site, and applies no CORS to it.
-    if (bearer.is_none() || headers.contains_key(header::ORIGIN)) && !is_same_origin(&headers) {
+    let may_be_browser = bearer.is_none() || headers.contains_key(header::ORIGIN);
+    if may_be_browser && !is_same_origin(&headers) {
         return Err(ApiError::CrossSite);
     }
     api.spaces.check_entry(&by, &space_id).await?;
+
     let mut response = switched.map_err(ApiError::NoSpaceWebSocket)?;
-    let visit = Visit { api, entrant: Entrant::new(by, bearer.as_ref()), headers, space_id };
-    response.extensions_mut().insert(Takeover::new(move |stream, early| Box::pin(visit.clone().serve(stream, early))));
+    let accepted = SpaceStream { api, entrant: Entrant::new(by, bearer.as_ref()), headers, space_id };
+    response
+        .extensions_mut()
+        .insert(Takeover::new(move |stream, early| Box::pin(accepted.clone().serve(stream, early))));
     Ok(response)
 }
 
-/// The guard has checked the scheme.
+/// The credential in `Authorization`. This ignores the scheme, which the guard checks when it authenticates.
 pub(super) fn bearer(headers: &HeaderMap) -> Option<Secret> {
     let (_, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     Some(Secret::new(token.trim()))
@@ -69,7 +74,7 @@ async fn access(
     Ok(axum::Json(api.spaces.access(&by, &id).await?))
 }
 
-async fn choose(
+async fn set_access(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     Path(id): Path<String>,

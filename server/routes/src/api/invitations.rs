@@ -35,14 +35,17 @@ pub(super) fn operations() -> [Operation; 3] {
     ]
 }
 
+/// Creates an invitation, and builds its link from this server's URL.
 pub async fn invite(api: &Api, by: &Caller, request: InvitationRequest) -> Result<InvitationCreated, ApiError> {
     if !api.accounts.takes_passwords() {
         return Err(Refusal::PasswordsOff.into());
     }
+
     let InvitationRequest { note, roles, groups, expires_in_s, .. } = request;
     let lifetime = expires_in_s.map(|seconds| Duration::from_secs(seconds.into()));
     let new = NewInvitation { note, roles, groups, lifetime };
     let (invitation, code) = api.accounts.sign_up().invitations().create(by, new).await?;
+
     let server = api.handle.query(|engine, _| engine.me().record.url.clone()).await?;
     Ok(build!(InvitationCreated {
         status: true,

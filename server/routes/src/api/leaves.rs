@@ -1,4 +1,7 @@
 //! `/api/leaves` on a cluster server, and `/api/leaf` on a leaf.
+//!
+//! A *refused change* is a write of a leaf that the cluster did not accept. The leaf lists it until its user applies or
+//! dismisses it.
 
 mod refused;
 
@@ -28,8 +31,9 @@ use super::users::SUCCESS;
 use super::{guard, query};
 use crate::leaf_role::LeafRole;
 
+/// Any of these permissions shows the leaves of all users.
 pub const SEES_ALL: &[Permission] = &[Permission::ClusterInfo, Permission::ManageCluster, Permission::ManageUsers];
-/// An entry holds up to one document.
+/// The refused changes on one page. Each can hold a whole document.
 const REFUSED_PAGE: usize = 50;
 const JSON_LINES: &str = "application/x-ndjson";
 
@@ -57,26 +61,21 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-/// `None` on a cluster server.
+/// The status of this leaf, or `None` on a cluster server.
 pub fn status_of(api: &Api) -> Option<LeafStatus> {
     let LeafRole::Leaf { uplink, collections } = &api.leaf_role else { return None };
     Some(describe(api, uplink, collections, uplink.status()))
 }
 
 pub fn describe(api: &Api, uplink: &Uplink, collections: &Selection, status: Status) -> LeafStatus {
-    let problem =
-        |code: &str, error, hint: &str| build!(LeafProblem { code: code.to_owned(), error, hint: hint.to_owned() });
-    let offline = status.problem.as_ref().map(|it| problem(it.code(), it.to_string(), it.remedy()));
-    let warnings = uplink.warnings().into_iter().map(|it| problem(it.code(), it.to_string(), it.remedy()));
+    // The reason for being offline comes first. Without one, the first warning becomes the main problem.
+    let offline = status.problem.as_ref().map(|cause| problem(cause.code(), cause.to_string(), cause.remedy()));
+    let warnings =
+        uplink.warnings().into_iter().map(|warning| problem(warning.code(), warning.to_string(), warning.remedy()));
     let mut problems = offline.into_iter().chain(warnings);
-    let state = match status.problem {
-        _ if status.online => "online",
-        _ if status.signed_out => "signed_out",
-        Some(_) => "offline",
-        None => "connecting",
-    };
+
     build!(LeafStatus {
-        state: state.to_owned(),
+        state: state_name(&status).to_owned(),
         connected: status.online,
         synced: status.synced,
         fetched: uplink.has_fetched(),
@@ -97,25 +96,40 @@ pub fn describe(api: &Api, uplink: &Uplink, collections: &Selection, status: Sta
     })
 }
 
+fn problem(code: &str, error: String, hint: &str) -> LeafProblem {
+    build!(LeafProblem { code: code.to_owned(), error, hint: hint.to_owned() })
+}
+
+fn state_name(status: &Status) -> &'static str {
+    if status.online {
+        "online"
+    } else if status.signed_out {
+        "signed_out"
+    } else if status.problem.is_some() {
+        "offline"
+    } else {
+        "connecting"
+    }
+}
+
+/// Lists the refused changes whose numbers exceed `after`.
 pub async fn refused_page(api: &Api, after: u64) -> Result<RefusedPage<RefusedChange>, ApiError> {
     let mut data = api.leaf_role.uplink()?.refused(after, REFUSED_PAGE + 1).await?;
     let has_more = data.len() > REFUSED_PAGE;
     data.truncate(REFUSED_PAGE);
-    Ok(build!(RefusedPage::<RefusedChange> {
-        next: data.last().filter(|_| has_more).map(|change| change.number),
-        data
-    }))
+    let next = if has_more { data.last().map(|change| change.number) } else { None };
+    Ok(build!(RefusedPage::<RefusedChange> { next, data }))
 }
 
-/// No guard: the leaf sends its token inside the stream.
+/// The WebSocket endpoint for leaves. It needs no guard, because a leaf sends its token inside the stream.
 pub(super) async fn stream(State(api): State<Shared>, request: Request) -> Result<Response, ApiError> {
     let hub = api.leaf_role.hub()?.clone();
-    let from = guard::origin(&api, request.extensions().get(), request.headers());
+    let from = guard::client_address(&api, request.extensions().get(), request.headers());
     let serve = move |stream| drop(tokio::spawn(hub.clone().serve(stream, from)));
     websocket::switch_to_leaf(&request, serve).map_err(ApiError::NoWebSocket)
 }
 
-/// Connected leaves come first.
+/// Lists the leaves that the caller may see, connected ones first.
 pub async fn visible(api: &Api, by: &Caller) -> Result<Vec<Leaf>, ApiError> {
     let LeafRole::Hub(hub) = &api.leaf_role else { return Ok(Vec::new()) };
     let sees_all = SEES_ALL.iter().any(|permission| by.may(*permission));
@@ -159,8 +173,11 @@ async fn refused(State(api): State<Shared>, uri: Uri) -> Result<Json<RefusedPage
     Ok(Json(refused_page(&api, after.unwrap_or(0)).await?))
 }
 
+/// Streams all refused changes as JSON Lines, one page at a time.
 async fn export(State(api): State<Shared>) -> Result<Response, ApiError> {
+    // Refuse on a cluster server now, while the error can still set the status.
     api.leaf_role.uplink()?;
+
     let pages = futures_util::stream::try_unfold((api, Some(0)), |(api, after)| async move {
         let Some(after) = after else { return io::Result::Ok(None) };
         let page = refused_page(&api, after).await.map_err(|error| io::Error::other(error.parts().1))?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 pub use knot_formats::size::{BODY_BYTES_MAX, BODY_TIMEOUT, DOCUMENT_TEXT_BYTES_MAX};
 
-/// Requests that may hold up to [`DOCUMENT_TEXT_BYTES_MAX`] at once.
+/// How many requests may each hold up to [`DOCUMENT_TEXT_BYTES_MAX`] at once.
 pub(super) const LARGE_UPLOADS_MAX: usize = 2;
 /// Maximum path and query size. Percent-encoding can triple a 512-byte key.
 pub const URI_BYTES_MAX: usize = 8 << 10;
@@ -14,7 +14,7 @@ pub const HEADERS_MAX: usize = 64;
 pub const HEADER_BYTES_MAX: usize = 32 << 10;
 /// Maximum items per page of documents, history or audit entries.
 pub const LIMIT_MAX: usize = 1_000;
-/// Unread answers to bulk writes, across all requests.
+/// The memory for unread answers to bulk writes, which all requests share.
 pub(super) const BULK_ANSWER_BYTES_MAX: usize = 128 << 20;
 /// Upper bound of `?timeout=`.
 pub const REPLICAS_TIMEOUT_MAX: Duration = Duration::from_secs(60);

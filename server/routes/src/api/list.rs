@@ -29,6 +29,7 @@ pub async fn list(
     let (query, [conditions, keys]) = query::parse_repeating(&uri, ["where", "key"])?;
     let request = ListRequest { scope, collection, query, conditions, keys };
     let Listed { json, index } = list::list(api.documents.holdings(), &api.indexes, &access, request).await?;
+
     let mut response = json_response(match json {
         PageJson::Whole(json) => json.into(),
         PageJson::Streamed(page) => Body::from_stream(stream::unfold(page, Page::next).map(Ok::<_, Infallible>)),
@@ -51,7 +52,8 @@ pub(super) fn rows<T: Serialize>(
     after: String,
 ) -> Response {
     let mut rows = rows.enumerate().fuse();
-    let (mut json, mut after) = (before.into_bytes(), Some(after));
+    let mut json = before.into_bytes();
+    let mut after = Some(after);
     let mut chunks = std::iter::from_fn(move || {
         while json.len() < CHUNK_BYTES
             && let Some((index, row)) = rows.next()
@@ -62,6 +64,8 @@ pub(super) fn rows<T: Serialize>(
             // Serializing rows to memory cannot fail.
             let _ = serde_json::to_writer(&mut json, &row);
         }
+
+        // A chunk that is not full means that the rows have ended.
         if json.len() < CHUNK_BYTES {
             json.extend(after.take().unwrap_or_default().into_bytes());
         }
@@ -69,8 +73,9 @@ pub(super) fn rows<T: Serialize>(
         (!chunk.is_empty()).then_some(chunk)
     })
     .fuse();
-    let (first, second) = (chunks.next().unwrap_or_default(), chunks.next());
-    let body = match second {
+
+    let first = chunks.next().unwrap_or_default();
+    let body = match chunks.next() {
         None => first.into(),
         Some(second) => {
             let chunks = [first, second].into_iter().chain(chunks);

@@ -38,14 +38,16 @@ async fn check(
 ) -> Result<Json<Report>, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
     let NetcheckRequest { target, all, thorough, hold_s, .. } = body::form_or_default(&api, &headers, body).await?;
-    let (depth, may_manage) =
-        (Depth { thorough, hold: Duration::from_secs(hold_s) }, caller.may(Permission::ManageCluster));
+    let depth = Depth { thorough, hold: Duration::from_secs(hold_s) };
     if depth.hold > HOLD_MAX {
         return Err(RequestError::InvalidFields(format!("`hold_s` exceeds {}", HOLD_MAX.as_secs())).into());
     }
     if all && (target.is_some() || hold_s > 0) {
         return Err(RequestError::InvalidFields("`all` excludes `target` and `hold_s`".to_owned()).into());
     }
+
+    // Without this permission, a caller gets only the default check, and only of addresses that the server knows.
+    let may_manage = caller.may(Permission::ManageCluster);
     if depth != Depth::default() && !may_manage {
         return Err(ApiError::Forbidden(MANAGE));
     }
@@ -55,6 +57,7 @@ async fn check(
         None if all => Selection::All,
         None => Selection::Peers,
     };
+
     let mut stopping = api.stopping.clone();
     tokio::select! {
         biased;

@@ -17,17 +17,21 @@ pub(super) fn document(operations: &[Operation], version: &str) -> Value {
     let settings =
         SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = "/components/schemas".into());
     let mut schemas = settings.with_transform(without_booleans()).into_generator();
+
     let mut paths: BTreeMap<String, Map<String, Value>> = BTreeMap::new();
     for operation in operations {
         let path = operation.path.replace("{*", "{");
         paths
             .entry(path)
             .or_default()
-            .insert(operation.method.as_str().to_lowercase(), describe(operation, &mut schemas));
+            .insert(operation.method.as_str().to_lowercase(), describe_operation(operation, &mut schemas));
     }
-    link(&mut paths, &schemas);
+    add_links(&mut paths, &schemas);
+
+    // Every error response refers to this schema by name.
     schemas.subschema_for::<ErrorBody>();
     let definitions = schemas.take_definitions(true);
+
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -49,7 +53,7 @@ pub(super) fn document(operations: &[Operation], version: &str) -> Value {
     })
 }
 
-fn describe(operation: &Operation, schemas: &mut SchemaGenerator) -> Value {
+fn describe_operation(operation: &Operation, schemas: &mut SchemaGenerator) -> Value {
     let mut description = json!({
         "operationId": operation_id(operation),
         "tags": [operation.tag],
@@ -57,28 +61,29 @@ fn describe(operation: &Operation, schemas: &mut SchemaGenerator) -> Value {
         "parameters": parameters(operation, schemas),
         "responses": responses(operation, schemas),
     });
-    let Some(object) = description.as_object_mut() else { return description };
+
     if !operation.bodies.is_empty() {
-        let bodies = operation.bodies.iter();
-        let content: Map<String, Value> = bodies
-            .map(|(media, schema)| {
-                ((*media).to_owned(), json!({"schema": required(operation, inline(schema(schemas)))}))
-            })
-            .collect();
-        object.insert("requestBody".to_owned(), json!({"required": true, "content": content}));
+        let mut content = Map::new();
+        for (media, schema_of) in &operation.bodies {
+            let schema = with_required_fields(operation, inline_schema(schema_of(schemas)));
+            content.insert((*media).to_owned(), json!({"schema": schema}));
+        }
+        description["requestBody"] = json!({"required": true, "content": content});
     }
-    if let Some(needs) = needed(operation.needs) {
+
+    if let Some(needs) = describe_needs(operation.needs) {
         let or_grant =
             if super::grants::apply_to(operation) { " Grants allow it for the documents that they name." } else { "" };
-        object.insert("description".to_owned(), format!("{needs}{or_grant}").into());
+        description["description"] = format!("{needs}{or_grant}").into();
     } else {
-        object.insert("security".to_owned(), json!([]));
+        // An empty list overrides the document's default, which requires a token or a session.
+        description["security"] = json!([]);
     }
     description
 }
 
-/// `None` for public operations.
-pub(super) fn needed(needs: Needs) -> Option<String> {
+/// A sentence about what an operation requires, or `None` for a public one.
+pub(super) fn describe_needs(needs: Needs) -> Option<String> {
     Some(match needs {
         Needs::Nothing => return None,
         Needs::Login => "Requires a session or a token.".to_owned(),
@@ -93,6 +98,7 @@ pub(super) fn needed(needs: Needs) -> Option<String> {
     })
 }
 
+/// Joins the method and the words of the path, as in `get_api_users_user_id`.
 fn operation_id(operation: &Operation) -> String {
     let words = operation.path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let words: Vec<_> =
@@ -100,13 +106,17 @@ fn operation_id(operation: &Operation) -> String {
     words.join("_")
 }
 
+/// Describes the parameters in the path, the headers and the query.
 fn parameters(operation: &Operation, schemas: &mut SchemaGenerator) -> Vec<Value> {
-    let names = operation.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-    let in_path = |name: &str| json!({"name": name, "in": "path", "required": true, "schema": name_in_path(name)});
-    let mut parameters: Vec<Value> = names.map(in_path).collect();
+    let mut parameters = Vec::new();
+    for name in path_parameters(operation.path) {
+        parameters.push(json!({"name": name, "in": "path", "required": true, "schema": path_parameter_schema(name)}));
+    }
     parameters.extend(request_headers(operation));
+
+    // Each field of the query's type is a parameter.
     let Some(query) = operation.query else { return parameters };
-    let schema = resolved(query(schemas), schemas);
+    let schema = resolve_reference(query(schemas), schemas);
     let required: Vec<Value> = schema.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
     for (name, schema) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
         let required = required.contains(&Value::from(name.as_str()));
@@ -116,12 +126,17 @@ fn parameters(operation: &Operation, schemas: &mut SchemaGenerator) -> Vec<Value
     parameters
 }
 
+/// The names that stand in braces in a path pattern.
+fn path_parameters(path: &str) -> Vec<&str> {
+    path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}')).collect()
+}
+
 fn request_headers(operation: &Operation) -> Vec<Value> {
-    let header = |name: &str, description: &str| json!({"name": name, "in": "header", "required": false, "description": description, "schema": {"type": "string"}});
     let mut headers = vec![header(
         "Knot-Causal",
         "The token of an earlier response, or up to 8 separated by commas. The server first waits until it holds their writes.",
     )];
+
     if operation.takes_idempotency_key {
         let mut key = header(
             idempotency::HEADER,
@@ -130,6 +145,7 @@ fn request_headers(operation: &Operation) -> Vec<Value> {
         key["schema"]["pattern"] = format!("^[!-~]{{1,{}}}$", idempotency::KEY_BYTES_MAX).into();
         headers.push(key);
     }
+
     if operation.record.is_some() && !operation.method.is_safe() {
         headers.extend([
             header("If-Match", "ETags of reads, separated by commas. Unless the record has one, the response is 412."),
@@ -151,10 +167,16 @@ fn request_headers(operation: &Operation) -> Vec<Value> {
             ),
         ]);
     }
+
     if operation.takes_last_event_id {
         headers.push(header("Last-Event-ID", "The id of the last event received. The stream continues after it."));
     }
     headers
+}
+
+/// Describes an optional request header.
+fn header(name: &str, description: &str) -> Value {
+    json!({"name": name, "in": "header", "required": false, "description": description, "schema": {"type": "string"}})
 }
 
 /// Writes `{}` for the schema `true`, which client generators reject.
@@ -164,21 +186,23 @@ fn without_booleans() -> ReplaceBoolSchemas {
     transform
 }
 
-/// The generator transforms only its definitions.
-fn inline(mut schema: Schema) -> Schema {
+/// Applies [`without_booleans`] to a schema that is written in place. The generator transforms only its definitions.
+fn inline_schema(mut schema: Schema) -> Schema {
     without_booleans().transform(&mut schema);
     schema
 }
 
-fn required(operation: &Operation, schema: Schema) -> Value {
+fn with_required_fields(operation: &Operation, schema: Schema) -> Value {
     let mut schema = schema.to_value();
-    if let Some(object) = schema.as_object_mut().filter(|_| !operation.required.is_empty()) {
+    if !operation.required.is_empty()
+        && let Some(object) = schema.as_object_mut()
+    {
         object.insert("required".to_owned(), json!(operation.required));
     }
     schema
 }
 
-fn name_in_path(name: &str) -> Value {
+fn path_parameter_schema(name: &str) -> Value {
     let label = |bytes_max: usize| json!({"type": "string", "pattern": format!("^[A-Za-z0-9._-]{{1,{bytes_max}}}$")});
     match name {
         "collection" => label(COLLECTION_BYTES_MAX),
@@ -192,7 +216,7 @@ fn name_in_path(name: &str) -> Value {
     }
 }
 
-/// Query parameters can be absent, but never null.
+/// Removes `null` from the types of a schema. A query parameter can be absent, but never null.
 fn without_null(schema: &Value) -> Value {
     let mut schema = schema.clone();
     let Some(Value::Array(kinds)) = schema.get_mut("type") else { return schema };
@@ -204,63 +228,76 @@ fn without_null(schema: &Value) -> Value {
     schema
 }
 
-/// Links each create operation to the operations that accept its id.
-fn link(paths: &mut BTreeMap<String, Map<String, Value>>, schemas: &SchemaGenerator) {
-    let mut consumers: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (path, methods) in &*paths {
-        let ids = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-        for id in ids.filter(|name| name.ends_with("_id")) {
-            let names =
-                methods.values().filter_map(|description| description.get("operationId")?.as_str().map(str::to_owned));
-            consumers.entry(id.to_owned()).or_default().extend(names);
-        }
-    }
-    for created in
-        paths.values_mut().flat_map(Map::values_mut).filter_map(|description| description.pointer_mut("/responses/201"))
-    {
-        let name = created.pointer("/content/application~1json/schema/$ref").and_then(Value::as_str);
-        let schema = name.and_then(|path| schemas.definitions().get(path.rsplit('/').next()?));
-        let members = schema.and_then(|schema| schema.get("properties")?.as_object()).into_iter().flatten();
+/// Links each operation that creates something to the operations that accept the id in its response.
+fn add_links(paths: &mut BTreeMap<String, Map<String, Value>>, schemas: &SchemaGenerator) {
+    let consumers = operations_by_id_parameter(paths);
+    for description in paths.values_mut().flat_map(Map::values_mut) {
+        let Some(created) = description.pointer_mut("/responses/201") else { continue };
+        let Some(fields) = response_fields(created, schemas) else { continue };
+
         let mut links = Map::new();
-        for (id, consumers) in members.filter_map(|(id, _)| Some((id, consumers.get(id)?))) {
-            let taken = json!({id: format!("$response.body#/{id}")});
-            let link = |consumer: &String| (consumer.clone(), json!({"operationId": consumer, "parameters": taken}));
-            links.extend(consumers.iter().map(link));
+        for field in fields.keys() {
+            let parameters = json!({field: format!("$response.body#/{field}")});
+            for consumer in consumers.get(field).into_iter().flatten() {
+                links.insert(consumer.clone(), json!({"operationId": consumer, "parameters": parameters}));
+            }
         }
-        if let Some(created) = created.as_object_mut().filter(|_| !links.is_empty()) {
-            created.insert("links".to_owned(), links.into());
+        if !links.is_empty() {
+            created["links"] = links.into();
         }
     }
 }
 
-fn resolved(schema: Schema, schemas: &SchemaGenerator) -> Value {
+/// Maps each path parameter that is an id, such as `user_id`, to the operations that take it.
+fn operations_by_id_parameter(paths: &BTreeMap<String, Map<String, Value>>) -> BTreeMap<String, Vec<String>> {
+    let mut operations: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (path, methods) in paths {
+        for parameter in path_parameters(path).into_iter().filter(|name| name.ends_with("_id")) {
+            let names = methods.values().filter_map(|description| description.get("operationId")?.as_str());
+            operations.entry(parameter.to_owned()).or_default().extend(names.map(str::to_owned));
+        }
+    }
+    operations
+}
+
+/// The fields of a response, if its body refers to the definition of an object.
+fn response_fields<'a>(response: &Value, schemas: &'a SchemaGenerator) -> Option<&'a Map<String, Value>> {
+    let reference = response.pointer("/content/application~1json/schema/$ref")?.as_str()?;
+    let name = reference.rsplit('/').next()?;
+    schemas.definitions().get(name)?.get("properties")?.as_object()
+}
+
+/// Replaces a `$ref` by its definition, and returns any other schema as it is.
+fn resolve_reference(schema: Schema, schemas: &SchemaGenerator) -> Value {
     let schema = schema.to_value();
     let name = schema.get("$ref").and_then(Value::as_str).and_then(|path| path.rsplit('/').next());
     name.and_then(|name| schemas.definitions().get(name)).cloned().unwrap_or(schema)
 }
 
 fn responses(operation: &Operation, schemas: &mut SchemaGenerator) -> Value {
-    let refused = json!({
-        "description": "Error.",
-        "content": {"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}},
-    });
-    let mut done = json!({"description": "Success."});
-    if let (Some((media, schema)), Some(object)) = (operation.answer, done.as_object_mut()) {
-        object.insert("content".to_owned(), json!({media: {"schema": inline(schema(schemas))}}));
+    let mut success = json!({"description": "Success."});
+    if let Some((media, schema_of)) = operation.answer {
+        success["content"] = json!({media: {"schema": inline_schema(schema_of(schemas))}});
     }
     if !operation.method.is_safe() {
-        done["headers"] = json!({"Knot-Causal": {
+        success["headers"] = json!({"Knot-Causal": {
             "description": "An opaque token that covers this write and the request's tokens. Send it with later requests.",
             "schema": {"type": "string", "maxLength": TOKEN_BYTES_MAX},
         }});
     }
-    if operation.is_conditional || operation.record.is_some() && operation.method.is_safe() {
-        done["headers"]["ETag"] =
+    let reads_record = operation.record.is_some() && operation.method.is_safe();
+    if operation.is_conditional || reads_record {
+        success["headers"]["ETag"] =
             json!({"description": "The document's version, in quotes.", "schema": {"type": "string"}});
     }
-    let mut responses = Map::from_iter([("4XX".to_owned(), refused.clone()), ("5XX".to_owned(), refused)]);
+
+    let error = json!({
+        "description": "Error.",
+        "content": {"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}},
+    });
+    let mut responses = Map::from_iter([("4XX".to_owned(), error.clone()), ("5XX".to_owned(), error)]);
     for status in &operation.statuses {
-        let answer = if *status == 304 { json!({"description": "Not modified."}) } else { done.clone() };
+        let answer = if *status == 304 { json!({"description": "Not modified."}) } else { success.clone() };
         responses.insert(status.to_string(), answer);
     }
     responses.into()

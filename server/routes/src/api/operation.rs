@@ -20,8 +20,10 @@ pub enum Needs {
     Collection,
 }
 
+/// Produces the schema of one type when the OpenAPI document is built.
 type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
 
+/// One method on one path. Start with `get`, `post` or another function below, and describe the rest with the methods.
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
     pub(super) method: Method,
@@ -38,9 +40,11 @@ pub(super) struct Operation {
     pub(super) takes_last_event_id: bool,
     /// Accepted media types and their schemas.
     pub(super) bodies: Vec<(&'static str, SchemaOf)>,
+    /// The body fields that this operation requires, although its schema does not.
     pub(super) required: &'static [&'static str],
     /// Success statuses, most common first.
     pub(super) statuses: Vec<u16>,
+    /// The media type and schema of a successful response.
     pub(super) answer: Option<(&'static str, SchemaOf)>,
     pub(super) handler: MethodRouter<Shared>,
 }
@@ -75,6 +79,7 @@ impl Operation {
         }
     }
 
+    /// Declares the fields of `T` as query parameters.
     pub(super) fn query<T: JsonSchema>(mut self) -> Self {
         self.query = Some(SchemaGenerator::subschema_for::<T>);
         self
@@ -85,6 +90,7 @@ impl Operation {
         self
     }
 
+    /// Declares that the handler itself deals with ETags.
     pub(super) fn conditional(mut self) -> Self {
         self.is_conditional = true;
         self
@@ -113,8 +119,8 @@ impl Operation {
     }
 
     /// Requires fields that a shared schema leaves optional.
-    pub(super) fn requires(mut self, members: &'static [&'static str]) -> Self {
-        self.required = members;
+    pub(super) fn requires(mut self, fields: &'static [&'static str]) -> Self {
+        self.required = fields;
         self
     }
 
@@ -141,6 +147,7 @@ impl Operation {
     }
 }
 
+/// Defines a function for each HTTP method, which declares an operation.
 macro_rules! methods {
     ($($name:ident $method:ident)+) => {
         $(pub(super) fn $name<T>(

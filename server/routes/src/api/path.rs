@@ -8,14 +8,16 @@ use percent_encoding::percent_decode_str;
 
 use super::error::{ApiError, RequestError};
 
+/// What a path with a key names.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Resource {
     Document(DocumentId),
     History(DocumentId),
 }
 
+/// Parses the path of a document or its history.
 pub(super) fn resource(path: &str) -> Result<Resource, ApiError> {
-    let (scope, rest) = scope(path)?;
+    let (scope, rest) = split_scope(path)?;
     let (collection, key) = rest.split_once('/').ok_or(ApiError::NoRoute)?;
     let collection = decode(collection)?;
     match key.strip_suffix("/history") {
@@ -24,25 +26,30 @@ pub(super) fn resource(path: &str) -> Result<Resource, ApiError> {
     }
 }
 
+/// Parses a path that ends with a collection.
 pub(super) fn collection(path: &str) -> Result<(Scope, String), ApiError> {
-    let (scope, rest) = scope(path)?;
+    let (scope, rest) = split_scope(path)?;
     Ok((scope, label(rest)?))
 }
 
+/// The collection in a path, which may go on with a key.
 pub(super) fn collection_of(path: &str) -> Result<String, ApiError> {
-    let (_, rest) = scope(path)?;
+    let (_, rest) = split_scope(path)?;
     label(rest.split('/').next().unwrap_or_default())
 }
 
+/// Decodes and validates the name of a collection.
 pub fn label(text: &str) -> Result<String, ApiError> {
     let collection = decode(text)?;
     if is_label(&collection, COLLECTION_BYTES_MAX) { Ok(collection) } else { Err(NameError::Collection.into()) }
 }
 
-fn scope(path: &str) -> Result<(Scope, &str), ApiError> {
+/// Returns the scope of a path, and the rest from its collection on.
+fn split_scope(path: &str) -> Result<(Scope, &str), ApiError> {
     if let Some(rest) = path.strip_prefix("/api/documents/") {
         return Ok((Scope::Global, rest));
     }
+
     let rest = path.strip_prefix("/api/zones/").ok_or(ApiError::NoRoute)?;
     let (zone, rest) = rest.split_once('/').ok_or(ApiError::NoRoute)?;
     let rest = rest.strip_prefix("documents/").ok_or(ApiError::NoRoute)?;
@@ -50,6 +57,7 @@ fn scope(path: &str) -> Result<(Scope, &str), ApiError> {
     if is_label(&zone, ZONE_BYTES_MAX) { Ok((Scope::Zone(zone.into()), rest)) } else { Err(NameError::Zone.into()) }
 }
 
+/// Undoes percent-encoding, and refuses malformed escapes and invalid UTF-8.
 pub fn decode(text: &str) -> Result<String, ApiError> {
     // `percent_decode_str` would keep a malformed escape as it is.
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;

@@ -28,7 +28,9 @@ pub(super) fn parse_repeating<T: DeserializeOwned + Default, const N: usize>(
     uri: &Uri,
     names: [&str; N],
 ) -> Result<(T, [Vec<String>; N]), ApiError> {
-    let (mut repeated, mut others) = ([const { Vec::new() }; N], String::from("/?"));
+    let mut repeated = [const { Vec::new() }; N];
+    // The other pairs stay encoded, and form a new URI from which `T` is parsed.
+    let mut others = String::from("/?");
     let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
     for (pair, (name, value)) in pairs.zip(parse::<Vec<(String, String)>>(uri)?) {
         match names.iter().position(|known| *known == name) {
@@ -36,6 +38,7 @@ pub(super) fn parse_repeating<T: DeserializeOwned + Default, const N: usize>(
             None => others.extend([pair, "&"]),
         }
     }
+
     let others = others.parse().map_err(|_| RequestError::BadQuery("it is not part of a URL".to_owned()))?;
     Ok((parse(&others)?, repeated))
 }

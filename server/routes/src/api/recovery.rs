@@ -1,5 +1,8 @@
 //! This server's unplaced edits and damaged documents.
 //!
+//! An *unplaced edit* is one that could not be merged into its document. Both lists are local to this server, and
+//! number their entries from 1.
+//!
 //! Cluster access reveals document names. Values and field names also require read access to the document.
 
 mod resolve;
@@ -27,7 +30,7 @@ use super::operation::{Operation, delete, get, post};
 use super::query::{self, NoQuery};
 use super::state::{Api, Shared};
 
-const PAGE: usize = 100;
+const PAGE_ENTRIES: usize = 100;
 
 pub(super) fn operations() -> Vec<Operation> {
     const UNPLACED: &str = "/api/cluster/unplaced/{number}";
@@ -51,11 +54,12 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-/// An extra entry indicates a next page.
+/// Builds a page from up to [`PAGE_ENTRIES`] + 1 entries. The extra one only shows that another page follows.
 fn page<T: Default>(mut data: Vec<T>, number: fn(&T) -> u64) -> EntryPage<T> {
-    let has_more = data.len() > PAGE;
-    data.truncate(PAGE);
-    build!(EntryPage::<T> { next: data.last().filter(|_| has_more).map(number), data })
+    let has_more = data.len() > PAGE_ENTRIES;
+    data.truncate(PAGE_ENTRIES);
+    let next = if has_more { data.last().map(number) } else { None };
+    build!(EntryPage::<T> { next, data })
 }
 
 fn describe(entry: &Unplaced, by: &Access) -> UnplacedEntry {
@@ -65,16 +69,24 @@ fn describe(entry: &Unplaced, by: &Access) -> UnplacedEntry {
         UnplacedReason::Conflict => ("conflict", "the cluster has other values in the edited fields"),
         _ => ("other", "see the server's log"),
     };
+
     let fields = by.may_read(&entry.document).then(|| entry.fields.clone());
-    let (document, modified) = (entry.document.to_string(), rfc3339(entry.modified));
-    let (reason, explanation) = (reason.to_owned(), explanation.to_owned());
-    build!(UnplacedEntry { number: entry.number, document, reason, explanation, fields, modified })
+    build!(UnplacedEntry {
+        number: entry.number,
+        document: entry.document.to_string(),
+        reason: reason.to_owned(),
+        explanation: explanation.to_owned(),
+        fields,
+        modified: rfc3339(entry.modified)
+    })
 }
 
+/// Lists the unplaced edits whose numbers exceed `after`.
 pub async fn unplaced(api: &Api, by: &Caller, mut after: u64) -> Result<EntryPage<UnplacedEntry>, ApiError> {
-    let (mut rows, access) = (Vec::new(), api.access(by));
+    let access = api.access(by);
+    let mut rows = Vec::new();
     // One at a time, because each entry carries a whole document.
-    while rows.len() <= PAGE
+    while rows.len() <= PAGE_ENTRIES
         && let Some(entry) = api.handle.next_unplaced(after).await?
     {
         after = entry.number;
@@ -88,23 +100,26 @@ pub(super) async fn has_settled_unplaced(api: &Api) -> Result<bool, ApiError> {
     Ok(unplaced(api, &Caller::machine(), 0).await?.data.iter().any(|row| row.reason != "pending"))
 }
 
+/// Lists the damaged documents whose numbers exceed `after`.
 pub async fn damaged(api: &Api, after: u64) -> Result<EntryPage<DamagedEntry>, ApiError> {
-    let row = |entry: Damaged| {
-        build!(DamagedEntry {
-            number: entry.number,
-            document: entry.document.map(|id| id.to_string()),
-            state: if entry.lost { "lost" } else { "healing" }.to_owned(),
-            changes: entry.changes,
-            kind: match entry.kind {
-                DamageKind::Doubtful => "doubtful",
-                DamageKind::LostCommits => "lost_commits",
-                DamageKind::Damaged | _ => "damaged",
-            }
-            .to_owned(),
-        })
+    let entries = api.handle.damaged(after, PAGE_ENTRIES + 1).await?;
+    Ok(page(entries.into_iter().map(describe_damaged).collect(), |row| row.number))
+}
+
+fn describe_damaged(entry: Damaged) -> DamagedEntry {
+    let state = if entry.lost { "lost" } else { "healing" };
+    let kind = match entry.kind {
+        DamageKind::Doubtful => "doubtful",
+        DamageKind::LostCommits => "lost_commits",
+        DamageKind::Damaged | _ => "damaged",
     };
-    let entries = api.handle.damaged(after, PAGE + 1).await?;
-    Ok(page(entries.into_iter().map(row).collect(), |row| row.number))
+    build!(DamagedEntry {
+        number: entry.number,
+        document: entry.document.map(|id| id.to_string()),
+        state: state.to_owned(),
+        changes: entry.changes,
+        kind: kind.to_owned()
+    })
 }
 
 pub async fn unplaced_value(api: &Api, by: &Caller, number: &str) -> Result<UnplacedValue, ApiError> {
@@ -116,13 +131,15 @@ pub async fn unplaced_value(api: &Api, by: &Caller, number: &str) -> Result<Unpl
     Ok(build!(UnplacedValue { entry: describe(&entry, &access), value: entry.value }))
 }
 
+/// Accepts the loss of a document's damaged changes. This is refused while the document may still heal.
 pub async fn dismiss_damaged(api: &Api, by: &Caller, number: &str) -> Result<ResolvedEntry, ApiError> {
-    let number = parse(number)?;
+    let number = parse_number(number)?;
     let entry = api.handle.query(move |engine, _| engine.damaged(number - 1, 1).pop()).await?;
     let Damaged { document, lost, .. } = entry.filter(|entry| entry.number == number).ok_or(ApiError::NoEntry)?;
     if !lost {
         return Err(ApiError::EntryInProgress);
     }
+
     match document.clone().filter(|id| matches!(id.collection(), SESSIONS | TOKENS)) {
         // The lost change may have been a revocation, so fail closed. The write also clears the entry.
         Some(id) => {
@@ -131,34 +148,36 @@ pub async fn dismiss_damaged(api: &Api, by: &Caller, number: &str) -> Result<Res
         }
         None => dismiss(api, number).await?,
     }
-    Ok(audit(api, by, ("damaged.dismiss", "accepted the loss of changes"), number, document).await)
+    Ok(audit(api, by, "damaged.dismiss", "accepted the loss of changes", number, document).await)
 }
 
 async fn find_unplaced(api: &Api, number: &str) -> Result<Unplaced, ApiError> {
-    let number = parse(number)?;
+    let number = parse_number(number)?;
     let entry = api.handle.next_unplaced(number - 1).await?;
     entry.filter(|entry| entry.number == number).ok_or(ApiError::NoEntry)
 }
 
-fn parse(number: &str) -> Result<u64, ApiError> {
+fn parse_number(number: &str) -> Result<u64, ApiError> {
     number.parse().ok().filter(|number| *number > 0).ok_or(ApiError::NoEntry)
 }
 
 async fn dismiss(api: &Api, number: u64) -> Result<(), ApiError> {
-    api.handle.dismiss(number).await?.then_some(()).ok_or(ApiError::NoEntry)
+    if api.handle.dismiss(number).await? { Ok(()) } else { Err(ApiError::NoEntry) }
 }
 
-/// Omits the names of zone documents, because the audit log is global.
+/// Writes the audit entry for a resolved entry, and returns the response. It omits the name of a zone's document,
+/// because the audit log is global.
 async fn audit(
     api: &Api,
     by: &Caller,
-    (event, did): (&'static str, &str),
+    event: &'static str,
+    action: &str,
     number: u64,
     id: Option<DocumentId>,
 ) -> ResolvedEntry {
     let global = id.as_ref().filter(|id| *id.scope() == Scope::Global);
     let name = global.map_or_else(|| "a document".to_owned(), ToString::to_string);
-    let details = format!("{did} of {name} on {}", api.name);
+    let details = format!("{action} of {name} on {}", api.name);
     api.accounts.note_about(by, event, details, [("server", &api.name), ("number", &number.to_string())]).await;
     build!(ResolvedEntry { number, document: id.map(|id| id.to_string()) })
 }
@@ -201,6 +220,7 @@ async fn delete_damaged(
     dismiss_damaged(&api, &by, number_in(&uri)?).await.map(Json)
 }
 
+/// The entry number at the end of the path. These routes take no query, so this refuses one.
 fn number_in(uri: &Uri) -> Result<&str, ApiError> {
     let NoQuery {} = query::parse(uri)?;
     Ok(uri.path().rsplit('/').next().unwrap_or_default())

@@ -10,6 +10,6 @@ pub type Reload = mpsc::Sender<oneshot::Sender<Result<Reloaded, String>>>;
 pub enum Reloaded {
     /// The running server now matches the configuration.
     Whole,
-    /// Only the keys. Other changes need a restart.
+    /// Only the cluster keys were applied. The other changes need a restart.
     Keys,
 }

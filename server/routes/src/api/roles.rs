@@ -19,7 +19,8 @@ use super::state::Shared;
 use super::users::SUCCESS;
 use super::{body, grants, operation};
 
-/// These work with lists of users or with templates, which name roles and groups. Other users see only their own.
+/// Any of these permissions shows all roles and groups, because their holders work with users or templates, which name
+/// them. Other users see only their own.
 const SEES_ALL: [Permission; 5] = [
     Permission::ManageUsers,
     Permission::ManageRoles,
@@ -89,8 +90,10 @@ async fn list_roles(
 ) -> Result<axum::Json<RoleList>, ApiError> {
     api.accounts.ready().await?;
     let directory = api.accounts.directory();
-    let (sees_all, user) = (SEES_ALL.iter().any(|it| by.may(*it)), by.user().and_then(|id| directory.user(id)));
+    let sees_all = SEES_ALL.iter().any(|permission| by.may(*permission));
+    let user = by.user().and_then(|id| directory.user(id));
     let shown = directory.roles().filter(|role| sees_all || user.is_some_and(|user| user.roles.contains(&role.id)));
+
     let info =
         |role: &Role| build!(RoleInfo { role_id: role.id.clone(), name: directory.role_name(role).into_owned() });
     let mut roles: Vec<_> = shown.map(|role| info(&role)).collect();
@@ -103,7 +106,8 @@ async fn read_role(State(api): State<Shared>, Path(id): Path<String>) -> Result<
     let directory = api.accounts.directory();
     let role = directory.role(&id).ok_or(Refusal::Unknown("role"))?;
     let permissions = role.permissions.iter().filter_map(|id| id.parse().ok()).collect();
-    let (name, grants) = (directory.role_name(&role).into_owned(), grants::describe(directory.role_grants(&id)));
+    let name = directory.role_name(&role).into_owned();
+    let grants = grants::describe(directory.role_grants(&id));
     Ok(axum::Json(build!(RoleDetails {
         role_id: id,
         name,
@@ -152,11 +156,13 @@ async fn remove_role(
 fn role_change(request: RoleRequest) -> Result<impl FnOnce(Role, Grants) -> ChangedRole, ApiError> {
     let permissions = SetChange {
         field: "permissions",
-        whole: request.permissions.map(numbered).transpose()?,
-        add: numbered(request.add_permissions)?,
-        remove: numbered(request.remove_permissions)?,
+        whole: request.permissions.map(stored_permissions).transpose()?,
+        add: stored_permissions(request.add_permissions)?,
+        remove: stored_permissions(request.remove_permissions)?,
     };
-    let (name, grants) = (request.name, grants::change(request.grants, &request.add_grants, &request.remove_grants)?);
+    let name = request.name;
+    let grants = grants::change(request.grants, &request.add_grants, &request.remove_grants)?;
+
     Ok(move |old: Role, old_grants: Grants| {
         let mut role = Role { name: name.unwrap_or_else(|| old.name.clone()), ..old };
         if let Some(permissions) = permissions.apply(&role.permissions)? {
@@ -167,11 +173,14 @@ fn role_change(request: RoleRequest) -> Result<impl FnOnce(Role, Grants) -> Chan
         if let Some(is_required) = request.second_factor {
             role.require_second_factor(is_required);
         }
-        Ok((role, grants::replacing_quotas(grants, &old_grants).apply(&old_grants)?.unwrap_or(old_grants)))
+
+        let new_grants = grants::replacing_quotas(grants, &old_grants).apply(&old_grants)?;
+        Ok((role, new_grants.unwrap_or(old_grants)))
     })
 }
 
-fn numbered(permissions: BTreeSet<u16>) -> Result<BTreeSet<String>, ApiError> {
+/// Validates permission ids, and converts them to the strings that a role stores.
+fn stored_permissions(permissions: BTreeSet<u16>) -> Result<BTreeSet<String>, ApiError> {
     if permissions.iter().any(|id| Permission::of(*id).is_none()) {
         return Err(RequestError::BadBody("`permissions` must contain ids from /api/permissions").into());
     }
@@ -194,8 +203,10 @@ async fn list_groups(
 ) -> Result<axum::Json<GroupList>, ApiError> {
     api.accounts.ready().await?;
     let directory = api.accounts.directory();
-    let (sees_all, user) = (SEES_ALL.iter().any(|it| by.may(*it)), by.user().and_then(|id| directory.user(id)));
+    let sees_all = SEES_ALL.iter().any(|permission| by.may(*permission));
+    let user = by.user().and_then(|id| directory.user(id));
     let shown = directory.groups().filter(|group| sees_all || user.is_some_and(|user| user.groups.contains(&group.id)));
+
     let mut groups: Vec<_> = shown.map(|group| describe_group(&directory, group)).collect();
     groups.sort_by_cached_key(|group| (group.name.to_lowercase(), group.group_id.clone()));
     Ok(axum::Json(build!(GroupList { count: groups.len(), groups })))

@@ -59,7 +59,8 @@ async fn replace_schema(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<CollectionView>, ApiError> {
-    let (NoQuery {}, name) = (query::parse(&uri)?, name_in(&uri)?);
+    let NoQuery {} = query::parse(&uri)?;
+    let name = collection_in_path(&uri)?;
     save_schema(&api, &by, &name, Some(&body::read(&api, &headers, body).await?)).await?;
     Ok(Json(collections::view(&api, &name).await?))
 }
@@ -69,7 +70,8 @@ async fn remove_schema(
     Extension(by): Extension<Caller>,
     uri: Uri,
 ) -> Result<Json<CollectionView>, ApiError> {
-    let (NoQuery {}, name) = (query::parse(&uri)?, name_in(&uri)?);
+    let NoQuery {} = query::parse(&uri)?;
+    let name = collection_in_path(&uri)?;
     save_schema(&api, &by, &name, None).await?;
     Ok(Json(collections::view(&api, &name).await?))
 }
@@ -79,7 +81,10 @@ async fn invalid(
     Extension(by): Extension<Access>,
     uri: Uri,
 ) -> Result<Json<InvalidPage>, ApiError> {
-    match api.documents.invalid(&by, &name_in(&uri)?, query::parse(&uri)?).await.map_err(ApiError::from) {
+    let name = collection_in_path(&uri)?;
+    let page = api.documents.invalid(&by, &name, query::parse(&uri)?).await;
+    match page.map_err(ApiError::from) {
+        // This error lists the addresses of another zone's servers.
         Err(ApiError::Misdirected { .. }) if !by.caller().may(Permission::ClusterInfo) => Err(ApiError::HeldElsewhere),
         page => page.map(Json),
     }
@@ -106,6 +111,6 @@ async fn quotas(
     Ok(Json(build!(QuotaList { data })))
 }
 
-fn name_in(uri: &Uri) -> Result<String, ApiError> {
+fn collection_in_path(uri: &Uri) -> Result<String, ApiError> {
     path::label(uri.path().rsplit('/').nth(1).unwrap_or_default())
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use knot_domain::accounts::Refusal;
 
+/// A request either replaces the set by `whole`, or adds and removes single elements.
 pub(super) struct SetChange<T> {
+    /// The name of the set in the request, for error messages.
     pub(super) field: &'static str,
     pub(super) whole: Option<BTreeSet<T>>,
     pub(super) add: BTreeSet<T>,
@@ -12,7 +14,7 @@ pub(super) struct SetChange<T> {
 }
 
 impl<T: Clone + Ord> SetChange<T> {
-    /// `None` if the request does not name the set.
+    /// Returns the new set, or `None` if the request does not name it.
     pub(super) fn apply(self, old: &BTreeSet<T>) -> Result<Option<BTreeSet<T>>, Refusal> {
         let Self { field, whole, add, remove } = self;
         let invalid = |why: String| Err(Refusal::Invalid { field, why });

@@ -32,7 +32,7 @@ pub(super) fn operations() -> [Operation; 3] {
     ]
 }
 
-/// Returns the share's id.
+/// Creates a share, and returns its id.
 pub async fn share(api: &Api, by: &Caller, request: &ShareRequest) -> Result<String, ApiError> {
     let to = match (request.user.as_deref(), request.group.as_deref()) {
         (Some(user), None) => NamedReceiver::User(user.trim()),
@@ -41,6 +41,7 @@ pub async fn share(api: &Api, by: &Caller, request: &ShareRequest) -> Result<Str
             return Err(RequestError::BadBody("send either \"user\" or \"group\"").into());
         }
     };
+
     let grant = Grant::new(&request.collection, &request.prefix, request.access.as_str()).map_err(|refusal| {
         if let Refusal::Invalid { why, .. } = refusal { Refusal::Invalid { field: "share", why } } else { refusal }
     })?;
@@ -65,7 +66,8 @@ async fn list(
     let SharesQuery { user_id, .. } = query::parse(&uri)?;
     let user = user_id.as_deref().or(by.user()).ok_or(Refusal::NeedsUser)?;
     let ListedShares { given, received } = api.accounts.shares().list(&by, user).await?;
-    let [given, received] = [given, received].map(|shares| shares.into_iter().map(describe).collect());
+    let given = given.into_iter().map(describe).collect();
+    let received = received.into_iter().map(describe).collect();
     Ok(Json(build!(ShareList { given, received })))
 }
 

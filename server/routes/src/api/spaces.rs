@@ -73,13 +73,16 @@ pub(super) fn operations() -> Vec<Operation> {
 fn describe(spaces: &Spaces, view: View) -> SpaceInfo {
     let Condition { reason, ports, last_failure, auto_stop, .. } = spaces.condition(&view);
     let state = view.state();
-    let (failure, unreachable_since, started_at) =
-        (view.error().map(str::to_owned), view.silent_since(), view.started_at());
+    let failure = view.error().map(str::to_owned);
+    let unreachable_since = view.silent_since();
+    let started_at = view.started_at();
     let is_pending = matches!(view.shown, Shown::Pending | Shown::Starting | Shown::Stopping);
+
     let shares = view.shares.into_iter().map(|(user_id, username)| build!(SharedWith { user_id, username }));
     let record = view.record;
     let web_ports = spaces.web_ports().of(&record).into_iter().map(describe_web_port).collect();
     let fields = record.custom_fields.into_iter().map(|CustomValue { name, value }| build!(FieldValue { name, value }));
+
     build!(SpaceInfo {
         state: state.into(),
         failure,
@@ -142,18 +145,24 @@ async fn list(
     uri: Uri,
 ) -> Result<axum::Json<SpaceList>, ApiError> {
     let SpacesQuery { user_id, template_id, zone, .. } = query::parse(&uri)?;
-    let is_match = |wanted: &Option<String>, is: &str| wanted.as_ref().is_none_or(|wanted| wanted == is);
-    let seen = api.spaces.list(&by).await?;
-    let here = seen.here.into_iter().filter(|view| {
-        is_match(&user_id, &view.record.user_id)
-            && is_match(&template_id, &view.record.template_id)
-            && is_match(&zone, &view.record.zone)
+    let visible = api.spaces.list(&by).await?;
+
+    let here = visible.here.into_iter().filter(|view| {
+        passes_filter(&user_id, &view.record.user_id)
+            && passes_filter(&template_id, &view.record.template_id)
+            && passes_filter(&zone, &view.record.zone)
     });
-    let away = seen.away.into_iter().filter(|away| {
-        template_id.is_none() && is_match(&user_id, &away.stub.user_id) && is_match(&zone, &away.stub.zone)
+    // This server has only a stub of a space in another zone, so a filter by template leaves those out.
+    let away = visible.away.into_iter().filter(|away| {
+        template_id.is_none() && passes_filter(&user_id, &away.stub.user_id) && passes_filter(&zone, &away.stub.zone)
     });
+
     let spaces: Vec<SpaceInfo> = here.map(|view| describe(&api.spaces, view)).collect();
     Ok(axum::Json(build!(SpaceList { count: spaces.len(), spaces, elsewhere: away.map(describe_remote).collect() })))
+}
+
+fn passes_filter(wanted: &Option<String>, actual: &str) -> bool {
+    wanted.as_ref().is_none_or(|wanted| wanted == actual)
 }
 
 async fn read(

@@ -20,7 +20,7 @@ use super::Pages;
 use super::limits::{BULK_ANSWER_BYTES_MAX, LARGE_UPLOADS_MAX, Limits};
 use super::reload::Reload;
 use super::usage::Usage;
-use super::web_ports::Lanes;
+use super::web_ports::Proxy;
 use crate::leaf_role::LeafRole;
 use crate::metrics::Metrics;
 use crate::trimming::Trimming;
@@ -70,10 +70,12 @@ impl fmt::Debug for ApiState {
     }
 }
 
+/// Everything that a handler can reach: the [`ApiState`], to which it dereferences, and the parts built from that.
 pub struct Api {
     state: ApiState,
-    /// Hash of the admin token.
+    /// The hash of the admin token at startup. It applies until the handle reports another.
     pub(super) token: blake3::Hash,
+    /// The value of the `Knot-Run` header.
     pub(super) run_id: HeaderValue,
     pub documents: DocumentWriter,
     openapi: OnceLock<Value>,
@@ -81,22 +83,23 @@ pub struct Api {
     pub indexes: Indexes,
     pub(super) feeds: Arc<Dispatcher>,
     pub(super) usage: Usage,
-    pub(super) web_lanes: Lanes,
+    pub(super) web_proxy: Proxy,
     pub(super) pages: Pages,
+    /// Has a permit for each byte that unread answers to bulk writes may take.
     pub(super) bulk_answers: Arc<Semaphore>,
+    /// Has a permit for each large document that may be uploaded at once.
     pub(super) large_uploads: Arc<Semaphore>,
 }
 
 impl Api {
     pub(super) fn new(state: ApiState, leaf_role: LeafRole, indexes: Indexes, pages: Pages) -> Self {
-        let bulk_answers = Arc::new(Semaphore::new(BULK_ANSWER_BYTES_MAX));
-        let large_uploads = Arc::new(Semaphore::new(LARGE_UPLOADS_MAX));
-        let (token, mut documents) = (blake3::hash(state.token.as_bytes()), state.accounts.documents().clone());
+        let mut documents = state.accounts.documents().clone();
         if let Ok(uplink) = leaf_role.uplink() {
             documents = documents.on_leaf(uplink.clone(), state.stopping.clone());
         }
+
+        let token = blake3::hash(state.token.as_bytes());
         let run_id = super::causal::run_id(&token, &state.name, (state.wall)());
-        let (feeds, usage) = (Arc::default(), Usage::new(state.accounts.user_limits()));
         Self {
             token,
             run_id,
@@ -104,12 +107,12 @@ impl Api {
             openapi: OnceLock::new(),
             leaf_role,
             indexes,
-            feeds,
-            usage,
-            web_lanes: Lanes::default(),
+            feeds: Arc::default(),
+            usage: Usage::new(state.accounts.user_limits()),
+            web_proxy: Proxy::default(),
             pages,
-            bulk_answers,
-            large_uploads,
+            bulk_answers: Arc::new(Semaphore::new(BULK_ANSWER_BYTES_MAX)),
+            large_uploads: Arc::new(Semaphore::new(LARGE_UPLOADS_MAX)),
             state,
         }
     }
@@ -119,14 +122,18 @@ impl Api {
         self.openapi.get_or_init(|| super::openapi::document(&super::operations(), &self.state.version))
     }
 
-    /// Adds the grants of the user's roles. A token with grants gets no document here, only from the guard.
+    /// Adds the grants of the user's roles to a caller.
+    ///
+    /// If the caller uses a token with grants of its own, the result allows no document. Only the guard adds those
+    /// grants.
     pub fn access(&self, by: &Caller) -> Access {
         self.accounts.directory().access(by.clone())
     }
 
     pub async fn trimming(&self) -> Result<Trimming, Stopped> {
-        let (accounts, wall) = (self.accounts.clone(), (self.wall)());
-        self.handle.query(move |engine, now| Trimming::of(engine, accounts.retention(), now, wall)).await
+        let accounts = self.accounts.clone();
+        let wall = (self.wall)();
+        self.handle.query(move |engine, now| Trimming::new(engine, accounts.retention(), now, wall)).await
     }
 }
 

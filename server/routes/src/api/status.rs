@@ -34,6 +34,7 @@ const TAG: &str = "Server";
 /// A slower driver counts as overloaded.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The status names at most this many documents with quarantined changes.
 const QUARANTINED_MAX: usize = 100;
 
 pub(super) fn operations() -> Vec<Operation> {
@@ -49,7 +50,8 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 pub(super) async fn ping(State(api): State<Shared>) -> Response {
-    let (version, zone) = (api.version.to_string(), api.zone.to_string());
+    let version = api.version.to_string();
+    let zone = api.zone.to_string();
     axum::Json(build!(Pong { status: "ok".to_owned(), version, zone })).into_response()
 }
 
@@ -82,6 +84,7 @@ pub(super) async fn health(State(api): State<Shared>) -> Response {
     .into_response()
 }
 
+/// Checks that the server is not stopping, and that its engine responds and can serve.
 async fn ensure_ready(api: &Api) -> Result<(), ApiError> {
     if *api.stopping.borrow() {
         return Err(ApiError::Stopping);
@@ -89,89 +92,103 @@ async fn ensure_ready(api: &Api) -> Result<(), ApiError> {
     if api.handle.is_draining() {
         return Err(ApiError::NotReady("the server is draining before it stops"));
     }
-    let state = api.handle.query(|engine, _| (engine.is_storage_failed(), engine.is_fenced(), engine.has_left()));
-    match tokio::time::timeout(READY_TIMEOUT, state).await {
-        Ok(state) => match state? {
-            (true, ..) => Err(ApiError::NotReady("this server's storage has failed")),
-            (_, true, _) => Err(ApiError::NotReady("another live server runs on a copy of this server's data")),
-            (.., true) => Err(ApiError::NotReady("this server has left the cluster")),
-            (false, false, false) => Ok(()),
+
+    let failure = api.handle.query(|engine, _| engine_failure(engine));
+    match tokio::time::timeout(READY_TIMEOUT, failure).await {
+        Ok(failure) => match failure? {
+            Some(why) => Err(ApiError::NotReady(why)),
+            None => Ok(()),
         },
         Err(_) => Err(ApiError::NotReady("the server is overloaded: no response within 2 s")),
     }
 }
 
-/// A joining server would answer 404 and 401 for what its peers hold.
+/// Why the engine cannot serve, if it cannot.
+fn engine_failure(engine: &ServerEngine) -> Option<&'static str> {
+    if engine.is_storage_failed() {
+        Some("this server's storage has failed")
+    } else if engine.is_fenced() {
+        Some("another live server runs on a copy of this server's data")
+    } else if engine.has_left() {
+        Some("this server has left the cluster")
+    } else {
+        None
+    }
+}
+
+/// Checks that the server has the cluster's data. A joining server would answer 404 and 401 for what its peers hold.
 async fn ensure_synced(api: &Api) -> Result<(), ApiError> {
     const SYNCING: ApiError = ApiError::NotReady("the server is fetching the cluster's data for the first time");
-    match api.handle.query(|engine, now| (engine.is_doubting(), engine.first_sync(now))).await? {
-        (true, _) => {
-            Err(ApiError::NotReady("the server has lost commits, and is checking its documents with its peers"))
-        }
-        (_, None) => Err(SYNCING),
-        (_, Some(0)) => Ok(()),
-        (_, Some(sequence)) => Ok(tokio::time::timeout(READY_TIMEOUT, api.accounts.caught_up_to(sequence))
-            .await
-            .map_err(|_| SYNCING)??),
+    let (is_doubting, first_sync) =
+        api.handle.query(|engine, now| (engine.is_doubting(), engine.first_sync(now))).await?;
+    if is_doubting {
+        return Err(ApiError::NotReady("the server has lost commits, and is checking its documents with its peers"));
     }
+
+    // The accounts must also have indexed what the first sync has fetched.
+    let sequence = first_sync.ok_or(SYNCING)?;
+    if sequence > 0 {
+        tokio::time::timeout(READY_TIMEOUT, api.accounts.caught_up_to(sequence)).await.map_err(|_| SYNCING)??;
+    }
+    Ok(())
 }
 
 pub(super) async fn status(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
-    let mut status = api.handle.query(describe).await?;
+    let mut status = api.handle.query(describe_engine).await?;
     if let Ok(uplink) = api.leaf_role.uplink() {
         uplink.refresh().await?;
     }
+
     status.uptime_s = api.started.elapsed().as_secs();
     status.leaf = leaves::status_of(&api);
     if status.leaf.is_none() {
-        status.coordinator = Some(api.accounts.coordination().await.ok().map(coordinator));
+        status.coordinator = Some(api.accounts.coordination().await.ok().map(describe_coordination));
     }
-    status.history = Some(trimming(api.trimming().await?));
+    status.history = Some(describe_trimming(api.trimming().await?));
     status.store = store::status_of(&api);
     status.runtime_problem = api.spaces.runtime_problem();
-    status.tls = api.certificate.as_deref().map(certificate);
+    status.tls = api.certificate.as_deref().map(describe_certificate);
+
     // This route sorts its fields by name, at every depth.
     Ok(axum::Json(json!(status)).into_response())
 }
 
-/// Equivalent to SIGHUP.
+/// Reloads the configuration, as SIGHUP does.
 pub(super) async fn reload(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
     let (answer, answered) = oneshot::channel();
     let reload = api.reload.as_ref().ok_or(ApiError::NoRoute)?;
     reload.send(answer).await.map_err(|_| ApiError::Stopping)?;
     let reloaded = answered.await.map_err(|_| ApiError::Stopping)?.map_err(ApiError::BadConfig)?;
+
     let keys = api.handle.query(|engine, _| key_ids(engine)).await?;
     Ok(axum::Json(build!(ReloadOutcome { keys, needs_restart: reloaded == Reloaded::Keys })).into_response())
 }
 
-fn coordinator(coordination: Coordination) -> CoordinatorStatus {
-    let run = |Run { at, server, failed, outcome, .. }| {
-        build!(TaskRun { at: timestamp::rfc3339(Wall(at)), server, failed, outcome })
-    };
-    let task = |(name, task): (String, TaskStatus)| {
-        let last_success = task.last.as_ref().and_then(Run::last_success).map(|at| timestamp::rfc3339(Wall(at)));
-        let (server, configured, last) = (task.server, task.is_configured, task.last.map(run));
-        build!(TaskInfo { name, server, configured, last, last_success })
-    };
+fn describe_coordination(coordination: Coordination) -> CoordinatorStatus {
     build!(CoordinatorStatus {
         server: coordination.server,
-        tasks: coordination.tasks.into_iter().map(task).collect(),
+        tasks: coordination.tasks.into_iter().map(|(name, task)| describe_task(name, task)).collect(),
         zones_without_backup: coordination.zones_without_backup.into_iter().collect(),
     })
 }
 
-fn trimming(trimming: Trimming) -> TrimmingStatus {
-    let awaited = |Awaited { id, name, state, since, remedy }| {
-        build!(AwaitedServer { id, name, state: state.into(), since: timestamp::rfc3339(since), remedy })
-    };
+fn describe_task(name: String, task: TaskStatus) -> TaskInfo {
+    let last_success = task.last.as_ref().and_then(Run::last_success).map(|at| timestamp::rfc3339(Wall(at)));
+    let last = task.last.map(|Run { at, server, failed, outcome, .. }| {
+        build!(TaskRun { at: timestamp::rfc3339(Wall(at)), server, failed, outcome })
+    });
+    build!(TaskInfo { name, server: task.server, configured: task.is_configured, last, last_success })
+}
+
+fn describe_trimming(trimming: Trimming) -> TrimmingStatus {
     let joining = |Joining { unmet_peers, remedy }| build!(JoiningStatus { unmet_peers, remedy });
     build!(TrimmingStatus {
         retention_s: trimming.retention_s,
         held_back_s: trimming.held_back_s,
         overdue: trimming.overdue,
-        held_back_by: trimming.held_back_by.into_iter().map(awaited).collect(),
+        held_back_by: trimming.held_back_by.into_iter().map(describe_awaited).collect(),
         joining: trimming.joining.map(joining),
         trimmed_changes: trimming.trimmed_changes,
         purged_documents: trimming.purged_documents,
@@ -181,19 +198,23 @@ fn trimming(trimming: Trimming) -> TrimmingStatus {
     })
 }
 
+fn describe_awaited(Awaited { id, name, state, since, remedy }: Awaited) -> AwaitedServer {
+    build!(AwaitedServer { id, name, state: state.into(), since: timestamp::rfc3339(since), remedy })
+}
+
 fn key_ids(engine: &ServerEngine) -> Vec<String> {
     engine.key_ids().iter().map(ToString::to_string).collect()
 }
 
-fn certificate(certificate: &Certificate) -> CertificateInfo {
+fn describe_certificate(certificate: &Certificate) -> CertificateInfo {
     let Identity { fingerprint, expires_s } = certificate.identity();
     let expires =
         expires_s.and_then(|s| i64::try_from(s).ok()).map(|s| timestamp::rfc3339(Wall(s.saturating_mul(1_000))));
     build!(CertificateInfo { file: certificate.file().display().to_string(), fingerprint, expires })
 }
 
-/// The fields that the engine knows.
-fn describe(engine: &ServerEngine, now: Instant) -> ServerStatus {
+/// Fills in the fields of the status that the engine knows.
+fn describe_engine(engine: &ServerEngine, now: Instant) -> ServerStatus {
     let me = &engine.me().record;
     let mut members = BTreeMap::from([("alive", 0), ("suspect", 0), ("failed", 0), ("left", 0)]);
     for member in engine.members() {
@@ -201,6 +222,7 @@ fn describe(engine: &ServerEngine, now: Instant) -> ServerStatus {
         let status = if is_evicted { EVICTED } else { status_name(member.status) };
         *members.entry(status).or_insert(0) += 1;
     }
+
     let scope = |ScopeStatus { scope, documents, deleted, root }| {
         build!(ScopeSummary { scope: scope.to_string(), documents, deleted, root: root.to_string() })
     };
@@ -211,6 +233,7 @@ fn describe(engine: &ServerEngine, now: Instant) -> ServerStatus {
     let quarantined = engine.quarantined().into_iter().take(QUARANTINED_MAX);
     let quarantined =
         quarantined.map(|(id, changes)| build!(QuarantinedDocument { document: id.to_string(), changes }));
+
     build!(ServerStatus {
         id: me.node.to_string(),
         name: me.name.clone(),
@@ -243,6 +266,7 @@ pub(super) async fn metrics(State(api): State<Shared>) -> Result<Response, ApiEr
         .with_trimming(api.trimming().await?)
         .with_index_bytes(api.indexes.bytes());
     let expires_s = api.certificate.as_ref().and_then(|certificate| certificate.identity().expires_s);
+
     api.metrics.set_conflicts(api.handle.conflicts().count(|_, _| true));
     api.metrics.set_stalled_members(api.handle.links().stalls().len());
     api.metrics.set_unmet_peers(api.handle.links().unmet_peers());
@@ -252,6 +276,7 @@ pub(super) async fn metrics(State(api): State<Shared>) -> Result<Response, ApiEr
         let backups = coordination.tasks.get(&format!("{}/{}", backup::TASK, api.zone));
         sample = sample.with_last_backup(backups.and_then(|task| task.last.as_ref()?.last_success()));
     }
+
     let text =
         api.metrics.encode(sample.with_leaves(&api.leaf_role).with_stored_reads(api.handle.stored_reads()), expires_s);
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -43,6 +43,7 @@ async fn compact(
     Ok(Json(before))
 }
 
+/// Describes the store, or returns `None` if it keeps no statistics.
 pub(super) fn status_of(api: &Api) -> Option<StoreStatus> {
     let stats = api.handle.store_stats()?;
     let syncs = u32::try_from(stats.syncs.count()).unwrap_or(u32::MAX);

@@ -26,6 +26,7 @@ pub(super) fn operations() -> Vec<Operation> {
 async fn sync(State(api): State<Shared>, uri: Uri) -> Result<Json<SyncStatus>, ApiError> {
     let connect = query::parse::<SyncQuery>(&uri)?.connect.unwrap_or_default();
     let compare = move |engine: &mut ServerEngine, now| {
+        // A partial mesh may have no session to the peers that the client asks about.
         for peer in connect.split(',').take(SyncQuery::CONNECT_MAX).filter_map(|id| id.parse().ok()) {
             engine.keep_session(peer, now);
         }
@@ -33,6 +34,7 @@ async fn sync(State(api): State<Shared>, uri: Uri) -> Result<Json<SyncStatus>, A
         (engine.me().record.node.to_string(), peers(engine, now), catch_up(engine, now))
     };
     let (id, peers, catch_up) = api.handle.look(compare).await?;
+
     Ok(Json(build!(SyncStatus {
         id,
         zone: api.zone.to_string(),
@@ -43,6 +45,7 @@ async fn sync(State(api): State<Shared>, uri: Uri) -> Result<Json<SyncStatus>, A
     })))
 }
 
+/// Describes the progress of this server's catch-up from a peer, if one is running.
 pub fn catch_up(engine: &ServerEngine, now: Instant) -> Option<CatchUpProgress> {
     let CatchUpStatus { from, documents_fetched, documents_left, time_left, .. } = engine.catch_up_status(now)?;
     let from = engine.record_and_status(&from).map_or_else(|| from.to_string(), |(record, _)| record.name.clone());
@@ -50,28 +53,39 @@ pub fn catch_up(engine: &ServerEngine, now: Instant) -> Option<CatchUpProgress> 
     Some(build!(CatchUpProgress { from, documents_fetched, documents_left, left_s }))
 }
 
-fn expected(engine: &ServerEngine) -> impl Iterator<Item = Member> {
-    let is_listed = |member: &Member| member.is_expected() || member.status <= Status::Suspect;
-    engine.members().filter(is_listed).filter(|member| !engine.evicted().contains(&member.record.node))
+/// Describes each peer that is live or expected to return, including those that the member table has forgotten.
+fn peers(engine: &ServerEngine, now: Instant) -> Vec<PeerSync> {
+    let mut peers = Vec::new();
+    for member in engine.members() {
+        let node = member.record.node;
+        let has_retired = member.status > Status::Suspect && !member.is_expected();
+        if node != engine.me().record.node && !has_retired && !engine.evicted().contains(&node) {
+            peers.push(describe_peer(engine, &member.record, Some(&member), now));
+        }
+    }
+
+    for missing in engine.departures().missing() {
+        if engine.member(&missing.record.node).is_none() {
+            peers.push(describe_peer(engine, &missing.record, None, now));
+        }
+    }
+    peers
 }
 
-fn peers(engine: &ServerEngine, now: Instant) -> Vec<PeerSync> {
+/// Describes one peer. `member` is its entry in the member table, if it still has one.
+fn describe_peer(engine: &ServerEngine, record: &Record, member: Option<&Member>, now: Instant) -> PeerSync {
+    // A silent peer may have taken writes since its last report.
+    let last_seen = member.and_then(|member| member.last_seen);
+    let agreed = engine.agreed_with(record.node, now).min(last_seen);
+
     let ms_ago = |at: Instant| now.since(at).as_millis().try_into().ok();
-    let row = |record: &Record, down, last_seen: Option<Instant>| {
-        // A silent peer may have taken writes since its last report.
-        let agreed = engine.agreed_with(record.node, now).min(last_seen);
-        build!(PeerSync {
-            id: record.node.to_string(),
-            name: record.name.clone(),
-            zone: record.zone.clone(),
-            down,
-            connected: engine.stream_to(record.node).is_some(),
-            agreed_ms_ago: agreed.and_then(ms_ago),
-            confirmed_ms_ago: engine.confirmed_with(record.node, now).and_then(ms_ago),
-        })
-    };
-    let listed = expected(engine).filter(|member| member.record.node != engine.me().record.node);
-    let listed = listed.map(|member| row(&member.record, member.status > Status::Suspect, member.last_seen));
-    let unlisted = engine.departures().missing().filter(|missing| engine.member(&missing.record.node).is_none());
-    listed.chain(unlisted.map(|missing| row(&missing.record, true, None))).collect()
+    build!(PeerSync {
+        id: record.node.to_string(),
+        name: record.name.clone(),
+        zone: record.zone.clone(),
+        down: member.is_none_or(|member| member.status > Status::Suspect),
+        connected: engine.stream_to(record.node).is_some(),
+        agreed_ms_ago: agreed.and_then(ms_ago),
+        confirmed_ms_ago: engine.confirmed_with(record.node, now).and_then(ms_ago),
+    })
 }

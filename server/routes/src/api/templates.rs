@@ -85,7 +85,7 @@ fn field_error(complaint: Complaint) -> TemplateFieldError {
     build!(TemplateFieldError { field, line, message, hint })
 }
 
-fn object(record: &impl Serialize) -> Map<String, Value> {
+fn to_object(record: &impl Serialize) -> Map<String, Value> {
     match serde_json::to_value(record) {
         Ok(Value::Object(object)) => object,
         _ => Map::new(),
@@ -93,17 +93,23 @@ fn object(record: &impl Serialize) -> Map<String, Value> {
 }
 
 /// Overlays `sent` on `old`, rejecting unknown fields and the id.
-fn overlay<T: Serialize + for<'a> Deserialize<'a>>(old: &T, id: &str, sent: Map<String, Value>) -> Result<T, Refusal> {
-    let mut fields = object(old);
+fn overlay<T: Serialize + for<'a> Deserialize<'a>>(
+    old: &T,
+    id_field: &str,
+    sent: Map<String, Value>,
+) -> Result<T, Refusal> {
+    let mut fields = to_object(old);
     for (name, value) in sent {
-        if name == id || fields.insert(name.clone(), value).is_none() {
+        let is_known = fields.insert(name.clone(), value).is_some();
+        if !is_known || name == id_field {
             return Err(Refusal::Unfit(format!("unknown field `{name}`")));
         }
     }
     serde_json::from_value(fields.into()).map_err(|error| Refusal::Unfit(error.to_string()))
 }
 
-fn changed(old: &Definition, mut sent: Map<String, Value>) -> Result<Definition, Refusal> {
+/// Applies the fields of a request to a template.
+fn changed_template(old: &Definition, mut sent: Map<String, Value>) -> Result<Definition, Refusal> {
     Definition::drop_unmeant_switches(&mut sent);
     overlay(old, "template_id", sent)
 }
@@ -117,16 +123,18 @@ async fn list_templates(State(api): State<Shared>, Extension(by): Extension<Call
         visible.map(|template| (template.name.to_lowercase(), template.id.clone())).collect()
     };
     visible.sort_unstable();
+
     let before = format!("{{\"count\":{},\"templates\":[", visible.len());
     // Skip templates deleted while streaming.
     let rows = visible.into_iter().filter_map(move |(_, id)| {
         let directory = api.accounts.directory();
-        directory.template(&id).map(|template| object(&directory.definition(directory.template_for(&by, template))))
+        directory.template(&id).map(|template| to_object(&directory.definition(directory.template_for(&by, template))))
     });
     Ok(list::rows(before, rows, "]}".to_owned()))
 }
 
-async fn visible(api: &Api, by: &Caller, id: &str) -> Result<Definition, ApiError> {
+/// Reads a template as the caller may see it. A hidden template is reported as unknown.
+async fn find_visible(api: &Api, by: &Caller, id: &str) -> Result<Definition, ApiError> {
     api.accounts.ready().await?;
     let directory = api.accounts.directory();
     let template = directory.template(id).filter(|template| directory.may_see(by, template, &api.zone));
@@ -138,7 +146,7 @@ async fn read(
     Extension(by): Extension<Caller>,
     Path(id): Path<String>,
 ) -> Result<axum::Json<Map<String, Value>>, ApiError> {
-    Ok(axum::Json(object(&visible(&api, &by, &id).await?)))
+    Ok(axum::Json(to_object(&find_visible(&api, &by, &id).await?)))
 }
 
 async fn create(
@@ -148,10 +156,11 @@ async fn create(
     body: Body,
 ) -> Result<Response, ApiError> {
     let sent = body::form(&api, &headers, body).await?;
-    let template_id = api.accounts.library().save(&by, None, |new| changed(&new, sent)).await?;
+    let template_id = api.accounts.library().save(&by, None, |new| changed_template(&new, sent)).await?;
     Ok((StatusCode::CREATED, axum::Json(build!(TemplateCreated { status: true, template_id }))).into_response())
 }
 
+/// Checks a template without saving it. With `?save_as=`, this also previews a create (`new`) or an update (an id).
 async fn validate(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
@@ -162,17 +171,19 @@ async fn validate(
     let ValidateQuery { save_as, .. } = query::parse(&uri)?;
     let sent: Map<String, Value> = body::form(&api, &headers, body).await?;
     api.accounts.ready().await?;
+
     let id = save_as.as_deref().filter(|id| *id != "new");
     let old = match id {
-        Some(id) => visible(&api, &by, id).await?,
+        Some(id) => find_visible(&api, &by, id).await?,
         None => Definition::default(),
     };
-    let template = changed(&old, sent.clone())?;
+    let template = changed_template(&old, sent.clone())?;
     let errors: Vec<TemplateFieldError> =
         api.accounts.library().complaints(&template).into_iter().map(field_error).collect();
+
     let mut changes = None;
     if save_as.is_some() && errors.is_empty() {
-        changes = Some(api.accounts.library().preview(id, |old| changed(&old, sent)).await?);
+        changes = Some(api.accounts.library().preview(id, |old| changed_template(&old, sent)).await?);
     }
     Ok(axum::Json(build!(TemplateValidation { valid: errors.is_empty(), errors, changes })))
 }
@@ -185,7 +196,7 @@ async fn update(
     body: Body,
 ) -> Result<axum::Json<Success>, ApiError> {
     let sent = body::form(&api, &headers, body).await?;
-    api.accounts.library().save(&by, Some(&id), |old| changed(&old, sent)).await?;
+    api.accounts.library().save(&by, Some(&id), |old| changed_template(&old, sent)).await?;
     Ok(SUCCESS)
 }
 
@@ -205,7 +216,7 @@ async fn export(
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let ExportQuery { format, .. } = query::parse(&uri)?;
-    let template = visible(&api, &by, &id).await?;
+    let template = find_visible(&api, &by, &id).await?;
     let text = match format.as_deref() {
         None | Some("toml") => template.export(FileFormat::Toml),
         Some("yaml") => template.export(FileFormat::Yaml),
@@ -216,7 +227,7 @@ async fn export(
 
 /// Redacts protected values.
 fn redacted(variable: &TemplateVariable) -> Map<String, Value> {
-    let mut redacted = object(variable);
+    let mut redacted = to_object(variable);
     if variable.protected {
         redacted.insert("value".to_owned(), "".into());
     }
@@ -229,7 +240,7 @@ async fn list_variables(State(api): State<Shared>) -> Result<axum::Json<Variable
     let mut variables: Vec<&TemplateVariable> = directory.variables().collect();
     variables.sort_by_cached_key(|variable| (variable.name.to_lowercase(), variable.id.clone()));
     let without_value = |variable: &TemplateVariable| {
-        let mut redacted = object(variable);
+        let mut redacted = to_object(variable);
         redacted.remove("value");
         redacted
     };

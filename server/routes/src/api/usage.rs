@@ -30,8 +30,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{ApiError, UserBusy};
+use super::guard::is_safe;
 
-/// A third of the connections of one host, which may be a proxy.
+/// How many requests of one user may wait or run. This is a third of the connections of one host, which may be a proxy.
 pub(super) const REQUESTS_MAX: usize = 256;
 const QUERY_WAIT_MAX: Duration = Duration::from_secs(20);
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -40,7 +41,7 @@ const BURST: Duration = Duration::from_secs(2);
 const COMPUTING_UNIT: Duration = Duration::from_millis(1);
 /// The computing that sends one chunk of a response, which happens outside the handler.
 const CHUNK_COST: Duration = Duration::from_micros(200);
-/// A longer poll has mostly waited for the operating system.
+/// The most that one poll is charged. A longer poll has mostly waited for the operating system.
 const POLL_MAX: Duration = Duration::from_millis(10);
 /// Idle users are forgotten once the table has doubled, and has at least this size.
 const SWEEP_USERS_MIN: usize = 1_024;
@@ -55,9 +56,11 @@ pub struct Usage {
 #[derive(Debug, Default)]
 struct Table {
     users: HashMap<String, Arc<UserUsage>>,
+    /// The number of users at which idle ones are next removed.
     sweep_at: usize,
 }
 
+/// What one user is using now. Each semaphore holds the permits that the user has left.
 #[derive(Debug)]
 struct UserUsage {
     requests: Arc<Semaphore>,
@@ -79,7 +82,9 @@ pub(crate) struct UserFeeds {
 #[derive(Debug, Default)]
 pub struct Turn {
     user: Option<Arc<UserUsage>>,
+    /// Whether the limit on the rate applies.
     is_paced: bool,
+    /// The permit of the request and, for a query, that of the query.
     permits: [Option<OwnedSemaphorePermit>; 2],
 }
 
@@ -90,14 +95,18 @@ impl Usage {
 
     /// Waits until the caller may run another request.
     pub(super) async fn turn(&self, caller: &Caller, is_query: bool) -> Result<Turn, ApiError> {
-        let Some(user) = caller.user().map(|id| self.of(id)) else { return Ok(Turn::default()) };
+        let Some(user) = caller.user().map(|id| self.user(id)) else { return Ok(Turn::default()) };
         let request = user.requests.clone().try_acquire_owned().map_err(|_| UserBusy::Requests)?;
+
         let mut query = None;
         if is_query {
-            let permit = timeout(QUERY_WAIT_MAX, user.queries.clone().acquire_owned()).await;
-            query = Some(permit.ok().and_then(Result::ok).ok_or(UserBusy::Queries)?);
+            match timeout(QUERY_WAIT_MAX, user.queries.clone().acquire_owned()).await {
+                Ok(Ok(permit)) => query = Some(permit),
+                Ok(Err(_)) | Err(_) => return Err(UserBusy::Queries.into()),
+            }
         }
-        // Such a user is typically a backend, which works for many people.
+
+        // A user with a permission for all documents is typically a backend, which works for many people.
         let is_paced = !caller.may(Permission::ReadDocuments) && !caller.may(Permission::EditDocuments);
         if is_paced {
             pause(user.reserve(Instant::now())?).await;
@@ -105,37 +114,46 @@ impl Usage {
         Ok(Turn { user: Some(user), is_paced, permits: [Some(request), query] })
     }
 
-    fn of(&self, id: &str) -> Arc<UserUsage> {
+    /// Finds or creates the entry of a user.
+    fn user(&self, id: &str) -> Arc<UserUsage> {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(user) = table.users.get(id) {
             return user.clone();
         }
+
         let now = Instant::now();
         if table.users.len() >= table.sweep_at {
-            let is_used =
-                |user: &Arc<UserUsage>| Arc::strong_count(user) > 1 || Arc::strong_count(&user.feeds.permits) > 1;
-            table.users.retain(|_, user| is_used(user) || *user.paid_until() > now);
-            table.sweep_at = (2 * table.users.len()).max(SWEEP_USERS_MIN);
+            table.sweep(now);
         }
         table.users.entry(id.to_owned()).or_insert_with(|| Arc::new(UserUsage::new(self.limits, now))).clone()
     }
 }
 
+impl Table {
+    /// Removes idle users. That lifts no limit: without requests, feeds or debt, an entry equals a new one.
+    fn sweep(&mut self, now: Instant) {
+        self.users.retain(|_, user| {
+            let has_requests = Arc::strong_count(user) > 1;
+            let has_feeds = Arc::strong_count(&user.feeds.permits) > 1;
+            has_requests || has_feeds || *user.paid_until() > now
+        });
+        self.sweep_at = (2 * self.users.len()).max(SWEEP_USERS_MIN);
+    }
+}
+
 impl Turn {
     /// Runs the handler. A write pays only for its request, because the engine does its work.
-    pub(super) async fn run(self, is_read: bool, request: Request, next: Next) -> Response {
+    pub(super) async fn run(self, request: Request, next: Next) -> Response {
         let Some(user) = self.user else { return next.run(request).await };
-        let is_metered = self.is_paced && is_read;
+        let is_metered = self.is_paced && is_safe(request.method());
         // The box keeps the future of every other request small.
         let mut response =
             if is_metered { Box::pin(user.metered(next.run(request))).await } else { next.run(request).await };
         drop(self.permits);
+
         response.extensions_mut().insert(user.feeds.clone());
-        if is_metered && response.body().size_hint().exact().is_none() {
-            response.map(|body| user.paced(body))
-        } else {
-            response
-        }
+        let is_streamed = response.body().size_hint().exact().is_none();
+        if is_metered && is_streamed { response.map(|body| user.paced(body)) } else { response }
     }
 }
 
@@ -163,20 +181,25 @@ impl UserUsage {
         Ok(wait)
     }
 
-    /// Paying first gives each of a user's feeds a moment of its own. Otherwise they would all wake together.
+    /// Pays for a chunk of a response, and returns how long it must wait.
+    ///
+    /// Paying before the wait gives each of a user's feeds a moment of its own. Otherwise they would all wake together.
     fn reserve_chunk(&self, now: Instant) -> Duration {
         let wait = self.paid_until().saturating_duration_since(now + BURST);
         self.charge(CHUNK_COST, now);
         wait
     }
 
-    /// The debt is capped, so a client that sends one request at a time is delayed, and never refused.
+    /// Pays for computing time. The debt is capped, so a client that sends one request at a time is delayed, and never
+    /// refused.
     fn charge(&self, computing: Duration, now: Instant) {
         let cost = self.interval.mul_f64(computing.div_duration_f64(COMPUTING_UNIT));
         let mut paid_until = self.paid_until();
-        *paid_until = (now.max(*paid_until) + cost).min(now + BURST + WAIT_MAX).max(*paid_until);
+        let capped = (now.max(*paid_until) + cost).min(now + BURST + WAIT_MAX);
+        *paid_until = capped.max(*paid_until);
     }
 
+    /// Runs `work`, and charges the user for the time that its polls take.
     async fn metered<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         let poll = poll_fn(|cx| {
@@ -189,7 +212,8 @@ impl UserUsage {
         poll.await
     }
 
-    /// A chunk is produced after its wait, so it follows the rights of that moment.
+    /// Applies the user's rate to a streamed body. A chunk is produced after its wait, so it follows the rights of that
+    /// moment.
     fn paced(self: Arc<Self>, body: Body) -> Body {
         let chunks = stream::unfold((self, body.into_data_stream()), async |(user, mut chunks)| {
             pause(user.reserve_chunk(Instant::now())).await;
@@ -204,7 +228,7 @@ impl UserUsage {
     }
 }
 
-/// Even a sleep of no time lasts until the timer's next tick.
+/// Sleeps unless `wait` is zero. Even a sleep of no time would last until the timer's next tick.
 async fn pause(wait: Duration) {
     if !wait.is_zero() {
         sleep(wait).await;

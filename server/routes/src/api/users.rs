@@ -83,6 +83,7 @@ fn grants_of(directory: &Directory, user: &User) -> Vec<GrantInfo> {
     grants::describe(directory.user_grants(user).collect::<BTreeSet<_>>())
 }
 
+/// Converts a request. Its additions and removals of roles and groups apply to those of `old`.
 fn change_of(request: UserRequest, old: &User) -> Result<UserChange, Refusal> {
     let roles =
         SetChange { field: "roles", whole: request.roles, add: request.add_roles, remove: request.remove_roles };
@@ -111,25 +112,30 @@ async fn list(State(api): State<Shared>, Extension(by): Extension<Caller>, uri: 
     let UsersQuery { q, limit, offset, .. } = query::parse(&uri)?;
     api.accounts.ready().await?;
     let wanted = q.unwrap_or_default().trim().to_lowercase();
-    let found: Vec<(String, String)> = {
-        let directory = api.accounts.directory();
-        let matches = |user: &&User| {
-            wanted.is_empty()
-                || user.username.to_lowercase().contains(&wanted)
-                || user.email.to_lowercase().contains(&wanted)
-        };
-        let found = directory.users().filter(matches).map(|user| (user.username.to_lowercase(), user.id.clone()));
-        let mut found: Vec<_> = found.collect();
-        found.sort_unstable();
-        found
-    };
-    let (count, accounts) = (found.len(), api.accounts.clone());
+    let found = search(&api.accounts.directory(), &wanted);
+
+    // Each row is read when it is sent. A user who has been deleted by then is skipped.
+    let count = found.len();
+    let accounts = api.accounts.clone();
     let shown = found.into_iter().skip(offset.unwrap_or(0)).take(limit.unwrap_or(usize::MAX));
     let rows = shown.filter_map(move |(_, id)| {
         let directory = accounts.directory();
         directory.user(&id).map(|user| describe(&directory, user, &by))
     });
     Ok(list::rows(format!("{{\"count\":{count},\"users\":["), rows, "]}".to_owned()))
+}
+
+/// Finds the users whose name or email address contains `wanted`. Returns their lower-case names and ids, sorted.
+fn search(directory: &Directory, wanted: &str) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    for user in directory.users() {
+        let username = user.username.to_lowercase();
+        if username.contains(wanted) || user.email.to_lowercase().contains(wanted) {
+            found.push((username, user.id.clone()));
+        }
+    }
+    found.sort_unstable();
+    found
 }
 
 async fn create(
@@ -141,6 +147,7 @@ async fn create(
 ) -> Result<Response, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
     let request: UserRequest = body::form(&api, &headers, body).await?;
+
     let mut rest = change_of(request, &User::default())?;
     let (Some(username), Some(password)) = (rest.username.take(), rest.password.take()) else {
         return Err(RequestError::BadBody("\"username\" and \"password\" are required").into());
@@ -153,6 +160,7 @@ async fn create(
         active: rest.active.take().unwrap_or(true),
         rest,
     };
+
     let user_id = api.accounts.create_user(&by, new).await?;
     Ok((StatusCode::CREATED, axum::Json(build!(UserCreated { status: true, user_id }))).into_response())
 }
@@ -185,10 +193,12 @@ async fn update(
     body: Body,
 ) -> Result<axum::Json<Success>, ApiError> {
     let request: UserRequest = body::form(&api, &headers, body).await?;
-    let (password, from) =
-        (request.current_password.as_ref().map(secret_of), login_from(&api, peer.as_deref(), &headers));
+    let password = request.current_password.as_ref().map(secret_of);
+    let from = login_from(&api, peer.as_deref(), &headers);
+    let confirmation = password.as_ref().map(|password| (password, &from));
+
     let change = |_: &Directory, old: &User| change_of(request, old);
-    api.accounts.change_user_confirmed(&by, &id, password.as_ref().zip(Some(&from)), change).await?;
+    api.accounts.change_user_confirmed(&by, &id, confirmation, change).await?;
     Ok(SUCCESS)
 }
 

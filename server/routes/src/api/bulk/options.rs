@@ -13,25 +13,16 @@ use crate::api::documents::durability;
 use crate::api::error::{ApiError, RequestError};
 use crate::api::path;
 
-pub(super) fn parsing(query: &BulkQuery, headers: &HeaderMap) -> Result<Options, RequestError> {
+pub(super) fn parser_options(query: &BulkQuery, headers: &HeaderMap) -> Result<Options, RequestError> {
     if query.key.is_some() && query.generate_keys {
         return Err(RequestError::BadQuery("`key` cannot be combined with `generate_keys`".to_owned()));
     }
     if let Some(name) = ["If-Match", "If-None-Match"].into_iter().find(|name| headers.contains_key(*name)) {
         return Err(RequestError::BadHeader { name, why: "to protect existing documents, use ?mode=create" });
     }
-    let media = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
-    let format = match media.unwrap_or_default().trim().to_ascii_lowercase().as_str() {
-        "application/json" => Some(Format::Json),
-        "application/x-ndjson" | "application/jsonl" => Some(Format::JsonLines),
-        "text/csv" | "text/tab-separated-values" => Some(Format::Csv),
-        "multipart/form-data" => {
-            return Err(RequestError::BadBody("send the file itself: curl --data-binary @FILE"));
-        }
-        _ => None,
-    };
+
     Ok(Options {
-        format,
+        format: declared_format(headers)?,
         key: query.key.clone(),
         generate_keys: query.generate_keys,
         text: query.text.iter().flat_map(|names| names.split(',')).map(str::to_owned).collect(),
@@ -42,6 +33,22 @@ pub(super) fn parsing(query: &BulkQuery, headers: &HeaderMap) -> Result<Options,
     })
 }
 
+/// The format that `Content-Type` names, or `None` if it names no known one.
+fn declared_format(headers: &HeaderMap) -> Result<Option<Format>, RequestError> {
+    let media = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
+    let format = match media.unwrap_or_default().trim().to_ascii_lowercase().as_str() {
+        "application/json" => Some(Format::Json),
+        "application/x-ndjson" | "application/jsonl" => Some(Format::JsonLines),
+        "text/csv" | "text/tab-separated-values" => Some(Format::Csv),
+        "multipart/form-data" => {
+            return Err(RequestError::BadBody("send the file itself: curl --data-binary @FILE"));
+        }
+        _ => None,
+    };
+    Ok(format)
+}
+
+/// Where and how the records of one request are written.
 pub(super) struct Target {
     pub(super) scope: Scope,
     pub(super) collection: String,
@@ -64,11 +71,17 @@ impl Target {
         self.mode != BulkMode::Merge
     }
 
+    /// Turns a record into an edit.
     pub(super) fn request(&self, Entry { key, value, .. }: Entry) -> Result<EditRequest, Problem> {
         let invalid = |error: ApiError| Problem { error: error.parts().1, hint: "choose another key".into() };
         let document =
             DocumentId::new(self.scope.clone(), &self.collection, &key).map_err(|error| invalid(error.into()))?;
-        let edit = value.map_or(Edit::Delete, if self.mode == BulkMode::Merge { Edit::MergePatch } else { Edit::Put });
+
+        let edit = match value {
+            None => Edit::Delete,
+            Some(value) if self.mode == BulkMode::Merge => Edit::MergePatch(value),
+            Some(value) => Edit::Put(value),
+        };
         let if_none_match = (self.mode == BulkMode::Create).then_some(EtagMatch::Any);
         let precondition = Precondition { if_none_match, ..Precondition::default() };
         Ok(EditRequest { document, edit, precondition, replicas: self.replicas, timeout: self.timeout })

@@ -5,9 +5,10 @@ use axum::http::StatusCode;
 use super::{ApiError, ErrorParts, parts};
 use crate::api::usage::REQUESTS_MAX;
 
-/// Feeds and queries end at no known time.
+/// The suggested wait for a feed or a query, which ends at no known time.
 const RETRY_S: u64 = 5;
 
+/// The limit that a user has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UserBusy {
     Requests,

@@ -8,7 +8,7 @@ use super::{ErrorParts, parts};
 #[derive(Clone, Debug, PartialEq)]
 pub enum MemberError {
     Unknown,
-    /// The ids of all matching members.
+    /// Several members have the name. Holds their ids.
     Ambiguous(Vec<String>),
     Alive,
     ThisServer,

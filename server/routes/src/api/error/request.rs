@@ -15,7 +15,7 @@ pub enum RequestError {
     UriTooLong,
     TooManyHeaders,
     HeadersTooLong,
-    /// Holds the limit in bytes.
+    /// The body exceeds this many bytes.
     BodyTooLong(usize),
     HeadTimeout(Duration),
     BodyTimeout(Duration),
@@ -38,7 +38,7 @@ pub enum RequestError {
     BadAt(&'static str),
     BadQuery(String),
     Syntax(SyntaxError),
-    /// Holds the budget.
+    /// A query would read more than these limits allow.
     ScanTooLarge {
         documents: usize,
         bytes: usize,

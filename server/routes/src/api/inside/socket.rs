@@ -20,6 +20,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use crate::api::guard::identify;
 use crate::api::state::{Shared, stopped};
 
+/// How long a client has to send its first message.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Keeps proxies from closing an idle stream. It also finds a client that has gone while its input is blocked.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
@@ -31,9 +32,9 @@ const READ_BYTES: usize = 32 << 10;
 type Sink = SplitSink<WebSocketStream<BoxedStream>, Message>;
 type Source = SplitStream<WebSocketStream<BoxedStream>>;
 
-/// A caller whose request for a stream has been accepted.
+/// An accepted request for a stream into a space.
 #[derive(Clone)]
-pub(super) struct Visit {
+pub(super) struct SpaceStream {
     pub(super) api: Shared,
     pub(super) entrant: Entrant,
     /// The credentials, to check them again.
@@ -54,7 +55,8 @@ impl End {
     }
 }
 
-impl Visit {
+impl SpaceStream {
+    /// Runs the WebSocket until it ends. `early` holds the bytes that were read past the upgrade request.
     pub(super) async fn serve(self, stream: BoxedStream, early: Bytes) {
         let limits = WebSocketConfig::default()
             .max_message_size(Some(MESSAGE_BYTES_MAX))
@@ -64,30 +66,23 @@ impl Visit {
             .max_write_buffer_size(4 * MESSAGE_BYTES_MAX);
         let socket = WebSocketStream::from_partially_read(stream, early.into(), Role::Server, Some(limits)).await;
         let (mut sink, mut source) = socket.split();
+
         let mut stopping = self.api.stopping.clone();
         let end = tokio::select! {
             end = Box::pin(self.copy(&mut sink, &mut source)) => end,
             () = stopped(&mut stopping) => End::failed(Reason::Unreachable, "the server is shutting down"),
         };
-        let close = async {
-            if let End::Failed(error) = end {
-                send_last(&mut sink, &error.into()).await;
-            }
-            // Closing a socket with unread input would reset it, and could lose the error.
-            let Ok(mut socket) = source.reunite(sink) else { return };
-            let _ = SinkExt::flush(&mut socket).await;
-            let _ = socket.get_mut().shutdown().await;
-            let _ = tokio::io::copy(socket.get_mut(), &mut tokio::io::sink()).await;
-        };
-        let _ = timeout(ERROR_TIMEOUT, close).await;
+        let _ = timeout(ERROR_TIMEOUT, close(sink, source, end)).await;
     }
 
+    /// Reads the opening message, enters the space, and copies in both directions while the caller may stay.
     async fn copy(&self, sink: &mut Sink, source: &mut Source) -> End {
         let open: Open = match timeout(OPEN_TIMEOUT, read_open(source)).await {
             Ok(Ok(open)) => open,
             Ok(Err(end)) => return end,
             Err(_) => return End::failed(Reason::Invalid, "the first message did not arrive in time"),
         };
+
         let copy = async {
             let Entered { outgoing, mut incoming, .. } =
                 match self.api.spaces.enter(&self.entrant, &self.space_id, &open).await {
@@ -102,11 +97,12 @@ impl Visit {
         };
         tokio::select! {
             end = copy => end,
-            error = self.right_lost(&open) => End::Failed(error),
+            error = self.until_access_is_lost(&open) => End::Failed(error),
         }
     }
 
-    async fn right_lost(&self, open: &Open) -> StreamError {
+    /// Authenticates and authorizes the caller periodically, and returns the first failure.
+    async fn until_access_is_lost(&self, open: &Open) -> StreamError {
         loop {
             sleep(CHECK_INTERVAL).await;
             let checked = match identify(&self.api, &Method::GET, &self.headers).await {
@@ -123,8 +119,21 @@ impl Visit {
     }
 }
 
+/// Tells the client why its stream has failed, if it has, and closes the connection.
+async fn close(mut sink: Sink, source: Source, end: End) {
+    if let End::Failed(error) = end {
+        send_last(&mut sink, &error.into()).await;
+    }
+
+    // Closing a socket with unread input would reset it, and could lose the error.
+    let Ok(mut socket) = source.reunite(sink) else { return };
+    let _ = SinkExt::flush(&mut socket).await;
+    let _ = socket.get_mut().shutdown().await;
+    let _ = tokio::io::copy(socket.get_mut(), &mut tokio::io::sink()).await;
+}
+
 async fn read_open(source: &mut Source) -> Result<Open, End> {
-    match next(source).await? {
+    match next_message(source).await? {
         Message::Text(text) => parse(&text),
         Message::Binary(_) | Message::Ping(_) | Message::Pong(_) | Message::Close(_) | Message::Frame(_) => {
             Err(End::failed(Reason::Invalid, "the first message must be text"))
@@ -132,9 +141,10 @@ async fn read_open(source: &mut Source) -> Result<Open, End> {
     }
 }
 
+/// Passes the client's data and control messages into the space.
 async fn copy_input(source: &mut Source, mut outgoing: Outgoing) -> End {
     loop {
-        match next(source).await {
+        match next_message(source).await {
             Ok(Message::Binary(data)) => outgoing.input(&data).await,
             Ok(Message::Text(text)) => match parse(&text) {
                 Ok(control) => outgoing.control(control).await,
@@ -146,11 +156,12 @@ async fn copy_input(source: &mut Source, mut outgoing: Outgoing) -> End {
     }
 }
 
-/// Succeeds once it has sent the last event.
+/// Passes the space's output and events to the client. Succeeds once it has sent the last event.
 async fn copy_output(incoming: &mut Incoming, sink: &mut Sink) -> Result<(), End> {
     let mut pings = interval(PING_INTERVAL);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     pings.reset();
+
     loop {
         let message = tokio::select! {
             received = incoming.next() => match received {
@@ -159,7 +170,7 @@ async fn copy_output(incoming: &mut Incoming, sink: &mut Sink) -> Result<(), End
                     send_last(sink, &event).await;
                     return Ok(());
                 }
-                Received::Event(event) => text(&event),
+                Received::Event(event) => text_message(&event),
                 _ => continue,
             },
             _ = pings.tick() => Message::Ping(Bytes::new()),
@@ -168,14 +179,15 @@ async fn copy_output(incoming: &mut Incoming, sink: &mut Sink) -> Result<(), End
     }
 }
 
+/// Sends the final event, followed by a close frame.
 async fn send_last(sink: &mut Sink, event: &Event) {
-    if sink.send(text(event)).await.is_ok() {
+    if sink.send(text_message(event)).await.is_ok() {
         let _ = sink.send(Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }))).await;
     }
 }
 
 /// The next text or binary message. tungstenite answers pings.
-async fn next(source: &mut Source) -> Result<Message, End> {
+async fn next_message(source: &mut Source) -> Result<Message, End> {
     loop {
         match timeout(SILENCE_TIMEOUT, source.next()).await {
             Ok(Some(Ok(Message::Ping(_) | Message::Pong(_)))) => {}
@@ -196,6 +208,6 @@ fn parse<T: DeserializeOwned>(text: &str) -> Result<T, End> {
     })
 }
 
-fn text(event: &Event) -> Message {
+fn text_message(event: &Event) -> Message {
     Message::text(serde_json::json!(event).to_string())
 }

@@ -24,11 +24,11 @@ pub async fn apply_refused(api: &Api, by: &Caller, number: &str) -> Result<Resol
 pub async fn resolve_all_refused(api: &Api, by: &Caller, resolution: Resolution) -> Result<ResolvedEntries, ApiError> {
     let outcome = listed::resolve_all(&api.documents, &api.access(by), &api.leaf_role.refused()?, resolution).await?;
     if outcome.resolved > 0 {
-        let (event, did) = match resolution {
+        let (event, verb) = match resolution {
             Resolution::Apply => ("refused.apply", "applied"),
             Resolution::Dismiss => ("refused.dismiss", "dismissed"),
         };
-        api.accounts.note_about(by, event, format!("{did} {} refused changes", outcome.resolved), []).await;
+        api.accounts.note_about(by, event, format!("{verb} {} refused changes", outcome.resolved), []).await;
     }
     Ok(describe_resolved(outcome))
 }

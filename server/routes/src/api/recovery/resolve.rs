@@ -8,7 +8,7 @@ use knot_api::recovery::{ResolvedEntries, ResolvedEntry, SkippedEntry};
 use knot_domain::accounts::Caller;
 use knot_domain::documents::listed::{self, Resolution, Resolved, UnplacedEdits};
 
-use super::{audit, parse};
+use super::{audit, parse_number};
 use crate::api::error::ApiError;
 use crate::api::query::{self, NoQuery};
 use crate::api::state::{Api, Shared};
@@ -27,24 +27,25 @@ pub async fn resolve_unplaced(
     resolution: Resolution,
 ) -> Result<ResolvedEntry, ApiError> {
     let list = UnplacedEdits(&api.handle);
-    let entry = listed::find(&list, parse(number)?).await?.ok_or(ApiError::NoEntry)?;
+    let entry = listed::find(&list, parse_number(number)?).await?.ok_or(ApiError::NoEntry)?;
     listed::resolve(&api.documents, &api.access(by), &list, &entry, resolution).await?;
-    let event = match resolution {
+
+    let (event, action) = match resolution {
         Resolution::Apply => ("unplaced.apply", "applied an unplaced edit"),
         Resolution::Dismiss => ("unplaced.dismiss", "dismissed an unplaced edit"),
     };
-    Ok(audit(api, by, event, entry.number, entry.document.ok()).await)
+    Ok(audit(api, by, event, action, entry.number, entry.document.ok()).await)
 }
 
 pub async fn resolve_all(api: &Api, by: &Caller, resolution: Resolution) -> Result<ResolvedEntries, ApiError> {
     let outcome = listed::resolve_all(&api.documents, &api.access(by), &UnplacedEdits(&api.handle), resolution).await?;
     if outcome.resolved > 0 {
-        let (event, did) = match resolution {
+        let (event, verb) = match resolution {
             Resolution::Apply => ("unplaced.apply", "applied"),
             Resolution::Dismiss => ("unplaced.dismiss", "dismissed"),
         };
         let count = outcome.resolved + outcome.skipped;
-        let details = format!("{did} {} of {count} unplaced edits on {}", outcome.resolved, api.name);
+        let details = format!("{verb} {} of {count} unplaced edits on {}", outcome.resolved, api.name);
         api.accounts.note_about(by, event, details, [("server", &api.name)]).await;
     }
     Ok(describe_resolved(outcome))
@@ -56,7 +57,8 @@ pub(super) async fn post_apply(
     uri: Uri,
 ) -> Result<Json<ResolvedEntry>, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
-    resolve_unplaced(&api, &by, uri.path().rsplit('/').nth(1).unwrap_or_default(), Resolution::Apply).await.map(Json)
+    let number = uri.path().rsplit('/').nth(1).unwrap_or_default();
+    resolve_unplaced(&api, &by, number, Resolution::Apply).await.map(Json)
 }
 
 pub(super) async fn post_apply_all(

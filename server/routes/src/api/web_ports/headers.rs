@@ -5,37 +5,47 @@ use std::net::IpAddr;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 
-/// They describe one connection, and so do the headers that `Connection` names.
-const OF_CONNECTION: [&str; 7] =
+/// These headers describe one connection, so a proxy must not forward them. The same holds for those that `Connection`
+/// names.
+const HOP_BY_HOP: [&str; 7] =
     ["connection", "keep-alive", "proxy-connection", "proxy-authorization", "te", "transfer-encoding", "upgrade"];
 
 pub(super) fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// Ignores the port, which a proxy may have changed.
+/// Whether `Host` names the host of `origin`. This ignores the port, which a proxy may have changed.
 pub(super) fn has_host_of(headers: &HeaderMap, origin: &str) -> bool {
-    let given = text(headers, "host").and_then(|host| host.split(':').next());
-    given.zip(origin.split(['/', ':']).nth(3)).is_some_and(|(given, own)| given.eq_ignore_ascii_case(own))
+    let Some(given) = text(headers, "host").and_then(|host| host.split(':').next()) else { return false };
+    // `https://host:port` splits into the scheme, two empty parts, the host and the port.
+    origin.split(['/', ':']).nth(3).is_some_and(|own| given.eq_ignore_ascii_case(own))
 }
 
+/// Whether a request may use the browser's pass.
+///
 /// All web ports belong to one site, so browsers send the pass of one with the requests of any other. Another space
 /// may only link to this one.
 pub(super) fn is_from_own_page(headers: &HeaderMap, is_of_same_space: impl Fn(&str) -> bool) -> bool {
-    match (text(headers, "sec-fetch-site"), text(headers, "origin")) {
-        (Some("same-origin" | "none"), _) | (None, None) => true,
-        (_, Some(origin)) => {
-            origin.split_once("://").map(|(_, host)| host) == text(headers, "host") || is_of_same_space(origin)
-        }
-        (Some(_), None) => {
-            text(headers, "sec-fetch-dest") == Some("document")
-                || referrer(headers).is_some_and(|it| is_of_same_space(&it))
-        }
+    let fetch_site = text(headers, "sec-fetch-site");
+    if matches!(fetch_site, Some("same-origin" | "none")) {
+        return true;
     }
+    if let Some(origin) = text(headers, "origin") {
+        let is_same_host = origin.split_once("://").map(|(_, host)| host) == text(headers, "host");
+        return is_same_host || is_of_same_space(origin);
+    }
+
+    // Over plain HTTP, a request need not reveal its page. The resource policy then hides the response from others.
+    if fetch_site.is_none() {
+        return true;
+    }
+
+    let is_navigation = text(headers, "sec-fetch-dest") == Some("document");
+    is_navigation || referrer_origin(headers).is_some_and(|origin| is_of_same_space(&origin))
 }
 
-/// Only its origin.
-pub(super) fn referrer(headers: &HeaderMap) -> Option<String> {
+/// The scheme, host and port of the `Referer` header.
+pub(super) fn referrer_origin(headers: &HeaderMap) -> Option<String> {
     text(headers, "referer").map(|url| url.split('/').take(3).collect::<Vec<_>>().join("/"))
 }
 
@@ -43,13 +53,17 @@ pub(super) fn is_websocket(headers: &HeaderMap) -> bool {
     text(headers, "upgrade").is_some_and(|protocol| protocol.eq_ignore_ascii_case("websocket"))
 }
 
+/// Removes knot's cookies, and replaces the forwarding headers, which the client could have forged.
 pub(super) fn rewrite_request(headers: &mut HeaderMap, origin: &str, client: IpAddr) {
-    renew_connection(headers, is_websocket(headers));
+    replace_hop_by_hop(headers, is_websocket(headers));
+
     let cookies = take(headers, header::COOKIE);
     let pairs = cookies.iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';')).map(<[u8]>::trim_ascii);
     let cookies = pairs.filter(|pair| !is_cookie_of_knot(pair)).collect::<Vec<_>>().join(&b"; "[..]);
+
     let host = text(headers, "host").unwrap_or_default().to_owned();
     let client = client.to_string();
+    // An empty value removes the header.
     let replaced = [
         ("cookie", &cookies[..]),
         ("expect", b""),
@@ -70,37 +84,53 @@ pub(super) fn rewrite_request(headers: &mut HeaderMap, origin: &str, client: IpA
 pub(super) fn rewrite_response(response: &mut Response, is_public: bool) {
     let is_switch = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
-    renew_connection(headers, is_switch);
+    replace_hop_by_hop(headers, is_switch);
     headers.remove("clear-site-data");
     headers.remove("x-accel-redirect");
-    for cookie in take(headers, header::SET_COOKIE).iter().filter(|it| !is_cookie_of_knot(it.as_bytes())) {
-        let parts = cookie.as_bytes().split(|byte| *byte == b';').enumerate();
-        let kept = parts.filter(|(at, part)| *at == 0 || !name_of(part).eq_ignore_ascii_case(b"domain"));
-        if let Ok(kept) = HeaderValue::from_bytes(&kept.map(|(_, part)| part).collect::<Vec<_>>().join(&b';')) {
-            headers.append(header::SET_COOKIE, kept);
+
+    for cookie in take(headers, header::SET_COOKIE) {
+        if !is_cookie_of_knot(cookie.as_bytes())
+            && let Some(cookie) = without_domain(&cookie)
+        {
+            headers.append(header::SET_COOKIE, cookie);
         }
     }
+
+    // A shared cache would serve the response without a login.
     if !is_public {
         headers.append(header::CACHE_CONTROL, HeaderValue::from_static("private"));
     }
 }
 
-fn renew_connection(headers: &mut HeaderMap, is_websocket: bool) {
+/// Removes the `Domain` attribute, with which a cookie would also reach the ports of other spaces.
+fn without_domain(cookie: &HeaderValue) -> Option<HeaderValue> {
+    let mut parts = cookie.as_bytes().split(|byte| *byte == b';');
+    let name_and_value = parts.next()?;
+    let attributes = parts.filter(|attribute| !name_of(attribute).eq_ignore_ascii_case(b"domain"));
+    let kept: Vec<&[u8]> = std::iter::once(name_and_value).chain(attributes).collect();
+    HeaderValue::from_bytes(&kept.join(&b';')).ok()
+}
+
+/// Removes the headers of the previous connection, and adds those that a WebSocket needs on the next.
+fn replace_hop_by_hop(headers: &mut HeaderMap, is_websocket: bool) {
+    // `Transfer-Encoding` overrides a length, which would become valid once that header is gone.
     if headers.contains_key(header::TRANSFER_ENCODING) {
         headers.remove(header::CONTENT_LENGTH);
     }
-    let named = take(headers, header::CONNECTION);
-    for name in
-        named.iter().filter_map(|names| names.to_str().ok()).flat_map(|names| names.split(',')).chain(OF_CONNECTION)
-    {
+
+    let connection = take(headers, header::CONNECTION);
+    let named = connection.iter().filter_map(|names| names.to_str().ok()).flat_map(|names| names.split(','));
+    for name in named.chain(HOP_BY_HOP) {
         headers.remove(name.trim());
     }
+
     if is_websocket {
         headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
         headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
     }
 }
 
+/// Removes a header, and returns all its values.
 fn take(headers: &mut HeaderMap, name: HeaderName) -> Vec<HeaderValue> {
     let values = headers.get_all(&name).iter().cloned().collect();
     headers.remove(name);
@@ -111,6 +141,7 @@ fn is_cookie_of_knot(pair: &[u8]) -> bool {
     name_of(pair).starts_with(b"__Host-knot") || name_of(pair).starts_with(b"knot-")
 }
 
+/// The name in `name=value`.
 fn name_of(pair: &[u8]) -> &[u8] {
     pair.split(|byte| *byte == b'=').next().unwrap_or_default().trim_ascii()
 }

@@ -1,4 +1,4 @@
-//! One connection to a web port, as a stream of bytes. It ends with the visitor's right.
+//! One connection to a web port, as a stream of bytes. It ends when the visitor loses access.
 
 use std::io;
 use std::pin::Pin;
@@ -16,7 +16,7 @@ use knot_node::tls::{Trust, peer_tls};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream, ReadBuf, duplex};
 use tokio::time::sleep;
 
-use super::lanes::bad_gateway;
+use super::proxy::bad_gateway;
 use super::{Refused, Visit};
 use crate::api::inside::bearer;
 use crate::api::state::{Shared, stopped};
@@ -25,6 +25,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// How long the application has to read the last input.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Connects to the port in its space, with TLS if the application expects that.
 pub(super) async fn open(api: &Shared, visit: &Visit, caller: Option<Caller>) -> Result<Box<dyn Pipe>, Refused> {
     let entrant = caller.map(|caller| Entrant::new(caller, bearer(&visit.headers()).as_ref()));
     let entered = api.spaces.web_ports().connect(entrant.as_ref(), &visit.address).await;
@@ -32,29 +33,37 @@ pub(super) async fn open(api: &Shared, visit: &Visit, caller: Option<Caller>) ->
     if let Received::Event(Event::Error { reason, message }) = incoming.next().await {
         return Err(refused(&reason, message));
     }
-    let ((input, typed), (mut printed, output)) = (duplex(BUFFER_BYTES), duplex(BUFFER_BYTES));
+
+    let pipe = spawn_relay(api.clone(), visit.clone(), incoming, outgoing);
+    if !visit.has_tls {
+        return Ok(pipe);
+    }
+    // The stream already ends at the container's loopback address, so a certificate would prove nothing more.
+    let unverified = peer_tls(&Trust { skip_verify: true, ..Trust::default() }).map_err(|error| bad_gateway(&error))?;
+    WebRoute::new("localhost", 443, None, Some(unverified)).open(pipe).await.map_err(|error| bad_gateway(&error))
+}
+
+/// Turns the messages of a stream into a byte stream. A task copies between the two, and checks the visitor's access.
+fn spawn_relay(api: Shared, visit: Visit, incoming: Incoming, outgoing: Outgoing) -> Box<dyn Pipe> {
+    let (input, from_client) = duplex(BUFFER_BYTES);
+    let (mut to_client, output) = duplex(BUFFER_BYTES);
     let failure = Arc::new(OnceLock::new());
-    let pipe = Box::new(tokio::io::join(Output { data: output, failure: failure.clone() }, input));
-    let (api, visit, has_tls) = (api.clone(), visit.clone(), visit.has_tls);
+    let pipe = tokio::io::join(Output { data: output, failure: failure.clone() }, input);
+
     tokio::spawn(async move {
         let mut stopping = api.stopping.clone();
         let outcome = tokio::select! {
-            outcome = copy_output(incoming, &mut printed) => outcome,
-            () = copy_input(typed, outgoing) => Ok(()),
-            why = Box::pin(right_lost(&api, &visit)) => Err(why),
+            outcome = copy_output(incoming, &mut to_client) => outcome,
+            () = copy_input(from_client, outgoing) => Ok(()),
+            why = Box::pin(until_access_is_lost(&api, &visit)) => Err(why),
             () = stopped(&mut stopping) => Err("the server is shutting down".to_owned()),
         };
-        // This comes before `printed` is dropped.
+        // Record the failure before `to_client` is dropped, because the reader checks for it at the end of the output.
         if let Err(why) = outcome {
             failure.get_or_init(|| why);
         }
     });
-    if !has_tls {
-        return Ok(pipe);
-    }
-    // The stream already ends at the container's loopback address, so a certificate would prove nothing more.
-    let any = peer_tls(&Trust { skip_verify: true, ..Trust::default() }).map_err(|error| bad_gateway(&error))?;
-    WebRoute::new("localhost", 443, None, Some(any)).open(pipe).await.map_err(|error| bad_gateway(&error))
+    Box::new(pipe)
 }
 
 fn refused(reason: &Reason, message: String) -> Refused {
@@ -69,12 +78,14 @@ fn refused(reason: &Reason, message: String) -> Refused {
     Refused(status, message)
 }
 
-async fn copy_output(mut incoming: Incoming, printed: &mut DuplexStream) -> Result<(), String> {
+/// Passes on what the application sends. An error counts only if it comes before the end of that output.
+async fn copy_output(mut incoming: Incoming, to_client: &mut DuplexStream) -> Result<(), String> {
     let mut has_ended = false;
     loop {
         match incoming.next().await {
-            Received::Output(data) => printed.write_all(&data[1..]).await.map_err(|error| error.to_string())?,
-            Received::Event(Event::Eof) => has_ended = printed.shutdown().await.is_ok(),
+            // The first byte of a message only says whether it is standard output or standard error.
+            Received::Output(data) => to_client.write_all(&data[1..]).await.map_err(|error| error.to_string())?,
+            Received::Event(Event::Eof) => has_ended = to_client.shutdown().await.is_ok(),
             Received::Event(Event::Error { message, .. }) if !has_ended => return Err(message),
             Received::Event(Event::Exit { .. } | Event::Error { .. }) => return Ok(()),
             Received::Event(_) | _ => {}
@@ -82,16 +93,17 @@ async fn copy_output(mut incoming: Incoming, printed: &mut DuplexStream) -> Resu
     }
 }
 
-async fn copy_input(mut typed: DuplexStream, mut outgoing: Outgoing) {
+async fn copy_input(mut from_client: DuplexStream, mut outgoing: Outgoing) {
     let mut buffer = vec![0; BUFFER_BYTES];
-    while let Ok(length @ 1..) = typed.read(&mut buffer).await {
+    while let Ok(length @ 1..) = from_client.read(&mut buffer).await {
         outgoing.input(&buffer[..length]).await;
     }
     outgoing.control(Control::Eof).await;
     sleep(CLOSE_TIMEOUT).await;
 }
 
-async fn right_lost(api: &Shared, visit: &Visit) -> String {
+/// Checks the visitor's access periodically, and returns the reason once it is gone.
+async fn until_access_is_lost(api: &Shared, visit: &Visit) -> String {
     loop {
         sleep(CHECK_INTERVAL).await;
         let caller = visit.caller(api).await.unwrap_or_default();
@@ -101,7 +113,8 @@ async fn right_lost(api: &Shared, visit: &Visit) -> String {
     }
 }
 
-/// Fails at its end if the stream was cut, so that no part of a response passes for the whole.
+/// The application's output. It ends with an error if the stream was cut, so that a truncated response does not look
+/// complete.
 struct Output {
     data: DuplexStream,
     failure: Arc<OnceLock<String>>,
@@ -115,7 +128,11 @@ impl AsyncRead for Output {
     ) -> Poll<io::Result<()>> {
         let room = buffer.remaining();
         ready!(Pin::new(&mut self.data).poll_read(context, buffer))?;
-        let failure = self.failure.get().filter(|_| room > 0 && buffer.remaining() == room);
-        Poll::Ready(failure.map_or(Ok(()), |why| Err(io::Error::other(why.clone()))))
+
+        let is_at_end = room > 0 && buffer.remaining() == room;
+        if is_at_end && let Some(why) = self.failure.get() {
+            return Poll::Ready(Err(io::Error::other(why.clone())));
+        }
+        Poll::Ready(Ok(()))
     }
 }

@@ -1,0 +1,96 @@
+//! Finds the member that a request names.
+//!
+//! Ids are unique, but names repeat when a server rejoins after losing its data. Among members of one name, the status
+//! decides.
+
+use std::cmp::Reverse;
+
+use knot_engine::NodeId;
+use knot_engine::membership::{Member, Status};
+use knot_node::handle::ServerEngine;
+
+use crate::api::error::MemberError;
+
+/// How a request names a member.
+#[derive(Debug)]
+pub enum MemberSelector {
+    Name(String),
+    Id(NodeId),
+}
+
+impl MemberSelector {
+    /// Requires exactly one of a name and a valid id.
+    pub(in crate::api) fn new(name: Option<String>, id: Option<String>) -> Option<Self> {
+        match (name, id) {
+            (Some(name), None) => Some(Self::Name(name)),
+            (None, Some(id)) => id.parse().ok().map(Self::Id),
+            (Some(_), Some(_)) | (None, None) => None,
+        }
+    }
+
+    pub(in crate::api) fn matches(&self, node: &NodeId, name: &str) -> bool {
+        match self {
+            Self::Name(wanted) => wanted == name,
+            Self::Id(wanted) => wanted == node,
+        }
+    }
+}
+
+/// Returns the id and name of a member, preferring failed, then live, then left members.
+pub fn find(engine: &ServerEngine, selector: &MemberSelector) -> Result<(NodeId, String), MemberError> {
+    best_match(engine, selector, |member| match member.status {
+        Status::Failed => 0,
+        Status::Alive | Status::Suspect => 1,
+        Status::Left => 2,
+    })
+}
+
+/// Like [`find`], but prefers stopped members to live ones, and includes those that the member table has forgotten.
+pub(super) fn find_gone(engine: &ServerEngine, selector: &MemberSelector) -> Result<(NodeId, String), MemberError> {
+    let found = best_match(engine, selector, |member| match member.status {
+        Status::Failed => 0,
+        Status::Left if member.is_expected() => 1,
+        Status::Alive | Status::Suspect => 2,
+        Status::Left => 3,
+    });
+    let is_final = match &found {
+        Ok((node, _)) => is_down_and_expected(engine, node),
+        Err(error) => matches!(error, MemberError::Ambiguous(_)),
+    };
+    if is_final {
+        return found;
+    }
+
+    let latest_forgotten = engine
+        .departures()
+        .missing()
+        .filter(|missing| selector.matches(&missing.record.node, &missing.record.name))
+        .filter(|missing| engine.member(&missing.record.node).is_none())
+        .min_by_key(|missing| Reverse(missing.since));
+    match latest_forgotten {
+        Some(missing) => Ok((missing.record.node, missing.record.name.clone())),
+        None => found,
+    }
+}
+
+fn is_down_and_expected(engine: &ServerEngine, node: &NodeId) -> bool {
+    engine.member(node).is_some_and(|member| member.status > Status::Suspect && member.is_expected())
+}
+
+/// Picks the matching member with the lowest rank. A tie is an error.
+fn best_match(
+    engine: &ServerEngine,
+    selector: &MemberSelector,
+    rank: impl Fn(&Member) -> u8,
+) -> Result<(NodeId, String), MemberError> {
+    let wanted: Vec<Member> =
+        engine.members().filter(|member| selector.matches(&member.record.node, &member.record.name)).collect();
+    let best_rank = wanted.iter().map(&rank).min();
+    let best: Vec<&Member> = wanted.iter().filter(|member| Some(rank(member)) == best_rank).collect();
+
+    match &best[..] {
+        [] => Err(MemberError::Unknown),
+        [member] => Ok((member.record.node, member.record.name.clone())),
+        several => Err(MemberError::Ambiguous(several.iter().map(|member| member.record.node.to_string()).collect())),
+    }
+}

@@ -31,7 +31,7 @@ impl Config {
     /// Like [`Settings::load`]. A key that `Config` has no field for is dropped, with an entry in [`Loaded::warnings`].
     #[deprecated = "use `Settings::load`, which keeps every key"]
     pub fn load(file: Option<&Path>) -> Result<Loaded, ConfigError> {
-        Settings::load(file).map(narrow)
+        Settings::load(file).map(into_loaded)
     }
 
     /// Like [`Settings::parse`]. A key that `Config` has no field for is dropped, with an entry in [`Loaded::warnings`].
@@ -41,7 +41,7 @@ impl Config {
         variables: &BTreeMap<String, String>,
         host: &str,
     ) -> Result<Loaded, ConfigError> {
-        Settings::parse(file, variables, host).map(narrow)
+        Settings::parse(file, variables, host).map(into_loaded)
     }
 }
 
@@ -71,10 +71,11 @@ pub fn start_loaded(
     loaded: Loaded,
     reload: impl Fn() -> Result<Loaded, ConfigError> + Send + 'static,
 ) -> Result<Stop, StartError> {
-    start_server(widen(loaded), move || reload().map(widen))
+    start_server(into_settings(loaded), move || reload().map(into_settings))
 }
 
-fn narrow(settings: Settings) -> Loaded {
+/// Drops the keys that [`Config`] has no field for, with a warning for each.
+fn into_loaded(settings: Settings) -> Loaded {
     let warning =
         |key| format!("`{key}` has no effect: this program must use `Settings` instead of `Config` to apply it");
     let dropped: Vec<String> = settings.keys_beyond_config().map(warning).collect();
@@ -82,7 +83,7 @@ fn narrow(settings: Settings) -> Loaded {
     Loaded { config, source, warnings: [warnings, dropped].concat(), host_defaults }
 }
 
-fn widen(Loaded { config, source, warnings, host_defaults }: Loaded) -> Settings {
+fn into_settings(Loaded { config, source, warnings, host_defaults }: Loaded) -> Settings {
     Settings { source, warnings, host_defaults, ..config.into() }
 }
 
@@ -107,6 +108,6 @@ mod tests {
     fn a_file_whose_keys_all_have_fields_loses_nothing() {
         let file = Some((Path::new("knot.toml"), "[server]\nzone = 'au'\ncors_origins = []\n"));
         let loaded = Config::parse(file, &BTreeMap::new(), "box").unwrap();
-        assert_eq!(widen(loaded), Settings::parse(file, &BTreeMap::new(), "box").unwrap());
+        assert_eq!(into_settings(loaded), Settings::parse(file, &BTreeMap::new(), "box").unwrap());
     }
 }

@@ -1,8 +1,10 @@
 //! Parses and validates `knot.toml`. Environment variables override the file, and every error names its source.
 //!
-//! [`Settings::load`] is the entry point.
+//! [`Settings::load`] is the entry point. `source` reads the file and the variables, `raw` checks the type of each
+//! value, and the module of each section validates its values.
 
 mod backup;
+mod cluster;
 mod cors;
 mod error;
 mod keys;
@@ -26,7 +28,6 @@ use knot_domain::nearest::nearest;
 use knot_domain::spaces::{self, ServerVariables, Sockets};
 use knot_engine::Retention;
 use knot_engine::documents::{ZONE_BYTES_MAX, is_label};
-use knot_engine::membership::ADDRESSES_MAX;
 pub use knot_engine::seal::{ClusterKey, KeyRing};
 pub use knot_node::address::{CLUSTER_PORT, HTTP_PORT, HostPort, first_address};
 pub use knot_node::endpoint::{Endpoint, WebSocketUrl};
@@ -37,7 +38,7 @@ pub use self::error::ConfigError;
 pub(crate) use self::keys::replace as replace_file;
 pub use self::keys::{ChangedKeys, KeyChange, KeyChangeError, change_keys};
 pub use self::origin::OriginConfig;
-use self::raw::{Raw, RawSettings, is_set};
+use self::raw::RawSettings;
 pub use self::retention::HISTORY;
 pub use self::settings::{SETTINGS, Setting, Settings};
 pub use self::source::{known_variables, unknown_variables};
@@ -73,13 +74,13 @@ pub struct Config {
     pub shutdown_delay: Duration,
     /// TLS of the HTTP API; `None` is plain HTTP.
     pub tls: Option<TlsConfig>,
-    /// Takes effect with TLS in a cluster.
+    /// Whether the servers use one certificate. It takes effect only with TLS in a cluster.
     pub shared_certificate: bool,
     /// `None` for a standalone server.
     pub cluster: Option<ClusterConfig>,
     /// `Some` for a leaf.
     pub origin: Option<OriginConfig>,
-    /// Also applies to a standalone server.
+    /// Whether leaves may connect. This also applies to a standalone server.
     pub allow_leaf_nodes: bool,
     /// The Argon2 parameters for new password hashes.
     pub password_cost: PasswordCost,
@@ -116,7 +117,7 @@ pub enum LogFormat {
 pub struct ClusterConfig {
     /// Name and key determine the cluster id.
     pub name: String,
-    /// In order of preference. Detected at startup if empty.
+    /// The addresses that peers dial, in order of preference. If it is empty, the server detects one at startup.
     pub advertise_addr: Vec<Endpoint>,
     /// `None` if peers connect only by WebSocket.
     pub bind_addr: Option<HostPort>,
@@ -183,6 +184,7 @@ pub fn host_name() -> String {
     if name.is_empty() { "localhost".to_owned() } else { name }
 }
 
+/// Validates the settings that [`Config`] holds. `host` is the default zone and name.
 fn build(
     settings: &RawSettings<'_>,
     home: Option<&Path>,
@@ -193,38 +195,29 @@ fn build(
         Some(raw) => raw.check(|text| HostPort::parse_local(text, HTTP_PORT))?,
         None => HostPort::new("127.0.0.1", HTTP_PORT),
     };
-    let label = |path: &str, what: &str| match settings.get(path) {
-        Some(raw) => raw.check(|text| {
-            is_label(text, ZONE_BYTES_MAX)
-                .then(|| text.to_owned())
-                .ok_or_else(|| format!("a {what} is 1 to {ZONE_BYTES_MAX} letters, digits, `.`, `_` or `-`"))
-        }),
-        None => Ok(host.to_owned()),
-    };
-    let path = |path: &str| settings.get(path).map(|raw| raw.check(|text| file_path(text, home))).transpose();
-    let origin = origin::read(settings, path("server.origin.tls.ca_file")?, warnings)?;
+    let origin = origin::read(settings, home, warnings)?;
+
     Ok(Config {
-        tls: tls(settings, &listen, path("server.tls.cert_file")?, path("server.tls.key_file")?, warnings)?,
-        shared_certificate: settings.get("server.tls.shared").map_or(Ok(false), Raw::flag)?,
-        cluster: cluster(settings, &listen, home, warnings)?,
-        url: settings.get("server.url").map(|raw| raw.check(reach::web_url)).transpose()?,
-        zone: if origin.is_some() { leaves::ZONE.to_owned() } else { label("server.zone", "zone")? },
-        origin,
-        allow_leaf_nodes: settings.get("server.cluster.allow_leaf_nodes").map_or(Ok(true), Raw::flag)?,
-        name: match settings.get("server.name") {
-            Some(raw) => raw.check(node_name)?,
-            None => host.to_owned(),
+        tls: tls(settings, &listen, home, warnings)?,
+        shared_certificate: settings.flag("server.tls.shared")?.unwrap_or(false),
+        cluster: cluster::read(settings, &listen, home, warnings)?,
+        url: settings.text("server.url", reach::web_url)?,
+        zone: if origin.is_some() {
+            leaves::ZONE.to_owned()
+        } else {
+            settings.text("server.zone", zone_name)?.unwrap_or_else(|| host.to_owned())
         },
-        data_dir: path("server.data_dir")?.unwrap_or_else(|| PathBuf::from("knot-data")),
+        origin,
+        allow_leaf_nodes: settings.flag("server.cluster.allow_leaf_nodes")?.unwrap_or(true),
+        name: settings.text("server.name", node_name)?.unwrap_or_else(|| host.to_owned()),
+        data_dir: settings.file("server.data_dir", home)?.unwrap_or_else(|| PathBuf::from("knot-data")),
         log: match settings.get("server.log") {
             Some(raw) => raw.check(log_format)?,
             None => LogFormat::default(),
         },
-        shutdown_delay: settings
-            .get("server.shutdown_delay")
-            .map_or(Ok(Duration::ZERO), |raw| raw.check(shutdown_delay))?,
+        shutdown_delay: settings.duration("server.shutdown_delay", shutdown_delay)?.unwrap_or(Duration::ZERO),
         password_cost: password_cost(settings)?,
-        reveal_tokens: settings.get("server.accounts.reveal_tokens").map_or(Ok(false), |raw| raw.flag())?,
+        reveal_tokens: settings.flag("server.accounts.reveal_tokens")?.unwrap_or(false),
         trusted_proxies: match settings.get("server.trusted_proxies") {
             Some(raw) => raw.check_each(network)?,
             None => Vec::new(),
@@ -233,22 +226,22 @@ fn build(
             Some(raw) => raw.check(sockets)?,
             None => Sockets::Usual,
         },
-        backup: backup::read(settings, path("server.backup.dir")?, path("server.backup.passphrase_file")?)?,
-        coordinator: settings.get("server.coordinator").map_or(Ok(true), Raw::flag)?,
+        backup: backup::read(settings, home)?,
+        coordinator: settings.flag("server.coordinator")?.unwrap_or(true),
         server_variables: server_variables(settings)?,
         retention: retention::read(settings)?,
-        login_history: retention::setting(settings, "server.accounts.login_history")?,
+        login_history: settings.duration("server.accounts.login_history", retention::parse)?,
         listen,
     })
 }
 
 fn password_cost(settings: &RawSettings<'_>) -> Result<PasswordCost, ConfigError> {
     let defaults = PasswordCost::default();
-    let number = |path: &str, bounds, default| settings.get(path).map_or(Ok(default), |raw| raw.number(bounds));
     let memory = PasswordCost::MEMORY_KIB_MIN..=PasswordCost::MEMORY_KIB_MAX;
+    let passes = 1..=PasswordCost::PASSES_MAX;
     Ok(PasswordCost {
-        memory_kib: number("server.accounts.argon2_memory_kib", memory, defaults.memory_kib)?,
-        passes: number("server.accounts.argon2_passes", 1..=PasswordCost::PASSES_MAX, defaults.passes)?,
+        memory_kib: settings.number("server.accounts.argon2_memory_kib", memory)?.unwrap_or(defaults.memory_kib),
+        passes: settings.number("server.accounts.argon2_passes", passes)?.unwrap_or(defaults.passes),
     })
 }
 
@@ -267,8 +260,11 @@ fn server_variables(settings: &RawSettings<'_>) -> Result<ServerVariables, Confi
 }
 
 fn shutdown_delay(text: &str) -> Result<Duration, String> {
-    let delay = Some(parse_duration(text)?).filter(|delay| *delay <= SHUTDOWN_DELAY_MAX);
-    delay.ok_or_else(|| format!("`{text}` is out of range: write \"0s\" to \"{}s\"", SHUTDOWN_DELAY_MAX.as_secs()))
+    let delay = parse_duration(text)?;
+    if delay > SHUTDOWN_DELAY_MAX {
+        return Err(format!("`{text}` is out of range: write \"0s\" to \"{}s\"", SHUTDOWN_DELAY_MAX.as_secs()));
+    }
+    Ok(delay)
 }
 
 fn time_zone(text: &str) -> Result<String, String> {
@@ -290,32 +286,38 @@ fn sockets(text: &str) -> Result<Sockets, String> {
 }
 
 fn network(text: &str) -> Result<IpNet, String> {
-    let address = || text.parse::<IpAddr>().ok().map(IpNet::from);
-    text.parse()
-        .ok()
-        .or_else(address)
-        .ok_or_else(|| format!("`{text}` is not an address or a network such as 10.0.0.0/8"))
+    if let Ok(network) = text.parse::<IpNet>() {
+        return Ok(network);
+    }
+    match text.parse::<IpAddr>() {
+        Ok(address) => Ok(IpNet::from(address)),
+        Err(_) => Err(format!("`{text}` is not an address or a network such as 10.0.0.0/8")),
+    }
 }
 
+/// Reads `[server.tls]`. Unless `use_tls` says otherwise, TLS is on wherever other machines can connect.
 fn tls(
     settings: &RawSettings<'_>,
     listen: &HostPort,
-    cert: Option<PathBuf>,
-    key: Option<PathBuf>,
+    home: Option<&Path>,
     warnings: &mut Vec<String>,
 ) -> Result<Option<TlsConfig>, ConfigError> {
-    let wanted = settings.get("server.tls.use_tls").map(Raw::flag).transpose()?;
+    let cert = settings.file("server.tls.cert_file", home)?;
+    let key = settings.file("server.tls.key_file", home)?;
+    let wanted = settings.flag("server.tls.use_tls")?;
     let named = match (cert, key) {
         (Some(cert), Some(key)) => Some(TlsConfig::Files { cert, key }),
         (None, None) => None,
         (Some(_), None) => {
-            return Err(settings.incomplete("server.tls.cert_file", "requires `key_file`"));
+            return Err(settings.refuse("server.tls.cert_file", "requires `key_file`"));
         }
         (None, Some(_)) => {
-            return Err(settings.incomplete("server.tls.key_file", "requires `cert_file`"));
+            return Err(settings.refuse("server.tls.key_file", "requires `cert_file`"));
         }
     };
-    if !wanted.unwrap_or(!listen.is_loopback()) {
+
+    let uses_tls = wanted.unwrap_or(!listen.is_loopback());
+    if !uses_tls {
         if named.is_some() && wanted.is_none() {
             warnings.push(format!(
                 "a certificate is named but {listen} is a loopback address, where TLS is off unless `use_tls = true`"
@@ -326,80 +328,7 @@ fn tls(
     Ok(Some(named.unwrap_or(TlsConfig::SelfSigned)))
 }
 
-fn cluster(
-    settings: &RawSettings<'_>,
-    listen: &HostPort,
-    home: Option<&Path>,
-    warnings: &mut Vec<String>,
-) -> Result<Option<ClusterConfig>, ConfigError> {
-    let ca_file =
-        settings.get("server.cluster.tls.ca_file").map(|raw| raw.check(|text| file_path(text, home))).transpose()?;
-    let Some(keys) = cluster_keys(settings, home)? else {
-        for asked in ["server.cluster.peers", "server.cluster.bind_addr", "server.cluster.advertise_addr"] {
-            if is_set(settings.get(asked)) {
-                return Err(settings.incomplete(
-                    asked,
-                    "needs the cluster's `key` in [server.cluster]: generate one with `knot genkey` and use it on every server",
-                ));
-            }
-        }
-        return Ok(None);
-    };
-    let flag = |path: &str| settings.get(path).map(Raw::flag).transpose();
-    let advertise_addr = match settings.get("server.cluster.advertise_addr") {
-        Some(raw) => raw.check_each(reach::advertised)?,
-        None => Vec::new(),
-    };
-    if advertise_addr.len() > ADDRESSES_MAX {
-        return Err(
-            settings.incomplete("server.cluster.advertise_addr", &format!("names more than {ADDRESSES_MAX} addresses"))
-        );
-    }
-    if listen.is_loopback()
-        && let Some(url) = advertise_addr.iter().find(|endpoint| endpoint.websocket().is_some())
-    {
-        warnings.push(format!(
-            "{url} is advertised, but the API listens on {listen} only; run a local proxy or set `listen` in [server]"
-        ));
-    }
-    let is_direct = advertise_addr.is_empty() || advertise_addr.iter().any(|endpoint| endpoint.websocket().is_none());
-    let pins = settings.get("server.cluster.tls.pins").map_or(Ok(Vec::new()), |raw| raw.check_each(pin))?;
-    let skip_verify = flag("server.cluster.tls.skip_verify")?.unwrap_or(false);
-    if skip_verify && (ca_file.is_some() || !pins.is_empty()) {
-        return Err(settings.incomplete(
-            "server.cluster.tls.skip_verify",
-            "conflicts with `ca_file` and `pins`: remove one or the other",
-        ));
-    }
-    let peers = match settings.get("server.cluster.peers") {
-        Some(raw) => raw.check_each(str::parse::<Endpoint>)?,
-        None => Vec::new(),
-    };
-    let bind_addr = match settings.get("server.cluster.bind_addr") {
-        Some(raw) => Some(raw.check(|text| HostPort::parse_local(text, CLUSTER_PORT))?),
-        None => is_direct.then(|| reach::default_bind_addr(&[&advertise_addr[..], &peers].concat(), first_address())),
-    };
-    warnings.extend(reach::warnings(&advertise_addr, bind_addr.as_ref(), &peers));
-    Ok(Some(ClusterConfig {
-        name: match settings.get("server.cluster.name") {
-            Some(raw) => raw.check(node_name)?,
-            None => "knot".to_owned(),
-        },
-        bind_addr,
-        advertise_addr,
-        keys,
-        peers,
-        trust: Trust { ca_file, pins, skip_verify },
-        compression: flag("server.cluster.compression")?.unwrap_or(true),
-        failed_retention: match settings.get("server.cluster.failed_retention") {
-            Some(raw) => raw.check(parse_duration)?,
-            None => FAILED_RETENTION,
-        },
-        allow_leaf_nodes: flag("server.cluster.allow_leaf_nodes")?.unwrap_or(true),
-    }))
-}
-
-/// Normalizes a fingerprint.
+/// Normalizes a certificate's fingerprint to the form `AB:CD:..`.
 fn pin(text: &str) -> Result<String, String> {
     let digits: Vec<char> = text.chars().filter(|c| *c != ':').map(|c| c.to_ascii_uppercase()).collect();
     if digits.len() != 64 || !digits.iter().all(char::is_ascii_hexdigit) {
@@ -410,35 +339,6 @@ fn pin(text: &str) -> Result<String, String> {
     Ok(digits.chunks(2).map(|byte| byte.iter().collect::<String>()).collect::<Vec<_>>().join(":"))
 }
 
-fn cluster_keys(settings: &RawSettings<'_>, home: Option<&Path>) -> Result<Option<KeyRing>, ConfigError> {
-    if let Some(file) = settings.get("server.cluster.key_file") {
-        if ["server.cluster.key", "server.cluster.keys"].iter().any(|other| is_set(settings.get(other))) {
-            return Err(settings.incomplete("server.cluster.key_file", "conflicts with `key` and `keys`: set only one"));
-        }
-        return file.check(|text| keys::read_file(&file_path(text, home)?)).map(Some);
-    }
-    let parse = |text: &str| ClusterKey::new(text).map_err(|error| error.to_string());
-    let several = match (settings.get("server.cluster.key"), settings.get("server.cluster.keys")) {
-        (None, None) => return Ok(None),
-        (None, Some(several)) => several,
-        (Some(_), several) if is_set(several) => {
-            return Err(settings.incomplete(
-                "server.cluster.keys",
-                "conflicts with `key`: set only one; use `keys` during a rotation",
-            ));
-        }
-        (Some(one), _) => return one.check(parse).map(|key| Some(key.into())),
-    };
-    let mut keys = several.check_each(parse)?.into_iter();
-    let Some(first) = keys.next() else {
-        return Err(settings.incomplete("server.cluster.keys", "is empty; `knot genkey` prints a key"));
-    };
-    if keys.len() >= KEYS_MAX {
-        return Err(settings.incomplete("server.cluster.keys", &format!("holds more than {KEYS_MAX} keys")));
-    }
-    Ok(Some(KeyRing::new(first, keys)))
-}
-
 fn file_path(text: &str, home: Option<&Path>) -> Result<PathBuf, String> {
     match (text.strip_prefix("~/"), home) {
         _ if text.is_empty() => Err("must not be empty".to_owned()),
@@ -446,6 +346,13 @@ fn file_path(text: &str, home: Option<&Path>) -> Result<PathBuf, String> {
         (Some(_), None) => Err("`~` needs the HOME variable".to_owned()),
         (None, _) => Ok(PathBuf::from(text)),
     }
+}
+
+fn zone_name(text: &str) -> Result<String, String> {
+    if !is_label(text, ZONE_BYTES_MAX) {
+        return Err(format!("a zone is 1 to {ZONE_BYTES_MAX} letters, digits, `.`, `_` or `-`"));
+    }
+    Ok(text.to_owned())
 }
 
 fn node_name(text: &str) -> Result<String, String> {

@@ -1,6 +1,6 @@
-//! `[server.backup]`.
+//! Reads `[server.backup]`, which schedules backups.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::error::ConfigError;
@@ -29,23 +29,21 @@ pub struct BackupConfig {
     pub command: Option<String>,
 }
 
-pub(super) fn read(
-    settings: &RawSettings<'_>,
-    dir: Option<PathBuf>,
-    passphrase_file: Option<PathBuf>,
-) -> Result<Option<BackupConfig>, ConfigError> {
+/// Returns `None` if no folder for backups is given.
+pub(super) fn read(settings: &RawSettings<'_>, home: Option<&Path>) -> Result<Option<BackupConfig>, ConfigError> {
+    let dir = settings.file("server.backup.dir", home)?;
+    let passphrase_file = settings.file("server.backup.passphrase_file", home)?;
     let Some(dir) = dir else {
-        let others =
-            ["server.backup.interval", "server.backup.keep", "server.backup.passphrase_file", "server.backup.command"];
-        let given = others.into_iter().find(|path| settings.get(path).is_some());
-        return given.map_or(Ok(None), |path| Err(settings.incomplete(path, "requires `dir`")));
+        settings.ensure_section_unset("server.backup.", "requires `dir`")?;
+        return Ok(None);
     };
     if settings.get("server.origin.server").is_some() {
-        return Err(settings.incomplete("server.backup.dir", "is not available on a leaf: back up its cluster"));
+        return Err(settings.refuse("server.backup.dir", "is not available on a leaf: back up its cluster"));
     }
-    let interval = settings.get("server.backup.interval").map_or(Ok(INTERVAL), |raw| raw.check(interval))?;
-    let keep = settings.get("server.backup.keep").map_or(Ok(KEEP), |raw| raw.number(1..=KEEP_MAX))?;
-    let command = settings.get("server.backup.command").map(|raw| raw.check(command)).transpose()?;
+
+    let interval = settings.duration("server.backup.interval", interval)?.unwrap_or(INTERVAL);
+    let keep = settings.number("server.backup.keep", 1..=KEEP_MAX)?.unwrap_or(KEEP);
+    let command = settings.text("server.backup.command", command)?;
     Ok(Some(BackupConfig { dir, interval, keep, passphrase_file, command }))
 }
 
@@ -58,6 +56,9 @@ fn command(text: &str) -> Result<String, String> {
 }
 
 fn interval(text: &str) -> Result<Duration, String> {
-    let interval = Some(parse_duration(text)?).filter(|interval| (INTERVAL_MIN..=INTERVAL_MAX).contains(interval));
-    interval.ok_or_else(|| format!("`{text}` is out of range: write \"1s\" to \"365d\""))
+    let interval = parse_duration(text)?;
+    if !(INTERVAL_MIN..=INTERVAL_MAX).contains(&interval) {
+        return Err(format!("`{text}` is out of range: write \"1s\" to \"365d\""));
+    }
+    Ok(interval)
 }

@@ -7,9 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use knot_node::storage::write_whole;
-use toml_edit::{Array, DocumentMut, Item, Value};
+use toml_edit::{Array, DocumentMut, Item, TableLike, Value};
 
 use super::{ClusterKey, ConfigError, KEYS_MAX, KeyRing, Settings, host_name, source};
+
+const LOCK_TIMEOUT: Duration = Duration::from_secs(40);
+const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
 /// One step of a key rotation, applied to the configuration file.
 #[derive(Clone, Debug)]
@@ -78,6 +81,24 @@ pub struct ChangedKeys {
 /// Edits the file that [`Settings::load`] would read.
 pub fn change_keys(file: Option<&Path>, change: &KeyChange) -> Result<ChangedKeys, KeyChangeError> {
     let loaded = Settings::load(file)?;
+    ensure_keys_not_in_environment()?;
+    let path = loaded.source.ok_or(KeyChangeError::NoFile)?;
+    let failed = |source| KeyChangeError::Io { path: path.clone(), source };
+
+    // Reread under the lock, so that concurrent changes are not lost.
+    let guard = lock(&path).map_err(failed)?;
+    let text = source::read(&path)?;
+    let changed = changed_text(&path, &text, change)?;
+
+    // Validate before replacing the file.
+    let config = Settings::parse(Some((&path, &changed)), &source::variables()?, &host_name())?.config;
+    let keys = config.cluster.ok_or_else(|| KeyChangeError::NoCluster(path.clone()))?.keys;
+    replace(&path, &changed).map_err(failed)?;
+    Ok(ChangedKeys { path, keys, _lock: guard })
+}
+
+/// Refuses a change of the file that a variable would override.
+fn ensure_keys_not_in_environment() -> Result<(), KeyChangeError> {
     for variable in ["KNOT_CLUSTER_KEY", "KNOT_CLUSTER_KEYS"] {
         if std::env::var_os(variable).is_some_and(|text| !text.is_empty()) {
             return Err(KeyChangeError::Variable(variable));
@@ -86,64 +107,75 @@ pub fn change_keys(file: Option<&Path>, change: &KeyChange) -> Result<ChangedKey
     if std::env::var_os("KNOT_CLUSTER_KEY_FILE").is_some_and(|text| !text.is_empty()) {
         return Err(KeyChangeError::KeyFile);
     }
-    let path = loaded.source.ok_or(KeyChangeError::NoFile)?;
-    let failed = |source| KeyChangeError::Io { path: path.clone(), source };
-    // Reread under the lock, so that concurrent changes are not lost.
-    let guard = lock(&path).map_err(failed)?;
-    let text = source::read(&path)?;
-    let changed = changed(&path, &text, change)?;
-    // Validate before replacing the file.
-    let config = Settings::parse(Some((&path, &changed)), &source::variables()?, &host_name())?.config;
-    let keys = config.cluster.ok_or_else(|| KeyChangeError::NoCluster(path.clone()))?.keys;
-    replace(&path, &changed).map_err(failed)?;
-    Ok(ChangedKeys { path, keys, _lock: guard })
+    Ok(())
 }
 
 /// Reads one key from each line that is not blank or a comment. An error never quotes the file.
 pub(super) fn read_file(path: &Path) -> Result<KeyRing, String> {
     let text = source::read(path).map_err(|error| error.to_string())?;
-    let lines = (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    let keys = lines
-        .map(|(number, line)| ClusterKey::new(line).map_err(|error| format!("{}:{number}: {error}", path.display())));
-    let mut keys = keys.collect::<Result<Vec<_>, _>>()?.into_iter();
+    let mut keys = Vec::new();
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+        if !line.is_empty() && !line.starts_with('#') {
+            keys.push(ClusterKey::new(line).map_err(|error| format!("{}:{number}: {error}", path.display()))?);
+        }
+    }
+
+    let mut keys = keys.into_iter();
     match keys.next() {
         Some(first) if keys.len() < KEYS_MAX => Ok(KeyRing::new(first, keys)),
         _ => Err(format!("{} must hold 1 to {KEYS_MAX} keys from `knot genkey`, one on each line", path.display())),
     }
 }
 
-fn changed(path: &Path, text: &str, change: &KeyChange) -> Result<String, KeyChangeError> {
-    let none = || KeyChangeError::NoCluster(path.to_owned());
-    let mut document: DocumentMut = text.parse().map_err(|_| none())?;
+/// Applies a change to the text of the configuration file, and returns the new text.
+fn changed_text(path: &Path, text: &str, change: &KeyChange) -> Result<String, KeyChangeError> {
+    let no_cluster = || KeyChangeError::NoCluster(path.to_owned());
+    let mut document: DocumentMut = text.parse().map_err(|_| no_cluster())?;
     let section = document.get_mut("server").and_then(|server| server.get_mut("cluster"));
-    let cluster = section.and_then(Item::as_table_like_mut).ok_or_else(none)?;
+    let cluster = section.and_then(Item::as_table_like_mut).ok_or_else(no_cluster)?;
+
+    let mut keys = listed_keys(cluster);
+    if keys.is_empty() {
+        return Err(if cluster.contains_key("key_file") { KeyChangeError::KeyFile } else { no_cluster() });
+    }
+    apply_change(&mut keys, change)?;
+    store_keys(cluster, &keys);
+    Ok(document.to_string())
+}
+
+/// The values of `key` and `keys` in `[server.cluster]`, primary first.
+fn listed_keys(cluster: &dyn TableLike) -> Vec<String> {
     let one = cluster.get("key").and_then(Item::as_str).map(str::to_owned);
     let several = cluster.get("keys").and_then(Item::as_array);
     let several = several.into_iter().flatten().filter_map(|key| key.as_str().map(str::to_owned));
-    let mut keys: Vec<String> = one.into_iter().chain(several).collect();
-    if keys.is_empty() {
-        return Err(if cluster.contains_key("key_file") { KeyChangeError::KeyFile } else { none() });
-    }
+    one.into_iter().chain(several).collect()
+}
+
+fn apply_change(keys: &mut Vec<String>, change: &KeyChange) -> Result<(), KeyChangeError> {
     match change {
         KeyChange::Add(key) if keys.contains(key) => {}
         KeyChange::Add(key) => keys.push(key.clone()),
         KeyChange::Promote(asked) => {
-            let at = position(&keys, asked)?;
+            let at = position(keys, asked)?;
             keys[..=at].rotate_right(1);
         }
-        KeyChange::Remove(asked) => match position(&keys, asked)? {
+        KeyChange::Remove(asked) => match position(keys, asked)? {
             0 if keys.len() == 1 => return Err(KeyChangeError::Only(asked.clone())),
             0 => return Err(KeyChangeError::First(asked.clone())),
             at => drop(keys.remove(at)),
         },
     }
+    Ok(())
+}
+
+/// Writes the setting `keys`. It replaces `key`, and takes over the comments around it.
+fn store_keys(cluster: &mut dyn TableLike, keys: &[String]) {
     let mut list = Value::Array(keys.iter().collect::<Array>());
     if let Some(held) = cluster.get_mut("keys") {
         keep_decor(&mut list, held);
         *held = Item::Value(list);
         cluster.remove("key");
     } else {
-        // Keep the surrounding comments.
         let decor = cluster.key("key").map(|key| key.leaf_decor().clone());
         if let Some(key) = cluster.remove("key") {
             keep_decor(&mut list, &key);
@@ -153,15 +185,16 @@ fn changed(path: &Path, text: &str, change: &KeyChange) -> Result<String, KeyCha
             *key.leaf_decor_mut() = decor;
         }
     }
-    Ok(document.to_string())
 }
 
+/// Copies the comments and white space around a value, which toml_edit calls its *decor*.
 fn keep_decor(value: &mut Value, before: &Item) {
     if let Some(before) = before.as_value() {
         *value.decor_mut() = before.decor().clone();
     }
 }
 
+/// The position of the key whose id is `asked`.
 fn position(keys: &[String], asked: &str) -> Result<usize, KeyChangeError> {
     let ids: Vec<String> = keys
         .iter()
@@ -171,14 +204,12 @@ fn position(keys: &[String], asked: &str) -> Result<usize, KeyChangeError> {
     ids.iter().position(|id| id == asked).ok_or_else(unknown)
 }
 
-const LOCK_TIMEOUT: Duration = Duration::from_secs(40);
-const LOCK_PAUSE: Duration = Duration::from_millis(50);
-
 /// Locks the folder, since each change replaces the file.
 fn lock(path: &Path) -> io::Result<fs::File> {
     let path = fs::canonicalize(path)?;
     let folder = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
     let opened = fs::File::open(folder)?;
+
     let until = Instant::now() + LOCK_TIMEOUT;
     loop {
         match opened.try_lock() {
@@ -193,7 +224,7 @@ fn lock(path: &Path) -> io::Result<fs::File> {
     }
 }
 
-/// Atomic. Preserves owner and permissions.
+/// Replaces a file atomically, and preserves its owner and permissions.
 pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
     let path = fs::canonicalize(path)?;
     let before = fs::metadata(&path)?;
@@ -203,7 +234,7 @@ pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
     })
 }
 
-/// Needs no privileges if the owner already matches.
+/// Gives `file` the owner and group of `like`. This needs no privileges if they match already.
 fn chown(file: &fs::File, like: &fs::Metadata) -> io::Result<()> {
     let made = file.metadata()?;
     if (made.uid(), made.gid()) == (like.uid(), like.gid()) {
@@ -226,7 +257,7 @@ mod tests {
     }
 
     fn after(text: &str, change: &KeyChange) -> Result<String, String> {
-        changed(Path::new("knot.toml"), text, change).map_err(|error| error.to_string())
+        changed_text(Path::new("knot.toml"), text, change).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `[server.oidc]`.
+//! Reads `[server.oidc]`, which turns on single sign-on with an OpenID Connect provider.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,79 +8,104 @@ use knot_node::address::HostPort;
 use knot_oidc::{Registration, Url};
 
 use super::error::ConfigError;
-use super::raw::{RawSettings, is_set};
-use super::settings::SETTINGS;
-use super::{Config, file_path, parse_duration};
+use super::raw::{Raw, RawSettings};
+use super::{Config, parse_duration};
 
 const ISSUER: &str = "server.oidc.issuer";
 const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3_600);
+const SESSION_LIFETIME_MAX: Duration = Duration::from_millis(SESSION_MS.unsigned_abs());
 const TOKEN_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 const TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 
+/// Returns `None` if no issuer is given.
 pub(super) fn read(
     given: &RawSettings<'_>,
     config: &Config,
     home: Option<&Path>,
 ) -> Result<Option<SignOnSettings>, ConfigError> {
-    let get = |key: &str| given.get(&format!("server.oidc.{key}"));
     let Some(issuer) = given.get(ISSUER) else {
-        let mut paths = SETTINGS.iter().map(|setting| setting.path);
-        let stray = paths.find(|path| path.starts_with("server.oidc.") && is_set(given.get(path)));
-        return stray.map_or(Ok(None), |path| Err(given.incomplete(path, "needs `issuer` in [server.oidc]")));
+        given.ensure_section_unset("server.oidc.", "needs `issuer` in [server.oidc]")?;
+        return Ok(None);
     };
     if config.origin.is_some() {
-        return Err(given.incomplete(ISSUER, "is not available on a leaf: use `knot leaf connect --sso`"));
+        return Err(given.refuse(ISSUER, "is not available on a leaf: use `knot leaf connect --sso`"));
     }
-    let text = |key| get(key).map(|raw| raw.check(filled)).transpose();
-    let table = |key| get(key).map_or(Ok(Vec::new()), |raw| raw.check_each(mapping).map(|rows| rows.concat()));
-    let (roles, groups) = (table("roles")?, table("groups")?);
+
+    let roles = read_mappings(given, "server.oidc.roles")?;
+    let groups = read_mappings(given, "server.oidc.groups")?;
     if roles.is_empty() && groups.is_empty() {
-        return Err(given.incomplete(ISSUER, "needs `roles` or `groups`, which say who may log in"));
+        return Err(given.refuse(ISSUER, "needs `roles` or `groups`, which say who may log in"));
     }
-    let scopes = get("scopes").map(|raw| raw.check_each(filled)).transpose()?;
-    let registration = Registration {
-        issuer: issuer.check(issuer_url)?,
-        client_id: text("client_id")?.ok_or_else(|| given.incomplete(ISSUER, "needs `client_id`"))?,
-        client_secret: text("client_secret")?,
-        scopes: scopes.unwrap_or_else(|| vec!["profile".to_owned(), "email".to_owned()]),
-        claim: text("claim")?.unwrap_or_else(|| "groups".to_owned()),
-    };
-    let url = match get("url") {
-        Some(raw) => raw.check(origin)?,
-        None => origin(&config.url_at("localhost"))
-            .ok()
-            .filter(|_| config.url.is_some() || !config.listen.is_unspecified())
-            .ok_or_else(|| given.incomplete(ISSUER, "needs `url`: the address at which browsers reach knot"))?,
-    };
-    let lifetime = |key, default, max| get(key).map_or(Ok(default), |raw| raw.check(|text| lifetime(text, max)));
-    let session_max = Duration::from_millis(SESSION_MS.unsigned_abs());
-    let session_lifetime = lifetime("session_lifetime", SESSION_LIFETIME, session_max)?;
-    let token_lifetime = lifetime("token_lifetime", TOKEN_LIFETIME.max(session_lifetime), TOKEN_LIFETIME_MAX)?;
+
+    let registration = read_registration(given, issuer)?;
+    let url = read_url(given, config)?;
+    let session_lifetime = given
+        .duration("server.oidc.session_lifetime", |text| lifetime(text, SESSION_LIFETIME_MAX))?
+        .unwrap_or(SESSION_LIFETIME);
+    let token_lifetime = given
+        .duration("server.oidc.token_lifetime", |text| lifetime(text, TOKEN_LIFETIME_MAX))?
+        .unwrap_or(TOKEN_LIFETIME.max(session_lifetime));
+
     Ok(Some(SignOnSettings {
         registration,
-        ca_file: get("ca_file").map(|raw| raw.check(|text| file_path(text, home))).transpose()?,
-        name: text("name")?.unwrap_or_else(|| "single sign-on".to_owned()),
+        ca_file: given.file("server.oidc.ca_file", home)?,
+        name: given.text("server.oidc.name", non_empty)?.unwrap_or_else(|| "single sign-on".to_owned()),
         url,
-        applications: get("applications").map_or(Ok(Vec::new()), |raw| raw.check_each(application))?,
+        applications: given.texts("server.oidc.applications", application)?.unwrap_or_default(),
         roles,
         groups,
         session_lifetime: session_lifetime.min(token_lifetime),
         token_lifetime,
-        checks_second_factor: get("checks_second_factor").map_or(Ok(false), |raw| raw.flag())?,
+        checks_second_factor: given.flag("server.oidc.checks_second_factor")?.unwrap_or(false),
     }))
 }
 
-fn filled(text: &str) -> Result<String, String> {
-    Some(text.trim().to_owned()).filter(|text| !text.is_empty()).ok_or_else(|| "it is empty".to_owned())
+/// Reads the table of roles or of groups, as pairs of a claim's value and a name.
+fn read_mappings(given: &RawSettings<'_>, path: &str) -> Result<Vec<(String, String)>, ConfigError> {
+    let Some(table) = given.get(path) else { return Ok(Vec::new()) };
+    Ok(table.check_each(mapping)?.concat())
 }
 
-/// `VALUE=NAME, NAME`. The value may be an LDAP name, which has both signs.
+/// Reads how knot is registered at the provider.
+fn read_registration(given: &RawSettings<'_>, issuer: &Raw<'_>) -> Result<Registration, ConfigError> {
+    let scopes = given.texts("server.oidc.scopes", non_empty)?;
+    Ok(Registration {
+        issuer: issuer.check(issuer_url)?,
+        client_id: given
+            .text("server.oidc.client_id", non_empty)?
+            .ok_or_else(|| given.refuse(ISSUER, "needs `client_id`"))?,
+        client_secret: given.text("server.oidc.client_secret", non_empty)?,
+        scopes: scopes.unwrap_or_else(|| vec!["profile".to_owned(), "email".to_owned()]),
+        claim: given.text("server.oidc.claim", non_empty)?.unwrap_or_else(|| "groups".to_owned()),
+    })
+}
+
+/// Reads the origin to which the provider sends browsers back. It defaults to the server's URL.
+fn read_url(given: &RawSettings<'_>, config: &Config) -> Result<String, ConfigError> {
+    if let Some(url) = given.text("server.oidc.url", origin)? {
+        return Ok(url);
+    }
+
+    // A wildcard address does not tell under which name browsers reach this server.
+    let knows_own_url = config.url.is_some() || !config.listen.is_unspecified();
+    if knows_own_url && let Ok(url) = origin(&config.url_at("localhost")) {
+        return Ok(url);
+    }
+    Err(given.refuse(ISSUER, "needs `url`: the address at which browsers reach knot"))
+}
+
+fn non_empty(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    if text.is_empty() { Err("it is empty".to_owned()) } else { Ok(text.to_owned()) }
+}
+
+/// Parses `VALUE=NAME, NAME`. It splits at the last `=`, because the value may be an LDAP name such as `cn=ops,dc=com`.
 fn mapping(text: &str) -> Result<Vec<(String, String)>, String> {
     let (value, names) = text.rsplit_once('=').ok_or_else(|| format!("write `{text}` as VALUE=NAME"))?;
-    names.split(',').map(|name| Ok((filled(value)?, filled(name)?))).collect()
+    names.split(',').map(|name| Ok((non_empty(value)?, non_empty(name)?))).collect()
 }
 
-/// Codes and secrets travel to these URLs.
+/// Requires HTTPS, except on loopback, because codes and secrets travel to these URLs.
 fn secure_url(text: &str) -> Result<Url, String> {
     let url = Url::parse(text.trim()).map_err(|error| format!("`{text}` is not a URL: {error}"))?;
     let is_loopback = url.host_str().is_some_and(|host| HostPort::new(host.trim_matches(['[', ']']), 0).is_loopback());
@@ -88,20 +113,23 @@ fn secure_url(text: &str) -> Result<Url, String> {
     if is_secure { Ok(url) } else { Err(format!("`{text}` needs https://, unless it is on this machine")) }
 }
 
-/// Kept as written, because a final slash makes another issuer.
+/// Validates the issuer but keeps it as written, because a final slash makes another issuer.
 fn issuer_url(text: &str) -> Result<String, String> {
     if secure_url(text)?.path().contains("/.well-known/") {
         return Err("omit `/.well-known/openid-configuration`".to_owned());
     }
-    filled(text)
+    non_empty(text)
 }
 
 fn origin(text: &str) -> Result<String, String> {
-    let url = Some(secure_url(text)?).filter(|url| url.path() == "/");
-    url.map(|url| url.origin().ascii_serialization()).ok_or_else(|| format!("`{text}` has a path: omit it"))
+    let url = secure_url(text)?;
+    if url.path() != "/" {
+        return Err(format!("`{text}` has a path: omit it"));
+    }
+    Ok(url.origin().ascii_serialization())
 }
 
-/// In the form that a browser reports.
+/// Normalizes the URL of an application to the form that a browser reports.
 fn application(text: &str) -> Result<String, String> {
     let url = String::from(secure_url(text)?);
     if url.contains(['#', '*']) || url.len() > Destination::BYTES_MAX {
@@ -111,6 +139,9 @@ fn application(text: &str) -> Result<String, String> {
 }
 
 fn lifetime(text: &str, max: Duration) -> Result<Duration, String> {
-    let lifetime = Some(parse_duration(text)?).filter(|lifetime| (Duration::from_secs(1)..=max).contains(lifetime));
-    lifetime.ok_or_else(|| format!("`{text}` is out of range: write \"1s\" to \"{}d\"", max.as_secs() / 86_400))
+    let lifetime = parse_duration(text)?;
+    if !(Duration::from_secs(1)..=max).contains(&lifetime) {
+        return Err(format!("`{text}` is out of range: write \"1s\" to \"{}d\"", max.as_secs() / 86_400));
+    }
+    Ok(lifetime)
 }

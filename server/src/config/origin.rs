@@ -1,6 +1,6 @@
-//! `[server.origin]`, which makes a server a leaf.
+//! Reads `[server.origin]`, which makes a server a leaf.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
 use knot_domain::accounts::Secret;
@@ -10,8 +10,7 @@ use knot_node::websocket::OriginUrl;
 
 use super::error::ConfigError;
 use super::parse_duration;
-use super::raw::{RawSettings, is_set};
-use super::settings::SETTINGS;
+use super::raw::RawSettings;
 
 const OFFLINE_LOGIN: Duration = Duration::from_secs(14 * 24 * 3_600);
 const TOKEN_BYTES_MAX: usize = 256;
@@ -30,51 +29,51 @@ pub struct OriginConfig {
     pub collections: Selection,
     /// How to verify the certificates of the cluster's servers.
     pub trust: Trust,
-    /// Counted from the last contact with the cluster.
+    /// How long logins work after the last contact with the cluster.
     pub offline_login: Duration,
 }
 
+/// Returns `None` if no cluster server is given.
 pub(super) fn read(
     settings: &RawSettings<'_>,
-    ca_file: Option<PathBuf>,
+    home: Option<&Path>,
     warnings: &mut Vec<String>,
 ) -> Result<Option<OriginConfig>, ConfigError> {
+    let ca_file = settings.file("server.origin.tls.ca_file", home)?;
     let Some(server) = settings.get(SERVER) else {
-        let mut paths = SETTINGS.iter().map(|setting| setting.path);
-        return match paths.find(|path| path.starts_with("server.origin.") && is_set(settings.get(path))) {
-            Some(path) => Err(settings.incomplete(path, "needs `server` in [server.origin]: a cluster server's URL")),
-            None => Ok(None),
-        };
+        settings.ensure_section_unset("server.origin.", "needs `server` in [server.origin]: a cluster server's URL")?;
+        return Ok(None);
     };
+
     let server: OriginUrl = server.check(str::parse)?;
-    if is_set(settings.get("server.cluster.key")) || is_set(settings.get("server.cluster.keys")) {
+    if settings.is_set("server.cluster.key") || settings.is_set("server.cluster.keys") {
         let why = "a leaf cannot be a cluster member: remove [server.origin] or [server.cluster]";
-        return Err(settings.incomplete(SERVER, why));
+        return Err(settings.refuse(SERVER, why));
     }
     let Some(token) = settings.get("server.origin.token") else {
-        return Err(settings.incomplete(SERVER, "needs `token`: create one on the cluster's page API Tokens"));
+        return Err(settings.refuse(SERVER, "needs `token`: create one on the cluster's page API Tokens"));
     };
+
     if !server.is_tls && !server.at.host.is_loopback() {
         warnings.push(format!("{server} is not encrypted and exposes the token and your password: use https://"));
     }
-    if settings.get("server.zone").map(|raw| raw.check(|zone| Ok(zone != ZONE))).transpose()? == Some(true) {
+    if settings.text("server.zone", |zone| Ok(zone.to_owned()))?.is_some_and(|zone| zone != ZONE) {
         warnings.push(format!("`zone` is ignored: every leaf is in the zone `{ZONE}`"));
     }
-    let patterns =
-        settings.get(COLLECTIONS).map_or(Ok(Vec::new()), |raw| raw.check_each(|text| Ok(text.to_owned())))?;
-    let pins = settings.get("server.origin.tls.pins").map_or(Ok(Vec::new()), |raw| raw.check_each(super::pin))?;
-    let offline_login = settings.get("server.origin.offline_login");
+
+    let patterns = settings.texts(COLLECTIONS, |text| Ok(text.to_owned()))?.unwrap_or_default();
+    let pins = settings.texts("server.origin.tls.pins", super::pin)?.unwrap_or_default();
     Ok(Some(OriginConfig {
         server,
         token: token.check(api_token)?,
-        collections: Selection::new(patterns).map_err(|error| settings.incomplete(COLLECTIONS, &error.to_string()))?,
+        collections: Selection::new(patterns).map_err(|error| settings.refuse(COLLECTIONS, &error.to_string()))?,
         trust: Trust { ca_file, pins, skip_verify: false },
-        offline_login: offline_login.map_or(Ok(OFFLINE_LOGIN), |raw| raw.check(parse_duration))?,
+        offline_login: settings.duration("server.origin.offline_login", parse_duration)?.unwrap_or(OFFLINE_LOGIN),
     }))
 }
 
 fn api_token(text: &str) -> Result<Secret, String> {
     let text = text.trim();
     let is_valid = (1..=TOKEN_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
-    is_valid.then(|| Secret::new(text)).ok_or_else(|| "is not an API token: copy it again".to_owned())
+    if is_valid { Ok(Secret::new(text)) } else { Err("is not an API token: copy it again".to_owned()) }
 }

@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use knot_domain::excerpt::Excerpt;
 use knot_domain::nearest::nearest;
@@ -11,9 +12,15 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::error::ConfigError;
+use super::file_path;
 use super::settings::{Kind, SETTINGS, Setting};
 use super::source::{list, plain, typographic_hint, unknown_variable};
 
+/// Validates and normalizes a text. An error is the message for the operator.
+type ParseText = fn(&str) -> Result<String, String>;
+type ParseDuration = fn(&str) -> Result<Duration, String>;
+
+/// Where a value was given.
 #[derive(Clone, Debug)]
 pub(super) enum Location<'a> {
     File { path: &'a Path, text: &'a str, span: Range<usize> },
@@ -21,6 +28,7 @@ pub(super) enum Location<'a> {
 }
 
 impl Location<'_> {
+    /// An error that points at this location.
     pub(super) fn refuse(&self, setting: &str, message: &str, hint: Option<String>) -> ConfigError {
         match self {
             Self::File { path, text, span } => ConfigError::File {
@@ -30,6 +38,7 @@ impl Location<'_> {
         }
     }
 
+    /// Another span of the same file.
     fn at(&self, span: Range<usize>) -> Self {
         match self {
             Self::File { path, text, .. } => Self::File { path, text, span },
@@ -38,7 +47,7 @@ impl Location<'_> {
     }
 }
 
-/// Type-checked but not validated.
+/// The value of one setting. It has the right type, but has not been validated.
 #[derive(Clone, Debug)]
 pub(super) struct Raw<'a> {
     setting: &'static Setting,
@@ -55,18 +64,24 @@ enum Value<'a> {
 }
 
 impl Raw<'_> {
+    /// Parses a text. An error of `parse` is reported at the value's location.
     pub(super) fn check<T>(&self, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<T, ConfigError> {
         match &self.value {
-            Value::Text(text) => parse(text).map_err(|message| self.location.refuse(self.name(), &message, None)),
+            Value::Text(text) => {
+                parse(text).map_err(|message| self.location.refuse(self.setting.name(), &message, None))
+            }
             Value::Flag(_) | Value::List(_) | Value::Number(_) => Err(self.mistyped()),
         }
     }
 
+    /// Parses each item of a list. An error is reported at that item.
     pub(super) fn check_each<T>(&self, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, ConfigError> {
         match &self.value {
             Value::List(items) => items
                 .iter()
-                .map(|(text, location)| parse(text).map_err(|message| location.refuse(self.name(), &message, None)))
+                .map(|(text, location)| {
+                    parse(text).map_err(|message| location.refuse(self.setting.name(), &message, None))
+                })
                 .collect(),
             Value::Text(_) | Value::Flag(_) | Value::Number(_) => Err(self.mistyped()),
         }
@@ -83,15 +98,18 @@ impl Raw<'_> {
         let Value::Number(number) = self.value else { return Err(self.mistyped()) };
         let number = u32::try_from(number).ok().filter(|number| bounds.contains(number));
         let wrong = || format!("must be {} to {}", bounds.start(), bounds.end());
-        number.ok_or_else(|| self.location.refuse(self.name(), &wrong(), None))
-    }
-
-    fn name(&self) -> &'static str {
-        self.setting.path.rsplit('.').next().unwrap_or(self.setting.path)
+        number.ok_or_else(|| self.location.refuse(self.setting.name(), &wrong(), None))
     }
 
     fn mistyped(&self) -> ConfigError {
-        self.location.refuse(self.name(), self.setting.kind.expected(), None)
+        self.location.refuse(self.setting.name(), self.setting.kind.expected(), None)
+    }
+}
+
+impl Setting {
+    /// The last part of the path, by which errors name the setting.
+    fn name(&self) -> &'static str {
+        self.path.rsplit('.').next().unwrap_or(self.path)
     }
 }
 
@@ -108,17 +126,14 @@ impl Kind {
     }
 }
 
-/// An empty list counts as unset.
-pub(super) fn is_set(raw: Option<&Raw<'_>>) -> bool {
-    raw.is_some_and(|raw| !matches!(&raw.value, Value::List(items) if items.is_empty()))
-}
-
+/// The given values, by the dotted path of their setting. The methods that read one return `None` if it is absent.
 #[derive(Debug, Default)]
 pub(super) struct RawSettings<'a> {
     given: BTreeMap<&'static str, Raw<'a>>,
 }
 
 impl<'a> RawSettings<'a> {
+    /// Reads the file, and then the variables, which override it.
     pub(super) fn gather(
         file: Option<(&'a Path, &'a str)>,
         variables: &'a BTreeMap<String, String>,
@@ -144,70 +159,70 @@ impl<'a> RawSettings<'a> {
         self.given.get(path)
     }
 
-    pub(super) fn incomplete(&self, path: &str, message: &str) -> ConfigError {
+    /// Whether the setting is given. An empty list counts as unset.
+    pub(super) fn is_set(&self, path: &str) -> bool {
+        self.get(path).is_some_and(|raw| !matches!(&raw.value, Value::List(items) if items.is_empty()))
+    }
+
+    pub(super) fn flag(&self, path: &str) -> Result<Option<bool>, ConfigError> {
+        self.get(path).map(Raw::flag).transpose()
+    }
+
+    pub(super) fn number(&self, path: &str, bounds: RangeInclusive<u32>) -> Result<Option<u32>, ConfigError> {
+        self.get(path).map(|raw| raw.number(bounds)).transpose()
+    }
+
+    pub(super) fn text(&self, path: &str, parse: ParseText) -> Result<Option<String>, ConfigError> {
+        self.get(path).map(|raw| raw.check(parse)).transpose()
+    }
+
+    pub(super) fn texts(&self, path: &str, parse: ParseText) -> Result<Option<Vec<String>>, ConfigError> {
+        self.get(path).map(|raw| raw.check_each(parse)).transpose()
+    }
+
+    pub(super) fn duration(&self, path: &str, parse: ParseDuration) -> Result<Option<Duration>, ConfigError> {
+        self.get(path).map(|raw| raw.check(parse)).transpose()
+    }
+
+    /// Reads the name of a file or folder, in which `~/` stands for `home`.
+    pub(super) fn file(&self, path: &str, home: Option<&Path>) -> Result<Option<PathBuf>, ConfigError> {
+        self.get(path).map(|raw| raw.check(|text| file_path(text, home))).transpose()
+    }
+
+    /// Refuses the first setting that is set below `prefix`. This is for a section that lacks its main key.
+    pub(super) fn ensure_section_unset(&self, prefix: &str, message: &str) -> Result<(), ConfigError> {
+        match SETTINGS.iter().find(|setting| setting.path.starts_with(prefix) && self.is_set(setting.path)) {
+            Some(stray) => Err(self.refuse(stray.path, message)),
+            None => Ok(()),
+        }
+    }
+
+    /// An error that points at a setting, for a problem that involves more than its own value.
+    pub(super) fn refuse(&self, path: &str, message: &str) -> ConfigError {
         match self.given.get(path) {
-            Some(raw) => raw.location.refuse(raw.name(), message, None),
+            Some(raw) => raw.location.refuse(raw.setting.name(), message, None),
             None => Location::Variable("KNOT_*").refuse(path, message, None),
         }
     }
 
+    /// Reads the section at the dotted path `prefix`, with its subsections.
     fn read_table(&mut self, prefix: &str, table: &DeTable<'_>, whole: &Location<'a>) -> Result<(), ConfigError> {
         for (key, value) in table {
             let name = key.get_ref().as_ref();
             let path = if prefix.is_empty() { name.to_owned() } else { format!("{prefix}.{name}") };
             let location = whole.at(key.span());
             if let Some(setting) = SETTINGS.iter().find(|setting| setting.path == path) {
-                self.read_value(setting, value, whole)?;
+                let raw = TomlReader { setting, file: whole }.read(value)?;
+                self.given.insert(setting.path, raw);
             } else if is_section(&path) {
                 let Some(table) = value.get_ref().as_table() else {
                     return Err(location.refuse(name, "must be a table", Some(format!("write [{path}]"))));
                 };
                 self.read_table(&path, table, whole)?;
             } else {
-                return Err(unknown(prefix, name, &location));
+                return Err(unknown_key(prefix, name, &location));
             }
         }
-        Ok(())
-    }
-
-    fn read_value(
-        &mut self,
-        setting: &'static Setting,
-        value: &Spanned<DeValue<'_>>,
-        whole: &Location<'a>,
-    ) -> Result<(), ConfigError> {
-        let location = whole.at(value.span());
-        let name = setting.path.rsplit('.').next().unwrap_or(setting.path);
-        let mistyped = |at: &Spanned<DeValue<'_>>| {
-            let found = format!("{}, found {}", setting.kind.expected(), with_article(at.get_ref().type_str()));
-            whole.at(at.span()).refuse(name, &found, None)
-        };
-        let text = |at: &Spanned<DeValue<'_>>| {
-            at.get_ref().as_str().map(|text| Cow::Owned(text.to_owned())).ok_or_else(|| mistyped(at))
-        };
-        let value = match setting.kind {
-            Kind::Text => Value::Text(text(value)?),
-            Kind::Flag => Value::Flag(value.get_ref().as_bool().ok_or_else(|| mistyped(value))?),
-            Kind::Number => {
-                let number = value.get_ref().as_integer().ok_or_else(|| mistyped(value))?;
-                Value::Number(i64::from_str_radix(number.as_str(), number.radix()).map_err(|_| mistyped(value))?)
-            }
-            Kind::Table => {
-                let mut entries = Vec::new();
-                for (key, entry) in value.get_ref().as_table().ok_or_else(|| mistyped(value))? {
-                    let location = whole.at(key.span().start..entry.span().end);
-                    entries.push((Cow::Owned(format!("{}={}", key.get_ref(), text(entry)?)), location));
-                }
-                Value::List(entries)
-            }
-            Kind::Texts if value.get_ref().as_str().is_some() => Value::List(vec![(text(value)?, location.clone())]),
-            Kind::List | Kind::Texts => {
-                let items = value.get_ref().as_array().ok_or_else(|| mistyped(value))?;
-                let item = |at: &Spanned<DeValue<'_>>| Ok((text(at)?, whole.at(at.span())));
-                Value::List(items.iter().map(item).collect::<Result<_, ConfigError>>()?)
-            }
-        };
-        self.given.insert(setting.path, Raw { setting, location, value });
         Ok(())
     }
 
@@ -221,27 +236,90 @@ impl<'a> RawSettings<'a> {
                 warnings.extend(unknown_variable(name, value));
                 continue;
             };
-            let location = Location::Variable(setting.variable);
-            let text = plain(value);
-            let refuse = || location.refuse(name, &format!("`{text}`: {}", setting.kind.expected()), None);
-            let value = match setting.kind {
-                Kind::Text => Value::Text(Cow::Borrowed(text)),
-                Kind::Number => Value::Number(text.parse().map_err(|_| refuse())?),
-                Kind::Flag => Value::Flag(match text.to_ascii_lowercase().as_str() {
-                    "true" | "1" | "yes" | "on" => true,
-                    "false" | "0" | "no" | "off" => false,
-                    _ => return Err(refuse()),
-                }),
-                Kind::List | Kind::Texts | Kind::Table => {
-                    Value::List(list(value).map(|item| (Cow::Borrowed(item), location.clone())).collect())
-                }
-            };
-            self.given.insert(setting.path, Raw { setting, location, value });
+            self.given.insert(setting.path, read_variable(setting, value)?);
         }
         Ok(())
     }
 }
 
+/// Checks the type of one setting's value in the file.
+struct TomlReader<'r, 'a> {
+    setting: &'static Setting,
+    file: &'r Location<'a>,
+}
+
+impl<'a> TomlReader<'_, 'a> {
+    fn read(&self, toml: &Spanned<DeValue<'_>>) -> Result<Raw<'a>, ConfigError> {
+        let location = self.file.at(toml.span());
+        let value = match self.setting.kind {
+            Kind::Text => Value::Text(self.text(toml)?),
+            Kind::Flag => Value::Flag(toml.get_ref().as_bool().ok_or_else(|| self.mistyped(toml))?),
+            Kind::Number => Value::Number(self.number(toml)?),
+            Kind::Table => self.table(toml)?,
+            Kind::Texts if toml.get_ref().as_str().is_some() => Value::List(vec![(self.text(toml)?, location.clone())]),
+            Kind::List | Kind::Texts => self.list(toml)?,
+        };
+        Ok(Raw { setting: self.setting, location, value })
+    }
+
+    fn text(&self, toml: &Spanned<DeValue<'_>>) -> Result<Cow<'a, str>, ConfigError> {
+        let text = toml.get_ref().as_str().ok_or_else(|| self.mistyped(toml))?;
+        Ok(Cow::Owned(text.to_owned()))
+    }
+
+    fn number(&self, toml: &Spanned<DeValue<'_>>) -> Result<i64, ConfigError> {
+        let number = toml.get_ref().as_integer().ok_or_else(|| self.mistyped(toml))?;
+        i64::from_str_radix(number.as_str(), number.radix()).map_err(|_| self.mistyped(toml))
+    }
+
+    fn list(&self, toml: &Spanned<DeValue<'_>>) -> Result<Value<'a>, ConfigError> {
+        let array = toml.get_ref().as_array().ok_or_else(|| self.mistyped(toml))?;
+        let mut items = Vec::new();
+        for item in array.iter() {
+            items.push((self.text(item)?, self.file.at(item.span())));
+        }
+        Ok(Value::List(items))
+    }
+
+    /// Turns a table into a list of `name=text`, which is the form that its variable has.
+    fn table(&self, toml: &Spanned<DeValue<'_>>) -> Result<Value<'a>, ConfigError> {
+        let table = toml.get_ref().as_table().ok_or_else(|| self.mistyped(toml))?;
+        let mut entries = Vec::new();
+        for (key, entry) in table {
+            let location = self.file.at(key.span().start..entry.span().end);
+            entries.push((Cow::Owned(format!("{}={}", key.get_ref(), self.text(entry)?)), location));
+        }
+        Ok(Value::List(entries))
+    }
+
+    fn mistyped(&self, toml: &Spanned<DeValue<'_>>) -> ConfigError {
+        let message = format!("{}, found {}", self.setting.kind.expected(), with_article(toml.get_ref().type_str()));
+        self.file.at(toml.span()).refuse(self.setting.name(), &message, None)
+    }
+}
+
+/// Converts the text of a variable to the type of its setting.
+fn read_variable<'a>(setting: &'static Setting, given: &'a str) -> Result<Raw<'a>, ConfigError> {
+    let location = Location::Variable(setting.variable);
+    let text = plain(given);
+    let mistyped = || location.refuse(setting.variable, &format!("`{text}`: {}", setting.kind.expected()), None);
+
+    let value = match setting.kind {
+        Kind::Text => Value::Text(Cow::Borrowed(text)),
+        Kind::Number => Value::Number(text.parse().map_err(|_| mistyped())?),
+        Kind::Flag => Value::Flag(match text.to_ascii_lowercase().as_str() {
+            "true" | "1" | "yes" | "on" => true,
+            "false" | "0" | "no" | "off" => false,
+            _ => return Err(mistyped()),
+        }),
+        Kind::List | Kind::Texts | Kind::Table => {
+            Value::List(list(given).map(|item| (Cow::Borrowed(item), location.clone())).collect())
+        }
+    };
+    Ok(Raw { setting, location, value })
+}
+
+/// Looks for a pasted typographic character near a syntax error.
 fn syntax_hint(text: &str, span: Range<usize>) -> Option<String> {
     let start = text.floor_char_boundary(span.start.min(text.len()));
     let (before, after) = text.split_at(start);
@@ -256,17 +334,19 @@ fn is_section(path: &str) -> bool {
     SETTINGS.iter().any(|setting| setting.path.strip_prefix(path).is_some_and(|rest| rest.starts_with('.')))
 }
 
-fn unknown(prefix: &str, name: &str, location: &Location<'_>) -> ConfigError {
+/// The error for an unknown key. It suggests a similar key of this section, or else the same key in another section.
+fn unknown_key(prefix: &str, name: &str, location: &Location<'_>) -> ConfigError {
     let inside = if prefix.is_empty() { String::new() } else { format!("{prefix}.") };
     let siblings = SETTINGS
         .iter()
         .map(|setting| setting.path)
         .filter_map(|path| path.strip_prefix(inside.as_str()))
         .filter_map(|rest| rest.split('.').next());
+
     let section = if prefix.is_empty() { "at the top".to_owned() } else { format!("in [{prefix}]") };
     let hint = match nearest(name, siblings) {
         Some(near) => format!("did you mean `{near}`?"),
-        None => match SETTINGS.iter().find(|setting| setting.path.rsplit('.').next() == Some(name)) {
+        None => match SETTINGS.iter().find(|setting| setting.name() == name) {
             Some(elsewhere) => format!("did you mean `{}`?", elsewhere.path),
             None => format!("see `knot server --help` for the valid keys {section}"),
         },

@@ -5,24 +5,12 @@ use std::net::IpAddr;
 use knot_node::address::{CLUSTER_PORT, HTTP_PORT, HostPort};
 use knot_node::endpoint::Endpoint;
 
+/// Validates the server's public URL, and normalizes it to a scheme and an authority.
 pub(super) fn web_url(text: &str) -> Result<String, String> {
-    let lower = text.to_ascii_lowercase();
-    let Some((scheme, rest)) = ["https", "http"].into_iter().find_map(|scheme| {
-        let rest = lower.strip_prefix(scheme)?.strip_prefix("://")?;
-        Some((scheme, text.get(text.len() - rest.len()..)?))
-    }) else {
-        return Err(match text.split_once("://") {
-            Some((scheme, _)) => format!("`{scheme}://` is not a scheme of web pages: write `https://` or `http://`"),
-            None if HostPort::parse(text.trim_end_matches('/'), HTTP_PORT).is_ok() => {
-                format!("`{text}` has no scheme: write `https://{text}`, or `http://{text}` without TLS")
-            }
-            None => format!("`{text}` is not a URL such as `https://knot1.internal:3000`"),
-        });
-    };
+    let (scheme, rest) = split_scheme(text)?;
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-    let wrong = || format!("`{text}` is not a URL such as `https://knot1.internal:3000`");
     if authority.is_empty() {
-        return Err(wrong());
+        return Err(not_a_url(text));
     }
     if authority.contains('@') {
         return Err("has a user name or a password, which pages and peers would see: remove them".to_owned());
@@ -32,20 +20,39 @@ pub(super) fn web_url(text: &str) -> Result<String, String> {
             "has `{path}` behind the host, but pages, links and commands work at the root of a host only: give knot a host name or a port of its own, such as `{scheme}://knot.{authority}`"
         ));
     }
-    // Browsers encode international names themselves.
+
+    // Browsers encode international names themselves, so check the host with a stand-in for each such letter.
     let ascii: String = authority.chars().map(|c| if c.is_alphanumeric() && !c.is_ascii() { 'x' } else { c }).collect();
-    let host = HostPort::parse(&ascii, HTTP_PORT).map_err(|_| wrong())?;
+    let host = HostPort::parse(&ascii, HTTP_PORT).map_err(|_| not_a_url(text))?;
     require_unicast(&host)?;
     Ok(format!("{scheme}://{authority}"))
 }
 
+/// Returns `http` or `https` in lower case, and what follows `://`.
+fn split_scheme(text: &str) -> Result<(&'static str, &str), String> {
+    match text.split_once("://") {
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => Ok(("https", rest)),
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => Ok(("http", rest)),
+        Some((scheme, _)) => Err(format!("`{scheme}://` is not a scheme of web pages: write `https://` or `http://`")),
+        None if HostPort::parse(text.trim_end_matches('/'), HTTP_PORT).is_ok() => {
+            Err(format!("`{text}` has no scheme: write `https://{text}`, or `http://{text}` without TLS"))
+        }
+        None => Err(not_a_url(text)),
+    }
+}
+
+fn not_a_url(text: &str) -> String {
+    format!("`{text}` is not a URL such as `https://knot1.internal:3000`")
+}
+
+/// Parses an entry of `advertise_addr`.
 pub(super) fn advertised(text: &str) -> Result<Endpoint, String> {
     let endpoint: Endpoint = text.parse()?;
     require_unicast(endpoint.host())?;
     Ok(endpoint)
 }
 
-/// All IPv4 interfaces. If the detected address or one of `configured` is IPv6, all interfaces of both families.
+/// Chooses all IPv4 interfaces, or those of both families if the detected address or one of `configured` is IPv6.
 pub(super) fn default_bind_addr(configured: &[Endpoint], detected: IpAddr) -> HostPort {
     let mut direct = configured.iter().filter(|endpoint| endpoint.websocket().is_none());
     let needs_ipv6 = detected.is_ipv6() || direct.any(|endpoint| endpoint.host().ip().is_some_and(|ip| ip.is_ipv6()));
@@ -67,11 +74,14 @@ fn require_unicast(host: &HostPort) -> Result<(), String> {
     Ok(())
 }
 
+/// Warns of cluster addresses that are valid, but cannot connect two machines.
 pub(super) fn warnings(advertised: &[Endpoint], bind_addr: Option<&HostPort>, peers: &[Endpoint]) -> Vec<String> {
     let mut warnings = Vec::new();
     for peer in peers.iter().map(Endpoint::host).filter(|peer| peer.is_unspecified()) {
         warnings.push(format!("`{peer}` in `peers` leads to this machine only: write the address of another server"));
     }
+
+    // Loopback addresses are fine as long as the whole cluster runs on this machine.
     let is_elsewhere = |endpoint: &&Endpoint| !endpoint.host().is_loopback() && !endpoint.host().is_unspecified();
     let Some(peer) = peers.iter().find(is_elsewhere) else { return warnings };
     for own in advertised.iter().filter(|own| own.host().is_loopback()) {

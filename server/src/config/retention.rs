@@ -15,23 +15,21 @@ const RETENTION_MAX: Duration = Duration::from_secs(36_500 * 86_400);
 
 pub(super) fn read(settings: &RawSettings<'_>) -> Result<Retention, ConfigError> {
     const COLLECTIONS: &str = "server.collection_history";
-    let mut retention = Retention::new(setting(settings, "server.history")?.unwrap_or(HISTORY));
-    retention.expire_by_clock = settings.get("server.expire_by_clock").map_or(Ok(false), |raw| raw.flag())?;
-    retention.retire_after = settings.get("server.cluster.retire_after").map_or(Ok(None), |raw| raw.check(absence))?;
+    let mut retention = Retention::new(settings.duration("server.history", parse)?.unwrap_or(HISTORY));
+    retention.expire_by_clock = settings.flag("server.expire_by_clock")?.unwrap_or(false);
+    retention.retire_after =
+        settings.get("server.cluster.retire_after").map_or(Ok(None), |raw| raw.check(parse_retire_after))?;
+
     let Some(raw) = settings.get(COLLECTIONS) else { return Ok(retention) };
-    for (collection, duration) in raw.check_each(of_collection)? {
+    for (collection, duration) in raw.check_each(parse_collection_entry)? {
         if retention.collections.insert(collection.clone(), duration).is_some() {
-            return Err(settings.incomplete(COLLECTIONS, &format!("names the collection `{collection}` twice")));
+            return Err(settings.refuse(COLLECTIONS, &format!("names the collection `{collection}` twice")));
         }
     }
     Ok(retention)
 }
 
-pub(super) fn setting(settings: &RawSettings<'_>, path: &str) -> Result<Option<Duration>, ConfigError> {
-    settings.get(path).map(|raw| raw.check(parse)).transpose()
-}
-
-fn absence(text: &str) -> Result<Option<Duration>, String> {
+fn parse_retire_after(text: &str) -> Result<Option<Duration>, String> {
     let text = text.trim();
     match parse_duration(text) {
         Ok(duration) if (RETENTION_MIN..=RETENTION_MAX).contains(&duration) => Ok(Some(duration)),
@@ -40,7 +38,7 @@ fn absence(text: &str) -> Result<Option<Duration>, String> {
     }
 }
 
-fn of_collection(entry: &str) -> Result<(String, Duration), String> {
+fn parse_collection_entry(entry: &str) -> Result<(String, Duration), String> {
     let (name, duration) = entry
         .split_once('=')
         .ok_or_else(|| format!("`{entry}` is not a collection and its retention, as in jobs=1h"))?;
@@ -53,7 +51,8 @@ fn of_collection(entry: &str) -> Result<(String, Duration), String> {
     Ok((name.to_owned(), parse(duration)?))
 }
 
-fn parse(text: &str) -> Result<Duration, String> {
+/// Parses a retention. `forever` becomes [`Duration::MAX`].
+pub(super) fn parse(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     if text.eq_ignore_ascii_case("forever") {
         return Ok(Duration::MAX);

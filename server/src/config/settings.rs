@@ -14,6 +14,7 @@ const PASSWORDS: &str = "server.accounts.passwords";
 const FEEDS: u32 = 10_000;
 const FEEDS_MAX: u32 = 1_000_000;
 const SIGNUPS_PER_HOUR: u32 = 100;
+/// The valid values of the limits in `[server.accounts]`.
 const COUNTS: std::ops::RangeInclusive<u32> = 1..=1_000_000;
 const CATCH_UP_KBPS: std::ops::RangeInclusive<u32> = 64..=100_000_000;
 
@@ -67,16 +68,7 @@ impl Settings {
     /// Loads `file`, `KNOT_CONFIG` or the first existing path of [`candidates`], then applies `KNOT_*` variables.
     pub fn load(file: Option<&Path>) -> Result<Self, ConfigError> {
         let variables = source::variables()?;
-        let home = variables.get("HOME").map(PathBuf::from);
-        let file = match file {
-            Some(file) => Some(file.to_owned()),
-            None => variables
-                .get("KNOT_CONFIG")
-                .map(|path| source::plain(path))
-                .filter(|path| !path.is_empty())
-                .map(PathBuf::from),
-        };
-        let source = file.or_else(|| candidates(home.as_deref()).into_iter().find(|p| p.is_file()));
+        let source = file.map(Path::to_owned).or_else(|| find_file(&variables));
         let text = source.as_deref().map(source::read).transpose()?;
         Self::parse(source.as_deref().zip(text.as_deref()), &variables, &host_name())
     }
@@ -91,17 +83,14 @@ impl Settings {
         let given = RawSettings::gather(file, variables, &mut warnings)?;
         let home = variables.get("HOME").map(PathBuf::from);
         let config = build(&given, home.as_deref(), host, &mut warnings)?;
-        let count = |path, default| given.get(path).map_or(Ok(default), |raw| raw.number(COUNTS));
-        let mut user_limits = UserLimits::default();
-        user_limits.requests_per_second = count("server.accounts.user_requests", user_limits.requests_per_second)?;
-        user_limits.queries = count("server.accounts.user_queries", user_limits.queries)?;
-        user_limits.feeds = count("server.accounts.user_feeds", user_limits.feeds)?;
-        let role = given.get("server.accounts.signup_role").map(|raw| raw.check(|name| Ok(name.trim().to_owned())));
+        let user_limits = read_user_limits(&given)?;
+
         let sign_on = oidc::read(&given, &config, home.as_deref())?;
-        let passwords = given.get(PASSWORDS).map_or(Ok(true), |raw| raw.flag())?;
+        let passwords = given.flag(PASSWORDS)?.unwrap_or(true);
         if !passwords && sign_on.is_none() {
-            return Err(given.incomplete(PASSWORDS, "needs [server.oidc], or no user could log in"));
+            return Err(given.refuse(PASSWORDS, "needs [server.oidc], or no user could log in"));
         }
+
         if given.get("server.timezone").is_none()
             && let Err(why) = time_zone::of_machine()
         {
@@ -109,21 +98,19 @@ impl Settings {
                 "cannot tell the time zone ({why}), so schedules run in UTC: set `timezone` in [server]"
             ));
         }
+
         Ok(Self {
             nomad: nomad::read(&given, &config, home.as_deref())?,
             sign_on,
             passwords,
-            signup_role: role.transpose()?.filter(|name| !name.is_empty()),
-            signups_per_hour: count("server.accounts.signups_per_hour", SIGNUPS_PER_HOUR)?,
+            signup_role: given
+                .text("server.accounts.signup_role", |name| Ok(name.trim().to_owned()))?
+                .filter(|name| !name.is_empty()),
+            signups_per_hour: given.number("server.accounts.signups_per_hour", COUNTS)?.unwrap_or(SIGNUPS_PER_HOUR),
             user_limits,
-            cors_origins: given
-                .get("server.cors_origins")
-                .map_or(Ok(Vec::new()), |raw| raw.check_each(cors::origin))?,
-            max_feeds: given.get("server.max_feeds").map_or(Ok(FEEDS), |raw| raw.number(1..=FEEDS_MAX))?,
-            catch_up_kbps: given
-                .get("server.cluster.catch_up_kbps")
-                .map(|raw| raw.number(CATCH_UP_KBPS))
-                .transpose()?,
+            cors_origins: given.texts("server.cors_origins", cors::origin)?.unwrap_or_default(),
+            max_feeds: given.number("server.max_feeds", 1..=FEEDS_MAX)?.unwrap_or(FEEDS),
+            catch_up_kbps: given.number("server.cluster.catch_up_kbps", CATCH_UP_KBPS)?,
             source: file.map(|(path, _)| path.to_owned()),
             warnings,
             host_defaults: HostDefaults {
@@ -152,16 +139,17 @@ impl Settings {
             warnings: _,
             host_defaults: _,
         } = self;
-        let usual = UserLimits::default();
+
+        let defaults = UserLimits::default();
         let keys = [
             ("cors_origins", !cors_origins.is_empty()),
             ("max_feeds", *max_feeds != FEEDS),
             ("catch_up_kbps", catch_up_kbps.is_some()),
             ("signup_role", signup_role.is_some()),
             ("signups_per_hour", *signups_per_hour != SIGNUPS_PER_HOUR),
-            ("user_requests", user_limits.requests_per_second != usual.requests_per_second),
-            ("user_queries", user_limits.queries != usual.queries),
-            ("user_feeds", user_limits.feeds != usual.feeds),
+            ("user_requests", user_limits.requests_per_second != defaults.requests_per_second),
+            ("user_queries", user_limits.queries != defaults.queries),
+            ("user_feeds", user_limits.feeds != defaults.feeds),
             ("oidc", sign_on.is_some()),
             ("passwords", !passwords),
             ("nomad", nomad.is_some()),
@@ -171,9 +159,35 @@ impl Settings {
 
     /// Compares the values of all keys, and ignores where they came from.
     pub(crate) fn has_same_values(&self, other: &Self) -> bool {
-        let (source, warnings) = (self.source.clone(), self.warnings.clone());
+        let source = self.source.clone();
+        let warnings = self.warnings.clone();
         *self == Self { source, warnings, host_defaults: self.host_defaults, ..other.clone() }
     }
+}
+
+/// The file that `KNOT_CONFIG` names, or else the first of the [`candidates`] that exists.
+fn find_file(variables: &BTreeMap<String, String>) -> Option<PathBuf> {
+    let named = variables.get("KNOT_CONFIG").map_or("", |path| source::plain(path));
+    if !named.is_empty() {
+        return Some(PathBuf::from(named));
+    }
+
+    let home = variables.get("HOME").map(Path::new);
+    candidates(home).into_iter().find(|path| path.is_file())
+}
+
+fn read_user_limits(given: &RawSettings<'_>) -> Result<UserLimits, ConfigError> {
+    let mut limits = UserLimits::default();
+    if let Some(requests) = given.number("server.accounts.user_requests", COUNTS)? {
+        limits.requests_per_second = requests;
+    }
+    if let Some(queries) = given.number("server.accounts.user_queries", COUNTS)? {
+        limits.queries = queries;
+    }
+    if let Some(feeds) = given.number("server.accounts.user_feeds", COUNTS)? {
+        limits.feeds = feeds;
+    }
+    Ok(limits)
 }
 
 /// All other keys get their defaults. The zone and the name count as configured.
@@ -209,6 +223,7 @@ pub struct Setting {
     pub(super) kind: Kind,
 }
 
+/// The type of a setting's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Text,

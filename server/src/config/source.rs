@@ -12,7 +12,7 @@ use super::{ConfigError, nearest};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Used by the CLI and by space containers.
+/// The variables that are not settings. The CLI and the containers of spaces use them.
 const OTHER_VARIABLES: &[&str] = &[
     "KNOT_CONFIG",
     "KNOT_SERVER",
@@ -39,6 +39,7 @@ pub fn unknown_variables() -> Vec<String> {
     names.filter_map(|(name, value)| unknown_variable(&name, &value)).collect()
 }
 
+/// A warning, if this is a `KNOT_*` variable that nothing uses.
 pub(super) fn unknown_variable(name: &str, value: &str) -> Option<String> {
     if !name.starts_with("KNOT_") || known_variables().any(|known| known == name) || is_service_link(name, value) {
         return None;
@@ -49,7 +50,7 @@ pub(super) fn unknown_variable(name: &str, value: &str) -> Option<String> {
     })
 }
 
-/// Kubernetes and Docker set these for a service named `knot`.
+/// Whether this is one of the variables that Kubernetes and Docker set for a service named `knot`.
 fn is_service_link(name: &str, value: &str) -> bool {
     let is_address = value.starts_with("tcp://") || value.starts_with("udp://");
     let of_port = ["_TCP", "_UDP"].iter().any(|protocol| name.contains(protocol)) && name.contains("_PORT_");
@@ -59,6 +60,7 @@ fn is_service_link(name: &str, value: &str) -> bool {
         || of_port
 }
 
+/// Collects `HOME` and the `KNOT_*` variables. A value that is not UTF-8 is an error only for a setting.
 pub(super) fn variables() -> Result<BTreeMap<String, String>, ConfigError> {
     let mut variables = BTreeMap::new();
     for (name, value) in std::env::vars_os() {
@@ -66,14 +68,11 @@ pub(super) fn variables() -> Result<BTreeMap<String, String>, ConfigError> {
         if !name.starts_with("KNOT_") && name != "HOME" {
             continue;
         }
-        match value.into_string() {
-            Ok(value) => drop(variables.insert(name, value)),
-            Err(_) => {
-                if let Some(setting) = SETTINGS.iter().find(|setting| setting.variable == name) {
-                    let message = "is not UTF-8".to_owned();
-                    return Err(ConfigError::Variable { name: setting.variable, message });
-                }
-            }
+
+        if let Ok(value) = value.into_string() {
+            variables.insert(name, value);
+        } else if let Some(setting) = SETTINGS.iter().find(|setting| setting.variable == name) {
+            return Err(ConfigError::Variable { name: setting.variable, message: "is not UTF-8".to_owned() });
         }
     }
     Ok(variables)
@@ -95,6 +94,7 @@ pub(super) fn list(value: &str) -> impl Iterator<Item = &str> {
     value.split(',').map(plain).filter(|item| !item.is_empty())
 }
 
+/// Reads a text file in UTF-8 or UTF-16.
 pub(super) fn read(path: &Path) -> Result<String, ConfigError> {
     let unreadable = |source| ConfigError::Unreadable { path: path.to_owned(), source };
     let mut bytes = Vec::new();
@@ -102,6 +102,7 @@ pub(super) fn read(path: &Path) -> Result<String, ConfigError> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(ConfigError::TooLarge { path: path.to_owned(), bytes_max: FILE_BYTES_MAX });
     }
+
     let text = text::decode(&bytes)
         .map_err(|error| ConfigError::Encoding { path: path.to_owned(), message: error.to_string() })?;
     // TOML rejects bare carriage returns.
@@ -110,26 +111,35 @@ pub(super) fn read(path: &Path) -> Result<String, ConfigError> {
 
 /// Explains smart quotes and similar pasted characters.
 pub(super) fn typographic_hint(line: &str) -> Option<String> {
-    let plain = |character: char| match character {
+    if line.trim_start().starts_with("```") {
+        return Some("``` marks code in Markdown: remove the line".to_owned());
+    }
+
+    for character in line.chars() {
+        let code = u32::from(character);
+        if let Some(plain) = ascii_equivalent(character) {
+            return Some(format!(
+                "`{character}` (U+{code:04X}) is a typographic character, as word processors and web pages insert: type {plain}"
+            ));
+        }
+        if is_invisible(character) {
+            return Some(format!("the line has an invisible character, U+{code:04X}: type a space in its place"));
+        }
+    }
+    None
+}
+
+/// The ASCII character that a typographic quote, dash or equals sign stands for.
+fn ascii_equivalent(character: char) -> Option<&'static str> {
+    match character {
         '\u{201C}' | '\u{201D}' | '\u{201E}' | '\u{201F}' | '\u{AB}' | '\u{BB}' | '\u{FF02}' => Some("\""),
         '\u{2018}' | '\u{2019}' | '\u{201A}' | '\u{201B}' | '\u{B4}' | '\u{FF07}' => Some("'"),
         '\u{2010}'..='\u{2015}' | '\u{2212}' => Some("-"),
         '\u{FF1D}' => Some("="),
         _ => None,
-    };
-    let blank = |character: char| {
-        matches!(character, '\u{A0}' | '\u{2000}'..='\u{200F}' | '\u{202F}' | '\u{2060}' | '\u{3000}' | '\u{FEFF}')
-    };
-    if line.trim_start().starts_with("```") {
-        return Some("``` marks code in Markdown: remove the line".to_owned());
     }
-    line.chars().find_map(|character| match plain(character) {
-        Some(plain) => Some(format!(
-            "`{character}` (U+{:04X}) is a typographic character, as word processors and web pages insert: type {plain}",
-            u32::from(character)
-        )),
-        None => blank(character).then(|| {
-            format!("the line has an invisible character, U+{:04X}: type a space in its place", u32::from(character))
-        }),
-    })
+}
+
+fn is_invisible(character: char) -> bool {
+    matches!(character, '\u{A0}' | '\u{2000}'..='\u{200F}' | '\u{202F}' | '\u{2060}' | '\u{3000}' | '\u{FEFF}')
 }

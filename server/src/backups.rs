@@ -1,4 +1,8 @@
 //! Backup files on disk, and their schedule.
+//!
+//! Time is cut into intervals from the Unix epoch, and each interval gets one file per zone, such as
+//! `knot-1a2b3c4d-eu-20260101T000003Z.backup`. A *mark* is an empty file beside it, whose suffix notes its state. If
+//! the operator has configured a *command*, that receives each file to take it off the machine.
 
 mod command;
 
@@ -24,6 +28,7 @@ use crate::config::BackupConfig;
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const PASSPHRASE_BYTES_MAX: usize = 4_096;
 const EXTENSION: &str = ".backup";
+/// The suffix of a file that is still being written.
 const PARTIAL: &str = ".partial";
 /// An empty file with this suffix says that the command has yet to take the backup.
 const UNSENT: &str = ".unsent";
@@ -36,6 +41,13 @@ const COMMAND_LIMIT_MIN: Duration = Duration::from_secs(600);
 pub(crate) struct ScheduledBackup {
     pub(crate) config: BackupConfig,
     pub(crate) accounts: Arc<Accounts>,
+}
+
+/// The backup of the current interval.
+struct CurrentBackup {
+    file: PathBuf,
+    /// What this run reports about it. `None` if an earlier run has written the file.
+    summary: Option<String>,
 }
 
 impl Task for ScheduledBackup {
@@ -54,12 +66,12 @@ impl Task for ScheduledBackup {
     fn run(&self, last: Option<Run>) -> BoxedFuture<'_, Result<Option<String>, String>> {
         Box::pin(async move {
             let written = self.write_if_due(last).await.map_err(|error| self.explain(&error))?;
-            let Some((file, outcome)) = written else { return Ok(None) };
-            let outcome = self.send(&file, outcome).await?;
+            let Some(CurrentBackup { file, summary }) = written else { return Ok(None) };
+            let summary = self.send(&file, summary).await?;
             if with_suffix(&file, INCOMPLETE).exists() {
                 return Err(format!("{} lacks damaged documents, so older files are kept", file.display()));
             }
-            Ok(outcome)
+            Ok(summary)
         })
     }
 }
@@ -70,37 +82,41 @@ impl ScheduledBackup {
     }
 
     /// Passes the file to the command, unless that has taken it already. Adds to the summary.
-    async fn send(&self, file: &Path, outcome: Option<String>) -> Result<Option<String>, String> {
+    async fn send(&self, file: &Path, summary: Option<String>) -> Result<Option<String>, String> {
         let unsent = with_suffix(file, UNSENT);
-        let Some(line) = self.config.command.as_ref().filter(|_| unsent.exists()) else { return Ok(outcome) };
+        let Some(line) = &self.config.command else { return Ok(summary) };
+        if !unsent.exists() {
+            return Ok(summary);
+        }
+
         let sent = command::pipe(file, line, self.config.interval.max(COMMAND_LIMIT_MIN)).await;
         sent.map_err(|error| format!("{} has not left this machine: {error}", file.display()))?;
         fs::remove_file(unsent).map_err(|error| self.explain(&error))?;
-        let written = outcome.unwrap_or_else(|| format!("wrote {} earlier", file.display()));
+
+        let written = summary.unwrap_or_else(|| format!("wrote {} earlier", file.display()));
         Ok(Some(format!("{written}; the command has taken it")))
     }
 
-    /// Returns this interval's file, and a summary unless an earlier attempt has written it.
-    async fn write_if_due(&self, last: Option<Run>) -> io::Result<Option<(PathBuf, Option<String>)>> {
+    /// Makes sure that this interval has a file. Returns `None` if a run in this interval has succeeded already.
+    async fn write_if_due(&self, last: Option<Run>) -> io::Result<Option<CurrentBackup>> {
         let now = self.accounts.now();
         let interval_ms = i64::try_from(self.config.interval.as_millis()).unwrap_or(i64::MAX);
         let due = now - now.rem_euclid(interval_ms);
-        if last.is_some_and(|last| !last.failed && (due..due.saturating_add(interval_ms)).contains(&last.at)) {
+        let this_interval = due..due.saturating_add(interval_ms);
+        if last.is_some_and(|last| !last.failed && this_interval.contains(&last.at)) {
             return Ok(None);
         }
+
         // A partial backup would take the place of a complete one.
         if self.accounts.handle().query(ServerEngine::is_partial).await.map_err(io::Error::other)? {
             return Err(io::Error::other(
                 "this server has not synced with the other servers of its cluster and its zone yet",
             ));
         }
+
         let config = self.config.clone();
-        let series = |engine: &ServerEngine, _| {
-            let cluster = engine.cluster().to_string();
-            let prefix = format!("knot-{cluster:.8}-{}-", engine.me().record.zone);
-            Series { config, prefix, has_damage: !engine.damaged(0, 1).is_empty() }
-        };
-        let series = self.accounts.handle().query(series).await.map_err(io::Error::other)?;
+        let series =
+            self.accounts.handle().query(|engine, _| Series::new(config, engine)).await.map_err(io::Error::other)?;
         let backup = Backup::begin(&self.accounts).await.map_err(io::Error::other)?;
         spawn_blocking(move || series.add(backup, due, now)).await?.map(Some)
     }
@@ -115,33 +131,68 @@ struct Series {
 }
 
 impl Series {
-    fn add(&self, backup: Backup, due_ms: i64, now_ms: i64) -> io::Result<(PathBuf, Option<String>)> {
+    fn new(config: BackupConfig, engine: &ServerEngine) -> Self {
+        let cluster = engine.cluster().to_string();
+        let prefix = format!("knot-{cluster:.8}-{}-", engine.me().record.zone);
+        Self { config, prefix, has_damage: !engine.damaged(0, 1).is_empty() }
+    }
+
+    /// Writes the file of the interval that began at `due_ms`, unless it exists, and deletes the files beyond `keep`.
+    fn add(&self, backup: Backup, due_ms: i64, now_ms: i64) -> io::Result<CurrentBackup> {
         let BackupConfig { dir, keep, passphrase_file, command, .. } = &self.config;
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        let (mut earlier, path) = (self.list(EXTENSION)?, self.path(now_ms));
-        // A full data disk can prevent recording a run.
-        let current = earlier.iter().rposition(|file| (&self.path(due_ms)..=&path).contains(&file));
-        let current = current.map(|index| earlier.remove(index));
-        if let Some(file) = current.as_ref().filter(|file| self.has_damage || !with_suffix(file, INCOMPLETE).exists()) {
-            return Ok((file.clone(), None));
+        let mut earlier = self.list(EXTENSION)?;
+        let path = self.path(now_ms);
+
+        // The file may exist although no run has recorded it, as when the data disk was full. Names sort by time.
+        let this_interval = self.path(due_ms)..=path.clone();
+        let position = earlier.iter().rposition(|file| this_interval.contains(file));
+        let existing = position.map(|position| earlier.remove(position));
+        if let Some(file) = &existing
+            && !self.is_worth_replacing(file)
+        {
+            return Ok(CurrentBackup { file: file.clone(), summary: None });
         }
-        self.list(&format!("{EXTENSION}{PARTIAL}"))?.iter().try_for_each(|partial| remove_leftover(partial))?;
+
+        for partial in self.list(&format!("{EXTENSION}{PARTIAL}"))? {
+            remove_leftover(&partial)?;
+        }
         let passphrase = passphrase_file.as_deref().map(read_passphrase).transpose()?;
         let mut output = PartialFile::create(&path)?;
         let contents = backup.write(&mut output.file, encryption(passphrase)?).map_err(io::Error::other)?;
-        for (mark, applies) in [(UNSENT, command.is_some()), (INCOMPLETE, contents.damaged > 0)] {
-            self.list(&format!("{EXTENSION}{mark}"))?.iter().try_for_each(fs::remove_file)?;
+        let is_complete = contents.damaged == 0;
+
+        // The marks are created before the file gets its name, so that it never appears without them.
+        for (mark, applies) in [(UNSENT, command.is_some()), (INCOMPLETE, !is_complete)] {
+            for old_mark in self.list(&format!("{EXTENSION}{mark}"))? {
+                fs::remove_file(old_mark)?;
+            }
             if applies {
                 File::create(with_suffix(&path, mark))?;
             }
         }
         output.finish()?;
-        current.filter(|replaced| *replaced != path).map(fs::remove_file).transpose()?;
-        if contents.damaged == 0 {
-            earlier.iter().rev().skip(*keep as usize - 1).try_for_each(fs::remove_file)?;
+
+        // The new file is durable now, and replaces the incomplete one of this interval.
+        if let Some(replaced) = existing
+            && replaced != path
+        {
+            fs::remove_file(replaced)?;
         }
-        let outcome = format!("wrote {} documents to {}", contents.documents, path.display());
-        Ok((path, Some(outcome)))
+        // After an incomplete backup, older files may hold the only copies of the damaged documents.
+        if is_complete {
+            for expired in earlier.iter().rev().skip(*keep as usize - 1) {
+                fs::remove_file(expired)?;
+            }
+        }
+
+        let summary = format!("wrote {} documents to {}", contents.documents, path.display());
+        Ok(CurrentBackup { file: path, summary: Some(summary) })
+    }
+
+    /// Whether `file` lacks damaged documents, and this server reports no damage any more.
+    fn is_worth_replacing(&self, file: &Path) -> bool {
+        !self.has_damage && with_suffix(file, INCOMPLETE).exists()
     }
 
     fn path(&self, at_ms: i64) -> PathBuf {
@@ -149,20 +200,25 @@ impl Series {
         self.config.dir.join(format!("{}{time:.15}Z{EXTENSION}", self.prefix))
     }
 
-    /// Oldest first.
+    /// Lists the files of this series that end with `suffix`, oldest first.
     fn list(&self, suffix: &str) -> io::Result<Vec<PathBuf>> {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.config.dir)? {
             let path = entry?.path();
             let time =
                 path.file_name().and_then(|name| name.to_str()?.strip_prefix(&self.prefix)?.strip_suffix(suffix));
-            if time.is_some_and(|time| time.replace(|c: char| c.is_ascii_digit(), "0") == "00000000T000000Z") {
+            if time.is_some_and(is_timestamp) {
                 files.push(path);
             }
         }
         files.sort();
         Ok(files)
     }
+}
+
+/// Whether `text` has the form of the time in a file name, such as `20260101T000003Z`.
+fn is_timestamp(text: &str) -> bool {
+    text.replace(|c: char| c.is_ascii_digit(), "0") == "00000000T000000Z"
 }
 
 /// A private file that gets its name only when it is complete and durable.
@@ -177,18 +233,21 @@ impl PartialFile {
         if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
             return Err(io::Error::other("it is not a regular file; name a file, or - for standard output"));
         }
+
         let path = std::path::absolute(path)?;
         let partial = with_suffix(&path, PARTIAL);
         remove_leftover(&partial)?;
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
-        // Some network file systems have no locks.
+        // The lock tells other processes that this file is no leftover. Some network file systems have no locks.
         let _ = file.try_lock();
         Ok(Self { file, partial, path })
     }
 
+    /// Syncs the file, gives it its name, and syncs the folder.
     pub(crate) fn finish(mut self) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.partial, &self.path)?;
+        // Another process may use the partial name next, so `drop` must not delete it.
         self.partial.clear();
         self.path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
     }
@@ -206,6 +265,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     path
 }
 
+/// Deletes the partial file of a writer that has ended. A running writer still holds its lock.
 fn remove_leftover(partial: &Path) -> io::Result<()> {
     match File::open(partial).map(|file| file.try_lock()) {
         Ok(Err(TryLockError::WouldBlock)) => {
@@ -235,6 +295,7 @@ pub(crate) fn read_passphrase(path: &Path) -> io::Result<Secret> {
     read().map_err(|error| io::Error::other(format!("cannot read the passphrase in {}: {error}", path.display())))
 }
 
+/// Pairs the passphrase, if there is one, with a new random salt.
 pub(crate) fn encryption(passphrase: Option<Secret>) -> io::Result<Option<Encryption>> {
     let mut salt = [0; 16];
     getrandom::fill(&mut salt).map_err(io::Error::other)?;

@@ -32,6 +32,7 @@ pub fn start(format: LogFormat, filter: Option<&str>) -> Result<(), LoggingError
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours);
     // The subscriber would report a closed stderr on stderr, and panic.
     let builder = builder.log_internal_errors(false);
+
     match format {
         LogFormat::Text => builder.finish().try_init()?,
         LogFormat::Json => builder.json().flatten_event(true).finish().try_init()?,
@@ -45,9 +46,14 @@ pub(crate) fn parse_filter(filter: Option<&str>) -> Result<EnvFilter, LoggingErr
 
 /// Extends directives for `knot_server` to the crates that it consists of. Directives that name a crate win.
 fn for_all_layers(filter: &str) -> String {
-    let suffixes = filter.split(',').filter_map(|directive| directive.trim().strip_prefix("knot_server"));
-    let added = suffixes.flat_map(|suffix| ["node", "domain", "http"].map(|layer| format!("knot_{layer}{suffix},")));
-    added.chain([filter.to_owned()]).collect()
+    let mut extended = String::new();
+    for directive in filter.split(',') {
+        let Some(suffix) = directive.trim().strip_prefix("knot_server") else { continue };
+        for layer in ["knot_node", "knot_domain", "knot_http"] {
+            extended.extend([layer, suffix, ","]);
+        }
+    }
+    extended + filter
 }
 
 #[cfg(test)]

@@ -12,25 +12,32 @@ use knot_node::websocket::Dialer;
 
 use crate::config::{Config, OriginConfig};
 
-/// `None` unless the server is a leaf.
-pub(crate) fn of(config: &Config, dialer: &Dialer) -> Option<OriginCheck> {
-    let (origin, name, dialer) = (config.origin.clone()?, config.name.clone(), dialer.clone());
+/// Builds the check, or returns `None` unless the server is a leaf.
+pub(crate) fn from_config(config: &Config, dialer: &Dialer) -> Option<OriginCheck> {
+    let origin = config.origin.clone()?;
+    let name = config.name.clone();
+    let dialer = dialer.clone();
     Some(Box::new(move |hold| Box::pin(check(origin.clone(), name.clone(), dialer.clone(), hold))))
 }
 
+/// Probes the origin's WebSocket and, if it opens, uses it as a leaf does. `hold` is how long to keep it open.
 async fn check(origin: OriginConfig, name: String, dialer: Dialer, hold: Duration) -> Diagnosis {
-    let (url, at) = (origin.server.to_string(), &origin.server.at);
+    let url = origin.server.to_string();
+    let at = &origin.server.at;
     let web =
         Web { tls: origin.server.is_tls, path: format!("{}{}", at.prefix, leaves::PATH), bearer: None, upgrade: true };
     let target = Target { host: at.host.host().to_owned(), port: at.host.port(), web: Some(web) };
+
     let (mut probed, _) = dialer.prober(None, Identity::default()).investigate(&target).await;
     let used = if probed.seen.works() { Some(use_link(&origin, dialer, hold, &mut probed).await) } else { None };
+
     let mut context = Context::default();
     let forward = vec![context.add(probed)];
     let pair = Pair { from: Party::named(&name), to: Party::named(&url), forward, ..Pair::default() };
     let mut diagnosis = diagnose_in(&pair, &context);
+
     match used {
-        Some(Err(problem)) => diagnosis.add(refusal(&problem, &name, &url), Verdict::Unreachable),
+        Some(Err(problem)) => diagnosis.add(login_finding(&problem, &name, &url), Verdict::Unreachable),
         Some(Ok(Sustained::OnlyUp)) => {
             let finding = Finding {
                 summary: "long transfers from the origin are unchecked".to_owned(),
@@ -51,7 +58,9 @@ async fn use_link(
     hold: Duration,
     probed: &mut Probed,
 ) -> Result<Sustained, Problem> {
-    let (dial, url) = (leaves::dial(dialer, BoxedNetwork::new(OsNetwork)), origin.server.to_string());
+    let dial = leaves::dial(dialer, BoxedNetwork::new(OsNetwork));
+    let url = origin.server.to_string();
+
     let sustained = leaves::sustain(&dial, &url, &origin.token, SUSTAINED_BYTES).await?;
     if let Sustained::Stopped { after_bytes, has_stalled } = sustained {
         probed.note_stop(after_bytes, has_stalled);
@@ -62,7 +71,8 @@ async fn use_link(
     Ok(sustained)
 }
 
-fn refusal(problem: &Problem, leaf: &str, origin: &str) -> Finding {
+/// Explains a failed login, and names the side that must be fixed if the problem tells it.
+fn login_finding(problem: &Problem, leaf: &str, origin: &str) -> Finding {
     let (cause, at) = match problem.code() {
         "disabled" => (Cause::Misconfigured, Some(origin)),
         "busy" => (Cause::ConnectionLimit, Some(origin)),

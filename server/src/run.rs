@@ -6,12 +6,13 @@ pub(crate) mod services;
 pub(crate) mod shutdown;
 
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use knot_domain::accounts::Accounts;
 use knot_domain::coordinator::coordinate;
-use knot_domain::spaces::Spaces;
+use knot_domain::spaces::{Source, Spaces};
 use knot_engine::{Address, Corrupt, NodeKey, Seed};
 use knot_http::api::Indexes;
 pub use knot_http::api::{Reload, Reloaded};
@@ -19,7 +20,7 @@ use knot_http::serve;
 use knot_node::Stop;
 use knot_node::handle::Handle;
 pub use knot_node::handle::WallClock;
-use knot_node::net::{BoxedFuture, BoxedNetwork, Listener, Network};
+use knot_node::net::{BoxedFuture, BoxedNetwork, Network};
 use knot_node::storage::{Storage, StorageError};
 use knot_node::tls::ServerTls;
 use knot_node::websocket::Dialer;
@@ -27,7 +28,7 @@ use knot_node::{Node, NodeOptions, OpenError};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
-use self::ports::{advertise, bind_cluster, listen, url};
+use self::ports::{ClusterPorts, bind_http, url};
 use self::services::{
     accounts, api_state, cluster_name, coordinated, engine_config, serving, shared_certificate, start_leaf_role,
 };
@@ -52,9 +53,9 @@ pub struct Platform<N> {
     pub tls: Option<ServerTls>,
     /// Opens WebSockets to peers, or to a leaf's origin.
     pub dialer: Dialer,
-    /// Must be unique per start.
+    /// The source of the server's randomness. It must be unique per start.
     pub seed: Seed,
-    /// Used for timestamps.
+    /// The clock for timestamps.
     pub wall: WallClock,
     /// Receives the API's requests to reload the configuration. `None` if reloading is not supported.
     pub reload: Option<Reload>,
@@ -81,7 +82,7 @@ pub struct Running {
     pub http: SocketAddr,
     /// The API's public URL: the configured one, or else a derived one.
     pub url: String,
-    /// In order of preference.
+    /// The addresses that peers dial, in order of preference.
     pub advertised: Vec<Address>,
 }
 
@@ -167,6 +168,7 @@ fn run_boxed(
     Box::pin(assemble_and_run(settings, platform, ready, shutdown))
 }
 
+/// Starts the parts of a server from the lowest to the highest, and runs them until the server stops.
 async fn assemble_and_run(
     settings: Settings,
     platform: Platform<BoxedNetwork>,
@@ -177,25 +179,11 @@ async fn assemble_and_run(
     let wiring = platform.simulated.as_ref().map_or_else(|| Wiring::real(config, &platform.dialer), Simulated::wiring);
     let network = platform.network.clone();
     let storage = platform.storage.clone();
-    let http = listen(&network, &config.listen)
-        .await
-        .map_err(|source| RunError::Http { address: config.listen.to_string(), source })?;
-    let http_addr =
-        http.local_addr().map_err(|source| RunError::Http { address: config.listen.to_string(), source })?;
+
+    let (http, http_addr) = bind_http(&network, &config.listen).await?;
     let url = url(config, http_addr);
-    let mut advertised = Vec::new();
-    let mut sockets = None;
-    if let Some(cluster) = &config.cluster {
-        let mut bound = None;
-        if let Some(bind_addr) = &cluster.bind_addr {
-            let (datagrams, listener, at) = bind_cluster(&network, bind_addr)
-                .await
-                .map_err(|source| RunError::Cluster { address: bind_addr.to_string(), source })?;
-            bound = Some(at);
-            sockets = Some((datagrams, listener));
-        }
-        advertised = advertise(cluster, bound);
-    }
+    let ClusterPorts { sockets, advertised } = ClusterPorts::bind(&network, config).await?;
+
     let options = NodeOptions {
         engine: engine_config(&settings, &platform, &wiring, &url, &advertised),
         retention: config.retention.clone(),
@@ -211,43 +199,30 @@ async fn assemble_and_run(
     };
     let mut tasks = JoinSet::new();
     let mut node = Node::open(options, &mut tasks)?;
-    node.cap_catch_up(settings.catch_up_kbps.and_then(|kbps| std::num::NonZeroU64::new(u64::from(kbps) * 1_000 / 8)));
+    node.cap_catch_up(settings.catch_up_kbps.and_then(bytes_per_second));
     if config.origin.is_some() {
         node.become_leaf();
     }
-    let (handle, arrivals) = (node.handle(), node.arrivals());
+    let handle = node.handle();
+    let arrivals = node.arrivals();
+
     let (stopping, stopped) = watch::channel(false);
     let accounts = accounts(&settings, &platform, &wiring, &handle)?;
     if let Some(check) = wiring.origin_check {
         handle.netcheck().set_origin(check);
     }
-    // Boxed tasks have one type, so tokio's code for a task is compiled once.
-    tasks.spawn(accounts.clone().follow().boxed());
-    tasks.spawn(accounts.clone().keep().boxed());
-    let mut coordinated = coordinated(&settings, &accounts);
-    if let Some(certificate) = shared_certificate(&settings, platform.tls.as_ref(), &accounts) {
-        tasks.spawn(certificate.clone().follow().boxed());
-        coordinated.push(certificate);
-    }
-    tasks.spawn(coordinate(accounts.clone(), config.coordinator, coordinated).boxed());
-    tasks.spawn(knot_http::web::follow_conflicts(handle.clone()).boxed());
-    tasks.spawn(handle.clone().backfill_values().boxed());
-    let node_id = platform.node_key.node_id().to_string();
-    let spaces = Spaces::new(accounts.clone(), node_id, &config.zone, &url, platform.wall.clone());
-    let agent = settings.nomad.as_ref().map(|it| nomad::agent(it, platform.network.clone())).transpose()?;
-    let spaces = Arc::new(spaces.with_nomad(agent).with_server_variables(config.server_variables.clone()));
-    if let Some(source) = wiring.containers {
-        tasks.spawn(spaces.clone().host(source, cluster_name(config), config.cluster.is_none()).boxed());
-    }
-    tasks.spawn(spaces.clone().serve_streams().boxed());
+    spawn_background_tasks(&settings, &platform, &handle, &accounts, &mut tasks);
+    let spaces = start_spaces(&settings, &platform, &accounts, &url, wiring.containers, &mut tasks)?;
     let leaf_role = start_leaf_role(&settings, &platform, &spaces, &accounts, &mut tasks);
     let (indexes, indexing) = Indexes::follow(handle.clone(), accounts.documents().collections().clone(), &config.zone);
     tasks.spawn(indexing.boxed());
+
     let state = api_state(&settings, &platform, &spaces, &accounts, stopped.clone());
     let serving = serving(&settings, &platform, state, leaf_role, indexes, arrivals);
     let http_task = tokio::spawn(serve::serve_boxed(http, serving, settings.max_feeds as usize, stopped));
     let shutdown = drain(shutdown, handle.clone(), config.shutdown_delay);
     let _ = ready.send(Running { handle, accounts, spaces, http: http_addr, url, advertised });
+
     let (leave, left) = watch::channel(false);
     let driving = node.spawn(left);
     let stop = tokio::select! {
@@ -255,10 +230,60 @@ async fn assemble_and_run(
         error = first_panic(&mut tasks) => return Err(error),
         stop = stop_in_order(shutdown, stopping, http_task, leave, driving) => stop?,
     };
+
     tasks.shutdown().await;
     if stop == Stop::StorageFailed {
         return Err(storage.damage().map_or(RunError::StorageFailed, RunError::Storage));
     }
     storage.close()?;
     Ok(stop)
+}
+
+fn bytes_per_second(kbps: u32) -> Option<NonZeroU64> {
+    NonZeroU64::new(u64::from(kbps) * 1_000 / 8)
+}
+
+/// Starts the tasks that follow and maintain the records and documents, and the coordinator.
+fn spawn_background_tasks(
+    settings: &Settings,
+    platform: &Platform<BoxedNetwork>,
+    handle: &Handle,
+    accounts: &Arc<Accounts>,
+    tasks: &mut JoinSet<()>,
+) {
+    // Boxed tasks have one type, so tokio's code for a task is compiled once.
+    tasks.spawn(accounts.clone().follow().boxed());
+    tasks.spawn(accounts.clone().keep().boxed());
+
+    let mut coordinated = coordinated(settings, accounts);
+    if let Some(certificate) = shared_certificate(settings, platform.tls.as_ref(), accounts) {
+        tasks.spawn(certificate.clone().follow().boxed());
+        coordinated.push(certificate);
+    }
+    tasks.spawn(coordinate(accounts.clone(), settings.config.coordinator, coordinated).boxed());
+
+    tasks.spawn(knot_http::web::follow_conflicts(handle.clone()).boxed());
+    tasks.spawn(handle.clone().backfill_values().boxed());
+}
+
+/// Starts the service for spaces. Without `containers`, this server hosts none itself.
+fn start_spaces(
+    settings: &Settings,
+    platform: &Platform<BoxedNetwork>,
+    accounts: &Arc<Accounts>,
+    url: &str,
+    containers: Option<Source>,
+    tasks: &mut JoinSet<()>,
+) -> Result<Arc<Spaces>, RunError> {
+    let config = &settings.config;
+    let node_id = platform.node_key.node_id().to_string();
+    let spaces = Spaces::new(accounts.clone(), node_id, &config.zone, url, platform.wall.clone());
+    let agent = settings.nomad.as_ref().map(|given| nomad::agent(given, platform.network.clone())).transpose()?;
+    let spaces = Arc::new(spaces.with_nomad(agent).with_server_variables(config.server_variables.clone()));
+
+    if let Some(source) = containers {
+        tasks.spawn(spaces.clone().host(source, cluster_name(config), config.cluster.is_none()).boxed());
+    }
+    tasks.spawn(spaces.clone().serve_streams().boxed());
+    Ok(spaces)
 }

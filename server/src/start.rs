@@ -1,4 +1,11 @@
 //! The server process: data folder, secrets, runtime and signals.
+//!
+//! | Function | Job |
+//! |---|---|
+//! | [`start_server`] | builds the runtime and installs the signal handlers |
+//! | `run_and_salvage` | claims the data folder, and repeats the next steps if the store turns out to be damaged |
+//! | `open_and_run` | loads the secrets and certificates, and opens the store |
+//! | `run_until_stopped` | runs the server, and beside it the reloads and the watch of the certificate |
 
 mod limits;
 pub(crate) mod preflight;
@@ -11,10 +18,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use knot_domain::accounts::Accounts;
-use knot_engine::{Seed, Wall};
+use knot_engine::{Address, Seed, Wall};
 use knot_node::handle::{Handle, follow_admin_token};
 use knot_node::net::OsNetwork;
-use knot_node::storage::{self, DeferredStart, Folder, JournaledStorage, SecretError, Storage as _, StorageError};
+use knot_node::storage::{self, DeferredStart, Folder, JournaledStorage, SecretError, Storage, StorageError};
 use knot_node::tls::{self, Certificate, Identity, ServerTls, TlsError, WARNED_BEFORE};
 use knot_node::websocket::Dialer;
 use rustls::client::verify_server_name;
@@ -28,7 +35,7 @@ use tokio::task::JoinSet;
 use self::record::ServerRecord;
 #[expect(deprecated, reason = "keeps a released name at its path")]
 pub use crate::compat::{start, start_loaded};
-use crate::config::{Config, ConfigError, HostPort, Settings};
+use crate::config::{Config, ConfigError, HostPort, KeyRing, Settings};
 use crate::run::ports::check_addresses;
 use crate::run::shutdown::first_panic;
 use crate::run::{Platform, Reloaded, RunError, Running, run_server};
@@ -67,7 +74,7 @@ pub enum StartError {
     /// The server failed while it started its services, or later.
     #[error(transparent)]
     Run(#[from] RunError),
-    /// Holds the path of the mark.
+    /// The server has left its cluster for good. Holds the path of the file that says so.
     #[error(
         "this server was retired with `knot cluster leave` and does not start again; remove it from your deployment, or delete {} to let it join again",
         .0.display()
@@ -92,17 +99,21 @@ pub fn start_server(
         tokio::select! {
             biased;
             error = first_panic(&mut signals) => Err(error.into()),
-            outcome = run_and_salvage(settings, reload, hang_up, shutdown) => outcome,
+            outcome = run_and_salvage(settings, Box::new(reload), hang_up, shutdown) => outcome,
         }
     });
+
     // Do not wait for a slow open. The next start recovers as after a crash.
     runtime.shutdown_background();
     outcome
 }
 
+/// Handles SIGTERM and SIGINT. Returns the flag that the first signal sets, and the task that waits for signals.
 fn stop_signals() -> io::Result<(watch::Receiver<bool>, JoinSet<()>)> {
     let (stop, shutdown) = watch::channel(false);
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+
     let mut signals = JoinSet::new();
     signals.spawn(async move {
         loop {
@@ -121,42 +132,57 @@ fn stop_signals() -> io::Result<(watch::Receiver<bool>, JoinSet<()>)> {
     Ok((shutdown, signals))
 }
 
+/// Reads the configuration again. It may block.
+type LoadSettings = Box<dyn Fn() -> Result<Settings, ConfigError> + Send>;
+
+/// Remembers reloaded cluster keys, so that a restart within this process does not revert them.
+struct KeyTracker {
+    load: LoadSettings,
+    reloaded_keys: Option<KeyRing>,
+}
+
+impl KeyTracker {
+    fn reload(&mut self) -> Result<Settings, ConfigError> {
+        let wanted = (self.load)()?;
+        if let Some(cluster) = &wanted.config.cluster {
+            self.reloaded_keys = Some(cluster.keys.clone());
+        }
+        Ok(wanted)
+    }
+}
+
 /// Restarts the server on damage, since opening the data salvages it.
 async fn run_and_salvage(
     mut settings: Settings,
-    reload: impl Fn() -> Result<Settings, ConfigError> + Send + 'static,
+    load: LoadSettings,
     mut hang_up: Signal,
     shutdown: watch::Receiver<bool>,
 ) -> Result<Stop, StartError> {
     let folder = Arc::new(Folder::claim(&settings.config.data_dir)?);
     refuse_retired(folder.path())?;
-    // Tracks reloaded keys, so that a restart does not revert them.
-    let reloads = Arc::new(Mutex::new((reload, None)));
+
+    let tracker = Arc::new(Mutex::new(KeyTracker { load, reloaded_keys: None }));
     let mut salvages = 0;
     loop {
-        let shared = reloads.clone();
-        let reload = move || {
-            let (reload, keys) = &mut *shared.lock().unwrap_or_else(PoisonError::into_inner);
-            let wanted = reload()?;
-            *keys = wanted.config.cluster.as_ref().map(|cluster| cluster.keys.clone()).or(keys.take());
-            Ok(wanted)
-        };
-        match Box::pin(open_and_run(&folder, settings.clone(), reload, hang_up, shutdown.clone())).await {
+        let shared = tracker.clone();
+        let load: LoadSettings = Box::new(move || shared.lock().unwrap_or_else(PoisonError::into_inner).reload());
+        match Box::pin(open_and_run(&folder, settings.clone(), load, hang_up, shutdown.clone())).await {
             Err(StartError::Run(RunError::Storage(StorageError::Corrupt(why)))) if salvages < SALVAGES_MAX => {
                 tracing::warn!("the stored data is damaged ({why}): restarting to salvage it");
             }
             outcome => return outcome,
         }
+
         salvages += 1;
         hang_up = signal(SignalKind::hangup())?;
-        let keys = reloads.lock().unwrap_or_else(PoisonError::into_inner).1.take();
+        let keys = tracker.lock().unwrap_or_else(PoisonError::into_inner).reloaded_keys.take();
         if let (Some(cluster), Some(keys)) = (&mut settings.config.cluster, keys) {
             cluster.keys = keys;
         }
     }
 }
 
-/// Compose and Kubernetes restart a process even after a clean exit. Without this check, it would join again.
+/// Keeps a retired server from joining again. Compose and Kubernetes restart a process even after a clean exit.
 pub(crate) fn refuse_retired(data_dir: &Path) -> Result<(), StartError> {
     let mark = data_dir.join(storage::RETIRED_NAME);
     if mark.exists() { Err(StartError::Retired(mark)) } else { Ok(()) }
@@ -165,25 +191,30 @@ pub(crate) fn refuse_retired(data_dir: &Path) -> Result<(), StartError> {
 async fn open_and_run(
     folder: &Arc<Folder>,
     mut settings: Settings,
-    reload: impl Fn() -> Result<Settings, ConfigError> + Send + 'static,
+    load: LoadSettings,
     hang_up: Signal,
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<Stop, StartError> {
     let config = &settings.config;
-    // Fail early: opening the data can be slow.
+
+    // Opening the data can be slow, so first check all that can fail without it.
     if folder.has_key() {
         storage::node_key(folder.path())?;
     }
     let token = storage::admin_token(folder.path())?.into();
     storage::report_readers(folder.path());
-    let (tls, dialer) = (tls(config)?, dialer(config)?);
+    let tls = tls(config)?;
+    let dialer = dialer(config)?;
     tokio::select! {
         biased;
         // DNS can be slow.
         _ = shutdown.wait_for(|stop| *stop) => return Ok(Stop::Asked),
         checked = check_addresses(&OsNetwork, config) => checked?,
     }
-    let Some(storage) = open(folder, config.cluster.is_some(), &mut shutdown).await? else { return Ok(Stop::Asked) };
+
+    let Some(storage) = open_store(folder, config.cluster.is_some(), &mut shutdown).await? else {
+        return Ok(Stop::Asked);
+    };
     let (reload_sender, reload_requests) = mpsc::channel(1);
     let outcome = async {
         let node_key = storage::node_key(folder.path())?;
@@ -192,6 +223,7 @@ async fn open_and_run(
         }
         let node = node_key.node_id().to_string();
         let record = ServerRecord::settle(&mut settings.config, settings.host_defaults, &node, &*storage)?;
+
         let platform = Platform {
             network: OsNetwork,
             storage: Arc::new(DeferredStart::new(storage.clone())),
@@ -204,26 +236,22 @@ async fn open_and_run(
             reload: Some(reload_sender),
             simulated: None,
         };
-        let settled = record.clone();
-        let reload = move || {
-            let mut wanted = reload()?;
-            settled.apply(&mut wanted.config, wanted.host_defaults);
-            Ok(wanted)
-        };
-        run_until_stopped(settings, record, reload, hang_up, reload_requests, platform, shutdown).await
+        let reloader =
+            Reloader { load, record: record.clone(), current: settings.clone(), hang_up, requests: reload_requests };
+        run_until_stopped(settings, record, reloader, platform, shutdown).await
     }
     .await;
-    // After a panic, the next start recovers as after a crash.
-    if outcome.as_ref().is_err_and(|error| !matches!(error, StartError::Run(RunError::Panicked(_))))
-        && let Err(error) = storage.close()
-    {
+
+    // `run_server` closes the store after a clean stop. After a panic, the next start recovers as after a crash.
+    let needs_close = outcome.as_ref().is_err_and(|error| !matches!(error, StartError::Run(RunError::Panicked(_))));
+    if needs_close && let Err(error) = storage.close() {
         tracing::debug!(%error, "the data is not closed: the next start checks all of it");
     }
     outcome
 }
 
-/// `None` if interrupted by shutdown.
-async fn open(
+/// Opens the store on a thread of its own. Returns `None` if a stop signal comes first.
+async fn open_store(
     folder: &Arc<Folder>,
     is_clustered: bool,
     shutdown: &mut watch::Receiver<bool>,
@@ -234,6 +262,7 @@ async fn open(
     thread.spawn(move || {
         let _ = done.send(JournaledStorage::open_for(&folder, is_clustered));
     })?;
+
     tokio::select! {
         biased;
         _ = shutdown.wait_for(|stop| *stop) => Ok(None),
@@ -246,57 +275,19 @@ async fn open(
 
 async fn run_until_stopped(
     settings: Settings,
-    mut record: ServerRecord,
-    reload: impl Fn() -> Result<Settings, ConfigError> + Send + 'static,
-    mut hang_up: Signal,
-    mut reload_requests: mpsc::Receiver<oneshot::Sender<Result<Reloaded, String>>>,
+    record: ServerRecord,
+    reloader: Reloader,
     platform: Platform<OsNetwork>,
     shutdown: watch::Receiver<bool>,
 ) -> Result<Stop, StartError> {
-    let (ready, is_ready) = oneshot::channel();
-    let config = &settings.config;
-    let token_file = config.data_dir.join(storage::ADMIN_TOKEN_FILE);
-    let zone = config.zone.clone();
-    let is_clustered = config.cluster.is_some();
-    let mut current = settings.clone();
-    let (storage, shown) = (platform.storage.clone(), platform.tls.as_ref().map(|tls| tls.certificate.clone()));
+    let (ready, running) = oneshot::channel();
+    let certificate = platform.tls.as_ref().map(|tls| tls.certificate.clone());
     let mut tasks = JoinSet::new();
-    tasks.spawn(async move {
-        let Ok(Running { handle, accounts, url, advertised, .. }) = is_ready.await else { return };
-        let cluster: Vec<_> = advertised.iter().map(ToString::to_string).collect();
-        let cluster = Some(cluster.join(", ")).filter(|addresses| !addresses.is_empty());
-        let token = token_file.display().to_string();
-        tracing::info!(%url, zone, cluster, token, "serving");
-        systemd::notify(&format!("READY=1\nSTATUS=serving {url}"));
-        if let Some(certificate) = shown {
-            warn_on_name_mismatch(&certificate, &url);
-        }
-        tokio::task::block_in_place(|| record.keep_cluster(&*storage, &current.config.data_dir));
-        drop(storage);
-        record.report_unreachable(&handle).await;
-        let admin_token = follow_admin_token(handle.clone(), current.config.data_dir.clone());
-        let reloads = async move {
-            loop {
-                let answer = tokio::select! {
-                    Some(()) = hang_up.recv() => None,
-                    Some(answer) = reload_requests.recv() => Some(answer),
-                    else => return,
-                };
-                let outcome = match tokio::task::block_in_place(&reload) {
-                    Ok(wanted) => Ok(apply_reload(&handle, &mut current, &wanted).await),
-                    Err(error) => {
-                        tracing::error!("cannot reload the configuration: {error}");
-                        Err(error.to_string())
-                    }
-                };
-                answer.map(|answer| answer.send(outcome));
-            }
-        };
-        tokio::join!(offer_setup(accounts, url, is_clustered), admin_token, reloads);
-    });
-    if let Some(tls) = &platform.tls {
-        tasks.spawn(watch_certificate(tls.certificate.clone()));
+    tasks.spawn(once_serving(running, record, reloader, platform.storage.clone(), certificate.clone()));
+    if let Some(certificate) = certificate {
+        tasks.spawn(watch_certificate(certificate));
     }
+
     tokio::select! {
         biased;
         error = first_panic(&mut tasks) => Err(error.into()),
@@ -304,8 +295,104 @@ async fn run_until_stopped(
     }
 }
 
+/// Waits until the server is serving, announces that, and then does the work that needs a running server.
+async fn once_serving(
+    running: oneshot::Receiver<Running>,
+    mut record: ServerRecord,
+    reloader: Reloader,
+    storage: Arc<dyn Storage>,
+    certificate: Option<Arc<Certificate>>,
+) {
+    let Ok(Running { handle, accounts, url, advertised, .. }) = running.await else { return };
+    let config = &reloader.current.config;
+    announce(config, &url, &advertised);
+    if let Some(certificate) = certificate {
+        warn_on_name_mismatch(&certificate, &url);
+    }
+
+    tokio::task::block_in_place(|| record.save_cluster(&*storage, &config.data_dir));
+    drop(storage);
+    record.warn_of_hidden_documents(&handle).await;
+
+    let setup = offer_setup(accounts, url, config.cluster.is_some());
+    let admin_token = follow_admin_token(handle.clone(), config.data_dir.clone());
+    tokio::join!(setup, admin_token, reloader.run(handle));
+}
+
+/// Tells the log and systemd that the server is serving.
+fn announce(config: &Config, url: &str, advertised: &[Address]) {
+    let addresses = advertised.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let cluster = if addresses.is_empty() { None } else { Some(addresses) };
+    let token_file = config.data_dir.join(storage::ADMIN_TOKEN_FILE).display().to_string();
+    tracing::info!(%url, zone = config.zone, cluster, token = token_file, "serving");
+    systemd::notify(&format!("READY=1\nSTATUS=serving {url}"));
+}
+
+/// Reloads the configuration on SIGHUP and on request of the API. Only cluster keys can change without a restart.
+struct Reloader {
+    load: LoadSettings,
+    /// Supplies the zone and the name, unless they are configured.
+    record: ServerRecord,
+    /// The settings that are in effect.
+    current: Settings,
+    hang_up: Signal,
+    requests: mpsc::Receiver<oneshot::Sender<Result<Reloaded, String>>>,
+}
+
+impl Reloader {
+    async fn run(mut self, handle: Handle) {
+        loop {
+            let reply = tokio::select! {
+                Some(()) = self.hang_up.recv() => None,
+                Some(reply) = self.requests.recv() => Some(reply),
+                else => return,
+            };
+            let outcome = self.reload(&handle).await;
+            if let Some(reply) = reply {
+                let _ = reply.send(outcome);
+            }
+        }
+    }
+
+    async fn reload(&mut self, handle: &Handle) -> Result<Reloaded, String> {
+        let mut wanted = match tokio::task::block_in_place(&self.load) {
+            Ok(wanted) => wanted,
+            Err(error) => {
+                tracing::error!("cannot reload the configuration: {error}");
+                return Err(error.to_string());
+            }
+        };
+        self.record.apply(&mut wanted.config, wanted.host_defaults);
+
+        self.apply_keys(handle, &wanted.config).await;
+        if self.current.has_same_values(&wanted) {
+            tracing::info!("reloaded the configuration");
+            Ok(Reloaded::Whole)
+        } else {
+            tracing::warn!("settings have changed that need a restart: only cluster keys can be reloaded");
+            Ok(Reloaded::Keys)
+        }
+    }
+
+    async fn apply_keys(&mut self, handle: &Handle, wanted: &Config) {
+        // Joining or leaving a cluster needs a restart.
+        let Some(current) = &mut self.current.config.cluster else { return };
+        let Some(wanted) = &wanted.cluster else { return };
+        if current.keys == wanted.keys {
+            return;
+        }
+
+        current.keys = wanted.keys.clone();
+        if handle.set_keys(wanted.keys.clone()).await.is_ok() {
+            let ids: Vec<_> = wanted.keys.iter().map(|key| key.id().to_string()).collect();
+            tracing::info!(keys = ids.join(", "), "reloaded the cluster keys, primary first");
+        }
+    }
+}
+
 /// Prints the secret setup link to stdout, apart from the log. systemd and container runtimes collect both.
 async fn offer_setup(accounts: Arc<Accounts>, url: String, is_clustered: bool) {
+    // The link creates an administrator, so a member first makes sure that its cluster has no users.
     if is_clustered {
         tokio::time::sleep(SETUP_PAUSE).await;
         let is_waiting = async || accounts.knows_all_users().await.is_ok_and(|knows| !knows);
@@ -316,6 +403,7 @@ async fn offer_setup(accounts: Arc<Accounts>, url: String, is_clustered: bool) {
             tokio::time::sleep(SETUP_POLL).await;
         }
     }
+
     if let Ok(Some(code)) = accounts.open_setup().await {
         let link = format!("{url}/setup?code={}", code.reveal());
         let warning = "Until an account exists, anyone who reads this link, also in collected logs, can use it.";
@@ -324,7 +412,8 @@ async fn offer_setup(accounts: Arc<Accounts>, url: String, is_clustered: bool) {
     }
 }
 
-/// A self-signed certificate covers the first start's address, which changes in containers.
+/// Warns if clients would reject the certificate. A self-signed one covers the address of the first start, which
+/// changes in containers.
 fn warn_on_name_mismatch(certificate: &Certificate, url: &str) {
     if covers(certificate, url) == Some(false) {
         tracing::warn!(
@@ -335,6 +424,7 @@ fn warn_on_name_mismatch(certificate: &Certificate, url: &str) {
     }
 }
 
+/// Whether the certificate is valid for the host of `url`. Returns `None` if either cannot be parsed.
 pub(crate) fn covers(certificate: &Certificate, url: &str) -> Option<bool> {
     let own = CertificateDer::from_pem_file(certificate.file()).ok()?;
     let parsed = ParsedCertificate::try_from(&own).ok()?;
@@ -356,53 +446,41 @@ async fn watch_certificate(certificate: Arc<Certificate>) {
             }
             Err(error) => tracing::error!("cannot reload the certificate: {error}"),
         }
+
         let now_s = u64::try_from(wall().0 / 1_000).unwrap_or_default();
         let Some(left) = certificate.identity().left(now_s).filter(|left| *left < WARNED_BEFORE) else { continue };
         if warned.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
             warned = Some(tokio::time::Instant::now());
-            let (file, days) = (certificate.file().display(), left.as_secs() / (24 * 3_600));
-            if left.is_zero() {
-                tracing::error!(certificate = %file, "the certificate has expired: clients refuse it; replace its files (no restart needed)");
-            } else {
-                tracing::warn!(certificate = %file, days, "the certificate expires soon: replace its files (no restart needed)");
-            }
+            warn_of_expiry(&certificate, left);
         }
     }
 }
 
-async fn apply_reload(handle: &Handle, current: &mut Settings, wanted: &Settings) -> Reloaded {
-    let keys = |config: &Config| config.cluster.as_ref().map(|cluster| cluster.keys.clone());
-    if let (Some(old), Some(new)) = (keys(&current.config), keys(&wanted.config))
-        && let Some(cluster) = &mut current.config.cluster
-        && old != new
-    {
-        let ids: Vec<_> = new.iter().map(|key| key.id().to_string()).collect();
-        cluster.keys = new.clone();
-        if handle.set_keys(new).await.is_ok() {
-            tracing::info!(keys = ids.join(", "), "reloaded the cluster keys, primary first");
-        }
-    }
-    if current.has_same_values(wanted) {
-        tracing::info!("reloaded the configuration");
-        Reloaded::Whole
+fn warn_of_expiry(certificate: &Certificate, left: Duration) {
+    let file = certificate.file().display();
+    if left.is_zero() {
+        tracing::error!(certificate = %file, "the certificate has expired: clients refuse it; replace its files (no restart needed)");
     } else {
-        tracing::warn!("settings have changed that need a restart: only cluster keys can be reloaded");
-        Reloaded::Keys
+        let days = left.as_secs() / (24 * 3_600);
+        tracing::warn!(certificate = %file, days, "the certificate expires soon: replace its files (no restart needed)");
     }
 }
 
+/// Sets up TLS for the API. A new self-signed certificate covers every name of this server that the settings reveal.
 fn tls(config: &Config) -> Result<Option<ServerTls>, TlsError> {
     let Some(tls) = &config.tls else { return Ok(None) };
     let mut names = vec![config::host_name(), config.listen.host().to_owned()];
     names.extend(config.url.as_deref().and_then(url_host));
     let advertised = config.cluster.iter().flat_map(|cluster| &cluster.advertise_addr);
     names.extend(advertised.map(|endpoint| endpoint.host().host().to_owned()));
+
     let tls = tls::server_tls(tls, &config.data_dir, &names)?;
     let Identity { fingerprint, .. } = tls.certificate.identity();
     tracing::info!(certificate = %tls.certificate.file().display(), fingerprint, "TLS");
     Ok(Some(tls))
 }
 
+/// Builds the dialer of WebSockets, with the trust settings of the cluster or of a leaf's origin.
 pub(crate) fn dialer(config: &Config) -> Result<Dialer, TlsError> {
     let of_origin = config.origin.as_ref().map(|origin| &origin.trust);
     let trust = config.cluster.as_ref().map(|cluster| &cluster.trust).or(of_origin).cloned().unwrap_or_default();

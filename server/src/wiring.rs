@@ -34,7 +34,7 @@ impl Wiring {
             hashes_inline: false,
             adds_starter_records: true,
             containers: Some(Source::Runtime(config.spaces.clone(), config.data_dir.clone())),
-            origin_check: origin_check::of(config, dialer),
+            origin_check: origin_check::from_config(config, dialer),
         }
     }
 }

@@ -13,6 +13,7 @@ use proc_macro::TokenStream;
 
 /// Overrides the commit, for builds outside git.
 const VARIABLE: &str = "KNOT_BUILD_COMMIT";
+/// The length to which a commit hash is shortened.
 const DIGITS: usize = 12;
 
 /// Expands to an `Option<&'static str>` with the first of these that exists:
@@ -25,24 +26,30 @@ pub fn commit(_: TokenStream) -> TokenStream {
     let package = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
     // Cargo rebuilds a crate when a variable or a file that it includes changes.
     let mut inputs = format!("const _: Option<&str> = option_env!({VARIABLE:?});");
+
     let named = std::env::var(VARIABLE).ok().filter(|commit| !commit.is_empty());
-    let commit = named.or_else(|| packaged(&package)).or_else(|| {
-        let commit = checked_out(&package)?;
+    let mut commit = named.or_else(|| packaged_commit(&package));
+    if commit.is_none()
+        && let Some(head) = checked_out_commit(&package)
+    {
+        commit = Some(head);
         for file in files_of_head(&package) {
             let _ = write!(inputs, "const _: &[u8] = include_bytes!({file:?});");
         }
-        Some(commit)
-    });
+    }
+
     format!("{{ {inputs} let commit: Option<&'static str> = {commit:?}; commit }}").parse().expect("this is valid Rust")
 }
 
-fn packaged(package: &Path) -> Option<String> {
+/// The commit that `cargo package` has recorded.
+fn packaged_commit(package: &Path) -> Option<String> {
     let info = std::fs::read_to_string(package.join(".cargo_vcs_info.json")).ok()?;
     let (_, rest) = info.split_once("\"sha1\"")?;
     Some(rest.split('"').nth(1)?.get(..DIGITS)?.to_owned())
 }
 
-fn checked_out(package: &Path) -> Option<String> {
+/// `HEAD` of the repository that tracks the package.
+fn checked_out_commit(package: &Path) -> Option<String> {
     // An unpacked archive may lie inside an unrelated repository.
     git(package, &["ls-files", "--error-unmatch", "Cargo.toml"])?;
     Some(git(package, &["rev-parse", "HEAD"])?.get(..DIGITS)?.to_owned())
@@ -57,6 +64,7 @@ fn files_of_head(package: &Path) -> Vec<String> {
     files.filter_map(|path| path.into_os_string().into_string().ok()).collect()
 }
 
+/// Runs git in the package's folder, and returns its output if it succeeds.
 fn git(package: &Path, arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).current_dir(package).output().ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 /// Holds the backup's file name. The name has no `KNOT_` in front, which `knot` would take for an unknown setting.
 const NAME_VARIABLE: &str = "BACKUP_NAME";
-/// Of the end of the command's standard error.
+/// How much of the end of the command's standard error goes into an error message.
 const MESSAGE_BYTES_MAX: usize = 300;
 
 #[derive(Debug, thiserror::Error)]
@@ -29,17 +29,20 @@ pub(super) enum PipeError {
     TimedOut(Duration),
 }
 
-/// Ends all processes of the command, also when the server stops. None of them may take a part for the whole.
-struct Group(Pid);
+/// Kills all processes of the command when dropped, also when the server stops. A survivor could store a truncated
+/// backup as if it were complete.
+struct ProcessGroup(Pid);
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         let _ = kill_process_group(self.0, Signal::KILL);
     }
 }
 
+/// Runs `line` in a shell, with the backup on its standard input. It must read all of that and succeed within `limit`.
 pub(super) async fn pipe(backup: &Path, line: &str, limit: Duration) -> Result<(), PipeError> {
-    let (mut file, (reader, mut writer)) = (File::open(backup)?, io::pipe()?);
+    let mut file = File::open(backup)?;
+    let (reader, mut writer) = io::pipe()?;
     let mut child = Command::new("/bin/sh")
         .args(["-c", line])
         .env(NAME_VARIABLE, backup.file_name().unwrap_or_default())
@@ -49,7 +52,9 @@ pub(super) async fn pipe(backup: &Path, line: &str, limit: Duration) -> Result<(
         .process_group(0)
         .spawn()?;
     let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).expect("a new child has an id");
-    let (group, stderr) = (Group(pid), child.stderr.take().expect("it is piped"));
+    let group = ProcessGroup(pid);
+    let stderr = child.stderr.take().expect("it is piped");
+
     let copy = spawn_blocking(move || {
         io::copy(&mut file, &mut writer).inspect_err(|error| {
             // The end of the input would look like the end of the backup.
@@ -63,22 +68,32 @@ pub(super) async fn pipe(backup: &Path, line: &str, limit: Duration) -> Result<(
         drop(group);
         (status, spawn_blocking(|| has_unread(reader)).await)
     };
-    let ended = timeout(limit, async { tokio::join!(wait, last_words(stderr), copy) }).await;
+    let ended = timeout(limit, async { tokio::join!(wait, read_tail(stderr), copy) }).await;
     let ((status, has_unread), message, copied) = ended.map_err(|_| PipeError::TimedOut(limit))?;
-    match (status?, copied.map_err(io::Error::other)?) {
-        (_, Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
-        (status, _) if !status.success() => Err(PipeError::Failed(status, message)),
-        (_, Ok(_)) if !has_unread.map_err(io::Error::other)?? => Ok(()),
-        _ => Err(PipeError::Unread),
+
+    let status = status?;
+    let is_copied = match copied.map_err(io::Error::other)? {
+        Ok(_) => true,
+        // The command has ended early, which its status may explain.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => false,
+        Err(error) => return Err(error.into()),
+    };
+    if !status.success() {
+        return Err(PipeError::Failed(status, message));
     }
+    if !is_copied || has_unread.map_err(io::Error::other)?? {
+        return Err(PipeError::Unread);
+    }
+    Ok(())
 }
 
-/// A small backup fits into the pipe, so writing it proves nothing.
+/// Whether the command has left input in the pipe. A small backup fits into the pipe, so writing it proves nothing.
 fn has_unread(mut pipe: PipeReader) -> io::Result<bool> {
     Ok(pipe.read(&mut [0])? > 0)
 }
 
-async fn last_words(mut stderr: ChildStderr) -> String {
+/// Reads standard error to its end, and returns the last [`MESSAGE_BYTES_MAX`] as one line.
+async fn read_tail(mut stderr: ChildStderr) -> String {
     let mut bytes = Vec::with_capacity(4 << 10);
     while stderr.read_buf(&mut bytes).await.is_ok_and(|read| read > 0) {
         bytes.drain(..bytes.len().saturating_sub(MESSAGE_BYTES_MAX));

@@ -17,15 +17,23 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use super::RunError;
 use crate::config::nomad::NomadSettings;
 
+/// Loads the certificates for the agent, and describes how to connect to it. This opens no connection.
 pub(crate) fn agent(settings: &NomadSettings, network: BoxedNetwork) -> Result<Agent, RunError> {
     let url = &settings.url;
-    let tls =
-        (url.scheme() == "https").then(|| tls(settings)).transpose().map_err(|it| RunError::Nomad(it.to_string()))?;
-    let (host, port) = (url.host_str().unwrap_or_default().to_owned(), url.port_or_known_default().unwrap_or_default());
+    let tls = if url.scheme() == "https" {
+        Some(tls(settings).map_err(|error| RunError::Nomad(error.to_string()))?)
+    } else {
+        None
+    };
+    let host = url.host_str().unwrap_or_default().to_owned();
+    let port = url.port_or_known_default().unwrap_or_default();
+
     Ok(Agent {
         url: url.origin().ascii_serialization(),
         connect: Box::new(move || {
-            let (network, host, tls) = (network.clone(), host.clone(), tls.clone());
+            let network = network.clone();
+            let host = host.clone();
+            let tls = tls.clone();
             Box::pin(async move {
                 let stream = Box::new(connect(&network, &format!("{host}:{port}")).await?.0);
                 let stream = WebRoute::new(host.trim_matches(['[', ']']), port, None, tls).open(stream).await;
@@ -38,6 +46,7 @@ pub(crate) fn agent(settings: &NomadSettings, network: BoxedNetwork) -> Result<A
     })
 }
 
+/// Loads the authorities to trust, and the client certificate if there is one.
 fn tls(settings: &NomadSettings) -> Result<Arc<ClientConfig>, Box<dyn Error>> {
     let mut config = client_tls(settings.ca_file.as_slice())?;
     if let Some((certificate, key)) = &settings.identity {

@@ -3,12 +3,42 @@
 use std::net::SocketAddr;
 
 use knot_engine::Address;
-use knot_node::net::{Listener, Network};
+use knot_node::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Listener, Network};
 
 use super::RunError;
 use crate::config::{self, ClusterConfig, Config, HostPort};
 
+/// How many TCP ports to try for port 0, until one is free for UDP too.
 const PORT_TRIES: usize = 16;
+
+/// How peers reach this server. Both fields are empty outside a cluster.
+pub(super) struct ClusterPorts {
+    /// The UDP socket and the TCP listener. `None` if peers connect only by WebSocket.
+    pub(super) sockets: Option<(BoxedDatagrams, BoxedListener)>,
+    pub(super) advertised: Vec<Address>,
+}
+
+impl ClusterPorts {
+    pub(super) async fn bind(network: &BoxedNetwork, config: &Config) -> Result<Self, RunError> {
+        let Some(cluster) = &config.cluster else { return Ok(Self { sockets: None, advertised: Vec::new() }) };
+        let Some(bind_addr) = &cluster.bind_addr else {
+            return Ok(Self { sockets: None, advertised: advertise(cluster, None) });
+        };
+
+        let (datagrams, listener, bound) = bind_cluster(network, bind_addr)
+            .await
+            .map_err(|source| RunError::Cluster { address: bind_addr.to_string(), source })?;
+        Ok(Self { sockets: Some((datagrams, listener)), advertised: advertise(cluster, Some(bound)) })
+    }
+}
+
+/// Binds the port of the HTTP API. Also returns the actual address, which tells the port chosen for port 0.
+pub(super) async fn bind_http(network: &BoxedNetwork, at: &HostPort) -> Result<(BoxedListener, SocketAddr), RunError> {
+    let failed = |source| RunError::Http { address: at.to_string(), source };
+    let listener = listen(network, at).await.map_err(failed)?;
+    let bound = listener.local_addr().map_err(failed)?;
+    Ok((listener, bound))
+}
 
 /// Binds and releases the configured addresses.
 pub(crate) async fn check_addresses<N: Network>(network: &N, config: &Config) -> Result<(), RunError> {
@@ -22,6 +52,7 @@ pub(crate) async fn check_addresses<N: Network>(network: &N, config: &Config) ->
     Ok(())
 }
 
+/// Listens on the first address of `at` that can be bound.
 pub(crate) async fn listen<N: Network>(network: &N, at: &HostPort) -> std::io::Result<N::Listener> {
     let mut failure = std::io::Error::new(std::io::ErrorKind::NotFound, "the name has no address");
     for address in addresses(network, at).await? {
@@ -33,14 +64,15 @@ pub(crate) async fn listen<N: Network>(network: &N, at: &HostPort) -> std::io::R
     Err(failure)
 }
 
-/// Port 0 selects a port that is free for both TCP and UDP.
+/// Binds UDP and TCP on one port. Port 0 selects a port that is free for both.
 pub(crate) async fn bind_cluster<N: Network>(
     network: &N,
     bind_addr: &HostPort,
 ) -> std::io::Result<(N::Datagrams, N::Listener, SocketAddr)> {
     let mut failure = std::io::Error::new(std::io::ErrorKind::NotFound, "the name has no address");
     for address in addresses(network, bind_addr).await? {
-        for _ in 0..if address.port() == 0 { PORT_TRIES } else { 1 } {
+        let tries = if address.port() == 0 { PORT_TRIES } else { 1 };
+        for _ in 0..tries {
             let listener = match network.listen_for_servers(address).await {
                 Ok(listener) => listener,
                 Err(error) => {
@@ -58,6 +90,7 @@ pub(crate) async fn bind_cluster<N: Network>(
     Err(failure)
 }
 
+/// Resolves a host, unless it is an IP address.
 pub(crate) async fn addresses<N: Network>(network: &N, of: &HostPort) -> std::io::Result<Vec<SocketAddr>> {
     match of.ip() {
         Some(ip) => Ok(vec![SocketAddr::new(ip, of.port())]),
@@ -65,9 +98,14 @@ pub(crate) async fn addresses<N: Network>(network: &N, of: &HostPort) -> std::io
     }
 }
 
+/// The addresses that peers should dial: the configured ones, or else one derived from the `bound` address.
 pub(crate) fn advertise(cluster: &ClusterConfig, bound: Option<SocketAddr>) -> Vec<Address> {
     let configured: Vec<Address> = cluster.advertise_addr.iter().map(Address::from).collect();
-    let Some(bound) = bound.filter(|_| configured.is_empty()) else { return configured };
+    if !configured.is_empty() {
+        return configured;
+    }
+    let Some(bound) = bound else { return Vec::new() };
+
     let ip = if bound.ip().is_unspecified() { config::first_address() } else { bound.ip() };
     let address = Address::from(SocketAddr::new(ip, bound.port()).to_string().as_str());
     if ip.is_loopback() && cluster.peers.iter().any(|peer| !peer.host().is_loopback()) {
@@ -81,6 +119,7 @@ pub(crate) fn advertise(cluster: &ClusterConfig, bound: Option<SocketAddr>) -> V
     vec![address]
 }
 
+/// The public URL of the API: the configured one, or else one derived from the `bound` address.
 pub(super) fn url(config: &Config, bound: SocketAddr) -> String {
     if let Some(url) = &config.url {
         return url.clone();

@@ -58,6 +58,7 @@ pub(super) fn engine_config<N>(
     tuned
 }
 
+/// Builds the service that shares one certificate in the cluster, if it is configured and can take effect.
 pub(super) fn shared_certificate(
     settings: &Settings,
     tls: Option<&ServerTls>,
@@ -67,6 +68,7 @@ pub(super) fn shared_certificate(
     if !config.shared_certificate {
         return None;
     }
+
     let (Some(tls), Some(source), Some(_)) = (tls, config.tls.clone(), &config.cluster) else {
         tracing::warn!("{SHARED_WITHOUT_EFFECT}");
         return None;
@@ -88,11 +90,12 @@ pub(super) fn accounts(
     let passwords = Passwords::new(config.password_cost, wiring.hashes_inline)?;
     let wall = platform.wall.clone();
     let defect = wiring.hooks.as_ref().and_then(|hooks| hooks.defect);
-    let accounts = Accounts::new(handle.clone(), passwords, wall, &platform.seed, &config.zone);
-    let accounts = accounts.retaining(config.retention.clone(), config.login_history);
-    let accounts = accounts.adding_starter_records(wiring.adds_starter_records);
-    let accounts = accounts.signing_up(settings.signup_role.clone(), settings.signups_per_hour);
-    let mut accounts = accounts.limiting_users(settings.user_limits);
+
+    let mut accounts = Accounts::new(handle.clone(), passwords, wall, &platform.seed, &config.zone)
+        .retaining(config.retention.clone(), config.login_history)
+        .adding_starter_records(wiring.adds_starter_records)
+        .signing_up(settings.signup_role.clone(), settings.signups_per_hour)
+        .limiting_users(settings.user_limits);
     if let Some(sign_on) = &settings.sign_on {
         let provider = identity_provider(sign_on, platform.network.clone())?;
         accounts = accounts.signing_on(sign_on.clone(), provider, settings.passwords);
@@ -100,10 +103,14 @@ pub(super) fn accounts(
     Ok(Arc::new(accounts.revealing_tokens(config.reveal_tokens).with(defect)))
 }
 
+/// Builds the client of the OpenID Connect provider.
 pub(crate) fn identity_provider(settings: &SignOnSettings, network: BoxedNetwork) -> Result<Provider, RunError> {
-    let is_plain = settings.registration.issuer.starts_with("http://");
-    let tls = (!is_plain).then(|| client_tls(settings.ca_file.as_slice())).transpose();
-    let tls = tls.map_err(|error| RunError::SignOn(error.to_string()))?;
+    let tls = if settings.registration.issuer.starts_with("http://") {
+        None
+    } else {
+        Some(client_tls(settings.ca_file.as_slice()).map_err(|error| RunError::SignOn(error.to_string()))?)
+    };
+
     let dial: Connect = Box::new(move |address| {
         let network = network.clone();
         Box::pin(async move { Ok(Box::new(connect(&network, &address).await?.0) as Box<dyn Pipe>) })
@@ -111,6 +118,7 @@ pub(crate) fn identity_provider(settings: &SignOnSettings, network: BoxedNetwork
     Ok(Provider::new(settings.registration.clone(), Transport::new(dial, tls)))
 }
 
+/// Starts the uplink of a leaf, or else the hub that answers leaves.
 pub(super) fn start_leaf_role(
     settings: &Settings,
     platform: &Platform<BoxedNetwork>,
@@ -125,6 +133,7 @@ pub(super) fn start_leaf_role(
         tasks.spawn(hub.clone().run().boxed());
         return LeafRole::Hub(hub);
     };
+
     let origin = Origin { server: server.to_string(), token, collections: collections.clone() };
     let dial = leaves::dial(platform.dialer.clone(), platform.network.clone());
     let report =
@@ -135,6 +144,7 @@ pub(super) fn start_leaf_role(
     LeafRole::Leaf { uplink, collections }
 }
 
+/// The configured tasks that only one server at a time should run.
 pub(super) fn coordinated(settings: &Settings, accounts: &Arc<Accounts>) -> Vec<Arc<dyn Task>> {
     let mut tasks: Vec<Arc<dyn Task>> = Vec::new();
     if let Some(config) = settings.config.backup.clone() {
@@ -156,6 +166,7 @@ pub(super) fn api_state<N>(
         // A proxy may or may not strip the prefix.
         stream_prefixes.extend([String::new(), url.prefix.clone()]);
     }
+
     ApiState {
         handle: accounts.handle().clone(),
         accounts: accounts.clone(),
@@ -177,6 +188,7 @@ pub(super) fn api_state<N>(
     }
 }
 
+/// Builds the router, and the settings of the HTTP listener.
 pub(super) fn serving<N>(
     settings: &Settings,
     platform: &Platform<N>,

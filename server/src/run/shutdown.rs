@@ -14,7 +14,9 @@ use super::RunError;
 /// The caller stops the server. Restarting only the task would reuse state that the panic may have left inconsistent.
 pub(crate) async fn first_panic(tasks: &mut JoinSet<()>) -> RunError {
     while let Some(ended) = tasks.join_next().await {
-        if let Some(error) = ended.err().filter(JoinError::is_panic) {
+        if let Err(error) = ended
+            && error.is_panic()
+        {
             return RunError::Panicked(error.to_string());
         }
     }
@@ -32,7 +34,9 @@ pub(super) async fn drain(mut shutdown: watch::Receiver<bool>, handle: Handle, d
     }
 }
 
-/// Drains HTTP requests before the driver leaves the cluster.
+/// Waits for `shutdown` or the end of the driver, and then stops the HTTP server before the driver.
+///
+/// `stopping` ends the task `http`, and `leave` ends the task `driving`.
 pub(super) async fn stop_in_order(
     shutdown: impl Future<Output = ()>,
     stopping: watch::Sender<bool>,
@@ -47,6 +51,8 @@ pub(super) async fn stop_in_order(
         () = shutdown => None,
         ended = &mut http => return Err(RunError::Panicked(format!("the HTTP server ended: {ended:?}"))),
     };
+
+    // Requests in flight still need the driver.
     stopping.send_replace(true);
     http.await.map_err(panicked)?;
     leave.send_replace(true);

@@ -3,7 +3,7 @@
 use knot_node::os::OPEN_FILES_MAX;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Covers 1,024 client connections, as many feeds, and the streams of peers.
+/// A lower limit gets a warning. This one covers 1,024 client connections, as many feeds, and the streams of peers.
 const OPEN_FILES_LOW: u64 = 4_096;
 
 /// Raises the soft limit, which is low only for the sake of `select`.
@@ -11,11 +11,11 @@ pub(super) fn raise_open_files() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     // `None` is unlimited.
     let wanted = maximum.into_iter().chain(OPEN_FILES_MAX).min();
-    if current.is_some_and(|current| wanted.is_none_or(|wanted| current < wanted))
-        && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum })
-    {
+    let can_raise = current.is_some_and(|current| wanted.is_none_or(|wanted| current < wanted));
+    if can_raise && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum }) {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
+
     if let Some(limit) = getrlimit(Resource::Nofile).current.filter(|limit| *limit < OPEN_FILES_LOW) {
         tracing::warn!(
             limit,

@@ -19,9 +19,9 @@ use crate::config::{Config, HostDefaults};
 
 const HEADER: &str = "# Written by knot at each start. `zone` and `name` in [server] of knot.toml win over these.\n";
 const EARLIER_ZONES_MAX: usize = 16;
-/// Record prefix (layout, scope) of a zoned document. The length-prefixed zone follows.
+/// The first bytes (layout and scope) of the stored record of a zone's document. The length-prefixed zone follows.
 const ZONE_PREFIX: [u8; 2] = [1, 1];
-/// The same for a global document. The length-prefixed collection follows.
+/// The first bytes of the stored record of a global document. The length-prefixed collection follows.
 const GLOBAL_PREFIX: [u8; 2] = [1, 0];
 
 /// The contents of [`SERVER_FILE`].
@@ -30,7 +30,7 @@ pub(super) struct ServerRecord {
     zone: String,
     name: String,
     node: String,
-    /// Their documents may still be stored.
+    /// The zones that this server was in before. Their documents may still be stored.
     #[serde(default)]
     earlier_zones: Vec<String>,
     /// Hex copy of [`NODE_KEY`]. Keeps a server in its cluster after data loss, even if it takes writes before
@@ -64,12 +64,24 @@ enum Change {
 }
 
 impl Change {
+    /// The value at the last start, and the value now.
     fn values(&self) -> (&str, &str) {
         let (Self::Zone { before, now }
         | Self::Name { before, now }
         | Self::Node { before, now }
         | Self::Cluster { before, now }) = self;
         (before, now)
+    }
+
+    /// Whether the value differs. An empty earlier value is unknown or was unset, and does not count.
+    fn has_happened(&self) -> bool {
+        let (before, now) = self.values();
+        !before.is_empty() && before != now
+    }
+
+    fn describe(&self) -> String {
+        let (before, now) = self.values();
+        format!("{self} (before: {before}, now: {})", if now.is_empty() { "none" } else { now })
     }
 }
 
@@ -81,17 +93,15 @@ pub(crate) fn preview(
     storage: Option<&dyn Storage>,
 ) -> Result<Vec<String>, StorageError> {
     let before = match (read(&config.data_dir.join(SERVER_FILE)), storage) {
-        (None, Some(storage)) => from_data(storage, &config.zone)?,
+        (None, Some(storage)) => infer_from_data(storage, &config.zone)?,
         (written, _) => written,
     };
     let Some(before) = before else { return Ok(Vec::new()) };
+
     let mut config = config.clone();
-    let describe = |change: &Change| {
-        let (before, now) = change.values();
-        format!("{change} (before: {before}, now: {})", if now.is_empty() { "none" } else { now })
-    };
-    let mut warnings: Vec<String> = before.compare(&mut config, defaults, node).iter().map(describe).collect();
-    let stored = storage.map(zones).transpose()?.unwrap_or_default();
+    let mut warnings: Vec<String> = before.compare(&mut config, defaults, node).iter().map(Change::describe).collect();
+
+    let stored = storage.map(documents_by_zone).transpose()?.unwrap_or_default();
     for zone in before.earlier_zones.iter().filter(|zone| **zone != config.zone && stored.contains_key(*zone)) {
         warnings.push(hidden_documents(zone, &config.zone));
     }
@@ -110,10 +120,11 @@ impl ServerRecord {
         let written = read(&path);
         let before = match &written {
             Some(written) => Some(written.clone()),
-            None => from_data(storage, &config.zone)?,
+            None => infer_from_data(storage, &config.zone)?,
         };
         let mut now = before.clone().unwrap_or_default();
         now.restore_cluster(storage)?;
+
         if let Some(before) = &before {
             for change in before.compare(config, defaults, node) {
                 let (before, now) = change.values();
@@ -123,22 +134,34 @@ impl ServerRecord {
                 now.earlier_zones.push(before.zone.clone());
             }
         }
-        now.earlier_zones.retain(|zone| *zone != config.zone);
-        let surplus = now.earlier_zones.len().saturating_sub(EARLIER_ZONES_MAX);
-        now.earlier_zones.drain(..surplus);
-        (now.zone, now.name, now.node) = (config.zone.clone(), config.name.clone(), node.to_owned());
-        now.cluster_name = cluster_name(config);
+
+        now.update(config, node);
         if written.as_ref() != Some(&now) {
             now.write(&path);
         }
         Ok(now)
     }
 
+    /// Takes the values of this start, and forgets the oldest earlier zones beyond [`EARLIER_ZONES_MAX`].
+    fn update(&mut self, config: &Config, node: &str) {
+        self.zone.clone_from(&config.zone);
+        self.name.clone_from(&config.name);
+        self.node = node.to_owned();
+        self.cluster_name = cluster_name(config);
+
+        self.earlier_zones.retain(|zone| *zone != config.zone);
+        let surplus = self.earlier_zones.len().saturating_sub(EARLIER_ZONES_MAX);
+        self.earlier_zones.drain(..surplus);
+    }
+
     /// Applies the stored values without writing, and returns the stored id.
     pub(super) fn recall(config: &mut Config, defaults: HostDefaults) -> Option<knot_engine::NodeId> {
         let record = read(&config.data_dir.join(SERVER_FILE))?;
         record.apply(config, defaults);
-        record.node.parse().ok().filter(|_| config.data_dir.join(knot_node::storage::NODE_KEY_FILE).exists())
+
+        // Without its key, the server gets a new id at its next start.
+        let has_key = config.data_dir.join(knot_node::storage::NODE_KEY_FILE).exists();
+        if has_key { record.node.parse().ok() } else { None }
     }
 
     /// Applies the stored values to a reloaded configuration.
@@ -151,17 +174,20 @@ impl ServerRecord {
         }
     }
 
+    /// Writes the saved copy of the row [`NODE_KEY`] back into a store that has lost it.
     fn restore_cluster(&self, storage: &dyn Storage) -> Result<(), StorageError> {
         let Ok(value) = HEXLOWER.decode(self.cluster.as_bytes()) else { return Ok(()) };
         if value.is_empty() || read_meta(storage, NODE_KEY)?.is_some() {
             return Ok(());
         }
+
         tracing::info!("the data is empty: this server stays in the cluster that it was in");
         let key = Bytes::from_static(NODE_KEY);
         storage.commit(&[&[Write { table: Table::Meta, key, value: Some(value.into()) }]])
     }
 
-    pub(super) fn keep_cluster(&mut self, storage: &dyn Storage, data_dir: &Path) {
+    /// Copies the row [`NODE_KEY`] from the store into the file.
+    pub(super) fn save_cluster(&mut self, storage: &dyn Storage, data_dir: &Path) {
         if let Ok(Some(value)) = read_meta(storage, NODE_KEY) {
             self.cluster = HEXLOWER.encode(&value);
             self.write(&data_dir.join(SERVER_FILE));
@@ -173,15 +199,16 @@ impl ServerRecord {
         if defaults.zone && self.zone != config.zone {
             tracing::info!(zone = self.zone, host = config.zone, "no `zone` is set: using the stored zone");
         }
+        // A record that was inferred from the data has no name.
         self.apply(config, HostDefaults { name: defaults.name && !self.name.is_empty(), ..defaults });
+
         let changes = [
             Change::Zone { before: self.zone.clone(), now: config.zone.clone() },
             Change::Name { before: self.name.clone(), now: config.name.clone() },
             Change::Node { before: self.node.clone(), now: node.to_owned() },
             Change::Cluster { before: self.cluster_name.clone(), now: cluster_name(config) },
         ];
-        let differs = |(before, now): (&str, &str)| !before.is_empty() && before != now;
-        changes.into_iter().filter(|change| differs(change.values())).collect()
+        changes.into_iter().filter(Change::has_happened).collect()
     }
 
     fn write(&self, path: &Path) {
@@ -191,7 +218,8 @@ impl ServerRecord {
         }
     }
 
-    pub(super) async fn report_unreachable(&self, handle: &Handle) {
+    /// Warns of each earlier zone whose documents are stored here, but no longer served.
+    pub(super) async fn warn_of_hidden_documents(&self, handle: &Handle) {
         for zone in &self.earlier_zones {
             let scope = Scope::Zone(zone.as_str().into());
             let counts = handle.collections(scope).await.unwrap_or_default();
@@ -203,22 +231,29 @@ impl ServerRecord {
     }
 }
 
+/// Explains why the data does not suit the configured role, if it does not.
+///
 /// A leaf would delete a server's own accounts, and a member would replicate a leaf's stale copies.
 pub(crate) fn role_conflict(config: &Config, storage: &dyn Storage) -> Result<Option<&'static str>, StorageError> {
-    match (read_meta(storage, LEAF_STATE_KEY)?.is_some(), &config.origin) {
-        (true, None) => Ok(Some("the data folder belongs to a leaf: restore [server.origin]")),
-        (false, Some(_)) => {
-            let mut has_own = false;
-            for_each_row::<StorageError>(storage, (Table::Documents, Bytes::new(), Bytes::new()), |_, record| {
-                has_own |= label(&record, GLOBAL_PREFIX).is_some_and(|collection| MIRRORED.contains(&collection));
-                Ok(())
-            })?;
-            Ok(has_own.then_some(
-                "the data folder has its own users or templates, which a leaf would delete: remove [server.origin]",
-            ))
-        }
-        _ => Ok(None),
+    let was_leaf = read_meta(storage, LEAF_STATE_KEY)?.is_some();
+    let is_leaf = config.origin.is_some();
+    if was_leaf && !is_leaf {
+        Ok(Some("the data folder belongs to a leaf: restore [server.origin]"))
+    } else if is_leaf && !was_leaf && has_mirrored_collections(storage)? {
+        Ok(Some("the data folder has its own users or templates, which a leaf would delete: remove [server.origin]"))
+    } else {
+        Ok(None)
     }
+}
+
+/// Whether the store has documents in the collections that a leaf copies from its cluster.
+fn has_mirrored_collections(storage: &dyn Storage) -> Result<bool, StorageError> {
+    let mut is_found = false;
+    for_each_row::<StorageError>(storage, (Table::Documents, Bytes::new(), Bytes::new()), |_, record| {
+        is_found |= label_after(&record, GLOBAL_PREFIX).is_some_and(|collection| MIRRORED.contains(&collection));
+        Ok(())
+    })?;
+    Ok(is_found)
 }
 
 fn cluster_name(config: &Config) -> String {
@@ -231,6 +266,7 @@ fn hidden_documents(zone: &str, own_zone: &str) -> String {
     )
 }
 
+/// Returns `None` if the file is missing or invalid.
 fn read(path: &Path) -> Option<ServerRecord> {
     let text = std::fs::read(path).ok()?;
     let found = knot_node::text::decode(&text).ok().and_then(|text| toml::from_str::<ServerRecord>(&text).ok());
@@ -242,19 +278,19 @@ fn read(path: &Path) -> Option<ServerRecord> {
 }
 
 /// Infers the zone for data of earlier versions: `given` if it has documents, else the largest.
-fn from_data(storage: &dyn Storage, given: &str) -> Result<Option<ServerRecord>, StorageError> {
-    let zones = zones(storage)?;
-    let most = zones.iter().max_by_key(|(_, documents)| **documents).map(|(zone, _)| zone.as_str());
-    let Some(zone) = Some(given).filter(|given| zones.contains_key(*given)).or(most) else { return Ok(None) };
+fn infer_from_data(storage: &dyn Storage, given: &str) -> Result<Option<ServerRecord>, StorageError> {
+    let zones = documents_by_zone(storage)?;
+    let Some((largest, _)) = zones.iter().max_by_key(|(_, documents)| **documents) else { return Ok(None) };
+    let zone = if zones.contains_key(given) { given } else { largest.as_str() };
     let earlier_zones = zones.keys().filter(|other| *other != zone).cloned().collect();
     Ok(Some(ServerRecord { zone: zone.to_owned(), earlier_zones, ..ServerRecord::default() }))
 }
 
-/// Counts include tombstones.
-fn zones(storage: &dyn Storage) -> Result<BTreeMap<String, usize>, StorageError> {
+/// Counts the stored documents of each zone, including tombstones.
+fn documents_by_zone(storage: &dyn Storage) -> Result<BTreeMap<String, usize>, StorageError> {
     let mut zones = BTreeMap::new();
     for_each_row::<StorageError>(storage, (Table::Documents, Bytes::new(), Bytes::new()), |_, record| {
-        if let Some(zone) = label(&record, ZONE_PREFIX) {
+        if let Some(zone) = label_after(&record, ZONE_PREFIX) {
             *zones.entry(zone.to_owned()).or_default() += 1;
         }
         Ok(())
@@ -262,7 +298,8 @@ fn zones(storage: &dyn Storage) -> Result<BTreeMap<String, usize>, StorageError>
     Ok(zones)
 }
 
-fn label(record: &[u8], prefix: [u8; 2]) -> Option<&str> {
+/// The length-prefixed name that follows `prefix` in a stored record, if the record starts with it.
+fn label_after(record: &[u8], prefix: [u8; 2]) -> Option<&str> {
     let (length, rest) = record.strip_prefix(&prefix)?.split_first()?;
     std::str::from_utf8(rest.get(..usize::from(*length))?).ok().filter(|label| is_label(label, ZONE_BYTES_MAX))
 }

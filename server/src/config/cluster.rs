@@ -67,6 +67,11 @@ fn ensure_no_addresses(settings: &RawSettings<'_>) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Whether any of the settings that make this server a member is given.
+pub(super) fn has_keys(settings: &RawSettings<'_>) -> bool {
+    [KEY, KEYS, KEY_FILE].into_iter().any(|name| settings.is_set(name))
+}
+
 /// Reads the keys from whichever of `key_file`, `key` and `keys` is given.
 fn read_keys(settings: &RawSettings<'_>, home: Option<&Path>) -> Result<Option<KeyRing>, ConfigError> {
     if let Some(file) = settings.get(KEY_FILE) {

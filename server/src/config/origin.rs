@@ -46,7 +46,7 @@ pub(super) fn read(
     };
 
     let server: OriginUrl = server.check(str::parse)?;
-    if settings.is_set("server.cluster.key") || settings.is_set("server.cluster.keys") {
+    if super::cluster::has_keys(settings) {
         let why = "a leaf cannot be a cluster member: remove [server.origin] or [server.cluster]";
         return Err(settings.refuse(SERVER, why));
     }

@@ -349,6 +349,8 @@ fn keys_replaces_key_during_rotation() {
     assert!(refusal(&from_file).contains("must hold 1 to 8 keys"));
     std::fs::write(&file, format!("\u{feff}################################\r\n{new} \r\n\r\n{old}")).expect("written");
     assert!(keys(&from_file).expect("the same") == both);
+    let leaf = format!("{from_file}[server.origin]\nserver = 'https://knot.example'\ntoken = 'secret'");
+    assert!(refusal(&leaf).contains("a leaf cannot be a cluster member"));
     assert!(refusal(&format!("{from_file}key = '{old}'")).contains("conflicts with"));
     std::fs::write(&file, format!("{new}\nsecret")).expect("written");
     assert!(refusal(&from_file).contains(":2: ") && !refusal(&from_file).contains("secret"));

@@ -13,6 +13,9 @@ pub const FILTER_VARIABLE: &str = "KNOT_LOG_FILTER";
 /// Automerge opens an `info` span per change, which wastes formatting.
 const FILTER_DEFAULT: &str = "info,automerge=warn";
 
+/// The crates below `knot_server` that log.
+const LAYERS: [&str; 5] = ["knot_node", "knot_spaces", "knot_domain", "knot_routes", "knot_pages"];
+
 /// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -49,7 +52,7 @@ fn for_all_layers(filter: &str) -> String {
     let mut extended = String::new();
     for directive in filter.split(',') {
         let Some(suffix) = directive.trim().strip_prefix("knot_server") else { continue };
-        for layer in ["knot_node", "knot_domain", "knot_http"] {
+        for layer in LAYERS {
             extended.extend([layer, suffix, ","]);
         }
     }
@@ -65,9 +68,11 @@ mod tests {
 
     #[test]
     fn a_directive_for_the_server_covers_its_layers() {
-        let filter = EnvFilter::try_new(for_all_layers("warn,knot_server::driver=debug")).unwrap();
+        let filter =
+            EnvFilter::try_new(for_all_layers("warn,knot_server::driver=debug,knot_server::serve=debug")).unwrap();
         tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
             assert!(tracing::enabled!(target: "knot_node::driver", Level::DEBUG));
+            assert!(tracing::enabled!(target: "knot_routes::serve", Level::DEBUG));
             assert!(!tracing::enabled!(target: "knot_node::storage", Level::INFO));
         });
     }

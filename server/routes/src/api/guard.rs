@@ -123,10 +123,15 @@ async fn authorize(
     }
 
     let caller = access.caller().clone();
-    let may_see_servers = caller.may(Permission::ClusterInfo) || caller.may(Permission::ManageCluster);
+    let may_see_servers = may_see_servers(&caller);
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(access);
     Ok(Admission { may_see_servers, turn })
+}
+
+/// Whether the caller may learn the addresses of other servers.
+pub(super) fn may_see_servers(caller: &Caller) -> bool {
+    caller.may(Permission::ClusterInfo) || caller.may(Permission::ManageCluster)
 }
 
 /// Whether another site has made a browser send this write. On a public route, that could log the browser in to an

@@ -14,6 +14,7 @@ use knot_domain::documents::rules::QuotaUse;
 use serde_json::{Map, Value};
 
 use super::error::ApiError;
+use super::guard::may_see_servers;
 use super::operation::{Needs, Operation, delete, get, put};
 use super::query::NoQuery;
 use super::state::{Api, Shared};
@@ -85,7 +86,7 @@ async fn invalid(
     let page = api.documents.invalid(&by, &name, query::parse(&uri)?).await;
     match page.map_err(ApiError::from) {
         // This error lists the addresses of another zone's servers.
-        Err(ApiError::Misdirected { .. }) if !by.caller().may(Permission::ClusterInfo) => Err(ApiError::HeldElsewhere),
+        Err(ApiError::Misdirected { .. }) if !may_see_servers(by.caller()) => Err(ApiError::HeldElsewhere),
         page => page.map(Json),
     }
 }

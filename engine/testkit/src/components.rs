@@ -61,13 +61,15 @@ fn noise(draw: &mut Draw, length: usize) -> Vec<u8> {
 
 fn flip_bit(draw: &mut Draw, bytes: &Bytes) -> Bytes {
     let mut other = bytes.to_vec();
-    let (at, bit) = (draw.index(other.len()), draw.index(8));
+    let at = draw.index(other.len());
+    let bit = draw.index(8);
     if let Some(byte) = other.get_mut(at) {
         *byte ^= 1 << bit;
     }
     other.into()
 }
 
+/// Whether `bytes` contain the start of `secret` in the clear. A very short secret never counts.
 fn leaks(bytes: &[u8], secret: &[u8]) -> bool {
     const PREFIX_BYTES: usize = 12;
     secret.len() >= PREFIX_BYTES && bytes.windows(PREFIX_BYTES).any(|window| Some(window) == secret.get(..PREFIX_BYTES))

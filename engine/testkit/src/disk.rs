@@ -24,7 +24,8 @@ pub fn apply(disk: &mut Disk, writes: impl IntoIterator<Item = Write>) {
 
 /// Returns the entries of a range, whether they are complete, and their size in bytes.
 pub fn scan(disk: &Disk, query: &Query) -> (Vec<(Bytes, Bytes)>, bool, usize) {
-    let (mut entries, mut bytes) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut bytes = 0;
     for ((table, key), value) in disk.range((query.table, query.start.clone())..) {
         if *table != query.table || !query.end.is_empty() && *key >= query.end {
             break;

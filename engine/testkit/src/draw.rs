@@ -29,10 +29,9 @@ impl Draw {
         low + self.0.below(high.saturating_sub(low))
     }
 
-    /// A number whose mean is `mean`, spread as the times between events that know nothing of each other, to the nearest
-    /// of 64 steps. At most eight times the mean.
+    /// A roughly exponentially distributed number with the given `mean`, capped at eight times the mean.
     pub fn exponential(&mut self, mean: u64) -> u64 {
-        // The number of fair coins that fall alike is geometric; between two powers of two it is all but exponential.
+        // The length of a run of coin flips is geometric, which is the discrete form of the exponential distribution.
         let mut halvings = 0;
         while halvings < 11 && self.chance(500) {
             halvings += 1;

@@ -171,7 +171,8 @@ fn of_absent(draw: &mut Draw, was_deleted: bool, document: Backend) -> (Edit, Ex
             (Edit::MergePatch(patch), expected)
         }
         80..92 => {
-            let (pointer, by) = (format!("/{}", oracle::escaped(&values::key(draw))), values::step(draw));
+            let pointer = format!("/{}", oracle::escaped(&values::key(draw)));
+            let by = values::step(draw);
             let expected = if was_deleted { absent } else { oracle::increased(&nothing, &pointer, by, document) };
             (Edit::Increment { pointer, by }, expected)
         }

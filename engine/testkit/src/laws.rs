@@ -125,7 +125,8 @@ impl Model {
 
     /// Records a valid edit by a replica that read `before` at `heads`. Returns the number of the write.
     pub fn write(&mut self, heads: &[usize], before: &Reading, edit: &Edit) -> Result<usize, Rejection> {
-        let (seen, write) = (self.seen_at(heads), self.pasts.len());
+        let seen = self.seen_at(heads);
+        let write = self.pasts.len();
         let request = Some(Request { edit: edit.clone(), write: Some(write) });
         self.explain(Step { seen, reading: before.clone(), request })?;
         self.pasts.push(seen | 1 << write);
@@ -154,7 +155,8 @@ impl Model {
             let Some(mut attempt) = self.attempts.pop() else {
                 return Err(Rejection::Wrong(self.describe(&objection.unwrap_or_default())));
             };
-            let (explained, mut operations) = (attempt.explained + 1, Operations::clone(&attempt.operations));
+            let explained = attempt.explained + 1;
+            let mut operations = Operations::clone(&attempt.operations);
             let result = self.steps[attempt.explained].run(&mut operations, &mut attempt.choices, self.pasts.len());
             if attempt.choices.advance() {
                 self.attempts.push(attempt);
@@ -172,16 +174,17 @@ impl Model {
         Err(Rejection::Undecided)
     }
 
+    /// The failure report: the objection, every request, and the last step.
     fn describe(&self, objection: &str) -> String {
         let last = self.steps.len() - 1;
-        let steps = self.steps.iter().enumerate().filter(|(at, step)| *at == last || step.request.is_some());
-        let lines = steps.map(|(_, step)| {
-            let is_seen = |write: &usize| step.seen >> write & 1 == 1;
-            let seen: Vec<usize> = (0..self.pasts.len()).filter(is_seen).collect();
-            let is_head =
-                |write: &&usize| seen.iter().all(|other| other == *write || self.pasts[*other] >> **write & 1 == 0);
-            let heads: Vec<&usize> = seen.iter().filter(is_head).collect();
-            match &step.request {
+        let mut lines = vec![objection.to_owned()];
+        for (at, step) in self.steps.iter().enumerate() {
+            if at != last && step.request.is_none() {
+                continue;
+            }
+
+            let heads = self.latest_writes(step.seen);
+            lines.push(match &step.request {
                 Some(Request { edit, write: Some(write) }) => {
                     format!("  #{write} after {heads:?}: {}    on {}", describe(edit), step.reading)
                 }
@@ -189,9 +192,17 @@ impl Model {
                     format!("  unchanged after {heads:?}: {}    on {}", describe(edit), step.reading)
                 }
                 None => format!("  read after {heads:?}: {}", step.reading),
-            }
-        });
-        [objection.to_owned()].into_iter().chain(lines).collect::<Vec<_>>().join("\n")
+            });
+        }
+        lines.join("\n")
+    }
+
+    /// The writes in `seen` that no other write in `seen` had seen.
+    fn latest_writes(&self, seen: Writes) -> Vec<usize> {
+        let writes: Vec<usize> = (0..self.pasts.len()).filter(|write| seen >> write & 1 == 1).collect();
+        let is_head =
+            |write: &usize| writes.iter().all(|other| other == write || self.pasts[*other] >> *write & 1 == 0);
+        writes.iter().copied().filter(is_head).collect()
     }
 }
 

@@ -141,7 +141,8 @@ pub fn exchange<D: Document + Clone>(a: &mut Replica<D>, b: &mut Replica<D>) {
 
 /// A short history by two authors with every kind of edit, in causal order.
 pub fn sample_history() -> Vec<Bytes> {
-    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    let mut a = Replica::new(1);
+    let mut b = Replica::new(2);
     a.put(json!({"name": "Ada", "tags": [1, 2, {"x": [3]}], "m": {"k": 1}, "f": 1.5}));
     b.put(json!({"m": {"l": 2}, "tags": ["y"]}));
     exchange::<AutomergeDocument>(&mut a, &mut b);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use knot_engine::ChangeHash;
 use knot_engine::documents::gate::OPERATION_COUNTER_MAX;
-use knot_engine::documents::{Actor, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Quarantine};
+use knot_engine::documents::{CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Quarantine};
 
 /// A document's changes without its genesis.
 pub type Changes = BTreeMap<ChangeHash, ChangeHeader>;
@@ -25,25 +25,29 @@ pub enum Why {
 /// All quarantined changes. `fails` selects changes that pass the gate but do not apply.
 pub fn condemned(changes: &Changes, fails: impl Fn(&ChangeHash) -> bool) -> BTreeMap<ChangeHash, Why> {
     let mut condemned = BTreeMap::new();
-    let mut stands: BTreeMap<(&[u8], u64), ChangeHash> = BTreeMap::new();
+    let mut winners: BTreeMap<(&[u8], u64), ChangeHash> = BTreeMap::new();
     for (hash, header) in changes {
         match breaks(changes, header) {
             Some(why) => drop(condemned.insert(*hash, Why::Itself(why))),
             // The lowest hash comes first.
-            None => drop(stands.entry((&header.actor.0[..], header.seq)).or_insert(*hash)),
+            None => drop(winners.entry((&header.actor.0[..], header.seq)).or_insert(*hash)),
         }
     }
+
+    // Of the changes with one actor and sequence number, only the winner may pass.
     for (hash, header) in changes {
-        let first = stands.get(&(&header.actor.0[..], header.seq));
+        let first = winners.get(&(&header.actor.0[..], header.seq));
         if !condemned.contains_key(hash) && (first != Some(hash) || fails(hash)) {
             condemned.insert(*hash, Why::Others);
         }
     }
+
+    // Quarantine spreads to all descendants.
     loop {
-        let falls = |(hash, header): &(&ChangeHash, &ChangeHeader)| {
+        let has_condemned_parent = |(hash, header): &(&ChangeHash, &ChangeHeader)| {
             !condemned.contains_key(hash) && header.deps.iter().any(|dep| condemned.contains_key(dep))
         };
-        let more: Vec<ChangeHash> = changes.iter().filter(falls).map(|(hash, _)| *hash).collect();
+        let more: Vec<ChangeHash> = changes.iter().filter(has_condemned_parent).map(|(hash, _)| *hash).collect();
         if more.is_empty() {
             return condemned;
         }
@@ -59,34 +63,43 @@ pub fn breaks(changes: &Changes, header: &ChangeHeader) -> Option<Quarantine> {
     if header.actor.node().is_none() {
         return Some(Quarantine::UnboundActor);
     }
+
     let deps = || header.deps.iter().filter_map(|dep| changes.get(dep));
     let last = deps().map(last_op).max().unwrap_or(0);
     if header.start_op != last.saturating_add(1) || last_op(header) > OPERATION_COUNTER_MAX {
         return Some(Quarantine::OperationCounter);
     }
+
     let follows = header.seq == 1 || deps().any(|dep| dep.actor == header.actor && dep.seq + 1 == header.seq);
     let before = ancestors(changes, &header.deps);
     let before = || before.iter().filter_map(|hash| changes.get(hash));
     if !follows || before().any(|other| other.actor == header.actor && other.seq == header.seq) {
         return Some(Quarantine::SequenceGap);
     }
-    let known = |actor: &Actor| before().any(|other| other.actor == *actor);
-    (!header.refers_to.iter().all(known)).then_some(Quarantine::UnknownActor)
+
+    for actor in &header.refers_to {
+        if !before().any(|other| other.actor == *actor) {
+            return Some(Quarantine::UnknownActor);
+        }
+    }
+    None
 }
 
-/// Includes `of` itself.
+/// The changes `of` and all their ancestors, as far as `changes` contains them.
 pub fn ancestors(changes: &Changes, of: &[ChangeHash]) -> BTreeSet<ChangeHash> {
     let mut found = BTreeSet::new();
     let mut left = of.to_vec();
     while let Some(hash) = left.pop() {
-        if let Some(header) = changes.get(&hash).filter(|_| found.insert(hash)) {
+        if let Some(header) = changes.get(&hash)
+            && found.insert(hash)
+        {
             left.extend(&header.deps);
         }
     }
     found
 }
 
-/// For an empty change, the counter of the preceding operation.
+/// The counter of the last operation of a change. For an empty change, it is the counter of the preceding operation.
 pub fn last_op(header: &ChangeHeader) -> u64 {
     (header.start_op - 1).saturating_add(header.ops)
 }

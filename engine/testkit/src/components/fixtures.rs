@@ -26,7 +26,8 @@ impl Generated {
     pub(super) fn new(draw: &mut Draw, target: &DocumentId, count: usize) -> Self {
         let me = NodeId(draw.bytes()[..16].try_into().expect("16 bytes"));
         let mut own = ForgedHistory::new(Backend::Model, target, me);
-        let (mut changes, mut chunks) = (Changes::new(), Vec::new());
+        let mut changes = Changes::new();
+        let mut chunks = Vec::new();
         let mut drawn = 0;
         while drawn < count || chunks.is_empty() {
             drawn += 1;
@@ -47,7 +48,8 @@ impl Generated {
             let actor = Actor::new(NodeId([number; 16]), &Boot([number; 16]), &id, 0);
             (actor, ModelDocument::new(&id), true)
         });
-        let (mut changes, mut chunks) = (Changes::new(), Vec::new());
+        let mut changes = Changes::new();
+        let mut chunks = Vec::new();
         for number in 0..count {
             let (actor, document, is_new) = &mut authors[draw.index(2)];
             let edit = Edit::MergePatch(json!({ "k": number }));

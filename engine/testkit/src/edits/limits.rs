@@ -48,7 +48,8 @@ pub(super) fn too_large_at_once(draw: &mut Draw) -> (Edit, Expected) {
 
 /// Adds, copies and removes a value. The copies count against the limit although none remains.
 fn copies(value: Value) -> Edit {
-    let (from, to) = (format!("/{BIG}"), "/copy");
+    let from = format!("/{BIG}");
+    let to = "/copy";
     let copied = [json!({ "op": "copy", "from": from, "path": to }), json!({ "op": "remove", "path": to })];
     let added = std::iter::once(json!({ "op": "add", "path": from, "value": value }));
     let removed = std::iter::once(json!({ "op": "remove", "path": from }));

@@ -46,7 +46,8 @@ impl Pair {
     fn check_laws(&self, shown: &Reading) -> Result<(), Rejection> {
         let mut model = Model::default();
         let first = model.write(&[], &Reading::default(), &Edit::Put(self.base.clone()))?;
-        let (base, mut heads) = (Reading::present(self.base.clone(), Vec::new()), vec![first]);
+        let base = Reading::present(self.base.clone(), Vec::new());
+        let mut heads = vec![first];
         for body in [&self.one, &self.other].into_iter().filter(|body| **body != self.base) {
             heads.push(model.write(&[first], &base, &Edit::Put(body.clone()))?);
         }

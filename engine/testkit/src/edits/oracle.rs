@@ -53,24 +53,34 @@ pub(super) fn merged(base: &Value, patch: &Value) -> Expected {
     checked(value)
 }
 
+/// The expected result of an increment.
 pub(super) fn increased(base: &Value, pointer: &str, by: i64, document: Backend) -> Expected {
-    let sum = |present: i64| {
-        let within = |sum: &i64| document == Backend::Model || sum.unsigned_abs() <= COUNTER_MAX;
-        present.checked_add(by).filter(within)
+    match try_increment(base, pointer, by, document) {
+        Some(value) => checked(value),
+        None => Expected::Refused(Refusal::Increment),
+    }
+}
+
+/// Adds `by` to the integer at `pointer`. A missing field of an object counts as zero.
+fn try_increment(base: &Value, pointer: &str, by: i64, document: Backend) -> Option<Value> {
+    let (parent, token) = pointer.rsplit_once('/')?;
+    let present = match base.pointer(pointer) {
+        Some(number) => number.as_i64()?,
+        None => 0,
     };
+    let sum = present.checked_add(by)?;
+    if document != Backend::Model && sum.unsigned_abs() > COUNTER_MAX {
+        return None;
+    }
+
     let mut value = base.clone();
-    let Some((parent, token)) = pointer.rsplit_once('/') else {
-        return Expected::Refused(Refusal::Increment);
-    };
-    let key = token.replace("~1", "/").replace("~0", "~");
-    let done = match value.pointer_mut(pointer) {
-        Some(place) => place.as_i64().and_then(sum).map(|sum| *place = sum.into()),
-        None => match value.pointer_mut(parent) {
-            Some(Value::Object(fields)) => sum(0).map(|sum| drop(fields.insert(key, sum.into()))),
-            _ => None,
-        },
-    };
-    if done.is_some() { checked(value) } else { Expected::Refused(Refusal::Increment) }
+    if let Some(number) = value.pointer_mut(pointer) {
+        *number = sum.into();
+    } else {
+        let key = token.replace("~1", "/").replace("~0", "~");
+        value.pointer_mut(parent)?.as_object_mut()?.insert(key, sum.into());
+    }
+    Some(value)
 }
 
 pub(super) fn escaped(key: &str) -> String {

@@ -61,7 +61,8 @@ fn array(draw: &mut Draw, levels: usize) -> Value {
 
 /// An almost constant array, to exercise run-length encoding.
 fn run(draw: &mut Draw) -> Value {
-    let (one, other) = (scalar(draw), scalar(draw));
+    let one = scalar(draw);
+    let other = scalar(draw);
     let count = if draw.chance(300) { draw.between(RUN_MIN, RUN_MAX) } else { draw.between(RUN_MIN, 8) };
     let at = draw.between(0, count);
     (0..count).map(|place| if place == at { other.clone() } else { one.clone() }).collect()

@@ -70,6 +70,8 @@ impl ForgedHistory {
     pub fn draft(&self, draw: &mut Draw, me: NodeId) -> Draft {
         let mut deps: Vec<ChangeHash> = (0..1 + draw.index(2)).map(|_| self.any(draw)).collect();
         let actor = draw.pick(&self.authors).clone();
+
+        // A valid change depends directly on its author's previous change.
         let all: BTreeMap<ChangeHash, ChangeHeader> =
             self.headers.iter().map(|header| (header.hash, header.clone())).collect();
         let before = rules::ancestors(&all, &deps);
@@ -77,13 +79,16 @@ impl ForgedHistory {
         let last = by_actor().max_by_key(|header| header.seq);
         let before_last = last.and_then(|last| by_actor().find(|header| header.seq + 1 == last.seq));
         deps.extend(last.map(|last| last.hash));
+
         let last_op = deps.iter().filter_map(|dep| all.get(dep)).map(rules::last_op).max().unwrap_or(0);
-        let (seq, start_op) = (last.map_or(1, |last| last.seq.saturating_add(1)), last_op.saturating_add(1));
+        let seq = last.map_or(1, |last| last.seq.saturating_add(1));
+        let start_op = last_op.saturating_add(1);
         let content = self.content(draw);
         let draft = Draft { deps, actor, seq, start_op, content };
         if !draw.chance(FORBIDDEN_PER_MILLE) {
             return draft;
         }
+
         let mut forbidden = forbidden(draw, me, draft);
         // Make the reused sequence number its only flaw.
         if forbidden.seq + 1 == seq && draw.chance(500) {
@@ -104,6 +109,7 @@ impl ForgedHistory {
         encode(kind, &draft).map(|chunk| (chunk, applies))
     }
 
+    /// Picks one of the six latest changes, or the genesis if the history is too short.
     fn any(&self, draw: &mut Draw) -> ChangeHash {
         let back = 1 + draw.index(6);
         let index = self.headers.len().checked_sub(back);
@@ -119,8 +125,10 @@ impl ForgedHistory {
     }
 }
 
+/// Alters one field of `draft` in order to break a rule of the gate.
 fn forbidden(draw: &mut Draw, me: NodeId, draft: Draft) -> Draft {
-    let (seq, start_op) = (draft.seq, draft.start_op);
+    let seq = draft.seq;
+    let start_op = draft.start_op;
     match draw.index(8) {
         0 => Draft { seq: seq + 1, ..draft },
         1 => Draft { seq: seq - 1, ..draft },

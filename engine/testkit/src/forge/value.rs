@@ -29,18 +29,21 @@ pub fn value_of<'a>(
     if existing.is_empty() {
         return None;
     }
+
     let counts = |header: &&ChangeHeader| {
         // An edit of merged creations belongs to one of them. Stored documents depend on the choice, so it is fixed.
         let home = creations(live, header).max_by_key(|first| &first.actor);
         kind == Backend::Model || home.is_some_and(|first| existing.contains(&first.hash))
     };
+
+    // For each key, the write with the highest operation counter wins, and the actor breaks a tie.
     let mut written: BTreeMap<&str, ((u64, &[u8]), u64)> = BTreeMap::new();
     for header in live.values().filter(counts) {
         let Some(Content::Writes(writes)) = content(&header.hash) else { continue };
         for (counter, (key, value)) in (header.start_op..).zip(writes) {
             let write = ((counter, &header.actor.0[..]), *value);
-            let standing = written.entry(key).or_insert(write);
-            *standing = (*standing).max(write);
+            let winner = written.entry(key).or_insert(write);
+            *winner = (*winner).max(write);
         }
     }
     Some(written.into_iter().map(|(key, (_, value))| (key, value)).collect())

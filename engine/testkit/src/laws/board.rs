@@ -47,7 +47,7 @@ pub enum Kind {
     PutWithoutItem,
     /// Appends a tag that is equal on all replicas.
     AppendMilk,
-    /// Counts from the end.
+    /// Removes the picked tag, counted from the end.
     RemoveTag,
     /// Appends the tag `milk`, or `eggs` if that is present.
     PutMilk,
@@ -152,14 +152,18 @@ pub(super) fn item(id: &str) -> Value {
 /// The edit of kind `KINDS[number % 50]` for the element `number / 50`. If the document lacks what that edit needs, the
 /// edit restores it.
 pub fn numbered(number: usize, value: Option<&Value>) -> Edit {
-    KINDS[number % KINDS.len()].edit(number / KINDS.len(), number, value).unwrap_or_else(|| {
-        let Some(value) = value else { return Edit::Put(start()) };
-        let mut missing = start();
-        let is_missing = |name: &str| value.get(name).is_none_or(|field| *field == json!([]));
-        missing.as_object_mut().into_iter().for_each(|fields| fields.retain(|name, _| is_missing(name)));
-        missing["touched"] = number.into();
-        Edit::MergePatch(missing)
-    })
+    let kind = KINDS[number % KINDS.len()];
+    if let Some(edit) = kind.edit(number / KINDS.len(), number, value) {
+        return edit;
+    }
+
+    let Some(value) = value else { return Edit::Put(start()) };
+    let mut missing = start();
+    if let Some(fields) = missing.as_object_mut() {
+        fields.retain(|name, _| value.get(name).is_none_or(|field| *field == json!([])));
+    }
+    missing["touched"] = number.into();
+    Edit::MergePatch(missing)
 }
 
 impl Kind {
@@ -175,81 +179,140 @@ impl Kind {
         }
     }
 
+    /// Builds the edit for a document that exists.
     fn edit_present(self, pick: usize, unique: usize, value: &Value) -> Option<Edit> {
-        let length = |name: &str| value[name].as_array().map(Vec::len);
-        let index = |name: &str| pick.checked_rem(length(name)?);
-        let at = |name: &str| Some(format!("/{name}/{}", index(name)?));
-        let patch = |steps: Value| Some(Edit::JsonPatch(steps));
-        let add = |path: String, new: Value| patch(json!([{"op": "add", "path": path, "value": new}]));
-        let replace = |path: String, new: Value| patch(json!([{"op": "replace", "path": path, "value": new}]));
-        let remove = |path: String| patch(json!([{"op": "remove", "path": path}]));
-        let clear = |name: &str| value.get(name).map(|_| Edit::MergePatch(json!({name: null})));
-        let shift = |name: &str| {
-            let (from, last) = (index(name)?, length(name)? - 1);
-            let to = format!("/{name}/{}", if from == last { 0 } else { last });
-            patch(json!([{"op": "move", "from": at(name)?, "path": to}]))
-        };
-        let put = |name: &str, change: &dyn Fn(&mut Vec<Value>)| {
-            let mut body = value.clone();
-            change(body.get_mut(name)?.as_array_mut()?);
-            Some(Edit::Put(body))
-        };
-        let (text, new_item) = (json!(format!("t{unique}")), item(&format!("u{unique}")));
-        let (chosen, meta_field) = (index("items"), ["a", "b"][pick % 2]);
+        let board = Board { value, pick };
+        let text = json!(format!("t{unique}"));
+        let new_item = item(&format!("u{unique}"));
+        let chosen = board.index("items");
+        let meta_field = ["a", "b"][pick % 2];
         // Distinct amounts show which increment is missing.
         let by = 1 << (unique % 7);
+
         match self {
             Self::Create | Self::Owner | Self::State => None,
             Self::Delete => Some(Edit::Delete),
             Self::Visit => Some(Edit::Increment { pointer: "/visits".to_owned(), by }),
             Self::SetVisits => Some(Edit::MergePatch(json!({"visits": 1_000 * (1 + pick % 2)}))),
-            Self::DropVisits => clear("visits"),
-            Self::AddItem => add(format!("/items/{}", pick % (length("items")? + 1)), new_item),
-            Self::RemoveItem => remove(at("items")?),
+            Self::DropVisits => board.clear("visits"),
+
+            Self::AddItem => add(format!("/items/{}", pick % (board.length("items")? + 1)), new_item),
+            Self::RemoveItem => remove(board.pointer("items")?),
             Self::SwapItem => patch(json!([
-                {"op": "remove", "path": at("items")?},
-                {"op": "add", "path": at("items")?, "value": new_item},
+                {"op": "remove", "path": board.pointer("items")?},
+                {"op": "add", "path": board.pointer("items")?, "value": new_item},
             ])),
-            Self::Promote => patch(json!([
-                {"op": "test", "path": format!("{}/id", at("items")?), "value": value["items"][chosen?].get("id")?},
-                {"op": "add", "path": format!("{}/role", at("items")?), "value": format!("admin{unique}")},
-            ])),
-            Self::Vote => Some(Edit::Increment { pointer: format!("{}/votes", at("items")?), by }),
-            Self::MoveItem => shift("items"),
-            Self::ReplaceItem => replace(at("items")?, new_item),
-            Self::PutRotated => chosen.and_then(|_| put("items", &|items| items.rotate_left(1))),
-            Self::PutReversed => put("items", &|items| items.reverse()),
-            Self::PutPromoted => chosen.and_then(|at| put("items", &|items| items[at]["role"] = text.clone())),
-            Self::PutItem => put("items", &|items| {
+            Self::Promote => {
+                let pointer = board.pointer("items")?;
+                patch(json!([
+                    {"op": "test", "path": format!("{pointer}/id"), "value": value["items"][chosen?].get("id")?},
+                    {"op": "add", "path": format!("{pointer}/role"), "value": format!("admin{unique}")},
+                ]))
+            }
+            Self::Vote => Some(Edit::Increment { pointer: format!("{}/votes", board.pointer("items")?), by }),
+            Self::MoveItem => board.move_picked("items"),
+            Self::ReplaceItem => replace(board.pointer("items")?, new_item),
+            Self::PutRotated => chosen.and_then(|_| board.put("items", &|items| items.rotate_left(1))),
+            Self::PutReversed => board.put("items", &|items| items.reverse()),
+            Self::PutPromoted => chosen.and_then(|at| board.put("items", &|items| items[at]["role"] = text.clone())),
+            Self::PutItem => board.put("items", &|items| {
                 let is_there = items.iter().any(|item| item["id"] == "bob");
                 items.push(if is_there { new_item.clone() } else { item("bob") });
             }),
-            Self::PutWithoutItem => chosen.and_then(|at| put("items", &|items| drop(items.remove(at)))),
-            Self::AppendMilk => length("tags").and(add("/tags/-".to_owned(), json!("milk"))),
-            Self::RemoveTag => index("tags").and_then(|at| remove(format!("/tags/{}", length("tags")? - 1 - at))),
-            Self::PutMilk => {
-                put("tags", &|tags| tags.push(json!(if tags.contains(&json!("milk")) { "eggs" } else { "milk" })))
+            Self::PutWithoutItem => chosen.and_then(|at| board.put("items", &|items| drop(items.remove(at)))),
+
+            Self::AppendMilk => board.length("tags").and(add("/tags/-".to_owned(), json!("milk"))),
+            Self::RemoveTag => {
+                board.index("tags").and_then(|at| remove(format!("/tags/{}", board.length("tags")? - 1 - at)))
             }
-            Self::PutTag => index("tags").and_then(|at| put("tags", &|tags| tags[at] = text.clone())),
-            Self::ReplaceTag => replace(at("tags")?, text),
-            Self::MoveTag => shift("tags"),
+            Self::PutMilk => {
+                board.put("tags", &|tags| tags.push(json!(if tags.contains(&json!("milk")) { "eggs" } else { "milk" })))
+            }
+            Self::PutTag => board.index("tags").and_then(|at| board.put("tags", &|tags| tags[at] = text.clone())),
+            Self::ReplaceTag => replace(board.pointer("tags")?, text),
+            Self::MoveTag => board.move_picked("tags"),
             Self::SetTags if pick.is_multiple_of(2) => add("/tags".to_owned(), json!(["jam", "tea"])),
             Self::SetTags => add("/tags".to_owned(), json!([text])),
-            Self::DropTags => clear("tags"),
+            Self::DropTags => board.clear("tags"),
+
             Self::SetMeta => add("/meta".to_owned(), json!({meta_field: unique})),
             Self::EditMeta => Some(Edit::MergePatch(json!({"meta": {meta_field: unique}}))),
-            Self::DropMeta => clear("meta"),
+            Self::DropMeta => board.clear("meta"),
             Self::ShrinkMeta => remove(format!("/meta/{}", value["meta"].as_object()?.keys().next()?)),
+
             Self::Keep => Some(Edit::MergePatch(value.clone())),
             Self::MoveOut => {
-                let path = if pick.is_multiple_of(2) { "/meta" } else { length("rows").and(Some("/rows/-"))? };
-                patch(json!([{"op": "move", "from": at("items")?, "path": path}]))
+                let path = if pick.is_multiple_of(2) { "/meta" } else { board.length("rows").and(Some("/rows/-"))? };
+                patch(json!([{"op": "move", "from": board.pointer("items")?, "path": path}]))
             }
-            Self::CopyRow => patch(json!([{"op": "copy", "from": at("rows")?, "path": "/rows/0"}])),
-            Self::PutRow => index("rows").and_then(|at| put("rows", &|rows| rows[at]["note"] = text.clone())),
-            Self::AddCell => {
-                value["rows"][index("rows")?].get("cells").and(add(format!("{}/cells/-", at("rows")?), unique.into()))
+            Self::CopyRow => patch(json!([{"op": "copy", "from": board.pointer("rows")?, "path": "/rows/0"}])),
+            Self::PutRow => {
+                board.index("rows").and_then(|at| board.put("rows", &|rows| rows[at]["note"] = text.clone()))
             }
+            Self::AddCell => value["rows"][board.index("rows")?]
+                .get("cells")
+                .and(add(format!("{}/cells/-", board.pointer("rows")?), unique.into())),
         }
     }
+}
+
+/// The current value of a board. The methods take the name of a field, and return `None` if the field or the element
+/// that they need is missing.
+struct Board<'a> {
+    value: &'a Value,
+    /// Selects an element of any array, modulo its length.
+    pick: usize,
+}
+
+impl Board<'_> {
+    fn length(&self, name: &str) -> Option<usize> {
+        self.value[name].as_array().map(Vec::len)
+    }
+
+    /// The index of the picked element.
+    fn index(&self, name: &str) -> Option<usize> {
+        self.pick.checked_rem(self.length(name)?)
+    }
+
+    /// The JSON Pointer to the picked element.
+    fn pointer(&self, name: &str) -> Option<String> {
+        Some(format!("/{name}/{}", self.index(name)?))
+    }
+
+    /// Removes the field with a merge patch.
+    fn clear(&self, name: &str) -> Option<Edit> {
+        self.value.get(name)?;
+        Some(Edit::MergePatch(json!({name: null})))
+    }
+
+    /// Moves the picked element to the end, or to the front if it is the last.
+    fn move_picked(&self, name: &str) -> Option<Edit> {
+        let from = self.index(name)?;
+        let last = self.length(name)? - 1;
+        let to = format!("/{name}/{}", if from == last { 0 } else { last });
+        patch(json!([{"op": "move", "from": self.pointer(name)?, "path": to}]))
+    }
+
+    /// Puts the whole document, with `change` applied to the array.
+    fn put(&self, name: &str, change: &dyn Fn(&mut Vec<Value>)) -> Option<Edit> {
+        let mut body = self.value.clone();
+        change(body.get_mut(name)?.as_array_mut()?);
+        Some(Edit::Put(body))
+    }
+}
+
+fn patch(steps: Value) -> Option<Edit> {
+    Some(Edit::JsonPatch(steps))
+}
+
+fn add(path: String, new: Value) -> Option<Edit> {
+    patch(json!([{"op": "add", "path": path, "value": new}]))
+}
+
+fn replace(path: String, new: Value) -> Option<Edit> {
+    patch(json!([{"op": "replace", "path": path, "value": new}]))
+}
+
+fn remove(path: String) -> Option<Edit> {
+    patch(json!([{"op": "remove", "path": path}]))
 }

@@ -9,7 +9,7 @@ pub(super) struct Choices {
 }
 
 impl Choices {
-    /// An index below `options`.
+    /// Chooses an index below `options`.
     pub(super) fn index(&mut self, options: usize) -> usize {
         if options <= 1 {
             return 0;
@@ -21,12 +21,12 @@ impl Choices {
         self.made[self.next - 1].0
     }
 
-    /// `None` if there are no options.
+    /// Chooses one of `options`, or returns `None` if there are none.
     pub(super) fn pick<T: Copy>(&mut self, options: &[T]) -> Option<T> {
         options.get(self.index(options.len())).copied()
     }
 
-    /// True first.
+    /// Chooses true in one run, and false in a later one.
     pub(super) fn either(&mut self) -> bool {
         self.index(2) == 0
     }

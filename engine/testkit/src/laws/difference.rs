@@ -31,6 +31,7 @@ enum Kind {
 }
 
 impl Writer<'_> {
+    /// Records the operations that turn `old` into `new`.
     /// `patch` is the part of a merge patch that names this place.
     pub(super) fn differ(&mut self, place: &Place, old: &Value, new: &Value, patch: Option<&Value>) {
         match (old, new) {
@@ -56,12 +57,15 @@ impl Writer<'_> {
         let array = &place.values[0];
         let origins = self.origins(old, new);
         self.resolve_arrays(place, &origins, new);
+
         for (at, element) in array.shown().enumerate() {
-            if !origins.iter().any(|origin| origin.index() == Some(at)) {
+            if is_unmatched(&origins, at) {
                 self.remove(element);
             }
         }
-        let (mut left, mut order) = (None, Vec::new());
+
+        let mut left = None;
+        let mut order = Vec::new();
         for (origin, value) in origins.into_iter().zip(new) {
             let (key, position) = match origin.index() {
                 None => self.insert(array, value, Some(Source::Difference(value.clone(), left))),
@@ -88,35 +92,59 @@ impl Writer<'_> {
         let keeps = origins.iter().any(|origin| matches!(origin, Origin::Unmoved(_) | Origin::Moved(_)));
         if !keeps && array.shown().next().is_some() {
             self.dismiss(place);
-            return array.places.iter().filter(|element| !element.is_shown()).for_each(|removed| self.dismiss(removed));
+            for removed in array.places.iter().filter(|element| !element.is_shown()) {
+                self.dismiss(removed);
+            }
+            return;
         }
+
         self.dismiss_losers(place, |operations, loser| {
             loser.content == Content::Array && is_contained(operations, loser, new)
         });
     }
 
+    /// Finds the origin of each new element. An element that matches no old one is inserted.
     fn origins(&mut self, old: &[Value], new: &[Value]) -> Vec<Origin> {
-        let kind = |value: &Value| Kind::of(value, old, new);
-        let is_same = |from: usize, to: usize| {
-            old[from] == new[to]
-                || kind(&old[from]) == Kind::Identified && identifier(&old[from]) == identifier(&new[to])
-        };
         let mut origins = vec![Origin::Inserted; new.len()];
-        let unmoved = self.longest_common(old.len(), new.len(), is_same);
-        unmoved.iter().for_each(|(from, to)| origins[*to] = Origin::Unmoved(*from));
-        let is_left = |origins: &[Origin], from: usize| origins.iter().all(|origin| origin.index() != Some(from));
+        let unmoved = self.longest_common(old.len(), new.len(), |from, to| is_same_element(old, new, from, to));
+        for &(from, to) in &unmoved {
+            origins[to] = Origin::Unmoved(from);
+        }
+
+        self.match_moves(old, new, &mut origins);
+        self.match_replacements(old, new, unmoved, &mut origins);
+        origins
+    }
+
+    /// Marks as moved the unmatched elements that both arrays contain.
+    fn match_moves(&mut self, old: &[Value], new: &[Value], origins: &mut [Origin]) {
         loop {
-            let pairs = (0..old.len()).flat_map(|from| (0..new.len()).map(move |to| (from, to)));
-            let is_free = |(from, to): &(usize, usize)| is_left(&origins, *from) && origins[*to] == Origin::Inserted;
-            let mut pairs: Vec<_> = pairs.filter(is_free).filter(|(from, to)| is_same(*from, *to)).collect();
+            let mut pairs: Vec<_> = (0..old.len())
+                .flat_map(|from| (0..new.len()).map(move |to| (from, to)))
+                .filter(|&(from, to)| is_unmatched(origins, from) && origins[to] == Origin::Inserted)
+                .filter(|&(from, to)| is_same_element(old, new, from, to))
+                .collect();
             let Some((first, _)) = pairs.first().copied() else { break };
+
+            // Among equal elements, any may be the one that moved.
             pairs.retain(|(from, _)| old[*from] == old[first]);
             let (from, to) = pairs[self.choices.index(pairs.len())];
             origins[to] = Origin::Moved(from);
         }
+    }
+
+    /// Marks the replacements in each gap between `unmoved` elements.
+    fn match_replacements(
+        &mut self,
+        old: &[Value],
+        new: &[Value],
+        unmoved: Vec<(usize, usize)>,
+        origins: &mut [Origin],
+    ) {
+        let kind = |value: &Value| Kind::new(value, old, new);
         let mut start = (0, 0);
         for end in unmoved.into_iter().chain([(old.len(), new.len())]) {
-            let olds: Vec<_> = (start.0..end.0).filter(|from| is_left(&origins, *from)).collect();
+            let olds: Vec<_> = (start.0..end.0).filter(|from| is_unmatched(origins, *from)).collect();
             let news: Vec<_> = (start.1..end.1).filter(|to| origins[*to] == Origin::Inserted).collect();
             let old_kinds: Vec<Kind> = olds.iter().map(|from| kind(&old[*from])).collect();
             let new_kinds: Vec<Kind> = news.iter().map(|to| kind(&new[*to])).collect();
@@ -125,7 +153,6 @@ impl Writer<'_> {
             }
             start = (end.0 + 1, end.1 + 1);
         }
-        origins
     }
 
     /// Any longest common subsequence, as pairs of indexes.
@@ -135,7 +162,9 @@ impl Writer<'_> {
         new: usize,
         is_same: impl Fn(usize, usize) -> bool,
     ) -> Vec<(usize, usize)> {
-        let (mut longest, mut same) = (vec![vec![0; new + 1]; old + 1], Vec::new());
+        // `longest[from][to]` is the length of the result for the suffixes that start at these indexes.
+        let mut longest = vec![vec![0; new + 1]; old + 1];
+        let mut same = Vec::new();
         for from in (0..old).rev() {
             for to in (0..new).rev() {
                 longest[from][to] = longest[from + 1][to].max(longest[from][to + 1]);
@@ -145,6 +174,7 @@ impl Writer<'_> {
                 }
             }
         }
+
         let mut pairs: Vec<(usize, usize)> = Vec::new();
         for remaining in (1..=longest[0][0]).rev() {
             let follows = |(from, to): &(usize, usize)| pairs.last().is_none_or(|last| last.0 < *from && last.1 < *to);
@@ -160,8 +190,12 @@ impl Writer<'_> {
         let Some(&first) = old.first() else { return Vec::new() };
         if old.iter().chain(new).all(|kind| *kind == first) {
             let replaces = first != Kind::Identified && (first != Kind::Scalar || old.len() == new.len());
-            return (0..old.len()).zip(0..new.len()).filter(|_| replaces).collect();
+            if !replaces {
+                return Vec::new();
+            }
+            return (0..old.len()).zip(0..new.len()).collect();
         }
+
         let mut pairs: Vec<(usize, usize)> = Vec::new();
         for (from, kind) in old.iter().enumerate().filter(|(_, kind)| **kind != Kind::Identified) {
             let free = pairs.last().map_or(0, |(_, to)| to + 1)..new.len();
@@ -182,7 +216,7 @@ impl Origin {
 }
 
 impl Kind {
-    fn of(value: &Value, old: &[Value], new: &[Value]) -> Self {
+    fn new(value: &Value, old: &[Value], new: &[Value]) -> Self {
         let own = identifier(value);
         let is_unique = |array: &[Value]| array.iter().filter(|other| identifier(other) == own).count() <= 1;
         match value {
@@ -194,7 +228,21 @@ impl Kind {
     }
 }
 
+/// Whether `old[from]` and `new[to]` are equal, or share a unique identifier.
+fn is_same_element(old: &[Value], new: &[Value], from: usize, to: usize) -> bool {
+    if old[from] == new[to] {
+        return true;
+    }
+    Kind::new(&old[from], old, new) == Kind::Identified && identifier(&old[from]) == identifier(&new[to])
+}
+
+/// Whether no new element comes from the old element at index `from`.
+fn is_unmatched(origins: &[Origin], from: usize) -> bool {
+    origins.iter().all(|origin| origin.index() != Some(from))
+}
+
+/// The name and value of the first of [`IDENTIFIERS`] that holds a string or a number.
 fn identifier(value: &Value) -> Option<(&'static str, &Value)> {
-    let of = |name: &'static str| Some((name, value.get(name).filter(|id| id.is_string() || id.is_number())?));
-    IDENTIFIERS.into_iter().find_map(of)
+    let lookup = |name: &'static str| Some((name, value.get(name).filter(|id| id.is_string() || id.is_number())?));
+    IDENTIFIERS.into_iter().find_map(lookup)
 }

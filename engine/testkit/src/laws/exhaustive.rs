@@ -38,26 +38,26 @@ pub struct Alphabet {
 pub fn alphabets() -> Vec<Alphabet> {
     use Kind::*;
 
-    let of = |name, start: Value, letters: &[(Kind, usize)]| Alphabet {
-        name,
-        start: Some(start).filter(Value::is_object),
-        letters: letters.to_vec(),
-    };
     let items = || json!({"items": [item("ann"), item("cy")]});
     vec![
-        of("swaps", items(), &[(SwapItem, 0), (Promote, 0), (MoveItem, 0)]),
-        of("moves", items(), &[(MoveItem, 0), (Vote, 0), (RemoveItem, 0)]),
-        of("replacements", items(), &[(ReplaceItem, 0), (Promote, 0), (PutWithoutItem, 0)]),
-        of("puts", items(), &[(PutRotated, 0), (PutPromoted, 0), (PutItem, 0)]),
-        of("appends", json!({"tags": []}), &[(AppendMilk, 0), (PutMilk, 0), (RemoveTag, 0), (ReplaceTag, 0)]),
-        of("arrays", json!({}), &[(SetTags, 0), (SetTags, 1), (PutMilk, 0), (MoveTag, 0), (RemoveTag, 0)]),
-        of("objects", json!({}), &[(SetMeta, 0), (EditMeta, 1), (DropMeta, 0), (ShrinkMeta, 0), (Keep, 0)]),
-        of("counters", json!({}), &[(Visit, 0), (SetVisits, 0), (SetVisits, 1), (DropVisits, 0)]),
-        of("documents", Value::Null, &[(Owner, 0), (State, 0), (Delete, 0), (Visit, 0), (Keep, 0)]),
+        alphabet("swaps", items(), &[(SwapItem, 0), (Promote, 0), (MoveItem, 0)]),
+        alphabet("moves", items(), &[(MoveItem, 0), (Vote, 0), (RemoveItem, 0)]),
+        alphabet("replacements", items(), &[(ReplaceItem, 0), (Promote, 0), (PutWithoutItem, 0)]),
+        alphabet("puts", items(), &[(PutRotated, 0), (PutPromoted, 0), (PutItem, 0)]),
+        alphabet("appends", json!({"tags": []}), &[(AppendMilk, 0), (PutMilk, 0), (RemoveTag, 0), (ReplaceTag, 0)]),
+        alphabet("arrays", json!({}), &[(SetTags, 0), (SetTags, 1), (PutMilk, 0), (MoveTag, 0), (RemoveTag, 0)]),
+        alphabet("objects", json!({}), &[(SetMeta, 0), (EditMeta, 1), (DropMeta, 0), (ShrinkMeta, 0), (Keep, 0)]),
+        alphabet("counters", json!({}), &[(Visit, 0), (SetVisits, 0), (SetVisits, 1), (DropVisits, 0)]),
+        alphabet("documents", Value::Null, &[(Owner, 0), (State, 0), (Delete, 0), (Visit, 0), (Keep, 0)]),
         // The second and third edit write the values that the deleted document had.
-        of("recreation", json!({"owner": 2, "state": 3}), &[(Owner, 0), (State, 0), (Delete, 0)]),
-        of("rows", json!({"rows": [{"cells": []}]}), &[(PutRow, 0), (AddCell, 0), (CopyRow, 0)]),
+        alphabet("recreation", json!({"owner": 2, "state": 3}), &[(Owner, 0), (State, 0), (Delete, 0)]),
+        alphabet("rows", json!({"rows": [{"cells": []}]}), &[(PutRow, 0), (AddCell, 0), (CopyRow, 0)]),
     ]
+}
+
+/// If `start` is not an object, the document does not exist at first.
+fn alphabet(name: &'static str, start: Value, letters: &[(Kind, usize)]) -> Alphabet {
+    Alphabet { name, start: Some(start).filter(Value::is_object), letters: letters.to_vec() }
 }
 
 /// What a search has covered.
@@ -85,7 +85,8 @@ pub fn run(alphabet: &Alphabet, edits: usize, sample: Option<(u64, u64)>) -> Tal
     let empty = History { writes: Vec::new(), model: Model::default(), observer: Holder::new(), restarted: Vec::new() };
     match &alphabet.start {
         Some(start) => {
-            let (actor, holders) = (actor(0), vec![Holder::new()]);
+            let actor = actor(0);
+            let holders = vec![Holder::new()];
             let author = Author { actor, seen: Vec::new(), reading: Reading::default(), holders };
             search.try_edit(&empty, &author, &Edit::Put(start.clone()), &Patterns::up_to(edits));
         }
@@ -103,12 +104,14 @@ struct Patterns(BTreeMap<Turn, Patterns>);
 
 impl Patterns {
     fn up_to(edits: usize) -> Self {
-        let (mut tree, mut level) = (Self::default(), vec![Vec::new()]);
+        let mut tree = Self::default();
+        let mut level = vec![Vec::new()];
         let mut levels = Vec::new();
         for _ in 0..edits {
             level = level.iter().flat_map(|pattern| continuations(pattern)).collect();
             levels.push(level.clone());
         }
+
         // Longest first, because their prefixes cover most shorter patterns.
         let mut known = BTreeSet::new();
         for pattern in levels.iter().rev().flatten() {

@@ -32,7 +32,9 @@ impl Holder {
 
     /// Loads verified changes at once, as a restart does.
     pub(super) fn load(mut self, changes: &[&Authored]) -> Result<Self, Rejection> {
-        changes.iter().for_each(|change| drop(self.log.push(&change.header, None)));
+        for change in changes {
+            self.log.push(&change.header, None);
+        }
         self.document.apply(&chunks(changes)).or_else(|why| wrong(format!("the changes do not load: {why}")))?;
         Ok(self)
     }
@@ -65,7 +67,7 @@ impl Holder {
         }
     }
 
-    /// Law 1.
+    /// Checks law 1: the same writes read the same. `how` tells the report how this replica came to hold them.
     pub(super) fn expect(&mut self, expected: &Reading, how: &str) -> Result<(), Rejection> {
         let reading = self.read();
         if reading == *expected { Ok(()) } else { wrong(format!("{how}, {expected} reads as {reading}")) }
@@ -75,16 +77,22 @@ impl Holder {
     pub(super) fn edit(&mut self, actor: &Actor, before: &Reading, edit: &Edit) -> Result<Option<Authored>, Rejection> {
         let context = || format!("{} on {before}", describe(edit));
         let is_new = !self.exists();
+
+        // The flat form must author the same change as the full form.
         let mut full = self.document.is_flat().then(|| self.document.clone());
-        full.iter_mut().for_each(Document::forbid_flat_form);
+        if let Some(full) = &mut full {
+            Document::forbid_flat_form(full);
+        }
         let change = self.document.edit(actor, edit, is_new, Wall(1_000));
         if full.is_some_and(|mut full| full.edit(actor, edit, is_new, Wall(1_000)) != change) {
             return wrong(format!("{} gives another change in the flat form", context()));
         }
+
         let change = change.or_else(|why| wrong(format!("{} is refused: {why}", context())))?;
         if let Some(change) = &change {
             self.log.push(&change.header, None);
         }
+
         let shown = if self.exists() { Expected::Value(self.document.value()) } else { Expected::Deleted };
         if shown != predict(before.value.as_ref(), edit, Backend::Automerge) {
             return wrong(format!("{} gives {}", context(), self.read()));

@@ -18,15 +18,30 @@ pub(super) fn read(
 ) -> Result<Place, String> {
     let root = view(operations, choices, seen, reading.value.as_ref())?;
     let Some(value) = &reading.value else { return Ok(root) };
+
     let mut losers = Vec::new();
     collect_losers(&root, String::new(), &mut losers);
+    check_listed_are_losers(operations, reading, value, &losers)?;
+    check_losers_are_listed(operations, reading, value, &losers)?;
+    Ok(root)
+}
+
+/// Checks that each conflict lists the current value, and then only losers of the model.
+fn check_listed_are_losers(
+    operations: &Operations,
+    reading: &Reading,
+    value: &Value,
+    losers: &[Loser<'_>],
+) -> Result<(), String> {
     for conflict in &reading.conflicts {
         // A pointer to a removed field or element resolves to nothing.
-        let (pointer, present) = (&conflict.pointer, value.pointer(&conflict.pointer).unwrap_or(&Value::Null));
+        let pointer = &conflict.pointer;
+        let present = value.pointer(&conflict.pointer).unwrap_or(&Value::Null);
         let here = || losers.iter().filter(|loser| loser.pointer == *pointer);
         if conflict.values.len() < 2 || conflict.values[0].value != *present || here().next().is_none() {
             return Err(format!("the conflict at {pointer} must list {present}, and then losers that the model has"));
         }
+
         for side in conflict.values.iter().map(|side| &side.value).filter(|side| *side != present) {
             if !here().any(|loser| loser.is_in(operations, side, true)) {
                 let losers = here().map(|loser| sketch(loser.node)).collect::<Vec<_>>().join(", ");
@@ -34,6 +49,16 @@ pub(super) fn read(
             }
         }
     }
+    Ok(())
+}
+
+/// Checks that the conflicts show every loser that was not overwritten.
+fn check_losers_are_listed(
+    operations: &Operations,
+    reading: &Reading,
+    value: &Value,
+    losers: &[Loser<'_>],
+) -> Result<(), String> {
     for loser in losers.iter().filter(|loser| !loser.node.is_overwritten) {
         let conflicts = reading.conflicts.iter().filter(|conflict| conflict.pointer == loser.pointer);
         let sides = conflicts.flat_map(|conflict| &conflict.values[1..]).map(|side| &side.value);
@@ -43,7 +68,7 @@ pub(super) fn read(
             return Err(format!("a conflict at {} must show {}", loser.pointer, sketch(loser.node)));
         }
     }
-    Ok(root)
+    Ok(())
 }
 
 /// A value that the conflict at `pointer` must show.
@@ -55,7 +80,7 @@ struct Loser<'a> {
 }
 
 impl Loser<'_> {
-    /// With `is_alone`, `side` may hold nothing else.
+    /// Whether the listed value `side` contains this loser. With `is_alone`, `side` may hold nothing else.
     fn is_in(&self, operations: &Operations, side: &Value, is_alone: bool) -> bool {
         let found = self.path.iter().fold(vec![side], |values, key| {
             let children = values.into_iter().map(|value| match (key, value) {
@@ -84,11 +109,13 @@ pub(super) fn view(
     if is_shown { Ok(root) } else { Err(format!("the model has {} (arrays unordered)", sketch_place(&root))) }
 }
 
+/// Reorders the winners and elements in `place` so that it reads as `value`. Returns `None` if it cannot.
 fn adopt(operations: &mut Operations, choices: &mut Choices, place: &mut Place, value: &Value) -> Option<()> {
     let is_only = |node: &Node| place.values.len() == 1 && node.content == Content::Object;
     let may_win = |at: &usize| is_only(&place.values[*at]) || fits(operations, &place.values[*at], value);
     let winner = choices.pick(&(0..place.values.len()).filter(may_win).collect::<Vec<_>>())?;
     place.values.swap(0, winner);
+
     let node = &mut place.values[0];
     if node.content == Content::Array {
         let values = value.as_array()?;
@@ -167,7 +194,10 @@ struct Arrangement<'a> {
 impl<'a> Arrangement<'a> {
     fn new(operations: &'a Operations, array: &'a Node, values: &'a [Value]) -> Option<Self> {
         let elements: Vec<&Place> = array.shown().collect();
-        (elements.len() == values.len()).then_some(())?;
+        if elements.len() != values.len() {
+            return None;
+        }
+
         let positions = elements.iter().flat_map(|element| element.positions.iter().chain([&element.position]));
         let positions: BTreeSet<Position> = positions.copied().collect();
         let following = positions.into_iter().map(|position| (position, operations.following(position))).collect();
@@ -186,6 +216,7 @@ impl<'a> Arrangement<'a> {
         Some(order)
     }
 
+    /// Whether the remaining elements can follow `order`. The search backtracks.
     fn completes(&mut self, order: &mut Vec<usize>) -> bool {
         if order.len() == self.values.len() {
             return true;
@@ -206,32 +237,47 @@ impl<'a> Arrangement<'a> {
 
     /// The elements that may follow `order`.
     fn next(&self, order: &[usize]) -> Vec<usize> {
-        let may_follow = |at: &usize| {
-            let element = self.elements[*at];
-            let others = || self.elements.iter().enumerate().filter(|(other, _)| other != at);
-            let contradicts = |own: Position, other: usize, theirs: Position| {
-                let (left, right) = if order.contains(&other) { (theirs, own) } else { (own, theirs) };
-                self.following[&right].contains(&left)
-            };
-            let is_free = |own: &Position| {
-                others().all(|(other, place)| place.positions.iter().any(|theirs| !contradicts(*own, other, *theirs)))
-            };
-            others().all(|(other, place)| !contradicts(element.position, other, place.position))
-                && element.positions.iter().any(is_free)
-                && may_show(self.operations, element, &self.values[order.len()])
-        };
-        (0..self.elements.len()).filter(|at| !order.contains(at)).filter(may_follow).collect()
+        (0..self.elements.len()).filter(|at| !order.contains(at) && self.may_follow(order, *at)).collect()
+    }
+
+    /// Whether element `at` can show the next value without contradicting an order that is already fixed.
+    fn may_follow(&self, order: &[usize], at: usize) -> bool {
+        let element = self.elements[at];
+        let others = || self.elements.iter().enumerate().filter(|(other, _)| *other != at);
+        if others().any(|(other, place)| self.contradicts(order, element.position, other, place.position)) {
+            return false;
+        }
+
+        let has_free_position = element.positions.iter().any(|own| {
+            others().all(|(other, place)| {
+                place.positions.iter().any(|theirs| !self.contradicts(order, *own, other, *theirs))
+            })
+        });
+        has_free_position && may_show(self.operations, element, &self.values[order.len()])
+    }
+
+    /// Whether appending `own` to `order` puts it on the wrong side of `theirs`, a position of element `other`.
+    fn contradicts(&self, order: &[usize], own: Position, other: usize, theirs: Position) -> bool {
+        if order.contains(&other) {
+            self.following[&own].contains(&theirs)
+        } else {
+            self.following[&theirs].contains(&own)
+        }
     }
 }
 
+/// Collects the losers inside `loser`, and then `loser` itself if it `is_required`.
 fn collect_nested<'a>(loser: Loser<'a>, is_required: bool, losers: &mut Vec<Loser<'a>>) {
     for place in &loser.node.places {
         for (at, node) in place.values.iter().chain(&place.lost).enumerate() {
-            let (pointer, path) = (loser.pointer.clone(), [&loser.path[..], &[&place.key]].concat());
+            let pointer = loser.pointer.clone();
+            let path = [&loser.path[..], &[&place.key]].concat();
             collect_nested(Loser { pointer, path, node }, place.values.len() != 1 || at > 0, losers);
         }
     }
-    losers.extend(is_required.then_some(loser));
+    if is_required {
+        losers.push(loser);
+    }
 }
 
 fn collect_losers<'a>(place: &'a Place, pointer: String, losers: &mut Vec<Loser<'a>>) {

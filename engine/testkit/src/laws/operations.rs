@@ -125,7 +125,8 @@ impl Operations {
 
     /// All positions that are known to follow `first`.
     pub(super) fn following(&self, first: Position) -> BTreeSet<Position> {
-        let (mut found, mut open) = (BTreeSet::new(), vec![first]);
+        let mut found = BTreeSet::new();
+        let mut open = vec![first];
         while let Some(from) = open.pop() {
             let pairs = self.order.range((from, Position::Initial(0))..).take_while(|(left, _)| *left == from);
             open.extend(pairs.map(|(_, right)| *right).filter(|right| found.insert(*right)));

@@ -24,7 +24,9 @@ pub fn run(seed: u64, edits: usize) -> Result<(), Rejection> {
     let mut kinds: Vec<usize> = (0..board::KINDS.len()).collect();
     draw.shuffle(&mut kinds);
     kinds.truncate(if draw.chance(ARBITRARY_PER_MILLE) { 0 } else { *draw.pick(&KINDS) });
-    let (model, readings) = (Model::default(), BTreeMap::new());
+
+    let model = Model::default();
+    let readings = BTreeMap::new();
     let mut cluster = Cluster { draw, kinds, replicas, model, changes: Vec::new(), lines: Vec::new(), readings };
     cluster.run(edits).map_err(|rejection| match rejection {
         Rejection::Wrong(why) if !why.contains('\n') => Rejection::Wrong(why + &cluster.lines.concat()),
@@ -35,7 +37,7 @@ pub fn run(seed: u64, edits: usize) -> Result<(), Rejection> {
 #[derive(Clone)]
 struct Replica {
     holder: Holder,
-    /// In order of arrival.
+    /// The writes that the replica holds, in order of arrival.
     writes: Vec<usize>,
 }
 
@@ -48,28 +50,40 @@ struct Cluster {
     changes: Vec<Authored>,
     /// The history, for reports.
     lines: Vec<String>,
-    /// By sorted set of writes.
+    /// The first reading of each sorted set of writes. Later readings must equal it.
     readings: BTreeMap<Vec<usize>, Reading>,
 }
 
 impl Cluster {
     fn run(&mut self, edits: usize) -> Result<(), Rejection> {
-        let (count, pulls_per_mille) = (self.replicas.len(), *self.draw.pick(&[200, 450, 650]));
+        let count = self.replicas.len();
+        let pulls_per_mille = *self.draw.pick(&[200, 450, 650]);
         let has_start = self.draw.chance(700);
+
         for round in 0..edits {
             let at = self.draw.index(count);
             self.edit(at, round)?;
             if round == 0 && has_start {
-                (0..count).try_for_each(|to| self.pull(to, at))?;
+                for to in 0..count {
+                    self.pull(to, at)?;
+                }
             }
             for _ in 0..count {
-                let (to, from) = (self.draw.index(count), self.draw.index(count));
+                let to = self.draw.index(count);
+                let from = self.draw.index(count);
                 if self.draw.chance(pulls_per_mille) {
                     self.pull(to, from)?;
                 }
             }
         }
-        (0..count).try_for_each(|to| (0..count).try_for_each(|from| self.pull(to, from)))
+
+        // In the end, every replica receives every write.
+        for to in 0..count {
+            for from in 0..count {
+                self.pull(to, from)?;
+            }
+        }
+        Ok(())
     }
 
     fn edit(&mut self, at: usize, round: usize) -> Result<(), Rejection> {
@@ -79,6 +93,7 @@ impl Cluster {
         let Some(change) = holder.edit(&actor(at), &before, &edit)? else {
             return self.model.unchanged(writes, &before, &edit);
         };
+
         self.lines.push(format!("\n  #{} after {writes:?}: {}", self.changes.len(), describe(&edit)));
         writes.push(self.model.write(writes, &before, &edit)?);
         self.changes.push(change);
@@ -102,6 +117,7 @@ impl Cluster {
         if missing.is_empty() {
             return Ok(());
         }
+
         for write in missing {
             writes.push(write);
             *holder = match holder.clone().receive(&self.changes[write])? {
@@ -128,8 +144,11 @@ impl Cluster {
                 self.readings.insert(set, reading.clone());
             }
         }
-        let cut = holder.log.cut(self.draw.index(4)).filter(|_| self.draw.chance(SNAPSHOT_PER_MILLE));
-        if let Some([compacted, resumed]) = cut.map(|cut| holder.snapshot(&cut, &changes)).transpose()?.flatten() {
+
+        if let Some(cut) = holder.log.cut(self.draw.index(4))
+            && self.draw.chance(SNAPSHOT_PER_MILLE)
+            && let Some([compacted, resumed]) = holder.snapshot(&cut, &changes)?
+        {
             *holder = if self.draw.chance(500) { compacted } else { resumed };
             holder.expect(&reading, "after a snapshot")?;
         }

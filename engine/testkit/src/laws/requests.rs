@@ -8,6 +8,7 @@ use super::matching::{fits, view};
 use super::operations::{Action, Id, Key, Operation, Operations, Position, Source, Writes};
 use super::state::{Content, Node, Place};
 
+/// Records the operations of write number `write`, whose author has `seen` some earlier writes.
 pub(super) struct Writer<'a> {
     pub(super) operations: &'a mut Operations,
     pub(super) choices: &'a mut Choices,
@@ -33,6 +34,7 @@ pub(super) fn record(
     } else {
         root
     };
+
     let first = writer.operations.len();
     match edit {
         Edit::Delete => writer.remove(root),
@@ -45,6 +47,7 @@ pub(super) fn record(
         Edit::Increment { pointer, by } => writer.increment(root, pointer, *by).ok_or("an invalid increment")?,
         Edit::JsonPatch(steps) => writer.patch_all(root, &value, steps)?,
     }
+
     writer.drop_equal_losers(root, &value, first);
     if writer.operations.len() > first && *edit != Edit::Delete {
         writer.push(&Place::empty(&root.values[0].sets, Key::Whole), Action::Touch, Vec::new());
@@ -69,6 +72,7 @@ impl Writer<'_> {
     }
 
     /// An edit inside a value drops the losers that read exactly like it. `first` is the edit's first operation.
+    /// Returns whether the edit wrote inside `place`.
     fn drop_equal_losers(&mut self, place: &Place, value: &Value, first: Id) -> bool {
         let Some(winner) = place.values.first().filter(|node| !matches!(node.content, Content::Scalar(_))) else {
             return false;
@@ -89,17 +93,38 @@ impl Writer<'_> {
     /// A patch that writes the whole document sets the fields of its result.
     fn patch_all(&mut self, root: &Place, before: &Value, steps: &Value) -> Result<(), String> {
         let steps = || steps.as_array().into_iter().flatten().filter(|step| step["op"] != "test");
-        let (mut value, mut known) = (before.clone(), Some(root.clone()));
+        let mut value = before.clone();
+        let mut known = Some(root.clone());
         if steps().any(|step| step["path"] == "") {
-            steps().try_for_each(|step| apply(&mut value, step))?;
+            for step in steps() {
+                apply(&mut value, step)?;
+            }
             self.assign(root, Some(before), &value);
             return Ok(());
         }
-        let (first, order) = (self.operations.len(), self.operations.order.clone());
+
+        let first = self.operations.len();
+        let order = self.operations.order.clone();
         for step in steps() {
-            let root = known.take().map_or_else(|| self.view(&value), Ok)?;
+            // Only the first step can use the given tree. Later steps must see the earlier ones.
+            let root = match known.take() {
+                Some(root) => root,
+                None => self.view(&value)?,
+            };
             self.patch(&root, &mut value, step)?;
         }
+        self.void_overwritten(first);
+
+        if steps().count() > 1 {
+            let root = self.view(&value)?;
+            self.operations.order = order;
+            self.fold(&root.values[0], &value, first);
+        }
+        Ok(())
+    }
+
+    /// Voids the operations of a patch inside values that the same patch overwrites. `first` is its first operation.
+    fn void_overwritten(&mut self, first: Id) {
         let own = first..self.operations.len();
         let gone: Vec<Id> = own.clone().flat_map(|id| self.operations[id].overwrites.clone()).collect();
         for id in own {
@@ -108,12 +133,6 @@ impl Writer<'_> {
                 self.operations.void.insert(id);
             }
         }
-        if steps().count() > 1 {
-            let root = self.view(&value)?;
-            self.operations.order = order;
-            self.fold(&root.values[0], &value, first);
-        }
-        Ok(())
     }
 
     /// A patch is one write, so only the final state of its new values and the final order of elements count.
@@ -135,13 +154,16 @@ impl Writer<'_> {
     /// Records one operation of a JSON Patch and applies it to `value`.
     fn patch(&mut self, root: &Place, value: &mut Value, step: &Value) -> Result<(), String> {
         let invalid = || format!("an invalid operation: {step}");
-        let (path, from) = (step["path"].as_str().unwrap_or_default(), step["from"].as_str().unwrap_or_default());
+        let path = step["path"].as_str().unwrap_or_default();
+        let from = step["from"].as_str().unwrap_or_default();
         let source = value.pointer(from).cloned().unwrap_or_default();
+
         let done = match step["op"].as_str().unwrap_or_default() {
             "add" => self.add(root, value, path, &step["value"], None),
             "copy" => self.add(root, value, path, &source, None),
             "replace" => find(root, path).map(|place| self.assign(&place, value.pointer(path), &step["value"])),
             "remove" => find(root, path).map(|place| self.remove(&place)),
+            // Only `move` remains.
             _ if from == path => Some(()),
             _ => match (array_of(root, from), array_of(root, path)) {
                 (Some((array, at)), Some((target, to))) if array.sets == target.sets => self.reorder(array, at, to),
@@ -155,6 +177,7 @@ impl Writer<'_> {
                 }
             },
         };
+
         done.ok_or_else(invalid)?;
         apply(value, step)
     }
@@ -170,10 +193,12 @@ impl Writer<'_> {
     }
 
     pub(super) fn insert(&mut self, array: &Node, value: &Value, source: Option<Source>) -> (Key, Position) {
-        let (id, twins) = (self.operations.len(), source.as_ref().map(|source| self.twins(array, source)));
-        let (key, twins) = (Key::Inserted(id), twins.unwrap_or_default());
+        let id = self.operations.len();
+        let twins = source.as_ref().map(|source| self.twins(array, source)).unwrap_or_default();
+        let key = Key::Inserted(id);
         let insertion = self.operation(&Place::empty(&array.sets, key.clone()), Action::Set(value.clone()));
         self.create(Operation { position: Some(Position::Of(id)), source, twins, ..insertion }, value);
+
         // Inserting a removed element again resolves its conflict.
         let removed = array.places.iter().filter(|element| !element.is_shown());
         for (element, node) in removed.flat_map(|element| element.lost.iter().map(move |node| (element, node))) {
@@ -185,7 +210,8 @@ impl Writer<'_> {
     }
 
     fn reorder(&mut self, array: &Node, from: usize, to: usize) -> Option<()> {
-        let (element, mut order) = (array.shown().nth(from)?, positions(array));
+        let element = array.shown().nth(from)?;
+        let mut order = positions(array);
         order.remove(from);
         let to = to.min(order.len());
         if to != from {
@@ -200,13 +226,18 @@ impl Writer<'_> {
         if place.key != Key::Whole {
             return if old == Some(new) { self.keep(place, new) } else { self.set(place, new) };
         }
-        let (root, none) = (&place.values[0], Map::new());
+
+        let root = &place.values[0];
+        let none = Map::new();
         let fields = new.as_object().unwrap_or(&none);
         for (name, new) in fields {
             self.assign(&field(root, name), old.and_then(|old| old.get(name)), new);
         }
+
         let is_named = |place: &&Place| matches!(&place.key, Key::Field(name) if fields.contains_key(name));
-        root.places.iter().filter(|place| !is_named(place)).for_each(|place| self.remove(place));
+        for omitted in root.places.iter().filter(|place| !is_named(place)) {
+            self.remove(omitted);
+        }
     }
 
     pub(super) fn set(&mut self, place: &Place, value: &Value) {
@@ -220,11 +251,13 @@ impl Writer<'_> {
         self.fill(id, value);
     }
 
+    /// Records an operation for each field or element of `value`, within the operation `set`.
     fn fill(&mut self, set: Id, value: &Value) {
         let within = [set];
         for (name, value) in value.as_object().into_iter().flatten() {
             self.set(&Place::empty(&within, Key::Field(name.clone())), value);
         }
+
         let elements = value.as_array().map(Vec::as_slice).unwrap_or_default();
         for (index, value) in elements.iter().enumerate() {
             let operation = self.operation(&Place::empty(&within, Key::Initial(index)), Action::Set(value.clone()));
@@ -242,6 +275,7 @@ impl Writer<'_> {
         }
     }
 
+    /// Records a move of `element`, and returns its new position.
     pub(super) fn relocate(&mut self, element: &Place) -> Position {
         let position = Position::Of(self.operations.len());
         self.operations.push(Operation { position: Some(position), ..self.operation(element, Action::Move) });
@@ -288,13 +322,11 @@ impl Writer<'_> {
     }
 
     pub(super) fn operation(&self, place: &Place, action: Action) -> Operation {
-        let (within, key) = (place.within.clone(), place.key.clone());
-        let (write, seen) = (self.write, self.seen);
         Operation {
-            write,
-            seen,
-            within,
-            key,
+            write: self.write,
+            seen: self.seen,
+            within: place.within.clone(),
+            key: place.key.clone(),
             action,
             overwrites: Vec::new(),
             position: None,
@@ -304,7 +336,7 @@ impl Writer<'_> {
     }
 }
 
-/// The field may be missing.
+/// The place of a field, which is empty if `object` never had the field.
 pub(super) fn field(object: &Node, name: &str) -> Place {
     object.field(name).cloned().unwrap_or_else(|| Place::empty(&object.sets, Key::Field(name.to_owned())))
 }

@@ -75,19 +75,30 @@ impl Node {
     }
 }
 
+/// The tree that the writes in `seen` produce.
 pub(super) fn evaluate(operations: &mut Operations, choices: &mut Choices, seen: Writes) -> Place {
     let count = operations.len();
-    let (mut roots, mut inside, mut killers) = (Vec::new(), vec![Vec::new(); count], vec![Vec::new(); count]);
+    let mut roots = Vec::new();
+    let mut inside = vec![Vec::new(); count];
+    let mut killers = vec![Vec::new(); count];
     for id in (0..count).filter(|id| seen >> operations[*id].write & 1 == 1 && !operations.void.contains(id)) {
         let operation = &operations[id];
-        operation.within.iter().for_each(|parent| inside[*parent].push(id));
-        operation.overwrites.iter().for_each(|earlier| killers[*earlier].push(id));
-        roots.extend((operation.within.is_empty() && operations.value(id).is_some()).then_some(id));
+        for parent in &operation.within {
+            inside[*parent].push(id);
+        }
+        for earlier in &operation.overwrites {
+            killers[*earlier].push(id);
+        }
+        if operation.within.is_empty() && operations.value(id).is_some() {
+            roots.push(id);
+        }
     }
-    State { operations, choices, inside, killers }.document(roots)
+
+    Evaluator { operations, choices, inside, killers }.document(roots)
 }
 
-struct State<'a> {
+/// Builds the tree from the operations of one set of writes.
+struct Evaluator<'a> {
     operations: &'a mut Operations,
     choices: &'a mut Choices,
     /// For each operation, the operations directly within its value.
@@ -96,7 +107,7 @@ struct State<'a> {
     killers: Vec<Vec<Id>>,
 }
 
-impl State<'_> {
+impl Evaluator<'_> {
     /// A deleted document with lost edits is revived, unless a document that is shown was created after its delete.
     fn document(&mut self, sets: Vec<Id>) -> Place {
         let (live, dead): (Vec<Id>, Vec<Id>) = sets.iter().partition(|set| self.killers[**set].is_empty());
@@ -152,7 +163,8 @@ impl State<'_> {
     /// `outer` holds the killers of the enclosing values, so it is empty outside of dead values.
     fn node(&mut self, sets: Vec<Id>, outer: &[Id]) -> Node {
         let inside: BTreeSet<Id> = sets.iter().flat_map(|set| &self.inside[*set]).copied().collect();
-        let (mut by_key, mut sum) = (BTreeMap::<Key, Vec<Id>>::new(), None);
+        let mut by_key = BTreeMap::<Key, Vec<Id>>::new();
+        let mut sum = None;
         for id in inside {
             if self.operations[id].action == Action::Touch || !self.is_under(id, &sets) {
                 continue;
@@ -228,6 +240,7 @@ impl State<'_> {
         let latest = ids.iter().filter(|id| !is_superseded(**id));
         let positions: BTreeSet<Position> = latest.filter_map(|id| self.operations[*id].position).collect();
         place.positions = positions.into_iter().collect();
+
         let writes = ids.iter().fold(0, |writes, id| writes | 1 << self.operations[*id].write);
         let winner = Position::Winner(ids[ids.len() - 1], writes);
         // No order is promised for an element that survives only because it was inserted twice.

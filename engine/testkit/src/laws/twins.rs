@@ -1,35 +1,21 @@
 //! Finds the concurrent insertions that are one element with a new insertion.
+//!
+//! Such insertions are *twins*. For example, two replicas each PUT an array with the same value appended.
 
 use super::operations::{Id, Key, Operations, Source};
 use super::requests::Writer;
 use super::state::Node;
 
 impl Writer<'_> {
+    /// Chooses the twins of an insertion from `source` into `array`.
     pub(super) fn twins(&mut self, array: &Node, source: &Source) -> Vec<Id> {
         let operations = &*self.operations;
-        let path = |set: Id| operations.path(set).cloned().collect::<Vec<_>>();
-        let is_candidate = |id: &Id| {
-            let other = &operations[*id];
-            other.source.as_ref().is_some_and(|theirs| operations.are_alike(theirs, source))
-                && other.write != self.write
-                && self.seen >> other.write & 1 == 0
-                && operations.value(other.within[0]) == operations.value(array.sets[0])
-                && operations.are_alike_paths(&path(other.within[0]), &path(array.sets[0]))
-                && !array.shown().flat_map(|element| &element.sets).any(|set| operations.are_twins(*set, *id))
-        };
-        let all: Vec<Id> = (0..operations.len()).rev().filter(is_candidate).collect();
+        let candidates: Vec<Id> =
+            (0..operations.len()).rev().filter(|id| self.may_be_twin(*id, array, source)).collect();
 
         // Insertions that a replica held side by side are different elements, and only one of them can be meant.
-        let groups = all.iter().map(|first| {
-            all.iter().fold(vec![*first], |mut group, id| {
-                let joins =
-                    group.iter().all(|other| other != id && !operations.coexisted(*id.min(other), *id.max(other)));
-                group.extend(joins.then_some(*id));
-                group.sort_unstable();
-                group
-            })
-        });
-        let mut options: Vec<Vec<Id>> = groups.collect();
+        let mut options: Vec<Vec<Id>> =
+            candidates.iter().map(|first| operations.compatible_group(*first, &candidates)).collect();
         options.dedup();
 
         // The specification demands one element only after the same element, and in the same copy of an array.
@@ -41,16 +27,56 @@ impl Writer<'_> {
             ) => one == other || operations.are_twins(*one, *other),
             (Source::Difference(..), _) => true,
         };
-        options.extend((!all.iter().any(is_certain)).then(Vec::new));
+        if !candidates.iter().any(is_certain) {
+            options.push(Vec::new());
+        }
         options.swap_remove(self.choices.index(options.len()))
+    }
+
+    /// Whether operation `id` concurrently inserted a like element into a like array.
+    fn may_be_twin(&self, id: Id, array: &Node, source: &Source) -> bool {
+        let operations = &*self.operations;
+        let other = &operations[id];
+        let has_like_source = other.source.as_ref().is_some_and(|theirs| operations.are_alike(theirs, source));
+        if !has_like_source {
+            return false;
+        }
+
+        let is_concurrent = other.write != self.write && self.seen >> other.write & 1 == 0;
+        if !is_concurrent {
+            return false;
+        }
+
+        let path = |set: Id| operations.path(set).cloned().collect::<Vec<_>>();
+        let is_in_like_array = operations.value(other.within[0]) == operations.value(array.sets[0])
+            && operations.are_alike_paths(&path(other.within[0]), &path(array.sets[0]));
+        if !is_in_like_array {
+            return false;
+        }
+
+        // It must not be the twin of an element that the array already shows.
+        !array.shown().flat_map(|element| &element.sets).any(|set| operations.are_twins(*set, id))
     }
 }
 
 impl Operations {
+    /// Grows a sorted group from `first`, adding each candidate that coexisted with none of the group.
+    fn compatible_group(&self, first: Id, candidates: &[Id]) -> Vec<Id> {
+        let mut group = vec![first];
+        for &id in candidates {
+            if group.iter().all(|&other| other != id && !self.coexisted(id.min(other), id.max(other))) {
+                group.push(id);
+                group.sort_unstable();
+            }
+        }
+        group
+    }
+
     fn are_twins(&self, one: Id, other: Id) -> bool {
         self[one].twins.contains(&other) || self[other].twins.contains(&one)
     }
 
+    /// Whether the author of `later` had seen `earlier`, and nothing that overwrites it.
     fn coexisted(&self, earlier: Id, later: Id) -> bool {
         let is_removal = |id: Id| self[id].overwrites.contains(&earlier) && self.saw(later, id);
         self.saw(later, earlier) && !(earlier..later).any(is_removal)

@@ -65,6 +65,7 @@ fn check_longest(beyond: usize) -> Checked {
     check!(read.is_ok() == (beyond == 0), change.raw_bytes().len(), read)
 }
 
+/// Encodes `operations` with Automerge, and checks the header that the engine reads from the chunk.
 fn check(draw: &mut Draw, operations: Vec<Op>) -> Checked {
     let count = operations.len() as u64;
     let fits = count <= CHANGE_OPS_MAX && operations.iter().all(is_supported);
@@ -72,10 +73,12 @@ fn check(draw: &mut Draw, operations: Vec<Op>) -> Checked {
         operations.iter().flat_map(refers_to).map(|OpId(_, actor)| actor.to_bytes().to_vec()).collect();
     let author = actor(0);
     named.remove(&author);
+
     let mut deps: Vec<[u8; 32]> = (0..1 + draw.index(3)).map(|_| draw.bytes()).collect();
     deps.sort_unstable();
     let is_delete = draw.chance(300);
-    let (seq, start_op) = (1 + magnitude(draw) / 2, 1 + magnitude(draw) % OPERATION_COUNTER_MAX);
+    let seq = 1 + magnitude(draw) / 2;
+    let start_op = 1 + magnitude(draw) % OPERATION_COUNTER_MAX;
     let time = i64::from_le_bytes(magnitude(draw).to_le_bytes()) * if draw.chance(500) { -1 } else { 1 };
     let change = Change::from(ExpandedChange {
         operations,
@@ -89,6 +92,7 @@ fn check(draw: &mut Draw, operations: Vec<Op>) -> Checked {
         extra_bytes: Vec::new(),
         author: None,
     });
+
     let chunk = Bytes::copy_from_slice(change.raw_bytes());
     let read = AutomergeDocument::header(&chunk);
     let reread = AutomergeDocument::reread(&chunk);
@@ -97,6 +101,7 @@ fn check(draw: &mut Draw, operations: Vec<Op>) -> Checked {
         return check!(!fits, count, read);
     };
     check!(fits, count)?;
+
     let is_deleted = header.kind == ChangeKind::Delete;
     let read = (header.hash.0, &header.actor, header.seq, header.start_op, header.ops, header.wall);
     let expected = (change.hash().0, &Actor(author.clone().into()), seq, start_op, count, Wall(time));
@@ -106,6 +111,8 @@ fn check(draw: &mut Draw, operations: Vec<Op>) -> Checked {
     check!(is_deleted == (is_delete && count == 0), header.kind)?;
     let refers_to: BTreeSet<Vec<u8>> = header.refers_to.iter().map(|actor| actor.0.to_vec()).collect();
     check!(refers_to == named, refers_to, named)?;
+
+    // Both readers must reject a chunk with one flipped bit.
     let flipped = flip_bit(draw, &chunk);
     let broken = AutomergeDocument::header(&flipped).or_else(|_| AutomergeDocument::reread(&flipped));
     check!(broken.is_err(), broken)

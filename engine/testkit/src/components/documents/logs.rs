@@ -33,7 +33,8 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     let mut model = Model { genesis, changes: Changes::new(), order: Vec::new(), failed: BTreeSet::new() };
     for _ in 0..CHANGES {
         let header = model.header(draw);
-        let (expected, judged) = (model.judgement(&header), judge(&log, &header));
+        let expected = model.judgement(&header);
+        let judged = judge(&log, &header);
         check!(judged == expected, header, judged, expected)?;
         let quarantine = match judged {
             Judgement::Known | Judgement::Orphan { .. } => continue,
@@ -67,6 +68,7 @@ impl Model {
         if draw.chance(BEHIND_PER_MILLE) && !self.order.is_empty() {
             deps = vec![*draw.pick(&self.order)];
         }
+
         let before = ancestors(&self.changes, &deps);
         let before = || before.iter().filter_map(|hash| self.changes.get(hash));
         let actor = actor_of(draw.index(AUTHORS), ACTOR_BYTES);
@@ -75,6 +77,7 @@ impl Model {
             deps.push(own.hash);
         }
         deps.sort_unstable();
+
         let mut header = ChangeHeader {
             hash: ChangeHash(draw.bytes()),
             seq: own.map_or(0, |own| own.seq) + 1,
@@ -86,22 +89,28 @@ impl Model {
             kind: if draw.chance(300) { ChangeKind::Delete } else { ChangeKind::Edit },
             refers_to: before().take(draw.index(3)).map(|change| change.actor.clone()).collect(),
         };
+
         if draw.chance(FORGED_PER_MILLE) {
-            match draw.index(9) {
-                0 => header.seq += 1,
-                1 => header.seq -= 1,
-                2 => header.start_op += 1,
-                3 => header.ops = CHANGE_OPS_MAX + 1,
-                4 => header.actor = actor_of(0, ACTOR_BYTES - 8),
-                5 => header.refers_to.push(actor_of(AUTHORS, ACTOR_BYTES)),
-                6 => header.deps.push(ChangeHash(draw.bytes())),
-                7 => header.deps.resize(CHANGE_DEPS_MAX + draw.index(2), header.deps[0]),
-                _ => header.hash = self.order.first().copied().unwrap_or(self.genesis),
-            }
+            self.forge_field(draw, &mut header);
         }
         header
     }
 
+    fn forge_field(&self, draw: &mut Draw, header: &mut ChangeHeader) {
+        match draw.index(9) {
+            0 => header.seq += 1,
+            1 => header.seq -= 1,
+            2 => header.start_op += 1,
+            3 => header.ops = CHANGE_OPS_MAX + 1,
+            4 => header.actor = actor_of(0, ACTOR_BYTES - 8),
+            5 => header.refers_to.push(actor_of(AUTHORS, ACTOR_BYTES)),
+            6 => header.deps.push(ChangeHash(draw.bytes())),
+            7 => header.deps.resize(CHANGE_DEPS_MAX + draw.index(2), header.deps[0]),
+            _ => header.hash = self.order.first().copied().unwrap_or(self.genesis),
+        }
+    }
+
+    /// The verdict that the gate must reach for `header`.
     fn judgement(&self, header: &ChangeHeader) -> Judgement {
         let is_here = |hash: &ChangeHash| *hash == self.genesis || self.changes.contains_key(hash);
         if is_here(&header.hash) {
@@ -111,6 +120,7 @@ impl Model {
         if !missing.is_empty() {
             return Judgement::Orphan { missing };
         }
+
         if let Some(why) = breaks(&self.changes, header) {
             return Judgement::Quarantine(why);
         }
@@ -118,12 +128,14 @@ impl Model {
         if header.deps.iter().any(|dep| condemned.contains_key(dep)) {
             return Judgement::Quarantine(Quarantine::Ancestor);
         }
-        let is_first = |other: &ChangeHeader| {
+
+        // Of two valid changes with one actor and sequence number, the lower hash wins.
+        let is_winning_rival = |other: &ChangeHeader| {
             (&other.actor, other.seq) == (&header.actor, header.seq)
                 && other.hash < header.hash
                 && breaks(&self.changes, other).is_none()
         };
-        if self.changes.values().any(is_first) {
+        if self.changes.values().any(is_winning_rival) {
             return Judgement::Quarantine(Quarantine::SequenceGap);
         }
         Judgement::Admit
@@ -179,7 +191,8 @@ impl Model {
         let missing = log.missing_from(&theirs);
         check!(missing == expected, theirs, missing, expected)?;
         let stranger = ChangeHash(draw.bytes());
-        let (here, there) = (log.knows_all(&theirs), log.knows_all(&[&theirs[..], &[stranger]].concat()));
+        let here = log.knows_all(&theirs);
+        let there = log.knows_all(&[&theirs[..], &[stranger]].concat());
         check!(here && !there)
     }
 }

@@ -71,11 +71,13 @@ fn run_with<D: Document>(draw: &mut Draw, kind: Backend) -> Checked {
     }
     let mut again = D::new(&id);
     again.apply(&contents.changes).map_err(|why| format!("replay failed: {why}"))?;
-    let (here, there) = (contents.shown(0), (again.value(), again.conflicts()));
+    let here = contents.shown(0);
+    let there = (again.value(), again.conflicts());
     check!(here == there, there, here)
 }
 
 impl<D: Document> Contents<D> {
+    /// Applies a random edit to replica `at`, and compares the result with the oracle.
     fn edit(&mut self, draw: &mut Draw, at: usize) -> Result<Edited, String> {
         let etag = Etag([7; 16]);
         let base = match &self.value {
@@ -89,6 +91,7 @@ impl<D: Document> Contents<D> {
         if drawn.expected == Expected::Stale || self.value.is_none() && matches!(drawn.expected, Expected::Refused(_)) {
             return Ok(unchanged);
         }
+
         let is_new = self.value.is_none();
         let Replica { document, actor } = &mut self.replicas[at];
         let document = document.as_mut().ok_or("there is no document")?;
@@ -104,18 +107,21 @@ impl<D: Document> Contents<D> {
             (Expected::Deleted, Ok(Some(_))) => None,
             (expected, result) => return Err(format!("{} gave {result:?}, expected {expected:?}", context())),
         };
+
         let authored = result.ok().flatten();
         let changes = is_new || value != self.value;
         // A patch may resolve a conflict, or remove and add equal values.
         let may_record = self.kind == Backend::Automerge && !matches!(drawn.edit, Edit::Put(_));
         check!(authored.is_some() == changes || may_record && !changes, context(), !changes)?;
         let Some(authored) = authored else { return Ok(unchanged) };
+
         let read = D::header(&authored.chunk);
         check!(read.as_ref() == Ok(&authored.header), authored.header, read)?;
         let is_delete = authored.header.kind == ChangeKind::Delete;
         check!(is_delete == value.is_none(), context(), is_delete)?;
         let shown = document.value();
         check!(value.as_ref().is_none_or(|value| *value == shown), context(), shown)?;
+
         self.changes.push(authored.chunk.clone());
         Ok(Edited { change: Some(authored.chunk), value, counts: matches!(drawn.edit, Edit::Increment { .. }) })
     }
@@ -134,14 +140,15 @@ impl<D: Document> Contents<D> {
         let other = self.edit(draw, 1)?;
         let is_written = [&one, &other].map(|edited| edited.change.is_some());
         let counts = one.counts || other.counts;
+
         self.deliver(1, one.change)?;
         self.deliver(0, other.change)?;
         let (shown, conflicts) = self.shown(0);
         self.value = match (one.value, other.value) {
-            (None, None) => None,
             // A concurrent edit survives a delete.
-            (None, value) => value.filter(|_| is_written[1]),
-            (value, None) => value.filter(|_| is_written[0]),
+            (None, value) if is_written[1] => value,
+            (value, None) if is_written[0] => value,
+            (None, _) | (_, None) => None,
             (Some(one), Some(other)) => {
                 let pair = Pair { base, one, other, deep: false };
                 // The oracle does not model concurrent increments.

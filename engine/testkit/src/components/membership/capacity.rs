@@ -26,7 +26,8 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
         let random = Random::new(&draw.bytes(), "membership");
         Membership::new(config.clone(), record(number, 1, 0), random, Faults::default(), BEGIN)
     });
-    let (first, shared) = (2_000, if draw.chance(SHARED_PER_MILLE) { SHARED } else { 1 });
+    let first = 2_000;
+    let shared = if draw.chance(SHARED_PER_MILLE) { SHARED } else { 1 };
     for server in [&mut one, &mut other] {
         gossip(server, first..first + shared);
     }
@@ -58,7 +59,8 @@ fn check_full(server: &mut Membership) -> Checked {
     let first = 10_000;
     let too_many = server.known() - 1;
     gossip(server, first..first + MEMBERS_MAX);
-    let (known, left_out) = (server.known(), server.stats().table_full);
+    let known = server.known();
+    let left_out = server.stats().table_full;
     check!(left_out == too_many as u64, left_out, too_many)?;
     check!(known == MEMBERS_MAX + 1, known)?;
     while server.poll_action().is_some() {}

@@ -24,7 +24,8 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     let member = Arc::new(record(200, 1, 0));
     connect(&mut server, &member);
     let shows = |begun: i64, now: Instant| Wall(begun + i64::try_from(now.since(BEGIN).as_millis()).unwrap_or(0));
-    let (mut ours, mut theirs) = (1_000_000_000_000_i64, 1_000_000_000_000_i64);
+    let mut ours = 1_000_000_000_000_i64;
+    let mut theirs = 1_000_000_000_000_i64;
     server.set_wall(shows(ours, BEGIN), BEGIN);
 
     for _ in 0..PROBES {

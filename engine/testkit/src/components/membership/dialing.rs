@@ -58,7 +58,8 @@ fn check_seeds(draw: &mut Draw) -> Checked {
     check!(rounds.iter().all(are_seeds), seeds, dialer.attempts)?;
     check!(rounds.first().is_some_and(|round| round[0].at == BEGIN))?;
     for pair in rounds.windows(2) {
-        let (one, next) = (pair[0][0].at, pair[1][0].at);
+        let one = pair[0][0].at;
+        let next = pair[1][0].at;
         let wait = if one.since(BEGIN) < seed_patience { seed_retry } else { seed_retry_slow };
         within(next.since(one), wait - wait / 8, wait, "seeds are tried again")?;
     }
@@ -91,8 +92,8 @@ fn check_backoff(draw: &mut Draw) -> Checked {
     let failed = failed.ok_or("the unreachable member never failed")?;
     for (number, pair) in dialer.attempts.windows(2).enumerate() {
         let [one, next] = pair else { continue };
-        let (expected, failures) =
-            (&addresses[number % addresses.len()], u32::try_from(number + 1).unwrap_or(u32::MAX));
+        let expected = &addresses[number % addresses.len()];
+        let failures = u32::try_from(number + 1).unwrap_or(u32::MAX);
         check!(one.to == *expected, number, one.to, expected)?;
         let ended = one.at + dialer.ends.1;
         if failed >= ended && failed <= next.at {

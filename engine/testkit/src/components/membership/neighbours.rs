@@ -29,15 +29,12 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     let number = |at: usize| if is_small && at > 2 { 901 + 2 * at } else { 900 + at };
     let members: Vec<Record> = (0..count).map(|at| record(number(at), 1, 0)).collect();
     let mut servers: Vec<Membership> = members.iter().map(|me| server_with(draw, &config, me, &members)).collect();
-    let zone = |at: usize| &members[at].zone;
+
     let zone_of: BTreeMap<NodeId, &String> = members.iter().map(|member| (member.node, &member.zone)).collect();
-    let picks = |at: usize| -> BTreeSet<NodeId> {
-        let others = members.iter().map(|member| member.node).filter(|node| *node != members[at].node);
-        others.filter(|node| servers[at].is_neighbour(node)).collect()
-    };
-    let picked: Vec<BTreeSet<NodeId>> = (0..count).map(picks).collect();
+    let picked: Vec<BTreeSet<NodeId>> =
+        (0..count).map(|at| neighbours_of(&servers[at], members[at].node, &members)).collect();
     for (at, neighbours) in picked.iter().enumerate() {
-        let of_zone = neighbours.iter().filter(|node| zone_of[node] == zone(at)).count();
+        let of_zone = neighbours.iter().filter(|node| zone_of[node] == &members[at].zone).count();
         let is_expected = if count <= config.full_mesh {
             neighbours.len() == count - 1
         } else {
@@ -45,23 +42,33 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         };
         check!(is_expected, count, neighbours.len(), of_zone)?;
     }
+
     let hops = hops(&members, &picked);
     check!(hops.is_some_and(|hops| hops <= HOPS_MAX), count, hops)?;
+
     let far = members[1..].iter().map(|member| member.node).find(|node| !picked[0].contains(node));
-    far.map_or(Ok(()), |far| check_compares(draw, &mut servers[0], far))?;
+    if let Some(far) = far {
+        check_compares(draw, &mut servers[0], far)?;
+    }
     if count > config.full_mesh { check_shrinks(draw, &mut servers[0], &members) } else { Ok(()) }
+}
+
+fn neighbours_of(server: &Membership, me: NodeId, members: &[Record]) -> BTreeSet<NodeId> {
+    members.iter().map(|member| member.node).filter(|node| *node != me && server.is_neighbour(node)).collect()
 }
 
 /// After most members leave, the server dials exactly the remaining ones.
 fn check_shrinks(draw: &mut Draw, server: &mut Membership, members: &[Record]) -> Checked {
     let (stay, leave) = members[1..].split_at(1 + draw.index(FEW));
     let standing = Standing { status: Status::Left, ..Standing::ALIVE };
-    let (mut now, sender) = (BEGIN + RESELECT_WITHIN * 10, stay[0].node);
+    let mut now = BEGIN + RESELECT_WITHIN * 10;
+    let sender = stay[0].node;
     for some in leave.chunks(UPDATES_MAX) {
         let updates = some.iter().map(|member| Update::Full { record: member.clone().into(), standing }).collect();
         server.handle_message(sender, Via::Stream, Message::Gossip { updates }, now);
     }
     while server.poll_action().is_some() {}
+
     let mut wanted = BTreeSet::new();
     let end = now + RESELECT_WITHIN * 3;
     while now <= end {
@@ -74,19 +81,22 @@ fn check_shrinks(draw: &mut Draw, server: &mut Membership, members: &[Record]) -
         }
         now = server.poll_timeout().map_or(end, |(at, _)| at).max(now + Duration::from_millis(1));
     }
+
     let expected: BTreeSet<NodeId> = stay.iter().map(|member| member.node).collect();
     check!(wanted == expected, expected.len(), wanted.len())
 }
 
 /// Persistently differing view hashes trigger a sync, unless a matching one intervenes.
 fn check_compares(draw: &mut Draw, server: &mut Membership, other: NodeId) -> Checked {
-    let (own, agrees) = (server.view_hash().to_le_bytes(), draw.chance(500));
+    let own = server.view_hash().to_le_bytes();
+    let agrees = draw.chance(500);
     let hears_of_stranger = draw.chance(300);
     let is_asked = |action: Action| matches!(action, Action::Send { to, .. } if to == other);
     if std::iter::from_fn(|| server.poll_action()).any(is_asked) {
         // An unanswered probe would also cause a dial.
         return Ok(());
     }
+
     let at = |second: u64| BEGIN + RESELECT_WITHIN + Duration::from_secs(second);
     if hears_of_stranger {
         // After an update about an unknown member, a single mismatch suffices.
@@ -99,8 +109,9 @@ fn check_compares(draw: &mut Draw, server: &mut Membership, other: NodeId) -> Ch
         server.handle_message(other, Via::Datagram, Message::Ping { seq: 1, view, updates: Vec::new() }, at(second));
     }
     server.handle_timeout(at(DIFFERS_FOR));
-    let calls = |action: Action| matches!(action, Action::Connect { peer, .. } if peer == Some(other));
-    let has_dialed = std::iter::from_fn(|| server.poll_action()).any(calls);
+
+    let has_dialed = std::iter::from_fn(|| server.poll_action())
+        .any(|action| matches!(action, Action::Connect { peer, .. } if peer == Some(other)));
     check!(has_dialed == (hears_of_stranger || !agrees), agrees, hears_of_stranger, has_dialed)
 }
 

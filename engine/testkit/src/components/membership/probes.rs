@@ -48,6 +48,7 @@ pub(super) struct Cluster {
     pub(super) tries: Vec<(NodeId, Address)>,
     /// Drops all datagrams.
     blocked: bool,
+    /// Messages in flight to the server, by arrival time and then by order of sending.
     arrives: BTreeMap<(Instant, usize), (NodeId, Via, Message)>,
     sent: usize,
     outbox: Vec<(Instant, NodeId, Message)>,
@@ -74,6 +75,7 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         6 => return cluster.check_news(),
         _ => {}
     }
+
     let silent = cluster.any(draw);
     cluster.run_for(Duration::from_millis(draw.between(0, 3_000)));
     cluster.outbox.clear();
@@ -153,12 +155,15 @@ impl Cluster {
                     self.server.handle_message(from, via, message, next);
                 }
             } else {
-                self.turns.extend(timer.filter(|(_, kind)| *kind == TimerKind::Probe).map(|_| next));
+                if matches!(timer, Some((_, TimerKind::Probe))) {
+                    self.turns.push(next);
+                }
                 self.server.handle_timeout(next);
             }
         }
     }
 
+    /// Performs or records the server's pending actions.
     fn act(&mut self) {
         while let Some(action) = self.server.poll_action() {
             if let Action::Send { to, via, message } = action {
@@ -183,7 +188,11 @@ impl Cluster {
 
     fn answer(&mut self, peer: NodeId, via: Via, message: &Message) {
         let is_lost = self.silent.contains(&peer) || self.blocked && via == Via::Datagram;
-        let Some(round_trip) = self.peers.get(&peer).copied().filter(|_| !is_lost) else { return };
+        if is_lost {
+            return;
+        }
+
+        let Some(round_trip) = self.peers.get(&peer).copied() else { return };
         let (wait, answer) = if let Message::Ping { seq, .. } = *message {
             let view = self.server.view_hash().to_le_bytes();
             (round_trip, Message::Ack { seq, view, clock: None, updates: Vec::new() })
@@ -248,6 +257,7 @@ impl Cluster {
             self.server.handle_message(sender, Via::Stream, Message::Gossip { updates }, self.now);
         }
         self.run_for(self.config.probe_interval);
+
         let first = self.outbox.iter().find_map(|(.., message)| {
             let (Message::Ping { updates, .. } | Message::Gossip { updates }) = message else { return None };
             (!updates.is_empty()).then_some(updates)
@@ -273,7 +283,8 @@ impl Cluster {
         }
         self.outbox.clear();
         self.run_for(self.config.probe_interval * 5);
-        let (pings, ping_reqs) = (self.pings().count(), self.ping_reqs().len());
+        let pings = self.pings().count();
+        let ping_reqs = self.ping_reqs().len();
         check!(pings == 10 && ping_reqs == 0, pings, ping_reqs)
     }
 
@@ -284,32 +295,40 @@ impl Cluster {
         self.changes.clear();
         let turns = u32::try_from(20 * self.peers.len()).unwrap_or(0);
         self.run_for(self.config.probe_interval * turns + self.config.cut_off_hold * 3);
-        let of = |status: Status| self.changes.iter().filter(move |(.., to)| *to == status);
-        let (ended, first, _) = *of(Status::Failed).next().ok_or("no member failed")?;
+
+        let changes_to = |status: Status| self.changes.iter().filter(move |(.., to)| *to == status);
+        let (ended, first, _) = *changes_to(Status::Failed).next().ok_or("no member failed")?;
         let (suspected, ..) =
-            *of(Status::Suspect).find(|(_, node, _)| *node == first).ok_or("failed without suspicion")?;
+            *changes_to(Status::Suspect).find(|(_, node, _)| *node == first).ok_or("failed without suspicion")?;
+
         let longest = self.config.suspicion_min * self.config.suspicion_max_factor;
         let least = longest * (1_000 - LOG_PER_MILLE) / 1_000;
-        let is_mass = of(Status::Suspect).filter(|(at, ..)| *at < suspected + least).count() >= MASS;
+        let is_mass = changes_to(Status::Suspect).filter(|(at, ..)| *at < suspected + least).count() >= MASS;
         let is_isolated = self.silent.len() == self.peers.len();
         let hold_for = if is_mass || is_isolated { self.config.cut_off_hold } else { Duration::ZERO };
-        let (least, most) = (least + hold_for, longest * 3 / 2 + self.config.cut_off_hold);
+        let least = least + hold_for;
+        let most = longest * 3 / 2 + self.config.cut_off_hold;
         let lasts = ended.since(suspected);
         if is_isolated {
             // Poor local health slows probing.
             let [.., before, last] = &self.turns[..] else { return Err("probing stopped".to_owned()) };
-            let (pause, expected) = (last.since(*before), self.config.probe_interval * LOCAL_HEALTH_FACTOR_MAX);
+            let pause = last.since(*before);
+            let expected = self.config.probe_interval * LOCAL_HEALTH_FACTOR_MAX;
             check!(pause == expected, pause, expected)?;
         }
         check!((least..=most).contains(&lasts), self.silent.len(), self.peers.len(), lasts, least, most)
     }
 
+    /// The server vouches for a target that answers, and sends a nack for a silent or unknown one.
     fn check_indirect_probe(&mut self, draw: &mut Draw) -> Checked {
-        let (asker, target) = (self.any(draw), self.any(draw));
+        let asker = self.any(draw);
+        let target = self.any(draw);
         if asker == target {
             return Ok(());
         }
-        let (is_silent, is_known) = (draw.chance(400), draw.chance(800));
+
+        let is_silent = draw.chance(400);
+        let is_known = draw.chance(800);
         if is_silent {
             self.silent.insert(target);
         }
@@ -317,12 +336,14 @@ impl Cluster {
         let asked = self.now;
         self.server.handle_message(asker, Via::Datagram, Message::PingReq { seq: 77, target: about }, asked);
         self.run_for(Duration::from_secs(1));
+
         let reported: Vec<(Duration, bool)> = (self.outbox.iter())
             .filter(|(_, to, message)| {
                 *to == asker && matches!(message, Message::Vouch { seq: 77 } | Message::Nack { seq: 77 })
             })
             .map(|(at, _, message)| (at.since(asked), matches!(message, Message::Vouch { .. })))
             .collect();
+
         let Config { probe_timeout_min, probe_timeout_max, .. } = self.config;
         let timeout = (self.peers[&target] * 4).clamp(probe_timeout_min, probe_timeout_max);
         let expected = match (is_known, is_silent) {
@@ -336,7 +357,8 @@ impl Cluster {
     }
 
     fn check_indirect_limit(&mut self, draw: &mut Draw) -> Checked {
-        let (target, asker) = (self.any(draw), self.any(draw));
+        let target = self.any(draw);
+        let asker = self.any(draw);
         self.silent.insert(target);
         self.outbox.clear();
         let too_many = draw.index(3);
@@ -377,6 +399,7 @@ impl Cluster {
             *to == silent && updates.iter().any(|update| update.node() == silent)
         };
         check!(self.outbox.iter().any(is_accused), silent)?;
+
         let earliest = self.config.suspicion_min;
         self.run_for(Duration::from_millis(draw.between(0, 3_000)).min(earliest));
         self.silent.clear();
@@ -400,17 +423,22 @@ impl Cluster {
         ping_reqs.map(|(at, to, _)| (*at, *to)).collect()
     }
 
+    /// When the server first suspected `member`.
+    fn suspected_at(&self, member: NodeId) -> Option<Instant> {
+        self.changes.iter().find(|(_, node, to)| *node == member && *to == Status::Suspect).map(|(at, ..)| *at)
+    }
+
     /// A silent member is probed indirectly, then suspected. Returns the time of the suspicion.
     fn check_suspicion(&mut self, silent: NodeId) -> Result<Instant, String> {
         let turns = 2 * (self.peers.len() + 1) * 10 / 9 + 2;
         let latest = self.now + self.config.probe_interval * u32::try_from(turns).unwrap_or(0);
-        let suspected = |cluster: &Self| {
-            cluster.changes.iter().find(|(_, node, to)| (*node, *to) == (silent, Status::Suspect)).map(|(at, ..)| *at)
-        };
-        while suspected(self).is_none() && self.now < latest {
+        while self.suspected_at(silent).is_none() && self.now < latest {
             self.run_until(self.now + Duration::from_millis(10));
         }
-        let at = suspected(self).ok_or_else(|| format!("{silent} is silent, and not suspected after {turns} turns"))?;
+        let at = self
+            .suspected_at(silent)
+            .ok_or_else(|| format!("{silent} is silent, and not suspected after {turns} turns"))?;
+
         let (pinged, _) = self.pings().find(|(_, to)| *to == silent).ok_or("suspected without a probe")?;
         let Config { probe_timeout_min, probe_timeout_max, indirect_probes, .. } = self.config;
         let direct = (self.peers[&silent] * 4).clamp(probe_timeout_min, probe_timeout_max);
@@ -429,6 +457,13 @@ impl Cluster {
         check!(ping_reqs.iter().all(|(at, _)| near(*at, pinged + direct)), silent, pinged, ping_reqs, direct)?;
         let expected = pinged + direct + probe_timeout_max + direct;
         check!(near(at, expected), silent, at, expected)?;
+
+        self.check_sole_accuser(silent)?;
+        Ok(at)
+    }
+
+    /// The evidence against `silent` names only this server and its unanswered probe.
+    fn check_sole_accuser(&self, silent: NodeId) -> Checked {
         let me = self.server.me().record.node;
         let actual = self.evidence.as_ref();
         let has_evidence = |actual: &Accusation| actual.unanswered == [me] && actual.refused.is_empty();
@@ -441,8 +476,7 @@ impl Cluster {
             actual.is_some_and(is_alone) && actual.and_then(Evidence::accusation).is_some_and(has_evidence),
             silent,
             actual
-        )?;
-        Ok(at)
+        )
     }
 
     /// Nacks keep local health intact, so the probe interval never changes.
@@ -471,6 +505,8 @@ impl Cluster {
             );
             confirmed += 1;
         }
+
+        // The timeout shrinks from `most` to `least` with the logarithm of the confirmations.
         #[expect(clippy::cast_precision_loss, reason = "clusters are small")]
         let log = |number: usize| (number as f64).ln();
         let least = self.config.suspicion_min.mul_f64(log(live.max(10)) / log(10));
@@ -489,6 +525,12 @@ impl Cluster {
         let failed = self.changes.iter().find(|(_, node, to)| (*node, *to) == (silent, Status::Failed));
         let after = failed.map(|(at, ..)| at.since(suspected));
         check!(after.is_some_and(|after| after + exact >= lasts), live, confirmed, after, lasts)?;
+
+        self.check_failure_gossip(silent, live)
+    }
+
+    /// The server retransmits the failure as often as a cluster of `live` members requires.
+    fn check_failure_gossip(&mut self, silent: NodeId, live: usize) -> Checked {
         self.run_until(self.now + Duration::from_secs(10));
         let carries_failure = |message: &Message| {
             let (Message::Ping { updates, .. } | Message::Gossip { updates } | Message::Ack { updates, .. }) = message
@@ -497,6 +539,7 @@ impl Cluster {
             };
             updates.iter().any(|update| update.node() == silent && update.standing().status == Status::Failed)
         };
+
         // Every ping to the failed member also carries the update.
         let (itself, others): (Vec<_>, Vec<_>) =
             self.outbox.iter().filter(|(.., message)| carries_failure(message)).partition(|(_, to, _)| *to == silent);

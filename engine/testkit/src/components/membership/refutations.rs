@@ -124,7 +124,8 @@ impl Exchange {
 
     /// A suspect is notified immediately, and reminded when it sends a message.
     fn check_accused(&mut self, draw: &mut Draw) -> Checked {
-        let (accused, accuser) = (Arc::clone(&self.peer), record(502, 1, 0).node);
+        let accused = Arc::clone(&self.peer);
+        let accuser = record(502, 1, 0).node;
         let standing = Standing { status: Status::Suspect, accuser: Some(accuser), ..Standing::ALIVE };
         let update = Update::Full { record: Arc::clone(&accused), standing };
         let replies = self.send(accuser, Message::Gossip { updates: vec![update] });
@@ -164,11 +165,13 @@ impl Exchange {
         answers: usize,
         count: impl Fn(&Self, &[Message]) -> usize,
     ) -> Result<u64, String> {
-        let (mut is_expected, mut times) = (true, 0);
+        let mut is_expected = true;
+        let mut times = 0;
         for _ in 0..4 {
             times += 1;
             let replies = self.send(self.peer.node, send());
-            let (actual, expected) = (count(self, &replies), if is_expected { answers } else { 0 });
+            let actual = count(self, &replies);
+            let expected = if is_expected { answers } else { 0 };
             check!(actual == expected, send(), actual, expected)?;
             if !is_expected {
                 self.now = self.now + REMIND;
@@ -212,7 +215,8 @@ impl Exchange {
     fn check_stuck(&mut self, draw: &mut Draw) -> Checked {
         self.send(self.peer.node, Message::Nack { seq: 1 });
         self.now = self.now + REMIND;
-        let (peer, accuser) = (Arc::clone(&self.peer), record(502, 1, 0).node);
+        let peer = Arc::clone(&self.peer);
+        let accuser = record(502, 1, 0).node;
         let standing = Standing { status: Status::Suspect, accuser: Some(accuser), ..Standing::ALIVE };
         let update = Update::Full { record: Arc::clone(&peer), standing };
         self.send(accuser, Message::Gossip { updates: vec![update] });
@@ -251,7 +255,8 @@ impl Exchange {
     }
 
     fn check_views(&mut self, draw: &mut Draw) -> Checked {
-        let (mut differ, mut compared): (_, Option<Instant>) = (0, None);
+        let mut differ = 0;
+        let mut compared: Option<Instant> = None;
         for _ in 0..40 {
             let step = *draw.pick(&[Duration::ZERO, Duration::from_millis(700), COMPARE / 2, COMPARE]);
             self.now = self.now + step;
@@ -277,26 +282,30 @@ impl Exchange {
 
     /// If gossip overstates a peer's incarnation and the peer does not outbid it, the peer's own record wins.
     fn check_own_record(&mut self, draw: &mut Draw) -> Checked {
-        let (peer, other) = (Arc::clone(&self.peer), record(502, 1, 0).node);
+        let peer = Arc::clone(&self.peer);
+        let other = record(502, 1, 0).node;
         let skipped = *draw.pick(&[0, 1, STARTS_SKIPPED_MAX, STARTS_SKIPPED_MAX + 1]);
         let refutations = if skipped == 0 { 1 } else { 0 };
         let incarnation = Incarnation { starts: peer.incarnation.starts + skipped, refutations };
         let boot = if skipped == 0 { peer.boot } else { Boot([7; 16]) };
         let claim = Record { boot, incarnation, ..Record::clone(&peer) };
+
         let gossip = || Message::Gossip { updates: vec![alive(claim.clone())] };
         self.send(other, gossip());
         self.check_held(if skipped > STARTS_SKIPPED_MAX { peer.incarnation } else { incarnation })?;
         if skipped > STARTS_SKIPPED_MAX {
             return self.check_disowned(1);
         }
+
         for times in 1..4 {
             let replies = self.send(peer.node, digest(&peer));
             // The first time, a refutation may still be in flight.
-            let stands = skipped > 0 && times > 1;
-            let (shown, expected) = (self.count_about(peer.node, &replies), usize::from(!stands));
+            let own_record_wins = skipped > 0 && times > 1;
+            let shown = self.count_about(peer.node, &replies);
+            let expected = usize::from(!own_record_wins);
             check!(shown == expected, times, shown)?;
-            self.check_held(if stands { peer.incarnation } else { incarnation })?;
-            if stands {
+            self.check_held(if own_record_wins { peer.incarnation } else { incarnation })?;
+            if own_record_wins {
                 self.send(other, gossip());
                 self.check_held(peer.incarnation)?;
             }
@@ -305,6 +314,7 @@ impl Exchange {
             return self.check_disowned(0);
         }
         self.check_disowned(3)?;
+
         // Gossip about the genuine boot is still accepted.
         let incarnation = Incarnation { refutations: 1, ..peer.incarnation };
         let denial = alive(Record { incarnation, ..Record::clone(&peer) });
@@ -327,7 +337,8 @@ impl Exchange {
             let counted = self.server.stats().invalid;
             check!(counted == expected, expected, counted)?;
         }
-        let (known, expected) = (self.server.known(), PEERS + 1 + UPDATES_MAX);
+        let known = self.server.known();
+        let expected = PEERS + 1 + UPDATES_MAX;
         check!(known == expected, known, expected)
     }
 

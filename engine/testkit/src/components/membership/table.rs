@@ -31,6 +31,7 @@ struct Entry {
     since: Instant,
 }
 
+/// The state machine under test, beside the model of its table.
 struct Server {
     machine: Membership,
     incarnation: Incarnation,
@@ -55,6 +56,11 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     }
     check_sync(&mut servers, now)?;
 
+    check_restart(draw, servers, now)
+}
+
+/// A restarted server restores its table, suspects the members that were live, and agrees with its peer after a sync.
+fn check_restart(draw: &mut Draw, servers: [Server; 2], now: Instant) -> Checked {
     let [first, mut other] = servers;
     let known = sorted(first.machine.persistent());
     // The start counter includes starts that were skipped to refute gossip.
@@ -68,8 +74,9 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         let expected = if status <= Status::Suspect { Status::Suspect } else { status };
         check!(shown == Some(expected), record.node, status, shown)?;
     }
+
     other.machine.on_session_closed(id_of(&again), Closed::Reset, now);
-    talk([&mut again, &mut other], now);
+    exchange_messages([&mut again, &mut other], now);
     let views = [&again, &other].map(|server| server.machine.view_hash());
     check!(views[0] == views[1])
 }
@@ -103,6 +110,7 @@ impl Server {
             self.machine.handle_message(from, Via::Stream, Message::Gossip { updates }, now);
             return Ok(());
         }
+
         let seq = u32::try_from(draw.index(1_000)).unwrap_or(0);
         self.machine.handle_message(from, Via::Stream, Message::Ping { seq, view: [0; 8], updates }, now);
         let view = self.machine.view_hash().to_le_bytes();
@@ -115,13 +123,15 @@ impl Server {
     }
 
     fn force_leave_random(&mut self, draw: &mut Draw, now: Instant) -> Checked {
-        let (subject, force) = (node(draw.index(MEMBERS)), draw.chance(500));
+        let subject = node(draw.index(MEMBERS));
+        let force = draw.chance(500);
         let expected = match self.model.get_mut(&subject) {
             None => Err(ForceLeaveError::Unknown),
             Some(held) if held.status <= Status::Suspect && !force => Err(ForceLeaveError::Alive),
             Some(held) => {
                 held.since = if held.status == Status::Left { held.since } else { now };
-                (held.status, held.retired) = (Status::Left, true);
+                held.status = Status::Left;
+                held.retired = true;
                 Ok(())
             }
         };
@@ -133,13 +143,9 @@ impl Server {
 
     fn random_update(&self, draw: &mut Draw) -> Update {
         if draw.chance(ABOUT_SELF_PER_MILLE) {
-            let Incarnation { starts, refutations } = self.incarnation;
-            let refutations = *draw.pick(&[refutations, refutations.saturating_add(3), u32::MAX]);
-            let me = Record::clone(&self.machine.me().record);
-            let record = Arc::new(Record { incarnation: Incarnation { starts, refutations }, ..me });
-            let status = *draw.pick(&[Status::Alive, Status::Suspect, Status::Failed]);
-            return Update::Full { record, standing: Standing { status, ..Standing::ALIVE } };
+            return self.random_update_about_self(draw);
         }
+
         let start = 1 + draw.index(2);
         let record = Arc::new(record(draw.index(MEMBERS), start, u32::try_from(draw.index(3)).unwrap_or(0)));
         let status = *draw.pick(&[Status::Alive, Status::Alive, Status::Suspect, Status::Failed, Status::Left]);
@@ -149,6 +155,7 @@ impl Server {
             Status::Failed => (Some(config.failed_retention), false),
             Status::Left => (Some(config.left_retention), draw.chance(400)),
         };
+
         // An expired update that supersedes an entry would need a timer to remove it, so avoid that case.
         let is_news = |held: &Entry| held.version() != version(&record) || held.status <= Status::Suspect;
         let is_news = self.model.get(&record.node).is_some_and(is_news);
@@ -157,6 +164,7 @@ impl Server {
             Some(retention) => *draw.pick(&[0, 7, retention.as_secs() / 2]),
             None => 0,
         };
+
         let accuser = draw.chance(500).then(|| node(200));
         let age_s = u32::try_from(age_s).unwrap_or(0);
         let standing = Standing { status, retired, refused: false, accuser, age_s };
@@ -166,19 +174,36 @@ impl Server {
         Update::Brief { node: record.node, boot: record.boot, incarnation: record.incarnation, standing }
     }
 
+    fn random_update_about_self(&self, draw: &mut Draw) -> Update {
+        let Incarnation { starts, refutations } = self.incarnation;
+        let refutations = *draw.pick(&[refutations, refutations.saturating_add(3), u32::MAX]);
+        let me = Record::clone(&self.machine.me().record);
+        let record = Arc::new(Record { incarnation: Incarnation { starts, refutations }, ..me });
+        let status = *draw.pick(&[Status::Alive, Status::Suspect, Status::Failed]);
+        Update::Full { record, standing: Standing { status, ..Standing::ALIVE } }
+    }
+
+    /// A server outbids gossip that accuses its current incarnation, or that claims a later one.
+    fn refute_in_model(&mut self, incarnation: Incarnation, status: Status) {
+        let accused = status != Status::Alive;
+        if incarnation > self.incarnation || accused && incarnation == self.incarnation {
+            self.incarnation = match incarnation.refutations.checked_add(1) {
+                Some(refutations) => Incarnation { refutations, ..incarnation },
+                None => Incarnation { starts: incarnation.starts + 1, refutations: 0 },
+            };
+        }
+    }
+
+    /// Predicts the effect of `update` on the member table.
     fn apply_to_model(&mut self, update: &Update, now: Instant) {
         let standing = update.standing();
         let (incarnation, boot) = update.version();
         if update.node() == self.machine.me().record.node {
-            let accused = standing.status != Status::Alive;
-            if incarnation > self.incarnation || accused && incarnation == self.incarnation {
-                self.incarnation = match incarnation.refutations.checked_add(1) {
-                    Some(refutations) => Incarnation { refutations, ..incarnation },
-                    None => Incarnation { starts: incarnation.starts + 1, refutations: 0 },
-                };
-            }
+            self.refute_in_model(incarnation, standing.status);
             return;
         }
+
+        // A brief update applies only to a known record from the same start of the member.
         let held = self.model.get(&update.node());
         let record = match update {
             Update::Full { record, .. } => Arc::clone(record),
@@ -189,9 +214,13 @@ impl Server {
                 Arc::new(Record { incarnation, ..Record::clone(&held.record) })
             }
         };
-        let (is_gone, is_expired) = (standing.status > Status::Suspect, is_expired(standing));
+
+        // A later version wins. Within one version, the worse status wins.
+        let is_gone = standing.status > Status::Suspect;
+        let is_expired = is_expired(standing);
         if let Some(held) = held {
-            let (old, new) = (held.version(), version(&record));
+            let old = held.version();
+            let new = version(&record);
             if is_expired && held.status > Status::Suspect && old == new {
                 self.forget(update.node());
                 return;
@@ -203,13 +232,14 @@ impl Server {
         } else if is_expired || is_gone && self.has_forgotten(update) {
             return;
         }
+
         let ago = Duration::from_secs(u64::from(standing.age_s));
         let since = match held {
             Some(held) if held.status == standing.status => held.since,
             _ => Instant::from_micros(now.as_micros() - u64::try_from(ago.as_micros()).unwrap_or(0)),
         };
-        let belief = Entry { record, status: standing.status, retired: standing.retired, since };
-        self.model.insert(update.node(), belief);
+        let entry = Entry { record, status: standing.status, retired: standing.retired, since };
+        self.model.insert(update.node(), entry);
     }
 
     fn forget(&mut self, node: NodeId) {
@@ -224,11 +254,11 @@ impl Server {
     }
 
     fn snapshot(&self, now: Instant) -> Vec<Update> {
-        let actual = |belief: &Entry| {
-            let is_gone = belief.status > Status::Suspect;
-            let age_s = if is_gone { u32::try_from(now.since(belief.since).as_secs()).unwrap_or(0) } else { 0 };
-            let standing = Standing { status: belief.status, retired: belief.retired, age_s, ..Standing::ALIVE };
-            Update::Full { record: Arc::clone(&belief.record), standing }
+        let actual = |entry: &Entry| {
+            let is_gone = entry.status > Status::Suspect;
+            let age_s = if is_gone { u32::try_from(now.since(entry.since).as_secs()).unwrap_or(0) } else { 0 };
+            let standing = Standing { status: entry.status, retired: entry.retired, age_s, ..Standing::ALIVE };
+            Update::Full { record: Arc::clone(&entry.record), standing }
         };
         self.model.values().map(actual).collect()
     }
@@ -250,18 +280,18 @@ impl Server {
         let me = &self.machine.me().record;
         check!(me.incarnation == self.incarnation, me.incarnation, self.incarnation)?;
         let members = self.machine.members().skip(1).map(|member| {
-            let belief =
+            let entry =
                 Entry { record: member.record, status: member.status, retired: !member.durable, since: member.since };
-            (belief.record.node, belief)
+            (entry.record.node, entry)
         });
         let members: BTreeMap<NodeId, Entry> = members.collect();
         check!(members == self.model, now, members, self.model)?;
-        let statuses: BTreeMap<NodeId, Status> = members.iter().map(|(node, belief)| (*node, belief.status)).collect();
+        let statuses: BTreeMap<NodeId, Status> = members.iter().map(|(node, entry)| (*node, entry.status)).collect();
         check!(self.reported == statuses, self.reported, statuses)?;
 
-        let live = |belief: &&Entry| belief.status <= Status::Suspect;
+        let live = |entry: &&Entry| entry.status <= Status::Suspect;
         let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
-        members.values().filter(live).for_each(|belief| *zones.entry(&belief.record.zone).or_default() += 1);
+        members.values().filter(live).for_each(|entry| *zones.entry(&entry.record.zone).or_default() += 1);
         let counted: BTreeMap<&str, usize> = self.machine.zones().collect();
         check!(counted == zones, counted, zones)
     }
@@ -278,19 +308,21 @@ fn check_sync(servers: &mut [Server; 2], now: Instant) -> Checked {
             }
         }
     }
+
     let [one, other] = servers;
-    talk([&mut *one, &mut *other], now);
+    exchange_messages([&mut *one, &mut *other], now);
     let hashes = [&*one, &*other].map(|server| server.machine.view_hash());
     check!(hashes[0] == hashes[1])?;
+
     for (server, peer) in [(&*one, &*other), (&*other, &*one)] {
         // A sync does not distinguish alive from suspect.
         let shown = |node: &NodeId| {
             let member = server.machine.member(node)?;
             Some((version(&member.record), member.status.max(Status::Suspect), !member.durable))
         };
-        let expected = |belief: &Entry| Some((belief.version(), belief.status.max(Status::Suspect), belief.retired));
-        if let Some((node, belief)) = server.model.iter().find(|(node, belief)| shown(node) != expected(belief)) {
-            return Err(format!("after a sync, {node} is {:?}, expected {:?}", shown(node), expected(belief)));
+        let expected = |entry: &Entry| Some((entry.version(), entry.status.max(Status::Suspect), entry.retired));
+        if let Some((node, entry)) = server.model.iter().find(|(node, entry)| shown(node) != expected(entry)) {
+            return Err(format!("after a sync, {node} is {:?}, expected {:?}", shown(node), expected(entry)));
         }
         check!(server.machine.is_alive(&id_of(peer)))?;
         let known = server.machine.known();
@@ -299,7 +331,8 @@ fn check_sync(servers: &mut [Server; 2], now: Instant) -> Checked {
     Ok(())
 }
 
-fn talk(servers: [&mut Server; 2], now: Instant) {
+/// Connects two servers, and forwards their stream messages until both are silent.
+fn exchange_messages(servers: [&mut Server; 2], now: Instant) {
     let ids = [0, 1].map(|at: usize| id_of(servers[at]));
     for at in [0, 1] {
         servers[at].machine.on_session_opened(ids[1 - at], Route::Accepted, now);

@@ -68,6 +68,7 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         echoed: BTreeMap::new(),
         expected: Vec::new(),
     };
+
     for _ in 0..STEPS {
         waits.record_roots();
         match draw.index(20) {
@@ -80,26 +81,31 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         }
         waits.check()?;
     }
+
     waits.pause(Duration::from_millis(TIMEOUT_MS));
     waits.check()?;
-    let (counted, made) = (waits.server.engine.stats().changes_authored, waits.documents.len());
+    let counted = waits.server.engine.stats().changes_authored;
+    let made = waits.documents.len();
     check!(counted == made as u64, made, counted)?;
     let left = waits.waits.len();
     check!(left == 0, left)
 }
 
 impl Model {
+    /// Creates up to three documents at once, and records their pushes and the edits that must wait.
     fn edit(&mut self, draw: &mut Draw) -> Checked {
         let mut asked: BTreeMap<DocumentId, (EditId, usize, Duration)> = BTreeMap::new();
         let all_wait_as_long = draw.chance(500).then(|| draw.between(1, TIMEOUT_MS));
         for _ in 0..1 + draw.index(3) {
             let target = note(draw.chance(300).then_some(ZONE), &format!("k{}", self.documents.len()));
             let timeout_ms = all_wait_as_long.unwrap_or_else(|| draw.between(1, TIMEOUT_MS));
-            let (needed, timeout) = (draw.index(5), Duration::from_millis(timeout_ms));
+            let needed = draw.index(5);
+            let timeout = Duration::from_millis(timeout_ms);
             let edit = self.ask(&target, needed, timeout);
             asked.insert(target.clone(), (edit, needed, timeout));
             self.documents.push(target);
         }
+
         let has_room = self.waits.len() < self.waits_max;
         self.server.settle();
         for (session, frame) in self.server.frames.clone() {
@@ -124,6 +130,7 @@ impl Model {
                 }
             }
         }
+
         check!(asked.is_empty(), asked.len())?;
         self.pushes.values().next_back().map_or(Ok(()), |push| self.check_recipients(push))
     }
@@ -151,7 +158,8 @@ impl Model {
         if self.documents.is_empty() {
             return;
         }
-        let (target, needed) = (draw.pick(&self.documents).clone(), 1 + draw.index(3));
+        let target = draw.pick(&self.documents).clone();
+        let needed = 1 + draw.index(3);
         let scope = target.scope().clone();
         let holds = |at: &usize| self.holds_all(self.peers[*at], &scope);
         let held_by: BTreeSet<usize> = (0..self.peers.len()).filter(holds).collect();

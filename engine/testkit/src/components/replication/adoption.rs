@@ -29,7 +29,8 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
             1 | 2 => adoption.server.restart(),
             _ => adoption.meet(draw)?,
         }
-        let (shown, empty) = (adoption.server.engine.cluster(), adoption.server.engine.identity().empty);
+        let shown = adoption.server.engine.cluster();
+        let empty = adoption.server.engine.identity().empty;
         check!(shown == adoption.cluster, shown, adoption.cluster)?;
         check!(empty != adoption.has_data, adoption.has_data, empty)?;
     }
@@ -43,7 +44,8 @@ impl Adoption {
     }
 
     fn meet(&mut self, draw: &mut Draw) -> Checked {
-        let (key, peer_has_data) = (node_key(draw), draw.chance(500));
+        let key = node_key(draw);
+        let peer_has_data = draw.chance(500);
         let cluster = ClusterId(node_key(draw).node_id().0);
         let boot = Boot(key.node_id().0);
         let identity = PeerIdentity { public: key.public(), boot, cluster, empty: !peer_has_data, wire: 1 };

@@ -24,6 +24,7 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
             Generated::by_two(draw, &note(None, &format!("k{number}")), count)
         })
         .collect();
+
     let mut held = [0; DOCUMENTS];
     for _ in 0..STEPS {
         let at = draw.index(DOCUMENTS);
@@ -45,7 +46,9 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
             server.faults.reads_fail = false;
         }
     }
-    let (counted, expected) = (server.engine.stats().changes_received, held.iter().sum::<usize>());
+
+    let counted = server.engine.stats().changes_received;
+    let expected = held.iter().sum::<usize>();
     check!(counted == expected as u64, expected, counted)?;
     check_misplaced(draw, &mut server, &documents, &held)
 }

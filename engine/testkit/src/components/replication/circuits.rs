@@ -130,7 +130,8 @@ impl Carrier {
         let few = self.peers[..4].to_vec();
         let nodes: Vec<NodeId> = few.iter().map(|peer| self.node(*peer)).chain([NodeId([9; 16])]).collect();
         for _ in 0..STEPS {
-            let (peer, known) = (*draw.pick(&few), self.any(draw));
+            let peer = *draw.pick(&few);
+            let known = self.any(draw);
             match (known, draw.index(30)) {
                 (None, _) | (_, 0 | 1) => self.open(peer, *draw.pick(&nodes))?,
                 (_, 2) => self.check_stray(draw, peer)?,
@@ -147,7 +148,9 @@ impl Carrier {
 
     /// A step on an unknown circuit is answered with `End`, unless it is an `End`.
     fn check_stray(&mut self, draw: &mut Draw, peer: SessionId) -> Checked {
-        let (from, other, me) = (self.node(peer), NodeId([8; 16]), self.server.engine.me().record.node);
+        let from = self.node(peer);
+        let other = NodeId([8; 16]);
+        let me = self.server.engine.me().record.node;
         let (opener, target) = *draw.pick(&[(from, other), (other, from), (me, other), (other, other), (from, me)]);
         let id = self.id(opener, target);
         let step = if (opener, target) == (from, other) { step(draw) } else { Step::Open };
@@ -231,7 +234,9 @@ impl Carrier {
     fn check_far_step(&mut self, draw: &mut Draw, id: CircuitId) -> Checked {
         let Circuit { sides: [carrier, session], in_flight: [far, own], taken, .. } =
             self.circuits.get_mut(&id).ok_or("unknown circuit")?;
-        let (carrier, session, step) = (*carrier, *session, step(draw));
+        let carrier = *carrier;
+        let session = *session;
+        let step = step(draw);
         let within = match &step {
             Step::Bytes(bytes) => {
                 *far += bytes.len().max(STEP_COST_MIN);
@@ -256,7 +261,8 @@ impl Carrier {
     fn check_own_step(&mut self, draw: &mut Draw, id: CircuitId) -> Checked {
         let Circuit { sides: [carrier, session], in_flight: [far, own], taken, .. } =
             self.circuits.get_mut(&id).ok_or("unknown circuit")?;
-        let (carrier, session) = (*carrier, *session);
+        let carrier = *carrier;
+        let session = *session;
         let (step, expected) = match draw.index(20) {
             0 => (Step::End, vec![Step::End]),
             1..10 => {

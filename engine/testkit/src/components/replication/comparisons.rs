@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use knot_engine::documents::{DocumentId, ZONE_BYTES_MAX};
+use knot_engine::documents::{DocumentId, Scope, ZONE_BYTES_MAX};
 use knot_engine::wire::{Differences, DocumentChanges, DocumentHeads, Frame, Wanted};
-use knot_engine::{ChangeHash, Event, Limits, PeerIdentity, SessionId, Table};
+use knot_engine::{ChangeHash, Event, Limits, PeerIdentity, SessionId, Sum, Table};
 
 use crate::components::fixtures::{Generated, hash_of, note};
 use crate::components::{Checked, check};
@@ -33,6 +33,7 @@ const CONVERGED_AFTER: Duration = Duration::from_secs(8);
 const QUIET: Duration = Duration::from_secs(3);
 const STEP: Duration = Duration::from_millis(100);
 
+/// The changes that one server holds.
 type Held = BTreeMap<DocumentId, BTreeSet<ChangeHash>>;
 
 struct Comparisons {
@@ -48,6 +49,7 @@ struct Comparisons {
     wanted: [BTreeMap<u32, Vec<DocumentHeads>>; 2],
 }
 
+/// A pending comparison: its key prefix, and the heads that the sender had under it.
 struct Asked {
     place: Bytes,
     heads: BTreeMap<DocumentId, Vec<ChangeHash>>,
@@ -61,6 +63,7 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
         let count = if many { 1 } else { 1 + draw.index(CHANGES) };
         written.insert(target.clone(), Generated::new(draw, &target, count));
     }
+
     let servers = [(); 2].map(|()| TestNode::shuffled(draw, Limits::default()));
     let mut comparisons = Comparisons {
         servers,
@@ -75,12 +78,16 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
         comparisons.fill(draw, at, if many { 1_000 - LACKED_PER_MILLE } else { 500 });
     }
     comparisons.note_places();
+
     let before = Duration::from_millis(draw.between(0, 2_000));
-    comparisons.servers.iter_mut().for_each(|server| server.wait(before));
+    for server in &mut comparisons.servers {
+        server.wait(before);
+    }
     comparisons.check_convergence()
 }
 
 impl Comparisons {
+    /// Gives server `at` the whole history of some documents, and a random part of the others.
     fn fill(&mut self, draw: &mut Draw, at: usize, whole_per_mille: u64) {
         let source = self.servers[at].connect(ZONE);
         for (id, document) in &self.written {
@@ -100,6 +107,7 @@ impl Comparisons {
         }
     }
 
+    /// Reads the storage key of each document from the servers' disks.
     fn note_places(&mut self) {
         let of = |document: (&DocumentId, &Generated)| {
             let id = document.0.clone();
@@ -123,15 +131,19 @@ impl Comparisons {
         let [one, other] = identities;
         self.streams = [self.servers[0].accept(one), self.servers[1].accept(other)];
         self.run_for(CONVERGED_AFTER)?;
+
         for (id, document) in &self.written {
-            let all = self.held.iter().any(|held| held.contains_key(id)).then_some(());
+            let is_held = self.held.iter().any(|held| held.contains_key(id));
             let union: BTreeSet<ChangeHash> =
                 self.held.iter().filter_map(|held| held.get(id)).flatten().copied().collect();
             let stored = |at: usize| self.servers[at].engine.summary(id).map_or(0, |summary| summary.changes as usize);
-            let has_all = all.is_none() || (stored(0), stored(1)) == (union.len(), union.len());
+            let has_all = !is_held || (stored(0), stored(1)) == (union.len(), union.len());
             check!(has_all, stored(0), stored(1), union.len(), document.id)?;
         }
-        self.servers.iter_mut().for_each(|server| server.events.clear());
+
+        for server in &mut self.servers {
+            server.events.clear();
+        }
         self.run_for(QUIET)?;
         let repairs = |event: &&Event| matches!(event, Event::RepairStarted { .. });
         let again = self.servers.iter().flat_map(|server| &server.events).filter(repairs).count();
@@ -141,7 +153,9 @@ impl Comparisons {
     fn run_for(&mut self, time: Duration) -> Checked {
         let end = self.servers[0].now + time;
         while self.servers[0].now < end {
-            self.servers.iter_mut().for_each(|server| server.wait(STEP));
+            for server in &mut self.servers {
+                server.wait(STEP);
+            }
             while self.forward(0)? | self.forward(1)? {}
         }
         Ok(())
@@ -150,7 +164,8 @@ impl Comparisons {
     /// Forwards pending frames and returns whether there were any.
     fn forward(&mut self, from: usize) -> Result<bool, String> {
         let frames: Vec<(SessionId, Frame)> = self.servers[from].frames.drain(..).collect();
-        let (mut any, stream) = (false, self.streams[from]);
+        let mut any = false;
+        let stream = self.streams[from];
         for (_, frame) in frames.into_iter().filter(|(session, _)| *session == stream) {
             any = true;
             self.check_frame(from, &frame)?;
@@ -163,16 +178,7 @@ impl Comparisons {
     fn check_frame(&mut self, from: usize, frame: &Frame) -> Checked {
         let to = 1 - from;
         match frame {
-            Frame::Compare { request, scope, prefix, sums } => {
-                let is_its = |(_, id): &(&Bytes, &DocumentId)| id.scope() == scope;
-                let Some((any, _)) = self.places.iter().find(is_its) else { return Ok(()) };
-                let place: Bytes = [&any[..SCOPE_BYTES], prefix].concat().into();
-                let heads = self.heads_below(from, &place);
-                let count = sums.iter().map(|sum| sum.count).sum::<u64>();
-                check!(count == heads.len() as u64, count, heads.len())?;
-                self.asked[from].insert(*request, Asked { place, heads });
-                Ok(())
-            }
+            Frame::Compare { request, scope, prefix, sums } => self.check_compare(from, *request, scope, prefix, sums),
             Frame::Differences { request, differences } => {
                 let Some(asked) = self.asked[to].remove(request) else { return Ok(()) };
                 let expected = self.differences(from, &asked);
@@ -180,20 +186,7 @@ impl Comparisons {
                 check!(*differences == expected, summary(differences), summary(&expected))
             }
             Frame::Want { request, wanted: Wanted::Documents { documents, .. } } => {
-                let is_known =
-                    |id: &DocumentId, head: &ChangeHash| self.held[to].get(id).is_some_and(|held| held.contains(head));
-                let known = documents
-                    .iter()
-                    .map(|(id, heads)| (id.clone(), heads.iter().filter(|head| is_known(id, head)).copied().collect()));
-                let known = known.collect();
-                self.wanted[from].insert(*request, known);
-                documents.iter().try_for_each(|(id, heads)| {
-                    let lacks = self.held[to].get(id).is_some_and(|theirs| {
-                        self.held[from].get(id).is_none_or(|ours| theirs.iter().any(|change| !ours.contains(change)))
-                    });
-                    let expected = self.heads(from, id);
-                    check!(lacks && *heads == expected, id, heads, expected)
-                })
+                self.check_want(from, *request, documents)
             }
             Frame::Window { request, changes, .. } => {
                 let wanted = self.wanted[to].remove(request).unwrap_or_default();
@@ -211,6 +204,38 @@ impl Comparisons {
         }
     }
 
+    /// The sums must count every document that the sender holds under the prefix.
+    fn check_compare(&mut self, from: usize, request: u32, scope: &Scope, prefix: &[u8], sums: &[Sum]) -> Checked {
+        let is_in_scope = |(_, id): &(&Bytes, &DocumentId)| id.scope() == scope;
+        let Some((any, _)) = self.places.iter().find(is_in_scope) else { return Ok(()) };
+        let place: Bytes = [&any[..SCOPE_BYTES], prefix].concat().into();
+        let heads = self.heads_below(from, &place);
+        let count = sums.iter().map(|sum| sum.count).sum::<u64>();
+        check!(count == heads.len() as u64, count, heads.len())?;
+        self.asked[from].insert(request, Asked { place, heads });
+        Ok(())
+    }
+
+    /// A server must request only documents of which it lacks changes, and must name its own heads.
+    fn check_want(&mut self, from: usize, request: u32, documents: &[DocumentHeads]) -> Checked {
+        let to = 1 - from;
+        let mut known: Vec<DocumentHeads> = Vec::new();
+        for (id, heads) in documents {
+            let is_known = |head: &ChangeHash| self.held[to].get(id).is_some_and(|held| held.contains(head));
+            known.push((id.clone(), heads.iter().copied().filter(is_known).collect()));
+        }
+        self.wanted[from].insert(request, known);
+
+        for (id, heads) in documents {
+            let lacks = self.held[to].get(id).is_some_and(|theirs| {
+                self.held[from].get(id).is_none_or(|ours| theirs.iter().any(|change| !ours.contains(change)))
+            });
+            let expected = self.heads(from, id);
+            check!(lacks && *heads == expected, id, heads, expected)?;
+        }
+        Ok(())
+    }
+
     /// A window must hold no ancestor of the requested heads.
     fn check_window(&mut self, to: usize, wanted: &[DocumentHeads], sent: &DocumentChanges) -> Checked {
         let DocumentChanges { document, changes } = sent;
@@ -222,6 +247,7 @@ impl Comparisons {
         check!(is_lacked, document)
     }
 
+    /// The answer that server `at` must give to a comparison.
     fn differences(&self, at: usize, theirs: &Asked) -> Differences {
         let mut differences = Differences::default();
         let mut listed_bytes = 0;
@@ -237,6 +263,7 @@ impl Comparisons {
             if same || ours.is_empty() {
                 continue;
             }
+
             if of_theirs.is_empty() && ours.len() > WHOLE_MIN {
                 differences.whole.push(child);
             } else if ours.len() > LISTED_MAX || listed_bytes >= LISTED_BYTES {

@@ -1,8 +1,9 @@
 //! Changes with missing dependencies are buffered within limits and trigger a repair.
 
 use bytes::Bytes;
-use knot_engine::Limits;
+use knot_engine::documents::DocumentId;
 use knot_engine::wire::{DocumentChanges, Frame, Wanted};
+use knot_engine::{Limits, SessionId};
 
 use crate::components::fixtures::{Generated, hash_of, note};
 use crate::components::{Checked, check};
@@ -44,13 +45,18 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     if waiting.is_empty() {
         return Ok(());
     }
-    let (mut count, mut bytes) = (0, 0);
+
+    // The server must keep the latest orphans that fit both limits.
+    let mut count = 0;
+    let mut bytes = 0;
     for chunk in waiting.iter().rev() {
         if count == orphans || bytes + chunk.len() > orphan_bytes {
             break;
         }
-        (count, bytes) = (count + 1, bytes + chunk.len());
+        count += 1;
+        bytes += chunk.len();
     }
+
     server.frames.clear();
     let early = waiting.clone();
     check!(!server.push(peer, &written.id, waiting))?;
@@ -62,26 +68,16 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     check!(given_up == expected, expected, given_up)?;
 
     // If the response is still incomplete, the server retries once.
-    let answer = |server: &mut TestNode, changes: &[Bytes]| -> Checked {
-        let asked = server.frames.drain(..).find_map(|(_, frame)| {
-            let Frame::Want { request, wanted: Wanted::Documents { documents, .. } } = frame else { return None };
-            documents.iter().any(|(id, _)| *id == written.id).then_some(request)
-        });
-        let request = asked.ok_or("no repair request")?;
-        let document = DocumentChanges { document: written.id.clone(), changes: changes.to_vec() };
-        let changes = if changes.is_empty() { Vec::new() } else { vec![document] };
-        server.receive(peer, &Frame::Window { request, changes, next: None });
-        Ok(())
-    };
     if draw.chance(500) {
-        answer(&mut server, &early)?;
-        answer(&mut server, &[])?;
+        answer_repair(&mut server, peer, &written.id, &early)?;
+        answer_repair(&mut server, peer, &written.id, &[])?;
         let repairs = server.depth("repairs");
         check!(repairs == Some(0), repairs)?;
         server.push(peer, &written.id, written.chunks.clone());
     } else {
-        answer(&mut server, &written.chunks)?;
+        answer_repair(&mut server, peer, &written.id, &written.chunks)?;
     }
+
     let known = server.engine.summary(&written.id).map_or(0, |summary| summary.changes as usize);
     let all = written.chunks.len();
     check!(known == all, known, all)?;
@@ -89,6 +85,20 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     check!(kept == (Some(0), Some(0)), kept)
 }
 
+/// Answers the server's repair request for `target` with `changes`.
+fn answer_repair(server: &mut TestNode, peer: SessionId, target: &DocumentId, changes: &[Bytes]) -> Checked {
+    let asked = server.frames.drain(..).find_map(|(_, frame)| {
+        let Frame::Want { request, wanted: Wanted::Documents { documents, .. } } = frame else { return None };
+        documents.iter().any(|(id, _)| *id == *target).then_some(request)
+    });
+    let request = asked.ok_or("no repair request")?;
+    let document = DocumentChanges { document: target.clone(), changes: changes.to_vec() };
+    let changes = if changes.is_empty() { Vec::new() } else { vec![document] };
+    server.receive(peer, &Frame::Window { request, changes, next: None });
+    Ok(())
+}
+
+/// Orphans from many peers start at most `REPAIRS_MAX` repairs at once.
 fn check_repair_limit(draw: &mut Draw) -> Checked {
     let mut server = TestNode::shuffled(draw, Limits::default());
     for number in 0..2 * REPAIRS_MAX {

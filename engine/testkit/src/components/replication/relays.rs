@@ -36,7 +36,9 @@ const WAITING_BYTES: usize = 16 << 20;
 struct Cluster {
     server: TestNode,
     members: BTreeMap<Address, Peer>,
+    /// This member never answers a dial.
     silent: NodeId,
+    /// This member answers a dial after `SLOW`.
     slow: NodeId,
     dialed: Vec<(Instant, SessionId, Peer)>,
 }
@@ -47,24 +49,15 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
         25 => return write_many(draw),
         _ => {}
     }
+
     let (mut cluster, near) = Cluster::new(draw);
     let me = cluster.server.engine.me().record.node;
     let zone = draw.chance(300).then_some(ZONE);
     let document = Generated::by_two(draw, &note(zone, "k"), 3);
     if draw.chance(500) {
-        let replicas = draw.index(4);
-        let edit = EditRequest::new(document.id.clone(), Edit::Put(json!({ "k": 1 })));
-        let now = cluster.server.now;
-        cluster.server.engine.edit_with(
-            EditRequest { replicas, timeout: TIMEOUT, ..edit },
-            EditOptions::default(),
-            Wall(1),
-            now,
-        );
-        cluster.answer_for(TIMEOUT);
-        let is_recipient = |record: &Record| zone.is_none_or(|zone| record.zone == zone);
-        return cluster.check(&document.id, is_recipient, FANOUT.max(replicas + SPARE));
+        return check_own_edit(draw, &mut cluster, &document, zone);
     }
+
     // A peer delegates a span that excludes itself.
     let sender = cluster.server.peer_of(near).node;
     let mut span = Span { from: cluster.any(draw), to: cluster.any(draw) };
@@ -78,9 +71,26 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
     cluster.check(&document.id, is_recipient, FANOUT)
 }
 
+/// The server's own edit reaches every member, or every member of the document's `zone`.
+fn check_own_edit(draw: &mut Draw, cluster: &mut Cluster, document: &Generated, zone: Option<&str>) -> Checked {
+    let replicas = draw.index(4);
+    let edit = EditRequest::new(document.id.clone(), Edit::Put(json!({ "k": 1 })));
+    let now = cluster.server.now;
+    cluster.server.engine.edit_with(
+        EditRequest { replicas, timeout: TIMEOUT, ..edit },
+        EditOptions::default(),
+        Wall(1),
+        now,
+    );
+    cluster.answer_for(TIMEOUT);
+    let is_recipient = |record: &Record| zone.is_none_or(|zone| record.zone == zone);
+
+    cluster.check(&document.id, is_recipient, FANOUT.max(replicas + SPARE))
+}
+
 /// Queued relay bytes are bounded and expire.
 fn write_large(draw: &mut Draw) -> Checked {
-    let (mut server, _) = among_many(draw);
+    let (mut server, _) = server_in_large_cluster(draw);
     let waits = |server: &TestNode| server.depth("relay_bytes").ok_or("unknown queue");
     let large = Edit::Put(json!({ "k": "x".repeat(LARGE_BYTES) }));
     let mut most = 0;
@@ -114,7 +124,7 @@ fn write_large(draw: &mut Draw) -> Checked {
 
 /// The number of queued relays is bounded.
 fn write_many(draw: &mut Draw) -> Checked {
-    let (mut server, _) = among_many(draw);
+    let (mut server, _) = server_in_large_cluster(draw);
     let mut most = 0;
     for number in 0..WAITING {
         let edit = EditRequest::new(note(None, &format!("k{number}")), Edit::Put(json!({ "k": 1 })));
@@ -132,14 +142,15 @@ fn write_many(draw: &mut Draw) -> Checked {
     let changes = vec![DocumentChanges { document: document.id, changes: document.chunks }];
     let mut most = 0;
     for seq in 0..WAITING as u64 + 3 {
-        let (span, changes) = (Span { from: node, to: node }, changes.clone());
+        let span = Span { from: node, to: node };
+        let changes = changes.clone();
         server.deliver(peer, &Frame::Relay { seq, ack: false, span, changes });
         most = most.max(server.depth("relays").ok_or("unknown queue")?);
     }
     check!(most == WAITING, most)
 }
 
-fn among_many(draw: &mut Draw) -> (TestNode, Vec<Peer>) {
+fn server_in_large_cluster(draw: &mut Draw) -> (TestNode, Vec<Peer>) {
     let mut server = TestNode::shuffled(draw, Limits::default());
     let peers: Vec<Peer> = (0..draw.between(MEMBERS[0], MEMBERS[1]))
         .map(|_| server.new_peer(if draw.chance(600) { ZONE } else { "us" }))
@@ -152,7 +163,7 @@ fn among_many(draw: &mut Draw) -> (TestNode, Vec<Peer>) {
 
 impl Cluster {
     fn new(draw: &mut Draw) -> (Self, SessionId) {
-        let (mut server, peers) = among_many(draw);
+        let (mut server, peers) = server_in_large_cluster(draw);
         let near = server.new_peer(ZONE);
         let [silent, slow] = [0, 1].map(|_| draw.pick(&peers).1.node);
         let near_session = server.open(near.clone());
@@ -179,10 +190,15 @@ impl Cluster {
             self.server.settle();
             let now = self.server.now;
             for (session, address) in std::mem::take(&mut self.server.dials) {
-                let peer = self.members.get(&address).filter(|(_, record)| record.node != self.silent);
-                let wait = |peer: &Peer| if peer.1.node == self.slow { SLOW } else { Duration::ZERO };
-                self.dialed.extend(peer.map(|peer| (now + wait(peer), session, peer.clone())));
+                let Some(peer) = self.members.get(&address) else { continue };
+                let (_, record) = peer;
+                if record.node == self.silent {
+                    continue;
+                }
+                let wait = if record.node == self.slow { SLOW } else { Duration::ZERO };
+                self.dialed.push((now + wait, session, peer.clone()));
             }
+
             for (_, session, peer) in self.dialed.extract_if(.., |(at, ..)| *at <= now) {
                 self.server.answer(session, peer);
             }
@@ -205,6 +221,7 @@ impl Cluster {
             if changes.iter().all(|changes| changes.document != *document) {
                 continue;
             }
+
             let to = self.server.peer_of(*session);
             sends += usize::from(to.zone == ZONE);
             let is_covered = |record: &Record| match span {
@@ -216,13 +233,15 @@ impl Cluster {
                 *reached.entry(record.node).or_default() += 1;
             }
         }
+
         for (_, record) in self.members.values() {
-            let (times, expected) =
-                (reached.get(&record.node).copied().unwrap_or(0), usize::from(is_recipient(record)));
+            let times = reached.get(&record.node).copied().unwrap_or(0);
+            let expected = usize::from(is_recipient(record));
             // An unreachable member is left to repair.
             let is_silent = record.node == self.silent && times == 0;
             check!(times == expected || is_silent, record.node, record.zone, times, expected)?;
         }
+
         let near = self.members.values().filter(|(_, record)| record.zone == ZONE && is_recipient(record)).count();
         let most = if near <= DIRECT_MAX { near } else { branches + 1 };
         check!(sends <= most, sends, near, most)

@@ -43,6 +43,7 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     let limits = Limits { window_bytes, serves_per_peer, ..Limits::default() };
     let mut server = TestNode::shuffled(draw, limits);
     let [near, far] = [ZONE, "us"].map(|zone| server.connect(zone));
+
     let mut written = Vec::new();
     for number in 0..draw.between(1, DOCUMENTS) {
         let target = note(draw.chance(300).then_some(ZONE), &format!("k{number}"));
@@ -52,13 +53,14 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         check!(held, document.id)?;
         written.push(document);
     }
+
     let mut repairs = Repairs { server, written, window_bytes, requests: 0 };
     for _ in 0..ASKED {
         let peer = *draw.pick(&[near, far]);
         repairs.ask_for_documents(draw, peer, peer == near)?;
         repairs.ask_for_range(draw, peer, peer == near)?;
     }
-    repairs.ask_at_once(near, serves_per_peer)?;
+    repairs.check_concurrent_requests(near, serves_per_peer)?;
     if draw.chance(LONG_PER_MILLE) { ask_for_long(draw, window_bytes) } else { Ok(()) }
 }
 
@@ -86,39 +88,48 @@ fn ask_for_long(draw: &mut Draw, window_bytes: usize) -> Checked {
     check!(sent == expected, length, sent.len(), expected.len())
 }
 
+/// The heads that a peer claims to hold. One of them may be unknown to the server.
+fn random_heads(draw: &mut Draw, document: &Generated) -> Vec<ChangeHash> {
+    let all: Vec<ChangeHash> = document.changes.keys().copied().collect();
+    let mut heads: Vec<ChangeHash> = (0..draw.index(4)).map(|_| *draw.pick(&all)).collect();
+    if draw.chance(250) {
+        heads = all;
+    }
+    if draw.chance(200) {
+        heads.push(ChangeHash(draw.bytes()));
+    }
+    heads
+}
+
 impl Repairs {
-    fn ask_for_documents(&mut self, draw: &mut Draw, peer: SessionId, is_near: bool) -> Checked {
+    fn ask_for_documents(&mut self, draw: &mut Draw, peer: SessionId, is_same_zone: bool) -> Checked {
         let mut documents: Vec<DocumentHeads> = Vec::new();
         let mut expected: BTreeMap<DocumentId, Vec<Bytes>> = BTreeMap::new();
         for document in &self.written {
             if draw.chance(300) {
                 continue;
             }
-            let all: Vec<ChangeHash> = document.changes.keys().copied().collect();
-            let mut heads: Vec<ChangeHash> = (0..draw.index(4)).map(|_| *draw.pick(&all)).collect();
-            if draw.chance(250) {
-                heads = all;
-            }
-            if draw.chance(200) {
-                heads.push(ChangeHash(draw.bytes()));
-            }
+            let heads = random_heads(draw, document);
             let held = ancestors(&document.changes, &heads);
             let lacks = |chunk: &&Bytes| !held.contains(&hash_of(chunk));
             let lacking: Vec<Bytes> = document.chunks.iter().filter(lacks).cloned().collect();
-            if !lacking.is_empty() && (is_near || *document.id.scope() == Scope::Global) {
+            if !lacking.is_empty() && (is_same_zone || *document.id.scope() == Scope::Global) {
                 expected.insert(document.id.clone(), lacking);
             }
             documents.push((document.id.clone(), heads));
         }
+
         let missing = note(None, "missing");
         documents.push((missing, Vec::new()));
         draw.shuffle(&mut documents);
+
         self.server.load_bytes.clear();
         // An invalid cursor restarts from the beginning.
         let after = draw.chance(200).then(|| Bytes::copy_from_slice(&draw.bytes()[..5]));
         let windows = self.windows(peer, Wanted::Documents { documents, after })?;
         let reads = self.server.load_bytes.len();
         check!(!expected.is_empty() || reads == 0, reads)?;
+
         let mut sent: BTreeMap<DocumentId, Vec<Bytes>> = BTreeMap::new();
         for DocumentChanges { document, changes } in windows.iter().flatten() {
             sent.entry(document.clone()).or_default().extend(changes.iter().cloned());
@@ -128,23 +139,26 @@ impl Repairs {
         check!(sent == expected, lengths(&sent), lengths(&expected))
     }
 
-    fn ask_for_range(&mut self, draw: &mut Draw, peer: SessionId, is_near: bool) -> Checked {
+    /// Requests a range of keys. A peer of another zone gets an answer only for the global scope.
+    fn ask_for_range(&mut self, draw: &mut Draw, peer: SessionId, is_same_zone: bool) -> Checked {
         let stored = self.stored();
         let document = draw.pick(&self.written);
-        let place_of = |id: &DocumentId| stored.iter().find(|(_, chunk)| self.id_of(chunk) == Some(id));
-        let place = place_of(&document.id).map(|(key, _)| key.clone()).unwrap_or_default();
+        let first_change = stored.iter().find(|(_, chunk)| self.id_of(chunk) == Some(&document.id));
+        let place = first_change.map(|(key, _)| key.clone()).unwrap_or_default();
         let scope = document.id.scope().clone();
         let up_to = SCOPE_BYTES + draw.index(3);
         let prefix = place.slice(SCOPE_BYTES..up_to).to_vec();
         let is_expected = |(key, _): &&(Bytes, Bytes)| key.starts_with(&place[..up_to]);
         let expected: Vec<Bytes> = stored.iter().filter(is_expected).map(|(_, chunk)| chunk.clone()).collect();
+
         // A forged cursor must not reach another scope.
         let after = draw.chance(200).then(|| Bytes::copy_from_slice(&draw.bytes()[..PLACE_BYTES]));
         let wanted = Wanted::Range { scope: scope.clone(), prefix, after };
-        if scope != Scope::Global && !is_near {
+        if scope != Scope::Global && !is_same_zone {
             let answer = self.window(peer, wanted);
             return check!(answer.is_none());
         }
+
         let windows = self.windows(peer, wanted)?;
         let sent: Vec<Bytes> = windows.iter().flatten().flat_map(|document| document.changes.clone()).collect();
         let is_named = |document: &DocumentChanges| {
@@ -154,7 +168,7 @@ impl Repairs {
         check!(sent == expected, sent.len(), expected.len())
     }
 
-    fn ask_at_once(&mut self, peer: SessionId, serves_per_peer: usize) -> Checked {
+    fn check_concurrent_requests(&mut self, peer: SessionId, serves_per_peer: usize) -> Checked {
         let documents: Vec<DocumentHeads> =
             self.written.iter().map(|document| (document.id.clone(), Vec::new())).collect();
         self.server.frames.clear();
@@ -174,6 +188,7 @@ impl Repairs {
         check!((before, after) == (Some(1), Some(0)), before, after)
     }
 
+    /// Follows the cursor until the server has sent all that is `wanted`.
     fn windows(&mut self, peer: SessionId, mut wanted: Wanted) -> Result<Vec<Window>, String> {
         let mut windows: Vec<Window> = Vec::new();
         loop {
@@ -205,7 +220,8 @@ impl Repairs {
     /// A window respects its limit and had no room for the next change.
     fn check_full(&self, window: &Window, next: &Window) -> Checked {
         let changes = || window.iter().flat_map(|document| &document.changes);
-        let (count, bytes) = (changes().count(), changes().map(Bytes::len).sum::<usize>());
+        let count = changes().count();
+        let bytes = changes().map(Bytes::len).sum::<usize>();
         let most = self.window_bytes;
         check!(count <= 1 || bytes <= most, bytes, most)?;
         let following = next.first().and_then(|document| document.changes.first()).map_or(most, Bytes::len);
@@ -214,6 +230,7 @@ impl Repairs {
         check!(whole > most, most, bytes, following)
     }
 
+    /// Every change on disk, after its document's storage key.
     fn stored(&self) -> Vec<(Bytes, Bytes)> {
         let image = &self.server.disk;
         let changes = image.iter().filter(|((table, _), _)| *table == Table::Changes);

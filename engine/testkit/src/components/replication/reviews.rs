@@ -46,6 +46,7 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     let honest = Generated::by_two(draw, &note(None, "honest"), 2);
     let peer = server.connect(ZONE);
     server.push(peer, &honest.id, honest.chunks);
+
     let mut reviews = Reviews { server, written, refused, dropped: BTreeSet::new(), is_counted: false };
     for _ in 0..REVIEWS {
         let review = reviews.random_review(draw);
@@ -66,11 +67,22 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     reviews.fail(draw)
 }
 
+/// Whether `review` applies to the change `hash`. A release without a hash applies to all changes.
+fn is_named(review: Review, hash: &ChangeHash) -> bool {
+    match review {
+        Review::Release(meant) => meant.is_none_or(|meant| meant == *hash),
+        Review::Drop(meant) => meant == *hash,
+    }
+}
+
+/// Marks random changes as quarantined on disk, restarts the server, and returns their hashes.
 fn refuse_some(server: &mut TestNode, draw: &mut Draw) -> Vec<ChangeHash> {
     let mut refused = Vec::new();
     crate::disk::quarantine(&mut server.disk, |chunk| {
         let is_refused = draw.chance(REFUSED_PER_MILLE);
-        refused.extend(is_refused.then(|| hash_of(chunk)));
+        if is_refused {
+            refused.push(hash_of(chunk));
+        }
         is_refused
     });
     server.restart();
@@ -101,25 +113,28 @@ impl Reviews {
                 let Event::Reviewed(id, answer) = event else { return None };
                 (id == asked).then(|| answer.clone())
             });
-            let answer = answers.next().filter(|_| answers.next().is_none());
-            answer.ok_or_else(|| format!("a review has no answer, or two: {events:?}"))
+            match (answers.next(), answers.next()) {
+                (Some(answer), None) => Ok(answer),
+                _ => Err(format!("a review has no answer, or two: {events:?}")),
+            }
         };
         asked.iter().map(answer).collect()
     }
 
+    /// Applies `review` to the model and to the server, and compares the results.
     fn check_review(&mut self, draw: &mut Draw, review: Review) -> Checked {
         let before = condemned(&self.written.changes, |hash| self.refused.contains(hash));
-        let (refused, dropped) = (self.refused.clone(), self.dropped.clone());
-        let is_named = |hash: &ChangeHash| match review {
-            Review::Release(meant) => meant.is_none_or(|meant| meant == *hash),
-            Review::Drop(meant) => meant == *hash,
-        };
+        let refused = self.refused.clone();
+        let dropped = self.dropped.clone();
         match review {
             Review::Release(_) => {
-                self.refused.retain(|hash| !is_named(hash));
-                self.dropped.retain(|hash| !is_named(hash));
+                self.refused.retain(|hash| !is_named(review, hash));
+                self.dropped.retain(|hash| !is_named(review, hash));
             }
-            Review::Drop(meant) => self.dropped.extend(before.contains_key(&meant).then_some(meant)),
+            Review::Drop(meant) if before.contains_key(&meant) => {
+                self.dropped.insert(meant);
+            }
+            Review::Drop(_) => {}
         }
         let after = condemned(&self.written.changes, |hash| self.refused.contains(hash));
         self.dropped.retain(|hash| after.contains_key(hash));
@@ -129,6 +144,8 @@ impl Reviews {
         let asked = self.ask(review);
         let answer = self.answers(&[asked])?.remove(0);
         let is_written = (&refused, &dropped) != (&self.refused, &self.dropped);
+
+        // On a full disk, only a review that writes nothing may succeed.
         if std::mem::take(&mut self.server.faults.full) {
             if answer == Err(ReviewError::DiskFull) {
                 let asked = self.ask(review);
@@ -137,13 +154,18 @@ impl Reviews {
             }
             self.server.wait(FULL_BACKOFF);
             if answer == Err(ReviewError::DiskFull) {
-                (self.refused, self.dropped) = (refused, dropped);
+                // The review failed, so the model rolls back.
+                self.refused = refused;
+                self.dropped = dropped;
                 return Ok(());
             }
             check!(!is_written, review, answer)?;
         }
         self.is_counted |= is_written;
-        let looked_at = |hash: &ChangeHash| before.contains_key(hash) && (is_named(hash) || !after.contains_key(hash));
+
+        // The answer lists the quarantined changes that the review named or freed.
+        let looked_at =
+            |hash: &ChangeHash| before.contains_key(hash) && (is_named(review, hash) || !after.contains_key(hash));
         let expected: Vec<ChangeHash> = self.written.chunks.iter().map(hash_of).filter(looked_at).collect();
         if expected.is_empty() && review != Review::Release(None) {
             let is_expected = answer == Err(ReviewError::NotQuarantined);
@@ -160,20 +182,25 @@ impl Reviews {
             };
             check!(is_expected, review, change, quarantine, after.get(&change))?;
         }
+
+        // Freeing a change puts its document on the change feed.
         let frees = before.keys().any(|hash| !after.contains_key(hash));
         let is_reported =
             self.server.engine.changes_since(sequence, 1).iter().any(|summary| summary.id == self.written.id);
         check!(!frees || is_reported, review)
     }
 
+    /// Compares the quarantine counter, list and history with the model.
     fn check(&mut self) -> Checked {
         let condemned = condemned(&self.written.changes, |hash| self.refused.contains(hash));
         let counted = condemned.keys().filter(|hash| !self.dropped.contains(hash)).count() as u64;
         let actual = self.server.engine.quarantined_changes();
         check!(actual == counted || !self.is_counted, actual, counted)?;
-        let (listed, id) = (self.server.engine.quarantined(), &self.written.id);
+        let listed = self.server.engine.quarantined();
+        let id = &self.written.id;
         let is_expected = |(listed, count): &(DocumentId, u32)| listed == id && u64::from(*count) == actual;
         check!(listed.len() == usize::from(actual > 0) && listed.iter().all(is_expected), actual, id, listed)?;
+
         let history = self.server.history(&self.written.id).map_err(|error| format!("history failed: {error}"))?;
         check!(history.len() == self.written.chunks.len(), history.len())?;
         let is_reported = |entry: &HistoryEntry, hash: &ChangeHash| {
@@ -251,6 +278,7 @@ impl Reviews {
         let answers = self.answers(&asked)?;
         let expected = [Err(ReviewError::NotFound), Err(ReviewError::NotHeldHere)];
         check!(answers == expected, answers)?;
+
         let asked: Vec<ReadId> = (0..2 * WAITERS).map(|_| self.ask(Review::Release(None))).collect();
         let answers = self.answers(&asked)?;
         let busy = answers.iter().filter(|answer| **answer == Err(ReviewError::Busy)).count();
@@ -258,6 +286,7 @@ impl Reviews {
         check!(busy == expected, busy, expected)
     }
 
+    /// After a failed fsync, edits and reviews must report the failure.
     fn fail(&mut self, draw: &mut Draw) -> Checked {
         self.server.faults.sync_fails = true;
         let now = self.server.now;
@@ -269,6 +298,7 @@ impl Reviews {
         }
         let asked = self.ask(Review::Release(None));
         self.server.settle();
+
         let is_edit = |event: &Event| matches!(event, Event::Edited(id, Err(EditError::StorageFailed)) if *id == edit);
         check!(self.server.events.iter().any(is_edit))?;
         let answers = self.answers(&[asked])?;

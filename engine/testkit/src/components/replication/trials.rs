@@ -25,21 +25,28 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     let peer = server.connect(ZONE);
     let me = server.peer_of(peer).node;
     let mut quarantined = 0;
+
     for number in 0..DOCUMENTS {
         let target = note(None, &format!("k{number}"));
-        let mut own = ForgedHistory::new(Backend::Model, &target, me);
-        let (mut changes, mut chunks) = (Changes::new(), Vec::new());
+        let mut history = ForgedHistory::new(Backend::Model, &target, me);
+        let mut changes = Changes::new();
+        let mut chunks = Vec::new();
         let mut fails: BTreeSet<ChangeHash> = BTreeSet::new();
+
         for seq in 0..CHANGES as u64 {
-            let Some((chunk, applies)) = own.write_any(draw, Backend::Model, me) else { continue };
+            let Some((chunk, applies)) = history.write_any(draw, Backend::Model, me) else { continue };
             let header = ModelDocument::header(&chunk).map_err(|why| format!("malformed change: {why}"))?;
             if header.kind == ChangeKind::Delete || breaks(&changes, &header).is_some() {
                 continue;
             }
-            fails.extend((!applies).then_some(header.hash));
+
+            if !applies {
+                fails.insert(header.hash);
+            }
             changes.insert(header.hash, header.clone());
-            own.add(header, chunk.clone());
+            history.add(header, chunk.clone());
             chunks.push(chunk.clone());
+
             let document = DocumentChanges { document: target.clone(), changes: vec![chunk] };
             server.deliver(peer, &Frame::Push { seq, ack: false, changes: vec![document] });
             if draw.chance(500) {
@@ -52,13 +59,17 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
             }
         }
         server.settle();
+
+        // A read shows exactly the changes that the reference rules accept.
         let condemned = condemned(&changes, |hash| fails.contains(hash));
-        let count = |chunk: &&Bytes| !condemned.contains_key(&hash_of(chunk));
-        let counted: Vec<Bytes> = chunks.iter().filter(count).cloned().collect();
-        let (read, expected) = (server.read(&target), value_of(&target, &counted)?);
+        let is_accepted = |chunk: &&Bytes| !condemned.contains_key(&hash_of(chunk));
+        let counted: Vec<Bytes> = chunks.iter().filter(is_accepted).cloned().collect();
+        let read = server.read(&target);
+        let expected = value_of(&target, &counted)?;
         let is_expected =
             if counted.is_empty() { matches!(read, Err(ReadError::Gone { .. })) } else { read == Ok(expected.clone()) };
         check!(is_expected, chunks.len(), counted.len(), expected, read)?;
+
         quarantined += condemned.len() as u64;
         let counted = server.engine.stats().quarantined;
         check!(counted == quarantined, quarantined, counted)?;

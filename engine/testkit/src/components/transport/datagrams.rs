@@ -62,10 +62,12 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
         draw,
     };
     for _ in 0..SERVERS {
-        let (node, boot) = (node_key(run.draw).node_id(), boot(run.draw));
+        let node = node_key(run.draw).node_id();
+        let boot = boot(run.draw);
         let keys = vec![cluster_key(0)];
         let pipe = Datagrams::new(ring(&keys), node, boot);
-        let (last_key, accepted) = (BTreeMap::new(), BTreeMap::new());
+        let last_key = BTreeMap::new();
+        let accepted = BTreeMap::new();
         run.servers.push(Server { node, boot, keys, pipe, known: Vec::new(), last_key, accepted });
     }
     for at in 0..SERVERS {
@@ -292,18 +294,22 @@ impl Run<'_> {
 
     /// A full peer table evicts forgotten peers first and never reuses a counter.
     fn check_capacity(&mut self) -> Checked {
-        let (me, key) = (self.servers[0].node, self.servers[0].keys[0].clone());
+        let me = self.servers[0].node;
+        let key = self.servers[0].keys[0].clone();
         let mut pipe = Datagrams::new(Some(key.into()), me, self.servers[0].boot);
         let peer = |number: usize| NodeId((number as u128 + 7).to_be_bytes());
         let there = Boot([3; 16]);
         let counter = |bytes: &Bytes| part(bytes, 21).map(u64::from_le_bytes);
         let seal = |number: usize, pipe: &mut Datagrams| pipe.seal(peer(number), there, &[]);
-        let (first, second) =
-            (seal(0, &mut pipe).ok_or("sealing failed")?, seal(0, &mut pipe).ok_or("sealing failed")?);
+
+        let first = seal(0, &mut pipe).ok_or("sealing failed")?;
+        let second = seal(0, &mut pipe).ok_or("sealing failed")?;
         for number in 1..PEERS_MAX {
             check!(seal(number, &mut pipe).is_some(), number)?;
         }
         check!(seal(PEERS_MAX, &mut pipe).is_none())?;
+
+        // Each forgotten peer makes room for exactly one new peer.
         pipe.forget(peer(0));
         let back = seal(0, &mut pipe).ok_or("cannot seal for a forgotten peer")?;
         pipe.forget(peer(0));
@@ -311,6 +317,8 @@ impl Run<'_> {
         check!(seal(PEERS_MAX, &mut pipe).is_some())?;
         check!(seal(PEERS_MAX + 1, &mut pipe).is_some())?;
         check!(seal(PEERS_MAX + 2, &mut pipe).is_none())?;
+
+        // The counter of an evicted peer still grows when the peer returns.
         pipe.forget(peer(5));
         let again = seal(0, &mut pipe).ok_or("sealing failed")?;
         let counters: Vec<Option<u64>> = [&first, &second, &back, &again].map(counter).to_vec();

@@ -45,7 +45,8 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         let frame = writer.frame();
         let fits = writer.fits;
         let bytes = frame.encode();
-        let (kind, number) = (frame.kind(), bytes[0]);
+        let kind = frame.kind();
+        let number = bytes[0];
         let known = *kinds.entry(kind).or_insert(number);
         check!(known == number, known, number, kind)?;
         let expected = if fits { Ok(Some(frame.clone())) } else { Err(BadFrame) };
@@ -111,7 +112,8 @@ impl Writer<'_> {
 
     fn frame(&mut self) -> Frame {
         let seq = self.number();
-        let (request, ack) = (self.short(), self.draw.chance(500));
+        let request = self.short();
+        let ack = self.draw.chance(500);
         match self.draw.index(18) {
             0..6 => Frame::Membership(self.message(), self.few(Self::root)),
             6 => Frame::Push { seq, ack, changes: self.few(Self::changes) },
@@ -200,7 +202,8 @@ impl Writer<'_> {
     }
 
     fn message(&mut self) -> Message {
-        let (seq, view) = (self.short(), self.number().to_le_bytes());
+        let seq = self.short();
+        let view = self.number().to_le_bytes();
         match self.draw.index(10) {
             0 => Message::Ping { seq, view, updates: self.updates() },
             1 => Message::Ack { seq, view, clock: Some(Wall(i64::from(seq))), updates: self.updates() },
@@ -226,7 +229,8 @@ impl Writer<'_> {
         if self.draw.chance(500) {
             return Update::Full { record: self.record(), standing };
         }
-        let (node, boot) = (self.node(), Boot(self.node().0));
+        let node = self.node();
+        let boot = Boot(self.node().0);
         Update::Brief { node, boot, incarnation: self.incarnation(), standing }
     }
 

@@ -13,7 +13,8 @@ const KINDS: usize = 6;
 
 pub(super) fn run(draw: &mut Draw) -> Checked {
     let mut random = Random::new(&draw.bytes(), "chance");
-    let (mut orders, mut numbers) = (BTreeMap::new(), BTreeMap::new());
+    let mut orders = BTreeMap::new();
+    let mut numbers = BTreeMap::new();
     for _ in 0..DRAWN {
         let mut three = [0, 1, 2];
         random.shuffle(&mut three);

@@ -92,7 +92,8 @@ fn end(draw: &mut Draw, role: Role, keys: KeyRing, cluster: &str) -> End {
 fn handshake(draw: &mut Draw) -> Result<[End; 2], String> {
     let other_key = draw.chance(200);
     let other_name = !other_key && draw.chance(200);
-    let (ours, theirs) = (cluster_key(0), cluster_key(1));
+    let ours = cluster_key(0);
+    let theirs = cluster_key(1);
     let keys: KeyRing = ours.clone().into();
     let both = KeyRing::new(theirs.clone(), [ours.clone()]);
     let first = end(draw, Role::Initiator, keys.clone(), "knot");
@@ -162,9 +163,11 @@ fn repeat(draw: &mut Draw, ends: &mut [End; 2]) -> Checked {
 
 /// Handshakes with an independent Noise implementation, to catch mistakes that both of our ends would share.
 fn check_interop(draw: &mut Draw) -> Result<(), Box<dyn std::error::Error>> {
-    let (cluster, name) = (cluster_key(0), "knot");
+    let cluster = cluster_key(0);
+    let name = "knot";
     let mut ours = end(draw, Role::Responder, cluster.clone().into(), name);
-    let (secret, mut message) = (draw.bytes(), [0; 512]);
+    let secret = draw.bytes();
+    let mut message = [0; 512];
     let mut psk = blake3::Hasher::new_derive_key("knot 2026-11-22 session psk v2");
     psk.update(cluster_text(0).as_bytes()).update(name.as_bytes());
     let head = [&[SESSION_VERSION], &cluster.id().0[..]].concat();
@@ -291,7 +294,8 @@ fn check_lengths(draw: &mut Draw) -> Checked {
             if fits { read == Ok(None) } else { matches!(read, Err(PeerMisbehaved::FrameTooLong { .. })) };
         check!(is_expected, length, read)?;
     }
-    let (compressed, decompressed) = ([9, 0, 0, 0, COMPRESSED], most + 1);
+    let compressed = [9, 0, 0, 0, COMPRESSED];
+    let decompressed = most + 1;
     let mut decoder = FrameDecoder::default();
     decoder.handle_bytes([&compressed[..], &decompressed.to_le_bytes(), &[0; 4]].concat().into());
     let read = decoder.poll_frame();

@@ -197,7 +197,8 @@ fn is_same(sent: &Value, read: &Value) -> bool {
             sent.len() == read.len() && sent.iter().zip(read).all(|(sent, read)| is_same(sent, read))
         }
         (Value::Number(a), Value::Number(b)) if a.is_f64() && b.is_f64() => {
-            let (a, b) = (a.as_f64().unwrap_or(0.0), b.as_f64().unwrap_or(0.0));
+            let a = a.as_f64().unwrap_or(0.0);
+            let b = b.as_f64().unwrap_or(0.0);
             (a - b).abs() <= a.abs() * 1e-15
         }
         (sent, read) => sent == read,

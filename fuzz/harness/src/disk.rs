@@ -37,6 +37,7 @@ fn run(input: &[u8]) -> usize {
     }
 }
 
+/// An intact disk with three documents.
 fn written<D: Document>() -> Disk {
     let mut node = TestNode::<D>::numbered(1, "au", Disk::new(), Limits::default());
     node.settle();
@@ -80,6 +81,7 @@ fn spliced(bytes: &Bytes, script: &mut Script<'_>) -> Bytes {
     bytes.into()
 }
 
+/// Starts a node from `disk`, and returns the number of documents that it can read.
 fn start<D: Document>(disk: Disk) -> usize {
     let mut recovered = Recovered::new(true);
     for ((table, key), value) in &disk {
@@ -88,9 +90,11 @@ fn start<D: Document>(disk: Disk) -> usize {
             return 0;
         }
     }
+
     let mut node = TestNode::<D>::numbered(1, "au", disk, Limits::default());
     node.settle();
     let session = node.connect_from(2, "au");
+
     let documents: Vec<DocumentId> = KEYS.map(|key| id(Scope::Global, key)).into();
     for document in &documents {
         node.engine.read(document, true, node.now);
@@ -98,6 +102,8 @@ fn start<D: Document>(disk: Disk) -> usize {
         node.engine.history(document, node.now);
         node.edit(EditRequest::new(document.clone(), Edit::MergePatch(json!({"after": 1}))));
     }
+
+    // A peer repairs from the damaged disk, by document and by range.
     let wanted = documents.iter().map(|document| (document.clone(), Vec::new())).collect();
     node.receive(session, &Frame::Want { request: 1, wanted: Wanted::Documents { documents: wanted, after: None } });
     let range = Wanted::Range { scope: Scope::Global, prefix: Vec::new(), after: None };
@@ -105,6 +111,7 @@ fn start<D: Document>(disk: Disk) -> usize {
     node.now = node.now + Duration::from_secs(5);
     node.engine.handle_timeout(node.now);
     node.settle();
+
     let answered = |of: fn(&Event) -> bool| node.events.iter().filter(|event| of(event)).count();
     assert_eq!(answered(|event| matches!(event, Event::Edited(..))), KEYS.len(), "an edit has no answer");
     assert_eq!(answered(|event| matches!(event, Event::Read(..))), KEYS.len(), "a read has no answer");

@@ -30,6 +30,7 @@ pub fn history() -> Vec<Bytes> {
     HISTORY.with(|history| history.get_or_init(sample_history).clone())
 }
 
+/// A replica that holds the first `count` honest changes.
 fn before(count: usize) -> Replica<AutomergeDocument> {
     let make = || {
         let changes = history();
@@ -43,6 +44,7 @@ fn run(input: &[u8]) -> usize {
     let mut script = Script::new(input);
     let honest = history();
     let shared = script.index(honest.len() + 1);
+
     let mut pool = Pool::of(&honest);
     let mut forged = Vec::new();
     for _ in 0..FORGED_MAX {
@@ -59,11 +61,12 @@ fn run(input: &[u8]) -> usize {
     if forged.is_empty() {
         return 0;
     }
+
     let mut replica = before(shared);
     let admitted = forged.iter().filter(|change| replica.receive(change) == Judgement::Admit).count();
-    let met = replica.changes.len();
+    let forged_end = replica.changes.len();
     assert_usable(&mut replica);
-    assert_order_independent(&replica, before(shared), met, usize::from(script.byte()));
+    assert_order_independent(&replica, before(shared), forged_end, usize::from(script.byte()));
     admitted
 }
 
@@ -76,6 +79,7 @@ fn forge(script: &mut Script<'_>, pool: &Pool) -> Bytes {
     parts.chunk()
 }
 
+/// The document must still read, accept an edit and a delete, and reopen.
 fn assert_usable(replica: &mut Replica<AutomergeDocument>) {
     replica.doc.value();
     replica.doc.conflicts();
@@ -86,10 +90,12 @@ fn assert_usable(replica: &mut Replica<AutomergeDocument>) {
         Err(EditRefused::TooLarge) | Ok(None) => {}
         Err(refused) => panic!("an honest edit is refused: {refused}"),
     }
+
     // A delete has no operations, so it always fits.
     if !replica.log.is_deleted() {
         assert!(replica.edit(&Edit::Delete).is_some());
     }
+
     let changes = replica.changes.iter().enumerate();
     let live: Vec<_> = changes
         .filter(|(index, _)| replica.log.quarantined(*index).is_none())
@@ -100,22 +106,25 @@ fn assert_usable(replica: &mut Replica<AutomergeDocument>) {
     assert_eq!(reopened.document.value(), replica.doc.value());
 }
 
+/// Gives `other` the forged changes, rotated by `first`, and then the later edits. Both replicas must agree.
 fn assert_order_independent(
     replica: &Replica<AutomergeDocument>,
     mut other: Replica<AutomergeDocument>,
-    met: usize,
+    forged_end: usize,
     first: usize,
 ) {
-    let (forged, since) = replica.changes[other.changes.len()..].split_at(met - other.changes.len());
+    let (forged, since) = replica.changes[other.changes.len()..].split_at(forged_end - other.changes.len());
     let mut waiting: Vec<&Bytes> = forged.iter().collect();
     waiting.rotate_left(first % forged.len().max(1));
     waiting.extend(since);
+
     // Retry orphans until their dependencies have arrived.
     while !waiting.is_empty() {
         let before = waiting.len();
         waiting.retain(|change| matches!(other.receive(change), Judgement::Orphan { .. }));
         assert!(waiting.len() < before, "a change that was taken there is an orphan here");
     }
+
     assert_eq!(other.log.heads(), replica.log.heads());
     assert_eq!(other.log.live_heads(), replica.log.live_heads(), "equal heads, different quarantine");
     let mut shown = replica.doc.clone();

@@ -29,19 +29,21 @@ const PEERS: std::ops::Range<u8> = 2..5;
 /// Returns the number of repair frames sent.
 fn run(input: &[u8]) -> usize {
     let mut script = Script::new(input);
-    let mut play = Play::new();
+    let mut harness = Harness::new();
     for _ in 0..STEPS_MAX {
         if script.is_over() {
             break;
         }
-        play.step(&mut script);
-        play.check();
+        harness.step(&mut script);
+        harness.check();
     }
-    play.end()
+    harness.end()
 }
 
-struct Play {
+/// The node under test, and the state of its scripted peers.
+struct Harness {
     node: TestNode,
+    /// The open sessions, each with the number from which its peer derives its key.
     streams: Vec<(SessionId, u8)>,
     /// The node's unanswered requests.
     asked: Vec<(SessionId, Frame)>,
@@ -68,7 +70,7 @@ fn limits() -> Limits {
     }
 }
 
-impl Play {
+impl Harness {
     fn new() -> Self {
         let mut node = TestNode::new(limits());
         for key in ["ada", "bob"] {
@@ -79,6 +81,7 @@ impl Play {
         Self { node, streams, asked: Vec::new(), changes: peer_changes(), edits: 0, repair_frames: 0 }
     }
 
+    /// Picks a session and performs one action. If no session is open, a peer connects instead.
     fn step(&mut self, script: &mut Script<'_>) {
         let at = script.index(self.streams.len());
         let Some(&(stream, number)) = self.streams.get(at) else {
@@ -87,22 +90,19 @@ impl Play {
             self.streams.push((stream, number));
             return;
         };
+
         match script.byte() % 16 {
             0 => self.send(stream, script.bytes().to_vec().into()),
-            1 | 2 => {
-                let which = script.index(self.asked.len());
-                if which < self.asked.len() {
-                    let (stream, asked) = self.asked.remove(which);
-                    let answer = self.answer(script, &asked);
-                    self.send(stream, answer.encode());
-                }
-            }
+            1 | 2 => self.answer_pending(script),
+
+            // Replication frames.
             3 => {
                 let frame = Frame::Roots(roots(script));
                 self.send(stream, frame.encode());
             }
             4 => {
-                let (scope, prefix) = (scope(script), script.bytes().to_vec());
+                let scope = scope(script);
+                let prefix = script.bytes().to_vec();
                 let frame = Frame::Compare { request: script.byte().into(), scope, prefix, sums: sums(script) };
                 self.send(stream, frame.encode());
             }
@@ -111,15 +111,19 @@ impl Play {
                 self.send(stream, Frame::Want { request: script.byte().into(), wanted }.encode());
             }
             6 => {
-                let (seq, ack) = (script.number(), script.byte() & 1 == 1);
+                let seq = script.number();
+                let ack = script.byte() & 1 == 1;
                 let changes = self.some_changes(script);
                 self.send(stream, Frame::Push { seq, ack, changes }.encode());
             }
             7 => {
-                let (seq, span) = (script.number(), Span { from: self.node(script), to: self.node(script) });
+                let seq = script.number();
+                let span = Span { from: self.node(script), to: self.node(script) };
                 let changes = self.some_changes(script);
                 self.send(stream, Frame::Relay { seq, ack: seq & 1 == 1, span, changes }.encode());
             }
+
+            // Membership messages and datagrams.
             8 => {
                 let message = self.message(script);
                 self.send(stream, Frame::Membership(message, roots(script)).encode());
@@ -129,8 +133,12 @@ impl Play {
                 self.datagram(number, &packet.encode());
             }
             10 => self.datagram(number, script.bytes()),
+
+            // Local events.
             11 => self.advance(Duration::from_millis(u64::from(script.byte()) * 40)),
             12 => self.client_request(script),
+
+            // Circuits.
             14 => {
                 let circuit =
                     CircuitId { opener: self.node(script), target: self.node(script), number: script.byte().into() };
@@ -138,6 +146,7 @@ impl Play {
                 self.send(stream, Frame::Circuit { circuit, step }.encode());
             }
             15 => self.circuit_event(script),
+
             _ => {
                 let closed = [Closed::Eof, Closed::Reset, Closed::Timeout][script.index(3)];
                 self.streams.remove(at);
@@ -145,6 +154,16 @@ impl Play {
             }
         }
         self.collect_outputs();
+    }
+
+    /// Answers one of the node's requests, if any is pending.
+    fn answer_pending(&mut self, script: &mut Script<'_>) {
+        let which = script.index(self.asked.len());
+        if which < self.asked.len() {
+            let (stream, asked) = self.asked.remove(which);
+            let answer = self.answer(script, &asked);
+            self.send(stream, answer.encode());
+        }
     }
 
     fn send(&mut self, stream: SessionId, frame: Bytes) {
@@ -158,7 +177,8 @@ impl Play {
             0 => SessionEvent::Closed(Closed::Eof),
             1 => {
                 let key = NodeKey::from_bytes([PEERS.start + script.byte() % 3; 32]);
-                let (public, cluster) = (key.public(), self.node.engine.cluster());
+                let public = key.public();
+                let cluster = self.node.engine.cluster();
                 SessionEvent::Opened(PeerIdentity { public, boot: Boot([2; 16]), cluster, empty: false, wire: 1 })
             }
             _ => SessionEvent::Circuit(circuit_step(script)),
@@ -200,10 +220,12 @@ impl Play {
                 self.asked.push((stream, frame));
             }
         }
+
         let closed = std::mem::take(&mut self.node.closed);
         self.streams.retain(|(stream, _)| !closed.contains(stream));
         let open = &self.streams;
         self.asked.retain(|(stream, _)| open.iter().any(|(known, _)| known == stream));
+
         self.node.events.clear();
         self.node.load_bytes.clear();
         self.node.steps.clear();
@@ -261,24 +283,14 @@ impl Play {
         all.get(at).and_then(hash).unwrap_or(ChangeHash([script.byte(); 32]))
     }
 
-    /// Some are corrupted or attributed to the wrong document.
+    /// Picks from the peers' changes. Some are corrupted or attributed to the wrong document.
     fn some_changes(&self, script: &mut Script<'_>) -> Vec<DocumentChanges> {
         let one = |script: &mut Script<'_>| {
             let all = &self.changes[script.index(self.changes.len())];
             let document = if script.byte() & 7 == 7 { document(script) } else { all.document.clone() };
             let changes = (0..1 + script.byte() % 4).map(|_| {
                 let chunk = &all.changes[script.index(all.changes.len())];
-                match script.byte() % 4 {
-                    0 => script.bytes().to_vec().into(),
-                    1 => {
-                        let mut chunk = chunk.to_vec();
-                        let at = script.index(chunk.len());
-                        let end = chunk.len().min(at + usize::from(script.byte() & 3));
-                        chunk.splice(at..end, script.bytes().iter().copied());
-                        chunk.into()
-                    }
-                    _ => chunk.clone(),
-                }
+                maybe_corrupt(script, chunk)
             });
             DocumentChanges { document, changes: changes.collect() }
         };
@@ -295,6 +307,7 @@ impl Play {
         let clock = |script: &mut Script<'_>| Some(Wall(script.number().cast_signed()));
         let updates = |script: &mut Script<'_>| (0..script.byte() % 6).map(|_| self.update(script)).collect();
         let seq = u32::from(script.byte());
+
         match script.byte() % 9 {
             0 => Message::Ping { seq, view: [script.byte(); 8], updates: updates(script) },
             1 => Message::Ack { seq, view: [script.byte(); 8], clock: clock(script), updates: updates(script) },
@@ -323,7 +336,8 @@ impl Play {
         if script.byte() & 1 == 1 {
             Update::Full { record: self.record(script).into(), standing }
         } else {
-            let (node, boot) = (self.node(script), self.boot(script));
+            let node = self.node(script);
+            let boot = self.boot(script);
             Update::Brief { node, boot, incarnation: incarnation(script), standing }
         }
     }
@@ -355,33 +369,26 @@ impl Play {
             1 => {
                 self.node.engine.history(&document, self.node.now);
             }
-            2 => {
-                let edit = Edit::Delete;
-                self.node.engine.edit_with(
-                    EditRequest::new(document, edit),
-                    EditOptions::default(),
-                    Wall(1),
-                    self.node.now,
-                );
-            }
+            2 => self.edit(document, Edit::Delete),
             _ => {
                 self.edits += 1;
                 let edit = Edit::MergePatch(json!({ "own": self.edits }));
-                self.node.engine.edit_with(
-                    EditRequest::new(document, edit),
-                    EditOptions::default(),
-                    Wall(1),
-                    self.node.now,
-                );
+                self.edit(document, edit);
             }
         }
         self.node.settle();
     }
 
+    fn edit(&mut self, document: DocumentId, edit: Edit) {
+        self.node.engine.edit_with(EditRequest::new(document, edit), EditOptions::default(), Wall(1), self.node.now);
+    }
+
+    /// Checks that the node still accepts a write a minute later. Returns the number of repair frames sent.
     fn end(mut self) -> usize {
         self.advance(Duration::from_secs(60));
         self.check();
         self.collect_outputs();
+
         let own = id(Scope::Global, "its-own");
         self.node.put(&own, json!({"still": "here"}));
         assert!(self.node.engine.summary(&own).is_some_and(|summary| !summary.deleted));
@@ -391,6 +398,7 @@ impl Play {
     }
 }
 
+/// Valid histories of three documents: three edits and a delete each.
 fn peer_changes() -> Vec<DocumentChanges> {
     let write = |(number, document): (u8, DocumentId)| {
         let actor = Actor::new(NodeKey::from_bytes([number; 32]).node_id(), &Boot([number; 16]), &document, 0);
@@ -403,6 +411,21 @@ fn peer_changes() -> Vec<DocumentChanges> {
     };
     let of = [(2, Scope::Global, "ada"), (3, Scope::Global, "theirs"), (2, Scope::Zone("au".into()), "eve")];
     of.into_iter().map(|(number, scope, key)| write((number, id(scope, key)))).collect()
+}
+
+/// Returns arbitrary bytes, `chunk` with up to three bytes replaced, or `chunk` intact.
+fn maybe_corrupt(script: &mut Script<'_>, chunk: &Bytes) -> Bytes {
+    match script.byte() % 4 {
+        0 => script.bytes().to_vec().into(),
+        1 => {
+            let mut chunk = chunk.to_vec();
+            let at = script.index(chunk.len());
+            let end = chunk.len().min(at + usize::from(script.byte() & 3));
+            chunk.splice(at..end, script.bytes().iter().copied());
+            chunk.into()
+        }
+        _ => chunk.clone(),
+    }
 }
 
 fn circuit_step(script: &mut Script<'_>) -> Step {

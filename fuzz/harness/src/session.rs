@@ -30,7 +30,7 @@ pub enum Case<'a> {
     Segments(&'a [u8]),
     /// An initiator with the key: its identity, then frames, each length-prefixed.
     Member(&'a [u8]),
-    /// The same as a responder.
+    /// A responder with the key, which sends the same as `Member`.
     AcceptingMember(&'a [u8]),
     /// A peer with the wrong key.
     Stranger(&'a [u8]),
@@ -81,7 +81,8 @@ pub fn session(role: Role) -> Session {
         Role::Responder => 2,
     };
     let node_key = NodeKey::from_bytes([secret; 32]);
-    let (keys, cluster) = (key().into(), CLUSTER.to_owned());
+    let keys = key().into();
+    let cluster = CLUSTER.to_owned();
     let config = Config { keys, cluster, identity: identity(&node_key), node_key, compression: true };
     Session::new(role, config, [secret + 2; 32])
 }
@@ -109,6 +110,7 @@ fn receive(mut session: Session, bytes: &[u8]) -> usize {
     portions(bytes).map(|portion| take(&mut session, portion)).sum()
 }
 
+/// Feeds `bytes` to the session, and returns the number of events. A session that fails must not reply.
 fn take(session: &mut Session, bytes: &[u8]) -> usize {
     session.poll_transmit();
     let failed = session.handle_bytes(bytes).is_err();
@@ -126,6 +128,7 @@ fn take(session: &mut Session, bytes: &[u8]) -> usize {
     events
 }
 
+/// Connects to a peer that has the key, plays `role`, and sends the identity and frames in `bytes`.
 fn meet(role: Role, bytes: &[u8]) -> usize {
     let mut script = Script::new(bytes);
     let payload = script.bytes();
@@ -134,6 +137,7 @@ fn meet(role: Role, bytes: &[u8]) -> usize {
         Role::Initiator => Role::Responder,
         Role::Responder => Role::Initiator,
     });
+
     let mut events = shake_hands(&mut ours, &mut theirs);
     if ours.is_established() {
         assert_eq!(ours.peer().map(|peer| peer.public), Some(NodeKey::from_bytes([5; 32]).public()));
@@ -164,11 +168,12 @@ fn meet_stranger(bytes: &[u8]) -> usize {
 fn shake_hands(ours: &mut Session, theirs: &mut Session) -> usize {
     let mut events = 0;
     loop {
-        let (payload, heard) = (ours.poll_transmit(), theirs.poll_transmit());
-        if payload.is_none() && heard.is_none() {
+        let sent = ours.poll_transmit();
+        let received = theirs.poll_transmit();
+        if sent.is_none() && received.is_none() {
             return events;
         }
-        if let Some(bytes) = heard {
+        if let Some(bytes) = received {
             let failed = ours.handle_bytes(&bytes).is_err();
             events += std::iter::from_fn(|| ours.poll_event()).count();
             if failed {
@@ -176,7 +181,7 @@ fn shake_hands(ours: &mut Session, theirs: &mut Session) -> usize {
                 return events;
             }
         }
-        if let Some(bytes) = payload
+        if let Some(bytes) = sent
             && theirs.handle_bytes(&bytes).is_err()
         {
             return events;
@@ -258,6 +263,7 @@ impl Handshake for Hostile {
             self.state = Some(state);
             return Ok(None);
         }
+
         // The honest side sends whole messages.
         let first = !state.is_initiator() && !std::mem::replace(&mut self.begun, true);
         let message = if first { &received[head().len()..] } else { &received[2..] };
@@ -266,6 +272,7 @@ impl Handshake for Hostile {
         if read.is_err() {
             return Err(PeerMisbehaved::HandshakeForged.into());
         }
+
         if !state.is_handshake_finished() {
             self.write_with_length(&mut state, transmit);
         }
@@ -273,6 +280,7 @@ impl Handshake for Hostile {
             self.state = Some(state);
             return Ok(None);
         }
+
         let (from_initiator, from_responder) = state.dangerously_get_raw_split();
         let (sending_key, receiving_key) =
             if state.is_initiator() { (from_initiator, from_responder) } else { (from_responder, from_initiator) };

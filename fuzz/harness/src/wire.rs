@@ -67,6 +67,7 @@ pub fn node(me: u8) -> NodeId {
     NodeId([me; 16])
 }
 
+/// Splits a stream into reads, whose size the first byte sets.
 pub(crate) fn portions(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let (portion_bytes, stream) = bytes.split_first().unwrap_or((&0, &[]));
     stream.chunks(usize::from(*portion_bytes) + 1)
@@ -87,7 +88,8 @@ fn open(key: Option<ClusterKey>, bytes: &[u8]) -> usize {
 
 fn frames(bytes: &[u8]) -> usize {
     let mut decoder = FrameDecoder::default();
-    let (mut frames, mut decompressed_bytes) = (0, 0);
+    let mut frames = 0;
+    let mut decompressed_bytes = 0;
     for portion in portions(bytes) {
         decoder.handle_bytes(Bytes::copy_from_slice(portion));
         loop {

@@ -35,7 +35,9 @@ impl Parts {
         let count = reader.count()?;
         let deps = (0..count).map(|_| reader.take(HASH_BYTES)?.first_chunk().copied()).collect::<Option<_>>()?;
         let actor = reader.prefixed()?;
-        let (seq, start_op, time) = (reader.unsigned()?, reader.unsigned()?, reader.signed()?);
+        let seq = reader.unsigned()?;
+        let start_op = reader.unsigned()?;
+        let time = reader.signed()?;
         let message = reader.prefixed()?;
         let count = reader.count()?;
         let actors = (0..count).map(|_| reader.prefixed()).collect::<Option<_>>()?;

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::clients::{STARTS_WITHIN, alive};
+use super::clients::STARTS_WITHIN;
+use super::convergence::alive;
 use super::request::body;
-use super::{Findings, Transport};
+use super::{Findings, Transport, at_ms};
 use crate::checker::{ACCURACY_GRACE, Invariant, LOSS_ENVELOPE};
 use crate::primitives::shared::Shared;
 use crate::scenario::{FaultKind, RESTART_AFTER, Scenario};
@@ -18,62 +19,89 @@ use crate::scenario::{FaultKind, RESTART_AFTER, Scenario};
 const ASK_BEFORE: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Checks each fault-free period of the scenario in turn.
 pub(super) async fn watch<R: Transport>(
     transport: R,
     scenario: Arc<Scenario>,
     findings: Shared<Findings>,
 ) -> Infallible {
-    let nodes = scenario.nodes.len();
-    for [from, until] in calms(&scenario) {
+    for [from, until] in calm_periods(&scenario) {
         tokio::time::sleep(from.since(transport.now())).await;
-        while transport.now() < until && !all_see_all(&transport, nodes).await {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        let mut before = Vec::new();
-        for node in 0..nodes {
-            before.push(failures(&transport, node).await);
-        }
-        tokio::time::sleep(until.since(transport.now() + ASK_BEFORE)).await;
-        for (node, before) in before.into_iter().enumerate() {
-            let after = failures(&transport, node).await;
-            // A late response may include real failures.
-            let (Some(before), Some(after)) = (before, after.filter(|_| transport.now() < until)) else { continue };
-            for failure in after.difference(&before) {
-                let detail = format!("declared {failure}, with no fault since {from}");
-                findings.get().violation(Invariant::MembershipAccurate, transport.now(), node, detail);
-            }
-        }
+        check_period(&transport, scenario.nodes.len(), from, until, &findings).await;
     }
     std::future::pending().await
 }
 
-/// Fault-free intervals, less a grace period.
-fn calms(scenario: &Scenario) -> Vec<[Instant; 2]> {
+/// Compares the failures in each server's timeline near the start and near the end of the period.
+async fn check_period<R: Transport>(
+    transport: &R,
+    nodes: usize,
+    from: Instant,
+    until: Instant,
+    findings: &Shared<Findings>,
+) {
+    while transport.now() < until && !all_see_all(transport, nodes).await {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let mut before = Vec::new();
+    for node in 0..nodes {
+        before.push(failures(transport, node).await);
+    }
+
+    tokio::time::sleep(until.since(transport.now() + ASK_BEFORE)).await;
+    for (node, before) in before.into_iter().enumerate() {
+        let after = failures(transport, node).await;
+        // A late response may include real failures.
+        if transport.now() >= until {
+            continue;
+        }
+
+        let Some((before, after)) = before.zip(after) else { continue };
+        for failure in after.difference(&before) {
+            let detail = format!("declared {failure}, with no fault since {from}");
+            findings.get().violation(Invariant::MembershipAccurate, transport.now(), node, detail);
+        }
+    }
+}
+
+/// The start and the end of each fault-free period. A period starts only after a grace period for the recovery.
+fn calm_periods(scenario: &Scenario) -> Vec<[Instant; 2]> {
     if scenario.network.loss_per_mille_most() > LOSS_ENVELOPE {
         return Vec::new();
     }
-    let at_ms = |at_ms: u64| Instant::from_micros(at_ms.saturating_mul(1_000));
+
+    let mut healthy_since = Instant::ZERO;
+    let mut periods = Vec::new();
+    for [begins, ends] in faulty_periods(scenario) {
+        let from = healthy_since + RESTART_AFTER + ACCURACY_GRACE;
+        if from + ASK_BEFORE < begins {
+            periods.push([from, begins]);
+        }
+        healthy_since = healthy_since.max(ends);
+    }
+    periods
+}
+
+/// The periods in which a server has a fault or has yet to start, sorted by their starts.
+fn faulty_periods(scenario: &Scenario) -> Vec<[Instant; 2]> {
     let mut faulty: Vec<_> = scenario.nodes.iter().map(|node| [Instant::ZERO, at_ms(node.start_at_ms)]).collect();
     for fault in &scenario.faults {
         let down_ms = if let FaultKind::Restore { down_ms, .. } = fault.kind { down_ms } else { 0 };
         // Latent corruption can stop a server at any later time.
-        let damages = fault.kind.damages().is_some();
-        let lasts_ms = fault.for_ms.filter(|_| !damages).map_or(u64::MAX, |for_ms| for_ms + down_ms);
+        let lasts_ms = match fault.for_ms {
+            Some(for_ms) if fault.kind.damages().is_none() => for_ms + down_ms,
+            Some(_) | None => u64::MAX,
+        };
         faulty.extend(fault.begins_at_ms().map(|begins_ms| [begins_ms, begins_ms.saturating_add(lasts_ms)].map(at_ms)));
     }
-    // The earliest end of the run.
+
+    // An empty period at the earliest end of the run closes the last fault-free one.
     faulty.push([scenario.quiet_at() + STARTS_WITHIN; 2]);
     faulty.sort_unstable();
-    let mut healthy_since = Instant::ZERO;
-    let mut calms = Vec::new();
-    for [begins, ends] in faulty {
-        calms.push([healthy_since + RESTART_AFTER + ACCURACY_GRACE, begins]);
-        healthy_since = healthy_since.max(ends);
-    }
-    calms.retain(|[from, until]| *from + ASK_BEFORE < *until);
-    calms
+    faulty
 }
 
+/// Whether every server lists every member as alive.
 async fn all_see_all<R: Transport>(transport: &R, nodes: usize) -> bool {
     for node in 0..nodes {
         let members = body(transport, node, "/api/cluster?status=alive").await;
@@ -120,7 +148,7 @@ mod tests {
         ";
         let calms_ms = |text: &str| -> Vec<[u64; 2]> {
             let scenario = Scenario::from_toml(text).unwrap();
-            calms(&scenario).into_iter().map(|calm| calm.map(|at| at.as_micros() / 1_000)).collect()
+            calm_periods(&scenario).into_iter().map(|calm| calm.map(|at| at.as_micros() / 1_000)).collect()
         };
         assert_eq!(calms_ms(TWICE), [[7_500, 20_000], [39_500, 42_000], [49_500, 93_000]]);
         let for_ever = TWICE.replace("for_ms = 5000", "");

@@ -12,10 +12,11 @@ use crate::checker::{Invariant, Referee, etag_of};
 use crate::models::tap::Tap;
 use crate::scenario::Target;
 
+/// The changes and the states that any server has committed, whatever it has trimmed since.
 #[derive(Debug)]
 pub(crate) struct Archive {
     tap: Tap,
-    /// By etag.
+    /// The heads of each committed state, by its etag.
     heads: BTreeMap<[u8; 16], Vec<ChangeHash>>,
 }
 
@@ -26,6 +27,7 @@ pub(super) struct Served<'a> {
     pub(super) target: &'a Target,
     pub(super) at: Instant,
     pub(super) seen: &'a Seen,
+    /// The read has asked for the conflicts, so that `seen` has them.
     pub(super) has_conflicts: bool,
 }
 
@@ -46,11 +48,19 @@ impl Archive {
         }
     }
 
+    /// Checks each served state against a replay of all changes up to its heads.
     pub(super) fn check<'a>(self, served: impl Iterator<Item = Served<'a>>, referee: &mut Referee) {
+        // The checker finds the changes in the referee's tap, so this one takes its place for a while.
         let empty = std::mem::replace(&mut referee.facts.tap, self.tap);
+
         let mut checked = BTreeMap::new();
         for Served { node, target, at, seen, has_conflicts } in served {
-            let Some(etag) = seen.etag.filter(|etag| checked.insert(etag.0, seen) != Some(seen)) else { continue };
+            let Some(etag) = seen.etag else { continue };
+            let is_repeat = checked.insert(etag.0, seen) == Some(seen);
+            if is_repeat {
+                continue;
+            }
+
             let id = target.id();
             let Some(heads) = self.heads.get(&etag.0) else {
                 referee.at(at).report(Invariant::ReplayEqual, node, || format!("no server stored {id} as {etag}"));
@@ -60,6 +70,7 @@ impl Archive {
             let shown = Shown { etag, value: seen.value.as_ref(), revived: None, conflicts };
             check_full_history::<AutomergeDocument>(&mut referee.at(at), (node, &id), heads, shown);
         }
+
         referee.facts.tap = empty;
     }
 }

@@ -1,4 +1,7 @@
 //! Polls `/readyz` to check that exactly one of two duplicate processes is fenced.
+//!
+//! A `Clone` fault starts a second process on a copy of a server's data. A *fenced* process has noticed its duplicate,
+//! and refuses writes.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -9,13 +12,13 @@ use knot_engine::Instant;
 use tokio::task::JoinSet;
 
 use super::request::{Answer, Request};
-use super::{Findings, Transport, joined};
+use super::{Findings, Transport, at_ms, joined};
 use crate::checker::{FENCED_WITHIN, Invariant, LOSS_ENVELOPE};
 use crate::primitives::shared::Shared;
 use crate::scenario::{Fault, FaultKind, RESTART_AFTER, Scenario};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Short, because responses are compared with each other.
+/// The timeout is short, because the monitor compares the responses of one round with each other.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Allows for startup and polling delay.
 const SLACK: Duration = Duration::from_secs(3);
@@ -28,26 +31,35 @@ pub(super) struct Fenced {
     pub(super) until: Instant,
 }
 
+/// Polls all servers, if the scenario has a `Clone` fault.
 pub(super) struct FenceMonitor<R> {
     transport: R,
     scenario: Arc<Scenario>,
     findings: Shared<Findings>,
+    /// The current interval of each server that is fenced now.
     fenced: BTreeMap<usize, Fenced>,
 }
 
 impl<R: Transport> FenceMonitor<R> {
     pub(super) fn new(transport: &R, scenario: &Arc<Scenario>, findings: &Shared<Findings>) -> Self {
-        let (transport, scenario, findings) = (transport.clone(), scenario.clone(), findings.clone());
-        Self { transport, scenario, findings, fenced: BTreeMap::new() }
+        Self {
+            transport: transport.clone(),
+            scenario: scenario.clone(),
+            findings: findings.clone(),
+            fenced: BTreeMap::new(),
+        }
     }
 
     pub(super) async fn work(mut self) -> Infallible {
         if !self.scenario.faults.iter().any(|fault| clone_pair(fault).is_some()) {
             return std::future::pending().await;
         }
+
         loop {
             let answers = self.ask_all().await;
-            self.judge(&answers);
+            let now = self.transport.now();
+            self.check_only_duplicates_fenced(now);
+            self.check_one_of_two_fenced(&answers, now);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -59,50 +71,62 @@ impl<R: Transport> FenceMonitor<R> {
             let transport = self.transport.clone();
             requests.spawn(async move { (node, transport.now(), is_fenced(&transport, node).await, transport.now()) });
         }
+
         let mut answers = vec![None; self.scenario.nodes.len()];
         while let Some(asked) = requests.join_next().await {
             let (node, asked, is_fenced, answered) = joined(asked);
-            self.note(node, [asked, answered], is_fenced == Some(true));
+            if is_fenced == Some(true) {
+                self.on_fenced(node, asked, answered);
+            } else {
+                self.on_not_fenced(node);
+            }
             answers[node] = is_fenced;
         }
         answers
     }
 
-    /// A restart clears the shared flag, which ends the interval.
-    fn note(&mut self, node: usize, [asked, answered]: [Instant; 2], is_fenced: bool) {
+    /// Begins or extends the server's interval. It is certain only from the first response to the last request.
+    fn on_fenced(&mut self, node: usize, asked: Instant, answered: Instant) {
+        // A restart removes the server from `fenced_now`, which ends the previous interval.
         let mut findings = self.findings.get();
-        let continues = is_fenced && !findings.fenced_now.insert(node);
-        if !is_fenced {
-            findings.fenced_now.remove(&node);
-        }
-        if !continues {
+        if findings.fenced_now.insert(node) {
             findings.fenced.extend(self.fenced.remove(&node));
         }
-        if is_fenced {
-            let fenced = self.fenced.entry(node).or_insert(Fenced { node, from: answered, until: answered });
-            fenced.until = fenced.from.max(asked);
-        }
+
+        let fenced = self.fenced.entry(node).or_insert(Fenced { node, from: answered, until: answered });
+        fenced.until = fenced.from.max(asked);
     }
 
-    fn judge(&self, answers: &[Option<bool>]) {
-        let now = self.transport.now();
-        let began = |fault: &&Fault| Instant::from_micros(fault.at_ms * 1_000) <= now;
+    /// Ends the server's interval, if it has one.
+    fn on_not_fenced(&mut self, node: usize) {
+        let mut findings = self.findings.get();
+        findings.fenced_now.remove(&node);
+        findings.fenced.extend(self.fenced.remove(&node));
+    }
+
+    fn check_only_duplicates_fenced(&self, now: Instant) {
         for &node in self.fenced.keys() {
-            let is_of = |fault: &Fault| clone_pair(fault).is_some_and(|both| both.contains(&node));
-            if !self.scenario.faults.iter().filter(began).any(is_of) {
+            let begun = self.scenario.faults.iter().filter(|fault| at_ms(fault.at_ms) <= now);
+            if !begun.filter_map(clone_pair).any(|pair| pair.contains(&node)) {
                 self.violation(Invariant::NotFenced, node, "fenced without a duplicate process".to_owned());
             }
         }
+    }
+
+    /// Two duplicates are never both fenced, and one of them is once they have had time to meet.
+    fn check_one_of_two_fenced(&self, answers: &[Option<bool>], now: Instant) {
         for fault in &self.scenario.faults {
-            let (Some([node, to]), Some(since)) = (clone_pair(fault), active_since(fault, now)) else { continue };
-            let fenced = [node, to].map(|node| answers[node]);
+            let Some([node, to]) = clone_pair(fault) else { continue };
+            let Some(since) = active_since(fault, now) else { continue };
             let healthy_for = self.calm_since(since, now).map(|since| now.since(since)).unwrap_or_default();
-            let is_late = fenced == [Some(false); 2] && healthy_for >= FENCED_WITHIN + SLACK;
-            if fenced == [Some(true); 2] || is_late {
-                let count = fenced.iter().filter(|fenced| **fenced == Some(true)).count();
-                let detail = format!("{count} of 2 processes fenced after {healthy_for:?} with duplicate n{to}");
-                self.violation(Invariant::OneStepsBack, node, detail);
-            }
+
+            let count = match (answers[node], answers[to]) {
+                (Some(true), Some(true)) => 2,
+                (Some(false), Some(false)) if healthy_for >= FENCED_WITHIN + SLACK => 0,
+                _ => continue,
+            };
+            let detail = format!("{count} of 2 processes fenced after {healthy_for:?} with duplicate n{to}");
+            self.violation(Invariant::OneStepsBack, node, detail);
         }
     }
 
@@ -111,17 +135,19 @@ impl<R: Transport> FenceMonitor<R> {
         if self.scenario.network.loss_per_mille_most() > LOSS_ENVELOPE {
             return None;
         }
+
         let mut since = since + RESTART_AFTER;
         for fault in self.scenario.faults.iter().filter(|fault| clone_pair(fault).is_none()) {
             let down_ms = if let FaultKind::Restore { down_ms, .. } = fault.kind { down_ms } else { 0 };
-            for begins_ms in fault.begins_at_ms().filter(|at_ms| Instant::from_micros(at_ms * 1_000) <= now) {
+            for begins_ms in fault.begins_at_ms().filter(|begins_ms| at_ms(*begins_ms) <= now) {
                 let ends_ms = begins_ms + fault.for_ms? + down_ms;
-                since = since.max(Instant::from_micros(ends_ms * 1_000));
+                since = since.max(at_ms(ends_ms));
             }
         }
         for node in &self.scenario.nodes {
-            since = since.max(Instant::from_micros(node.start_at_ms * 1_000));
+            since = since.max(at_ms(node.start_at_ms));
         }
+
         (since <= now).then_some(since)
     }
 
@@ -147,9 +173,7 @@ pub(crate) fn clone_pair(fault: &Fault) -> Option<[usize; 2]> {
 
 /// When the fault began, if it is active.
 fn active_since(fault: &Fault, now: Instant) -> Option<Instant> {
-    let times = fault.begins_at_ms().map(|at_ms| {
-        let ends_ms = at_ms.saturating_add(fault.for_ms.unwrap_or(u64::MAX));
-        [at_ms, ends_ms].map(|at_ms| Instant::from_micros(at_ms.saturating_mul(1_000)))
-    });
-    times.filter(|[begins, ends]| *begins <= now && now < *ends).map(|[begins, _]| begins).last()
+    let for_ms = fault.for_ms.unwrap_or(u64::MAX);
+    let periods = fault.begins_at_ms().map(|begins_ms| at_ms(begins_ms)..at_ms(begins_ms.saturating_add(for_ms)));
+    periods.filter(|period| period.contains(&now)).map(|period| period.start).last()
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::clients::scopes;
+use super::convergence::scopes;
 use super::request::{Answer, Request, body};
 use super::{Findings, Transport, living};
 use crate::checker::Invariant;
@@ -29,12 +29,14 @@ const INEXCUSABLE: [(&str, Invariant); 2] = [
     ("changes not held here", Invariant::ScopeEntitlement),
 ];
 
+/// Checks what the servers say about themselves.
 pub(super) struct Inspector<R> {
     transport: R,
     scenario: Arc<Scenario>,
     findings: Shared<Findings>,
 }
 
+/// One entry of `queues` in a server's status.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 struct Queue {
     name: String,
@@ -47,6 +49,7 @@ impl<R: Transport> Inspector<R> {
         Self { transport: transport.clone(), scenario: scenario.clone(), findings: findings.clone() }
     }
 
+    /// Polls all servers throughout the run, and ends the run if a status shows a violation.
     pub(super) async fn work(&self) -> Infallible {
         loop {
             for node in 0..self.scenario.nodes.len() {
@@ -60,6 +63,7 @@ impl<R: Transport> Inspector<R> {
         }
     }
 
+    /// Checks the counters and the queues once the servers have converged.
     pub(super) async fn audit(&self) {
         for node in living(&self.scenario) {
             self.check_drops(node).await;
@@ -88,6 +92,7 @@ impl<R: Transport> Inspector<R> {
                 return self.violation(Invariant::Answered, node, format!("does not answer /metrics: {error}"));
             }
         };
+
         for (reason, invariant) in INEXCUSABLE {
             match drops(&metrics, reason) {
                 Some(0) => {}
@@ -97,30 +102,40 @@ impl<R: Transport> Inspector<R> {
         }
     }
 
+    /// Reports the queues that should drain, and that no poll has found empty.
     async fn check_queues(&self, node: usize) {
+        // The depth of each queue that has held entries in all polls so far.
         let mut left: Option<BTreeMap<String, usize>> = None;
         for _ in 0..POLLS {
-            let Some(status) = self.status(node).await.filter(|status| status["disk_full"] == false) else { return };
+            let Some(status) = self.status(node).await else { return };
+            if status["disk_full"] != false {
+                return;
+            }
+
             let held = queues(&status).into_iter().flatten().filter(|queue| queue.depth > 0 && is_emptied(&queue.name));
             let was_held = |queue: &Queue| left.as_ref().is_none_or(|left| left.contains_key(&queue.name));
             let held: BTreeMap<_, _> = held.filter(was_held).map(|queue| (queue.name, queue.depth)).collect();
             if held.is_empty() {
                 return;
             }
+
             left = Some(held);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+
         for (name, depth) in left.into_iter().flatten() {
             self.violation(Invariant::QueuesBounded, node, format!("{name} holds {depth} while idle"));
         }
     }
 }
 
+/// Looks for documents of another zone, and for a queue above its limit.
 fn violation_in(zone: &str, status: &Value) -> Option<(Invariant, String)> {
     let is_foreign = |scope: &&String| scope.strip_prefix("zone:").is_some_and(|other| other != zone);
     if let Some(foreign) = scopes(status)?.keys().find(is_foreign) {
         return Some((Invariant::ScopeEntitlement, format!("it is in zone {zone} and holds documents of {foreign}")));
     }
+
     let too_much = |queue: &Queue| queue.depth > queue_max(&queue.name, queue.limit);
     let Queue { name, depth, limit } = queues(status)?.into_iter().find(too_much)?;
     Some((Invariant::QueuesBounded, format!("{name} holds {depth} of at most {limit}")))
@@ -130,12 +145,14 @@ fn queues(status: &Value) -> Option<Vec<Queue>> {
     Vec::deserialize(&status["queues"]).ok()
 }
 
-/// Returns `None` if the metrics are missing or malformed.
+/// The counter of drops for this reason. Returns `None` if the metrics are missing or malformed.
 fn drops(metrics: &str, reason: &str) -> Option<u64> {
     let mut counters = metrics.lines().filter(|line| line.starts_with("knot_")).peekable();
     counters.peek()?;
+
     let label = format!("knot_drops_total{{reason=\"{reason}\"}}");
-    counters.find(|line| line.starts_with(&label)).map_or(Some(0), |line| line.rsplit(' ').next()?.parse().ok())
+    let Some(line) = counters.find(|line| line.starts_with(&label)) else { return Some(0) };
+    line.rsplit(' ').next()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -19,42 +19,49 @@ use crate::scenario::{FaultKind, Scenario};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) struct Operator<R> {
+/// Carries out the scenario's `Evict` faults.
+pub(super) struct Evictor<R> {
     transport: R,
     scenario: Arc<Scenario>,
     findings: Shared<Findings>,
     evictions: Vec<Eviction>,
 }
 
+/// One occurrence of an `Evict` fault.
 #[derive(Debug)]
 struct Eviction {
     node: usize,
+    /// The server that gets the request first.
     by: usize,
     from: Instant,
     until: Instant,
+    /// The member id of `node`, once that server has told it.
     id: Option<String>,
+    /// A server has accepted the request.
     is_done: bool,
-    trial: Option<Trial>,
+    probe: Option<IsolationProbe>,
 }
 
 /// Documents written after the eviction reached every other server.
 #[derive(Debug)]
-struct Trial {
+struct IsolationProbe {
     /// Paths, and the servers that must not have them.
     hidden: Vec<(String, Vec<usize>)>,
     /// The number of disk losses at the start. A later one may undo the eviction.
     losses: usize,
 }
 
+/// What one server says about evictions and members. All of them are named by id.
 #[derive(Clone, Debug, PartialEq)]
 struct EvictionView {
+    /// The server's own id.
     id: String,
     evicted: BTreeSet<String>,
     /// Alive or suspect members.
-    counted: BTreeSet<String>,
+    live: BTreeSet<String>,
 }
 
-impl<R: Transport> Operator<R> {
+impl<R: Transport> Evictor<R> {
     pub(super) fn new(transport: &R, scenario: &Arc<Scenario>, findings: &Shared<Findings>) -> Self {
         let mut evictions = Vec::new();
         for fault in &scenario.faults {
@@ -66,7 +73,7 @@ impl<R: Transport> Operator<R> {
                 until: Instant::from_micros((begins_ms + fault.for_ms.unwrap_or_default()) * 1_000),
                 id: None,
                 is_done: false,
-                trial: None,
+                probe: None,
             }));
         }
         Self { transport: transport.clone(), scenario: scenario.clone(), findings: findings.clone(), evictions }
@@ -76,6 +83,7 @@ impl<R: Transport> Operator<R> {
         if self.evictions.is_empty() {
             return std::future::pending().await;
         }
+
         loop {
             self.evict_due().await;
             if self.evictions.iter().any(|eviction| eviction.id.is_some()) {
@@ -85,6 +93,7 @@ impl<R: Transport> Operator<R> {
         }
     }
 
+    /// Requests each eviction that is due from one server after another, until one accepts it.
     async fn evict_due(&mut self) {
         let now = self.transport.now();
         let is_due = |eviction: &&mut Eviction| !eviction.is_done && eviction.from <= now && now < eviction.until;
@@ -93,6 +102,7 @@ impl<R: Transport> Operator<R> {
                 eviction.id = view(&self.transport, eviction.node).await.map(|view| view.id);
             }
             let Some(id) = &eviction.id else { continue };
+
             let others = (0..self.scenario.nodes.len()).filter(|node| *node != eviction.by);
             for by in std::iter::once(eviction.by).chain(others).filter(|node| *node != eviction.node) {
                 eviction.is_done = change(&self.transport, by, "evict", id).await;
@@ -107,59 +117,71 @@ impl<R: Transport> Operator<R> {
         let losses = self.losses();
         let views = self.views().await;
         let now = self.transport.now();
-        let wanted = |id: &String| {
-            self.evictions.iter().any(|eviction| eviction.id.as_ref() == Some(id) && now < eviction.until)
-        };
+
         for (node, view) in views.iter().enumerate() {
-            let Some(EvictionView { id, evicted, counted }) = view else { continue };
-            if let Some(there) = evicted.intersection(counted).find(|there| *there != id) {
-                self.violation(node, format!("lists evicted server {there} as a member"));
+            let Some(view) = view else { continue };
+            if let Some(member) = view.evicted.intersection(&view.live).find(|member| **member != view.id) {
+                self.violation(node, format!("lists evicted server {member} as a member"));
             }
-            for id in evicted.iter().filter(|evicted| *evicted != id && !wanted(evicted)) {
-                change(&self.transport, node, "readmit", id).await;
-            }
+            self.readmit_due(node, view, now).await;
         }
-        for place in 0..self.evictions.len() {
-            let eviction = &self.evictions[place];
+
+        for index in 0..self.evictions.len() {
+            let eviction = &self.evictions[index];
             if eviction.is_done && now < eviction.until {
-                match eviction.trial.as_ref().filter(|trial| trial.losses == losses) {
-                    None => self.evictions[place].trial = self.begin_trial(place, &views, losses).await,
-                    Some(trial) => self.check_isolation(eviction, trial).await,
+                match eviction.probe.as_ref().filter(|probe| probe.losses == losses) {
+                    None => self.evictions[index].probe = self.begin_probe(index, &views, losses).await,
+                    Some(probe) => self.check_isolation(eviction, probe).await,
                 }
             }
         }
     }
 
-    async fn begin_trial(&self, place: usize, views: &[Option<EvictionView>], losses: usize) -> Option<Trial> {
+    /// Asks a server to readmit each other server whose fault has ended.
+    async fn readmit_due(&self, node: usize, view: &EvictionView, now: Instant) {
+        for id in &view.evicted {
+            let stays_evicted =
+                self.evictions.iter().any(|eviction| eviction.id.as_ref() == Some(id) && now < eviction.until);
+            if *id != view.id && !stays_evicted {
+                change(&self.transport, node, "readmit", id).await;
+            }
+        }
+    }
+
+    /// Writes one document on each side of an eviction, once all other servers know of the eviction.
+    async fn begin_probe(&self, index: usize, views: &[Option<EvictionView>], losses: usize) -> Option<IsolationProbe> {
         // A clone would put one identity on both sides.
         if self.scenario.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Clone { .. })) {
             return None;
         }
-        let Eviction { node, id, .. } = &self.evictions[place];
+
+        let Eviction { node, id, .. } = &self.evictions[index];
         let id = id.as_ref()?;
         let others: Vec<usize> = (0..views.len()).filter(|other| other != node).collect();
-        let holds = |other: &usize| views[*other].as_ref().is_some_and(|view| view.evicted.contains(id));
+        let knows_eviction = |other: &usize| views[*other].as_ref().is_some_and(|view| view.evicted.contains(id));
         // A replacement machine has a new identity.
-        let is_there = views[*node].as_ref().is_some_and(|view| view.id == *id);
-        if !is_there || !others.iter().all(holds) {
+        let is_same_member = views[*node].as_ref().is_some_and(|view| view.id == *id);
+        if !is_same_member || !others.iter().all(knows_eviction) {
             return None;
         }
+
         let mut hidden = Vec::new();
-        for (at, name, from) in [(others[0], "without", vec![*node]), (*node, "within", others.clone())] {
-            let path = format!("/api/documents/shut-out/{place}-{losses}-{name}");
-            let put = Request::json("PUT", &path, &json!({})).ask(&self.transport, at).await;
+        for (writer, name, hidden_from) in [(others[0], "without", vec![*node]), (*node, "within", others.clone())] {
+            let path = format!("/api/documents/shut-out/{index}-{losses}-{name}");
+            let put = Request::json("PUT", &path, &json!({})).ask(&self.transport, writer).await;
             if put.is_ok_and(|answer| (200..300).contains(&answer.status)) {
-                hidden.push((path, from));
+                hidden.push((path, hidden_from));
             }
         }
-        Some(Trial { hidden, losses })
+        Some(IsolationProbe { hidden, losses })
     }
 
-    async fn check_isolation(&self, eviction: &Eviction, trial: &Trial) {
-        for (path, nodes) in &trial.hidden {
+    /// Checks that neither document has reached the other side.
+    async fn check_isolation(&self, eviction: &Eviction, probe: &IsolationProbe) {
+        for (path, nodes) in &probe.hidden {
             for node in nodes {
                 let answer = Request::get(path).ask(&self.transport, *node).await;
-                if answer.is_ok_and(|answer| answer.status == 200) && self.losses() == trial.losses {
+                if answer.is_ok_and(|answer| answer.status == 200) && self.losses() == probe.losses {
                     let name = &self.scenario.nodes[eviction.node].name;
                     self.violation(*node, format!("has {path} although {name} is evicted everywhere"));
                 }
@@ -173,6 +195,7 @@ impl<R: Transport> Operator<R> {
             let transport = self.transport.clone();
             requests.spawn(async move { (node, view(&transport, node).await) });
         }
+
         let mut views = vec![None; self.scenario.nodes.len()];
         while let Some(asked) = requests.join_next().await {
             let (node, view) = joined(asked);
@@ -193,16 +216,18 @@ impl<R: Transport> Operator<R> {
     }
 }
 
-/// Ignores evictions that changed during the poll.
+/// Reads a server's members between two reads of its evictions. It ignores the evictions that have changed meanwhile.
 async fn view<R: Transport>(transport: &R, node: usize) -> Option<EvictionView> {
     let (id, before) = evicted(body(transport, node, "/api/cluster/status").await?)?;
     let members = body(transport, node, "/api/cluster-info").await?;
     let (_, after) = evicted(body(transport, node, "/api/cluster/status").await?)?;
-    let is_there = |member: &&Value| member["state"] == "alive" || member["state"] == "suspect";
-    let counted = members.as_array()?.iter().filter(is_there).map(|member| text(&member["id"]));
-    Some(EvictionView { id, evicted: &before & &after, counted: counted.collect::<Option<_>>()? })
+
+    let is_live = |member: &&Value| member["state"] == "alive" || member["state"] == "suspect";
+    let live = members.as_array()?.iter().filter(is_live).map(|member| text(&member["id"]));
+    Some(EvictionView { id, evicted: &before & &after, live: live.collect::<Option<_>>()? })
 }
 
+/// The server's own id, and the ids that it lists as evicted.
 fn evicted(status: Value) -> Option<(String, BTreeSet<String>)> {
     let evicted = status["evicted"].as_array()?.iter().map(text).collect::<Option<_>>()?;
     Some((text(&status["id"])?, evicted))
@@ -212,6 +237,7 @@ fn text(value: &Value) -> Option<String> {
     value.as_str().map(str::to_owned)
 }
 
+/// Asks a server to `evict` or to `readmit` a member. Returns whether it has done so.
 async fn change<R: Transport>(transport: &R, node: usize, what: &str, id: &str) -> bool {
     let request = Request::json("POST", &format!("/api/cluster/{what}"), &json!({ "id": id }));
     request.ask(transport, node).await.is_ok_and(|answer| answer.status == 200)

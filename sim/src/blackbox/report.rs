@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::clients::{Findings, Loss};
-use super::patches;
+use super::findings::{Exchange, Findings, Loss};
 use super::request::Answer;
+use super::{patches, retention};
 use crate::checker::account::Accounting;
 use crate::checker::convergence::Seen;
 use crate::checker::edited::Edits;
@@ -18,91 +18,44 @@ use crate::models::tap::Tap;
 use crate::observation::watch::{Observed, Observer};
 use crate::results::recording::Recording;
 use crate::results::report::{Counts, Report};
-use crate::scenario::{Action, Fault, Operation, Scenario};
+use crate::scenario::{Action, Operation, Scenario};
 
+/// Judges a run that has taken `elapsed`. `ended` is an error if the level had to abort the run.
 pub(crate) fn report(
     scenario: &Scenario,
     mut findings: Findings,
-    (ended, elapsed): (Result<(), String>, Duration),
+    ended: Result<(), String>,
+    elapsed: Duration,
     mut recording: Recording,
 ) -> Report {
-    let facts = Facts::new(scenario, Tap::new(|_| None, scenario.nodes.len()), Machines::default());
-    let mut referee = Referee { facts, violations: findings.violations.clone() };
-    let (mut edits, mut accounting, end) = (Edits::default(), Accounting::default(), Instant::ZERO + elapsed);
-    if let Some(trimmed) = &mut referee.facts.trimmed {
-        trimmed.has_outsider |= findings.force_leaves > 0;
-    }
-    super::retention::check_full_histories(scenario, &mut findings, &mut referee, end);
-    let began = |fault: &Fault| fault.begins_at_ms().count() as u64;
-    let faults = scenario.faults.iter().map(began).sum::<u64>() + findings.force_leaves;
-    let mut counts = Counts { faults, ..Counts::default() };
+    let end = Instant::ZERO + elapsed;
+    let mut referee = new_referee(scenario, &findings);
+    retention::check_full_histories(scenario, &mut findings, &mut referee, end);
     record(scenario, &findings, end, &mut recording);
-    let mut reads = Vec::new();
-    for (index, (asked, reply)) in &findings.answers {
-        let operation = &scenario.operations[*index];
-        if operation.action == Action::Read {
-            // A truncated body is not an object.
-            let is_read = |(_, answer): &&(Instant, Answer)| answer.status == 200 && answer.body.is_object();
-            reads.extend(reply.iter().find(is_read).map(|reply| (operation, *asked, reply)));
-            continue;
-        }
-        referee.facts.ledger.ask(operation, *asked);
-        referee.facts.ledger.settle(operation.id, outcome(reply.as_ref(), &mut counts));
-    }
+
+    // The other checkers look the writes up in the facts.
+    let faults: u64 = scenario.faults.iter().map(|fault| fault.begins_at_ms().count() as u64).sum();
+    let mut counts = Counts { faults: faults + findings.force_leaves, ..Counts::default() };
+    add_writes(scenario, &findings, &mut referee.facts.ledger, &mut counts);
     lose_disks(&findings.losses, &mut referee.facts.ledger);
-    patches::tell(scenario, &findings, &mut referee.facts);
+    patches::add_facts(scenario, &findings, &mut referee.facts);
+
+    // The responses during the run.
+    let mut edits = Edits::default();
+    let mut accounting = Accounting::default();
     patches::check(scenario, &findings, &mut referee, &mut edits);
     check_fenced(scenario, &findings, &mut referee);
-    for (operation, asked, &(at, ref answer)) in reads {
-        let (node, target) = (operation.node, &operation.target);
-        let cx = &mut referee.at(at);
-        checker::phantom::check_fields(cx, node, target, &answer.body);
-        if target.only_grows() {
-            let shown = written_fields(&answer.body).into_iter().collect();
-            accounting.count_read(cx.facts, target, &shown, asked);
-            let since = last_rollback(&findings.losses, node, at);
-            checker::reads::check_own_writes(cx, (node, since), target, &shown, asked);
-        }
-    }
-    let settled_us = match (ended, findings.settled.clone()) {
-        (Err(why), _) => {
-            referee.at(end).report(Invariant::Progress, 0, || why);
-            None
-        }
-        (Ok(()), Some(Ok(settled))) => {
-            let within_ms = scenario.promises.settled_within_ms;
-            checker::promised::check_promised(&mut referee.at(end), 0, within_ms, settled, || {
-                "all were alike only".to_owned()
-            });
-            Some(u64::try_from(settled.as_micros()).unwrap_or(u64::MAX))
-        }
-        (Ok(()), Some(Err(difference))) => {
-            referee.at(end).report(Invariant::Convergence, 0, || difference);
-            None
-        }
-        (Ok(()), None) => None,
-    };
-    if let Some(expired) = &findings.expired {
-        counts.add_expired(expired.changes, expired.tombstones);
-        super::retention::check_deleted(&findings, &mut referee, end);
-        if referee.facts.has_outsider() {
-            expired.unplaced.iter().for_each(|id| referee.facts.ledger.excuse(*id));
-        }
-    }
-    let cx = &mut referee.at(end);
-    checker::acknowledged::audit_shown(cx, &mut edits, &findings.seen);
-    edits.laws.audit_laws(cx);
-    for (target, histories) in &findings.histories {
-        histories.iter().for_each(|(node, history)| checker::histories::check_history(cx, *node, target, history));
-    }
-    for (target, replicas) in findings.seen.iter().filter(|(target, _)| target.only_grows()) {
-        let shown = |seen: &Seen| seen.value.iter().flat_map(written_fields).collect::<BTreeSet<u32>>();
-        let by_all = replicas.iter().map(|(_, seen)| shown(seen)).reduce(|one, other| &one & &other);
-        accounting.count_read(cx.facts, target, &by_all.unwrap_or_default(), end);
-    }
+    check_reads(scenario, &findings, &mut referee, &mut accounting);
+
+    // The final state.
+    let settled_us = check_settled(scenario, &findings, ended, &mut referee, end);
+    check_retention(&findings, &mut referee, &mut counts, end);
+    check_replicas(&findings, &mut referee, &mut edits, end);
+    count_final_reads(&findings, &referee.facts, &mut accounting, end);
     if scenario.canary {
         referee.at(end).report(Invariant::Canary, 0, || "this run was to fail".to_owned());
     }
+
     Report {
         seed: scenario.seed,
         nodes: scenario.nodes.len(),
@@ -120,15 +73,129 @@ pub(crate) fn report(
     }
 }
 
+/// A referee that knows nothing from inside the servers, and starts with the violations that the monitors have found.
+fn new_referee(scenario: &Scenario, findings: &Findings) -> Referee {
+    let mut facts = Facts::new(scenario, Tap::new(|_| None, scenario.nodes.len()), Machines::default());
+    if let Some(trimmed) = &mut facts.trimmed {
+        trimmed.has_outsider |= findings.force_leaves > 0;
+    }
+    Referee { facts, violations: findings.violations.clone() }
+}
+
+/// Adds each write with its outcome to the ledger and to the counts.
+fn add_writes(scenario: &Scenario, findings: &Findings, ledger: &mut Ledger, counts: &mut Counts) {
+    for (index, Exchange { asked, reply }) in &findings.exchanges {
+        let operation = &scenario.operations[*index];
+        if operation.action == Action::Read {
+            continue;
+        }
+
+        let outcome = reply.as_ref().map_or(Outcome::Unknown, |(at, answer)| patches::outcome(*at, answer));
+        match &outcome {
+            Outcome::Acknowledged { .. } => counts.acknowledged += 1,
+            Outcome::Refused(_) => counts.refused += 1,
+            Outcome::Unknown | Outcome::Pending => counts.unknown += 1,
+        }
+        ledger.ask(operation, *asked);
+        ledger.settle(operation.id, outcome);
+    }
+}
+
+/// A read shows only what clients have written. If its document only grows, it shows its own server's earlier writes.
+fn check_reads(scenario: &Scenario, findings: &Findings, referee: &mut Referee, accounting: &mut Accounting) {
+    for (index, Exchange { asked, reply }) in &findings.exchanges {
+        let Operation { node, action, ref target, .. } = scenario.operations[*index];
+        let Some((at, Answer { status: 200, body, .. })) = reply else { continue };
+        // A truncated body is not an object.
+        if action != Action::Read || !body.is_object() {
+            continue;
+        }
+
+        let cx = &mut referee.at(*at);
+        checker::phantom::check_fields(cx, node, target, body);
+        if target.only_grows() {
+            let fields = written_fields(body).into_iter().collect();
+            accounting.count_read(cx.facts, target, &fields, *asked);
+            let since = last_rollback(&findings.losses, node, *at);
+            checker::reads::check_own_writes(cx, (node, since), target, &fields, *asked);
+        }
+    }
+}
+
+/// Checks that the run has ended, and that the servers have converged in time. Returns that time in microseconds.
+fn check_settled(
+    scenario: &Scenario,
+    findings: &Findings,
+    ended: Result<(), String>,
+    referee: &mut Referee,
+    end: Instant,
+) -> Option<u64> {
+    let cx = &mut referee.at(end);
+    if let Err(why) = ended {
+        cx.report(Invariant::Progress, 0, || why);
+        return None;
+    }
+
+    match findings.settled.clone()? {
+        Ok(settled) => {
+            let within_ms = scenario.promises.settled_within_ms;
+            checker::promised::check_promised(cx, 0, within_ms, settled, || "all were alike only".to_owned());
+            Some(u64::try_from(settled.as_micros()).unwrap_or(u64::MAX))
+        }
+        Err(difference) => {
+            cx.report(Invariant::Convergence, 0, || difference);
+            None
+        }
+    }
+}
+
+/// In a run with a retention: checks the deleted documents, and excuses the writes that a server may list as unplaced.
+fn check_retention(findings: &Findings, referee: &mut Referee, counts: &mut Counts, end: Instant) {
+    let Some(expired) = &findings.expired else { return };
+    counts.add_expired(expired.changes, expired.tombstones);
+    retention::check_deleted(findings, referee, end);
+
+    // Only a server that the cluster has not waited for can have edits on trimmed history.
+    if referee.facts.has_outsider() {
+        for id in &expired.unplaced {
+            referee.facts.ledger.excuse(*id);
+        }
+    }
+}
+
+/// Checks the final values against the acknowledged writes and the laws of merging, and then the final histories.
+fn check_replicas(findings: &Findings, referee: &mut Referee, edits: &mut Edits, end: Instant) {
+    let cx = &mut referee.at(end);
+    checker::acknowledged::audit_shown(cx, edits, &findings.seen);
+    edits.laws.audit_laws(cx);
+
+    for (target, histories) in &findings.histories {
+        for (node, history) in histories {
+            checker::histories::check_history(cx, *node, target, history);
+        }
+    }
+}
+
+/// Counts the writes that all replicas show as the last read of each document that only grows.
+fn count_final_reads(findings: &Findings, facts: &Facts, accounting: &mut Accounting, end: Instant) {
+    let fields_of = |seen: &Seen| seen.value.iter().flat_map(written_fields).collect::<BTreeSet<u32>>();
+    for (target, replicas) in findings.seen.iter().filter(|(target, _)| target.only_grows()) {
+        let on_all = replicas.iter().map(|(_, seen)| fields_of(seen)).reduce(|one, other| &one & &other);
+        accounting.count_read(facts, target, &on_all.unwrap_or_default(), end);
+    }
+}
+
+/// Adds the requests and their responses to the recording, in the order of sending.
 fn record(scenario: &Scenario, findings: &Findings, end: Instant, recording: &mut Recording) {
     let mut asked: Vec<(Instant, usize)> =
-        findings.answers.iter().map(|(index, (asked, _))| (*asked, *index)).collect();
+        findings.exchanges.iter().map(|(index, exchange)| (exchange.asked, *index)).collect();
     asked.sort_unstable();
+
     for (asked, index) in asked {
         let operation = scenario.operations[index].clone();
         let write = operation.id;
         recording.observe(asked, Observed::Asked(operation));
-        if let Some((_, Some((at, answer)))) = findings.answers.get(&index) {
+        if let Some((at, answer)) = &findings.exchanges[&index].reply {
             recording.observe(*at, Observed::Answered { write, answer: (&patches::outcome(*at, answer)).into() });
         }
     }
@@ -137,28 +204,19 @@ fn record(scenario: &Scenario, findings: &Findings, end: Instant, recording: &mu
 
 /// A fenced process must accept no new writes.
 fn check_fenced(scenario: &Scenario, findings: &Findings, referee: &mut Referee) {
-    for (index, (_, reply)) in &findings.answers {
+    for (index, Exchange { reply, .. }) in &findings.exchanges {
         let Operation { node, id, .. } = scenario.operations[*index];
         let Some((at, answer)) = reply else { continue };
-        let is_made = matches!(patches::outcome(*at, answer), Outcome::Acknowledged { changed: true, .. });
+        let has_changed = matches!(patches::outcome(*at, answer), Outcome::Acknowledged { changed: true, .. });
         let meanwhile = findings.fenced.iter().find(|fenced| fenced.node == node && *at <= fenced.until);
-        if is_made && scenario.operations[*index].action != Action::Read {
+        if has_changed && scenario.operations[*index].action != Action::Read {
             checker::fenced::check_not_fenced(&mut referee.at(*at), node, id, meanwhile.map(|fenced| fenced.from));
         }
     }
 }
 
-fn outcome(reply: Option<&(Instant, Answer)>, counts: &mut Counts) -> Outcome {
-    let outcome = reply.map_or(Outcome::Unknown, |(at, answer)| patches::outcome(*at, answer));
-    *match &outcome {
-        Outcome::Acknowledged { .. } => &mut counts.acknowledged,
-        Outcome::Refused(_) => &mut counts.refused,
-        Outcome::Unknown | Outcome::Pending => &mut counts.unknown,
-    } += 1;
-    outcome
-}
-
-pub(crate) fn report_leak(report: &mut Report, (node, canary): (usize, &str)) {
+/// Adds the violation that a server has sent the text `canary` unencrypted.
+pub(crate) fn report_leak(report: &mut Report, node: usize, canary: &str) {
     let detail = format!("sent {canary:?} in plaintext");
     let at_us = report.simulated_us;
     report.violations.push(Violation { invariant: Invariant::NoPlaintext, at_us, node, detail });
@@ -173,7 +231,9 @@ fn lose_disks(losses: &[Loss], ledger: &mut Ledger) {
             write.operation.node == loss.node && answered && write.asked <= loss.until
         };
         let lost: Vec<u32> = ledger.writes().filter(is_lost).map(|write| write.operation.id).collect();
-        lost.into_iter().for_each(|id| ledger.lose_disk_of(id));
+        for id in lost {
+            ledger.lose_disk_of(id);
+        }
     }
 }
 
@@ -222,16 +282,18 @@ mod tests {
         let scenario = Scenario::from_toml(TWO_WRITES).unwrap();
         let asked = [at_s(1), at_s(5)];
         let reply =
-            |place: usize| Answer { status: statuses[place], etag: None, body: Value::Null, head: String::new() };
+            |index: usize| Answer { status: statuses[index], etag: None, body: Value::Null, head: String::new() };
         let seen = Seen { value: Some(value.clone()), ..Seen::default() };
         let findings = Findings {
-            answers: (0..2).map(|place| (place, (asked[place], Some((asked[place], reply(place)))))).collect(),
+            exchanges: (0..2)
+                .map(|index| (index, Exchange { asked: asked[index], reply: Some((asked[index], reply(index))) }))
+                .collect(),
             settled: Some(Ok(Duration::ZERO)),
             seen: [(scenario.operations[0].target.clone(), vec![(0, seen.clone()), (1, seen)])].into(),
             losses: losses.to_vec(),
             ..Findings::default()
         };
-        let report = report(&scenario, findings, (Ok(()), Duration::from_secs(20)), Recording::default());
+        let report = report(&scenario, findings, Ok(()), Duration::from_secs(20), Recording::default());
         let broken: BTreeSet<Invariant> = report.violations.iter().map(|violation| violation.invariant).collect();
         (broken.into_iter().collect(), report.account.excused)
     }

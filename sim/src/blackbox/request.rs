@@ -13,13 +13,16 @@ use crate::models::workload;
 use crate::scenario::{Operation, Target};
 
 pub(crate) const HTTP_PORT: u16 = 3_000;
+/// The admin token of every machine.
 pub(crate) const TOKEN: &str = "a-token-of-more-than-thirty-two-characters";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
     pub(crate) etag: Option<String>,
+    /// The status line and the headers.
     pub(super) head: String,
     /// A string if the body is not valid JSON.
     pub(crate) body: Value,
@@ -32,10 +35,12 @@ impl Answer {
     }
 }
 
+/// An HTTP request, which a client can send to any machine and more than once.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Request {
     method: &'static str,
     path: String,
+    /// More header lines, each with its line break.
     headers: String,
     body: String,
     /// Defaults to [`TOKEN`].
@@ -55,32 +60,39 @@ impl Request {
         Self { method, path: path.to_owned(), body: body.to_string(), ..Self::default() }
     }
 
+    /// Replaces the admin token with this token or session.
     pub(crate) fn by(self, token: &str) -> Self {
         Self { token: Some(token.to_owned()), ..self }
     }
 
+    /// Adds a header.
     #[cfg(feature = "l2")]
     pub(crate) fn with(self, header: &str, value: &str) -> Self {
         Self { headers: format!("{}{header}: {value}\r\n", self.headers), ..self }
     }
 
-    pub(crate) fn of(operation: &Operation) -> Self {
+    pub(crate) fn from_operation(operation: &Operation) -> Self {
         match workload::request(operation) {
             Some(request) => Self::edit(&operation.target, request),
             None => Self::get(&path(&operation.target)),
         }
     }
 
+    /// The HTTP request that makes a server pass this edit to its engine.
     pub(crate) fn edit(target: &Target, request: EditRequest) -> Self {
         let mut path = path(target);
-        let Precondition { if_match, if_none_match } = &request.precondition;
-        let mut headers = [("if-match", if_match), ("if-none-match", if_none_match)]
-            .into_iter()
-            .filter_map(|(name, states)| Some(format!("{name}: {}\r\n", listed(states.as_ref()?))))
-            .collect::<String>();
         if request.replicas > 0 {
             path.push_str(&format!("?w={}&timeout={}", request.replicas, request.timeout.as_millis()));
         }
+
+        let Precondition { if_match, if_none_match } = &request.precondition;
+        let mut headers = String::new();
+        for (name, condition) in [("if-match", if_match), ("if-none-match", if_none_match)] {
+            if let Some(etags) = condition {
+                headers.push_str(&format!("{name}: {}\r\n", condition_header(etags)));
+            }
+        }
+
         let (method, kind, body) = match request.edit {
             Edit::Put(value) => ("PUT", "application/json", value.to_string()),
             Edit::MergePatch(value) => ("PATCH", "application/merge-patch+json", value.to_string()),
@@ -101,13 +113,14 @@ impl Request {
         answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// What arrives of an endless response within `lasting`. `None` unless its status is 200.
+    /// Returns the part of an endless response that arrives within `lasting`, or `None` unless its status is 200.
     #[cfg(feature = "l2")]
     pub(crate) async fn listen<R: Transport>(&self, transport: &R, node: usize, lasting: Duration) -> Option<String> {
         let mut reply = Vec::new();
         let read = async { self.send(transport, node).await?.read_to_end(&mut reply).await };
         // The events before an error count.
         let _ = tokio::time::timeout(lasting, read).await;
+
         let reply = String::from_utf8_lossy(&reply);
         let (_, body) = reply.strip_prefix("HTTP/1.1 200")?.split_once("\r\n\r\n")?;
         Some(chunks(body).collect())
@@ -117,6 +130,7 @@ impl Request {
         let Self { method, path, headers, body, token } = self;
         let token = token.as_deref().unwrap_or(TOKEN);
         let mut stream = transport.connect(node).await?;
+
         let head = format!(
             "{method} {path} HTTP/1.1\r\nhost: knot\r\nauthorization: Bearer {token}\r\nconnection: close\r\n{headers}\
              content-length: {}\r\n\r\n",
@@ -130,9 +144,11 @@ impl Request {
     async fn exchange<R: Transport>(&self, transport: &R, node: usize) -> io::Result<Answer> {
         let mut reply = String::new();
         self.send(transport, node).await?.read_to_string(&mut reply).await?;
+
         let (head, body) = reply.split_once("\r\n\r\n").ok_or(io::ErrorKind::InvalidData)?;
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or(io::ErrorKind::InvalidData)?;
         let answer = Answer { status, etag: None, head: head.to_owned(), body: Value::Null };
+
         let is_chunked =
             answer.header("transfer-encoding").is_some_and(|encoding| encoding.eq_ignore_ascii_case("chunked"));
         let body = if is_chunked { dechunk(body).ok_or(io::ErrorKind::InvalidData)? } else { body.to_owned() };
@@ -141,7 +157,7 @@ impl Request {
     }
 }
 
-/// `None` unless the last, empty chunk has arrived.
+/// Joins the chunks of a body. Returns `None` unless the last, empty chunk has arrived.
 fn dechunk(body: &str) -> Option<String> {
     chunks(body).any(str::is_empty).then(|| chunks(body).collect())
 }
@@ -164,17 +180,23 @@ pub(crate) async fn body<R: Transport>(transport: &R, node: usize, path: &str) -
     }
 }
 
-fn listed(states: &EtagMatch) -> String {
+fn condition_header(states: &EtagMatch) -> String {
     match states {
         EtagMatch::Any => "*".to_owned(),
         EtagMatch::OneOf(etags) => etags.iter().map(|etag| format!("\"{etag}\"")).collect::<Vec<_>>().join(", "),
     }
 }
 
+/// The path of a document in the API.
 pub(crate) fn path(target: &Target) -> String {
     let Target { zone, collection, key } = target;
     match zone {
         Some(zone) => format!("/api/zones/{zone}/documents/{collection}/{key}"),
         None => format!("/api/documents/{collection}/{key}"),
     }
+}
+
+/// The elements of a JSON array. Any other value has none.
+pub(crate) fn rows(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
 }

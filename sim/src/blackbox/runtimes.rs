@@ -1,25 +1,33 @@
 //! The containers of all simulated machines. They outlive server processes and may run only on request.
+//!
+//! Each start of a space has a new *generation*. The workload tells the runtimes what it has requested, so that they
+//! can recognize a start that no server should make.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use knot_server::spaces::agent::{Container, Here, Seen};
 use knot_server::spaces::runtime::RuntimeError;
 
+/// The container runtime of each machine, and the requests that concern it.
 #[derive(Debug, Default)]
 pub(crate) struct Runtimes {
-    machines: BTreeMap<usize, Machine>,
-    /// Requested starts: (space, server).
+    machines: BTreeMap<usize, MachineRuntime>,
+    /// The space and the server of each start that the workload has requested.
     asked: BTreeSet<(String, usize)>,
-    /// Generations removed externally after the server reported them running.
+    /// The space, the server and the generation of each container that the workload has removed after the server had
+    /// reported it as running.
     removed: BTreeSet<(String, usize, u64)>,
-    /// Acknowledged deletions.
+    /// The space of each deletion, and the server that has acknowledged it.
     deleted: BTreeSet<(String, usize)>,
-    made: u64,
+    /// The number of containers that were created, from which they get their ids.
+    created: u64,
 }
 
+/// What one machine's runtime holds.
 #[derive(Debug, Default)]
-struct Machine {
+struct MachineRuntime {
     containers: Vec<Seen>,
+    /// The ids of the spaces that have volumes here.
     volumes: BTreeSet<String>,
 }
 
@@ -31,11 +39,11 @@ pub(crate) struct IllegalStart {
 }
 
 impl Runtimes {
-    pub(super) fn ask(&mut self, space_id: &str, node: usize) {
+    pub(super) fn record_start_request(&mut self, space_id: &str, node: usize) {
         self.asked.insert((space_id.to_owned(), node));
     }
 
-    pub(super) fn delete(&mut self, space_id: &str, node: usize) {
+    pub(super) fn record_deletion(&mut self, space_id: &str, node: usize) {
         self.deleted.insert((space_id.to_owned(), node));
     }
 
@@ -56,6 +64,7 @@ impl Runtimes {
         runs.map(|seen| seen.generation).collect()
     }
 
+    /// Whether the machine has a container or a volume of the space.
     pub(super) fn has(&self, node: usize, space_id: &str) -> bool {
         self.machines.get(&node).is_some_and(|machine| {
             machine.volumes.contains(space_id) || machine.containers.iter().any(|seen| seen.space_id == space_id)
@@ -64,10 +73,12 @@ impl Runtimes {
 
     pub(crate) fn power_lost(&mut self, node: usize) {
         const KILLED: i64 = 137;
-        let seen = self.machines.get_mut(&node).into_iter().flat_map(|machine| &mut machine.containers);
-        seen.filter(|seen| seen.state == Container::Running).for_each(|seen| seen.state = Container::Exited(KILLED));
+        for container in self.running_on(node) {
+            container.state = Container::Exited(KILLED);
+        }
     }
 
+    /// Replaces the machine with an empty one, which knows of no earlier removal or deletion.
     pub(crate) fn replace(&mut self, node: usize) {
         self.machines.remove(&node);
         self.removed.retain(|(_, at, _)| *at != node);
@@ -82,55 +93,65 @@ impl Runtimes {
         }
     }
 
-    /// Makes one running container exit.
-    pub(crate) fn end(&mut self, node: usize, at: usize, status: i64) {
-        let running = self.machines.get_mut(&node).into_iter().flat_map(|machine| &mut machine.containers);
-        let running: Vec<&mut Seen> = running.filter(|seen| seen.state == Container::Running).collect();
-        let count = running.len();
-        if let Some(seen) = running.into_iter().nth(at % count.max(1)) {
-            seen.state = Container::Exited(status);
+    /// Makes one running container exit. `choice` is any number, which selects the container.
+    pub(crate) fn exit_one(&mut self, node: usize, choice: usize, status: i64) {
+        let mut running: Vec<&mut Seen> = self.running_on(node).collect();
+        if let Some(index) = choice.checked_rem(running.len()) {
+            running[index].state = Container::Exited(status);
         }
     }
 
+    fn running_on(&mut self, node: usize) -> impl Iterator<Item = &mut Seen> {
+        let containers = self.machines.get_mut(&node).into_iter().flat_map(|machine| &mut machine.containers);
+        containers.filter(|seen| seen.state == Container::Running)
+    }
+
+    /// Starts a generation of a space in place of the older ones, and returns the id of its container.
     pub(crate) fn start(
         &mut self,
         node: usize,
         space_id: &str,
         generation: u64,
         now_ms: i64,
-    ) -> (Result<String, RuntimeError>, Option<IllegalStart>) {
-        let place = (space_id.to_owned(), node);
-        let wrong = self.judge(&place, generation);
+    ) -> Result<String, RuntimeError> {
         let machine = self.machines.entry(node).or_default();
         let newest =
             machine.containers.iter().filter(|seen| seen.space_id == space_id).map(|seen| seen.generation).max();
         if let Some(here) = newest.filter(|newest| *newest > generation) {
             let space = space_id.to_owned();
-            return (Err(RuntimeError::Newer { space, asked: generation, here }), wrong);
+            return Err(RuntimeError::Newer { space, asked: generation, here });
         }
+
         machine.volumes.insert(space_id.to_owned());
         machine.containers.retain(|seen| seen.space_id != space_id || seen.generation == generation);
         if let Some(seen) = machine.containers.iter_mut().find(|seen| seen.space_id == space_id) {
             seen.state = Container::Running;
-            return (Ok(seen.container_id.clone()), wrong);
+            return Ok(seen.container_id.clone());
         }
-        self.made += 1;
-        let container_id = format!("c{}", self.made);
-        let state = Container::Running;
-        let (space_id, made) = (space_id.to_owned(), container_id.clone());
-        machine.containers.push(Seen { space_id, generation, container_id, state, started_at: now_ms });
-        (Ok(made), wrong)
+
+        self.created += 1;
+        let container_id = format!("c{}", self.created);
+        machine.containers.push(Seen {
+            space_id: space_id.to_owned(),
+            generation,
+            container_id: container_id.clone(),
+            state: Container::Running,
+            started_at: now_ms,
+        });
+        Ok(container_id)
     }
 
-    fn judge(&self, place: &(String, usize), generation: u64) -> Option<IllegalStart> {
-        let (space_id, node) = place;
-        if !self.asked.contains(place) {
+    /// Returns why the server should not start this generation, if there is a reason.
+    pub(crate) fn check_start(&self, node: usize, space_id: &str, generation: u64) -> Option<IllegalStart> {
+        let key = (space_id.to_owned(), node);
+        if !self.asked.contains(&key) {
             let detail = format!("started space {space_id} without a request");
             return Some(IllegalStart { detail, is_never_excused: true });
         }
-        let detail = if self.removed.contains(&(space_id.clone(), *node, generation)) {
+
+        let detail = if self.removed.contains(&(space_id.to_owned(), node, generation)) {
             format!("recreated generation {generation} of space {space_id} after reporting it running")
-        } else if self.deleted.contains(place) {
+        } else if self.deleted.contains(&key) {
             format!("started deleted space {space_id}")
         } else {
             return None;
@@ -139,9 +160,9 @@ impl Runtimes {
     }
 
     pub(crate) fn stop(&mut self, node: usize, space_id: &str) {
-        let seen = self.machines.get_mut(&node).into_iter().flat_map(|machine| &mut machine.containers);
-        let runs = seen.filter(|seen| seen.space_id == space_id && seen.state == Container::Running);
-        runs.for_each(|seen| seen.state = Container::Exited(0));
+        for container in self.running_on(node).filter(|seen| seen.space_id == space_id) {
+            container.state = Container::Exited(0);
+        }
     }
 
     pub(crate) fn remove(&mut self, node: usize, space_id: &str, with_volumes: bool) {

@@ -7,11 +7,14 @@ use std::time::Duration;
 use knot_engine::Instant;
 
 use super::fencing::clone_pair;
-use super::{Findings, Loss};
+use super::{Findings, Loss, at_ms};
 use crate::primitives::shared::Shared;
 use crate::scenario::{FaultKind, RESTART_AFTER, Scenario};
 
-/// `Crash`, `Halt` and `Stop` each put a hold on a machine. It starts when `Release` removes the last hold.
+/// What a level must do to a machine.
+///
+/// `Crash`, `Halt` and `Stop` each put a *hold* on the machine, so that faults can overlap. The machine starts when
+/// `Release` removes the last hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     /// A fault begins or ends. Precedes the fault's other commands; the level applies its own effects here.
@@ -19,27 +22,35 @@ pub(crate) enum Command {
         index: usize,
         on: bool,
     },
+    /// Kills the process. With `power`, the whole machine loses power.
     Crash {
         node: usize,
         power: bool,
     },
     /// Kills the process so that its files can be swapped.
     Halt(usize),
+    /// Asks the process to shut down.
     Stop(usize),
     Release(usize),
+    /// Copies the machine's disk.
     BackUp(usize),
+    /// Replaces the disk with its latest copy.
     Restore(usize),
+    /// Gives the machine an empty disk and a new identity.
     ReplaceDisk(usize),
+    /// Sets the disk of `to` aside, and gives that machine a copy of the disk of `from`.
     MountCopy {
         from: usize,
         to: usize,
     },
+    /// Gives the machine its own disk back.
     UnmountCopy(usize),
     /// Ends all faults of the scenario's core. No fault begins or ends afterwards.
     Heal,
 }
 
-/// Simultaneous events are handled in this order.
+/// An event of the schedule. `End` and `Begin` have the index of a fault, and `Release` has a machine. Simultaneous
+/// events happen in the order of the variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
     End(usize),
@@ -48,20 +59,24 @@ enum Due {
     Heal,
 }
 
-/// Bookkeeping is queued between commands, because commands take real time at level 3.
+/// One step of a fault's beginning or end. Bookkeeping waits in the queue too, because commands take real time at level
+/// 3.
 #[derive(Clone, Copy, Debug)]
 enum Queued {
     Run(Command),
-    /// The machine lost the writes acknowledged since then; `None` is now.
-    Lose(usize, Option<Instant>),
+    /// Records that the machine has lost the writes that it has acknowledged since then.
+    Lose(usize, Instant),
+    /// Records a loss with an empty interval. The machine hides its earlier writes for now, but has not lost them.
+    RollBack(usize),
     ReleaseAfter(usize, Duration),
 }
 
+/// The faults that have yet to begin or end. The level polls it for commands.
 #[derive(Debug)]
 pub(crate) struct Schedule {
     scenario: Arc<Scenario>,
     findings: Shared<Findings>,
-    /// A multiset: two faults may release the same machine at once.
+    /// How often each event is due at each time. Two faults may release the same machine at once.
     due: BTreeMap<(Instant, Due), u32>,
     queue: VecDeque<Queued>,
     /// When each active `Restore` or `Clone` fault took its copy.
@@ -71,20 +86,25 @@ pub(crate) struct Schedule {
 
 impl Schedule {
     pub(crate) fn new(scenario: &Arc<Scenario>, findings: &Shared<Findings>) -> Self {
-        let (due, queue, copied) = Default::default();
-        let mut schedule =
-            Self { scenario: scenario.clone(), findings: findings.clone(), due, queue, copied, is_healed: false };
-        let at = |ms: u64| Instant::from_micros(ms.saturating_mul(1_000));
+        let mut schedule = Self {
+            scenario: scenario.clone(),
+            findings: findings.clone(),
+            due: BTreeMap::new(),
+            queue: VecDeque::new(),
+            copied: BTreeMap::new(),
+            is_healed: false,
+        };
+
         for (index, fault) in scenario.faults.iter().enumerate() {
             for begins_ms in fault.begins_at_ms() {
-                schedule.add(at(begins_ms), Due::Begin(index));
+                schedule.add(at_ms(begins_ms), Due::Begin(index));
                 if let Some(for_ms) = fault.for_ms {
-                    schedule.add(at(begins_ms.saturating_add(for_ms)), Due::End(index));
+                    schedule.add(at_ms(begins_ms.saturating_add(for_ms)), Due::End(index));
                 }
             }
         }
         if !scenario.core.is_empty() {
-            schedule.add(at(scenario.quiet_at_ms), Due::Heal);
+            schedule.add(at_ms(scenario.quiet_at_ms), Due::Heal);
         }
         schedule
     }
@@ -93,6 +113,7 @@ impl Schedule {
         self.add(at, Due::Release(node));
     }
 
+    /// When the next event is due.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.due.keys().next().map(|(at, _)| *at)
     }
@@ -102,14 +123,13 @@ impl Schedule {
         loop {
             match self.queue.pop_front() {
                 Some(Queued::Run(command)) => return Some(command),
-                Some(Queued::Lose(node, since)) => {
-                    self.findings.get().lose(Loss { node, since: since.unwrap_or(now), until: now })
-                }
+                Some(Queued::Lose(node, since)) => self.findings.get().lose(Loss { node, since, until: now }),
+                Some(Queued::RollBack(node)) => self.findings.get().lose(Loss { node, since: now, until: now }),
                 Some(Queued::ReleaseAfter(node, delay)) => self.release_at(now + delay, node),
                 None => match self.pop_due(now)? {
                     Due::Begin(_) | Due::End(_) if self.is_healed => {}
-                    Due::Begin(index) => return Some(self.on_fault(index, true, now)),
-                    Due::End(index) => return Some(self.on_fault(index, false, now)),
+                    Due::Begin(index) => return Some(self.begin_fault(index, now)),
+                    Due::End(index) => return Some(self.end_fault(index)),
                     Due::Release(node) => return Some(Command::Release(node)),
                     Due::Heal => {
                         self.is_healed = true;
@@ -140,38 +160,52 @@ impl Schedule {
         Some(due)
     }
 
-    fn on_fault(&mut self, index: usize, on: bool, now: Instant) -> Command {
-        use Command::{BackUp, Crash, Halt, MountCopy, Release, ReplaceDisk, Restore, Stop, UnmountCopy};
-        use Queued::{Lose, ReleaseAfter, Run};
+    /// Queues the steps with which a fault begins, and returns the command that precedes them.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the level applies the other faults by itself")]
+    fn begin_fault(&mut self, index: usize, now: Instant) -> Command {
+        use Command::{BackUp, Crash, Halt, MountCopy, ReplaceDisk, Stop};
+        use Queued::{Lose, ReleaseAfter, RollBack, Run};
 
         let kind = &self.scenario.faults[index].kind;
-        let copied = self.copied.remove(&index).or(Some(Instant::ZERO));
-        if on && matches!(kind, FaultKind::Restore { .. } | FaultKind::Clone { .. }) {
+        if matches!(kind, FaultKind::Restore { .. } | FaultKind::Clone { .. }) {
             self.copied.insert(index, now);
         }
-        self.queue.extend(match (kind, on) {
-            (&FaultKind::Crash { node, power, .. }, true) => vec![Run(Crash { node, power })],
-            (&FaultKind::Stop { node, .. }, true) => vec![Run(Stop(node))],
-            (&FaultKind::DiskLost { node }, true) => {
-                vec![Run(Crash { node, power: true }), Run(ReplaceDisk(node)), Lose(node, Some(Instant::ZERO))]
+
+        self.queue.extend(match *kind {
+            FaultKind::Crash { node, power, .. } => vec![Run(Crash { node, power })],
+            FaultKind::Stop { node, .. } => vec![Run(Stop(node))],
+            FaultKind::DiskLost { node } => {
+                vec![Run(Crash { node, power: true }), Run(ReplaceDisk(node)), Lose(node, Instant::ZERO)]
             }
-            (FaultKind::Crash { node, .. } | FaultKind::Stop { node, .. } | FaultKind::DiskLost { node }, false) => {
-                vec![Run(Release(*node))]
-            }
-            (&FaultKind::Restore { node, .. }, true) => vec![Run(BackUp(node))],
-            (&FaultKind::Restore { node, down_ms }, false) => {
-                let down = Duration::from_millis(down_ms);
-                vec![Run(Halt(node)), Run(Restore(node)), Lose(node, copied), ReleaseAfter(node, down)]
-            }
-            // The empty loss marks a rollback: earlier writes are hidden until the copy is unmounted.
-            (&FaultKind::Clone { node, to }, true) => {
-                vec![Run(Halt(to)), Run(MountCopy { from: node, to }), Lose(to, None), ReleaseAfter(to, RESTART_AFTER)]
-            }
-            (&FaultKind::Clone { to, .. }, false) => {
-                vec![Run(Halt(to)), Run(UnmountCopy(to)), Lose(to, copied), ReleaseAfter(to, RESTART_AFTER)]
+            FaultKind::Restore { node, .. } => vec![Run(BackUp(node))],
+            FaultKind::Clone { node, to } => {
+                vec![Run(Halt(to)), Run(MountCopy { from: node, to }), RollBack(to), ReleaseAfter(to, RESTART_AFTER)]
             }
             _ => Vec::new(),
         });
-        Command::Fault { index, on }
+        Command::Fault { index, on: true }
+    }
+
+    /// Queues the steps with which a fault ends, and returns the command that precedes them.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the level ends the other faults by itself")]
+    fn end_fault(&mut self, index: usize) -> Command {
+        use Command::{Halt, Release, Restore, UnmountCopy};
+        use Queued::{Lose, ReleaseAfter, Run};
+
+        let copied_at = self.copied.remove(&index).unwrap_or(Instant::ZERO);
+        self.queue.extend(match self.scenario.faults[index].kind {
+            FaultKind::Crash { node, .. } | FaultKind::Stop { node, .. } | FaultKind::DiskLost { node } => {
+                vec![Run(Release(node))]
+            }
+            FaultKind::Restore { node, down_ms } => {
+                let down = Duration::from_millis(down_ms);
+                vec![Run(Halt(node)), Run(Restore(node)), Lose(node, copied_at), ReleaseAfter(node, down)]
+            }
+            FaultKind::Clone { to, .. } => {
+                vec![Run(Halt(to)), Run(UnmountCopy(to)), Lose(to, copied_at), ReleaseAfter(to, RESTART_AFTER)]
+            }
+            _ => Vec::new(),
+        });
+        Command::Fault { index, on: false }
     }
 }

@@ -18,6 +18,23 @@
 //! | [`features`] | which features have met | scenario, history |
 //! | [`timeline`] | the log and the page | scenario, history |
 //! | [`outcome`] | joins these into a report | all but draw, site and clients |
+//!
+//! # Terms
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | machine | a server or a leaf; `node` is its index in the scenario |
+//! | stage | the machines, the network and the faults of a run |
+//! | step | one request of a client, or one action of the operator |
+//! | mark | the number of an edit, which the edit [leaves in its document](history::marks) |
+//! | attempt | one request for an edit; a retry is another attempt with the same mark |
+//! | listed edit | an edit that is not in its document, but that a server lists as unplaced or a leaf as refused |
+//! | loss | an interval whose writes a machine may have lost with its disk |
+//! | promise | a guarantee of the manual, which one checker tests |
+//! | excuse | an exception to a promise that the manual allows, such as a lost disk |
+//!
+//! Each workload is named for its documents: ledgers, jobs, boards, leases, notes and shelves. The constants of
+//! [`scenario`] describe them.
 
 pub(crate) mod checkers;
 pub(crate) mod clients;

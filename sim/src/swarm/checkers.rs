@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use knot_engine::Instant;
 use serde::Serialize;
 
-use super::history::{History, Write};
+use super::history::{History, NotInSync, WorkloadResult, Write};
 use super::scenario::Swarm;
 use crate::blackbox::Loss;
 use crate::checker::{Invariant, Violation};
@@ -32,6 +32,10 @@ use crate::scenario::{Fault, FaultKind};
 const LOST_DISK: &str = "a disk was lost";
 const LISTED: &str = "the edit is listed";
 
+/// Why a promise does not apply to a case, if there is such a reason.
+type Excuse = Option<&'static str>;
+
+/// A guarantee of the manual. `docs/simulate/swarm.md` states each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(into = "&str")]
 pub(crate) enum Promise {
@@ -71,49 +75,51 @@ pub(crate) enum Promise {
 pub(crate) struct Cases {
     pub(crate) held: u64,
     pub(crate) broken: u64,
+    /// The number of cases for each excuse.
     pub(crate) excused: BTreeMap<&'static str, u64>,
 }
 
+/// The results of all checkers for one run.
 #[derive(Debug, Default)]
 pub(crate) struct Verdicts {
     pub(crate) cases: BTreeMap<Promise, Cases>,
     pub(crate) violations: Vec<Violation>,
 }
 
+/// Runs all checkers. `ended` is when the run has ended.
 pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdicts {
     let mut verdicts = Verdicts::default();
     match &history.end {
         Some(Ok(_)) => verdicts.hold(Promise::InSync),
-        Some(Err((node, why))) => verdicts.breach(Promise::InSync, ended, *node, why),
+        Some(Err(NotInSync { node, why })) => verdicts.breach(Promise::InSync, ended, *node, why),
         None => {}
     }
-    for (name, verdict) in &history.own {
-        match verdict {
+    for WorkloadResult { name, result } in &history.own {
+        match result {
             Ok(()) => verdicts.hold(Promise::Own),
             Err(why) => verdicts.breach(Promise::Own, ended, 0, &format!("{name}: {why}")),
         }
     }
-    let checkers: [fn(&Swarm, &History, &mut Verdicts); 14] = [
-        kept::check,
-        once::check,
-        deletes::check,
-        replicas::check,
-        reads::check,
-        expiry::check,
-        queries::check,
-        feeds::check,
-        windows::check,
-        merging::check,
-        rights::check,
-        shelves::check,
-        logins::check,
-        status::check,
-    ];
-    checkers.iter().for_each(|check| check(swarm, history, &mut verdicts));
+
+    kept::check(swarm, history, &mut verdicts);
+    once::check(history, &mut verdicts);
+    deletes::check(swarm, history, &mut verdicts);
+    replicas::check(swarm, history, &mut verdicts);
+    reads::check(swarm, history, &mut verdicts);
+    expiry::check(swarm, history, &mut verdicts);
+    queries::check(history, &mut verdicts);
+    feeds::check(swarm, history, &mut verdicts);
+    windows::check(history, &mut verdicts);
+    merging::check(swarm, history, &mut verdicts);
+    rights::check(swarm, history, &mut verdicts);
+    shelves::check(swarm, history, &mut verdicts);
+    logins::check(swarm, history, &mut verdicts);
+    status::check(swarm, history, &mut verdicts);
     verdicts
 }
 
 impl Promise {
+    /// The promise's name, and the invariant under which a report lists its violations.
     const fn describe(self) -> (&'static str, Invariant) {
         match self {
             Self::InSync => ("in sync", Invariant::Convergence),
@@ -159,7 +165,9 @@ impl Cases {
     pub(crate) fn add(&mut self, other: &Self) {
         self.held += other.held;
         self.broken += other.broken;
-        other.excused.iter().for_each(|(why, count)| *self.excused.entry(why).or_default() += count);
+        for (&why, count) in &other.excused {
+            *self.excused.entry(why).or_default() += count;
+        }
     }
 
     pub(crate) fn excuses(&self) -> u64 {
@@ -183,23 +191,43 @@ impl Verdicts {
     }
 }
 
-/// A leaf removes its copy of a sent edit with its user's rights, and the only servers that had it can lose theirs.
-/// An edit that the leaf had no chance to send to such a server has no excuse.
+/// Whether a machine can have had a reason to drop data: a trim or purge, a lost disk, or a lost right.
+fn may_drop_data(swarm: &Swarm, history: &History) -> bool {
+    swarm.trims() || !history.losses.is_empty() || swarm.users().any(|user| history.has_restricted(user))
+}
+
+/// Whether the machine is a leaf whose user has lost a right at some time.
+fn is_restricted_leaf(swarm: &Swarm, history: &History, node: usize) -> bool {
+    swarm.owner(node).is_some_and(|user| history.has_restricted(user))
+}
+
+/// Whether a leaf's write can have vanished both from the leaf and from all servers that had received it.
 fn may_be_gone_from_leaf(swarm: &Swarm, history: &History, write: &Write) -> bool {
-    let has_lost = |server: usize| history.losses.iter().any(|loss| loss.node == server && write.sent <= loss.until);
-    let blocks = |fault: &Fault, loss: &Loss| {
-        let FaultKind::Partition { left, right, .. } = &fault.kind else { return false };
-        left.contains(&write.step.node)
-            && right.contains(&loss.node)
-            && fault.at_ms * 1_000 <= write.sent.as_micros()
-            && fault.ends_at_ms().is_none_or(|ends_ms| loss.until.as_micros() <= ends_ms * 1_000)
-    };
-    let may_have_had = |loss: &Loss| {
-        !swarm.is_leaf(loss.node) && write.sent <= loss.until && !swarm.stage.faults.iter().any(|it| blocks(it, loss))
-    };
-    swarm.owner(write.step.node).is_some_and(|user| history.has_restricted(user))
-        && history.losses.iter().any(may_have_had)
-        && history.showing(&write.step).all(|look| look.is_on_leaf || has_lost(look.node))
+    // A leaf removes its copy of a sent edit when its user loses the right to it.
+    if !is_restricted_leaf(swarm, history, write.step.node) {
+        return false;
+    }
+
+    // The leaf must have had a chance to send the edit to a server that then lost its disk.
+    let mut server_losses = history.losses.iter().filter(|loss| !swarm.is_leaf(loss.node) && write.sent <= loss.until);
+    if server_losses.all(|loss| swarm.stage.faults.iter().any(|fault| blocks_until_loss(fault, write, loss))) {
+        return false;
+    }
+
+    history.showing(&write.step).all(|lookup| lookup.is_on_leaf || history.has_lost_disk_since(lookup.node, write.sent))
+}
+
+/// Whether the fault partitions the write's machine from the machine of the loss, from the write until the loss.
+fn blocks_until_loss(fault: &Fault, write: &Write, loss: &Loss) -> bool {
+    let FaultKind::Partition { left, right, .. } = &fault.kind else { return false };
+    left.contains(&write.step.node)
+        && right.contains(&loss.node)
+        && at_ms(fault.at_ms) <= write.sent
+        && fault.ends_at_ms().is_none_or(|ends_ms| loss.until <= at_ms(ends_ms))
+}
+
+const fn at_ms(milliseconds: u64) -> Instant {
+    Instant::from_micros(milliseconds * 1_000)
 }
 
 /// Names a write in a violation.

@@ -1,4 +1,7 @@
 //! Carries out a scenario's steps over HTTP, and records the responses in the history.
+//!
+//! A run has three phases: the [setup](set_up), the steps, and the [audit] of the final state. Each step runs in a task
+//! of its own. The clients judge nothing; a step that cannot get what it needs is skipped.
 
 mod audit;
 mod feed;
@@ -25,12 +28,12 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::operator::Operator;
-pub(crate) use self::own::Program;
+pub(crate) use self::own::DynWorkload;
 pub use self::own::{Cluster, Response, Workload};
 use self::set_up::User;
-use super::history::{History, View};
-use super::scenario::{Credential, SET_UP_MS, Step, Swarm, Verb};
-use super::site::{Link, Site};
+use super::history::{History, MemberView};
+use super::scenario::{Credential, SET_UP_MS, Step, Swarm, Verb, View};
+use super::site::{Order, Site, SiteTransport};
 use crate::blackbox::{self, Answer, Findings, Request, joined, rows};
 use crate::checker::Invariant;
 use crate::primitives::shared::Shared;
@@ -39,126 +42,171 @@ const VIEW_INTERVAL: Duration = Duration::from_millis(400);
 const TRIES: u32 = 30;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What every request needs.
+/// The access to the machines and to the history, which all tasks share.
 #[derive(Clone)]
 struct Client {
-    site: Link,
+    site: SiteTransport,
     swarm: Arc<Swarm>,
     history: Shared<History>,
-    /// Has the losses that faults have caused so far.
+    /// The level records here the losses that its faults cause.
     findings: Shared<Findings>,
     users: Shared<Vec<User>>,
     /// The session of the user who has a quota.
-    clerk: Shared<String>,
+    quota_session: Shared<String>,
 }
+
+/// The collections and views whose feeds have a reader at the moment.
+type Followed = Shared<BTreeSet<(String, View)>>;
 
 /// Prepares the cluster, carries out the steps, and reads the final state.
 pub(crate) async fn run(
     site: Arc<dyn Site>,
     swarm: Arc<Swarm>,
-    (history, findings): (Shared<History>, Shared<Findings>),
-    programs: Vec<Box<dyn Program>>,
+    history: Shared<History>,
+    findings: Shared<Findings>,
+    workloads: Vec<Box<dyn DynWorkload>>,
 ) {
-    let client =
-        Client { site: Link(site), swarm, history, findings, users: Shared::default(), clerk: Shared::default() };
+    let client = Client {
+        site: SiteTransport(site),
+        swarm,
+        history,
+        findings,
+        users: Shared::default(),
+        quota_session: Shared::default(),
+    };
     let stage = Arc::new(client.swarm.played().expanded());
+
     let ended = tokio::select! {
         biased;
         never = blackbox::operate(client.site.clone(), stage, client.findings.clone()) => match never {},
-        ended = Box::pin(play(&client, &programs)) => ended,
+        ended = Box::pin(play(&client, &workloads)) => ended,
     };
+
     client.history.get().losses = client.findings.get().losses().to_vec();
     if let Err(why) = ended {
         client.findings.get().violation(Invariant::Progress, client.now(), 0, format!("cannot set up: {why}"));
     }
 }
 
-async fn play(client: &Client, programs: &[Box<dyn Program>]) -> Result<(), String> {
+/// Runs the three phases. Fails only if the scenario is invalid or the setup fails.
+async fn play(client: &Client, workloads: &[Box<dyn DynWorkload>]) -> Result<(), String> {
     client.swarm.check()?;
     set_up::set_up(client).await?;
     client.sleep_until_ms(SET_UP_MS).await;
+
     let work = async {
-        let (_, mut verdicts) = tokio::select! {
+        let (_, mut results) = tokio::select! {
             biased;
             never = watch_members(client) => match never {},
-            done = async { tokio::join!(biased; send_all(client), own::run_all(client, programs)) } => done,
+            done = async { tokio::join!(biased; send_all(client), own::run_all(client, workloads)) } => done,
         };
+
         let end = audit::audit(client).await;
         if end.is_ok() {
             Box::pin(logins::sign_on_at_end(client)).await;
-            own::check_all(client, programs, &mut verdicts).await;
+            own::check_all(client, workloads, &mut results).await;
         }
-        (end, verdicts)
+        (end, results)
     };
-    let (end, verdicts) = tokio::select! {
+    let (end, results) = tokio::select! {
         biased;
         never = secrets::watch_leaves(client) => match never {},
         done = work => done,
     };
+
     let history = &mut *client.history.get();
-    (history.end, history.own) = (Some(end), verdicts);
+    history.end = Some(end);
+    history.own = results;
     Ok(())
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "the rest are the operator's")]
+/// Starts each step at its time. Returns once all steps and all faults have ended.
 async fn send_all(client: &Client) {
-    let (mut requests, followed, operator) = (JoinSet::new(), Shared::new(BTreeSet::new()), Operator::default());
+    let mut requests = JoinSet::new();
+    let followed = Followed::default();
+    let operator = Operator::default();
     for (id, step) in client.swarm.steps.iter().cloned().enumerate() {
         client.sleep_until_ms(step.at_ms).await;
-        let (client, followed, operator) = (client.clone(), followed.clone(), operator.clone());
-        requests.spawn(async move {
-            match step.action {
-                Verb::Read => reads::read(&client, id, step).await,
-                Verb::Query => drop(reads::query(&client, step).await),
-                // Each view of a collection has one reader.
-                Verb::Follow if followed.get().insert((step.collection.clone(), step.view)) => {
-                    let has_window = client.swarm.settings.earlier.is_empty() && step.at_ms.is_multiple_of(2);
-                    let window = async { has_window.then(|| Box::pin(window::follow(&client, &step)))?.await };
-                    tokio::join!(feed::follow(&client, step.node, &step.collection, step.view), window);
-                    followed.get().remove(&(step.collection, step.view));
-                }
-                Verb::Follow => {}
-                Verb::Status => drop(status::compare(&client, step).await),
-                Verb::History => drop(status::count_trimmed(&client, step).await),
-                Verb::Note | Verb::Brief => secrets::write(&client, &step).await,
-                Verb::Stock => drop(shelves::stock(&client, step).await),
-                Verb::Peek => secrets::peek(&client, &step).await,
-                _ if step.concerns_logins() => drop(Box::pin(logins::act(&client, &step)).await),
-                verb if verb.changes_rights() => rights::change(&client, &step).await,
-                verb if verb.is_write() => drop(writes::write(&client, id, step).await),
-                _ => operator.act(&client, step).await,
-            }
-        });
+        requests.spawn(run_step(client.clone(), followed.clone(), operator.clone(), id, step));
     }
+
     while let Some(request) = requests.join_next().await {
         joined(request);
     }
     client.sleep_until_ms(client.swarm.stage.quiet_at_ms).await;
 }
 
-/// The promises of expiry depend on which members each server counts as live.
-async fn watch_members(client: &Client) -> Infallible {
-    let has_leases = client.swarm.has_step(Verb::is_renewal);
-    let mut watchers = JoinSet::<Infallible>::new();
-    for (node, client) in client.swarm.servers().filter(|_| has_leases).map(|node| (node, client.clone())) {
-        watchers.spawn(async move {
-            loop {
-                if let Ok(members) = client.get(node, "/api/cluster").await {
-                    let with = |statuses: &'static [&str]| {
-                        rows(&members["data"])
-                            .filter(move |member| statuses.iter().any(|status| member["status"] == *status))
-                    };
-                    let live = with(&["alive", "suspect"]).map(|member| text(&member["name"])).collect();
-                    client.history.get().views.push(View { at: client.now(), live, failed: with(&["failed"]).count() });
-                }
-                sleep(VIEW_INTERVAL).await;
-            }
-        });
+/// Passes a step to its workload, which records the result in the history.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the rest are the operator's")]
+async fn run_step(client: Client, followed: Followed, operator: Operator, id: usize, step: Step) {
+    match step.action {
+        Verb::Read => reads::read(&client, id, step).await,
+        Verb::Query => reads::query(&client, step).await,
+        Verb::Follow => follow(&client, &followed, &step).await,
+        Verb::Status => status::compare(&client, step).await,
+        Verb::History => status::count_trimmed(&client, step).await,
+        Verb::Note | Verb::Brief => secrets::write(&client, &step).await,
+        Verb::Stock => shelves::stock(&client, step).await,
+        Verb::Peek => secrets::peek(&client, &step).await,
+        _ if step.concerns_logins() => Box::pin(logins::act(&client, &step)).await,
+        verb if verb.changes_rights() => rights::change(&client, &step).await,
+        verb if verb.is_write() => writes::write(&client, id, step).await,
+        _ => operator.act(&client, step).await,
     }
+}
+
+/// Resumes a feed. In half of the steps, a second reader follows the first documents of an order meanwhile.
+async fn follow(client: &Client, followed: &Followed, step: &Step) {
+    // Each view of a collection has one reader, whose sessions must not overlap.
+    let reader = (step.collection.clone(), step.view);
+    let is_idle = followed.get().insert(reader.clone());
+    if !is_idle {
+        return;
+    }
+
+    let window = async {
+        if !client.swarm.has_earlier_release() && step.at_ms.is_multiple_of(2) {
+            Box::pin(window::follow(client, step)).await;
+        }
+    };
+    tokio::join!(feed::follow(client, step.node, &step.collection, step.view), window);
+    followed.get().remove(&reader);
+}
+
+/// Samples which members each server counts as live, because the promises of expiry depend on that.
+async fn watch_members(client: &Client) -> Infallible {
+    let mut watchers = JoinSet::<Infallible>::new();
+    if client.swarm.has_step(Verb::is_renewal) {
+        for node in client.swarm.servers() {
+            watchers.spawn(poll_members(client.clone(), node));
+        }
+    }
+
     match watchers.join_next().await {
         Some(watcher) => joined(watcher),
         None => std::future::pending().await,
     }
+}
+
+async fn poll_members(client: Client, node: usize) -> Infallible {
+    loop {
+        if let Ok(members) = client.get(node, "/api/cluster").await {
+            client.history.get().views.push(parse_members(&members, client.now()));
+        }
+        sleep(VIEW_INTERVAL).await;
+    }
+}
+
+fn parse_members(members: &Value, at: Instant) -> MemberView {
+    let mut view = MemberView { at, live: Vec::new(), failed: 0 };
+    for member in rows(&members["data"]) {
+        match member["status"].as_str() {
+            Some("alive" | "suspect") => view.live.push(text(&member["name"])),
+            Some("failed") => view.failed += 1,
+            Some(_) | None => {}
+        }
+    }
+    view
 }
 
 impl Client {
@@ -170,12 +218,18 @@ impl Client {
         sleep(Instant::from_micros(at_ms * 1_000).since(self.now())).await;
     }
 
-    /// Boxed, because every future that asks would otherwise hold and compile a copy.
+    /// Passes an order to the level, and returns whether it has succeeded.
+    async fn carry_out(&self, order: Order) -> bool {
+        self.site.0.carry_out(order).await
+    }
+
+    /// Sends a request, and returns the response whatever its status.
     async fn ask(&self, node: usize, request: &Request) -> Result<Answer, String> {
+        // Without the box, the future of every caller would hold and compile a copy.
         Box::pin(request.ask(&self.site, node)).await.map_err(|error| error.to_string())
     }
 
-    /// The body of a successful response.
+    /// Sends a request, and returns the body of a successful response.
     async fn send(&self, node: usize, request: &Request) -> Result<Value, String> {
         match self.ask(node, request).await? {
             Answer { status: 200..300, body, .. } => Ok(body),
@@ -187,9 +241,12 @@ impl Client {
         self.send(node, &Request::get(path)).await.map_err(|why| format!("{path}: {why}"))
     }
 
-    /// All rows of a list. `path` has a query, which may be empty.
+    /// Reads all pages of a list, and returns their rows. `path` must have a query, which may be empty.
     async fn pages(&self, node: usize, path: &str) -> Result<Vec<Value>, String> {
-        let (mut all, mut next, mut asked) = (Vec::new(), path.to_owned(), BTreeSet::new());
+        let mut all = Vec::new();
+        let mut next = path.to_owned();
+        let mut asked = BTreeSet::new();
+
         while asked.insert(next.clone()) {
             let page = self.get(node, &next).await?;
             all.extend(rows(&page["data"]).cloned());
@@ -201,8 +258,8 @@ impl Client {
         Err(format!("the page {next} repeats"))
     }
 
-    /// Repeats a request for a few seconds. The server may still be starting.
-    async fn insist(&self, node: usize, request: &Request) -> Result<Value, String> {
+    /// Retries a request for a few seconds, because the server may still be starting.
+    async fn send_with_retries(&self, node: usize, request: &Request) -> Result<Value, String> {
         for _ in 1..TRIES {
             if let Ok(body) = self.send(node, request).await {
                 return Ok(body);
@@ -225,30 +282,41 @@ impl Client {
         }
     }
 
-    /// Adds the step's credential and causal token. Returns the write that the token comes from.
-    fn with_options(&self, step: &Step, mut request: Request) -> (Request, Option<usize>) {
-        // Tokens of either kind do not pass between a leaf and its cluster.
-        let issuer = |node: usize| self.swarm.is_leaf(node).then_some(node);
-        request = self.with_credential(step, request);
+    /// Adds the step's credential and causal token. Also returns the index of the write that the token comes from.
+    fn with_options(&self, step: &Step, request: Request) -> (Request, Option<usize>) {
+        let request = self.with_credential(step, request);
+
         let history = self.history.get();
-        let source = history.writes.iter().enumerate().rev().find_map(|(index, write)| {
-            let fits = step.after == Some(write.step.mark) && issuer(write.step.node) == issuer(step.node);
-            Some((index, write.acknowledged()?.token.as_ref().filter(|_| fits && write.step.has_same_document(step))?))
-        });
-        match source {
-            Some((index, token)) => (request.with("knot-causal", token), Some(index)),
-            None => (request, None),
+        for (index, write) in history.writes.iter().enumerate().rev() {
+            if self.wants_token_of(step, &write.step)
+                && let Some(reply) = write.acknowledged()
+                && let Some(token) = &reply.token
+            {
+                return (request.with("knot-causal", token), Some(index));
+            }
         }
+        (request, None)
+    }
+
+    /// Whether `step` asks for the causal token of `write`, and that token is valid on the step's machine.
+    fn wants_token_of(&self, step: &Step, write: &Step) -> bool {
+        if step.after != Some(write.mark) || !write.has_same_document(step) {
+            return false;
+        }
+
+        // Tokens do not pass between a leaf and any other machine.
+        step.node == write.node || (!self.swarm.is_leaf(step.node) && !self.swarm.is_leaf(write.node))
     }
 }
 
+/// The string in a JSON value, or an empty one for any other type.
 fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
 fn collection_path(zone: Option<&str>, collection: &str) -> String {
-    zone.map_or_else(
-        || format!("/api/documents/{collection}"),
-        |zone| format!("/api/zones/{zone}/documents/{collection}"),
-    )
+    match zone {
+        Some(zone) => format!("/api/zones/{zone}/documents/{collection}"),
+        None => format!("/api/documents/{collection}"),
+    }
 }

@@ -1,4 +1,7 @@
 //! Turns a seed into a scenario. Machines, faults, absences and requests come from separate random streams.
+//!
+//! The order of the draws within a stream decides what each seed means. Chances are per mille, and an entry that a list
+//! repeats has more weight.
 
 pub(crate) mod absences;
 mod accounts;
@@ -14,7 +17,7 @@ mod requests;
 mod shelves;
 
 use self::requests::Requests;
-use super::scenario::{SET_UP_MS, Settings, Swarm};
+use super::scenario::{SET_UP_MS, Settings, Step, Swarm};
 use crate::draw::Draw;
 use crate::scenario::{DocumentKind, FORMAT, LEAF_ZONE, NodeSpec, Scenario};
 
@@ -26,7 +29,7 @@ const SMALL_MESH: usize = 4;
 /// Which features and faults a campaign dwells on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Preset {
-    /// Any of them.
+    /// Each seed draws its own subset of all features and faults.
     Mixed,
     Leaves,
     Grants,
@@ -49,11 +52,14 @@ impl Preset {
             Self::Expiry => presets::expiry(seed),
             Self::Retries => presets::retries(seed),
         };
+
         swarm.settings.slice_increments = Draw::new(seed, "swarm slices").chance(500).then_some(1);
         let mut paths = Draw::new(seed, "swarm paths");
-        (swarm.settings.mixed_forms, swarm.settings.all_prepared) = (paths.chance(500), paths.chance(300));
+        swarm.settings.mixed_forms = paths.chance(500);
+        swarm.settings.all_prepared = paths.chance(300);
         swarm.settings.mixed_versions = paths.chance(300);
         accounts::add_shares(&mut swarm);
+
         swarm.steps.retain(|step| step.at_ms <= swarm.stage.quiet_at_ms);
         swarm.steps.sort_by_key(|step| step.at_ms);
         swarm.stage.faults.sort_by_key(|fault| fault.at_ms);
@@ -61,14 +67,43 @@ impl Preset {
     }
 }
 
+/// Draws the scenario of [`Preset::Mixed`].
 fn mixed(seed: u64) -> Swarm {
     let draw = &mut Draw::new(seed, "swarm stage");
-    let (servers, leaves) = (*draw.pick(&[2, 2, 3, 3, 3, 3, 4, 5, 8]), *draw.pick(&[0, 0, 1, 2]));
-    let mut swarm = machines(seed, (servers, leaves), &ZONES[..=draw.index(ZONES.len())], QUIET_AT_MS);
+    let servers = *draw.pick(&[2, 2, 3, 3, 3, 3, 4, 5, 8]);
+    let leaves = *draw.pick(&[0, 0, 1, 2]);
+    let zones = &ZONES[..=draw.index(ZONES.len())];
+    let mut swarm = machines(seed, Topology { servers, leaves, zones }, QUIET_AT_MS);
+
+    lower_limits(&mut swarm, draw);
+    if draw.chance(250) {
+        swarm.settings.other_users = 1;
+        swarm.settings.grants = draw.chance(500);
+    }
+
+    swarm.stage.faults = faults::faults(&swarm);
+    if draw.chance(250) {
+        absences::add_one(&mut swarm, draw);
+    }
+
+    let steps = mixed_workloads(&swarm, draw);
+    swarm.steps.extend(steps);
+    swarm.settings.indexed = draw.chance(500);
+
+    distance::add(&mut swarm);
+    shelves::add(&mut swarm);
+    logins::add(&mut swarm);
+    swarm
+}
+
+/// Lowers some of the servers' limits, so that a short run reaches them.
+fn lower_limits(swarm: &mut Swarm, draw: &mut Draw) {
     if draw.chance(650) {
-        shorten_retention(&mut swarm, draw);
+        shorten_retention(swarm, draw);
         swarm.stage.bounds.force_leave_after_ms = draw.chance(750).then_some(1_000);
     }
+
+    let servers = swarm.servers().count();
     let bounds = &mut swarm.stage.bounds;
     if servers > SMALL_MESH && draw.chance(750) {
         bounds.full_mesh = SMALL_MESH;
@@ -77,47 +112,57 @@ fn mixed(seed: u64) -> Swarm {
         bounds.window_bytes = 1_500;
     }
     if draw.chance(300) {
-        (bounds.document_cache_bytes, bounds.log_cache_bytes) = (20_000, 20_000);
-    }
-    swarm.settings.nodes_max = draw.chance(150).then(|| *draw.pick(&[8, 8, 40]));
-    let has_accounts = draw.chance(250);
-    if has_accounts {
-        (swarm.settings.other_users, swarm.settings.grants) = (1, draw.chance(500));
-    }
-    swarm.stage.faults = faults::faults(&swarm);
-    if draw.chance(250) {
-        absences::add_one(&mut swarm, draw);
+        bounds.document_cache_bytes = 20_000;
+        bounds.log_cache_bytes = 20_000;
     }
 
-    let mut requests = Requests::new(&swarm);
-    let (has_jobs, has_boards, has_leases) = (draw.chance(500), draw.chance(400), draw.chance(450));
-    if draw.chance(650) || !(has_jobs || has_boards || has_leases) {
-        documents::add_ledgers(&mut requests);
-    }
-    for (is_used, add) in [
-        (has_jobs, documents::add_jobs as fn(&mut Requests<'_>)),
-        (has_boards, documents::add_boards),
-        (has_leases, leases::add_leases),
-        (draw.chance(500), documents::add_feeds),
-        (has_accounts, accounts::add_notes),
-        (has_accounts, accounts::add_changes),
-    ] {
-        if is_used {
-            add(&mut requests);
-        }
-    }
-    let steps = requests.finish();
-    swarm.steps.extend(steps);
-    swarm.settings.indexed = draw.chance(500);
-    distance::add(&mut swarm);
-    shelves::add(&mut swarm);
-    logins::add(&mut swarm);
-    swarm
+    swarm.settings.nodes_max = draw.chance(150).then(|| *draw.pick(&[8, 8, 40]));
 }
 
-/// Servers in these zones and then leaves, without faults or steps.
-fn machines(seed: u64, (servers, leaves): (usize, usize), zones: &[&str], quiet_at_ms: u64) -> Swarm {
+/// Draws the requests of a random subset of the workloads, of which at least one writes documents.
+fn mixed_workloads(swarm: &Swarm, draw: &mut Draw) -> Vec<Step> {
+    let has_jobs = draw.chance(500);
+    let has_boards = draw.chance(400);
+    let has_leases = draw.chance(450);
+    let has_ledgers = draw.chance(650) || !(has_jobs || has_boards || has_leases);
+    let has_feeds = draw.chance(500);
+
+    let mut requests = Requests::new(swarm);
+    if has_ledgers {
+        documents::add_ledgers(&mut requests);
+    }
+    if has_jobs {
+        documents::add_jobs(&mut requests);
+    }
+    if has_boards {
+        documents::add_boards(&mut requests);
+    }
+    if has_leases {
+        leases::add_leases(&mut requests);
+    }
+    if has_feeds {
+        documents::add_feeds(&mut requests);
+    }
+    if swarm.settings.other_users > 0 {
+        accounts::add_notes(&mut requests);
+        accounts::add_changes(&mut requests);
+    }
+    requests.finish()
+}
+
+/// The machines of a drawn scenario.
+struct Topology<'a> {
+    servers: usize,
+    leaves: usize,
+    /// The servers belong to these zones in turn.
+    zones: &'a [&'a str],
+}
+
+/// A scenario without faults or steps. The servers have the lowest numbers, and the leaves follow.
+fn machines(seed: u64, topology: Topology<'_>, quiet_at_ms: u64) -> Swarm {
+    let Topology { servers, leaves, zones } = topology;
     let zone = |node: usize| if node < servers { zones[node % zones.len()] } else { LEAF_ZONE };
+
     let stage = Scenario {
         format: FORMAT,
         seed,
@@ -142,7 +187,9 @@ fn machines(seed: u64, (servers, leaves): (usize, usize), zones: &[&str], quiet_
     Swarm { stage, settings: Settings::default(), steps: Vec::new() }
 }
 
+/// Lets the cluster trim and purge within the run.
 fn shorten_retention(swarm: &mut Swarm, draw: &mut Draw) {
     let bounds = &mut swarm.stage.bounds;
-    (bounds.history_ms, bounds.versions) = (Some(*draw.pick(&[1_000, 2_000])), Some(*draw.pick(&[1, 2, 5])));
+    bounds.history_ms = Some(*draw.pick(&[1_000, 2_000]));
+    bounds.versions = Some(*draw.pick(&[1, 2, 5]));
 }

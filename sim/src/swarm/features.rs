@@ -9,30 +9,51 @@ use super::history::History;
 use super::scenario::{Credential, LEASES, LEDGERS, Step, Swarm, Verb};
 use crate::scenario::{FaultKind, Target};
 
-/// In alphabetical order. A feature also meets itself.
+/// The names of two features, in alphabetical order. A feature also meets itself.
 pub(crate) type Pair = (&'static str, &'static str);
 
+/// The pairs of features that have met on at least one document.
 pub(crate) fn pairs(swarm: &Swarm, history: &History) -> BTreeSet<Pair> {
-    let mut documents: BTreeMap<Target, BTreeSet<&'static str>> = BTreeMap::new();
-    for write in history.writes.iter().filter(|write| write.acknowledged().is_some()) {
-        let features = documents.entry(write.step.target()).or_insert_with(|| of_run(swarm, history));
-        features.extend(of_request(swarm, &write.step).chain(write.token_of.map(|_| "token")));
-    }
-    let reads = history.reads.iter().filter(|read| read.token_of.is_some()).map(|read| (&read.step, "token"));
-    for (step, feature) in reads.chain(history.queries.iter().map(|query| (&query.step, "query"))) {
-        documents.entry(step.target()).or_default().insert(feature);
-    }
     let mut pairs = BTreeSet::new();
-    for (target, mut features) in documents {
-        let is_followed = history.feeds.iter().any(|session| session.collection == target.collection);
-        features.extend(is_followed.then_some("feed"));
-        features.extend((swarm.settings.indexed && target.collection == LEDGERS).then_some("index"));
-        pairs.extend(features.iter().flat_map(|one| features.range(*one..).map(move |other| (*one, *other))));
+    for features in features_by_document(swarm, history).into_values() {
+        for &one in &features {
+            pairs.extend(features.range(one..).map(|&other| (one, other)));
+        }
     }
     pairs
 }
 
-fn of_request(swarm: &Swarm, step: &Step) -> impl Iterator<Item = &'static str> {
+fn features_by_document(swarm: &Swarm, history: &History) -> BTreeMap<Target, BTreeSet<&'static str>> {
+    let mut documents: BTreeMap<Target, BTreeSet<&'static str>> = BTreeMap::new();
+    for write in history.writes.iter().filter(|write| write.acknowledged().is_some()) {
+        let features = documents.entry(write.step.target()).or_insert_with(|| run_features(swarm, history));
+        features.extend(request_features(swarm, &write.step));
+        if write.token_of.is_some() {
+            features.insert("token");
+        }
+    }
+
+    for read in history.reads.iter().filter(|read| read.token_of.is_some()) {
+        documents.entry(read.step.target()).or_default().insert("token");
+    }
+    for query in &history.queries {
+        documents.entry(query.step.target()).or_default().insert("query");
+    }
+
+    // Feeds and the index apply to whole collections.
+    for (target, features) in &mut documents {
+        if history.feeds.iter().any(|session| session.collection == target.collection) {
+            features.insert("feed");
+        }
+        if swarm.settings.indexed && target.collection == LEDGERS {
+            features.insert("index");
+        }
+    }
+    documents
+}
+
+/// The options of a request, and its action.
+fn request_features(swarm: &Swarm, step: &Step) -> impl Iterator<Item = &'static str> {
     let options = [
         ("w", step.w > 0),
         ("key", step.keyed),
@@ -45,7 +66,8 @@ fn of_request(swarm: &Swarm, step: &Step) -> impl Iterator<Item = &'static str> 
     options.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name).chain([step.action.name()])
 }
 
-fn of_run(swarm: &Swarm, history: &History) -> BTreeSet<&'static str> {
+/// The settings, the operator's actions and the faults, which apply to every document.
+fn run_features(swarm: &Swarm, history: &History) -> BTreeSet<&'static str> {
     let bounds = &swarm.stage.bounds;
     let settings = [
         ("trimming", bounds.history_ms.is_some()),
@@ -61,12 +83,14 @@ fn of_run(swarm: &Swarm, history: &History) -> BTreeSet<&'static str> {
         ("rights", swarm.has_step(|verb| verb == Verb::Withdraw)),
     ];
     let settings = settings.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name);
-    let operations = history.operations.iter().filter_map(|(step, _)| family_of_operation(step.action));
-    settings.chain(operations).chain(swarm.stage.faults.iter().map(|fault| family(&fault.kind))).collect()
+
+    let operations = history.operations.iter().filter_map(|operation| operation_feature(operation.step.action));
+    let faults = swarm.stage.faults.iter().map(|fault| fault_feature(&fault.kind));
+    settings.chain(operations).chain(faults).collect()
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the rest change no server")]
-const fn family_of_operation(verb: Verb) -> Option<&'static str> {
+const fn operation_feature(verb: Verb) -> Option<&'static str> {
     match verb {
         Verb::RestoreServer | Verb::RestoreCluster => Some("backup"),
         Verb::Replace => Some("replacement"),
@@ -77,7 +101,7 @@ const fn family_of_operation(verb: Verb) -> Option<&'static str> {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the rest are faults of the network")]
-const fn family(kind: &FaultKind) -> &'static str {
+const fn fault_feature(kind: &FaultKind) -> &'static str {
     match kind {
         FaultKind::Partition { .. } | FaultKind::Evict { .. } => "partition",
         FaultKind::Crash { .. } | FaultKind::CrashAtStorage { .. } | FaultKind::Stop { .. } => "restart",

@@ -1,5 +1,8 @@
 //! What clients and operators have seen of a run, and the faults that were injected. Nothing here comes from inside a
 //! server.
+//!
+//! The clients fill the [`History`], and the checkers read it. The [swarm's doc](super) defines marks, attempts, listed
+//! edits and losses.
 
 pub(crate) mod logins;
 pub(crate) mod marks;
@@ -12,38 +15,37 @@ use knot_engine::Instant;
 use serde_json::Value;
 
 use self::marks::Marks;
-pub(crate) use self::secrets::Place;
+pub(crate) use self::secrets::Location;
 use self::secrets::{RightsChange, Secret, Setting, Sighting};
-use super::scenario::{self, Step, Verb};
+use super::scenario::{Step, Verb, View};
 use crate::blackbox::Loss;
 use crate::scenario::Target;
 
+/// Everything that the clients have recorded in one run.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// In the order of sending.
+    /// The attempts of all edits, in the order of sending.
     pub(crate) writes: Vec<Write>,
     pub(crate) reads: Vec<Read>,
     pub(crate) queries: Vec<Query>,
-    /// In order for each collection.
+    /// The connections to the feed. Those of one collection and view are in time order.
     pub(crate) feeds: Vec<FeedSession>,
     pub(crate) windows: Vec<WindowSession>,
-    pub(crate) stockings: Vec<shelves::Stocking>,
+    pub(crate) shelf_writes: Vec<shelves::ShelfWrite>,
     pub(crate) logins: logins::Logins,
-    pub(crate) views: Vec<View>,
-    pub(crate) claims: Vec<Claim>,
-    /// The steps `history`, with the number of trimmed changes.
-    pub(crate) trimmed: Vec<(Step, Instant, u64)>,
+    pub(crate) views: Vec<MemberView>,
+    pub(crate) claims: Vec<SyncClaim>,
+    pub(crate) trimmed: Vec<TrimCount>,
+    /// The secrets, by number.
     pub(crate) secrets: BTreeMap<u32, Secret>,
     pub(crate) sightings: Vec<Sighting>,
-    /// In the order of sending.
+    /// The changes of rights, in the order of sending.
     pub(crate) rights: Vec<RightsChange>,
-    /// What the operator has done.
-    pub(crate) operations: Vec<(Step, Instant)>,
+    pub(crate) operations: Vec<OperatorAction>,
     pub(crate) losses: Vec<Loss>,
-    /// The verdict of each of a program's own workloads.
-    pub(crate) own: Vec<(&'static str, Result<(), String>)>,
-    /// `None` if the run ended early. An error names a machine that is not in sync, and why.
-    pub(crate) end: Option<Result<End, (usize, String)>>,
+    pub(crate) own: Vec<WorkloadResult>,
+    /// The result of the final audit. It is `None` if the run ended early.
+    pub(crate) end: Option<Result<FinalState, NotInSync>>,
 }
 
 /// One attempt of an edit.
@@ -55,71 +57,80 @@ pub(crate) struct Write {
     pub(crate) sent: Instant,
     /// If the request had a causal token: the index of the write that returned it.
     pub(crate) token_of: Option<usize>,
-    /// The marks that it deletes, removes or overwrites.
+    /// The marks that the client has read and that this write deletes, removes or overwrites.
     pub(crate) seen: BTreeSet<u32>,
-    /// For a `put`.
+    /// The whole document that a `put` sends. Other actions have none.
     pub(crate) body: Option<Value>,
+    /// The reply is `None` if no whole response has arrived.
     pub(crate) reply: Option<Reply>,
     /// If the reply counts other servers: what each of them showed right afterwards.
-    pub(crate) witnesses: Vec<Look>,
+    pub(crate) witnesses: Vec<Lookup>,
 }
 
+/// The response to a write.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) at: Instant,
     pub(crate) status: u16,
     pub(crate) created: bool,
     pub(crate) changed: bool,
+    /// The value of the counter after an increment.
     pub(crate) total: Option<u64>,
+    /// The number of other servers that have confirmed the write.
     pub(crate) held_by: usize,
+    /// The causal token.
     pub(crate) token: Option<String>,
     pub(crate) error: String,
 }
 
+/// A step `read` with its result.
 #[derive(Debug)]
 pub(crate) struct Read {
+    /// The request's index in the scenario.
     pub(crate) id: usize,
     pub(crate) step: Step,
-    /// As for [`Write::token_of`].
+    /// If the request had a causal token: the index of the write that returned it.
     pub(crate) token_of: Option<usize>,
-    pub(crate) look: Look,
+    pub(crate) lookup: Lookup,
 }
 
 /// A GET of one document, and then the machine's unplaced or refused edits of it.
 #[derive(Debug)]
-pub(crate) struct Look {
+pub(crate) struct Lookup {
     pub(crate) node: usize,
     pub(crate) is_on_leaf: bool,
     pub(crate) sent: Instant,
     pub(crate) answered: Instant,
     /// The error of a failed GET is its status and message.
-    pub(crate) state: Result<State, String>,
+    pub(crate) state: Result<DocumentState, String>,
     /// `None` if the machine did not answer.
-    pub(crate) listed: Option<Vec<Listed>>,
+    pub(crate) listed: Option<Vec<ListedEdit>>,
 }
 
+/// A document as one GET has returned it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct State {
-    /// 200, 404 or 410.
+pub(crate) struct DocumentState {
+    /// The status is 200, 404 for an unknown document, or 410 for a deleted one.
     pub(crate) status: u16,
     pub(crate) etag: String,
     pub(crate) value: Value,
     pub(crate) marks: Marks,
     /// Null if the read did not ask for them.
     pub(crate) conflicts: Value,
+    /// The marks that the values of the conflicts show.
     pub(crate) in_conflicts: BTreeSet<u32>,
     pub(crate) expires_in_s: Option<u64>,
 }
 
 /// An unplaced edit of a server, or a refused change of a leaf.
 #[derive(Debug)]
-pub(crate) struct Listed {
+pub(crate) struct ListedEdit {
     pub(crate) node: usize,
-    /// As [`DocumentId`](knot_engine::documents::DocumentId) prints it.
+    /// The document's name, as [`DocumentId`](knot_engine::documents::DocumentId) prints it.
     pub(crate) document: String,
     /// The server has yet to replay it.
     pub(crate) is_pending: bool,
-    /// Null for a delete.
+    /// The value that the entry shows, or null for a delete.
     pub(crate) value: Value,
 }
 
@@ -129,24 +140,56 @@ pub(crate) struct Query {
     pub(crate) step: Step,
     pub(crate) at: Instant,
     pub(crate) element: u64,
-    pub(crate) etags: [String; 2],
+    pub(crate) etag_before: String,
+    pub(crate) etag_after: String,
     pub(crate) rows: Vec<Value>,
 }
 
 /// A machine has said that it and a peer held the same data at some time.
 #[derive(Debug)]
-pub(crate) struct Claim {
+pub(crate) struct SyncClaim {
     pub(crate) step: Step,
     pub(crate) agreed: Instant,
-    /// Of the step's document on the peer, afterwards.
-    pub(crate) look: Look,
+    /// What the peer has shown of the step's document afterwards.
+    pub(crate) lookup: Lookup,
+}
+
+/// The result of a step `history`.
+#[derive(Debug)]
+pub(crate) struct TrimCount {
+    pub(crate) step: Step,
+    pub(crate) at: Instant,
+    /// The number of the document's changes that the server has trimmed.
+    pub(crate) changes: u64,
+}
+
+/// A step that the operator has carried out.
+#[derive(Debug)]
+pub(crate) struct OperatorAction {
+    pub(crate) step: Step,
+    /// When the operator began.
+    pub(crate) at: Instant,
+}
+
+/// What `run` or `check` of a program's own workload has returned.
+#[derive(Debug)]
+pub(crate) struct WorkloadResult {
+    pub(crate) name: &'static str,
+    pub(crate) result: Result<(), String>,
+}
+
+/// Why a machine is not in sync after the faults.
+#[derive(Debug)]
+pub(crate) struct NotInSync {
+    pub(crate) node: usize,
+    pub(crate) why: String,
 }
 
 /// One connection to the feed. It resumes from the last id of the earlier sessions with its collection and view.
 #[derive(Debug)]
 pub(crate) struct FeedSession {
     pub(crate) collection: String,
-    pub(crate) view: scenario::View,
+    pub(crate) view: View,
     pub(crate) node: usize,
     pub(crate) at: Instant,
     pub(crate) events: Vec<FeedEvent>,
@@ -159,15 +202,16 @@ pub(crate) struct WindowSession {
     pub(crate) at: Instant,
     pub(crate) size: usize,
     pub(crate) is_descending: bool,
-    /// Only documents that lack the first mark, or have the second.
+    /// The reader has asked only for the documents that lack mark 1 or have mark 2.
     pub(crate) is_filtered: bool,
     pub(crate) events: Vec<FeedEvent>,
     /// The whole collection during that pause, in key order.
     pub(crate) rows: Value,
-    /// Of the documents that have an array, as the machine has counted them then.
+    /// The number of documents with an array, as the machine has counted them during that pause.
     pub(crate) count: u64,
 }
 
+/// One server-sent event.
 #[derive(Debug)]
 pub(crate) struct FeedEvent {
     pub(crate) name: String,
@@ -177,7 +221,7 @@ pub(crate) struct FeedEvent {
 
 /// One server's list of members.
 #[derive(Debug)]
-pub(crate) struct View {
+pub(crate) struct MemberView {
     pub(crate) at: Instant,
     /// The names of the members that are alive or suspect.
     pub(crate) live: Vec<String>,
@@ -186,25 +230,26 @@ pub(crate) struct View {
 
 /// The state on which all machines agree after the faults.
 #[derive(Debug)]
-pub(crate) struct End {
+pub(crate) struct FinalState {
     pub(crate) at: Instant,
-    /// Without deleted and expired documents.
-    pub(crate) documents: BTreeMap<Target, State>,
-    pub(crate) listed: Vec<Listed>,
+    /// The documents that are neither deleted nor expired.
+    pub(crate) documents: BTreeMap<Target, DocumentState>,
+    pub(crate) listed: Vec<ListedEdit>,
     /// The boards that a list with `conflicts=true` returns, with their conflicts. `None` if a release lacks that.
     pub(crate) conflicted: Option<BTreeMap<String, Value>>,
     /// The secrets of the notes that the cluster holds.
     pub(crate) notes: BTreeSet<u32>,
-    /// Reads with the causal tokens of a sample of the writes.
-    pub(crate) token_reads: Vec<(usize, Look)>,
+    /// Reads with the causal tokens of a sample of the writes. Each has the index of its write.
+    pub(crate) token_reads: Vec<(usize, Lookup)>,
 }
 
 impl History {
-    pub(crate) fn settled(&self) -> Option<&End> {
+    /// The final state, if the machines have come into sync.
+    pub(crate) fn settled(&self) -> Option<&FinalState> {
         self.end.as_ref()?.as_ref().ok()
     }
 
-    /// The attempts of each edit.
+    /// The attempts of each edit, by document and mark.
     pub(crate) fn edits(&self) -> BTreeMap<(Target, u32), Vec<&Write>> {
         let mut edits: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for write in &self.writes {
@@ -213,6 +258,7 @@ impl History {
         edits
     }
 
+    /// All writes to the step's document.
     pub(crate) fn writes_to<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = &'a Write> {
         self.writes.iter().filter(move |write| write.step.has_same_document(step))
     }
@@ -231,19 +277,24 @@ impl History {
     /// Whether faults can have taken the write from its machine, from as many others as the reply counted, and from
     /// each server that has shown it.
     pub(crate) fn may_be_lost(&self, write: &Write) -> bool {
-        let later = self.losses.iter().filter(|loss| loss.node != write.step.node && write.sent <= loss.until);
-        let others: BTreeSet<usize> = later.map(|loss| loss.node).collect();
-        let has_lost = |look: &Look| {
-            self.losses.iter().any(|loss| loss.node == look.node && (loss.since..=loss.until).contains(&look.answered))
-        };
-        self.has_author_lost(write)
-            && write.reply.as_ref().is_none_or(|reply| reply.held_by <= others.len())
-            && self.showing(&write.step).filter(|look| !look.is_on_leaf).all(has_lost)
+        if !self.has_author_lost(write) {
+            return false;
+        }
+
+        // If more servers have confirmed the write than have lost a disk, one of them still holds it.
+        let later_losses = self.losses.iter().filter(|loss| loss.node != write.step.node && write.sent <= loss.until);
+        let other_machines: BTreeSet<usize> = later_losses.map(|loss| loss.node).collect();
+        if write.reply.as_ref().is_some_and(|reply| reply.held_by > other_machines.len()) {
+            return false;
+        }
+
+        let mut on_servers = self.showing(&write.step).filter(|lookup| !lookup.is_on_leaf);
+        on_servers.all(|lookup| self.losses.iter().any(|loss| loss.covers(lookup.node, lookup.answered)))
     }
 
     /// Whether the write's machine has lost a disk since, and with it an entry that may have listed the write.
     pub(crate) fn may_have_lost_list(&self, write: &Write) -> bool {
-        self.losses.iter().any(|loss| loss.node == write.step.node && write.sent <= loss.until)
+        self.has_lost_disk_since(write.step.node, write.sent)
     }
 
     /// Whether an earlier attempt of the edit was sent, and this one may have changed something too.
@@ -253,14 +304,14 @@ impl History {
     }
 
     /// The reads that have shown an edit.
-    pub(crate) fn showing<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = &'a Look> {
-        let reads = self.reads.iter().filter(move |read| read.step.has_same_document(step)).map(|read| &read.look);
-        reads.filter(move |look| look.state.as_ref().is_ok_and(|state| state.shows(step.mark)))
+    pub(crate) fn showing<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = &'a Lookup> {
+        let reads = self.reads.iter().filter(move |read| read.step.has_same_document(step)).map(|read| &read.lookup);
+        reads.filter(move |lookup| lookup.shows(step.mark))
     }
 
-    /// Whether the operator has done this at or after that time.
-    pub(crate) fn has_operation(&self, verbs: &[Verb], from: Instant) -> bool {
-        self.operations.iter().any(|(step, at)| verbs.contains(&step.action) && from <= *at)
+    /// Whether the operator has restored the whole cluster from a backup at or after `from`.
+    pub(crate) fn has_restored_cluster_since(&self, from: Instant) -> bool {
+        self.operations.iter().any(|operation| operation.step.action == Verb::RestoreCluster && from <= operation.at)
     }
 
     /// The latest setting of this kind that was sent for the user.
@@ -271,32 +322,70 @@ impl History {
 
     /// Whether a leaf of the user may have refused its own edits or removed documents, for lack of a right.
     pub(crate) fn has_restricted(&self, user: usize) -> bool {
-        let restricts = |it: &Setting| matches!(it, Setting::Active(false) | Setting::Permissions { edits: false, .. });
-        self.rights.iter().any(|change| change.user == user && restricts(&change.setting))
+        let mut changes = self.rights.iter().filter(|change| change.user == user);
+        changes
+            .any(|change| matches!(change.setting, Setting::Active(false) | Setting::Permissions { edits: false, .. }))
     }
 
     /// Whether the machine's disk was replaced or damaged in this interval.
     pub(crate) fn has_lost_disk(&self, node: usize, from: Instant, until: Instant) -> bool {
         self.losses.iter().any(|loss| loss.node == node && (from..=until).contains(&loss.until))
     }
+
+    /// Whether the machine's disk was replaced or damaged at or after `from`.
+    pub(crate) fn has_lost_disk_since(&self, node: usize, from: Instant) -> bool {
+        self.losses.iter().any(|loss| loss.node == node && from <= loss.until)
+    }
 }
 
 impl Write {
+    /// The reply, if it reports success.
     pub(crate) fn acknowledged(&self) -> Option<&Reply> {
         self.reply.as_ref().filter(|reply| (200..300).contains(&reply.status))
     }
 
-    /// After any other failure, the write may have been applied.
+    /// Whether the reply guarantees that nothing was written. After any other failure, the write may have been applied.
     pub(crate) fn is_refused(&self) -> bool {
         self.reply.as_ref().is_some_and(|reply| matches!(reply.status, 400..500 | 507))
     }
+
+    /// Whether the reply has reported a change, and has arrived before `time`.
+    pub(crate) fn has_changed_before(&self, time: Instant) -> bool {
+        self.acknowledged().is_some_and(|reply| reply.changed && reply.at < time)
+    }
+
+    /// Whether the write has created its document, or has an unknown result.
+    pub(crate) fn may_have_created(&self) -> bool {
+        match self.acknowledged() {
+            Some(reply) => reply.created,
+            None => !self.is_refused(),
+        }
+    }
+
+    /// Whether this is a `put` whose body shows the mark.
+    pub(crate) fn puts_mark(&self, mark: u32) -> bool {
+        self.body.as_ref().is_some_and(|body| marks::in_document(body).contains_key(&mark))
+    }
 }
 
-impl State {
+impl Lookup {
+    /// Whether the GET has succeeded and shows the mark.
+    pub(crate) fn shows(&self, mark: u32) -> bool {
+        self.state.as_ref().is_ok_and(|state| state.shows(mark))
+    }
+
+    /// Whether the machine has listed the step's edit, as pending or for good.
+    pub(crate) fn lists(&self, step: &Step) -> bool {
+        self.listed.iter().flatten().any(|entry| entry.has(step))
+    }
+}
+
+impl DocumentState {
     pub(crate) const fn exists(&self) -> bool {
         self.status == 200
     }
 
+    /// Whether the value or one of its conflicts has the mark.
     pub(crate) fn shows(&self, mark: u32) -> bool {
         self.marks.contains_key(&mark) || self.in_conflicts.contains(&mark)
     }
@@ -310,35 +399,39 @@ impl State {
     }
 }
 
-impl Listed {
+impl ListedEdit {
+    /// Whether the entry holds the step's edit.
     pub(crate) fn has(&self, step: &Step) -> bool {
         let is_edit = if step.action == Verb::Delete {
             self.value.is_null()
         } else {
-            marks::of(&self.value).contains_key(&step.mark)
+            marks::in_document(&self.value).contains_key(&step.mark)
         };
-        is_edit && self.is_of(step)
+        is_edit && self.has_same_document(step)
     }
 
-    pub(crate) fn is_of(&self, step: &Step) -> bool {
+    pub(crate) fn has_same_document(&self, step: &Step) -> bool {
         self.document == step.target().id().to_string()
     }
 }
 
-impl End {
+impl FinalState {
+    /// Whether the step's document exists and has the step's mark.
     pub(crate) fn shows(&self, step: &Step) -> bool {
         self.documents.get(&step.target()).is_some_and(|state| state.shows(step.mark))
     }
 
+    /// Whether any machine lists an edit of the step's document.
     pub(crate) fn lists_document(&self, step: &Step) -> bool {
-        self.listed.iter().any(|entry| entry.is_of(step))
+        self.listed.iter().any(|entry| entry.has_same_document(step))
     }
 
     /// Whether the write's own machine lists its document.
     pub(crate) fn may_list(&self, write: &Write) -> bool {
-        self.listed.iter().any(|entry| entry.node == write.step.node && entry.is_of(&write.step))
+        self.listed.iter().any(|entry| entry.node == write.step.node && entry.has_same_document(&write.step))
     }
 
+    /// Whether any machine lists the step's edit.
     pub(crate) fn lists(&self, step: &Step) -> bool {
         self.listed.iter().any(|entry| entry.has(step))
     }

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::step::{Credential, Grant, Right, Step, Verb, View};
 use crate::scenario::{Fault, FaultKind, LEAF_ZONE, Operation, Scenario, ScenarioError, Target, is_default};
 
-/// The users, the tokens and the ledgers exist by then, and the leaves are in sync.
+/// When the setup ends. The users, the tokens and the ledgers exist by then, and the leaves are in sync.
 pub(crate) const SET_UP_MS: u64 = 7_000;
-/// Their tokens exist by then.
+/// When the leaves start. The setup has created their tokens by then.
 const LEAVES_START_MS: u64 = 3_500;
 
 /// Documents that only grow. They exist from the start, unless their key begins with [`NEW_LEDGER`].
@@ -24,42 +24,45 @@ pub(crate) const JOBS: &str = "jobs";
 pub(crate) const BOARDS: &str = "boards";
 /// Documents that are renewed for a while, and then expire.
 pub(crate) const LEASES: &str = "leases";
+/// The collections whose edits have marks.
 pub(crate) const COLLECTIONS: [&str; 4] = [LEDGERS, JOBS, BOARDS, LEASES];
 /// Documents that are written once, and that rights and grants protect.
 pub(crate) const NOTES: [&str; 3] = ["todos", "app.a", "app.b"];
-/// They have a schema and a quota. Leaves sync them if [`Settings::collections`] names them.
+/// Documents with a schema and a quota. Leaves sync them if [`Settings::collections`] names them.
 pub(crate) const SHELVES: &str = "shelves";
-/// Not a collection: the key of such a step names a user with a password.
+/// Takes the place of the collection in a step whose key names a user with a password.
 pub(crate) const FACTORS: &str = "factors";
-/// Likewise, the key names a subject of the identity provider.
+/// Takes the place of the collection in a step whose key names a subject of the identity provider.
 pub(crate) const SIGN_ONS: &str = "sign_ons";
 /// This user has a role that requires a factor.
 pub(crate) const STRICT: &str = "strict";
 
 /// A time to live that outlasts the run.
 pub(crate) const LONG_TTL_S: u64 = 3_600;
-/// A shorter one must end while the cluster settles.
+/// The limit on every other time to live, so that it ends while the cluster settles.
 pub(crate) const LEASE_TTL_MAX_S: u64 = 30;
 /// The highest mark of a request. The secrets that the setup writes have higher marks.
 pub(crate) const MARK_MAX: u32 = 999_999;
 const TABLE: &str = "swarm";
 
+/// The whole input of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Swarm {
-    /// Has no operations and no clients.
+    /// The machines, the network and the faults. It has no operations and no clients.
     pub(crate) stage: Scenario,
     pub(crate) settings: Settings,
-    /// In time order.
+    /// The requests and the operator's actions, in time order.
     pub(crate) steps: Vec<Step>,
 }
 
+/// The keys of the table `[swarm]`, except for `requests`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Settings {
     /// Declares an index on the array of the ledgers.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) indexed: bool,
-    /// Beside user 0. The leaves belong to the users in turn.
+    /// The number of users beside user 0. The leaves belong to the users in turn.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) other_users: usize,
     /// The users have grants instead of permissions.
@@ -99,7 +102,7 @@ pub(crate) struct Settings {
     pub(crate) mistake: Option<Mistake>,
 }
 
-/// A planted mistake outside the engine. The `Sabotage` of each preset describes them.
+/// A planted bug outside the engine. `docs/simulate/swarm.md` names the promise that each one breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Mistake {
@@ -125,12 +128,12 @@ pub(crate) enum Mistake {
 }
 
 impl Swarm {
-    /// The user whose shares this one receives.
+    /// The user who shares documents with `user`.
     pub(crate) fn giver_of(&self, user: usize) -> usize {
         (user + 1) % self.users().count()
     }
 
-    /// `None` if the text has no table `[swarm]`.
+    /// Parses and validates a scenario file. Returns `None` if the text has no table `[swarm]`.
     pub(crate) fn from_toml(text: &str) -> Result<Option<Self>, ScenarioError> {
         #[derive(Deserialize)]
         struct File {
@@ -145,21 +148,23 @@ impl Swarm {
             #[serde(flatten)]
             settings: toml::Table,
         }
-        let File { swarm: Some(Table { requests: mut steps, settings }), stage } =
-            toml::from_str(text).map_err(Box::new)?
-        else {
-            return Ok(None);
-        };
+
+        let file: File = toml::from_str(text).map_err(Box::new)?;
+        let Some(Table { requests: mut steps, settings }) = file.swarm else { return Ok(None) };
         steps.sort_by_key(|step| step.at_ms);
-        let (stage, settings) = (Scenario::parse(&stage.to_string())?, settings.try_into().map_err(Box::new)?);
+        let stage = Scenario::parse(&file.stage.to_string())?;
+        let settings: Settings = settings.try_into().map_err(Box::new)?;
+
         let swarm = Self { stage, settings, steps };
         swarm.check().map_err(ScenarioError::Invalid)?;
         Ok(Some(swarm))
     }
 
-    /// Gives each step one line.
+    /// Writes the scenario file, with one line for each step.
     pub(crate) fn to_toml(&self) -> Result<String, toml::ser::Error> {
-        let (stage, settings) = (self.stage.to_toml()?, toml::to_string(&self.settings)?);
+        let stage = self.stage.to_toml()?;
+        let settings = toml::to_string(&self.settings)?;
+
         let mut text = format!("{stage}\n[{TABLE}]\n{settings}requests = [\n");
         for step in &self.steps {
             let fields = toml::to_string(step)?;
@@ -168,23 +173,27 @@ impl Swarm {
         Ok(text + "]\n")
     }
 
-    /// The stage with one operation for each step.
+    /// The stage with one operation for each step. The shrinker works on this form.
     pub(crate) fn outline(&self) -> Scenario {
         let operations = self.steps.iter().enumerate().map(|(id, step)| step.operation(id)).collect();
         Scenario { operations, ..self.stage.clone() }
     }
 
-    /// Follows the cuts that were made in an [outline](Self::outline).
+    /// Turns a shrunk [outline](Self::outline) back into a swarm, with only the steps whose operations remain.
     pub(crate) fn cut_to(&self, mut outline: Scenario) -> Self {
-        let step = |Operation { id, node, replicas, .. }| Step { node, w: replicas, ..self.steps[id as usize].clone() };
-        let steps = std::mem::take(&mut outline.operations).into_iter().map(step).collect();
+        let mut steps = Vec::new();
+        for Operation { id, node, replicas, .. } in std::mem::take(&mut outline.operations) {
+            steps.push(Step { node, w: replicas, ..self.steps[id as usize].clone() });
+        }
         Self { stage: outline, settings: self.settings.clone(), steps }
     }
 
-    /// The stage as a level plays it.
+    /// The stage as a level runs it: the leaves start only once their tokens exist.
     pub(crate) fn played(&self) -> Scenario {
         let mut stage = self.stage.clone();
-        self.leaves().for_each(|leaf| stage.nodes[leaf].start_at_ms = LEAVES_START_MS);
+        for leaf in self.leaves() {
+            stage.nodes[leaf].start_at_ms = LEAVES_START_MS;
+        }
         stage
     }
 
@@ -204,6 +213,20 @@ impl Swarm {
         self.machines().filter(|node| self.is_leaf(*node))
     }
 
+    pub(crate) fn has_leaves(&self) -> bool {
+        self.leaves().next().is_some()
+    }
+
+    /// The server that takes the requests of the setup.
+    pub(crate) fn first_server(&self) -> usize {
+        self.servers().next().unwrap_or_default()
+    }
+
+    /// Whether some servers run an earlier release, which may lack features.
+    pub(crate) fn has_earlier_release(&self) -> bool {
+        !self.settings.earlier.is_empty()
+    }
+
     /// The servers that replicate the document.
     pub(crate) fn holders(&self, target: &Target) -> Vec<usize> {
         self.servers().filter(|node| target.is_held_in(&self.stage.nodes[*node].zone)).collect()
@@ -215,12 +238,15 @@ impl Swarm {
 
     /// The user of a leaf. `None` for a server.
     pub(crate) fn owner(&self, node: usize) -> Option<usize> {
-        self.leaves().position(|leaf| leaf == node).map(|place| place % (self.settings.other_users + 1))
+        self.leaves().position(|leaf| leaf == node).map(|index| index % (self.settings.other_users + 1))
     }
 
-    /// Index of the user who sends a step; on a leaf, its owner. `None` for the admin token on a server.
+    /// The user who sends a step, which on a leaf is its owner. Returns `None` for the admin token on a server.
     pub(crate) fn user_of(&self, step: &Step) -> Option<usize> {
-        self.owner(step.node).or((step.by != Credential::Admin).then_some(step.user))
+        if let Some(owner) = self.owner(step.node) {
+            return Some(owner);
+        }
+        (step.by != Credential::Admin).then_some(step.user)
     }
 
     /// Whether the fault concerns only leaves.
@@ -229,8 +255,8 @@ impl Swarm {
         !nodes.is_empty() && nodes.into_iter().all(|node| self.is_leaf(node))
     }
 
-    pub(crate) fn has_step(&self, is_so: impl Fn(Verb) -> bool) -> bool {
-        self.steps.iter().any(|step| is_so(step.action))
+    pub(crate) fn has_step(&self, predicate: impl Fn(Verb) -> bool) -> bool {
+        self.steps.iter().any(|step| predicate(step.action))
     }
 
     pub(crate) fn has_mistake(&self, mistake: Mistake) -> bool {

@@ -3,99 +3,53 @@
 use knot_engine::Instant;
 
 use super::history::logins::Attempt;
-use super::history::{Claim, History, Listed, Look, Place, Write};
+use super::history::{History, Location, Lookup, OperatorAction, SyncClaim, Write};
 use super::scenario::{Credential, Step, Swarm};
 use crate::observation::watch::{Answer, Observed, Observer};
 use crate::results::recording::Recording;
 use crate::scenario::{Action, Operation, words};
 
-/// A line of the log, without its time.
+/// The time and the text of a line of the log.
 pub(crate) type Line = (Instant, String);
 
-/// `lines` are what the servers have logged.
+/// Adds the requests to the page, and merges all events with `lines`, which the servers have logged.
 pub(crate) fn add(recording: &mut Recording, swarm: &Swarm, history: &History, mut lines: Vec<Line>) {
-    add_operations(recording, history);
-    for fault in &recording.faults {
-        let what = words::fault(&swarm.stage.faults[fault.fault], &swarm.stage.nodes);
-        lines.push((fault.begins, format!("fault begins: {what}")));
-        lines.extend(fault.ends.map(|at| (at, format!("fault ends: {what}"))));
-    }
-    for write in &history.writes {
-        let request = request(&write.step, write.token_of.is_some());
-        let seen = if write.seen.is_empty() { String::new() } else { format!(" seeing {:?}", write.seen) };
-        let body = write.body.as_ref().map(|body| format!(" {body}")).unwrap_or_default();
-        lines.push((write.sent, format!("{request}{seen}{body}: {}", outcome(write))));
-        lines.extend(
-            write
-                .witnesses
-                .iter()
-                .map(|look| (look.answered, format!("n{} witness of {}: {}", look.node, write.step.mark, shown(look)))),
-        );
-    }
-    for read in &history.reads {
-        lines.push((
-            read.look.answered,
-            format!("{}: {}", request(&read.step, read.token_of.is_some()), shown(&read.look)),
-        ));
-    }
-    for query in &history.queries {
-        let found = query.rows.iter().map(|row| row["key"].to_string()).collect::<Vec<_>>().join(" ");
-        lines.push((query.at, format!("{} for {}: {found}", request(&query.step, false), query.element)));
-    }
-    lines.extend(history.operations.iter().map(|(step, at)| (*at, format!("n{} {}", step.node, step.action.name()))));
-    lines.extend(history.logins.attempts.iter().map(login));
-    for change in &history.rights {
-        let known = change.known.map(|at| format!(", on all servers at {at}")).unwrap_or_default();
-        lines.push((change.sent, format!("user {} gets {:?}{known}", change.user, change.setting)));
-    }
-    for (number, secret) in history.secrets.iter().filter(|(_, secret)| secret.since > Instant::ZERO) {
-        let author = secret.author.map_or("the administrator".to_owned(), |author| author.to_string());
-        let status = secret.answered.map_or("no response".to_owned(), |(at, status)| format!("{status} at {at}"));
-        lines.push((secret.since, format!("{author} writes {}: {status}", secret.name(*number))));
-    }
-    for seen in history.sightings.iter().filter(|seen| !seen.secrets.is_empty() || seen.place == Place::Response) {
-        lines.push((
-            seen.during.1,
-            format!("n{} has the secrets {:?} in {} of {}", seen.node, seen.secrets, seen.place.name(), seen.holder),
-        ));
-    }
-    for Claim { step, agreed, look } in &history.claims {
-        lines.push((look.answered, format!("n{} agreed at {agreed} with n{}: {}", step.node, look.node, shown(look))));
-    }
-    for session in &history.feeds {
-        lines.push((session.at, format!("n{} follow {}", session.node, session.collection)));
-        let events =
-            session.events.iter().map(|it| format!("   {} {} {}", it.name, it.id.as_deref().unwrap_or("-"), it.data));
-        lines.extend(events.map(|event| (session.at, event)));
-    }
-    if let Some(end) = history.settled() {
-        lines.extend(
-            end.documents
-                .iter()
-                .map(|(it, state)| (end.at, format!("all have {} as {} {}", it.id(), state.value, state.conflicts))),
-        );
-        lines.extend(
-            end.listed
-                .iter()
-                .map(|entry| (end.at, format!("n{} lists {} as {}", entry.node, entry.document, entry.value))),
-        );
-    }
+    record_requests(recording, history);
+    record_replies(recording, history);
+
+    log_faults(&mut lines, recording, swarm);
+    log_writes(&mut lines, history);
+    log_reads(&mut lines, history);
+    log_operator(&mut lines, history);
+    lines.extend(history.logins.attempts.iter().map(login_line));
+    log_secrets(&mut lines, history);
+    log_claims(&mut lines, history);
+    log_feeds(&mut lines, history);
+    log_final_state(&mut lines, history);
+
+    // The sort is stable, so simultaneous lines keep the order above.
     lines.sort_by_key(|(at, _)| *at);
     recording.lines = lines.into_iter().map(|(at, line)| format!("{at} {line}")).collect();
 }
 
-fn add_operations(recording: &mut Recording, history: &History) {
-    let writes = history.writes.iter().map(|write| (write.sent, write.step.operation(write.id), &write.step));
-    let reads = history
-        .reads
-        .iter()
-        .map(|read| (read.look.sent, Operation { action: Action::Read, ..read.step.operation(read.id) }, &read.step));
-    let mut operations: Vec<_> = writes.chain(reads).collect();
+fn record_requests(recording: &mut Recording, history: &History) {
+    let mut operations = Vec::new();
+    for write in &history.writes {
+        operations.push((write.sent, write.step.operation(write.id), &write.step));
+    }
+    for read in &history.reads {
+        let operation = Operation { action: Action::Read, ..read.step.operation(read.id) };
+        operations.push((read.lookup.sent, operation, &read.step));
+    }
+
     operations.sort_by_key(|(at, ..)| *at);
     for (at, operation, step) in operations {
         recording.commands.insert(operation.id, step.action.name().to_owned());
         recording.observe(at, Observed::Asked(operation));
     }
+}
+
+fn record_replies(recording: &mut Recording, history: &History) {
     for write in &history.writes {
         let Some(reply) = &write.reply else { continue };
         let answer = match write.acknowledged() {
@@ -107,27 +61,119 @@ fn add_operations(recording: &mut Recording, history: &History) {
     }
 }
 
-fn request(step: &Step, has_token: bool) -> String {
+fn log_faults(lines: &mut Vec<Line>, recording: &Recording, swarm: &Swarm) {
+    for fault in &recording.faults {
+        let what = words::fault(&swarm.stage.faults[fault.fault], &swarm.stage.nodes);
+        lines.push((fault.begins, format!("fault begins: {what}")));
+        if let Some(at) = fault.ends {
+            lines.push((at, format!("fault ends: {what}")));
+        }
+    }
+}
+
+fn log_writes(lines: &mut Vec<Line>, history: &History) {
+    for write in &history.writes {
+        let request = describe_request(&write.step, write.token_of);
+        let seen = if write.seen.is_empty() { String::new() } else { format!(" seeing {:?}", write.seen) };
+        let body = write.body.as_ref().map(|body| format!(" {body}")).unwrap_or_default();
+        lines.push((write.sent, format!("{request}{seen}{body}: {}", describe_reply(write))));
+
+        for lookup in &write.witnesses {
+            let text = format!("n{} witness of {}: {}", lookup.node, write.step.mark, describe_lookup(lookup));
+            lines.push((lookup.answered, text));
+        }
+    }
+}
+
+fn log_reads(lines: &mut Vec<Line>, history: &History) {
+    for read in &history.reads {
+        let text = format!("{}: {}", describe_request(&read.step, read.token_of), describe_lookup(&read.lookup));
+        lines.push((read.lookup.answered, text));
+    }
+    for query in &history.queries {
+        let found = query.rows.iter().map(|row| row["key"].to_string()).collect::<Vec<_>>().join(" ");
+        lines.push((query.at, format!("{} for {}: {found}", describe_request(&query.step, None), query.element)));
+    }
+}
+
+fn log_operator(lines: &mut Vec<Line>, history: &History) {
+    for OperatorAction { step, at } in &history.operations {
+        lines.push((*at, format!("n{} {}", step.node, step.action.name())));
+    }
+}
+
+/// Logs the changes of rights, the writes of secrets, and where secrets were seen.
+fn log_secrets(lines: &mut Vec<Line>, history: &History) {
+    for change in &history.rights {
+        let known = change.known.map(|at| format!(", on all servers at {at}")).unwrap_or_default();
+        lines.push((change.sent, format!("user {} gets {:?}{known}", change.user, change.setting)));
+    }
+
+    // The secrets of the setup have the time zero, and stay out of the log.
+    for (number, secret) in history.secrets.iter().filter(|(_, secret)| secret.since > Instant::ZERO) {
+        let author = secret.author.map_or("the administrator".to_owned(), |author| author.to_string());
+        let status = secret.answered.map_or("no response".to_owned(), |(at, status)| format!("{status} at {at}"));
+        lines.push((secret.since, format!("{author} writes {}: {status}", secret.name(*number))));
+    }
+
+    for seen in history.sightings.iter().filter(|seen| !seen.secrets.is_empty() || seen.location == Location::Response)
+    {
+        let location = seen.location.name();
+        let text = format!("n{} has the secrets {:?} in {} of {}", seen.node, seen.secrets, location, seen.principal);
+        lines.push((seen.until, text));
+    }
+}
+
+fn log_claims(lines: &mut Vec<Line>, history: &History) {
+    for SyncClaim { step, agreed, lookup } in &history.claims {
+        let text = format!("n{} agreed at {agreed} with n{}: {}", step.node, lookup.node, describe_lookup(lookup));
+        lines.push((lookup.answered, text));
+    }
+}
+
+fn log_feeds(lines: &mut Vec<Line>, history: &History) {
+    for session in &history.feeds {
+        lines.push((session.at, format!("n{} follow {}", session.node, session.collection)));
+        for event in &session.events {
+            let text = format!("   {} {} {}", event.name, event.id.as_deref().unwrap_or("-"), event.data);
+            lines.push((session.at, text));
+        }
+    }
+}
+
+fn log_final_state(lines: &mut Vec<Line>, history: &History) {
+    let Some(end) = history.settled() else { return };
+    for (target, state) in &end.documents {
+        lines.push((end.at, format!("all have {} as {} {}", target.id(), state.value, state.conflicts)));
+    }
+    for entry in &end.listed {
+        lines.push((end.at, format!("n{} lists {} as {}", entry.node, entry.document, entry.value)));
+    }
+}
+
+/// `token_of` is the write whose causal token the request has sent, if any.
+fn describe_request(step: &Step, token_of: Option<usize>) -> String {
+    let after = if token_of.is_some() { step.after } else { None };
     let options = [
         step.action.is_write().then(|| step.mark.to_string()),
         Some(step.target().id().to_string()),
         (step.w > 0).then(|| format!("w={}", step.w)),
         step.keyed.then(|| "keyed".to_owned()),
-        step.after.filter(|_| has_token).map(|mark| format!("after={mark}")),
+        after.map(|mark| format!("after={mark}")),
         step.ttl_s.map(|ttl_s| format!("ttl={ttl_s}s")),
         (step.by != Credential::Admin).then(|| format!("user {}", step.user)),
     ];
     format!("n{} {} {}", step.node, step.action.name(), options.into_iter().flatten().collect::<Vec<_>>().join(" "))
 }
 
-fn login(Attempt { step, sent, answered, body, memberships, .. }: &Attempt) -> Line {
+fn login_line(Attempt { step, sent, answered, body, memberships, .. }: &Attempt) -> Line {
     let status = answered.map_or("no result".to_owned(), |(at, status)| format!("{status} at {at}"));
     let error = body["error"].as_str().map(|error| format!(", {error}")).unwrap_or_default();
     let held = memberships.as_ref().map(|(_, held)| format!(", with {held:?}")).unwrap_or_default();
     (*sent, format!("n{} {} {} of {}: {status}{error}{held}", step.node, step.action.name(), step.mark, step.key))
 }
 
-fn outcome(write: &Write) -> String {
+fn describe_reply(write: &Write) -> String {
     match (&write.reply, write.acknowledged()) {
         (_, Some(reply)) => {
             let total = reply.total.map(|total| format!(", total {total}")).unwrap_or_default();
@@ -139,12 +185,14 @@ fn outcome(write: &Write) -> String {
     }
 }
 
-fn shown(look: &Look) -> String {
-    let state = match &look.state {
+fn describe_lookup(lookup: &Lookup) -> String {
+    let mut text = match &lookup.state {
         Ok(state) if state.exists() => format!("{:?}", state.all_marks()),
         Ok(state) => state.status.to_string(),
         Err(why) => why.clone(),
     };
-    let entry = |entry: &Listed| if entry.is_pending { ", pending edit" } else { ", listed edit" };
-    state + &look.listed.iter().flatten().map(entry).collect::<String>()
+    for entry in lookup.listed.iter().flatten() {
+        text.push_str(if entry.is_pending { ", pending edit" } else { ", listed edit" });
+    }
+    text
 }

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
+use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, at_ms, name};
 use crate::scenario::FaultKind;
-use crate::swarm::history::{End, History, Read, View, Write};
+use crate::swarm::history::{FinalState, History, MemberView, Read, Write};
 use crate::swarm::scenario::{LEASES, LEDGERS, Swarm, Verb};
 
 const DELETED_WITHIN: Duration = Duration::from_secs(2);
@@ -19,86 +19,118 @@ const VIEW_MARGIN: Duration = Duration::from_secs(1);
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for read in history.reads.iter().filter(|read| read.step.collection == LEASES) {
-        let writes = history.writes_to(&read.step).filter(|it| !it.is_refused() && it.sent <= read.look.answered);
-        let (renewals, patches): (Vec<&Write>, Vec<_>) = writes.partition(|write| write.step.action.is_renewal());
+        let writes =
+            history.writes_to(&read.step).filter(|write| !write.is_refused() && write.sent <= read.lookup.answered);
+        let (renewals, patches): (Vec<&Write>, Vec<&Write>) = writes.partition(|write| write.step.action.is_renewal());
+
         check_not_early(swarm, history, read, &renewals, verdicts);
-        // A patch can revive the lease for a moment, or create it again after the purge.
-        let is_early = |patch: &&Write| {
-            let is_before = |at| renewals.iter().all(|it| at < it.sent + ttl(it)) && !swarm.is_leaf(patch.step.node);
-            patch.acknowledged().is_some_and(|reply| is_before(reply.at)) && swarm.settings.earlier.is_empty()
-        };
-        if patches.iter().all(is_early) {
+        if !patches.iter().any(|patch| may_prolong(swarm, patch, &renewals)) {
             check_not_late(swarm, history, read, &renewals, verdicts);
         }
     }
-    // Earlier releases let a patch remove a deadline.
-    if let Some(end) = history.settled().filter(|_| swarm.settings.earlier.is_empty()) {
-        check_kept(swarm, history, end, verdicts);
-    }
-}
 
-/// Only the setup puts a ledger or a lease without a deadline.
-fn check_kept(swarm: &Swarm, history: &History, end: &End, verdicts: &mut Verdicts) {
-    let timed =
-        history.writes.iter().filter(|it| it.step.ttl_s.is_some() && [LEDGERS, LEASES].contains(&&*it.step.collection));
-    for write in timed.filter(|write| write.acknowledged().is_some_and(|reply| reply.changed)) {
-        let step = &write.step;
-        let creates = |other: &Write| {
-            other.step.ttl_s.is_none() && other.acknowledged().map_or(!other.is_refused(), |it| it.created)
-        };
-        // A bulk record with status 202 does not say whether an emptied server has created the document.
-        let may_hide_creation = |it: &Write| it.step.action == Verb::Bulk && !history.losses.is_empty();
-        let has_created = |it: &Write| {
-            let reply = it.acknowledged().filter(|_| it.sent <= write.sent);
-            reply.is_some_and(|reply| reply.created || reply.status == 202 && may_hide_creation(it))
-        };
-        // A leaf is also cut off by the faults of its server.
-        let may_be_late =
-            swarm.stage.faults.iter().any(|it| swarm.is_leaf(step.node) || it.kind.nodes().contains(&step.node));
-        if end.documents.get(&step.target()).is_none_or(|state| state.expires_in_s.is_some()) {
-            verdicts.hold(Promise::DeadlineKept);
-        } else if end.lists_document(step) {
-            verdicts.excuse(Promise::DeadlineKept, LISTED);
-        } else if step.collection == LEDGERS && history.writes_to(step).any(has_created) {
-            verdicts.excuse(Promise::DeadlineKept, "the setup's PUT without a deadline was concurrent");
-        } else if history.has_author_lost(write) {
-            verdicts.excuse(Promise::DeadlineKept, LOST_DISK);
-        } else if swarm.trims() && step.collection == LEASES && history.writes_to(step).any(creates) {
-            verdicts.excuse(Promise::DeadlineKept, "a patch can have followed the purge");
-        } else if swarm.trims() && may_be_late {
-            verdicts.excuse(Promise::DeadlineKept, "the edit can have been late");
-        } else {
-            verdicts.breach(
-                Promise::DeadlineKept,
-                end.at,
-                step.node,
-                &format!("the deadline of {} is gone", name(write)),
-            );
+    // Earlier releases let a patch remove a deadline.
+    if let Some(end) = history.settled()
+        && !swarm.has_earlier_release()
+    {
+        for write in history.writes.iter().filter(|write| sets_lasting_deadline(write)) {
+            check_deadline_kept(swarm, history, end, write, verdicts);
         }
     }
 }
 
+/// Whether a patch can keep the lease alive beyond its deadline. If the patch reaches a server after that, it can
+/// revive the lease for a moment, or create it again after the purge.
+fn may_prolong(swarm: &Swarm, patch: &Write, renewals: &[&Write]) -> bool {
+    let Some(reply) = patch.acknowledged() else { return true };
+    renewals.iter().any(|renewal| reply.at >= renewal.sent + ttl(renewal))
+        || swarm.is_leaf(patch.step.node)
+        || swarm.has_earlier_release()
+}
+
+/// Whether the write has set a deadline that no later step may remove. Only the setup puts a ledger or a lease without
+/// a deadline.
+fn sets_lasting_deadline(write: &Write) -> bool {
+    write.step.ttl_s.is_some()
+        && [LEDGERS, LEASES].contains(&write.step.collection.as_str())
+        && write.acknowledged().is_some_and(|reply| reply.changed)
+}
+
+fn check_deadline_kept(swarm: &Swarm, history: &History, end: &FinalState, write: &Write, verdicts: &mut Verdicts) {
+    if end.documents.get(&write.step.target()).is_none_or(|state| state.expires_in_s.is_some()) {
+        verdicts.hold(Promise::DeadlineKept);
+    } else if let Some(why) = excuse_for_lost_deadline(swarm, history, end, write) {
+        verdicts.excuse(Promise::DeadlineKept, why);
+    } else {
+        let what = format!("the deadline of {} is gone", name(write));
+        verdicts.breach(Promise::DeadlineKept, end.at, write.step.node, &what);
+    }
+}
+
+fn excuse_for_lost_deadline(swarm: &Swarm, history: &History, end: &FinalState, write: &Write) -> Excuse {
+    let step = &write.step;
+    if end.lists_document(step) {
+        return Some(LISTED);
+    }
+    if step.collection == LEDGERS && was_created_by_client(history, write) {
+        return Some("the setup's PUT without a deadline was concurrent");
+    }
+    if history.has_author_lost(write) {
+        return Some(LOST_DISK);
+    }
+
+    // The other excuses need a purge or a trim.
+    if !swarm.trims() {
+        return None;
+    }
+    let creates_without_deadline = |other: &Write| other.step.ttl_s.is_none() && other.may_have_created();
+    if step.collection == LEASES && history.writes_to(step).any(creates_without_deadline) {
+        return Some("a patch can have followed the purge");
+    }
+
+    // The faults of its server also partition a leaf.
+    let may_be_late =
+        swarm.stage.faults.iter().any(|fault| swarm.is_leaf(step.node) || fault.kind.nodes().contains(&step.node));
+    may_be_late.then_some("the edit can have been late")
+}
+
+/// Whether this write or an earlier one may have created the ledger, on a machine that lacked the setup's PUT.
+fn was_created_by_client(history: &History, write: &Write) -> bool {
+    history.writes_to(&write.step).filter(|earlier| earlier.sent <= write.sent).any(|earlier| {
+        let Some(reply) = earlier.acknowledged() else { return false };
+        // A bulk record with status 202 does not say whether an emptied server has created the document.
+        let may_hide_creation = reply.status == 202 && earlier.step.action == Verb::Bulk && !history.losses.is_empty();
+        reply.created || may_hide_creation
+    })
+}
+
+/// Checks that a read of a covered lease does not find it deleted.
 fn check_not_early(swarm: &Swarm, history: &History, read: &Read, renewals: &[&Write], verdicts: &mut Verdicts) {
-    let (Ok(state), Some(first), at) = (&read.look.state, renewals.first(), read.look.answered) else { return };
+    let Ok(state) = &read.lookup.state else { return };
+    let Some(first) = renewals.first() else { return };
+    let at = read.lookup.answered;
     if covered_until(renewals, |_| true) <= at {
         return;
     }
-    let is_heard = |renewal: &Write| {
+
+    // A server asks only the live servers for renewals before it deletes.
+    let is_on_live_server = |renewal: &Write| {
         let node = renewal.step.node;
         !swarm.is_leaf(node) && !history.has_lost_disk(node, first.sent, at) && is_live(swarm, history, renewal, at)
     };
-    let until = covered_until(renewals, is_heard);
+    let until = covered_until(renewals, is_on_live_server);
+
     if state.status != 410 {
         verdicts.hold(Promise::NeverEarly);
     } else if until <= at {
         verdicts.excuse(Promise::NeverEarly, "a renewal was not on a live server");
     } else {
         let what = format!("{} has expired, although it was renewed until {until}", read.step.target().id());
-        verdicts.breach(Promise::NeverEarly, at, read.look.node, &what);
+        verdicts.breach(Promise::NeverEarly, at, read.lookup.node, &what);
     }
 }
 
-/// The first moment at which a server may delete the lease.
+/// The first moment at which a server may delete the lease, if it knows the renewals that `counts` accepts.
 fn covered_until(renewals: &[&Write], counts: impl Fn(&Write) -> bool) -> Instant {
     let mut until = renewals.iter().map(|write| write.sent + ttl(write)).min().unwrap_or_default();
     for renewal in renewals {
@@ -113,54 +145,72 @@ fn covered_until(renewals: &[&Write], counts: impl Fn(&Write) -> bool) -> Instan
 fn is_live(swarm: &Swarm, history: &History, renewal: &Write, until: Instant) -> bool {
     let node = renewal.step.node;
     let is_near = |from: Instant, to: Instant| renewal.sent <= to + VIEW_MARGIN && from <= until + VIEW_MARGIN;
-    let may_overlook =
-        |view: &View| !view.live.contains(&swarm.stage.nodes[node].name) && view.live.len() >= view.failed;
+
     // A server can fail and be back between two samples.
     let is_away = swarm.stage.faults.iter().any(|fault| {
-        takes_away(swarm, &fault.kind, node)
+        makes_unreachable(swarm, &fault.kind, node)
             && is_near(at_ms(fault.at_ms), at_ms(fault.ends_at_ms().unwrap_or(swarm.stage.quiet_at_ms)))
     });
-    !is_away && !history.views.iter().any(|view| is_near(view.at, view.at) && may_overlook(view))
+    if is_away {
+        return false;
+    }
+
+    let server = &swarm.stage.nodes[node].name;
+    !history.views.iter().any(|view| is_near(view.at, view.at) && may_delete_without(view, server))
 }
 
-/// Whether the fault ends the server's process, or parts it from at least half of the servers.
+/// Whether the server with this view has enough live members to delete a lease, and would not ask `server` first.
+fn may_delete_without(view: &MemberView, server: &str) -> bool {
+    view.live.iter().all(|live| live != server) && view.live.len() >= view.failed
+}
+
+/// Whether the fault ends the server's process, or partitions it from at least half of the servers.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the views show the effect of all other faults")]
-fn takes_away(swarm: &Swarm, kind: &FaultKind, server: usize) -> bool {
+fn makes_unreachable(swarm: &Swarm, kind: &FaultKind, server: usize) -> bool {
     match kind {
         FaultKind::Stop { node, .. } | FaultKind::Crash { node, .. } => *node == server,
         FaultKind::Partition { left, right, .. } => [(left, right), (right, left)].iter().any(|(own, other)| {
-            own.contains(&server)
-                && 2 * swarm.servers().filter(|it| other.contains(it)).count() >= swarm.servers().count()
+            let unreachable = swarm.servers().filter(|peer| other.contains(peer)).count();
+            own.contains(&server) && 2 * unreachable >= swarm.servers().count()
         }),
         _ => false,
     }
 }
 
+/// Checks that a read does not find a lease long after its deadline.
 fn check_not_late(swarm: &Swarm, history: &History, read: &Read, renewals: &[&Write], verdicts: &mut Verdicts) {
-    let deadline = |write: &&Write| Some(write.reply.as_ref()?.at + ttl(write));
-    let deadline = renewals.iter().map(deadline).collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().max());
-    let (Ok(state), Some(deadline), look) = (&read.look.state, deadline, &read.look) else { return };
+    let lookup = &read.lookup;
+    let Ok(state) = &lookup.state else { return };
+    let Some(deadline) = latest_deadline(renewals) else { return };
+
     // A leaf's renewal counts from its arrival in the cluster.
-    let has_leaf = swarm.is_leaf(look.node) || renewals.iter().any(|write| swarm.is_leaf(write.step.node));
-    if has_leaf || look.sent <= deadline + DELETED_WITHIN {
+    let has_leaf = swarm.is_leaf(lookup.node) || renewals.iter().any(|write| swarm.is_leaf(write.step.node));
+    if has_leaf || lookup.sent <= deadline + DELETED_WITHIN {
         return;
     }
+
     if !state.exists() {
         verdicts.hold(Promise::ExpiresInTime);
-    } else if swarm.stage.faults.iter().any(|fault| at_ms(fault.at_ms) <= look.answered)
-        || history.losses.iter().any(|loss| loss.until <= look.answered)
+    } else if swarm.stage.faults.iter().any(|fault| at_ms(fault.at_ms) <= lookup.answered)
+        || history.losses.iter().any(|loss| loss.until <= lookup.answered)
     {
         verdicts.excuse(Promise::ExpiresInTime, "a fault had begun");
     } else {
         let what = format!("{} outlives its deadline of {deadline}", read.step.target().id());
-        verdicts.breach(Promise::ExpiresInTime, look.answered, look.node, &what);
+        verdicts.breach(Promise::ExpiresInTime, lookup.answered, lookup.node, &what);
     }
+}
+
+/// The latest deadline that the renewals can have set. Returns `None` if there is no renewal, or one has no reply.
+fn latest_deadline(renewals: &[&Write]) -> Option<Instant> {
+    let mut latest: Option<Instant> = None;
+    for renewal in renewals {
+        let deadline = renewal.reply.as_ref()?.at + ttl(renewal);
+        latest = latest.max(Some(deadline));
+    }
+    latest
 }
 
 fn ttl(renewal: &Write) -> Duration {
     Duration::from_secs(renewal.step.ttl_s.unwrap_or_default())
-}
-
-const fn at_ms(milliseconds: u64) -> Instant {
-    Instant::from_micros(milliseconds * 1_000)
 }

@@ -3,38 +3,57 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Promise, Verdicts};
-use crate::swarm::history::{FeedSession, History, State};
+use super::{Promise, Verdicts, may_drop_data};
+use crate::swarm::history::{DocumentState, FeedSession, FinalState, History};
 use crate::swarm::scenario::{LEASES, Swarm, View};
 
-/// By key.
+/// The etags of a collection's documents, by key.
 type Etags<'a> = BTreeMap<&'a str, &'a str>;
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
-    for session in history.feeds.iter().filter(|_| swarm.settings.earlier.is_empty()) {
-        check_expiries(swarm, history, session, verdicts);
+    if !swarm.has_earlier_release() {
+        for session in &history.feeds {
+            check_expiries(swarm, history, session, verdicts);
+        }
     }
+
     let Some(end) = history.settled() else { return };
-    let readers: BTreeSet<(&str, View)> = history.feeds.iter().map(|it| (it.collection.as_str(), it.view)).collect();
+    let readers: BTreeSet<(&str, View)> =
+        history.feeds.iter().map(|session| (session.collection.as_str(), session.view)).collect();
     for (collection, view) in readers {
-        let sessions = || history.feeds.iter().filter(|it| it.collection == collection && it.view == view);
-        let Some(last) = sessions().next_back() else { continue };
-        let mirrored = sessions().fold(Etags::new(), apply);
-        let documents = end.documents.iter().filter(|(it, _)| it.zone.is_none() && it.collection == collection);
-        let asked = documents.filter(|(_, state)| is_asked(view, state));
-        let stored: Etags<'_> = asked.map(|(target, state)| (target.key.as_str(), state.etag.as_str())).collect();
-        match mirrored.keys().chain(stored.keys()).find(|key| mirrored.get(*key) != stored.get(*key)) {
-            None => verdicts.hold(Promise::Feeds),
-            Some(key) => {
-                let (mirrored, stored) = (mirrored.get(key), stored.get(key));
-                let what = format!("the reader has global/{collection}/{key} as {mirrored:?} instead of {stored:?}");
-                verdicts.breach(Promise::Feeds, last.at, last.node, &what);
-            }
+        check_reader(history, end, collection, view, verdicts);
+    }
+}
+
+/// Replays all sessions of one reader, and compares the result with the final state.
+fn check_reader(history: &History, end: &FinalState, collection: &str, view: View, verdicts: &mut Verdicts) {
+    let mut mirrored = Etags::new();
+    let mut last = None;
+    for session in history.feeds.iter().filter(|session| session.collection == collection && session.view == view) {
+        apply(&mut mirrored, session);
+        last = Some(session);
+    }
+    let Some(last) = last else { return };
+
+    let mut stored = Etags::new();
+    for (target, state) in &end.documents {
+        if target.zone.is_none() && target.collection == collection && is_in_view(view, state) {
+            stored.insert(target.key.as_str(), state.etag.as_str());
+        }
+    }
+
+    match mirrored.keys().chain(stored.keys()).find(|key| mirrored.get(*key) != stored.get(*key)) {
+        None => verdicts.hold(Promise::Feeds),
+        Some(key) => {
+            let mirrored = mirrored.get(key);
+            let stored = stored.get(key);
+            let what = format!("the reader has global/{collection}/{key} as {mirrored:?} instead of {stored:?}");
+            verdicts.breach(Promise::Feeds, last.at, last.node, &what);
         }
     }
 }
 
-fn is_asked(view: View, state: &State) -> bool {
+fn is_in_view(view: View, state: &DocumentState) -> bool {
     match view {
         View::Matching => state.value["m2"] == true,
         View::Conflicts => state.has_conflicts(),
@@ -42,7 +61,8 @@ fn is_asked(view: View, state: &State) -> bool {
     }
 }
 
-fn apply<'a>(mut etags: Etags<'a>, session: &'a FeedSession) -> Etags<'a> {
+/// Applies the events of global documents, as a mirror does.
+fn apply<'a>(etags: &mut Etags<'a>, session: &'a FeedSession) {
     for event in &session.events {
         let text = |field: &str| event.data[field].as_str().unwrap_or_default();
         match event.name.as_str() {
@@ -53,14 +73,14 @@ fn apply<'a>(mut etags: Etags<'a>, session: &'a FeedSession) -> Etags<'a> {
             _ => {}
         }
     }
-    etags
 }
 
-/// Only leases expire, and no client deletes them.
+/// Checks that the feed reports exactly the deleted leases as expired. Only leases expire, and no client deletes them.
 fn check_expiries(swarm: &Swarm, history: &History, session: &FeedSession, verdicts: &mut Verdicts) {
     let is_lease = session.collection == LEASES;
     // A machine also reports a document that it drops because of a purge, a restore or a lost right.
-    let may_drop = swarm.trims() || !history.losses.is_empty() || swarm.users().any(|it| history.has_restricted(it));
+    let may_drop = may_drop_data(swarm, history);
+
     for event in session.events.iter().filter(|event| event.data["deleted"] == true) {
         if (event.data["expired"] == true) == is_lease {
             verdicts.hold(Promise::Expiries);

@@ -1,19 +1,22 @@
-//! An acknowledged edit is visible, shown as a conflict, taken away by a client that saw it, or listed. An edit that
+//! An acknowledged edit is visible, shown as a conflict, removed by a client that saw it, or listed. An edit that
 //! every server has shown is not merely listed.
 
-use super::{LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, name};
-use crate::swarm::history::marks;
-use crate::swarm::history::{End, History, Write};
+use super::{LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, may_drop_data, name};
+use crate::swarm::history::{FinalState, History, Write};
 use crate::swarm::scenario::{JOBS, LEASES, LEDGERS, Step, Swarm, Verb};
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     let Some(end) = history.settled() else { return };
-    // Otherwise every edit can be merged.
-    let may_list =
-        swarm.trims() || !history.losses.is_empty() || swarm.users().any(|user| history.has_restricted(user));
+    // If no machine drops data, every edit can be merged, and none may be listed.
+    let may_list = may_drop_data(swarm, history);
+
     for mut attempts in history.edits().into_values() {
         attempts.retain(|write| write.step.action.leaves_mark() && write.acknowledged().is_some());
-        let Some(first) = attempts.first().filter(|first| must_outlive_expiry(history, end, first)) else { continue };
+        let Some(first) = attempts.first() else { continue };
+        if !must_outlive_expiry(history, end, first) {
+            continue;
+        }
+
         let step = &first.step;
         if end.shows(step) || history.is_deleted(step) {
             verdicts.hold(Promise::Kept);
@@ -21,7 +24,7 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
             verdicts.breach(Promise::Kept, end.at, step.node, &format!("{} was on every server", name(first)));
         } else if may_list && end.lists(step) {
             verdicts.hold(Promise::Kept);
-        } else if is_put_over(history, step) {
+        } else if is_overwritten_by_retry(history, step) {
             verdicts.excuse(Promise::Kept, "a retried PUT lacked the edit");
         } else if let Some(safe) = attempts.iter().find(|write| is_safe(swarm, history, write)) {
             let fate = if end.lists(step) { "is listed without a cause" } else { "is neither visible nor listed" };
@@ -32,49 +35,70 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     }
 }
 
-/// The edit of a lease counts only if the lease still exists, and was written whole or created only once, before it.
-fn must_outlive_expiry(history: &History, end: &End, write: &Write) -> bool {
+/// Whether the promise applies to the write although documents expire. The edit of a lease counts only if the lease
+/// still exists, and was written whole or created only once, before the edit.
+fn must_outlive_expiry(history: &History, end: &FinalState, write: &Write) -> bool {
     if write.step.collection != LEASES {
         return true;
     }
-    let may_create = |other: &&Write| other.acknowledged().map_or(!other.is_refused(), |reply| reply.created);
-    let beginnings = history.writes_to(&write.step).filter(|it| it.step.action == Verb::Renew || may_create(it));
-    let is_earlier = |first: &Write| first.acknowledged().is_some_and(|reply| reply.at < write.sent);
-    end.documents.contains_key(&write.step.target())
-        && matches!(beginnings.collect::<Vec<_>>()[..], [first] if is_earlier(first))
+    if !end.documents.contains_key(&write.step.target()) {
+        return false;
+    }
+
+    let writes = history.writes_to(&write.step);
+    let creations: Vec<&Write> =
+        writes.filter(|other| other.step.action == Verb::Renew || other.may_have_created()).collect();
+    let [creation] = creations[..] else { return false };
+    creation.acknowledged().is_some_and(|reply| reply.at < write.sent)
 }
 
-/// A server on an old disk can outrank the cluster if it force-leaves the others. Damage and a restore of the cluster
-/// take data from all.
+/// Whether every server has shown the edit, and no fault can have removed it from all of them since.
 fn was_everywhere(swarm: &Swarm, history: &History, write: &Write) -> bool {
-    let (step, stage) = (&write.step, &swarm.stage);
-    let is_shown = |server: &usize| history.showing(step).any(|look| look.node == *server);
-    [LEDGERS, JOBS].contains(&step.collection.as_str())
-        && step.zone.is_none()
-        && (history.losses.is_empty()
-            || stage.bounds.force_leave_after_ms.is_none() && stage.faults.iter().all(|it| !it.takes_disk_away()))
-        && !history.has_operation(&[Verb::RestoreCluster], write.sent)
-        && swarm.holders(&step.target()).iter().all(is_shown)
-        && !history.may_be_lost(write)
+    let step = &write.step;
+    if ![LEDGERS, JOBS].contains(&step.collection.as_str()) || step.zone.is_some() {
+        return false;
+    }
+
+    // A server on an old disk can outrank the cluster if it force-leaves the others. Damage and a restore of the
+    // cluster take data from all servers.
+    let stage = &swarm.stage;
+    let may_spread_loss =
+        stage.bounds.force_leave_after_ms.is_some() || stage.faults.iter().any(|fault| fault.takes_disk_away());
+    if (may_spread_loss && !history.losses.is_empty()) || history.has_restored_cluster_since(write.sent) {
+        return false;
+    }
+
+    let has_shown = |server: &usize| history.showing(step).any(|lookup| lookup.node == *server);
+    swarm.holders(&step.target()).iter().all(has_shown) && !history.may_be_lost(write)
 }
 
+/// Whether at least one copy of the write must have survived the faults.
 fn is_safe(swarm: &Swarm, history: &History, write: &Write) -> bool {
     !history.may_be_lost(write)
         && !may_be_gone_from_leaf(swarm, history, write)
         && !was_only_held_by_leaf(swarm, history, write)
 }
 
-/// After a delete or a lost right, a leaf lists only its own edits. A retry that has changed nothing is none of them.
+/// Whether a leaf has acknowledged a retry only because it held another machine's attempt, and both copies can be gone.
 fn was_only_held_by_leaf(swarm: &Swarm, history: &History, retry: &Write) -> bool {
-    let others = || history.writes_to(&retry.step).filter(|it| it.step.node != retry.step.node && !it.is_refused());
-    let Some(user) = swarm.owner(retry.step.node) else { return false };
-    retry.acknowledged().is_some_and(|reply| !reply.changed)
-        && others().any(|write| write.step.mark == retry.step.mark && history.may_be_lost(write))
-        && (history.has_restricted(user) || others().any(|write| write.step.action == Verb::Delete))
+    let step = &retry.step;
+    let Some(user) = swarm.owner(step.node) else { return false };
+    if retry.acknowledged().is_none_or(|reply| reply.changed) {
+        return false;
+    }
+
+    let elsewhere = || history.writes_to(step).filter(|write| write.step.node != step.node && !write.is_refused());
+    if !elsewhere().any(|write| write.step.mark == step.mark && history.may_be_lost(write)) {
+        return false;
+    }
+
+    // After a delete or a lost right, a leaf lists only its own edits. A retry without a change is none of them.
+    history.has_restricted(user) || elsewhere().any(|write| write.step.action == Verb::Delete)
 }
 
-/// A PUT names the whole document, so its retry on a server that is ahead removes what the body lacks.
-fn is_put_over(history: &History, step: &Step) -> bool {
-    let lacks = |write: &Write| write.body.iter().any(|body| !marks::of(body).contains_key(&step.mark));
+/// Whether a retried PUT can have removed the edit. A PUT names the whole document, so its retry on a server that is
+/// ahead removes what the body lacks.
+fn is_overwritten_by_retry(history: &History, step: &Step) -> bool {
+    let lacks = |write: &Write| write.body.is_some() && !write.puts_mark(step.mark);
     history.writes_to(step).any(|write| history.is_retry(write) && !write.is_refused() && lacks(write))
 }

@@ -5,26 +5,15 @@ use std::collections::BTreeMap;
 
 use super::{LISTED, LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, name};
 use crate::scenario::FaultKind;
-use crate::swarm::history::marks;
-use crate::swarm::history::{End, History, State, Write};
+use crate::swarm::history::{DocumentState, FinalState, History, Write};
 use crate::swarm::scenario::{BOARDS, Swarm, Verb};
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     check_etags(history, verdicts);
-    let limited = history.writes.iter().filter(|_| swarm.settings.nodes_max.is_some());
-    for write in limited.filter(|write| matches!(write.step.action, Verb::Remove | Verb::Move | Verb::Extend)) {
-        match write.reply.as_ref().filter(|reply| reply.error.contains("fields and elements")) {
-            Some(reply) => {
-                verdicts.breach(
-                    Promise::Limits,
-                    reply.at,
-                    write.step.node,
-                    &format!("{}: {}", name(write), reply.error),
-                );
-            }
-            None => verdicts.hold(Promise::Limits),
-        }
+    if swarm.settings.nodes_max.is_some() {
+        check_limits(history, verdicts);
     }
+
     let Some(end) = history.settled() else { return };
     let removals = history.writes.iter().filter(|write| matches!(write.step.action, Verb::Remove | Verb::Title));
     for removal in removals.filter(|write| write.step.collection == BOARDS && write.acknowledged().is_some()) {
@@ -33,60 +22,96 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     check_conflicted(end, verdicts);
 }
 
+/// Compares each read with the previous one that has returned the same etag.
 fn check_etags(history: &History, verdicts: &mut Verdicts) {
-    let mut known: BTreeMap<&str, &State> = BTreeMap::new();
-    for look in history.reads.iter().map(|read| &read.look).chain(history.writes.iter().flat_map(|it| &it.witnesses)) {
-        let Some(state) = look.state.as_ref().ok().filter(|state| state.exists()) else { continue };
-        let has_other_conflicts = |other: &State| {
-            other.conflicts != state.conflicts && !other.conflicts.is_null() && !state.conflicts.is_null()
-        };
-        match known.insert(&state.etag, state) {
-            Some(other) if other.value != state.value || has_other_conflicts(other) => {
-                let (one, other) = ((&state.value, &state.conflicts), (&other.value, &other.conflicts));
-                let what = format!("the etag {} reads as {one:?} and as {other:?}", state.etag);
-                verdicts.breach(Promise::OneValue, look.answered, look.node, &what);
-            }
-            Some(_) => verdicts.hold(Promise::OneValue),
-            None => {}
+    let reads = history.reads.iter().map(|read| &read.lookup);
+    let witnesses = history.writes.iter().flat_map(|write| &write.witnesses);
+    let mut by_etag: BTreeMap<&str, &DocumentState> = BTreeMap::new();
+    for lookup in reads.chain(witnesses) {
+        let Ok(state) = &lookup.state else { continue };
+        if !state.exists() {
+            continue;
+        }
+
+        let Some(previous) = by_etag.insert(&state.etag, state) else { continue };
+        if has_same_content(state, previous) {
+            verdicts.hold(Promise::OneValue);
+        } else {
+            let one = (&state.value, &state.conflicts);
+            let other = (&previous.value, &previous.conflicts);
+            let what = format!("the etag {} reads as {one:?} and as {other:?}", state.etag);
+            verdicts.breach(Promise::OneValue, lookup.answered, lookup.node, &what);
         }
     }
 }
 
-fn check_removed(swarm: &Swarm, history: &History, end: &End, removal: &Write, verdicts: &mut Verdicts) {
-    let (step, state) = (&removal.step, end.documents.get(&removal.step.target()));
-    let Some(&mark) = removal.seen.iter().find(|mark| state.is_some_and(|state| state.marks.contains_key(mark))) else {
+/// Compares the values, and the conflicts if both reads have asked for them.
+fn has_same_content(one: &DocumentState, other: &DocumentState) -> bool {
+    let lacks_conflicts = one.conflicts.is_null() || other.conflicts.is_null();
+    one.value == other.value && (lacks_conflicts || one.conflicts == other.conflicts)
+}
+
+/// Checks that the limit on fields and elements has refused no edit that adds none.
+fn check_limits(history: &History, verdicts: &mut Verdicts) {
+    for write in &history.writes {
+        if !matches!(write.step.action, Verb::Remove | Verb::Move | Verb::Extend) {
+            continue;
+        }
+
+        if let Some(reply) = &write.reply
+            && reply.error.contains("fields and elements")
+        {
+            let what = format!("{}: {}", name(write), reply.error);
+            verdicts.breach(Promise::Limits, reply.at, write.step.node, &what);
+        } else {
+            verdicts.hold(Promise::Limits);
+        }
+    }
+}
+
+/// Checks that the final value has none of the marks that `removal` has removed or overwritten.
+fn check_removed(swarm: &Swarm, history: &History, end: &FinalState, removal: &Write, verdicts: &mut Verdicts) {
+    let step = &removal.step;
+    let Some(state) = end.documents.get(&step.target()) else { return verdicts.hold(Promise::Removed) };
+    let Some(&mark) = removal.seen.iter().find(|mark| state.marks.contains_key(mark)) else {
         return verdicts.hold(Promise::Removed);
     };
-    let writes = || history.writes_to(step).filter(|write| !write.is_refused());
-    // Only the original change of the first attempt tells which elements of a PUT's body are no new ones, and only the
-    // clocks tell which attempt was the first. An element with a conflict is left to the user.
-    let has_wrong_clock = swarm.stage.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Clock { .. }));
-    let is_contested = state.is_some_and(|state| state.in_conflicts.contains(&mark));
-    let puts_back = |write: &Write| {
-        let is_unmatched = |attempt: &Write| attempt.step.mark == write.step.mark && history.has_author_lost(attempt);
-        write.body.iter().any(|it| marks::of(it).contains_key(&mark))
-            && history.is_retry(write)
-            && (removal.step.action == Verb::Title
-                || is_contested
-                || has_wrong_clock
-                || swarm.trims()
-                || writes().any(is_unmatched))
-    };
+
     if end.lists_document(step) || history.may_have_lost_list(removal) {
         verdicts.excuse(Promise::Removed, LISTED);
     } else if history.has_author_lost(removal) || may_be_gone_from_leaf(swarm, history, removal) {
         verdicts.excuse(Promise::Removed, LOST_DISK);
-    } else if writes().any(puts_back) {
+    } else if may_be_put_back(swarm, history, removal, state, mark) {
         verdicts.excuse(Promise::Removed, "a retried PUT has set the value");
     } else {
         verdicts.breach(Promise::Removed, end.at, step.node, &format!("{} is undone: {mark} is back", name(removal)));
     }
 }
 
-fn check_conflicted(end: &End, verdicts: &mut Verdicts) {
+/// Whether a retried PUT has had the removed mark in its body, and the merge may take it for a new value.
+fn may_be_put_back(swarm: &Swarm, history: &History, removal: &Write, state: &DocumentState, mark: u32) -> bool {
+    // Only the clocks tell which attempt was the first. An element with a conflict is left to the user.
+    let has_wrong_clock = swarm.stage.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Clock { .. }));
+    let has_conflict = state.in_conflicts.contains(&mark);
+    let any_retry_counts = removal.step.action == Verb::Title || has_conflict || has_wrong_clock;
+
+    // Only the original change of the first attempt tells which elements of the body are not new. A trim or a lost disk
+    // can remove that change.
+    let writes = || history.writes_to(&removal.step).filter(|write| !write.is_refused());
+    let mut retries = writes().filter(|write| write.puts_mark(mark) && history.is_retry(write));
+    retries.any(|retry| {
+        any_retry_counts
+            || swarm.trims()
+            || writes().any(|attempt| attempt.step.mark == retry.step.mark && history.has_author_lost(attempt))
+    })
+}
+
+/// Compares the list with `conflicts=true` with the final read of each board.
+fn check_conflicted(end: &FinalState, verdicts: &mut Verdicts) {
     let Some(listed) = &end.conflicted else { return };
     for (target, state) in end.documents.iter().filter(|(target, _)| target.collection == BOARDS) {
-        let (found, read) = (listed.get(&target.key), Some(&state.conflicts).filter(|_| state.has_conflicts()));
+        let found = listed.get(&target.key);
+        let read = state.has_conflicts().then_some(&state.conflicts);
         if found == read {
             verdicts.hold(Promise::Conflicts);
         } else {

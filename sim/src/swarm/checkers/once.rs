@@ -1,62 +1,82 @@
 //! An edit counts at most once, however often it was retried or replayed. A refused edit does not count.
 
-use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
-use crate::swarm::history::{History, Write, marks};
-use crate::swarm::scenario::{Swarm, Verb};
+use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, name};
+use crate::swarm::history::{DocumentState, FinalState, History, Write};
+use crate::swarm::scenario::{Step, Verb};
 
-pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
+pub(super) fn check(history: &History, verdicts: &mut Verdicts) {
     let Some(end) = history.settled() else { return };
     let edits = history.edits();
-    let retried_puts = |of: &Write| {
-        let of_document =
-            edits.range((of.step.target(), 0)..=(of.step.target(), u32::MAX)).map(|(_, attempts)| attempts);
-        of_document
-            .filter(|it| it.iter().any(|write| write.body.is_some() && history.is_retry(write)))
-            .flatten()
-            .copied()
-    };
     for (target, state) in &end.documents {
         for (&mark, &times) in &state.marks {
-            let attempts = edits.get(&(target.clone(), mark)).map_or(&[][..], Vec::as_slice);
-            let (node, what) = match attempts {
-                [] => (0, format!("{} shows mark {mark}, which no client wrote", target.id())),
-                [first, ..] if attempts.iter().all(|write| write.is_refused()) => {
-                    (first.step.node, format!("{} was refused, and is visible", name(first)))
-                }
-                // Only the first attempt tells which elements of a PUT's body are no new ones.
-                [first, ..] if times > 1 && retried_puts(first).any(|put| history.has_author_lost(put)) => {
-                    verdicts.excuse(Promise::Once, LOST_DISK);
-                    continue;
-                }
-                [first, ..] if times > 1 && retried_puts(first).next().is_some() && end.lists_document(&first.step) => {
-                    verdicts.excuse(Promise::Once, LISTED);
-                    continue;
-                }
-                // A server that lacks the array takes the whole body as new, and then the retry of the element too.
-                [_, _, ..] if times == 2 && state.has_conflicts() && is_put_again(history, attempts[0]) => {
-                    verdicts.excuse(Promise::Once, "a retried PUT had the element");
-                    continue;
-                }
-                // The PUT has read a counter on one server, and set that number on another.
-                [first, ..] if times > 1 && first.step.action == Verb::Increment && is_put_again(history, first) => {
-                    verdicts.excuse(Promise::Once, "a retried PUT has set the total");
-                    continue;
-                }
-                [first, ..] if times > 1 => {
-                    (first.step.node, format!("{} counts {times} times after {} attempts", name(first), attempts.len()))
-                }
-                _ => {
-                    verdicts.hold(Promise::Once);
-                    continue;
-                }
-            };
-            verdicts.breach(Promise::Once, end.at, node, &what);
+            if let Some(attempts) = edits.get(&(target.clone(), mark)) {
+                VisibleEdit { history, end, state, attempts, times }.check(verdicts);
+            } else {
+                let what = format!("{} shows mark {mark}, which no client wrote", target.id());
+                verdicts.breach(Promise::Once, end.at, 0, &what);
+            }
         }
     }
 }
 
-/// Whether the retry of another edit has had this edit's mark in its body.
-fn is_put_again(history: &History, edit: &Write) -> bool {
-    let has_mark = |put: &Write| put.body.iter().any(|body| marks::of(body).contains_key(&edit.step.mark));
-    history.writes_to(&edit.step).any(|put| put.step.mark != edit.step.mark && history.is_retry(put) && has_mark(put))
+/// An edit whose mark is in the final value of its document.
+struct VisibleEdit<'a> {
+    history: &'a History,
+    end: &'a FinalState,
+    state: &'a DocumentState,
+    /// The edit's attempts in the order of sending. There is at least one.
+    attempts: &'a [&'a Write],
+    /// How often the value shows the mark.
+    times: u64,
+}
+
+impl VisibleEdit<'_> {
+    fn check(&self, verdicts: &mut Verdicts) {
+        let Self { end, attempts, times, .. } = *self;
+        let first = attempts[0];
+
+        if attempts.iter().all(|write| write.is_refused()) {
+            let what = format!("{} was refused, and is visible", name(first));
+            verdicts.breach(Promise::Once, end.at, first.step.node, &what);
+        } else if times <= 1 {
+            verdicts.hold(Promise::Once);
+        } else if let Some(why) = self.excuse_for_repeat(&first.step) {
+            verdicts.excuse(Promise::Once, why);
+        } else {
+            let what = format!("{} counts {times} times after {} attempts", name(first), attempts.len());
+            verdicts.breach(Promise::Once, end.at, first.step.node, &what);
+        }
+    }
+
+    /// Why the edit may count several times. Every excuse needs a retried PUT of the same document.
+    fn excuse_for_repeat(&self, step: &Step) -> Excuse {
+        let history = self.history;
+        let retried_puts: Vec<&Write> =
+            history.writes_to(step).filter(|write| write.body.is_some() && history.is_retry(write)).collect();
+        if retried_puts.is_empty() {
+            return None;
+        }
+
+        // Only the first attempt of a PUT tells which elements of its body are not new.
+        let is_attempt_of_put = |write: &Write| retried_puts.iter().any(|put| put.step.mark == write.step.mark);
+        if history.writes_to(step).any(|write| is_attempt_of_put(write) && history.has_author_lost(write)) {
+            return Some(LOST_DISK);
+        }
+        if self.end.lists_document(step) {
+            return Some(LISTED);
+        }
+
+        let is_in_other_put = retried_puts.iter().any(|put| put.step.mark != step.mark && put.puts_mark(step.mark));
+        if !is_in_other_put {
+            return None;
+        }
+
+        // A server that lacks the array takes the whole body as new, and then the retry of the element too.
+        if self.attempts.len() > 1 && self.times == 2 && self.state.has_conflicts() {
+            return Some("a retried PUT had the element");
+        }
+
+        // The PUT has read a counter on one server, and set that number on another.
+        (step.action == Verb::Increment).then_some("a retried PUT has set the total")
+    }
 }

@@ -1,55 +1,79 @@
 //! As many other servers hold an edit as `held_by` says, and `w` succeeds only with that many.
+//!
+//! Right after such a write, the client reads the document on all other servers. These reads are its *witnesses*.
 
 use std::collections::BTreeSet;
 
 use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
-use crate::blackbox::Loss;
-use crate::swarm::history::{History, Look};
-use crate::swarm::scenario::{LEASES, Swarm};
+use crate::swarm::history::{History, Lookup, Reply, Write};
+use crate::swarm::scenario::{LEASES, Step, Swarm};
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for write in &history.writes {
-        let (Some(reply), step) = (write.acknowledged(), &write.step) else { continue };
-        let mut breach = |what: String| verdicts.breach(Promise::HeldBy, reply.at, step.node, &what);
+        let step = &write.step;
+        let Some(reply) = write.acknowledged() else { continue };
+
+        // The status 202 admits that too few servers have confirmed the write.
         if reply.status != 202 && reply.held_by < step.w {
-            breach(format!("{} meets w={} with held_by {}", name(write), step.w, reply.held_by));
+            let what = format!("{} meets w={} with held_by {}", name(write), step.w, reply.held_by);
+            verdicts.breach(Promise::HeldBy, reply.at, step.node, &what);
         }
-        // A lease can expire, and a renewal can replace its fields. So can the retry of a PUT.
-        let is_put = history.writes_to(step).any(|other| other.body.is_some() && history.is_retry(other));
-        if write.witnesses.is_empty() || step.collection == LEASES || is_put {
-            continue;
-        }
-        let holds = |look: &Look| {
-            look.state.as_ref().is_ok_and(|state| state.shows(step.mark))
-                || look.listed.iter().flatten().any(|entry| entry.has(step))
-        };
-        let is_silent = |look: &Look| look.state.is_err() || look.listed.is_none();
-        // A server and its replacement can both have held the edit.
-        let until = write.witnesses.iter().map(|look| look.answered).max().unwrap_or(reply.at);
-        // A retry is answered with what servers have confirmed for the first attempt.
-        let is_retry = swarm.is_leaf(step.node) || !reply.changed;
-        let first = history.writes_to(step).find(|it| it.step.mark == step.mark).filter(|_| is_retry);
-        let since = first.unwrap_or(write).sent;
-        let is_meanwhile = |loss: &&Loss| loss.node != step.node && (since..=until).contains(&loss.until);
-        let lost = history.losses.iter().filter(is_meanwhile).count();
-        let count = |counts: &dyn Fn(&Look) -> bool| {
-            write.witnesses.iter().filter(|look| counts(look)).map(|look| look.node).collect::<BTreeSet<_>>().len()
-        };
-        if count(&holds) >= reply.held_by || history.is_deleted(step) {
-            verdicts.hold(Promise::HeldBy);
-        } else if !reply.changed && history.settled().is_some_and(|end| end.lists(step)) {
-            verdicts.excuse(Promise::HeldBy, LISTED);
-        } else if count(&|look| holds(look) || is_silent(look)) >= reply.held_by {
-            verdicts.excuse(Promise::HeldBy, "a server did not answer");
-        } else if count(&|look| holds(look) || is_silent(look)) + lost >= reply.held_by {
-            verdicts.excuse(Promise::HeldBy, LOST_DISK);
-        } else {
-            breach(format!(
-                "{} has held_by {}, but {} other servers hold it",
-                name(write),
-                reply.held_by,
-                count(&holds)
-            ));
+
+        if !write.witnesses.is_empty() && !may_lose_mark(history, step) {
+            check_witnesses(swarm, history, write, reply, verdicts);
         }
     }
+}
+
+/// Whether a server that holds the edit may not show it. A lease can expire, and a renewal or the retry of a PUT can
+/// replace all fields.
+fn may_lose_mark(history: &History, step: &Step) -> bool {
+    step.collection == LEASES || history.writes_to(step).any(|other| other.body.is_some() && history.is_retry(other))
+}
+
+fn check_witnesses(swarm: &Swarm, history: &History, write: &Write, reply: &Reply, verdicts: &mut Verdicts) {
+    let step = &write.step;
+    let holding = count_servers(write, |lookup| holds(lookup, step));
+    let holding_or_silent = count_servers(write, |lookup| holds(lookup, step) || is_silent(lookup));
+
+    if holding >= reply.held_by || history.is_deleted(step) {
+        verdicts.hold(Promise::HeldBy);
+    } else if !reply.changed && history.settled().is_some_and(|end| end.lists(step)) {
+        verdicts.excuse(Promise::HeldBy, LISTED);
+    } else if holding_or_silent >= reply.held_by {
+        verdicts.excuse(Promise::HeldBy, "a server did not answer");
+    } else if holding_or_silent + count_lost_disks(swarm, history, write, reply) >= reply.held_by {
+        verdicts.excuse(Promise::HeldBy, LOST_DISK);
+    } else {
+        let what = format!("{} has held_by {}, but {} other servers hold it", name(write), reply.held_by, holding);
+        verdicts.breach(Promise::HeldBy, reply.at, step.node, &what);
+    }
+}
+
+/// Counts the servers with a matching witness. A server can have two witnesses.
+fn count_servers(write: &Write, predicate: impl Fn(&Lookup) -> bool) -> usize {
+    let matching = write.witnesses.iter().filter(|lookup| predicate(lookup));
+    matching.map(|lookup| lookup.node).collect::<BTreeSet<_>>().len()
+}
+
+fn holds(lookup: &Lookup, step: &Step) -> bool {
+    lookup.shows(step.mark) || lookup.lists(step)
+}
+
+fn is_silent(lookup: &Lookup) -> bool {
+    lookup.state.is_err() || lookup.listed.is_none()
+}
+
+/// Counts the losses of other machines between the edit and its last witness. Each loss counts, because a server and
+/// its replacement can both have held the edit.
+fn count_lost_disks(swarm: &Swarm, history: &History, write: &Write, reply: &Reply) -> usize {
+    let step = &write.step;
+
+    // The reply to a retry counts the servers that have confirmed the first attempt.
+    let may_be_retry = swarm.is_leaf(step.node) || !reply.changed;
+    let first_attempt = history.writes_to(step).find(|attempt| attempt.step.mark == step.mark).unwrap_or(write);
+    let since = if may_be_retry { first_attempt.sent } else { write.sent };
+
+    let until = write.witnesses.iter().map(|lookup| lookup.answered).max().unwrap_or(reply.at);
+    history.losses.iter().filter(|loss| loss.node != step.node && (since..=until).contains(&loss.until)).count()
 }

@@ -4,39 +4,59 @@
 use std::time::Duration;
 
 use super::{Promise, Verdicts, reads};
-use crate::swarm::history::{Claim, History, Write};
+use crate::swarm::history::{History, SyncClaim, TrimCount};
 use crate::swarm::scenario::Swarm;
 
-/// More than the retention and the rounds of stability take.
+/// A healthy cluster trims a change within this time, which covers the retention and the rounds of stability.
 const TRIMMED_WITHIN: Duration = Duration::from_secs(12);
-/// More than any run keeps.
+/// No run keeps this many versions of a document beyond the retention.
 const VERSIONS: u64 = 12;
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
-    for Claim { step, agreed, look } in &history.claims {
-        let is_earlier = |write: &&Write| {
-            write.step.node == step.node
-                && write.acknowledged().is_some_and(|reply| reply.changed && reply.at < *agreed)
-        };
-        // The name of a replaced peer stands for two members.
-        let is_same_peer = history.losses.iter().all(|loss| loss.node != look.node || look.answered < loss.until);
-        for write in history.writes_to(step).filter(is_earlier).filter(|_| is_same_peer) {
-            reads::check_shown(swarm, history, Promise::Status, write, look, verdicts);
+    for claim in &history.claims {
+        check_claim(swarm, history, claim, verdicts);
+    }
+    if swarm.trims() {
+        for count in &history.trimmed {
+            check_trimmed(swarm, history, count, verdicts);
         }
     }
-    for (step, at, trimmed) in history.trimmed.iter().filter(|_| swarm.trims()) {
-        let is_old = |write: &&Write| {
-            let is_stored = write.acknowledged().is_some_and(|reply| reply.changed && reply.at + TRIMMED_WITHIN < *at);
-            is_stored && !swarm.is_leaf(write.step.node) && !history.has_author_lost(write)
-        };
-        let calm_from_ms = step.at_ms.saturating_sub(u64::try_from(TRIMMED_WITHIN.as_millis()).unwrap_or_default());
-        let mut faults = swarm.stage.faults.iter().filter(|fault| fault.at_ms <= step.at_ms);
-        let is_calm = faults.all(|it| it.ends_at_ms().is_some_and(|ms| ms < calm_from_ms) || swarm.spares_servers(it));
-        if history.writes_to(step).filter(is_old).count() as u64 <= trimmed + VERSIONS {
-            verdicts.hold(Promise::Trimmed);
-        } else if is_calm {
-            let what = format!("{} is not trimmed while a leaf is away", step.target().id());
-            verdicts.breach(Promise::Trimmed, *at, step.node, &what);
+}
+
+/// Checks that the peer shows each write that the machine had acknowledged before they agreed.
+fn check_claim(swarm: &Swarm, history: &History, claim: &SyncClaim, verdicts: &mut Verdicts) {
+    let SyncClaim { step, agreed, lookup } = claim;
+    // The name of a replaced peer stands for two members.
+    if history.losses.iter().any(|loss| loss.node == lookup.node && loss.until <= lookup.answered) {
+        return;
+    }
+
+    for write in history.writes_to(step) {
+        if write.step.node == step.node && write.has_changed_before(*agreed) {
+            reads::check_shown(swarm, history, Promise::Status, write, lookup, verdicts);
         }
     }
+}
+
+/// Checks that the server has trimmed nearly all old changes of the document.
+fn check_trimmed(swarm: &Swarm, history: &History, count: &TrimCount, verdicts: &mut Verdicts) {
+    let step = &count.step;
+    let due = history.writes_to(step).filter(|write| {
+        let is_old = write.acknowledged().is_some_and(|reply| reply.changed && reply.at + TRIMMED_WITHIN < count.at);
+        is_old && !swarm.is_leaf(write.step.node) && !history.has_author_lost(write)
+    });
+
+    if due.count() as u64 <= count.changes + VERSIONS {
+        verdicts.hold(Promise::Trimmed);
+    } else if were_servers_healthy(swarm, step.at_ms) {
+        let what = format!("{} is not trimmed while a leaf is away", step.target().id());
+        verdicts.breach(Promise::Trimmed, count.at, step.node, &what);
+    }
+}
+
+/// Whether no server has had a fault in the [`TRIMMED_WITHIN`] before `until_ms`.
+fn were_servers_healthy(swarm: &Swarm, until_ms: u64) -> bool {
+    let from_ms = until_ms.saturating_sub(u64::try_from(TRIMMED_WITHIN.as_millis()).unwrap_or_default());
+    let mut begun = swarm.stage.faults.iter().filter(|fault| fault.at_ms <= until_ms);
+    begun.all(|fault| fault.ends_at_ms().is_some_and(|ends_ms| ends_ms < from_ms) || swarm.spares_servers(fault))
 }

@@ -9,51 +9,64 @@ use super::{Promise, Verdicts};
 use crate::blackbox::rows;
 use crate::swarm::history::marks::LIST;
 use crate::swarm::history::{History, WindowSession};
-use crate::swarm::scenario::{LEDGERS, Swarm};
+use crate::swarm::scenario::LEDGERS;
 
-pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
-    for session @ WindowSession { step, at, count, .. } in &history.windows {
-        let (held, first) = (held(session), first(session));
-        if held.as_ref() == Some(&first) {
-            verdicts.hold(Promise::Feeds);
-        } else {
-            let what = format!("the first of {} are {first:?}, and their reader has {held:?}", step.collection);
-            verdicts.breach(Promise::Feeds, *at, step.node, &what);
-        }
-        // Other documents can be created and deleted between the two lists.
-        let listed = rows(&session.rows).filter(|row| !row["value"][LIST].is_null()).count() as u64;
-        if listed == *count {
-            verdicts.hold(Promise::Queries);
-        } else if step.collection == LEDGERS {
-            verdicts.breach(
-                Promise::Queries,
-                *at,
-                step.node,
-                &format!("{count} ledgers are counted, and {listed} listed"),
-            );
-        }
+pub(super) fn check(history: &History, verdicts: &mut Verdicts) {
+    for session in &history.windows {
+        check_window(session, verdicts);
+        check_count(session, verdicts);
     }
 }
 
-/// Keys and etags in the order of their ranks. `None` if there were too many at some time.
-fn held(session: &WindowSession) -> Option<Vec<(&str, &str)>> {
+fn check_window(session: &WindowSession, verdicts: &mut Verdicts) {
+    let WindowSession { step, at, .. } = session;
+    let held = held_by_reader(session);
+    let first = first_in_list(session);
+    if held.as_ref() == Some(&first) {
+        verdicts.hold(Promise::Feeds);
+    } else {
+        let what = format!("the first of {} are {first:?}, and their reader has {held:?}", step.collection);
+        verdicts.breach(Promise::Feeds, *at, step.node, &what);
+    }
+}
+
+fn check_count(session: &WindowSession, verdicts: &mut Verdicts) {
+    let WindowSession { step, at, count, .. } = session;
+    let listed = rows(&session.rows).filter(|row| !row["value"][LIST].is_null()).count() as u64;
+    if listed == *count {
+        verdicts.hold(Promise::Queries);
+    } else if step.collection == LEDGERS {
+        // In other collections, a document can be created and deleted between the two lists.
+        let what = format!("{count} ledgers are counted, and {listed} listed");
+        verdicts.breach(Promise::Queries, *at, step.node, &what);
+    }
+}
+
+/// The keys and etags that the reader holds after all events, in the order of their ranks. Returns `None` if it has
+/// ever held more than its limit.
+fn held_by_reader(session: &WindowSession) -> Option<Vec<(&str, &str)>> {
     let mut held = BTreeMap::new();
     for event in &session.events {
-        let (key, data) = (text(&event.data, "key"), &event.data);
+        let key = text(&event.data, "key");
+        let data = &event.data;
         match event.name.as_str() {
             "reset" => held.clear(),
             "change" if data["deleted"] != true => drop(held.insert(key, (text(data, "rank"), text(data, "etag")))),
             "change" | "leave" => drop(held.remove(key)),
             _ => {}
         }
-        (held.len() <= session.size).then_some(())?;
+        if held.len() > session.size {
+            return None;
+        }
     }
+
     let ranked: BTreeMap<&str, (&str, &str)> =
         held.into_iter().map(|(key, (rank, etag))| (rank, (key, etag))).collect();
     Some(ranked.into_values().collect())
 }
 
-fn first(session: &WindowSession) -> Vec<(&str, &str)> {
+/// The keys and etags that the reader should hold, computed from the list of the whole collection.
+fn first_in_list(session: &WindowSession) -> Vec<(&str, &str)> {
     let matches = |row: &&Value| !session.is_filtered || row["value"]["m1"] != true || row["value"]["m2"] == true;
     let mut found: Vec<&Value> = rows(&session.rows).filter(matches).collect();
     found.sort_by(|one, other| {

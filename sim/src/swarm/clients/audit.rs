@@ -1,4 +1,7 @@
 //! After the faults: waits until all machines agree, and reads the final state.
+//!
+//! The machines *agree* if none has work left, and each lists the same etags as the others that hold its documents. The
+//! audit needs the same agreement in two polls, and once more after it has read the final state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,222 +14,327 @@ use super::{Client, collection_path, feed, logins, operator, reads, rights, secr
 use crate::blackbox::joined;
 use crate::scenario::Target;
 use crate::swarm::history::secrets::Setting;
-use crate::swarm::history::{End, Look, State};
+use crate::swarm::history::{DocumentState, FinalState, Lookup, NotInSync};
 use crate::swarm::scenario::{BOARDS, COLLECTIONS, LEASE_TTL_MAX_S, LEASES, LEDGERS, NOTES, Verb, View};
 
-/// Covers a leaf's longest backoff, and its wait before it concludes that the cluster has lost changes.
+/// The machines must agree within this time. It covers a leaf's longest backoff, and its wait before it concludes that
+/// the cluster has lost changes.
 const SETTLES_WITHIN: Duration = Duration::from_secs(150);
 const POLL_INTERVAL: Duration = Duration::from_millis(1_500);
 const FEED_TRIES: u32 = 5;
 /// Of the writes that gave a causal token, one in this many is tried.
 const TOKEN_SAMPLE: usize = 3;
 
-/// A machine that is not done, and why.
-type Gap = (usize, String);
 type Etags = BTreeMap<Target, String>;
 
-pub(super) async fn audit(client: &Client) -> Result<End, Gap> {
-    let (deadline, mut previous, mut since) = (client.now() + SETTLES_WITHIN, None, client.now());
+/// Returns the final state, or the last reason why the machines were not in sync.
+pub(super) async fn audit(client: &Client) -> Result<FinalState, NotInSync> {
+    let deadline = client.now() + SETTLES_WITHIN;
+    let mut previous: Option<Etags> = None;
+    let mut repaired_at = client.now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        // A replay can still follow the first agreement.
-        let gap = match prepare(client, &mut since).await.and(agreed(client, since).await) {
-            Ok(etags) if previous.as_ref() == Some(&etags) => match read_end(client, &etags, since).await {
+        let repairs = repair(client, &mut repaired_at).await;
+        let agreement = agreed(client, repaired_at).await;
+
+        let problem = match repairs.and(agreement) {
+            Ok(etags) if previous.as_ref() == Some(&etags) => match read_final_state(client, &etags, repaired_at).await
+            {
                 Ok(end) => return Ok(end),
-                Err(gap) => gap,
+                Err(problem) => problem,
             },
+            // A replay can still follow the first agreement.
             Ok(etags) => {
                 previous = Some(etags);
-                (0, "the documents keep changing".to_owned())
+                still_changing()
             }
-            Err(gap) => {
+            Err(problem) => {
                 previous = None;
-                gap
+                problem
             }
         };
+
         if client.now() >= deadline {
-            return Err(gap);
+            return Err(problem);
         }
     }
 }
 
-/// Does what the manual leaves to the operator. `since` is when that was last needed.
-async fn prepare(client: &Client, since: &mut Instant) -> Result<(), Gap> {
-    let has_acted = operator::tidy_up(client).await | rights::repeat_lost(client).await;
-    if has_acted {
-        *since = client.now();
-        return Err((0, "the operator keeps repeating its work".to_owned()));
+fn still_changing() -> NotInSync {
+    NotInSync { node: 0, why: "the documents keep changing".to_owned() }
+}
+
+/// Does what the manual leaves to the operator. If anything was needed, it updates `repaired_at` and fails.
+async fn repair(client: &Client, repaired_at: &mut Instant) -> Result<(), NotInSync> {
+    let has_tidied = operator::tidy_up(client).await;
+    let has_repeated = rights::repeat_lost(client).await;
+    if has_tidied || has_repeated {
+        *repaired_at = client.now();
+        return Err(NotInSync { node: 0, why: "the operator keeps repeating its work".to_owned() });
     }
     Ok(())
 }
 
-async fn agreed(client: &Client, since: Instant) -> Result<Etags, Gap> {
-    let mut agreed: BTreeMap<(Option<String>, &str), (usize, Etags)> = BTreeMap::new();
+/// Returns the etags of all documents, if the machines agree on them.
+async fn agreed(client: &Client, repaired_at: Instant) -> Result<Etags, NotInSync> {
+    // The first machine that holds a group, with its etags.
+    let mut references: BTreeMap<CollectionGroup<'_>, (usize, Etags)> = BTreeMap::new();
     for node in client.swarm.machines() {
-        let on_node = |why| (node, why);
-        is_idle(client, node, since).await.map_err(on_node)?;
+        check_idle(client, node, repaired_at).await.map_err(|why| NotInSync { node, why })?;
         if !may_read(client, node) {
             continue;
         }
-        let own_zone = (!client.swarm.is_leaf(node)).then(|| Some(client.swarm.stage.nodes[node].zone.clone()));
-        let own = client.swarm.settings.collections.iter().map(String::as_str);
-        let mut parts = vec![(None, COLLECTIONS.into_iter().chain(own).collect::<Vec<_>>())];
-        parts.extend(own_zone.map(|zone| (zone, vec![LEDGERS])));
-        // Grants decide which notes a leaf holds.
-        let has_notes = !client.swarm.is_leaf(node) && client.swarm.has_step(|verb| verb == Verb::Note);
-        parts.extend(has_notes.then(|| (None, NOTES.to_vec())));
-        for (zone, collections) in parts {
-            let held = etags(client, node, zone.as_deref(), &collections).await.map_err(on_node)?;
-            let (first, known) = agreed.entry((zone, collections[0])).or_insert_with(|| (node, held.clone()));
-            if let Some(target) = held.keys().chain(known.keys()).find(|it| held.get(*it) != known.get(*it)) {
-                let (name, here, there) = (target.id(), held.get(target), known.get(target));
-                return Err((node, format!("{name} has the etag {here:?}, and {there:?} on n{first}")));
-            }
+
+        for group in groups_held_by(client, node) {
+            let held =
+                etags(client, node, group.zone, &group.collections).await.map_err(|why| NotInSync { node, why })?;
+            let (first, known) = references.entry(group).or_insert_with(|| (node, held.clone()));
+            compare_etags(&held, known, *first).map_err(|why| NotInSync { node, why })?;
         }
     }
-    Ok(agreed.into_values().flat_map(|(_, etags)| etags).collect())
+    Ok(references.into_values().flat_map(|(_, etags)| etags).collect())
 }
 
-/// Whether the machine's user is active, and has a right to read.
-fn final_rights(client: &Client, node: usize) -> (bool, bool) {
-    let (Some(user), history) = (client.swarm.owner(node), client.history.get()) else { return (true, true) };
+/// Collections that the same machines hold.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CollectionGroup<'a> {
+    zone: Option<&'a str>,
+    collections: Vec<&'a str>,
+}
+
+fn groups_held_by(client: &Client, node: usize) -> Vec<CollectionGroup<'_>> {
+    let swarm = &client.swarm;
+    let own = swarm.settings.collections.iter().map(String::as_str);
+    let mut groups = vec![CollectionGroup { zone: None, collections: COLLECTIONS.into_iter().chain(own).collect() }];
+
+    // A leaf holds no documents of a zone, and only the notes that its grants allow.
+    if !swarm.is_leaf(node) {
+        groups.push(CollectionGroup { zone: Some(swarm.stage.nodes[node].zone.as_str()), collections: vec![LEDGERS] });
+        if swarm.has_step(|verb| verb == Verb::Note) {
+            groups.push(CollectionGroup { zone: None, collections: NOTES.to_vec() });
+        }
+    }
+    groups
+}
+
+/// Fails unless `held` equals `known`, which the machine `first` has listed.
+fn compare_etags(held: &Etags, known: &Etags, first: usize) -> Result<(), String> {
+    for target in held.keys().chain(known.keys()) {
+        let here = held.get(target);
+        let there = known.get(target);
+        if here != there {
+            let name = target.id();
+            return Err(format!("{name} has the etag {here:?}, and {there:?} on n{first}"));
+        }
+    }
+    Ok(())
+}
+
+/// What the user of a leaf may do after the last change of its rights.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FinalRights {
+    MayRead,
+    MayNotRead,
+    Deactivated,
+}
+
+/// A server has no user, and may read everything.
+fn final_rights(client: &Client, node: usize) -> FinalRights {
+    let Some(user) = client.swarm.owner(node) else { return FinalRights::MayRead };
+    let history = client.history.get();
     let is_last = |setting: Setting| history.last_setting(user, &setting) == Some(&setting);
-    (!is_last(Setting::Active(false)), !is_last(Setting::Permissions { reads: false, edits: false }))
+
+    if is_last(Setting::Active(false)) {
+        FinalRights::Deactivated
+    } else if is_last(Setting::Permissions { reads: false, edits: false }) {
+        FinalRights::MayNotRead
+    } else {
+        FinalRights::MayRead
+    }
 }
 
 fn may_read(client: &Client, node: usize) -> bool {
-    final_rights(client, node) == (true, true)
+    final_rights(client, node) == FinalRights::MayRead
 }
 
-async fn is_idle(client: &Client, node: usize, since: Instant) -> Result<(), String> {
+/// Fails while a leaf is still syncing, or a server has an edit to replay.
+async fn check_idle(client: &Client, node: usize, repaired_at: Instant) -> Result<(), String> {
     if client.swarm.is_leaf(node) {
         let status = client.get(node, "/api/leaf").await?;
-        // A leaf may not have noticed yet that its connection is dead.
-        let is_recent = |ago_ms| Duration::from_millis(ago_ms) + POLL_INTERVAL < client.now().since(since);
-        let is_recent =
-            !client.swarm.has_step(Verb::concerns_secrets) || status["agreed_ms_ago"].as_u64().is_some_and(is_recent);
-        let is_done = match final_rights(client, node) {
-            (true, true) => status["synced"] == true && is_recent,
-            (true, false) => {
-                status["waiting"] == 0 && status["problem"]["code"] == "unreadable" && status["connected"] == true
-            }
-            // A leaf that has never signed in cannot sign out.
-            (false, _) => {
-                status["state"] == "signed_out"
-                    || status["problem"]["code"] == "user_inactive" && status["fetched"] == false
-            }
-        };
-        return if is_done { Ok(()) } else { Err(format!("the leaf's status is {status}")) };
+        if !is_leaf_idle(client, node, &status, repaired_at) {
+            return Err(format!("the leaf's status is {status}"));
+        }
+    } else {
+        let entries = reads::unplaced(client, node).await?;
+        if let Some(entry) = entries.iter().find(|entry| entry["reason"] == "pending") {
+            return Err(format!("{entry} awaits its replay"));
+        }
     }
-    let entries = reads::unplaced(client, node).await?;
-    entries
-        .iter()
-        .find(|entry| entry["reason"] == "pending")
-        .map_or(Ok(()), |it| Err(format!("{it} awaits its replay")))
+    Ok(())
 }
 
+/// Whether the leaf has reached the status that its user's final rights call for.
+fn is_leaf_idle(client: &Client, leaf: usize, status: &Value, repaired_at: Instant) -> bool {
+    let problem = &status["problem"]["code"];
+    match final_rights(client, leaf) {
+        FinalRights::MayRead => status["synced"] == true && is_status_recent(client, status, repaired_at),
+        FinalRights::MayNotRead => status["waiting"] == 0 && *problem == "unreadable" && status["connected"] == true,
+        // A leaf that has never signed in cannot sign out.
+        FinalRights::Deactivated => {
+            status["state"] == "signed_out" || (*problem == "user_inactive" && status["fetched"] == false)
+        }
+    }
+}
+
+/// A leaf may not have noticed yet that its connection is dead. In a run with secrets, it must therefore have agreed
+/// with its server after the last repair.
+fn is_status_recent(client: &Client, status: &Value, repaired_at: Instant) -> bool {
+    if !client.swarm.has_step(Verb::concerns_secrets) {
+        return true;
+    }
+    let Some(ago_ms) = status["agreed_ms_ago"].as_u64() else { return false };
+    Duration::from_millis(ago_ms) + POLL_INTERVAL < client.now().since(repaired_at)
+}
+
+/// Lists the documents of these collections on one machine.
 async fn etags(client: &Client, node: usize, zone: Option<&str>, collections: &[&str]) -> Result<Etags, String> {
     let mut etags = Etags::new();
     for &collection in collections {
         for row in client.pages(node, &format!("{}?values=false", collection_path(zone, collection))).await? {
-            let (zone, collection) = (zone.map(str::to_owned), collection.to_owned());
+            let zone = zone.map(str::to_owned);
+            let collection = collection.to_owned();
             etags.insert(Target { zone, collection, key: text(&row["key"]) }, text(&row["etag"]));
         }
     }
     Ok(etags)
 }
 
-/// Fails if a lease is still running, or if the machines leave their agreement meanwhile.
-async fn read_end(client: &Client, etags: &Etags, since: Instant) -> Result<End, Gap> {
+/// Reads the final state. Fails if a lease is still running, or if the documents no longer have these etags afterwards.
+async fn read_final_state(client: &Client, etags: &Etags, repaired_at: Instant) -> Result<FinalState, NotInSync> {
     compare_deleted(client, etags).await?;
     Box::pin(logins::compare(client)).await?;
-    let (at, mut documents, mut listed) = (client.now(), BTreeMap::new(), Vec::new());
-    for target in etags.keys().filter(|target| COLLECTIONS.contains(&target.collection.as_str())) {
-        let node = client.swarm.holders(target)[0];
-        let state = reads::state(client, node, &reads::request_for(target)).await;
-        let state = state.map_err(|why| (node, format!("{}: {why}", target.id())))?;
-        if target.collection == LEASES && state.expires_in_s.is_some_and(|left_s| left_s <= LEASE_TTL_MAX_S) {
-            return Err((node, format!("{} does not expire", target.id())));
-        }
-        documents.insert(target.clone(), state);
-    }
+
+    let at = client.now();
+    let documents = read_documents(client, etags).await?;
+    let mut listed = Vec::new();
     for node in client.swarm.machines() {
-        listed.extend(reads::listed(client, node, None).await.map_err(|why| (node, why))?);
+        listed.extend(reads::listed(client, node, None).await.map_err(|why| NotInSync { node, why })?);
     }
+
     finish_feeds(client).await?;
     let token_reads = read_with_tokens(client).await;
     let conflicted = conflicted(client).await?;
     let sightings = secrets::search_at_end(client).await?;
-    if agreed(client, since).await? != *etags {
-        return Err((0, "the documents keep changing".to_owned()));
+
+    // These reads describe one state only if nothing has changed meanwhile.
+    if agreed(client, repaired_at).await? != *etags {
+        return Err(still_changing());
     }
+
     client.history.get().sightings.extend(sightings);
     let notes = etags.keys().filter(|target| NOTES.contains(&target.collection.as_str()));
     let notes = notes.flat_map(|note| secrets::in_key(&note.key)).collect();
-    Ok(End { at, documents, listed, conflicted, notes, token_reads })
+    Ok(FinalState { at, documents, listed, conflicted, notes, token_reads })
 }
 
-/// Lists omit deleted documents, so servers that each lack the other's delete have equal lists.
-async fn compare_deleted(client: &Client, live: &Etags) -> Result<(), Gap> {
+/// Reads each ledger, job, board and lease on one server. Fails if a lease has yet to expire.
+async fn read_documents(client: &Client, etags: &Etags) -> Result<BTreeMap<Target, DocumentState>, NotInSync> {
+    let mut documents = BTreeMap::new();
+    for target in etags.keys().filter(|target| COLLECTIONS.contains(&target.collection.as_str())) {
+        let node = client.swarm.holders(target)[0];
+        let state = reads::state(client, node, &reads::request_for(target)).await;
+        let state = state.map_err(|why| NotInSync { node, why: format!("{}: {why}", target.id()) })?;
+
+        if target.collection == LEASES && state.expires_in_s.is_some_and(|left_s| left_s <= LEASE_TTL_MAX_S) {
+            return Err(NotInSync { node, why: format!("{} does not expire", target.id()) });
+        }
+        documents.insert(target.clone(), state);
+    }
+    Ok(documents)
+}
+
+/// Compares the tombstones of the servers. Lists omit deleted documents, so servers that each lack the other's delete
+/// have equal lists.
+async fn compare_deleted(client: &Client, live: &Etags) -> Result<(), NotInSync> {
     let written: BTreeSet<Target> = client.history.get().writes.iter().map(|write| write.step.target()).collect();
     for target in written.iter().filter(|target| !live.contains_key(target)) {
-        let (request, mut first) = (reads::request_for(target), None);
+        let request = reads::request_for(target);
+        let mut first = None;
         for node in client.swarm.holders(target) {
-            let Ok(State { etag, .. }) = reads::state(client, node, &request).await else { continue };
+            let Ok(DocumentState { etag, .. }) = reads::state(client, node, &request).await else { continue };
             let (other, known) = first.get_or_insert_with(|| (node, etag.clone()));
             if etag != *known {
-                return Err((
-                    node,
-                    format!("the deleted {} has the etag {etag:?}, and {known:?} on n{other}", target.id()),
-                ));
+                let why = format!("the deleted {} has the etag {etag:?}, and {known:?} on n{other}", target.id());
+                return Err(NotInSync { node, why });
             }
         }
     }
     Ok(())
 }
 
-async fn conflicted(client: &Client) -> Result<Option<BTreeMap<String, Value>>, Gap> {
-    let (Some(node), true) = (client.swarm.servers().next(), client.swarm.settings.earlier.is_empty()) else {
+/// Lists the conflicts of all boards, by key. Returns `None` if an earlier release may lack that list.
+async fn conflicted(client: &Client) -> Result<Option<BTreeMap<String, Value>>, NotInSync> {
+    if client.swarm.has_earlier_release() {
         return Ok(None);
-    };
+    }
+
+    let node = client.swarm.first_server();
     let rows = client.pages(node, &format!("/api/documents/{BOARDS}?conflicts=true&limit=2")).await;
-    let rows = rows.map_err(|why| (node, why))?.into_iter();
+    let rows = rows.map_err(|why| NotInSync { node, why })?.into_iter();
     Ok(Some(rows.map(|mut row| (text(&row["key"]), row["conflicts"].take())).collect()))
 }
 
-/// Each reader stays with its last machine, if that may still read.
-async fn finish_feeds(client: &Client) -> Result<(), Gap> {
-    let readers: BTreeMap<(String, View), usize> =
-        client.history.get().feeds.iter().map(|it| ((it.collection.clone(), it.view), it.node)).collect();
-    'readers: for ((collection, view), node) in readers {
-        let node = Some(node).filter(|node| may_read(client, *node)).or(client.swarm.servers().next()).unwrap_or(node);
-        for _ in 0..FEED_TRIES {
-            if feed::follow(client, node, &collection, view).await {
-                continue 'readers;
-            }
-        }
-        return Err((node, format!("the feed of {collection} does not end its snapshot")));
+/// Lets each reader of a feed catch up. It stays with its last machine, if that may still read.
+async fn finish_feeds(client: &Client) -> Result<(), NotInSync> {
+    let mut last_machines: BTreeMap<(String, View), usize> = BTreeMap::new();
+    for session in &client.history.get().feeds {
+        last_machines.insert((session.collection.clone(), session.view), session.node);
+    }
+
+    for ((collection, view), last) in last_machines {
+        let node = if may_read(client, last) { last } else { client.swarm.first_server() };
+        finish_feed(client, node, &collection, view).await?;
     }
     Ok(())
 }
 
-/// Tries a sample, and the last write of each server to each document. The servers take turns.
-async fn read_with_tokens(client: &Client) -> Vec<(usize, Look)> {
-    let (mut requests, mut tried) = (JoinSet::new(), BTreeSet::new());
+async fn finish_feed(client: &Client, node: usize, collection: &str, view: View) -> Result<(), NotInSync> {
+    for _ in 0..FEED_TRIES {
+        if feed::follow(client, node, collection, view).await {
+            return Ok(());
+        }
+    }
+    Err(NotInSync { node, why: format!("the feed of {collection} does not end its snapshot") })
+}
+
+/// Reads with the causal tokens of a sample of the writes, and of each server's last write to each document. Returns
+/// each result with the index of its write.
+async fn read_with_tokens(client: &Client) -> Vec<(usize, Lookup)> {
+    let mut requests = JoinSet::new();
+    let mut tried = BTreeSet::new();
     for (index, write) in client.history.get().writes.iter().enumerate().rev() {
         let Some(token) = write.acknowledged().and_then(|reply| reply.token.as_ref()) else { continue };
-        let (target, author) = (write.step.target(), write.step.node);
-        if client.swarm.is_leaf(author) || !tried.insert((target.clone(), author)) && index % TOKEN_SAMPLE != 0 {
+        if client.swarm.is_leaf(write.step.node) {
             continue;
         }
-        let (client, holders) = (client.clone(), client.swarm.holders(&target));
-        let (node, request) = (holders[requests.len() % holders.len()], reads::request_for(&target));
-        let request = request.with("knot-causal", token);
-        requests.spawn(async move { (index, reads::look(&client, node, &target, &request).await) });
+
+        let target = write.step.target();
+        let is_last_of_server = tried.insert((target.clone(), write.step.node));
+        if !is_last_of_server && index % TOKEN_SAMPLE != 0 {
+            continue;
+        }
+
+        // The servers take turns.
+        let holders = client.swarm.holders(&target);
+        let node = holders[requests.len() % holders.len()];
+        let request = reads::request_for(&target).with("knot-causal", token);
+        let client = client.clone();
+        requests.spawn(async move { (index, reads::lookup(&client, node, &target, &request).await) });
     }
-    let mut looks = Vec::new();
+
+    let mut lookups = Vec::new();
     while let Some(request) = requests.join_next().await {
-        looks.push(joined(request));
+        lookups.push(joined(request));
     }
-    looks
+    lookups
 }

@@ -9,160 +9,218 @@ use serde_json::{Value, json};
 use super::{Client, set_up};
 use crate::blackbox::{Command, Loss, Request, rows};
 use crate::primitives::shared::Shared;
+use crate::swarm::history::OperatorAction;
 use crate::swarm::scenario::{Mistake, Step, Verb};
 use crate::swarm::site::Order;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Carries out the operator's steps. The method for each step returns whether it could do so.
 #[derive(Clone, Default)]
-pub(super) struct Operator(Shared<Shelf>);
+pub(super) struct Operator(Shared<Backups>);
 
+/// What the operator can restore from.
 #[derive(Default)]
-struct Shelf {
-    /// The server that the backup file is of. A new cluster makes the file useless.
+struct Backups {
+    /// The server that has written the backup file. A new cluster makes the file useless.
     backup_of: Option<usize>,
     /// When each machine's disk was last copied.
     copies: BTreeMap<usize, Instant>,
+    /// How often the operator has restored the whole cluster.
     clusters: usize,
 }
 
 impl Operator {
-    /// Does nothing if the step lacks what it needs, such as a backup.
+    /// Carries out a step and records it. Does nothing if the step lacks what it needs, such as a backup.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the rest are requests of clients")]
     pub(super) async fn act(&self, client: &Client, step: Step) {
-        let (node, began) = (step.node, client.now());
-        let done = match step.action {
+        let node = step.node;
+        let began = client.now();
+        let is_done = match step.action {
             Verb::BackUp => self.back_up(client, node).await,
-            Verb::Replace | Verb::RestoreServer => self.replace(client, node, step.action == Verb::RestoreServer).await,
+            Verb::Replace | Verb::RestoreServer => self.replace(client, &step).await,
             Verb::RestoreCluster => self.restore_cluster(client, node).await,
             Verb::CopyDisk => {
                 self.0.get().copies.insert(node, began);
-                command(client, [Command::BackUp(node)]).await;
-                Some(())
+                command(client, Command::BackUp(node)).await;
+                true
             }
             Verb::RestoreDisk => self.restore_disk(client, node).await,
             Verb::ForceLeave => force_leave(client, node, id_of(client, node).await).await,
             Verb::Reconnect => reconnect(client, node).await,
             _ => unreachable!("{step:?} is no action of an operator"),
         };
-        client.history.get().operations.extend(done.map(|()| (step, began)));
+
+        if is_done {
+            client.history.get().operations.push(OperatorAction { step, at: began });
+        }
     }
 
-    async fn back_up(&self, client: &Client, node: usize) -> Option<()> {
-        let status = client.get(node, "/api/cluster/status").await.ok()?;
-        client.site.0.carry_out(Order::BackUp(node, status)).await.then(|| self.0.get().backup_of = Some(node))
+    async fn back_up(&self, client: &Client, node: usize) -> bool {
+        let Ok(status) = client.get(node, "/api/cluster/status").await else { return false };
+        let is_written = client.carry_out(Order::BackUp(node, status)).await;
+        if is_written {
+            self.0.get().backup_of = Some(node);
+        }
+        is_written
     }
 
-    /// A backup holds the documents of its own zone.
+    /// Whether the backup file suits this server. A backup holds the documents of its own zone.
     fn has_backup_for(&self, client: &Client, node: usize) -> bool {
         let nodes = &client.swarm.stage.nodes;
         self.0.get().backup_of.is_some_and(|source| nodes[source].zone == nodes[node].zone)
     }
 
-    async fn replace(&self, client: &Client, node: usize, from_backup: bool) -> Option<()> {
-        (!from_backup || self.has_backup_for(client, node)).then_some(())?;
-        let id = id_of(client, node).await;
+    /// Replaces a server with a new member, which starts empty or from the backup file.
+    async fn replace(&self, client: &Client, step: &Step) -> bool {
+        let node = step.node;
+        let from_backup = step.action == Verb::RestoreServer;
+        if from_backup && !self.has_backup_for(client, node) {
+            return false;
+        }
+
+        let old_id = id_of(client, node).await;
         wipe(client, node).await;
         if from_backup {
-            client.site.0.carry_out(Order::Restore { node, new_cluster: None }).await;
+            client.carry_out(Order::Restore { node, new_cluster: None }).await;
         }
-        command(client, [Command::Release(node)]).await;
-        force_leave(client, node, id).await;
-        Some(())
+        command(client, Command::Release(node)).await;
+
+        // If this fails, `tidy_up` removes the old member after the faults.
+        force_leave(client, node, old_id).await;
+        true
     }
 
-    async fn restore_cluster(&self, client: &Client, node: usize) -> Option<()> {
-        self.has_backup_for(client, node).then_some(())?;
-        let cluster = {
-            let shelf = &mut *self.0.get();
-            (shelf.backup_of, shelf.clusters) = (None, shelf.clusters + 1);
-            shelf.copies.retain(|machine, _| client.swarm.is_leaf(*machine));
-            format!("restored-{}", shelf.clusters)
-        };
+    async fn restore_cluster(&self, client: &Client, node: usize) -> bool {
+        if !self.has_backup_for(client, node) {
+            return false;
+        }
+
+        let cluster = self.begin_cluster(client);
         for server in client.swarm.servers() {
             wipe(client, server).await;
-            client.site.0.carry_out(Order::Rename { node: server, cluster: cluster.clone() }).await;
+            client.carry_out(Order::Rename { node: server, cluster: cluster.clone() }).await;
         }
-        client.site.0.carry_out(Order::Restore { node, new_cluster: Some(cluster) }).await;
-        command(client, client.swarm.servers().map(Command::Release).collect::<Vec<_>>()).await;
-        Some(())
+
+        client.carry_out(Order::Restore { node, new_cluster: Some(cluster) }).await;
+        for server in client.swarm.servers() {
+            command(client, Command::Release(server)).await;
+        }
+        true
     }
 
-    async fn restore_disk(&self, client: &Client, node: usize) -> Option<()> {
-        let since = self.0.get().copies.get(&node).copied()?;
-        command(client, [Command::Halt(node), Command::Restore(node)]).await;
+    /// Returns a name for a new cluster. Forgets the backups of servers, because they belong to the old cluster.
+    fn begin_cluster(&self, client: &Client) -> String {
+        let mut backups = self.0.get();
+        backups.backup_of = None;
+        backups.copies.retain(|machine, _| client.swarm.is_leaf(*machine));
+        backups.clusters += 1;
+        format!("restored-{}", backups.clusters)
+    }
+
+    async fn restore_disk(&self, client: &Client, node: usize) -> bool {
+        let copied_at = self.0.get().copies.get(&node).copied();
+        let Some(since) = copied_at else { return false };
+
+        command(client, Command::Halt(node)).await;
+        command(client, Command::Restore(node)).await;
         client.findings.get().lose(Loss { node, since, until: client.now() });
-        command(client, [Command::Release(node)]).await;
-        Some(())
+        command(client, Command::Release(node)).await;
+        true
     }
 }
 
 /// After the faults: force-leaves the members that were replaced, and reconnects the leaves whose tokens were lost.
-/// Returns whether there was any.
+/// Returns whether it has done any of that.
 pub(super) async fn tidy_up(client: &Client) -> bool {
     if client.findings.get().losses().is_empty() {
         return false;
     }
-    let (mut has_acted, mut ids) = (false, Vec::new());
-    for server in client.swarm.servers() {
-        ids.push(id_of(client, server).await);
-    }
-    for server in client.swarm.servers().filter(|_| ids.iter().all(Option::is_some)) {
-        let Ok(status) = client.get(server, "/api/cluster/sync").await else { continue };
-        for gone in rows(&status["peers"]).filter(|peer| !ids.iter().flatten().any(|id| *id == peer["id"])) {
-            has_acted |= client.send(server, &leave(&gone["id"])).await.is_ok();
-        }
-    }
+
+    let mut has_acted = force_leave_replaced(client).await;
     for leaf in client.swarm.leaves() {
         let Ok(status) = client.get(leaf, "/api/leaf").await else { continue };
-        let is_lost = rows(&status["warnings"]).any(|warning| warning["code"] == "restored");
-        if is_lost || matches!(status["problem"]["code"].as_str(), Some("other_cluster" | "token_unknown")) {
-            has_acted |= reconnect(client, leaf).await.is_some();
+        if needs_new_token(&status) {
+            has_acted |= reconnect(client, leaf).await;
         }
     }
     has_acted
 }
 
-/// Leaves an empty machine that is held down.
+/// Force-leaves each member whose id no current server has. Returns whether there was one.
+async fn force_leave_replaced(client: &Client) -> bool {
+    let mut ids = Vec::new();
+    for server in client.swarm.servers() {
+        ids.push(id_of(client, server).await);
+    }
+    // A server that has not told its id would look like a replaced one.
+    let Some(ids) = ids.into_iter().collect::<Option<Vec<Value>>>() else { return false };
+
+    let mut has_acted = false;
+    for server in client.swarm.servers() {
+        let Ok(status) = client.get(server, "/api/cluster/sync").await else { continue };
+        for replaced in rows(&status["peers"]).filter(|peer| !ids.contains(&peer["id"])) {
+            has_acted |= client.send(server, &force_leave_request(&replaced["id"])).await.is_ok();
+        }
+    }
+    has_acted
+}
+
+fn needs_new_token(leaf_status: &Value) -> bool {
+    rows(&leaf_status["warnings"]).any(|warning| warning["code"] == "restored")
+        || matches!(leaf_status["problem"]["code"].as_str(), Some("other_cluster" | "token_unknown"))
+}
+
+/// Kills a server and empties its disk. The server stays down until a [`Command::Release`].
 async fn wipe(client: &Client, node: usize) {
-    command(client, [Command::Halt(node), Command::ReplaceDisk(node)]).await;
+    command(client, Command::Halt(node)).await;
+    command(client, Command::ReplaceDisk(node)).await;
     client.findings.get().lose(Loss { node, since: Instant::ZERO, until: client.now() });
 }
 
-/// Asks the other servers in turn, while the faults last.
-async fn force_leave(client: &Client, node: usize, id: Option<Value>) -> Option<()> {
-    let request = leave(&id?);
-    for other in client.swarm.servers().filter(|other| *other != node).collect::<Vec<_>>().into_iter().cycle() {
-        (client.now() < client.swarm.stage.quiet_at()).then_some(())?;
+/// Asks the other servers in turn to force-leave the member `id`, until one does so or the faults end.
+async fn force_leave(client: &Client, node: usize, id: Option<Value>) -> bool {
+    let Some(id) = id else { return false };
+    let request = force_leave_request(&id);
+
+    let others: Vec<usize> = client.swarm.servers().filter(|other| *other != node).collect();
+    for other in others.into_iter().cycle() {
+        if client.now() >= client.swarm.stage.quiet_at() {
+            break;
+        }
         if client.send(other, &request).await.is_ok() {
-            return Some(());
+            return true;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    None
+    false
 }
 
-/// `knot leaf connect` and a restart.
-async fn reconnect(client: &Client, node: usize) -> Option<()> {
-    set_up::connect(client, node).await.ok()?;
-    let erases = client.swarm.has_mistake(Mistake::LeafErases)
-        && client.history.get().has_operation(&[Verb::RestoreCluster], Instant::ZERO);
-    let erase = erases.then_some(Command::ReplaceDisk(node));
-    let commands = [Some(Command::Crash { node, power: false }), erase, Some(Command::Release(node))];
-    command(client, commands.into_iter().flatten().collect::<Vec<_>>()).await;
-    Some(())
+/// Gives a leaf a new token, as `knot leaf connect` does, and restarts it.
+async fn reconnect(client: &Client, node: usize) -> bool {
+    if set_up::connect(client, node).await.is_err() {
+        return false;
+    }
+    let erases =
+        client.swarm.has_mistake(Mistake::LeafErases) && client.history.get().has_restored_cluster_since(Instant::ZERO);
+
+    command(client, Command::Crash { node, power: false }).await;
+    if erases {
+        command(client, Command::ReplaceDisk(node)).await;
+    }
+    command(client, Command::Release(node)).await;
+    true
 }
 
-fn leave(id: &Value) -> Request {
+fn force_leave_request(id: &Value) -> Request {
     Request::json("DELETE", "/api/cluster", &json!({ "id": id, "force": true }))
 }
 
+/// Asks a server for its member id.
 async fn id_of(client: &Client, server: usize) -> Option<Value> {
     Some(client.get(server, "/api/cluster/status").await.ok()?["id"].take())
 }
 
-async fn command(client: &Client, commands: impl IntoIterator<Item = Command>) {
-    for command in commands {
-        client.site.0.carry_out(Order::Machine(command)).await;
-    }
+async fn command(client: &Client, command: Command) {
+    client.carry_out(Order::Machine(command)).await;
 }

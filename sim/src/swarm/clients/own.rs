@@ -1,4 +1,4 @@
-//! A program's own workloads.
+//! The public API with which a program runs its own workloads in the swarm.
 
 use std::fmt;
 use std::pin::Pin;
@@ -12,6 +12,7 @@ use super::Client;
 use crate::blackbox::{Answer, Request};
 use crate::draw::Draw;
 use crate::primitives::shared::Shared;
+use crate::swarm::history::WorkloadResult;
 
 /// Clients and their checker. Each run has a value of its own, which can remember what the clients did.
 pub trait Workload: 'static {
@@ -27,8 +28,8 @@ pub trait Workload: 'static {
     fn check(&self, cluster: &Cluster) -> impl Future<Output = Result<(), String>>;
 }
 
-/// The machines of one run, which have the numbers from 0 on. Take all time and randomness from here, or a seed does not
-/// repeat.
+/// The machines of one run, which have the numbers from 0 on. Take all time and randomness from here, or a seed does
+/// not repeat.
 pub struct Cluster {
     client: Client,
     draw: Shared<Draw>,
@@ -45,25 +46,26 @@ pub struct Response {
     answer: Answer,
 }
 
-type Verdict<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + 'a>>;
+/// The boxed future of [`Workload::run`] or [`Workload::check`].
+type WorkloadFuture<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + 'a>>;
 
-/// A [`Workload`] without its type.
-pub(crate) trait Program {
+/// A [`Workload`] as a trait object, so that one run can have workloads of several types.
+pub(crate) trait DynWorkload {
     fn name(&self) -> &'static str;
-    fn run<'a>(&'a self, cluster: &'a Cluster) -> Verdict<'a>;
-    fn check<'a>(&'a self, cluster: &'a Cluster) -> Verdict<'a>;
+    fn run<'a>(&'a self, cluster: &'a Cluster) -> WorkloadFuture<'a>;
+    fn check<'a>(&'a self, cluster: &'a Cluster) -> WorkloadFuture<'a>;
 }
 
-impl<W: Workload> Program for W {
+impl<W: Workload> DynWorkload for W {
     fn name(&self) -> &'static str {
         W::NAME
     }
 
-    fn run<'a>(&'a self, cluster: &'a Cluster) -> Verdict<'a> {
+    fn run<'a>(&'a self, cluster: &'a Cluster) -> WorkloadFuture<'a> {
         Box::pin(Workload::run(self, cluster))
     }
 
-    fn check<'a>(&'a self, cluster: &'a Cluster) -> Verdict<'a> {
+    fn check<'a>(&'a self, cluster: &'a Cluster) -> WorkloadFuture<'a> {
         Box::pin(Workload::check(self, cluster))
     }
 }
@@ -107,8 +109,8 @@ impl Cluster {
     /// Whether a fault has taken from the machine what it stored at this time.
     #[must_use]
     pub fn has_lost(&self, machine: usize, stored_at: Duration) -> bool {
-        let (findings, at) = (self.client.findings.get(), Instant::ZERO + stored_at);
-        findings.losses().iter().any(|loss| loss.node == machine && (loss.since..=loss.until).contains(&at))
+        let findings = self.client.findings.get();
+        findings.losses().iter().any(|loss| loss.covers(machine, Instant::ZERO + stored_at))
     }
 
     /// Sends a request with the admin token, unless `headers` has `authorization`. A body of null is left out.
@@ -125,11 +127,15 @@ impl Cluster {
         if machine >= self.machines() {
             return Err(format!("there is no machine {machine}"));
         }
-        let request = if body.is_null() { Request::empty(method, path) } else { Request::json(method, path, body) };
-        let request = headers.iter().fold(request, |request, (name, value)| match value.strip_prefix("Bearer ") {
-            Some(token) if name.eq_ignore_ascii_case("authorization") => request.by(token),
-            Some(_) | None => request.with(name, value),
-        });
+
+        let mut request = if body.is_null() { Request::empty(method, path) } else { Request::json(method, path, body) };
+        for (name, value) in headers {
+            request = match value.strip_prefix("Bearer ") {
+                Some(token) if name.eq_ignore_ascii_case("authorization") => request.by(token),
+                Some(_) | None => request.with(name, value),
+            };
+        }
+
         let mut answer = self.client.ask(machine, &request).await?;
         Ok(Response { status: answer.status, body: answer.body.take(), answer })
     }
@@ -145,6 +151,7 @@ impl Cluster {
         }
     }
 
+    /// `stream` names the random stream of [`Cluster::random`].
     fn new(client: &Client, stream: &str) -> Self {
         Self { client: client.clone(), draw: Shared::new(Draw::new(client.swarm.stage.seed, stream)) }
     }
@@ -164,28 +171,30 @@ impl Response {
     }
 }
 
-/// Runs the programs side by side.
-pub(super) async fn run_all(client: &Client, programs: &[Box<dyn Program>]) -> Vec<(&'static str, Result<(), String>)> {
-    let clusters: Vec<Cluster> = programs.iter().map(|program| Cluster::new(client, program.name())).collect();
+/// Runs the workloads concurrently, and returns their results in the order in which they end.
+pub(super) async fn run_all(client: &Client, workloads: &[Box<dyn DynWorkload>]) -> Vec<WorkloadResult> {
+    let clusters: Vec<Cluster> = workloads.iter().map(|workload| Cluster::new(client, workload.name())).collect();
     let mut running: Vec<_> =
-        programs.iter().zip(&clusters).map(|(it, cluster)| (it.name(), it.run(cluster))).collect();
-    let mut verdicts = Vec::new();
+        workloads.iter().zip(&clusters).map(|(workload, cluster)| (workload.name(), workload.run(cluster))).collect();
+
+    // The futures borrow their clusters and need not be `Send`, so this task polls them itself.
+    let mut results = Vec::new();
     std::future::poll_fn(|cx| {
-        running.retain_mut(|(name, run)| {
-            run.as_mut().poll(cx).map(|verdict| verdicts.push((*name, verdict))).is_pending()
+        running.retain_mut(|&mut (name, ref mut run)| {
+            let Poll::Ready(result) = run.as_mut().poll(cx) else { return true };
+            results.push(WorkloadResult { name, result });
+            false
         });
         if running.is_empty() { Poll::Ready(()) } else { Poll::Pending }
     })
     .await;
-    verdicts
+    results
 }
 
-pub(super) async fn check_all(
-    client: &Client,
-    programs: &[Box<dyn Program>],
-    verdicts: &mut Vec<(&'static str, Result<(), String>)>,
-) {
-    for program in programs {
-        verdicts.push((program.name(), program.check(&Cluster::new(client, "checks")).await));
+/// Runs the check of each workload in turn, and adds its result to `results`.
+pub(super) async fn check_all(client: &Client, workloads: &[Box<dyn DynWorkload>], results: &mut Vec<WorkloadResult>) {
+    for workload in workloads {
+        let result = workload.check(&Cluster::new(client, "checks")).await;
+        results.push(WorkloadResult { name: workload.name(), result });
     }
 }

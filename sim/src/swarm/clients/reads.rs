@@ -6,72 +6,99 @@ use super::{Client, collection_path, text};
 use crate::blackbox::{Answer, Request, path, rows};
 use crate::scenario::Target;
 use crate::swarm::history::marks::{self, LIST};
-use crate::swarm::history::{Listed, Look, Query, Read, State};
+use crate::swarm::history::{DocumentState, ListedEdit, Lookup, Query, Read};
 use crate::swarm::scenario::{LEASES, LEDGERS, Mistake, Step};
 
+/// Reads the step's document, and records the result. `id` is the step's index in the scenario.
 pub(super) async fn read(client: &Client, id: usize, step: Step) {
     let target = step.target();
     // Only a read without conflicts uses the stored value. Boards and jobs can hide an edit in a conflict.
     let is_plain = step.at_ms.is_multiple_of(2) && [LEDGERS, LEASES].contains(&step.collection.as_str());
     let request = if is_plain { Request::get(&path(&target)) } else { request_for(&target) };
     let (request, token_of) = client.with_options(&step, request);
-    let look = look(client, step.node, &target, &request).await;
-    client.history.get().reads.push(Read { id, step, token_of, look });
+
+    let lookup = lookup(client, step.node, &target, &request).await;
+    client.history.get().reads.push(Read { id, step, token_of, lookup });
 }
 
-/// `None` if a request fails, or the array is empty.
-pub(super) async fn query(client: &Client, step: Step) -> Option<()> {
+/// Queries for the last element of the document's array. Records nothing if a request fails, or the array is empty.
+pub(super) async fn query(client: &Client, step: Step) {
     let request = request_for(&step.target());
-    let before = state(client, step.node, &request).await.ok()?;
-    let element = rows(&before.value[LIST]).last()?.as_u64()?;
+    let Ok(before) = state(client, step.node, &request).await else { return };
+    let Some(element) = rows(&before.value[LIST]).last().and_then(Value::as_u64) else { return };
+
     let path = format!("{}?where={LIST}.cs.{element}", collection_path(step.zone.as_deref(), &step.collection));
-    let (rows, at) = (client.pages(step.node, &path).await.ok()?, client.now());
-    let after = state(client, step.node, &request).await.ok()?;
-    client.history.get().queries.push(Query { step, at, element, etags: [before.etag, after.etag], rows });
-    Some(())
+    let Ok(rows) = client.pages(step.node, &path).await else { return };
+    let at = client.now();
+
+    let Ok(after) = state(client, step.node, &request).await else { return };
+    let query = Query { step, at, element, etag_before: before.etag, etag_after: after.etag, rows };
+    client.history.get().queries.push(query);
 }
 
+/// A GET of the document with its conflicts.
 pub(super) fn request_for(target: &Target) -> Request {
     Request::get(&format!("{}?conflicts=true", path(target)))
 }
 
-pub(super) async fn look(client: &Client, node: usize, target: &Target, request: &Request) -> Look {
+/// Sends a GET of a document, and then asks the same machine for the document's listed edits.
+pub(super) async fn lookup(client: &Client, node: usize, target: &Target, request: &Request) -> Lookup {
     let sent = client.now();
-    let (state, answered) = (state(client, node, request).await, client.now());
+    let state = state(client, node, request).await;
+    let answered = client.now();
     let listed = listed(client, node, Some(target)).await.ok();
-    Look { node, is_on_leaf: client.swarm.is_leaf(node), sent, answered, state, listed }
+    Lookup { node, is_on_leaf: client.swarm.is_leaf(node), sent, answered, state, listed }
 }
 
-pub(super) async fn state(client: &Client, node: usize, request: &Request) -> Result<State, String> {
+/// Sends a GET of a document, and parses the response.
+pub(super) async fn state(client: &Client, node: usize, request: &Request) -> Result<DocumentState, String> {
     let answer = client.ask(node, request).await?;
     let expires_in_s = answer.header("knot-expires-in").and_then(|seconds| seconds.parse().ok());
     let Answer { status, etag, mut body, .. } = answer;
     let etag = etag.unwrap_or_default().trim_matches('"').to_owned();
+
     match status {
+        // With `conflicts=true`, the document is in the field `value`.
         200 if body["value"].is_object() => {
             let in_conflicts = rows(&body["conflicts"]).flat_map(marks_in_conflict).collect();
-            let (value, conflicts) = (body["value"].take(), body["conflicts"].take());
-            Ok(State { status, etag, marks: marks::of(&value), value, conflicts, in_conflicts, expires_in_s })
+            let value = body["value"].take();
+            let conflicts = body["conflicts"].take();
+            Ok(DocumentState {
+                status,
+                etag,
+                marks: marks::in_document(&value),
+                value,
+                conflicts,
+                in_conflicts,
+                expires_in_s,
+            })
         }
-        200 if body.is_object() => {
-            Ok(State { status, etag, marks: marks::of(&body), value: body, expires_in_s, ..State::default() })
-        }
-        404 | 410 => Ok(State { status, etag, ..State::default() }),
+        200 if body.is_object() => Ok(DocumentState {
+            status,
+            etag,
+            marks: marks::in_document(&body),
+            value: body,
+            expires_in_s,
+            ..DocumentState::default()
+        }),
+        404 | 410 => Ok(DocumentState { status, etag, ..DocumentState::default() }),
         _ => Err(format!("{status} {}", body["error"])),
     }
 }
 
+/// The marks in all values of one conflict.
 pub(super) fn marks_in_conflict(conflict: &Value) -> Vec<u32> {
     let field = conflict["pointer"].as_str().and_then(|pointer| pointer.split('/').nth(1)).unwrap_or_default();
     rows(&conflict["values"]).flat_map(|rival| marks::in_field(field, &rival["value"])).collect()
 }
 
-/// The entries of one document, or of all.
-pub(super) async fn listed(client: &Client, node: usize, target: Option<&Target>) -> Result<Vec<Listed>, String> {
+/// The machine's listed edits of one document, or of all documents if `target` is `None`.
+pub(super) async fn listed(client: &Client, node: usize, target: Option<&Target>) -> Result<Vec<ListedEdit>, String> {
     let is_leaf = client.swarm.is_leaf(node);
     if is_leaf && client.swarm.has_mistake(Mistake::RefusalsHidden) {
         return Ok(Vec::new());
     }
+
     let entries = if is_leaf { client.pages(node, "/api/leaf/refused?").await } else { unplaced(client, node).await };
     let mut listed = Vec::new();
     for mut entry in entries? {
@@ -83,6 +110,8 @@ pub(super) async fn listed(client: &Client, node: usize, target: Option<&Target>
         if target.is_some_and(|target| target.id().to_string() != document) {
             continue;
         }
+
+        // Only the route for a single entry returns its value.
         if !is_leaf {
             match client.get(node, &format!("/api/cluster/unplaced/{}", entry["number"])).await {
                 Ok(whole) => entry = whole,
@@ -91,13 +120,19 @@ pub(super) async fn listed(client: &Client, node: usize, target: Option<&Target>
                 Err(why) => return Err(why),
             }
         }
-        listed.push(Listed { node, document, is_pending: entry["reason"] == "pending", value: entry["value"].take() });
+        listed.push(ListedEdit {
+            node,
+            document,
+            is_pending: entry["reason"] == "pending",
+            value: entry["value"].take(),
+        });
     }
     Ok(listed)
 }
 
-/// The first release trims nothing, so it has no such list.
+/// The rows of a server's list of unplaced edits.
 pub(super) async fn unplaced(client: &Client, server: usize) -> Result<Vec<Value>, String> {
+    // The first release trims nothing, so it has no such list.
     let is_earlier = client.swarm.settings.earlier.contains(&client.swarm.stage.nodes[server].name);
     if is_earlier && client.ask(server, &Request::get("/api/cluster/unplaced")).await?.status == 404 {
         return Ok(Vec::new());

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use knot_server::accounts::Permission::{EditDocuments, ReadDocuments, UseSpaces, UseTokens};
+use knot_server::accounts::Permission::{self, EditDocuments, ReadDocuments, UseSpaces, UseTokens};
 use serde_json::{Value, json};
 
 use super::{Client, text};
@@ -13,18 +13,11 @@ use crate::swarm::scenario::{COLLECTIONS, Grant, Mistake, Right, Step, Verb};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Sends a change of rights. While the faults last, it then polls the servers until all of them show the change.
 pub(super) async fn change(client: &Client, step: &Step) {
-    let has = step.action == Verb::Return;
-    let setting = match step.right {
-        None if step.action == Verb::Grant => Setting::RoleGrants(step.grants.clone()),
-        None if step.action == Verb::Share => Setting::Shares(step.grants.clone()),
-        None => Setting::TokenGrants(step.grants.clone()),
-        Some(Right::Group) => Setting::InGroup(has),
-        Some(Right::Account) => Setting::Active(has),
-        Some(Right::Edit) => Setting::Permissions { reads: true, edits: has },
-        Some(Right::Read) => Setting::Permissions { reads: has, edits: has },
-    };
+    let setting = requested_setting(step);
     let index = send(client, step.node, step.user, &setting).await;
+
     while client.now() < client.swarm.stage.quiet_at() {
         if is_everywhere(client, step.user, &setting).await {
             client.history.get().rights[index].known = Some(client.now());
@@ -34,29 +27,50 @@ pub(super) async fn change(client: &Client, step: &Step) {
     }
 }
 
-/// Sends each last setting again that a server does not show. Returns whether there was one.
+fn requested_setting(step: &Step) -> Setting {
+    let has_right = step.action == Verb::Return;
+    match step.right {
+        None if step.action == Verb::Grant => Setting::RoleGrants(step.grants.clone()),
+        None if step.action == Verb::Share => Setting::Shares(step.grants.clone()),
+        None => Setting::TokenGrants(step.grants.clone()),
+        Some(Right::Group) => Setting::InGroup(has_right),
+        Some(Right::Account) => Setting::Active(has_right),
+        Some(Right::Edit) => Setting::Permissions { reads: true, edits: has_right },
+        Some(Right::Read) => Setting::Permissions { reads: has_right, edits: has_right },
+    }
+}
+
+/// Sends each user's last setting of each kind again if a server does not show it. Returns whether it has sent any.
 pub(super) async fn repeat_lost(client: &Client) -> bool {
     let mut last: Vec<(usize, Setting)> = Vec::new();
     for RightsChange { user, setting, .. } in &client.history.get().rights {
         last.retain(|(other, earlier)| other != user || !earlier.is_same_kind(setting));
         last.push((*user, setting.clone()));
     }
+
     let mut has_repeated = false;
     for (user, setting) in last {
         if !is_everywhere(client, user, &setting).await {
             has_repeated = true;
             // The giver may lack the grant for a share, but a revocation always works.
             let setting = if matches!(setting, Setting::Shares(_)) { Setting::Shares(Vec::new()) } else { setting };
-            send(client, client.swarm.servers().next().unwrap_or_default(), user, &setting).await;
+            send(client, client.swarm.first_server(), user, &setting).await;
         }
     }
     has_repeated
 }
 
-pub(super) fn permissions(client: &Client, reads: bool, edits: bool) -> Value {
-    let documents = [reads.then_some(ReadDocuments), edits.then_some(EditDocuments)];
-    let documents = documents.into_iter().flatten().filter(|_| !client.swarm.settings.grants);
-    documents.chain([UseSpaces, UseTokens]).map(|permission| permission.id()).collect()
+/// The permissions that the setup gives to a user's role, as JSON.
+pub(super) fn initial_permissions(client: &Client) -> Value {
+    permissions(client, vec![ReadDocuments, EditDocuments])
+}
+
+/// The permissions of a role as JSON. In a run with grants, those take the place of `on_documents`.
+fn permissions(client: &Client, mut on_documents: Vec<Permission>) -> Value {
+    if client.swarm.settings.grants {
+        on_documents.clear();
+    }
+    on_documents.into_iter().chain([UseSpaces, UseTokens]).map(|permission| permission.id()).collect()
 }
 
 /// `grants` as JSON, plus write access to the collections of the other workloads.
@@ -74,87 +88,130 @@ fn grant(grant: &Grant) -> Value {
     json
 }
 
-/// The administrator revokes the shares that the server shows and `wanted` lacks, and the giver creates the others.
-async fn share_requests(client: &Client, node: usize, number: usize, path: &str, wanted: &Value) -> Vec<Request> {
-    let shown = client.get(node, path).await.unwrap_or_default();
-    let surplus = rows(&shown["received"]).filter(|share| !parts(wanted).contains(&part(share)));
-    let revoke =
-        |share: &Value| Request::json("DELETE", &format!("/api/shares/{}", text(&share["share_id"])), &json!({}));
-    let giver = client.user(client.swarm.giver_of(number));
-    let create = |share: &Value| {
-        let mut share = share.clone();
-        share["user"] = client.user(number).id.into();
-        Request::json("POST", "/api/shares", &share).by(&giver.session)
-    };
-    surplus.map(revoke).chain(rows(wanted).map(create)).collect()
-}
-
-fn parts(value: &Value) -> BTreeSet<String> {
-    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter().map(part).collect()
-}
-
-/// Of a grant or a share, only what decides about access.
-fn part(part: &Value) -> String {
-    match part["access"].as_str() {
-        Some(access) => format!("{access} {} {} {}", part["share"], part["collection"], text(&part["prefix"])),
-        None => part.to_string(),
-    }
-}
-
-/// Returns the change's index in the history.
-async fn send(client: &Client, node: usize, number: usize, setting: &Setting) -> usize {
-    let change = RightsChange { user: number, setting: setting.clone(), sent: client.now(), ended: None, known: None };
+/// Sends the requests for a setting, and records the change. Returns its index in the history.
+async fn send(client: &Client, node: usize, user: usize, setting: &Setting) -> usize {
+    let change = RightsChange { user, setting: setting.clone(), sent: client.now(), ended: None, known: None };
     let index = {
         let rights = &mut client.history.get().rights;
         rights.push(change);
         rights.len() - 1
     };
-    let (user, (path, field, value)) = (client.user(number), place(client, number, setting));
-    let put = |path: &str| Request::json("PUT", path, &json!({ field: value }));
-    let requests = match setting {
-        _ if client.swarm.has_mistake(Mistake::RightsKept) => Vec::new(),
-        Setting::TokenGrants(_) => {
-            user.token_ids.iter().map(|id| put(&format!("{path}/{id}")).by(&user.session)).collect()
+
+    if !client.swarm.has_mistake(Mistake::RightsKept) {
+        for request in requests_for(client, node, user, setting).await {
+            // Only the servers' answers to reads tell whether it has taken effect.
+            drop(client.ask(node, &request).await);
         }
-        Setting::Shares(_) => share_requests(client, node, number, &path, &value).await,
-        Setting::RoleGrants(_) | Setting::Permissions { .. } | Setting::InGroup(_) | Setting::Active(_) => {
-            vec![put(&path)]
-        }
-    };
-    for request in requests {
-        // Only the servers' answers to reads tell whether it has taken effect.
-        drop(client.ask(node, &request).await);
     }
+
     client.history.get().rights[index].ended = Some(client.now());
     index
 }
 
+async fn requests_for(client: &Client, node: usize, user: usize, setting: &Setting) -> Vec<Request> {
+    let ApiField { path, field, value } = ApiField::new(client, user, setting);
+    let put = |path: &str| Request::json("PUT", path, &json!({ field: value }));
+    match setting {
+        Setting::TokenGrants(_) => {
+            let owner = client.user(user);
+            owner.token_ids.iter().map(|id| put(&format!("{path}/{id}")).by(&owner.session)).collect()
+        }
+        Setting::Shares(_) => {
+            let shown = client.get(node, &path).await.unwrap_or_default();
+            share_requests(client, user, &shown[field], &value)
+        }
+        Setting::RoleGrants(_) | Setting::Permissions { .. } | Setting::InGroup(_) | Setting::Active(_) => {
+            vec![put(&path)]
+        }
+    }
+}
+
+/// The requests that turn the user's `current` shares into the `wanted` ones.
+fn share_requests(client: &Client, user: usize, current: &Value, wanted: &Value) -> Vec<Request> {
+    // The administrator revokes shares.
+    let mut requests = Vec::new();
+    let kept = normalize_all(wanted);
+    for share in rows(current).filter(|share| !kept.contains(&normalize(share))) {
+        requests.push(Request::json("DELETE", &format!("/api/shares/{}", text(&share["share_id"])), &json!({})));
+    }
+
+    // The giver creates them.
+    let giver = client.user(client.swarm.giver_of(user));
+    for mut share in rows(wanted).cloned() {
+        share["user"] = client.user(user).id.into();
+        requests.push(Request::json("POST", "/api/shares", &share).by(&giver.session));
+    }
+    requests
+}
+
+/// Whether all servers show the setting.
 async fn is_everywhere(client: &Client, user: usize, setting: &Setting) -> bool {
-    let ((path, field, value), is_tokens) = (place(client, user, setting), matches!(setting, Setting::TokenGrants(_)));
-    let request = if is_tokens { Request::get(&path).by(&client.user(user).session) } else { Request::get(&path) };
-    for server in client.swarm.servers().filter(|_| !client.swarm.has_mistake(Mistake::RightsKept)) {
+    // This planted bug sends no change, and lets the checker believe that it has taken effect.
+    if client.swarm.has_mistake(Mistake::RightsKept) {
+        return true;
+    }
+
+    let ApiField { path, field, value } = ApiField::new(client, user, setting);
+    let lists_tokens = matches!(setting, Setting::TokenGrants(_));
+    let request = if lists_tokens { Request::get(&path).by(&client.user(user).session) } else { Request::get(&path) };
+
+    for server in client.swarm.servers() {
         let Ok(body) = client.send(server, &request).await else { return false };
-        let records = if is_tokens { rows(&body).collect() } else { vec![&body] };
-        if records.into_iter().any(|record| parts(&record[field]) != parts(&value)) {
+        let records = if lists_tokens { rows(&body).collect() } else { vec![&body] };
+        if records.into_iter().any(|record| normalize_all(&record[field]) != normalize_all(&value)) {
             return false;
         }
     }
     true
 }
 
-/// The path and the field that hold a setting, and its value there.
-fn place(client: &Client, user: usize, setting: &Setting) -> (String, &'static str, Value) {
-    let (giver, user) = (client.user(client.swarm.giver_of(user)), client.user(user));
-    let (role, account) = (format!("/api/roles/{}", user.role), format!("/api/users/{}", user.id));
-    match setting {
-        Setting::RoleGrants(own) => (role, "grants", grants(client, own)),
-        Setting::TokenGrants(own) => ("/api/tokens".to_owned(), "grants", grants(client, own)),
-        Setting::Shares(shares) => {
-            let share = |it: &Grant| grant(&Grant { prefix: it.prefix.replace("{user_id}", &giver.id), ..it.clone() });
-            (format!("/api/shares?user_id={}", user.id), "received", shares.iter().map(share).collect())
+/// The elements of an array, or a single value, in a form that ignores their order.
+fn normalize_all(value: &Value) -> BTreeSet<String> {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter().map(normalize).collect()
+}
+
+/// Reduces a grant or a share to the fields that decide about access. Any other value stays whole.
+fn normalize(value: &Value) -> String {
+    match value["access"].as_str() {
+        Some(access) => format!("{access} {} {} {}", value["share"], value["collection"], text(&value["prefix"])),
+        None => value.to_string(),
+    }
+}
+
+/// The route and the field of the API that hold a setting, and the setting's value there.
+struct ApiField {
+    path: String,
+    field: &'static str,
+    value: Value,
+}
+
+impl ApiField {
+    fn new(client: &Client, user: usize, setting: &Setting) -> Self {
+        let giver = client.user(client.swarm.giver_of(user));
+        let user = client.user(user);
+        let role = format!("/api/roles/{}", user.role);
+        let account = format!("/api/users/{}", user.id);
+
+        match setting {
+            Setting::RoleGrants(own) => Self { path: role, field: "grants", value: grants(client, own) },
+            Setting::TokenGrants(own) => {
+                Self { path: "/api/tokens".to_owned(), field: "grants", value: grants(client, own) }
+            }
+            Setting::Shares(shares) => {
+                let shares = shares.iter().map(|share| {
+                    let prefix = share.prefix.replace("{user_id}", &giver.id);
+                    grant(&Grant { prefix, ..share.clone() })
+                });
+                Self { path: format!("/api/shares?user_id={}", user.id), field: "received", value: shares.collect() }
+            }
+            Setting::Permissions { reads, edits } => {
+                let on_documents = [reads.then_some(ReadDocuments), edits.then_some(EditDocuments)];
+                let value = permissions(client, on_documents.into_iter().flatten().collect());
+                Self { path: role, field: "permissions", value }
+            }
+            Setting::InGroup(true) => Self { path: account, field: "groups", value: json!([user.group]) },
+            Setting::InGroup(false) => Self { path: account, field: "groups", value: json!([]) },
+            Setting::Active(is_active) => Self { path: account, field: "active", value: json!(is_active) },
         }
-        Setting::Permissions { reads, edits } => (role, "permissions", permissions(client, *reads, *edits)),
-        Setting::InGroup(is_in) => (account, "groups", json!(is_in.then_some(&user.group).as_slice())),
-        Setting::Active(is_active) => (account, "active", json!(is_active)),
     }
 }

@@ -16,27 +16,29 @@ use crate::swarm::site::Order;
 
 pub(super) const PASSWORD: &str = "correct horse battery";
 
+/// The ids and credentials of a test user. Each user has a role of its own.
 #[derive(Clone, Debug, Default)]
 pub(super) struct User {
     pub(super) id: String,
     pub(super) role: String,
-    /// Empty in a run without secrets, like the template.
+    /// The ids of the group and of its template are empty in a run without secrets.
     pub(super) group: String,
     pub(super) template: String,
     pub(super) session: String,
     pub(super) token: String,
-    /// Of the API token and of the leaves' tokens.
+    /// The ids of the user's API token and of its leaves' tokens.
     pub(super) token_ids: Vec<String>,
     email: String,
 }
 
 pub(super) async fn set_up(client: &Client) -> Result<(), String> {
-    let (swarm, has_secrets) = (&client.swarm, client.swarm.has_step(Verb::concerns_secrets));
-    if has_secrets {
+    let swarm = &client.swarm;
+    if swarm.has_step(Verb::concerns_secrets) {
         create_secrets(client).await?;
     }
+
     for number in swarm.users() {
-        let user = create_user(client, number, has_secrets).await?;
+        let user = create_user(client, number).await?;
         client.users.get().push(user);
         let token = create_token(client, number, &[]).await?;
         client.users.get()[number].token = token;
@@ -44,123 +46,155 @@ pub(super) async fn set_up(client: &Client) -> Result<(), String> {
     for leaf in swarm.leaves() {
         connect(client, leaf).await?;
     }
+
     if swarm.settings.indexed {
-        let fields = if swarm.settings.earlier.is_empty() { &[LIST, "modified()"][..] } else { &[LIST] };
+        let fields = if swarm.has_earlier_release() { &[LIST][..] } else { &[LIST, "modified()"] };
         send(client, "PUT", &format!("/api/collections/{LEDGERS}"), json!({ "indexes": fields })).await?;
     }
     if swarm.has_step(|verb| verb == Verb::Stock) {
         shelves::set_up(client).await?;
     }
+    create_ledgers(client).await?;
+    Box::pin(logins::set_up(client)).await
+}
+
+/// Creates each ledger that a step names, unless the steps are meant to create it.
+async fn create_ledgers(client: &Client) -> Result<(), String> {
+    let swarm = &client.swarm;
     let steps = swarm.steps.iter().filter(|step| step.collection == LEDGERS && step.action != Verb::Follow);
-    let ledgers: BTreeSet<Target> = steps.filter(|it| !it.key.starts_with(NEW_LEDGER)).map(|it| it.target()).collect();
+    let ledgers: BTreeSet<Target> =
+        steps.filter(|step| !step.key.starts_with(NEW_LEDGER)).map(|step| step.target()).collect();
+
     for ledger in &ledgers {
-        client.insist(swarm.holders(ledger)[0], &Request::json("PUT", &path(ledger), &json!({ LIST: [] }))).await?;
+        let request = Request::json("PUT", &path(ledger), &json!({ LIST: [] }));
+        client.send_with_retries(swarm.holders(ledger)[0], &request).await?;
     }
     if swarm.settings.counters_created {
         Box::pin(create_counters(client, &ledgers)).await?;
     }
-    Box::pin(logins::set_up(client)).await
+    Ok(())
 }
 
+/// Creates each counter that a step increments, with the value 0.
 async fn create_counters(client: &Client, ledgers: &BTreeSet<Target>) -> Result<(), String> {
     let increments =
-        client.swarm.steps.iter().filter(|it| it.action == Verb::Increment && ledgers.contains(&it.target()));
+        client.swarm.steps.iter().filter(|step| step.action == Verb::Increment && ledgers.contains(&step.target()));
     let counters: BTreeSet<_> = increments.map(|step| (step.target(), marks::increment(step.mark).0)).collect();
     for (ledger, pointer) in counters {
         let request = Request::edit(&ledger, EditRequest::new(ledger.id(), Edit::Increment { pointer, by: 0 }));
-        client.insist(client.swarm.holders(&ledger)[0], &request).await?;
+        client.send_with_retries(client.swarm.holders(&ledger)[0], &request).await?;
     }
     Ok(())
 }
 
 /// Gives a leaf a new token, as `knot leaf connect` does.
 pub(super) async fn connect(client: &Client, leaf: usize) -> Result<(), String> {
-    let (swarm, servers) = (&client.swarm, client.swarm.servers().collect::<Vec<_>>());
-    let is_first = swarm.leaves().next() == Some(leaf);
+    let swarm = &client.swarm;
     let token = create_token(client, swarm.owner(leaf).unwrap_or_default(), &["leaf"]).await?;
-    let built_in = COLLECTIONS.into_iter().chain(["todos", "app.*"]).map(str::to_owned);
-    let mut collections: Vec<String> = built_in.chain(swarm.settings.collections.iter().cloned()).collect();
-    collections.retain(|name| name != JOBS || is_first || !swarm.has_mistake(Mistake::CollectionIgnored));
-    collections.retain(|name| name != "todos" || !swarm.has_mistake(Mistake::NotesIgnored));
-    if !(is_first && swarm.has_mistake(Mistake::LeafIsMember)) {
-        client
-            .site
-            .0
-            .carry_out(Order::Connect { leaf, origin: servers[leaf % servers.len()], token, collections })
-            .await;
+
+    // Without a leaf's configuration, the machine starts as a member.
+    let is_first = swarm.leaves().next() == Some(leaf);
+    if is_first && swarm.has_mistake(Mistake::LeafIsMember) {
+        return Ok(());
     }
+
+    let mut collections: Vec<String> = COLLECTIONS.into_iter().chain(["todos", "app.*"]).map(str::to_owned).collect();
+    collections.extend_from_slice(&swarm.settings.collections);
+    if !is_first && swarm.has_mistake(Mistake::CollectionIgnored) {
+        collections.retain(|name| name != JOBS);
+    }
+    if swarm.has_mistake(Mistake::NotesIgnored) {
+        collections.retain(|name| name != "todos");
+    }
+
+    let servers: Vec<usize> = swarm.servers().collect();
+    let origin = servers[leaf % servers.len()];
+    client.carry_out(Order::Connect { leaf, origin, token, collections }).await;
     Ok(())
 }
 
-async fn create_user(client: &Client, number: usize, has_secrets: bool) -> Result<User, String> {
-    let own = || secret(client, Audience::User(number));
-    let mut user = User { email: format!("{}@example.org", own()), ..User::default() };
-    let mut role = json!({ "name": own(), "permissions": rights::permissions(client, true, true) });
+/// Creates a user with its role, group and template. Their names and the user's address are secrets, so that the
+/// checker notices if another user's leaf receives them.
+async fn create_user(client: &Client, number: usize) -> Result<User, String> {
+    let own_secret = || secret(client, Audience::User(number));
+    let mut user = User { email: format!("{}@example.org", own_secret()), ..User::default() };
+
+    let mut role = json!({ "name": own_secret(), "permissions": rights::initial_permissions(client) });
     if client.swarm.settings.grants {
         role["grants"] = rights::grants(client, &[]);
     }
     user.role = create(client, "role", role).await?;
+
     let mut groups = Vec::new();
-    if has_secrets {
-        let (name, job) = (own(), "image: a\nenvironment:\n  - KEY=${{ .var.key }}");
+    if client.swarm.has_step(Verb::concerns_secrets) {
+        let name = own_secret();
+        let job = "image: a\nenvironment:\n  - KEY=${{ .var.key }}";
         user.group = create(client, "group", json!({ "name": name })).await?;
         let template = json!({ "name": secret(client, Audience::Team(number)), "job": job, "groups": [name] });
         user.template = create(client, "template", template).await?;
         groups.push(&user.group);
     }
+
     let mut body = json!({ "username": format!("user{number}"), "roles": [user.role], "groups": groups });
-    (body["email"], body["password"]) = (json!(user.email), json!(PASSWORD));
+    body["email"] = json!(user.email);
+    body["password"] = json!(PASSWORD);
     user.id = create(client, "user", body).await?;
     Ok(user)
 }
 
-/// Logs in first, because a restore ends all sessions.
+/// Creates a token of the user, and returns its text.
 async fn create_token(client: &Client, user: usize, scopes: &[&str]) -> Result<String, String> {
+    // A restore ends all sessions, so the user logs in again each time.
     let login = json!({ "email": client.user(user).email, "password": PASSWORD });
     let session = text(&send(client, "POST", "/api/auth", login).await?["token"]);
+
     let mut token = json!({ "name": "program", "scopes": scopes });
     if client.swarm.settings.grants {
         token["grants"] = rights::grants(client, &[]);
     }
-    let created = client.insist(first(client), &Request::json("POST", "/api/tokens", &token).by(&session)).await?;
+    let request = Request::json("POST", "/api/tokens", &token).by(&session);
+    let created = client.send_with_retries(client.swarm.first_server(), &request).await?;
+
     let user = &mut client.users.get()[user];
     user.session = session;
     user.token_ids.push(text(&created["token_id"]));
     Ok(text(&created["token"]))
 }
 
-/// No leaf may ever receive these.
+/// Writes the secrets that no leaf may ever receive.
 async fn create_secrets(client: &Client) -> Result<(), String> {
     let hidden = || secret(client, Audience::Nobody);
     create(client, "templatevar", json!({ "name": "key", "value": hidden(), "protected": true })).await?;
     create(client, "template", json!({ "name": hidden(), "job": "image: a", "zones": ["!leaf"] })).await?;
-    let zone = &client.swarm.stage.nodes[first(client)].zone;
+
+    let zone = &client.swarm.stage.nodes[client.swarm.first_server()].zone;
     for path in [format!("/api/zones/{zone}/documents/{JOBS}/zoned"), "/api/documents/unselected/one".to_owned()] {
         send(client, "PUT", &path, json!({ "text": hidden() })).await?;
     }
-    client.history.get().secrets.insert(PASSWORD_HASH, of_set_up(Audience::Nobody));
+
+    client.history.get().secrets.insert(PASSWORD_HASH, initial_secret(Audience::Nobody));
     Ok(())
 }
 
+/// Records a new secret of the setup, and returns its text.
 fn secret(client: &Client, audience: Audience) -> String {
     let secrets = &mut client.history.get().secrets;
     let number = secrets.keys().next_back().copied().unwrap_or(PASSWORD_HASH) + 1;
-    secrets.insert(number, of_set_up(audience));
+    secrets.insert(number, initial_secret(audience));
     secrets::text(number)
 }
 
-const fn of_set_up(audience: Audience) -> Secret {
+const fn initial_secret(audience: Audience) -> Secret {
     Secret { audience, since: Instant::ZERO, answered: None, author: None }
 }
 
+/// Creates a record of a kind such as `user` or `role`, and returns its id.
 pub(super) async fn create(client: &Client, kind: &str, body: Value) -> Result<String, String> {
-    Ok(text(&send(client, "POST", &format!("/api/{kind}s"), body).await?[format!("{kind}_id")]))
+    let created = send(client, "POST", &format!("/api/{kind}s"), body).await?;
+    Ok(text(&created[format!("{kind}_id")]))
 }
 
+/// Sends a request to the first server as the administrator, with retries.
 pub(super) async fn send(client: &Client, method: &'static str, path: &str, body: Value) -> Result<Value, String> {
-    client.insist(first(client), &Request::json(method, path, &body)).await
-}
-
-fn first(client: &Client) -> usize {
-    client.swarm.servers().next().unwrap_or_default()
+    client.send_with_retries(client.swarm.first_server(), &Request::json(method, path, &body)).await
 }

@@ -1,4 +1,4 @@
-//! Asks what `knot status` and `knot wait --in-sync` ask, and then looks whether it is so.
+//! Asks what `knot status` and `knot wait --in-sync` ask, and then reads from the peers to test the answer.
 
 use std::time::Duration;
 
@@ -6,37 +6,55 @@ use knot_engine::Instant;
 use serde_json::{Value, json};
 
 use super::{Client, reads};
-use crate::blackbox::{path, rows};
-use crate::swarm::history::Claim;
+use crate::blackbox::path;
+use crate::swarm::history::{SyncClaim, TrimCount};
 use crate::swarm::scenario::Step;
 
-/// `None` if the machine does not answer.
-pub(super) async fn compare(client: &Client, step: Step) -> Option<()> {
-    let (swarm, sent, target) = (&client.swarm, client.now(), step.target());
-    let peers = if swarm.is_leaf(step.node) {
-        let status = client.get(step.node, "/api/leaf").await.ok().filter(|status| status["connected"] == true)?;
-        let name = status["server"].as_str()?.strip_prefix("http://")?.split(':').next();
-        let agreed = (status["synced"] == true).then_some(&status["agreed_ms_ago"]);
-        json!([{ "name": name, "agreed_ms_ago": agreed, "confirmed_ms_ago": status["confirmed_ms_ago"] }])
-    } else {
-        client.get(step.node, "/api/cluster/sync").await.ok()?["peers"].take()
-    };
-    let claim = |peer: &Value| {
-        let node = swarm.holders(&target).into_iter().find(|node| peer["name"] == swarm.stage.nodes[*node].name)?;
-        let ms_ago = ["agreed_ms_ago", "confirmed_ms_ago"].iter().filter_map(|field| peer[field].as_u64()).min()?;
-        let agreed = sent.since(Instant::ZERO).checked_sub(Duration::from_millis(ms_ago))?;
-        Some((node, Instant::ZERO + agreed))
-    };
-    for (peer, agreed) in rows(&peers).filter_map(claim).collect::<Vec<_>>() {
-        let look = reads::look(client, peer, &target, &reads::request_for(&target)).await;
-        client.history.get().claims.push(Claim { step: step.clone(), agreed, look });
+/// Asks a machine when it last agreed with each peer, and reads the step's document on those peers.
+pub(super) async fn compare(client: &Client, step: Step) {
+    let sent = client.now();
+    let Some(Value::Array(peers)) = read_peers(client, step.node).await else { return };
+
+    let target = step.target();
+    let holders = client.swarm.holders(&target);
+    let nodes = &client.swarm.stage.nodes;
+    for peer in peers {
+        let Some(node) = holders.iter().copied().find(|node| peer["name"] == nodes[*node].name) else { continue };
+        let Some(agreed) = last_agreement(&peer, sent) else { continue };
+
+        let lookup = reads::lookup(client, node, &target, &reads::request_for(&target)).await;
+        client.history.get().claims.push(SyncClaim { step: step.clone(), agreed, lookup });
     }
-    Some(())
 }
 
-pub(super) async fn count_trimmed(client: &Client, step: Step) -> Option<()> {
-    let (sent, path) = (client.now(), format!("{}/history?limit=1", path(&step.target())));
-    let start = client.get(step.node, &path).await.ok()?["start"].as_u64()?;
-    client.history.get().trimmed.push((step, sent, start));
-    Some(())
+/// The machine's peers, in the form of `/api/cluster/sync`. A connected leaf has one peer, which is its server.
+async fn read_peers(client: &Client, node: usize) -> Option<Value> {
+    if !client.swarm.is_leaf(node) {
+        return Some(client.get(node, "/api/cluster/sync").await.ok()?["peers"].take());
+    }
+
+    let status = client.get(node, "/api/leaf").await.ok()?;
+    if status["connected"] != true {
+        return None;
+    }
+    let name = status["server"].as_str()?.strip_prefix("http://")?.split(':').next();
+    let agreed = (status["synced"] == true).then_some(&status["agreed_ms_ago"]);
+    Some(json!([{ "name": name, "agreed_ms_ago": agreed, "confirmed_ms_ago": status["confirmed_ms_ago"] }]))
+}
+
+/// When the peer last agreed or confirmed. The age counts from the request's start, so the result is never too late.
+fn last_agreement(peer: &Value, sent: Instant) -> Option<Instant> {
+    let ms_ago = ["agreed_ms_ago", "confirmed_ms_ago"].iter().filter_map(|field| peer[field].as_u64()).min()?;
+    let since_start = sent.since(Instant::ZERO).checked_sub(Duration::from_millis(ms_ago))?;
+    Some(Instant::ZERO + since_start)
+}
+
+/// Records how many changes of the step's document the server has trimmed.
+pub(super) async fn count_trimmed(client: &Client, step: Step) {
+    let at = client.now();
+    let path = format!("{}/history?limit=1", path(&step.target()));
+    let Ok(page) = client.get(step.node, &path).await else { return };
+    if let Some(changes) = page["start"].as_u64() {
+        client.history.get().trimmed.push(TrimCount { step, at, changes });
+    }
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use knot_engine::Instant;
+use serde_json::Value;
 use tokio::time::sleep;
 
 use super::Client;
@@ -11,32 +13,72 @@ use crate::swarm::history::WindowSession;
 use crate::swarm::history::marks::LIST;
 use crate::swarm::scenario::Step;
 
+/// The `limit` of the feed.
 const SIZE: usize = 2;
-/// Between two requests beside the feed. It is ample time for the feed to deliver an update.
+/// The time between two requests beside the feed. It is ample for the feed to deliver an update.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// `None` unless the feed has lasted, and the collection was unchanged and whole towards its end.
-pub(super) async fn follow(client: &Client, step: &Step) -> Option<()> {
-    let (node, collection, at) = (step.node, &step.collection, client.now());
-    let (is_descending, is_filtered) = (step.at_ms % 4 < 2, step.at_ms % 8 < 4);
+/// The collection, as the requests beside the feed have shown it.
+struct Listing {
+    page: Value,
+    /// The number of documents that have an array.
+    count: u64,
+}
+
+/// Follows the feed, and records the session if the checker can tell what the reader must hold at its end.
+pub(super) async fn follow(client: &Client, step: &Step) {
+    let node = step.node;
+    let collection = &step.collection;
+    let at = client.now();
+    let ends_at = at + FOLLOWS_FOR;
+
+    // The step's time selects the query.
+    let is_descending = step.at_ms % 4 < 2;
+    let is_filtered = step.at_ms % 8 < 4;
     let direction = if is_descending { "desc" } else { "asc" };
     let condition = if is_filtered { "&where=or(m1.neq.true,m2.eq.true)" } else { "" };
     let query = format!("collection={collection}&order=modified().{direction}&limit={SIZE}{condition}");
-    let (request, path) = (Request::get(&format!("/api/changes?{query}")), format!("/api/documents/{collection}"));
-    let listen = async { (request.listen(&client.site, node, FOLLOWS_FOR).await, client.now()) };
-    let beside = async {
-        sleep(3 * PAUSE).await;
-        let before = client.get(node, &path).await.ok()?;
-        sleep(PAUSE).await;
-        let counted = client.get(node, &format!("{path}?count=true&limit=1&where={LIST}.not.is.null")).await.ok()?;
-        Some((before, counted["count"].as_u64()?)).filter(|_| client.now() + PAUSE < at + FOLLOWS_FOR)
-    };
-    let ((stream, ended), beside) = tokio::join!(listen, beside);
-    let (events, (mut page, count)) = (parse(&stream.filter(|_| ended >= at + FOLLOWS_FOR)?), beside?);
-    let is_whole = page["next"].is_null() && page["damaged"].is_null() && page["incomplete"].is_null();
-    (is_whole && client.get(node, &path).await.ok()? == page).then_some(())?;
-    let (step, rows) = (step.clone(), page["data"].take());
-    let session = WindowSession { step, at, size: SIZE, is_descending, is_filtered, events, rows, count };
+    let request = Request::get(&format!("/api/changes?{query}"));
+
+    let path = format!("/api/documents/{collection}");
+    let results = tokio::join!(listen(client, node, &request, ends_at), list_and_count(client, node, &path, ends_at));
+    let (Some(stream), Some(Listing { mut page, count })) = results else { return };
+    if !is_whole_and_unchanged(client, node, &path, &page).await {
+        return;
+    }
+
+    let events = parse(&stream);
+    let rows = page["data"].take();
+    let session = WindowSession { step: step.clone(), at, size: SIZE, is_descending, is_filtered, events, rows, count };
     client.history.get().windows.push(session);
-    Some(())
+}
+
+/// Returns the text of the feed, unless the connection has ended before `ends_at`.
+async fn listen(client: &Client, node: usize, request: &Request, ends_at: Instant) -> Option<String> {
+    let stream = request.listen(&client.site, node, FOLLOWS_FOR).await;
+    if client.now() < ends_at {
+        return None;
+    }
+    stream
+}
+
+/// Returns `None` if a request fails, or if the feed has too little time left to deliver the listed state.
+async fn list_and_count(client: &Client, node: usize, path: &str, ends_at: Instant) -> Option<Listing> {
+    sleep(3 * PAUSE).await;
+    let page = client.get(node, path).await.ok()?;
+
+    sleep(PAUSE).await;
+    let counted = client.get(node, &format!("{path}?count=true&limit=1&where={LIST}.not.is.null")).await.ok()?;
+    let count = counted["count"].as_u64()?;
+
+    if client.now() + PAUSE >= ends_at {
+        return None;
+    }
+    Some(Listing { page, count })
+}
+
+/// Whether the page has the whole collection, and a second list still equals it.
+async fn is_whole_and_unchanged(client: &Client, node: usize, path: &str, page: &Value) -> bool {
+    let is_whole = page["next"].is_null() && page["damaged"].is_null() && page["incomplete"].is_null();
+    is_whole && client.get(node, path).await.is_ok_and(|again| again == *page)
 }

@@ -1,4 +1,6 @@
 //! Writes, and the reads that ask a write's replicas whether they hold it.
+//!
+//! A *blind* write sends its request at once. Any other write reads the document first, and edits what it finds.
 
 use std::collections::BTreeSet;
 
@@ -8,24 +10,34 @@ use tokio::task::JoinSet;
 
 use super::{Client, collection_path, reads, text};
 use crate::blackbox::{Answer, Request, joined, path, rows};
+use crate::scenario::Target;
 use crate::swarm::history::marks::{self, LIST, TITLE};
-use crate::swarm::history::{Look, Reply, State, Write};
+use crate::swarm::history::{DocumentState, History, Lookup, Reply, Write};
 use crate::swarm::scenario::{BOARDS, Step, Verb};
 
-/// Long enough to outlast a short partition, and shorter than the client's own timeout.
+/// How long a write with `w` waits. It outlasts a short partition, and is shorter than the client's own timeout.
 const REPLICAS_TIMEOUT_MS: u64 = 4_500;
 const JSON_PATCH: &str = "application/json-patch+json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
 
-/// A request, the marks that it takes away, and the body of a `put`.
-type Prepared = (Request, BTreeSet<u32>, Option<Value>);
+/// The request of a write before it gets the step's options, and what the history records of it.
+struct Prepared {
+    request: Request,
+    /// The marks that the write deletes, removes or overwrites.
+    seen: BTreeSet<u32>,
+    /// The document that a `put` sends.
+    body: Option<Value>,
+}
 
-/// `None` if there is nothing to edit.
-pub(super) async fn write(client: &Client, id: usize, step: Step) -> Option<()> {
-    let (request, seen, body) = match blind(&step) {
-        Some(request) => (request, BTreeSet::new(), None),
-        None => informed(client, &step).await?,
-    };
+impl Prepared {
+    fn new(request: Request) -> Self {
+        Self { request, seen: BTreeSet::new(), body: None }
+    }
+}
+
+/// Sends one attempt of an edit and records it, unless there is nothing to edit. `id` is the step's index.
+pub(super) async fn write(client: &Client, id: usize, step: Step) {
+    let Some(Prepared { request, seen, body }) = prepare(client, &step).await else { return };
     let (mut request, token_of) = client.with_options(&step, request);
     if step.keyed {
         request = request.with("idempotency-key", &format!("edit-{}", step.mark));
@@ -33,24 +45,55 @@ pub(super) async fn write(client: &Client, id: usize, step: Step) -> Option<()> 
     if step.conditional && step.action.takes_condition() {
         request = request.with("if-match", "*");
     }
+
     let index = {
-        let (writes, sent) = (&mut client.history.get().writes, client.now());
+        let writes = &mut client.history.get().writes;
+        let sent = client.now();
         writes.push(Write { id, step: step.clone(), sent, token_of, seen, body, reply: None, witnesses: Vec::new() });
         writes.len() - 1
     };
-    let reply = client.ask(step.node, &request).await.ok().and_then(|answer| reply(&step, answer, client.now()));
+
+    let reply = client.ask(step.node, &request).await.ok().and_then(|answer| parse_reply(&step, &answer, client.now()));
     let has_witnesses = step.action.leaves_mark() && reply.as_ref().is_some_and(|reply| reply.held_by > 0);
     client.history.get().writes[index].reply = reply;
     if has_witnesses {
         let witnesses = witnesses(client, &step).await;
         client.history.get().writes[index].witnesses = witnesses;
     }
-    Some(())
 }
 
-/// `None` if the write needs a read first.
+/// Builds the step's request. Returns `None` if there is nothing to edit.
+async fn prepare(client: &Client, step: &Step) -> Option<Prepared> {
+    if let Some(request) = blind_request(step) {
+        return Some(Prepared::new(request));
+    }
+    if let Some(first) = first_attempt(&client.history.get(), step) {
+        return retry_put(step, first);
+    }
+
+    let state = reads::state(client, step.node, &reads::request_for(&step.target())).await.ok()?;
+    // Another attempt can have been sent during the read, perhaps with another body.
+    if !state.exists() || first_attempt(&client.history.get(), step).is_some() {
+        return None;
+    }
+    edit_of_state(step, &state)
+}
+
+fn first_attempt<'a>(history: &'a History, step: &'a Step) -> Option<&'a Write> {
+    history.writes_to(step).find(|write| write.step.mark == step.mark)
+}
+
+/// Repeats an acknowledged `put` without its condition, as if the client had not heard the response.
+fn retry_put(step: &Step, first: &Write) -> Option<Prepared> {
+    first.acknowledged()?;
+    let body = first.body.clone()?;
+    let request = Request::json("PUT", &url(step), &body);
+    Some(Prepared { body: Some(body), ..Prepared::new(request) })
+}
+
+/// The request of a blind write. Returns `None` if the write needs a read first.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the rest need a read, or are no writes")]
-fn blind(step: &Step) -> Option<Request> {
+fn blind_request(step: &Step) -> Option<Request> {
     let field = json!({ marks::field(step.mark): true });
     Some(match step.action {
         Verb::Set => patch(step, MERGE_PATCH, &field),
@@ -81,53 +124,58 @@ fn blind(step: &Step) -> Option<Request> {
     })
 }
 
+/// The write that edits the document as the client has read it. Returns `None` if its array is missing or too short.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the rest need no read, or are no writes")]
-async fn informed(client: &Client, step: &Step) -> Option<Prepared> {
-    // A retry pretends that the client has not heard the response to its first attempt.
-    let first = || {
-        let history = client.history.get();
-        let first = history.writes_to(step).find(|it| it.step.mark == step.mark)?;
-        Some(first.acknowledged().and(first.body.clone()))
-    };
-    if let Some(body) = first() {
-        return Some((Request::json("PUT", &url(step), body.as_ref()?), BTreeSet::new(), body));
-    }
-    let state =
-        reads::state(client, step.node, &reads::request_for(&step.target())).await.ok().filter(State::exists)?;
-    // Another attempt has been sent meanwhile, perhaps with another body.
-    first().is_none().then_some(())?;
-    let unchanged = |request: Request| request.with("if-match", &format!("\"{}\"", state.etag));
+fn edit_of_state(step: &Step, state: &DocumentState) -> Option<Prepared> {
+    let if_unchanged = |request: Request| request.with("if-match", &format!("\"{}\"", state.etag));
     let elements = state.value[LIST].as_array().map_or(&[][..], Vec::as_slice);
-    let chosen = (step.mark as usize).checked_rem(elements.len()).map(|at| (format!("/{LIST}/{at}"), &elements[at]));
+    let chosen_index = (step.mark as usize).checked_rem(elements.len());
+
     Some(match step.action {
-        Verb::Delete => (unchanged(Request::empty("DELETE", &url(step))), state.all_marks(), None),
+        Verb::Delete => {
+            let request = if_unchanged(Request::empty("DELETE", &url(step)));
+            Prepared { request, seen: state.all_marks(), body: None }
+        }
         Verb::Title => {
-            let conflicts = rows(&state.conflicts).filter(|conflict| conflict["pointer"] == format!("/{TITLE}"));
-            let seen = conflicts.flat_map(reads::marks_in_conflict).chain(marks::in_field(TITLE, &state.value[TITLE]));
-            (unchanged(patch(step, MERGE_PATCH, &json!({ TITLE: step.mark }))), seen.collect(), None)
+            let request = if_unchanged(patch(step, MERGE_PATCH, &json!({ TITLE: step.mark })));
+            Prepared { request, seen: title_marks(state), body: None }
         }
         Verb::Put => {
             let mut body = state.value.clone();
             body[LIST].as_array_mut()?.push(step.mark.into());
-            (unchanged(Request::json("PUT", &url(step), &body)), BTreeSet::new(), Some(body))
+            let request = if_unchanged(Request::json("PUT", &url(step), &body));
+            Prepared { body: Some(body), ..Prepared::new(request) }
         }
-        Verb::Remove => {
-            // While a first attempt has yet to arrive, the element can be there twice.
-            let (_, element) = chosen?;
-            let paths =
-                (0..elements.len()).rev().filter(|at| elements[*at] == *element).map(|at| format!("/{LIST}/{at}"));
-            let remove = |path| {
-                [json!({ "op": "test", "path": path, "value": element }), json!({ "op": "remove", "path": path })]
-            };
-            let operations = paths.flat_map(remove).collect();
-            (patch(step, JSON_PATCH, &operations), marks::in_field(LIST, element).into_iter().collect(), None)
-        }
+        Verb::Remove => remove_element(step, elements, &elements[chosen_index?]),
         Verb::Move => {
-            let operations = json!([{ "op": "move", "from": chosen?.0, "path": format!("/{LIST}/0") }]);
-            (patch(step, JSON_PATCH, &operations), BTreeSet::new(), None)
+            let at = chosen_index?;
+            let operations = json!([{ "op": "move", "from": format!("/{LIST}/{at}"), "path": format!("/{LIST}/0") }]);
+            Prepared::new(patch(step, JSON_PATCH, &operations))
         }
         _ => unreachable!("{step:?} is no write that needs a read"),
     })
+}
+
+/// The marks of the title and of the values that conflict with it.
+fn title_marks(state: &DocumentState) -> BTreeSet<u32> {
+    let conflicts = rows(&state.conflicts).filter(|conflict| conflict["pointer"] == format!("/{TITLE}"));
+    conflicts.flat_map(reads::marks_in_conflict).chain(marks::in_field(TITLE, &state.value[TITLE])).collect()
+}
+
+/// Removes every copy of an element. While a first attempt has yet to arrive, the element can be there twice.
+fn remove_element(step: &Step, elements: &[Value], element: &Value) -> Prepared {
+    // Removing from the end keeps the lower indexes valid.
+    let mut operations = Vec::new();
+    for (at, other) in elements.iter().enumerate().rev() {
+        if other == element {
+            let path = format!("/{LIST}/{at}");
+            operations.push(json!({ "op": "test", "path": path, "value": element }));
+            operations.push(json!({ "op": "remove", "path": path }));
+        }
+    }
+
+    let request = patch(step, JSON_PATCH, &Value::Array(operations));
+    Prepared { request, seen: marks::in_field(LIST, element).into_iter().collect(), body: None }
 }
 
 fn patch(step: &Step, kind: &str, body: &Value) -> Request {
@@ -138,6 +186,7 @@ fn url(step: &Step) -> String {
     format!("{}?{}", path(&step.target()), query(step))
 }
 
+/// The query string with the step's options.
 fn query(step: &Step) -> String {
     let ttl = if step.action == Verb::Count { "initial_ttl" } else { "ttl" };
     let parameters = [
@@ -148,18 +197,33 @@ fn query(step: &Step) -> String {
     parameters.into_iter().flatten().collect::<Vec<_>>().join("&")
 }
 
-/// `None` if the response broke off.
-fn reply(step: &Step, answer: Answer, at: Instant) -> Option<Reply> {
-    let token = answer.header("knot-causal").map(str::to_owned);
-    let Answer { status, body, .. } = answer;
-    if step.action != Verb::Bulk || status != 200 {
-        let held_by = body["held_by"].as_u64().and_then(|count| count.try_into().ok()).unwrap_or_default();
-        let (changed, error) = (body["changed"] == true, text(&body["error"]));
-        let (created, total) = (body["created"] == true, body["total"].as_u64());
-        return body.is_object().then_some(Reply { at, status, created, changed, total, held_by, token, error });
+/// Parses the response to a write. Returns `None` if it has not arrived whole.
+fn parse_reply(step: &Step, answer: &Answer, at: Instant) -> Option<Reply> {
+    let body = &answer.body;
+    if step.action == Verb::Bulk && answer.status == 200 {
+        return parse_bulk_reply(step, body.as_str()?, at);
     }
-    let lines: Vec<Value> = body.as_str()?.lines().filter_map(|line| line.parse().ok()).collect();
+    if !body.is_object() {
+        return None;
+    }
+
+    Some(Reply {
+        at,
+        status: answer.status,
+        created: body["created"] == true,
+        changed: body["changed"] == true,
+        total: body["total"].as_u64(),
+        held_by: body["held_by"].as_u64().and_then(|count| count.try_into().ok()).unwrap_or_default(),
+        token: answer.header("knot-causal").map(str::to_owned),
+        error: text(&body["error"]),
+    })
+}
+
+/// The response to a bulk write has one line of JSON for the only record, and one for the summary.
+fn parse_bulk_reply(step: &Step, body: &str, at: Instant) -> Option<Reply> {
+    let lines: Vec<Value> = body.lines().filter_map(|line| line.parse().ok()).collect();
     let [record, summary] = &lines[..] else { return None };
+
     let status = record["status"].as_u64()?.try_into().ok()?;
     Some(Reply {
         at,
@@ -173,23 +237,27 @@ fn reply(step: &Step, answer: Answer, at: Instant) -> Option<Reply> {
     })
 }
 
-/// A server can move an edit from its list into the document between the two reads of a look, so it gets a second one.
-async fn witnesses(client: &Client, step: &Step) -> Vec<Look> {
+/// Reads the step's document on all other servers that hold it, concurrently.
+async fn witnesses(client: &Client, step: &Step) -> Vec<Lookup> {
     let mut servers = JoinSet::new();
     for node in client.swarm.holders(&step.target()).into_iter().filter(|node| *node != step.node) {
-        let (client, target, mark) = (client.clone(), step.target(), step.mark);
-        servers.spawn(async move {
-            let request = reads::request_for(&target);
-            let mut looks = vec![reads::look(&client, node, &target, &request).await];
-            if looks[0].state.as_ref().is_ok_and(|state| !state.shows(mark)) {
-                looks.push(reads::look(&client, node, &target, &request).await);
-            }
-            looks
-        });
+        servers.spawn(look_for_mark(client.clone(), node, step.target(), step.mark));
     }
-    let mut looks = Vec::new();
+
+    let mut lookups = Vec::new();
     while let Some(server) = servers.join_next().await {
-        looks.extend(joined(server));
+        lookups.extend(joined(server));
     }
-    looks
+    lookups
+}
+
+async fn look_for_mark(client: Client, node: usize, target: Target, mark: u32) -> Vec<Lookup> {
+    let request = reads::request_for(&target);
+    let mut lookups = vec![reads::lookup(&client, node, &target, &request).await];
+
+    // A server can move an edit from its list into the document between the two requests of a lookup.
+    if lookups[0].state.as_ref().is_ok_and(|state| !state.shows(mark)) {
+        lookups.push(reads::lookup(&client, node, &target, &request).await);
+    }
+    lookups
 }

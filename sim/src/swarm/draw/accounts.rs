@@ -9,55 +9,104 @@ const PREFIXES: [&str; 6] = ["{user_id}:", "{user_id}:", "team:", "team:a", "pub
 
 /// Draws writes and reads of notes without regard to permissions, so servers must refuse many of them.
 pub(super) fn add_notes(requests: &mut Requests<'_>) {
-    let (users, mut written) = (requests.swarm.users().count(), Vec::new());
+    let mut notes = Vec::new();
     for at_ms in requests.times(350) {
-        let (mark, server, draw) = (requests.next_secret(), requests.server(), &mut requests.draw);
-        let (user, owner) = (draw.index(users), format!("u{}:", draw.index(users)));
-        let key = format!("{}mark{mark}z", draw.pick(&[&*owner, &owner, "team:a", "team:b", "pub", "x"]));
-        let by = *draw.pick(&[Credential::Admin, Credential::Admin, Credential::Token, Credential::Session]);
-        let (node, collection) = (draw.index(requests.swarm.machines().end), NOTES[draw.index(NOTES.len())].to_owned());
-        if draw.chance(100) {
-            requests.add_plain(Step { mark, user, ..Step::new(at_ms, server, Verb::Brief) });
-            continue;
+        let server = requests.server();
+        let note = note(requests, at_ms);
+
+        // One secret in ten goes into a template instead.
+        if requests.draw.chance(100) {
+            requests.add_plain(Step { mark: note.mark, user: note.user, ..Step::new(at_ms, server, Verb::Brief) });
+        } else {
+            notes.push(note);
+            add_peek(requests, at_ms + 100, server, &notes);
         }
-        written.push(Step { collection, key, mark, by, user, ..Step::new(at_ms, node, Verb::Note) });
-        let Step { collection, key, .. } = draw.pick(&written).clone();
-        let (by, user) = (*draw.pick(&[Credential::Token, Credential::Session]), draw.index(users));
-        let view = *draw.pick(&[View::All, View::Matching, View::Feed, View::One, View::One]);
-        requests.add_plain(Step { collection, key, by, user, view, ..Step::new(at_ms + 100, server, Verb::Peek) });
     }
-    written.into_iter().for_each(|note| requests.add_plain(note));
+
+    for note in notes {
+        requests.add_plain(note);
+    }
 }
 
-/// Changes the rights at any time.
+/// Draws the write of a new note. Its key has the secret, after a prefix that some grants cover.
+fn note(requests: &mut Requests<'_>, at_ms: u64) -> Step {
+    let mark = requests.next_secret();
+    let users = requests.swarm.users().count();
+    let draw = &mut requests.draw;
+
+    let user = draw.index(users);
+    let owner = format!("u{}:", draw.index(users));
+    let key = format!("{}mark{mark}z", draw.pick(&[&*owner, &owner, "team:a", "team:b", "pub", "x"]));
+    let by = *draw.pick(&[Credential::Admin, Credential::Admin, Credential::Token, Credential::Session]);
+    let node = draw.index(requests.swarm.machines().end);
+    let collection = NOTES[draw.index(NOTES.len())].to_owned();
+    Step { collection, key, mark, by, user, ..Step::new(at_ms, node, Verb::Note) }
+}
+
+/// Lets a random user try to read one of these notes, or its collection.
+fn add_peek(requests: &mut Requests<'_>, at_ms: u64, server: usize, notes: &[Step]) {
+    let draw = &mut requests.draw;
+    let Step { collection, key, .. } = draw.pick(notes).clone();
+    let by = *draw.pick(&[Credential::Token, Credential::Session]);
+    let user = draw.index(requests.swarm.users().count());
+    let view = *draw.pick(&[View::All, View::Matching, View::Feed, View::One, View::One]);
+    requests.add_plain(Step { collection, key, by, user, view, ..Step::new(at_ms, server, Verb::Peek) });
+}
+
+/// Changes the rights at random times after the setup.
 pub(super) fn add_changes(requests: &mut Requests<'_>) {
     let times = requests.times(8_000);
     add_changes_at(requests, &times[1..]);
 }
 
-/// Each user gets first grants. At each time, it gets others, or it may lose or regain a right.
+/// Changes the grants or the rights of each user at these times.
 pub(super) fn add_changes_at(requests: &mut Requests<'_>, times: &[u64]) {
     for user in requests.swarm.users() {
-        let mut lost = None;
         if requests.swarm.settings.grants {
-            [Verb::Grant, Verb::GrantTokens].into_iter().for_each(|verb| add_grant(requests, (SET_UP_MS, user), verb));
+            add_grant_changes(requests, user, times);
+        } else {
+            add_right_changes(requests, user, times);
         }
-        for &at_ms in times {
-            let (node, draw) = (requests.server(), &mut requests.draw);
-            let change = |verb, right| Step { user, right: Some(right), ..Step::new(at_ms, node, verb) };
-            if requests.swarm.settings.grants {
-                let verb = *draw.pick(&[Verb::Grant, Verb::GrantTokens]);
-                add_grant(requests, (at_ms, user), verb);
-            } else if let Some(right) = lost.take_if(|_| draw.chance(500)) {
-                requests.add_plain(change(Verb::Return, right));
-            } else if lost.is_none() {
-                lost = [Right::Group, Right::Edit, Right::Read, Right::Account].get(draw.index(6)).copied();
-                lost.take_if(|right| {
-                    *right == Right::Account && requests.swarm.has_step(|it| it == Verb::RestoreCluster)
-                });
-                lost.into_iter().for_each(|right| requests.add_plain(change(Verb::Withdraw, right)));
+    }
+}
+
+/// Gives the user's role and tokens their first grants, and replaces one of the two at each time.
+fn add_grant_changes(requests: &mut Requests<'_>, user: usize, times: &[u64]) {
+    add_grant(requests, SET_UP_MS, user, Verb::Grant);
+    add_grant(requests, SET_UP_MS, user, Verb::GrantTokens);
+
+    for &at_ms in times {
+        // The result is unused, but without this draw every seed would mean another scenario.
+        requests.server();
+        let verb = *requests.draw.pick(&[Verb::Grant, Verb::GrantTokens]);
+        add_grant(requests, at_ms, user, verb);
+    }
+}
+
+/// At each time, the user may lose a right or regain it. It lacks at most one right at a time.
+fn add_right_changes(requests: &mut Requests<'_>, user: usize, times: &[u64]) {
+    let mut lost: Option<Right> = None;
+    for &at_ms in times {
+        let node = requests.server();
+        if lost.is_none() {
+            lost = right_to_withdraw(requests);
+            if lost.is_some() {
+                requests.add_plain(Step { user, right: lost, ..Step::new(at_ms, node, Verb::Withdraw) });
             }
+        } else if requests.draw.chance(500) {
+            requests.add_plain(Step { user, right: lost.take(), ..Step::new(at_ms, node, Verb::Return) });
         }
+    }
+}
+
+fn right_to_withdraw(requests: &mut Requests<'_>) -> Option<Right> {
+    match requests.draw.index(6) {
+        0 => Some(Right::Group),
+        1 => Some(Right::Edit),
+        2 => Some(Right::Read),
+        // A scenario that restores the cluster may not deactivate a user.
+        3 if !requests.swarm.has_step(|verb| verb == Verb::RestoreCluster) => Some(Right::Account),
+        _ => None,
     }
 }
 
@@ -68,34 +117,49 @@ pub(super) fn add_shares(swarm: &mut Swarm) {
     if !swarm.settings.grants || swarm.users().count() < 2 || draw.chance(250) {
         return;
     }
-    let (mut steps, servers) = (std::mem::take(&mut swarm.steps), swarm.servers().count());
+
+    let servers = swarm.servers().count();
+    let mut steps = std::mem::take(&mut swarm.steps);
+    let mut shares = Vec::new();
     for step in steps.iter_mut().filter(|step| step.action == Verb::Grant) {
-        step.grants.iter_mut().for_each(|grant| grant.shares = draw.chance(700));
+        for grant in &mut step.grants {
+            grant.shares = draw.chance(700);
+        }
+
         let user = swarm.users().find(|user| swarm.giver_of(*user) == step.user).unwrap_or_default();
         for after_ms in [draw.between(300, 1_500), draw.between(3_000, 9_000)] {
-            let mut grants = Vec::new();
-            for grant in step.grants.iter().take(draw.index(3)) {
-                let pattern = if grant.pattern == "todos" { "todos" } else { "app.a" }.to_owned();
-                grants.retain(|other: &Grant| (&other.pattern, &other.prefix) != (&pattern, &grant.prefix));
-                grants.push(Grant { writes: draw.chance(500), shares: false, pattern, prefix: grant.prefix.clone() });
-            }
-            swarm.steps.push(Step {
-                user,
-                grants,
-                ..Step::new(step.at_ms + after_ms, draw.index(servers), Verb::Share)
-            });
+            let grants = shares_from(draw, &step.grants);
+            let node = draw.index(servers);
+            shares.push(Step { user, grants, ..Step::new(step.at_ms + after_ms, node, Verb::Share) });
         }
     }
-    swarm.steps.splice(..0, steps);
+
+    steps.extend(shares);
+    swarm.steps = steps;
 }
 
-fn add_grant(requests: &mut Requests<'_>, (at_ms, user): (u64, usize), verb: Verb) {
-    let (node, draw) = (requests.server(), &mut requests.draw);
-    let grants = (0..if draw.chance(100) { 0 } else { 2 + draw.index(3) }).map(|_| grant(draw)).collect();
+/// Draws up to two shares from the giver's grants. No two have the same collection and prefix.
+fn shares_from(draw: &mut Draw, grants: &[Grant]) -> Vec<Grant> {
+    let mut shares: Vec<Grant> = Vec::new();
+    for grant in grants.iter().take(draw.index(3)) {
+        let pattern = if grant.pattern == "todos" { "todos" } else { "app.a" }.to_owned();
+        shares.retain(|other| other.pattern != pattern || other.prefix != grant.prefix);
+        shares.push(Grant { writes: draw.chance(500), shares: false, pattern, prefix: grant.prefix.clone() });
+    }
+    shares
+}
+
+/// Adds a step that replaces the grants of the user's role or tokens with random ones.
+fn add_grant(requests: &mut Requests<'_>, at_ms: u64, user: usize, verb: Verb) {
+    let node = requests.server();
+    let draw = &mut requests.draw;
+    let count = if draw.chance(100) { 0 } else { 2 + draw.index(3) };
+    let grants = (0..count).map(|_| grant(draw)).collect();
     requests.add_plain(Step { user, grants, ..Step::new(at_ms, node, verb) });
 }
 
 fn grant(draw: &mut Draw) -> Grant {
-    let (pattern, prefix) = (PATTERNS[draw.index(PATTERNS.len())], PREFIXES[draw.index(PREFIXES.len())]);
+    let pattern = PATTERNS[draw.index(PATTERNS.len())];
+    let prefix = PREFIXES[draw.index(PREFIXES.len())];
     Grant { writes: draw.chance(600), shares: false, pattern: pattern.to_owned(), prefix: prefix.to_owned() }
 }

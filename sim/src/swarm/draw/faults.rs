@@ -1,53 +1,68 @@
 //! Draws the faults. They know nothing of the requests.
 
+use std::ops::Range;
+
 use crate::draw::Draw;
 use crate::scenario::{Fault, FaultKind, Packets};
 use crate::swarm::scenario::{SET_UP_MS, Swarm};
 
 const FAULTS_MAX: u64 = 5;
-const BRIEF_MS: (u64, u64) = (200, 2_000);
-/// Long enough for a force-leave, a trim and a purge.
-pub(super) const LONG_MS: (u64, u64) = (5_000, 14_000);
+const BRIEF_MS: Range<u64> = 200..2_000;
+/// A long fault leaves time for a force-leave, a trim and a purge.
+pub(super) const LONG_MS: Range<u64> = 5_000..14_000;
+/// How long a machine is down while its disk is restored.
 const DOWN_MS: u64 = 200;
 /// How long a machine can take to catch up after a fault.
 pub(super) const CATCH_UP_MS: u64 = 6_000;
 
+/// Draws the faults of a mixed scenario.
 pub(super) fn faults(swarm: &Swarm) -> Vec<Fault> {
-    let (draw, end_ms) = (&mut Draw::new(swarm.stage.seed, "swarm faults"), swarm.stage.quiet_at_ms);
-    let mut faults: Vec<Fault> = Vec::new();
+    let draw = &mut Draw::new(swarm.stage.seed, "swarm faults");
+    let mut faults = Vec::new();
     for _ in 0..draw.between(1, FAULTS_MAX + 1) {
-        let (shortest_ms, longest_ms) = if draw.chance(700) { LONG_MS } else { BRIEF_MS };
-        let for_ms = draw.between(shortest_ms, longest_ms);
-        let (at_ms, node) = (draw.between(SET_UP_MS, end_ms - for_ms), draw.index(swarm.machines().end));
-        let fault = Fault::new(at_ms, Some(for_ms), kind(draw, swarm, node));
-        if faults.iter().any(|earlier| are_incompatible(earlier, &fault)) {
-            continue;
-        }
-        // An old disk does most harm if it takes writes before it meets the cluster.
-        if fault.takes_disk_away() && draw.chance(600) {
-            let ends_ms = at_ms + for_ms;
-            let alone_ms = draw.between(1_000, 6_000).min(end_ms - ends_ms);
-            faults.push(Fault::new(ends_ms, Some(alone_ms), isolation(swarm, node)));
-        }
-        // On a slow link, requests can meet a machine that is catching up.
-        if matches!(fault.kind, FaultKind::Partition { .. }) && draw.chance(400) {
-            let ends_ms = at_ms + for_ms;
-            let lag =
-                Fault::new(ends_ms, Some(CATCH_UP_MS.min(end_ms - ends_ms)), FaultKind::Lag { node, extra_ms: 300 });
-            faults.extend((!faults.iter().any(|earlier| are_incompatible(earlier, &lag))).then_some(lag));
-        }
-        faults.push(fault);
+        add_fault(&mut faults, draw, swarm);
     }
+
     // Only beyond a full mesh can a live server be out of touch with another one.
-    if swarm.servers().count() > swarm.stage.bounds.full_mesh && draw.chance(600) {
-        let (for_ms, node) = (draw.between(LONG_MS.0, LONG_MS.1), draw.index(swarm.servers().count()));
-        faults.push(Fault::new(
-            draw.between(SET_UP_MS, end_ms - for_ms),
-            Some(for_ms),
-            FaultKind::StreamsStall { node },
-        ));
+    let servers = swarm.servers().count();
+    if servers > swarm.stage.bounds.full_mesh && draw.chance(600) {
+        let for_ms = draw.between(LONG_MS.start, LONG_MS.end);
+        let node = draw.index(servers);
+        let at_ms = draw.between(SET_UP_MS, swarm.stage.quiet_at_ms - for_ms);
+        faults.push(Fault::new(at_ms, Some(for_ms), FaultKind::StreamsStall { node }));
     }
     faults
+}
+
+/// Adds a random fault if it is compatible with the others, and often a second one that hinders the recovery.
+fn add_fault(faults: &mut Vec<Fault>, draw: &mut Draw, swarm: &Swarm) {
+    let lengths_ms = if draw.chance(700) { LONG_MS } else { BRIEF_MS };
+    let for_ms = draw.between(lengths_ms.start, lengths_ms.end);
+    let at_ms = draw.between(SET_UP_MS, swarm.stage.quiet_at_ms - for_ms);
+    let node = draw.index(swarm.machines().end);
+    let fault = Fault::new(at_ms, Some(for_ms), kind(draw, swarm, node));
+    if !is_compatible(faults, &fault) {
+        return;
+    }
+
+    let ends_ms = at_ms + for_ms;
+    let remaining_ms = swarm.stage.quiet_at_ms - ends_ms;
+
+    // An old disk does most harm if it takes writes before it meets the cluster.
+    if fault.takes_disk_away() && draw.chance(600) {
+        let alone_ms = draw.between(1_000, 6_000).min(remaining_ms);
+        faults.push(Fault::new(ends_ms, Some(alone_ms), isolation(swarm, node)));
+    }
+
+    // On a slow link, requests can meet a machine that is catching up.
+    if matches!(fault.kind, FaultKind::Partition { .. }) && draw.chance(400) {
+        let lag = Fault::new(ends_ms, Some(CATCH_UP_MS.min(remaining_ms)), FaultKind::Lag { node, extra_ms: 300 });
+        if is_compatible(faults, &lag) {
+            faults.push(lag);
+        }
+    }
+
+    faults.push(fault);
 }
 
 fn kind(draw: &mut Draw, swarm: &Swarm, node: usize) -> FaultKind {
@@ -74,9 +89,12 @@ fn kind(draw: &mut Draw, swarm: &Swarm, node: usize) -> FaultKind {
 }
 
 fn rare_kind(draw: &mut Draw, swarm: &Swarm, node: usize) -> FaultKind {
-    let (left, right) = (vec![node], swarm.machines().filter(|other| *other != node).collect::<Vec<_>>());
-    let (other, has_leaves) = (*draw.pick(&right), swarm.leaves().next().is_some());
-    let is_neighbour = swarm.stage.nodes[node].zone == swarm.stage.nodes[other].zone;
+    let left = vec![node];
+    let right = swarm.machines().filter(|other| *other != node).collect::<Vec<_>>();
+    let other = *draw.pick(&right);
+    let has_leaves = swarm.has_leaves();
+    let is_same_zone = swarm.stage.nodes[node].zone == swarm.stage.nodes[other].zone;
+
     match draw.index(14) {
         0 => FaultKind::DatagramsBlocked { left, right },
         1 => FaultKind::Gray { left, right, one_way: draw.chance(500), extra_ms: 200, loss_per_mille: 300 },
@@ -90,16 +108,18 @@ fn rare_kind(draw: &mut Draw, swarm: &Swarm, node: usize) -> FaultKind {
         9 => FaultKind::MisdirectedWrite { node },
         10 => FaultKind::Crash { node, power: true, moves: true },
         11 if !has_leaves => FaultKind::Evict { node, by: other },
-        12 if !has_leaves && is_neighbour => FaultKind::Clone { node, to: other },
+        12 if !has_leaves && is_same_zone => FaultKind::Clone { node, to: other },
         _ => FaultKind::Partition { left, right, one_way: true },
     }
 }
 
+/// A partition between one machine and all others.
 pub(super) fn isolation(swarm: &Swarm, node: usize) -> FaultKind {
     let right = swarm.machines().filter(|other| *other != node).collect();
     FaultKind::Partition { left: vec![node], right, one_way: false }
 }
 
+/// A partition between two random groups of machines.
 fn split(draw: &mut Draw, swarm: &Swarm) -> FaultKind {
     let mut left: Vec<usize> = swarm.machines().collect();
     draw.shuffle(&mut left);
@@ -107,17 +127,29 @@ fn split(draw: &mut Draw, swarm: &Swarm) -> FaultKind {
     FaultKind::Partition { left, right, one_way: false }
 }
 
-/// A machine has one copy of its disk at a time. At most one disk is lost or damaged, because several new servers can
-/// found a cluster of their own.
-pub(super) fn are_incompatible(one: &Fault, other: &Fault) -> bool {
-    let wipes = |fault: &Fault| {
-        fault.kind.damages().is_some() || fault.takes_disk_away() && !matches!(fault.kind, FaultKind::Restore { .. })
-    };
-    let outlasts =
-        |one: &Fault, other: &Fault| one.ends_at_ms().is_some_and(|ends_ms| other.at_ms <= ends_ms + DOWN_MS);
+/// Whether a scenario with the `earlier` faults can also have this one.
+pub(super) fn is_compatible(earlier: &[Fault], fault: &Fault) -> bool {
+    !earlier.iter().any(|other| are_incompatible(other, fault))
+}
+
+fn are_incompatible(one: &Fault, other: &Fault) -> bool {
+    // Several new servers could found a cluster of their own.
+    if destroys_disk(one) && destroys_disk(other) {
+        return true;
+    }
+
+    // A machine has one copy of its disk at a time.
     let shares_disk = one.takes_disk_away() && other.takes_disk_away() && one.kind.nodes() == other.kind.nodes();
-    wipes(one) && wipes(other)
-        || one.contends_with(other)
-        || other.contends_with(one)
-        || shares_disk && outlasts(one, other) && outlasts(other, one)
+    let overlaps = lasts_until(one, other.at_ms) && lasts_until(other, one.at_ms);
+    one.contends_with(other) || other.contends_with(one) || (shares_disk && overlaps)
+}
+
+/// Whether the fault damages or replaces a disk. A restore only rolls it back.
+fn destroys_disk(fault: &Fault) -> bool {
+    fault.kind.damages().is_some() || (fault.takes_disk_away() && !matches!(fault.kind, FaultKind::Restore { .. }))
+}
+
+/// Whether the fault and the restart after it end at `at_ms` or later.
+fn lasts_until(fault: &Fault, at_ms: u64) -> bool {
+    fault.ends_at_ms().is_some_and(|ends_ms| at_ms <= ends_ms + DOWN_MS)
 }

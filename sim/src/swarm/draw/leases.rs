@@ -4,7 +4,8 @@ use super::requests::{Requests, global};
 use crate::scenario::Target;
 use crate::swarm::scenario::{LEASES, LONG_TTL_S, SET_UP_MS, Step, Verb};
 
-/// Each lease has a key of its own, so a reader can tell an early expiry from an earlier one.
+/// Adds leases throughout the run. Each has a key of its own, so a reader cannot mistake the expiry of a previous lease
+/// for an early one.
 pub(super) fn add_leases(requests: &mut Requests<'_>) {
     for (key, begins_ms) in requests.times(2_500).into_iter().enumerate() {
         let lease = Lease { target: global(LEASES, key), begins_ms, ttl_s: requests.draw.between(2, 5) };
@@ -14,17 +15,19 @@ pub(super) fn add_leases(requests: &mut Requests<'_>) {
                 let home = requests.machine(&lease.target);
                 lease.add_lasting(requests, home);
             }
-            style => lease.add_registration(requests, style < 4),
+            2 | 3 => lease.add_patched_registration(requests),
+            _ => lease.add_registration(requests),
         }
     }
 }
 
-/// A lease that this machine renews throughout the run.
+/// Adds a lease that the machine `home` renews throughout the run.
 pub(super) fn add_lasting(requests: &mut Requests<'_>, home: usize) {
     let target = Target { key: format!("of-{home}"), ..global(LEASES, 0) };
     Lease { target, begins_ms: SET_UP_MS, ttl_s: 2 }.add_lasting(requests, home);
 }
 
+/// One document with a time to live. Its methods add the requests for different uses of it.
 struct Lease {
     target: Target,
     begins_ms: u64,
@@ -32,36 +35,55 @@ struct Lease {
 }
 
 impl Lease {
-    /// It is renewed a few times, and then lapses. Another machine may patch it right after its creation.
-    fn add_registration(&self, requests: &mut Requests<'_>, is_patched: bool) {
-        let (mut at_ms, home, roams) = (self.begins_ms, requests.machine(&self.target), requests.draw.chance(400));
-        for _ in 0..requests.draw.between(1, if is_patched { 3 } else { 8 }) {
+    /// Clients renew the lease a few times, and then let it expire.
+    fn add_registration(&self, requests: &mut Requests<'_>) {
+        let ends_ms = self.add_renewals(requests, 7);
+        self.add_reads(requests, ends_ms);
+    }
+
+    /// A short registration, which any machine patches right after its creation and once more later.
+    fn add_patched_registration(&self, requests: &mut Requests<'_>) {
+        let ends_ms = self.add_renewals(requests, 2);
+        let times = vec![self.begins_ms + requests.draw.between(0, 20), requests.draw.between(self.begins_ms, ends_ms)];
+        requests.add_mix(&[Verb::Set, Verb::Increment], std::slice::from_ref(&self.target), times);
+        self.add_reads(requests, ends_ms);
+    }
+
+    /// Renews the lease after 30 to 80 % of its time to live. Returns when the next renewal would have been due.
+    fn add_renewals(&self, requests: &mut Requests<'_>, renewals_max: u64) -> u64 {
+        let home = requests.machine(&self.target);
+        let roams = requests.draw.chance(400);
+
+        let mut at_ms = self.begins_ms;
+        for _ in 0..requests.draw.between(1, renewals_max + 1) {
             let node = if roams { requests.machine(&self.target) } else { home };
             requests.add(self.step(at_ms, node, Verb::Renew, self.ttl_s));
             at_ms += self.ttl_s * requests.draw.between(300, 800);
         }
-        let targets = std::slice::from_ref(&self.target);
-        if is_patched {
-            let times =
-                vec![self.begins_ms + requests.draw.between(0, 20), requests.draw.between(self.begins_ms, at_ms)];
-            requests.add_mix(&[Verb::Set, Verb::Increment], targets, times);
-        }
-        let reads = (self.begins_ms..at_ms + self.ttl_s * 1_000 + 2_000).step_by(700).collect();
-        requests.add_mix(&[Verb::Read], targets, reads);
+        at_ms
     }
 
-    /// One machine keeps it alive beyond the run, while all others edit it.
+    /// Reads the lease regularly, until it must have expired.
+    fn add_reads(&self, requests: &mut Requests<'_>, renewals_end_ms: u64) {
+        let expired_ms = renewals_end_ms + self.ttl_s * 1_000 + 2_000;
+        let times = (self.begins_ms..expired_ms).step_by(700).collect();
+        requests.add_mix(&[Verb::Read], std::slice::from_ref(&self.target), times);
+    }
+
+    /// One machine keeps the lease alive beyond the run, while all others edit it.
     fn add_lasting(&self, requests: &mut Requests<'_>, home: usize) {
         let ends_ms = requests.swarm.stage.quiet_at_ms;
         for at_ms in (self.begins_ms..ends_ms).step_by(600) {
             requests.add(self.step(at_ms, home, Verb::Extend, self.ttl_s));
         }
         requests.add(self.step(ends_ms, home, Verb::Extend, LONG_TTL_S));
+
         let times = requests.times_in(self.begins_ms + 500..ends_ms, 400);
         let verbs = [Verb::Set, Verb::Increment, Verb::Title, Verb::Read, Verb::Read, Verb::Read];
         requests.add_mix(&verbs, std::slice::from_ref(&self.target), times);
     }
 
+    /// Clients count in the lease for three times its time to live, so that it expires and starts again.
     fn add_rate_limit(&self, requests: &mut Requests<'_>) {
         for at_ms in requests.times_in(self.begins_ms..self.begins_ms + 3_000 * self.ttl_s, 400) {
             let node = requests.machine(&self.target);

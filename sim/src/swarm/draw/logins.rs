@@ -1,6 +1,7 @@
 //! The workloads of the second factor and of single sign-on.
 //!
-//! A server takes 120 login attempts a minute from one host. Both together leave room for the operator's logins.
+//! A server takes 120 login attempts a minute from one host. The two workloads together leave room for the operator's
+//! logins.
 
 use crate::draw::Draw;
 use crate::swarm::scenario::{FACTORS, SET_UP_MS, SIGN_ONS, STRICT, Step, Swarm, Verb};
@@ -8,27 +9,32 @@ use crate::swarm::scenario::{FACTORS, SET_UP_MS, SIGN_ONS, STRICT, Step, Swarm, 
 /// A new user of the provider appears this often, so that first logins meet the faults.
 const SUBJECT_MS: u64 = 7_000;
 
+/// Adds both workloads to some seeds.
 pub(super) fn add(swarm: &mut Swarm) {
     let draw = &mut Draw::new(swarm.stage.seed, "swarm logins");
     // The checker excuses more if the cluster trims.
     if !draw.chance(if swarm.trims() { 200 } else { 400 }) {
         return;
     }
-    let (servers, mut at_ms) = (swarm.servers().collect::<Vec<_>>(), SET_UP_MS);
+
+    let servers = swarm.servers().collect::<Vec<_>>();
+    let mut at_ms = SET_UP_MS;
     while at_ms < swarm.stage.quiet_at_ms {
-        let (collection, (key, verb)) =
-            if draw.chance(600) { (FACTORS, of_factor(draw)) } else { (SIGN_ONS, of_sign_on(draw, at_ms)) };
-        let (node, mark) = (*draw.pick(&servers[..]), u32::try_from(draw.index(240)).expect("it is small"));
+        let collection = if draw.chance(600) { FACTORS } else { SIGN_ONS };
+        let (key, verb) = if collection == FACTORS { factor_action(draw) } else { sign_on_action(draw, at_ms) };
+        let node = *draw.pick(&servers[..]);
+        let mark = u32::try_from(draw.index(240)).expect("it is small");
         swarm.steps.push(Step { collection: collection.to_owned(), key, mark, ..Step::new(at_ms, node, verb) });
         at_ms += draw.between(1, 700);
     }
 }
 
-/// A reset explains most logins after it, so ann has none.
-fn of_factor(draw: &mut Draw) -> (String, Verb) {
+/// Draws the name of a user with a password, and an action.
+fn factor_action(draw: &mut Draw) -> (String, Verb) {
     let user = *draw.pick(&["ann", "ann", "bob", "bob", STRICT]);
     let verb = match draw.index(14) {
         0 | 1 => Verb::Enrol,
+        // A reset excuses most logins after it, so one user never has one.
         2 if user != "ann" => Verb::ResetFactor,
         3 => Verb::SetPassword,
         4 | 5 => Verb::LogIn,
@@ -38,7 +44,8 @@ fn of_factor(draw: &mut Draw) -> (String, Verb) {
     (user.to_owned(), verb)
 }
 
-fn of_sign_on(draw: &mut Draw, at_ms: u64) -> (String, Verb) {
+/// Draws a subject of the provider, and an action.
+fn sign_on_action(draw: &mut Draw, at_ms: u64) -> (String, Verb) {
     let verb = match draw.index(14) {
         0 => Verb::Block,
         1 => Verb::DeleteUser,

@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::absences::{self, Absence, Episode};
 use super::faults::isolation;
 use super::requests::{Requests, global};
-use super::{SMALL_MESH, accounts, documents, leases, machines, shorten_retention};
+use super::{SMALL_MESH, Topology, accounts, documents, leases, machines, shorten_retention};
 use crate::draw::Draw;
 use crate::scenario::{Fault, FaultKind, LEAF_ZONE, LinkSpec, Target};
 use crate::swarm::scenario::{
@@ -13,12 +13,14 @@ use crate::swarm::scenario::{
 };
 
 const SERVERS: usize = 3;
-/// The servers have recovered from their faults, so they trim while the first leaf is offline.
+/// The leaf that is offline throughout [`CALM_MS`].
+const FIRST_LEAF: usize = SERVERS;
+/// In this period the servers have no faults, so they trim while the first leaf is offline.
 const CALM_MS: Range<u64> = 24_000..45_000;
 const ABSENCES: usize = 3;
-/// Between two absences.
+/// The time between two absences.
 const RECOVERY_MS: u64 = 9_000;
-/// Longer than a document with a deadline keeps its history.
+/// How long the leaf of the preset `expiry` is offline: longer than a document with a deadline keeps its history.
 const LEAF_OFFLINE_MS: u64 = 85_000;
 
 /// The preset `leaves`: three users with one leaf each, whose permissions are withdrawn and restored.
@@ -27,28 +29,30 @@ pub(super) fn leaves(seed: u64) -> Swarm {
     let mut requests = Requests::new(&swarm);
     documents::add_ledgers(&mut requests);
     documents::add_jobs(&mut requests);
+
     accounts::add_notes(&mut requests);
     let later_ms = requests.draw.between(CALM_MS.start + 8_000, swarm.stage.quiet_at_ms);
     accounts::add_changes_at(&mut requests, &[CALM_MS.start + 4_000, later_ms]);
-    // The offline leaf edits a job that the cluster deletes and purges meanwhile.
-    let job = Target { key: "purged".to_owned(), ..global(JOBS, 0) };
-    let steps = [
-        (SET_UP_MS, 0, Verb::Create),
-        (CALM_MS.start + 1_000, 0, Verb::Delete),
-        (CALM_MS.start + 2_000, SERVERS, Verb::Set),
-    ];
-    for (mark, (at_ms, node, verb)) in (1..).zip(steps) {
-        requests.add_plain(Step { mark, ..Step::new(at_ms, node, verb).on(&job) });
-    }
-    requests.add_plain(Step::new(CALM_MS.end - 1_000, 0, Verb::Read).on(&job));
+
+    add_edit_of_purged_job(&mut requests);
     for server in swarm.servers() {
         requests.add_plain(Step::new(CALM_MS.end - 1_000, server, Verb::History).on(&global(LEDGERS, 0)));
     }
+
     swarm.steps = requests.finish();
     swarm
 }
 
-/// The same machines and faults, with grants that change twice.
+/// The offline leaf edits a job that the cluster deletes and purges meanwhile.
+fn add_edit_of_purged_job(requests: &mut Requests<'_>) {
+    let job = Target { key: "purged".to_owned(), ..global(JOBS, 0) };
+    requests.add_plain(Step { mark: 1, ..Step::new(SET_UP_MS, 0, Verb::Create).on(&job) });
+    requests.add_plain(Step { mark: 2, ..Step::new(CALM_MS.start + 1_000, 0, Verb::Delete).on(&job) });
+    requests.add_plain(Step { mark: 3, ..Step::new(CALM_MS.start + 2_000, FIRST_LEAF, Verb::Set).on(&job) });
+    requests.add_plain(Step::new(CALM_MS.end - 1_000, 0, Verb::Read).on(&job));
+}
+
+/// The preset `grants`: the machines and faults of [`leaves`], with grants that change twice.
 pub(super) fn grants(seed: u64) -> Swarm {
     let mut swarm = with_leaves(seed);
     swarm.settings.grants = true;
@@ -59,58 +63,85 @@ pub(super) fn grants(seed: u64) -> Swarm {
     swarm
 }
 
-/// Three servers and two leaves, with one absence after another. An absent machine writes more than all others, so
-/// that its history is the longest.
+/// The preset `away`: three servers and two leaves, with one absence after another.
 pub(super) fn away(seed: u64) -> Swarm {
-    let mut swarm = machines(seed, (SERVERS, 2), &["gb"], 0);
+    let mut swarm = machines(seed, Topology { servers: SERVERS, leaves: 2, zones: &["gb"] }, 0);
     shorten_retention(&mut swarm, &mut Draw::new(seed, "retention"));
-    let (mut at_ms, mut episodes) = (SET_UP_MS + 4_000, Vec::new());
+
+    let mut at_ms = SET_UP_MS + 4_000;
+    let mut episodes = Vec::new();
     for absence in absences(seed) {
         let episode = absences::add(&mut swarm, &absence, at_ms);
         at_ms = episode.ends_ms + RECOVERY_MS;
         episodes.push(episode);
     }
     swarm.stage.quiet_at_ms = at_ms - RECOVERY_MS / 2;
+
     let mut requests = Requests::new(&swarm);
-    let (ledgers, jobs) = ([global(LEDGERS, 0)], (0..12).map(|key| global(JOBS, key)).collect::<Vec<_>>());
-    let (times, job_times) = (requests.times(250), requests.times(400));
-    requests.add_mix(&[Verb::Increment, Verb::Increment, Verb::Set, Verb::Read, Verb::Read], &ledgers, times);
+    let ledgers = [global(LEDGERS, 0)];
+    let jobs: Vec<Target> = (0..12).map(|key| global(JOBS, key)).collect();
+    let ledger_times = requests.times(250);
+    let job_times = requests.times(400);
+    requests.add_mix(&[Verb::Increment, Verb::Increment, Verb::Set, Verb::Read, Verb::Read], &ledgers, ledger_times);
     requests.add_mix(&[Verb::Create, Verb::Create, Verb::Delete, Verb::Read], &jobs, job_times);
-    for (number, Episode { away: (absent, period_ms), returned, .. }) in episodes.into_iter().enumerate() {
-        let fresh = [Target { key: format!("{NEW_LEDGER}{number}"), ..global(LEDGERS, 0) }];
-        let times = requests.times_in(period_ms.clone(), 400);
-        requests.add_mix(&[Verb::Increment], &fresh, times);
-        for node in absent {
-            for at_ms in requests.times_in(period_ms.start..period_ms.end + 3_000, 100) {
-                let verb = if at_ms < period_ms.end { Verb::Increment } else { Verb::Read };
-                requests.add(Step::new(at_ms, node, verb).on(&ledgers[0]));
-            }
-            for at_ms in requests.times_in(period_ms.clone(), 600) {
-                let job = requests.draw.pick(&jobs);
-                requests.add(Step::new(at_ms, node, Verb::Create).on(job));
-            }
-        }
-        for period_ms in returned {
-            let times = requests.times_in(period_ms.start + 2_000..period_ms.start + 4_000, 50);
-            requests.add_mix(&[Verb::Delete], &jobs, times);
-        }
+
+    for (number, episode) in episodes.into_iter().enumerate() {
+        add_episode_requests(&mut requests, number, episode, &ledgers[0], &jobs);
     }
-    // Each backup holds the tombstone of a job that is alive again afterwards.
     for (number, backup) in swarm.steps.iter().filter(|step| step.action == Verb::BackUp).enumerate() {
-        let job = global(JOBS, jobs.len() + number);
-        let writes = [
-            (backup.at_ms - 600, Verb::Create),
-            (backup.at_ms - 300, Verb::Delete),
-            (backup.at_ms + 200, Verb::Create),
-        ];
-        for (mark, (at_ms, verb)) in (1..).zip(writes) {
-            requests.add_plain(Step { mark, ..Step::new(at_ms, backup.node, verb).on(&job) });
-        }
-        swarm.servers().for_each(|node| requests.add_plain(Step::new(backup.at_ms + 800, node, Verb::Read).on(&job)));
+        add_recreated_job(&mut requests, backup, &global(JOBS, jobs.len() + number));
     }
+
     let steps = requests.finish();
     swarm.steps.extend(steps);
     swarm
+}
+
+/// Adds the requests during and after the absence with this number.
+fn add_episode_requests(
+    requests: &mut Requests<'_>,
+    number: usize,
+    episode: Episode,
+    ledger: &Target,
+    jobs: &[Target],
+) {
+    let Episode { absent, away_ms, returned, .. } = episode;
+
+    // Machines on both sides create the same ledger.
+    let new_ledger = Target { key: format!("{NEW_LEDGER}{number}"), ..global(LEDGERS, 0) };
+    let times = requests.times_in(away_ms.clone(), 400);
+    requests.add_mix(&[Verb::Increment], &[new_ledger], times);
+
+    // An absent machine writes more than all others, so that its history is the longest. It reads while it returns.
+    for node in absent {
+        for at_ms in requests.times_in(away_ms.start..away_ms.end + 3_000, 100) {
+            let verb = if at_ms < away_ms.end { Verb::Increment } else { Verb::Read };
+            requests.add(Step::new(at_ms, node, verb).on(ledger));
+        }
+        for at_ms in requests.times_in(away_ms.clone(), 600) {
+            let job = requests.draw.pick(jobs);
+            requests.add(Step::new(at_ms, node, Verb::Create).on(job));
+        }
+    }
+
+    // Clients delete those jobs before the machine returns with them again.
+    for period_ms in returned {
+        let times = requests.times_in(period_ms.start + 2_000..period_ms.start + 4_000, 50);
+        requests.add_mix(&[Verb::Delete], jobs, times);
+    }
+}
+
+/// Lets the backup hold the tombstone of a job that exists again afterwards.
+fn add_recreated_job(requests: &mut Requests<'_>, backup: &Step, job: &Target) {
+    let Step { at_ms, node, .. } = *backup;
+    requests.add_plain(Step { mark: 1, ..Step::new(at_ms - 600, node, Verb::Create).on(job) });
+    requests.add_plain(Step { mark: 2, ..Step::new(at_ms - 300, node, Verb::Delete).on(job) });
+    requests.add_plain(Step { mark: 3, ..Step::new(at_ms + 200, node, Verb::Create).on(job) });
+
+    let swarm = requests.swarm;
+    for server in swarm.servers() {
+        requests.add_plain(Step::new(at_ms + 800, server, Verb::Read).on(job));
+    }
 }
 
 /// The absences of a seed, in order.
@@ -120,54 +151,76 @@ pub fn absences(seed: u64) -> Vec<Absence> {
     (0..ABSENCES).map(|_| absences::absence(draw, SERVERS, SERVERS + 2)).collect()
 }
 
-/// Leases, while one server after another has a fault. Some seeds have more servers than a mesh, and some an offline
-/// leaf.
+/// The preset `expiry`: leases, while one server after another has a fault. Some seeds have more servers than a mesh,
+/// and some an offline leaf.
 pub(super) fn expiry(seed: u64) -> Swarm {
     let draw = &mut Draw::new(seed, "expiry");
     let (servers, leaves) = *draw.pick(&[(SERVERS, 0), (SERVERS, 0), (SERVERS, 1), (2 * SMALL_MESH, 0)]);
     let quiet_at_ms = if leaves > 0 { LEAF_OFFLINE_MS + 15_000 } else { 65_000 };
-    let mut swarm = machines(seed, (servers, leaves), &["gb", "gb", "us"], quiet_at_ms);
+    let mut swarm = machines(seed, Topology { servers, leaves, zones: &["gb", "gb", "us"] }, quiet_at_ms);
     swarm.stage.bounds.full_mesh = SMALL_MESH;
+
     for at_ms in [15_000, 42_000] {
-        let node = draw.index(servers);
-        let kind = match draw.index(6) {
-            _ if servers > SMALL_MESH => FaultKind::StreamsStall { node },
-            0 | 1 => isolation(&swarm, node),
-            2 => FaultKind::Clock { node, offset_s: *draw.pick(&[40, 3_600, -3_600, 31_536_000]) },
-            3 => FaultKind::Restore { node, down_ms: 1_000 },
-            4 => FaultKind::Crash { node, power: true, moves: false },
-            _ => FaultKind::StreamsStall { node },
-        };
+        let kind = expiry_fault(draw, &swarm);
         swarm.stage.faults.push(Fault::new(at_ms, Some(draw.between(5_000, 15_000)), kind));
     }
     let offline = swarm.leaves().map(|leaf| Fault::new(15_000, Some(LEAF_OFFLINE_MS), isolation(&swarm, leaf)));
     swarm.stage.faults.extend(offline.collect::<Vec<_>>());
+
     let mut requests = Requests::new(&swarm);
     leases::add_leases(&mut requests);
-    [0, 1].into_iter().for_each(|home| leases::add_lasting(&mut requests, home));
+    leases::add_lasting(&mut requests, 0);
+    leases::add_lasting(&mut requests, 1);
     for leaf in swarm.leaves() {
-        let lease = Target { key: "shared".to_owned(), ..global(LEASES, 0) };
-        let step = |at_ms, node, verb, ttl_s| Step { ttl_s, ..Step::new(at_ms, node, verb).on(&lease) };
-        for at_ms in (SET_UP_MS..quiet_at_ms).step_by(500) {
-            let server = requests.server();
-            requests.add(step(at_ms, server, Verb::Extend, Some(LEASE_TTL_MAX_S)));
-        }
-        requests.add(step(quiet_at_ms, 0, Verb::Extend, Some(LONG_TTL_S)));
-        [0, 1, leaf].into_iter().for_each(|node| requests.add(step(20_000, node, Verb::Title, None)));
+        add_shared_lease(&mut requests, leaf);
     }
     swarm.steps = requests.finish();
     swarm
 }
 
-/// Many documents with a few edits each, most of them keyed, across one or two partitions. In odd seeds the first
-/// partition outlasts the retention.
+/// Draws a fault that could mislead a server into deleting a lease early.
+fn expiry_fault(draw: &mut Draw, swarm: &Swarm) -> FaultKind {
+    let servers = swarm.servers().count();
+    let node = draw.index(servers);
+    match draw.index(6) {
+        _ if servers > SMALL_MESH => FaultKind::StreamsStall { node },
+        0 | 1 => isolation(swarm, node),
+        2 => FaultKind::Clock { node, offset_s: *draw.pick(&[40, 3_600, -3_600, 31_536_000]) },
+        3 => FaultKind::Restore { node, down_ms: 1_000 },
+        4 => FaultKind::Crash { node, power: true, moves: false },
+        _ => FaultKind::StreamsStall { node },
+    }
+}
+
+/// Adds a lease that the servers renew throughout the run. Two of them and the offline leaf set its title at once.
+fn add_shared_lease(requests: &mut Requests<'_>, leaf: usize) {
+    let lease = Target { key: "shared".to_owned(), ..global(LEASES, 0) };
+    let quiet_at_ms = requests.swarm.stage.quiet_at_ms;
+    for at_ms in (SET_UP_MS..quiet_at_ms).step_by(500) {
+        let server = requests.server();
+        requests.add(Step { ttl_s: Some(LEASE_TTL_MAX_S), ..Step::new(at_ms, server, Verb::Extend).on(&lease) });
+    }
+    requests.add(Step { ttl_s: Some(LONG_TTL_S), ..Step::new(quiet_at_ms, 0, Verb::Extend).on(&lease) });
+
+    for node in [0, 1, leaf] {
+        requests.add(Step::new(20_000, node, Verb::Title).on(&lease));
+    }
+}
+
+/// The preset `retries`: many documents with a few edits each, most of them keyed, across one or two partitions. In odd
+/// seeds the first partition outlasts the retention.
 pub(super) fn retries(seed: u64) -> Swarm {
     let draw = &mut Draw::new(seed, "retries");
-    let mut swarm = machines(seed, (*draw.pick(&[2, 3, 3]), *draw.pick(&[0, 0, 1])), &["gb"], 0);
-    let (at_ms, is_late, machine) = (SET_UP_MS + 2_000, seed % 2 == 1, draw.index(swarm.machines().end));
-    let for_ms = if is_late { draw.between(7_000, 10_000) } else { 3_000 };
+    let servers = *draw.pick(&[2, 3, 3]);
+    let leaves = *draw.pick(&[0, 0, 1]);
+    let mut swarm = machines(seed, Topology { servers, leaves, zones: &["gb"] }, 0);
+
+    let at_ms = SET_UP_MS + 2_000;
+    let outlasts_retention = seed % 2 == 1;
+    let machine = draw.index(swarm.machines().end);
+    let for_ms = if outlasts_retention { draw.between(7_000, 10_000) } else { 3_000 };
     let mut ends_ms = at_ms + for_ms;
-    if is_late {
+    if outlasts_retention {
         shorten_retention(&mut swarm, draw);
         swarm.stage.bounds.force_leave_after_ms = Some(1_000);
         let absence = Absence::Partitioned { machine, for_ms, restores: draw.index(2) };
@@ -175,21 +228,27 @@ pub(super) fn retries(seed: u64) -> Swarm {
     } else {
         swarm.stage.faults.push(Fault::new(at_ms, Some(for_ms), isolation(&swarm, machine)));
     }
+
+    // A second partition begins during the first.
     if draw.chance(600) {
-        let (at_ms, other) = (at_ms + draw.between(200, for_ms), draw.index(swarm.machines().end));
+        let at_ms = at_ms + draw.between(200, for_ms);
+        let other = draw.index(swarm.machines().end);
         swarm.stage.faults.push(Fault::new(at_ms, Some(for_ms), isolation(&swarm, other)));
         ends_ms = ends_ms.max(at_ms + for_ms);
     }
     swarm.stage.quiet_at_ms = ends_ms + 2_500;
+
     let mut requests = Requests::new(&swarm).with_many_keys();
-    documents::add_brief_histories(&mut requests, is_late);
+    documents::add_brief_histories(&mut requests);
     let steps = requests.finish();
     swarm.steps.extend(steps);
     swarm
 }
 
+/// The machines and faults that the presets `leaves` and `grants` share.
 fn with_leaves(seed: u64) -> Swarm {
-    let (mut swarm, draw) = (machines(seed, (SERVERS, 3), &["gb", "gb", "us"], 55_000), &mut Draw::new(seed, "leaves"));
+    let draw = &mut Draw::new(seed, "leaves");
+    let mut swarm = machines(seed, Topology { servers: SERVERS, leaves: 3, zones: &["gb", "gb", "us"] }, 55_000);
     swarm.settings.other_users = 2;
     if seed % 4 != 3 {
         shorten_retention(&mut swarm, draw);
@@ -198,39 +257,54 @@ fn with_leaves(seed: u64) -> Swarm {
         let link = |zone| LinkSpec { loss_per_mille: 20, ..LinkSpec::new(LEAF_ZONE, zone, 150_000) };
         swarm.stage.network.links = ["gb", "us"].map(link).into();
     }
-    let (mut faults, end_ms) = (Vec::new(), swarm.stage.quiet_at_ms);
-    for (period_ms, may_restore) in [(SET_UP_MS..CALM_MS.start, true), (CALM_MS.end..end_ms, false)] {
-        let node = draw.index(SERVERS);
-        let kind = match draw.index(3 + usize::from(may_restore)) {
-            0 => FaultKind::Crash { node, power: draw.chance(500), moves: false },
-            1 => FaultKind::Stop { node, moves: false },
-            2 => isolation(&swarm, node),
-            _ => FaultKind::Restore { node, down_ms: 200 },
-        };
-        faults.push(within(draw, period_ms, kind));
-    }
-    let leaves_at_ms = draw.between(SET_UP_MS, CALM_MS.start);
-    faults.push(Fault::new(leaves_at_ms, Some(CALM_MS.end - leaves_at_ms), isolation(&swarm, SERVERS)));
-    for node in swarm.leaves() {
-        let mut at_ms = SET_UP_MS + draw.between(0, 8_000);
-        while at_ms < end_ms {
-            let for_ms = draw.between(200, 6_000).min(end_ms - at_ms);
-            faults.extend(leaf_fault(draw, &swarm, node).into_iter().map(|kind| Fault::new(at_ms, Some(for_ms), kind)));
-            at_ms += for_ms + draw.between(1_000, 14_000);
-        }
-        if draw.chance(300) {
-            faults.push(within(draw, SET_UP_MS..end_ms, FaultKind::Restore { node, down_ms: 200 }));
-        }
-        if draw.chance(300) {
-            // Only a failover lets this leaf converge.
-            let kind = FaultKind::Partition { left: vec![node], right: vec![node % SERVERS], one_way: false };
-            faults.push(Fault::new(draw.between(SET_UP_MS, end_ms), None, kind));
-        }
+
+    let before_calm = server_fault(draw, &swarm, SET_UP_MS..CALM_MS.start);
+    let after_calm = server_fault(draw, &swarm, CALM_MS.end..swarm.stage.quiet_at_ms);
+    let offline_at_ms = draw.between(SET_UP_MS, CALM_MS.start);
+    let offline = Fault::new(offline_at_ms, Some(CALM_MS.end - offline_at_ms), isolation(&swarm, FIRST_LEAF));
+
+    let mut faults = vec![before_calm, after_calm, offline];
+    for leaf in swarm.leaves() {
+        add_leaf_faults(&mut faults, draw, &swarm, leaf);
     }
     swarm.stage.faults = faults;
     swarm
 }
 
+/// Draws a fault of one server within the period. Only a fault before [`CALM_MS`] can restore an old disk.
+fn server_fault(draw: &mut Draw, swarm: &Swarm, period_ms: Range<u64>) -> Fault {
+    let node = draw.index(SERVERS);
+    let kinds = if period_ms.start < CALM_MS.start { 4 } else { 3 };
+    let kind = match draw.index(kinds) {
+        0 => FaultKind::Crash { node, power: draw.chance(500), moves: false },
+        1 => FaultKind::Stop { node, moves: false },
+        2 => isolation(swarm, node),
+        _ => FaultKind::Restore { node, down_ms: 200 },
+    };
+    within(draw, period_ms, kind)
+}
+
+/// Gives a leaf one short fault after another, and in some seeds an old disk or a server that stays unreachable.
+fn add_leaf_faults(faults: &mut Vec<Fault>, draw: &mut Draw, swarm: &Swarm, node: usize) {
+    let end_ms = swarm.stage.quiet_at_ms;
+    let mut at_ms = SET_UP_MS + draw.between(0, 8_000);
+    while at_ms < end_ms {
+        let for_ms = draw.between(200, 6_000).min(end_ms - at_ms);
+        faults.extend(leaf_fault(draw, swarm, node).into_iter().map(|kind| Fault::new(at_ms, Some(for_ms), kind)));
+        at_ms += for_ms + draw.between(1_000, 14_000);
+    }
+
+    if draw.chance(300) {
+        faults.push(within(draw, SET_UP_MS..end_ms, FaultKind::Restore { node, down_ms: 200 }));
+    }
+    if draw.chance(300) {
+        // Only a failover lets this leaf converge.
+        let kind = FaultKind::Partition { left: vec![node], right: vec![node % SERVERS], one_way: false };
+        faults.push(Fault::new(draw.between(SET_UP_MS, end_ms), None, kind));
+    }
+}
+
+/// Draws one mishap of a leaf, which can consist of several simultaneous faults.
 fn leaf_fault(draw: &mut Draw, swarm: &Swarm, node: usize) -> Vec<FaultKind> {
     match draw.index(8) {
         0 | 1 => vec![isolation(swarm, node)],
@@ -244,6 +318,7 @@ fn leaf_fault(draw: &mut Draw, swarm: &Swarm, node: usize) -> Vec<FaultKind> {
     }
 }
 
+/// A fault that begins in the first half of the period, and ends in the second.
 fn within(draw: &mut Draw, period_ms: Range<u64>, kind: FaultKind) -> Fault {
     let middle_ms = period_ms.start.midpoint(period_ms.end);
     let at_ms = draw.between(period_ms.start, middle_ms);

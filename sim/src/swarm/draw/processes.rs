@@ -6,63 +6,84 @@ use crate::draw::Draw;
 use crate::scenario::{Bounds, FaultKind};
 use crate::swarm::scenario::{Credential, LEDGERS, SIGN_ONS, Settings, Step, Swarm, Verb, View};
 
-/// What an earlier release lacks.
+/// An earlier release, by the features that it lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Release {
     /// Version 0.1.0 has no expiry, keys, tokens, queries or grants. It merges by other rules, and may have no leaves.
     First,
-    /// Later ones lack `recreate`, `conflicts` and shares, and have faults where late edits meet other features.
+    /// Later versions lack `recreate`, `conflicts` and shares, and have bugs where late edits meet other features.
     Second,
 }
 
 impl Swarm {
     /// Removes what level 3 cannot control. With a `release`, some servers run that one.
     pub(crate) fn fitted_to_processes(mut self, release: Option<Release>) -> Self {
-        let (Bounds { history_ms, force_leave_after_ms, .. }, stage) = (self.stage.bounds.clone(), &mut self.stage);
-        (stage.bounds, stage.hasty) = (Bounds { history_ms, force_leave_after_ms, ..Bounds::default() }, false);
+        let stage = &mut self.stage;
+        let Bounds { history_ms, force_leave_after_ms, .. } = stage.bounds;
+        stage.bounds = Bounds { history_ms, force_leave_after_ms, ..Bounds::default() };
+        stage.hasty = false;
+
         for fault in &mut stage.faults {
             if let FaultKind::Crash { moves, .. } | FaultKind::Stop { moves, .. } = &mut fault.kind {
                 *moves = false;
             }
         }
         stage.faults.retain(|fault| fault.kind.suits_processes());
-        (self.settings.nodes_max, self.settings.slice_increments) = (None, None);
-        (self.settings.mixed_forms, self.settings.mixed_versions, self.settings.all_prepared) = (false, false, false);
-        (self.settings.capped, self.settings.retires) = (false, false);
+
+        self.settings.nodes_max = None;
+        self.settings.slice_increments = None;
+        self.settings.mixed_forms = false;
+        self.settings.mixed_versions = false;
+        self.settings.all_prepared = false;
+        self.settings.capped = false;
+        self.settings.retires = false;
         self.steps.retain(|step| step.action != Verb::History && step.collection != SIGN_ONS);
+
         if let Some(release) = release {
             self.mix_with(release);
         }
         self
     }
 
+    /// Lets at least one server, but not all, run the earlier release, and removes what that release lacks.
     fn mix_with(&mut self, release: Release) {
-        let (mut servers, draw) = (self.servers().collect::<Vec<_>>(), &mut Draw::new(self.stage.seed, "releases"));
+        let mut servers = self.servers().collect::<Vec<_>>();
+        let draw = &mut Draw::new(self.stage.seed, "releases");
         draw.shuffle(&mut servers);
         servers.truncate(1 + draw.index(servers.len() - 1));
         self.settings.earlier = servers.into_iter().map(|node| self.stage.nodes[node].name.clone()).collect();
-        // An earlier release blocks trimming, or replays late edits with its own faults.
+
+        // An earlier release blocks trimming, or replays late edits with its own bugs.
         self.stage.bounds = Bounds::default();
         self.steps.retain(|step| {
             !matches!(step.action, Verb::Extend | Verb::Count | Verb::Put | Verb::Share | Verb::Stock)
                 && step.view != View::Conflicts
                 && !step.concerns_logins()
         });
-        self.steps.iter_mut().flat_map(|step| &mut step.grants).for_each(|grant| grant.shares = false);
-        if release == Release::Second {
-            return;
+        for grant in self.steps.iter_mut().flat_map(|step| &mut step.grants) {
+            grant.shares = false;
         }
+
+        if release == Release::First {
+            self.fit_to_first_release();
+        }
+    }
+
+    /// Keeps only the servers, and plain requests for ledgers without retries.
+    fn fit_to_first_release(&mut self) {
         let servers = self.servers().count();
         self.stage.nodes.truncate(servers);
         self.stage.faults.retain(|fault| fault.kind.nodes().iter().all(|node| *node < servers));
+
         let earlier = std::mem::take(&mut self.settings.earlier);
         self.settings = Settings { earlier, counters_created: true, ..Settings::default() };
+
         let mut marks = BTreeSet::new();
         self.steps.retain(|step| {
             let is_plain =
                 matches!(step.action, Verb::Set | Verb::Increment | Verb::Append | Verb::Read | Verb::Follow);
-            let is_first = !step.action.is_write() || marks.insert((step.target(), step.mark));
-            is_plain && is_first && step.node < servers && step.collection == LEDGERS && step.view == View::All
+            let is_first_attempt = !step.action.is_write() || marks.insert((step.target(), step.mark));
+            is_plain && is_first_attempt && step.node < servers && step.collection == LEDGERS && step.view == View::All
         });
         for step in &mut self.steps {
             *step = Step { keyed: false, after: None, ttl_s: None, by: Credential::Admin, user: 0, ..step.clone() };

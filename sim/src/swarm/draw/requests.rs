@@ -21,6 +21,7 @@ struct Rates {
     user: u64,
 }
 
+/// The steps that the workloads have drawn so far, and the random stream that they share.
 pub(super) struct Requests<'a> {
     pub(super) swarm: &'a Swarm,
     pub(super) draw: Draw,
@@ -39,6 +40,7 @@ impl<'a> Requests<'a> {
         Self { swarm, draw, rates, marks: BTreeMap::new(), last_secret: 0, steps: Vec::new() }
     }
 
+    /// Gives most writes an idempotency key, whatever rate the seed has drawn.
     pub(super) const fn with_many_keys(mut self) -> Self {
         self.rates.key = 700;
         self
@@ -48,6 +50,7 @@ impl<'a> Requests<'a> {
         self.steps
     }
 
+    /// Whether [`Self::add`] has added a request for this collection.
     pub(super) fn has_used(&self, collection: &str) -> bool {
         self.marks.keys().any(|target| target.collection == collection)
     }
@@ -55,7 +58,8 @@ impl<'a> Requests<'a> {
     /// Adds random requests on random machines.
     pub(super) fn add_mix(&mut self, verbs: &[Verb], targets: &[Target], times: Vec<u64>) {
         for at_ms in times {
-            let (verb, target) = (*self.draw.pick(verbs), self.draw.pick(targets));
+            let verb = *self.draw.pick(verbs);
+            let target = self.draw.pick(targets);
             let node = self.machine(target);
             self.add(Step::new(at_ms, node, verb).on(target));
         }
@@ -63,20 +67,33 @@ impl<'a> Requests<'a> {
 
     /// Adds a request for a document with its options and its retries.
     pub(super) fn add(&mut self, mut step: Step) {
-        let (verb, target) = (step.action, step.target());
-        let last = self.marks.entry(target.clone()).or_default();
-        if *last > 0 && self.draw.chance(self.rates.token) {
-            let span = if self.draw.chance(800) { RECENT_MARKS.min(*last) } else { *last };
-            step.after = Some(*last - u32::try_from(self.draw.between(0, span.into())).unwrap_or_default());
+        let target = step.target();
+        let last_mark = *self.marks.entry(target.clone()).or_default();
+        if last_mark > 0 && self.draw.chance(self.rates.token) {
+            step.after = Some(self.earlier_mark(last_mark));
         }
         if self.draw.chance(self.rates.user) {
             step.by = Credential::Token;
         }
-        if !verb.is_write() {
-            return self.steps.push(step);
+        if !step.action.is_write() {
+            self.steps.push(step);
+            return;
         }
-        *last += 1;
-        step.mark = *last;
+
+        step.mark = last_mark + 1;
+        self.draw_write_options(&mut step);
+        self.add_attempts(&step, &target);
+        self.marks.insert(target, step.mark);
+    }
+
+    /// Draws the mark of the edit whose causal token a request sends.
+    fn earlier_mark(&mut self, last_mark: u32) -> u32 {
+        let span = if self.draw.chance(800) { RECENT_MARKS.min(last_mark) } else { last_mark };
+        last_mark - u32::try_from(self.draw.between(0, span.into())).unwrap_or_default()
+    }
+
+    fn draw_write_options(&mut self, step: &mut Step) {
+        let verb = step.action;
         if self.draw.chance(self.rates.w) {
             step.w = 1 + self.draw.index(2);
         }
@@ -85,20 +102,29 @@ impl<'a> Requests<'a> {
         }
         step.conditional = verb.takes_condition() && self.draw.chance(self.rates.condition);
         step.keyed = verb.takes_key() && self.draw.chance(self.rates.key);
+    }
+
+    /// Adds a write. If it has an idempotency key, up to two retries on random machines follow.
+    fn add_attempts(&mut self, step: &Step, target: &Target) {
+        let retries = if step.keyed { self.draw.index(3) } else { 0 };
         let mut attempts = vec![step.clone()];
-        for _ in 0..if step.keyed { self.draw.index(3) } else { 0 } {
+        for _ in 0..retries {
             let at_ms = self.retry_time(step.at_ms);
-            attempts.push(Step { at_ms, node: self.machine(&target), ..step.clone() });
+            attempts.push(Step { at_ms, node: self.machine(target), ..step.clone() });
         }
-        // A key belongs to one user.
+
+        // A key belongs to one user, and a leaf always acts as its owner. The owner of the first leaf therefore sends
+        // all attempts, and the leaves of other users get none.
         let swarm = self.swarm;
-        let user = attempts.iter().find_map(|attempt| swarm.owner(attempt.node)).or(swarm.user_of(&step));
-        attempts.retain(|attempt| swarm.owner(attempt.node).is_none_or(|owner| Some(owner) == user));
-        let (by, user) = user.map_or((Credential::Admin, 0), |user| (Credential::Token, user));
+        let sender = attempts.iter().find_map(|attempt| swarm.owner(attempt.node)).or(swarm.user_of(step));
+        attempts.retain(|attempt| swarm.owner(attempt.node).is_none_or(|owner| Some(owner) == sender));
+
+        let by = if sender.is_some() { Credential::Token } else { Credential::Admin };
+        let user = sender.unwrap_or_default();
         self.steps.extend(attempts.into_iter().map(|attempt| Step { by, user, ..attempt }));
     }
 
-    /// Some clients retry as soon as a fault is over, while the servers catch up.
+    /// Draws the time of a retry. Some clients retry as soon as a fault is over, while the servers catch up.
     fn retry_time(&mut self, first_ms: u64) -> u64 {
         let mut begun = self.swarm.stage.faults.iter().filter(|fault| fault.at_ms <= first_ms);
         match begun.find_map(|fault| fault.ends_at_ms().filter(|ends_ms| first_ms < *ends_ms)) {
@@ -123,6 +149,7 @@ impl<'a> Requests<'a> {
         self.last_secret
     }
 
+    /// Draws a machine that holds the document.
     pub(super) fn machine(&mut self, target: &Target) -> usize {
         if target.zone.is_some() {
             *self.draw.pick(&self.swarm.holders(target))
@@ -131,7 +158,7 @@ impl<'a> Requests<'a> {
         }
     }
 
-    /// The servers come before the leaves.
+    /// Draws a server. In a drawn scenario, the servers have the lowest numbers.
     pub(super) fn server(&mut self) -> usize {
         self.draw.index(self.swarm.servers().count())
     }
@@ -141,12 +168,14 @@ impl<'a> Requests<'a> {
         self.times_in(SET_UP_MS..self.swarm.stage.quiet_at_ms, every_ms)
     }
 
+    /// The start of the period, and then random times within it at this mean interval.
     pub(super) fn times_in(&mut self, period_ms: Range<u64>, every_ms: u64) -> Vec<u64> {
         let next = |at_ms: &u64| Some(at_ms + 1 + self.draw.exponential(every_ms));
         std::iter::successors(Some(period_ms.start), next).take_while(|at_ms| *at_ms < period_ms.end).collect()
     }
 }
 
+/// The document with this number in a global collection.
 pub(super) fn global(collection: &str, key: usize) -> Target {
     Target { zone: None, collection: collection.to_owned(), key: format!("k{key}") }
 }

@@ -15,12 +15,17 @@ pub(crate) const CLIENT_ID: &str = "knot";
 /// Each value of the claim `groups` gives the role or group of that name.
 pub(crate) const CLAIMS: [(&str, &str); 3] = [("role", "pilot"), ("role", "purser"), ("group", "crew")];
 
-/// The collection and the key of a user's steps.
-pub(crate) type Account = (String, String);
+/// Identifies a user by the collection and the key of its steps.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Account {
+    pub(crate) collection: String,
+    pub(crate) key: String,
+}
 
+/// What the clients have recorded of second factors and single sign-on.
 #[derive(Debug, Default)]
 pub(crate) struct Logins {
-    /// In the order of sending.
+    /// All requests, in the order of sending.
     pub(crate) attempts: Vec<Attempt>,
     /// The first id that a server has given to each user.
     pub(crate) ids: BTreeMap<Account, String>,
@@ -32,14 +37,15 @@ pub(crate) struct Logins {
     pub(crate) last: Vec<usize>,
 }
 
-/// One request.
+/// One request to log in, to use a session or to change an account.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     pub(crate) step: Step,
     pub(crate) sent: Instant,
     /// The recovery code or the session that it has presented.
     pub(crate) proof: Option<String>,
-    /// With the status. `None` after a lost response or a server error: the request may take effect at any time.
+    /// The time and the status of the response. After a lost response or a server error it is `None`, and the request
+    /// may take effect at any time.
     pub(crate) answered: Option<(Instant, u16)>,
     pub(crate) body: Value,
     /// After a sign-on: the names of the user's roles and groups, and when the server had shown them.
@@ -47,9 +53,9 @@ pub(crate) struct Attempt {
 }
 
 impl Logins {
-    /// The attempts for the same user.
-    pub(crate) fn of<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = &'a Attempt> {
-        self.attempts.iter().filter(move |it| it.step.has_same_document(step))
+    /// The attempts that concern the step's user.
+    pub(crate) fn attempts_for<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = &'a Attempt> {
+        self.attempts.iter().filter(move |attempt| attempt.step.has_same_document(step))
     }
 
     /// The names of the roles and groups in a user's record. An unknown id stands for itself.
@@ -64,25 +70,28 @@ impl Attempt {
         matches!(self.answered, Some((_, 200..300)))
     }
 
+    /// Whether the attempt has this action, and the server has accepted it.
     pub(crate) fn has_done(&self, verb: Verb) -> bool {
         self.step.action == verb && self.is_accepted()
     }
 
-    /// Whether it had ended when the other was sent.
+    /// Whether this attempt had ended when `other` was sent.
     pub(crate) fn precedes(&self, other: &Self) -> bool {
         self.answered.is_some_and(|(at, _)| at <= other.sent && self.sent < other.sent)
     }
 
+    /// The token of the session that the attempt has started.
     pub(crate) fn session(&self) -> Option<&str> {
         self.body["token"].as_str()
     }
 }
 
+/// The user that a step concerns.
 pub(crate) fn account(step: &Step) -> Account {
-    (step.collection.clone(), step.key.clone())
+    Account { collection: step.collection.clone(), key: step.key.clone() }
 }
 
-/// The lowest bits of a sign-on's mark select its claims.
+/// The names of the roles and groups that a sign-on claims. The lowest bits of its mark select them.
 pub(crate) fn claims(step: &Step) -> BTreeSet<String> {
     let selected = CLAIMS.iter().enumerate().filter(|(bit, _)| step.mark & (1_u32 << *bit) != 0);
     selected.map(|(_, (_, name))| (*name).to_owned()).collect()

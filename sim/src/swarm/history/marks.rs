@@ -13,42 +13,62 @@ use serde_json::Value;
 
 pub(crate) const LIST: &str = "list";
 pub(crate) const TITLE: &str = "title";
-/// The base-4 digits of one counter. They stay below 2^53.
+/// The number of base-4 digits in one counter, which keeps its total below 2^53.
 const DIGITS: u32 = 24;
 
 /// How often a value shows each mark.
 pub(crate) type Marks = BTreeMap<u32, u64>;
 
+/// The name of the field that the edit with this mark sets.
 pub(crate) fn field(mark: u32) -> String {
     format!("m{mark}")
 }
 
-/// The pointer and the amount.
+/// The counter's JSON pointer and the amount, for the increment with this mark.
 pub(crate) fn increment(mark: u32) -> (String, i64) {
     (format!("/n{}", mark / DIGITS), 1 << (2 * (mark % DIGITS)))
 }
 
-pub(crate) fn of(document: &Value) -> Marks {
-    document.as_object().into_iter().flatten().flat_map(|(name, value)| in_field(name, value)).fold(
-        Marks::new(),
-        |mut marks, mark| {
+/// Counts the marks in all fields of a document.
+pub(crate) fn in_document(document: &Value) -> Marks {
+    let mut marks = Marks::new();
+    for (name, value) in document.as_object().into_iter().flatten() {
+        for mark in in_field(name, value) {
             *marks.entry(mark).or_default() += 1;
-            marks
-        },
-    )
+        }
+    }
+    marks
 }
 
-/// Repeats a mark as often as the field shows it. The value of `list` may also be one element.
+/// The marks in one field, each as often as the field shows it. The value of `list` may also be one element.
 pub(crate) fn in_field(name: &str, value: &Value) -> Vec<u32> {
-    let number = |prefix| name.strip_prefix(prefix).and_then(|number| number.parse::<u32>().ok());
     if name == LIST || name == TITLE {
         let elements = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
         elements.iter().filter_map(|element| u32::try_from(element.as_u64()?).ok()).collect()
-    } else if let Some((counter, total)) = number('n').zip(value.as_u64()) {
-        (0..DIGITS).flat_map(|digit| (0..total >> (2 * digit) & 3).map(move |_| counter * DIGITS + digit)).collect()
+    } else if let Some(counter) = number_after('n', name)
+        && let Some(total) = value.as_u64()
+    {
+        in_counter(counter, total)
+    } else if let Some(mark) = number_after('m', name)
+        && *value == true
+    {
+        vec![mark]
     } else {
-        number('m').filter(|_| *value == true).into_iter().collect()
+        Vec::new()
     }
+}
+
+fn in_counter(counter: u32, total: u64) -> Vec<u32> {
+    let mut marks = Vec::new();
+    for digit in 0..DIGITS {
+        let times = (total >> (2 * digit)) & 3;
+        marks.extend((0..times).map(|_| counter * DIGITS + digit));
+    }
+    marks
+}
+
+fn number_after(prefix: char, name: &str) -> Option<u32> {
+    name.strip_prefix(prefix)?.parse().ok()
 }
 
 #[cfg(test)]
@@ -61,6 +81,6 @@ mod tests {
     fn a_value_tells_how_often_each_edit_counts() {
         let ((pointer, once), (_, twice)) = (increment(29), increment(47));
         let value = json!({ field(3): true, LIST: [7, 8, 7], &pointer[1..]: once + 2 * twice });
-        assert_eq!(of(&value), Marks::from([(3, 1), (7, 2), (8, 1), (29, 1), (47, 2)]));
+        assert_eq!(in_document(&value), Marks::from([(3, 1), (7, 2), (8, 1), (29, 1), (47, 2)]));
     }
 }

@@ -8,24 +8,25 @@ use knot_engine::Instant;
 use super::logins::FACTOR_KEY;
 use crate::swarm::scenario::{Grant, MARK_MAX};
 
-/// Stands for any password hash, and for the key of a second factor.
+/// The number of the secret that stands for any password hash, and for the key of a second factor.
 pub(crate) const PASSWORD_HASH: u32 = MARK_MAX + 1;
 
+/// A unique text that a client has written, and that only its audience may receive.
 #[derive(Debug)]
 pub(crate) struct Secret {
     pub(crate) audience: Audience,
     /// When its write was sent.
     pub(crate) since: Instant,
-    /// With the status.
+    /// The time and the status of the response to its write.
     pub(crate) answered: Option<(Instant, u16)>,
-    /// `None` for the administrator.
-    pub(crate) author: Option<Holder>,
+    /// The writer, or `None` for the administrator.
+    pub(crate) author: Option<Principal>,
 }
 
-/// Who may see a secret.
+/// The users that may see a secret.
 #[derive(Debug)]
 pub(crate) enum Audience {
-    /// Those that may read this note. Its key names users by their numbers.
+    /// The users that may read this note. Its key names users by their numbers.
     Readers {
         collection: String,
         key: String,
@@ -38,33 +39,38 @@ pub(crate) enum Audience {
 
 /// A credential of the user with this number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Holder {
+pub(crate) enum Principal {
     Session(usize),
     Token(usize),
     Leaf { user: usize, node: usize },
 }
 
+/// Where the clients search for secrets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Place {
+pub(crate) enum Location {
+    /// The response to a step `peek`.
     Response,
     /// The lists of all notes, at the end.
     Lists,
     /// What a leaf's routes show of its directory and its cache.
     Memory,
-    /// The bytes that a leaf has received, or committed, since the last search.
+    /// The bytes that a leaf has received since the last search.
     Received,
+    /// The values that a leaf has committed since the last search.
     Committed,
     /// All rows of a leaf's store, at the end.
     Disk,
 }
 
+/// The secrets that one search has found.
 #[derive(Debug)]
 pub(crate) struct Sighting {
-    pub(crate) holder: Holder,
+    pub(crate) principal: Principal,
     pub(crate) node: usize,
-    pub(crate) place: Place,
-    /// The secrets left their server in this interval.
-    pub(crate) during: (Instant, Instant),
+    pub(crate) location: Location,
+    /// The secrets left their server between `from` and `until`.
+    pub(crate) from: Instant,
+    pub(crate) until: Instant,
     pub(crate) secrets: BTreeSet<u32>,
 }
 
@@ -74,18 +80,18 @@ pub(crate) struct RightsChange {
     pub(crate) user: usize,
     pub(crate) setting: Setting,
     pub(crate) sent: Instant,
-    /// `None` while the request is on its way.
+    /// When the request ended, with or without success. It is `None` until then.
     pub(crate) ended: Option<Instant>,
     /// When all servers had shown it.
     pub(crate) known: Option<Instant>,
 }
 
-/// Each replaces the previous one of its kind.
+/// One part of a user's rights. A setting replaces the previous one of the same variant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Setting {
     RoleGrants(Vec<Grant>),
     TokenGrants(Vec<Grant>),
-    /// From the user's giver, whose id `{user_id}` stands for.
+    /// What the user's giver shares with it. In a prefix, `{user_id}` stands for the giver's id.
     Shares(Vec<Grant>),
     Permissions {
         reads: bool,
@@ -95,14 +101,14 @@ pub(crate) enum Setting {
     Active(bool),
 }
 
-impl Holder {
+impl Principal {
     pub(crate) const fn user(self) -> usize {
         let (Self::Session(user) | Self::Token(user) | Self::Leaf { user, .. }) = self;
         user
     }
 }
 
-impl fmt::Display for Holder {
+impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Session(user) => write!(f, "the session of user {user}"),
@@ -112,7 +118,7 @@ impl fmt::Display for Holder {
     }
 }
 
-impl Place {
+impl Location {
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Response => "a response",
@@ -126,6 +132,7 @@ impl Place {
 }
 
 impl Secret {
+    /// Names the secret in the log and in a violation.
     pub(crate) fn name(&self, number: u32) -> String {
         match &self.audience {
             Audience::Readers { collection, key } => format!("{collection}/{key}"),
@@ -146,8 +153,20 @@ pub(crate) fn text(number: u32) -> String {
     format!("mark{number}z")
 }
 
+/// The numbers of all secrets in these bytes.
 pub(crate) fn find(bytes: &[u8]) -> BTreeSet<u32> {
     let text = String::from_utf8_lossy(bytes);
-    let marks = text.split("mark").skip(1).filter_map(|rest| rest.split_once('z')?.0.parse().ok());
-    marks.chain((text.contains("$argon2") || text.contains(FACTOR_KEY)).then_some(PASSWORD_HASH)).collect()
+    let mut numbers = BTreeSet::new();
+    for rest in text.split("mark").skip(1) {
+        if let Some((digits, _)) = rest.split_once('z')
+            && let Ok(number) = digits.parse::<u32>()
+        {
+            numbers.insert(number);
+        }
+    }
+
+    if text.contains("$argon2") || text.contains(FACTOR_KEY) {
+        numbers.insert(PASSWORD_HASH);
+    }
+    numbers
 }

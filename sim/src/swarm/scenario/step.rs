@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{BOARDS, COLLECTIONS, FACTORS, JOBS, LEASES, LEDGERS, NOTES, SHELVES, SIGN_ONS};
 use crate::scenario::{Action, OPERATOR, Operation, Target, is_default};
 
+/// One entry of `requests` in a scenario file. Most fields apply only to some actions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Step {
@@ -18,9 +19,11 @@ pub(crate) struct Step {
     /// In a note's key, `u1:` stands for the id of user 1 and a colon.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) key: String,
-    /// Identifies an edit within its document, or a secret within the run. Writes with one mark are attempts of one edit.
+    /// Identifies an edit within its document, or a secret within the run. Writes with one mark are attempts of one
+    /// edit.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) mark: u32,
+    /// The number of other servers that a write waits for.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) w: usize,
     /// Sends an idempotency key.
@@ -34,7 +37,7 @@ pub(crate) struct Step {
     /// Sends `If-Match: *`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) conditional: bool,
-    /// A leaf always acts as its own user.
+    /// The credential of a request to a server. A leaf always acts as its own user.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) by: Credential,
     /// Index of the test user: the sender, or for `grant`, `grant_tokens`, `share`, `withdraw` and `return` the target.
@@ -48,12 +51,13 @@ pub(crate) struct Step {
     pub(crate) grants: Vec<Grant>,
 }
 
+/// What a step does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Verb {
     /// A merge patch of a new field.
     Set,
-    /// The same as a bulk write.
+    /// Sets a new field through the route for bulk writes.
     Bulk,
     Increment,
     /// A JSON Patch that adds to the array.
@@ -94,12 +98,13 @@ pub(crate) enum Verb {
     SetPassword,
     /// Logs in with the password alone.
     LogIn,
-    /// The same, and then with a recovery code, which may be spent.
+    /// Logs in with the password alone, and then with a recovery code, which may be spent.
     Recover,
     /// Uses an earlier session.
     Resume,
     /// Logs in at the identity provider.
     SignOn,
+    /// Deactivates a user of the identity provider.
     Block,
     DeleteUser,
     /// Writes a secret into a new document.
@@ -114,15 +119,17 @@ pub(crate) enum Verb {
     GrantTokens,
     /// Replaces the shares that the user has from the next user, who is the first after the last.
     Share,
+    /// Revokes a [`Right`] of the user.
     Withdraw,
+    /// Restores a [`Right`] of the user.
     Return,
     /// Writes a backup file.
     BackUp,
     /// Replaces the server with an empty one, and force-leaves the old member.
     Replace,
-    /// The same, from the latest backup file.
+    /// Replaces the server with one that starts from the latest backup file, and force-leaves the old member.
     RestoreServer,
-    /// Replaces all servers with a new cluster. This one starts from the latest backup file.
+    /// Replaces all servers with a new cluster. The step's server starts from the latest backup file.
     RestoreCluster,
     CopyDisk,
     /// Starts the machine from the latest copy of its disk.
@@ -132,6 +139,7 @@ pub(crate) enum Verb {
     Reconnect,
 }
 
+/// How a request authenticates: with the admin token, or with a user's API token or session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Credential {
@@ -147,7 +155,7 @@ pub(crate) enum Credential {
 pub(crate) enum View {
     #[default]
     All,
-    /// Those that match a condition, with their values, as a mirror holds them.
+    /// The documents that match a condition, with their values, as a mirror holds them.
     Matching,
     Conflicts,
     /// For a peek: the feed instead of a list.
@@ -156,18 +164,24 @@ pub(crate) enum View {
     One,
 }
 
+/// What a user can lose and regain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Right {
+    /// The membership of the user's group.
     Group,
+    /// The permission to edit documents.
     Edit,
-    /// Editing too.
+    /// The permissions to read and to edit documents.
     Read,
     /// All rights: the user is deactivated.
     Account,
 }
 
-/// Written as `read PATTERN PREFIX` or `write PATTERN PREFIX`. The prefix may be missing, and `+share` may follow the access.
+/// Access to the documents whose collection matches `pattern` and whose key starts with `prefix`.
+///
+/// A file has `read PATTERN PREFIX` or `write PATTERN PREFIX`. The prefix may be missing, and `+share` may follow the
+/// access.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Grant {
@@ -182,7 +196,7 @@ impl Verb {
         self.describe().0
     }
 
-    /// The collections that it applies to. None if it names no document.
+    /// The collections that the action applies to. The list is empty if the action names no document.
     pub(crate) const fn collections(self) -> &'static [&'static str] {
         self.describe().1
     }
@@ -197,10 +211,12 @@ impl Verb {
         self.takes_key() || matches!(self, Self::Bulk | Self::Title)
     }
 
+    /// Whether the request can have an idempotency key.
     pub(crate) const fn takes_key(self) -> bool {
         matches!(self, Self::Set | Self::Increment | Self::Append | Self::Create | Self::Put | Self::Count)
     }
 
+    /// Whether the request can have `If-Match: *`.
     pub(crate) const fn takes_condition(self) -> bool {
         matches!(self, Self::Set | Self::Increment | Self::Append)
     }
@@ -218,6 +234,7 @@ impl Verb {
         matches!(self, Self::Grant | Self::GrantTokens | Self::Share | Self::Withdraw | Self::Return)
     }
 
+    /// The action's name, and the collections that it applies to.
     const fn describe(self) -> (&'static str, &'static [&'static str]) {
         match self {
             Self::Set => ("set", &COLLECTIONS),
@@ -274,16 +291,17 @@ impl Step {
         Self { at_ms, node, action, ..Self::default() }
     }
 
+    /// Directs the step at a document.
     pub(crate) fn on(self, target: &Target) -> Self {
         let Target { zone, collection, key } = target.clone();
         Self { zone, collection, key, ..self }
     }
 
-    /// A step that names no document has a stand-in, for the shrinker and the page.
+    /// The step's document. A step that names none gets a placeholder, for the shrinker and the page.
     pub(crate) fn target(&self) -> Target {
-        let or = |name: &str, other: &str| if name.is_empty() { other } else { name }.to_owned();
-        let (collection, key) = (or(&self.collection, OPERATOR), or(&self.key, self.action.name()));
-        Target { zone: self.zone.clone(), collection, key }
+        let collection = if self.collection.is_empty() { OPERATOR } else { self.collection.as_str() };
+        let key = if self.key.is_empty() { self.action.name() } else { self.key.as_str() };
+        Target { zone: self.zone.clone(), collection: collection.to_owned(), key: key.to_owned() }
     }
 
     pub(crate) fn concerns_logins(&self) -> bool {
@@ -316,7 +334,8 @@ impl TryFrom<String> for Grant {
             [access @ ("read" | "write" | "read+share" | "write+share"), pattern, ref prefix @ ..]
                 if prefix.len() <= 1 =>
             {
-                let (writes, shares) = (access.starts_with("write"), access.ends_with("+share"));
+                let writes = access.starts_with("write");
+                let shares = access.ends_with("+share");
                 Ok(Self { writes, shares, pattern: pattern.to_owned(), prefix: prefix.concat() })
             }
             _ => Err(format!("{text:?} is not a grant such as \"read todos team:\"")),

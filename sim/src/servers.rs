@@ -2,6 +2,15 @@
 //!
 //! Only sockets, disks, clocks and randomness are simulated. Invariants are checked from outside, through HTTP clients
 //! and a network tap.
+//!
+//! | Modules | Job |
+//! |---|---|
+//! | `simulation`, `play` | build the machines, and advance time while they apply the faults |
+//! | `host`, `leaf` | one machine, which starts the production server again and again |
+//! | `disk`, `network`, `wires`, `containers`, `provider` | what that server gets in place of the real world |
+//! | `watched`, `panics`, `server_log` | collect its commits, its panics and its log |
+//! | `draw` | turns a seed into a scenario |
+//! | [`swarm`], [`away`], [`expiry`], [`grants`], [`leaves`] | run the swarm and its presets |
 
 pub mod away;
 mod containers;
@@ -10,7 +19,7 @@ mod draw;
 pub mod expiry;
 pub mod grants;
 mod host;
-mod laptop;
+mod leaf;
 pub mod leaves;
 mod network;
 mod panics;
@@ -26,7 +35,7 @@ use knot_engine::Faults;
 pub use knot_server::simulated::Defect;
 
 pub(crate) use self::draw::generate;
-use self::simulation::{Simulation, Turmoil};
+use self::simulation::{Simulation, TurmoilTransport};
 use crate::blackbox;
 use crate::results::report::Report;
 use crate::scenario::Scenario;
@@ -49,9 +58,14 @@ pub struct Planted {
 pub fn run(scenario: Scenario, planted: Planted) -> Report {
     let missing = Level::Servers.cannot_play(&scenario);
     assert!(missing.is_empty(), "level 2 does not play {}", missing.join(", "));
+
     let simulation = Simulation::new(scenario, planted);
     let Simulation { scenario, findings, runtimes, .. } = &simulation;
-    let clients =
-        blackbox::clients(Turmoil(scenario.clone()), scenario.clone(), findings.clone(), Some(runtimes.clone()));
+    let clients = blackbox::clients(
+        TurmoilTransport(scenario.clone()),
+        scenario.clone(),
+        findings.clone(),
+        Some(runtimes.clone()),
+    );
     simulation.run(clients)
 }

@@ -14,11 +14,15 @@ use crate::checker::Invariant;
 use crate::draw::Draw;
 use crate::primitives::shared::Shared;
 
-const LIST_MS: u64 = 20;
-const START_MS: u64 = 3_000;
+/// The longest delay of any call but the pull of an image.
+const CALL_MAX_MS: u64 = 20;
+/// The longest time that the pull of an image takes.
+const PULL_MAX_MS: u64 = 3_000;
 const NO_IMAGE_PERMILLE: u64 = 50;
+/// How often a container exits by itself just before the server lists the containers.
 const ENDS_PERMILLE: u64 = 10;
 
+/// One server's access to the shared [`Runtimes`].
 #[derive(Clone, Debug)]
 pub(super) struct SimContainers {
     pub(super) node: usize,
@@ -29,8 +33,29 @@ pub(super) struct SimContainers {
 
 impl SimContainers {
     async fn delay(&self, most_ms: u64) {
-        let long = self.draw.get().between(0, most_ms);
-        tokio::time::sleep(Duration::from_millis(long)).await;
+        let delay_ms = self.draw.get().between(0, most_ms);
+        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+    }
+
+    /// Ends the run if the server should not make this start.
+    fn check_start(&self, start: &Start<'_>) {
+        let illegal = self.runtimes.get().check_start(self.node, start.space_id, start.generation);
+        let Some(illegal) = illegal else { return };
+
+        // A server that lost data may repeat an old start.
+        let mut findings = self.findings.get();
+        let has_lost_data = findings.losses().iter().any(|loss| loss.node == self.node);
+        if illegal.is_never_excused || !has_lost_data {
+            findings.end_with(Invariant::Spaces, now(), self.node, illegal.detail);
+        }
+    }
+
+    /// Rarely lets a running container fail.
+    fn maybe_exit_one(&self) {
+        let mut draw = self.draw.get();
+        if draw.chance(ENDS_PERMILLE) {
+            self.runtimes.get().exit_one(self.node, draw.index(usize::MAX), 1);
+        }
     }
 }
 
@@ -45,16 +70,10 @@ impl Containers for SimContainers {
 
     fn list(&self) -> Doing<'_, Here> {
         Box::pin(async move {
-            self.delay(LIST_MS).await;
-            let ends = {
-                let mut draw = self.draw.get();
-                draw.chance(ENDS_PERMILLE).then(|| draw.index(usize::MAX))
-            };
-            let mut runtimes = self.runtimes.get();
-            if let Some(at) = ends {
-                runtimes.end(self.node, at, 1);
-            }
-            Ok(runtimes.list(self.node))
+            self.delay(CALL_MAX_MS).await;
+            self.maybe_exit_one();
+            let here = self.runtimes.get().list(self.node);
+            Ok(here)
         })
     }
 
@@ -64,9 +83,10 @@ impl Containers for SimContainers {
         _progress: &'a mut (dyn FnMut(Progress) + Send),
     ) -> Doing<'a, ()> {
         Box::pin(async move {
-            self.delay(START_MS).await;
+            self.delay(PULL_MAX_MS).await;
             if self.draw.get().chance(NO_IMAGE_PERMILLE) {
-                let (image, message) = (spec.image.clone(), "registry unavailable".to_owned());
+                let image = spec.image.clone();
+                let message = "registry unavailable".to_owned();
                 return Err(RuntimeError::NoImage { image, message });
             }
             Ok(())
@@ -75,24 +95,17 @@ impl Containers for SimContainers {
 
     fn start<'a>(&'a self, start: Start<'a>) -> Doing<'a, String> {
         Box::pin(async move {
-            let now = now();
-            let now_ms = i64::try_from(now.as_micros() / 1_000).unwrap_or(i64::MAX);
-            let (started, wrong) = self.runtimes.get().start(self.node, start.space_id, start.generation, now_ms);
-            if let Some(wrong) = wrong {
-                let mut findings = self.findings.get();
-                // A server that lost data may repeat an old start.
-                if wrong.is_never_excused || !findings.losses().iter().any(|loss| loss.node == self.node) {
-                    findings.end_with(Invariant::Spaces, now, self.node, wrong.detail);
-                }
-            }
-            self.delay(LIST_MS).await;
+            self.check_start(&start);
+            let now_ms = i64::try_from(now().as_micros() / 1_000).unwrap_or(i64::MAX);
+            let started = self.runtimes.get().start(self.node, start.space_id, start.generation, now_ms);
+            self.delay(CALL_MAX_MS).await;
             started
         })
     }
 
     fn stop<'a>(&'a self, space_id: &'a str) -> Doing<'a, ()> {
         Box::pin(async move {
-            self.delay(LIST_MS).await;
+            self.delay(CALL_MAX_MS).await;
             self.runtimes.get().stop(self.node, space_id);
             Ok(())
         })
@@ -100,7 +113,7 @@ impl Containers for SimContainers {
 
     fn remove<'a>(&'a self, space_id: &'a str, with_volumes: bool) -> Doing<'a, ()> {
         Box::pin(async move {
-            self.delay(LIST_MS).await;
+            self.delay(CALL_MAX_MS).await;
             self.runtimes.get().remove(self.node, space_id, with_volumes);
             Ok(())
         })

@@ -2,6 +2,9 @@
 //!
 //! Unsynced writes survive a process crash. A power cut may lose, reorder or tear them, and may undo any creation
 //! or removal since the folder was last synced.
+//!
+//! A *fuse* crashes the process in the middle of its storage work. It counts the writes and syncs down, and is *blown*
+//! at zero. From then on they fail, and the simulation kills the process before its next tick.
 
 mod image;
 #[cfg(test)]
@@ -20,18 +23,21 @@ use crate::draw::Draw;
 const ENOSPC: i32 = 28;
 const EIO: i32 = 5;
 
+/// One folder. As in a file system, names refer to files by number.
 #[derive(Clone, Debug, Default)]
 struct Files {
-    /// By number. A removed file stays until its process ends.
+    /// The contents of the files, by number. A removed file stays until its process ends.
     images: BTreeMap<u64, Image>,
     names: BTreeMap<String, u64>,
+    /// The names as of the folder's last sync.
     durable_names: BTreeMap<String, u64>,
     /// The store is created, and holds the backup if there is one.
     is_installed: bool,
 }
 
+/// The files of a disk, and its current faults.
 #[derive(Debug)]
-struct State {
+struct DiskState {
     files: Files,
     backup: Option<Files>,
     /// The original files, while a copy is mounted.
@@ -45,52 +51,62 @@ struct State {
     sync_fails: bool,
     /// Misdirects the next write of at least one block.
     misdirects: bool,
-    /// Writes and syncs until the process dies.
+    /// The number of writes and syncs that remain until the process dies.
     fuse: Option<u64>,
     draw: Draw,
 }
 
+/// One machine's disk, as the simulation controls it. A process reaches it through a [`Mount`].
 #[derive(Clone, Debug)]
-pub(super) struct CrashDisk(Arc<Mutex<State>>);
+pub(super) struct CrashDisk(Arc<Mutex<DiskState>>);
 
 impl Files {
     fn get(&mut self, number: u64) -> &mut Image {
         self.images.entry(number).or_default()
     }
 
-    fn each(&mut self) -> impl Iterator<Item = &mut Image> {
-        self.images.values_mut()
-    }
+    /// Keeps a random part of what was not synced: first of the creations and removals, then of each file's writes.
+    fn cut_power(&mut self, draw: &mut Draw) {
+        let mut persisted = Vec::new();
+        for name in self.names.keys().chain(self.durable_names.keys()) {
+            if self.names.get(name) != self.durable_names.get(name) && draw.chance(500) {
+                persisted.push(name.clone());
+            }
+        }
 
-    fn cut(&mut self, draw: &mut Draw) {
-        let names = self.names.keys().chain(self.durable_names.keys());
-        let changed = names.filter(|name| self.names.get(*name) != self.durable_names.get(*name));
-        for name in changed.filter(|_| draw.chance(500)).cloned().collect::<Vec<_>>() {
+        for name in persisted {
             match self.names.get(&name) {
                 Some(number) => self.durable_names.insert(name, *number),
                 None => self.durable_names.remove(&name),
             };
         }
         self.names.clone_from(&self.durable_names);
-        self.each().for_each(|file| file.cut(draw));
+
+        for file in self.images.values_mut() {
+            file.cut_power(draw);
+        }
     }
 
+    /// Frees the files without a name. A file with a durable name stays, because a power cut can bring it back.
     fn drop_removed(&mut self) {
         let named = || self.names.values().chain(self.durable_names.values());
         self.images.retain(|number, _| named().any(|named| named == number));
     }
 
+    /// A copy of only what was synced.
     fn durable_copy(&self) -> Self {
         let mut copy = Self { names: self.durable_names.clone(), ..self.clone() };
         copy.drop_removed();
-        copy.each().for_each(Image::forget);
+        for file in copy.images.values_mut() {
+            file.drop_cache();
+        }
         copy
     }
 }
 
 impl CrashDisk {
     pub(super) fn new(draw: Draw) -> Self {
-        Self(Arc::new(Mutex::new(State {
+        Self(Arc::new(Mutex::new(DiskState {
             files: Files::default(),
             created: 0,
             backup: None,
@@ -105,7 +121,7 @@ impl CrashDisk {
         })))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, DiskState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -124,14 +140,15 @@ impl CrashDisk {
         self.state().files.is_installed = true;
     }
 
-    /// Kills the owner, so that its destructors cannot write.
+    /// Ends the current process, so that its destructors cannot write. With `power`, the machine also loses power.
     pub(super) fn end(&self, power: bool) {
         let mut state = self.state();
         state.owner += 1;
         state.fuse = None;
-        let State { files, draw, .. } = &mut *state;
+
+        let DiskState { files, draw, .. } = &mut *state;
         if power {
-            files.cut(draw);
+            files.cut_power(draw);
         }
         files.drop_removed();
     }
@@ -166,13 +183,15 @@ impl CrashDisk {
         }
     }
 
+    /// Removes all files.
     pub(super) fn lose(&self) {
         self.state().files = Files::default();
     }
 
+    /// Flips this many bits, each in a random file that has a name and durable content.
     pub(super) fn rot(&self, bits: u64) {
         let mut state = self.state();
-        let State { files: Files { images, names, .. }, draw, .. } = &mut *state;
+        let DiskState { files: Files { images, names, .. }, draw, .. } = &mut *state;
         for _ in 0..bits {
             let named = images.iter_mut().filter(|(number, _)| names.values().any(|named| named == *number));
             let mut used: Vec<&mut Image> = named.map(|(_, file)| file).filter(|file| file.has_content()).collect();
@@ -208,9 +227,13 @@ impl CrashDisk {
         self.state().fuse == Some(0)
     }
 
-    pub(super) fn mend(&self) {
+    /// Ends all faults of the disk. Damage that they have done remains.
+    pub(super) fn clear_faults(&self) {
         let mut state = self.state();
-        (state.full, state.reads_fail, state.sync_fails, state.misdirects) = (false, false, false, false);
+        state.full = false;
+        state.reads_fail = false;
+        state.sync_fails = false;
+        state.misdirects = false;
         state.fuse = None;
     }
 }
@@ -230,7 +253,7 @@ struct OpenFile {
 
 impl Mount {
     /// Counts a mutation against the fuse. Fails if the process is dead.
-    fn change(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn change(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         let mut state = self.disk.state();
         if state.owner != self.owner || state.fuse == Some(0) {
             return Err(io::Error::from_raw_os_error(EIO));
@@ -240,7 +263,7 @@ impl Mount {
     }
 }
 
-fn place(offset: u64) -> io::Result<usize> {
+fn to_index(offset: u64) -> io::Result<usize> {
     usize::try_from(offset).map_err(io::Error::other)
 }
 
@@ -263,8 +286,9 @@ impl SegmentFolder for Mount {
         if state.full {
             return Err(no_space());
         }
+
         state.created += 1;
-        let State { files, created, .. } = &mut *state;
+        let DiskState { files, created, .. } = &mut *state;
         let number = *files.names.entry(name.to_owned()).or_insert(*created);
         files.get(number).set_len(0);
         Ok(Arc::new(OpenFile { mount: self.clone(), number }))
@@ -291,13 +315,13 @@ impl SegmentFile for OpenFile {
         if state.reads_fail {
             return Err(io::Error::from_raw_os_error(EIO));
         }
-        let stored = state.files.get(self.number).read(place(offset)?, out.len());
+        let stored = state.files.get(self.number).read(to_index(offset)?, out.len());
         out.copy_from_slice(stored.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 
     fn truncate(&self, size_bytes: u64) -> io::Result<()> {
-        self.mount.change()?.files.get(self.number).set_len(place(size_bytes)?);
+        self.mount.change()?.files.get(self.number).set_len(to_index(size_bytes)?);
         Ok(())
     }
 
@@ -305,7 +329,7 @@ impl SegmentFile for OpenFile {
         let mut state = self.mount.change()?;
         if std::mem::take(&mut state.sync_fails) {
             // As on Linux, the pages are marked clean and never retried.
-            state.files.get(self.number).forget_pending();
+            state.files.get(self.number).fail_sync();
             return Err(io::Error::from_raw_os_error(EIO));
         }
         state.files.get(self.number).sync();
@@ -314,16 +338,18 @@ impl SegmentFile for OpenFile {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut state = self.mount.change()?;
-        let offset = place(offset)?;
-        let State { files, draw, misdirects, full, .. } = &mut *state;
+        let offset = to_index(offset)?;
+        let DiskState { files, draw, misdirects, full, .. } = &mut *state;
         let file = files.get(self.number);
+
         if *full {
             // Space can run out mid-write, even for an overwrite on a copy-on-write file system.
-            if let Some((first, [_, ..])) = data.split_at_checked(BLOCK_BYTES) {
-                file.write(offset, first);
+            if data.len() > BLOCK_BYTES {
+                file.write(offset, &data[..BLOCK_BYTES]);
             }
             return Err(no_space());
         }
+
         if data.len() >= BLOCK_BYTES && std::mem::take(misdirects) {
             file.write_elsewhere(offset, data, draw);
         } else {

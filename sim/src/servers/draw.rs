@@ -13,10 +13,12 @@ const PER_SECOND_MAX: u64 = 10;
 pub(crate) fn generate(seed: u64, shape: &Shape) -> Scenario {
     let drawn = Scenario::generate(seed, &Shape { document: DocumentKind::Automerge, ..*shape });
     let mut scenario = Level::Servers.cut_to_size(drawn);
+
     let kept_per_mille = PER_SECOND_MAX * scenario.quiet_at_ms / scenario.operations.len().max(1) as u64;
     let mut kept = Draw::new(seed, "kept operations");
     // Patches are rare and come in concurrent pairs, so keep them all.
     scenario.operations.retain(|operation| kept.chance(kept_per_mille) || operation.action == Action::Patch);
+
     let mut draw = Draw::new(seed, "damage");
     if shape.profile != Profile::Calm && draw.chance(DAMAGED_PER_MILLE) {
         let damage = damage(&mut draw, &scenario);
@@ -26,9 +28,11 @@ pub(crate) fn generate(seed: u64, shape: &Shape) -> Scenario {
     scenario
 }
 
+/// Draws bit rot or a misdirected write, which begins in the middle half of the faults' period.
 fn damage(draw: &mut Draw, scenario: &Scenario) -> Fault {
     let begins_ms = draw.between(scenario.quiet_at_ms / 4, scenario.quiet_at_ms * 3 / 4);
     let lasts_ms = draw.between(100, scenario.quiet_at_ms - begins_ms);
+
     // After a wipe, such a server would found its own cluster again.
     let nodes: Vec<usize> = (0..scenario.nodes.len()).filter(|node| !scenario.nodes[*node].own_cluster).collect();
     let node = *draw.pick(&nodes);

@@ -16,7 +16,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::containers::SimContainers;
 use super::disk::CrashDisk;
-use super::laptop::Laptop;
+use super::leaf::LeafState;
 use super::network::SimNetwork;
 use super::watched::WatchedStorage;
 use super::wires::Wires;
@@ -31,44 +31,54 @@ use crate::observation::watch::End;
 use crate::primitives::shared::Shared;
 use crate::scenario::{FaultKind, LEAF_ZONE, RESTART_AFTER, Scenario};
 
+/// The Unix time at which every run starts.
 pub(super) const WALL_ORIGIN_MS: i64 = 1_800_000_000_000;
 
+/// One machine. Its clones share the disk and all state that changes during a run.
 #[derive(Clone, Debug)]
 pub(super) struct Host {
     pub(super) node: usize,
     pub(super) disk: CrashDisk,
-    pub(super) laptop: Option<Shared<Laptop>>,
+    /// What the machine has in addition if it is a leaf.
+    pub(super) leaf_state: Option<Shared<LeafState>>,
     /// More lines for the table `[server.cluster]`.
     pub(super) cluster_settings: String,
+    /// The server offers single sign-on at the simulated provider.
     pub(super) has_provider: bool,
     scenario: Arc<Scenario>,
+    /// The host names of all machines.
     names: Arc<[String]>,
     wires: Wires,
     findings: Shared<Findings>,
     planted: Planted,
-    machine: Shared<Machine>,
+    machine: Shared<HostState>,
     containers: SimContainers,
 }
 
 /// State that survives restarts, besides the disk.
 #[derive(Debug)]
-struct Machine {
+struct HostState {
+    /// Draws the seed of each process.
     randomness: Draw,
+    /// Draws the duration of each commit.
     commits: Draw,
     later: Later,
-    /// Added to every commit.
+    /// The delay that a slow disk adds to every commit.
     slow: Duration,
+    /// How far the wall clock is ahead.
     offset_s: i64,
     /// How often the machine was replaced.
     replaced: u64,
-    /// The key stream of a mounted copy.
+    /// While a copy of another disk is mounted: the name of the random stream for that machine's key.
     copied_key: Option<String>,
+    /// Asks the running process to shut down.
     stop: Option<watch::Sender<bool>>,
+    /// The supervisor does not restart the process when it ends.
     stays_down: bool,
     storage: Option<Weak<dyn Storage>>,
     /// The rows of a backup, which the next start puts on the empty disk.
     restored: Vec<Write>,
-    /// Replaces the default name.
+    /// The name of the cluster, if it is not the default.
     cluster_name: Option<String>,
 }
 
@@ -82,12 +92,17 @@ impl Host {
         planted: Planted,
     ) -> Self {
         let draw = |what: &str| Draw::new(scenario.seed, &format!("{what} {node}"));
-        let (runtimes, draws) = (runtimes.clone(), Shared::new(draw("containers")));
-        let containers = SimContainers { node, runtimes, findings: findings.clone(), draw: draws };
+        let containers = SimContainers {
+            node,
+            runtimes: runtimes.clone(),
+            findings: findings.clone(),
+            draw: Shared::new(draw("containers")),
+        };
+
         Self {
             node,
             disk: CrashDisk::new(draw("crash disk")),
-            laptop: None,
+            leaf_state: None,
             cluster_settings: String::new(),
             has_provider: false,
             scenario: scenario.clone(),
@@ -95,7 +110,7 @@ impl Host {
             wires: wires.clone(),
             findings: findings.clone(),
             planted,
-            machine: Shared::new(Machine {
+            machine: Shared::new(HostState {
                 randomness: draw("randomness"),
                 commits: draw("commits"),
                 later: Later::new(draw("later version")),
@@ -127,7 +142,7 @@ impl Host {
         }
     }
 
-    pub(super) fn may_start(&self) {
+    pub(super) fn allow_start(&self) {
         self.machine.get().stays_down = false;
     }
 
@@ -139,7 +154,7 @@ impl Host {
         self.disk.lose();
     }
 
-    /// `None` while the process is down.
+    /// The store of the running process, or `None` while the process is down.
     pub(super) fn storage(&self) -> Option<Arc<dyn Storage>> {
         self.machine.get().storage.as_ref()?.upgrade()
     }
@@ -184,13 +199,15 @@ impl Host {
         self.machine.get().slow = by;
     }
 
-    pub(super) fn set_clock(&self, by_s: i64) {
+    pub(super) fn shift_clock(&self, by_s: i64) {
         self.machine.get().offset_s += by_s;
     }
 
+    /// Runs the server, and restarts it whenever it ends, as systemd would.
     pub(super) async fn supervise(self) -> turmoil::Result {
         let starts = Duration::from_millis(self.scenario.nodes[self.node].start_at_ms);
         tokio::time::sleep(starts.saturating_sub(turmoil::sim_elapsed().unwrap_or_default())).await;
+
         loop {
             match self.open() {
                 Ok(storage) => self.serve(storage).await,
@@ -205,12 +222,13 @@ impl Host {
         }
     }
 
-    /// Opens the store as a cluster member does. A real folder holds a restored backup before it gets its name.
+    /// Opens the store as a cluster member does, which accepts damage.
     fn open(&self) -> Result<JournaledStorage, StorageError> {
         let folder = Arc::new(self.disk.take_over());
         let open = |accepts_damage| {
             JournaledStorage::on_segments_simulated(folder.clone(), accepts_damage, self.planted.defect)
         };
+
         let storage = match open(false) {
             Err(StorageError::Corrupt(why)) => {
                 self.note_damage(&why);
@@ -223,6 +241,8 @@ impl Host {
             }
             opened => opened?,
         };
+
+        // A real folder gets its name only once it holds the whole backup, so an interrupted restore starts again.
         if !self.disk.is_installed() {
             let restored = self.machine.get().restored.clone();
             storage.commit(&[&restored])?;
@@ -231,13 +251,16 @@ impl Host {
         Ok(storage)
     }
 
+    /// Runs one process until it ends.
     async fn serve(&self, storage: JournaledStorage) {
         let process = self.wires.get().process_started(self.node);
         let (ready, _) = oneshot::channel();
         let (stop, stopped) = watch::channel(false);
         self.machine.get().stop = Some(stop);
+
         let ended = run_server(self.settings(), self.platform(process, storage), ready, stopped).await;
         self.wires.get().process_died(self.node, if ended.is_ok() { End::Clean } else { End::Killed });
+
         match ended {
             Err(RunError::Corrupt(why)) => self.wipe(&why.to_string()),
             Err(RunError::Storage(damage @ StorageError::Corrupt(_))) => self.wipe(&damage.to_string()),
@@ -255,20 +278,27 @@ impl Host {
     /// Corruption excuses lost writes, but must itself be explained by a fault.
     fn note_damage(&self, why: &str) {
         let now = now();
-        let began = |at_ms: u64| Instant::from_micros(at_ms * 1_000) <= now;
-        let begun = || self.scenario.faults.iter().filter(|fault| began(fault.at_ms)).map(|fault| &fault.kind);
-        // A copy inherits the corruption of its source.
-        let copied = begun().filter_map(|kind| {
-            if let FaultKind::Clone { node, to } = kind { (*to == self.node).then_some(*node) } else { None }
-        });
-        let disks: Vec<usize> = copied.chain([self.node]).collect();
-        if !begun().any(|kind| kind.damages().is_some_and(|node| disks.contains(&node))) {
+        if !self.may_be_damaged(now) {
             self.violation(Invariant::AcknowledgedKept, format!("data is corrupt without a fault: {why}"));
         }
-        self.has_lost(Instant::ZERO, now);
+        self.record_loss(Instant::ZERO, now);
     }
 
-    pub(super) fn has_lost(&self, since: Instant, until: Instant) {
+    /// Whether a fault has damaged this disk, or a disk of which this machine has mounted a copy.
+    fn may_be_damaged(&self, now: Instant) -> bool {
+        let begun = || self.scenario.faults.iter().filter(|fault| Instant::from_micros(fault.at_ms * 1_000) <= now);
+        let mut disks = vec![self.node];
+        for fault in begun() {
+            if let FaultKind::Clone { node, to } = fault.kind
+                && to == self.node
+            {
+                disks.push(node);
+            }
+        }
+        begun().any(|fault| fault.kind.damages().is_some_and(|node| disks.contains(&node)))
+    }
+
+    pub(super) fn record_loss(&self, since: Instant, until: Instant) {
         self.findings.get().lose(Loss { node: self.node, since, until });
     }
 
@@ -276,17 +306,13 @@ impl Host {
         self.findings.get().violation(invariant, now(), self.node, detail);
     }
 
+    /// The settings of the next process: those of its file, with the scenario's retention.
     fn settings(&self) -> Settings {
-        let name = &self.scenario.nodes[self.node].name;
-        let address = self.wires.get().address(self.node).to_string();
-        let text = config(&self.scenario, self.node, &address, |seed| self.scenario.nodes[seed].name.clone(), "");
-        let text = text + &self.cluster_settings;
-        let text = self.machine.get().cluster_name.iter().fold(text, |text, name| format!("{text}name = '{name}'\n"));
-        let text = if self.has_provider { text + &provider::config() } else { text };
-        let text = self.laptop.as_ref().and_then(|laptop| laptop.get().config.clone()).unwrap_or(text);
+        let text = self.config_file();
         let file = std::path::Path::new("knot.toml");
         let mut settings =
-            Settings::parse(Some((file, &text)), &BTreeMap::new(), name).expect("the configuration is right");
+            Settings::parse(Some((file, &text)), &BTreeMap::new(), self.name()).expect("the configuration is right");
+
         provider::set_issuer(&mut settings);
         if let Some(mut retention) = self.scenario.bounds.retention() {
             retention.retire_after = settings.config.retention.retire_after;
@@ -295,10 +321,33 @@ impl Host {
         settings
     }
 
+    /// The text of `knot.toml`.
+    fn config_file(&self) -> String {
+        if let Some(text) = self.leaf_state.as_ref().and_then(|leaf_state| leaf_state.get().config.clone()) {
+            return text;
+        }
+
+        let address = self.wires.get().address(self.node).to_string();
+        let mut text = config(&self.scenario, self.node, &address, |seed| self.scenario.nodes[seed].name.clone(), "");
+
+        // The text ends with the table `[server.cluster]`.
+        text.push_str(&self.cluster_settings);
+        if let Some(name) = &self.machine.get().cluster_name {
+            text.push_str(&format!("name = '{name}'\n"));
+        }
+
+        if self.has_provider {
+            text.push_str(&provider::config());
+        }
+        text
+    }
+
+    /// What the server gets in place of the operating system.
     fn platform(&self, process: Process, storage: JournaledStorage) -> Platform<SimNetwork> {
         let seed = self.machine.get().randomness.bytes();
         let mut key = Draw::new(self.scenario.seed, &self.key());
         let machine = self.machine.clone();
+
         Platform {
             network: SimNetwork { process, names: self.names.clone(), wires: self.wires.clone() },
             storage: self.watched(storage),
@@ -317,29 +366,35 @@ impl Host {
         }
     }
 
+    /// Wraps the store, so that the checkers see a leaf's commits, and a server's if the cluster trims.
     fn watched(&self, storage: JournaledStorage) -> Arc<dyn Storage> {
         let findings = self.scenario.bounds.history_ms.map(|_| self.findings.clone());
-        let laptop = self.laptop.clone();
+        let leaf_state = self.leaf_state.clone();
         let on_commit = move |writes: &[Write]| {
-            if let Some(laptop) = &laptop {
+            if let Some(leaf_state) = &leaf_state {
                 for value in writes.iter().flat_map(|write| &write.value) {
-                    laptop.get().committed.extend_from_slice(value);
+                    leaf_state.get().committed.extend_from_slice(value);
                 }
             } else if let Some(findings) = &findings {
                 findings.get().archive.get_or_insert_default().on_commit(writes);
             }
         };
+
         let storage: Arc<dyn Storage> = Arc::new(WatchedStorage { storage, on_commit });
         self.machine.get().storage = Some(Arc::downgrade(&storage));
-        if let Some(laptop) = &self.laptop {
-            laptop.get().storage = Some(Arc::downgrade(&storage));
+        if let Some(leaf_state) = &self.leaf_state {
+            leaf_state.get().storage = Some(Arc::downgrade(&storage));
         }
         storage
     }
 
+    /// The delays, the limits and the planted bugs that only a simulated server has.
     fn simulated(&self) -> Simulated {
-        let (machine, disk) = (self.machine.clone(), self.scenario.disk.clone());
-        let (bounds, is_hasty) = (self.scenario.bounds.clone(), self.scenario.hasty);
+        let machine = self.machine.clone();
+        let disk = self.scenario.disk.clone();
+        let bounds = self.scenario.bounds.clone();
+        let is_hasty = self.scenario.hasty;
+
         Simulated {
             commit_takes: Arc::new(move || {
                 let mut machine = machine.get();
@@ -359,7 +414,8 @@ impl Host {
 
     /// Injects messages from a future release until the quiet period.
     fn later(&self) -> Arc<dyn Fn() -> simulated::Later + Send + Sync> {
-        let (quiet_at, machine) = (self.scenario.quiet_at(), self.machine.clone());
+        let quiet_at = self.scenario.quiet_at();
+        let machine = self.machine.clone();
         Arc::new(move || {
             let mut machine = machine.get();
             if now() >= quiet_at {
@@ -370,6 +426,7 @@ impl Host {
     }
 }
 
+/// The simulated time. It is zero outside the tasks of the simulation.
 pub(super) fn now() -> Instant {
     Instant::ZERO + turmoil::sim_elapsed().unwrap_or_default()
 }

@@ -11,13 +11,15 @@ use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::provider;
-use super::wires::{End, Wires};
+use super::wires::{SocketId, Wires};
 use crate::blackbox::{CLUSTER_PORT, HTTP_PORT};
 use crate::models::network::Process;
 
+/// The network as one process sees it.
 #[derive(Clone, Debug)]
 pub(super) struct SimNetwork {
     pub(super) process: Process,
+    /// The host names of all machines.
     pub(super) names: std::sync::Arc<[String]>,
     pub(super) wires: Wires,
 }
@@ -26,19 +28,23 @@ pub(super) struct SimNetwork {
 pub(super) struct SimDatagrams(SimNetwork);
 
 pub(super) enum SimListener {
+    /// Accepts leaves from the wires, and clients from turmoil.
     Http(SimNetwork, TcpListener),
     Cluster(SimNetwork, SocketAddr),
 }
 
 pub(super) enum SimStream {
+    /// A connection from a client, which no fault of the network affects.
     Http(TcpStream),
     Provider(DuplexStream),
+    /// A connection between two machines, of which one may be a leaf.
     Cluster(Wire),
 }
 
+/// A socket of the [`Wires`], which closes when it is dropped.
 #[derive(Debug)]
 pub(super) struct Wire {
-    end: End,
+    end: SocketId,
     wires: Wires,
 }
 
@@ -86,8 +92,9 @@ impl Network for SimNetwork {
         if to == provider::ADDRESS {
             return Ok(SimStream::Provider(provider::connect()));
         }
+
         let end = self.wires.get().connect(self.process, to);
-        // Created first, so that cancellation closes the socket.
+        // The guard exists before the wait, so that a cancellation closes the socket.
         let wire = Wire { end, wires: self.wires.clone() };
         poll_fn(|context| self.wires.get().poll_connected(end, context)).await?;
         Ok(SimStream::Cluster(wire))
@@ -98,6 +105,7 @@ impl Network for SimNetwork {
         if host == provider::HOST {
             return Ok(vec![provider::ADDRESS]);
         }
+
         let node = self.names.iter().position(|name| name == host).ok_or(io::ErrorKind::NotFound)?;
         Ok(vec![SocketAddr::new(self.wires.get().address(node).ip(), port.parse().unwrap_or(CLUSTER_PORT))])
     }

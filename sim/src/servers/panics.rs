@@ -12,9 +12,10 @@ thread_local! {
     static PANICS: RefCell<Option<Panics>> = const { RefCell::new(None) };
 }
 
+/// What the hook knows of the run on this thread.
 #[derive(Debug, Default)]
 struct Panics {
-    spares_libraries: bool,
+    ignores_libraries: bool,
     first: Option<String>,
 }
 
@@ -23,7 +24,8 @@ struct Panics {
 pub(super) struct PanicWatch(());
 
 impl PanicWatch {
-    pub(super) fn begin(spares_libraries: bool) -> Self {
+    /// Starts to record. With `ignores_libraries`, it ignores the panics outside this workspace.
+    pub(super) fn begin(ignores_libraries: bool) -> Self {
         static HOOKED: Once = Once::new();
         HOOKED.call_once(|| {
             // Concurrent installations would lose a hook.
@@ -34,10 +36,12 @@ impl PanicWatch {
                 usual(info);
             }));
         });
-        PANICS.set(Some(Panics { spares_libraries, first: None }));
+
+        PANICS.set(Some(Panics { ignores_libraries, first: None }));
         Self(())
     }
 
+    /// The message and the location of the first panic so far.
     #[expect(clippy::unused_self, reason = "the guard proves that the hook is active")]
     pub(super) fn recorded(&self) -> Option<String> {
         PANICS.with_borrow(|recorded| recorded.as_ref()?.first.clone())
@@ -50,15 +54,16 @@ impl Drop for PanicWatch {
     }
 }
 
-/// Must not panic itself.
+/// Records a panic. It runs in the panic hook, so it must not panic itself.
 fn record(info: &PanicHookInfo<'_>) {
     // Cargo uses relative paths for workspace files.
     let is_ours = info.location().is_none_or(|location| Path::new(location.file()).is_relative());
-    // Fails during thread teardown.
+
+    // The access fails while the thread ends.
     let _ = PANICS.try_with(|recorded| {
         if let Ok(mut recorded) = recorded.try_borrow_mut()
             && let Some(panics) = recorded.as_mut()
-            && (is_ours || !panics.spares_libraries)
+            && (is_ours || !panics.ignores_libraries)
         {
             let message = info.payload_as_str().unwrap_or("panic without a message");
             let place = info.location().map(|location| format!(", at {location}")).unwrap_or_default();

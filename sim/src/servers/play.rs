@@ -13,23 +13,31 @@ use crate::observation::watch::{End, Observed, Observer};
 use crate::primitives::shared::Shared;
 use crate::scenario::{DiskFaults, FaultKind, RESTART_AFTER, Scenario};
 
-pub(super) struct Stage<'a> {
+/// Carries out the commands of the schedule and of the swarm's operator on the simulated machines.
+pub(super) struct SimulatedMachines<'a> {
     scenario: &'a Scenario,
     hosts: &'a [Host],
     wires: &'a Wires,
     schedule: Schedule,
-    /// Holds per machine.
+    /// The number of holds on each machine, as [`Command`] defines them.
     held_down: Vec<u32>,
-    /// Armed storage crashes by fault index: (node, power cut).
-    fuses: BTreeMap<usize, (usize, bool)>,
+    /// The storage crashes that have yet to happen, by the index of their fault.
+    fuses: BTreeMap<usize, Fuse>,
     disk_faults: DiskFaults,
     pub(super) crashes: u64,
 }
 
-impl<'a> Stage<'a> {
+/// The crash that follows once the fuse of a machine's disk has blown.
+struct Fuse {
+    node: usize,
+    power: bool,
+}
+
+impl<'a> SimulatedMachines<'a> {
     pub(super) fn new(scenario: &'a Scenario, hosts: &'a [Host], wires: &'a Wires, schedule: Schedule) -> Self {
         let held_down = vec![0; hosts.len()];
-        let (fuses, disk_faults) = (BTreeMap::new(), DiskFaults::default());
+        let fuses = BTreeMap::new();
+        let disk_faults = DiskFaults::default();
         Self { scenario, hosts, wires, schedule, held_down, fuses, disk_faults, crashes: 0 }
     }
 
@@ -41,19 +49,10 @@ impl<'a> Stage<'a> {
         is_over: impl Fn() -> bool,
     ) -> Result<(), String> {
         loop {
-            while let Some(command) = self.schedule.poll_command(now(sim)) {
-                self.execute(sim, command);
-            }
-            let ordered = std::mem::take(&mut *orders.get());
-            ordered.into_iter().for_each(|command| self.execute(sim, command));
-            self.watch_fuses(sim);
-            for node in self.schedule.left_fenced() {
-                if self.held_down[node] == 0 {
-                    self.restart(sim, node, false);
-                }
-            }
+            self.apply_due(sim, orders);
             self.wires.get().advance(sim.elapsed());
             let stepped = sim.step();
+
             if is_over() {
                 return Ok(());
             }
@@ -65,11 +64,29 @@ impl<'a> Stage<'a> {
         }
     }
 
+    /// Does to the machines what is due before the next tick.
+    fn apply_due(&mut self, sim: &mut Sim<'_>, orders: &Shared<VecDeque<Command>>) {
+        while let Some(command) = self.schedule.poll_command(now(sim)) {
+            self.execute(sim, command);
+        }
+        let ordered = std::mem::take(&mut *orders.get());
+        for command in ordered {
+            self.execute(sim, command);
+        }
+
+        self.watch_fuses(sim);
+        for node in self.schedule.left_fenced() {
+            if self.held_down[node] == 0 {
+                self.restart(sim, node, End::Killed);
+            }
+        }
+    }
+
     fn execute(&mut self, sim: &mut Sim<'_>, command: Command) {
         match command {
             Command::Fault { index, on } => self.on_fault(sim, index, on),
-            Command::Crash { node, power } => self.crash(sim, node, power),
-            Command::Halt(node) => self.crash(sim, node, true),
+            Command::Crash { node, power } => self.crash(sim, node, crash_kind(power)),
+            Command::Halt(node) => self.crash(sim, node, End::Power),
             Command::Stop(node) => {
                 self.held_down[node] += 1;
                 self.hosts[node].stop();
@@ -84,77 +101,81 @@ impl<'a> Stage<'a> {
         }
     }
 
+    /// Begins the fault with this index if `on` is true, and ends it otherwise.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the rest are network faults")]
     fn on_fault(&mut self, sim: &mut Sim<'_>, index: usize, on: bool) {
         let event = if on { Observed::FaultBegins(index) } else { Observed::FaultEnds(index) };
         self.wires.get().recording.observe(now(sim), event);
+
         let kind = &self.scenario.faults[index].kind;
         match *kind {
             FaultKind::Reset { node } if on => self.wires.get().reset(node),
-            FaultKind::HalfOpen { node } if on => self.wires.get().forget(node),
+            FaultKind::HalfOpen { node } if on => self.wires.get().make_half_open(node),
             FaultKind::Crash { node, moves, .. } | FaultKind::Stop { node, moves } => {
                 if !on && moves && !sim.is_host_running(self.name(node)) {
-                    self.wires.get().moves(node);
+                    self.wires.get().change_address(node);
                 }
             }
             FaultKind::CrashAtStorage { node, operation, power } if on => {
                 self.hosts[node].disk.set_fuse(Some(operation));
-                self.fuses.insert(index, (node, power));
+                self.fuses.insert(index, Fuse { node, power });
             }
             FaultKind::CrashAtStorage { node, .. } => match self.fuses.remove(&index) {
                 Some(_) => self.hosts[node].disk.set_fuse(None),
+                // The fuse has blown, so the crash has put a hold on the machine.
                 None => self.release(sim, node),
             },
             FaultKind::BitRot { node, bits } if on => {
-                self.crash(sim, node, true);
+                self.crash(sim, node, End::Power);
                 self.hosts[node].disk.rot(bits);
-                self.hosts[node].has_lost(Instant::ZERO, now(sim));
+                self.hosts[node].record_loss(Instant::ZERO, now(sim));
             }
             FaultKind::BitRot { node, .. } => self.release(sim, node),
             FaultKind::MisdirectedWrite { node } => {
                 self.hosts[node].disk.set_misdirects(on);
                 if !on {
-                    self.restart(sim, node, true);
-                    self.hosts[node].has_lost(Instant::ZERO, now(sim));
+                    // The cache hides the misdirected write until a power cut.
+                    self.restart(sim, node, End::Power);
+                    self.hosts[node].record_loss(Instant::ZERO, now(sim));
                 }
             }
             FaultKind::FsyncFails { node, power } => {
                 self.hosts[node].disk.set_sync_fails(on);
                 if !on && power {
-                    self.restart(sim, node, true);
+                    self.restart(sim, node, End::Power);
                 }
             }
             FaultKind::ReadFails { node } | FaultKind::DiskFull { node } | FaultKind::SlowDisk { node, .. } => {
-                self.update_disk_faults(node, (index, on));
+                self.update_disk_faults(node, index, on);
             }
-            FaultKind::Clock { node, offset_s } => self.hosts[node].set_clock(if on { offset_s } else { -offset_s }),
+            FaultKind::Clock { node, offset_s } => self.hosts[node].shift_clock(if on { offset_s } else { -offset_s }),
             FaultKind::Reset { .. }
             | FaultKind::HalfOpen { .. }
             | FaultKind::Restore { .. }
             | FaultKind::DiskLost { .. }
             | FaultKind::Clone { .. } => {}
-            _ => self.wires.get().set(kind, on),
+            _ => self.wires.get().set_fault(kind, on),
         }
     }
 
-    fn restart(&mut self, sim: &mut Sim<'_>, node: usize, power: bool) {
-        self.crash(sim, node, power);
+    fn restart(&mut self, sim: &mut Sim<'_>, node: usize, how: End) {
+        self.crash(sim, node, how);
         self.schedule.release_at(now(sim) + RESTART_AFTER, node);
     }
 
-    fn update_disk_faults(&mut self, node: usize, change: (usize, bool)) {
-        let condition = self.disk_faults.change(change, &self.scenario.faults, node);
+    fn update_disk_faults(&mut self, node: usize, index: usize, on: bool) {
+        let condition = self.disk_faults.change((index, on), &self.scenario.faults, node);
         self.hosts[node].disk.set_full(condition.full);
         self.hosts[node].disk.set_reads_fail(condition.reads_fail);
         self.hosts[node].set_slow(condition.slow.unwrap_or_default());
     }
 
-    /// Faults outside the core remain.
+    /// Ends all faults of the scenario's core, and starts its servers. Faults outside the core remain.
     fn heal(&mut self, sim: &mut Sim<'_>) {
         self.wires.get().heal(&self.scenario.core);
         for &node in &self.scenario.core {
-            self.fuses.retain(|_, (of, _)| *of != node);
-            self.hosts[node].disk.mend();
+            self.fuses.retain(|_, fuse| fuse.node != node);
+            self.hosts[node].disk.clear_faults();
             self.hosts[node].set_slow(Duration::ZERO);
             if self.held_down[node] > 0 {
                 self.held_down[node] = 1;
@@ -167,40 +188,52 @@ impl<'a> Stage<'a> {
         self.hosts[node].name()
     }
 
-    fn crash(&mut self, sim: &mut Sim<'_>, node: usize, power: bool) {
+    /// Kills the process, and puts a hold on its machine.
+    fn crash(&mut self, sim: &mut Sim<'_>, node: usize, how: End) {
         self.held_down[node] += 1;
         self.crashes += 1;
+
         // Cut off I/O first: turmoil drops the futures, and their destructors would still write.
+        let power = how == End::Power;
         self.hosts[node].disk.end(power);
         if power {
             self.hosts[node].lose_power();
         }
-        self.wires.get().process_died(node, if power { End::Power } else { End::Killed });
+        self.wires.get().process_died(node, how);
+
         self.hosts[node].clear_fenced();
         sim.crash(self.name(node));
     }
 
+    /// Removes one hold, and starts the process if that was the last.
     fn release(&mut self, sim: &mut Sim<'_>, node: usize) {
         let held = &mut self.held_down[node];
         *held = held.saturating_sub(1);
         if *held > 0 {
             return;
         }
-        self.hosts[node].may_start();
+
+        self.hosts[node].allow_start();
         if !sim.is_host_running(self.hosts[node].name()) {
             sim.bounce(self.hosts[node].name());
         }
     }
 
+    /// Crashes each machine whose fuse has blown.
     fn watch_fuses(&mut self, sim: &mut Sim<'_>) {
-        let is_blown = |(_, (node, _)): &(&usize, &(usize, bool))| self.hosts[*node].disk.is_fuse_blown();
-        let blown: Vec<usize> = self.fuses.iter().filter(is_blown).map(|(index, _)| *index).collect();
+        let blown = self.fuses.iter().filter(|(_, fuse)| self.hosts[fuse.node].disk.is_fuse_blown());
+        let blown: Vec<usize> = blown.map(|(index, _)| *index).collect();
         for index in blown {
-            if let Some((node, power)) = self.fuses.remove(&index) {
-                self.crash(sim, node, power);
+            if let Some(Fuse { node, power }) = self.fuses.remove(&index) {
+                self.crash(sim, node, crash_kind(power));
             }
         }
     }
+}
+
+/// How a process ends in a fault with the field `power`.
+fn crash_kind(power: bool) -> End {
+    if power { End::Power } else { End::Killed }
 }
 
 fn now(sim: &Sim<'_>) -> Instant {

@@ -26,6 +26,7 @@ pub(super) fn config() -> String {
     )
 }
 
+/// Replaces the issuer of the parsed settings with [`ISSUER`], which has no TLS.
 pub(super) fn set_issuer(settings: &mut knot_server::config::Settings) {
     if let Some(sign_on) = &mut settings.sign_on {
         ISSUER.clone_into(&mut sign_on.registration.issuer);
@@ -39,13 +40,18 @@ pub(super) fn connect() -> DuplexStream {
     near
 }
 
+/// Answers one request. After any error, it closes the connection without a response.
 async fn serve(mut stream: BufReader<DuplexStream>) -> Option<()> {
+    // The head ends with an empty line.
     let mut head = String::new();
     while stream.read_line(&mut head).await.ok()? > "\r\n".len() {}
+
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse::<u64>().ok());
     let mut form = String::new();
     (&mut stream).take(length.unwrap_or(0)).read_to_string(&mut form).await.ok()?;
-    let body = respond(head.split(' ').nth(1)?, &form)?.to_string();
+
+    let path = head.split(' ').nth(1)?;
+    let body = respond(path, &form)?.to_string();
     let response =
         format!("HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     stream.write_all(response.as_bytes()).await.ok()

@@ -8,19 +8,22 @@ use super::host::now;
 use crate::primitives::shared::Shared;
 use crate::swarm::timeline::Line;
 
-/// Of turmoil, only the span.
+/// Enables knot's own log, and turmoil's span with the name of the machine.
 const FILTER: &str = "knot=info,turmoil::sim=info";
 const LINES_MAX: usize = 100_000;
 
+/// The writer of the subscriber. It keeps the lines of machines, with their simulated times.
 #[derive(Clone, Default)]
 struct Lines(Shared<Vec<Line>>);
 
-/// A run has one thread, and turmoil puts each machine into a span with its name.
+/// Calls `run`, and also returns what the machines have logged meanwhile. A run has one thread, so a subscriber for
+/// this thread sees all of it.
 pub(super) fn collect<T>(run: impl FnOnce() -> T) -> (T, Vec<Line>) {
     let lines = Lines::default();
     let writer = lines.clone();
     let format = tracing_subscriber::fmt().without_time().with_target(false).with_level(false).with_ansi(false);
     let subscriber = format.with_env_filter(EnvFilter::new(FILTER)).with_writer(move || writer.clone()).finish();
+
     let result = tracing::subscriber::with_default(subscriber, run);
     (result, std::mem::take(&mut *lines.0.get()))
 }
@@ -30,7 +33,9 @@ impl io::Write for Lines {
         let text = String::from_utf8_lossy(line);
         let named = text.strip_prefix("node{name=\"").and_then(|rest| rest.split_once("\"}:"));
         let mut lines = self.0.get();
-        if let Some((name, message)) = named.filter(|_| lines.len() < LINES_MAX) {
+        if let Some((name, message)) = named
+            && lines.len() < LINES_MAX
+        {
             lines.push((now(), format!("{name} logs: {}", message.trim())));
         }
         Ok(line.len())

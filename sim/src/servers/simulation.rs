@@ -11,7 +11,7 @@ use turmoil::net::TcpStream;
 use super::Planted;
 use super::host::Host;
 use super::panics::PanicWatch;
-use super::play::Stage;
+use super::play::SimulatedMachines;
 use super::wires::{Network, Wires};
 use crate::blackbox::{self, Command, Findings, HTTP_PORT, Runtimes, Schedule, Transport};
 use crate::checker::{Invariant, settle_bound};
@@ -23,6 +23,7 @@ const TICK: Duration = Duration::from_millis(10);
 /// Time for the final reads after convergence.
 const AUDIT_WITHIN: Duration = Duration::from_secs(600);
 
+/// A run before its start. The caller can adjust the machines, and build its clients from the shared parts.
 pub(super) struct Simulation {
     pub(super) scenario: Arc<Scenario>,
     pub(super) findings: Shared<Findings>,
@@ -45,19 +46,10 @@ impl Simulation {
         Self { scenario, findings, wires, runtimes, hosts, orders: Shared::default() }
     }
 
+    /// Runs the machines and the faults until `clients` returns or a violation ends the run.
     pub(super) fn run(self, clients: impl Future<Output = ()> + 'static) -> Report {
         let Self { scenario, findings, wires, hosts, orders, .. } = self;
-        let mut sim = turmoil::Builder::new()
-            .simulation_duration(
-                Duration::from_millis(scenario.quiet_at_ms) + settle_bound(scenario.nodes.len()) + AUDIT_WITHIN,
-            )
-            .tick_duration(TICK)
-            .min_message_latency(Duration::from_millis(1))
-            .max_message_latency(Duration::from_millis(1))
-            .tcp_capacity(16_384)
-            .epoch(SystemTime::UNIX_EPOCH)
-            .rng_seed(scenario.seed)
-            .build();
+        let mut sim = new_turmoil(&scenario);
         for host in &hosts {
             let host = host.clone();
             sim.host(host.name().to_owned(), move || host.clone().supervise());
@@ -66,28 +58,48 @@ impl Simulation {
             clients.await;
             Ok(())
         });
-        let panics = PanicWatch::begin(scenario.faults.iter().any(|fault| fault.kind.damages().is_some()));
-        let mut stage = Stage::new(&scenario, &hosts, &wires, Schedule::new(&scenario, &findings));
-        let ended = stage.play(&mut sim, &orders, || panics.recorded().is_some() || findings.get().is_over);
-        let crashes = stage.crashes;
+
+        let has_damage = scenario.faults.iter().any(|fault| fault.kind.damages().is_some());
+        let panics = PanicWatch::begin(has_damage);
+        let mut machines = SimulatedMachines::new(&scenario, &hosts, &wires, Schedule::new(&scenario, &findings));
+        let ended = machines.play(&mut sim, &orders, || panics.recorded().is_some() || findings.get().is_over);
+        let crashes = machines.crashes;
         let elapsed = sim.elapsed();
+
+        // This drops the servers, whose destructors can still panic.
         drop(sim);
         if let Some(panic) = panics.recorded() {
             findings.get().violation(Invariant::NoPanic, Instant::ZERO + elapsed, 0, panic);
         }
+
         let findings = std::mem::take(&mut *findings.get());
         let recording = std::mem::take(&mut wires.get().recording);
-        let mut report = blackbox::report(&scenario, findings, (ended, elapsed), recording);
+        let mut report = blackbox::report(&scenario, findings, ended, elapsed, recording);
         add_network(&mut report, &wires.get());
         report.counts.crashes = crashes;
         report
     }
 }
 
-#[derive(Clone, Debug)]
-pub(super) struct Turmoil(pub(super) Arc<Scenario>);
+/// Only the clients use turmoil's own network, so that has a fixed latency and no faults.
+fn new_turmoil<'a>(scenario: &Scenario) -> turmoil::Sim<'a> {
+    let duration = Duration::from_millis(scenario.quiet_at_ms) + settle_bound(scenario.nodes.len()) + AUDIT_WITHIN;
+    turmoil::Builder::new()
+        .simulation_duration(duration)
+        .tick_duration(TICK)
+        .min_message_latency(Duration::from_millis(1))
+        .max_message_latency(Duration::from_millis(1))
+        .tcp_capacity(16_384)
+        .epoch(SystemTime::UNIX_EPOCH)
+        .rng_seed(scenario.seed)
+        .build()
+}
 
-impl Transport for Turmoil {
+/// The clients' transport: turmoil's clock and TCP.
+#[derive(Clone, Debug)]
+pub(super) struct TurmoilTransport(pub(super) Arc<Scenario>);
+
+impl Transport for TurmoilTransport {
     type Stream = TcpStream;
 
     fn now(&self) -> Instant {
@@ -99,10 +111,12 @@ impl Transport for Turmoil {
     }
 }
 
+/// Adds what the network has seen: a leak of plaintext, the trace and the counts.
 fn add_network(report: &mut Report, network: &Network) {
-    if let Some(leak) = network.leak() {
-        blackbox::report_leak(report, leak);
+    if let Some((node, canary)) = network.leak() {
+        blackbox::report_leak(report, node, canary);
     }
+
     let counts = network.counts();
     report.trace = network.trace();
     report.counts.datagrams = counts.datagrams;

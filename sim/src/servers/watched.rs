@@ -5,6 +5,7 @@ use knot_server::storage::{
     JournaledStorage, Place, Query, RowVisitor, Scan, Storage, StorageError, StoreSnapshot, Table, ValueLookup, Write,
 };
 
+/// Passes every call on to the real store.
 pub(super) struct WatchedStorage<F> {
     pub(super) storage: JournaledStorage,
     /// Runs before the commit, since a failed commit may still be durable.
@@ -13,7 +14,9 @@ pub(super) struct WatchedStorage<F> {
 
 impl<F: Fn(&[Write]) + Send + Sync + 'static> Storage for WatchedStorage<F> {
     fn commit(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
-        batches.iter().for_each(|writes| (self.on_commit)(writes));
+        for &writes in batches {
+            (self.on_commit)(writes);
+        }
         self.storage.commit(batches)
     }
 

@@ -11,11 +11,12 @@ use knot_engine::Faults;
 use super::{Workload, run_with};
 use crate::primitives::jobs::{each, gathered, lock};
 use crate::scenario::{FaultKind, ScenarioError};
-use crate::swarm::clients::Program;
+use crate::swarm::clients::DynWorkload;
 use crate::swarm::draw::Preset;
-use crate::swarm::scenario::{Swarm, Verb};
+use crate::swarm::scenario::{Step, Swarm, Verb};
 
-type Factory = Box<dyn Fn() -> Box<dyn Program> + Send + Sync>;
+/// Creates a workload for one run.
+type Factory = Box<dyn Fn() -> Box<dyn DynWorkload> + Send + Sync>;
 
 /// Runs your workloads on the machines, settings and faults that the swarm draws.
 #[derive(Default)]
@@ -89,36 +90,46 @@ impl Campaign {
         Ok(self.play(swarm))
     }
 
+    /// Draws a mixed scenario, and removes what this campaign has not asked for.
     fn draw(&self, seed: u64) -> Swarm {
         let mut swarm = Preset::Mixed.draw(seed);
-        // A workload of yours does not expect to lose a right, or to meet a lowered limit.
+        // A program's workload does not expect to meet a lowered limit.
         swarm.settings.nodes_max = None;
-        swarm.steps.retain(|step| {
-            let is_operation = step.action.collections().is_empty() && !step.action.concerns_secrets();
-            if is_operation {
-                self.has_losses
-            } else {
-                self.has_built_in
-                    && !step.concerns_logins()
-                    && !matches!(step.action, Verb::Withdraw | Verb::Return | Verb::Stock)
-            }
-        });
+        swarm.steps.retain(|step| self.keeps(step));
+
         if !self.has_losses {
-            let (bounds, faults) = (&mut swarm.stage.bounds, &mut swarm.stage.faults);
-            (bounds.history_ms, bounds.versions, bounds.force_leave_after_ms) = (None, None, None);
+            let bounds = &mut swarm.stage.bounds;
+            let faults = &mut swarm.stage.faults;
+            bounds.history_ms = None;
+            bounds.versions = None;
+            bounds.force_leave_after_ms = None;
             faults.retain(|fault| !fault.takes_disk_away() && !matches!(fault.kind, FaultKind::Evict { .. }));
         }
         swarm
+    }
+
+    fn keeps(&self, step: &Step) -> bool {
+        let is_operators = step.action.collections().is_empty() && !step.action.concerns_secrets();
+        if is_operators {
+            return self.has_losses;
+        }
+
+        // A program's workload does not expect to lose a right.
+        self.has_built_in
+            && !step.concerns_logins()
+            && !matches!(step.action, Verb::Withdraw | Verb::Return | Verb::Stock)
     }
 
     fn play(&self, mut swarm: Swarm) -> Result<(), Failure> {
         swarm.settings.collections.clone_from(&self.collections);
         swarm.settings.collections.sort_unstable();
         swarm.settings.collections.dedup();
+
         let report = run_with(&swarm, Faults::default(), self.workloads.iter().map(|new| new()).collect()).report;
         if report.violations.is_empty() {
             return Ok(());
         }
+
         Err(Failure {
             seed: swarm.stage.seed,
             violations: report.violations.iter().map(ToString::to_string).collect(),

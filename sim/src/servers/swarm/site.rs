@@ -15,16 +15,17 @@ use crate::blackbox::{self, CLUSTER_KEY, Command, Transport};
 use crate::primitives::shared::Shared;
 use crate::scenario::Scenario;
 use crate::servers::host::{Host, WALL_ORIGIN_MS};
-use crate::servers::simulation::{Simulation, Turmoil};
+use crate::servers::simulation::{Simulation, TurmoilTransport};
 use crate::servers::wires::Wires;
-use crate::swarm::history::Place;
+use crate::swarm::history::Location;
 use crate::swarm::scenario::{Swarm, Verb};
 use crate::swarm::site::{Order, Pending, Site, Stream};
 
-/// Longer than a tick of the simulation, in which a command is carried out.
+/// How long the operator waits after a command. The simulation carries it out within one tick, which is shorter.
 const COMMAND_TAKES: Duration = Duration::from_millis(15);
 
-pub(super) struct Simulated {
+/// The [`Site`] of level 2.
+pub(super) struct SimulatedSite {
     scenario: Arc<Scenario>,
     hosts: Vec<Host>,
     wires: Wires,
@@ -32,28 +33,43 @@ pub(super) struct Simulated {
     backup_file: Shared<Vec<u8>>,
 }
 
-impl Simulated {
+impl SimulatedSite {
+    /// Also applies the swarm's settings to the machines of the simulation.
     pub(super) fn new(simulation: &mut Simulation, swarm: &Swarm) -> Self {
-        swarm.leaves().for_each(|leaf| simulation.hosts[leaf].laptop = Some(Shared::default()));
-        let lines =
-            [(swarm.settings.capped, "catch_up_kbps = 64\n"), (swarm.settings.retires, "retire_after = '1s'\n")];
-        for (_, line) in lines.into_iter().filter(|(is_set, _)| *is_set) {
-            swarm.servers().for_each(|server| simulation.hosts[server].cluster_settings.push_str(line));
+        for leaf in swarm.leaves() {
+            simulation.hosts[leaf].leaf_state = Some(Shared::default());
         }
+
         let has_provider = swarm.has_step(|verb| verb == Verb::SignOn);
-        swarm.servers().for_each(|server| simulation.hosts[server].has_provider = has_provider);
-        let Simulation { scenario, hosts, wires, orders, .. } = simulation;
-        let (scenario, hosts, wires, commands) = (scenario.clone(), hosts.clone(), wires.clone(), orders.clone());
-        Self { scenario, hosts, wires, commands, backup_file: Shared::default() }
+        for server in swarm.servers() {
+            let host = &mut simulation.hosts[server];
+            host.has_provider = has_provider;
+            if swarm.settings.capped {
+                host.cluster_settings.push_str("catch_up_kbps = 64\n");
+            }
+            if swarm.settings.retires {
+                host.cluster_settings.push_str("retire_after = '1s'\n");
+            }
+        }
+
+        Self {
+            scenario: simulation.scenario.clone(),
+            hosts: simulation.hosts.clone(),
+            wires: simulation.wires.clone(),
+            commands: simulation.orders.clone(),
+            backup_file: Shared::default(),
+        }
     }
 
-    /// The route of backups writes on a thread of its own, so the file is written here, by the same code.
+    /// Writes the backup file with the server's code. It avoids the route for backups, which needs a thread of its own.
     fn back_up(&self, node: usize, status: &Value) -> Option<()> {
         let manifest = json!({
             "created_ms": 0, "version": status["version"], "server": status["name"], "zone": status["zone"],
             "other_zones": [], "cluster": status["cluster"], "cluster_name": "", "key_ids": [],
         });
-        let (snapshot, mut file) = (self.hosts[node].storage()?.snapshot().ok()?, Vec::new());
+
+        let snapshot = self.hosts[node].storage()?.snapshot().ok()?;
+        let mut file = Vec::new();
         Backup::of(serde_json::from_value(manifest).expect("a status has these fields"), snapshot)
             .write(&mut file, None)
             .ok()?;
@@ -66,6 +82,7 @@ impl Simulated {
         let file = self.backup_file.get().clone();
         let mut reader = BackupReader::open(Box::new(&file[..]), &mut || None).ok()?;
         let mut entries = std::iter::from_fn(|| reader.next_entry().transpose()).collect::<Result<Vec<_>, _>>().ok()?;
+
         let identity = if let Some(name) = new_cluster {
             let key = ClusterKey::new(CLUSTER_KEY).ok()?;
             entries.retain(|entry| !is_operational(entry));
@@ -75,12 +92,13 @@ impl Simulated {
             entries.push(ArchiveEntry::replacement());
             identity
         };
+
         self.hosts[node].restore(entries.into_iter().flat_map(|entry| entry.into_writes(&identity)).collect());
         Some(())
     }
 }
 
-impl Site for Simulated {
+impl Site for SimulatedSite {
     fn now(&self) -> Instant {
         crate::servers::host::now()
     }
@@ -90,7 +108,9 @@ impl Site for Simulated {
     }
 
     fn connect(&self, node: usize) -> Pending<'_, io::Result<Box<dyn Stream>>> {
-        Box::pin(async move { Ok(Box::new(Turmoil(self.scenario.clone()).connect(node).await?) as Box<dyn Stream>) })
+        Box::pin(async move {
+            Ok(Box::new(TurmoilTransport(self.scenario.clone()).connect(node).await?) as Box<dyn Stream>)
+        })
     }
 
     fn carry_out(&self, order: Order) -> Pending<'_, bool> {
@@ -102,8 +122,10 @@ impl Site for Simulated {
                 }
                 Order::Connect { leaf, origin, token, collections } => {
                     let [own, origin] = [leaf, origin].map(|node| self.scenario.nodes[node].name.as_str());
-                    let config = blackbox::leaf_config([own, origin], &token, &collections, "");
-                    self.hosts[leaf].laptop.iter().for_each(|laptop| laptop.get().config = Some(config.clone()));
+                    let config = blackbox::leaf_config(own, origin, &token, &collections, "");
+                    if let Some(leaf_state) = &self.hosts[leaf].leaf_state {
+                        leaf_state.get().config = Some(config);
+                    }
                 }
                 Order::Rename { node, cluster } => self.hosts[node].rename_cluster(&cluster),
                 Order::BackUp(node, status) => return self.back_up(node, &status).is_some(),
@@ -115,13 +137,13 @@ impl Site for Simulated {
         })
     }
 
-    fn search(&self, leaf: usize, place: Place) -> Vec<u8> {
-        let Some(laptop) = &self.hosts[leaf].laptop else { return Vec::new() };
-        match place {
-            Place::Received => self.wires.get().take_received(leaf),
-            Place::Committed => std::mem::take(&mut laptop.get().committed),
-            Place::Disk => laptop.get().rows().unwrap_or_default(),
-            Place::Response | Place::Lists | Place::Memory => Vec::new(),
+    fn search(&self, leaf: usize, location: Location) -> Vec<u8> {
+        let Some(leaf_state) = &self.hosts[leaf].leaf_state else { return Vec::new() };
+        match location {
+            Location::Received => self.wires.get().take_received(leaf),
+            Location::Committed => std::mem::take(&mut leaf_state.get().committed),
+            Location::Disk => leaf_state.get().rows().unwrap_or_default(),
+            Location::Response | Location::Lists | Location::Memory => Vec::new(),
         }
     }
 }

@@ -6,8 +6,9 @@ use std::sync::Weak;
 use bytes::Bytes;
 use knot_server::storage::{Storage, StorageError, Table, for_each_row};
 
+/// The state that only the machine of a leaf has.
 #[derive(Default)]
-pub(super) struct Laptop {
+pub(super) struct LeafState {
     /// Replaces a member's `knot.toml`.
     pub(super) config: Option<String>,
     /// The values committed since the last search.
@@ -15,10 +16,11 @@ pub(super) struct Laptop {
     pub(super) storage: Option<Weak<dyn Storage>>,
 }
 
-impl Laptop {
-    /// All stored values. `None` while the process is down.
+impl LeafState {
+    /// All stored values, one after another. Returns `None` while the process is down.
     pub(super) fn rows(&self) -> Option<Vec<u8>> {
-        let (storage, mut rows) = (self.storage.as_ref()?.upgrade()?, Vec::new());
+        let storage = self.storage.as_ref()?.upgrade()?;
+        let mut rows = Vec::new();
         for table in Table::ALL {
             let add = |_, value: Bytes| {
                 rows.extend_from_slice(&value);
@@ -30,7 +32,7 @@ impl Laptop {
     }
 }
 
-impl fmt::Debug for Laptop {
+impl fmt::Debug for LeafState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Laptop").field("config", &self.config).finish_non_exhaustive()
     }

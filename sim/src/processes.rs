@@ -16,7 +16,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
 
 use knot_engine::Instant;
 use tokio::net::TcpStream;
@@ -24,9 +23,9 @@ use tokio::sync::mpsc;
 
 use self::machine::Machine;
 use self::namespaces::{Namespaces, address};
-use self::play::{Stage, Task};
+use self::play::{Supervisor, Task};
 use self::router::{Router, Routes, SharedRoutes};
-use self::unready::At;
+use self::unready::IoContext;
 pub use self::unready::Unready;
 use crate::blackbox::{self, CLUSTER_PORT, Findings, HTTP_PORT, Transport};
 use crate::primitives::shared::Shared;
@@ -47,11 +46,14 @@ pub fn ready() -> Result<PathBuf, Unready> {
     if !binary.is_file() {
         return Err(Unready::NoBinary(binary));
     }
+
     let setpriv = Command::new("setpriv").args(["--pdeathsig", "KILL", "true"]).output();
     let setpriv = setpriv.map_err(|error| Unready::NoSetpriv(error.to_string()))?;
     if !setpriv.status.success() {
         return Err(Unready::NoSetpriv(String::from_utf8_lossy(&setpriv.stderr).trim().to_owned()));
     }
+
+    // Only an attempt tells whether this user may create namespaces.
     drop(Namespaces::new(0)?);
     std::path::absolute(&binary).at_path(&binary)
 }
@@ -66,110 +68,138 @@ pub fn ready() -> Result<PathBuf, Unready> {
 pub fn run(scenario: Scenario, binary: &Path) -> Result<Report, Unready> {
     let missing = Level::Processes.cannot_play(&scenario);
     assert!(missing.is_empty(), "level 3 does not play {}", missing.join(", "));
-    let run =
-        Run { binaries: vec![binary.to_owned(); scenario.nodes.len()], settings: String::new(), leaves: Vec::new() };
+
+    let setup = MachineSetup {
+        binaries: vec![binary.to_owned(); scenario.nodes.len()],
+        settings: String::new(),
+        leaves: Vec::new(),
+    };
     let played = Arc::new(scenario.clone().expanded());
-    run_clients(
-        scenario,
-        &run,
-        |report| report,
-        |report| report,
-        |transport, findings, _| blackbox::clients(transport, played, findings, None),
-    )
+    let FinishedRun { mut report, folder } =
+        run_clients(scenario, &setup, |transport, findings, _| blackbox::clients(transport, played, findings, None))?;
+
+    clean_up(&mut report, folder)?;
+    Ok(report)
 }
 
 /// What the machines of a run need beside the scenario.
-struct Run {
-    /// By node.
+struct MachineSetup {
+    /// The binary of each machine.
     binaries: Vec<PathBuf>,
-    /// Lines for `[server]`.
+    /// More lines for the table `[server]`.
     settings: String,
-    /// They start once they are configured.
+    /// The machines that start only once the operator has configured them as leaves.
     leaves: Vec<usize>,
 }
 
-/// `judge` completes the report, and `report_of` finds it again.
-fn run_clients<T, F: Future<Output = ()>>(
+/// A run whose processes have ended. The caller can add violations, and then calls [`clean_up`].
+struct FinishedRun {
+    report: Report,
+    /// The folder with the data and the logs of all machines.
+    folder: PathBuf,
+}
+
+/// Creates the namespaces and the folder, and runs the scenario with the future that `clients` returns.
+fn run_clients<F: Future<Output = ()>>(
     scenario: Scenario,
-    run: &Run,
-    judge: impl FnOnce(Report) -> T,
-    report_of: fn(&mut T) -> &mut Report,
-    clients: impl FnOnce(Namespaced, Shared<Findings>, mpsc::UnboundedSender<Task>) -> F + Send,
-) -> Result<T, Unready> {
+    setup: &MachineSetup,
+    clients: impl FnOnce(NamespaceTransport, Shared<Findings>, mpsc::UnboundedSender<Task>) -> F + Send,
+) -> Result<FinishedRun, Unready> {
     let scenario = Arc::new(scenario.expanded());
     let namespaces = Namespaces::new(scenario.nodes.len())?;
     let within = std::env::temp_dir();
     let folder = tempfile::Builder::new().prefix("knot-sim-").tempdir_in(&within).at_path(&within)?.keep();
+
     // Entering a namespace affects the whole thread, so use a new one.
     let ran = std::thread::scope(|scope| {
-        let run = scope.spawn(|| {
+        let thread = scope.spawn(|| {
             namespaces.enter_as_client()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().at("the runtime")?;
-            runtime.block_on(play_out(&scenario, run, (&namespaces, &folder), clients))
+            runtime.block_on(play_out(&scenario, setup, &namespaces, &folder, clients))
         });
         let panicked = |panic: &_| Report::panicked(scenario.seed, scenario.nodes.len(), panic);
-        run.join().unwrap_or_else(|panic| Ok(panicked(panic.as_ref())))
+        thread.join().unwrap_or_else(|panic| Ok(panicked(panic.as_ref())))
     });
-    let mut judged = judge(ran.map_err(|why| Unready::BrokeOff { why: Box::new(why), folder: folder.clone() })?);
-    let report = report_of(&mut judged);
+
+    match ran {
+        Ok(report) => Ok(FinishedRun { report, folder }),
+        Err(why) => Err(Unready::BrokeOff { why: Box::new(why), folder }),
+    }
+}
+
+/// Deletes the folder of a run that has passed. A failed run keeps it as evidence, and the report names it.
+fn clean_up(report: &mut Report, folder: PathBuf) -> Result<(), Unready> {
     if report.violations.is_empty() {
         std::fs::remove_dir_all(&folder).at_path(&folder)?;
     } else {
         report.left_behind = Some(folder);
     }
-    Ok(judged)
+    Ok(())
 }
 
+/// Runs the router, the machines and the clients until the clients return.
 async fn play_out<F: Future<Output = ()>>(
     scenario: &Arc<Scenario>,
-    run: &Run,
-    (namespaces, folder): (&Namespaces, &Path),
-    clients: impl FnOnce(Namespaced, Shared<Findings>, mpsc::UnboundedSender<Task>) -> F,
+    setup: &MachineSetup,
+    namespaces: &Namespaces,
+    folder: &Path,
+    clients: impl FnOnce(NamespaceTransport, Shared<Findings>, mpsc::UnboundedSender<Task>) -> F,
 ) -> Result<Report, Unready> {
-    let machines: Result<Vec<Machine>, Unready> = (0..scenario.nodes.len())
-        .map(|node| {
-            let home = folder.join(&scenario.nodes[node].name);
-            let at = |node: usize| address(node).to_string();
-            let data = machine::data_setting(&home) + &run.settings;
-            let config = blackbox::config(scenario, node, &format!("{}:{CLUSTER_PORT}", at(node)), at, &data);
-            Machine::new(&run.binaries[node], namespaces.name(node), home, &config)
-        })
-        .collect();
+    let machines = create_machines(scenario, setup, namespaces, folder);
     let routes = SharedRoutes::new(Routes::new(scenario));
-    let mut router = Router::start(namespaces.lines()?, &routes);
+    let mut router = Router::start(namespaces.open_devices()?, &routes);
     let findings = Shared::new(Findings::default());
     let (orders, tasks) = mpsc::unbounded_channel();
-    let mut stage = Stage::new(scenario, machines?, routes.clone(), findings.clone(), &run.leaves);
+    let mut supervisor = Supervisor::new(scenario, machines?, routes.clone(), findings.clone(), &setup.leaves);
+
+    // The clients only signal their end, so that the select cancels no command halfway.
     let (is_done, done) = tokio::sync::oneshot::channel();
     let clients = async {
-        clients(Namespaced(routes.clone()), findings.clone(), orders).await;
+        clients(NamespaceTransport(routes.clone()), findings.clone(), orders).await;
         drop(is_done);
         std::future::pending().await
     };
     tokio::select! {
-        played = stage.play(done, tasks) => played?,
+        played = supervisor.play(done, tasks) => played?,
         () = clients => {}
         broken = router.broken() => return Err(broken),
     }
+
     let elapsed = routes.get().now().since(Instant::ZERO);
     let recording = std::mem::take(&mut routes.get().recording);
-    stage.stop_all().await?;
+    supervisor.stop_all().await?;
+
     let found = std::mem::take(&mut *findings.get());
-    let mut report = blackbox::report(scenario, found, (Ok(()), elapsed), recording);
-    let routes = routes.get();
-    if let Some(leak) = routes.leak() {
-        blackbox::report_leak(&mut report, leak);
-    }
-    [report.counts.datagrams, report.counts.datagrams_lost] = routes.counts();
-    report.counts.drops.extend(routes.drops().map(|(why, count)| (why.to_owned(), count)));
-    report.counts.crashes = stage.crashes;
+    let mut report = blackbox::report(scenario, found, Ok(()), elapsed, recording);
+    routes.get().add_to_report(&mut report);
+    report.counts.crashes = supervisor.crashes;
     Ok(report)
 }
 
-#[derive(Clone, Debug)]
-struct Namespaced(SharedRoutes);
+/// Writes the configuration and an empty data folder for each machine.
+fn create_machines(
+    scenario: &Scenario,
+    setup: &MachineSetup,
+    namespaces: &Namespaces,
+    folder: &Path,
+) -> Result<Vec<Machine>, Unready> {
+    let host_of = |node: usize| address(node).to_string();
+    let mut machines = Vec::new();
+    for (node, spec) in scenario.nodes.iter().enumerate() {
+        let home = folder.join(&spec.name);
+        let settings = machine::data_setting(&home) + &setup.settings;
+        let advertised = format!("{}:{CLUSTER_PORT}", host_of(node));
+        let config = blackbox::config(scenario, node, &advertised, host_of, &settings);
+        machines.push(Machine::new(&setup.binaries[node], namespaces.name(node), home, &config)?);
+    }
+    Ok(machines)
+}
 
-impl Transport for Namespaced {
+/// The clients' transport: real TCP from their namespace, and the router's clock.
+#[derive(Clone, Debug)]
+struct NamespaceTransport(SharedRoutes);
+
+impl Transport for NamespaceTransport {
     type Stream = TcpStream;
 
     fn now(&self) -> Instant {
@@ -180,5 +210,3 @@ impl Transport for Namespaced {
         TcpStream::connect((address(node), HTTP_PORT)).await
     }
 }
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);

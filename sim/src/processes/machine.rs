@@ -14,33 +14,39 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::unready::{At, Unready};
+use super::unready::{IoContext, Unready};
 use crate::blackbox::TOKEN;
 
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A thread may be blocked on disk I/O.
+/// How long a process may take to exit after SIGTERM, before it is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a process may take to freeze after SIGSTOP. A thread may be blocked on disk I/O.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 const FREEZE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const CONFIG: &str = "knot.toml";
 const DATA: &str = "data";
+/// The folder with the latest copy of the data.
 const COPY: &str = "copy";
+/// The folder that holds the machine's own data while it runs on a copy of another machine's.
 const ASIDE: &str = "aside";
 const LOG: &str = "log";
 
+/// Why a process has exited.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Ended {
     Requested,
     Unexpected(String),
 }
 
+/// One machine, and its process if that is running.
 #[derive(Debug)]
 pub(super) struct Machine {
     binary: PathBuf,
     namespace: String,
     folder: PathBuf,
     process: Option<Child>,
-    leaves_by: Option<Instant>,
-    /// The process runs only while this is zero.
+    /// When the process must have exited, if it was asked to stop.
+    stop_deadline: Option<Instant>,
+    /// The number of holds. The process starts only while this is zero.
     held_down: u32,
     /// The number of active pause faults.
     paused: u32,
@@ -54,33 +60,38 @@ impl Machine {
             namespace: namespace.to_owned(),
             folder,
             process: None,
-            leaves_by: None,
+            stop_deadline: None,
             held_down: 1,
             paused: 0,
         };
+
         machine.reset_disk()?;
         let file = machine.folder.join(CONFIG);
         fs::write(&file, config).at_path(&file)?;
         Ok(machine)
     }
 
-    /// Wipes the data. The key is created now so that every copy has the same identity; a key without data needs the
-    /// accept-loss marker.
+    /// Replaces the data with an empty folder and a new key.
     pub(super) fn reset_disk(&self) -> Result<(), Unready> {
         let data = data_folder(&self.folder);
         remove(&data)?;
         fs::create_dir_all(&data).at_path(&data)?;
         let token = data.join(ADMIN_TOKEN_FILE);
         fs::write(&token, TOKEN).at_path(&token)?;
+
+        // The key exists before the first start, so that every copy has the same identity. A server accepts a key
+        // without data only with the marker.
         node_key(&data).map_err(io::Error::other).at_path(&data)?;
         let accepted = data.join(ACCEPT_LOSS_NAME);
         fs::write(&accepted, "").at_path(&accepted)
     }
 
+    /// Starts the process, unless it is running or the machine has a hold.
     fn start(&mut self) -> Result<(), Unready> {
         if self.process.is_some() || self.held_down > 0 {
             return Ok(());
         }
+
         let path = self.folder.join(LOG);
         let log = fs::OpenOptions::new().create(true).append(true).open(&path).at_path(&path)?;
         // Each command execs the next, so the server inherits the parent-death signal.
@@ -96,6 +107,7 @@ impl Machine {
             .kill_on_drop(true)
             .spawn()
             .at("setpriv")?;
+
         self.process = Some(child);
         if self.paused > 0 {
             self.signal(Signal::STOP);
@@ -106,24 +118,21 @@ impl Machine {
     /// Reaps the process, and kills it if it is slow to stop. After a requested exit, restarts it unless held down.
     pub(super) fn supervise(&mut self) -> Result<Option<Ended>, Unready> {
         let Some(process) = &mut self.process else { return Ok(None) };
-        let ended = process.try_wait().at_path(&self.folder)?;
-        match (ended, self.leaves_by) {
-            (None, None) => Ok(None),
-            (None, Some(by)) => {
-                if Instant::now() >= by {
-                    process.start_kill().at_path(&self.folder)?;
-                }
-                Ok(None)
+        let Some(status) = process.try_wait().at_path(&self.folder)? else {
+            if self.stop_deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                process.start_kill().at_path(&self.folder)?;
             }
-            (Some(status), leaving) => {
-                (self.process, self.leaves_by) = (None, None);
-                if leaving.is_none() || !has_left(status) {
-                    return Ok(Some(Ended::Unexpected(status.to_string())));
-                }
-                self.start()?;
-                Ok(Some(Ended::Requested))
-            }
+            return Ok(None);
+        };
+
+        self.process = None;
+        let was_asked_to_stop = self.stop_deadline.take().is_some();
+        if !was_asked_to_stop || !is_expected_after_stop(status) {
+            return Ok(Some(Ended::Unexpected(status.to_string())));
         }
+
+        self.start()?;
+        Ok(Some(Ended::Requested))
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -137,7 +146,7 @@ impl Machine {
     /// Adds a hold and waits for the process to die.
     pub(super) async fn kill(&mut self) -> Result<(), Unready> {
         self.hold_down();
-        self.leaves_by = None;
+        self.stop_deadline = None;
         match self.process.take() {
             Some(mut process) => process.kill().await.at_path(&self.folder),
             None => Ok(()),
@@ -148,16 +157,18 @@ impl Machine {
     pub(super) fn stop(&mut self) {
         self.hold_down();
         self.signal(Signal::TERM);
-        if self.process.is_some() && self.leaves_by.is_none() {
-            self.leaves_by = Some(Instant::now() + LEAVE_TIMEOUT);
+        if self.process.is_some() && self.stop_deadline.is_none() {
+            self.stop_deadline = Some(Instant::now() + STOP_TIMEOUT);
         }
     }
 
+    /// Removes one hold, and starts the process if that was the last.
     pub(super) fn release(&mut self) -> Result<(), Unready> {
         self.held_down = self.held_down.saturating_sub(1);
         self.start()
     }
 
+    /// Begins or ends a pause. The process continues once all pauses have ended.
     pub(super) fn pause(&mut self, on: bool) {
         self.paused = if on { self.paused + 1 } else { self.paused.saturating_sub(1) };
         self.signal(if self.paused > 0 { Signal::STOP } else { Signal::CONT });
@@ -170,28 +181,32 @@ impl Machine {
     /// Freezes the process to get a consistent copy.
     async fn copy_to(&self, folder: &Path) -> Result<(), Unready> {
         self.signal(Signal::STOP);
-        let copied = match self.process.as_ref().and_then(Child::id) {
+        let frozen = match self.process.as_ref().and_then(Child::id) {
             Some(pid) => wait_until_frozen(pid).await,
             None => Ok(()),
         };
-        let copied = copied.and_then(|()| replace(&self.folder.join(DATA), folder));
+        let copied = frozen.and_then(|()| copy_folder(&self.folder.join(DATA), folder));
+
+        // The process continues even if the copy has failed.
         if self.paused == 0 {
             self.signal(Signal::CONT);
         }
         copied
     }
 
-    /// The process must be down, as for mounting and unmounting.
+    /// Replaces the data with its latest copy. The process must be down.
     pub(super) fn restore(&self) -> Result<(), Unready> {
-        replace(&self.folder.join(COPY), &self.folder.join(DATA))
+        copy_folder(&self.folder.join(COPY), &self.folder.join(DATA))
     }
 
+    /// Sets the data aside, and copies that of another machine. This machine's process must be down.
     pub(super) async fn mount_copy(&self, other: &Self) -> Result<(), Unready> {
         let [own, aside] = [DATA, ASIDE].map(|name| self.folder.join(name));
         fs::rename(&own, &aside).at_path(&aside)?;
         other.copy_to(&own).await
     }
 
+    /// Undoes [`Self::mount_copy`]. The process must be down.
     pub(super) fn unmount_copy(&self) -> Result<(), Unready> {
         let [own, aside] = [DATA, ASIDE].map(|name| self.folder.join(name));
         remove(&own)?;
@@ -207,12 +222,14 @@ impl Machine {
     }
 }
 
-/// SIGTERM may arrive before the handler is installed, and SIGKILL follows a timeout.
-fn has_left(status: ExitStatus) -> bool {
+/// Whether a request to stop explains the status. SIGTERM may arrive before the handler is installed, and SIGKILL
+/// follows a timeout.
+fn is_expected_after_stop(status: ExitStatus) -> bool {
     let signals = [Signal::TERM, Signal::KILL].map(Signal::as_raw);
     status.success() || status.signal().is_some_and(|signal| signals.contains(&signal))
 }
 
+/// The line of `knot.toml` that names the data folder of the machine in `folder`.
 pub(super) fn data_setting(folder: &Path) -> String {
     format!("data_dir = {:?}\n", data_folder(folder).display().to_string())
 }
@@ -221,7 +238,7 @@ fn data_folder(folder: &Path) -> PathBuf {
     folder.join(DATA)
 }
 
-/// SIGSTOP is asynchronous.
+/// Waits until all threads of the process have stopped, because SIGSTOP is asynchronous.
 async fn wait_until_frozen(pid: u32) -> Result<(), Unready> {
     let threads = PathBuf::from(format!("/proc/{pid}/task"));
     let still = async {
@@ -233,26 +250,28 @@ async fn wait_until_frozen(pid: u32) -> Result<(), Unready> {
     timeout(FREEZE_TIMEOUT, still).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).at_path(&threads)
 }
 
+/// Whether each thread in this folder of `/proc` has stopped or exited.
 fn are_stopped(threads: &Path) -> io::Result<bool> {
-    let gone = |error: &io::Error| {
-        // A thread may exit during the scan.
-        error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error())
-    };
     let entries = match fs::read_dir(threads) {
-        Err(error) if gone(&error) => return Ok(true),
+        Err(error) if has_exited(&error) => return Ok(true),
         entries => entries?,
     };
+
     for entry in entries {
-        match fs::read_to_string(entry?.path().join("stat")) {
-            Err(error) if gone(&error) => {}
-            stat => {
-                if !is_stopped(&stat?) {
-                    return Ok(false);
-                }
-            }
+        let stat = match fs::read_to_string(entry?.path().join("stat")) {
+            Err(error) if has_exited(&error) => continue,
+            stat => stat?,
+        };
+        if !is_stopped(&stat) {
+            return Ok(false);
         }
     }
     Ok(true)
+}
+
+/// Whether a read of `/proc` has failed because its thread has exited meanwhile.
+fn has_exited(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error())
 }
 
 /// Parses proc_pid_stat(5). The state follows the name, which may contain parentheses.
@@ -261,6 +280,7 @@ fn is_stopped(stat: &str) -> bool {
     state.is_some_and(|state| "TZX".contains(state))
 }
 
+/// Deletes a folder if it exists.
 fn remove(folder: &Path) -> Result<(), Unready> {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).at_path(folder),
@@ -268,15 +288,18 @@ fn remove(folder: &Path) -> Result<(), Unready> {
     }
 }
 
-fn replace(from: &Path, to: &Path) -> Result<(), Unready> {
+/// Replaces the folder `to` with a copy of `from`.
+fn copy_folder(from: &Path, to: &Path) -> Result<(), Unready> {
     remove(to)?;
     fs::create_dir_all(to).at_path(to)?;
+
     for entry in fs::read_dir(from).at_path(from)? {
         let entry = entry.at_path(from)?;
         let path = entry.path();
-        let (kind, copy) = (entry.file_type().at_path(&path)?, to.join(entry.file_name()));
+        let kind = entry.file_type().at_path(&path)?;
+        let copy = to.join(entry.file_name());
         if kind.is_dir() {
-            replace(&path, &copy)?;
+            copy_folder(&path, &copy)?;
         } else if kind.is_file() {
             fs::copy(&path, &copy).at_path(&path)?;
         }
@@ -338,7 +361,7 @@ mod tests {
         machine.stop();
         assert_eq!(machine.supervise().unwrap(), None);
         assert!(machine.is_running());
-        machine.leaves_by = Some(Instant::now());
+        machine.stop_deadline = Some(Instant::now());
         assert_eq!(ended(&mut machine).await, Ended::Requested);
     }
 

@@ -11,14 +11,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
-use super::unready::{At, Unready};
+use super::unready::{IoContext, Unready};
 
 const PREFIX: &str = "knot-sim-";
 const FOLDER: &str = "/var/run/netns";
 const DEVICE: &str = "line";
 const MTU: &str = "1500";
 
-/// Servers in order, then the clients. Deleted on drop.
+/// The namespaces of one run: those of the servers in order, and then that of the clients. A drop deletes them.
 #[derive(Debug)]
 pub(super) struct Namespaces {
     names: Vec<String>,
@@ -29,44 +29,25 @@ impl Namespaces {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         remove_stale();
         let prefix = format!("{PREFIX}{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let mut made = Self { names: Vec::new() };
-        for place in 0..=servers {
-            let name = format!("{prefix}-{place}");
+
+        // After an error, the drop deletes the namespaces that exist by then.
+        let mut namespaces = Self { names: Vec::new() };
+        for index in 0..=servers {
+            let name = format!("{prefix}-{index}");
             ip(&["netns", "add", &name])?;
-            made.names.push(name);
-            let (name, address) = (&made.names[place], format!("{}/24", address(place)));
-            for set in [
-                &["-n", name, "link", "set", "lo", "up"][..],
-                &["-n", name, "tuntap", "add", "dev", DEVICE, "mode", "tun"],
-                &["-n", name, "link", "set", "dev", DEVICE, "mtu", MTU],
-                &["-n", name, "address", "add", &address, "dev", DEVICE],
-                &["-n", name, "link", "set", "dev", DEVICE, "up"],
-            ] {
-                ip(set)?;
-            }
+            namespaces.names.push(name);
+            create_device(namespaces.name(index), address(index))?;
         }
-        Ok(made)
+        Ok(namespaces)
     }
 
-    pub(super) fn name(&self, place: usize) -> &str {
-        &self.names[place]
+    pub(super) fn name(&self, index: usize) -> &str {
+        &self.names[index]
     }
 
-    /// Opens the TUN devices. Needs a runtime.
-    pub(super) fn lines(&self) -> Result<Vec<AsyncDevice>, Unready> {
-        // A device must be opened from inside its namespace.
-        let line = |name: &String| {
-            let place = format!("the device {DEVICE} of {name}");
-            let made = std::thread::scope(|scope| {
-                let made = scope.spawn(|| {
-                    enter(name)?;
-                    DeviceBuilder::new().name(DEVICE).build_sync().at(&place)
-                });
-                made.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-            });
-            AsyncDevice::new(made?).at(&place)
-        };
-        self.names.iter().map(line).collect()
+    /// Opens the TUN device of each namespace. The caller must be inside a tokio runtime.
+    pub(super) fn open_devices(&self) -> Result<Vec<AsyncDevice>, Unready> {
+        self.names.iter().map(|name| open_device(name)).collect()
     }
 
     /// Moves the calling thread into the clients' namespace.
@@ -75,16 +56,42 @@ impl Namespaces {
     }
 }
 
-pub(super) fn address(place: usize) -> Ipv4Addr {
-    let last = u8::try_from(place + 1).unwrap_or(u8::MAX);
+/// The address of the namespace with this index.
+pub(super) fn address(index: usize) -> Ipv4Addr {
+    let last = u8::try_from(index + 1).unwrap_or(u8::MAX);
     Ipv4Addr::new(10, 78, 0, last)
 }
 
-pub(super) fn place_of(address: Ipv4Addr) -> Option<usize> {
+/// The inverse of [`address`].
+pub(super) fn index_of(address: Ipv4Addr) -> Option<usize> {
     let [10, 78, 0, last] = address.octets() else { return None };
     usize::from(last).checked_sub(1)
 }
 
+/// Brings up the loopback and a TUN device with this address in the namespace `name`.
+fn create_device(name: &str, address: Ipv4Addr) -> Result<(), Unready> {
+    ip(&["-n", name, "link", "set", "lo", "up"])?;
+    ip(&["-n", name, "tuntap", "add", "dev", DEVICE, "mode", "tun"])?;
+    ip(&["-n", name, "link", "set", "dev", DEVICE, "mtu", MTU])?;
+    ip(&["-n", name, "address", "add", &format!("{address}/24"), "dev", DEVICE])?;
+    ip(&["-n", name, "link", "set", "dev", DEVICE, "up"])
+}
+
+fn open_device(name: &str) -> Result<AsyncDevice, Unready> {
+    let context = format!("the device {DEVICE} of {name}");
+
+    // Only a thread inside the namespace can open its device.
+    let opened = std::thread::scope(|scope| {
+        let thread = scope.spawn(|| {
+            enter(name)?;
+            DeviceBuilder::new().name(DEVICE).build_sync().at(&context)
+        });
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    });
+    AsyncDevice::new(opened?).at(&context)
+}
+
+/// Moves the calling thread into a namespace.
 fn enter(name: &str) -> Result<(), Unready> {
     let path = Path::new(FOLDER).join(name);
     let namespace = File::open(&path).at_path(&path)?;
@@ -104,9 +111,10 @@ impl Drop for Namespaces {
 fn remove_stale() {
     for entry in fs::read_dir(FOLDER).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if owner(&name).is_none_or(|owner| fs::exists(format!("/proc/{owner}")).unwrap_or(true)) {
+        if !is_stale(&name) {
             continue;
         }
+
         let inside = output(&["netns", "pids", &name]).unwrap_or_default();
         for pid in inside.lines().filter_map(|pid| Pid::from_raw(pid.trim().parse().ok()?)) {
             // It may have exited.
@@ -115,6 +123,12 @@ fn remove_stale() {
         // Another simulator may have deleted it.
         let _ = ip(&["netns", "delete", &name]);
     }
+}
+
+/// Whether a simulator has created the namespace, and is certainly gone. Only then is it safe to kill what runs inside.
+fn is_stale(name: &str) -> bool {
+    let Some(owner) = owner(name) else { return false };
+    matches!(fs::exists(format!("/proc/{owner}")), Ok(false))
 }
 
 /// The simulator's pid in a namespace name.
@@ -128,6 +142,7 @@ fn ip(arguments: &[&str]) -> Result<(), Unready> {
     output(arguments).map(|_| ())
 }
 
+/// Runs `ip`, and returns what it prints.
 fn output(arguments: &[&str]) -> Result<String, Unready> {
     let line = format!("ip {}", arguments.join(" "));
     let output = Command::new("ip").args(arguments).output();

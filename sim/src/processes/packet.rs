@@ -7,21 +7,24 @@ use etherparse::{NetSlice, PacketBuilder, SlicedPacket, TransportSlice};
 
 const TTL: u8 = 64;
 
+/// What the router needs to know of an IPv4 packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Packet {
     pub(super) from: Ipv4Addr,
     pub(super) to: Ipv4Addr,
-    pub(super) carries: Carries,
+    pub(super) protocol: Protocol,
 }
 
+/// The protocol inside a packet, with its fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Carries {
+pub(super) enum Protocol {
     Segment(Segment),
     Datagram(Datagram),
-    /// ICMP, for example.
+    /// Any other protocol, such as ICMP.
     Other,
 }
 
+/// A UDP datagram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Datagram {
     source: SocketAddrV4,
@@ -29,12 +32,14 @@ pub(super) struct Datagram {
     pub(super) payload: Bytes,
 }
 
+/// The header of a TCP segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Segment {
     source: SocketAddrV4,
     destination: SocketAddrV4,
     sequence: u32,
     acknowledgment: u32,
+    /// The segment is the first SYN of a connection.
     pub(super) opens: bool,
 }
 
@@ -42,34 +47,37 @@ pub(super) struct Segment {
 pub(super) type Flow = [SocketAddrV4; 2];
 
 impl Packet {
+    /// Parses a packet. Returns `None` if it is malformed, or not IPv4.
     pub(super) fn read(bytes: &Bytes) -> Option<Self> {
         let sliced = SlicedPacket::from_ip(bytes).ok()?;
         let Some(NetSlice::Ipv4(ip)) = &sliced.net else { return None };
-        let (from, to) = (ip.header().source_addr(), ip.header().destination_addr());
-        let carries = match &sliced.transport {
-            Some(TransportSlice::Tcp(tcp)) => Carries::Segment(Segment {
+        let from = ip.header().source_addr();
+        let to = ip.header().destination_addr();
+
+        let protocol = match &sliced.transport {
+            Some(TransportSlice::Tcp(tcp)) => Protocol::Segment(Segment {
                 source: SocketAddrV4::new(from, tcp.source_port()),
                 destination: SocketAddrV4::new(to, tcp.destination_port()),
                 sequence: tcp.sequence_number(),
                 acknowledgment: tcp.acknowledgment_number(),
                 opens: tcp.syn() && !tcp.ack(),
             }),
-            Some(TransportSlice::Udp(udp)) => Carries::Datagram(Datagram {
+            Some(TransportSlice::Udp(udp)) => Protocol::Datagram(Datagram {
                 source: SocketAddrV4::new(from, udp.source_port()),
                 destination: SocketAddrV4::new(to, udp.destination_port()),
                 payload: bytes.slice_ref(udp.payload()),
             }),
             Some(TransportSlice::Icmpv4(_) | TransportSlice::Icmpv6(_) | TransportSlice::Igmp(_)) | None => {
-                Carries::Other
+                Protocol::Other
             }
         };
-        Some(Self { from, to, carries })
+        Some(Self { from, to, protocol })
     }
 }
 
 impl Datagram {
     /// Rebuilds the packet with a new payload and a valid checksum, so that corruption reaches the server.
-    pub(super) fn with(&self, payload: &[u8]) -> Vec<u8> {
+    pub(super) fn with_payload(&self, payload: &[u8]) -> Vec<u8> {
         let packet = PacketBuilder::ipv4(self.source.ip().octets(), self.destination.ip().octets(), TTL)
             .udp(self.source.port(), self.destination.port());
         let mut bytes = Vec::with_capacity(packet.size(payload.len()));
@@ -116,7 +124,7 @@ mod tests {
     }
 
     fn segment(packet: Packet) -> Segment {
-        let Carries::Segment(segment) = packet.carries else { panic!("no segment") };
+        let Protocol::Segment(segment) = packet.protocol else { panic!("no segment") };
         segment
     }
 
@@ -146,14 +154,14 @@ mod tests {
         let mut bytes = Vec::new();
         let packet = PacketBuilder::ipv4(ONE.ip().octets(), OTHER.ip().octets(), 64).udp(ONE.port(), OTHER.port());
         packet.write(&mut bytes, b"sealed").unwrap();
-        let read = |bytes: &[u8]| match Packet::read(&Bytes::copy_from_slice(bytes)).unwrap().carries {
-            Carries::Datagram(datagram) => datagram,
-            Carries::Segment(_) | Carries::Other => panic!("no datagram"),
+        let read = |bytes: &[u8]| match Packet::read(&Bytes::copy_from_slice(bytes)).unwrap().protocol {
+            Protocol::Datagram(datagram) => datagram,
+            Protocol::Segment(_) | Protocol::Other => panic!("no datagram"),
         };
         let sent = read(&bytes);
         assert_eq!(&sent.payload[..], b"sealed");
-        assert_eq!(sent.with(b"sealed"), bytes);
-        let changed = sent.with(b"sealef");
+        assert_eq!(sent.with_payload(b"sealed"), bytes);
+        let changed = sent.with_payload(b"sealef");
         assert_ne!(changed, bytes);
         let sliced = SlicedPacket::from_ip(&changed).unwrap();
         let (Some(NetSlice::Ipv4(ip)), Some(TransportSlice::Udp(udp))) = (&sliced.net, &sliced.transport) else {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use knot_engine::Instant;
 use tokio::sync::{mpsc, oneshot};
 
-use super::POLL_INTERVAL;
 use super::machine::{Ended, Machine};
 use super::router::SharedRoutes;
 use super::unready::Unready;
@@ -18,14 +17,18 @@ use crate::scenario::{FaultKind, RESTART_AFTER, Scenario};
 #[cfg(feature = "l2")]
 use crate::swarm::site::Order;
 
+/// How often the processes are checked for an exit.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// An operator's order, and where to report whether it has succeeded.
 #[cfg(feature = "l2")]
 pub(super) type Task = (Order, oneshot::Sender<bool>);
 #[cfg(not(feature = "l2"))]
 pub(super) type Task = std::convert::Infallible;
 
+/// Carries out the commands of the schedule and of the swarm's operator on the real processes.
 #[derive(Debug)]
-pub(super) struct Stage {
+pub(super) struct Supervisor {
     scenario: Arc<Scenario>,
     machines: Vec<Machine>,
     routes: SharedRoutes,
@@ -34,7 +37,8 @@ pub(super) struct Stage {
     pub(super) crashes: u64,
 }
 
-impl Stage {
+impl Supervisor {
+    /// Schedules the first start of each server. The `leaves` start once the operator configures them.
     pub(super) fn new(
         scenario: &Arc<Scenario>,
         machines: Vec<Machine>,
@@ -59,6 +63,7 @@ impl Stage {
             while let Some(command) = self.schedule.poll_command(self.now()) {
                 self.execute(command).await?;
             }
+
             self.supervise()?;
             for node in self.schedule.left_fenced() {
                 if self.machines[node].is_running() {
@@ -66,6 +71,7 @@ impl Stage {
                     self.schedule.release_at(self.now() + RESTART_AFTER, node);
                 }
             }
+
             let next = self.schedule.poll_timeout().map_or(POLL_INTERVAL, |at| at.since(self.now()));
             tokio::select! {
                 _ = &mut done => return Ok(()),
@@ -76,7 +82,9 @@ impl Stage {
     }
 
     pub(super) async fn stop_all(&mut self) -> Result<(), Unready> {
-        self.machines.iter_mut().for_each(Machine::stop);
+        for machine in &mut self.machines {
+            machine.stop();
+        }
         while self.machines.iter().any(Machine::is_running) {
             self.supervise()?;
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -88,6 +96,7 @@ impl Stage {
         self.routes.get().now()
     }
 
+    /// Records each process that has exited. An unexpected exit is a violation, and a restart follows.
     fn supervise(&mut self) -> Result<(), Unready> {
         let now = self.now();
         for (node, machine) in self.machines.iter_mut().enumerate() {
@@ -113,9 +122,9 @@ impl Stage {
     }
 
     fn release(&mut self, node: usize) -> Result<(), Unready> {
-        let ran = self.machines[node].is_running();
+        let was_running = self.machines[node].is_running();
         self.machines[node].release()?;
-        if !ran && self.machines[node].is_running() {
+        if !was_running && self.machines[node].is_running() {
             self.routes.get().observe(Observed::Starts { node });
         }
         Ok(())
@@ -151,8 +160,9 @@ impl Stage {
             Order::Machine(command) => self.execute(command).await?,
             Order::Connect { leaf, origin, token, collections } => {
                 let [own, origin] = [leaf, origin].map(|node| super::address(node).to_string());
-                let config = |data: &str| crate::blackbox::leaf_config([&own, &origin], &token, &collections, data);
-                if self.machines[leaf].configure_leaf(config)? {
+                let config = |data: &str| crate::blackbox::leaf_config(&own, &origin, &token, &collections, data);
+                let is_first_start = self.machines[leaf].configure_leaf(config)?;
+                if is_first_start {
                     self.release(leaf)?;
                 }
             }
@@ -160,14 +170,17 @@ impl Stage {
             Order::BackUp(node, _) => has_succeeded = self.machines[node].write_backup(super::address(node)).await?,
             Order::Restore { node, new_cluster } => self.machines[node].restore_backup(new_cluster.is_some()).await?,
         }
+
         // The clients may have ended.
         let _ = done.send(has_succeeded);
         Ok(())
     }
 
+    /// Begins the fault with this index if `on` is true, and ends it otherwise.
     fn on_fault(&mut self, index: usize, on: bool) {
         let mut routes = self.routes.get();
         routes.observe(if on { Observed::FaultBegins(index) } else { Observed::FaultEnds(index) });
+
         let kind = &self.scenario.faults[index].kind;
         if let FaultKind::Pause { node } = *kind {
             routes.observe(Observed::Pauses { node, on });
@@ -175,9 +188,9 @@ impl Stage {
         } else if let FaultKind::Crash { node, power: true, .. } | FaultKind::DiskLost { node } = *kind {
             // A machine without power must not even refuse connections.
             let right = (0..self.machines.len()).filter(|other| *other != node).collect();
-            routes.set(&FaultKind::Partition { left: vec![node], right, one_way: false }, on);
+            routes.set_fault(&FaultKind::Partition { left: vec![node], right, one_way: false }, on);
         } else {
-            routes.set(kind, on);
+            routes.set_fault(kind, on);
         }
     }
 

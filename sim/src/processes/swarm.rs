@@ -9,14 +9,14 @@ use knot_engine::Instant;
 use tokio::sync::{mpsc, oneshot};
 
 use super::play::Task;
-use super::unready::At;
-use super::{Namespaced, Run, Unready, run_clients};
+use super::unready::IoContext;
+use super::{FinishedRun, MachineSetup, NamespaceTransport, Unready, clean_up, run_clients};
 use crate::blackbox::Transport;
 use crate::primitives::shared::Shared;
 use crate::scenario::Bounds;
 use crate::swarm::clients;
 use crate::swarm::draw::processes::Release;
-use crate::swarm::history::{History, Place};
+use crate::swarm::history::{History, Location};
 use crate::swarm::outcome::Outcome;
 use crate::swarm::scenario::Swarm;
 use crate::swarm::site::{Order, Pending, Site, Stream};
@@ -24,57 +24,61 @@ use crate::swarm::site::{Order, Pending, Site, Stream};
 /// The environment variable that names the binary of an earlier release.
 const EARLIER_VARIABLE: &str = "KNOT_EARLIER_BINARY";
 
-struct Processes {
-    transport: Namespaced,
+/// The [`Site`] of level 3. It passes the operator's orders to the task that owns the processes.
+struct ProcessSite {
+    transport: NamespaceTransport,
     tasks: mpsc::UnboundedSender<Task>,
 }
 
+/// Runs a swarm. Data and logs are kept if the run fails.
+///
 /// # Errors
 /// If the host fails, or the scenario needs an earlier binary that is not there.
 pub(crate) fn run(swarm: &Swarm, binary: &Path) -> Result<Outcome, Unready> {
-    let (swarm, history) = (Arc::new(swarm.clone()), Shared::new(History::default()));
-    let binary_of =
-        |name: &String| if swarm.settings.earlier.contains(name) { earlier() } else { Ok(binary.to_owned()) };
-    let binaries = swarm.stage.nodes.iter().map(|node| binary_of(&node.name)).collect::<Result<_, _>>()?;
-    // Of the bounds, only the retention is a setting of the real server.
-    let settings = swarm.stage.bounds.history_ms.map(|ms| format!("history = '{}s'\n", ms.div_ceil(1_000)));
+    let setup = machine_setup(swarm, binary)?;
     let mut stage = swarm.played();
     stage.bounds = Bounds { force_leave_after_ms: stage.bounds.force_leave_after_ms, ..Bounds::default() };
-    let run = Run { binaries, settings: settings.unwrap_or_default(), leaves: swarm.leaves().collect() };
-    let judge = |report| Outcome::of(&swarm, &history.get(), report, Vec::new());
-    run_clients(
-        stage,
-        &run,
-        judge,
-        |outcome| &mut outcome.report,
-        |transport, findings, tasks| {
-            clients::run(
-                Arc::new(Processes { transport, tasks }),
-                swarm.clone(),
-                (history.clone(), findings),
-                Vec::new(),
-            )
-        },
-    )
+
+    let history = Shared::new(History::default());
+    let FinishedRun { report, folder } = run_clients(stage, &setup, |transport, findings, tasks| {
+        let site = Arc::new(ProcessSite { transport, tasks });
+        clients::run(site, Arc::new(swarm.clone()), history.clone(), findings, Vec::new())
+    })?;
+
+    let mut outcome = Outcome::new(swarm, &history.get(), report, Vec::new());
+    clean_up(&mut outcome.report, folder)?;
+    Ok(outcome)
 }
 
-/// `None` unless the environment names an earlier binary.
+fn machine_setup(swarm: &Swarm, binary: &Path) -> Result<MachineSetup, Unready> {
+    let mut binaries = Vec::new();
+    for node in &swarm.stage.nodes {
+        binaries.push(if swarm.settings.earlier.contains(&node.name) { earlier_binary()? } else { binary.to_owned() });
+    }
+
+    // Of the bounds, only the retention is a setting of the real server.
+    let settings = swarm.stage.bounds.history_ms.map(|ms| format!("history = '{}s'\n", ms.div_ceil(1_000)));
+    Ok(MachineSetup { binaries, settings: settings.unwrap_or_default(), leaves: swarm.leaves().collect() })
+}
+
+/// Asks the earlier binary for its version. Returns `None` unless the environment names such a binary.
 pub(crate) fn earlier_release() -> Result<Option<Release>, Unready> {
     if std::env::var_os(EARLIER_VARIABLE).is_none() {
         return Ok(None);
     }
-    let binary = earlier()?;
+    let binary = earlier_binary()?;
     let version = Command::new(&binary).arg("--version").output().at_path(&binary)?.stdout;
     Ok(Some(if version.starts_with(b"knot 0.1.0") { Release::First } else { Release::Second }))
 }
 
-fn earlier() -> Result<PathBuf, Unready> {
+/// The absolute path of the earlier binary. If the variable is not set, the error names the variable as the path.
+fn earlier_binary() -> Result<PathBuf, Unready> {
     let binary =
         PathBuf::from(std::env::var_os(EARLIER_VARIABLE).unwrap_or_else(|| format!("${EARLIER_VARIABLE}").into()));
     std::path::absolute(&binary).ok().filter(|binary| binary.is_file()).ok_or(Unready::NoBinary(binary))
 }
 
-impl Site for Processes {
+impl Site for ProcessSite {
     fn now(&self) -> Instant {
         self.transport.now()
     }
@@ -89,7 +93,7 @@ impl Site for Processes {
         Box::pin(async move { is_sent && is_done.await == Ok(true) })
     }
 
-    fn search(&self, _: usize, _: Place) -> Vec<u8> {
+    fn search(&self, _: usize, _: Location) -> Vec<u8> {
         Vec::new()
     }
 }

@@ -55,13 +55,13 @@ impl Unready {
 }
 
 /// Adds context to an I/O error.
-pub(super) trait At<T> {
+pub(super) trait IoContext<T> {
     fn at(self, place: impl fmt::Display) -> Result<T, Unready>;
 
     fn at_path(self, path: &Path) -> Result<T, Unready>;
 }
 
-impl<T> At<T> for io::Result<T> {
+impl<T> IoContext<T> for io::Result<T> {
     fn at(self, place: impl fmt::Display) -> Result<T, Unready> {
         self.map_err(|source| Unready::Io { place: place.to_string(), source })
     }

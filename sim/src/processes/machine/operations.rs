@@ -10,14 +10,15 @@ use tokio::process::Command;
 
 use super::{CONFIG, LOG, Machine, data_folder, data_setting, remove};
 use crate::blackbox::{HTTP_PORT, TOKEN};
-use crate::processes::unready::{At, Unready};
+use crate::processes::unready::{IoContext, Unready};
 
-/// The faults of the schedule wait meanwhile.
+/// The timeout is short, because the faults of the schedule wait for a backup.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const LEAF_TABLE: &str = "[server.origin]";
 
 impl Machine {
-    /// `config` takes the line with the data folder. Returns whether the machine was no leaf before.
+    /// Writes a leaf's `knot.toml`, which `config` builds from the line with the data folder. Returns whether this is
+    /// the machine's first configuration as a leaf.
     pub(in crate::processes) fn configure_leaf(&self, config: impl FnOnce(&str) -> String) -> Result<bool, Unready> {
         let file = self.folder.join(CONFIG);
         let is_new = !fs::read_to_string(&file).at_path(&file)?.contains(LEAF_TABLE);
@@ -25,19 +26,24 @@ impl Machine {
         Ok(is_new)
     }
 
-    /// The file ends with the table of the cluster.
+    /// Sets the name of the cluster in `knot.toml`.
     pub(in crate::processes) fn rename_cluster(&self, name: &str) -> Result<(), Unready> {
         let file = self.folder.join(CONFIG);
         let config = fs::read_to_string(&file).at_path(&file)?;
-        let end = config.rfind("\nname = ").filter(|at| config[..*at].contains("[server.cluster]"));
-        fs::write(&file, format!("{}\nname = '{name}'\n", &config[..end.unwrap_or(config.len())])).at_path(&file)
+
+        // The file ends with the table of the cluster, and an earlier name is that table's last line.
+        let earlier_name = config.rfind("\nname = ").filter(|at| config[..*at].contains("[server.cluster]"));
+        let kept = &config[..earlier_name.unwrap_or(config.len())];
+        fs::write(&file, format!("{kept}\nname = '{name}'\n")).at_path(&file)
     }
 
-    /// Returns false if the server gives none. The previous file then stays.
+    /// Runs `knot backup create`, and returns whether it has succeeded. Otherwise the previous backup file stays.
     pub(in crate::processes) async fn write_backup(&self, address: Ipv4Addr) -> Result<bool, Unready> {
-        let (new, server) = (self.folder.join("backup.new"), format!("http://{address}:{HTTP_PORT}"));
+        let new = self.folder.join("backup.new");
+        let server = format!("http://{address}:{HTTP_PORT}");
         let mut create = self.knot()?;
         create.args(["backup", "create"]).arg(&new).args(["--server", &server]).env("KNOT_TOKEN", TOKEN);
+
         let status = tokio::time::timeout(BACKUP_TIMEOUT, create.status()).await;
         let is_written = status.is_ok_and(|status| status.is_ok_and(|status| status.success()));
         if is_written {
@@ -46,25 +52,29 @@ impl Machine {
         Ok(is_written)
     }
 
-    /// The process must be down.
+    /// Replaces the data with the backup file, by `knot backup restore`. The process must be down.
     pub(in crate::processes) async fn restore_backup(&self, is_new_cluster: bool) -> Result<(), Unready> {
-        let (data, mut restore) = (data_folder(&self.folder), self.knot()?);
+        let data = data_folder(&self.folder);
+        let mut restore = self.knot()?;
         remove(&data)?;
+
         restore.args(["backup", "restore"]).arg(self.backup_file()).arg("--config").arg(self.folder.join(CONFIG));
-        let status = restore.arg(if is_new_cluster { "--new-cluster" } else { "--same-cluster" }).status().await;
-        let failed = |status| std::io::Error::other(format!("it ended with {status}"));
-        status
-            .and_then(|status| status.success().then_some(()).ok_or_else(|| failed(status)))
-            .at("knot backup restore")?;
+        restore.arg(if is_new_cluster { "--new-cluster" } else { "--same-cluster" });
+        let status = restore.status().await.at("knot backup restore")?;
+        if !status.success() {
+            return Err(std::io::Error::other(format!("it ended with {status}"))).at("knot backup restore");
+        }
+
         let token = data.join(ADMIN_TOKEN_FILE);
         fs::write(&token, TOKEN).at_path(&token)
     }
 
-    /// All machines of a run share it.
+    /// The latest backup file, which all machines of a run share.
     fn backup_file(&self) -> PathBuf {
         self.folder.with_file_name("latest.knot-backup")
     }
 
+    /// A command for the machine's binary, whose output goes to the machine's log.
     fn knot(&self) -> Result<Command, Unready> {
         let path = self.folder.join(LOG);
         let log = fs::OpenOptions::new().create(true).append(true).open(&path).at_path(&path)?;

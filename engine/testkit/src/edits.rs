@@ -93,7 +93,7 @@ impl Refusal {
     }
 }
 
-/// With `large`, the edit is close to a size limit.
+/// Draws an edit of `base`. With `large`, the edit is close to a size limit.
 pub fn draw(draw: &mut Draw, base: &Base, document: Backend, large: bool) -> Drawn {
     let (etag, value) = match base {
         Base::Present(etag, value) => (Some(*etag), Some(value)),
@@ -101,14 +101,16 @@ pub fn draw(draw: &mut Draw, base: &Base, document: Backend, large: bool) -> Dra
     };
     let (edit, expected) = match value {
         _ if large => limits::large(draw, base),
-        Some(value) => of_present(draw, value, document),
-        None => of_absent(draw, matches!(base, Base::Deleted(_)), document),
+        Some(value) => edit_present(draw, value, document),
+        None => edit_absent(draw, matches!(base, Base::Deleted(_)), document),
     };
+
     if draw.chance(30) {
         let precondition =
             Precondition { if_match: Some(EtagMatch::OneOf(vec![wrong_etag(etag)])), if_none_match: None };
         return Drawn { edit, precondition, expected: Expected::Stale };
     }
+
     let precondition = match etag {
         Some(etag) => {
             let besides = draw.chance(150).then(|| wrong_etag(Some(etag)));
@@ -157,7 +159,7 @@ fn wrong_etag(etag: Option<Etag>) -> Etag {
     Etag(bytes)
 }
 
-fn of_absent(draw: &mut Draw, was_deleted: bool, document: Backend) -> (Edit, Expected) {
+fn edit_absent(draw: &mut Draw, was_deleted: bool, document: Backend) -> (Edit, Expected) {
     let nothing = Value::Object(Map::new());
     let absent = Expected::Refused(Refusal::Absent);
     match draw.between(0, 100) {
@@ -181,7 +183,7 @@ fn of_absent(draw: &mut Draw, was_deleted: bool, document: Backend) -> (Edit, Ex
     }
 }
 
-fn of_present(draw: &mut Draw, base: &Value, document: Backend) -> (Edit, Expected) {
+fn edit_present(draw: &mut Draw, base: &Value, document: Backend) -> (Edit, Expected) {
     if oracle::nodes(base) > NODES_MANY {
         return put(Value::Object(values::object(draw, 2)));
     }

@@ -282,7 +282,9 @@ impl<D: Document> TestNode<D> {
 
     /// Writes `count` changes to one document.
     pub fn write(&mut self, id: &DocumentId, count: u32) {
-        (0..count).for_each(|count| self.put(id, json!({ "count": count })));
+        for count in 0..count {
+            self.put(id, json!({ "count": count }));
+        }
     }
 
     /// Reads a document. Drains the events.

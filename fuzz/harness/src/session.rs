@@ -155,7 +155,9 @@ fn meet(role: Role, bytes: &[u8]) -> usize {
 
 fn meet_stranger(bytes: &[u8]) -> usize {
     let mut psk = [0; 32];
-    psk.iter_mut().zip(bytes).for_each(|(to, from)| *to = *from);
+    for (to, from) in psk.iter_mut().zip(bytes) {
+        *to = *from;
+    }
     let mut theirs = Session::with_handshake(Box::new(Hostile::new(Role::Initiator, &[], psk)), false);
     let mut ours = session(Role::Responder);
     let hello = theirs.poll_transmit().expect("an initiator speaks first");

@@ -127,7 +127,9 @@ fn walk<'a>(value: &'a Value, pointer: &str, each: &mut dyn FnMut(&str, &'a Valu
     match value {
         Value::Object(members) => members.iter().for_each(|(key, field)| step(escaped(key), field)),
         Value::Array(elements) => {
-            elements.iter().enumerate().for_each(|(index, element)| step(index.to_string(), element));
+            for (index, element) in elements.iter().enumerate() {
+                step(index.to_string(), element);
+            }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }

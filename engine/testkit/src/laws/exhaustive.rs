@@ -166,9 +166,9 @@ struct History<'a> {
     /// Includes the write of the alphabet's start.
     writes: Vec<Write<'a>>,
     model: Model,
-    /// Has received all changes in order.
+    /// A replica that has received all changes in order.
     observer: Holder,
-    /// The same, each restarted from a snapshot at some earlier time.
+    /// Copies of the observer, each restarted from a snapshot at some earlier time.
     restarted: Vec<Holder>,
 }
 
@@ -177,22 +177,26 @@ struct Author {
     actor: Actor,
     seen: Vec<usize>,
     reading: Reading,
-    /// With its whole history, and restarted from each snapshot.
+    /// The replica with its whole history, and a copy restarted from each snapshot.
     holders: Vec<Holder>,
 }
 
 impl Search<'_> {
+    /// Tries each letter at each turn with which `patterns` continues `history`.
     fn extend(&mut self, history: &History<'_>, patterns: &Patterns) {
         let offset = usize::from(self.alphabet.start.is_some());
         let length = history.writes.len() - offset;
         for ((replica, seen), rest) in &patterns.0 {
             let mut letters = self.alphabet.letters.clone();
-            if let Some((draw, per_mille)) = self.sample.as_mut().filter(|_| length >= 2) {
+            if let Some((draw, per_mille)) = self.sample.as_mut()
+                && length >= 2
+            {
                 letters.retain(|_| draw.chance(*per_mille));
             }
             if letters.is_empty() {
                 continue;
             }
+
             let seen = (0..offset).chain((0..length).filter(|at| seen >> at & 1 == 1).map(|at| at + offset));
             let author = match self.author(history, *replica, seen.collect()) {
                 Ok(author) => author,
@@ -221,6 +225,7 @@ impl Search<'_> {
         Ok(Author { actor: self.actors[replica].clone(), seen, reading, holders })
     }
 
+    /// Applies `edit` to each copy of the author, and continues the search with each distinct change.
     fn try_edit(&mut self, history: &History<'_>, author: &Author, edit: &Edit, rest: &Patterns) {
         let mut changes = Vec::new();
         for holder in &author.holders {
@@ -230,6 +235,7 @@ impl Search<'_> {
                 Err(rejection) => return self.fail(&history.writes, rejection),
             }
         }
+
         for change in &changes {
             let Some(change) = change else {
                 if let Err(rejection) = history.model.clone().unchanged(&author.seen, &author.reading, edit) {
@@ -271,21 +277,25 @@ impl Search<'_> {
             self.tally.snapshots += 1;
             earlier.expect(&reading, "after an earlier snapshot")?;
         }
+
         let changes: Vec<&Authored> = writes.iter().map(|write| write.change).collect();
         let is_longest = self.is_longest(writes.len());
         for cut in observer.cuts() {
             let is_covered = restarted.iter().any(|earlier| earlier.cut == cut.changes());
             if !(is_covered && is_longest) {
-                let resumed = self.check_snapshot((&observer, &changes), &cut, &reading)?;
-                restarted.extend(resumed.filter(|_| !is_covered));
+                let resumed = self.check_snapshot(&observer, &changes, &cut, &reading)?;
+                if !is_covered {
+                    restarted.extend(resumed);
+                }
             }
         }
+
         let opposite = opposite_order(&writes);
         if opposite != changes {
             let mut other = Holder::new().load(&opposite)?;
             other.expect(&reading, "in the opposite order")?;
             for cut in if is_longest { Vec::new() } else { other.cuts() } {
-                self.check_snapshot((&other, &opposite), &cut, &reading)?;
+                self.check_snapshot(&other, &opposite, &cut, &reading)?;
             }
         }
         Ok(History { writes, model, observer, restarted })
@@ -294,7 +304,8 @@ impl Search<'_> {
     /// Returns the replica that restarts from the snapshot.
     fn check_snapshot(
         &mut self,
-        (holder, changes): (&Holder, &[&Authored]),
+        holder: &Holder,
+        changes: &[&Authored],
         cut: &Cut,
         reading: &Reading,
     ) -> Result<Option<Holder>, Rejection> {
@@ -316,6 +327,7 @@ impl Search<'_> {
             };
             text.extend(writes.iter().enumerate().map(line));
         }
+
         self.tally.failed += 1;
         let failures = &mut self.tally.failures;
         failures.insert(failures.partition_point(|(length, _)| *length <= writes.len()), (writes.len(), text));

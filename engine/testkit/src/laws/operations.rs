@@ -115,10 +115,12 @@ impl Operations {
         std::iter::successors(Some(id), |id| self[*id].within.first().copied())
     }
 
+    /// The keys from an operation up to the document.
     pub(super) fn path(&self, id: Id) -> impl Iterator<Item = &Key> {
         self.ancestors(id).map(|id| &self[id].key)
     }
 
+    /// Records that `positions` keep this order from now on.
     pub(super) fn fix_order(&mut self, positions: &[Position]) {
         self.order.extend(positions.windows(2).map(|pair| (pair[0], pair[1])));
     }

@@ -121,6 +121,7 @@ impl Evaluator<'_> {
         if shown.is_empty() {
             return document;
         }
+
         let mut root = self.node(shown.clone(), &[]);
         for set in dead.into_iter().filter(|set| !shown.contains(set)) {
             for old in self.edited_fields(set, &shown, edited.contains(&set)) {
@@ -150,6 +151,7 @@ impl Evaluator<'_> {
         if options.len() == 1 && !is_edited {
             return Vec::new();
         }
+
         let killers = options.swap_remove(self.choices.index(options.len()));
         let mut fields = self.node(vec![document], &killers).places;
         for field in &mut fields {
@@ -160,6 +162,7 @@ impl Evaluator<'_> {
         fields
     }
 
+    /// Builds the value that `sets` set together.
     /// `outer` holds the killers of the enclosing values, so it is empty outside of dead values.
     fn node(&mut self, sets: Vec<Id>, outer: &[Id]) -> Node {
         let inside: BTreeSet<Id> = sets.iter().flat_map(|set| &self.inside[*set]).copied().collect();
@@ -176,6 +179,7 @@ impl Evaluator<'_> {
             }
         }
         self.unite_twins(&mut by_key);
+
         let start = sets.iter().find_map(|set| self.operations.value(*set));
         let content = match (start, sum) {
             (Some(Value::Object(_)), _) => Content::Object,
@@ -183,6 +187,7 @@ impl Evaluator<'_> {
             (Some(scalar), None) => Content::Scalar(scalar.clone()),
             _ => Content::Scalar(start.and_then(Value::as_i64).unwrap_or(0).wrapping_add(sum.unwrap_or(0)).into()),
         };
+
         let places = by_key.into_iter().map(|(key, ids)| self.place(Place::empty(&sets, key), &ids, outer)).collect();
         let is_overwritten = !outer.is_empty() && sets.iter().all(|set| self.unseen(*set, outer, adds_data).is_empty());
         Node { sets, content, places, is_overwritten }
@@ -204,6 +209,7 @@ impl Evaluator<'_> {
         }
     }
 
+    /// Fills an empty `place` from the operations `ids` on it.
     fn place(&mut self, mut place: Place, ids: &[Id], outer: &[Id]) -> Place {
         for id in ids {
             match self.operations[*id].action {
@@ -212,15 +218,19 @@ impl Evaluator<'_> {
                 Action::Increment(_) | Action::Remove | Action::Dismiss | Action::Touch => {}
             }
         }
+
         let (live, dead): (Vec<Id>, Vec<Id>) = place.sets.iter().partition(|set| self.killers[**set].is_empty());
         let groups = self.add_begun(self.merge(&live));
         place.values = groups.into_iter().map(|group| self.node(group, outer)).collect();
+
+        // A plain integer loses to a counter that began in a missing field.
         if place.values.iter().flat_map(|node| &node.sets).any(|set| self.operations[*set].action == Action::Begin) {
             let is_plain = |node: &Node| {
                 matches!(&node.content, Content::Scalar(set) if set.is_i64()) && !self.is_counter(&node.sets)
             };
             (place.lost, place.values) = place.values.into_iter().partition(is_plain);
         }
+
         for set in dead {
             if !self.with_lost_edits(&[set], outer, adds_data).is_empty() {
                 let killers = self.killers_of(&[set], outer);
@@ -282,6 +292,7 @@ impl Evaluator<'_> {
         groups
     }
 
+    /// Concurrent values merge if they are equal, or if both are objects and not array elements.
     fn merges(&self, one: Id, other: Id) -> bool {
         let is_object = |id: Id| self.operations.value(id).is_some_and(Value::is_object);
         let is_field = matches!(self.operations[one].key, Key::Field(_) | Key::Whole);
@@ -308,6 +319,7 @@ impl Evaluator<'_> {
         }
     }
 
+    /// The `dead` values that hold a lost edit whose action `counts`.
     fn with_lost_edits(&mut self, dead: &[Id], outer: &[Id], counts: fn(&Action) -> bool) -> Vec<Id> {
         let mut edited = dead.to_vec();
         edited.retain(|set| self.unseen(*set, outer, counts).into_iter().any(|edit| self.is_under(edit, dead)));
@@ -341,6 +353,8 @@ impl Evaluator<'_> {
         if !under.contains(&true) || !under.contains(&false) {
             return under.contains(&true);
         }
+
+        // Only some of the merged parents lie in `sets`, so the model must now choose the one that holds the edit.
         let home = self.choices.index(within.len());
         self.operations.homes.insert(id, within[home]);
         under[home]

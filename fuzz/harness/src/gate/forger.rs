@@ -21,7 +21,9 @@ impl Pool {
     pub fn of(changes: &[Bytes]) -> Self {
         let mut pool =
             Self { changes: Vec::new(), hashes: vec![[0; HASH_BYTES], [0xff; HASH_BYTES]], actors: Vec::new() };
-        changes.iter().for_each(|change| pool.add(change));
+        for change in changes {
+            pool.add(change);
+        }
         pool.actors.extend([vec![], vec![7; 16], vec![7; 24], vec![7; 25]]);
         pool
     }

@@ -78,13 +78,17 @@ impl Parts {
         signed(&mut body, self.time);
         prefixed(&mut body, &self.message);
         unsigned(&mut body, self.actors.len() as u64);
-        self.actors.iter().for_each(|actor| prefixed(&mut body, actor));
+        for actor in &self.actors {
+            prefixed(&mut body, actor);
+        }
         unsigned(&mut body, self.columns.len() as u64);
         for (column, data) in &self.columns {
             unsigned(&mut body, *column);
             unsigned(&mut body, data.len() as u64);
         }
-        self.columns.iter().for_each(|(_, data)| body.extend(data));
+        for (_, data) in &self.columns {
+            body.extend(data);
+        }
         body.extend(&self.extra);
         let mut chunk = [&MAGIC[..], &[0; 4], &[CHUNK_CHANGE]].concat();
         unsigned(&mut chunk, body.len() as u64);

@@ -87,7 +87,9 @@ fn check_late_refusal(draw: &mut Draw) -> Checked {
 fn check_accusers(draw: &mut Draw) -> Checked {
     let (mut cluster, accused, others) = cluster(draw, ACCUSERS + 4);
     cluster.silent.insert(accused);
-    others.iter().for_each(|accuser| accuse(&mut cluster, accused, *accuser, false));
+    for accuser in &others {
+        accuse(&mut cluster, accused, *accuser, false);
+    }
     cluster.run_for(Duration::from_secs(30));
     let actual = cluster.evidence.as_ref().and_then(Evidence::accusation).map_or(0, |actual| actual.unanswered.len());
     check!(actual == ACCUSERS, others.len(), accused, actual)
@@ -157,7 +159,9 @@ fn check_mass_suspicion(draw: &mut Draw) -> Checked {
     let accused: Vec<NodeId> = others.iter().copied().take(FIFTH - 1).chain([first]).collect();
     let accuser = others[FIFTH];
     cluster.silent.extend(&accused);
-    accused.iter().for_each(|accused| accuse(&mut cluster, *accused, accuser, false));
+    for accused in &accused {
+        accuse(&mut cluster, *accused, accuser, false);
+    }
     let begins = cluster.now;
     let longest = cluster.config.suspicion_min * 2 * cluster.config.suspicion_max_factor;
     cluster.run_for(longest + cluster.config.cut_off_hold);

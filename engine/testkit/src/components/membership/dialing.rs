@@ -20,8 +20,8 @@ struct Dialer {
     server: Membership,
     config: Config,
     now: Instant,
-    /// The outcome and duration of every attempt.
-    ends: (Closed, Duration),
+    /// Every attempt times out after this long.
+    attempt_duration: Duration,
     in_flight: BTreeMap<Instant, Vec<Address>>,
     attempts: Vec<Attempt>,
     changes: Vec<(Instant, Status)>,
@@ -53,6 +53,7 @@ fn check_seeds(draw: &mut Draw) -> Checked {
     dialer.server.join(seeds.clone(), dialer.now);
     let Config { seed_retry, seed_retry_slow, seed_patience, seed_refresh, .. } = dialer.config;
     dialer.run_for(seed_patience * 2);
+
     let rounds: Vec<&[Attempt]> = dialer.attempts.chunks(seeds.len()).collect();
     let are_seeds = |round: &&[Attempt]| round.iter().map(|attempt| &attempt.to).eq(&seeds);
     check!(rounds.iter().all(are_seeds), seeds, dialer.attempts)?;
@@ -61,7 +62,7 @@ fn check_seeds(draw: &mut Draw) -> Checked {
         let one = pair[0][0].at;
         let next = pair[1][0].at;
         let wait = if one.since(BEGIN) < seed_patience { seed_retry } else { seed_retry_slow };
-        within(next.since(one), wait - wait / 8, wait, "seeds are tried again")?;
+        check_delay(next.since(one), wait - wait / 8, wait, "seeds are tried again")?;
     }
 
     let mut member = record(MEMBER, 1, 0);
@@ -83,10 +84,11 @@ fn check_backoff(draw: &mut Draw) -> Checked {
     let Config { connect_retry_min, connect_retry_max, connect_courtesy, failed_patience, failed_retry, .. } =
         dialer.config;
     dialer.run_for(failed_patience * 2);
+
     let has_courtesy = dialer.server.me().record.node > record(MEMBER, 1, 0).node;
     let first = dialer.attempts.first().ok_or("no attempt")?.at.since(BEGIN);
     let wait = if has_courtesy { connect_courtesy } else { Duration::ZERO };
-    within(first, wait / 2, wait, "the first attempt is made")?;
+    check_delay(first, wait / 2, wait, "the first attempt is made")?;
 
     let failed = dialer.changes.iter().find(|(_, to)| *to == Status::Failed).map(|(at, _)| *at);
     let failed = failed.ok_or("the unreachable member never failed")?;
@@ -95,24 +97,28 @@ fn check_backoff(draw: &mut Draw) -> Checked {
         let expected = &addresses[number % addresses.len()];
         let failures = u32::try_from(number + 1).unwrap_or(u32::MAX);
         check!(one.to == *expected, number, one.to, expected)?;
-        let ended = one.at + dialer.ends.1;
+        let ended = one.at + dialer.attempt_duration;
         if failed >= ended && failed <= next.at {
-            within(next.at.since(failed), Duration::ZERO, Duration::ZERO, "a failed member is tried")?;
+            check_delay(next.at.since(failed), Duration::ZERO, Duration::ZERO, "a failed member is tried")?;
             continue;
         }
+
         let doubled = connect_retry_min * (1 << failures.min(DOUBLINGS_MAX));
         let is_old = ended.since(failed) > failed_patience;
         let wait = if is_old { failed_retry } else { doubled.min(connect_retry_max) };
-        within(next.at.since(ended), wait / 2, wait, "a member is tried again")?;
+        check_delay(next.at.since(ended), wait / 2, wait, "a member is tried again")?;
     }
-    let exhausted = dialer.attempts.iter().skip(addresses.len() - 1).map(|attempt| attempt.at + dialer.ends.1);
+
+    // Once it has tried every address, the server asks for a relay after each attempt until the member fails.
+    let exhausted =
+        dialer.attempts.iter().skip(addresses.len() - 1).map(|attempt| attempt.at + dialer.attempt_duration);
     let expected: Vec<Instant> = exhausted.filter(|at| *at < failed).collect();
     check!(dialer.detours == expected, dialer.detours, expected)
 }
 
 fn check_concurrency(draw: &mut Draw) -> Checked {
     let mut dialer = Dialer::with(draw, Config { full_mesh: 2 * DIALS_MAX, ..Config::default() });
-    dialer.ends.1 = dialer.config.connect_timeout;
+    dialer.attempt_duration = dialer.config.connect_timeout;
     for number in 0..DIALS_MAX + 5 {
         dialer.gossip(record(MEMBER + 10 + number, 1, 0));
     }
@@ -124,7 +130,7 @@ fn check_concurrency(draw: &mut Draw) -> Checked {
 /// A new address is dialed immediately, even while an attempt at the old one hangs.
 fn check_moved(draw: &mut Draw) -> Checked {
     let mut dialer = Dialer::new(draw);
-    dialer.ends.1 = dialer.config.failed_patience;
+    dialer.attempt_duration = dialer.config.failed_patience;
     dialer.add_member(1);
     dialer.run_for(dialer.config.connect_courtesy + Duration::from_millis(draw.between(0, 2_000)));
     check!(dialer.attempts.len() == 1, dialer.attempts)?;
@@ -146,6 +152,7 @@ fn check_better_address(draw: &mut Draw) -> Checked {
     dialer.attempts.clear();
     let Config { connect_retry_max, better_retry, .. } = dialer.config;
     dialer.run_for(better_retry * 10);
+
     let better = &addresses[..used];
     check!(better.is_empty() == dialer.attempts.is_empty(), better, dialer.attempts)?;
     let mut ended = BEGIN;
@@ -154,13 +161,13 @@ fn check_better_address(draw: &mut Draw) -> Checked {
         check!(attempt.to == *expected, number, attempt.to, expected)?;
         let failures = u32::try_from(number).unwrap_or(u32::MAX).min(DOUBLINGS_MAX);
         let wait = (connect_retry_max * (1 << failures)).min(better_retry);
-        within(attempt.at.since(ended), wait / 2, wait, "a better address is tried")?;
-        ended = attempt.at + dialer.ends.1;
+        check_delay(attempt.at.since(ended), wait / 2, wait, "a better address is tried")?;
+        ended = attempt.at + dialer.attempt_duration;
     }
     Ok(())
 }
 
-fn within(after: Duration, least: Duration, most: Duration, what: &str) -> Checked {
+fn check_delay(after: Duration, least: Duration, most: Duration, what: &str) -> Checked {
     check!(after >= least && after <= most, what, after, least, most)
 }
 
@@ -177,7 +184,7 @@ impl Dialer {
             server: Membership::new(config.clone(), me, random, Faults::default(), BEGIN),
             config,
             now: BEGIN,
-            ends: (Closed::Timeout, after),
+            attempt_duration: after,
             in_flight: BTreeMap::new(),
             attempts: Vec::new(),
             changes: Vec::new(),
@@ -219,7 +226,7 @@ impl Dialer {
             if ends == Some(next) {
                 let ended = self.in_flight.pop_first().map(|(_, addresses)| addresses);
                 for address in ended.into_iter().flatten() {
-                    self.server.on_connect_failed(&address, self.ends.0, next);
+                    self.server.on_connect_failed(&address, Closed::Timeout, next);
                 }
             } else {
                 self.server.handle_timeout(next);
@@ -230,7 +237,7 @@ impl Dialer {
     fn act(&mut self) {
         while let Some(action) = self.server.poll_action() {
             if let Action::Connect { address, peer } = action {
-                self.in_flight.entry(self.now + self.ends.1).or_default().push(address.clone());
+                self.in_flight.entry(self.now + self.attempt_duration).or_default().push(address.clone());
                 self.attempts.push(Attempt { at: self.now, to: address, peer });
             } else if let Action::Changed { to, .. } = action {
                 self.changes.push((self.now, to));

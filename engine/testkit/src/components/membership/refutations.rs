@@ -274,7 +274,8 @@ impl Exchange {
             let counted = self.server.stats().syncs - before;
             check!(counted == asks as u64, asks, counted)?;
             if is_expected {
-                (differ, compared) = (0, Some(self.now));
+                differ = 0;
+                compared = Some(self.now);
             }
         }
         Ok(())

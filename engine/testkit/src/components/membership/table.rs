@@ -291,7 +291,9 @@ impl Server {
 
         let live = |entry: &&Entry| entry.status <= Status::Suspect;
         let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
-        members.values().filter(live).for_each(|entry| *zones.entry(&entry.record.zone).or_default() += 1);
+        for entry in members.values().filter(live) {
+            *zones.entry(&entry.record.zone).or_default() += 1;
+        }
         let counted: BTreeMap<&str, usize> = self.machine.zones().collect();
         check!(counted == zones, counted, zones)
     }

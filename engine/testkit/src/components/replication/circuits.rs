@@ -36,6 +36,7 @@ struct Circuit {
     taken: usize,
 }
 
+/// The server under test, and a model of the circuits that it relays or terminates.
 struct Carrier {
     server: TestNode,
     sessions: usize,
@@ -48,9 +49,9 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     let mut carrier = Carrier::new(draw);
     match draw.index(6) {
         0 => carrier.check_limits(draw),
-        1 | 2 => carrier.check_ends(draw),
+        1 | 2 => carrier.check_as_endpoint(draw),
         3 => check_search(draw),
-        _ => carrier.check_carried(draw),
+        _ => carrier.check_as_relay(draw),
     }
 }
 
@@ -79,7 +80,7 @@ impl Carrier {
     fn check_sent(&mut self, mut expected: Vec<SentStep>, context: impl FnOnce() -> String) -> Checked {
         self.server.settle();
         let mut actual: Vec<SentStep> =
-            std::mem::take(&mut self.server.frames).into_iter().filter_map(of_circuit).collect();
+            std::mem::take(&mut self.server.frames).into_iter().filter_map(circuit_step).collect();
         actual.sort_by_key(|(session, id, _)| (*session, *id));
         expected.sort_by_key(|(session, id, _)| (*session, *id));
         check!(actual == expected, context(), actual.len(), shown(&actual, &expected))
@@ -94,17 +95,19 @@ impl Carrier {
         for (known, Circuit { sides, .. }) in former {
             expected.extend(sides.map(|side| (side, known, Step::End)));
         }
+
         let of_opener = self.circuits.keys().filter(|known| known.opener == from).count();
-        let has_place = self.circuits.len() < CIRCUITS_MAX && of_opener < CIRCUITS_PER_PEER_MAX;
+        let has_room = self.circuits.len() < CIRCUITS_MAX && of_opener < CIRCUITS_PER_PEER_MAX;
         let to = self.peers.iter().copied().find(|peer| self.node(*peer) == target && *peer != opener);
-        match to.filter(|_| has_place) {
-            Some(to) => {
+        match to {
+            Some(to) if has_room => {
                 let circuit = Circuit { sides: [opener, to], answered: false, in_flight: [0; 2], taken: 0 };
                 self.circuits.insert(id, circuit);
                 expected.push((to, id, Step::Open));
             }
-            None => expected.push((opener, id, Step::End)),
+            Some(_) | None => expected.push((opener, id, Step::End)),
         }
+
         self.send(opener, id, Step::Open);
         let count = self.circuits.len();
         self.check_sent(expected, || format!("open with {of_opener} of {count} circuits from this opener"))
@@ -117,7 +120,7 @@ impl Carrier {
         for opener in openers {
             for target in &targets {
                 if is_end && *target != self.node(opener) {
-                    self.take(opener, *target)?;
+                    self.offer(opener, *target)?;
                 } else if !is_end {
                     self.open(opener, *target)?;
                 }
@@ -126,7 +129,7 @@ impl Carrier {
         Ok(())
     }
 
-    fn check_carried(&mut self, draw: &mut Draw) -> Checked {
+    fn check_as_relay(&mut self, draw: &mut Draw) -> Checked {
         let few = self.peers[..4].to_vec();
         let nodes: Vec<NodeId> = few.iter().map(|peer| self.node(*peer)).chain([NodeId([9; 16])]).collect();
         for _ in 0..STEPS {
@@ -159,24 +162,26 @@ impl Carrier {
         self.check_sent(expected, || "stray step".to_owned())
     }
 
+    /// A relay forwards a step, or ends the circuit if the step is invalid or the receiver's queue is too long.
     fn check_step(&mut self, draw: &mut Draw, id: CircuitId) -> Checked {
         let circuit = self.circuits.get_mut(&id).ok_or("unknown circuit")?;
         let at = draw.index(2);
         let [from, to] = [circuit.sides[at], circuit.sides[1 - at]];
         let step = step(draw);
-        let within = match &step {
+        let is_allowed = match &step {
             Step::Bytes(bytes) => {
                 circuit.in_flight[at] += bytes.len().max(STEP_COST_MIN);
                 circuit.in_flight[at] <= WINDOW
             }
-            Step::Room(taken) => take(&mut circuit.in_flight[1 - at], *taken as usize),
+            Step::Room(taken) => apply_credit(&mut circuit.in_flight[1 - at], *taken as usize),
             Step::Open => at == 1 && !std::mem::replace(&mut circuit.answered, true),
             Step::End => true,
         };
+
         let share = Limits::default().peer_queue_bytes / 4;
         let queued = *draw.pick(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, share, share, share, share + 1]);
         let actual = format!("{at} does {} on {circuit:?}, and {queued} bytes wait", name(&step));
-        let expected = if within && queued <= share {
+        let expected = if is_allowed && queued <= share {
             if step == Step::End {
                 self.circuits.remove(&id);
             }
@@ -185,6 +190,7 @@ impl Carrier {
             self.circuits.remove(&id);
             vec![(from, id, Step::End), (to, id, Step::End)]
         };
+
         let now = self.server.now;
         self.server.engine.handle_session(to, SessionEvent::Writable { queued }, now);
         self.send(from, id, step);
@@ -193,22 +199,25 @@ impl Carrier {
     }
 
     /// A relay offers a circuit that ends here.
-    fn take(&mut self, carrier: SessionId, opener: NodeId) -> Result<Option<CircuitId>, String> {
+    fn offer(&mut self, carrier: SessionId, opener: NodeId) -> Result<Option<CircuitId>, String> {
         let me = self.server.engine.me().record.node;
         let id = self.id(opener, me);
         let mut expected = Vec::new();
         let former = self.circuits.extract_if(.., |known, ends| known.opener == opener && ends.sides[0] == carrier);
         expected.extend(former.map(|(known, _)| (carrier, known, Step::End)));
+
         let of_carrier = self.circuits.values().filter(|ends| ends.sides[0] == carrier).count();
         let is_known = self.server.engine.member(&opener).is_some();
         let sessions = self.server.depth("sessions").ok_or("sessions are not counted")?;
         let has_room = self.circuits.len() < CIRCUITS_MAX && sessions < self.sessions;
         let is_taken = is_known && of_carrier < CIRCUITS_PER_PEER_MAX && has_room;
         expected.push((carrier, id, if is_taken { Step::Open } else { Step::End }));
+
         self.server.circuits.clear();
         self.send(carrier, id, Step::Open);
         let count = self.circuits.len();
         self.check_sent(expected, || format!("offer with {of_carrier} of {count} circuits from this relay"))?;
+
         let begun = self.server.circuits.last().copied();
         check!(begun.is_some() == is_taken, is_taken, begun)?;
         let Some((session, through, opens)) = begun else { return Ok(None) };
@@ -218,39 +227,41 @@ impl Carrier {
         Ok(Some(id))
     }
 
-    fn check_ends(&mut self, draw: &mut Draw) -> Checked {
+    fn check_as_endpoint(&mut self, draw: &mut Draw) -> Checked {
         let carriers = self.peers[..2].to_vec();
         let openers = [self.node(self.peers[2]), self.node(self.peers[3]), NodeId([9; 16])];
         for _ in 0..STEPS {
             match (self.any(draw), draw.index(30)) {
-                (None, _) | (_, 0) => drop(self.take(*draw.pick(&carriers), *draw.pick(&openers))?),
-                (Some(id), at) if at < 15 => self.check_far_step(draw, id)?,
-                (Some(id), _) => self.check_own_step(draw, id)?,
+                (None, _) | (_, 0) => drop(self.offer(*draw.pick(&carriers), *draw.pick(&openers))?),
+                (Some(id), at) if at < 15 => self.check_remote_step(draw, id)?,
+                (Some(id), _) => self.check_local_step(draw, id)?,
             }
         }
         Ok(())
     }
 
-    fn check_far_step(&mut self, draw: &mut Draw, id: CircuitId) -> Checked {
+    fn check_remote_step(&mut self, draw: &mut Draw, id: CircuitId) -> Checked {
         let Circuit { sides: [carrier, session], in_flight: [far, own], taken, .. } =
             self.circuits.get_mut(&id).ok_or("unknown circuit")?;
         let carrier = *carrier;
         let session = *session;
         let step = step(draw);
-        let within = match &step {
+        let is_allowed = match &step {
             Step::Bytes(bytes) => {
                 *far += bytes.len().max(STEP_COST_MIN);
                 *far + *taken <= WINDOW
             }
-            Step::Room(room) => take(own, *room as usize),
+            Step::Room(room) => apply_credit(own, *room as usize),
             Step::Open => false,
             Step::End => true,
         };
         let actual = format!("remote {}: {far} and {own} in flight, {taken} consumed", name(&step));
-        let (heard, expected) = if within { (step.clone(), None) } else { (Step::End, Some((carrier, id, Step::End))) };
+        let (heard, expected) =
+            if is_allowed { (step.clone(), None) } else { (Step::End, Some((carrier, id, Step::End))) };
         if heard == Step::End {
             self.circuits.remove(&id);
         }
+
         self.server.steps.clear();
         self.send(carrier, id, step);
         self.check_sent(expected.into_iter().collect(), || actual.clone())?;
@@ -258,7 +269,7 @@ impl Carrier {
         check!(*steps == [(session, heard)], actual, steps.len())
     }
 
-    fn check_own_step(&mut self, draw: &mut Draw, id: CircuitId) -> Checked {
+    fn check_local_step(&mut self, draw: &mut Draw, id: CircuitId) -> Checked {
         let Circuit { sides: [carrier, session], in_flight: [far, own], taken, .. } =
             self.circuits.get_mut(&id).ok_or("unknown circuit")?;
         let carrier = *carrier;
@@ -274,12 +285,14 @@ impl Carrier {
             _ => {
                 let room = draw.index(*far + 2);
                 let read = room.min(*far);
-                (*far, *taken) = (*far - read, *taken + read);
-                let tells = *taken >= ROOM;
-                let actual = tells.then(|| Step::Room(u32::try_from(std::mem::take(taken)).unwrap_or(0)));
+                *far -= read;
+                *taken += read;
+                let grants_credit = *taken >= ROOM;
+                let actual = grants_credit.then(|| Step::Room(u32::try_from(std::mem::take(taken)).unwrap_or(0)));
                 (Step::Room(u32::try_from(room).unwrap_or(0)), actual.into_iter().collect())
             }
         };
+
         let actual = format!("local {}: {far} and {own} in flight, {taken} consumed", name(&step));
         if step == Step::End {
             self.circuits.remove(&id);
@@ -297,6 +310,7 @@ fn check_search(draw: &mut Draw) -> Checked {
     let target = lost.1.node;
     let updates = vec![Update::Full { record: lost.1.clone(), standing: Standing::ALIVE }];
     server.receive(peers[0], &Frame::Membership(Message::Gossip { updates }, Vec::new()));
+
     // Without round-trip times, the order is by id.
     peers.sort_by_key(|peer| server.peer_of(*peer).node);
     let mut asked = None;
@@ -307,7 +321,8 @@ fn check_search(draw: &mut Draw) -> Checked {
                 server.engine.handle_session(call, SessionEvent::Closed(Closed::Timeout), server.now);
                 server.settle();
             }
-            let steps: Vec<SentStep> = std::mem::take(&mut server.frames).into_iter().filter_map(of_circuit).collect();
+            let steps: Vec<SentStep> =
+                std::mem::take(&mut server.frames).into_iter().filter_map(circuit_step).collect();
             if let Some((session, id, _)) = steps.iter().find(|(.., step)| *step == Step::Open) {
                 break (*session, *id);
             }
@@ -317,6 +332,8 @@ fn check_search(draw: &mut Draw) -> Checked {
         };
         check!(session == peer && id.target == target && Some(id) != asked, session, peer)?;
         asked = Some(id);
+
+        // The peer ignores the request, refuses it, or agrees to relay.
         match draw.index(4) {
             0 => continue,
             1 => {
@@ -337,7 +354,7 @@ fn check_search(draw: &mut Draw) -> Checked {
     Ok(())
 }
 
-fn of_circuit((session, frame): (SessionId, Frame)) -> Option<SentStep> {
+fn circuit_step((session, frame): (SessionId, Frame)) -> Option<SentStep> {
     let Frame::Circuit { circuit, step } = frame else { return None };
     Some((session, circuit, step))
 }
@@ -351,7 +368,8 @@ fn step(draw: &mut Draw) -> Step {
     }
 }
 
-fn take(in_flight: &mut usize, room: usize) -> bool {
+/// Subtracts granted credit. Returns false if it exceeds the bytes in flight.
+fn apply_credit(in_flight: &mut usize, room: usize) -> bool {
     let rest = in_flight.checked_sub(room);
     *in_flight = rest.unwrap_or_default();
     rest.is_some()

@@ -26,6 +26,7 @@ struct End {
     compression: bool,
     /// Frames sent to this end and not yet delivered.
     expected: VecDeque<Bytes>,
+    /// Bytes in flight to this end.
     pipe: BytesMut,
     arrived: u64,
     /// The last incomplete segment, and the frame count at that time.
@@ -40,7 +41,7 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
         _ => {}
     }
     let mut ends = handshake(draw)?;
-    repeat(draw, &mut ends)?;
+    check_equal_frames(draw, &mut ends)?;
     let tampers = seed % 4 == 1;
     for _ in 0..STEPS {
         let at = draw.index(2);
@@ -50,6 +51,7 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
             _ => carry(draw, &mut ends, at)?,
         }
     }
+
     if tampers {
         return tamper(draw, ends);
     }
@@ -103,6 +105,7 @@ fn handshake(draw: &mut Draw) -> Result<[End; 2], String> {
     let early = second.session.send_frame(b"early");
     check!(early == Err(SendError::NotEstablished))?;
     let mut ends = [first, second];
+
     if other_key || other_name {
         flush(&mut ends, 1)?;
         let hello = std::mem::take(&mut ends[1].pipe);
@@ -116,6 +119,8 @@ fn handshake(draw: &mut Draw) -> Result<[End; 2], String> {
         check!(ends[1].session.poll_transmit().is_none())?;
         return handshake(draw);
     }
+
+    // The handshake messages arrive in small pieces.
     for _ in 0..3 {
         for at in [1, 0] {
             flush(&mut ends, at)?;
@@ -126,6 +131,7 @@ fn handshake(draw: &mut Draw) -> Result<[End; 2], String> {
             }
         }
     }
+
     for at in [0, 1] {
         let identity = ends[1 - at].identity.clone();
         let event = ends[at].session.poll_event();
@@ -145,7 +151,7 @@ fn renew_key(end: &mut End) -> Checked {
 }
 
 /// Equal frames produce different ciphertext.
-fn repeat(draw: &mut Draw, ends: &mut [End; 2]) -> Checked {
+fn check_equal_frames(draw: &mut Draw, ends: &mut [End; 2]) -> Checked {
     let frame = noise(draw, 64);
     let mut seen: Option<Bytes> = None;
     for _ in 0..3 {
@@ -176,12 +182,14 @@ fn check_interop(draw: &mut Draw) -> Result<(), Box<dyn std::error::Error>> {
         .psk(0, psk.finalize().as_bytes())?
         .prologue(&[&head, name.as_bytes()].concat())?
         .build_initiator()?;
+
     let written = theirs.write_message(&[], &mut message)?;
     ours.session.handle_bytes(&[&head, &message[..written]].concat())?;
     let answer = ours.session.poll_transmit().ok_or("no answer")?;
     let read = theirs.read_message(answer.get(2..).ok_or("a short answer")?, &mut message)?;
     let introduction = message[..read].to_vec();
     check!(theirs.get_remote_static() == Some(&ours.identity.public[..]))?;
+
     let written = theirs.write_message(&introduction, &mut message)?;
     let length = u16::try_from(written)?.to_le_bytes();
     ours.session.handle_bytes(&[&length, &message[..written]].concat())?;
@@ -190,6 +198,7 @@ fn check_interop(draw: &mut Draw) -> Result<(), Box<dyn std::error::Error>> {
     Ok(check!(met == Some(SessionEvent::Established(expected)), met)?)
 }
 
+/// Moves the other end's output into the pipe of end `to`.
 fn flush(ends: &mut [End; 2], to: usize) -> Checked {
     let from = 1 - to;
     let pending = ends[from].session.pending_transmit_bytes();
@@ -217,6 +226,7 @@ fn send(draw: &mut Draw, ends: &mut [End; 2], from: usize) -> Checked {
     check!(matches!(long, Err(SendError::FrameTooLong { .. })))?;
     ends[from].session.send_frame(&frame).map_err(|error| error.to_string())?;
     flush(ends, to)?;
+
     let bytes = ends[to].pipe.len() - before;
     let content = frame.len() + FRAME_OVERHEAD;
     let whole = content + content.div_ceil(SEGMENT_BYTES) * SEGMENT_OVERHEAD;
@@ -228,6 +238,7 @@ fn send(draw: &mut Draw, ends: &mut [End; 2], from: usize) -> Checked {
     Ok(())
 }
 
+/// Delivers a random part of the pipe to end `to`, and checks the frames that arrive.
 fn carry(draw: &mut Draw, ends: &mut [End; 2], to: usize) -> Checked {
     let end = &mut ends[to];
     let most = if draw.chance(300) { 30 } else { 100_000 };
@@ -265,6 +276,7 @@ fn tamper(draw: &mut Draw, mut ends: [End; 2]) -> Checked {
     }
     // Enough to complete any claimed segment length.
     bytes.extend_from_slice(&noise(draw, 70_000));
+
     let handled = ends[1].session.handle_bytes(&bytes);
     let blamed = matches!(handled, Err(SessionError::PeerMisbehaved(_)));
     check!(blamed, handled)?;
@@ -272,6 +284,7 @@ fn tamper(draw: &mut Draw, mut ends: [End; 2]) -> Checked {
         let expected = ends[1].expected.pop_front().map(SessionEvent::Frame);
         check!(Some(&event) == expected.as_ref())?;
     }
+
     let session = &mut ends[1].session;
     let silent = session.poll_transmit().is_none() && session.pending_transmit_bytes() == 0;
     check!(silent && !session.is_established() && session.key().is_none())?;
@@ -285,6 +298,7 @@ fn check_lengths(draw: &mut Draw) -> Checked {
     let answer = caller.session.handle_bytes(&(HANDSHAKE_BYTES + 1).to_le_bytes());
     let is_expected = matches!(answer, Err(SessionError::PeerMisbehaved(PeerMisbehaved::IdentityTooLong { .. })));
     check!(is_expected, answer)?;
+
     let most = u32::try_from(FRAME_BYTES_MAX + 1).unwrap_or(0);
     for (length, fits) in [(most, true), (most + 1, false), (u32::MAX, false)] {
         let mut decoder = FrameDecoder::default();
@@ -294,6 +308,7 @@ fn check_lengths(draw: &mut Draw) -> Checked {
             if fits { read == Ok(None) } else { matches!(read, Err(PeerMisbehaved::FrameTooLong { .. })) };
         check!(is_expected, length, read)?;
     }
+
     let compressed = [9, 0, 0, 0, COMPRESSED];
     let decompressed = most + 1;
     let mut decoder = FrameDecoder::default();
@@ -315,6 +330,7 @@ fn check_buffer_limits(draw: &mut Draw) -> Checked {
     let waits = ends[0].session.pending_transmit_bytes();
     let least = TRANSMIT_BYTES_MAX - 2 * FRAME_BYTES_MAX;
     check!(waits <= TRANSMIT_BYTES_MAX && waits > least, waits)?;
+
     let mut read = 0;
     let mut empty = false;
     loop {

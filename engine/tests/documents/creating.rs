@@ -1,6 +1,5 @@
 //! The fast path that encodes a document's first change and its delete matches Automerge byte for byte.
 
-use automerge::Change;
 use knot_engine::documents::{
     Actor, Authored, AutomergeDocument, CHANGE_BYTES_MAX, Document, Edit, EditRefused, Editor, JSON_DEPTH_MAX,
     JSON_NODES_MAX,
@@ -9,45 +8,11 @@ use knot_engine::{Boot, NodeId, Wall};
 use knot_measure::sampled;
 use knot_testkit::replica::id;
 use quickcheck::{Arbitrary, Gen, QuickCheck};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
+
+use super::both_paths::{actor, create};
 
 const CASES: u64 = 4_000;
-
-type Outcome = Result<Option<Authored>, EditRefused>;
-
-fn opened() -> AutomergeDocument {
-    let mut document = AutomergeDocument::new(&id());
-    let unopened = document.weight();
-    assert_eq!(document.value(), json!({}));
-    assert!(document.weight() > unopened, "a read opens the document");
-    document
-}
-
-fn actor() -> Actor {
-    Actor::new(NodeId([1; 16]), &Boot([2; 16]), &id(), 0)
-}
-
-/// Runs both paths and asserts that they agree.
-fn create(edit: &Edit, deleted: bool, wall: Wall) -> Outcome {
-    let (mut encoded, mut written) = (AutomergeDocument::new(&id()), opened());
-    let outcome = encoded.edit(&actor(), edit, deleted, wall);
-    assert_eq!(outcome, written.edit(&actor(), edit, deleted, wall));
-    match &outcome {
-        Ok(Some(Authored { chunk, header })) => {
-            assert_eq!(AutomergeDocument::header(chunk).as_ref(), Ok(header));
-            let change = Change::try_from(&chunk[..]).unwrap();
-            assert_eq!(change.hash().0, header.hash.0);
-            assert_eq!(Change::from(change.decode()).raw_bytes(), &chunk[..], "as Automerge encodes it");
-            assert!(encoded.weight() >= chunk.len());
-        }
-        Ok(None) | Err(_) => assert_eq!(encoded.clone().value(), json!({}), "nothing is written"),
-    }
-    let next = Edit::MergePatch(json!({"next": [1, {"x": null}], "a": {"b": 1}}));
-    let after = encoded.clone().edit(&actor(), &next, false, Wall(1));
-    assert_eq!(after, written.clone().edit(&actor(), &next, false, Wall(1)), "later edits match too");
-    assert_eq!(encoded.value(), written.value());
-    outcome
-}
 
 #[derive(Clone, Debug)]
 pub(super) struct Creation {
@@ -62,7 +27,27 @@ impl Arbitrary for Creation {
         let depth = pick(g, 6);
         // Automerge subtracts times, which must not overflow.
         let wall = i64::arbitrary(g) >> pick(g, 63).max(1);
-        Self { value: object(g, depth), merge: pick(g, 8) == 0, deleted: bool::arbitrary(g), wall }
+        Self { value: bounded_object(g, depth), merge: pick(g, 8) == 0, deleted: bool::arbitrary(g), wall }
+    }
+}
+
+/// A rare huge value takes longer than all other cases together. So the bound is sampled twice: it is about 2,000
+/// nodes in tier 1, and far beyond the limit of a document in `full`.
+fn bounded_object(g: &mut Gen, depth: usize) -> Value {
+    let nodes_max = sampled(sampled(2 * JSON_NODES_MAX));
+    loop {
+        let drawn = object(g, depth);
+        if count_nodes(&drawn) <= nodes_max {
+            return drawn;
+        }
+    }
+}
+
+fn count_nodes(value: &Value) -> usize {
+    match value {
+        Value::Array(elements) => 1 + elements.iter().map(count_nodes).sum::<usize>(),
+        Value::Object(fields) => 1 + fields.values().map(count_nodes).sum::<usize>(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 1,
     }
 }
 
@@ -165,17 +150,11 @@ fn deleting_a_created_document_gives_the_changes_that_automerge_makes() {
 fn both_paths_reject_the_same_edits() {
     let nested = |levels| (1..levels).fold(json!({}), |inner, _| json!({"a": [inner]}));
     let flat = |levels| (1..levels).fold(json!({}), |inner, _| json!({"a": inner}));
-    let wide = |nodes: usize| json!({"a": vec![0; nodes - 1]});
-    let broad = |nodes: usize| Value::Object((0..nodes).map(|n| (n.to_string(), json!(n))).collect::<Map<_, _>>());
     let cases = [
         (Edit::Put(flat(JSON_DEPTH_MAX)), None),
         (Edit::Put(flat(JSON_DEPTH_MAX + 1)), Some(EditRefused::TooDeep)),
         (Edit::Put(nested(JSON_DEPTH_MAX)), Some(EditRefused::TooDeep)),
         (Edit::MergePatch(flat(JSON_DEPTH_MAX + 1)), Some(EditRefused::TooDeep)),
-        (Edit::Put(wide(JSON_NODES_MAX)), None),
-        (Edit::Put(wide(JSON_NODES_MAX + 1)), Some(EditRefused::TooManyNodes)),
-        (Edit::Put(broad(JSON_NODES_MAX)), None),
-        (Edit::MergePatch(broad(JSON_NODES_MAX + 1)), Some(EditRefused::TooManyNodes)),
         (Edit::Put(json!([1])), Some(EditRefused::NotAnObject("an array"))),
         (Edit::MergePatch(json!(1)), Some(EditRefused::NotAnObject("a number"))),
         (Edit::JsonPatch(json!([{"op": "add", "path": "/a", "value": [{}]}])), None),

@@ -3,8 +3,7 @@
 use automerge::Change;
 use bytes::Bytes;
 use knot_engine::documents::{
-    AutomergeDocument, CHANGE_OPS_MAX, ChangeKind, Document, Edit, EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX,
-    ModelDocument,
+    AutomergeDocument, ChangeKind, Document, Edit, EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX, ModelDocument,
 };
 use knot_testkit::replica::Replica;
 use serde_json::{Value, json};
@@ -195,15 +194,4 @@ fn a_document_does_not_grow_beyond_its_limit_but_may_stay_there() {
     assert_eq!(grow(&mut a), Err(EditRefused::DocumentTooLarge));
     a.edit(&Edit::MergePatch(json!({"0": "short"})));
     assert_eq!(a.doc.value().as_object().unwrap().len(), 18);
-}
-
-#[test]
-fn a_change_of_too_many_operations_is_refused() {
-    let mut a = Auto::new(1);
-    let many = usize::try_from(CHANGE_OPS_MAX).unwrap() / 2 + 1;
-    let fields = |letter: char| (0..many).map(|n| (format!("{letter}{n}"), 0)).collect::<Value>();
-    a.put(fields('a'));
-    assert_eq!(a.try_edit(&Edit::Put(fields('b'))).err(), Some(EditRefused::TooLarge));
-    assert_eq!(a.doc.value(), fields('a'));
-    a.put(json!({"a": 1}));
 }

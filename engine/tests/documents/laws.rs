@@ -2,37 +2,19 @@
 
 use knot_engine::documents::{Conflict, ConflictValue, Edit};
 use knot_measure::sampled;
-use knot_testkit::laws::{Model, Reading, Rejection, exhaustive, random};
+use knot_testkit::laws::{Model, Reading, Rejection, random};
 use serde_json::{Value, json};
+
+use super::histories::assert_all_pass;
 
 /// `.ci/run full` tries every history of up to this many edits.
 const EDITS_ALL: usize = 3;
-const SEED: u64 = 0;
-/// The share of continuations that the sample follows after the second edit.
-const SAMPLED_PER_MILLE: u64 = 180;
 const RANDOM_SEEDS: u64 = 150;
 const RANDOM_EDITS: usize = 25;
-
-fn assert_all_pass(edits: usize, per_mille: u64) {
-    for alphabet in exhaustive::alphabets() {
-        let tally = exhaustive::run(&alphabet, edits, Some((SEED, per_mille)));
-        let first = tally.failures.first().map_or("", |(_, failure)| failure);
-        assert_eq!(tally.failed, 0, "{}: {first}", alphabet.name);
-        assert!(tally.histories > sampled(50) && tally.snapshots > tally.histories, "{}: {tally:?}", alphabet.name);
-    }
-}
 
 #[test]
 fn short_histories_obey_the_laws() {
     assert_all_pass(EDITS_ALL, sampled(1_000));
-}
-
-#[test]
-fn a_sample_of_longer_histories_obeys_the_laws() {
-    // The share applies at the third, fourth and fifth edit, so the number of histories goes with its cube.
-    let cube = sampled(SAMPLED_PER_MILLE.pow(3));
-    let per_mille = (1..=SAMPLED_PER_MILLE).find(|share| share.pow(3) >= cube).expect("the sample is a part of all");
-    assert_all_pass(exhaustive::EDITS_MAX, per_mille);
 }
 
 #[test]

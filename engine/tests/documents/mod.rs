@@ -1,6 +1,7 @@
 //! Editing, merging, the gate and malformed changes.
 
 mod arrays;
+mod both_paths;
 mod compacting;
 mod convergence;
 mod creating;
@@ -10,8 +11,10 @@ mod flat;
 mod forged;
 mod gate;
 mod genesis;
+mod histories;
 mod hostile;
 mod laws;
 mod merging;
 mod plain;
+mod plain_replica;
 mod retries;

@@ -1,88 +1,15 @@
 //! Changes stay ordinary Automerge changes. The Automerge library stands in for an earlier release here; the black-box
 //! tests run the released binaries.
 
-use std::num::NonZeroU64;
-
-use automerge::transaction::{CommitOptions, Transactable};
-use automerge::{ActorId, AutoCommit, Change, ExpandedChange, ObjId, ObjType, Prop, ROOT, ReadDoc, ScalarValue};
-use bytes::Bytes;
-use knot_engine::documents::{AutomergeDocument, Document, Edit, Judgement};
+use automerge::transaction::Transactable;
+use automerge::{AutoCommit, ObjType, ROOT, ScalarValue};
+use knot_engine::documents::{Document, Edit};
 use knot_measure::sampled;
 use knot_testkit::draw::Draw;
-use knot_testkit::replica::{Replica, exchange, id};
+use knot_testkit::replica::exchange;
 use serde_json::{Value, json};
 
-type Auto = Replica<AutomergeDocument>;
-
-/// A replica that knows nothing of notes.
-struct Plain(AutoCommit);
-
-impl Plain {
-    fn new(number: u8, changes: &[Bytes]) -> Self {
-        let actor = blake3::derive_key("knot 2026 automerge genesis, layout 1", id().to_string().as_bytes());
-        let genesis = Change::from(ExpandedChange {
-            operations: Vec::new(),
-            actor_id: ActorId::from(&actor[..16]),
-            hash: None,
-            seq: 1,
-            start_op: NonZeroU64::MIN,
-            time: 0,
-            message: None,
-            deps: Vec::new(),
-            extra_bytes: Vec::new(),
-            author: None,
-        });
-        let mut plain = Self(AutoCommit::new().with_actor(ActorId::from(&[number; 24][..])));
-        plain.0.apply_changes([genesis]).unwrap();
-        plain.receive(changes);
-        plain
-    }
-
-    fn receive(&mut self, changes: &[Bytes]) {
-        self.0.apply_changes(changes.iter().map(|bytes| Change::try_from(&bytes[..]).unwrap())).unwrap();
-    }
-
-    fn send(&mut self, to: &mut Auto) {
-        for change in self.0.get_changes(&[]).iter().filter(|change| !change.deps().is_empty()) {
-            let verdict = to.receive(&Bytes::copy_from_slice(change.raw_bytes()));
-            assert!(matches!(verdict, Judgement::Admit | Judgement::Known), "{verdict:?}");
-        }
-    }
-
-    fn delete_document(&mut self) {
-        self.0.commit();
-        self.0.empty_change(CommitOptions::default().with_message("delete"));
-    }
-
-    fn at(&self, container: &ObjId, prop: impl Into<Prop>) -> ObjId {
-        self.0.get(container, prop).unwrap().unwrap().1
-    }
-
-    fn value(&self) -> Value {
-        self.map(&[ROOT])
-    }
-
-    /// Every release reads concurrent maps as their union.
-    fn map(&self, maps: &[ObjId]) -> Value {
-        let keys = maps.iter().flat_map(|map| self.0.keys(map));
-        keys.map(|key| (key.clone(), self.place(maps, &key.into()))).collect()
-    }
-
-    fn place(&self, containers: &[ObjId], prop: &Prop) -> Value {
-        let mut held: Vec<_> = containers.iter().flat_map(|id| self.0.get_all(id, prop.clone()).unwrap()).collect();
-        held.sort_by(|(_, one), (_, other)| one.cmp(other));
-        let is_map = |value: &automerge::Value<'_>| value.to_objtype() == Some(ObjType::Map);
-        match held.last().unwrap() {
-            (winner, _) if is_map(winner) => {
-                self.map(&held.iter().filter(|(value, _)| is_map(value)).map(|(_, id)| id.clone()).collect::<Vec<_>>())
-            }
-            (automerge::Value::Object(_), list) => {
-                (0..self.0.length(list)).map(|index| self.place(std::slice::from_ref(list), &index.into())).collect()
-            }
-            (automerge::Value::Scalar(scalar), _) => serde_json::to_value(scalar).unwrap(),
-        }
-    }
-}
+use super::plain_replica::{Auto, Plain};
 
 fn patch(operation: Value) -> Edit {
     Edit::JsonPatch(json!([operation]))
@@ -256,15 +183,6 @@ fn a_conflict_that_an_earlier_release_guessed_survives_the_next_write() {
     assert_eq!(a.doc.value()["l"], json!(["z", {"id": 1, "owner": ["mover"], "mover": 1, "editor": 3}]));
     a.edit(&patch(json!({"op": "replace", "path": "/l/1/owner", "value": ["mover"]})));
     assert_eq!(a.doc.conflicts(), []);
-}
-
-#[test]
-fn an_array_whose_difference_does_not_fit_a_change_is_replaced_as_a_whole() {
-    let (mut a, many) = (Auto::new(1), 50_001);
-    let first = a.put(json!({"in": {"a/b": vec![0; many], "kept": [1]}, "gone": 1})).unwrap();
-    let other = json!({"in": {"a/b": vec![1; many + 1], "kept": [1]}, "new": null});
-    let second = a.put(other.clone()).unwrap();
-    assert!(a.doc.value() == other && Plain::new(9, &[first, second]).value() == other);
 }
 
 #[test]

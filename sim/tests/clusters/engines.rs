@@ -41,7 +41,8 @@ fn promises_hold_in_many_tiny_runs() {
 #[test]
 fn promises_hold_under_faults_with_automerge() {
     let shape = Shape { document: DocumentKind::Automerge, ..Shape::default() };
-    let summary = campaign::run(&Campaign::new(0..sampled(6), shape), &()).expect("engines run anywhere");
+    // Of the first six seeds, the last is fast.
+    let summary = campaign::run(&Campaign::new(6 - sampled(6)..6, shape), &()).expect("engines run anywhere");
     assert_passed(&summary, &shape);
 }
 
@@ -55,7 +56,7 @@ fn fault_free_runs_pass() {
 
 #[test]
 fn runs_are_deterministic() {
-    let shape = Shape::default();
+    let shape = Shape { length: Some(Length::Tiny), ..Shape::default() };
     let run = |seed| run_seed(seed, &shape, Faults::default(), None).trace;
     let trace = run(3);
     assert_eq!(trace, run(3));

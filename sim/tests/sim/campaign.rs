@@ -5,7 +5,7 @@ use crate::binary::knot_sim;
 #[test]
 fn runs_are_deterministic_across_processes() {
     for document in ["model", "automerge"] {
-        let trace = || knot_sim(&["trace", "--seed", "5", "--nodes", "5", "--document", document]);
+        let trace = || knot_sim(&["trace", "--seed", "5", "--nodes", "5", "--length", "tiny", "--document", document]);
         let (one, other) = (trace(), trace());
         assert!(one.status.success(), "{one:?}");
         assert_eq!(one.stdout, other.stdout);

@@ -315,7 +315,7 @@ fn two_runs_are_compared_to_the_first_event_that_differs() {
 fn a_plan_measures_a_topology() {
     let folder = folder("plan");
     let page = folder.join("plan.html");
-    let drawn = ["plan", "--scenario", "mass-restart", "--seeds", "2", "--page", path(&page)];
+    let drawn = ["plan", "--scenario", "brief-outage", "--seeds", "2", "--page", path(&page)];
     let table = printed(&drawn, 0);
     for expected in ["TIMES, MS", "P50", "on all servers", "crash detected", "settled", "TRAFFIC", "busiest link"] {
         assert!(table.contains(expected), "{expected} is not in {table}");
@@ -325,7 +325,7 @@ fn a_plan_measures_a_topology() {
         page.contains("crash detected by the first") && page.contains("busiest link: "),
         "the tables are there too"
     );
-    let plan = json(&["plan", "--scenario", "mass-restart", "--seeds", "2", "--json"], 0);
+    let plan = json(&["plan", "--scenario", "brief-outage", "--seeds", "2", "--json"], 0);
     assert_eq!(plan["runs"], 2);
     let ordered = |times: &Value| {
         let all: Vec<f64> = ["p50", "p95", "p99", "max"].iter().filter_map(|key| times[key].as_f64()).collect();
@@ -341,10 +341,22 @@ fn a_plan_measures_a_topology() {
 
 #[test]
 fn a_machine_that_is_lost_is_noticed_before_another_takes_its_place() {
-    let plan = json(&["plan", "--scenario", "machine-replaced", "--seeds", "2", "--json"], 0);
+    const LOST: &str = "
+        format = 1
+        quiet_at_ms = 22000
+        nodes = [{ name = 'a', zone = 'gb' }, { name = 'b', zone = 'gb' }, { name = 'c', zone = 'us' }]
+        clients = [{ every_ms = 400, from_ms = 3000 }]
+        faults = [{ at_ms = 6000, for_ms = 15000, kind = 'disk_lost', node = 2 }]
+    ";
+    let folder = folder("lost");
+    let scenario = folder.join("lost.toml");
+    std::fs::write(&scenario, LOST).expect("written");
+
+    let plan = json(&["plan", "--scenario", path(&scenario), "--seeds", "2", "--json"], 0);
     let detection = &plan["detection"];
     assert_eq!((&detection["crashes"], &detection["back_first"]), (&2.into(), &0.into()), "{detection}");
     assert_eq!(detection["first_ms"]["count"], 2, "{detection}");
+    std::fs::remove_dir_all(folder).expect("removed");
 }
 
 #[test]

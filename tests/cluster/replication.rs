@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use knot_measure::sampled;
 use serde_json::{Value, json};
 use steps::cluster::{ZONES, kill_under_load, three};
 use support::cluster::{
@@ -15,7 +16,6 @@ const MERGE: &str = "application/merge-patch+json";
 const INCREMENT: &str = "application/vnd.knot.increment+json";
 /// Detection takes 3 s on an idle machine.
 const FAILED_TIMEOUT: Duration = Duration::from_secs(15);
-const DOCUMENTS: usize = 1_500;
 
 fn force_leave(client: &Client, body: &Value) -> support::Reply {
     client.request("DELETE", "/api/cluster", &[], Some(body.to_string().as_bytes()))
@@ -88,6 +88,7 @@ fn existing_token_is_used_and_data_files_are_private() {
 
 #[test]
 fn an_empty_server_joins_by_one_seed_and_catches_up() {
+    let documents = sampled(1_500_usize);
     let setups = Setup::cluster(&["au", "gb", "us", "nz"]);
     let (mut founders, mut newcomer) = (setups[..3].to_vec(), setups[3].clone());
     let known: Vec<String> = founders.iter().map(|setup| setup.cluster.as_ref().unwrap().address.clone()).collect();
@@ -99,7 +100,7 @@ fn an_empty_server_joins_by_one_seed_and_catches_up() {
     std::thread::scope(|scope| {
         for (writer, client) in writers {
             scope.spawn(move || {
-                for n in (writer..DOCUMENTS).step_by(3) {
+                for n in (writer..documents).step_by(3) {
                     client
                         .put(&format!("/api/documents/many/{n:05}"), &json!({"n": n, "text": "some text to carry"}))
                         .expect(201);
@@ -113,10 +114,10 @@ fn an_empty_server_joins_by_one_seed_and_catches_up() {
     let started = Instant::now();
     servers.push(Server::start(newcomer));
     wait_until_equal(&servers, JOIN_TIMEOUT);
-    say(&format!("an empty server has caught up on {DOCUMENTS} documents {:.1?} after its start", started.elapsed()));
+    say(&format!("an empty server has caught up on {documents} documents {:.1?} after its start", started.elapsed()));
     wait_until_alive(&servers);
     let held = cluster::documents(&servers[3].client(), "many");
-    assert_eq!(held.len(), DOCUMENTS - 1);
+    assert_eq!(held.len(), documents - 1);
     assert!(held.iter().all(|(key, value)| key.parse() == Ok(value["n"].as_u64().unwrap())), "{held:?}");
     servers[3].client().get("/api/documents/many/00000").expect(410);
     servers[3].client().put("/api/documents/many/new", &json!({"from": "nz"})).expect(201);

@@ -14,6 +14,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use knot_measure::sampled;
 use knot_server::storage::{JournaledStorage, StorageError, Table, for_each_row};
 use serde_json::{Value, json};
 use steps::upgrade::{
@@ -213,7 +214,11 @@ fn assert_backup_restores(release: &str) {
     let mut server = restore(release, Setup::new("copy", "au"));
     let answers = recorded_answers(&format!("{release}/backup"));
     assert_answers(&server, &answers);
-    assert_values_survive_a_write(&mut server, &answers);
+
+    // The test of the release's data folder writes to all of these documents.
+    let step = answers.len() / sampled(answers.len());
+    let sample: Vec<Value> = answers.into_iter().step_by(step).collect();
+    assert_values_survive_a_write(&mut server, &sample);
 }
 
 #[test]

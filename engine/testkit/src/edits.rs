@@ -147,8 +147,8 @@ pub fn patch_of(draw: &mut Draw, base: &Value) -> (Edit, Expected) {
 
 /// A `test` operation with an almost matching value.
 pub fn near_miss_test(draw: &mut Draw, base: &Value) -> (Edit, Expected) {
-    let place = draw.pick(&patch::places(base)).clone();
-    let value = base.pointer(&place).map(|value| refusals::alike(draw, value));
+    let place = draw.pick(&patch::pointers(base)).clone();
+    let value = base.pointer(&place).map(|value| refusals::near_miss(draw, value));
     let test = json!([{ "op": "test", "path": place, "value": value }]);
     (Edit::JsonPatch(test), Expected::Refused(Refusal::PatchTest(0)))
 }
@@ -212,8 +212,8 @@ fn edit_present(draw: &mut Draw, base: &Value, document: Backend) -> (Edit, Expe
             (Edit::Increment { pointer, by }, expected)
         }
         800..835 => (Edit::Delete, Expected::Deleted),
-        835..990 => refusals::of(draw, base, document),
-        _ => limits::of(draw, base),
+        835..990 => refusals::flawed_edit(draw, base, document),
+        _ => limits::edit_at_limit(draw, base),
     }
 }
 

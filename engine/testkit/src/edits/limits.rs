@@ -14,7 +14,7 @@ const COPIED_BYTES: usize = CHANGE_BYTES_MAX / 2;
 const COPIED_ELEMENTS: usize = JSON_NODES_MAX / 2 - 1;
 
 /// An edit that leaves `base` unchanged.
-pub(super) fn of(draw: &mut Draw, base: &Value) -> (Edit, Expected) {
+pub(super) fn edit_at_limit(draw: &mut Draw, base: &Value) -> (Edit, Expected) {
     let refused = |refusal| Expected::Refused(refusal);
     match draw.between(0, 10) {
         0 | 1 => (copies(json!(text(COPIED_BYTES))), Expected::Value(base.clone())),
@@ -38,6 +38,7 @@ pub(super) fn large(draw: &mut Draw, base: &Base) -> (Edit, Expected) {
     (Edit::Put(value.clone()), Expected::Value(value))
 }
 
+/// A PUT that has too many bytes or too many nodes.
 pub(super) fn too_large_at_once(draw: &mut Draw) -> (Edit, Expected) {
     if draw.chance(500) {
         (Edit::Put(json!({ BIG: text(CHANGE_BYTES_MAX) })), Expected::Refused(Refusal::TooLarge))

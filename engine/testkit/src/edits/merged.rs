@@ -22,7 +22,7 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// The error describes the first difference.
+    /// Checks that the merge may read as `shown` with `conflicts`. The error describes the first difference.
     pub fn check(&self, shown: &Value, conflicts: &[Conflict]) -> Result<(), String> {
         if !self.deep {
             return self.check_fields(shown);
@@ -33,14 +33,18 @@ impl Pair {
         }
     }
 
+    /// Each top-level field must have the value of a writer that changed it, or the value on which both agree.
     fn check_fields(&self, shown: &Value) -> Result<(), String> {
         let all = [&self.base, &self.one, &self.other, shown];
-        all.into_iter().filter_map(Value::as_object).flat_map(|fields| fields.keys()).try_for_each(|key| {
+        for key in all.into_iter().filter_map(Value::as_object).flat_map(|fields| fields.keys()) {
             let [base, one, other, shown] = all.map(|value| value.get(key));
             let mut allowed = vec![one, other];
             allowed.retain(|side| *side != base || one == other);
-            if allowed.contains(&shown) { Ok(()) } else { Err(format!("{key:?} is {shown:?}, and may be {allowed:?}")) }
-        })
+            if !allowed.contains(&shown) {
+                return Err(format!("{key:?} is {shown:?}, and may be {allowed:?}"));
+            }
+        }
+        Ok(())
     }
 
     fn check_laws(&self, shown: &Reading) -> Result<(), Rejection> {

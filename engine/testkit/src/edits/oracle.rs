@@ -13,6 +13,7 @@ pub(super) fn levels_max() -> usize {
     JSON_DEPTH_MAX
 }
 
+/// Expects `value` if it is a valid document, and otherwise the refusal for the first rule that it breaks.
 pub(super) fn checked(value: Value) -> Expected {
     if !value.is_object() {
         Expected::Refused(Refusal::NotAnObject)
@@ -35,6 +36,7 @@ pub(super) fn patched(base: &Value, operations: &[Value]) -> Expected {
     checked(value)
 }
 
+/// Applies one JSON Patch operation. A failed `test` reports `index`, its position in the patch.
 pub(super) fn apply(value: &mut Value, operation: &Value, index: usize) -> Result<(), Refusal> {
     let parsed: json_patch::PatchOperation = serde_json::from_value(operation.clone()).map_err(|_| Refusal::Patch)?;
     if let json_patch::PatchOperation::Test(test) = &parsed {
@@ -83,10 +85,12 @@ fn try_increment(base: &Value, pointer: &str, by: i64, document: Backend) -> Opt
     Some(value)
 }
 
+/// Escapes `key` as a token of a JSON Pointer.
 pub(super) fn escaped(key: &str) -> String {
     key.replace('~', "~0").replace('/', "~1")
 }
 
+/// Counts the descendants of `value`.
 pub(super) fn nodes(value: &Value) -> usize {
     children(value).map(|child| 1 + nodes(child)).sum()
 }

@@ -6,17 +6,18 @@ use super::oracle::{apply, escaped};
 use super::{NODES_MANY, oracle, values};
 use crate::draw::Draw;
 
+/// Patches insert only into containers whose pointer has fewer tokens than this.
 const LEVEL_MAX: usize = 8;
 
-/// Stops after the first operation that fails.
+/// Draws up to `count` JSON Patch operations, and stops after the first that fails.
 pub(super) fn operations(draw: &mut Draw, base: &Value, count: usize) -> Vec<Value> {
     let mut value = base.clone();
     let mut operations = Vec::new();
     for index in 0..count {
         let operation = operation(draw, &value);
-        let is_done = apply(&mut value, &operation, index).is_ok();
+        let applies = apply(&mut value, &operation, index).is_ok();
         operations.push(operation);
-        if !is_done {
+        if !applies {
             break;
         }
     }
@@ -24,69 +25,82 @@ pub(super) fn operations(draw: &mut Draw, base: &Value, count: usize) -> Vec<Val
 }
 
 fn operation(draw: &mut Draw, value: &Value) -> Value {
-    let places = places(value);
+    let pointers = pointers(value);
+    // A large document always gets a removal, so that it stops growing.
     let drawn = if oracle::nodes(value) > NODES_MANY { 40 } else { draw.between(0, 100) };
-    if places.is_empty() || drawn < 35 {
-        let path = free_place(draw, value);
+    if pointers.is_empty() || drawn < 35 {
+        let path = insertion_pointer(draw, value);
         return json!({ "op": "add", "path": path, "value": values::value(draw, 2) });
     }
-    let place = draw.pick(&places).clone();
+
+    let pointer = draw.pick(&pointers).clone();
     match drawn {
-        35..55 => json!({ "op": "remove", "path": place }),
-        55..70 => json!({ "op": "replace", "path": place, "value": values::value(draw, 2) }),
+        35..55 => json!({ "op": "remove", "path": pointer }),
+        55..70 => json!({ "op": "replace", "path": pointer, "value": values::value(draw, 2) }),
         70..80 => {
+            // A move resolves its destination after it has removed the source.
             let mut without = value.clone();
-            let removal = json!({ "op": "remove", "path": place });
+            let removal = json!({ "op": "remove", "path": pointer });
             let _ = apply(&mut without, &removal, 0);
-            json!({ "op": "move", "from": place, "path": free_place(draw, &without) })
+            json!({ "op": "move", "from": pointer, "path": insertion_pointer(draw, &without) })
         }
         80..90 => {
-            let from = if draw.chance(50) { String::new() } else { place };
-            json!({ "op": "copy", "from": from, "path": free_place(draw, value) })
+            let from = if draw.chance(50) { String::new() } else { pointer };
+            json!({ "op": "copy", "from": from, "path": insertion_pointer(draw, value) })
         }
         _ => {
-            let found = value.pointer(&place).map(|found| respelt(draw, found));
-            json!({ "op": "test", "path": place, "value": found })
+            let found = value.pointer(&pointer).map(|found| maybe_as_float(draw, found));
+            json!({ "op": "test", "path": pointer, "value": found })
         }
     }
 }
 
 /// Sometimes turns an integer into the equal float.
-fn respelt(draw: &mut Draw, value: &Value) -> Value {
-    const EXACT: i64 = 1 << 20;
-    match value.as_i64().filter(|number| (-EXACT..EXACT).contains(number)) {
-        Some(number) if draw.chance(500) => {
-            i32::try_from(number).map_or_else(|_| value.clone(), |n| f64::from(n).into())
-        }
-        Some(_) | None => value.clone(),
+fn maybe_as_float(draw: &mut Draw, value: &Value) -> Value {
+    const EXACT: i32 = 1 << 20;
+    if let Some(number) = value.as_i64()
+        && let Ok(number) = i32::try_from(number)
+        && (-EXACT..EXACT).contains(&number)
+        && draw.chance(500)
+    {
+        return f64::from(number).into();
     }
+    value.clone()
 }
 
+/// A merge patch that names at least one field.
 pub(super) fn merge(draw: &mut Draw, base: &Value) -> Value {
     let mut patch = Map::new();
     for (key, field) in base.as_object().into_iter().flatten() {
-        match draw.between(0, 10) {
-            0 | 1 => drop(patch.insert(key.clone(), Value::Null)),
-            2 => drop(patch.insert(key.clone(), values::value(draw, 2))),
-            3..7 if field.is_object() => drop(patch.insert(key.clone(), merge(draw, field))),
-            _ => {}
-        }
+        let field_patch = match draw.between(0, 10) {
+            0 | 1 => Value::Null,
+            2 => values::value(draw, 2),
+            3..7 if field.is_object() => merge(draw, field),
+            _ => continue,
+        };
+        patch.insert(key.clone(), field_patch);
     }
+
     if patch.is_empty() || draw.chance(400) {
         patch.insert(values::key(draw), values::value(draw, 3));
     }
     Value::Object(patch)
 }
 
+/// The pointer and the amount of an increment, usually of an existing integer.
 pub(super) fn increment(draw: &mut Draw, base: &Value) -> (String, i64) {
     let integers: Vec<String> =
-        places(base).into_iter().filter(|place| base.pointer(place).is_some_and(Value::is_i64)).collect();
-    let place =
-        if integers.is_empty() || draw.chance(300) { free_place(draw, base) } else { draw.pick(&integers).clone() };
-    (place, values::step(draw))
+        pointers(base).into_iter().filter(|pointer| base.pointer(pointer).is_some_and(Value::is_i64)).collect();
+    let pointer = if integers.is_empty() || draw.chance(300) {
+        insertion_pointer(draw, base)
+    } else {
+        draw.pick(&integers).clone()
+    };
+    (pointer, values::step(draw))
 }
 
-fn free_place(draw: &mut Draw, value: &Value) -> String {
+/// A pointer at which an `add` succeeds. It may name an existing field.
+fn insertion_pointer(draw: &mut Draw, value: &Value) -> String {
     let containers = containers(value);
     let (pointer, container) = draw.pick(&containers);
     let token = match container {
@@ -102,12 +116,13 @@ fn free_place(draw: &mut Draw, value: &Value) -> String {
 }
 
 /// Pointers to all fields and elements.
-pub(super) fn places(value: &Value) -> Vec<String> {
+pub(super) fn pointers(value: &Value) -> Vec<String> {
     let mut found = Vec::new();
     walk(value, "", &mut |pointer, _| found.push(pointer.to_owned()));
     found
 }
 
+/// The root and the objects and arrays within [`LEVEL_MAX`], each with its pointer.
 fn containers(value: &Value) -> Vec<(String, &Value)> {
     let mut found = vec![(String::new(), value)];
     walk(value, "", &mut |pointer, value| {
@@ -118,14 +133,15 @@ fn containers(value: &Value) -> Vec<(String, &Value)> {
     found
 }
 
-fn walk<'a>(value: &'a Value, pointer: &str, each: &mut dyn FnMut(&str, &'a Value)) {
+/// Visits every descendant of `value`, parents first.
+fn walk<'a>(value: &'a Value, pointer: &str, visit: &mut dyn FnMut(&str, &'a Value)) {
     let mut step = |token: String, child: &'a Value| {
         let pointer = format!("{pointer}/{token}");
-        each(&pointer, child);
-        walk(child, &pointer, each);
+        visit(&pointer, child);
+        walk(child, &pointer, visit);
     };
     match value {
-        Value::Object(members) => members.iter().for_each(|(key, field)| step(escaped(key), field)),
+        Value::Object(fields) => fields.iter().for_each(|(key, field)| step(escaped(key), field)),
         Value::Array(elements) => {
             for (index, element) in elements.iter().enumerate() {
                 step(index.to_string(), element);

@@ -10,7 +10,8 @@ use crate::draw::Draw;
 /// A field that is never generated.
 const NONE: &str = "none";
 
-pub(super) fn of(draw: &mut Draw, base: &Value, document: Backend) -> (Edit, Expected) {
+/// Draws a flawed PUT, patch or increment. The oracle decides whether a borderline edit is refused.
+pub(super) fn flawed_edit(draw: &mut Draw, base: &Value, document: Backend) -> (Edit, Expected) {
     match draw.between(0, 20) {
         0 | 1 => put(draw),
         2 => {
@@ -27,8 +28,8 @@ pub(super) fn of(draw: &mut Draw, base: &Value, document: Backend) -> (Edit, Exp
             (Edit::JsonPatch(patch), Expected::Refused(Refusal::Patch))
         }
         5..8 => {
-            let wrong = wrong_place(draw, base);
-            let end = beyond(draw, base, 0);
+            let wrong = missing_pointer(draw, base);
+            let end = pointer_past_end(draw, base, 0);
             let pointer = draw.pick(&["", "a", "/none/a", wrong.as_str(), end.as_str()]).to_string();
             let by = values::step(draw);
             let expected = oracle::increased(base, &pointer, by, document);
@@ -42,11 +43,11 @@ pub(super) fn of(draw: &mut Draw, base: &Value, document: Backend) -> (Edit, Exp
 pub(super) fn patch(draw: &mut Draw, base: &Value) -> (Edit, Expected) {
     let count = draw.index(3);
     let mut operations = patch::operations(draw, base, count);
-    let made = match oracle::patched(base, &operations) {
+    let patched_so_far = match oracle::patched(base, &operations) {
         Expected::Value(value) => value,
         Expected::Deleted | Expected::Refused(_) | Expected::Stale => base.clone(),
     };
-    operations.push(operation(draw, &made));
+    operations.push(flawed_operation(draw, &patched_so_far));
     patched(base, operations)
 }
 
@@ -57,7 +58,8 @@ pub(super) fn put(draw: &mut Draw) -> (Edit, Expected) {
     checked_put(draw.pick(&[json!([]), json!("text"), json!(null), json!(1), deep.clone(), deep]).clone())
 }
 
-fn other(value: Option<&Value>) -> Value {
+/// A value that resembles `value`, but fails a `test` against it.
+fn unequal_value(value: Option<&Value>) -> Value {
     match value.and_then(Value::as_f64) {
         Some(number) if number.abs() < 1e9 => json!(number + 0.5),
         _ => json!([value]),
@@ -65,41 +67,43 @@ fn other(value: Option<&Value>) -> Value {
 }
 
 /// Adds, removes or changes one field or element.
-pub(super) fn alike(draw: &mut Draw, value: &Value) -> Value {
+pub(super) fn near_miss(draw: &mut Draw, value: &Value) -> Value {
     let mut value = value.clone();
     match &mut value {
         Value::Object(fields) => match (draw.index(3), fields.keys().next_back().cloned()) {
             (0, Some(key)) => drop(fields.remove(&key)),
-            (1, Some(key)) => fields[&key] = alike(draw, &fields[&key]),
+            (1, Some(key)) => fields[&key] = near_miss(draw, &fields[&key]),
             _ => drop(fields.insert(NONE.to_owned(), Value::Null)),
         },
         Value::Array(elements) => match (draw.index(3), elements.pop()) {
             (0, Some(_)) => {}
-            (1, Some(last)) => elements.push(alike(draw, &last)),
+            (1, Some(last)) => elements.push(near_miss(draw, &last)),
             (_, last) => elements.extend(last.into_iter().chain([Value::Null])),
         },
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => return other(Some(&value)),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => return unequal_value(Some(&value)),
     }
     value
 }
 
-fn operation(draw: &mut Draw, value: &Value) -> Value {
-    let places = patch::places(value);
-    let place = if places.is_empty() { "/none".to_owned() } else { draw.pick(&places).clone() };
-    let wrong = wrong_place(draw, value);
+/// A JSON Patch operation that is malformed, does not apply to `value`, or is near the depth limit.
+fn flawed_operation(draw: &mut Draw, value: &Value) -> Value {
+    let pointers = patch::pointers(value);
+    let pointer = if pointers.is_empty() { "/none".to_owned() } else { draw.pick(&pointers).clone() };
+    let wrong = missing_pointer(draw, value);
     let op = draw.pick(&["add", "remove", "replace", "test"]).to_string();
+
     match draw.between(0, 16) {
-        0 | 1 => json!({ "op": "test", "path": place, "value": other(value.pointer(&place)) }),
+        0 | 1 => json!({ "op": "test", "path": pointer, "value": unequal_value(value.pointer(&pointer)) }),
         2 => json!({ "op": "test", "path": wrong, "value": null }),
         3 => json!({ "op": "remove", "path": wrong }),
         4 => json!({ "op": "replace", "path": wrong, "value": 1 }),
         5 => json!({ "op": "add", "path": format!("{wrong}/a"), "value": 1 }),
-        6 => json!({ "op": "add", "path": beyond(draw, value, 1), "value": 1 }),
-        7 => json!({ "op": "move", "from": place, "path": format!("{place}/a") }),
+        6 => json!({ "op": "add", "path": pointer_past_end(draw, value, 1), "value": 1 }),
+        7 => json!({ "op": "move", "from": pointer, "path": format!("{pointer}/a") }),
         8 => json!({ "op": "move", "from": wrong, "path": "/a" }),
         9 => json!({ "op": "copy", "from": wrong, "path": "/a" }),
-        10 => json!({ "op": op, "path": format!("a{place}"), "value": 1 }),
-        11 => json!({ "op": op, "path": format!("{place}~2"), "value": 1 }),
+        10 => json!({ "op": op, "path": format!("a{pointer}"), "value": 1 }),
+        11 => json!({ "op": op, "path": format!("{pointer}~2"), "value": 1 }),
         12 => draw
             .pick(&[
                 json!({ "op": "mend", "path": "/a" }),
@@ -121,35 +125,36 @@ fn operation(draw: &mut Draw, value: &Value) -> Value {
 }
 
 /// A pointer with a missing last token.
-fn wrong_place(draw: &mut Draw, value: &Value) -> String {
-    let places = patch::places(value);
-    let below = if places.is_empty() || draw.chance(300) { String::new() } else { draw.pick(&places).clone() };
-    let token = match value.pointer(&below) {
-        Some(Value::Array(elements)) => index_beside(draw, elements.len(), elements.len()),
+fn missing_pointer(draw: &mut Draw, value: &Value) -> String {
+    let pointers = patch::pointers(value);
+    let parent = if pointers.is_empty() || draw.chance(300) { String::new() } else { draw.pick(&pointers).clone() };
+    let token = match value.pointer(&parent) {
+        Some(Value::Array(elements)) => invalid_index(draw, elements.len(), elements.len()),
         _ => NONE.to_owned(),
     };
-    format!("{below}/{token}")
+    format!("{parent}/{token}")
 }
 
 /// An invalid array index, or one `by` past the end.
-fn beyond(draw: &mut Draw, value: &Value, by: usize) -> String {
-    let places = patch::places(value);
-    let arrays = places.into_iter().filter_map(|place| Some((value.pointer(&place)?.as_array()?.len(), place)));
+fn pointer_past_end(draw: &mut Draw, value: &Value, by: usize) -> String {
+    let pointers = patch::pointers(value);
+    let arrays = pointers.into_iter().filter_map(|pointer| Some((value.pointer(&pointer)?.as_array()?.len(), pointer)));
     let arrays: Vec<(usize, String)> = arrays.collect();
     if arrays.is_empty() {
         return format!("/{NONE}/{NONE}");
     }
-    let (length, place) = draw.pick(&arrays);
-    format!("{place}/{}", index_beside(draw, *length, length + by).replace('-', "+0"))
+    let (length, pointer) = draw.pick(&arrays);
+    format!("{pointer}/{}", invalid_index(draw, *length, length + by).replace('-', "+0"))
 }
 
-fn index_beside(draw: &mut Draw, length: usize, first: usize) -> String {
+/// A token that names no element of an array of `length` elements.
+fn invalid_index(draw: &mut Draw, length: usize, out_of_range: usize) -> String {
     match draw.index(9) {
         0 => "-".to_owned(),
         1 => format!("0{}", length.saturating_sub(1)),
         2 => "+0".to_owned(),
         3 => "a".to_owned(),
         4 => "18446744073709551616".to_owned(),
-        _ => first.to_string(),
+        _ => out_of_range.to_string(),
     }
 }

@@ -38,6 +38,7 @@ const FRACTIONS: [f64; 7] = [0.5, -1.25, 1.0, -3.0, 1e21, 2.5e-7, 123_456.75];
 const RUN_MIN: u64 = 3;
 const RUN_MAX: u64 = 140;
 
+/// A value with at most `levels` levels of objects and arrays.
 pub(super) fn value(draw: &mut Draw, levels: usize) -> Value {
     match draw.between(0, 100) {
         0..25 if levels > 0 => Value::Object(object(draw, levels)),
@@ -53,24 +54,27 @@ pub(super) fn object(draw: &mut Draw, levels: usize) -> Map<String, Value> {
 
 fn array(draw: &mut Draw, levels: usize) -> Value {
     if draw.chance(100) {
-        return run(draw);
+        return almost_constant_array(draw);
     }
     let count = draw.between(0, 6);
     (0..count).map(|_| value(draw, levels - 1)).collect()
 }
 
 /// An almost constant array, to exercise run-length encoding.
-fn run(draw: &mut Draw) -> Value {
+fn almost_constant_array(draw: &mut Draw) -> Value {
     let one = scalar(draw);
     let other = scalar(draw);
     let count = if draw.chance(300) { draw.between(RUN_MIN, RUN_MAX) } else { draw.between(RUN_MIN, 8) };
     let at = draw.between(0, count);
-    (0..count).map(|place| if place == at { other.clone() } else { one.clone() }).collect()
+    (0..count).map(|index| if index == at { other.clone() } else { one.clone() }).collect()
 }
 
+/// An object that is exactly `levels` deep, counting itself.
 pub(super) fn nested(draw: &mut Draw, levels: usize) -> Value {
-    let inner =
-        (2..levels).fold(json!({}), |inner, _| if draw.chance(500) { json!([inner]) } else { json!({ "a": inner }) });
+    let mut inner = json!({});
+    for _ in 2..levels {
+        inner = if draw.chance(500) { json!([inner]) } else { json!({ "a": inner }) };
+    }
     if levels > 1 { json!({ "deep": inner }) } else { inner }
 }
 
@@ -104,6 +108,7 @@ pub(super) fn key(draw: &mut Draw) -> String {
     (*draw.pick(&KEYS)).to_owned()
 }
 
+/// The amount of an increment.
 pub(super) fn step(draw: &mut Draw) -> i64 {
     *draw.pick(&[1, -1, 7, -300, 70_000])
 }

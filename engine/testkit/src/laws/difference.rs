@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::matching::is_contained;
 use super::operations::{Key, Source};
 use super::requests::{Writer, field};
-use super::state::{Content, Place};
+use super::state::{Content, Register};
 
 const IDENTIFIERS: [&str; 5] = ["id", "_id", "key", "uuid", "name"];
 
@@ -33,7 +33,7 @@ enum Kind {
 impl Writer<'_> {
     /// Records the operations that turn `old` into `new`.
     /// `patch` is the part of a merge patch that names this place.
-    pub(super) fn differ(&mut self, place: &Place, old: &Value, new: &Value, patch: Option<&Value>) {
+    pub(super) fn differ(&mut self, place: &Register, old: &Value, new: &Value, patch: Option<&Value>) {
         match (old, new) {
             _ if old == new && patch == Some(old) && place.key != Key::Whole => self.keep(place, new),
             (Value::Object(old), Value::Object(new)) => {
@@ -53,7 +53,7 @@ impl Writer<'_> {
         }
     }
 
-    fn differ_arrays(&mut self, place: &Place, old: &[Value], new: &[Value]) {
+    fn differ_arrays(&mut self, place: &Register, old: &[Value], new: &[Value]) {
         let array = &place.values[0];
         let origins = self.origins(old, new);
         self.resolve_arrays(place, &origins, new);
@@ -87,7 +87,7 @@ impl Writer<'_> {
     }
 
     /// A difference resolves the array's conflicts if it keeps no element, and a conflict with an array that it contains.
-    fn resolve_arrays(&mut self, place: &Place, origins: &[Origin], new: &[Value]) {
+    fn resolve_arrays(&mut self, place: &Register, origins: &[Origin], new: &[Value]) {
         let array = &place.values[0];
         let keeps = origins.iter().any(|origin| matches!(origin, Origin::Unmoved(_) | Origin::Moved(_)));
         if !keeps && array.shown().next().is_some() {

@@ -16,7 +16,7 @@ use knot_engine::documents::{Actor, Authored, Cut, Edit};
 use serde_json::{Value, json};
 
 use super::board::{Kind, item};
-use super::holder::{Holder, actor, wrong};
+use super::holder::{LoggedDocument, actor, wrong};
 use super::{Model, Reading, Rejection, describe};
 use crate::draw::Draw;
 
@@ -82,11 +82,12 @@ pub fn run(alphabet: &Alphabet, edits: usize, sample: Option<(u64, u64)>) -> Tal
     let sample = sample.map(|(seed, per_mille)| (Draw::new(seed, alphabet.name), per_mille));
     let actors = (0..REPLICAS).map(actor).collect();
     let mut search = Search { alphabet, actors, sample, tally: Tally::default() };
-    let empty = History { writes: Vec::new(), model: Model::default(), observer: Holder::new(), restarted: Vec::new() };
+    let empty =
+        History { writes: Vec::new(), model: Model::default(), observer: LoggedDocument::new(), restarted: Vec::new() };
     match &alphabet.start {
         Some(start) => {
             let actor = actor(0);
-            let holders = vec![Holder::new()];
+            let holders = vec![LoggedDocument::new()];
             let author = Author { actor, seen: Vec::new(), reading: Reading::default(), holders };
             search.try_edit(&empty, &author, &Edit::Put(start.clone()), &Patterns::up_to(edits));
         }
@@ -167,9 +168,9 @@ struct History<'a> {
     writes: Vec<Write<'a>>,
     model: Model,
     /// A replica that has received all changes in order.
-    observer: Holder,
+    observer: LoggedDocument,
     /// Copies of the observer, each restarted from a snapshot at some earlier time.
-    restarted: Vec<Holder>,
+    restarted: Vec<LoggedDocument>,
 }
 
 /// A replica that is about to edit.
@@ -178,7 +179,7 @@ struct Author {
     seen: Vec<usize>,
     reading: Reading,
     /// The replica with its whole history, and a copy restarted from each snapshot.
-    holders: Vec<Holder>,
+    holders: Vec<LoggedDocument>,
 }
 
 impl Search<'_> {
@@ -216,7 +217,7 @@ impl Search<'_> {
 
     fn author(&self, history: &History<'_>, replica: usize, seen: Vec<usize>) -> Result<Author, Rejection> {
         let changes: Vec<&Authored> = seen.iter().map(|write| history.writes[*write].change).collect();
-        let mut whole = Holder::new().load(&changes)?;
+        let mut whole = LoggedDocument::new().load(&changes)?;
         let reading = whole.read();
         let mut holders = vec![whole.clone()];
         for cut in whole.cuts().iter().take(if self.is_longest(history.writes.len() + 1) { 1 } else { usize::MAX }) {
@@ -292,7 +293,7 @@ impl Search<'_> {
 
         let opposite = opposite_order(&writes);
         if opposite != changes {
-            let mut other = Holder::new().load(&opposite)?;
+            let mut other = LoggedDocument::new().load(&opposite)?;
             other.expect(&reading, "in the opposite order")?;
             for cut in if is_longest { Vec::new() } else { other.cuts() } {
                 self.check_snapshot(&other, &opposite, &cut, &reading)?;
@@ -304,11 +305,11 @@ impl Search<'_> {
     /// Returns the replica that restarts from the snapshot.
     fn check_snapshot(
         &mut self,
-        holder: &Holder,
+        holder: &LoggedDocument,
         changes: &[&Authored],
         cut: &Cut,
         reading: &Reading,
-    ) -> Result<Option<Holder>, Rejection> {
+    ) -> Result<Option<LoggedDocument>, Rejection> {
         let Some([mut compacted, mut resumed]) = holder.snapshot(cut, changes)? else { return Ok(None) };
         self.tally.snapshots += 1;
         compacted.expect(reading, "after compacting")?;

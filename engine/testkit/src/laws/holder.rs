@@ -10,7 +10,7 @@ use crate::edits::{Expected, predict};
 use crate::replica::id;
 
 #[derive(Clone, Debug)]
-pub(super) struct Holder {
+pub(super) struct LoggedDocument {
     pub(super) log: Log,
     document: AutomergeDocument,
     /// The number of changes that a snapshot has replaced.
@@ -25,7 +25,7 @@ pub(super) fn wrong<T>(why: String) -> Result<T, Rejection> {
     Err(Rejection::Wrong(why))
 }
 
-impl Holder {
+impl LoggedDocument {
     pub(super) fn new() -> Self {
         Self { log: Log::new(&AutomergeDocument::genesis_hash(&id())), document: AutomergeDocument::new(&id()), cut: 0 }
     }

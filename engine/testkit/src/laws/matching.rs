@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::Reading;
 use super::choices::Choices;
 use super::operations::{Key, Operations, Position, Writes};
-use super::state::{Content, Node, Place, evaluate};
+use super::state::{Content, Node, Register, evaluate};
 
 /// Checks the value and the conflicts, and returns the tree as [`view`] does.
 pub(super) fn read(
@@ -15,7 +15,7 @@ pub(super) fn read(
     choices: &mut Choices,
     seen: Writes,
     reading: &Reading,
-) -> Result<Place, String> {
+) -> Result<Register, String> {
     let root = view(operations, choices, seen, reading.value.as_ref())?;
     let Some(value) = &reading.value else { return Ok(root) };
 
@@ -100,7 +100,7 @@ pub(super) fn view(
     choices: &mut Choices,
     seen: Writes,
     value: Option<&Value>,
-) -> Result<Place, String> {
+) -> Result<Register, String> {
     let mut root = evaluate(operations, choices, seen);
     let is_shown = match value {
         Some(value) => adopt(operations, choices, &mut root, value).is_some(),
@@ -110,30 +110,49 @@ pub(super) fn view(
 }
 
 /// Reorders the winners and elements in `place` so that it reads as `value`. Returns `None` if it cannot.
-fn adopt(operations: &mut Operations, choices: &mut Choices, place: &mut Place, value: &Value) -> Option<()> {
-    let is_only = |node: &Node| place.values.len() == 1 && node.content == Content::Object;
-    let may_win = |at: &usize| is_only(&place.values[*at]) || fits(operations, &place.values[*at], value);
-    let winner = choices.pick(&(0..place.values.len()).filter(may_win).collect::<Vec<_>>())?;
+fn adopt(operations: &mut Operations, choices: &mut Choices, place: &mut Register, value: &Value) -> Option<()> {
+    // A sole object needs no trial with `fits`, because `adopt_fields` compares it anyway.
+    let is_sole_object = matches!(&place.values[..], [node] if node.content == Content::Object);
+    let may_win = |at: &usize| is_sole_object || fits(operations, &place.values[*at], value);
+    let candidates: Vec<usize> = (0..place.values.len()).filter(may_win).collect();
+    let winner = choices.pick(&candidates)?;
     place.values.swap(0, winner);
 
     let node = &mut place.values[0];
-    if node.content == Content::Array {
-        let values = value.as_array()?;
-        let order = Arrangement::new(operations, node, values)?.choose(choices)?;
-        let shown: Vec<&Place> = node.shown().collect();
-        let removed = node.places.iter().filter(|place| !place.is_shown());
-        node.places = order.into_iter().map(|at| shown[at]).chain(removed).cloned().collect();
-        operations.fix_order(&node.shown().map(|place| place.position).collect::<Vec<_>>());
-        for (place, value) in node.places.iter_mut().zip(values) {
-            adopt(operations, choices, place, value)?;
-        }
-    } else if node.content == Content::Object {
-        let fields = value.as_object().filter(|fields| fields.len() == node.shown().count())?;
-        for place in node.places.iter_mut().filter(|place| place.is_shown()) {
-            let Key::Field(name) = &place.key else { return None };
-            let value = fields.get(name)?;
-            adopt(operations, choices, place, value)?;
-        }
+    match node.content {
+        Content::Array => adopt_elements(operations, choices, node, value),
+        Content::Object => adopt_fields(operations, choices, node, value),
+        Content::Scalar(_) => Some(()),
+    }
+}
+
+/// Puts the shown elements of `array` in the order of `value`, before the removed ones, and adopts each.
+fn adopt_elements(operations: &mut Operations, choices: &mut Choices, array: &mut Node, value: &Value) -> Option<()> {
+    let values = value.as_array()?;
+    let order = Arrangement::new(operations, array, values)?.choose(choices)?;
+
+    let shown: Vec<&Register> = array.shown().collect();
+    let removed = array.places.iter().filter(|element| !element.is_shown());
+    array.places = order.into_iter().map(|at| shown[at]).chain(removed).cloned().collect();
+    operations.fix_order(&array.shown().map(|element| element.position).collect::<Vec<_>>());
+
+    for (element, value) in array.places.iter_mut().zip(values) {
+        adopt(operations, choices, element, value)?;
+    }
+    Some(())
+}
+
+/// Adopts each shown field of `object`. `value` must have exactly those fields.
+fn adopt_fields(operations: &mut Operations, choices: &mut Choices, object: &mut Node, value: &Value) -> Option<()> {
+    let fields = value.as_object()?;
+    if fields.len() != object.shown().count() {
+        return None;
+    }
+
+    for field in object.places.iter_mut().filter(|field| field.is_shown()) {
+        let Key::Field(name) = &field.key else { return None };
+        let value = fields.get(name)?;
+        adopt(operations, choices, field, value)?;
     }
     Some(())
 }
@@ -177,14 +196,14 @@ fn claim(
     false
 }
 
-fn may_show(operations: &Operations, place: &Place, value: &Value) -> bool {
+fn may_show(operations: &Operations, place: &Register, value: &Value) -> bool {
     place.values.iter().any(|node| fits(operations, node, value))
 }
 
 /// Assigns the elements of an array to the values that a read shows, from left to right.
 struct Arrangement<'a> {
     operations: &'a Operations,
-    elements: Vec<&'a Place>,
+    elements: Vec<&'a Register>,
     values: &'a [Value],
     following: BTreeMap<Position, BTreeSet<Position>>,
     /// Sets of leading elements that cannot be completed.
@@ -193,7 +212,7 @@ struct Arrangement<'a> {
 
 impl<'a> Arrangement<'a> {
     fn new(operations: &'a Operations, array: &'a Node, values: &'a [Value]) -> Option<Self> {
-        let elements: Vec<&Place> = array.shown().collect();
+        let elements: Vec<&Register> = array.shown().collect();
         if elements.len() != values.len() {
             return None;
         }
@@ -280,7 +299,7 @@ fn collect_nested<'a>(loser: Loser<'a>, is_required: bool, losers: &mut Vec<Lose
     }
 }
 
-fn collect_losers<'a>(place: &'a Place, pointer: String, losers: &mut Vec<Loser<'a>>) {
+fn collect_losers<'a>(place: &'a Register, pointer: String, losers: &mut Vec<Loser<'a>>) {
     for node in place.values.iter().skip(1).chain(&place.lost) {
         collect_nested(Loser { pointer: pointer.clone(), path: Vec::new(), node }, true, losers);
     }
@@ -296,7 +315,7 @@ fn collect_losers<'a>(place: &'a Place, pointer: String, losers: &mut Vec<Loser<
 
 /// Like JSON, with `|` between values of which any may win.
 fn sketch(node: &Node) -> String {
-    let entry = |place: &Place| match &place.key {
+    let entry = |place: &Register| match &place.key {
         Key::Field(name) => format!("{name:?}:{}", sketch_place(place)),
         Key::Whole | Key::Initial(_) | Key::Inserted(_) => sketch_place(place),
     };
@@ -308,6 +327,6 @@ fn sketch(node: &Node) -> String {
     }
 }
 
-fn sketch_place(place: &Place) -> String {
+fn sketch_place(place: &Register) -> String {
     if place.is_shown() { place.values.iter().map(sketch).collect::<Vec<_>>().join("|") } else { "nothing".to_owned() }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use knot_engine::Etag;
 use knot_engine::documents::{Authored, Edit};
 
-use super::holder::{Holder, actor, wrong};
+use super::holder::{LoggedDocument, actor, wrong};
 use super::{Model, Reading, Rejection, board, describe};
 use crate::Backend;
 use crate::draw::Draw;
@@ -20,7 +20,7 @@ const SNAPSHOT_PER_MILLE: u64 = 250;
 /// Checks one history of up to `edits` edits on two to four replicas.
 pub fn run(seed: u64, edits: usize) -> Result<(), Rejection> {
     let mut draw = Draw::new(seed, "laws");
-    let replicas = vec![Replica { holder: Holder::new(), writes: Vec::new() }; 2 + draw.index(3)];
+    let replicas = vec![Replica { holder: LoggedDocument::new(), writes: Vec::new() }; 2 + draw.index(3)];
     let mut kinds: Vec<usize> = (0..board::KINDS.len()).collect();
     draw.shuffle(&mut kinds);
     kinds.truncate(if draw.chance(ARBITRARY_PER_MILLE) { 0 } else { *draw.pick(&KINDS) });
@@ -36,7 +36,7 @@ pub fn run(seed: u64, edits: usize) -> Result<(), Rejection> {
 
 #[derive(Clone)]
 struct Replica {
-    holder: Holder,
+    holder: LoggedDocument,
     /// The writes that the replica holds, in order of arrival.
     writes: Vec<usize>,
 }
@@ -122,7 +122,9 @@ impl Cluster {
             writes.push(write);
             *holder = match holder.clone().receive(&self.changes[write])? {
                 Some(holder) => holder,
-                None => Holder::new().load(&writes.iter().map(|write| &self.changes[*write]).collect::<Vec<_>>())?,
+                None => {
+                    LoggedDocument::new().load(&writes.iter().map(|write| &self.changes[*write]).collect::<Vec<_>>())?
+                }
             };
         }
         self.check(to)
@@ -139,7 +141,7 @@ impl Cluster {
             Some(known) if *known == reading => {}
             Some(known) => return wrong(format!("the writes {set:?} read as {known} and as {reading}")),
             None => {
-                Holder::new().load(&changes)?.expect(&reading, "with the whole history")?;
+                LoggedDocument::new().load(&changes)?.expect(&reading, "with the whole history")?;
                 self.model.read(writes, &reading)?;
                 self.readings.insert(set, reading.clone());
             }

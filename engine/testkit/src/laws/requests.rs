@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use super::choices::Choices;
 use super::matching::{fits, view};
 use super::operations::{Action, Id, Key, Operation, Operations, Position, Source, Writes};
-use super::state::{Content, Node, Place};
+use super::state::{Content, Node, Register};
 
 /// Records the operations of write number `write`, whose author has `seen` some earlier writes.
 pub(super) struct Writer<'a> {
@@ -21,7 +21,7 @@ pub(super) fn record(
     operations: &mut Operations,
     choices: &mut Choices,
     (write, seen): (usize, Writes),
-    (root, before): (&Place, Option<&Value>),
+    (root, before): (&Register, Option<&Value>),
     edit: &Edit,
 ) -> Result<(), String> {
     let mut writer = Writer { operations, choices, write, seen };
@@ -50,30 +50,30 @@ pub(super) fn record(
 
     writer.drop_equal_losers(root, &value, first);
     if writer.operations.len() > first && *edit != Edit::Delete {
-        writer.push(&Place::empty(&root.values[0].sets, Key::Whole), Action::Touch, Vec::new());
+        writer.push(&Register::empty(&root.values[0].sets, Key::Whole), Action::Touch, Vec::new());
     }
     Ok(())
 }
 
 impl Writer<'_> {
     /// The tree that includes this write's operations so far.
-    fn view(&mut self, value: &Value) -> Result<Place, String> {
+    fn view(&mut self, value: &Value) -> Result<Register, String> {
         view(self.operations, self.choices, self.seen | 1 << self.write, Some(value))
     }
 
-    fn increment(&mut self, root: &Place, pointer: &str, by: i64) -> Option<()> {
+    fn increment(&mut self, root: &Register, pointer: &str, by: i64) -> Option<()> {
         let place = find(root, pointer)?;
         let number = match place.values.first() {
             Some(winner) => winner.sets.clone(),
             None => vec![self.push(&place, Action::Begin, Vec::new())],
         };
-        self.push(&Place::empty(&number, Key::Whole), Action::Increment(by), Vec::new());
+        self.push(&Register::empty(&number, Key::Whole), Action::Increment(by), Vec::new());
         Some(())
     }
 
     /// An edit inside a value drops the losers that read exactly like it. `first` is the edit's first operation.
     /// Returns whether the edit wrote inside `place`.
-    fn drop_equal_losers(&mut self, place: &Place, value: &Value, first: Id) -> bool {
+    fn drop_equal_losers(&mut self, place: &Register, value: &Value, first: Id) -> bool {
         let Some(winner) = place.values.first().filter(|node| !matches!(node.content, Content::Scalar(_))) else {
             return false;
         };
@@ -91,7 +91,7 @@ impl Writer<'_> {
     }
 
     /// A patch that writes the whole document sets the fields of its result.
-    fn patch_all(&mut self, root: &Place, before: &Value, steps: &Value) -> Result<(), String> {
+    fn patch_all(&mut self, root: &Register, before: &Value, steps: &Value) -> Result<(), String> {
         let steps = || steps.as_array().into_iter().flatten().filter(|step| step["op"] != "test");
         let mut value = before.clone();
         let mut known = Some(root.clone());
@@ -152,7 +152,7 @@ impl Writer<'_> {
     }
 
     /// Records one operation of a JSON Patch and applies it to `value`.
-    fn patch(&mut self, root: &Place, value: &mut Value, step: &Value) -> Result<(), String> {
+    fn patch(&mut self, root: &Register, value: &mut Value, step: &Value) -> Result<(), String> {
         let invalid = || format!("an invalid operation: {step}");
         let path = step["path"].as_str().unwrap_or_default();
         let from = step["from"].as_str().unwrap_or_default();
@@ -182,7 +182,14 @@ impl Writer<'_> {
         apply(value, step)
     }
 
-    fn add(&mut self, root: &Place, document: &Value, path: &str, new: &Value, source: Option<Source>) -> Option<()> {
+    fn add(
+        &mut self,
+        root: &Register,
+        document: &Value,
+        path: &str,
+        new: &Value,
+        source: Option<Source>,
+    ) -> Option<()> {
         let Some((array, at)) = array_of(root, path) else {
             return find(root, path).map(|place| self.assign(&place, document.pointer(path), new));
         };
@@ -196,7 +203,7 @@ impl Writer<'_> {
         let id = self.operations.len();
         let twins = source.as_ref().map(|source| self.twins(array, source)).unwrap_or_default();
         let key = Key::Inserted(id);
-        let insertion = self.operation(&Place::empty(&array.sets, key.clone()), Action::Set(value.clone()));
+        let insertion = self.operation(&Register::empty(&array.sets, key.clone()), Action::Set(value.clone()));
         self.create(Operation { position: Some(Position::Of(id)), source, twins, ..insertion }, value);
 
         // Inserting a removed element again resolves its conflict.
@@ -222,7 +229,7 @@ impl Writer<'_> {
     }
 
     /// Sets a place as a JSON Patch does.
-    fn assign(&mut self, place: &Place, old: Option<&Value>, new: &Value) {
+    fn assign(&mut self, place: &Register, old: Option<&Value>, new: &Value) {
         if place.key != Key::Whole {
             return if old == Some(new) { self.keep(place, new) } else { self.set(place, new) };
         }
@@ -234,13 +241,13 @@ impl Writer<'_> {
             self.assign(&field(root, name), old.and_then(|old| old.get(name)), new);
         }
 
-        let is_named = |place: &&Place| matches!(&place.key, Key::Field(name) if fields.contains_key(name));
+        let is_named = |place: &&Register| matches!(&place.key, Key::Field(name) if fields.contains_key(name));
         for omitted in root.places.iter().filter(|place| !is_named(place)) {
             self.remove(omitted);
         }
     }
 
-    pub(super) fn set(&mut self, place: &Place, value: &Value) {
+    pub(super) fn set(&mut self, place: &Register, value: &Value) {
         let operation = self.operation(place, Action::Set(value.clone()));
         self.create(Operation { overwrites: place.sets.clone(), ..operation }, value);
     }
@@ -255,19 +262,19 @@ impl Writer<'_> {
     fn fill(&mut self, set: Id, value: &Value) {
         let within = [set];
         for (name, value) in value.as_object().into_iter().flatten() {
-            self.set(&Place::empty(&within, Key::Field(name.clone())), value);
+            self.set(&Register::empty(&within, Key::Field(name.clone())), value);
         }
 
         let elements = value.as_array().map(Vec::as_slice).unwrap_or_default();
         for (index, value) in elements.iter().enumerate() {
-            let operation = self.operation(&Place::empty(&within, Key::Initial(index)), Action::Set(value.clone()));
+            let operation = self.operation(&Register::empty(&within, Key::Initial(index)), Action::Set(value.clone()));
             self.create(Operation { position: Some(Position::Initial(index)), ..operation }, value);
         }
         self.operations.fix_order(&(0..elements.len()).map(Position::Initial).collect::<Vec<_>>());
     }
 
     /// Removing a missing field only resolves its conflict.
-    pub(super) fn remove(&mut self, place: &Place) {
+    pub(super) fn remove(&mut self, place: &Register) {
         if place.is_shown() {
             self.push(place, Action::Remove, [&place.sets[..], &place.moves].concat());
         } else {
@@ -276,7 +283,7 @@ impl Writer<'_> {
     }
 
     /// Records a move of `element`, and returns its new position.
-    pub(super) fn relocate(&mut self, element: &Place) -> Position {
+    pub(super) fn relocate(&mut self, element: &Register) -> Position {
         let position = Position::Of(self.operations.len());
         self.operations.push(Operation { position: Some(position), ..self.operation(element, Action::Move) });
         position
@@ -284,7 +291,7 @@ impl Writer<'_> {
 
     /// Sets a place to its present value, which resolves all conflicts in it. Whether that also replaces the winner is
     /// not specified.
-    pub(super) fn keep(&mut self, place: &Place, value: &Value) {
+    pub(super) fn keep(&mut self, place: &Register, value: &Value) {
         if !has_conflict(place) {
             return;
         }
@@ -301,7 +308,7 @@ impl Writer<'_> {
     }
 
     /// Resolves the conflict of this place in favour of what it shows.
-    pub(super) fn dismiss(&mut self, place: &Place) {
+    pub(super) fn dismiss(&mut self, place: &Register) {
         if place.values.len() > 1 || !place.lost.is_empty() {
             let is_loser = |set: &Id| place.values.first().is_none_or(|winner| !winner.sets.contains(set));
             self.push(place, Action::Dismiss, place.sets.iter().copied().filter(is_loser).collect());
@@ -309,7 +316,7 @@ impl Writer<'_> {
     }
 
     /// Drops some losers. The specification does not say whether removed and replaced values count.
-    pub(super) fn dismiss_losers(&mut self, place: &Place, applies: impl Fn(&Operations, &Node) -> bool) {
+    pub(super) fn dismiss_losers(&mut self, place: &Register, applies: impl Fn(&Operations, &Node) -> bool) {
         for (at, loser) in place.values.iter().chain(&place.lost).enumerate().skip(1) {
             if applies(self.operations, loser) && (at < place.values.len() || self.choices.either()) {
                 self.push(place, Action::Dismiss, loser.sets.clone());
@@ -317,11 +324,11 @@ impl Writer<'_> {
         }
     }
 
-    pub(super) fn push(&mut self, place: &Place, action: Action, overwrites: Vec<Id>) -> Id {
+    pub(super) fn push(&mut self, place: &Register, action: Action, overwrites: Vec<Id>) -> Id {
         self.operations.push(Operation { overwrites, ..self.operation(place, action) })
     }
 
-    pub(super) fn operation(&self, place: &Place, action: Action) -> Operation {
+    pub(super) fn operation(&self, place: &Register, action: Action) -> Operation {
         Operation {
             write: self.write,
             seen: self.seen,
@@ -337,12 +344,12 @@ impl Writer<'_> {
 }
 
 /// The place of a field, which is empty if `object` never had the field.
-pub(super) fn field(object: &Node, name: &str) -> Place {
-    object.field(name).cloned().unwrap_or_else(|| Place::empty(&object.sets, Key::Field(name.to_owned())))
+pub(super) fn field(object: &Node, name: &str) -> Register {
+    object.field(name).cloned().unwrap_or_else(|| Register::empty(&object.sets, Key::Field(name.to_owned())))
 }
 
 /// What the `index`th place of a value reads as.
-fn child_value<'a>(child: &Place, index: usize, value: &'a Value) -> Option<&'a Value> {
+fn child_value<'a>(child: &Register, index: usize, value: &'a Value) -> Option<&'a Value> {
     if let Key::Field(name) = &child.key { value.get(name) } else { value.get(index) }
 }
 
@@ -351,7 +358,7 @@ fn apply(value: &mut Value, step: &Value) -> Result<(), String> {
     json_patch::patch_unsafe(value, &[step]).map_err(|why| why.to_string())
 }
 
-fn has_conflict(place: &Place) -> bool {
+fn has_conflict(place: &Register) -> bool {
     place.values.len() > 1
         || !place.lost.is_empty()
         || place.values.iter().flat_map(|node| &node.places).any(has_conflict)
@@ -362,7 +369,7 @@ fn positions(array: &Node) -> Vec<Position> {
 }
 
 /// The place at an RFC 6901 pointer, which may be a missing field.
-fn find(root: &Place, pointer: &str) -> Option<Place> {
+fn find(root: &Register, pointer: &str) -> Option<Register> {
     let Some((parent, token)) = pointer.rsplit_once('/') else { return Some(root.clone()) };
     let parent = winner_at(root, parent)?;
     if parent.content == Content::Object {
@@ -373,17 +380,17 @@ fn find(root: &Place, pointer: &str) -> Option<Place> {
 }
 
 /// The array and the index that a pointer ends in. `-` is beyond every index.
-fn array_of<'a>(root: &'a Place, pointer: &str) -> Option<(&'a Node, usize)> {
+fn array_of<'a>(root: &'a Register, pointer: &str) -> Option<(&'a Node, usize)> {
     let (parent, token) = pointer.rsplit_once('/')?;
     let array = winner_at(root, parent).filter(|node| node.content == Content::Array)?;
     Some((array, token.parse().unwrap_or(usize::MAX)))
 }
 
-fn winner_at<'a>(root: &'a Place, pointer: &str) -> Option<&'a Node> {
+fn winner_at<'a>(root: &'a Register, pointer: &str) -> Option<&'a Node> {
     pointer.split('/').skip(1).try_fold(root.values.first()?, |node, token| child(node, token)?.values.first())
 }
 
-fn child<'a>(node: &'a Node, token: &str) -> Option<&'a Place> {
+fn child<'a>(node: &'a Node, token: &str) -> Option<&'a Register> {
     if node.content == Content::Array { node.shown().nth(token.parse().ok()?) } else { node.field(&unescape(token)) }
 }
 

@@ -10,9 +10,9 @@ use serde_json::Value;
 use super::choices::Choices;
 use super::operations::{Action, Id, Key, Operations, Position, Writes};
 
-/// The document, a field or an element.
+/// The multi-value register at one *place*: the document, a field or an element.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct Register {
     pub(super) within: Vec<Id>,
     pub(super) key: Key,
     /// All operations that ever set it.
@@ -34,7 +34,7 @@ pub(super) struct Node {
     pub(super) sets: Vec<Id>,
     pub(super) content: Content,
     /// Its fields or elements, including removed ones.
-    pub(super) places: Vec<Place>,
+    pub(super) places: Vec<Register>,
     /// Whether the killers of an enclosing value saw all of it.
     pub(super) is_overwritten: bool,
 }
@@ -46,7 +46,7 @@ pub(super) enum Content {
     Array,
 }
 
-impl Place {
+impl Register {
     pub(super) fn empty(within: &[Id], key: Key) -> Self {
         Self {
             within: within.to_vec(),
@@ -66,17 +66,17 @@ impl Place {
 }
 
 impl Node {
-    pub(super) fn field(&self, name: &str) -> Option<&Place> {
+    pub(super) fn field(&self, name: &str) -> Option<&Register> {
         self.places.iter().find(|place| matches!(&place.key, Key::Field(key) if key == name))
     }
 
-    pub(super) fn shown(&self) -> impl Iterator<Item = &Place> {
+    pub(super) fn shown(&self) -> impl Iterator<Item = &Register> {
         self.places.iter().filter(|place| place.is_shown())
     }
 }
 
 /// The tree that the writes in `seen` produce.
-pub(super) fn evaluate(operations: &mut Operations, choices: &mut Choices, seen: Writes) -> Place {
+pub(super) fn evaluate(operations: &mut Operations, choices: &mut Choices, seen: Writes) -> Register {
     let count = operations.len();
     let mut roots = Vec::new();
     let mut inside = vec![Vec::new(); count];
@@ -109,7 +109,7 @@ struct Evaluator<'a> {
 
 impl Evaluator<'_> {
     /// A deleted document with lost edits is revived, unless a document that is shown was created after its delete.
-    fn document(&mut self, sets: Vec<Id>) -> Place {
+    fn document(&mut self, sets: Vec<Id>) -> Register {
         let (live, dead): (Vec<Id>, Vec<Id>) = sets.iter().partition(|set| self.killers[**set].is_empty());
         let candidates = [live, self.with_lost_edits(&dead, &[], |_| true)].concat();
         let is_newest = |set: &&Id| !candidates.iter().any(|other| self.killers[**set].contains(other));
@@ -117,7 +117,7 @@ impl Evaluator<'_> {
         if shown.iter().any(|set| dead.contains(set)) {
             self.complete(&mut shown, &dead);
         }
-        let mut document = Place { sets, ..Place::empty(&[], Key::Whole) };
+        let mut document = Register { sets, ..Register::empty(&[], Key::Whole) };
         if shown.is_empty() {
             return document;
         }
@@ -126,7 +126,7 @@ impl Evaluator<'_> {
         for set in dead.into_iter().filter(|set| !shown.contains(set)) {
             for old in self.edited_fields(set, &shown, edited.contains(&set)) {
                 let at = root.places.iter().position(|place| place.key == old.key).unwrap_or_else(|| {
-                    root.places.push(Place::empty(&root.sets, old.key));
+                    root.places.push(Register::empty(&root.sets, old.key));
                     root.places.len() - 1
                 });
                 root.places[at].sets.extend(old.sets);
@@ -138,7 +138,7 @@ impl Evaluator<'_> {
     }
 
     /// The fields of a replaced document, with the values that hold lost edits.
-    fn edited_fields(&mut self, document: Id, shown: &[Id], is_edited: bool) -> Vec<Place> {
+    fn edited_fields(&mut self, document: Id, shown: &[Id], is_edited: bool) -> Vec<Register> {
         // Whether an edit that only a delete or a deleted document saw is still a conflict is not specified.
         let mut options = [(); 3].map(|()| self.killers[document].clone()).to_vec();
         options[0].retain(|killer| shown.contains(killer));
@@ -188,7 +188,8 @@ impl Evaluator<'_> {
             _ => Content::Scalar(start.and_then(Value::as_i64).unwrap_or(0).wrapping_add(sum.unwrap_or(0)).into()),
         };
 
-        let places = by_key.into_iter().map(|(key, ids)| self.place(Place::empty(&sets, key), &ids, outer)).collect();
+        let places =
+            by_key.into_iter().map(|(key, ids)| self.place(Register::empty(&sets, key), &ids, outer)).collect();
         let is_overwritten = !outer.is_empty() && sets.iter().all(|set| self.unseen(*set, outer, adds_data).is_empty());
         Node { sets, content, places, is_overwritten }
     }
@@ -210,7 +211,7 @@ impl Evaluator<'_> {
     }
 
     /// Fills an empty `place` from the operations `ids` on it.
-    fn place(&mut self, mut place: Place, ids: &[Id], outer: &[Id]) -> Place {
+    fn place(&mut self, mut place: Register, ids: &[Id], outer: &[Id]) -> Register {
         for id in ids {
             match self.operations[*id].action {
                 Action::Set(_) | Action::Begin => place.sets.push(*id),
@@ -242,7 +243,7 @@ impl Evaluator<'_> {
     }
 
     /// An element is at one of its latest moves, or else where it was inserted. A removal may cancel the moves it saw.
-    fn locate(&self, place: &mut Place, ids: &[Id]) {
+    fn locate(&self, place: &mut Register, ids: &[Id]) {
         let is_superseded = |id: Id| {
             let mut moves = place.moves.iter().filter(|later| self.killers[**later].is_empty());
             moves.any(|later| !place.moves.contains(&id) || self.operations.saw(*later, id))

@@ -20,6 +20,7 @@ const ACTORS: usize = 4;
 const OPERATIONS: usize = 30;
 const LARGE_PER_MILLE: u64 = 30;
 const UNSUPPORTED_PER_MILLE: u64 = 10;
+/// How often the counter of an operation id exceeds 32 bits.
 const BEYOND_PER_MILLE: u64 = 2;
 
 pub(super) fn run(draw: &mut Draw) -> Checked {
@@ -27,22 +28,24 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         let count = draw.index(OPERATIONS);
         let one = operation(draw);
         // Equal rows are run-length encoded.
-        let alike = draw.chance(200);
-        let operations = (0..count).map(|_| if alike { one.clone() } else { operation(draw) }).collect();
-        check(draw, operations)?;
+        let are_identical = draw.chance(200);
+        let operations = (0..count).map(|_| if are_identical { one.clone() } else { operation(draw) }).collect();
+        check_header(draw, operations)?;
     }
+
+    // Rarely, try a change at or just above a limit.
     if draw.chance(LARGE_PER_MILLE) {
         let count = usize::try_from(CHANGE_OPS_MAX).unwrap_or(0) + draw.index(2);
         let action = OpType::Put(ScalarValue::Null);
         let put = Op { action, obj: ObjectId::Root, key: Key::Map("k".into()), pred: Vec::new().into(), insert: false };
-        check(draw, vec![put; count])?;
+        check_header(draw, vec![put; count])?;
     }
     if draw.chance(LARGE_PER_MILLE) { check_longest(draw.index(2)) } else { Ok(()) }
 }
 
 /// Checks a change of the maximum size plus `beyond` bytes.
 fn check_longest(beyond: usize) -> Checked {
-    let of_text = |bytes: usize| {
+    let change_with_text = |bytes: usize| {
         let action = OpType::Put(ScalarValue::Str("x".repeat(bytes).into()));
         let put = Op { action, obj: ObjectId::Root, key: Key::Map("k".into()), pred: Vec::new().into(), insert: false };
         Change::from(ExpandedChange {
@@ -58,15 +61,17 @@ fn check_longest(beyond: usize) -> Checked {
             author: None,
         })
     };
+
+    // Measure a change of half the size to learn how many bytes of text still fit.
     let half = CHANGE_BYTES_MAX / 2;
-    let rest = CHANGE_BYTES_MAX - of_text(half).raw_bytes().len();
-    let change = of_text(half + rest + beyond);
+    let rest = CHANGE_BYTES_MAX - change_with_text(half).raw_bytes().len();
+    let change = change_with_text(half + rest + beyond);
     let read = AutomergeDocument::header(&Bytes::copy_from_slice(change.raw_bytes()));
     check!(read.is_ok() == (beyond == 0), change.raw_bytes().len(), read)
 }
 
 /// Encodes `operations` with Automerge, and checks the header that the engine reads from the chunk.
-fn check(draw: &mut Draw, operations: Vec<Op>) -> Checked {
+fn check_header(draw: &mut Draw, operations: Vec<Op>) -> Checked {
     let count = operations.len() as u64;
     let fits = count <= CHANGE_OPS_MAX && operations.iter().all(is_supported);
     let mut named: BTreeSet<Vec<u8>> =
@@ -118,6 +123,7 @@ fn check(draw: &mut Draw, operations: Vec<Op>) -> Checked {
     check!(broken.is_err(), broken)
 }
 
+/// Whether the engine accepts `operation`: no text object, bytes or timestamp, and counters within 32 bits.
 fn is_supported(operation: &Op) -> bool {
     let is_foreign = matches!(
         operation.action,
@@ -126,6 +132,7 @@ fn is_supported(operation: &Op) -> bool {
     !is_foreign && refers_to(operation).iter().all(|OpId(number, _)| u32::try_from(*number).is_ok())
 }
 
+/// The ids that `operation` names as its object, its key or its predecessors.
 fn refers_to(operation: &Op) -> Vec<&OpId> {
     let object = match &operation.obj {
         ObjectId::Root => None,
@@ -140,13 +147,17 @@ fn refers_to(operation: &Op) -> Vec<&OpId> {
 
 fn operation(draw: &mut Draw) -> Op {
     let in_list = draw.chance(300);
-    let key = match (in_list, draw.chance(200)) {
-        (false, _) => Key::Map(format!("k{}", draw.index(4)).as_str().into()),
-        (true, true) => Key::Seq(ElementId::Head),
-        (true, false) => Key::Seq(ElementId::Id(id(draw))),
+    let at_head = draw.chance(200);
+    let key = if !in_list {
+        Key::Map(format!("k{}", draw.index(4)).as_str().into())
+    } else if at_head {
+        Key::Seq(ElementId::Head)
+    } else {
+        Key::Seq(ElementId::Id(id(draw)))
     };
     let insert = in_list && draw.chance(500);
     let obj = if in_list || draw.chance(300) { ObjectId::Id(id(draw)) } else { ObjectId::Root };
+
     let predecessors = if insert { 0 } else { draw.index(3) };
     let mut pred: Vec<OpId> = (0..predecessors).map(|_| id(draw)).collect();
     pred.sort_unstable();

@@ -19,9 +19,11 @@ const BEHIND_PER_MILLE: u64 = 300;
 const FAILS_PER_MILLE: u64 = 80;
 const LARGEST_PER_MILLE: u64 = 20;
 
+/// The changes in the log, from which the reference rules compute every verdict from scratch.
 struct Model {
     genesis: ChangeHash,
     changes: Changes,
+    /// The hashes in the order of the log.
     order: Vec<ChangeHash>,
     /// Changes that passed the gate but did not apply.
     failed: BTreeSet<ChangeHash>,
@@ -41,11 +43,14 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
             Judgement::Quarantine(why) => Some(why),
             Judgement::Admit => None,
         };
+
         let before = model.condemned();
         let displaced = log.push(&header, quarantine);
         model.order.push(header.hash);
         model.changes.insert(header.hash, header.clone());
         model.check_displaced(&before, Some(header.hash), &displaced)?;
+
+        // An admitted change may still fail to apply.
         if quarantine.is_none() && draw.chance(FAILS_PER_MILLE) {
             let before = model.condemned();
             model.failed.insert(header.hash);
@@ -73,7 +78,9 @@ impl Model {
         let before = || before.iter().filter_map(|hash| self.changes.get(hash));
         let actor = actor_of(draw.index(AUTHORS), ACTOR_BYTES);
         let own = before().filter(|change| change.actor == actor).max_by_key(|change| change.seq);
-        if let Some(own) = own.filter(|own| !deps.contains(&own.hash)) {
+        if let Some(own) = own
+            && !deps.contains(&own.hash)
+        {
             deps.push(own.hash);
         }
         deps.sort_unstable();
@@ -141,6 +148,7 @@ impl Model {
         Judgement::Admit
     }
 
+    /// The heads of the history that remains once the changes in `without` are left out.
     fn heads(&self, without: &BTreeMap<ChangeHash, Why>) -> Vec<ChangeHash> {
         let counted = || self.changes.values().filter(|change| !without.contains_key(&change.hash));
         let seen: BTreeSet<&ChangeHash> = counted().flat_map(|change| &change.deps).collect();
@@ -159,6 +167,14 @@ impl Model {
 
     fn check(&self, draw: &mut Draw, log: &Log) -> Checked {
         let condemned = self.condemned();
+        self.check_entries(log, &condemned)?;
+        self.check_heads(log, &condemned)?;
+        self.check_sequence_numbers(log)?;
+        self.check_missing(draw, log)
+    }
+
+    /// Each change keeps its index, and is quarantined exactly if the rules condemn it.
+    fn check_entries(&self, log: &Log, condemned: &BTreeMap<ChangeHash, Why>) -> Checked {
         for (index, hash) in self.order.iter().enumerate() {
             let why = log.quarantined(index);
             let is_expected = match condemned.get(hash) {
@@ -170,26 +186,40 @@ impl Model {
             let place = (log.index_of(hash), log.hash(index));
             check!(place == (Some(index), Some(hash)), hash, index, place)?;
         }
-        let live = self.heads(&condemned);
+        Ok(())
+    }
+
+    /// The heads outside quarantine decide whether the document is deleted or revived.
+    fn check_heads(&self, log: &Log, condemned: &BTreeMap<ChangeHash, Why>) -> Checked {
+        let live = self.heads(condemned);
         let kinds: Vec<_> = live.iter().filter_map(|head| self.changes.get(head)).map(|change| change.kind).collect();
         let is_deleted = kinds.iter().all(|kind| *kind == ChangeKind::Delete);
         let is_revived = !is_deleted && kinds.contains(&ChangeKind::Delete);
+
         let actual = (log.heads(), log.live_heads(), log.is_deleted(), log.is_revived(), log.len());
         let expected = (self.heads(&BTreeMap::new()), live, is_deleted, is_revived, self.order.len());
         check!(actual == expected, actual, expected)?;
-        check!(log.is_empty() == self.order.is_empty())?;
+        check!(log.is_empty() == self.order.is_empty())
+    }
 
+    fn check_sequence_numbers(&self, log: &Log) -> Checked {
         for author in 0..AUTHORS {
             let actor = actor_of(author, ACTOR_BYTES);
             let greatest = self.changes.values().filter(|change| change.actor == actor).map(|change| change.seq).max();
             let actual = log.greatest_seq(&actor);
             check!(actual == greatest.unwrap_or(0), actual, greatest)?;
         }
+        Ok(())
+    }
+
+    /// The log finds the changes that a peer with random heads lacks.
+    fn check_missing(&self, draw: &mut Draw, log: &Log) -> Checked {
         let theirs: Vec<ChangeHash> = (0..draw.index(3)).map(|_| *draw.pick(&self.order)).collect();
         let held = ancestors(&self.changes, &theirs);
         let expected: Vec<usize> = (0..self.order.len()).filter(|index| !held.contains(&self.order[*index])).collect();
         let missing = log.missing_from(&theirs);
         check!(missing == expected, theirs, missing, expected)?;
+
         let stranger = ChangeHash(draw.bytes());
         let here = log.knows_all(&theirs);
         let there = log.knows_all(&[&theirs[..], &[stranger]].concat());

@@ -24,11 +24,13 @@ const BYTES_PER_BYTE: usize = 3;
 const BYTES_PER_OPERATION: usize = 1_500;
 
 struct Replica<D> {
+    /// `None` only while a trial owns the document.
     document: Option<D>,
     actor: Actor,
 }
 
-struct Contents<D> {
+/// Two replicas of one document, and the value that the oracle expects of both.
+struct ReplicaPair<D> {
     kind: Backend,
     replicas: [Replica<D>; 2],
     changes: Vec<Bytes>,
@@ -36,10 +38,12 @@ struct Contents<D> {
     value: Option<Value>,
 }
 
+/// The outcome of an edit on one replica.
 struct Edited {
+    /// `None` if the edit was refused or recorded nothing.
     change: Option<Bytes>,
     value: Option<Value>,
-    counts: bool,
+    is_increment: bool,
 }
 
 pub(super) fn run(draw: &mut Draw) -> Checked {
@@ -57,26 +61,28 @@ fn run_with<D: Document>(draw: &mut Draw, kind: Backend) -> Checked {
         document: Some(D::new(&id)),
         actor: Actor::new(NodeId([number; 16]), &Boot([number; 16]), &id, 0),
     };
-    let mut contents = Contents { kind, replicas: [replica(1), replica(2)], changes: Vec::new(), value: None };
+    let mut pair = ReplicaPair { kind, replicas: [replica(1), replica(2)], changes: Vec::new(), value: None };
     for _ in 0..ROUNDS {
-        if contents.value.is_some() && draw.chance(CONCURRENT_PER_MILLE) {
-            contents.edit_concurrently(draw)?;
+        if pair.value.is_some() && draw.chance(CONCURRENT_PER_MILLE) {
+            pair.edit_concurrently(draw)?;
         } else {
             let at = draw.index(2);
-            let edited = contents.edit(draw, at)?;
-            contents.value = edited.value;
-            contents.deliver(1 - at, edited.change)?;
+            let edited = pair.edit(draw, at)?;
+            pair.value = edited.value;
+            pair.deliver(1 - at, edited.change)?;
         }
-        contents.check()?;
+        pair.check()?;
     }
-    let mut again = D::new(&id);
-    again.apply(&contents.changes).map_err(|why| format!("replay failed: {why}"))?;
-    let here = contents.shown(0);
-    let there = (again.value(), again.conflicts());
+
+    // A new replica that applies all changes at once must agree.
+    let mut replayed = D::new(&id);
+    replayed.apply(&pair.changes).map_err(|why| format!("replay failed: {why}"))?;
+    let here = pair.shown(0);
+    let there = (replayed.value(), replayed.conflicts());
     check!(here == there, there, here)
 }
 
-impl<D: Document> Contents<D> {
+impl<D: Document> ReplicaPair<D> {
     /// Applies a random edit to replica `at`, and compares the result with the oracle.
     fn edit(&mut self, draw: &mut Draw, at: usize) -> Result<Edited, String> {
         let etag = Etag([7; 16]);
@@ -86,7 +92,7 @@ impl<D: Document> Contents<D> {
             None => Base::Deleted(etag),
         };
         let drawn = edits::draw(draw, &base, self.kind, false);
-        let unchanged = Edited { change: None, value: self.value.clone(), counts: false };
+        let unchanged = Edited { change: None, value: self.value.clone(), is_increment: false };
         // The engine rejects these before it opens the document.
         if drawn.expected == Expected::Stale || self.value.is_none() && matches!(drawn.expected, Expected::Refused(_)) {
             return Ok(unchanged);
@@ -123,7 +129,7 @@ impl<D: Document> Contents<D> {
         check!(value.as_ref().is_none_or(|value| *value == shown), context(), shown)?;
 
         self.changes.push(authored.chunk.clone());
-        Ok(Edited { change: Some(authored.chunk), value, counts: matches!(drawn.edit, Edit::Increment { .. }) })
+        Ok(Edited { change: Some(authored.chunk), value, is_increment: matches!(drawn.edit, Edit::Increment { .. }) })
     }
 
     fn deliver(&mut self, to: usize, change: Option<Bytes>) -> Checked {
@@ -139,7 +145,7 @@ impl<D: Document> Contents<D> {
         let one = self.edit(draw, 0)?;
         let other = self.edit(draw, 1)?;
         let is_written = [&one, &other].map(|edited| edited.change.is_some());
-        let counts = one.counts || other.counts;
+        let has_increment = one.is_increment || other.is_increment;
 
         self.deliver(1, one.change)?;
         self.deliver(0, other.change)?;
@@ -152,7 +158,7 @@ impl<D: Document> Contents<D> {
             (Some(one), Some(other)) => {
                 let pair = Pair { base, one, other, deep: false };
                 // The oracle does not model concurrent increments.
-                if self.kind == Backend::Model && !counts {
+                if self.kind == Backend::Model && !has_increment {
                     pair.check(&shown, &conflicts)?;
                 }
                 Some(shown)
@@ -166,6 +172,11 @@ impl<D: Document> Contents<D> {
         check!(here == there, here, there)?;
         let is_expected = self.value.as_ref().is_none_or(|value| *value == here.0);
         check!(is_expected, here.0, self.value)?;
+        self.check_weights()
+    }
+
+    /// Each replica reports a weight between the size of its changes and the heap budget.
+    fn check_weights(&self) -> Checked {
         let bytes = self.changes.iter().map(Bytes::len).sum::<usize>();
         let weights = self.replicas.iter().flat_map(|replica| &replica.document).map(Document::weight);
         let operations: u64 =

@@ -19,6 +19,7 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         let mut document = ModelDocument::new(&id);
         let mut value = json!({ "list": list(draw), "lists": [list(draw), list(draw)], "in": { "list": list(draw) } });
         document.edit(&actor, &Edit::Put(value.clone()), true, Wall(1)).map_err(|why| format!("{value}: {why}"))?;
+
         for _ in 0..PATCHES {
             let is_test = draw.chance(200) && value != json!({});
             let (edit, expected) =
@@ -30,6 +31,8 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
                 _ => false,
             };
             check!(is_expected, edit, value, made, expected)?;
+
+            // A refused patch must leave the document unchanged.
             if let Expected::Value(patched) = expected {
                 value = patched;
             }

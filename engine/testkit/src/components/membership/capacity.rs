@@ -26,6 +26,8 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
         let random = Random::new(&draw.bytes(), "membership");
         Membership::new(config.clone(), record(number, 1, 0), random, Faults::default(), BEGIN)
     });
+
+    // Two servers that learn of the same member keep one copy of its record.
     let first = 2_000;
     let shared = if draw.chance(SHARED_PER_MILLE) { SHARED } else { 1 };
     for server in [&mut one, &mut other] {
@@ -35,6 +37,7 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
     let [here, there] = [&one, &other].map(|server| server.member(&node).map(|member| member.record));
     let is_kept_once = here.zip(there).is_some_and(|(here, there)| Arc::ptr_eq(&here, &there));
     check!(is_kept_once)?;
+
     match seed % FULL_EVERY {
         5 => check_full(&mut one),
         13 => check_strangers(draw),
@@ -42,6 +45,7 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
     }
 }
 
+/// The server tracks a limited number of sessions without a member record.
 fn check_strangers(draw: &mut Draw) -> Checked {
     let mut server = TestNode::shuffled(draw, Limits::default());
     for _ in 0..STRANGERS + 3 {
@@ -53,6 +57,7 @@ fn check_strangers(draw: &mut Draw) -> Checked {
     check!(known == Some(STRANGERS), known)
 }
 
+/// A full table ignores further gossip, but drops one gossiped entry for a member that connects.
 fn check_full(server: &mut Membership) -> Checked {
     let connected = Arc::new(record(200, 1, 0));
     connect(server, &connected);

@@ -15,32 +15,35 @@ const ROUND_TRIP_MS: u64 = 400;
 /// The error of two readings in whole milliseconds.
 const ROUNDING: Duration = Duration::from_millis(3);
 /// Clock steps are larger than any round trip.
-const SET_PER_MILLE: u64 = 150;
-const SET_BY_MS: [u64; 2] = [2_000, 100_000_000];
+const STEP_PER_MILLE: u64 = 150;
+const STEP_MS: [u64; 2] = [2_000, 100_000_000];
 
 pub(super) fn run(draw: &mut Draw) -> Checked {
     let random = Random::new(&draw.bytes(), "membership");
     let mut server = Membership::new(Config::default(), record(100, 1, 0), random, Faults::default(), BEGIN);
     let member = Arc::new(record(200, 1, 0));
     connect(&mut server, &member);
-    let shows = |begun: i64, now: Instant| Wall(begun + i64::try_from(now.since(BEGIN).as_millis()).unwrap_or(0));
+    let wall_at =
+        |start_ms: i64, now: Instant| Wall(start_ms + i64::try_from(now.since(BEGIN).as_millis()).unwrap_or(0));
     let mut ours = 1_000_000_000_000_i64;
     let mut theirs = 1_000_000_000_000_i64;
-    server.set_wall(shows(ours, BEGIN), BEGIN);
+    server.set_wall(wall_at(ours, BEGIN), BEGIN);
 
     for _ in 0..PROBES {
         let (asked, seq) = next_ping(&mut server)?;
-        if draw.chance(SET_PER_MILLE) {
-            let by = i64::try_from(draw.between(SET_BY_MS[0], SET_BY_MS[1])).unwrap_or(0);
+        if draw.chance(STEP_PER_MILLE) {
+            let by = i64::try_from(draw.between(STEP_MS[0], STEP_MS[1])).unwrap_or(0);
             let clock = if draw.chance(500) { &mut ours } else { &mut theirs };
             *clock += if draw.chance(500) { by } else { -by };
-            server.set_wall(shows(ours, asked), asked);
+            server.set_wall(wall_at(ours, asked), asked);
         }
+
+        // The peer reads its clock at any moment of the round trip.
         let round_trip = draw.between(0, ROUND_TRIP_MS);
         let answered = asked + Duration::from_millis(draw.between(0, round_trip + 1));
         let now = asked + Duration::from_millis(round_trip);
         let view = server.view_hash().to_le_bytes();
-        let answer = Message::Ack { seq, view, clock: Some(shows(theirs, answered)), updates: Vec::new() };
+        let answer = Message::Ack { seq, view, clock: Some(wall_at(theirs, answered)), updates: Vec::new() };
         server.handle_message(member.node, Via::Datagram, answer, now);
 
         let actual = server.member(&member.node).and_then(|member| member.clock).ok_or("no clock is shown")?;
@@ -52,15 +55,19 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     Ok(())
 }
 
+/// Fires timers until the server sends a ping. Returns its time and sequence number.
 fn next_ping(server: &mut Membership) -> Result<(Instant, u32), String> {
     loop {
         let (at, _) = server.poll_timeout().ok_or("no timer is set")?;
         server.handle_timeout(at);
-        let seq = |action| {
-            let Action::Send { message: Message::Ping { seq, .. }, .. } = action else { return None };
-            Some(seq)
-        };
-        if let Some(seq) = std::iter::from_fn(|| server.poll_action()).filter_map(seq).last() {
+
+        let mut last_seq = None;
+        while let Some(action) = server.poll_action() {
+            if let Action::Send { message: Message::Ping { seq, .. }, .. } = action {
+                last_seq = Some(seq);
+            }
+        }
+        if let Some(seq) = last_seq {
             return Ok((at, seq));
         }
     }

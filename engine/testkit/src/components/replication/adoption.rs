@@ -11,6 +11,7 @@ use crate::node::{TestNode, ZONE};
 const STEPS: usize = 8;
 const CHANGES: usize = 3;
 
+/// A server, and the cluster that it should belong to.
 struct Adoption {
     server: TestNode,
     written: Generated,
@@ -27,7 +28,7 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         match draw.index(8) {
             0 => adoption.write(),
             1 | 2 => adoption.server.restart(),
-            _ => adoption.meet(draw)?,
+            _ => adoption.meet_foreign_peer(draw)?,
         }
         let shown = adoption.server.engine.cluster();
         let empty = adoption.server.engine.identity().empty;
@@ -43,7 +44,7 @@ impl Adoption {
         self.has_data |= self.server.push(peer, &self.written.id, self.written.chunks.clone());
     }
 
-    fn meet(&mut self, draw: &mut Draw) -> Checked {
+    fn meet_foreign_peer(&mut self, draw: &mut Draw) -> Checked {
         let key = node_key(draw);
         let peer_has_data = draw.chance(500);
         let cluster = ClusterId(node_key(draw).node_id().0);
@@ -53,6 +54,7 @@ impl Adoption {
         let session = self.server.accept(identity);
         self.server.settle();
 
+        // Only an empty peer gets an offer. Of two empty servers, the lower cluster id wins.
         let offers = !peer_has_data && (self.has_data || self.cluster < cluster);
         check!(self.has_offered(session) == offers, cluster, !offers)?;
         let refuses = peer_has_data && self.has_data;
@@ -61,6 +63,7 @@ impl Adoption {
         if offers || refuses {
             return Ok(());
         }
+
         // A write may race with the adoption.
         if draw.chance(300) {
             self.write();
@@ -73,7 +76,7 @@ impl Adoption {
     }
 
     fn has_offered(&self, session: SessionId) -> bool {
-        let is_given = |frame: &Frame| matches!(frame, Frame::Adopt { cluster, .. } if *cluster == self.cluster);
-        self.server.frames.iter().any(|(to, frame)| *to == session && is_given(frame))
+        let is_offer = |frame: &Frame| matches!(frame, Frame::Adopt { cluster, .. } if *cluster == self.cluster);
+        self.server.frames.iter().any(|(to, frame)| *to == session && is_offer(frame))
     }
 }

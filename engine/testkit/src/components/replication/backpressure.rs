@@ -14,37 +14,40 @@ const STEPS: u32 = 4;
 const CHILDREN: usize = 256;
 
 pub(super) fn run(draw: &mut Draw) -> Checked {
-    let most = Limits::default().peer_queue_bytes;
+    let queue_bytes_max = Limits::default().peer_queue_bytes;
     let mut server = TestNode::shuffled(draw, Limits::default());
     let [slow, quick] = [0, 1].map(|_| server.connect(ZONE));
     for request in 0..STEPS {
-        let queued = *draw.pick(&[0, most, most + 1]);
-        let slow_down = |server: &mut TestNode| {
+        let queued = *draw.pick(&[0, queue_bytes_max, queue_bytes_max + 1]);
+        let report_queue = |server: &mut TestNode| {
             let now = server.now;
             server.engine.handle_session(slow, SessionEvent::Writable { queued }, now);
         };
+
+        // A push skips the slow peer only if its queue exceeds the limit.
         let now = server.now;
         let edit = EditRequest::new(note(None, "k"), Edit::Put(json!({ "k": request })));
         server.engine.edit_with(edit, EditOptions::default(), Wall(1), now);
-        slow_down(&mut server);
+        report_queue(&mut server);
         let pushed = recipients(&mut server, |frame| matches!(frame, Frame::Push { .. }));
-        let expected = if queued <= most { vec![slow, quick] } else { vec![quick] };
+        let expected = if queued <= queue_bytes_max { vec![slow, quick] } else { vec![quick] };
         check!(pushed == expected, queued, slow, pushed, expected)?;
 
-        slow_down(&mut server);
+        // The same limit applies to the answer to a comparison.
+        report_queue(&mut server);
         let sums = vec![Sum::default(); CHILDREN];
         server.deliver(slow, &Frame::Compare { request, scope: Scope::Global, prefix: Vec::new(), sums });
         let answered = recipients(&mut server, |frame| matches!(frame, Frame::Differences { .. }));
-        let expected = if queued <= most { vec![slow] } else { Vec::new() };
+        let expected = if queued <= queue_bytes_max { vec![slow] } else { Vec::new() };
         check!(answered == expected, queued, slow, answered)?;
     }
     Ok(())
 }
 
-fn recipients(server: &mut TestNode, is_meant: impl Fn(&Frame) -> bool) -> Vec<SessionId> {
+fn recipients(server: &mut TestNode, is_wanted: impl Fn(&Frame) -> bool) -> Vec<SessionId> {
     server.settle();
     let mut recipients: Vec<SessionId> =
-        server.frames.drain(..).filter(|(_, frame)| is_meant(frame)).map(|(to, _)| to).collect();
+        server.frames.drain(..).filter(|(_, frame)| is_wanted(frame)).map(|(to, _)| to).collect();
     recipients.sort_unstable();
     recipients
 }

@@ -36,7 +36,7 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         } else {
             server.faults.reads_fail = draw.chance(200);
             let read = server.read(id);
-            let expected = read_of(id, &chunks[..held[at]])?;
+            let expected = expected_read(id, &chunks[..held[at]])?;
             let is_excused = server.faults.reads_fail && read == Err(ReadError::Unreadable);
             check!(is_excused || read == expected, id, read, expected)?;
             if read.is_ok() {
@@ -75,9 +75,10 @@ fn check_misplaced(draw: &mut Draw, server: &mut TestNode, documents: &[Generate
     }
     server.restart();
     let peer = server.connect(ZONE);
+
     let mut lost = 0;
     for (Generated { id, chunks, .. }, held) in documents.iter().zip(held) {
-        let expected = read_of(id, &chunks[..*held])?;
+        let expected = expected_read(id, &chunks[..*held])?;
         let read = server.read(id);
         let is_lost = read == Err(ReadError::Unreadable);
         lost += usize::from(is_lost);
@@ -88,6 +89,7 @@ fn check_misplaced(draw: &mut Draw, server: &mut TestNode, documents: &[Generate
     check!(lost == 1, lost)
 }
 
-fn read_of(id: &DocumentId, chunks: &[Bytes]) -> Result<Result<Value, ReadError>, String> {
+/// The result of reading a document that consists of `chunks`. The outer error is a failed replay.
+fn expected_read(id: &DocumentId, chunks: &[Bytes]) -> Result<Result<Value, ReadError>, String> {
     if chunks.is_empty() { Ok(Err(ReadError::NotFound)) } else { value_of(id, chunks).map(Ok) }
 }

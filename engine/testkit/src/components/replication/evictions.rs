@@ -17,6 +17,7 @@ const STEPS: usize = 8;
 const MANY_PER_MILLE: u64 = 50;
 const MANY: usize = 1_030;
 
+/// A server, and the nodes that it should block.
 struct Evictions {
     server: TestNode,
     peers: Vec<Peer>,
@@ -31,14 +32,18 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     for _ in 0..strangers {
         evictions.set_evicted(NodeId(draw.bytes()[..16].try_into().unwrap_or([1; 16])), true);
     }
+
     for _ in 0..STEPS {
         evictions.check_admission()?;
+
+        // Evict or readmit a peer. Only an eviction notifies it.
         let node = draw.pick(&evictions.peers).1.node;
         let is_new = !evictions.evicted.contains(&node);
         evictions.server.frames.clear();
         evictions.set_evicted(node, is_new);
         let actual = evictions.server.frames.iter().filter(|(_, frame)| *frame == Frame::Evicted).count();
         check!(actual == usize::from(is_new), node, is_new, actual)?;
+
         if draw.chance(400) {
             evictions.server.restart();
         }
@@ -49,18 +54,19 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
 }
 
 impl Evictions {
-    fn set_evicted(&mut self, node: NodeId, out: bool) {
-        let edit = if out { Edit::Put(json!({})) } else { Edit::Delete };
+    fn set_evicted(&mut self, node: NodeId, is_evicted: bool) {
+        let edit = if is_evicted { Edit::Put(json!({})) } else { Edit::Delete };
         let now = self.server.now;
         self.server.engine.edit_with(EditRequest::new(eviction_of(&node), edit), EditOptions::default(), Wall(1), now);
         self.server.settle();
-        if out {
+        if is_evicted {
             self.evicted.insert(node)
         } else {
             self.evicted.remove(&node)
         };
     }
 
+    /// Reconnects every disconnected peer. The server must refuse and report exactly the evicted ones.
     fn check_admission(&mut self) -> Checked {
         for peer in self.peers.clone() {
             let node = peer.1.node;

@@ -16,7 +16,8 @@ const STARTS: usize = 4;
 const CHANGES: usize = 5;
 const MEMBERS_SAVED: Duration = Duration::from_secs(1);
 
-struct Starts {
+/// A server, and the state that must survive its restarts.
+struct Restarts {
     server: TestNode,
     written: Generated,
     highest: Incarnation,
@@ -28,21 +29,21 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     let target = note(None, "k");
     let written = Generated::new(draw, &target, CHANGES);
     let highest = server.engine.me().record.incarnation;
-    let mut starts = Starts { server, written, highest, peers: BTreeSet::new() };
+    let mut restarts = Restarts { server, written, highest, peers: BTreeSet::new() };
     for _ in 0..STARTS {
-        let peer = starts.meet();
+        let peer = restarts.connect_peer();
         for _ in 0..draw.index(3) {
-            starts.accuse(draw, peer)?;
+            restarts.accuse(draw, peer)?;
         }
-        starts.server.push(peer, &starts.written.id, starts.written.chunks.clone());
-        starts.server.wait(MEMBERS_SAVED);
-        starts.check_restart()?;
+        restarts.server.push(peer, &restarts.written.id, restarts.written.chunks.clone());
+        restarts.server.wait(MEMBERS_SAVED);
+        restarts.check_restart()?;
     }
     Ok(())
 }
 
-impl Starts {
-    fn meet(&mut self) -> SessionId {
+impl Restarts {
+    fn connect_peer(&mut self) -> SessionId {
         let before: BTreeSet<NodeId> = self.server.engine.members().map(|member| member.record.node).collect();
         let session = self.server.connect(ZONE);
         let members = self.server.engine.members().map(|member| member.record.node);
@@ -50,6 +51,7 @@ impl Starts {
         session
     }
 
+    /// Gossips that the server is suspect. It must refute that with a higher incarnation.
     fn accuse(&mut self, draw: &mut Draw, peer: SessionId) -> Checked {
         let me = self.server.engine.me().record.clone();
         let refutations = *draw.pick(&[me.incarnation.refutations, u32::MAX]);
@@ -67,11 +69,16 @@ impl Starts {
         self.server.events.clear();
         let asked = self.server.engine.history(&self.written.id, now);
         self.server.settle();
-        let histories = self.server.events.iter().filter_map(|event| {
-            let Event::History(id, Ok(history)) = event else { return None };
-            (*id == asked).then_some(history.len())
-        });
-        let actual: Vec<usize> = histories.collect();
+
+        // The request that arrived during startup is answered exactly once.
+        let mut actual = Vec::new();
+        for event in &self.server.events {
+            if let Event::History(id, Ok(history)) = event
+                && *id == asked
+            {
+                actual.push(history.len());
+            }
+        }
         let expected = self.written.chunks.len();
         check!(actual == [expected], actual, expected)?;
         let waits = |queue: &Queue| queue.name == "waiters" && queue.depth > 0;

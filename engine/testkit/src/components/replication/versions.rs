@@ -23,10 +23,11 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     let target = note(None, "k");
     let Generated { id, changes, chunks } = Generated::by_two(draw, &target, CHANGES);
     server.push(peer, &id, chunks.clone());
+
     for _ in 0..ASKED {
         let heads: Vec<ChangeHash> = (0..1 + draw.index(2)).map(|_| hash_of(draw.pick(&chunks))).collect();
-        let leads = ancestors(&changes, &heads);
-        let leading: Vec<Bytes> = chunks.iter().filter(|chunk| leads.contains(&hash_of(chunk))).cloned().collect();
+        let ancestry = ancestors(&changes, &heads);
+        let leading: Vec<Bytes> = chunks.iter().filter(|chunk| ancestry.contains(&hash_of(chunk))).cloned().collect();
         let expected = Ok(VersionView { value: value_of(&id, &leading)?, deleted: false });
         server.faults.reads_fail = draw.chance(UNREADABLE_PER_MILLE);
         let actual = ask(&mut server, &[(target.clone(), heads)]);
@@ -34,32 +35,38 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
             if std::mem::take(&mut server.faults.reads_fail) { Err(ReadError::Unreadable) } else { expected };
         check!(actual == [expected.clone()], leading.len(), actual, expected)?;
     }
-    let first = vec![hash_of(&chunks[0])];
-    let elsewhere = [note(None, "missing"), note(Some("us"), "k"), target.clone()];
-    let unknown = elsewhere.map(|target| (target.clone(), vec![ChangeHash([7; 32])]));
-    for (asked, expected) in
-        unknown.into_iter().zip([ReadError::NotFound, ReadError::NotHeldHere, ReadError::NoVersion])
-    {
-        let actual = ask(&mut server, &[asked]);
+
+    // The error for an unknown version says whether the document, its zone or only the version is missing.
+    let cases = [
+        (note(None, "missing"), ReadError::NotFound),
+        (note(Some("us"), "k"), ReadError::NotHeldHere),
+        (target.clone(), ReadError::NoVersion),
+    ];
+    for (document, expected) in cases {
+        let actual = ask(&mut server, &[(document, vec![ChangeHash([7; 32])])]);
         check!(actual == [Err(expected.clone())], actual, expected)?;
     }
     check!(server.depth("waiters") == Some(0))?;
+
+    // Requests beyond the limit are refused.
+    let first = vec![hash_of(&chunks[0])];
     let actual = ask(&mut server, &vec![(target.clone(), first); versions + 3]);
     let busy = actual.iter().filter(|answer| **answer == Err(ReadError::Busy)).count();
     check!(busy == 3, busy, versions + 3, versions)
 }
 
+/// Requests all `versions` at once, and returns the answers in the same order.
 fn ask(server: &mut TestNode, versions: &[(DocumentId, Vec<ChangeHash>)]) -> Vec<Answer> {
     let now = server.now;
     let asked: Vec<ReadId> =
         versions.iter().map(|(document, heads)| server.engine.version(document, heads.clone(), now)).collect();
     server.settle();
-    let mut answers: Vec<(ReadId, Answer)> = server.events.drain(..).filter_map(of_version).collect();
+    let mut answers: Vec<(ReadId, Answer)> = server.events.drain(..).filter_map(into_answer).collect();
     answers.sort_by_key(|(id, _)| asked.iter().position(|asked| asked == id));
     answers.into_iter().map(|(_, answer)| answer).collect()
 }
 
-fn of_version(event: Event) -> Option<(ReadId, Answer)> {
+fn into_answer(event: Event) -> Option<(ReadId, Answer)> {
     let Event::Version(id, answer) = event else { return None };
     Some((id, answer))
 }

@@ -15,10 +15,13 @@ use crate::draw::Draw;
 const SERVERS: usize = 3;
 const STEPS: usize = 700;
 const OVERHEAD_BYTES: usize = 45;
+const KEY_ID_OFFSET: usize = 1;
+const COUNTER_OFFSET: usize = 21;
 const HEAD_BYTES: usize = 29;
 const KEYSTREAM_BYTES: usize = 12;
 const CROWDED_ONE_IN: u64 = 16;
 
+/// The `Datagrams` under test, and a model of what it should remember. Peers are indexes into `Run::servers`.
 struct Server {
     node: NodeId,
     boot: Boot,
@@ -28,9 +31,11 @@ struct Server {
     known: Vec<Boot>,
     /// The key that each peer last used.
     last_key: BTreeMap<(usize, Boot), KeyId>,
+    /// The counters that this server has accepted, by sender, boot and key.
     accepted: BTreeMap<(usize, Boot, KeyId), BTreeSet<u64>>,
 }
 
+/// A sealed datagram, and the inputs that produced it.
 #[derive(Clone)]
 struct Sent {
     from: usize,
@@ -62,18 +67,13 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
         draw,
     };
     for _ in 0..SERVERS {
-        let node = node_key(run.draw).node_id();
-        let boot = boot(run.draw);
-        let keys = vec![cluster_key(0)];
-        let pipe = Datagrams::new(ring(&keys), node, boot);
-        let last_key = BTreeMap::new();
-        let accepted = BTreeMap::new();
-        run.servers.push(Server { node, boot, keys, pipe, known: Vec::new(), last_key, accepted });
+        run.servers.push(Server::new(run.draw));
     }
     for at in 0..SERVERS {
         let known = run.servers.iter().map(|server| server.boot).collect();
         run.servers[at].known = known;
     }
+
     if seed.is_multiple_of(CROWDED_ONE_IN) {
         return run.check_capacity();
     }
@@ -81,7 +81,7 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
         run.step()?;
     }
     check_derivation()?;
-    run.windows()
+    run.check_replay_window()
 }
 
 /// The cluster id and replication secret depend on both key and name.
@@ -100,6 +100,24 @@ fn boot(draw: &mut Draw) -> Boot {
 fn ring(keys: &[ClusterKey]) -> Option<KeyRing> {
     let (first, others) = keys.split_first()?;
     Some(KeyRing::new(first.clone(), others.iter().cloned()))
+}
+
+impl Server {
+    fn new(draw: &mut Draw) -> Self {
+        let node = node_key(draw).node_id();
+        let boot = boot(draw);
+        let keys = vec![cluster_key(0)];
+        let pipe = Datagrams::new(ring(&keys), node, boot);
+        Self { node, boot, keys, pipe, known: Vec::new(), last_key: BTreeMap::new(), accepted: BTreeMap::new() }
+    }
+
+    /// A server answers with the key that the peer last used, if it still has that key, and otherwise with its first.
+    fn expected_key(&self, peer: usize, boot: Boot) -> KeyId {
+        match self.last_key.get(&(peer, boot)) {
+            Some(last) if self.keys.iter().any(|own| own.id() == *last) => *last,
+            Some(_) | None => self.keys[0].id(),
+        }
+    }
 }
 
 impl Run<'_> {
@@ -136,27 +154,33 @@ impl Run<'_> {
         let node = self.servers[to].node;
         let sender = &mut self.servers[from];
         let to_boot = sender.known[to];
+
+        // A datagram has a bounded size and a fixed overhead, and hides its body.
         let long = sender.pipe.seal(node, to_boot, &[0; DATAGRAM_BODY_BYTES_MAX + 1]);
         check!(long.is_none())?;
         let bytes = sender.pipe.seal(node, to_boot, &body).ok_or("a body was not sealed")?;
         let around = bytes.len().checked_sub(length);
         check!(around == Some(OVERHEAD_BYTES) && bytes.len() <= DATAGRAM_BYTES_MAX, length, bytes.len())?;
         check!(!leaks(&bytes, &body))?;
-        let key = KeyId(part(&bytes, 1).unwrap_or_default());
-        let counter = u64::from_le_bytes(part(&bytes, 21).unwrap_or_default());
-        let answers = sender.last_key.get(&(to, to_boot)).filter(|key| sender.keys.iter().any(|own| own.id() == **key));
-        let expected = answers.copied().unwrap_or_else(|| sender.keys[0].id());
+
+        let key = KeyId(array_at(&bytes, KEY_ID_OFFSET).unwrap_or_default());
+        let counter = u64::from_le_bytes(array_at(&bytes, COUNTER_OFFSET).unwrap_or_default());
+        let expected = sender.expected_key(to, to_boot);
         check!(key == expected, key, expected)?;
+
+        // Neither a nonce nor a keystream may repeat.
         let used = (from, sender.boot, to, to_boot, key, counter);
         check!(self.counters.insert(used), counter, key)?;
         let ciphertext = bytes.iter().skip(HEAD_BYTES).zip(&body);
         let stream: Vec<u8> = ciphertext.map(|(sealed, plain)| sealed ^ plain).take(KEYSTREAM_BYTES).collect();
         check!(stream.len() < KEYSTREAM_BYTES || self.keystreams.insert(stream))?;
+
         let from_boot = sender.boot;
         self.in_flight.push(Sent { from, from_boot, to, to_boot, key, counter, body, bytes });
         Ok(())
     }
 
+    /// Delivers a random datagram, and sometimes keeps a duplicate in flight.
     fn arrive(&mut self) -> Checked {
         if self.in_flight.is_empty() {
             return Ok(());
@@ -166,23 +190,26 @@ impl Run<'_> {
         self.deliver(&sent)
     }
 
+    /// Opens `sent` at its receiver, and compares the result with the model.
     fn deliver(&mut self, sent: &Sent) -> Checked {
         let nodes: Vec<NodeId> = self.servers.iter().map(|server| server.node).collect();
         let receiver = &mut self.servers[sent.to];
         let known = receiver.known.clone();
         let boot_of = |node: NodeId| known.get(nodes.iter().position(|other| *other == node)?).copied();
         let opened = receiver.pipe.open(&sent.bytes, boot_of);
+
         let seen = receiver.accepted.entry((sent.from, sent.from_boot, sent.key)).or_default();
-        let is_new = seen.last().is_none_or(|highest| sent.counter + REPLAY_WINDOW > *highest);
+        let is_in_window = seen.last().is_none_or(|highest| sent.counter + REPLAY_WINDOW > *highest);
         let expected = if receiver.keys.iter().all(|key| key.id() != sent.key) {
             Err(DatagramDrop::UnknownKey)
         } else if receiver.boot != sent.to_boot || receiver.known[sent.from] != sent.from_boot {
             Err(DatagramDrop::Forged)
-        } else if !is_new || seen.contains(&sent.counter) {
+        } else if !is_in_window || seen.contains(&sent.counter) {
             Err(DatagramDrop::Replayed)
         } else {
             Ok((nodes[sent.from], sent.body.clone()))
         };
+
         // An old boot's replay window may reject the datagram first.
         let is_dropped = matches!((&opened, &expected), (Err(DatagramDrop::Replayed), Err(DatagramDrop::Forged)));
         check!(opened == expected || is_dropped, sent.counter, opened.err(), expected.clone().err())?;
@@ -193,12 +220,14 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// A corrupted, truncated, oversized or misdirected datagram must be dropped.
     fn tamper(&mut self) -> Checked {
         if self.in_flight.is_empty() {
             return Ok(());
         }
         let at = self.draw.index(self.in_flight.len());
         let sent = self.in_flight[at].clone();
+
         let mut to = sent.to;
         let mut expected = None;
         let bytes = match self.draw.index(4) {
@@ -219,12 +248,15 @@ impl Run<'_> {
                 sent.bytes.clone()
             }
         };
+
         let nodes: Vec<NodeId> = self.servers.iter().map(|server| server.node).collect();
         let receiver = &mut self.servers[to];
         let known = receiver.known.clone();
         let opened =
             receiver.pipe.open(&bytes, |node| known.get(nodes.iter().position(|other| *other == node)?).copied());
         check!(opened.is_err())?;
+
+        // Even the intact datagram is dropped if the receiver does not know its sender.
         let stranger = receiver.pipe.open(&sent.bytes, |_| None);
         let is_refused = matches!(stranger, Err(DatagramDrop::UnknownSender | DatagramDrop::UnknownKey));
         check!(is_refused, stranger)?;
@@ -242,12 +274,14 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Server `at` learns the current boot of `other`, and sends it a datagram.
     fn learn(&mut self, at: usize, other: usize) -> Checked {
         let boot = self.servers[other].boot;
         self.servers[at].known[other] = boot;
         self.seal(at, other, Some(1))
     }
 
+    /// Makes a random key the first or the last of a ring of at most two keys.
     fn change_keys(&mut self, at: usize) {
         let number = u8::try_from(self.draw.index(3)).unwrap_or(0);
         let key = cluster_key(number);
@@ -268,7 +302,7 @@ impl Run<'_> {
     }
 
     /// Bursts put datagrams on both sides of the replay window's edge.
-    fn windows(&mut self) -> Checked {
+    fn check_replay_window(&mut self) -> Checked {
         self.in_flight.clear();
         let mut delivered: Vec<Sent> = Vec::new();
         let length = usize::try_from(REPLAY_WINDOW).unwrap_or(0);
@@ -282,6 +316,8 @@ impl Run<'_> {
             let mut late = std::mem::take(&mut self.in_flight);
             self.draw.shuffle(&mut late);
             late.truncate(200);
+
+            // The newest datagram advances the window. Older ones then arrive late, and are replayed.
             self.deliver(&last)?;
             self.deliver(&sent)?;
             for sent in delivered.iter().chain(&late).chain(&late) {
@@ -299,7 +335,7 @@ impl Run<'_> {
         let mut pipe = Datagrams::new(Some(key.into()), me, self.servers[0].boot);
         let peer = |number: usize| NodeId((number as u128 + 7).to_be_bytes());
         let there = Boot([3; 16]);
-        let counter = |bytes: &Bytes| part(bytes, 21).map(u64::from_le_bytes);
+        let counter = |bytes: &Bytes| array_at(bytes, COUNTER_OFFSET).map(u64::from_le_bytes);
         let seal = |number: usize, pipe: &mut Datagrams| pipe.seal(peer(number), there, &[]);
 
         let first = seal(0, &mut pipe).ok_or("sealing failed")?;
@@ -326,6 +362,6 @@ impl Run<'_> {
     }
 }
 
-fn part<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+fn array_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }

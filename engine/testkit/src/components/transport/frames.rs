@@ -15,7 +15,7 @@ use crate::draw::Draw;
 const FRAMES: usize = 60;
 const BEYOND_PER_MILLE: u64 = 30;
 const AT_PER_MILLE: u64 = 200;
-/// For fields that occur hundreds of times in a frame.
+/// The lower rate of violations for fields that occur hundreds of times in a frame.
 const BEYOND_OF_MANY_PER_MILLE: u64 = 6;
 const FEW: usize = 3;
 
@@ -25,7 +25,7 @@ const UPDATES: usize = 64;
 const BUCKETS: usize = 64;
 const CHILDREN: usize = 256;
 const PREFIX_BYTES: usize = 16;
-const PLACE_BYTES: usize = 64;
+const RANGE_CURSOR_BYTES: usize = 64;
 const CURSOR_BYTES: usize = 512;
 const WANTED_DOCUMENTS: usize = 1_024;
 const CHANGE_BYTES_MIN: usize = 16;
@@ -33,7 +33,7 @@ const PIECE_BYTES: usize = 16 << 10;
 const ROOM_BYTES: [u32; 2] = [32 << 10, 128 << 10];
 
 /// Generates frames and tracks whether they respect every limit.
-struct Writer<'a> {
+struct Generator<'a> {
     draw: &'a mut Draw,
     fits: bool,
 }
@@ -41,38 +41,55 @@ struct Writer<'a> {
 pub(super) fn run(draw: &mut Draw) -> Checked {
     let mut kinds = BTreeMap::new();
     for _ in 0..FRAMES {
-        let mut writer = Writer { draw, fits: true };
-        let frame = writer.frame();
-        let fits = writer.fits;
+        let mut generator = Generator { draw, fits: true };
+        let frame = generator.frame();
+        let fits = generator.fits;
         let bytes = frame.encode();
+
+        // Frames of one kind always start with the same byte.
         let kind = frame.kind();
         let number = bytes[0];
         let known = *kinds.entry(kind).or_insert(number);
         check!(known == number, known, number, kind)?;
-        let expected = if fits { Ok(Some(frame.clone())) } else { Err(BadFrame) };
-        let read = Frame::decode(&bytes);
-        check!(read == expected, frame, fits, read)?;
-        if let Frame::Membership(message, roots) = &frame {
-            let packet = Packet { message: message.clone(), roots: roots.clone() };
-            let expected = if fits { Ok(Some(packet.clone())) } else { Err(BadFrame) };
-            let read = Packet::decode(&packet.encode());
-            check!(read == expected, frame, fits, read)?;
-        } else {
-            check!(Packet::decode(&bytes) == Ok(None), frame)?;
-        }
-        let longer = [&bytes[..], &[0]].concat();
-        for other in [&bytes[..bytes.len() - 1], &longer] {
-            let read = Frame::decode(other);
-            check!(read == Err(BadFrame), other.len(), bytes.len(), read)?;
-        }
-        let later = [&[200], &bytes[1..]].concat();
-        check!(Frame::decode(&later) == Ok(None))?;
+
+        check_round_trip(&frame, &bytes, fits)?;
+        check_altered(&bytes)?;
     }
     Ok(())
 }
 
-impl Writer<'_> {
-    fn breaks(&mut self, per_mille: u64) -> bool {
+/// A frame decodes exactly if it `fits` every limit. Only membership frames are also packets.
+fn check_round_trip(frame: &Frame, encoded: &[u8], fits: bool) -> Checked {
+    let expected = if fits { Ok(Some(frame.clone())) } else { Err(BadFrame) };
+    let read = Frame::decode(encoded);
+    check!(read == expected, frame, fits, read)?;
+
+    if let Frame::Membership(message, roots) = frame {
+        let packet = Packet { message: message.clone(), roots: roots.clone() };
+        let expected = if fits { Ok(Some(packet.clone())) } else { Err(BadFrame) };
+        let read = Packet::decode(&packet.encode());
+        check!(read == expected, frame, fits, read)?;
+    } else {
+        check!(Packet::decode(encoded) == Ok(None), frame)?;
+    }
+    Ok(())
+}
+
+/// A truncated or extended frame is rejected, and a frame of an unknown kind is skipped.
+fn check_altered(bytes: &[u8]) -> Checked {
+    let longer = [bytes, &[0]].concat();
+    for other in [&bytes[..bytes.len() - 1], &longer] {
+        let read = Frame::decode(other);
+        check!(read == Err(BadFrame), other.len(), bytes.len(), read)?;
+    }
+
+    let later = [&[200], &bytes[1..]].concat();
+    check!(Frame::decode(&later) == Ok(None))
+}
+
+impl Generator<'_> {
+    /// Decides whether the next field violates its limit, and records that in `fits`.
+    fn breaks_limit(&mut self, per_mille: u64) -> bool {
         let breaks = self.draw.chance(per_mille);
         self.fits &= !breaks;
         breaks
@@ -80,7 +97,7 @@ impl Writer<'_> {
 
     /// A length within, at or just beyond the bounds.
     fn length(&mut self, least: usize, most: usize) -> usize {
-        if self.breaks(BEYOND_PER_MILLE) {
+        if self.breaks_limit(BEYOND_PER_MILLE) {
             return if least > 0 && self.draw.chance(500) { least - 1 } else { most + 1 };
         }
         if self.draw.chance(AT_PER_MILLE) {
@@ -97,11 +114,11 @@ impl Writer<'_> {
         vec![7; self.length(least, most)].into()
     }
 
-    fn number(&mut self) -> u64 {
+    fn any_u64(&mut self) -> u64 {
         self.draw.between(0, u64::MAX)
     }
 
-    fn short(&mut self) -> u32 {
+    fn any_u32(&mut self) -> u32 {
         u32::try_from(self.draw.between(0, 1 << 32)).unwrap_or(0)
     }
 
@@ -111,8 +128,8 @@ impl Writer<'_> {
     }
 
     fn frame(&mut self) -> Frame {
-        let seq = self.number();
-        let request = self.short();
+        let seq = self.any_u64();
+        let request = self.any_u32();
         let ack = self.draw.chance(500);
         match self.draw.index(18) {
             0..6 => Frame::Membership(self.message(), self.few(Self::root)),
@@ -152,7 +169,7 @@ impl Writer<'_> {
     }
 
     fn sum(&mut self) -> Sum {
-        Sum { count: self.number(), sum: u128::from(self.number()) }
+        Sum { count: self.any_u64(), sum: u128::from(self.any_u64()) }
     }
 
     fn root(&mut self) -> Root {
@@ -170,13 +187,13 @@ impl Writer<'_> {
     }
 
     fn changes(&mut self) -> DocumentChanges {
-        let count = if self.breaks(BEYOND_PER_MILLE) { 0 } else { 1 + self.draw.index(FEW) };
+        let count = if self.breaks_limit(BEYOND_PER_MILLE) { 0 } else { 1 + self.draw.index(FEW) };
         let changes = (0..count).map(|_| self.change()).collect();
         DocumentChanges { document: self.document(), changes }
     }
 
     fn change(&mut self) -> Bytes {
-        let is_short = self.breaks(BEYOND_PER_MILLE);
+        let is_short = self.breaks_limit(BEYOND_PER_MILLE);
         let length = if is_short { CHANGE_BYTES_MIN - 1 } else { CHANGE_BYTES_MIN + 10 * self.draw.index(FEW) };
         vec![7; length].into()
     }
@@ -185,7 +202,11 @@ impl Writer<'_> {
         let resumes = self.draw.chance(500);
         if self.draw.chance(500) {
             let prefix = vec![1; self.length(0, PREFIX_BYTES)];
-            return Wanted::Range { scope: self.scope(), prefix, after: resumes.then(|| self.bytes(0, PLACE_BYTES)) };
+            return Wanted::Range {
+                scope: self.scope(),
+                prefix,
+                after: resumes.then(|| self.bytes(0, RANGE_CURSOR_BYTES)),
+            };
         }
         let documents = (0..self.length(0, WANTED_DOCUMENTS)).map(|_| self.heads()).collect();
         Wanted::Documents { documents, after: resumes.then(|| self.bytes(0, CURSOR_BYTES)) }
@@ -202,8 +223,8 @@ impl Writer<'_> {
     }
 
     fn message(&mut self) -> Message {
-        let seq = self.short();
-        let view = self.number().to_le_bytes();
+        let seq = self.any_u32();
+        let view = self.any_u64().to_le_bytes();
         match self.draw.index(10) {
             0 => Message::Ping { seq, view, updates: self.updates() },
             1 => Message::Ack { seq, view, clock: Some(Wall(i64::from(seq))), updates: self.updates() },
@@ -215,7 +236,7 @@ impl Writer<'_> {
                 let buckets = vec![9; self.length(BUCKETS, BUCKETS)];
                 Message::SyncDigest { record: self.record(), answer: self.draw.chance(500), buckets }
             }
-            8 => Message::Sync { mask: self.number(), answer: self.draw.chance(500), updates: self.few(Self::update) },
+            8 => Message::Sync { mask: self.any_u64(), answer: self.draw.chance(500), updates: self.few(Self::update) },
             _ => Message::Leave { boot: Boot(self.node().0), incarnation: self.incarnation(), retired: true },
         }
     }
@@ -238,14 +259,14 @@ impl Writer<'_> {
     fn standing(&mut self) -> Standing {
         let status = *self.draw.pick(&[Status::Alive, Status::Suspect, Status::Failed, Status::Left]);
         let retired =
-            if status == Status::Left { self.draw.chance(500) } else { self.breaks(BEYOND_OF_MANY_PER_MILLE) };
-        Standing { status, retired, refused: false, accuser: Some(self.node()), age_s: self.short() }
+            if status == Status::Left { self.draw.chance(500) } else { self.breaks_limit(BEYOND_OF_MANY_PER_MILLE) };
+        Standing { status, retired, refused: false, accuser: Some(self.node()), age_s: self.any_u32() }
     }
 
     fn incarnation(&mut self) -> Incarnation {
-        let is_beyond = self.breaks(BEYOND_OF_MANY_PER_MILLE);
+        let is_beyond = self.breaks_limit(BEYOND_OF_MANY_PER_MILLE);
         let starts = if is_beyond { u32::MAX } else { *self.draw.pick(&[1, 7, u32::MAX - 1]) };
-        Incarnation { starts, refutations: self.short() }
+        Incarnation { starts, refutations: self.any_u32() }
     }
 
     fn record(&mut self) -> Arc<Record> {

@@ -40,6 +40,7 @@ pub const TARGET: Target = Target { name: "body", run, memory_bytes_max: 48 << 2
 const INPUTS_PER_SERVER: u32 = 2_000;
 const TOKEN: &str = "the-token";
 
+/// The method and content type of each kind of request.
 const KINDS: [(Method, &str); 6] = [
     (Method::PUT, "application/json"),
     (Method::PATCH, "application/merge-patch+json"),
@@ -55,12 +56,12 @@ thread_local! {
 
 /// Returns 1 if the body was accepted.
 fn run(input: &[u8]) -> usize {
-    let [before, kind, body @ ..] = input else { return 0 };
+    let [initial, kind, body @ ..] = input else { return 0 };
     SERVER.with_borrow_mut(|server| {
         if server.as_ref().is_none_or(|server| server.inputs >= INPUTS_PER_SERVER) {
             *server = None;
         }
-        server.get_or_insert_with(Server::start).take(*before, &KINDS[usize::from(*kind) % KINDS.len()], body)
+        server.get_or_insert_with(Server::start).check_write(*initial, &KINDS[usize::from(*kind) % KINDS.len()], body)
     })
 }
 
@@ -79,31 +80,14 @@ impl Server {
         let variables = BTreeMap::from([("KNOT_LISTEN".to_owned(), "127.0.0.1:3000".to_owned())]);
         let settings =
             Settings::parse(Some((Path::new("knot.toml"), "")), &variables, "fuzzed").expect("a configuration");
-        let simulated = Simulated {
-            commit_takes: Arc::new(|| Duration::ZERO),
-            tune: Arc::new(|_| {}),
-            faults: Faults::default(),
-            defect: None,
-            containers: None,
-            later: None,
-        };
-        let platform = Platform {
-            network: NoNetwork,
-            storage: Arc::new(Memory::default()),
-            node_key: NodeKey::from_bytes([1; 32]),
-            token: TOKEN.into(),
-            tls: None,
-            reload: None,
-            dialer: Dialer::new(&Trust { skip_verify: true, ..Trust::default() }).expect("it reads nothing"),
-            seed: [2; 32],
-            wall: Arc::new(|| Wall(1)),
-            simulated: Some(simulated),
-        };
+        let platform = platform();
+
         let (shutdown, down) = watch::channel(false);
         let (stopping, stopped) = watch::channel(false);
         let (ready, running) = oneshot::channel();
         runtime.spawn(run_server(settings, platform, ready, down));
         let running = runtime.block_on(running).expect("the server starts");
+
         let router = runtime.block_on(async {
             api::router_with(
                 api::LeafRole::None,
@@ -132,18 +116,21 @@ impl Server {
         Self { runtime, router, inputs: 0, _shutdown: shutdown, _stopping: stopping }
     }
 
-    fn take(&mut self, before: u8, (method, content): &(Method, &str), body: &[u8]) -> usize {
+    /// Sends `body` to a document of its own, and reads it back. Returns 1 if the write was accepted.
+    fn check_write(&mut self, initial: u8, (method, content_type): &(Method, &str), body: &[u8]) -> usize {
         self.inputs += 1;
         let path = format!("/api/documents/fuzzed/{}", self.inputs);
-        let base = base(before);
+        let base = initial_document(initial);
         if let Some(base) = &base {
-            let put = self.ask(Method::PUT, &path, "application/json", base.to_string().into_bytes());
+            let put = self.send(Method::PUT, &path, "application/json", base.to_string().into_bytes());
             assert_eq!(put.0, StatusCode::CREATED);
         }
-        let (status, answer) = self.ask(method.clone(), &path, content, body.to_vec());
+
+        let (status, answer) = self.send(method.clone(), &path, content_type, body.to_vec());
         assert!(!status.is_server_error(), "{status}: {}", String::from_utf8_lossy(&answer));
         let answer: Value = serde_json::from_slice(&answer).expect("answers are JSON");
-        let (read, value) = self.ask(Method::GET, &path, "", Vec::new());
+
+        let (read, value) = self.send(Method::GET, &path, "", Vec::new());
         let value: Value = serde_json::from_slice(&value).expect("answers are JSON");
         if !status.is_success() {
             assert!(answer["error"].is_string() && answer["hint"].is_string(), "{answer}");
@@ -153,6 +140,7 @@ impl Server {
             }
             return 0;
         }
+
         assert_eq!(read, StatusCode::OK);
         assert!(value.is_object());
         if *method == Method::PUT {
@@ -163,11 +151,11 @@ impl Server {
         1
     }
 
-    fn ask(&self, method: Method, path: &str, content: &str, body: Vec<u8>) -> (StatusCode, Bytes) {
+    fn send(&self, method: Method, path: &str, content_type: &str, body: Vec<u8>) -> (StatusCode, Bytes) {
         let mut request = Request::builder().method(method).uri(path);
         request = request.header(header::HOST, "fuzzed").header(header::AUTHORIZATION, format!("Bearer {TOKEN}"));
-        if !content.is_empty() {
-            request = request.header(header::CONTENT_TYPE, content);
+        if !content_type.is_empty() {
+            request = request.header(header::CONTENT_TYPE, content_type);
         }
         let request = request.body(Body::from(body)).expect("a request");
         self.runtime.block_on(async {
@@ -178,7 +166,32 @@ impl Server {
     }
 }
 
-fn base(choice: u8) -> Option<Value> {
+/// A platform with storage in memory, no network and a fixed clock.
+fn platform() -> Platform<NoNetwork> {
+    let simulated = Simulated {
+        commit_takes: Arc::new(|| Duration::ZERO),
+        tune: Arc::new(|_| {}),
+        faults: Faults::default(),
+        defect: None,
+        containers: None,
+        later: None,
+    };
+    Platform {
+        network: NoNetwork,
+        storage: Arc::new(MemoryStorage::default()),
+        node_key: NodeKey::from_bytes([1; 32]),
+        token: TOKEN.into(),
+        tls: None,
+        reload: None,
+        dialer: Dialer::new(&Trust { skip_verify: true, ..Trust::default() }).expect("it reads nothing"),
+        seed: [2; 32],
+        wall: Arc::new(|| Wall(1)),
+        simulated: Some(simulated),
+    }
+}
+
+/// The document that exists before the fuzzed request, if any.
+fn initial_document(choice: u8) -> Option<Value> {
     match choice % 3 {
         0 => None,
         1 => Some(json!({"name": "Ann", "visits": 3, "tags": ["a", "b"], "m": {"k": [1, {"x": null}]}, "f": 1.5})),
@@ -186,7 +199,7 @@ fn base(choice: u8) -> Option<Value> {
     }
 }
 
-/// serde may parse floats with an error in the last digit.
+/// Compares two values, but tolerates the error that serde may make in the last digit of a float.
 fn is_same(sent: &Value, read: &Value) -> bool {
     match (sent, read) {
         (Value::Object(sent), Value::Object(read)) => {
@@ -206,9 +219,9 @@ fn is_same(sent: &Value, read: &Value) -> bool {
 }
 
 #[derive(Debug, Default)]
-struct Memory(Mutex<Disk>);
+struct MemoryStorage(Mutex<Disk>);
 
-impl Storage for Memory {
+impl Storage for MemoryStorage {
     fn commit(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         disk::apply(&mut entries, batches.concat());
@@ -234,6 +247,7 @@ impl Storage for Memory {
     }
 }
 
+/// A network on which nothing ever arrives or connects.
 #[derive(Clone, Copy, Debug)]
 struct NoNetwork;
 

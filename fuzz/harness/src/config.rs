@@ -23,6 +23,7 @@ fn run(input: &[u8]) -> usize {
         variables.insert(name.to_owned(), String::from_utf8_lossy(script.bytes()).into_owned());
     }
     let text = String::from_utf8_lossy(script.rest());
+
     match Settings::parse(Some((Path::new("knot.toml"), &text)), &variables, "localhost") {
         Ok(loaded) => {
             let shown = format!("{:?}", loaded.config.cluster.as_ref().map(|cluster| &cluster.keys));
@@ -34,7 +35,7 @@ fn run(input: &[u8]) -> usize {
         }
         Err(error) => {
             let message = format!("{error} {error:?}");
-            let is_secret = is_a_secret(&text, &variables);
+            let is_secret = is_key_only_in_key_settings(&text, &variables);
             assert!(!is_secret || !message.contains(KEY), "an error leaks the key: {message}");
             0
         }
@@ -42,18 +43,20 @@ fn run(input: &[u8]) -> usize {
 }
 
 /// Whether the key appears only in key settings. Errors may quote other settings.
-fn is_a_secret(text: &str, variables: &BTreeMap<String, String>) -> bool {
-    let is_of_another =
+fn is_key_only_in_key_settings(text: &str, variables: &BTreeMap<String, String>) -> bool {
+    let is_in_other_variable =
         |(name, value): (&String, &String)| !name.starts_with("KNOT_CLUSTER_KEY") && value.contains(KEY);
     let spans_lines = text.contains("\"\"\"") || text.contains("'''");
     !spans_lines
-        && !variables.iter().any(is_of_another)
-        && text.lines().filter(|line| line.contains(KEY)).all(is_of_keys)
+        && !variables.iter().any(is_in_other_variable)
+        && text.lines().filter(|line| line.contains(KEY)).all(is_key_setting)
 }
 
-fn is_of_keys(line: &str) -> bool {
-    let value = line.trim_start().strip_prefix("key").map(|rest| rest.strip_prefix('s').unwrap_or(rest));
-    value.is_some_and(|value| value.trim_start().starts_with('='))
+/// Whether `line` assigns to `key` or `keys`.
+fn is_key_setting(line: &str) -> bool {
+    let Some(rest) = line.trim_start().strip_prefix("key") else { return false };
+    let rest = rest.strip_prefix('s').unwrap_or(rest);
+    rest.trim_start().starts_with('=')
 }
 
 /// The key used in the seeds.

@@ -45,7 +45,7 @@ fn run(input: &[u8]) -> usize {
     let honest = history();
     let shared = script.index(honest.len() + 1);
 
-    let mut pool = Pool::of(&honest);
+    let mut pool = Pool::from_changes(&honest);
     let mut forged = Vec::new();
     for _ in 0..FORGED_MAX {
         if script.is_over() {

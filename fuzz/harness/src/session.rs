@@ -37,7 +37,7 @@ pub enum Case<'a> {
 }
 
 impl<'a> Case<'a> {
-    pub fn of(input: &'a [u8]) -> Option<Self> {
+    pub fn from_input(input: &'a [u8]) -> Option<Self> {
         let (choice, bytes) = input.split_first()?;
         Some(match choice % 6 {
             0 => Self::Responder(bytes),
@@ -64,7 +64,7 @@ impl<'a> Case<'a> {
 
 /// Returns the number of session events.
 fn run(input: &[u8]) -> usize {
-    match Case::of(input) {
+    match Case::from_input(input) {
         Some(Case::Responder(bytes)) => receive(session(Role::Responder), bytes),
         Some(Case::Initiator(bytes)) => receive(session(Role::Initiator), bytes),
         Some(Case::Segments(bytes)) => receive(agreed(), bytes),

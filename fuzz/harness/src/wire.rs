@@ -23,7 +23,7 @@ pub enum Case<'a> {
 }
 
 impl<'a> Case<'a> {
-    pub fn of(input: &'a [u8]) -> Option<Self> {
+    pub fn from_input(input: &'a [u8]) -> Option<Self> {
         let (choice, bytes) = input.split_first()?;
         Some(match choice % 4 {
             0 => Self::SealedDatagram(bytes),
@@ -46,7 +46,7 @@ impl<'a> Case<'a> {
 
 /// Returns the number of decoded items.
 fn run(input: &[u8]) -> usize {
-    match Case::of(input) {
+    match Case::from_input(input) {
         Some(Case::SealedDatagram(bytes)) => open(Some(key()), bytes),
         Some(Case::BareDatagram(bytes)) => open(None, bytes),
         Some(Case::Frames(bytes)) => frames(bytes),

@@ -18,7 +18,8 @@ pub struct Pool {
 }
 
 impl Pool {
-    pub fn of(changes: &[Bytes]) -> Self {
+    /// Collects the parts of `changes`, and adds a few made-up hashes and actors.
+    pub fn from_changes(changes: &[Bytes]) -> Self {
         let mut pool =
             Self { changes: Vec::new(), hashes: vec![[0; HASH_BYTES], [0xff; HASH_BYTES]], actors: Vec::new() };
         for change in changes {
@@ -28,7 +29,7 @@ impl Pool {
         pool
     }
 
-    /// Panics if the change is malformed.
+    /// Adds a change with its hash, dependencies and actor. Panics if the change is malformed.
     pub fn add(&mut self, change: &Bytes) {
         let parts = Parts::read(change).expect("what passed as a change has its fields");
         self.hashes.push(hash(change));
@@ -56,6 +57,7 @@ impl Pool {
 }
 
 impl Parts {
+    /// Applies one mutation, which the next bytes of `script` choose.
     pub fn alter(&mut self, script: &mut Script<'_>, pool: &Pool) {
         match script.byte() % 20 {
             0 => self.seq = script.number(),
@@ -71,38 +73,27 @@ impl Parts {
                     *dep = pool.hash(script);
                 }
             }
-            8 => drop(remove(&mut self.deps, script)),
+            8 => remove_one(&mut self.deps, script),
             9 => self.ordered = false,
             10 => self.actors.push(pool.actor(script)),
-            11 => drop(remove(&mut self.actors, script)),
+            11 => remove_one(&mut self.actors, script),
             12 => self.extra = script.bytes().to_vec(),
             13 => self.checksum_flip = script.byte(),
-            14 => drop(remove(&mut self.columns, script)),
+            14 => remove_one(&mut self.columns, script),
             15 => {
                 let column = COLUMNS[script.index(COLUMNS.len())];
                 self.columns.push((column, script.bytes().to_vec()));
                 self.columns.sort_by_key(|(column, _)| *column);
             }
             16 => self.alter_column(script, |script, data| *data = script.bytes().to_vec()),
-            17 => self.alter_column(script, |script, data| {
-                let at = script.index(data.len() + 1);
-                let end = data.len().min(at + usize::from(script.byte() & 3));
-                data.splice(at..end, script.bytes().iter().copied());
-            }),
+            17 => self.alter_column(script, splice_bytes),
             18 => self.alter_column(script, |script, data| {
                 let at = script.index(data.len());
                 if let Some(byte) = data.get_mut(at) {
                     *byte ^= script.byte();
                 }
             }),
-            _ => self.alter_column(script, |script, data| {
-                // Runs of (count, value).
-                data.clear();
-                for _ in 0..=script.byte() & 3 {
-                    signed(data, script.number().cast_signed());
-                    unsigned(data, script.number());
-                }
-            }),
+            _ => self.alter_column(script, replace_with_runs),
         }
     }
 
@@ -114,7 +105,25 @@ impl Parts {
     }
 }
 
-fn remove<T>(list: &mut Vec<T>, script: &mut Script<'_>) -> Option<T> {
+fn remove_one<T>(list: &mut Vec<T>, script: &mut Script<'_>) {
     let at = script.index(list.len());
-    (at < list.len()).then(|| list.remove(at))
+    if at < list.len() {
+        list.remove(at);
+    }
+}
+
+/// Replaces up to three bytes of a column with bytes of the script.
+fn splice_bytes(script: &mut Script<'_>, data: &mut Vec<u8>) {
+    let at = script.index(data.len() + 1);
+    let end = data.len().min(at + usize::from(script.byte() & 3));
+    data.splice(at..end, script.bytes().iter().copied());
+}
+
+/// Replaces a column with one to four runs, each a count and a value.
+fn replace_with_runs(script: &mut Script<'_>, data: &mut Vec<u8>) {
+    data.clear();
+    for _ in 0..=script.byte() & 3 {
+        signed(data, script.number().cast_signed());
+        unsigned(data, script.number());
+    }
 }

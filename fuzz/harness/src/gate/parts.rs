@@ -11,6 +11,7 @@ const CHUNK_CHANGE: u8 = 1;
 pub const HASH_BYTES: usize = 32;
 const HEAD_BYTES: usize = 9;
 
+/// The fields of a change, and two options for encoding it wrongly.
 #[derive(Clone, Debug)]
 pub struct Parts {
     pub deps: Vec<[u8; HASH_BYTES]>,
@@ -20,6 +21,7 @@ pub struct Parts {
     pub time: i64,
     pub message: Vec<u8>,
     pub actors: Vec<Vec<u8>>,
+    /// The id and the data of each column.
     pub columns: Vec<(u64, Vec<u8>)>,
     pub extra: Vec<u8>,
     /// Whether to sort and deduplicate `deps`.
@@ -31,7 +33,8 @@ pub struct Parts {
 impl Parts {
     pub fn read(change: &[u8]) -> Option<Self> {
         let mut reader = Reader(change.get(HEAD_BYTES..)?);
-        reader.unsigned()?;
+        let _body_length = reader.unsigned()?;
+
         let count = reader.count()?;
         let deps = (0..count).map(|_| reader.take(HASH_BYTES)?.first_chunk().copied()).collect::<Option<_>>()?;
         let actor = reader.prefixed()?;
@@ -41,13 +44,9 @@ impl Parts {
         let message = reader.prefixed()?;
         let count = reader.count()?;
         let actors = (0..count).map(|_| reader.prefixed()).collect::<Option<_>>()?;
-        let count = reader.count()?;
-        let lengths: Vec<_> = (0..count).map(|_| Some((reader.unsigned()?, reader.count()?))).collect::<Option<_>>()?;
-        let columns = lengths
-            .into_iter()
-            .map(|(column, len)| Some((column, reader.take(len)?.to_vec())))
-            .collect::<Option<_>>()?;
+        let columns = reader.columns()?;
         let extra = reader.0.to_vec();
+
         Some(Self {
             deps,
             actor,
@@ -69,6 +68,18 @@ impl Parts {
             self.deps.sort_unstable();
             self.deps.dedup();
         }
+        let body = self.encode_body();
+
+        let mut chunk = [&MAGIC[..], &[0; 4], &[CHUNK_CHANGE]].concat();
+        unsigned(&mut chunk, body.len() as u64);
+        chunk.extend(body);
+        let [a, b, c, d, ..] = hash(&chunk);
+        chunk[4..8].copy_from_slice(&[a ^ self.checksum_flip, b, c, d]);
+        chunk.into()
+    }
+
+    /// Encodes everything that follows the length.
+    fn encode_body(&self) -> Vec<u8> {
         let mut body = Vec::new();
         unsigned(&mut body, self.deps.len() as u64);
         body.extend(self.deps.as_flattened());
@@ -81,6 +92,7 @@ impl Parts {
         for actor in &self.actors {
             prefixed(&mut body, actor);
         }
+
         unsigned(&mut body, self.columns.len() as u64);
         for (column, data) in &self.columns {
             unsigned(&mut body, *column);
@@ -90,12 +102,7 @@ impl Parts {
             body.extend(data);
         }
         body.extend(&self.extra);
-        let mut chunk = [&MAGIC[..], &[0; 4], &[CHUNK_CHANGE]].concat();
-        unsigned(&mut chunk, body.len() as u64);
-        chunk.extend(body);
-        let [a, b, c, d, ..] = hash(&chunk);
-        chunk[4..8].copy_from_slice(&[a ^ self.checksum_flip, b, c, d]);
-        chunk.into()
+        body
     }
 }
 
@@ -131,6 +138,7 @@ pub fn signed(out: &mut Vec<u8>, mut value: i64) {
     }
 }
 
+/// The bytes that remain to be decoded.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -163,6 +171,20 @@ impl<'a> Reader<'a> {
             }
         }
         None
+    }
+
+    /// Reads the id and length of every column, and then the data of each.
+    fn columns(&mut self) -> Option<Vec<(u64, Vec<u8>)>> {
+        let mut lengths = Vec::new();
+        for _ in 0..self.count()? {
+            lengths.push((self.unsigned()?, self.count()?));
+        }
+
+        let mut columns = Vec::new();
+        for (column, len) in lengths {
+            columns.push((column, self.take(len)?.to_vec()));
+        }
+        Some(columns)
     }
 
     fn count(&mut self) -> Option<usize> {

@@ -780,10 +780,16 @@ impl<D: Document> Engine<D> {
     /// The part of [`Engine::poll`] that returns an address where a live member ignores datagrams. The driver should
     /// switch to its next resolved IP.
     pub fn poll_unanswered(&mut self) -> Option<Address> {
-        let node = self.membership.poll_unanswered()?;
-        // The prober has already moved on to the next address. Its count of turns is one byte, and wraps.
-        let failed_turn = self.membership.datagram_turn(&node).checked_sub(1).unwrap_or(usize::from(u8::MAX));
-        datagram_address(self.membership.record(&node)?, failed_turn).cloned()
+        while let Some(node) = self.membership.poll_unanswered() {
+            let Some(record) = self.membership.record(&node) else { continue };
+
+            // The prober has already moved on to the next address. Its count of turns is one byte, and wraps.
+            let failed_turn = self.membership.datagram_turn(&node).checked_sub(1).unwrap_or(usize::from(u8::MAX));
+            if let Some(address) = datagram_address(record, failed_turn) {
+                return Some(address.clone());
+            }
+        }
+        None
     }
 
     fn send(&mut self, session: SessionId, frame: &Frame) {

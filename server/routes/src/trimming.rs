@@ -52,7 +52,7 @@ pub struct Joining {
 }
 
 impl Trimming {
-    pub fn new(engine: &ServerEngine, retention: &Retention, now: Instant, wall: Wall) -> Self {
+    pub fn of(engine: &ServerEngine, retention: &Retention, now: Instant, wall: Wall) -> Self {
         let status = engine.history_status(now);
         let trims = retention.collections.values().chain([&retention.history]).any(|kept| *kept != Duration::MAX);
         let held_back = if trims { status.held_back } else { Duration::ZERO };

@@ -130,7 +130,7 @@ pub(super) async fn token(command: TokenCommand) -> Result<(), CliError> {
     }
 }
 
-/// The server shows a token only once, so a closed output is an error here.
+/// Unless a token is revealable, the server shows it only once, so a closed output is an error here.
 fn print_new_token(created: &Received<TokenCreated>, name: &str, args: &ClientArgs) -> Result<(), CliError> {
     let line = if args.json { created.json().to_string() } else { printable(created.token.reveal()) };
     match print_streamed(line) {

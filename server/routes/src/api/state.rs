@@ -133,7 +133,7 @@ impl Api {
     pub async fn trimming(&self) -> Result<Trimming, Stopped> {
         let accounts = self.accounts.clone();
         let wall = (self.wall)();
-        self.handle.query(move |engine, now| Trimming::new(engine, accounts.retention(), now, wall)).await
+        self.handle.query(move |engine, now| Trimming::of(engine, accounts.retention(), now, wall)).await
     }
 }
 

@@ -1,6 +1,8 @@
 //! Which callers may enter a space.
 //!
-//! The owner and managers may always enter. A *guest*, with whom the space is shared, may enter only if the owner
+//! Managers may enter, and so may an owner who has Use Spaces.
+//!
+//! A *guest*, with whom the space is shared, may enter only if the owner
 //! admits guests. A token's scopes and the template can forbid single kinds of request. Each web port has an audience
 //! of its own.
 

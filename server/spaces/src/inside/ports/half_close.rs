@@ -76,7 +76,11 @@ impl AsyncWrite for SocketInput {
     #[expect(deprecated, reason = "only a linger time makes closing block, and this removes it")]
     fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Some((writer, _input_guard)) = self.0.take() else { return Poll::Ready(Ok(())) };
-        Poll::Ready(writer.as_ref().set_linger(None))
+        let result = writer.as_ref().set_linger(None);
+
+        // This sends the FIN, before the guard lets the output end.
+        drop(writer);
+        Poll::Ready(result)
     }
 }
 

@@ -40,9 +40,10 @@ pub(super) struct Queue {
 impl Queue {
     /// Queues an update about `node`, or resets its transmit count. A pending full update stays full.
     pub(super) fn push(&mut self, node: NodeId, detail: Detail) {
+        let pending = self.remove(&node);
         let detail = match detail {
             Detail::Full => Detail::Full,
-            Detail::Brief => self.remove(&node).map_or(Detail::Brief, |pending| pending.detail),
+            Detail::Brief => pending.map_or(Detail::Brief, |pending| pending.detail),
         };
         self.serial += 1;
         self.put(node, Rumor { transmits: 0, serial: self.serial, detail });
@@ -114,11 +115,29 @@ impl Queue {
     fn put(&mut self, node: NodeId, slot: Rumor) {
         self.order.insert((slot.transmits, Reverse(slot.serial), node));
         self.slots.insert(node, slot);
+        assert_eq!(self.order.len(), self.slots.len(), "each slot has one place in the order");
     }
 
     fn remove(&mut self, node: &NodeId) -> Option<Rumor> {
         let slot = self.slots.remove(node)?;
         self.order.remove(&(slot.transmits, Reverse(slot.serial), *node));
         Some(slot)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_update_replaces_the_pending_one_and_stays_full() {
+        let node = NodeId([1; 16]);
+        let mut queue = Queue::default();
+        for detail in [Detail::Brief, Detail::Full, Detail::Full, Detail::Brief] {
+            queue.push(node, detail);
+        }
+
+        assert!(matches!(queue.remove(&node), Some(Rumor { detail: Detail::Full, .. })));
+        assert!(queue.order.is_empty());
     }
 }

@@ -559,7 +559,9 @@ impl Membership {
 
     /// The wall clock, if more than half of the expected members agree with it, and at least one besides this node.
     pub(crate) fn agreed_wall(&self, now: Instant) -> Option<Wall> {
-        let mut expected = self.departures().missing().count();
+        // The loop counts the missing members that are still listed.
+        let reaped = self.departures.missing().filter(|missing| self.core.table.get(&missing.record.node).is_none());
+        let mut expected = reaped.count();
         let mut agreeing_peers = 0_usize;
         for member in self.members().filter(|member| member.is_expected()) {
             expected += 1;

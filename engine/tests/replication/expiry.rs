@@ -269,6 +269,19 @@ fn only_the_clock_of_a_majority_shows_downtime() {
 }
 
 #[test]
+fn two_clocks_of_three_are_a_majority_while_the_third_member_is_failed() {
+    let mut cluster = registered_by_clocks([0; 3]);
+    cluster.partition(&[2]);
+    cluster.run(60_000);
+    assert_eq!(cluster.nodes[0].engine.departures().missing().count(), 1);
+
+    // By running time, four of the ten minutes are left at the end.
+    restart_with_clocks(&mut cluster, &[0, 1], &[3_600; 2]);
+    cluster.run(300_000);
+    assert_eq!([0, 1].map(|node| is_live(&cluster, node)), [false; 2]);
+}
+
+#[test]
 fn clocks_that_jump_shorten_nothing_even_after_a_restart() {
     const AHEAD_S: i64 = 7_200;
     for (at_write, later) in [

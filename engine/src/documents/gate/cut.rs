@@ -259,7 +259,11 @@ impl Log {
             let deps = self.deps_at(position).iter().filter_map(|dep| log.position(self.hash_at(*dep))).collect();
             let actor = self.authors.get(entry.author as usize).map(|author| &author.actor);
             let author = actor.map_or(entry.author, |actor| log.intern_author(actor));
-            log.append_if_new(LogEntry { author, ..entry.clone() }, deps);
+            if !log.contains(&entry.hash) {
+                log.append(LogEntry { author, ..entry.clone() }, deps);
+                // The copied decision is a position in the old log, so derive it again.
+                log.note_effect(entry.effect);
+            }
         }
         log
     }
@@ -395,4 +399,51 @@ fn thinned(landmarks: Vec<Landmark>) -> Vec<Landmark> {
         }
     }
     left
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::documents::{DocumentId, Scope};
+    use crate::identity::{Boot, NodeId};
+    use crate::time::Wall;
+
+    /// Pushes changes of one chain, in which every fourth sets a deadline.
+    fn extended(mut log: Log, numbers: std::ops::RangeInclusive<u8>) -> Log {
+        let id = DocumentId::new(Scope::Global, "notes", "a").expect("a valid name");
+        for number in numbers {
+            let header = ChangeHeader {
+                hash: ChangeHash([number; 32]),
+                deps: vec![ChangeHash([number - 1; 32])],
+                actor: Actor::new(NodeId([1; 16]), &Boot([1; 16]), &id, 0),
+                seq: number.into(),
+                start_op: number.into(),
+                ops: 1,
+                wall: Wall(0),
+                kind: ChangeKind::Edit,
+                refers_to: Vec::new(),
+            };
+            log.push(&header, None);
+            log.note_effect(if number.is_multiple_of(4) {
+                DeadlineEffect::Sets(9)
+            } else {
+                DeadlineEffect::Continues(5)
+            });
+        }
+        log
+    }
+
+    #[test]
+    fn a_log_cut_in_memory_has_the_decisions_of_one_loaded_from_the_cut() {
+        let genesis = ChangeHash([0; 32]);
+        let whole = extended(Log::new(&genesis), 1..=9);
+        let cut = whole.cut(3).expect("a chain can be cut");
+        assert_eq!(cut.changes(), 6);
+
+        let loaded = extended(Log::from_cut(&genesis, &cut), 7..=9);
+        for log in [loaded, whole.since(&cut)] {
+            let decisions: Vec<u32> = log.entries.iter().map(|entry| entry.decision).collect();
+            assert_eq!(decisions, [0, 0, 3, 3]);
+        }
+    }
 }

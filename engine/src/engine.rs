@@ -213,6 +213,9 @@ impl<D: Document> Engine<D> {
         let mut membership =
             Membership::new(config.membership.clone(), me, Random::new(&seed, "membership"), faults, now);
         membership.restore(members, now);
+        if let Some(departures) = recovered.departures.take() {
+            membership.recall_departures(departures);
+        }
 
         let author = LocalAuthor::new(node, boot, config.zone.clone());
         let rewrite_tail = recovered.unclean;
@@ -398,7 +401,7 @@ impl<D: Document> Engine<D> {
         if std::mem::take(&mut self.save_node) {
             self.replica.save_node(&self.record);
         }
-        self.replica.save_members(&self.membership.persistent());
+        self.replica.save_members(&self.membership.persistent(), self.membership.departures());
     }
 
     /// When to call [`Engine::handle_timeout`], and why.
@@ -483,7 +486,7 @@ impl<D: Document> Engine<D> {
 
         if self.started {
             if self.save_members.take().is_some() || self.membership.take_dirty() {
-                self.replica.save_members(&self.membership.persistent());
+                self.replica.save_members(&self.membership.persistent(), self.membership.departures());
             }
             self.replica.save_history(now);
             self.membership.leave(retire, now);

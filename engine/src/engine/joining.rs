@@ -185,7 +185,7 @@ impl Joining {
         if self.has_joined(cx, &peers) {
             self.phase = JoinPhase::Done;
             // A node that restarts without members takes itself for a new one.
-            cx.replica.save_members(&cx.membership.persistent());
+            cx.replica.save_members(&cx.membership.persistent(), cx.membership.departures());
             cx.replica.end_first_sync();
         }
     }
@@ -214,7 +214,7 @@ impl Joining {
         }
         if was_fetching != is_fetching {
             // After a restart, the stored members tell this node which servers it still waits for.
-            cx.replica.save_members(&cx.membership.persistent());
+            cx.replica.save_members(&cx.membership.persistent(), cx.membership.departures());
             cx.replica.set_fetching(is_fetching);
         }
     }

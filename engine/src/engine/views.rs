@@ -49,7 +49,9 @@ impl<D: Document> Engine<D> {
         self.membership.departures()
     }
 
-    /// Restores the previous run's departures. Call it once, first.
+    /// Adds departures that a driver has stored by itself. Call it once, first.
+    ///
+    /// A new driver does not need this: the engine stores its departures with the member table, and restores them.
     pub fn recall_departures(&mut self, known: Departures) {
         self.membership.recall_departures(known);
     }

@@ -66,7 +66,7 @@ impl Departures {
         self.vacated.iter()
     }
 
-    /// Modification count. The driver persists the value when this rises.
+    /// Modification count. The engine stores the value when this rises.
     #[must_use]
     pub const fn changes(&self) -> u64 {
         self.changes

@@ -53,6 +53,8 @@ pub struct Membership {
     reaped: Reaped,
     /// Whether [`Self::persistent`] has changed since [`Self::take_dirty`].
     dirty: bool,
+    /// [`Departures::changes`] at the last [`Self::take_dirty`].
+    departures_taken: u64,
 }
 
 impl Membership {
@@ -74,6 +76,7 @@ impl Membership {
             suspicions: BTreeMap::new(),
             reaped: Reaped::default(),
             dirty: true,
+            departures_taken: 0,
         };
 
         let first = machine.core.jitter(machine.core.config.probe_interval);
@@ -486,9 +489,11 @@ impl Membership {
         self.core.table.iter().map(|entry| (Arc::clone(entry.record()), status(entry), entry.is_expected)).collect()
     }
 
-    /// Whether [`Self::persistent`] changed since the last call.
+    /// Whether [`Self::persistent`] or [`Self::departures`] changed since the last call.
     pub fn take_dirty(&mut self) -> bool {
-        std::mem::take(&mut self.dirty)
+        let have_departures_changed = self.departures_taken != self.departures.changes();
+        self.departures_taken = self.departures.changes();
+        std::mem::take(&mut self.dirty) || have_departures_changed
     }
 
     /// Whether this node keeps a stream to every reachable member.

@@ -119,3 +119,25 @@ fn the_last_server_of_a_zone_may_retire_once_the_zone_is_empty_or_given_up() {
     cluster.patch(1, &id(Scope::Global, "unsent"), json!({"a": 1}));
     assert!(!may_retire(&mut cluster, true), "global documents are never given up");
 }
+
+#[test]
+fn trimming_waits_for_a_reaped_member_after_a_restart() {
+    let mut cluster = Cluster::new(0);
+    cluster.failed_retention = Some(Duration::from_secs(30));
+    (0..3).for_each(|node| cluster.start(node, Disk::new()));
+    cluster.run(10_000);
+    cluster.partition(&[2]);
+    cluster.run(2 * DETECTION_MS);
+
+    for node in [0, 1] {
+        cluster.restart(node);
+        assert_eq!(cluster.nodes[node].engine.members().count(), 2, "the third member is reaped");
+        assert_eq!(missing(&cluster, node), 1);
+    }
+
+    let counter = id(Scope::Global, "counter");
+    cluster.run(10_000);
+    cluster.count_to(0, &counter, 30);
+    cluster.run(60_000);
+    assert_eq!(cluster.nodes[0].engine.history_start(&counter), 0);
+}

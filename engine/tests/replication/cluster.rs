@@ -37,6 +37,8 @@ pub(super) struct Cluster {
     pub(super) limits: Limits,
     /// Replaces the largest size of a full mesh.
     pub(super) full_mesh: Option<usize>,
+    /// Replaces the time after which a failed member is reaped.
+    pub(super) failed_retention: Option<Duration>,
     /// These nodes start in another zone than "au".
     pub(super) abroad: BTreeSet<usize>,
     /// Delays and counts the frames between the two zones.
@@ -65,6 +67,7 @@ impl Cluster {
             retention,
             limits,
             full_mesh: None,
+            failed_retention: None,
             abroad: BTreeSet::new(),
             link: None,
             partitioned,
@@ -87,6 +90,7 @@ impl Cluster {
         let zone = if self.abroad.contains(&node) { "gb" } else { "au" };
         let mut config = node::config(number(node), zone, self.limits.clone());
         config.membership.full_mesh = self.full_mesh.unwrap_or(config.membership.full_mesh);
+        config.membership.failed_retention = self.failed_retention.unwrap_or(config.membership.failed_retention);
         let mut recovered = Recovered::new(true);
         recovered.salvaged();
         disk.iter().for_each(|((table, key), value)| recovered.push(*table, key, value).unwrap());

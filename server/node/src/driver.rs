@@ -186,7 +186,7 @@ pub(crate) struct Driver {
 
 impl Driver {
     pub(crate) fn new(
-        mut engine: ServerEngine,
+        engine: ServerEngine,
         resources: Resources,
         environment: &dyn Environment,
         origin: tokio::time::Instant,
@@ -195,7 +195,7 @@ impl Driver {
         feed: broadcast::Sender<knot_engine::Summary>,
     ) -> std::io::Result<Self> {
         let (inputs, reports) = mpsc::channel(INPUTS_MAX);
-        let persistent = PersistentState::restore(&*resources.storage, &mut engine);
+        let persistent = PersistentState::restore(&*resources.storage);
         let startup = Startup { engine: &engine, resources: &resources, inputs: &inputs };
         let (committer, commits) = Committer::new(resources.storage.clone(), inputs.clone(), environment.defect());
 
@@ -358,7 +358,7 @@ impl Driver {
         let now = self.now();
         self.engine.handle_timeout(now);
         self.stop = self.leaving.handle_timeout(&mut self.engine, &self.resources, now).or(self.stop);
-        if self.persistent.is_due(&self.engine, now) {
+        if self.persistent.is_due(now) {
             self.persist_state();
         }
         self.observers.handle_timeout(&mut self.engine, &mut self.streams, &mut self.resolver, now);
@@ -466,7 +466,6 @@ impl Driver {
 
     fn on_storage(&mut self, event: StorageEvent, now: Instant) {
         if matches!(event, StorageEvent::Full(_)) {
-            self.persistent.handle_disk_full();
             // The engine's list of damaged documents may not be stored.
             self.damage.keep_mark();
         }
@@ -677,7 +676,7 @@ impl Driver {
     }
 
     fn persist(&mut self, batch: BatchId, epoch: u32, mut writes: Vec<Write>) {
-        writes.extend(self.persistent.take_writes(&self.engine));
+        writes.extend(self.persistent.take_writes());
         if !self.committer.commit(Batch { id: Some(batch), epoch, writes }) {
             let now = self.now();
             self.engine.handle_storage(StorageEvent::Failed(batch), now);
@@ -730,7 +729,7 @@ impl Driver {
     }
 
     fn persist_state(&mut self) {
-        let writes = self.persistent.take_writes(&self.engine);
+        let writes = self.persistent.take_writes();
         if !writes.is_empty() {
             // When the queue is full, the next change writes them.
             self.committer.commit_own(writes);

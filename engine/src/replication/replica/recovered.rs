@@ -4,13 +4,14 @@ use bytes::Bytes;
 
 use crate::documents::DocumentId;
 use crate::identity::ClusterId;
+use crate::membership::Departures;
 use crate::replication::leaf::Leaf;
 use crate::replication::recovery::{Recovery, RowCounts};
 use crate::replication::retention::StoredRetained;
 use crate::replication::store::index::DocumentRecords;
 use crate::replication::store::meta::TRIMMED;
 use crate::replication::store::records::{
-    Corrupt, DocKey, DocumentRecord, KnownMember, MEMBERS, NODE, NodeRecord, SNAPSHOTS, decode,
+    Corrupt, DEPARTURES, DocKey, DocumentRecord, KnownMember, MEMBERS, NODE, NodeRecord, SNAPSHOTS, decode,
 };
 use crate::storage::{Table, VALUE_PREFIX};
 
@@ -21,6 +22,8 @@ pub struct Recovered {
     pub(crate) node: Option<NodeRecord>,
     /// The stored members, or `None` if there is no such row.
     pub(crate) members: Option<Vec<KnownMember>>,
+    /// `None` if the row is absent or unreadable. Neither prevents a start.
+    pub(crate) departures: Option<Departures>,
     pub(super) documents: DocumentRecords,
     /// The value of the row [`TRIMMED`].
     pub(super) removed: Option<u64>,
@@ -89,6 +92,7 @@ impl Recovered {
         match (table, key) {
             (Table::Meta, NODE) => self.node = Some(decode(table, value)?),
             (Table::Meta, MEMBERS) => self.members = Some(decode(table, value)?),
+            (Table::Meta, DEPARTURES) => self.departures = Departures::decode(value),
             (Table::Meta, TRIMMED) => self.removed = Some(decode(table, value)?),
             (Table::Meta, _) => {
                 self.retained.recover(key, value)?;

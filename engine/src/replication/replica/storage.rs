@@ -7,6 +7,7 @@ use super::{Outgoing, Replica};
 use crate::api::{BatchId, EditError, Event, LoadId, ReadError, ReadId, ReadOptions, ReviewError};
 use crate::documents::{Document, DocumentId};
 use crate::faults::planted;
+use crate::membership::Departures;
 use crate::replication::open::load::{CorruptLog, Unreadable};
 use crate::replication::open::queue::{Cause, Task, Waiter};
 use crate::replication::readers::serve::LoadedRows;
@@ -15,7 +16,8 @@ use crate::replication::store::batch::{Completion, Flush, RecordRemoval};
 use crate::replication::store::meta::{TRIMMED, document_in, meta_removal};
 use crate::replication::store::outbox::{DurableEdit, Effect, LoadPurpose};
 use crate::replication::store::records::{
-    DOC_KEY_BYTES, DocKey, DocumentRecord, KnownMember, NodeRecord, SNAPSHOTS, Snapshot, members_write,
+    DOC_KEY_BYTES, DocKey, DocumentRecord, KnownMember, NodeRecord, SNAPSHOTS, Snapshot, departures_write,
+    members_write,
 };
 use crate::sometimes;
 use crate::stats::Stats;
@@ -46,9 +48,11 @@ impl<D: Document> Replica<D> {
         self.store.then(Completion::Node);
     }
 
-    pub(crate) fn save_members(&mut self, members: &[KnownMember]) {
+    /// Writes both in one batch, so that no crash loses a reaped member for which trimming must wait.
+    pub(crate) fn save_members(&mut self, members: &[KnownMember], departures: &Departures) {
         if !self.store.is_failed() {
             self.store.write(members_write(members));
+            self.store.write(departures_write(departures));
         }
     }
 

@@ -23,7 +23,7 @@ use super::countdowns::{Countdowns, Deadline};
 use crate::documents::{CHANGE_BYTES_MAX, Cut, Document, DocumentId, Log, Quarantine, Scope};
 use crate::faults::Faults;
 use crate::identity::{ChangeHash, ClusterId, words};
-use crate::membership::{Record, Status};
+use crate::membership::{Departures, Record, Status};
 use crate::storage::{Query, Table, Write};
 use crate::time::Wall;
 use crate::wire::CHANGE_BYTES_MIN;
@@ -447,6 +447,8 @@ pub(crate) struct NodeRecord {
 
 pub(crate) const NODE: &[u8] = b"node";
 pub(crate) const MEMBERS: &[u8] = b"members";
+/// The key is from the releases in which the server's driver wrote this row.
+pub(crate) const DEPARTURES: &[u8] = b"driver/departures";
 
 impl NodeRecord {
     pub(crate) fn write(&self) -> Write {
@@ -459,6 +461,10 @@ pub(crate) type KnownMember = (Arc<Record>, Status, bool);
 
 pub(crate) fn members_write(members: &[KnownMember]) -> Write {
     Write { table: Table::Meta, key: Bytes::from_static(MEMBERS), value: Some(encode(&members)) }
+}
+
+pub(crate) fn departures_write(departures: &Departures) -> Write {
+    Write { table: Table::Meta, key: Bytes::from_static(DEPARTURES), value: Some(departures.encode()) }
 }
 
 /// Encodes a row's value: [`FORMAT`], then the record in postcard.

@@ -1,17 +1,14 @@
-//! The driver's persistent state: answered handshakes and departed members. It is written with the engine's next batch,
-//! or alone after a few seconds.
+//! The driver's persistent state: answered handshakes. It is written with the engine's next batch, or alone after a
+//! few seconds.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use knot_engine::membership::Departures;
 use knot_engine::{Instant, Query, Table, Write};
 
 use super::answered::Answered;
-use crate::handle::ServerEngine;
 use crate::storage::Storage;
 
-const DEPARTURES_KEY: &[u8] = b"driver/departures";
 /// The prefix of the keys of answered handshakes. The page's slot follows it.
 const ANSWERED_KEY: &[u8] = b"driver/answered/";
 /// The format version with which a stored page begins.
@@ -24,14 +21,12 @@ const WRITE_AFTER: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct PersistentState {
     pub(super) answered: Answered,
-    /// [`Departures::changes`] at the last write.
-    departures: u64,
     dirty_since: Option<Instant>,
 }
 
 impl PersistentState {
     /// Reads the state of the previous run. It skips unreadable records, since no data depends on them.
-    pub(super) fn restore(storage: &dyn Storage, engine: &mut ServerEngine) -> Self {
+    pub(super) fn restore(storage: &dyn Storage) -> Self {
         let answered = Answered::default();
         let query = Query {
             table: Table::Meta,
@@ -42,22 +37,17 @@ impl PersistentState {
         let entries = storage.scan(&query).map(|scan| scan.entries).unwrap_or_default();
 
         for (key, value) in entries {
-            if key == DEPARTURES_KEY {
-                if let Some(known) = Departures::decode(&value) {
-                    engine.recall_departures(known);
-                }
-            } else if key.starts_with(ANSWERED_KEY)
+            if key.starts_with(ANSWERED_KEY)
                 && let Some((&LAYOUT, page)) = value.split_first()
             {
                 answered.restore(page);
             }
         }
 
-        // Forces one write per start, to record the current addresses.
-        Self { answered, departures: u64::MAX, dirty_since: None }
+        Self { answered, dirty_since: None }
     }
 
-    pub(super) fn take_writes(&mut self, engine: &ServerEngine) -> Vec<Write> {
+    pub(super) fn take_writes(&mut self) -> Vec<Write> {
         let mut writes = Vec::new();
         for (slot, page) in self.answered.take_unwritten() {
             let key = [ANSWERED_KEY, slot.to_string().as_bytes()].concat();
@@ -65,24 +55,13 @@ impl PersistentState {
             writes.push(put_meta(key.into(), value.into()));
         }
 
-        let departures = engine.departures();
-        if departures.changes() != self.departures {
-            self.departures = departures.changes();
-            writes.push(put_meta(Bytes::from_static(DEPARTURES_KEY), departures.encode()));
-        }
-
         self.dirty_since = None;
         writes
     }
 
-    /// The disk was full, so the last write may be missing.
-    pub(super) fn handle_disk_full(&mut self) {
-        self.departures = u64::MAX;
-    }
-
     /// Whether a change has waited long enough to be written alone. The first call that sees it starts the wait.
-    pub(super) fn is_due(&mut self, engine: &ServerEngine, now: Instant) -> bool {
-        if engine.departures().changes() == self.departures && !self.answered.is_unwritten() {
+    pub(super) fn is_due(&mut self, now: Instant) -> bool {
+        if !self.answered.is_unwritten() {
             return false;
         }
         now.since(*self.dirty_since.get_or_insert(now)) >= WRITE_AFTER

@@ -231,7 +231,7 @@ faults! {
         SharedDeadlineLost = "shared_deadline_lost",
     }
     Repair {
-        /// Skips a split's last range.
+        /// Skips a split's last range, in news too.
         SplitOffByOne = "split_off_by_one",
         /// Stops after the first window.
         WindowTruncated = "window_truncated",
@@ -610,18 +610,13 @@ impl Faults {
         cfg!(feature = "planted") && self.mixes_forms && node.0[0] % 2 == 1
     }
 
-    /// A node with a planted bug in repair uses no hints either, because they would work around most such bugs.
     pub(crate) fn wire_version(self, node: NodeId) -> u16 {
         if !cfg!(feature = "planted") {
             return WIRE_VERSION;
         }
 
         let plays_earlier_release = self.mixes_versions && node.0[1].is_multiple_of(3);
-        if plays_earlier_release || self.has_bug_in(Area::Repair) { 1 } else { WIRE_VERSION }
-    }
-
-    fn has_bug_in(self, area: Area) -> bool {
-        Fault::ALL.iter().any(|fault| fault.area() == area && self.has(*fault))
+        if plays_earlier_release { 1 } else { WIRE_VERSION }
     }
 
     pub(crate) const fn prepares_all(self) -> bool {
@@ -679,3 +674,15 @@ const FIRST_VALUE_FAULT: usize = Fault::ALL.len() + ReturnFault::CreatorKept as 
 const FIRST_EXPIRY_FAULT: usize = FIRST_VALUE_FAULT + ValueFault::ALL.len();
 const FIRST_PROMISE_FAULT: usize = FIRST_EXPIRY_FAULT + ExpiryFault::MinorityExpires as usize + 1;
 const _: () = assert!(FIRST_PROMISE_FAULT + PromiseFault::NAMED.len() <= 64 * WORDS);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn planted_bugs_run_on_the_current_protocol() {
+        for fault in Fault::ALL {
+            assert_eq!(Faults::from(*fault).wire_version(NodeId([0; 16])), WIRE_VERSION, "{fault}");
+        }
+    }
+}

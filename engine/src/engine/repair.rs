@@ -817,7 +817,9 @@ impl Repair {
             }
             Answer::Same => (Hinted::Same, Vec::new(), None),
             Answer::News { root, documents, rest } => {
-                self.on_roots(cx, peer, vec![Root { scope: scope.clone(), sum: root }], Via::Stream, now);
+                let roots = vec![Root { scope: scope.clone(), sum: root }];
+                planted!(cx.faults, OvertakenRootKept if root == cx.replica.index().root(scope), let roots = vec![]);
+                self.on_roots(cx, peer, roots, Via::Stream, now);
                 (Hinted::News, requests::differing(cx, &documents), rest)
             }
         };

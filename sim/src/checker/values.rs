@@ -77,21 +77,18 @@ fn value_at<D: Document>(
     hostile: &Hostile,
 ) -> Option<String> {
     let mut live: Vec<_> = facts.ancestry(heads).into_iter().map(|number| facts.tap.change(number)).collect();
-    let mut has_marks = false;
     if live.iter().any(|change| change.is_forged) {
         let headers = live.iter().filter_map(|change| facts.tap.header(&change.bytes));
         let changes: Changes = headers.map(|header| (header.hash, header)).collect();
         // An earlier release may have quarantined more than the rules do.
         let marked = quarantined_on_disk(facts, disk, document_key);
-        has_marks = !marked.is_empty();
         let condemned = condemned(&changes, |hash| marked.contains(hash) || hostile.fails_trial(hash));
         live.retain(|change| !condemned.contains_key(&change.hash));
     }
 
     let parents: BTreeSet<&ChangeHash> = live.iter().flat_map(|change| &change.deps).collect();
     let exists = live.iter().any(|change| !change.is_delete && !parents.contains(&change.hash));
-    // The simulator writes quarantine marks without the record, which can then miss that they have uncovered a delete.
-    if !exists && !has_marks {
+    if !exists {
         return None;
     }
 

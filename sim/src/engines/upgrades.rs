@@ -27,7 +27,8 @@ impl Upgrades {
     /// Sometimes marks changes on the disk of a server that is about to start.
     pub(super) fn upgrade<D: Document>(&mut self, cluster: &mut Cluster<D>, hostile: &mut Hostile, node: usize) {
         let Some(document) = hostile.refused_by_an_earlier_version() else { return };
-        let refused = cluster.nodes[node].disk.quarantine(|chunk| hostile.was_refused(&document, chunk));
+        let refused =
+            cluster.nodes[node].disk.quarantine::<D>(&document, |chunk| hostile.was_refused(&document, chunk));
         if refused > 0 {
             cluster.trace.log(cluster.now, node, || {
                 format!("has {refused} changes of {document} quarantined by an earlier version")

@@ -5,6 +5,7 @@
 //!
 //! Queued batches commit together, each atomically and all in order.
 
+mod quarantine;
 #[cfg(test)]
 mod tests;
 
@@ -12,7 +13,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use knot_engine::storage::VALUE_PREFIX;
 use knot_engine::{BatchId, LoadId, Query, StorageEvent, Table, Write};
 
 use crate::draw::Draw;
@@ -40,13 +40,6 @@ pub(crate) struct Commit {
     /// Whether the commit also made the tail durable.
     pub(crate) tail_written: bool,
 }
-
-/// Offset of the quarantine reason in a stored change, 0 for none. The change follows it.
-const REASON_OFFSET: usize = 1;
-/// The quarantine reason that [`Disk::quarantine`] writes.
-const DOES_NOT_APPLY: u8 = 7;
-/// The key of a change begins with the key of its document.
-const DOCUMENT_KEY_BYTES: usize = 24;
 
 pub(crate) type Key = (Table, Bytes);
 /// The rows of all tables.
@@ -210,31 +203,6 @@ impl Disk {
     /// Copies what is durable, for [`Disk::restore`].
     pub(crate) fn back_up(&mut self) {
         self.backup = Some(self.durable.clone());
-    }
-
-    /// Quarantines the matching changes and returns their count.
-    pub(crate) fn quarantine(&mut self, mut is_refused: impl FnMut(&Bytes) -> bool) -> usize {
-        let mut documents = Vec::new();
-        for (row, stored) in &mut self.durable {
-            let (table, key) = row;
-            if *table != Table::Changes || self.tail.contains_key(row) {
-                continue;
-            }
-            if stored.get(REASON_OFFSET) == Some(&0) && is_refused(&stored.slice(REASON_OFFSET + 1..)) {
-                let mut bytes = stored.to_vec();
-                bytes[REASON_OFFSET] = DOES_NOT_APPLY;
-                *stored = bytes.into();
-                documents.push(key.slice(..DOCUMENT_KEY_BYTES));
-            }
-        }
-
-        // The release that refused them stored no values.
-        for document in &documents {
-            let value = (Table::Meta, [VALUE_PREFIX, document].concat().into());
-            self.durable.remove(&value);
-            self.tail.remove(&value);
-        }
-        documents.len()
     }
 
     /// Clears all faults.

@@ -21,6 +21,7 @@ use super::roots::RootHistory;
 use crate::config::RECENT;
 use crate::documents::{Document, Scope};
 use crate::engine::context::Context;
+use crate::faults::planted;
 use crate::identity::NodeId;
 use crate::replication::Settled;
 use crate::time::{Instant, Wall};
@@ -96,11 +97,12 @@ pub(super) fn news(cx: &Context<'_, impl Document>, scope: &Scope, Positions { a
     let mut documents = Vec::new();
     let mut bytes = 0;
     let mut rest = None;
-    for (seen, (_, record)) in updates.enumerate() {
+    for (seen, (key, record)) in updates.enumerate() {
         if seen >= PAGE_UPDATES || bytes >= LISTED_BYTES {
             rest = Some(Positions { after: record.sequence - 1, until });
             break;
         }
+        planted!(cx.faults, SplitOffByOne if index.range(scope, &[u8::MAX]).any(|(last, _)| *last == key), continue);
         if record.id.scope() == scope {
             let document = (record.id, record.heads);
             bytes += heads_bytes(&document);

@@ -1,5 +1,9 @@
 use bytes::Bytes;
-use knot_engine::{BatchId, LoadId, Query, StorageEvent, Table, Write};
+use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, Scope};
+use knot_engine::{
+    BatchId, Config, EditOptions, EditRequest, Engine, EngineOutput, Instant, LoadId, NodeKey, Output, Query,
+    Recovered, StorageEvent, Table, Wall, Write,
+};
 
 use super::{Batch, Disk};
 use crate::draw::Draw;
@@ -129,4 +133,40 @@ fn nothing_is_written_behind_a_failed_sync() {
             "a restart clears the failure"
         );
     }
+}
+
+fn start_engine(disk: &mut Disk) -> Engine<AutomergeDocument> {
+    let config = Config::new("one", NodeKey::from_bytes([1; 32]), "one".into(), None);
+    let mut recovered = Recovered::default();
+    for ((table, key), row) in disk.durable() {
+        recovered.push(*table, key, row).expect("a valid row");
+    }
+    let mut engine = Engine::builder(config, recovered, [1; 32]).build(Instant::ZERO);
+    store_batches(&mut engine, disk);
+    engine
+}
+
+fn store_batches(engine: &mut Engine<AutomergeDocument>, disk: &mut Disk) {
+    while let Some(output) = engine.poll() {
+        if let EngineOutput::Perform(Output::Persist { batch, epoch, rewrite_tail, writes }) = output {
+            for event in commit(disk, Batch { id: batch, epoch, rewrite_tail, writes }) {
+                engine.handle_storage(event, Instant::ZERO);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_quarantine_shows_in_the_record() {
+    let mut disk = disk(1);
+    let id = DocumentId::new(Scope::Global, "notes", "a").expect("a valid name");
+    let mut engine = start_engine(&mut disk);
+    let request = EditRequest::new(id.clone(), Edit::Put(serde_json::json!({"a": 1})));
+    engine.edit_with(request, EditOptions::default(), Wall(1), Instant::ZERO);
+    store_batches(&mut engine, &mut disk);
+
+    assert_eq!(disk.quarantine::<AutomergeDocument>(&id, |_| true), 1);
+    let restarted = start_engine(&mut disk);
+    assert_eq!(restarted.quarantined_changes(), 1);
+    assert!(restarted.summary(&id).is_some_and(|summary| summary.deleted));
 }

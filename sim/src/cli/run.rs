@@ -87,6 +87,14 @@ fn seeds(text: &str) -> Result<Seeds, String> {
     whole.parse().map_err(|error: super::arguments::NotARange| error.to_string())
 }
 
+/// The range of one seed. A range excludes its end, so none contains `u64::MAX`.
+fn single_seed(seed: u64) -> Result<Range<u64>, CliError> {
+    let Some(end) = seed.checked_add(1) else {
+        return Err(CliError::Usage(format!("the seed must be less than {seed}")));
+    };
+    Ok(seed..end)
+}
+
 fn minutes(text: &str) -> Result<Duration, String> {
     let minutes: f64 = text.parse().map_err(|_| "expected a number, such as 10 or 0.5".to_owned())?;
     let lasting = Duration::try_from_secs_f64(minutes * 60.0).map_err(|error| error.to_string())?;
@@ -121,9 +129,10 @@ impl RunArgs {
 
     /// The seeds that the user asked for, or else the default for this kind of campaign.
     fn seed_range(&self, runs: &Runs, level: Level) -> Result<Range<u64>, CliError> {
-        let only = |seed: u64| seed..seed.saturating_add(1);
-        let given = self.seeds.clone().map(|seeds| seeds.0).or(self.seed.map(only));
-        if let Some(given) = given {
+        if let Some(seed) = self.seed {
+            return single_seed(seed);
+        }
+        if let Some(given) = self.seeds.clone().map(|seeds| seeds.0) {
             if given.end == u64::MAX && self.minutes.is_none() {
                 return Err(CliError::Usage("an open seed range needs --minutes".to_owned()));
             }
@@ -134,7 +143,7 @@ impl RunArgs {
             return Ok(0..u64::MAX);
         }
         Ok(match runs {
-            Runs::Of(scenario) => only(scenario.seed),
+            Runs::Of(scenario) => single_seed(scenario.seed)?,
             Runs::Drawn(_) if level == Level::Processes => 0..3,
             Runs::Drawn(_) => 0..100,
         })

@@ -1,22 +1,19 @@
 //! A parallel loop.
 
 use std::ops::{ControlFlow, Range};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Calls `work` for each number on `jobs` threads, until a call breaks. The threads take the numbers in order and
 /// finish what they have started, so the lowest number that breaks always runs.
 pub(crate) fn each(numbers: Range<u64>, jobs: usize, work: impl Fn(u64) -> ControlFlow<()> + Sync) {
-    let next = AtomicU64::new(numbers.start);
+    let remaining = Mutex::new(numbers);
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
                 while !stop.load(Ordering::Relaxed) {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number >= numbers.end {
-                        break;
-                    }
+                    let Some(number) = lock(&remaining).next() else { break };
                     if work(number).is_break() {
                         stop.store(true, Ordering::Relaxed);
                     }

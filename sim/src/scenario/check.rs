@@ -54,8 +54,8 @@ impl Scenario {
         for (index, fault) in self.faults.iter().enumerate() {
             self.check_fault(index, fault).map_err(within(format!("[[faults]] number {index}")))?;
         }
-        self.check_clients()?;
-        self.check_operations()
+        self.check_operations()?;
+        self.check_clients()
     }
 
     fn check_format_and_size(&self) -> Result<(), String> {
@@ -146,7 +146,7 @@ impl Scenario {
         self.check_evict(fault)
     }
 
-    fn check_fault_times(&self, fault: &Fault) -> Result<(), String> {
+    pub(super) fn check_fault_times(&self, fault: &Fault) -> Result<(), String> {
         // With a core, only its servers are healed, so any fault may outlast `quiet_at_ms`.
         let may_be_permanent = matches!(fault.kind, FaultKind::Crash { .. } | FaultKind::Stop { .. });
         if fault.for_ms.is_none() && !may_be_permanent && self.core.is_empty() {
@@ -199,14 +199,24 @@ impl Scenario {
     }
 
     fn check_clients(&self) -> Result<(), String> {
-        let mut operations = self.operations.len() as u64;
+        let mut drawn = 0;
         for (index, client) in self.clients.iter().enumerate() {
             self.check_client(client).map_err(within(format!("[[clients]] number {index}")))?;
             // The shortest gap between two requests is half of `every_ms`.
-            operations += 2 * self.quiet_at_ms / client.every_ms;
+            drawn += 2 * self.quiet_at_ms / client.every_ms;
         }
+
+        let operations = self.operations.len() as u64 + drawn;
         if operations > u64::from(OPERATIONS_MAX) {
             return Err(format!("that is about {operations} operations, and at most {OPERATIONS_MAX} are possible"));
+        }
+
+        if let Some(last_id) = self.operations.iter().map(|operation| operation.id).max()
+            && u64::from(last_id) + drawn >= u64::from(OPERATIONS_MAX)
+        {
+            return Err(format!(
+                "[[clients]] need up to {drawn} ids after {last_id}, and ids must be less than {OPERATIONS_MAX}"
+            ));
         }
         Ok(())
     }
@@ -383,4 +393,22 @@ fn check_target(target: &Target, actions: &[Action]) -> Result<(), String> {
 
     let id = DocumentId::new(target.scope(), &target.collection, &target.key);
     id.map(drop).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_need_room_after_the_highest_operation_id() {
+        let text = r#"
+            format = 1
+            quiet_at_ms = 1000
+            nodes = [{ name = "n0", zone = "gb" }, { name = "n1", zone = "gb" }]
+            clients = [{ every_ms = 100, actions = ["put"] }]
+            operations = [{ id = ID, at_us = 0, node = 0, action = "put", target = { collection = "c", key = "k" } }]
+        "#;
+        let is_valid = |id: &str| Scenario::from_toml(&text.replace("ID", id)).is_ok();
+        assert_eq!(["1048555", "1048556", "1048575"].map(is_valid), [true, false, false]);
+    }
 }

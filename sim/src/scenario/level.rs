@@ -96,6 +96,11 @@ impl Level {
             scenario.bounds = Bounds::default();
             scenario.hasty = false;
             scenario.core.clear();
+            // Only a scenario with a core may have faults that outlast `quiet_at_ms`.
+            let mut faults = std::mem::take(&mut scenario.faults);
+            faults.retain(|fault| scenario.check_fault_times(fault).is_ok());
+            scenario.faults = faults;
+
             for fault in &mut scenario.faults {
                 if let FaultKind::Crash { moves, .. } | FaultKind::Stop { moves, .. } = &mut fault.kind {
                     *moves = false;
@@ -137,5 +142,23 @@ fn can_join_separate_clusters(scenario: &Scenario) -> bool {
         0 => true,
         1 => !(scenario.administrators || scenario.tenants),
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scenario::{Length, Shape};
+
+    #[test]
+    fn a_scenario_stays_valid_when_level_3_removes_its_core() {
+        let shape = Shape { length: Some(Length::Tiny), ..Shape::default() };
+        let mut outlasting = 0;
+        for seed in 0..200 {
+            let drawn = Scenario::generate(seed, &shape);
+            outlasting += drawn.faults.iter().filter(|fault| fault.ends_at_ms() > Some(drawn.quiet_at_ms)).count();
+            assert_eq!(Level::Processes.cut_to_size(drawn).check(), Ok(()), "seed {seed}");
+        }
+        assert!(outlasting > 0, "no seed has drawn the case");
     }
 }

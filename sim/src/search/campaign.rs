@@ -72,9 +72,14 @@ pub(crate) fn options(shape: &Shape) -> String {
 
 /// The `--plant` option for these bugs, with a leading space. It is empty if there are none.
 pub(crate) fn plant_option(planted: Faults) -> String {
-    let is_planted = |bug: Faults| planted.union(bug) == planted;
-    let names: Vec<&str> = named_bugs().filter(|(_, bug)| is_planted(*bug)).map(|(name, _)| name).collect();
+    let names = planted_names(planted);
     if names.is_empty() { String::new() } else { format!(" --plant {}", names.join(",")) }
+}
+
+/// The command-line names of these bugs.
+pub(crate) fn planted_names(planted: Faults) -> Vec<&'static str> {
+    let is_planted = |bug: Faults| planted.union(bug) == planted;
+    named_bugs().filter(|(_, bug)| is_planted(*bug)).map(|(name, _)| name).collect()
 }
 
 /// Every bug that `--plant` takes.

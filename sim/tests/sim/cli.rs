@@ -371,6 +371,21 @@ fn shrink_writes_a_scenario_and_a_page() {
 }
 
 #[test]
+fn the_highest_seed_runs_alone() {
+    printed(&["run", "--seed", "18446744073709551614", "--length", "tiny", "--jobs", "2"], 0);
+    assert!(usage_error(&["run", "--seed", "18446744073709551615"]).contains("must be less than"));
+}
+
+#[test]
+fn a_page_names_every_kind_of_planted_bug() {
+    let folder = folder("planted");
+    let page = folder.join("page.html");
+    knot_sim(&["replay", "0", "--length", "tiny", "--plant", "joiner_trims", "--page", path(&page)]);
+    assert!(std::fs::read_to_string(page).expect("a page").contains(r#""planted":["joiner_trims"]"#));
+    std::fs::remove_dir_all(folder).expect("removed");
+}
+
+#[test]
 fn errors_include_hints() {
     assert!(usage_error(&["replay", "region-los"]).contains("did you mean region-lost?"));
     assert!(usage_error(&["explain", "no such file.toml"]).contains("knot-sim list"));

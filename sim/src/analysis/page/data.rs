@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use knot_engine::documents::Scope;
-use knot_engine::{Fault, Instant, ScopeStatus};
+use knot_engine::{Instant, ScopeStatus};
 use serde::Serialize;
 
 use super::Page;
@@ -17,6 +17,7 @@ use crate::observation::watch::{Answer, End, Kind};
 use crate::results::recording::{Asked, Fate, Message};
 use crate::results::report::Counts;
 use crate::scenario::{Action, DocumentKind, Operation, words};
+use crate::search::campaign::planted_names;
 use crate::search::level::Level;
 
 /// A longer scenario is left out of the page.
@@ -234,7 +235,7 @@ impl<'a> Data<'a> {
             level: page.level.number(),
             seed: report.seed,
             document: document.name(),
-            planted: Fault::ALL.iter().filter(|bug| page.planted.has(**bug)).map(|bug| bug.name()).collect(),
+            planted: planted_names(page.planted),
             replay: page.replay,
             shrink: page.shrink,
             left: report.left_behind.as_ref().map(|folder| folder.display().to_string()),

@@ -3,6 +3,9 @@
 //! [`push`], [`broadcast`], [`repair`], [`circuits`], [`retention`] and [`expiry`] each own their state. A protocol handles an
 //! `InEvent`, sends frames through its [`Context`](super::context::Context), and queues `OutEvent`s for other
 //! protocols, which the `run_*` methods deliver immediately. Push, retention and expiry build on repair and borrow it.
+//!
+//! The replica queues [`Effect`]s, and membership queues [`Action`]s. [`Engine::settle`] routes both at the end of each
+//! call into the engine.
 
 use super::context::context;
 use super::expiry::Expirer;
@@ -169,6 +172,8 @@ impl<D: Document> Engine<D> {
                 let body = repair::RepairRequest::Compare { scope, prefix, sums };
                 self.run_repair(repair::InEvent::Request { peer, session, request, body }, now);
             }
+            // After a loss of commits, local documents may be outdated. A peer that has never fetched this node's data
+            // would serve them without knowing that. See `witnesses`.
             Frame::Want { wanted, .. } if self.retainer.witnesses().withholds(&context!(self), peer, &wanted) => {
                 self.stats.dropped("request of a stranger for doubtful documents");
             }
@@ -251,6 +256,7 @@ impl<D: Document> Engine<D> {
                 self.run_repair(repair::InEvent::Searched { ticket, document, landmarks }, now);
             }
             Effect::Missing { document, from } => self.run_repair(repair::InEvent::Fetch { document, from }, now),
+            // The peer's change does not follow the snapshot at which the local history starts.
             Effect::Late { document, peer } => self.run_retention(retention::InEvent::Diverged { document, peer }, now),
             Effect::Purged { to, scope, ranges, documents } => {
                 self.run_retention(retention::InEvent::Purged { to, scope, ranges, documents }, now);
@@ -311,12 +317,14 @@ impl<D: Document> Engine<D> {
             Action::NameTaken { name, nodes } => self.on_name_taken(name, &nodes),
             Action::Reaped { record, .. } => self.datagrams.forget(record.node),
 
+            // This node has raised its incarnation. The start count is part of that, and must survive a restart.
             Action::Refuted { incarnation } => {
                 if incarnation.starts > self.record.starts {
                     self.record.starts = incarnation.starts;
                     self.replica.save_node(&self.record);
                 }
             }
+            // This node has yielded to another process with the same id.
             Action::Fenced { .. } => {
                 self.left = true;
                 self.emit(Event::Fenced);
@@ -332,7 +340,8 @@ impl<D: Document> Engine<D> {
         self.schedule_sweep(now);
         self.emit(Event::Member(change));
 
-        // The next round would refresh the members too, but healing should not wait for it.
+        // Some damaged documents are unreadable until they are healed. The next stability round would refresh the
+        // members too, but these documents should not wait for it.
         if self.started && self.replica.hides_documents() {
             self.run_retention(retention::InEvent::RefreshMembers, now);
         }

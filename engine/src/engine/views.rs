@@ -1,4 +1,15 @@
 //! The engine's queries: what a driver can ask about members, documents, replication and queues without any I/O.
+//!
+//! Several queries tell whether this node's data may be incomplete:
+//!
+//! | Query | The node |
+//! |---|---|
+//! | [`Engine::is_joining`] | is new or restored, and has not met its cluster |
+//! | [`Engine::first_sync`] is `None` | is new or restored, and still dials its seeds or fetches from them |
+//! | [`Engine::is_returning`] | has restarted, and waits to sync with a majority |
+//! | [`Engine::complete_from`] is `None` | is in any of these three states |
+//! | [`Engine::is_catching_up`] | is in its first sync, or is a replacement that is joining |
+//! | [`Engine::is_partial`] | is catching up, or may lack documents of its zone |
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -321,12 +332,15 @@ impl<D: Document> Engine<D> {
     #[doc(hidden)]
     #[must_use]
     pub fn is_last_of_zone(&self, server: &Record) -> bool {
+        // This node itself holds the documents if it shares the zone and has nothing left to fetch.
+        let [_, own_zone] = &self.scopes;
         let is_peer_in_zone = server.zone == self.config.zone && server.node != self.node;
-        if is_peer_in_zone && !has_unfetched(&self.membership, &self.replica, &self.scopes[1]) {
+        if is_peer_in_zone && !has_unfetched(&self.membership, &self.replica, own_zone) {
             return false;
         }
 
-        // A report covers only the members that its sender knows, and nobody tells a newcomer of an unlisted one.
+        // Otherwise the peers' reports decide, but each covers only the members that its sender knows. A new peer never
+        // learns of a server that has left the member table, so its report proves nothing about that server.
         if self.record_and_status(&server.node).is_none() {
             return true;
         }
@@ -342,7 +356,8 @@ impl<D: Document> Engine<D> {
 
     /// Whether another live member of the zone passes the test.
     fn has_live_in(&self, zone: &str, test: impl FnMut(NodeId) -> bool) -> bool {
-        self.membership.live_in_span(&Span { from: self.node, to: self.node }, zone).any(test)
+        let whole_ring = Span { from: self.node, to: self.node };
+        self.membership.live_in_span(&whole_ring, zone).any(test)
     }
 
     /// Whether the cluster has no other member. A member that is expected to return counts.
@@ -422,8 +437,8 @@ impl<D: Document> Engine<D> {
         let me = self.me().record.node;
         self.membership.members().filter(|member| member.is_expected() && member.record.node != me).all(|member| {
             let node = member.record.node;
-            self.repair.is_behind(node, &Scope::Global)
-                || member.status == Status::Alive && !self.membership.is_neighbour(&node)
+            let has_nothing_new = self.repair.is_behind(node, &Scope::Global);
+            has_nothing_new || (member.status == Status::Alive && !self.membership.is_neighbour(&node))
         })
     }
 

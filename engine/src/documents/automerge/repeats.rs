@@ -8,7 +8,10 @@
 //! - An element is *revived*: a client removes `c` on A, and B's `c` stays.
 //!
 //! The merge cannot drop such elements, because earlier releases would read other values from the same changes. So a
-//! server removes them with a change of its own, before it serves the document again.
+//! server removes them with a change of its own, a *correction*, before it serves the document again.
+//!
+//! An *attempt* is a change that carries out a request with an idempotency key, which its [`Note`] records. A client's
+//! retry creates a second attempt. So does a *replay*, in which a server repeats an edit of trimmed history.
 //!
 //! This module finds the pairs of attempts, and [`search`] the elements.
 
@@ -67,12 +70,25 @@ struct KeyedChange {
     wall: Wall,
     /// Its insertions into arrays that existed.
     inserted: Vec<Id>,
-    /// A client's difference inserted the elements, because its server lacked them.
+    /// Whether the server derived the insertions by comparing the client's array with its own, as for a PUT. They may
+    /// then be copies of elements that it had not received yet.
     is_difference: bool,
 }
 
+/// Orders doubled values so that an original comes before its copies. The lowest stays. Fields compare in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Precedence {
+    /// The time of the PUT that may have copied the value, if any. A later PUT is more likely to have done so.
+    copied_at: Option<Wall>,
+    /// Of two attempts of one request, the one with fewer insertions ran on the server that held more of the array.
+    insertions: usize,
+    tie_break: Reverse<Id>,
+}
+
 impl Repeats {
-    /// Call for each change with a note. `first` is its first operation.
+    /// Records a change if it is an attempt, and pairs it with the concurrent attempts of the same request.
+    ///
+    /// `first` is its first operation. `seen` tells whether its author had seen an operation.
     pub(super) fn note(&mut self, note: &Note, stamp: &Arc<Stamp>, first: Id, wall: Wall, seen: &impl Fn(Id) -> bool) {
         let replayed = note.replays.iter().flat_map(|record| &record.keys).copied();
         let mut requests = note.receipt.map(|receipt| receipt.hashes()).into_iter().chain(replayed).peekable();
@@ -111,7 +127,8 @@ impl Repeats {
         self.by_operation.insert((first.author, first.counter), DatedAttempt { attempt, earliest });
     }
 
-    /// Call for each change that removes or replaces a value. It can arrive after the attempt that it has not seen.
+    /// Handles a change that removes or replaces a value. An attempt that the change has not `seen` may revive that
+    /// value, so its pairs need another search.
     pub(super) fn note_removal(&mut self, seen: &impl Fn(Id) -> bool) {
         for (index, pair) in self.pairs.iter().enumerate() {
             if pair.iter().any(|attempt| !seen(attempt.first)) {
@@ -178,14 +195,17 @@ impl Repeats {
         found.attempt.wrote(operation).then_some(found)
     }
 
-    /// Orders doubled values; the lowest stays. An original comes before its copies: a PUT may have copied the value,
-    /// and a later PUT more likely than an earlier one. Between attempts of one request, the one that inserted fewer
-    /// elements comes first, because its server held more of the array.
-    fn precedence(&self, value: Id) -> Option<(Option<Wall>, usize, Reverse<Id>)> {
+    /// Ranks a doubled value. A value that no attempt has written gets `None`, which sorts first.
+    fn precedence(&self, value: Id) -> Option<Precedence> {
         let DatedAttempt { attempt, earliest } = self.attempt_of(value)?;
-        Some((attempt.is_difference.then_some(*earliest), attempt.inserted.len(), Reverse(attempt.first)))
+        Some(Precedence {
+            copied_at: attempt.is_difference.then_some(*earliest),
+            insertions: attempt.inserted.len(),
+            tie_break: Reverse(attempt.first),
+        })
     }
 
+    /// Estimates the memory in use, in bytes.
     pub(super) fn weight(&self) -> usize {
         const ATTEMPT_BYTES: usize = 140;
         (self.attempts.len() + self.by_operation.len() + self.pairs.len() + self.corrections.len()) * ATTEMPT_BYTES

@@ -1,5 +1,9 @@
 //! Operator review of quarantined changes.
 //!
+//! A change is quarantined if it fails the *gate* ([`judge`]), which checks its metadata, or its *trial*, which checks
+//! its content. Its descendants inherit the quarantine. The change's *row* on disk, a [`StoredChange`], has the verdict.
+//! A change's `order` counts from the start of the full log, so `stored[index]` has the order `trimmed + index`.
+//!
 //! A release reruns the gate, whose rules may have changed with an upgrade. A drop only dismisses the report. Neither
 //! alters heads or roots, or frees space: peers must still be able to fetch the change. All servers of one version
 //! reach the same verdict, so a release cannot override the gate.
@@ -132,6 +136,8 @@ fn release(
     faults: Faults,
 ) -> Vec<usize> {
     let is_selected = |hash: &ChangeHash| selected.is_none_or(|selected| selected == *hash);
+
+    // Rebuild the log in order, so that each change is judged with the new verdicts of its ancestors.
     let mut judged = Vec::with_capacity(stored.len());
     for (change, header) in stored.iter().zip(headers) {
         if log.contains(&header.hash) || !log.knows_all(&header.deps) {
@@ -152,6 +158,7 @@ fn release(
         judged.push(quarantine);
     }
 
+    // Copy the verdicts to the rows. A dismissal ends if its change was selected, or has left the quarantine.
     let mut modified = Vec::new();
     for (index, ((change, header), quarantine)) in stored.iter_mut().zip(headers).zip(judged).enumerate() {
         // Use the final log: a later change can displace this one.

@@ -1,4 +1,8 @@
 //! The CLI's client. It adds local configuration, saved tokens and the CLI's messages to [`knot_client`].
+//!
+//! A request carries two kinds of token. An *access token*, such as a saved session or the admin token, authenticates it.
+//! A *causal token* names earlier writes that the server must hold before it answers. A causal token is *borrowed* if
+//! it was saved for another URL, which may belong to another cluster.
 
 mod args;
 mod error;
@@ -41,14 +45,14 @@ enum Credential {
     Anonymous,
 }
 
-/// The tokens that a client may send to one server.
-struct Tokens {
+/// The access tokens that a client may send to one server.
+struct AccessTokens {
     token: Option<String>,
     fallback: Option<String>,
 }
 
 impl Credential {
-    fn tokens(self, args: &ClientArgs, local: &Local, endpoint: &Endpoint) -> Result<Tokens, ClientError> {
+    fn tokens(self, args: &ClientArgs, local: &Local, endpoint: &Endpoint) -> Result<AccessTokens, ClientError> {
         let token = match (&args.token, self) {
             (_, Self::Anonymous) => None,
             (Some(token), _) => Some(token.clone()),
@@ -58,12 +62,12 @@ impl Credential {
                 if let Some(session) = sessions::saved_session(&endpoint.url) {
                     // An unreadable `admin.token` is no error here: it is only the fallback for an expired session.
                     let fallback = local.admin_token_for(args, endpoint).unwrap_or_default();
-                    return Ok(Tokens { token: Some(session), fallback });
+                    return Ok(AccessTokens { token: Some(session), fallback });
                 }
                 local.admin_token_for(args, endpoint)?
             }
         };
-        Ok(Tokens { token, fallback: None })
+        Ok(AccessTokens { token, fallback: None })
     }
 }
 
@@ -89,7 +93,7 @@ impl Target {
         Self { url, has_token, fallback: fallback.map(Secret::new), uses_fallback: false.into() }
     }
 
-    /// Returns whether the next request has another token.
+    /// Makes later requests use the admin token. Returns false if there is none, or if it is in use already.
     fn switch_to_fallback(&self) -> bool {
         self.fallback.is_some() && !self.uses_fallback.swap(true, Ordering::Relaxed)
     }
@@ -179,7 +183,7 @@ impl Client {
 
         let mut targets = Vec::new();
         for endpoint in &endpoints {
-            let Tokens { token, fallback } = credential.tokens(args, &local, endpoint)?;
+            let AccessTokens { token, fallback } = credential.tokens(args, &local, endpoint)?;
             if let Some(token) = &token {
                 inner = inner.with_token_for(&endpoint.server, token).map_err(translate)?;
             }
@@ -273,6 +277,7 @@ impl Client {
     /// Gives up the token that has caused `error`, so that a retry can succeed. Fails if the error is final.
     #[expect(clippy::wildcard_enum_match_arm, reason = "every other kind of error is final")]
     fn prepare_retry(&self, error: knot_client::Error, sent: &CausalToken) -> Result<(), ClientError> {
+        // A guard that drops or switches a token is true only if there was one to give up.
         match error.kind() {
             // The latest write went to another cluster.
             ErrorKind::InvalidCausalToken if self.causal.drop_borrowed() => {}
@@ -284,7 +289,7 @@ impl Client {
             ErrorKind::Behind if self.causal.give_up_borrowed() => {
                 eprintln!("warning: this server lacks your latest writes to another one; continuing without them");
             }
-            ErrorKind::Behind => return Err(self.give_up_token()),
+            ErrorKind::Behind => return Err(self.give_up_causal_tokens()),
             ErrorKind::Unauthenticated if error.response().is_some_and(|refusal| self.switch_to_fallback(refusal)) => {
                 warn_of_ended_login();
             }
@@ -320,7 +325,7 @@ impl Client {
     }
 
     /// Forgets the causal tokens and says so. Their writes may never arrive, so only one command fails for them.
-    fn give_up_token(&self) -> ClientError {
+    fn give_up_causal_tokens(&self) -> ClientError {
         let hint = if self.causal.forget() {
             "run the command again to continue without waiting for them".to_owned()
         } else {

@@ -1,4 +1,7 @@
 //! Users: documents `knot.users/{id}`. Password hashes are stored separately in `knot.passwords`.
+//!
+//! Partitioned servers can give one name or address to two users. A record therefore only *claims* them, and the earlier
+//! claim wins. The claims of a single sign-on provider are unrelated: they can grant roles and groups.
 
 use std::collections::BTreeSet;
 
@@ -22,15 +25,15 @@ pub const MEMBERSHIPS_MAX: usize = 256;
 
 /// The field with the provider's name for a user of single sign-on.
 ///
-/// Such a user is active while the record lacks `active`. Earlier releases therefore deny the user, and a first login on
-/// a partitioned server writes nothing that could undo a block.
+/// Such a user is active while the record lacks `active`. A first login thus need not write `active: true`, which on
+/// a partitioned server could undo a block. Earlier releases require that field, so they deny the user.
 pub(super) const SUBJECT: &str = "subject";
 /// The field that says when the sessions and tokens of a user of single sign-on stop working, unless the user logs in
 /// again.
 pub(super) const CONFIRMED_UNTIL: &str = "confirmed_until";
 
-/// In the sets `roles` and `groups`, it stands in place of `true` for an entry that a claim has given. No merge can
-/// therefore separate an entry from its source.
+/// Marks a role or group that the single sign-on provider has granted: `{"id": "claim"}` instead of `{"id": true}`.
+/// The entry and its source are one value, so no merge can separate them.
 pub(super) const CLAIMED: &str = "claim";
 
 /// A user's profile, memberships and quotas. Times are Unix milliseconds. A quota of zero is unlimited.
@@ -86,6 +89,7 @@ impl User {
         Some(Self {
             id: id.to_owned(),
             username: text(value, "username"),
+            // A claim without a time counts as the latest.
             username_at: time(value, "username_at").unwrap_or(i64::MAX),
             email: text(value, "email"),
             email_at: time(value, "email_at").unwrap_or(i64::MAX),

@@ -1,6 +1,12 @@
 //! Logins on a leaf. The cluster checks each password, and the leaf then hashes it with its own salt. This
 //! verifier, stored in the leaf's `knot.passwords`, allows logins while offline.
 //!
+//! A verifier has two marks, which tell when it and its sessions are outdated:
+//!
+//! - The *cluster mark* is the cluster's [`LeafOwner::password_mark`] at the time of the login.
+//! - The *local mark*, in the field `mark`, is random. A session is valid only while the mark of its login is current.
+//!   A verifier that is erased and created again gets a new one, even for the same password.
+//!
 //! A user with a second factor or single sign-on logs in through a link instead, which the leaf gives to its admin token.
 
 use std::fmt;
@@ -36,6 +42,7 @@ const CLUSTER_MARK: &str = "cluster_mark";
 /// The user of a leaf, as the cluster knows them.
 pub(crate) struct LeafOwner {
     pub(crate) id: String,
+    /// A digest that changes with the password, and when the password stops being enough for a login.
     pub(crate) password_mark: String,
 }
 
@@ -173,6 +180,8 @@ impl LeafLogins {
             if !self.store.handle().transfer(summary.id.clone(), Transfer::Forget(Some(summary.etag))).await? {
                 return Err(EditError::Busy.into());
             }
+
+            // Trigger a new check of the user's rights, now that their sessions have ended.
             self.store.handle().rights().note(Some(user));
             if let Err(error) = self.store.handle().with_storage(|storage| storage.erase_removed()).await? {
                 tracing::warn!(%error, "cannot erase the old password hash from the data files");

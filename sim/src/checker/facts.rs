@@ -1,4 +1,7 @@
-//! What is true of a run, whatever the servers say. The runner records it, and the checkers only read it.
+//! The record of a run against which the checkers judge the servers. The runner writes it, and they only read it.
+//!
+//! The graph of changes has two sources. Level 1 runs bare engines, and the [`Tap`] sees all that they write to disk.
+//! Levels 2 and 3 run whole servers, so the graph comes from their HTTP responses: see [`ReportedGraph`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +17,7 @@ use crate::scenario::{Promises, Scenario, Target};
 
 /// The context of the hash that gives an etag, as docs/protocol.md defines it.
 const ETAG_CONTEXT: &str = "knot 2026 etag";
+/// The first input of that hash, which the protocol fixes at zero.
 const EPOCH: u32 = 0;
 
 /// The ground truth of a run.
@@ -24,7 +28,7 @@ pub(crate) struct Facts {
     /// The clients' writes.
     pub(crate) ledger: Ledger,
     pub(crate) machines: Machines,
-    /// Servers outside the healed core, exempt from liveness checks.
+    /// The servers that may stay partly unreachable after the faults have ended. Liveness checks skip them.
     pub(crate) outside: BTreeSet<usize>,
     /// Whether values come from the built-in workload, where each field identifies its write.
     pub(crate) values_are_own: bool,
@@ -103,7 +107,7 @@ impl Facts {
         }
     }
 
-    /// Marks the writes that existed only on a lost or restored disk.
+    /// Marks the writes that existed only on a lost or restored disk. `others` are the servers that may have a copy.
     pub(crate) fn lose_disk(&mut self, lost: impl IntoIterator<Item = ChangeNo>, others: &[usize]) {
         for number in lost {
             let elsewhere = others.iter().any(|&other| self.tap.nodes[other].durable.contains(&number));

@@ -1,6 +1,9 @@
 //! Writes, and the reads that ask a write's replicas whether they hold it.
 //!
 //! A *blind* write sends its request at once. Any other write reads the document first, and edits what it finds.
+//!
+//! A *mark* is the number of an edit, which all its attempts share. Most edits leave it in the document, so that a read
+//! shows which of them have arrived. [`marks`] has the encoding.
 
 use std::collections::BTreeSet;
 
@@ -255,7 +258,8 @@ async fn look_for_mark(client: Client, node: usize, target: Target, mark: u32) -
     let request = reads::request_for(&target);
     let mut lookups = vec![reads::lookup(&client, node, &target, &request).await];
 
-    // A server can move an edit from its list into the document between the two requests of a lookup.
+    // A server can move an unplaced edit into the document after the lookup has read the document, and before it
+    // lists the unplaced edits. The lookup then finds the mark in neither.
     if lookups[0].state.as_ref().is_ok_and(|state| !state.shows(mark)) {
         lookups.push(reads::lookup(&client, node, &target, &request).await);
     }

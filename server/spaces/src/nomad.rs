@@ -34,7 +34,7 @@ use crate::runtime::{
     shortened,
 };
 use crate::spec::{ContainerSpec, Options};
-use crate::templates::Platform;
+use crate::templates::{JobFile, Platform};
 
 /// Begins the ids of knot's jobs, and the names of its volumes.
 const PREFIX: &str = "knot-";
@@ -142,11 +142,10 @@ impl Nomad {
             return Ok(id);
         }
 
-        let definition = match &options.job_file {
-            Some(file) => file.fill(self.parse(file.text()).await?, ""),
-            None => job::from_container(start.spec, options),
+        let mut definition = match &options.job_file {
+            Some(file) => self.resolve(file).await?,
+            None => job::from_container(start.spec, options).map_err(RuntimeError::Scheduler)?,
         };
-        let mut definition = definition.map_err(RuntimeError::Scheduler)?;
         let task = job::main_task(&definition).map_err(RuntimeError::Scheduler)?;
 
         definition["ID"] = json!(id);
@@ -198,6 +197,20 @@ impl Nomad {
             }
         }
         Ok(is_started)
+    }
+
+    /// Turns a job file into a job, and checks the values that the user has chosen.
+    async fn resolve(&self, file: &JobFile) -> Result<Value, RuntimeError> {
+        let job = file.fill(self.parse(file.text()).await?, "").map_err(RuntimeError::Scheduler)?;
+        if let Some(text) = file.control_text(&job) {
+            let control = self.parse(text).await.map_err(|error| {
+                RuntimeError::Scheduler(format!(
+                    "cannot check its job with 1 or 2 for each number of the user: {error}"
+                ))
+            })?;
+            file.check_against_control(&job, control).map_err(RuntimeError::Scheduler)?;
+        }
+        Ok(job)
     }
 
     /// Parses a job file: JSON here, and HCL through Nomad.

@@ -35,6 +35,7 @@ fn a_space_is_entered_through_a_server_that_does_not_host_it() {
         ("unread input", commands::unread_input_does_not_cut_the_output),
         ("odd input", commands::input_that_would_block_is_awaited_and_unreadable_input_fails),
         ("shell", commands::a_shell_has_a_terminal_that_follows_the_window),
+        ("busy resume", commands::a_terminal_that_resumes_on_a_busy_host_keeps_its_size),
         ("bad input", commands::bad_messages_get_a_clear_error),
         ("bare image", commands::an_image_needs_no_shell),
         ("auto-stop", commands::a_terminal_is_warned_of_an_auto_stop),

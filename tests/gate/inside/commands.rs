@@ -119,6 +119,27 @@ pub(super) fn a_shell_has_a_terminal_that_follows_the_window(World { ann, podman
     assert_eq!(fs::read(ann.home.join("before")).unwrap(), fs::read(ann.home.join("after")).unwrap());
 }
 
+pub(super) fn a_terminal_that_resumes_on_a_busy_host_keeps_its_size(World { ann, podman, .. }: &mut World) {
+    let session = ["shell", "web", "--session", "busy"];
+    let mut first = ann.knot(&session);
+    first.stdin().write_all(b"echo $(stty size) be''fore\n").unwrap();
+    first.wait_for("24 80 before");
+    drop(first);
+
+    let mut second = None;
+    podman.with_paused_monitors(|| {
+        let resumed = ann.knot(&session);
+        resumed.wait_for("before");
+        // This takes longer than the redraw, so both of its sizes end up in the monitor's queue.
+        ann.sh("web", "sleep 0.2");
+        second = Some(resumed);
+    });
+
+    let mut second = second.unwrap();
+    second.stdin().write_all(b"until sleep 0.1; [ \"$(stty size)\" = '24 80' ]; do :; done; exit 7\n").unwrap();
+    second.expect(7);
+}
+
 pub(super) fn bad_messages_get_a_clear_error(World { ann, web, template_id, .. }: &mut World) {
     for (open, reason, words) in [
         (json!({"type": "dance"}), "invalid", "unknown variant `dance`"),

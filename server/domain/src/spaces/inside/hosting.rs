@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use knot_api::inside::{Event, Open, Reason};
 use knot_spaces::containers::Hosting;
-use knot_spaces::inside::{Channel, Container, Mark, Process, SshLogin, Window};
+use knot_spaces::inside::{Channel, Container, Mark, SshLogin, Window};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -34,8 +34,6 @@ const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ERROR_TIMEOUT: Duration = Duration::from_secs(5);
 /// A client that another has replaced is often gone, and must not delay its successor.
 const REPLACED_TIMEOUT: Duration = Duration::from_millis(200);
-/// Lets a program see the first of two sizes.
-const REDRAW_PAUSE: Duration = Duration::from_millis(50);
 const DEFAULT_TERM: &str = "xterm-256color";
 const NO_SSH_KEY: &str =
     "your knot account has no SSH public key; add one to your profile, or with `knot user update NAME --ssh-key FILE`";
@@ -241,7 +239,7 @@ async fn relay(
     mut terminal: Option<&mut Terminal<Client>>,
     events: Vec<Event>,
 ) -> Ending {
-    let mut greeting = Greeting { events, recent_output: Vec::new() };
+    let mut greeting = Greeting { events, recent_output: Vec::new(), is_resumed: false };
     loop {
         let stream = Stream::new(server, &client.request, process.as_ref(), client.generation);
         let running = stream.run(&mut client.link, input, output, greeting);
@@ -276,17 +274,8 @@ async fn relay(
         };
 
         let events = vec![Event::Ready { is_folder: None }, terminal.attached(false)];
-        greeting = Greeting { events, recent_output: terminal.recent_output() };
-        Box::pin(redraw(process.as_ref(), &client.request)).await;
+        greeting = Greeting { events, recent_output: terminal.recent_output(), is_resumed: true };
     }
-}
-
-/// Changes the terminal's size and restores it, because a program that fills the screen then draws it again.
-async fn redraw(process: Option<&Process>, request: &Request) {
-    let Some((process, size)) = process.zip(request.terminal()) else { return };
-    let _ = process.resize(size.columns, size.rows.saturating_add(1)).await;
-    sleep(REDRAW_PAUSE).await;
-    let _ = process.resize(size.columns, size.rows).await;
 }
 
 /// Hangs up on the commands whose streams were cut by a restart of this server, and watches the rights of visitors.

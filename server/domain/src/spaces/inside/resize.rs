@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use knot_api::inside::Terminal;
 use knot_spaces::inside::Process;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// The pause before a repeat doubles from the first to the last.
 const PAUSE_FIRST: Duration = Duration::from_millis(250);
 const PAUSE_LAST: Duration = Duration::from_secs(16);
+/// Lets a program see the first of two sizes.
+const REDRAW_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) struct Resizer<'a> {
     process: &'a Process,
@@ -37,6 +39,14 @@ impl<'a> Resizer<'a> {
         self.columns = columns;
         self.rows = rows;
         self.send().await;
+    }
+
+    /// Changes the size and restores it, because a program that fills the screen then draws it again.
+    pub(super) async fn redraw(&mut self) {
+        let rows = self.rows;
+        self.resize(self.columns, rows.saturating_add(1)).await;
+        sleep(REDRAW_PAUSE).await;
+        self.resize(self.columns, rows).await;
     }
 
     /// Sends the repeats that become due until `next` is ready.

@@ -29,6 +29,8 @@ pub(super) struct Greeting {
     pub(super) events: Vec<Event>,
     /// The replay of a terminal that is resumed; otherwise empty.
     pub(super) recent_output: Vec<u8>,
+    /// The client resumes a terminal, whose program should draw its screen again.
+    pub(super) is_resumed: bool,
 }
 
 impl Greeting {
@@ -89,10 +91,11 @@ impl<'a> Stream<'a> {
         greeting: Greeting,
     ) -> Result<Event, StreamError> {
         let Request { space_id, identity, open } = self.request;
+        let is_resumed = greeting.is_resumed;
         self.note_traffic();
         tokio::select! {
             outcome = self.copy_output(output, greeting, &mut link.writer) => outcome,
-            () = self.copy_input(&mut link.reader, input) => Err(disconnected()),
+            () = self.copy_input(&mut link.reader, input, is_resumed) => Err(disconnected()),
             () = &mut link.closed => Err(disconnected()),
             error = self.server.rights.right_lost(identity, space_id, open) => Err(error),
         }
@@ -193,9 +196,9 @@ impl<'a> Stream<'a> {
 
     /// Passes input on until the command has ended, and discards it from then on. Resolves when the entry server has
     /// gone.
-    async fn copy_input(&self, reader: &mut FrameReader, input: &mut Input) {
+    async fn copy_input(&self, reader: &mut FrameReader, input: &mut Input, is_resumed: bool) {
         tokio::select! {
-            () = self.pass_input(reader, input) => return,
+            () = self.pass_input(reader, input, is_resumed) => return,
             () = self.finished.notified() => {}
         }
         let _ = input.shutdown().await;
@@ -203,8 +206,12 @@ impl<'a> Stream<'a> {
     }
 
     /// Passes input and control messages on, until the link ends.
-    async fn pass_input(&self, reader: &mut FrameReader, input: &mut Input) {
+    async fn pass_input(&self, reader: &mut FrameReader, input: &mut Input, is_resumed: bool) {
         let mut resizer = self.process.zip(self.request.terminal()).map(|(process, size)| Resizer::new(process, size));
+        if is_resumed && let Some(resizer) = &mut resizer {
+            Box::pin(resizer.redraw()).await;
+        }
+
         loop {
             let next = match &mut resizer {
                 Some(resizer) => resizer.repeat_until(reader.next()).await,

@@ -34,6 +34,7 @@ const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ERROR_TIMEOUT: Duration = Duration::from_secs(5);
 /// A client that another has replaced is often gone, and must not delay its successor.
 const REPLACED_TIMEOUT: Duration = Duration::from_millis(200);
+const LIST_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const DEFAULT_TERM: &str = "xterm-256color";
 const NO_SSH_KEY: &str =
     "your knot account has no SSH public key; add one to your profile, or with `knot user update NAME --ssh-key FILE`";
@@ -293,7 +294,15 @@ async fn clean_up(server: Arc<HostingServer>, run: Arc<str>) {
     }
 
     let hang_up = async {
-        for seen in containers.list().await.unwrap_or_default().containers {
+        let inventory = loop {
+            match containers.list().await {
+                Ok(inventory) => break inventory,
+                Err(error) => tracing::debug!(%error, "cannot look for commands from before the restart; will retry"),
+            }
+            sleep(LIST_RETRY_INTERVAL).await;
+        };
+
+        for seen in inventory.containers {
             let ended = async { Container::find(&*containers, &seen.space_id).await?.end_abandoned(&run, &[]).await };
             if let Err(error) = Box::pin(ended).await {
                 tracing::warn!(space = seen.space_id, %error, "commands from before the restart may still be running");

@@ -89,18 +89,31 @@ impl Visitors {
         }
     }
 
-    /// Loads the stored visitors, and then checks all visitors for ever.
+    /// Checks all visitors for ever. While the stored visitors cannot be read, it retries and checks the new ones.
     pub(super) async fn watch(&self) {
-        let query =
-            Query { table: Table::Meta, start: PREFIX.into(), end: PREFIX_END.into(), bytes_max: READ_BYTES_MAX };
-        let rows = self.store.handle().with_scan(move |scan| scan(&query)).await.ok().flatten().unwrap_or_default();
-        self.known.lock().await.extend(rows.iter().filter_map(|(key, _)| Visitor::parse(key)));
+        let mut is_loaded = self.load().await;
+        if !is_loaded {
+            tracing::warn!("cannot read which users have entered spaces; will retry");
+        }
 
         loop {
             sleep(CHECK_INTERVAL).await;
+            if !is_loaded {
+                is_loaded = self.load().await;
+            }
+
             let all = self.known.lock().await.clone();
             stream::iter(all).for_each_concurrent(CHECKS_AT_ONCE_MAX, |visitor| Box::pin(self.check(visitor))).await;
         }
+    }
+
+    /// Adds the stored visitors to the watched ones. Returns whether the read has succeeded.
+    async fn load(&self) -> bool {
+        let query =
+            Query { table: Table::Meta, start: PREFIX.into(), end: PREFIX_END.into(), bytes_max: READ_BYTES_MAX };
+        let Ok(Some(rows)) = self.store.handle().with_scan(move |scan| scan(&query)).await else { return false };
+        self.known.lock().await.extend(rows.iter().filter_map(|(key, _)| Visitor::parse(key)));
+        true
     }
 
     /// Forgets a visitor whose space no longer runs here. If it runs and the visitor has lost the right, ends the

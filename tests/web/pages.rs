@@ -57,6 +57,15 @@ fn forms_of_other_sites_change_nothing() {
 }
 
 #[test]
+fn links_of_the_api_reference_are_percent_encoded() {
+    let (server, client) = start();
+    let cookie = set_up(&server, &client);
+    let page = |path: &str| client.request("GET", path, &[("cookie", &cookie)], None).expect(200).text();
+    assert!(page("/api-docs").contains("href=\"/api-docs/Second%20factor\""));
+    assert!(page("/api-docs/Second%20factor").contains("<h1>Second factor</h1>"));
+}
+
+#[test]
 fn sets_security_and_cache_headers() {
     let (server, client) = start();
     let cookie = set_up(&server, &client);

@@ -7,6 +7,7 @@ use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use knot_routes::api::error::ApiError;
+use knot_routes::api::path::encode;
 use knot_routes::api::state::Shared;
 use serde_json::Value;
 
@@ -46,6 +47,12 @@ struct Operation {
 struct TagGroup {
     tag: String,
     operations: Vec<Operation>,
+}
+
+impl TagGroup {
+    fn href(&self) -> String {
+        format!("/api-docs/{}", encode(&self.tag))
+    }
 }
 
 #[derive(Template)]

@@ -5,6 +5,7 @@
 mod docker;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use data_encoding::BASE64URL;
 use knot_server::spaces::Containers as _;
@@ -83,6 +84,20 @@ async fn silent_socket_times_out() {
     let error = missing(&[socket]).await;
     assert!(error.ends_with("no response within 20s; restart the runtime"), "{error}");
     server.abort();
+}
+
+#[test]
+fn an_idle_server_soon_retries_a_runtime_that_fails() {
+    const BEFORE_THE_IDLE_POLL: Duration = Duration::from_secs(25);
+    let folder = tempfile::tempdir().unwrap();
+    let socket = folder.path().join("it.sock");
+    let listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+    listener.set_nonblocking(true).unwrap();
+
+    let _servers = steps::spaces::servers(&[("au", socket.to_str().unwrap())]);
+    for attempt in ["the first attempt", "a retry"] {
+        drop(support::wait_for(attempt, BEFORE_THE_IDLE_POLL, || listener.accept().ok()));
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -31,6 +31,7 @@ use self::facts::FactsPublisher;
 use self::worker::{Outcome, Task, Workers};
 use super::SpacesParts;
 use super::local::LocalServer;
+use super::servers::is_runtime_absent;
 use super::status::planned_stop;
 use super::store::SpaceStore;
 use crate::accounts::Directory;
@@ -163,7 +164,7 @@ impl Host {
         loop {
             tokio::select! {
                 _ = ticks.tick() => {
-                    if self.is_idle && Instant::now() < idle_until {
+                    if self.is_idle && Instant::now() < idle_until && !self.is_runtime_failing() {
                         continue;
                     }
                     if let Err(error) = self.records.repair_stubs().await {
@@ -195,6 +196,13 @@ impl Host {
             self.reconcile().await?;
             idle_until = Instant::now() + IDLE_POLL_INTERVAL;
         }
+    }
+
+    /// Whether a real runtime exists, but cannot be used. Even an idle server then retries on every tick: it refuses
+    /// starts meanwhile, so no start can end its idle wait.
+    fn is_runtime_failing(&self) -> bool {
+        matches!(self.source, Source::Runtime(..))
+            && matches!(self.local.hosting(), Hosting::Without(error) if !is_runtime_absent(&error))
     }
 
     /// The latest start of each space that is assigned to this server.

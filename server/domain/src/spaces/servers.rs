@@ -144,11 +144,16 @@ pub struct Place {
     pub placed: usize,
 }
 
+/// Whether this error of a search says that no socket exists, as opposed to a runtime that fails.
+pub(super) fn is_runtime_absent(error: &str) -> bool {
+    error.starts_with(NOWHERE)
+}
+
 /// Why a server may have a runtime that it cannot use yet, in the form of [`Unplaceable::RuntimeSilent`].
 fn why_runtime_is_silent(local: &LocalServer, directory: &Directory, node_id: &str, name: &str) -> Option<String> {
     match search_result(local, directory, node_id) {
         None => Some(format!(" ({name} is starting)")),
-        Some(missing) if missing.is_empty() || missing.starts_with(NOWHERE) => None,
+        Some(missing) if missing.is_empty() || is_runtime_absent(&missing) => None,
         Some(missing) => Some(format!(" ({name}: {missing})")),
     }
 }

@@ -4,6 +4,7 @@ use knot_engine::documents::Editor;
 
 use super::collections::OWN_COLLECTIONS;
 use super::permission::{Permission, Permissions};
+use super::refusal::Refusal;
 use super::token::TokenScope;
 use crate::audit::AuditActor;
 
@@ -45,6 +46,11 @@ impl Caller {
     #[must_use]
     pub fn may(&self, permission: Permission) -> bool {
         self.permissions.has(permission)
+    }
+
+    /// Fails unless the caller holds `permission`.
+    pub(crate) fn require(&self, permission: Permission) -> Result<(), Refusal> {
+        if self.may(permission) { Ok(()) } else { Err(Refusal::AboveYou(vec![permission])) }
     }
 
     /// The user's id; `None` for `admin.token`.

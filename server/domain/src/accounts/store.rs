@@ -3,12 +3,14 @@
 //! An operation that changes a record has five steps:
 //!
 //! ```text
-//! let (_lock, by) = &store.lock_for(by).await?;        // 1. lock, with the caller's current permissions
-//! let note = store.directory().documents(NOTES)...;    // 2. validate against the directory
-//! store.save(Scope::Global, &id, &note).await?;        // 3. write only the changed fields
-//! audit.record(by, "note.update", details, &[]).await; // 4. audit
-//! store.caught_up().await?;                            // 5. let the next request see the write
+//! let (_lock, by) = &store.lock_requiring(by, ManageNotes).await?; // 1. lock, and check the permission again
+//! let note = store.directory().documents(NOTES)...;                // 2. validate against the directory
+//! store.save(Scope::Global, &id, &note).await?;                    // 3. write only the changed fields
+//! audit.record(by, "note.update", details, &[]).await;             // 4. audit
+//! store.caught_up().await?;                                        // 5. let the next request see the write
 //! ```
+//!
+//! If the required right depends on the record, the operation calls `lock_for`, and checks the returned caller itself.
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -19,6 +21,7 @@ use super::caller::Caller;
 use super::directory::Directory;
 use super::error::AccountError;
 use super::indexer::Indexer;
+use super::permission::Permission;
 use super::refusal::Refusal;
 use super::secret::Secret;
 use crate::records::store::{RecordStore, WriteLock};
@@ -79,6 +82,17 @@ impl IndexedStore {
         Ok((lock, Caller { permissions, ..by.clone() }))
     }
 
+    /// Like [`IndexedStore::lock_for`], and fails unless the caller holds `permission` once it has the lock.
+    pub(crate) async fn lock_requiring(
+        &self,
+        by: &Caller,
+        permission: Permission,
+    ) -> Result<(WriteLock<'_>, Caller), AccountError> {
+        let (lock, by) = self.lock_for(by).await?;
+        by.require(permission)?;
+        Ok((lock, by))
+    }
+
     /// Whether a role of the user requires a second factor. For a leaf, its cluster checks that.
     pub(crate) fn needs_factor(&self, user: &str) -> bool {
         let directory = self.directory();
@@ -125,7 +139,7 @@ impl Deref for IndexedStore {
 mod tests {
     use serde_json::json;
 
-    use crate::accounts::{ADMINISTRATOR, Permission, USERS};
+    use crate::accounts::{ADMINISTRATOR, AccountError, NewToken, Permission, Refusal, TokenChange, USERS};
     use crate::fixture::Fixture;
 
     #[tokio::test]
@@ -140,5 +154,30 @@ mod tests {
         };
         let (locked, ()) = tokio::join!(store.lock_for(&ann), demote);
         assert!(!locked.unwrap().1.may(Permission::ManageUsers));
+    }
+
+    #[tokio::test]
+    async fn operations_refuse_a_caller_who_was_demoted_after_authentication() {
+        let fixture = Fixture::start();
+        let accounts = fixture.accounts();
+        let ann = fixture.administrator("ann").await;
+        fixture.store().merge(USERS, ann.user().unwrap(), json!({"roles": {ADMINISTRATOR: null}})).await.unwrap();
+
+        let errors = [
+            (Permission::ManageRoles, accounts.put_role(&ann, None, Ok).await.err()),
+            (Permission::ManageRoles, accounts.delete_role(&ann, "id").await.err()),
+            (Permission::ManageGroups, accounts.put_group(&ann, None, Ok).await.err()),
+            (Permission::ManageGroups, accounts.delete_group(&ann, "id").await.err()),
+            (Permission::ManageTemplates, accounts.put_template(&ann, None, Ok).await.err()),
+            (Permission::ManageTemplates, accounts.delete_template(&ann, "id").await.err()),
+            (Permission::ManageVariables, accounts.put_variable(&ann, None, Ok).await.err()),
+            (Permission::ManageVariables, accounts.delete_variable(&ann, "id").await.err()),
+            (Permission::ManageUsers, accounts.sign_up().invitations().revoke(&ann, "id").await.err()),
+            (Permission::UseTokens, accounts.issue_token(&ann, NewToken::default(), None).await.err()),
+            (Permission::UseTokens, accounts.change_token(&ann, "id", TokenChange::default()).await.err()),
+        ];
+        for (permission, error) in errors {
+            assert_eq!(error, Some(AccountError::Refused(Refusal::AboveYou(vec![permission]))));
+        }
     }
 }

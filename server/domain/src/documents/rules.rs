@@ -91,8 +91,8 @@ impl Rules {
     /// The quotas of a user's roles. For another user, the caller needs `ManageUsers`.
     pub async fn quotas(&self, by: &Caller, user: &str) -> Result<Vec<QuotaUse>, DocumentError> {
         self.store.refuse_on_leaf()?;
-        if by.user() != Some(user) && !by.may(Permission::ManageUsers) {
-            return Err(Refusal::AboveYou(vec![Permission::ManageUsers]).into());
+        if by.user() != Some(user) {
+            by.require(Permission::ManageUsers)?;
         }
 
         self.store.caught_up().await?;

@@ -163,10 +163,7 @@ impl Factors {
     /// Removes another user's factor. It needs the same rights as setting that user's password.
     pub async fn reset(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_for(by).await?;
-        if !by.may(Permission::ManageUsers) {
-            return Err(Refusal::AboveYou(vec![Permission::ManageUsers]).into());
-        }
+        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageUsers).await?;
         if by.user() == Some(id) {
             return Err(Refusal::OwnFactor.into());
         }

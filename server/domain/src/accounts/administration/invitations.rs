@@ -122,10 +122,10 @@ impl Invitations {
         Ok(open)
     }
 
-    /// Ends an open invitation. It checks no permission.
+    /// Ends an open invitation. The caller must have `ManageUsers`.
     pub async fn revoke(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_for(by).await?;
+        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageUsers).await?;
         let invitation = self.find(id).await?.ok_or(Refusal::Unknown("invitation"))?;
 
         self.end(&invitation).await?;
@@ -160,9 +160,7 @@ impl Invitations {
 
     /// Fails unless `by` could create a user with the invitation's roles and groups now.
     fn check_may_invite(&self, by: &Caller, invitation: &Invitation) -> Result<(), Refusal> {
-        if !by.may(Permission::ManageUsers) {
-            return Err(Refusal::AboveYou(vec![Permission::ManageUsers]));
-        }
+        by.require(Permission::ManageUsers)?;
 
         let Invitation { id, roles, groups, .. } = invitation.clone();
         // The digest is no user's id, so it stands for that of the future user.

@@ -8,6 +8,7 @@ use crate::accounts::caller::Caller;
 use crate::accounts::collections::{GROUPS, ROLES};
 use crate::accounts::error::AccountError;
 use crate::accounts::grant::{self, Grants};
+use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
 use crate::accounts::role::{Group, Role};
 use crate::accounts::store::IndexedStore;
@@ -36,7 +37,7 @@ impl Roles {
         change: impl FnOnce(Role, Grants) -> Result<(Role, Grants), Refusal>,
     ) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_for(by).await?;
+        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageRoles).await?;
 
         let old = self.store.find(id, "role", |directory, id| directory.role(id).map(Cow::into_owned))?;
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
@@ -72,7 +73,7 @@ impl Roles {
 
     pub(crate) async fn delete_role(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_for(by).await?;
+        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageRoles).await?;
         let role = self.store.directory().role(id).ok_or(Refusal::Unknown("role"))?.into_owned();
         {
             let directory = self.store.directory();
@@ -97,7 +98,7 @@ impl Roles {
         change: impl FnOnce(Group) -> Result<Group, Refusal>,
     ) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_for(by).await?;
+        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageGroups).await?;
 
         let old = self.store.find(id, "group", |directory, id| directory.group(id).cloned())?;
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
@@ -124,7 +125,7 @@ impl Roles {
 
     pub(crate) async fn delete_group(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_for(by).await?;
+        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageGroups).await?;
         let group = self.store.directory().group(id).ok_or(Refusal::Unknown("group"))?.clone();
 
         self.store.merge(GROUPS, id, deletion(self.clock.now())).await?;

@@ -99,8 +99,8 @@ impl Shares {
     /// The shares of a user, oldest first. The caller must be that user or have `ManageUsers`.
     pub async fn list(&self, by: &Caller, user: &str) -> Result<ListedShares, AccountError> {
         self.store.refuse_on_leaf()?;
-        if by.user() != Some(user) && !by.may(Permission::ManageUsers) {
-            return Err(Refusal::AboveYou(vec![Permission::ManageUsers]).into());
+        if by.user() != Some(user) {
+            by.require(Permission::ManageUsers)?;
         }
 
         self.store.caught_up().await?;

@@ -212,8 +212,7 @@ impl Users {
         let id = self.plan(by, self.store.fresh_id(), new.clone())?.id;
         let hash = self.credentials.hash(&new.password).await?;
 
-        let (_lock, by) = &self.store.lock_for(by).await?;
-        check_manager(by)?;
+        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageUsers).await?;
         self.create_locked(by, id, new, hash).await
     }
 
@@ -311,7 +310,7 @@ impl Users {
             let hash = self.credentials.hash(password).await?;
             (lock, by) = self.store.lock_for(&by).await?;
             if needs_manager {
-                check_manager(&by)?;
+                by.require(Permission::ManageUsers)?;
             }
             self.check_password_change(&by, &old, &new)?;
 
@@ -350,7 +349,7 @@ impl Users {
     ) -> Result<PlannedChange, Refusal> {
         let is_own = by.user() == Some(id);
         if !is_own {
-            check_manager(by)?;
+            by.require(Permission::ManageUsers)?;
         }
 
         let directory = self.store.directory();
@@ -358,7 +357,7 @@ impl Users {
         let change = change(&directory, &old)?.normalized(&old)?;
         let needs_manager = !is_own || change.is_for_managers();
         if needs_manager {
-            check_manager(by)?;
+            by.require(Permission::ManageUsers)?;
         }
 
         let password = change.password.clone();
@@ -400,8 +399,7 @@ impl Users {
 
     pub(crate) async fn delete(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_for(by).await?;
-        check_manager(by)?;
+        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageUsers).await?;
         let (user, tokens) = {
             let directory = self.store.directory();
             let user = directory.user(id).ok_or(Refusal::Unknown("user"))?.clone();
@@ -426,11 +424,6 @@ impl Users {
         self.audit.record(by, "user.delete", format!("deleted the user {}", user.username), &about(&user)).await;
         Ok(self.store.caught_up().await?)
     }
-}
-
-/// Fails unless `by` holds `ManageUsers`. Call it under the write lock, because a request can outlast the permission.
-fn check_manager(by: &Caller) -> Result<(), Refusal> {
-    if by.may(Permission::ManageUsers) { Ok(()) } else { Err(Refusal::AboveYou(vec![Permission::ManageUsers])) }
 }
 
 /// The first changed field with which a stolen session could keep the account, or lock its owner out. Templates can give

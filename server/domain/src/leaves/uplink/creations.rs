@@ -56,7 +56,8 @@ pub(super) async fn note(
     Ok(creators)
 }
 
-/// Reports the noted creations that were dropped, and forgets the others. No pull may be in progress.
+/// Reports the noted creations that were dropped, and forgets those that are still in their logs. No pull may be in
+/// progress.
 pub(super) async fn report_dropped(store: &Store, connection: &mut Connection) -> Result<(), Ended> {
     let noted = store.state.inspect(|saved| saved.creations.clone());
     if noted.is_empty() {
@@ -64,18 +65,8 @@ pub(super) async fn report_dropped(store: &Store, connection: &mut Connection) -
     }
 
     let documents = store.rows.stored(noted.iter().map(|creation| creation.id.clone()).collect()).await?;
-    let find = move |scan: Scan<'_>| -> BTreeSet<Creation> {
-        let mut dropped = BTreeSet::new();
-        for (creation, stored) in noted.into_iter().zip(documents) {
-            let actor = Actor(creation.actor.clone().into());
-            let is_gone_from_log = stored.greatest_seq::<AutomergeDocument>(scan, &actor) == Some(0);
-            if is_gone_from_log {
-                dropped.insert(creation);
-            }
-        }
-        dropped
-    };
-    let mut dropped = store.handle().with_scan(find).await?;
+    let Unsettled { mut dropped, unreadable } =
+        store.handle().with_scan(move |scan| find_unsettled(scan, noted, documents)).await?;
 
     while !dropped.is_empty() {
         // A request names each document once.
@@ -89,6 +80,51 @@ pub(super) async fn report_dropped(store: &Store, connection: &mut Connection) -
         }
     }
 
-    // Those that the server has not purged stay noted for the next attempt.
-    Ok(store.state.save(|saved| saved.creations = dropped).await?)
+    // The next attempt takes those that the server has not purged, and those that could not be checked.
+    Ok(store.state.save(|saved| saved.creations = &dropped | &unreadable).await?)
+}
+
+/// The noted creations that the leaf must not forget yet.
+#[derive(Default)]
+struct Unsettled {
+    dropped: BTreeSet<Creation>,
+    /// The logs of these could not be read, so they may have been dropped too.
+    unreadable: BTreeSet<Creation>,
+}
+
+/// Looks for each creation in its log. `documents` has the document of each creation, in the same order.
+fn find_unsettled(scan: Scan<'_>, noted: BTreeSet<Creation>, documents: Vec<StoredDocument>) -> Unsettled {
+    let mut unsettled = Unsettled::default();
+    for (creation, stored) in noted.into_iter().zip(documents) {
+        let actor = Actor(creation.actor.clone().into());
+        match stored.greatest_seq::<AutomergeDocument>(scan, &actor) {
+            // The log has no change of this actor.
+            Some(0) => _ = unsettled.dropped.insert(creation),
+            Some(_) => {}
+            None => _ = unsettled.unreadable.insert(creation),
+        }
+    }
+    unsettled
+}
+
+#[cfg(test)]
+mod tests {
+    use knot_engine::documents::Scope;
+    use serde_json::json;
+
+    use super::*;
+    use crate::fixture::Fixture;
+
+    #[tokio::test]
+    async fn a_failed_scan_neither_reports_nor_forgets_a_creation() {
+        let fixture = Fixture::start();
+        let handle = fixture.records().handle();
+        fixture.records().create("notes", "a", json!({"n": 1})).await.unwrap();
+        let stored = handle.stored(DocumentId::new(Scope::Global, "notes", "a").unwrap()).await.unwrap();
+        let noted = BTreeSet::from([Creation { id: stored.id.clone(), actor: vec![1; 24] }]);
+
+        let unsettled = find_unsettled(&|_| None, noted.clone(), vec![stored]);
+        assert!(unsettled.dropped.is_empty());
+        assert_eq!(unsettled.unreadable, noted);
+    }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, DocumentId};
 use knot_engine::transfer::{Scan, StoredDocument, Transfer};
-use knot_engine::{EditError, Etag, ReadError, Summary};
+use knot_engine::{EditError, Etag, NodeId, ReadError, Summary};
 use knot_node::handle::Stopped;
 use serde_json::Value;
 use tokio::sync::{Mutex, MutexGuard, Notify};
@@ -21,7 +21,7 @@ use super::monitor::Monitor;
 use super::refused::RefusedList;
 use super::rows::Rows;
 use super::saved::{Saved, SavedState, Source};
-use crate::accounts::{AccountError, Coverage};
+use crate::accounts::{AccountError, Coverage, OWN_COLLECTIONS};
 use crate::defects::planted;
 use crate::leaves::selection::Selection;
 use crate::leaves::status::{Problem, RefusedEdit};
@@ -290,7 +290,7 @@ impl Removal {
         Ok(found)
     }
 
-    /// The documents that this leaf has edited, if the cluster may have lost those edits.
+    /// The documents that this leaf may have edited, if the cluster may have lost those edits.
     async fn doubtful(&self, batch: &[StoredDocument]) -> Result<BTreeSet<DocumentId>, Stopped> {
         if !self.state.inspect(|saved| saved.is_in_doubt) {
             return Ok(BTreeSet::new());
@@ -299,11 +299,7 @@ impl Removal {
         let batch = batch.to_vec();
         let node = self.rows.handle().node_id().await?;
         let find = move |scan: Scan<'_>| {
-            let is_edited = |stored: &StoredDocument| {
-                let latest = stored.holding::<AutomergeDocument>(scan, node).and_then(|mut held| held.actors.pop());
-                latest.is_some_and(|actor| Actor(actor).is_of_leaf(node, &stored.id))
-            };
-            batch.into_iter().filter(is_edited).map(|stored| stored.id).collect()
+            batch.into_iter().filter(|stored| may_have_edits_of(scan, stored, node)).map(|stored| stored.id).collect()
         };
         self.rows.handle().with_scan(find).await
     }
@@ -317,5 +313,35 @@ impl Removal {
     /// Removes a document without a tombstone, unless it has changed since it was read. Returns whether it is gone.
     async fn forget(&self, stored: &StoredDocument) -> Result<bool, Stopped> {
         self.rows.handle().transfer(stored.id.clone(), Transfer::Forget(stored.etag())).await
+    }
+}
+
+/// Whether the document's log may have a change that this leaf has written.
+fn may_have_edits_of(scan: Scan<'_>, stored: &StoredDocument, leaf: NodeId) -> bool {
+    let Some(mut held) = stored.holding::<AutomergeDocument>(scan, leaf) else {
+        // An unreadable log may hide the last copy of an edit, unless it is that of a read-only system record.
+        return !stored.id.collection().starts_with(OWN_COLLECTIONS);
+    };
+    held.actors.pop().is_some_and(|latest| Actor(latest).is_of_leaf(leaf, &stored.id))
+}
+
+#[cfg(test)]
+mod tests {
+    use knot_engine::documents::Scope;
+    use serde_json::json;
+
+    use super::*;
+    use crate::fixture::Fixture;
+
+    #[tokio::test]
+    async fn a_failed_scan_is_not_taken_for_a_document_without_edits() {
+        let fixture = Fixture::start();
+        let handle = fixture.records().handle();
+        fixture.records().create("notes", "a", json!({"n": 1})).await.unwrap();
+        let stored = handle.stored(DocumentId::new(Scope::Global, "notes", "a").unwrap()).await.unwrap();
+        let leaf = NodeId::of_public(&[1; 32]);
+
+        assert!(may_have_edits_of(&|_| None, &stored, leaf));
+        assert!(!handle.with_scan(move |scan| may_have_edits_of(scan, &stored, leaf)).await.unwrap());
     }
 }

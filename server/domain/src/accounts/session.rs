@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::secret::Secret;
-use crate::records::fields::{text, time};
+use crate::records::fields::{self, text, time};
 
 /// A session lasts 14 days from login. Use does not extend it.
 pub const SESSION_MS: i64 = 14 * 24 * 3_600 * 1_000;
@@ -82,7 +82,7 @@ impl Session {
     /// The merge patch that ends a session.
     #[must_use]
     pub fn revocation(at: i64) -> Value {
-        json!({"revoked_at": at})
+        fields::revocation(at)
     }
 
     /// Whether the session is neither revoked nor expired. The caller must also check `password` and the user.

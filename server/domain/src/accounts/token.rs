@@ -110,7 +110,7 @@ impl Token {
     /// The merge patch that revokes a token.
     #[must_use]
     pub fn revocation(at: i64) -> Value {
-        json!({"revoked_at": at})
+        fields::revocation(at)
     }
 
     /// Whether the token is neither revoked nor past `expires_at`. The caller must also check the user.

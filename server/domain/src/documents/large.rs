@@ -27,6 +27,7 @@ use knot_node::handle::{Handle, ServerEngine, Stopped};
 use serde_json::{Value, json};
 
 use self::plan::{Plan, fits_one_step};
+use crate::records::condition::{if_absent, if_unchanged};
 
 /// How often a write starts over on a document that other writers keep changing.
 const ATTEMPTS_MAX: usize = 8;
@@ -327,7 +328,6 @@ pub fn matches(tags: &EtagMatch, etag: Etag) -> bool {
 
 /// A request that requires this etag, or else that the document does not exist.
 pub(super) fn conditional(id: &DocumentId, edit: Edit, etag: Option<Etag>) -> EditRequest {
-    let if_match = etag.map(|etag| EtagMatch::OneOf(vec![etag]));
-    let precondition = Precondition { if_match, if_none_match: etag.is_none().then_some(EtagMatch::Any) };
+    let precondition = etag.map_or_else(if_absent, if_unchanged);
     EditRequest { precondition, ..EditRequest::new(id.clone(), edit) }
 }

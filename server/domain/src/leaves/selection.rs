@@ -3,6 +3,7 @@
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, Scope, is_label};
 use serde::{Deserialize, Serialize};
 
+use crate::accounts::quota::matches_collection;
 use crate::accounts::{Coverage, GROUPS, OWN_COLLECTIONS, ROLES, USERS};
 use crate::templates::{TEMPLATE_VARIABLES, TEMPLATES};
 
@@ -103,7 +104,7 @@ impl Selection {
 
     /// Whether every name that `pattern` matches is selected.
     fn covers(&self, pattern: &str) -> bool {
-        self.0.iter().any(|own| own.strip_suffix('*').map_or(own == pattern, |prefix| pattern.starts_with(prefix)))
+        self.0.iter().any(|own| matches_collection(own, pattern))
     }
 }
 

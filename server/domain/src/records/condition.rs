@@ -126,6 +126,6 @@ pub(crate) fn if_unchanged(etag: Etag) -> Precondition {
 }
 
 /// The precondition that the record does not exist.
-pub(super) fn if_absent() -> Precondition {
+pub(crate) fn if_absent() -> Precondition {
     Precondition { if_match: None, if_none_match: Some(EtagMatch::Any) }
 }

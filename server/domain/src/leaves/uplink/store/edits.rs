@@ -6,6 +6,7 @@ use std::time::Duration;
 use knot_engine::documents::AutomergeDocument;
 use knot_engine::transfer::{Additions, Scan, StoredDocument};
 use knot_engine::{ChangeHash, Unplaced};
+use knot_formats::pointer::unescape;
 use knot_node::handle::{Handle, Stopped};
 use serde_json::{Map, Value, json};
 
@@ -163,7 +164,7 @@ pub(super) fn unplaced_fields(entry: &Unplaced) -> Option<Edits> {
     let value = entry.value.as_ref()?;
     let mut patch = if entry.fields.is_empty() { value.clone() } else { Value::Null };
     for pointer in &entry.fields {
-        let path = pointer.split('/').skip(1).map(|name| name.replace("~1", "/").replace("~0", "~"));
+        let path = pointer.split('/').skip(1).map(unescape);
         let field = path.fold(&mut patch, |patch, name| &mut patch[name]);
         // A field that the edits have removed becomes null, as in any merge patch.
         *field = value.pointer(pointer).cloned().unwrap_or_default();

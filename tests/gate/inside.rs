@@ -28,7 +28,7 @@ type Part = (&'static str, fn(&mut World));
 #[test]
 fn a_space_is_entered_through_a_server_that_does_not_host_it() {
     let Some(mut world) = World::start() else { return };
-    let parts: [Part; 26] = [
+    let parts: [Part; 27] = [
         ("logs", commands::logs_are_read_and_followed),
         ("end of a log", commands::a_follower_gets_the_last_lines_of_a_container),
         ("exec", commands::a_command_has_input_two_outputs_and_an_exit_code),

@@ -129,7 +129,7 @@ impl<W: Workload + 'static> Rehearsal<W> {
     /// At the first failing seed, with the violation, a minimal reproduction and the replay command.
     pub fn run(self) {
         let selected = seed_from_environment();
-        let seeds = selected.map_or(self.seeds.clone(), |seed| seed..seed + 1);
+        let seeds = seeds_to_run(self.seeds.clone(), selected);
         let prints_log = selected.is_some();
         for seed in seeds {
             if let Some(failure) = self.failure(seed, prints_log) {
@@ -204,6 +204,12 @@ impl<W: Workload + 'static> Rehearsal<W> {
     }
 }
 
+/// The `selected` seed alone, or else the `configured` ones. No `Range` could hold a selected `u64::MAX`.
+fn seeds_to_run(configured: Range<u64>, selected: Option<u64>) -> impl Iterator<Item = u64> {
+    let others = if selected.is_some() { Range::default() } else { configured };
+    selected.into_iter().chain(others)
+}
+
 /// The seed that [`SEED_VARIABLE`] selects, if the variable is set.
 fn seed_from_environment() -> Option<u64> {
     let text = std::env::var(SEED_VARIABLE).ok()?;
@@ -230,4 +236,15 @@ fn reproduction<W: Workload>(shrunk: &Shrunk, bound: &BoundWorkload<W>) -> Strin
     }
     lines.push(format!("    {}", shrunk.violation));
     lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::seeds_to_run;
+
+    #[test]
+    fn any_seed_can_be_selected() {
+        assert!(seeds_to_run(0..3, None).eq([0, 1, 2]));
+        assert!(seeds_to_run(0..3, Some(u64::MAX)).eq([u64::MAX]));
+    }
 }

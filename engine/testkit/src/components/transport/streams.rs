@@ -263,17 +263,8 @@ fn tamper(draw: &mut Draw, mut ends: [End; 2]) -> Checked {
     for _ in 0..4 {
         send(draw, &mut ends, 0)?;
     }
-    let mut bytes = ends[1].pipe.split();
-    let at = draw.index(bytes.len());
-    match draw.index(3) {
-        0 => bytes[at] ^= 1 << draw.index(8),
-        1 => drop(bytes.split_off(at).split_to(1)),
-        _ => {
-            let tail = bytes.split_off(at);
-            bytes.extend_from_slice(&[7]);
-            bytes.extend_from_slice(&tail);
-        }
-    }
+    let mut bytes = ends[1].pipe.split().to_vec();
+    corrupt_one_byte(draw, &mut bytes);
     // Enough to complete any claimed segment length.
     bytes.extend_from_slice(&noise(draw, 70_000));
 
@@ -290,6 +281,16 @@ fn tamper(draw: &mut Draw, mut ends: [End; 2]) -> Checked {
     check!(silent && !session.is_established() && session.key().is_none())?;
     check!(session.handle_bytes(&[1]) == Err(SessionError::Failed))?;
     check!(session.send_frame(b"more") == Err(SendError::NotEstablished))
+}
+
+/// Changes, deletes or inserts one byte.
+fn corrupt_one_byte(draw: &mut Draw, bytes: &mut Vec<u8>) {
+    let at = draw.index(bytes.len());
+    match draw.index(3) {
+        0 => bytes[at] ^= 1 << draw.index(8),
+        1 => _ = bytes.remove(at),
+        _ => bytes.insert(at, 7),
+    }
 }
 
 /// Excessive lengths are rejected before the payload arrives.
@@ -371,4 +372,23 @@ fn check_buffer_limits(draw: &mut Draw) -> Checked {
         }
     }
     check!(read == taken, taken, read)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::{Draw, corrupt_one_byte};
+
+    #[test]
+    fn corruption_keeps_the_rest_of_the_stream() {
+        let mut draw = Draw::new(0, "corruption");
+        let mut lengths = BTreeSet::new();
+        for _ in 0..100 {
+            let mut bytes = vec![0; 50];
+            corrupt_one_byte(&mut draw, &mut bytes);
+            lengths.insert(bytes.len());
+        }
+        assert_eq!(lengths, BTreeSet::from([49, 50, 51]));
+    }
 }

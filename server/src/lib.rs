@@ -10,6 +10,7 @@ pub mod genkey;
 pub mod logging;
 mod origin_check;
 pub mod run;
+mod shell;
 pub mod simulated;
 pub mod start;
 mod wiring;

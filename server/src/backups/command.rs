@@ -6,11 +6,13 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::Signal;
 use tokio::io::AsyncReadExt;
-use tokio::process::{ChildStderr, Command};
+use tokio::process::ChildStderr;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
+
+use crate::shell::{self, ProcessGroup};
 
 /// Holds the backup's file name. The name has no `KNOT_` in front, which `knot` would take for an unknown setting.
 const NAME_VARIABLE: &str = "BACKUP_NAME";
@@ -31,11 +33,11 @@ pub(super) enum PipeError {
 
 /// Kills all processes of the command when dropped, also when the server stops. A survivor could store a truncated
 /// backup as if it were complete.
-struct ProcessGroup(Pid);
+struct KillOnDrop(ProcessGroup);
 
-impl Drop for ProcessGroup {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        let _ = kill_process_group(self.0, Signal::KILL);
+        self.0.signal(Signal::KILL);
     }
 }
 
@@ -43,29 +45,27 @@ impl Drop for ProcessGroup {
 pub(super) async fn pipe(backup: &Path, line: &str, limit: Duration) -> Result<(), PipeError> {
     let mut file = File::open(backup)?;
     let (reader, mut writer) = io::pipe()?;
-    let mut child = Command::new("/bin/sh")
-        .args(["-c", line])
-        .env(NAME_VARIABLE, backup.file_name().unwrap_or_default())
-        .stdin(reader.try_clone()?)
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .process_group(0)
-        .spawn()?;
-    let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).expect("a new child has an id");
-    let group = ProcessGroup(pid);
+    let (mut child, group) = ProcessGroup::spawn(
+        shell::command(line)
+            .env(NAME_VARIABLE, backup.file_name().unwrap_or_default())
+            .stdin(reader.try_clone()?)
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped()),
+    )?;
+    let guard = KillOnDrop(group);
     let stderr = child.stderr.take().expect("it is piped");
 
     let copy = spawn_blocking(move || {
         io::copy(&mut file, &mut writer).inspect_err(|error| {
-            // The end of the input would look like the end of the backup.
+            // After a read error, the command would take the closed pipe for the end of the backup.
             if error.kind() != io::ErrorKind::BrokenPipe {
-                let _ = kill_process_group(pid, Signal::KILL);
+                group.signal(Signal::KILL);
             }
         })
     });
     let wait = async move {
         let status = child.wait().await;
-        drop(group);
+        drop(guard);
         (status, spawn_blocking(|| has_unread(reader)).await)
     };
     let ended = timeout(limit, async { tokio::join!(wait, read_tail(stderr), copy) }).await;

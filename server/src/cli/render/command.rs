@@ -6,9 +6,11 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::process::{Child, Command};
+use rustix::process::Signal;
+use tokio::process::Child;
 use tokio::time::timeout;
+
+use crate::shell::{self, ProcessGroup};
 
 /// The time that a command gets between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
@@ -17,7 +19,7 @@ pub(super) struct ShellCommand {
     line: String,
     limit: Duration,
     /// The shell and its process group. They outlive a cancelled `run`, so that `stop` can end them.
-    running: Option<(Child, Pid)>,
+    running: Option<(Child, ProcessGroup)>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -39,15 +41,8 @@ impl ShellCommand {
     /// Processes that the command leaves in the background keep running, unless it times out.
     pub(super) async fn run(&mut self, file: Option<&Path>) -> Result<(), CommandFailure> {
         let input = file.map(File::open).transpose()?.map_or_else(Stdio::null, Stdio::from);
-        // A group of its own lets a signal reach the children of the shell.
-        let child = Command::new("/bin/sh")
-            .args(["-c", &self.line, "/bin/sh"])
-            .args(file)
-            .stdin(input)
-            .process_group(0)
-            .spawn()?;
-        let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).expect("a new child has an id");
-        let (child, _) = self.running.insert((child, group));
+        let started = ProcessGroup::spawn(shell::command(&self.line).args(file).stdin(input))?;
+        let (child, _) = self.running.insert(started);
 
         let Ok(status) = timeout(self.limit, child.wait()).await else {
             self.stop().await;
@@ -61,11 +56,11 @@ impl ShellCommand {
     /// Ends a running command with all its processes.
     pub(super) async fn stop(&mut self) {
         let Some((child, group)) = &mut self.running else { return };
-        let _ = kill_process_group(*group, Signal::TERM);
+        group.signal(Signal::TERM);
         let _ = timeout(GRACE, child.wait()).await;
 
         // The shell may have ended before its children. The group's id stays reserved while one of them lives.
-        let _ = kill_process_group(*group, Signal::KILL);
+        group.signal(Signal::KILL);
         // A process of another user, as under sudo, may survive. The runtime reaps it when it ends.
         let _ = timeout(GRACE, child.wait()).await;
         self.running = None;
